@@ -1,129 +1,164 @@
-//! Splits ASN.1 into tags and contents. Every function returns `None` for malformed input.
+//! Adapts the BER decoder `bcder` to OpenSSL's rules for ASN.1 values. `bcder` decodes tags and
+//! lengths, and fails if any part of a constructed value is left unread. Source: ITU-T X.690.
 //!
-//! The `der` and `x509-cert` crates reject certificates that OpenSSL accepts and CAs issue: object
-//! identifiers made from a UUID, non-ASCII alternative names, path lengths above 255. This reader
-//! interprets only the values that verification needs. Source: ITU-T X.690.
+//! The `der` and `x509-cert` crates reject certificates that OpenSSL accepts: dates before 1970,
+//! object identifiers made from a UUID, UniversalString, non-ASCII alternative names, path lengths
+//! above 255, padded lengths. `x509-parser` leaves parts unchecked that OpenSSL checks.
 
+use std::convert::Infallible;
+
+use bcder::decode::{self, BytesSource, ContentError, DecodeError, Pos};
+use bcder::{Integer, Mode, Tag};
+use bytes::Bytes;
 use pkcs8::der::DateTime;
 
-pub(crate) const BOOLEAN: u8 = 0x01;
-pub(crate) const INTEGER: u8 = 0x02;
-pub(crate) const BIT_STRING: u8 = 0x03;
-pub(crate) const OCTET_STRING: u8 = 0x04;
-pub(crate) const OID: u8 = 0x06;
-pub(crate) const UTF8_STRING: u8 = 0x0c;
-pub(crate) const IA5_STRING: u8 = 0x16;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
-pub(crate) const SEQUENCE: u8 = 0x30;
-pub(crate) const SET: u8 = 0x31;
+/// The unread members of a constructed value.
+pub(crate) type Reader<'a> = decode::Constructed<'a, BytesSource>;
+pub(crate) type Content<'a> = decode::Content<'a, BytesSource>;
+pub(crate) type Primitive<'a> = decode::Primitive<'a, BytesSource>;
+pub(crate) type Result<T> = std::result::Result<T, DecodeError<Infallible>>;
 
-/// Returns the ASN.1 context-specific tag `[number]` for a primitive value.
-pub(crate) const fn primitive(number: u8) -> u8 {
-    0x80 | number
+/// How many levels of constructed segments OpenSSL allows inside a string.
+const STRING_DEPTH_MAX: usize = 5;
+
+/// Decodes the start of `bytes` with `read`, and ignores the rest.
+pub(crate) fn parse<T>(bytes: &[u8], read: impl FnOnce(&mut Reader) -> Result<T>) -> Option<T> {
+    Mode::Ber.decode(BytesSource::new(Bytes::copy_from_slice(bytes)), read).ok()
 }
 
-/// Returns the ASN.1 context-specific tag `[number]` for a value that contains other values.
-pub(crate) const fn constructed(number: u8) -> u8 {
-    0xa0 | number
+/// Splits `bytes` after the first value.
+pub(crate) fn split_first(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    bytes.split_at_checked(parse(bytes, |input| input.capture_one())?.len())
 }
 
-/// A parser for a series of DER values. Holds the unread bytes.
-#[derive(Clone, Copy)]
-pub(crate) struct Reader<'a>(pub &'a [u8]);
+/// Whether `bytes` is exactly one value.
+pub(crate) fn is_one_value(bytes: &[u8]) -> bool {
+    split_first(bytes).is_some_and(|(_, rest)| rest.is_empty())
+}
 
-impl<'a> Reader<'a> {
-    /// Reads the next DER value, and returns its tag and content. Consumes nothing if it fails.
-    pub fn any(&mut self) -> Option<(u8, &'a [u8])> {
-        let [tag, first, rest @ ..] = self.0 else { return None };
-        let (length, rest) = match first {
-            // Certificates have no multi-byte tags.
-            _ if tag & 0x1f == 0x1f => return None,
-            0..=0x7f => (usize::from(*first), rest),
-            0x81..=0x84 => {
-                let (length, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
-                (length.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)), rest)
-            }
-            _ => return None,
-        };
-        let (content, rest) = rest.split_at_checked(length)?;
-        self.0 = rest;
-        Some((*tag, content))
+pub(crate) fn malformed() -> DecodeError<Infallible> {
+    DecodeError::content("malformed value", Pos::default())
+}
+
+pub(crate) fn require(is_valid: bool) -> Result<()> {
+    if is_valid { Ok(()) } else { Err(malformed()) }
+}
+
+/// Reads consecutive SEQUENCE values, passing the fields of each to `read`.
+pub(crate) fn sequences<T>(
+    list: &mut Reader,
+    read: fn(&mut Reader) -> Result<T>,
+) -> Result<Vec<T>> {
+    let mut values = Vec::new();
+    while let Some(value) = list.take_opt_sequence(read)? {
+        values.push(value);
     }
+    Ok(values)
+}
 
-    /// Reads the next DER value and returns its content, if it has this tag. Consumes nothing
-    /// otherwise, so it also reads optional fields.
-    pub fn take(&mut self, tag: u8) -> Option<&'a [u8]> {
-        (self.0.first() == Some(&tag)).then(|| self.any())?.map(|(_, content)| content)
+/// Reads the content of a primitive value, if the next value has this tag. `rules` is its universal
+/// type, which differs from `tag` in a field with an implicit tag.
+pub(crate) fn optional(fields: &mut Reader, tag: Tag, rules: Tag) -> Result<Option<Vec<u8>>> {
+    fields.take_opt_primitive_if(tag, |value| checked(rules, value))
+}
+
+/// Reads the content of a primitive value of this universal type.
+pub(crate) fn required(fields: &mut Reader, tag: Tag) -> Result<Vec<u8>> {
+    optional(fields, tag, tag)?.ok_or_else(malformed)
+}
+
+/// Returns the content of `value` if it is valid for the type `tag`. Like OpenSSL, this checks no
+/// character sets, and clears the unused bits of a BIT STRING, which its first byte counts.
+pub(crate) fn checked(tag: Tag, value: &mut Primitive) -> Result<Vec<u8>> {
+    if matches!(tag, Tag::INTEGER | Tag::ENUMERATED) {
+        return Ok(Integer::from_primitive(value)?.as_slice().to_vec());
     }
-
-    /// Reads the next DER value if it has this tag, like [`Reader::take`], but returns it with its
-    /// tag and length.
-    pub fn take_encoded(&mut self, tag: u8) -> Option<&'a [u8]> {
-        let before = self.0;
-        self.take(tag)?;
-        Some(&before[..before.len() - self.0.len()])
+    let mut content = value.take_all()?.to_vec();
+    require(match tag {
+        Tag::BOOLEAN => content.len() == 1,
+        Tag::BIT_STRING => content.first().is_some_and(|unused| *unused < 8),
+        Tag::NULL => content.is_empty(),
+        Tag::OID => dotted(&content).is_some(),
+        Tag::BMP_STRING => content.len().is_multiple_of(2),
+        Tag::UNIVERSAL_STRING => content.len().is_multiple_of(4),
+        Tag::SEQUENCE | Tag::SET => false,
+        _ => true,
+    })?;
+    if let (Tag::BIT_STRING, [unused, .., last]) = (tag, &mut content[..]) {
+        *last &= u8::MAX << *unused;
     }
+    Ok(content)
+}
 
-    pub fn enter(&mut self, tag: u8) -> Option<Reader<'a>> {
-        self.take(tag).map(Reader)
+/// Validates and skips a value of type ANY. Like OpenSSL, this does not check its members' types.
+pub(crate) fn skip_any(tag: Tag, content: &mut Content) -> Result<()> {
+    // OpenSSL would read a padded tag as the type with that number.
+    require(tag.encoded_len() == 1)?;
+    if content.is_primitive() {
+        return checked(tag, content.as_primitive()?).map(drop);
     }
-
-    /// Reads all remaining DER values with `read`, which must consume input or fail.
-    pub fn all<T>(mut self, mut read: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
-        let mut values = Vec::new();
-        while !self.0.is_empty() {
-            values.push(read(&mut self)?);
+    let depth_max = match tag {
+        Tag::BOOLEAN | Tag::INTEGER | Tag::ENUMERATED | Tag::NULL | Tag::OID => {
+            return Err(malformed());
         }
-        Some(values)
-    }
-
-    /// Returns `None` if any DER input is left unread.
-    pub fn end(self) -> Option<()> {
-        self.0.is_empty().then_some(())
-    }
-
-    /// Reads an optional DER BOOLEAN. Returns `false` if it is absent, and `None` if it is
-    /// malformed.
-    pub fn flag(&mut self) -> Option<bool> {
-        match self.take(BOOLEAN) {
-            None => Some(false),
-            Some([value]) => Some(*value != 0),
-            Some(_) => None,
+        // These could be validated only after joining their segments.
+        Tag::BIT_STRING | Tag::BMP_STRING | Tag::UNIVERSAL_STRING => return Err(malformed()),
+        _ if matches!(tag, Tag::SEQUENCE | Tag::SET) || !tag.is_universal() => usize::MAX,
+        _ => STRING_DEPTH_MAX,
+    };
+    let check_depth = |_: Tag, is_constructed: bool, depth: usize| {
+        if is_constructed && depth >= depth_max {
+            return Err(ContentError::from_static("nested too deeply"));
         }
-    }
+        Ok(())
+    };
+    let members = content.as_constructed()?;
+    while members.skip_opt(check_depth)?.is_some() {}
+    Ok(())
+}
 
-    /// Reads an object identifier, and returns it in dotted form.
-    pub fn oid(&mut self) -> Option<String> {
-        dotted(self.take(OID)?)
-    }
+/// Reads an object identifier, and returns it in dotted form.
+pub(crate) fn oid(fields: &mut Reader) -> Result<String> {
+    optional_oid(fields)?.ok_or_else(malformed)
+}
 
-    /// Reads an ASN.1 UTCTime or GeneralizedTime as seconds since the Unix epoch; earlier times
-    /// give 0. Source: RFC 5280 section 4.1.2.5.
-    pub fn time_s(&mut self) -> Option<u64> {
-        let (tag, [digits @ .., b'Z']) = self.any()? else { return None };
-        let pairs = digits.chunks(2).map(|pair| match pair {
-            [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => Some((tens - b'0') * 10 + (ones - b'0')),
-            _ => None,
-        });
-        let pairs: Vec<u8> = pairs.collect::<Option<_>>()?;
-        let (century, rest) = match (tag, &pairs[..]) {
-            (UTC_TIME, all @ [year, ..]) => (if *year < 50 { 20 } else { 19 }, all),
-            (GENERALIZED_TIME, [century, rest @ ..]) => (*century, rest),
-            _ => return None,
-        };
-        let [year, month, day, hour, minute, second] = rest.try_into().ok()?;
-        match u16::from(century) * 100 + u16::from(year) {
-            ..1970 => Some(0),
-            year => {
-                let time = DateTime::new(year, month, day, hour, minute, second).ok()?;
-                Some(time.unix_duration().as_secs())
-            }
-        }
+/// Reads consecutive object identifiers.
+pub(crate) fn oids(list: &mut Reader) -> Result<Vec<String>> {
+    std::iter::from_fn(|| optional_oid(list).transpose()).collect()
+}
+
+fn optional_oid(fields: &mut Reader) -> Result<Option<String>> {
+    fields.take_opt_primitive_if(Tag::OID, |value| dotted(&value.take_all()?).ok_or_else(malformed))
+}
+
+/// Reads a UTCTime or GeneralizedTime as seconds since the Unix epoch; earlier times give 0.
+/// Source: RFC 5280 section 4.1.2.5.
+pub(crate) fn time_s(fields: &mut Reader) -> Result<u64> {
+    fields.take_primitive(|tag, value| parse_time_s(tag, &value.take_all()?).ok_or_else(malformed))
+}
+
+fn parse_time_s(tag: Tag, text: &[u8]) -> Option<u64> {
+    let pairs = text.strip_suffix(b"Z")?.chunks(2).map(|pair| match pair {
+        [tens @ b'0'..=b'9', ones @ b'0'..=b'9'] => Some((tens - b'0') * 10 + (ones - b'0')),
+        _ => None,
+    });
+    let pairs: Vec<u8> = pairs.collect::<Option<_>>()?;
+    let (century, rest) = match (tag, &pairs[..]) {
+        (Tag::UTC_TIME, all @ [year, ..]) => (if *year < 50 { 20 } else { 19 }, all),
+        (Tag::GENERALIZED_TIME, [century, rest @ ..]) => (*century, rest),
+        _ => return None,
+    };
+    let [year, month, day, hour, minute, second]: [u8; 6] = rest.try_into().ok()?;
+    let time_in = |year| DateTime::new(year, month, day, hour, minute, second).ok();
+    match u16::from(century) * 100 + u16::from(year) {
+        // `DateTime` starts in 1970, but the calendar repeats every 400 years.
+        year @ ..1970 => time_in(year + 2000).map(|_| 0),
+        year => Some(time_in(year)?.unix_duration().as_secs()),
     }
 }
 
-/// Converts the content bytes of an object identifier to dotted form.
+/// Converts the content bytes of an object identifier to dotted form. `bcder` accepts padded arcs
+/// and prints only 32 bits of each, so an unknown identifier could pass for a known one.
 pub(crate) fn dotted(content: &[u8]) -> Option<String> {
     content.last().filter(|last| **last < 0x80)?;
     let mut arcs = content.split_inclusive(|byte| *byte < 0x80).map(|digits| {
@@ -139,19 +174,15 @@ pub(crate) fn dotted(content: &[u8]) -> Option<String> {
 /// Decodes the content of a non-negative INTEGER, saturating at `usize::MAX`.
 pub(crate) fn unsigned(content: &[u8]) -> Option<usize> {
     let add = |sum: usize, byte: &u8| sum.saturating_mul(256).saturating_add(usize::from(*byte));
-    (is_minimal_integer(content) && content[0] < 0x80).then(|| content.iter().fold(0, add))
+    (*content.first()? < 0x80).then(|| content.iter().fold(0, add))
 }
 
-pub(crate) fn is_minimal_integer(content: &[u8]) -> bool {
-    !matches!(content, [] | [0, 0..=0x7f, ..] | [0xff, 0x80..=0xff, ..])
-}
-
-/// Encodes one value in DER.
-pub(crate) fn encode(tag: u8, content: &[u8]) -> Vec<u8> {
-    let length = content.len().to_be_bytes();
-    let length = &length[content.len().leading_zeros() as usize / 8..];
-    match content.len() {
-        short @ ..0x80 => [&[tag, short as u8], content].concat(),
-        _ => [&[tag, 0x80 | length.len() as u8], length, content].concat(),
-    }
+/// Encodes one value of a universal type in DER.
+pub(crate) fn encode(tag: Tag, content: &[u8]) -> Vec<u8> {
+    let mut encoded = Vec::new();
+    let is_constructed = matches!(tag, Tag::SEQUENCE | Tag::SET);
+    bcder::encode::write_header(&mut encoded, tag, is_constructed, content.len())
+        .expect("writing to a vector cannot fail");
+    encoded.extend_from_slice(content);
+    encoded
 }

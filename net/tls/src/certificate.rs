@@ -1,5 +1,6 @@
 //! Parses the fields of an X.509 certificate that this crate uses. Source: RFC 5280 section 4.
 
+mod algorithm;
 mod extensions;
 mod general_name;
 mod key;
@@ -7,14 +8,14 @@ mod name;
 
 use std::net::IpAddr;
 
+use bcder::Tag;
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm};
 
 pub(crate) use self::extensions::{Extensions, NameConstraints, key_usage, netscape_type};
 pub(crate) use self::general_name::GeneralName;
 pub(crate) use self::key::{KeyType, PublicKey};
 pub(crate) use self::name::Name;
-use crate::asn1::{self, BIT_STRING, INTEGER, OCTET_STRING, Reader, SEQUENCE, UTF8_STRING};
-use crate::asn1::{constructed, primitive};
+use crate::asn1::{self, Reader, Result};
 
 pub(crate) type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
 
@@ -62,37 +63,37 @@ impl Certificate {
     /// unusable.
     pub(crate) fn parse(der: CertificateDer) -> Option<Certificate> {
         let [signed, ..] = signed_parts(&der)?;
-        let mut fields = Reader(signed).enter(SEQUENCE)?;
-        let version = match fields.enter(constructed(0)) {
-            Some(mut version) => asn1::unsigned(version.take(INTEGER)?)?,
-            None => 0,
-        };
-        let serial = fields.take(INTEGER).filter(|it| asn1::is_minimal_integer(it))?.to_vec();
-        let signature_algorithm = fields.take(SEQUENCE)?;
-        let issuer = Name::read(&mut fields)?;
-        let mut validity = fields.enter(SEQUENCE)?;
-        let (not_before_s, not_after_s) = (validity.time_s()?, validity.time_s()?);
-        validity.end()?;
-        let subject = Name::read(&mut fields)?;
-        let key = PublicKey::read(&mut fields)?;
-        let _unique_ids = (fields.take(primitive(1)), fields.take(primitive(2)));
-        let extensions = match fields.enter(constructed(3)) {
-            Some(mut list) => Extensions::read(&mut list)?,
-            None => Extensions::default(),
-        };
-        fields.end()?;
-        Some(Certificate {
-            is_version_1: version == 0,
+        let der = der.into_owned();
+        asn1::parse(&signed, |input| input.take_sequence(|fields| Certificate::read(fields, der)))
+    }
+
+    /// Reads the fields of the signed part of `der`.
+    fn read(fields: &mut Reader, der: CertificateDer<'static>) -> Result<Certificate> {
+        let version =
+            fields.take_opt_constructed_if(Tag::CTX_0, |it| asn1::required(it, Tag::INTEGER))?;
+        let serial = asn1::required(fields, Tag::INTEGER)?;
+        let signature_algorithm = algorithm::read(fields)?;
+        let issuer = Name::read(fields)?;
+        let (not_before_s, not_after_s) =
+            fields.take_sequence(|it| Ok((asn1::time_s(it)?, asn1::time_s(it)?)))?;
+        let subject = Name::read(fields)?;
+        let key = PublicKey::read(fields)?;
+        for unique_id in [Tag::CTX_1, Tag::CTX_2] {
+            asn1::optional(fields, unique_id, Tag::BIT_STRING)?;
+        }
+        let extensions = fields.take_opt_constructed_if(Tag::CTX_3, Extensions::read)?;
+        Ok(Certificate {
+            is_version_1: version.is_none_or(|it| it == [0]),
             serial,
             issuer,
             subject,
             not_before_s,
             not_after_s,
             key,
-            extensions: Box::new(extensions),
+            extensions: Box::new(extensions.unwrap_or_default()),
             trust_settings: TrustSettings::default(),
-            signature_algorithm: signature_algorithm.to_vec(),
-            der: der.into_owned(),
+            signature_algorithm,
+            der,
         })
     }
 
@@ -100,21 +101,13 @@ impl Certificate {
     /// followed by the purposes for which OpenSSL should trust or reject it. Returns `None` if it
     /// is malformed.
     pub(crate) fn parse_with_trust_settings(bytes: &[u8]) -> Option<Certificate> {
-        let mut input = Reader(bytes);
-        let mut certificate = Certificate::parse(input.take_encoded(SEQUENCE)?.into())?;
-        if let Some(mut fields) = input.enter(SEQUENCE) {
-            let settings = &mut certificate.trust_settings;
-            if let Some(purposes) = fields.enter(SEQUENCE) {
-                settings.trusted = Some(purposes.all(Reader::oid)?);
-            }
-            if let Some(purposes) = fields.enter(constructed(0)) {
-                settings.rejected = purposes.all(Reader::oid)?;
-            }
-            let _alias_key_id_other =
-                [UTF8_STRING, OCTET_STRING, constructed(1)].map(|tag| fields.take(tag));
-            fields.end()?;
+        let (der, settings) = asn1::split_first(bytes)?;
+        let mut certificate = Certificate::parse(der.into())?;
+        if !settings.is_empty() {
+            let parsed = asn1::parse(settings, |input| input.take_sequence(TrustSettings::read));
+            certificate.trust_settings = parsed.filter(|_| asn1::is_one_value(settings))?;
         }
-        input.end().map(|()| certificate)
+        Some(certificate)
     }
 
     /// Returns the subject's first common name.
@@ -187,20 +180,35 @@ impl Certificate {
     }
 
     pub(crate) fn is_signed_by(&self, issuer: &Certificate, algorithms: Algorithms) -> bool {
+        let Some([signed, algorithm, signature]) = signed_parts(&self.der) else { return false };
         // The first byte of a BIT STRING counts its unused bits.
-        let Some([signed, algorithm, [0, signature @ ..]]) = signed_parts(&self.der) else {
-            return false;
-        };
+        let [0, signature @ ..] = &signature[..] else { return false };
         let mut named = algorithms.iter().filter(|it| *it.signature_alg_id() == *algorithm);
-        *algorithm == *self.signature_algorithm
-            && named.any(|algorithm| issuer.key.has_signed(signed, signature, *algorithm))
+        algorithm == self.signature_algorithm
+            && named.any(|algorithm| issuer.key.has_signed(&signed, signature, *algorithm))
+    }
+}
+
+impl TrustSettings {
+    fn read(fields: &mut Reader) -> Result<TrustSettings> {
+        let trusted = fields.take_opt_sequence(asn1::oids)?;
+        let rejected = fields.take_opt_constructed_if(Tag::CTX_0, asn1::oids)?.unwrap_or_default();
+        let _alias = asn1::optional(fields, Tag::UTF8_STRING, Tag::UTF8_STRING)?;
+        let _key_id = asn1::optional(fields, Tag::OCTET_STRING, Tag::OCTET_STRING)?;
+        fields.take_opt_constructed_if(Tag::CTX_1, |other| {
+            asn1::sequences(other, algorithm::skip_fields)
+        })?;
+        Ok(TrustSettings { trusted, rejected })
     }
 }
 
 /// Splits a DER certificate into the signed bytes, the signature algorithm and the signature.
-fn signed_parts(der: &[u8]) -> Option<[&[u8]; 3]> {
-    let mut input = Reader(der);
-    let mut fields = input.enter(SEQUENCE)?;
-    let parts = [fields.take_encoded(SEQUENCE)?, fields.take(SEQUENCE)?, fields.take(BIT_STRING)?];
-    fields.end().and(input.end()).map(|()| parts)
+fn signed_parts(der: &[u8]) -> Option<[Vec<u8>; 3]> {
+    asn1::parse(der, |input| {
+        asn1::require(asn1::is_one_value(der))?;
+        input.take_sequence(|fields| {
+            let signed = fields.capture_one()?.to_vec();
+            Ok([signed, algorithm::read(fields)?, asn1::required(fields, Tag::BIT_STRING)?])
+        })
+    })
 }

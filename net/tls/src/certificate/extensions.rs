@@ -1,10 +1,11 @@
 //! The extensions that OpenSSL evaluates when it verifies a TLS peer.
 //!
-//! Source: RFC 5280 section 4.2, x509v3_config(5).
+//! Source: RFC 5280 section 4.2, RFC 3779 sections 2.2.3 and 3.2.3, x509v3_config(5).
+
+use bcder::Tag;
 
 use super::{GeneralName, Name};
-use crate::asn1::{self, BIT_STRING, INTEGER, OCTET_STRING, Reader, SEQUENCE};
-use crate::asn1::{constructed, primitive};
+use crate::asn1::{self, Content, Reader, Result, malformed};
 
 /// Bits of `keyUsage`.
 pub(crate) mod key_usage {
@@ -91,13 +92,19 @@ const IGNORED: [&str; 5] = [
 ];
 
 impl Extensions {
-    pub fn read(input: &mut Reader) -> Option<Extensions> {
+    pub fn read(input: &mut Reader) -> Result<Extensions> {
+        let list = input.take_sequence(|list| {
+            asn1::sequences(list, |fields| {
+                let (oid, is_critical) =
+                    (asn1::oid(fields)?, fields.take_opt_bool()?.unwrap_or(false));
+                Ok((oid, is_critical, asn1::required(fields, Tag::OCTET_STRING)?))
+            })
+        })?;
         let mut found = Extensions::default();
         let mut seen = Vec::new();
-        input.enter(SEQUENCE)?.all(|input| {
-            let mut fields = input.enter(SEQUENCE)?;
-            let (oid, is_critical) = (fields.oid()?, fields.flag()?);
-            let is_understood = match found.read_value(&oid, fields.enter(OCTET_STRING)?) {
+        for (oid, is_critical, value) in list {
+            // OpenSSL also ignores bytes after the value.
+            let is_understood = match asn1::parse(&value, |value| found.read_value(&oid, value)) {
                 Some(false) => IGNORED.contains(&&*oid),
                 Some(true) if !seen.contains(&oid) => {
                     seen.push(oid.clone());
@@ -112,9 +119,8 @@ impl Extensions {
             if (is_critical && !is_understood) || oid == PROXY_CERTIFICATE {
                 found.unsupported = Some(oid);
             }
-            fields.end()
-        })?;
-        input.end().map(|()| found)
+        }
+        Ok(found)
     }
 
     /// Whether `keyUsage` is absent or has any of these bits.
@@ -123,104 +129,131 @@ impl Extensions {
     }
 
     /// Parses the value of the X.509 extension `oid` and stores it in `self`. Returns whether the
-    /// extension is known, or `None` if its value is malformed.
-    fn read_value(&mut self, oid: &str, mut value: Reader) -> Option<bool> {
+    /// extension is known.
+    fn read_value(&mut self, oid: &str, value: &mut Reader) -> Result<bool> {
         match oid {
-            BASIC_CONSTRAINTS => {
-                let mut fields = value.enter(SEQUENCE)?;
-                self.is_ca = Some(fields.flag()?);
-                if let Some(length) = fields.take(INTEGER) {
-                    self.path_length_max = Some(asn1::unsigned(length)?);
+            BASIC_CONSTRAINTS => value.take_sequence(|fields| {
+                self.is_ca = Some(fields.take_opt_bool()?.unwrap_or(false));
+                if let Some(length) = asn1::optional(fields, Tag::INTEGER, Tag::INTEGER)? {
+                    self.path_length_max = Some(asn1::unsigned(&length).ok_or_else(malformed)?);
                 }
-                fields.end()?;
+                Ok(())
+            })?,
+            KEY_USAGE => {
+                let bits = read_bits(value)?;
+                asn1::require(bits != 0)?;
+                self.key_usage = Some(bits);
             }
-            KEY_USAGE => self.key_usage = Some(read_bits(&mut value).filter(|bits| *bits != 0)?),
-            EXTENDED_KEY_USAGE => {
-                self.extended_key_usage = Some(value.enter(SEQUENCE)?.all(Reader::oid)?);
-            }
-            NETSCAPE_TYPE => self.netscape_type = Some(read_bits(&mut value)?),
-            SUBJECT_KEY_ID => self.key_id = Some(value.take(OCTET_STRING)?.to_vec()),
-            AUTHORITY_KEY_ID => self.authority_key = AuthorityKey::read(&mut value)?,
+            EXTENDED_KEY_USAGE => self.extended_key_usage = Some(value.take_sequence(asn1::oids)?),
+            NETSCAPE_TYPE => self.netscape_type = Some(read_bits(value)?),
+            SUBJECT_KEY_ID => self.key_id = Some(asn1::required(value, Tag::OCTET_STRING)?),
+            AUTHORITY_KEY_ID => self.authority_key = value.take_sequence(AuthorityKey::read)?,
             ALTERNATIVE_NAMES => {
-                self.alternative_names = value.enter(SEQUENCE)?.all(GeneralName::read)?;
+                self.alternative_names = value.take_sequence(GeneralName::read_all)?;
             }
             NAME_CONSTRAINTS => {
-                let mut fields = value.enter(SEQUENCE)?;
-                let permitted = optional_list(&mut fields, 0, Subtree::read)?;
-                let excluded = optional_list(&mut fields, 1, Subtree::read)?;
-                fields.end()?;
-                self.name_constraints = Some(NameConstraints { permitted, excluded });
+                self.name_constraints = Some(value.take_sequence(NameConstraints::read)?);
             }
+            // The content of these three is unused, but OpenSSL rejects it if it is malformed.
             CRL_DISTRIBUTION_POINTS => {
-                value.enter(SEQUENCE)?.all(skip_distribution_point)?;
+                value.take_sequence(|list| asn1::sequences(list, skip_distribution_point))?;
             }
-            IP_ADDRESS_BLOCKS | AS_NUMBERS => {
-                value.enter(SEQUENCE)?.all(Reader::any)?;
+            IP_ADDRESS_BLOCKS => {
+                value.take_sequence(|list| asn1::sequences(list, skip_address_family))?;
                 self.has_resources = true;
             }
-            _ => return Some(false),
+            AS_NUMBERS => {
+                value.take_sequence(skip_as_numbers)?;
+                self.has_resources = true;
+            }
+            _ => return Ok(false),
         }
-        Some(true)
+        Ok(true)
     }
 }
 
 impl AuthorityKey {
-    fn read(input: &mut Reader) -> Option<AuthorityKey> {
-        let mut fields = input.enter(SEQUENCE)?;
-        let id = fields.take(primitive(0)).map(<[u8]>::to_vec);
-        let names = optional_list(&mut fields, 1, GeneralName::read)?;
-        let issuer = names.into_iter().find_map(|name| match name {
+    fn read(fields: &mut Reader) -> Result<AuthorityKey> {
+        let id = asn1::optional(fields, Tag::CTX_0, Tag::OCTET_STRING)?;
+        let names = fields.take_opt_constructed_if(Tag::CTX_1, GeneralName::read_all)?;
+        let issuer = names.into_iter().flatten().find_map(|name| match name {
             GeneralName::Directory(name) => Some(name),
             _ => None,
         });
-        let serial = fields.take(primitive(2)).map(<[u8]>::to_vec);
-        fields.end().map(|()| AuthorityKey { id, issuer, serial })
+        let serial = asn1::optional(fields, Tag::CTX_2, Tag::INTEGER)?;
+        Ok(AuthorityKey { id, issuer, serial })
+    }
+}
+
+impl NameConstraints {
+    fn read(fields: &mut Reader) -> Result<NameConstraints> {
+        let mut subtrees =
+            |tag| fields.take_opt_constructed_if(tag, |list| asn1::sequences(list, Subtree::read));
+        let permitted = subtrees(Tag::CTX_0)?.unwrap_or_default();
+        let excluded = subtrees(Tag::CTX_1)?.unwrap_or_default();
+        Ok(NameConstraints { permitted, excluded })
     }
 }
 
 impl Subtree {
-    fn read(input: &mut Reader) -> Option<Subtree> {
-        let mut fields = input.enter(SEQUENCE)?;
-        let base = GeneralName::read(&mut fields)?;
-        let (minimum, maximum) = (fields.take(primitive(0)), fields.take(primitive(1)));
-        let has_bounds = minimum.is_some_and(|it| it != [0]) || maximum.is_some();
-        fields.end().map(|()| Subtree { base, has_bounds })
+    fn read(fields: &mut Reader) -> Result<Subtree> {
+        let base = fields.take_value(GeneralName::read)?;
+        let minimum = asn1::optional(fields, Tag::CTX_0, Tag::INTEGER)?;
+        let maximum = asn1::optional(fields, Tag::CTX_1, Tag::INTEGER)?;
+        Ok(Subtree { base, has_bounds: minimum.is_some_and(|it| it != [0]) || maximum.is_some() })
     }
-}
-
-/// Reads each member of the optional ASN.1 field `[number]` with `read`. Returns an empty list if
-/// the field is absent.
-fn optional_list<T>(
-    fields: &mut Reader,
-    number: u8,
-    read: fn(&mut Reader) -> Option<T>,
-) -> Option<Vec<T>> {
-    fields.enter(constructed(number)).map_or(Some(Vec::new()), |list| list.all(read))
 }
 
 /// Reads the first 16 bits of a BIT STRING, with the first bit as the most significant.
-fn read_bits(input: &mut Reader) -> Option<u16> {
-    match *input.take(BIT_STRING)? {
-        [] | [8..=u8::MAX, ..] => None,
-        [_] => Some(0),
-        [unused, only] => Some(u16::from_be_bytes([only & 0xff << unused, 0])),
-        [unused, first, last] => Some(u16::from_be_bytes([first, last & 0xff << unused])),
-        [_, first, second, ..] => Some(u16::from_be_bytes([first, second])),
-    }
+fn read_bits(input: &mut Reader) -> Result<u16> {
+    let content = asn1::required(input, Tag::BIT_STRING)?;
+    let byte = |at: usize| content.get(at).copied().unwrap_or(0);
+    Ok(u16::from_be_bytes([byte(1), byte(2)]))
 }
 
-/// Validates and skips a CRL distribution point. No CRL is read, but OpenSSL rejects a certificate
-/// in which one is malformed.
-fn skip_distribution_point(input: &mut Reader) -> Option<()> {
-    let mut fields = input.enter(SEQUENCE)?;
-    let name = fields.enter(constructed(0));
-    if let Some(mut name) = name {
-        if name.take(constructed(1)).is_none() {
-            name.enter(constructed(0))?.all(GeneralName::read)?;
-        }
-        name.end()?;
+fn skip_distribution_point(fields: &mut Reader) -> Result<()> {
+    let name = fields.take_opt_constructed_if(Tag::CTX_0, |name| {
+        name.take_constructed(|tag, members| match tag {
+            Tag::CTX_0 => GeneralName::read_all(members).map(drop),
+            Tag::CTX_1 => Name::default().append_relative(members),
+            _ => Err(malformed()),
+        })
+    })?;
+    let _reasons = asn1::optional(fields, Tag::CTX_1, Tag::BIT_STRING)?;
+    let issuers = fields.take_opt_constructed_if(Tag::CTX_2, GeneralName::read_all)?;
+    asn1::require(name.is_some() || issuers.is_some_and(|it| !it.is_empty()))
+}
+
+fn skip_address_family(fields: &mut Reader) -> Result<()> {
+    let _family = asn1::required(fields, Tag::OCTET_STRING)?;
+    skip_resources(fields, Tag::BIT_STRING)
+}
+
+fn skip_as_numbers(fields: &mut Reader) -> Result<()> {
+    for tag in [Tag::CTX_0, Tag::CTX_1] {
+        fields.take_opt_constructed_if(tag, |it| skip_resources(it, Tag::INTEGER))?;
     }
-    let _reasons = fields.take(primitive(1));
-    let issuers = optional_list(&mut fields, 2, GeneralName::read)?;
-    fields.end().filter(|()| name.is_some() || !issuers.is_empty())
+    Ok(())
+}
+
+/// Validates and skips RFC 3779 resources of the type `element`: either NULL, which inherits the
+/// issuer's, or a list of single values and ranges.
+fn skip_resources(input: &mut Reader, element: Tag) -> Result<()> {
+    if asn1::optional(input, Tag::NULL, Tag::NULL)?.is_some() {
+        return Ok(());
+    }
+    input.take_sequence(|list| {
+        while list.take_opt_value(|tag, content| skip_resource(tag, content, element))?.is_some() {}
+        Ok(())
+    })
+}
+
+fn skip_resource(tag: Tag, content: &mut Content, element: Tag) -> Result<()> {
+    if tag == element {
+        return asn1::skip_any(tag, content);
+    }
+    asn1::require(tag == Tag::SEQUENCE)?;
+    let range = content.as_constructed()?;
+    let _bounds = (asn1::required(range, element)?, asn1::required(range, element)?);
+    Ok(())
 }

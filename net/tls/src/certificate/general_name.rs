@@ -1,7 +1,9 @@
 //! An alternative name, or the base of a name constraint. Source: RFC 5280 section 4.2.1.6.
 
+use bcder::Tag;
+
 use super::Name;
-use crate::asn1::{self, Reader, constructed};
+use crate::asn1::{self, Content, Reader, Result, malformed};
 
 #[derive(Clone, Debug)]
 pub(crate) enum GeneralName {
@@ -14,32 +16,54 @@ pub(crate) enum GeneralName {
     /// An X.509 `otherName`, with the object identifier of its type.
     Other(String),
     /// An X.400 address, an EDI party or a registered ID, with its tag.
-    Opaque(u8),
+    Opaque(Tag),
 }
 
 impl GeneralName {
-    pub fn read(input: &mut Reader) -> Option<GeneralName> {
-        let (tag, content) = input.any()?;
-        let mut fields = Reader(content);
-        let name = match tag {
-            0xa0 => {
-                let oid = fields.oid()?;
-                fields.enter(constructed(0))?.any()?;
-                GeneralName::Other(oid)
-            }
-            0xa4 => GeneralName::Directory(Name::read(&mut fields)?),
-            0x81 => return Some(GeneralName::Email(content.to_vec())),
-            0x82 => return Some(GeneralName::Dns(content.to_vec())),
-            0x86 => return Some(GeneralName::Uri(content.to_vec())),
-            0x87 => return Some(GeneralName::Ip(content.to_vec())),
-            0xa3 => return Some(GeneralName::Opaque(tag)),
-            0xa5 => {
-                let _assigner = fields.take(constructed(0));
-                fields.take(constructed(1)).map(|_party| GeneralName::Opaque(tag))?
-            }
-            0x88 => return asn1::dotted(content).map(|_| GeneralName::Opaque(tag)),
-            _ => return None,
-        };
-        fields.end().map(|()| name)
+    /// Reads all remaining members of `list`.
+    pub fn read_all(list: &mut Reader) -> Result<Vec<GeneralName>> {
+        std::iter::from_fn(|| list.take_opt_value(GeneralName::read).transpose()).collect()
     }
+
+    pub fn read(tag: Tag, content: &mut Content) -> Result<GeneralName> {
+        asn1::require(tag.is_context_specific() && tag.encoded_len() == 1)?;
+        if content.is_primitive() {
+            let bytes = content.as_primitive()?.take_all()?.to_vec();
+            return match tag.number() {
+                1 => Ok(GeneralName::Email(bytes)),
+                2 => Ok(GeneralName::Dns(bytes)),
+                6 => Ok(GeneralName::Uri(bytes)),
+                7 => Ok(GeneralName::Ip(bytes)),
+                8 if asn1::dotted(&bytes).is_some() => Ok(GeneralName::Opaque(tag)),
+                _ => Err(malformed()),
+            };
+        }
+        let fields = content.as_constructed()?;
+        match tag.number() {
+            0 => {
+                let oid = asn1::oid(fields)?;
+                fields.take_constructed_if(Tag::CTX_0, |it| it.take_value(asn1::skip_any))?;
+                Ok(GeneralName::Other(oid))
+            }
+            3 => fields.skip_all().map(|()| GeneralName::Opaque(tag)),
+            4 => Name::read(fields).map(GeneralName::Directory),
+            5 => {
+                fields.take_opt_constructed_if(Tag::CTX_0, skip_directory_string)?;
+                fields.take_constructed_if(Tag::CTX_1, skip_directory_string)?;
+                Ok(GeneralName::Opaque(tag))
+            }
+            _ => Err(malformed()),
+        }
+    }
+}
+
+fn skip_directory_string(input: &mut Reader) -> Result<()> {
+    input.take_value(|tag, content| match tag {
+        Tag::UTF8_STRING
+        | Tag::PRINTABLE_STRING
+        | Tag::TELETEX_STRING
+        | Tag::BMP_STRING
+        | Tag::UNIVERSAL_STRING => asn1::skip_any(tag, content),
+        _ => Err(malformed()),
+    })
 }

@@ -1,9 +1,10 @@
 //! The public key of a certificate. Source: RFC 5280 section 4.1.2.7.
 
+use bcder::Tag;
 use rustls::pki_types::{SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer};
 
-use super::Algorithms;
-use crate::asn1::{BIT_STRING, INTEGER, Reader, SEQUENCE};
+use super::{Algorithms, algorithm};
+use crate::asn1::{self, Reader, Result, malformed};
 
 #[derive(Debug)]
 pub(crate) struct PublicKey {
@@ -24,12 +25,16 @@ pub(crate) enum KeyType {
 }
 
 impl PublicKey {
-    pub fn read(input: &mut Reader) -> Option<PublicKey> {
-        let info = input.take_encoded(SEQUENCE)?;
-        let mut fields = Reader(info).enter(SEQUENCE)?;
-        let algorithm = fields.take(SEQUENCE)?.to_vec();
-        let bytes = fields.take(BIT_STRING)?.strip_prefix(&[0])?.to_vec();
-        fields.end().map(|()| PublicKey { info: info.to_vec().into(), algorithm, bytes })
+    pub fn read(input: &mut Reader) -> Result<PublicKey> {
+        let info = input.capture_one()?.to_vec();
+        let parts = asn1::parse(&info, |input| {
+            input.take_sequence(|it| {
+                Ok((algorithm::read(it)?, asn1::required(it, Tag::BIT_STRING)?))
+            })
+        });
+        let (algorithm, bits) = parts.ok_or_else(malformed)?;
+        let bytes = bits.strip_prefix(&[0]).ok_or_else(malformed)?.to_vec();
+        Ok(PublicKey { info: info.into(), algorithm, bytes })
     }
 
     pub fn key_type(&self) -> Option<KeyType> {
@@ -55,7 +60,12 @@ impl PublicKey {
     }
 
     fn modulus_bits(&self) -> Option<usize> {
-        let modulus = Reader(&self.bytes).enter(SEQUENCE)?.take(INTEGER)?;
+        let modulus = asn1::parse(&self.bytes, |input| {
+            input.take_sequence(|fields| {
+                let modulus = asn1::required(fields, Tag::INTEGER)?;
+                fields.skip_all().map(|()| modulus)
+            })
+        })?;
         Some(modulus.len() * 8 - modulus.first()?.leading_zeros() as usize)
     }
 }
@@ -64,7 +74,7 @@ impl KeyType {
     /// Returns the key type for `identifier`, the content of the AlgorithmIdentifier of a key or a
     /// signature.
     pub fn of_algorithm(identifier: &[u8]) -> Option<KeyType> {
-        let oid = Reader(identifier).oid()?;
+        let oid = asn1::parse(identifier, asn1::oid)?;
         Some(match oid.rsplit_once('.')? {
             ("1.2.840.113549.1.1", _) | ("1.3.14.3.2", "29") => KeyType::Rsa,
             ("1.2.840.10045.2" | "1.2.840.10045.4" | "1.2.840.10045.4.3", _) => KeyType::Ec,

@@ -3,21 +3,16 @@
 
 use std::fmt;
 
+use bcder::Tag;
 use ringfort_sort::ColdSort;
 use sha1::{Digest, Sha1};
 
-use crate::asn1::{self, BIT_STRING, IA5_STRING, OID, Reader, SEQUENCE, SET, UTF8_STRING};
-
-const NUMERIC_STRING: u8 = 0x12;
-const PRINTABLE_STRING: u8 = 0x13;
-const TELETEX_STRING: u8 = 0x14;
-const UNIVERSAL_STRING: u8 = 0x1c;
-const BMP_STRING: u8 = 0x1e;
+use crate::asn1::{self, Reader, Result, malformed};
 
 const COMMON_NAME: &str = "2.5.4.3";
 const EMAIL_ADDRESS: &str = "1.2.840.113549.1.9.1";
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Name {
     attributes: Vec<Attribute>,
     /// The components of an X.509 distinguished name in DER, one after the other, with every string
@@ -28,22 +23,31 @@ pub(crate) struct Name {
 #[derive(Clone, Debug)]
 struct Attribute {
     oid: String,
-    tag: u8,
+    tag: Tag,
     /// The value of an X.509 name attribute, or `None` if it is not text.
     text: Option<String>,
 }
 
 impl Name {
-    pub fn read(input: &mut Reader) -> Option<Name> {
-        let mut attributes = Vec::new();
-        let relative_names = input.enter(SEQUENCE)?.all(|input| {
-            let members = input.enter(SET)?.all(Attribute::read)?;
+    pub fn read(input: &mut Reader) -> Result<Name> {
+        input.take_sequence(|list| {
+            let mut name = Name::default();
+            while list.take_opt_set(|members| name.append_relative(members))?.is_some() {}
+            Ok(name)
+        })
+    }
+
+    /// Reads the members of one relative distinguished name (RDN), and appends it to this name.
+    pub fn append_relative(&mut self, members: &mut Reader) -> Result<()> {
+        let members = asn1::sequences(members, Attribute::read)?;
+        // OpenSSL ignores an empty RDN. Keeping it would let a name escape an excluded subtree.
+        if !members.is_empty() {
             let (members, mut encoded): (Vec<_>, Vec<_>) = members.into_iter().unzip();
-            attributes.extend(members);
+            self.attributes.extend(members);
             encoded.cold_sort();
-            Some(asn1::encode(SET, &encoded.concat()))
-        })?;
-        Some(Name { attributes, canonical: relative_names.concat() })
+            self.canonical.extend(asn1::encode(Tag::SET, &encoded.concat()));
+        }
+        Ok(())
     }
 
     pub fn is_empty(&self) -> bool {
@@ -64,7 +68,7 @@ impl Name {
     /// a value that is not an IA5String.
     pub fn email_addresses(&self) -> impl Iterator<Item = Option<&str>> {
         let addresses = self.attributes.iter().filter(|it| it.oid == EMAIL_ADDRESS);
-        addresses.map(|it| it.text.as_deref().filter(|_| it.tag == IA5_STRING))
+        addresses.map(|it| it.text.as_deref().filter(|_| it.tag == Tag::IA5_STRING))
     }
 
     /// Returns the name's hash as `openssl x509 -hash` prints it.
@@ -94,30 +98,33 @@ impl fmt::Display for Name {
 impl Attribute {
     /// Reads one attribute of an X.509 distinguished name, and returns it with its canonical
     /// encoding.
-    fn read(input: &mut Reader) -> Option<(Attribute, Vec<u8>)> {
-        let mut fields = input.enter(SEQUENCE)?;
-        let oid = fields.take_encoded(OID)?;
-        let (tag, content) = fields.any()?;
-        fields.end()?;
+    fn read(fields: &mut Reader) -> Result<(Attribute, Vec<u8>)> {
+        let oid = asn1::required(fields, Tag::OID)?;
+        let (tag, content) = fields.take_value(|tag, content| match tag {
+            Tag::SEQUENCE => Ok((tag, content.as_constructed()?.capture_all()?.to_vec())),
+            _ => Ok((tag, asn1::checked(tag, content.as_primitive()?)?)),
+        })?;
         let text = match tag {
-            BIT_STRING | SEQUENCE => None,
-            _ => Some(decode(tag, content)?),
+            Tag::BIT_STRING | Tag::SEQUENCE => None,
+            _ => Some(decode(tag, &content).ok_or_else(malformed)?),
         };
-        let value = match text.as_ref().filter(|_| tag != NUMERIC_STRING) {
-            Some(text) => asn1::encode(UTF8_STRING, normalize(text).as_bytes()),
-            None => asn1::encode(tag, content),
+        let value = match text.as_ref().filter(|_| tag != Tag::NUMERIC_STRING) {
+            Some(text) => asn1::encode(Tag::UTF8_STRING, normalize(text).as_bytes()),
+            None => asn1::encode(tag, &content),
         };
-        let canonical = asn1::encode(SEQUENCE, &[oid, &value].concat());
-        Some((Attribute { oid: Reader(oid).oid()?, tag, text }, canonical))
+        let canonical =
+            asn1::encode(Tag::SEQUENCE, &[asn1::encode(Tag::OID, &oid), value].concat());
+        let oid = asn1::dotted(&oid).ok_or_else(malformed)?;
+        Ok((Attribute { oid, tag, text }, canonical))
     }
 }
 
-fn decode(tag: u8, content: &[u8]) -> Option<String> {
+fn decode(tag: Tag, content: &[u8]) -> Option<String> {
     let width = match tag {
-        UTF8_STRING => return String::from_utf8(content.to_vec()).ok(),
-        NUMERIC_STRING | PRINTABLE_STRING | TELETEX_STRING | IA5_STRING => 1,
-        BMP_STRING => 2,
-        UNIVERSAL_STRING => 4,
+        Tag::UTF8_STRING => return String::from_utf8(content.to_vec()).ok(),
+        Tag::NUMERIC_STRING | Tag::PRINTABLE_STRING | Tag::TELETEX_STRING | Tag::IA5_STRING => 1,
+        Tag::BMP_STRING => 2,
+        Tag::UNIVERSAL_STRING => 4,
         _ => return None,
     };
     let characters = content.chunks(width).map(|bytes| {

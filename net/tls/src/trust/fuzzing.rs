@@ -6,15 +6,19 @@ use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::UnixTime;
 
 use super::{Purpose, Store, name_constraints};
-use crate::asn1::{Reader, SEQUENCE};
+use crate::asn1;
 use crate::certificate::Certificate;
 
 /// For fuzzing: parses consecutive DER certificates, leaf first, and verifies them with the last
 /// one as the trusted CA, discarding the result. Returns the number of certificates that parsed.
 pub fn inspect_certificates(bytes: &[u8], now: UnixTime) -> usize {
     black_box(Certificate::parse_with_trust_settings(bytes));
-    let mut input = Reader(bytes);
-    let next = || Certificate::parse(input.take_encoded(SEQUENCE)?.into());
+    let mut input = bytes;
+    let next = || {
+        let (der, rest) = asn1::split_first(input)?;
+        input = rest;
+        Certificate::parse(der.into())
+    };
     let mut certificates: Vec<_> = std::iter::from_fn(next).collect();
     let count = certificates.len();
     for it in &certificates {
