@@ -176,14 +176,16 @@ impl Certificate {
     }
 
     pub(crate) fn has_supported_signature(&self, algorithms: Algorithms) -> bool {
-        algorithms.iter().any(|it| *it.signature_alg_id() == *self.signature_algorithm)
+        let wanted = algorithm::normalize(&self.signature_algorithm);
+        algorithms.iter().any(|it| *it.signature_alg_id() == *wanted)
     }
 
     pub(crate) fn is_signed_by(&self, issuer: &Certificate, algorithms: Algorithms) -> bool {
         let Some([signed, algorithm, signature]) = signed_parts(&self.der) else { return false };
         // The first byte of a BIT STRING counts its unused bits.
         let [0, signature @ ..] = &signature[..] else { return false };
-        let mut named = algorithms.iter().filter(|it| *it.signature_alg_id() == *algorithm);
+        let wanted = algorithm::normalize(&self.signature_algorithm);
+        let mut named = algorithms.iter().filter(|it| *it.signature_alg_id() == *wanted);
         algorithm == self.signature_algorithm
             && named.any(|algorithm| issuer.key.has_signed(&signed, signature, *algorithm))
     }
