@@ -5,9 +5,14 @@ use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::{env, fs, process};
 
+use rustls::crypto::aws_lc_rs::sign::any_supported_type;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+
+use crate::private_key;
 use crate::{Context, Established, HandshakeProgress, Identity, PeerKind, TlsError, TlsOptions};
 
 /// A temporary directory of `NAME.crt` and `NAME.key` files. It is deleted on drop.
@@ -136,6 +141,16 @@ impl Drop for CertificateDirectory {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
+}
+
+/// Makes `context` present the DER certificates `chain` and sign with the PEM `key`, even if they
+/// are malformed or do not match.
+pub fn present(context: &mut Context, chain: &[Vec<u8>], key: &str) {
+    let key = any_supported_type(&private_key::parse(key, None).unwrap()).unwrap();
+    let chain = chain.iter().map(|der| der.clone().into()).collect();
+    let shown = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
+    Arc::make_mut(&mut context.outgoing).client_auth_cert_resolver = shown.clone();
+    Arc::make_mut(&mut context.for_clients).cert_resolver = shown;
 }
 
 /// Creates a stock rustls client on `socket`, which shares no record layer code with this crate. It

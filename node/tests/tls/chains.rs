@@ -3,6 +3,7 @@
 //! rejects, and rejects more only where `docs/tls.md` says so.
 
 mod comparison;
+mod encodings;
 mod hierarchy;
 mod named;
 mod random;

@@ -1,14 +1,13 @@
 //! Tests each kind of certificate in complete handshakes, as client and server, with TLS 1.2 and
 //! 1.3.
 
-use rustls::crypto::aws_lc_rs::{self, sign::any_supported_type};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::crypto::aws_lc_rs;
 
 use super::*;
 use crate::testing::{
-    AUTHORITY, CertificateDirectory, CertificateSpec, EXPIRED, USUAL, perform_handshake,
+    AUTHORITY, CertificateDirectory, CertificateSpec, EXPIRED, USUAL, perform_handshake, present,
 };
-use crate::{ClientAuth, Context, PeerKind, TlsOptions, files, private_key};
+use crate::{ClientAuth, Context, PeerKind, TlsOptions, files};
 
 const ACCEPTED: &str = "accepted";
 const UNKNOWN: &str = "not issued by a trusted CA";
@@ -143,15 +142,11 @@ fn extended_key_usage_restricts_the_side() {
 #[test]
 fn certificate_without_its_private_key_is_rejected() {
     let directory = CertificateDirectory::create();
-    let key = private_key::parse(&directory.text("client.key"), None).unwrap();
     for borrowed in ["node.crt", "ca.crt"] {
         let der =
             files::certificates_in_file(directory.path(borrowed).as_ref()).unwrap().remove(0).der;
-        let shown = CertifiedKey::new(vec![der], any_supported_type(&key).unwrap());
-        let shown = Arc::new(SingleCertAndKey::from(shown));
         let mut peer = directory.context("client");
-        Arc::make_mut(&mut peer.outgoing).client_auth_cert_resolver = shown.clone();
-        Arc::make_mut(&mut peer.for_clients).cert_resolver = shown;
+        present(&mut peer, &[der.to_vec()], &directory.text("client.key"));
         let verdicts = verdicts(&directory, &peer, "ca");
         assert!(verdicts.iter().all(|verdict| verdict.contains("handshake signature")));
     }

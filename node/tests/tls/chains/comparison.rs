@@ -61,16 +61,25 @@ impl Comparison {
     /// Whether Redis and Ringfort, in that order, accept the installed peer certificate when the
     /// peer acts as `side` and uses the TLS protocol `version`.
     pub fn verdicts(&self, side: Side, version: &str) -> [bool; 2] {
+        self.verdicts_on(&self.peer(version), side)
+    }
+
+    /// Returns a peer that presents the installed certificate and uses the TLS protocol `version`.
+    pub fn peer(&self, version: &str) -> Context {
         let peer = Context::load(TlsOptions {
             protocols: version.to_owned(),
             client_auth: ClientAuth::NotAsked,
             session_lifetime_s: 0,
             ..self.directory.options("peer")
         });
-        let peer = peer.unwrap();
+        peer.unwrap()
+    }
+
+    /// Whether Redis and Ringfort, in that order, accept `peer` when it acts as `side`.
+    pub fn verdicts_on(&self, peer: &Context, side: Side) -> [bool; 2] {
         [&self.redis, &self.ours].map(|verifier| match side {
-            Side::Client => answers(Client::connect(verifier.node.address()).with_tls(&peer)),
-            Side::Primary => verifier.accepts_primary(&peer),
+            Side::Client => answers(Client::connect(verifier.node.address()).with_tls(peer)),
+            Side::Primary => verifier.accepts_primary(peer),
         })
     }
 
