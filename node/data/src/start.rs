@@ -132,6 +132,10 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     code
 }
 
+const _: () = assert!(
+    ringfort_process::layout::DEFAULT_WORKERS_MAX <= ringfort_store::number_set::NUMBERS_MAX
+);
+
 /// Fails if `workers` exceeds the supported maximum. Startup and `ringfort check` both call this.
 pub fn validate_workers(workers: usize) -> Result<(), String> {
     let max = ringfort_store::number_set::NUMBERS_MAX;

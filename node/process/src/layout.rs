@@ -6,6 +6,9 @@ use ringfort_config::cgroup;
 
 use super::pinning::PinnedCpus;
 
+/// The most workers that are chosen automatically. A data node supports no more.
+pub const DEFAULT_WORKERS_MAX: usize = 256;
+
 /// The number of workers and their placement on CPUs.
 #[derive(Debug)]
 pub struct WorkerLayout {
@@ -23,18 +26,23 @@ pub struct WorkerLayout {
 /// quota available to the process. `configured` is the requested number of workers, or 0 for
 /// automatic.
 ///
-/// Fails if the CPU affinity of the process cannot be read.
+/// Fails if the CPUs cannot be counted.
 pub fn choose(configured: usize) -> io::Result<WorkerLayout> {
-    let cpus = ringfort_net::cpu::allowed_cpus()?;
-    let quota = cgroup::cpu_quota().filter(|quota| *quota < cpus.len() as f64);
-    let (workers, remark) = worker_count(configured, cpus.len(), quota);
+    // The affinity mask holds 1,024 CPUs. A larger machine rejects it, and gets unpinned workers.
+    let cpus = ringfort_net::cpu::allowed_cpus().unwrap_or_default();
+    let count = match cpus.len() {
+        0 => std::thread::available_parallelism()?.get(),
+        count => count,
+    };
+    let quota = cgroup::cpu_quota().filter(|quota| *quota < count as f64);
+    let (workers, remark) = worker_count(configured, count, quota);
     // Do not pin a single worker: it could not move away from other processes on its CPU. The same
     // applies under a CPU quota, which implies that the machine is shared.
     let pinned = match quota {
         None if workers > 1 => PinnedCpus::take(workers, &cpus),
         _ => PinnedCpus::default(),
     };
-    let is_crowded = workers as f64 > quota.unwrap_or(cpus.len() as f64);
+    let is_crowded = workers as f64 > quota.unwrap_or(count as f64);
     Ok(WorkerLayout { workers, pinned, is_crowded, remark })
 }
 
@@ -52,6 +60,9 @@ fn worker_count(configured: usize, cpus: usize, quota: Option<f64>) -> (usize, O
     let usable = quota.map_or(cpus, |quota| (quota as usize).max(1));
     let (workers, reason) = match (configured, usable) {
         (0, ..4) => (1, "one worker is fastest on fewer than 4 CPUs"),
+        (0, _) if usable - usable / 4 > DEFAULT_WORKERS_MAX => {
+            (DEFAULT_WORKERS_MAX, "this is the maximum")
+        }
         (0, _) => (usable - usable / 4, "a quarter of the CPUs is left for the system"),
         (workers, _) => {
             let remark = quota.filter(|quota| workers > 1 && workers as f64 > *quota).map(|quota| {
@@ -84,6 +95,10 @@ mod tests {
         check(0, 4, None, 3);
         check(0, 8, None, 6);
         check(0, 64, None, 48);
+        // Regression: the automatic count never exceeds what a data node supports.
+        check(0, 340, None, 255);
+        check(0, 342, None, 256);
+        check(0, 1024, Some(512.0), 256);
         check(2, 2, None, 2);
         check(3, 2, None, 3);
         // Regression: the automatic count follows the container's quota, not the machine's CPUs.
