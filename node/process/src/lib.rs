@@ -89,7 +89,8 @@ pub fn begin(loaded: &LoadedConfig, reserved_files: u64) -> Result<Process, io::
     let signals = Signals::watch().inspect_err(|error| {
         ringfort_server::warning!("Can't install signal handlers: {}", os_error_text(error));
     })?;
-    let maxclients = open_files::make_room(config.clients.maxclients, reserved_files)?;
+    open_files::reserve(reserved_files);
+    let maxclients = open_files::make_room(config.clients.maxclients)?;
     supervisor.loading();
     let pid_file = PidFile::write(&config.process.pidfile, background);
     // Resolve the path now, because CONFIG SET may change the working directory.
@@ -139,12 +140,6 @@ pub fn configure_log(config: &Config) {
 /// Changes the working directory to `dir`.
 pub fn enter_directory(config: &Config) -> io::Result<()> {
     std::env::set_current_dir(config.persistence.dir.as_path())
-}
-
-/// Raises the open file limit to `maxclients` plus `reserved_files`, the descriptors for other
-/// uses, if possible. Returns the number of clients that fit. Used by CONFIG SET.
-pub fn maxclients_possible(maxclients: u32, reserved_files: u64) -> io::Result<u32> {
-    open_files::make_room(maxclients, reserved_files)
 }
 
 impl Process {

@@ -1,13 +1,28 @@
 //! Raises the open file limit to fit `maxclients`, or lowers `maxclients` to fit the limit.
 
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use ringfort_server::os_error_text;
 use rlimit::Resource;
 
-/// Raises the open file limit to `maxclients` plus `reserved` if possible. Returns the number of
-/// clients that fit, or an error (already logged) if none fit.
-pub fn make_room(maxclients: u32, reserved: u64) -> io::Result<u32> {
+/// The soft limit that the process takes if the hard limit allows it. Connections to other nodes
+/// cannot all be counted in advance, and unused descriptors cost nothing. A hard limit may be a
+/// billion, which would stall a sentinel's script that closes every possible descriptor.
+const SOFT_LIMIT: u64 = 1 << 20;
+
+/// The number of descriptors that the role needs in addition to its clients.
+static RESERVED: AtomicU64 = AtomicU64::new(0);
+
+/// Sets the number of descriptors that every later [`make_room`] keeps from the clients.
+pub fn reserve(files: u64) {
+    RESERVED.store(files, Relaxed);
+}
+
+/// Raises the open file limit to at least `maxclients` plus the reserve if possible. Returns the
+/// number of clients that fit, or an error (already logged) if none fit.
+pub fn make_room(maxclients: u32) -> io::Result<u32> {
+    let reserved = RESERVED.load(Relaxed);
     let (soft, hard) = match Resource::NOFILE.get() {
         Ok(limits) => limits,
         Err(error) => {
@@ -20,29 +35,24 @@ pub fn make_room(maxclients: u32, reserved: u64) -> io::Result<u32> {
         }
     };
     let wanted = u64::from(maxclients) + reserved;
-    if soft >= wanted {
+    let target = wanted.max(hard.min(SOFT_LIMIT));
+    if soft >= target {
         return Ok(maxclients);
     }
     // Raising the hard limit requires privileges. Without them, raise the soft limit to the hard
     // limit.
-    let refusal = match Resource::NOFILE.set(wanted, hard.max(wanted)) {
+    let refusal = match Resource::NOFILE.set(target, hard.max(target)) {
         Ok(()) => {
             ringfort_server::notice!(
-                "Increased maximum number of open files to {wanted} (it was originally set to \
+                "Increased maximum number of open files to {target} (it was originally set to \
                  {soft})."
             );
             return Ok(maxclients);
         }
         Err(error) => os_error_text(&error),
     };
-    let reached = match Resource::NOFILE.set(hard.min(wanted), hard) {
-        Ok(()) => hard.min(wanted),
-        Err(_) => soft,
-    };
+    let reached = Resource::NOFILE.set(hard, hard).map_or(soft, |()| hard);
     if reached >= wanted {
-        ringfort_server::notice!(
-            "Increased maximum number of open files to {wanted} (it was originally set to {soft})."
-        );
         return Ok(maxclients);
     }
     if reached <= reserved {

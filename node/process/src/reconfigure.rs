@@ -211,13 +211,12 @@ fn apply(change: &ConfigChange) -> Result<(), SetError> {
     let failed = |name: &str, reason: String| could_not_apply(change, name, reason);
     if change.touches("maxclients") {
         let wanted = change.config.clients.maxclients;
-        let possible = crate::maxclients_possible(wanted, crate::FILES_RESERVED);
-        if !possible.is_ok_and(|possible| possible >= wanted) {
+        let possible = crate::open_files::make_room(wanted).unwrap_or(0);
+        if possible < wanted {
             return Err(failed(
                 "maxclients",
                 format!(
-                    "The operating system is not able to handle the specified number of clients, try with {}",
-                    possible_clients(wanted)
+                    "The operating system is not able to handle the specified number of clients, try with {possible}"
                 ),
             ));
         }
@@ -230,8 +229,4 @@ fn apply(change: &ConfigChange) -> Result<(), SetError> {
         crate::configure_log(&change.config);
     }
     Ok(())
-}
-
-fn possible_clients(wanted: u32) -> u32 {
-    crate::maxclients_possible(wanted, crate::FILES_RESERVED).unwrap_or(0)
 }

@@ -20,8 +20,12 @@ use super::groups::{Groups, Moves};
 use super::routing::{RoutingTable, TopologyView};
 use super::{Proxy, Shared, Stats, answer, own_upstreams, subscriptions, topology};
 
-/// The number of file descriptors that a proxy reserves for connections to backend nodes.
+/// The number of file descriptors that a proxy reserves for the backend connections that its
+/// configuration does not predict: to discovered nodes, for other databases, and for single clients.
 const FILES_FOR_NODES: u64 = 4096;
+
+/// The number of file descriptors reserved for a worker's driver, mailbox and pinned CPU.
+const FILES_PER_WORKER: usize = 4;
 
 /// Runs the proxy until it is shut down.
 pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
@@ -43,7 +47,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
         Err(error) => return fail(format_args!("Can't get the CPU affinity: {error}")),
     };
     let workers = layout.workers;
-    let reserved = ringfort_process::FILES_RESERVED + FILES_FOR_NODES;
+    let reserved = reserved_files(&backends, workers);
     let Ok(process) = ringfort_process::begin(&loaded, reserved) else { return ExitCode::FAILURE };
     let Ok(server) = ringfort_process::server_state(&loaded.config, workers) else {
         return ExitCode::FAILURE;
@@ -157,6 +161,18 @@ fn start(
         }
         reactor::run(&proxy)
     })
+}
+
+/// Returns the number of file descriptors that the proxy needs in addition to its clients.
+fn reserved_files(backends: &backends::Backends, workers: usize) -> u64 {
+    let nodes = match &backends.kind {
+        BackendTopology::Cluster(seeds) => seeds.len(),
+        BackendTopology::Ring { servers, .. } => servers.len(),
+        BackendTopology::Groups { groups, .. } => groups.len(),
+    };
+    // Pub/Sub has a connection of its own to each node.
+    let per_worker = FILES_PER_WORKER + nodes * (backends.connections + 1);
+    ringfort_process::FILES_RESERVED + FILES_FOR_NODES + (workers * per_worker) as u64
 }
 
 fn fail(text: std::fmt::Arguments) -> ExitCode {

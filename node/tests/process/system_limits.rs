@@ -4,9 +4,10 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::process::Command;
 
 use crate::common::preload::with_preloaded;
-use crate::common::{Start, eventually};
+use crate::common::{Node, Reply, Start, eventually};
 
 /// Configures a node with a locked-memory limit of `bytes`, which it shares with the user's other
 /// processes.
@@ -63,6 +64,46 @@ fn a_node_with_64_kib_of_locked_memory_starts_and_saves() {
     let node = with_locked_memory(4, 64 << 10, "auto").node();
     assert_eq!(node.connect().run("SAVE").text(), "OK");
     assert_eq!(node.log().matches("ulimit -l").count(), 1, "{}", node.log());
+}
+
+/// Starts the server with the open file limits `SOFT:HARD`, and no privilege to raise the hard one.
+fn with_open_files(start: Start, limits: &str) -> Node {
+    let start = start.through(&["prlimit", &format!("--nofile={limits}")]);
+    let unprivileged = ["setpriv", "--bounding-set=-sys_resource", "--inh-caps=-sys_resource"];
+    let is_root = fs::metadata("/proc/self").unwrap().uid() == 0;
+    if is_root { start.through(&unprivileged).node() } else { start.node() }
+}
+
+/// Regression: CONFIG SET reserves the workers' descriptors as startup does, so a node with
+/// `maxclients` clients can still save.
+#[test]
+fn a_raised_maxclients_leaves_descriptors_for_the_workers() {
+    let node = with_open_files(Start::ringfort(4).option("--maxclients", "10"), "100:400");
+    let mut client = node.connect();
+    assert!(client.run("CONFIG SET maxclients 241").error().ends_with("try with 240"));
+    assert_eq!(client.run("CONFIG SET maxclients 240"), Reply::ok());
+    let mut others: Vec<_> = (1..240).map(|_| node.connect()).collect();
+    others.iter_mut().for_each(|other| assert_eq!(other.run("PING").text(), "PONG"));
+    assert_eq!(client.run("SAVE"), Reply::ok());
+}
+
+/// Regression: connections to other nodes may use all descriptors that the hard limit allows.
+#[test]
+fn the_soft_open_file_limit_is_raised_to_the_hard_limit() {
+    let node = with_open_files(Start::ringfort(1).option("--maxclients", "10"), "100:400");
+    let query = ["--pid", &node.pid().to_string(), "--nofile", "--noheadings", "--output=SOFT"];
+    let soft = Command::new("prlimit").args(query).output().unwrap().stdout;
+    assert_eq!(soft.trim_ascii(), b"400");
+}
+
+/// Regression: a proxy reserves descriptors for each worker's connections to each backend.
+#[test]
+fn a_proxy_reserves_descriptors_per_worker_and_backend() {
+    let backends = [(); 2].map(|()| Node::ringfort(1));
+    let mut lines = vec!["connections 9".to_owned()];
+    lines.extend(backends.iter().map(|node| format!("server {}", node.address())));
+    let proxy = with_open_files(Start::proxy(&lines).option("--workers", "4"), "5000:5000");
+    assert_eq!(proxy.info("maxclients"), (5000 - 4160 - 4 * (4 + 2 * 10)).to_string());
 }
 
 /// Regression: two nodes must not both pin their workers to the machine's first CPUs.
