@@ -185,5 +185,31 @@ pub enum Trim {
 /// Whether an accept that failed with `errno` can be repeated at once, because the error concerned
 /// only one connection or one call. Other errors, such as a lack of file descriptors, would recur.
 fn is_transient_accept_error(errno: Errno) -> bool {
-    matches!(errno, libc::ECONNABORTED | libc::EINTR | libc::EAGAIN | libc::EPROTO)
+    // Linux reports a network error that is pending on the new socket as an error of accept(2).
+    let is_network_error = matches!(
+        errno,
+        libc::ENETDOWN
+            | libc::EPROTO
+            | libc::ENOPROTOOPT
+            | libc::EHOSTDOWN
+            | libc::ENONET
+            | libc::EHOSTUNREACH
+            | libc::EOPNOTSUPP
+            | libc::ENETUNREACH
+    );
+    is_network_error || matches!(errno, libc::ECONNABORTED | libc::EINTR | libc::EAGAIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: one unreachable client does not pause the listener. A lack of resources does.
+    #[test]
+    fn only_recurring_accept_errors_pause_a_listener() {
+        let of_one_client = [libc::EHOSTUNREACH, libc::ENETUNREACH, libc::ENETDOWN];
+        assert!(of_one_client.into_iter().all(is_transient_accept_error));
+        let recurring = [libc::EMFILE, libc::ENFILE, libc::ENOMEM, libc::EINVAL];
+        assert!(!recurring.into_iter().any(is_transient_accept_error));
+    }
 }

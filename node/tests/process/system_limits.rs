@@ -106,6 +106,24 @@ fn a_proxy_reserves_descriptors_per_worker_and_backend() {
     assert_eq!(proxy.info("maxclients"), (5000 - 4160 - 4 * (4 + 2 * 10)).to_string());
 }
 
+/// Regression: a listener uses a raised open file limit without an error or a pause, although
+/// io_uring keeps the limit with which an accept was submitted.
+#[test]
+fn a_listener_follows_a_raised_open_file_limit() {
+    let mut node = with_open_files(Start::ringfort(1).option("--maxclients", "10"), "400:400");
+    let mut client = node.connect();
+    let lower = ["--pid", &node.pid().to_string(), "--nofile=100:400"];
+    assert!(Command::new("prlimit").args(lower).status().unwrap().success());
+    // The new listener starts under the low limit.
+    assert_eq!(client.run("CONFIG SET bind 127.0.0.1"), Reply::ok());
+    assert_eq!(node.connect().run("CONFIG SET maxclients 200"), Reply::ok());
+    let mut others: Vec<_> = (0..150).map(|_| node.connect()).collect();
+    others.iter_mut().for_each(|other| assert_eq!(other.run("PING").text(), "PONG"));
+    node.signal(15);
+    node.wait();
+    assert!(!node.log().contains("Too many open files"), "{}", node.log());
+}
+
 /// Regression: two nodes must not both pin their workers to the machine's first CPUs.
 #[test]
 fn two_nodes_do_not_pin_workers_to_the_same_cpu() {

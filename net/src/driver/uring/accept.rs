@@ -5,6 +5,7 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
 use io_uring::opcode;
 use io_uring::types::{Fd, Timespec};
+use rustix::process::{Resource, getrlimit};
 
 use super::{Operation, Uring};
 use crate::driver::{ACCEPT_RETRY_US, Completion, is_transient_accept_error};
@@ -15,11 +16,14 @@ static ACCEPT_RETRY: Timespec = Timespec::new().nsec(ACCEPT_RETRY_US * 1000);
 pub(super) struct Listener {
     socket: OwnedFd,
     closing: bool,
+    /// The open file limit when the accept was submitted. The kernel applies that limit for as long
+    /// as a multishot accept lasts.
+    files_max: Option<u64>,
 }
 
 impl Uring {
     pub(super) fn start_accepting(&mut self, listener: u32, socket: OwnedFd) {
-        self.listeners.push(Some(Listener { socket, closing: false }));
+        self.listeners.push(Some(Listener { socket, closing: false, files_max: None }));
         self.arm_accept(listener);
     }
 
@@ -36,7 +40,8 @@ impl Uring {
     pub(super) fn arm_accept(&mut self, listener: u32) {
         let slot = &mut self.listeners[listener as usize];
         slot.take_if(|it| it.closing);
-        let Some(Listener { socket, .. }) = slot else { return };
+        let Some(Listener { socket, files_max, .. }) = slot else { return };
+        *files_max = getrlimit(Resource::Nofile).current;
         let entry = opcode::AcceptMulti::new(Fd(socket.as_raw_fd()))
             .flags(libc::SOCK_CLOEXEC)
             .build()
@@ -61,13 +66,16 @@ impl Uring {
         listener: u32,
         more: bool,
     ) -> Option<Completion> {
-        let closing = self.listeners[listener as usize].as_ref().is_none_or(|it| it.closing);
+        let open = self.listeners[listener as usize].as_ref();
+        let closing = open.is_none_or(|it| it.closing);
+        let has_old_limit = |it: &Listener| it.files_max != getrlimit(Resource::Nofile).current;
         let result = match -result {
             // SAFETY: a successful accept created this descriptor, and it has no other owner.
             ..=0 => Some(Ok(unsafe { OwnedFd::from_raw_fd(result) })),
             errno if closing || errno == libc::ECANCELED || is_transient_accept_error(errno) => {
                 None
             }
+            libc::EMFILE if open.is_some_and(has_old_limit) => None,
             errno => Some(Err(errno)),
         };
         if !more {
