@@ -19,9 +19,9 @@ use glommio::io::BufferedFile;
 use glommio::{GlommioError, Task, spawn_local};
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 
-/// The size of a write buffer, which is a multiple of every sector size. mimalloc aligns
-/// allocations of this size to a page, as direct I/O requires. With another allocator, the writer
-/// falls back to buffered I/O.
+/// The size of a write buffer, which is a multiple of every sector size. `ringfort-heap` aligns
+/// allocations of exactly this size as direct I/O requires. With another size or allocator, the
+/// writer falls back to buffered I/O.
 pub(super) const BUFFER_BYTES: usize = 256 << 10;
 
 /// The maximum number of file writes in flight while the next buffer is filled.

@@ -5,5 +5,6 @@ mod disk_geometry;
 mod dump_restore;
 mod dump_restore_sorted_sets;
 mod foreign_files;
+mod page_cache;
 mod redis_files;
 mod snapshots;
