@@ -5,9 +5,12 @@
 //! depend on, and always reports how many bytes it removes. The lines that scripts match on are
 //! those of `redis-check-aof` 7.0, under any program name.
 
+use std::fs::File;
 use std::io::{self, BufRead, Read};
+use std::path::Path;
 
 use ringfort_data_role::aof::tail;
+use ringfort_process::directory_lock;
 
 use super::append_only::{AofReport, DamageCause, DamageCriteria};
 use super::input::failure;
@@ -109,7 +112,8 @@ fn is_confirmed() -> bool {
 }
 
 fn cut(file: &AofReport, kept: u64, whereto: &str) -> bool {
-    let done = tail::cut(&file.path, kept..file.bytes);
+    let done =
+        lock_directory_of(&file.path).and_then(|_lock| tail::cut(&file.path, kept..file.bytes));
     match &done {
         Ok(saved) => {
             say(format!("The removed bytes are saved in {}", saved.display()));
@@ -118,4 +122,11 @@ fn cut(file: &AofReport, kept: u64, whereto: &str) -> bool {
         Err(error) => say(format!("Failed to truncate AOF {}", failure(&file.path, error))),
     }
     done.is_ok()
+}
+
+/// Keeps nodes out of the directory of `path` until the result is dropped. Fails if one is using it.
+fn lock_directory_of(path: &Path) -> io::Result<File> {
+    let directory = File::open(path.with_file_name("."))?;
+    directory_lock::lock_all(&directory)?;
+    Ok(directory)
 }

@@ -90,12 +90,18 @@ impl Reconfigure<super::worker::DataNode> for Worker {
             note_low_memory(&client.worker.borrow(), change.config.memory.maxmemory.bytes());
         }
         let persistence = &change.config.persistence;
-        if !(change.touches("appendonly") && persistence.appendonly) {
+        if !(persistence.appendonly && (change.touches("appendonly") || change.touches("dir"))) {
             return Ok(());
         }
         let dir = if change.touches("dir") { persistence.dir.as_path() } else { Path::new(".") };
         let (directory, dir) =
             (append_only::AofDirectory::of(&client.worker.borrow()), dir.to_owned());
+        if !change.touches("appendonly") {
+            let locked = blocking_io(&client.worker, move || directory.lock_in(&dir)).await;
+            return locked.map_err(|error| {
+                could_not_apply(change, "dir", format!("Can't use the AOF there: {error}"))
+            });
+        }
         blocking_io(&client.worker, move || directory.probe(&dir)).await.map_err(|error| {
             ringfort_server::warning!(
                 "Can't turn on the AOF in {}: {error}",

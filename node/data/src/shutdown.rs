@@ -174,6 +174,7 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     if !wait_for_initial_aof(worker, how).await || !store_data(worker, how).await {
         return false;
     }
+    shared.persistence.append_only.unlock();
     // Stop accepting first, so that a client that sees its connection close cannot connect again.
     on_worker(worker, 0, |worker| worker.server_mut().sockets_mut().unlisten_all()).await;
     let mut worker = worker.borrow_mut();

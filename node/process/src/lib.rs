@@ -10,6 +10,7 @@ pub mod acl;
 mod banner;
 mod crash_report;
 mod daemon;
+pub mod directory_lock;
 pub mod layout;
 mod listening;
 mod open_files;

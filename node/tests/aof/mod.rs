@@ -5,6 +5,7 @@ mod crash;
 mod damage;
 mod disk;
 mod fleet;
+mod locking;
 mod offsets;
 mod preservation;
 mod rewrite;

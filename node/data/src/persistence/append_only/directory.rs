@@ -3,16 +3,20 @@
 //!
 //! A file is deleted only if it is provably obsolete: a manifest lists it as history, or the
 //! journal of a rewrite names it and no manifest does. New files get names that hold no data.
+//!
+//! A node locks the AOF before it first loads or writes it. The lock outlasts `appendonly no`,
+//! because a later rewrite deletes the files that the node knows.
 
-use std::collections::HashSet;
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use ringfort_config::disk::{self, rename};
-use ringfort_process::temporary_files;
+use ringfort_process::{directory_lock, temporary_files};
 use ringfort_replication::append_only::{Manifest, ManifestEntry, RdbToCommands, scan};
 use ringfort_server::lock;
 use ringfort_store::rdb::DecodeContext;
@@ -21,12 +25,17 @@ use crate::aof::layout::AofLayout;
 use crate::persistence::PersistenceError;
 use crate::worker::Worker;
 
+/// The directories in which this process has locked its AOF, by device and inode. After
+/// `CONFIG SET dir` there are several, until a rewrite has moved the AOF.
+pub(super) type LockedDirectories = Mutex<HashMap<(u64, u64), File>>;
+
 #[derive(Clone, Debug)]
 pub struct AofDirectory {
     pub layout: AofLayout,
     /// The absolute paths of the AOF files that this process has loaded or written; see
     /// [`AppendOnly::known_files`](super::AppendOnly).
     known_files: Arc<Mutex<HashSet<PathBuf>>>,
+    locked: Arc<LockedDirectories>,
 }
 
 impl AofDirectory {
@@ -37,7 +46,38 @@ impl AofDirectory {
         AofDirectory {
             layout: AofLayout { directory, legacy_path: PathBuf::from(&file), file },
             known_files: Arc::clone(&worker.node().shared.persistence.append_only.known_files),
+            locked: Arc::clone(&worker.node().shared.persistence.append_only.locked),
         }
+    }
+
+    /// Locks the AOF against other processes, if its directory exists and is not locked yet.
+    fn lock(&self) -> io::Result<()> {
+        // A simulated crash closes no files, so the restarted node would be refused.
+        if cfg!(test) || !self.layout.directory.is_dir() {
+            return Ok(());
+        }
+        let directory = File::open(&self.layout.directory)?;
+        let metadata = directory.metadata()?;
+        if let Entry::Vacant(entry) = lock(&self.locked).entry((metadata.dev(), metadata.ino())) {
+            directory_lock::lock_name(&directory, &self.layout.file)?;
+            entry.insert(directory);
+        }
+        Ok(())
+    }
+
+    /// Locks the AOF that the node would write if the working directory were `dir`.
+    pub fn lock_in(mut self, dir: &Path) -> io::Result<()> {
+        self.layout.directory = dir.join(&self.layout.directory);
+        self.lock()
+    }
+
+    /// Unlocks the directories that the AOF has left after `CONFIG SET dir`. Their files become
+    /// unknown, because another process may now change them.
+    pub fn unlock_others(&self) {
+        let Ok(path) = std::path::absolute(&self.layout.directory) else { return };
+        let Ok(metadata) = fs::metadata(&path) else { return };
+        lock(&self.known_files).retain(|file| file.starts_with(&path));
+        lock(&self.locked).retain(|id, _| *id == (metadata.dev(), metadata.ino()));
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -70,6 +110,7 @@ impl AofDirectory {
     /// Reads the manifest for a load and validates it against the directory. A legacy single-file
     /// AOF is migrated first.
     pub fn read_for_loading(&self) -> Result<Manifest, PersistenceError> {
+        self.lock().map_err(|error| PersistenceError::in_file(&self.layout.directory, error))?;
         let manifest = self.read()?;
         self.layout.require_manifest(&manifest).map_err(PersistenceError::Layout)?;
         match self.layout.awaits_legacy_file(&manifest) {
@@ -100,11 +141,13 @@ impl AofDirectory {
         rename(&temporary, &self.layout.manifest_path())
     }
 
+    /// Creates the directory if necessary, and locks the AOF.
     pub fn make(&self) -> io::Result<()> {
         match fs::create_dir(&self.layout.directory) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            made => made.and_then(|()| disk::sync_directory_of(&self.layout.directory)),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            made => made.and_then(|()| disk::sync_directory_of(&self.layout.directory))?,
         }
+        self.lock()
     }
 
     /// Checks that an AOF rewrite could begin if the working directory were `dir`, by creating the
@@ -179,7 +222,8 @@ impl AofDirectory {
     /// leftovers of a failure or crash. Then deletes the journal.
     pub fn close_journal(&self) {
         let path = self.layout.journal_path();
-        if !path.exists() {
+        // Without the lock, the journal belongs to a running rewrite of another process.
+        if !path.exists() || self.lock().is_err() {
             return;
         }
         let Ok(manifest) = self.read() else { return };

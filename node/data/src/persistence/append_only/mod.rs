@@ -63,6 +63,7 @@ pub struct AppendOnly {
     /// The absolute paths of the AOF files that this process has loaded or written. A rewrite makes
     /// only these obsolete: the data of any other file was never in memory.
     known_files: Arc<Mutex<HashSet<PathBuf>>>,
+    locked: Arc<directory::LockedDirectories>,
 }
 
 impl AppendOnly {
@@ -74,6 +75,7 @@ impl AppendOnly {
             failure: Mutex::default(),
             rewrites: Mutex::default(),
             known_files: Arc::default(),
+            locked: Arc::default(),
         }
     }
 
@@ -110,6 +112,15 @@ impl AppendOnly {
         self.generation.fetch_add(1, Release);
         self.restrictions.set(restriction::UNWRITTEN, false);
         appender.take().inspect(|appender| appender.close())
+    }
+
+    /// Unlocks the AOF at shutdown, after its last write, so that a successor need not wait until
+    /// this process has freed its memory. A running rewrite keeps the lock until the exit.
+    pub fn unlock(&self) {
+        let rewrites = lock(&self.rewrites);
+        if rewrites.report().since_ms.is_none() {
+            lock(&self.locked).clear();
+        }
     }
 
     fn generation(&self) -> u64 {

@@ -230,6 +230,7 @@ impl Rewrite {
                 appender.rebase(base_bytes, base_checksum);
             }
             directory.close_journal();
+            directory.unlock_others();
             let bytes = directory.bytes(manifest.files());
             if !keeps_history {
                 directory.delete_history(&mut manifest);
