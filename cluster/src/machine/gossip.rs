@@ -89,7 +89,8 @@ impl Machine {
             pong_received_s: unix_s(node.pong_received_ms),
             ip: node.ip,
             ports: node.ports,
-            flags: node.flags,
+            // Whether the node knows us says nothing about whether it knows the receiver.
+            flags: node.flags - NodeFlags::MEET,
         }
     }
 

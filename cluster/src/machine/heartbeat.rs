@@ -8,7 +8,10 @@
 //! of their pings.
 //!
 //! **Handshakes.** CLUSTER MEET gives an address. The node there has a random placeholder ID until
-//! it answers with its own.
+//! it answers with its own. Each side has its own handshake, and one may time out alone. So a node
+//! repeats its MEET until the other shows that it knows the sender, by a second heartbeat on a link
+//! of its own: a handshake sends only one. Valkey instead meets any member that has no link to it,
+//! which would undo CLUSTER FORGET and CLUSTER RESET.
 //!
 //! **Unknown senders.** The cluster bus has no authentication, so any host that can reach the port
 //! can send messages. This node does little for a sender that is not a member:
@@ -141,11 +144,12 @@ impl Machine {
         if is_stuck && age_ms(self.links[&link].since_ms) > timeout_ms / 2 {
             return needs(PeerAction::Reconnect);
         }
-        // The node answered our MEET but has not pinged us, so it may not know us yet.
+        // The node answers but may not know us, so meet it again on a new link. Its own handshake
+        // must have timed out by then, or the MEET would start no new one.
         if node.flags.contains(NodeFlags::MEET)
             && node.is_connected
             && node.ping_sent_ms.is_none()
-            && age_ms(self.links[&link].since_ms) > handshake_ms
+            && age_ms(self.links[&link].since_ms) > handshake_ms + handshake_ms / 2
         {
             return needs(PeerAction::Reconnect);
         }
@@ -242,6 +246,7 @@ impl Machine {
         known.reads_names_only = gossip::has_names_only(&gossip);
         let reads_names_only = known.reads_names_only;
         let (is_inbound, peer_ip, local_ip) = (known.is_inbound, known.peer_ip, known.local_ip);
+        let knows_us = std::mem::replace(&mut known.has_heartbeat, true) && is_inbound;
         // Only a node that was given our address sends MEET, so the link's local address is ours.
         // After a restart the address may have changed, and the first ping reveals it.
         if kind == HeartbeatKind::Meet || (kind == HeartbeatKind::Ping && !self.has_learnt_ip) {
@@ -259,8 +264,11 @@ impl Machine {
         }
         if let Some(id) = sender {
             self.peer_mut(id).reads_names_only = reads_names_only;
-            if kind == HeartbeatKind::Ping {
-                self.state.node_mut(&id).expect("a member").flags.set(NodeFlags::MEET, false);
+            let flags = &mut self.state.node_mut(&id).expect("a member").flags;
+            if knows_us && flags.contains(NodeFlags::MEET) {
+                flags.set(NodeFlags::MEET, false);
+                // Our first confirmation may have arrived before the node's handshake ended.
+                self.confirm_handshake(id);
             }
             if !is_inbound && kind == HeartbeatKind::Pong {
                 if header.outvotes {
@@ -351,7 +359,16 @@ impl Machine {
         }
         self.name_node(expected, header);
         self.update_from_header(answering, header);
+        self.confirm_handshake(answering);
         Some(answering)
+    }
+
+    /// Shows a Ringfort node at once that this node knows it. Until our next ping, it would
+    /// otherwise mistake a CLUSTER FORGET for a failed handshake, and meet us again.
+    fn confirm_handshake(&mut self, id: NodeId) {
+        if self.peers[&id].is_ringfort {
+            self.send_heartbeat_to(id, HeartbeatKind::Pong);
+        }
     }
 
     /// Completes a handshake by replacing the placeholder ID `made_up` with the real ID of the
@@ -363,6 +380,10 @@ impl Machine {
         node.id = header.sender;
         node.shard_id = header.sender;
         node.flags = (node.flags - NodeFlags::HANDSHAKE) | (header.flags & role);
+        if header.is_ringfort {
+            // Even if the node sent the MEET, its handshake may fail. It will confirm a success.
+            node.flags.set(NodeFlags::MEET, true);
+        }
         for link in [peer.link, peer.inbound].into_iter().flatten() {
             self.links.get_mut(&link).expect("a peer's links exist").node = Some(node.id);
         }

@@ -44,6 +44,8 @@ pub(super) struct Link {
     /// Whether a MEET has been sent on this link. Valkey 8.0 crashes if a second one arrives during
     /// its handshake.
     pub(super) has_met: bool,
+    /// Whether a heartbeat has arrived on this link.
+    pub(super) has_heartbeat: bool,
 }
 
 /// Returns the type number that a cluster bus message has in the wire format.
@@ -297,6 +299,7 @@ impl Machine {
             reads_names_only: false,
             is_recognised: false,
             has_met: false,
+            has_heartbeat: false,
         }
     }
 

@@ -439,6 +439,56 @@ fn a_node_that_is_forgotten_soon_after_it_was_met_stays_forgotten() {
     }
 }
 
+/// Returns two nodes, of which host 0 has just been told to meet host 1.
+fn meeting(seed: u64) -> World {
+    let mut world = World::new(seed, 2, &config());
+    world.network.delay_max_ms = 2;
+    let ip = world.hosts[1].ip;
+    world.command(0, &format!("CLUSTER MEET {ip} 6379 {BUS_PORT}")).unwrap();
+    world
+}
+
+fn knows(world: &World, host: Host, other: Host) -> bool {
+    world.machine(host).state().member(&world.id(other)).is_some()
+}
+
+/// Regression: if the handshake succeeds on one node and times out on the other, the first repeats
+/// the MEET until both know each other.
+#[test]
+fn a_one_sided_meet_is_retried() {
+    for (deaf, hides_family) in [(0, false), (1, false), (1, true)] {
+        let mut world = meeting(1);
+        world.network.hides_family = hides_family;
+        while world.now_ms < 5 * NODE_TIMEOUT_MS {
+            if let Some((_, Event::Arrive(wire, side, message))) = world.events.first_key_value()
+                && matches!(message.body, Body::Pong(_))
+                && world.network.host_at(*wire, *side) == Some(deaf)
+            {
+                world.events.pop_first();
+            } else {
+                world.step();
+            }
+        }
+        assert!(knows(&world, 1 - deaf, deaf) && !knows(&world, deaf, 1 - deaf));
+        world.run_until("both know each other", |world| knows(world, deaf, 1 - deaf));
+    }
+}
+
+#[test]
+fn a_completed_meet_is_not_retried_after_forget_or_reset() {
+    for seed in 1..9 {
+        for (host, resets) in [(0, false), (0, true), (1, false), (1, true)] {
+            let mut world = meeting(seed);
+            world.run_ms(50);
+            assert!(knows(&world, 0, 1) && knows(&world, 1, 0), "seed {seed}");
+            let forget = format!("CLUSTER FORGET {}", world.id(1 - host));
+            world.command(host, if resets { "CLUSTER RESET" } else { &forget }).unwrap();
+            world.run_ms(5 * NODE_TIMEOUT_MS);
+            assert!(!knows(&world, host, 1 - host), "seed {seed}: {host} was met again");
+        }
+    }
+}
+
 #[test]
 fn orphaned_primary_gets_a_spare_replica() {
     let mut world = cluster(2);
