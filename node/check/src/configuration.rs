@@ -12,10 +12,11 @@ use ringfort_config::{
     Config, ConfigError, ConfigLine, ConfigSource, LoadedConfig, Loader, is_first_word, read_file,
 };
 use ringfort_proxy_role::BackendKind;
+use ringfort_resp::text::utf8::{BYTE_ORDER_MARK, without_byte_order_mark};
 use ringfort_server::os_error_text;
 
 use super::input::failure;
-use super::kind::{BYTE_ORDER_MARK, first_word};
+use super::kind::first_word;
 use super::report::{Damage, Report, counted, listed, quoted};
 
 const CORRECT: &str =
@@ -75,7 +76,8 @@ fn parse_acl_file(path: &Path, text: &[u8], channels: DefaultChannels) -> Result
 /// may be meant as one, and that syntax is stricter: no quotes, and the keyword in lower case.
 fn warn_if_invalid_acl_file(path: &Path, report: &mut Report) {
     let Ok(text) = read_file(path) else { return };
-    let words = text.split(|byte| *byte == b'\n').map(|line| first_word(line.trim_ascii()));
+    let lines = without_byte_order_mark(&text).split(|byte| *byte == b'\n');
+    let words = lines.map(|line| first_word(line.trim_ascii()));
     let mut words = words.filter(|word| !matches!(word, [] | [b'#', ..]));
     if words.all(|word| word.eq_ignore_ascii_case(b"user"))
         && parse_acl_file(path, &text, Config::default().new_channels()).is_err()
@@ -242,7 +244,7 @@ fn damage_at(place: &ConfigLine, reason: &str) -> Damage {
         at += &format!(" of {}", path.display());
     }
     if place.text.starts_with(BYTE_ORDER_MARK) {
-        let advice = "Startup fails with this file. Save it as UTF-8 without a byte order mark.";
+        let advice = "Startup fails with this file. Remove the mark: it may only start a file.";
         return Damage::new(format!("{at} begins with a byte order mark"), advice);
     }
     let word = first_word(&place.text);

@@ -6,11 +6,9 @@ use ringfort_cluster::id::NodeId;
 use ringfort_config::is_first_word;
 use ringfort_replication::append_only::scan;
 use ringfort_replication::synchronous::State;
+use ringfort_resp::text::utf8::without_byte_order_mark;
 
 use super::input::CheckedFile;
-
-/// The UTF-8 byte order mark, which some editors write at the start of a text file.
-pub const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum FileKind {
@@ -38,7 +36,7 @@ pub fn of(input: &CheckedFile) -> io::Result<FileKind> {
     if State::is_file(&head) {
         return Ok(FileKind::QuorumState);
     }
-    let text = head.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&head);
+    let text = without_byte_order_mark(&head);
     let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     let lines = lines.filter(|line| line.first().is_some_and(|first| *first != b'#'));
     let kinds: Vec<Option<FileKind>> = lines.map(by_line).collect();

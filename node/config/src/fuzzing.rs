@@ -1,5 +1,7 @@
 //! The entry point for fuzzing the configuration parser. It follows no path from its input.
 
+use ringfort_resp::text::utf8::without_byte_order_mark;
+
 use super::{ConfigSource, Loader, quote, table};
 
 /// The directives whose paths are accessed while the configuration loads.
@@ -29,7 +31,7 @@ pub fn parse_config(text: &[u8]) -> Result<ParsedConfig, String> {
 }
 
 fn names_a_path(line: &[u8]) -> bool {
-    let words = quote::split(quote::trim(line)).unwrap_or_default();
+    let words = quote::split(quote::trim(without_byte_order_mark(line))).unwrap_or_default();
     words.first().is_some_and(|first| {
         PATH_DIRECTIVES.iter().any(|name| first.eq_ignore_ascii_case(name.as_bytes()))
     })
@@ -41,7 +43,7 @@ mod tests {
 
     #[test]
     fn paths_are_not_followed() {
-        for name in ["aclfile", " DIR", "\"\\x69nclude\"", "'logfile'"] {
+        for name in ["aclfile", " DIR", "\"\\x69nclude\"", "'logfile'", "\u{feff}include"] {
             parse_config(format!("{name} missing/file\n").as_bytes()).unwrap();
         }
     }

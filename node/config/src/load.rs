@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
 
+use ringfort_resp::text::utf8::without_byte_order_mark;
 use ringfort_server::{RINGFORT_VERSION, os_error_text};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
@@ -255,6 +256,7 @@ impl Loader {
         first_line: usize,
         depth: usize,
     ) -> Result<(), ConfigError> {
+        let text = without_byte_order_mark(text);
         for (number, line) in text.split(|byte| *byte == b'\n').enumerate() {
             let line = quote::trim(line);
             if line.is_empty() || line[0] == b'#' {
@@ -277,6 +279,9 @@ impl Loader {
         depth: usize,
     ) -> Result<(), ConfigError> {
         let wrong = |reason: Cow<'static, str>| Err(ConfigError::Line { place: place(), reason });
+        if matches!(line, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
+            return wrong("The text is encoded as UTF-16: save it as UTF-8".into());
+        }
         let Some(mut words) = quote::split(line) else {
             return wrong("Unbalanced quotes in configuration line".into());
         };
@@ -475,6 +480,28 @@ mod tests {
         let error = load(text).expect_err("loading must fail").to_string();
         let heading = format!("\n*** FATAL CONFIG FILE ERROR (Ringfort {RINGFORT_VERSION}) ***\n");
         assert_eq!(error.strip_prefix(&heading), Some(expected));
+    }
+
+    /// Regression: the main file, an included file, the ACL file and standard input may each start
+    /// with a byte order mark.
+    #[test]
+    fn byte_order_mark_is_skipped_in_every_source() {
+        let scratch = Scratch::new();
+        scratch.file("users.acl", "\u{feff}user ann on >secret\r\n");
+        scratch.file("more.conf", "\u{feff}# Users.\r\naclfile @DIR@/users.acl\r\n");
+        let main = scratch.file("main.conf", "\u{feff}port 7\r\ninclude @DIR@/more.conf\r\n");
+        let config = load_file(&main).unwrap().config;
+        assert_eq!(config.network.port, 7);
+        assert!(config.users.authenticate(b"ann", b"secret").is_some());
+        assert_eq!(load("\u{feff}port 8").unwrap().config.network.port, 8);
+    }
+
+    #[test]
+    fn utf_16_is_rejected_by_name() {
+        for text in [b"\xff\xfe#\0\n\0", b"\xfe\xff\0#\0\n"] {
+            let read = Loader::new().read_source(text, ConfigSource::StandardInput, 1);
+            assert!(read.unwrap_err().to_string().contains("UTF-16"));
+        }
     }
 
     #[test]

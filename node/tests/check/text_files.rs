@@ -121,7 +121,7 @@ fn invalid_configuration_is_reported_without_quoting_the_line() {
         ("port 7000\nhunter\n", "line 2"),
         ("requirepass \"hunter\n", "Unbalanced quotes"),
         ("user anna on hunter\n", "Syntax error"),
-        ("\u{feff}port 7000\n", "byte order mark"),
+        ("# Two joined files.\n\u{feff}port 7000\n", "byte order mark"),
         ("include /no/such.conf\n", "/no/such.conf: No such file"),
         ("logfile /no/such/log\n", "cannot write the log file"),
         ("aclfile /no/such.acl\n", "invalid aclfile"),

@@ -5,3 +5,4 @@ pub mod long_double;
 pub mod number;
 pub mod plain;
 pub mod score;
+pub mod utf8;
