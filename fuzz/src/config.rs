@@ -1,7 +1,7 @@
 //! Configuration files, including `user` and `sentinel` lines. The file that CONFIG REWRITE or a
 //! sentinel writes must load with the same values.
 
-use ringfort_cluster::sentinel::{Machine, SentinelOptions};
+use ringfort_cluster::sentinel::{Line, Machine, SentinelOptions};
 use ringfort_config::fuzzing::parse_config;
 use ringfort_resp::request::split_words;
 
@@ -40,8 +40,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
 }
 
 fn check_sentinel(lines: &[&[u8]]) {
-    let words_of = |line: &&[u8]| -> Option<Vec<String>> {
-        split_words(line)?.into_iter().skip(1).map(|word| String::from_utf8(word).ok()).collect()
+    let words_of = |line: &&[u8]| -> Option<Vec<Vec<u8>>> {
+        Some(split_words(line)?.into_iter().skip(1).collect())
     };
     let lines: Vec<_> = lines.iter().filter_map(words_of).collect();
     if let Some(written) = reload_sentinel(&lines) {
@@ -51,8 +51,7 @@ fn check_sentinel(lines: &[&[u8]]) {
 
 /// Builds a sentinel's state from its configuration `lines`, each split into words, and returns the
 /// lines that it would write back. Returns `None` if the configuration is invalid.
-fn reload_sentinel(lines: &[Vec<String>]) -> Option<Vec<Vec<String>>> {
+fn reload_sentinel(lines: &[Vec<Vec<u8>>]) -> Option<Vec<Vec<Vec<u8>>>> {
     let machine = Machine::new(lines, SentinelOptions::default(), 1, 0, &|_| true).ok()?;
-    let written = machine.lines().into_iter();
-    Some(written.map(|line| [vec![line.name.to_owned()], line.words].concat()).collect())
+    Some(machine.lines().into_iter().map(Line::into_words).collect())
 }

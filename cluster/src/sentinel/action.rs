@@ -42,7 +42,7 @@ pub enum Action {
     Event {
         level: Level,
         kind: &'static str,
-        text: String,
+        text: Vec<u8>,
     },
     Log {
         level: Level,
@@ -54,7 +54,7 @@ pub enum Action {
     /// `script_started` and `script_ended`.
     RunScript {
         job: u64,
-        command: Vec<String>,
+        command: Vec<Vec<u8>>,
     },
     KillScript {
         pid: u32,

@@ -8,6 +8,7 @@ use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::glob::{self, Case};
 use ringfort_resp::text::number;
 use ringfort_resp::text::plain::is_plain;
+use ringfort_resp::text::utf8::readable;
 
 use super::action::{Action, Level};
 use super::address::{Address, is_ip};
@@ -20,11 +21,12 @@ use super::{Machine, act};
 /// The file system check that SENTINEL subcommands need from the caller: whether a script's path is
 /// executable.
 pub struct CommandEnv<'a> {
-    pub is_executable: &'a dyn Fn(&str) -> bool,
+    pub is_executable: &'a dyn Fn(&[u8]) -> bool,
 }
 
 const NO_SUCH_PRIMARY: Error = Error::new("ERR No such master with that name");
 
+/// Converts an argument that is parsed or quoted in an error. Names and credentials stay bytes.
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
@@ -67,8 +69,7 @@ impl Machine {
         world: &CommandEnv,
     ) -> CommandResult {
         self.begin(now_ms);
-        let word = |at: usize| args.get(at).map_or(String::new(), text);
-        match word(1).to_ascii_lowercase().as_str() {
+        match text(args.get(1).unwrap_or_default()).to_ascii_lowercase().as_str() {
             "masters" | "primaries" => {
                 reply.array(self.primaries.len());
                 self.primaries.values().for_each(|primary| self.write_primary(reply, primary));
@@ -93,7 +94,7 @@ impl Machine {
             "monitor" => self.monitor(args, reply)?,
             "remove" => {
                 self.find(args)?;
-                let mut primary = self.primaries.remove(&word(2)).expect("just found");
+                let mut primary = self.primaries.remove(args.at(2)).expect("just found");
                 primary.event(&mut self.own, Level::Warning, "-monitor", "");
                 primary.disconnect(&mut self.own);
                 self.drop_unused_peers();
@@ -116,12 +117,11 @@ impl Machine {
     }
 
     fn find(&self, args: &Args) -> Result<&Primary, Error> {
-        let name = args.get(2).and_then(|name| std::str::from_utf8(name).ok());
-        name.and_then(|name| self.primaries.get(name)).ok_or(NO_SUCH_PRIMARY)
+        args.get(2).and_then(|name| self.primaries.get(name)).ok_or(NO_SUCH_PRIMARY)
     }
 
     fn find_mut(&mut self, args: &Args) -> Result<(&mut Primary, &mut LocalSentinel), Error> {
-        let name = args.get(2).and_then(|name| std::str::from_utf8(name).ok());
+        let name = args.get(2);
         let primary = name.and_then(|name| self.primaries.get_mut(name)).ok_or(NO_SUCH_PRIMARY)?;
         Ok((primary, &mut self.own))
     }
@@ -195,8 +195,8 @@ impl Machine {
         if !primary.has_good_replica(own, kind) {
             return Err(Error::new("NOGOODSLAVE No suitable replica to promote"));
         }
-        own.out
-            .log(Level::Notice, format!("Executing user requested FAILOVER of '{}'", primary.name));
+        let name = readable(&primary.name);
+        own.out.log(Level::Notice, format!("Executing user requested FAILOVER of '{name}'"));
         primary.start_failover(own, kind);
         act(primary, own);
         reply.ok();
@@ -206,7 +206,7 @@ impl Machine {
     fn reset(&mut self, args: &Args, reply: &mut Reply) {
         let mut count = 0;
         for (name, primary) in &mut self.primaries {
-            if glob::matches(args.at(2), name.as_bytes(), Case::Sensitive) {
+            if glob::matches(args.at(2), name, Case::Sensitive) {
                 primary.reset(&mut self.own);
                 count += 1;
             }
@@ -231,11 +231,11 @@ impl Machine {
             return Err(Error::new("ERR Invalid IP address or hostname specified"));
         }
         let port = u16::try_from(port).map_err(|_| Error::new("ERR Invalid port number."))?;
-        let name = text(args.at(2));
-        let added = self.add_primary(&name, &host, port, quorum);
+        let name = args.at(2);
+        let added = self.add_primary(name, &host, port, quorum);
         added.map_err(|reason| Error::text(format!("ERR {reason}")))?;
         let more = format!(" quorum {quorum}");
-        self.primaries[&name].event(&mut self.own, Level::Warning, "+monitor", &more);
+        self.primaries[name].event(&mut self.own, Level::Warning, "+monitor", &more);
         self.own.out.persist();
         reply.ok();
         Ok(())
@@ -254,12 +254,13 @@ impl Machine {
             if at + count >= args.len() {
                 return Err(unknown_option("SENTINEL SET", &option));
             }
-            let values: Vec<String> = (1..=count).map(|more| text(args.at(at + more))).collect();
+            let values: Vec<&[u8]> = (1..=count).map(|more| args.at(at + more)).collect();
             own.out.persist();
             primary.set(own, &option, &values, world)?;
             let is_secret = option.eq_ignore_ascii_case("auth-pass");
-            let shown = if is_secret { "******".to_owned() } else { values.join(" ") };
-            primary.event(own, Level::Warning, "+set", &format!(" {option} {shown}"));
+            let shown = if is_secret { b"******".to_vec() } else { values.join(&b' ') };
+            let more = [format!(" {option} ").into_bytes(), shown].concat();
+            primary.event(own, Level::Warning, "+set", &more);
             at += 1 + count;
         }
         reply.ok();
@@ -278,15 +279,15 @@ impl Machine {
             ));
         }
         let options = &self.own.options;
-        let word = |value| if value { "yes" } else { "no" }.to_owned();
+        let word = |value| if value { b"yes".to_vec() } else { b"no".to_vec() };
         let all = [
             ("resolve-hostnames", word(options.resolve_hostnames)),
             ("announce-hostnames", word(self.own.names.are_shown)),
-            ("announce-ip", options.announce_ip.clone()),
-            ("announce-port", options.announce_port.to_string()),
+            ("announce-ip", options.announce_ip.clone().into_bytes()),
+            ("announce-port", options.announce_port.to_string().into_bytes()),
             ("sentinel-user", options.sentinel_user.clone()),
             ("sentinel-pass", options.sentinel_pass.clone()),
-            ("loglevel", options.log_level.clone()),
+            ("loglevel", options.log_level.clone().into_bytes()),
         ];
         let is_asked = |name: &str| {
             let mut patterns = args.iter().skip(3);
@@ -296,7 +297,7 @@ impl Machine {
         reply.map(asked.len());
         for (name, value) in asked {
             reply.text(name);
-            reply.text(value);
+            reply.bulk(value);
         }
         Ok(())
     }
@@ -314,7 +315,7 @@ impl Machine {
         ];
         const LEVELS: [&str; 5] = ["debug", "verbose", "notice", "warning", "nothing"];
         check_plain(args, 3, "SENTINEL CONFIG SET")?;
-        let mut changes: Vec<(String, String)> = Vec::new();
+        let mut changes: Vec<(String, &[u8])> = Vec::new();
         for at in (3..args.len()).step_by(2) {
             let name = text(args.at(at));
             let known = NAMES.iter().any(|known| known.eq_ignore_ascii_case(&name));
@@ -326,10 +327,12 @@ impl Machine {
             if changes.iter().any(|(earlier, _)| *earlier == lower) {
                 return wrong(&format!("Duplicate argument '{name}' to SENTINEL CONFIG SET"));
             }
-            let Some(value) = args.get(at + 1).map(text) else {
+            let Some(bytes) = args.get(at + 1) else {
                 return wrong(&format!("Missing argument '{name}' value"));
             };
+            let value = text(bytes);
             let is_good = match lower.as_str() {
+                "announce-ip" => str::from_utf8(bytes).is_ok(),
                 "resolve-hostnames" | "announce-hostnames" => yes_or_no(&value).is_some(),
                 "announce-port" => at_least(0, &value).is_some_and(|port| port <= 65535),
                 "loglevel" => LEVELS.contains(&value.to_ascii_lowercase().as_str()),
@@ -338,7 +341,7 @@ impl Machine {
             if !is_good {
                 return wrong(&format!("Invalid value '{value}' to SENTINEL CONFIG SET '{name}'"));
             }
-            changes.push((lower, value));
+            changes.push((lower, bytes));
         }
         for (name, value) in changes {
             self.own.set(&name, value);
@@ -351,11 +354,11 @@ impl Machine {
     /// Handles `SENTINEL INFO-CACHE name …`.
     fn info_cache(&self, args: &Args, reply: &mut Reply) {
         let now_ms = self.own.now_ms();
-        let is_asked = |name: &str| args.iter().skip(2).any(|asked| asked == name.as_bytes());
+        let is_asked = |name: &[u8]| args.iter().skip(2).any(|asked| asked == name);
         let asked: Vec<_> = self.primaries.iter().filter(|(name, _)| is_asked(name)).collect();
         reply.array(asked.len() * 2);
         for (name, primary) in asked {
-            reply.text(name);
+            reply.bulk(name);
             reply.array(primary.replicas.len() + 1);
             let replicas = primary.replicas.iter().map(|replica| &replica.process);
             for process in std::iter::once(&primary.process).chain(replicas) {
@@ -380,7 +383,7 @@ impl Machine {
             reply.map(5);
             reply.text("argv");
             reply.array(script.command.len());
-            script.command.iter().for_each(|word| reply.text(word));
+            script.command.iter().for_each(|word| reply.bulk(word));
             reply.text("flags");
             reply.text(word);
             for (name, value) in
@@ -471,7 +474,8 @@ impl Periods {
 
 impl LocalSentinel {
     /// Applies one SENTINEL CONFIG SET option whose value has been validated.
-    fn set(&mut self, name: &str, value: String) {
+    fn set(&mut self, name: &str, bytes: &[u8]) {
+        let value = text(bytes);
         let is_on = yes_or_no(&value) == Some(true);
         let options = &mut self.options;
         match name {
@@ -488,7 +492,7 @@ impl LocalSentinel {
                     "sentinel-user" => &mut options.sentinel_user,
                     _ => &mut options.sentinel_pass,
                 };
-                *user_or_password = value;
+                *user_or_password = bytes.to_vec();
                 // Reconnect to the other sentinels with the new credentials.
                 self.peer_sentinels
                     .values_mut()
@@ -503,10 +507,11 @@ impl Primary {
         &mut self,
         own: &mut LocalSentinel,
         option: &str,
-        values: &[String],
+        values: &[&[u8]],
         world: &CommandEnv,
     ) -> CommandResult {
-        let value = &values[0];
+        let bytes = values[0];
+        let value = &text(bytes);
         let name = option.to_ascii_lowercase();
         let bad =
             || Error::text(format!("ERR Invalid argument '{value}' for SENTINEL SET '{option}'"));
@@ -537,28 +542,28 @@ impl Primary {
                     ));
                 }
                 let notifies = name == "notification-script";
-                if !value.is_empty() && !(world.is_executable)(value) {
+                if !bytes.is_empty() && !(world.is_executable)(bytes) {
                     let what = if notifies { "Notification" } else { "Client reconfiguration" };
                     let text = format!("ERR {what} script seems non existing or non executable");
                     return Err(Error::text(text));
                 }
                 match notifies {
-                    true => settings.notification_script = value.clone(),
-                    false => settings.client_reconfig_script = value.clone(),
+                    true => settings.notification_script = bytes.to_vec(),
+                    false => settings.client_reconfig_script = bytes.to_vec(),
                 }
             }
             "auth-pass" | "auth-user" => {
                 match name.as_str() {
-                    "auth-pass" => settings.auth_pass = value.clone(),
-                    _ => settings.auth_user = value.clone(),
+                    "auth-pass" => settings.auth_pass = bytes.to_vec(),
+                    _ => settings.auth_user = bytes.to_vec(),
                 }
                 self.disconnect(own);
             }
             "rename-command" => {
-                if values.iter().any(String::is_empty) {
+                if values.iter().any(|name| name.is_empty()) {
                     return Err(bad());
                 }
-                let (from, to) = (value.to_ascii_lowercase(), values[1].clone());
+                let (from, to) = (bytes.to_ascii_lowercase(), values[1].to_vec());
                 settings.renames.remove(&from);
                 if !to.eq_ignore_ascii_case(&from) {
                     settings.renames.insert(from, to);

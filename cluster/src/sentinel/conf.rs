@@ -27,7 +27,14 @@ pub struct BadLine {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line {
     pub name: &'static str,
-    pub words: Vec<String>,
+    pub words: Vec<Vec<u8>>,
+}
+
+impl Line {
+    /// Returns all words after `sentinel`, as [`Machine::new`] takes them.
+    pub fn into_words(self) -> Vec<Vec<u8>> {
+        std::iter::once(self.name.as_bytes().to_vec()).chain(self.words).collect()
+    }
 }
 
 /// The names of all `sentinel` directives, in the order in which new lines are written.
@@ -96,19 +103,30 @@ pub(super) fn yes_or_no(word: &str) -> Option<bool> {
     }
 }
 
-fn word_of(value: bool) -> String {
-    if value { "yes" } else { "no" }.to_owned()
+fn word_of(value: bool) -> &'static [u8] {
+    if value { b"yes" } else { b"no" }
+}
+
+/// Converts a word that must be text, such as a host or an ID.
+fn text(word: &[u8]) -> Result<&str, &'static str> {
+    str::from_utf8(word).map_err(|_| "Not UTF-8")
+}
+
+fn decimal(number: impl Into<u64>) -> Vec<u8> {
+    let number: u64 = number.into();
+    number.to_string().into_bytes()
 }
 
 /// Parses the leading integer of `word` like C's `atoi`, returning 0 if there is none.
-fn number(word: &str) -> i64 {
-    let digits = word.strip_prefix('-').unwrap_or(word);
+fn number(word: &[u8]) -> i64 {
+    let word = String::from_utf8_lossy(word);
+    let digits = word.strip_prefix('-').unwrap_or(&word);
     let end = digits.bytes().position(|byte| !byte.is_ascii_digit()).unwrap_or(digits.len());
     let value: i64 = digits[..end].parse().unwrap_or(0);
     if digits.len() < word.len() { -value } else { value }
 }
 
-fn positive(word: &str) -> Result<u64, String> {
+fn positive(word: &[u8]) -> Result<u64, String> {
     match number(word) {
         value @ 1.. => Ok(value as u64),
         _ => Err("negative or zero time parameter.".to_owned()),
@@ -121,11 +139,11 @@ impl Machine {
     /// checks script paths. Equal seeds, lines and inputs produce equal actions. Two sentinels must
     /// not share a seed.
     pub fn new(
-        lines: &[Vec<String>],
+        lines: &[Vec<Vec<u8>>],
         options: SentinelOptions,
         seed: u64,
         now_ms: u64,
-        is_executable: &dyn Fn(&str) -> bool,
+        is_executable: &dyn Fn(&[u8]) -> bool,
     ) -> Result<Machine, BadLine> {
         let mut random = Random::new(seed);
         let own = LocalSentinel {
@@ -146,10 +164,12 @@ impl Machine {
         };
         let mut machine = Machine { own, primaries: BTreeMap::new() };
         let mut order: Vec<usize> = (0..lines.len()).collect();
-        let name_of = |at: usize| lines[at].first().map_or(String::new(), |it| it.to_lowercase());
+        let name_of = |at: usize| {
+            lines[at].first().map_or(String::new(), |it| String::from_utf8_lossy(it).to_lowercase())
+        };
         order.cold_sort_by_key(|at| rank(&name_of(*at)));
         for at in order {
-            let words: Vec<&str> = lines[at].iter().map(String::as_str).collect();
+            let words: Vec<&[u8]> = lines[at].iter().map(Vec::as_slice).collect();
             let read = machine.read_line(&name_of(at), &words, is_executable);
             read.map_err(|reason| BadLine { at, reason })?;
         }
@@ -164,8 +184,8 @@ impl Machine {
     fn read_line(
         &mut self,
         name: &str,
-        words: &[&str],
-        is_executable: &dyn Fn(&str) -> bool,
+        words: &[&[u8]],
+        is_executable: &dyn Fn(&[u8]) -> bool,
     ) -> Result<(), String> {
         let unknown = || "Unrecognized sentinel configuration statement.".to_owned();
         if rank(name) == 0 {
@@ -175,7 +195,7 @@ impl Machine {
         if name == "monitor" {
             let [_, name, host, port, quorum] = *words else { return Err(unknown()) };
             let port = u16::try_from(number(port)).map_err(|_| "Invalid port number.")?;
-            return self.add_primary(name, host, port, number(quorum)).map(drop);
+            return self.add_primary(name, text(host)?, port, number(quorum)).map(drop);
         }
         let Some(primary) = words.get(1).filter(|_| NAMES.contains(&current_name(name))) else {
             return Err(unknown());
@@ -214,19 +234,22 @@ impl Machine {
                 primary.voted_epoch = number(epoch).try_into().unwrap_or(0);
             }
             ("known-replica", [host, port]) => {
+                let host = text(host)?;
                 check_host(own, host)?;
                 let port = number(port).try_into().map_err(|_| "Invalid port number.")?;
-                if !primary.add_replica(own, Address::new(*host, port)) {
+                if !primary.add_replica(own, Address::new(host, port)) {
                     return Err("Duplicate hostname and port for replica.".to_owned());
                 }
             }
             // Ignore the old form, which has no ID.
             ("known-sentinel", [_, _]) => {}
             ("known-sentinel", [host, port, id]) => {
+                let host = text(host)?;
                 check_host(own, host)?;
                 let port = number(port).try_into().map_err(|_| "Invalid port number.")?;
-                own.add_peer_sentinel(id, Address::new(*host, port));
-                if primary.opinions.insert((*id).to_owned(), PeerView::default()).is_some() {
+                let id = text(id)?;
+                own.add_peer_sentinel(id, Address::new(host, port));
+                if primary.opinions.insert(id.to_owned(), PeerView::default()).is_some() {
                     return Err("Duplicate runid for sentinel.".to_owned());
                 }
             }
@@ -243,22 +266,22 @@ impl Machine {
         Ok(())
     }
 
-    fn read_own(&mut self, name: &str, value: &str) -> Result<(), String> {
+    fn read_own(&mut self, name: &str, value: &[u8]) -> Result<(), String> {
         let own = &mut self.own;
         let choice = || {
             let wrong = format!("Please specify yes or no for the {name} options.");
-            yes_or_no(value).ok_or(wrong)
+            text(value).ok().and_then(yes_or_no).ok_or(wrong)
         };
         match name {
-            "myid" if value.len() != NodeId::LENGTH || !is_plain(value) => {
+            "myid" if value.len() != NodeId::LENGTH || !text(value).is_ok_and(is_plain) => {
                 return Err("Malformed Sentinel id in myid option.".to_owned());
             }
-            "myid" => own.id = value.to_owned(),
+            "myid" => own.id = text(value)?.to_owned(),
             "current-epoch" => {
                 let epoch = number(value).try_into().unwrap_or(0);
                 own.current_epoch = own.current_epoch.max(epoch);
             }
-            "announce-ip" => own.options.announce_ip = value.to_owned(),
+            "announce-ip" => own.options.announce_ip = text(value)?.to_owned(),
             "announce-port" => own.options.announce_port = number(value).try_into().unwrap_or(0),
             "sentinel-user" => own.options.sentinel_user = value.to_owned(),
             "sentinel-pass" => own.options.sentinel_pass = value.to_owned(),
@@ -272,7 +295,7 @@ impl Machine {
 
     pub(super) fn add_primary(
         &mut self,
-        name: &str,
+        name: &[u8],
         host: &str,
         port: u16,
         quorum: i64,
@@ -283,7 +306,7 @@ impl Machine {
             return Err("Duplicate master name.".to_owned());
         }
         // The name appears in line-based output: the log, INFO and hello messages.
-        if name.contains(char::is_control) {
+        if name.iter().any(u8::is_ascii_control) {
             return Err("Control characters are not allowed in a master's name.".to_owned());
         }
         check_host(&self.own, host)?;
@@ -294,18 +317,18 @@ impl Machine {
     /// Returns the `sentinel` lines to write to the configuration file.
     pub fn lines(&self) -> Vec<Line> {
         let mut lines = Vec::new();
-        let mut add = |name: &'static str, words: &[&str]| {
+        let mut add = |name: &'static str, words: &[&[u8]]| {
             lines.push(Line { name, words: words.iter().map(|word| (*word).to_owned()).collect() });
         };
         let LocalSentinel { id, options, names, periods, .. } = &self.own;
-        add("myid", &[id]);
+        add("myid", &[id.as_bytes()]);
         for (name, value, default) in [
             ("deny-scripts-reconfig", options.deny_scripts_reconfig, true),
             ("resolve-hostnames", options.resolve_hostnames, false),
             ("announce-hostnames", names.are_shown, false),
         ] {
             if value != default {
-                add(name, &[&word_of(value)]);
+                add(name, &[word_of(value)]);
             }
         }
         for (name, primary) in &self.primaries {
@@ -313,11 +336,11 @@ impl Machine {
             let current = primary.current_address();
             // A host name that has never been resolved is written unchanged.
             let host = |address: &Address| match names.shown(address) {
-                "" => address.host.clone(),
-                host => host.to_owned(),
+                "" => address.host.as_bytes().to_vec(),
+                host => host.as_bytes().to_vec(),
             };
-            let quorum = settings.quorum.to_string();
-            add("monitor", &[name, &host(current), &current.port.to_string(), &quorum]);
+            let quorum = decimal(settings.quorum);
+            add("monitor", &[name, &host(current), &decimal(current.port), &quorum]);
             for (of, value, default) in [
                 ("down-after-milliseconds", settings.down_after_ms, periods.default_down_after),
                 (
@@ -329,7 +352,7 @@ impl Machine {
                 ("master-reboot-down-after-period", settings.reboot_down_after_ms, 0),
             ] {
                 if value != default {
-                    add(of, &[name, &value.to_string()]);
+                    add(of, &[name, &decimal(value)]);
                 }
             }
             for (of, value) in [
@@ -342,37 +365,37 @@ impl Machine {
                     add(of, &[name, value]);
                 }
             }
-            add("config-epoch", &[name, &primary.config_epoch.to_string()]);
-            add("leader-epoch", &[name, &primary.voted_epoch.to_string()]);
+            add("config-epoch", &[name, &decimal(primary.config_epoch)]);
+            add("leader-epoch", &[name, &decimal(primary.voted_epoch)]);
             for replica in &primary.replicas {
                 // The promoted replica has swapped places with the old primary.
                 let address = match &replica.process.address {
                     address if address == current => &primary.process.address,
                     address => address,
                 };
-                add("known-replica", &[name, &host(address), &address.port.to_string()]);
+                add("known-replica", &[name, &host(address), &decimal(address.port)]);
             }
             for id in primary.opinions.keys() {
                 let Some(fellow) = self.own.peer_sentinels.get(id) else { continue };
-                let port = fellow.address.port.to_string();
-                add("known-sentinel", &[name, &host(&fellow.address), &port, id]);
+                let port = decimal(fellow.address.port);
+                add("known-sentinel", &[name, &host(&fellow.address), &port, id.as_bytes()]);
             }
             for (from, to) in &settings.renames {
                 add("rename-command", &[name, from, to]);
             }
         }
-        add("current-epoch", &[&self.own.current_epoch.to_string()]);
+        add("current-epoch", &[&decimal(self.own.current_epoch)]);
         for (name, value) in [
-            ("announce-ip", &options.announce_ip),
-            ("sentinel-user", &options.sentinel_user),
-            ("sentinel-pass", &options.sentinel_pass),
+            ("announce-ip", options.announce_ip.as_bytes()),
+            ("sentinel-user", options.sentinel_user.as_slice()),
+            ("sentinel-pass", options.sentinel_pass.as_slice()),
         ] {
             if !value.is_empty() {
                 add(name, &[value]);
             }
         }
         if options.announce_port > 0 {
-            add("announce-port", &[&options.announce_port.to_string()]);
+            add("announce-port", &[&decimal(options.announce_port)]);
         }
         lines
     }
@@ -387,17 +410,26 @@ fn check_host(own: &LocalSentinel, host: &str) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+    use ringfort_resp::args::OwnedArgs;
+    use ringfort_resp::{Protocol, Reply};
+
     use super::*;
+    use crate::sentinel::{Action, CommandEnv};
 
     fn read(text: &str) -> Result<Machine, BadLine> {
-        let words = |line: &str| line.split(' ').map(str::to_owned).collect();
-        let lines: Vec<Vec<String>> = text.lines().map(words).collect();
-        Machine::new(&lines, SentinelOptions::default(), 1, 0, &|path| path == "/good")
+        let words = |line: &str| line.split(' ').map(Vec::from).collect();
+        let lines: Vec<Vec<Vec<u8>>> = text.lines().map(words).collect();
+        read_words(&lines)
+    }
+
+    fn read_words(lines: &[Vec<Vec<u8>>]) -> Result<Machine, BadLine> {
+        Machine::new(lines, SentinelOptions::default(), 1, 0, &|path| path == b"/good")
     }
 
     fn written(machine: &Machine) -> String {
-        let lines = machine.lines();
-        lines.iter().map(|line| format!("{} {}\n", line.name, line.words.join(" "))).collect()
+        let lines = machine.lines().into_iter().map(|line| line.into_words().join(&b' '));
+        lines.map(|line| String::from_utf8(line).unwrap() + "\n").collect()
     }
 
     const ID: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
@@ -465,5 +497,54 @@ mod tests {
             assert_eq!((bad.at, bad.reason.as_str()), (1, reason), "{line}");
         }
         assert!(read("monitor m db 1 2\nresolve-hostnames yes").is_ok());
+    }
+
+    fn run(machine: &mut Machine, words: &[&[u8]]) {
+        let args = OwnedArgs::new(words.iter().copied());
+        let mut bytes = Vec::new();
+        let mut reply = Reply::new(&mut bytes, Protocol::Resp2);
+        let world = CommandEnv { is_executable: &|_| true };
+        assert!(machine.command(0, &args.args(), &mut reply, &world).is_ok());
+    }
+
+    /// Completes the sentinel's connections, and returns the first command that it sends.
+    fn first_command(machine: &mut Machine) -> Vec<Vec<u8>> {
+        machine.tick(1);
+        loop {
+            match machine.poll_action().expect("a command is sent") {
+                Action::Connect { connection, .. } => {
+                    machine.connected(1, connection, "10.0.0.9".parse().unwrap())
+                }
+                Action::Send { command, .. } => return command,
+                _ => {}
+            }
+        }
+    }
+
+    fn word() -> impl Strategy<Value = Vec<u8>> {
+        prop::collection::vec(prop_oneof![0x20..0x7f_u8, 0x80..=0xff_u8], 5..12)
+    }
+
+    proptest! {
+        /// Regression: names and credentials keep their bytes from the command that sets them,
+        /// through a restart, to the AUTH that a node receives.
+        #[test]
+        fn names_and_credentials_are_bytes(
+            name in word(), auth in word(), user in word(), password in word(),
+        ) {
+            let mut machine = read("").unwrap();
+            run(&mut machine, &[b"SENTINEL", b"MONITOR", &name, b"10.0.0.1", b"1", b"1"]);
+            run(&mut machine, &[b"SENTINEL", b"SET", &name, b"auth-user", &user]);
+            run(&mut machine, &[b"SENTINEL", b"SET", &name, b"auth-pass", &password]);
+            run(&mut machine, &[b"SENTINEL", b"SET", &name, b"rename-command", b"AUTH", &auth]);
+            run(&mut machine, &[b"SENTINEL", b"CONFIG", b"SET", b"sentinel-user", &user]);
+            run(&mut machine, &[b"SENTINEL", b"CONFIG", b"SET", b"sentinel-pass", &password]);
+            let lines: Vec<_> = machine.lines().into_iter().map(Line::into_words).collect();
+            let mut machine = read_words(&lines).unwrap();
+            prop_assert!(machine.primaries.contains_key(&name));
+            prop_assert_eq!(&machine.own.options.sentinel_user, &user);
+            prop_assert_eq!(&machine.own.options.sentinel_pass, &password);
+            prop_assert_eq!(first_command(&mut machine), vec![auth, user, password]);
+        }
     }
 }

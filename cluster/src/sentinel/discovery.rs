@@ -236,8 +236,8 @@ mod tests {
     /// Creates a sentinel state machine for a test, with its startup actions discarded. `lines` has
     /// one directive per line, without the leading `sentinel`.
     fn machine(lines: &str) -> Machine {
-        let words = |line: &str| line.split(' ').map(str::to_owned).collect();
-        let lines: Vec<Vec<String>> = lines.lines().map(words).collect();
+        let words = |line: &str| line.split(' ').map(Vec::from).collect();
+        let lines: Vec<Vec<Vec<u8>>> = lines.lines().map(words).collect();
         let machine = Machine::new(&lines, SentinelOptions::default(), 1, 0, &|_| true);
         let mut machine = machine.map_err(|bad| bad.reason).unwrap();
         machine.saved(0);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     fn primary(machine: &Machine) -> &Address {
-        &machine.primaries["m"].process.address
+        &machine.primaries[&b"m"[..]].process.address
     }
 
     #[test]
@@ -312,14 +312,14 @@ mod tests {
         machine.looked_up(200, "db", Some("10.0.0.1".parse().unwrap()));
         hear(&mut machine, 300, "db", 1);
         assert_eq!(primary(&machine).host, "10.0.0.1");
-        assert_eq!(machine.primaries["m"].replicas.len(), 1);
+        assert_eq!(machine.primaries[&b"m"[..]].replicas.len(), 1);
     }
 
     #[test]
     fn ip_addresses_are_normalized() {
         let mut machine = machine("monitor m 2001:0db8::1 1 1");
         hear(&mut machine, 100, "2001:db8::1", 1);
-        assert!(machine.primaries["m"].replicas.is_empty());
+        assert!(machine.primaries[&b"m"[..]].replicas.is_empty());
     }
 
     /// A sentinel resolves a lasting conflict between two primaries with the same config epoch by
@@ -330,7 +330,7 @@ mod tests {
         for round in 0..10 {
             hear(&mut machine, 1000 + 1000 * round, "10.0.0.2", 3);
         }
-        let primary = &machine.primaries["m"];
+        let primary = &machine.primaries[&b"m"[..]];
         assert_eq!((primary.process.address.host.as_str(), primary.config_epoch), ("10.0.0.1", 4));
     }
 }

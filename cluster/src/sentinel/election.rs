@@ -9,6 +9,8 @@
 
 use std::collections::BTreeMap;
 
+use ringfort_resp::text::utf8::readable;
+
 use super::action::Level;
 use super::failover::{FailoverKind, FailoverStep};
 use super::own::LocalSentinel;
@@ -159,7 +161,7 @@ impl Primary {
                 self.failover.delay_told_ms = Some(attempted_ms);
                 let text = format!(
                     "Next failover delay: I will not start a failover of {} for another {} ms",
-                    self.name,
+                    readable(&self.name),
                     election_start_ms - own.now_ms()
                 );
                 own.out.log(Level::Notice, text);

@@ -18,6 +18,7 @@
 use std::cmp::Reverse;
 
 use ringfort_resp::Value;
+use ringfort_resp::text::utf8::readable;
 
 use super::action::{Action, Level};
 use super::address::Address;
@@ -336,7 +337,8 @@ impl Primary {
             return;
         }
         let text = String::from_utf8_lossy(refusal.bytes().unwrap_or_default());
-        let text = format!("The primary {} refused the coordinated failover: {text}", self.name);
+        let name = readable(&self.name);
+        let text = format!("The primary {name} refused the coordinated failover: {text}");
         own.out.log(Level::Warning, text);
         self.abort_failover(own, "-failover-abort-slave-timeout");
     }
@@ -488,14 +490,9 @@ impl Primary {
     /// 127.0.0.1 6379 127.0.0.1 6380`.
     pub fn announce_switch(&self, own: &mut LocalSentinel, from: &Address, to: &Address) {
         let names = &own.names;
-        let text = format!(
-            "{} {} {} {} {}",
-            self.name,
-            names.shown(from),
-            from.port,
-            names.shown(to),
-            to.port
-        );
+        let addresses =
+            format!(" {} {} {} {}", names.shown(from), from.port, names.shown(to), to.port);
+        let text = [self.name.as_slice(), addresses.as_bytes()].concat();
         self.say(own, Level::Warning, "+switch-master", text);
     }
 }

@@ -3,8 +3,6 @@
 //!
 //! Source: Redis 7.2 and Valkey 9.1, which use the same format.
 
-use std::fmt;
-
 use ringfort_resp::text::plain::is_plain;
 
 /// The Pub/Sub channel for hello messages, on data nodes and on other sentinels.
@@ -18,7 +16,7 @@ pub struct Hello {
     pub port: u16,
     pub id: String,
     pub current_epoch: u64,
-    pub primary: String,
+    pub primary: Vec<u8>,
     pub primary_host: String,
     pub primary_port: u16,
     pub config_epoch: u64,
@@ -27,12 +25,15 @@ pub struct Hello {
 impl Hello {
     /// Parses a sentinel's hello message. Returns `None` if it is malformed or has invalid values.
     pub fn read(message: &[u8]) -> Option<Hello> {
-        let message = std::str::from_utf8(message).ok()?;
-        let words: Vec<&str> = message.split(',').collect();
+        let words: Vec<&[u8]> = message.split(|byte| *byte == b',').collect();
         let [host, port, id, current, primary, primary_host, primary_port, config] = words[..]
         else {
             return None;
         };
+        // Only the name may have any bytes. Another invalid word fails the checks as an empty one.
+        let [host, port, id, current, primary_host, primary_port, config] =
+            [host, port, id, current, primary_host, primary_port, config]
+                .map(|word| str::from_utf8(word).unwrap_or_default());
         let port_of = |word: &str| word.parse::<u16>().ok().filter(|port| *port > 0);
         // Epochs must fit in a signed 64-bit RESP integer.
         let epoch_of = |word: &str| word.parse::<i64>().ok()?.try_into().ok();
@@ -50,22 +51,15 @@ impl Hello {
             config_epoch: epoch_of(config)?,
         })
     }
-}
 
-impl fmt::Display for Hello {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            out,
-            "{},{},{},{},{},{},{},{}",
-            self.host,
-            self.port,
-            self.id,
-            self.current_epoch,
-            self.primary,
-            self.primary_host,
-            self.primary_port,
-            self.config_epoch
-        )
+    pub fn publish_command(&self) -> [Vec<u8>; 3] {
+        [b"PUBLISH".to_vec(), CHANNEL.as_bytes().to_vec(), self.message()]
+    }
+
+    fn message(&self) -> Vec<u8> {
+        let before = format!("{},{},{},{},", self.host, self.port, self.id, self.current_epoch);
+        let after = format!(",{},{},{}", self.primary_host, self.primary_port, self.config_epoch);
+        [before.as_bytes(), &self.primary, after.as_bytes()].concat()
     }
 }
 
@@ -83,7 +77,7 @@ mod tests {
         let hello = Hello::read(REAL.as_bytes()).unwrap();
         assert_eq!((hello.port, hello.primary_port), (7340, 7330));
         assert_eq!((hello.current_epoch, hello.config_epoch), (3, 2));
-        assert_eq!(hello.to_string(), REAL);
+        assert_eq!(hello.message(), REAL.as_bytes());
     }
 
     #[test]
@@ -103,6 +97,14 @@ mod tests {
     }
 
     proptest! {
+        /// Regression: a hello carries a primary's name that is not UTF-8 unchanged.
+        #[test]
+        fn names_are_bytes(name: Vec<u8>) {
+            let primary = name.into_iter().filter(|byte| *byte != b',').collect();
+            let hello = Hello { primary, ..Hello::read(REAL.as_bytes()).unwrap() };
+            prop_assert_eq!(Hello::read(&hello.message()), Some(hello));
+        }
+
         #[test]
         fn random_bytes_never_panic(message: Vec<u8>) {
             let _ = Hello::read(&message);
@@ -113,7 +115,7 @@ mod tests {
             let mut message = REAL.as_bytes().to_vec();
             message[at] = byte;
             if let Some(hello) = Hello::read(&message) {
-                prop_assert_eq!(Hello::read(hello.to_string().as_bytes()), Some(hello.clone()));
+                prop_assert_eq!(Hello::read(&hello.message()), Some(hello.clone()));
                 prop_assert!(is_plain(&hello.host) && is_plain(&hello.id));
             }
         }

@@ -29,18 +29,18 @@ pub(super) enum Request {
     },
     Info,
     /// The PUBLISH of a sentinel hello message about the primary with this name.
-    Publish(String),
+    Publish(Vec<u8>),
     /// SENTINEL IS-MASTER-DOWN-BY-ADDR about the primary named `primary`. `number` is the internal
     /// ID of the node that was the primary when it was sent.
     IsDown {
-        primary: String,
+        primary: Vec<u8>,
         number: u64,
     },
-    WhereIs(String),
+    WhereIs(Vec<u8>),
 }
 
 /// Maps lower-case command names to the names that a data node uses for them (`rename-command`).
-pub(super) type Renames = BTreeMap<String, String>;
+pub(super) type Renames = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// The candidate argument of IS-MASTER-DOWN-BY-ADDR that asks for the down state without requesting
 /// a vote.
@@ -51,15 +51,15 @@ pub(super) const NO_CANDIDATE: &str = "*";
 #[derive(Clone, Debug)]
 pub(super) struct Login {
     name: String,
-    user: String,
-    password: String,
+    user: Vec<u8>,
+    password: Vec<u8>,
     pub renames: Renames,
 }
 
 impl Login {
     /// Creates the client name and credentials for a sentinel's outgoing connections. The name is
     /// `sentinel-` and the first eight characters of its `id`.
-    pub fn new(id: &str, user: &str, password: &str, renames: Renames) -> Login {
+    pub fn new(id: &str, user: &[u8], password: &[u8], renames: Renames) -> Login {
         let name = format!("sentinel-{}", id.get(..8).unwrap_or(id));
         let (user, password) = (user.to_owned(), password.to_owned());
         Login { name, user, password, renames }
@@ -67,18 +67,22 @@ impl Login {
 }
 
 /// Converts a command to its arguments for sending, applying any rename of the command's name.
-pub(super) fn words(renames: &Renames, command: &[&str]) -> Vec<Vec<u8>> {
-    let name = renames.get(&command[0].to_ascii_lowercase());
-    let name = name.map_or(command[0], String::as_str);
-    std::iter::once(name).chain(command[1..].iter().copied()).map(Into::into).collect()
+pub(super) fn words(renames: &Renames, command: &[impl AsRef<[u8]>]) -> Vec<Vec<u8>> {
+    let mut words: Vec<Vec<u8>> = command.iter().map(|word| word.as_ref().to_vec()).collect();
+    if let Some(name) = renames.get(&words[0].to_ascii_lowercase()) {
+        words[0].clone_from(name);
+    }
+    words
 }
 
 /// Whether a command tells other sentinels state that must be persisted first: this sentinel's
 /// epochs, or its vote for itself.
-fn is_promise(command: &[&str], request: &Request) -> bool {
+fn is_promise(command: &[Vec<u8>], request: &Request) -> bool {
     match request {
         Request::Publish(_) => true,
-        Request::IsDown { .. } => command.last() != Some(&NO_CANDIDATE),
+        Request::IsDown { .. } => {
+            command.last().map(Vec::as_slice) != Some(NO_CANDIDATE.as_bytes())
+        }
         _ => false,
     }
 }
@@ -218,23 +222,23 @@ impl Link {
         let Some(link) = self.links().find(is_new) else { return };
         *link = LinkState::Open { connection, since_ms: now_ms, heard_ms: now_ms };
         let listens = self.commands.connection() != Some(connection);
-        let auth = ["AUTH", &login.user, &login.password];
-        let auth = match (login.user.is_empty(), login.password.is_empty()) {
+        let (user, password) = (login.user.as_slice(), login.password.as_slice());
+        let auth = match (user.is_empty(), password.is_empty()) {
             (_, true) => None,
-            (true, _) => Some(vec!["AUTH", &login.password]),
-            (false, _) => Some(auth.to_vec()),
+            (true, _) => Some(vec![&b"AUTH"[..], password]),
+            (false, _) => Some(vec![&b"AUTH"[..], user, password]),
         };
         let name = format!("{}-{}", login.name, if listens { "pubsub" } else { "cmd" });
         let renames = &login.renames;
-        let mut send = |command: &[&str]| {
+        let mut send = |command: &[&[u8]]| {
             out.push(Action::Send { connection, command: words(renames, command) });
         };
         if let Some(auth) = &auth {
             send(auth);
         }
-        send(&["CLIENT", "SETNAME", &name]);
+        send(&[b"CLIENT", b"SETNAME", name.as_bytes()]);
         if listens {
-            send(&["SUBSCRIBE", hello::CHANNEL]);
+            send(&[b"SUBSCRIBE", hello::CHANNEL.as_bytes()]);
             return;
         }
         self.local_ip = Some(local_ip);
@@ -316,14 +320,15 @@ impl Link {
         &mut self,
         out: &mut SentinelOutput,
         renames: &Renames,
-        command: &[&str],
+        command: &[impl AsRef<[u8]>],
         request: Request,
     ) -> bool {
         let LinkState::Open { connection, .. } = self.commands else { return false };
-        if self.waiting.len() >= WAITING_MAX || out.is_unsaved && is_promise(command, &request) {
+        let command = words(renames, command);
+        if self.waiting.len() >= WAITING_MAX || out.is_unsaved && is_promise(&command, &request) {
             return false;
         }
-        out.push(Action::Send { connection, command: words(renames, command) });
+        out.push(Action::Send { connection, command });
         self.waiting.push_back(request);
         true
     }

@@ -20,7 +20,8 @@
 //! | `conf` | the configuration file |
 //!
 //! One thread owns the machine. It has no sockets, files or clocks, and no randomness other than
-//! from the seed.
+//! from the seed. Primary names, credentials, renamed commands and script paths are bytes, which
+//! need not be UTF-8.
 //!
 //! Source: the Sentinel documentation on redis.io, and `src/sentinel.c` of Redis 7.2 and Valkey
 //! 9.1. Redis, Valkey and Ringfort sentinels can form one quorum. Where this code differs from
@@ -69,7 +70,7 @@ const TICK_MS: u64 = 100;
 
 pub struct Machine {
     own: LocalSentinel,
-    primaries: BTreeMap<String, Primary>,
+    primaries: BTreeMap<Vec<u8>, Primary>,
 }
 
 /// Deliberately injected bugs that the simulation must detect.
@@ -106,7 +107,7 @@ impl Machine {
         if stood_ms > self.own.periods.tilt_trigger {
             self.own.tilt.since_ms = Some(now_ms);
             self.own.tilt.total += 1;
-            self.own.event(Level::Warning, "+tilt", None, "#tilt mode entered".to_owned());
+            self.own.event(Level::Warning, "+tilt", None, b"#tilt mode entered".to_vec());
         }
     }
 
@@ -122,7 +123,7 @@ impl Machine {
         own.out.wake_ms = now_ms + pings.fold(TICK_MS, u64::min);
         if own.tilt.since_ms.is_some_and(|ms| now_ms >= ms + own.periods.tilt) {
             own.tilt.since_ms = None;
-            own.event(Level::Warning, "-tilt", None, "#tilt mode exited".to_owned());
+            own.event(Level::Warning, "-tilt", None, b"#tilt mode exited".to_vec());
         }
         for primary in self.primaries.values_mut() {
             primary.watch(own);
@@ -202,7 +203,7 @@ impl Machine {
         }
     }
 
-    fn handle_data(&mut self, name: &str, number: u64, connection: ConnectionId, reply: &Value) {
+    fn handle_data(&mut self, name: &[u8], number: u64, connection: ConnectionId, reply: &Value) {
         let own = &mut self.own;
         let Some(primary) = self.primaries.get_mut(name) else { return };
         let renames = primary.settings.renames.clone();

@@ -20,13 +20,13 @@ pub struct SentinelOptions {
     pub announce_port: u16,
     pub resolve_hostnames: bool,
     pub deny_scripts_reconfig: bool,
-    pub sentinel_user: String,
-    pub sentinel_pass: String,
+    pub sentinel_user: Vec<u8>,
+    pub sentinel_pass: Vec<u8>,
     /// The port on which this sentinel listens.
     pub port: u16,
     /// `requirepass`, which is also used to authenticate to other sentinels if `sentinel_pass` is
     /// empty.
-    pub own_password: String,
+    pub own_password: Vec<u8>,
     pub log_level: String,
 }
 
@@ -37,10 +37,10 @@ impl Default for SentinelOptions {
             announce_port: 0,
             resolve_hostnames: false,
             deny_scripts_reconfig: true,
-            sentinel_user: String::new(),
-            sentinel_pass: String::new(),
+            sentinel_user: Vec::new(),
+            sentinel_pass: Vec::new(),
             port: 26379,
-            own_password: String::new(),
+            own_password: Vec::new(),
             log_level: "notice".to_owned(),
         }
     }
@@ -93,7 +93,7 @@ impl Default for Periods {
 pub(super) enum ConnectionPeer {
     /// A connection to a data node, identified by the name of its monitored primary and the
     /// sentinel's internal ID for it.
-    Data { primary: String, number: u64 },
+    Data { primary: Vec<u8>, number: u64 },
     /// Another sentinel, identified by its ID.
     Fellow(String),
 }
@@ -203,9 +203,15 @@ impl LocalSentinel {
 
     /// Emits the sentinel event `kind`, such as `+sdown`, for the log and for Pub/Sub. For a
     /// warning, also queues the notification script at the path `script`, if one is given.
-    pub fn event(&mut self, level: Level, kind: &'static str, script: Option<&str>, text: String) {
+    pub fn event(
+        &mut self,
+        level: Level,
+        kind: &'static str,
+        script: Option<&[u8]>,
+        text: Vec<u8>,
+    ) {
         if let (Level::Warning, Some(script)) = (level, script) {
-            let command = vec![script.to_owned(), kind.to_owned(), text.clone()];
+            let command = vec![script.to_vec(), kind.as_bytes().to_vec(), text.clone()];
             self.scripts.add(command, &mut self.out);
         }
         self.out.push(Action::Event { level, kind, text });
@@ -216,8 +222,8 @@ impl LocalSentinel {
     pub fn login_for_peers(&self) -> Login {
         let SentinelOptions { sentinel_user, sentinel_pass, own_password, .. } = &self.options;
         let (user, password) = match sentinel_pass.is_empty() {
-            true => ("", own_password),
-            false => (sentinel_user.as_str(), sentinel_pass),
+            true => (&b""[..], own_password),
+            false => (sentinel_user.as_slice(), sentinel_pass),
         };
         Login::new(&self.id, user, password, Renames::new())
     }

@@ -20,10 +20,10 @@ pub struct PrimarySettings {
     pub failover_timeout_ms: u64,
     pub parallel_syncs: u32,
     /// The path of the notification script, or empty if there is none.
-    pub notification_script: String,
-    pub client_reconfig_script: String,
-    pub auth_user: String,
-    pub auth_pass: String,
+    pub notification_script: Vec<u8>,
+    pub client_reconfig_script: Vec<u8>,
+    pub auth_user: Vec<u8>,
+    pub auth_pass: Vec<u8>,
     /// How long a restarted primary may take to load its data before it counts as down. 0 means no
     /// limit.
     pub reboot_down_after_ms: u64,
@@ -37,10 +37,10 @@ impl PrimarySettings {
             down_after_ms: periods.default_down_after,
             failover_timeout_ms: periods.default_failover_timeout,
             parallel_syncs: 1,
-            notification_script: String::new(),
-            client_reconfig_script: String::new(),
-            auth_user: String::new(),
-            auth_pass: String::new(),
+            notification_script: Vec::new(),
+            client_reconfig_script: Vec::new(),
+            auth_user: Vec::new(),
+            auth_pass: Vec::new(),
             reboot_down_after_ms: 0,
             renames: Renames::new(),
         }
@@ -94,7 +94,7 @@ pub(super) struct PeerView {
 
 #[derive(Debug)]
 pub(super) struct Primary {
-    pub name: String,
+    pub name: Vec<u8>,
     pub settings: PrimarySettings,
     pub process: Process,
     pub replicas: Vec<Replica>,
@@ -115,7 +115,7 @@ pub(super) struct Primary {
 }
 
 impl Primary {
-    pub fn new(own: &mut LocalSentinel, name: &str, address: Address, quorum: u32) -> Primary {
+    pub fn new(own: &mut LocalSentinel, name: &[u8], address: Address, quorum: u32) -> Primary {
         let process = Process::new(&mut own.out, name, address, Role::Primary);
         Primary {
             name: name.to_owned(),
@@ -134,33 +134,47 @@ impl Primary {
     }
 
     /// Formats the primary for events: `master mymaster 127.0.0.1 6379`.
-    pub fn label(&self, names: &NameCache) -> String {
-        let address = &self.process.address;
-        format!("master {} {} {}", self.name, names.shown(address), address.port)
+    pub fn label(&self, names: &NameCache) -> Vec<u8> {
+        self.label_after(names, "master")
     }
 
     /// Formats a replica or sentinel of this primary for events. `kind` and `name` are the first
     /// two words: `slave 127.0.0.1:6380 127.0.0.1 6380 @ mymaster 127.0.0.1 6379`.
-    pub fn label_of(&self, names: &NameCache, kind: &str, name: &str, address: &Address) -> String {
-        let primary = &self.process.address;
-        format!(
-            "{kind} {name} {} {} @ {} {} {}",
-            names.shown(address),
-            address.port,
-            self.name,
-            names.shown(primary),
-            primary.port
+    pub fn label_of(
+        &self,
+        names: &NameCache,
+        kind: &str,
+        name: &str,
+        address: &Address,
+    ) -> Vec<u8> {
+        self.label_after(
+            names,
+            &format!("{kind} {name} {} {} @", names.shown(address), address.port),
         )
     }
 
-    pub fn label_of_replica(&self, names: &NameCache, address: &Address) -> String {
+    /// Returns `start`, followed by the primary's name, host and port.
+    fn label_after(&self, names: &NameCache, start: &str) -> Vec<u8> {
+        let address = &self.process.address;
+        let end = format!("{} {}", names.shown(address), address.port);
+        [start.as_bytes(), &self.name, end.as_bytes()].join(&b' ')
+    }
+
+    pub fn label_of_replica(&self, names: &NameCache, address: &Address) -> Vec<u8> {
         self.label_of(names, "slave", &names.shown_with_port(address), address)
     }
 
     /// Emits the sentinel event `kind` about this primary. Its text is `master <name> <ip> <port>`
     /// followed by `more`.
-    pub fn event(&self, own: &mut LocalSentinel, level: Level, kind: &'static str, more: &str) {
-        let text = self.label(&own.names) + more;
+    pub fn event(
+        &self,
+        own: &mut LocalSentinel,
+        level: Level,
+        kind: &'static str,
+        more: &(impl AsRef<[u8]> + ?Sized),
+    ) {
+        let mut text = self.label(&own.names);
+        text.extend_from_slice(more.as_ref());
         self.say(own, level, kind, text);
     }
 
@@ -181,9 +195,15 @@ impl Primary {
         self.say(own, level, kind, text);
     }
 
-    pub fn say(&self, own: &mut LocalSentinel, level: Level, kind: &'static str, text: String) {
-        let script = &self.settings.notification_script;
-        own.event(level, kind, (!script.is_empty()).then_some(script), text);
+    pub fn say(
+        &self,
+        own: &mut LocalSentinel,
+        level: Level,
+        kind: &'static str,
+        text: impl Into<Vec<u8>>,
+    ) {
+        let script = self.settings.notification_script.as_slice();
+        own.event(level, kind, (!script.is_empty()).then_some(script), text.into());
     }
 
     /// Queues the `client-reconfig-script`, if any, to announce that the primary has moved from
@@ -200,9 +220,7 @@ impl Primary {
             return;
         }
         let names = &own.names;
-        let command = [
-            script,
-            &self.name,
+        let details = [
             as_whom,
             "start",
             names.shown(from),
@@ -210,7 +228,8 @@ impl Primary {
             names.shown(to),
             &to.port.to_string(),
         ];
-        let command = command.map(str::to_owned).to_vec();
+        let mut command = vec![script.clone(), self.name.clone()];
+        command.extend(details.map(|word| word.as_bytes().to_vec()));
         own.scripts.add(command, &mut own.out);
     }
 

@@ -3,7 +3,7 @@
 use ringfort_resp::Value;
 
 use super::address::{self, Address};
-use super::hello::{self, Hello};
+use super::hello::Hello;
 use super::info::{Info, Role};
 use super::link::{Link, Renames, Request};
 use super::own::{ConnectionPeer, LocalSentinel, SentinelOutput};
@@ -37,7 +37,7 @@ pub(super) struct Process {
 impl Process {
     /// Creates the sentinel's monitoring state for the data node at `address`, with the expected
     /// `role`. `primary` is the name of the monitored primary that it is or replicates.
-    pub fn new(out: &mut SentinelOutput, primary: &str, address: Address, role: Role) -> Process {
+    pub fn new(out: &mut SentinelOutput, primary: &[u8], address: Address, role: Role) -> Process {
         let (number, now_ms) = (out.number(), out.now_ms);
         let owner = ConnectionPeer::Data { primary: primary.to_owned(), number };
         out.wake_at(now_ms);
@@ -108,8 +108,7 @@ impl Process {
     /// Publishes a hello message on the node, for the other sentinels that subscribe there.
     pub fn publish(&mut self, out: &mut SentinelOutput, renames: &Renames, hello: &Hello) {
         let request = Request::Publish(hello.primary.clone());
-        let command = ["PUBLISH", hello::CHANNEL, &hello.to_string()];
-        if self.link.ask(out, renames, &command, request) {
+        if self.link.ask(out, renames, &hello.publish_command(), request) {
             self.published_ms = Some(out.now_ms);
         }
     }

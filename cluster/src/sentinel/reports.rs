@@ -73,7 +73,7 @@ impl Primary {
             None => self.label(&own.names),
             Some(at) => self.label_of_replica(&own.names, &self.replicas[at].process.address),
         };
-        self.say(own, level, kind, label + more);
+        self.say(own, level, kind, [label.as_slice(), more.as_bytes()].concat());
     }
 
     fn find_replicas(&mut self, own: &mut LocalSentinel) {
@@ -131,7 +131,7 @@ impl Primary {
     }
 
     fn ask_where_primary_is(&self, own: &mut LocalSentinel) {
-        let command = ["SENTINEL", "get-master-addr-by-name", &self.name];
+        let command: [&[u8]; 3] = [b"SENTINEL", b"get-master-addr-by-name", &self.name];
         let LocalSentinel { peer_sentinels, out, .. } = own;
         for id in self.opinions.keys() {
             if let Some(PeerSentinel { link, .. }) = peer_sentinels.get_mut(id) {

@@ -28,7 +28,7 @@ pub enum ScriptExit {
 #[derive(Clone, Debug)]
 pub struct Script {
     number: u64,
-    pub command: Vec<String>,
+    pub command: Vec<Vec<u8>>,
     /// The process ID of a sentinel's notification or reconfiguration script, or 0 until it is
     /// known.
     pub pid: u32,
@@ -42,7 +42,7 @@ pub struct Script {
 pub(super) struct Scripts(VecDeque<Script>);
 
 impl Scripts {
-    pub fn add(&mut self, command: Vec<String>, out: &mut SentinelOutput) {
+    pub fn add(&mut self, command: Vec<Vec<u8>>, out: &mut SentinelOutput) {
         let (number, since_ms) = (out.number(), out.now_ms);
         self.0.push_back(Script { number, command, pid: 0, is_running: false, since_ms, tries: 0 });
         if self.0.len() > WAITING_MAX
@@ -66,7 +66,8 @@ impl Scripts {
         for script in &mut self.0 {
             if script.is_running {
                 if script.pid > 0 && out.now_ms > script.since_ms + periods.script_max_runtime {
-                    let text = format!("{} {}", script.command[0], script.pid);
+                    let mut text = script.command[0].clone();
+                    text.extend(format!(" {}", script.pid).bytes());
                     out.push(Action::Event {
                         level: Level::Warning,
                         kind: "-script-timeout",
@@ -87,7 +88,7 @@ impl Scripts {
     pub fn started(&mut self, out: &mut SentinelOutput, job: u64, pid: u32) {
         if let Some(script) = self.0.iter_mut().find(|script| script.number == job) {
             script.pid = pid;
-            let text = pid.to_string();
+            let text = pid.to_string().into_bytes();
             out.push(Action::Event { level: Level::Debug, kind: "+script-child", text });
         }
     }
@@ -107,7 +108,7 @@ impl Scripts {
             ScriptExit::NotStarted => (0, 99),
         };
         let script = &mut self.0[at];
-        let text = format!("{} {status} {signal}", script.pid);
+        let text = format!("{} {status} {signal}", script.pid).into_bytes();
         out.push(Action::Event { level: Level::Debug, kind: "-script-child", text });
         let wants_more = signal > 0 || status == TRY_AGAIN;
         if wants_more && script.tries < TRIES_MAX {
@@ -118,7 +119,8 @@ impl Scripts {
         }
         let script = self.0.remove(at).expect("just found");
         if signal > 0 || status != 0 {
-            let text = format!("{} {signal} {status}", script.command[0]);
+            let mut text = script.command[0].clone();
+            text.extend(format!(" {signal} {status}").bytes());
             out.push(Action::Event { level: Level::Warning, kind: "-script-error", text });
         }
     }
@@ -141,7 +143,7 @@ mod tests {
     fn script_is_retried_with_exponential_backoff() {
         let (mut scripts, mut out, periods) =
             (Scripts::default(), SentinelOutput::default(), Periods::default());
-        scripts.add(vec!["a".to_owned()], &mut out);
+        scripts.add(vec![b"a".to_vec()], &mut out);
         let mut starts = Vec::new();
         while scripts.iter().len() > 0 {
             scripts.tick(&mut out, &periods);
@@ -160,7 +162,7 @@ mod tests {
         let (mut scripts, mut out, periods) =
             (Scripts::default(), SentinelOutput::default(), Periods::default());
         for _ in 0..300 {
-            scripts.add(vec!["a".to_owned()], &mut out);
+            scripts.add(vec![b"a".to_vec()], &mut out);
         }
         assert_eq!(scripts.iter().len(), 256);
         scripts.tick(&mut out, &periods);
@@ -177,7 +179,7 @@ mod tests {
     fn script_is_killed_after_its_timeout() {
         let (mut scripts, mut out, periods) =
             (Scripts::default(), SentinelOutput::default(), Periods::default());
-        scripts.add(vec!["a".to_owned()], &mut out);
+        scripts.add(vec![b"a".to_vec()], &mut out);
         scripts.tick(&mut out, &periods);
         let job = started(&mut out)[0];
         scripts.started(&mut out, job, 77);

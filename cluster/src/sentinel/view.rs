@@ -4,6 +4,7 @@
 
 use std::fmt::Write;
 
+use ringfort_resp::text::utf8::readable;
 use ringfort_resp::{Deferred, Reply};
 
 use super::Machine;
@@ -29,8 +30,12 @@ impl<'a, 'b> Fields<'a, 'b> {
     }
 
     fn text(&mut self, name: &str, value: &str) {
+        self.bytes(name, value.as_bytes());
+    }
+
+    fn bytes(&mut self, name: &str, value: &[u8]) {
         self.reply.text(name);
-        self.reply.text(value);
+        self.reply.bulk(value);
         self.pairs += 1;
     }
 
@@ -84,7 +89,7 @@ impl Machine {
         let failover = &primary.failover;
         let is_under_way = failover.is_under_way();
         let mut fields = Fields::new(reply, own.now_ms());
-        fields.text("name", &primary.name);
+        fields.bytes("name", &primary.name);
         write_process(&mut fields, own, process);
         let flags = flags(&[
             (process.down_ms.is_some(), "s_down"),
@@ -113,7 +118,7 @@ impl Machine {
             ("client-reconfig-script", &settings.client_reconfig_script),
         ] {
             if !path.is_empty() {
-                fields.text(name, path);
+                fields.bytes(name, path);
             }
         }
         fields.finish();
@@ -197,13 +202,12 @@ impl Machine {
     }
 
     /// Returns the `sentinel` section of INFO, without its heading.
-    pub fn info(&self) -> String {
-        let (own, mut text) = (&self.own, String::new());
+    pub fn info(&self) -> Vec<u8> {
+        let own = &self.own;
         let tilt_s = own.tilt.since_ms.map_or(-1, |ms| ((own.now_ms() - ms) / 1000) as i64);
         let simulated =
             u8::from(own.crash_after_election) | u8::from(own.crash_after_promotion) << 1;
-        let _ = write!(
-            text,
+        let mut text = format!(
             "sentinel_masters:{}\r\nsentinel_tilt:{}\r\nsentinel_tilt_since_seconds:{tilt_s}\r\n\
              sentinel_total_tilt:{}\r\nsentinel_running_scripts:{}\r\nsentinel_scripts_queue_length:{}\r\n\
              sentinel_simulate_failure_flags:{simulated}\r\n",
@@ -212,7 +216,7 @@ impl Machine {
             own.tilt.total,
             own.scripts.running(),
             own.scripts.iter().len(),
-        );
+        ).into_bytes();
         for (at, primary) in self.primaries.values().enumerate() {
             let (address, down_ms) = (primary.current_address(), primary.current().down_ms);
             let status = match (primary.current_agreed_down_ms(), down_ms) {
@@ -220,15 +224,16 @@ impl Machine {
                 (None, Some(_)) => "sdown",
                 (None, None) => "ok",
             };
-            let _ = write!(
-                text,
-                "master{at}:name={},status={status},address={}:{},slaves={},sentinels={}\r\n",
-                primary.name,
+            text.extend(format!("master{at}:name=").bytes());
+            text.extend_from_slice(&primary.name);
+            let rest = format!(
+                ",status={status},address={}:{},slaves={},sentinels={}\r\n",
                 own.names.shown(address),
                 address.port,
                 primary.replicas.len(),
                 primary.opinions.len() + 1
             );
+            text.extend(rest.bytes());
         }
         text
     }
@@ -247,7 +252,7 @@ impl Machine {
                 text,
                 "watch{at}:name={},address={}:{},ok_slaves={},ok_sentinels={usable},has_quorum={},config_epoch={},quorum={},\
                  down_after={},failover_timeout={},parallel_syncs={}\r\n",
-                primary.name,
+                readable(&primary.name),
                 self.own.names.shown(address),
                 address.port,
                 primary.replicas.iter().filter(is_up).count(),
@@ -263,8 +268,8 @@ impl Machine {
     }
 
     /// Returns the names of the monitored primaries, for ROLE.
-    pub fn primaries(&self) -> impl ExactSizeIterator<Item = &str> {
-        self.primaries.keys().map(String::as_str)
+    pub fn primaries(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+        self.primaries.keys().map(Vec::as_slice)
     }
 }
 

@@ -4,7 +4,7 @@
 use super::address;
 use super::down::ping_period_ms;
 use super::failover::FailoverStep;
-use super::hello::{self, Hello};
+use super::hello::Hello;
 use super::link::{Renames, Request};
 use super::own::{LocalSentinel, PeerSentinel};
 use super::primary::{Primary, PrimarySettings, ReconfProgress};
@@ -104,7 +104,7 @@ impl Primary {
         for (id, opinion) in due_opinions {
             let Some(PeerSentinel { link, .. }) = peer_sentinels.get_mut(id) else { continue };
             let Some(hello) = for_link(&link.local_ip) else { continue };
-            let command = ["PUBLISH", hello::CHANNEL, &hello.to_string()];
+            let command = hello.publish_command();
             let request = Request::Publish(self.name.clone());
             if link.ask(out, &Renames::new(), &command, request) {
                 opinion.published_ms = Some(out.now_ms);

@@ -12,7 +12,7 @@ use ringfort_config::{
     Config, ConfigError, ConfigLine, ConfigSource, LoadedConfig, Loader, is_first_word, read_file,
 };
 use ringfort_proxy_role::BackendKind;
-use ringfort_resp::text::utf8::{BYTE_ORDER_MARK, without_byte_order_mark};
+use ringfort_resp::text::utf8::{BYTE_ORDER_MARK, readable, without_byte_order_mark};
 use ringfort_server::os_error_text;
 
 use super::input::failure;
@@ -149,6 +149,7 @@ fn describe_sentinel(loaded: &LoadedConfig, report: &mut Report) -> Result<(), D
     let monitored =
         machine.lines().into_iter().filter_map(|line| match (line.name, &line.words[..]) {
             ("monitor", [name, host, port, quorum]) => {
+                let [name, host, port, quorum] = [name, host, port, quorum].map(|it| readable(it));
                 Some(format!("{name} at {host}:{port}, quorum {quorum}"))
             }
             _ => None,

@@ -286,7 +286,10 @@ mod tests {
                 panic!("{name} {args:?}")
             };
             assert_eq!(loaded.config.network.port, 26379);
-            assert_eq!(loaded.own_lines[0].words, ["monitor", "m", "10.0.0.1", "1", "2"]);
+            assert_eq!(
+                loaded.own_lines[0].words,
+                ["monitor", "m", "10.0.0.1", "1", "2"].map(str::as_bytes)
+            );
         }
         let error = run(&["-"], text).unwrap_err().to_string();
         assert!(error.contains("unless --sentinel is given"), "{error}");
@@ -298,10 +301,10 @@ mod tests {
         let Ok(Invocation::Forward(loaded)) = run(&args, "backend cluster a:1 b:2\n") else {
             panic!("no proxy")
         };
-        let words: Vec<_> = loaded.own_lines.iter().map(|line| line.words.join(" ")).collect();
+        let words: Vec<_> = loaded.own_lines.iter().map(|line| line.words.join(&b' ')).collect();
         assert_eq!(
-            (words.join(", "), loaded.config.network.port),
-            ("cluster a:1 b:2, timeout 9".to_owned(), 7)
+            (words.join(&b", "[..]), loaded.config.network.port),
+            (b"cluster a:1 b:2, timeout 9".to_vec(), 7)
         );
         assert!(run(&["-"], "backend cluster a:1\n").is_err());
     }

@@ -51,7 +51,7 @@ pub struct LoadedConfig {
 #[derive(Debug)]
 pub struct OwnLine {
     pub place: ConfigLine,
-    pub words: Vec<String>,
+    pub words: Vec<Vec<u8>>,
 }
 
 impl LoadedConfig {
@@ -319,8 +319,6 @@ impl Loader {
             return self.include(&words[0], place, depth);
         }
         if let Some((_, lines)) = self.own.as_mut().filter(|(word, _)| is(word)) {
-            let words = words.into_iter().map(String::from_utf8).collect();
-            let Ok(words) = words else { return wrong("Not UTF-8".into()) };
             lines.push(OwnLine { place: place(), words });
             return Ok(());
         }

@@ -96,7 +96,7 @@ pub(super) fn update_file(file: &Path, new_text: impl FnOnce(&[u8]) -> Vec<u8>) 
 pub fn rewrite_sentinel(
     file: &Path,
     names: &[&str],
-    lines: &[Vec<String>],
+    lines: &[Vec<Vec<u8>>],
     loglevel: &str,
     users: Option<&Config>,
 ) -> io::Result<()> {
@@ -108,7 +108,7 @@ pub fn rewrite_sentinel(
 fn rewritten_sentinel(
     old: &[u8],
     names: &[&str],
-    lines: &[Vec<String>],
+    lines: &[Vec<Vec<u8>>],
     loglevel: &str,
     users: Option<&Config>,
 ) -> Vec<u8> {
@@ -131,8 +131,8 @@ fn rewritten_sentinel(
     let is_default = loglevel == LogLevel::Notice.word();
     draft.write("loglevel", vec![RewriteLine::new("loglevel", loglevel.as_bytes(), !is_default)]);
     for name in names {
-        let own = lines.iter().filter(|line| line[0] == **name);
-        let text = |line: &Vec<String>| quote::join(line.iter().map(|word| word.as_bytes()));
+        let own = lines.iter().filter(|line| line[0] == name.as_bytes());
+        let text = |line: &Vec<Vec<u8>>| quote::join(line.iter().map(Vec::as_slice));
         let new = own.map(|line| RewriteLine::new("sentinel", &text(line), true)).collect();
         draft.write(&format!("sentinel {name}"), new);
     }
@@ -420,7 +420,7 @@ mod tests {
 
     #[test]
     fn a_sentinel_rewrites_its_own_lines_and_leaves_the_rest() {
-        let line = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
+        let line = |text: &str| text.split(' ').map(Vec::from).collect::<Vec<Vec<u8>>>();
         let names = ["myid", "monitor", "known-replica", "current-epoch"];
         let old = "# mine\nport 5000\nsentinel known-slave m 10.0.0.2 2\nsentinel monitor m 10.0.0.1 1 2\n\
                    sentinel known-slave m 10.0.0.3 3\n# end\nloglevel debug\n";

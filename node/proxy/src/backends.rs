@@ -60,7 +60,7 @@ pub struct GroupLine {
 pub enum Primary {
     At(Address),
     /// A backend group's primary, given by the name under which sentinels monitor it.
-    Named(String),
+    Named(Vec<u8>),
 }
 
 /// Which nodes of a cluster serve read-only commands.
@@ -99,7 +99,8 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
     };
     for (at, line) in lines.iter().enumerate() {
         let bad = |reason: String| BadLine { at: Some(at), reason };
-        let words: Vec<&str> = line.words.iter().map(String::as_str).collect();
+        let bytes = &line.words;
+        let words = text_words(bytes).map_err(bad)?;
         match words[..] {
             ["cluster", ref nodes @ ..] if !nodes.is_empty() => {
                 seeds.extend(addresses(nodes).map_err(bad)?);
@@ -107,8 +108,8 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
             ["sentinels", ref nodes @ ..] if !nodes.is_empty() => {
                 sentinels.extend(addresses(nodes).map_err(bad)?);
             }
-            ["group", number, primary, ref slots @ ..] => {
-                let group = group(number, primary, slots).map_err(bad)?;
+            ["group", number, _, ref slots @ ..] => {
+                let group = group(number, &bytes[2], slots).map_err(bad)?;
                 if groups.iter().any(|other| other.group == group.group) {
                     return Err(bad(format!("duplicate group {number}")));
                 }
@@ -119,14 +120,14 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
             ["ring", ref how @ ..] => options = ring(options, how).map_err(bad)?,
             ["eject", "yes"] => ejects = true,
             ["eject", "no"] => ejects = false,
-            ["auth", password] => backends.password = Some(password.into()),
-            ["auth", user, password] => {
-                backends.user = Some(user.into());
-                backends.password = Some(password.into());
+            ["auth", _] => backends.password = Some(bytes[1].clone()),
+            ["auth", _, _] => {
+                backends.user = Some(bytes[1].clone());
+                backends.password = Some(bytes[2].clone());
             }
-            ["sentinel-auth", ref user @ .., password] if user.len() <= 1 => {
-                backends.sentinel_login =
-                    (user.first().map(|user| (*user).into()), Some(password.into()));
+            ["sentinel-auth", _] => backends.sentinel_login = (None, Some(bytes[1].clone())),
+            ["sentinel-auth", _, _] => {
+                backends.sentinel_login = (Some(bytes[1].clone()), Some(bytes[2].clone()));
             }
             ["timeout", ms] => {
                 let ms = ms.parse().ok().filter(|ms| *ms > 0);
@@ -185,6 +186,20 @@ pub fn read(lines: &[OwnLine]) -> Result<Backends, BadLine> {
     Ok(backends)
 }
 
+/// Converts the words of a `backend` line to text. Credentials and a group's primary may have any
+/// bytes, so an empty word stands in for them.
+fn text_words(words: &[Vec<u8>]) -> Result<Vec<&str>, String> {
+    let texts = words.iter().enumerate().map(|(at, word)| match (words[0].as_slice(), at) {
+        (b"auth" | b"sentinel-auth", 1..) | (b"group", 2) => Ok(""),
+        _ => as_text(word),
+    });
+    texts.collect()
+}
+
+fn as_text(word: &[u8]) -> Result<&str, String> {
+    str::from_utf8(word).map_err(|_| "Not UTF-8".to_owned())
+}
+
 fn addresses(nodes: &[&str]) -> Result<Vec<Address>, String> {
     let address =
         |node: &&str| Address::parse(node).ok_or_else(|| format!("'{node}' is not host:port"));
@@ -193,12 +208,12 @@ fn addresses(nodes: &[&str]) -> Result<Vec<Address>, String> {
 
 /// Parses a `backend group` line: the group's number, its primary's address or Sentinel name, and
 /// its slot ranges.
-fn group(number: &str, primary: &str, slots: &[&str]) -> Result<GroupLine, String> {
+fn group(number: &str, primary: &[u8], slots: &[&str]) -> Result<GroupLine, String> {
     let group = number.parse().ok().and_then(Group::new);
     let group =
         group.ok_or_else(|| format!("invalid group number '{number}': must be below {SLOTS}"))?;
-    let primary = match primary.contains(':') {
-        true => Primary::At(addresses(&[primary])?.remove(0)),
+    let primary = match primary.contains(&b':') {
+        true => Primary::At(addresses(&[as_text(primary)?])?.remove(0)),
         false => Primary::Named(primary.to_owned()),
     };
     let range = |text: &&str| {
@@ -274,7 +289,7 @@ mod tests {
     fn read_text(text: &str) -> Result<Backends, BadLine> {
         let line = |(at, text): (usize, &str)| OwnLine {
             place: ConfigLine { source: ConfigSource::StandardInput, line: at, text: text.into() },
-            words: text.split(' ').map(str::to_owned).collect(),
+            words: ringfort_resp::request::split_words(text.as_bytes()).unwrap(),
         };
         read(&text.split('\n').enumerate().map(line).collect::<Vec<_>>())
     }
@@ -289,6 +304,21 @@ mod tests {
             (Some(b"me".to_vec()), Some(b"secret".to_vec()))
         );
         assert_eq!(backends.reads, Reads::Nearest);
+    }
+
+    /// Regression: credentials and a primary's name keep bytes that are not UTF-8.
+    #[test]
+    fn credentials_and_primary_names_are_bytes() {
+        let lines =
+            [r#"group 0 "\xe0""#, r#"auth "\xe1" "\xe2""#, r#"sentinel-auth "\xe3" "\xe4""#];
+        let backends = read_text(&lines.join("\n")).unwrap();
+        let BackendTopology::Groups { groups, .. } = backends.kind else { panic!("no groups") };
+        assert_eq!(groups[0].primary, Primary::Named(vec![0xe0]));
+        assert_eq!((backends.user, backends.password), (Some(vec![0xe1]), Some(vec![0xe2])));
+        assert_eq!(backends.sentinel_login, (Some(vec![0xe3]), Some(vec![0xe4])));
+        for line in [r#"group 0 "\xe0:1""#, r#"cluster "\xe0:1""#] {
+            assert_eq!(read_text(line).unwrap_err().reason, "Not UTF-8");
+        }
     }
 
     #[test]

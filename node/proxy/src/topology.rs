@@ -236,11 +236,11 @@ impl Watcher {
 }
 
 /// Asks the sentinels, in order, for the address of the primary that they monitor as `name`.
-async fn ask_sentinels(worker: &Handle, sentinels: &[Address], name: &str) -> Option<Address> {
+async fn ask_sentinels(worker: &Handle, sentinels: &[Address], name: &[u8]) -> Option<Address> {
     for sentinel in sentinels {
         let (user, password) = worker.borrow().shared.backends.sentinel_login.clone();
         let target = Target { user, password, ..worker.borrow().shared.target(sentinel, 0) };
-        let words = [&b"SENTINEL"[..], b"GET-MASTER-ADDR-BY-NAME", name.as_bytes()];
+        let words = [&b"SENTINEL"[..], b"GET-MASTER-ADDR-BY-NAME", name];
         if let Ok(reply) = ask(worker, &target, words, PATIENCE_MS).await
             && let [host, port] = reply.members()
         {

@@ -1,14 +1,17 @@
 //! Carries out the actions of the sentinel's state machine, in order.
 
 use std::collections::VecDeque;
+use std::ffi::OsString;
 use std::net::{IpAddr, ToSocketAddrs};
+use std::os::unix::ffi::OsStringExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus};
 
-use ringfort_cluster::sentinel::{Action, Level, NAMES, ScriptExit};
+use ringfort_cluster::sentinel::{Action, Level, Line, NAMES, ScriptExit};
 use ringfort_config::{LogLevel, rewrite_sentinel};
 use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_process::configure_log;
+use ringfort_resp::text::utf8::readable;
 use ringfort_server::tasks::{Handle, blocking};
 use ringfort_server::{log, os_error_text, process, subscribe};
 
@@ -48,7 +51,8 @@ pub(super) async fn look_up(sentinel: &Handle<Sentinel>, host: String) {
     sentinel.machine.looked_up(now_ms, &host, ip);
 }
 
-async fn run_script(sentinel: &Handle<Sentinel>, job: u64, command: Vec<String>) {
+async fn run_script(sentinel: &Handle<Sentinel>, job: u64, command: Vec<Vec<u8>>) {
+    let command: Vec<OsString> = command.into_iter().map(OsString::from_vec).collect();
     let spawn = move || Command::new(&command[0]).args(&command[1..]).spawn();
     let started = blocking(sentinel, spawn).await.and_then(|started| started);
     let ending = match started {
@@ -118,9 +122,9 @@ impl Sentinel {
                 self.server.spawn(async move { look_up(&handle, host).await });
             }
             Action::Event { level, kind, text } => {
-                log::log(log_level(level), format_args!("{kind} {text}"));
+                log::log(log_level(level), format_args!("{kind} {}", readable(&text)));
                 if level != Level::Debug {
-                    let (kind, text) = (kind.as_bytes(), text.as_bytes());
+                    let (kind, text) = (kind.as_bytes(), text.as_slice());
                     let (server, listeners) = (&mut self.server, &self.subscribers);
                     subscribe::deliver(server, listeners, 0, SubscriptionKind::Channel, kind, text);
                 }
@@ -156,10 +160,7 @@ impl Sentinel {
     fn save(&mut self) {
         self.saving.is_under_way = true;
         let version = self.saving.wanted;
-        let lines = self.machine.lines().into_iter();
-        let lines: Vec<Vec<String>> = lines
-            .map(|line| std::iter::once(line.name.to_owned()).chain(line.words).collect())
-            .collect();
+        let lines: Vec<_> = self.machine.lines().into_iter().map(Line::into_words).collect();
         let file = self.config.file.clone().expect("a sentinel has a configuration file");
         let loglevel = self.config.process.loglevel.word();
         let changed = Some(self.shared_config.current()).filter(|config| config.number > 0);

@@ -1,5 +1,7 @@
 //! Runs the commands of a sentinel's clients.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,8 +23,9 @@ use super::{Sentinel, actions, info};
 /// The RESP encoding of the OK reply.
 const OK: &[u8] = b"+OK\r\n";
 
-pub fn is_executable(path: &Path) -> bool {
-    std::fs::metadata(path)
+/// Whether `path`, which may be relative to `directory`, is an executable file.
+pub fn is_executable(directory: &Path, path: &[u8]) -> bool {
+    std::fs::metadata(directory.join(OsStr::from_bytes(path)))
         .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }
 
@@ -106,7 +109,7 @@ impl Sentinel {
 
     fn ask_machine(&mut self, args: &Args, reply: &mut Reply) -> CommandResult {
         let now_ms = self.now_ms();
-        let world = CommandEnv { is_executable: &|path| is_executable(path.as_ref()) };
+        let world = CommandEnv { is_executable: &|path| is_executable(Path::new("."), path) };
         let result = self.machine.command(now_ms, args, reply, &world);
         self.collect();
         result
@@ -154,12 +157,12 @@ impl Sentinel {
                 connection.reply().verbatim("txt", &text);
             }
             Role => {
-                let names: Vec<&str> = self.machine.primaries().collect();
+                let names: Vec<&[u8]> = self.machine.primaries().collect();
                 let mut reply = connection.reply();
                 reply.array(2);
                 reply.text("sentinel");
                 reply.array(names.len());
-                names.into_iter().for_each(|name| reply.text(name));
+                names.into_iter().for_each(|name| reply.bulk(name));
             }
             Subscribe => self.change(connection, SubscriptionKind::Channel, Change::Join, args),
             Psubscribe => self.change(connection, SubscriptionKind::Pattern, Change::Join, args),

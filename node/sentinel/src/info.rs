@@ -1,6 +1,7 @@
 //! A sentinel's INFO reply.
 
 use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::text::utf8::readable;
 use ringfort_server::http::Observer;
 use ringfort_server::info::{self, ProcessInfo};
 use ringfort_server::tasks::Steps;
@@ -10,7 +11,7 @@ use super::Sentinel;
 
 const SECTIONS: [&str; 6] = ["server", "tls", "clients", "cpu", "stats", "sentinel"];
 
-pub fn text(sentinel: &Sentinel, args: &Args) -> String {
+pub fn text(sentinel: &Sentinel, args: &Args) -> Vec<u8> {
     let clients = sentinel.server.connections().iter().filter(|(_, it)| it.kind().is_client());
     // The calling client is out of the connection table while its command runs.
     sections(sentinel, args, clients.count() + 1)
@@ -21,7 +22,8 @@ pub fn text(sentinel: &Sentinel, args: &Args) -> String {
 pub async fn for_http_client(observer: &impl Observer<Sentinel>) -> String {
     let (worker, mut steps, mut clients) = (&observer.client().worker, Steps::begin(), 0);
     steps.each_connection(worker, |it| clients += usize::from(it.kind().is_client())).await;
-    let mut text = sections(&worker.borrow(), &OwnedArgs::new([&b"INFO"[..]]).args(), clients);
+    let info = sections(&worker.borrow(), &OwnedArgs::new([&b"INFO"[..]]).args(), clients);
+    let mut text = readable(&info);
     steps.next().await;
     if observer.may_run("SENTINEL MASTERS") {
         text += &worker.borrow().machine.watches();
@@ -29,15 +31,18 @@ pub async fn for_http_client(observer: &impl Observer<Sentinel>) -> String {
     text
 }
 
-fn sections(sentinel: &Sentinel, args: &Args, connected: usize) -> String {
-    info::sections(&SECTIONS, args, |section, text| match section {
+fn sections(sentinel: &Sentinel, args: &Args, connected: usize) -> Vec<u8> {
+    // The last section has the primaries' names, which need not be UTF-8.
+    let mut last = Vec::new();
+    let text = info::sections(&SECTIONS, args, |section, text| match section {
         "server" => server(sentinel, text),
         "tls" => sentinel.server.shared().certificates.write_info(text),
         "clients" => clients(sentinel, connected, text),
         "cpu" => info::write_cpu(text),
         "stats" => stats(sentinel, text),
-        _ => text.push_str(&sentinel.machine.info()),
-    })
+        _ => last = sentinel.machine.info(),
+    });
+    [text.into_bytes(), last].concat()
 }
 
 fn server(sentinel: &Sentinel, text: &mut String) {

@@ -97,14 +97,14 @@ pub fn machine(loaded: &LoadedConfig, seed: u64, now_ms: u64) -> Result<Machine,
     let password = config.access.requirepass.as_option().unwrap_or_default();
     let options = SentinelOptions {
         port: config.port_or_other(config.tls.tls_replication),
-        own_password: String::from_utf8_lossy(password).into_owned(),
+        own_password: password.to_vec(),
         log_level: config.process.loglevel.word().to_owned(),
         ..SentinelOptions::default()
     };
-    let lines: Vec<Vec<String>> = loaded.own_lines.iter().map(|line| line.words.clone()).collect();
+    let lines: Vec<_> = loaded.own_lines.iter().map(|line| line.words.clone()).collect();
     // Script paths are relative to the future working directory.
     let dir = config.persistence.dir.as_path();
-    let is_executable = |path: &str| super::commands::is_executable(&dir.join(path));
+    let is_executable = |path: &[u8]| super::commands::is_executable(dir, path);
     Machine::new(&lines, options, seed, now_ms, &is_executable).map_err(|bad| {
         let place = loaded.own_lines[bad.at].place.clone();
         ConfigError::Line { place, reason: bad.reason.into() }

@@ -1,5 +1,6 @@
 //! The sentinel role.
 
+mod bytes;
 mod failover;
 mod foreign_servers;
 mod mixed;

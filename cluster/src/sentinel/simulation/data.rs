@@ -128,14 +128,15 @@ impl World {
     fn execute(&mut self, node: usize, wire: Wire, command: &Command) -> Value {
         let now_ms = self.now_ms;
         let loads = self.nodes[node].loads_until_ms > now_ms;
+        // Only a hello message may be invalid UTF-8, and it is taken from `command`.
         let words: Vec<&str> =
-            command.iter().map(|word| std::str::from_utf8(word).expect("plain text")).collect();
+            command.iter().map(|word| str::from_utf8(word).unwrap_or_default()).collect();
         match words[..] {
             ["PING"] if loads => error("LOADING Redis is loading the dataset in memory"),
             ["PING"] => Value::Simple(b"PONG".to_vec()),
             ["INFO"] => Value::Bulk(self.info(node).into_bytes()),
-            ["PUBLISH", channel, text] => {
-                let message = [&b"message"[..], channel.as_bytes(), text.as_bytes()];
+            ["PUBLISH", channel, _] => {
+                let message = [&b"message"[..], channel.as_bytes(), &command[2][..]];
                 let clients = self.nodes[node].clients.iter();
                 let listen = clients.filter(|(_, client)| client.listens).map(|(wire, _)| *wire);
                 let listeners: Vec<Wire> = listen.collect();

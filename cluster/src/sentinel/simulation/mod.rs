@@ -27,16 +27,23 @@ use rules::Rules;
 
 use super::election::Vote;
 use super::failover::{FailoverKind, FailoverStep};
-use super::{Action, ConnectionId, InjectedBug, Machine, SentinelOptions};
+use super::{Action, ConnectionId, InjectedBug, Line, Machine, SentinelOptions};
 use crate::random::Random;
 
 /// The index of a simulated process. Sentinels come first, then data nodes.
 type Host = usize;
 
-/// The name of the first monitored primary in the sentinel simulation. Further ones are "m1" and so
-/// on.
+/// The name of the first monitored primary in the sentinel simulation.
 const NAME: &str = "m0";
 const PORT: u16 = 6379;
+
+/// Returns the name of the monitored primary with this index. Only the first is valid UTF-8.
+fn name_of(primary: usize) -> Vec<u8> {
+    match primary {
+        0 => NAME.as_bytes().to_vec(),
+        _ => vec![b'm', 0x80 + primary as u8],
+    }
+}
 
 /// The topology and initial sentinel configuration of a simulation.
 #[derive(Clone, Copy, Debug)]
@@ -99,7 +106,7 @@ struct Process {
     life: u32,
 }
 
-type Lines = Vec<Vec<String>>;
+type Lines = Vec<Vec<Vec<u8>>>;
 
 struct Sentinel {
     machine: Option<Machine>,
@@ -127,7 +134,7 @@ enum Task {
         waits: bool,
         /// The failover vote that a simulated sentinel's reply contains, if any, with the primary's
         /// name.
-        vote: Option<(String, Vote)>,
+        vote: Option<(Vec<u8>, Vote)>,
     },
 }
 
@@ -180,14 +187,18 @@ impl World {
         };
         let process =
             |host| Process { ip: address(host), is_running: false, is_stopped: false, life: 0 };
-        let line = |line: String| line.split(' ').map(str::to_owned).collect::<Vec<String>>();
         let primary_of = |node: usize| settings.sentinels + node - node % settings.nodes;
         let lines = |primary: usize| {
-            let (name, ip) = (format!("m{primary}"), address(primary_of(primary * settings.nodes)));
+            let ip = address(primary_of(primary * settings.nodes));
+            let line = |line: String| {
+                let mut words: Vec<Vec<u8>> = line.split(' ').map(Vec::from).collect();
+                words.insert(1, name_of(primary));
+                words
+            };
             [
-                line(format!("monitor {name} {ip} {PORT} {}", settings.quorum)),
-                line(format!("down-after-milliseconds {name} {}", settings.down_after_ms)),
-                line(format!("failover-timeout {name} {}", settings.failover_timeout_ms)),
+                line(format!("monitor {ip} {PORT} {}", settings.quorum)),
+                line(format!("down-after-milliseconds {}", settings.down_after_ms)),
+                line(format!("failover-timeout {}", settings.failover_timeout_ms)),
             ]
         };
         let disk: Lines = (0..settings.primaries).flat_map(lines).collect();
@@ -436,7 +447,7 @@ impl World {
 
     /// Extracts the vote from a sentinel's reply to the IS-MASTER-DOWN-BY-ADDR `command`, with the
     /// name of the primary it concerns. Returns `None` if the reply has no vote.
-    fn vote_in(&self, command: &[Vec<u8>], reply: &Value) -> Option<(String, Vote)> {
+    fn vote_in(&self, command: &[Vec<u8>], reply: &Value) -> Option<(Vec<u8>, Vote)> {
         let [Value::Integer(_), leader, Value::Integer(epoch)] = reply.members() else {
             return None;
         };
@@ -444,7 +455,7 @@ impl World {
         let leader = text(leader.bytes().expect("an id"));
         let node = self.node_at(self.host_of(text(&command[2]).parse().ok()?)?)?;
         let vote = Vote { leader, epoch: *epoch as u64 };
-        (vote.leader != "*").then(|| (format!("m{}", node / self.settings.nodes), vote))
+        (vote.leader != "*").then(|| (name_of(node / self.settings.nodes), vote))
     }
 
     /// Checks the invariants, moves the pending actions of a simulated sentinel's state machine
@@ -520,7 +531,7 @@ impl World {
                 }
             }
             Action::Event { kind, text, .. } => {
-                self.tell(host, || format!("{kind} {text}"));
+                self.tell(host, || format!("{kind} {}", text.escape_ascii()));
             }
             Action::Log { text, .. } => self.tell(host, || text),
             Action::Crash => self.kill(host),
@@ -544,8 +555,7 @@ impl World {
         }
         let save_ms = self.random.below(self.save_ms_max + 1);
         let lines = sentinel.machine.as_ref().expect("it runs").lines().into_iter();
-        let lines = lines.map(|it| std::iter::once(it.name.to_owned()).chain(it.words).collect());
-        let lines: Lines = lines.collect();
+        let lines: Lines = lines.map(Line::into_words).collect();
         sentinel.is_saving = true;
         self.after(save_ms, Event::Saved(host, self.processes[host].life, version, lines));
     }

@@ -16,7 +16,7 @@ pub(super) struct Rules {
     quorum: usize,
     majority: usize,
     /// The history of simulated failover elections for each monitored primary, by name.
-    elections: BTreeMap<String, Elections>,
+    elections: BTreeMap<Vec<u8>, Elections>,
     /// Each simulated sentinel's last seen current epoch and config epochs, to check that they
     /// never decrease.
     epochs: BTreeMap<Host, Epochs>,
@@ -29,7 +29,7 @@ pub(super) struct Rules {
 struct Epochs {
     current: u64,
     /// The config epoch of each primary, by name.
-    config: BTreeMap<String, u64>,
+    config: BTreeMap<Vec<u8>, u64>,
 }
 
 /// The failover elections, votes and addresses that the simulation has recorded for one monitored
@@ -59,7 +59,7 @@ impl Epochs {
     }
 
     fn is_behind(&self, other: &Epochs) -> bool {
-        let is_behind = |(name, epoch): (&String, &u64)| self.config.get(name) < Some(epoch);
+        let is_behind = |(name, epoch): (&Vec<u8>, &u64)| self.config.get(name) < Some(epoch);
         self.current < other.current || other.config.iter().any(is_behind)
     }
 }
@@ -111,7 +111,8 @@ impl Rules {
         if !["+try-failover", "+elected-leader"].contains(kind) {
             return;
         }
-        let name = text.split(' ').nth(1).expect("`master`, its name and its address");
+        let name =
+            text.split(|byte| *byte == b' ').nth(1).expect("`master`, its name and its address");
         let primary = &machine.primaries[name];
         let elections = self.elections.get_mut(name).expect("the primary was checked before");
         let epoch = primary.failover.epoch;
@@ -134,9 +135,9 @@ impl Rules {
 
     /// Asserts that a vote that the simulated sentinel `host` sends about the primary `name` is in
     /// its saved configuration `disk`, and is its only vote in that epoch.
-    pub(super) fn told_vote(&mut self, host: Host, disk: &Lines, name: &str, vote: &Vote) {
-        let is_vote = |line: &&Vec<String>| line[0] == "leader-epoch" && line[1] == name;
-        let saved = disk.iter().find(is_vote).map_or("0", |line| line[2].as_str());
+    pub(super) fn told_vote(&mut self, host: Host, disk: &Lines, name: &[u8], vote: &Vote) {
+        let is_vote = |line: &&Vec<Vec<u8>>| line[0] == b"leader-epoch" && line[1] == name;
+        let saved = disk.iter().find(is_vote).map_or("0", |line| str::from_utf8(&line[2]).unwrap());
         assert!(
             saved.parse::<u64>().expect("a number") >= vote.epoch,
             "{host} sends a vote that a crash would make it forget"

@@ -168,7 +168,7 @@ fn another_replica_is_promoted_if_the_chosen_one_dies() {
     world.kill(3);
     let chosen = |world: &World| {
         let leader = world.by_rank()[0];
-        let primary = &world.machine(leader).primaries[NAME];
+        let primary = &world.machine(leader).primaries[NAME.as_bytes()];
         let is_told = primary.failover.step == FailoverStep::Promotion;
         let processes = primary.replicas.iter().map(|replica| &replica.process);
         let mut chosen = processes.filter(|it| is_told && primary.failover.is_promoted(it.number));
@@ -196,8 +196,9 @@ fn new_primary_that_dies_during_reconfiguration_is_replaced() {
     world.kill(3);
     world.run_until("the primary is replaced", |world| world.is_replaced(3));
     let successor = world.primary_at(0);
-    let leads =
-        |machine: &Machine| machine.primaries[NAME].failover.step == FailoverStep::Reconfiguration;
+    let leads = |machine: &Machine| {
+        machine.primaries[NAME.as_bytes()].failover.step == FailoverStep::Reconfiguration
+    };
     assert!(world.machines().any(|(_, machine)| leads(machine)));
     world.kill(successor);
     let took_ms = world.run_until("both primaries are replaced", |world| {
@@ -229,7 +230,8 @@ fn quickly_restarted_primary_is_not_marked_down() {
     world.start(3);
     for _ in 0..2000 {
         world.run_ms(10);
-        let is_down = |machine: &Machine| machine.primaries[NAME].process.down_ms.is_some();
+        let is_down =
+            |machine: &Machine| machine.primaries[NAME.as_bytes()].process.down_ms.is_some();
         assert!(!world.machines().any(|(_, machine)| is_down(machine)));
     }
 }
@@ -280,7 +282,7 @@ fn a_primary_that_dies_during_tilt_is_replaced_afterwards() {
 fn a_primary_that_dies_while_the_sentinels_are_frozen_is_replaced_afterwards() {
     let mut world = quiet(Settings { sentinels: 1, quorum: 1, ..Settings::default() });
     let is_pinging = |world: &World| {
-        let link = &world.machine(0).primaries[NAME].process.link;
+        let link = &world.machine(0).primaries[NAME.as_bytes()].process.link;
         link.unanswered_ms.is_some()
     };
     while !is_pinging(&world) {
@@ -488,7 +490,10 @@ fn leader_accepts_a_newer_failover_back_to_the_old_primary() {
     world.cut(4, 5);
     world.fail_over(0, FailoverKind::Forced);
     world.run_until("the old primary follows", |world| world.nodes[0].is_linked);
-    assert_eq!(world.machine(0).primaries[NAME].failover.step, FailoverStep::Reconfiguration);
+    assert_eq!(
+        world.machine(0).primaries[NAME.as_bytes()].failover.step,
+        FailoverStep::Reconfiguration
+    );
     world.run_until("the next failover can start", |world| {
         !world.fail_over(1, FailoverKind::Forced).is_error()
     });
