@@ -62,7 +62,7 @@ impl Target {
             *option = Some(args.next().ok_or_else(missing)?.clone());
         }
         let [url] = urls[..] else { return Err("Specify exactly one server URL".to_owned()) };
-        let target = url.to_str().ok_or("it is not UTF-8").and_then(Target::of_url);
+        let target = Target::of_url(url.as_bytes());
         let mut target = target.map_err(|reason| format!("Invalid URL: {reason}"))?;
         target.user = target.user.or(user.map(OsString::into_vec));
         let default_password = default_password.filter(|password| !password.is_empty());
@@ -96,14 +96,16 @@ impl Target {
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 
-    fn of_url(url: &str) -> Result<Target, &'static str> {
+    fn of_url(url: &[u8]) -> Result<Target, &'static str> {
         let (rest, is_tls) = SCHEMES
             .iter()
-            .find_map(|(scheme, is_tls)| Some((url.strip_prefix(scheme)?, *is_tls)))
+            .find_map(|(scheme, is_tls)| Some((url.strip_prefix(scheme.as_bytes())?, *is_tls)))
             .ok_or("it must start with redis:// or rediss://")?;
-        let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (credentials, rest) = split_around(rest, rest.iter().rposition(|byte| *byte == b'@'));
+        let rest = str::from_utf8(rest).map_err(|_| "the address is not UTF-8")?;
         // As in redis-cli, credentials without a colon are a password.
-        let (user, password) = credentials.split_once(':').unwrap_or(("", credentials));
+        let colon = credentials.iter().position(|byte| *byte == b':');
+        let (user, password) = split_around(credentials, colon);
         // An application's URL may select a database. All databases are checked anyway.
         let (address, database) = rest.split_once('/').unwrap_or((rest, ""));
         if !database.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -137,8 +139,16 @@ fn parse_sample(text: &OsStr) -> Result<u64, &'static str> {
     keys.filter(|keys| *keys > 0).ok_or("--sample takes a positive number of keys, or 'all'")
 }
 
-fn percent_decoded(text: &str) -> Result<Vec<u8>, &'static str> {
-    let (mut bytes, mut decoded) = (text.bytes(), Vec::new());
+/// Returns the bytes before and after the index `separator`. Without one, the first part is empty.
+fn split_around(bytes: &[u8], separator: Option<usize>) -> (&[u8], &[u8]) {
+    match separator {
+        Some(at) => (&bytes[..at], &bytes[at + 1..]),
+        None => (&[], bytes),
+    }
+}
+
+fn percent_decoded(text: &[u8]) -> Result<Vec<u8>, &'static str> {
+    let (mut bytes, mut decoded) = (text.iter().copied(), Vec::new());
     while let Some(byte) = bytes.next() {
         if byte != b'%' {
             decoded.push(byte);
@@ -181,6 +191,14 @@ mod tests {
         check("redis://ann:a%2fb:@/@host:7", Ok("host:7,ann,a/b:@/"));
         check("redis://ann:@host", Ok("host:6379,ann,default"));
         check("--user bob redis://:secret@host", Ok("host:6379,bob,secret"));
+    }
+
+    /// Regression: a URL's credentials may have bytes that are not UTF-8, encoded or not.
+    #[test]
+    fn credentials_are_bytes() {
+        let url = OsString::from_vec(b"redis://\xe0:\xe1%E2@host".to_vec());
+        let target = Target::parse(&[url], None).unwrap();
+        assert_eq!((target.user, target.password), (Some(vec![0xe0]), Some(vec![0xe1, 0xe2])));
     }
 
     #[test]
