@@ -1,5 +1,6 @@
 //! Users and permissions.
 
+mod bytes;
 mod changes;
 mod files;
 mod fleet;

@@ -39,7 +39,7 @@ const LINE_BYTES_MAX: usize = 1024;
 /// holds a password.
 #[derive(Clone)]
 pub struct ReplicaHandshakeConfig {
-    pub user: Option<String>,
+    pub user: Option<Vec<u8>>,
     /// The password with which the replica authenticates to its primary. `None` skips AUTH.
     pub password: Option<Vec<u8>>,
     pub listening_port: u16,
@@ -343,7 +343,7 @@ impl Handshake {
         } = self.config.clone();
         match (&user, &password) {
             (Some(user), Some(password)) => {
-                self.command(Command::Auth, &[b"AUTH", user.as_bytes(), password])
+                self.command(Command::Auth, &[b"AUTH", user.as_slice(), password])
             }
             (None, Some(password)) => self.command(Command::Auth, &[b"AUTH", &password[..]]),
             (_, None) => {}

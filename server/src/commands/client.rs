@@ -53,7 +53,8 @@ pub fn run<R: Role>(
             connection.reply().ok();
         }
         ClientInfo => {
-            let line = connection.describe(server.now(), args.bytes()) + "\n";
+            let mut line = connection.list_line(server.now(), args.bytes());
+            line.push(b'\n');
             connection.reply().verbatim("txt", &line);
         }
         ClientGetname => {

@@ -58,17 +58,17 @@ async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, E
         shown
             .map(|(_, connection)| {
                 let bytes = if connection.id() == asking { argument_bytes } else { 0 };
-                (connection.id(), connection.describe(worker.server().now(), bytes))
+                (connection.id(), connection.list_line(worker.server().now(), bytes))
             })
             .collect::<Vec<_>>()
     })
     .await;
-    let mut lines: Vec<(u64, String)> = parts.into_iter().flatten().collect();
+    let mut lines: Vec<(u64, Vec<u8>)> = parts.into_iter().flatten().collect();
     lines.cold_sort();
-    let mut text = String::new();
-    let mut add = |line: &str| {
-        text.push_str(line);
-        text.push('\n');
+    let mut text: Vec<u8> = Vec::new();
+    let mut add = |line: &[u8]| {
+        text.extend_from_slice(line);
+        text.push(b'\n');
     };
     match wanted.ids() {
         // List the clients in the requested order, including repeats.

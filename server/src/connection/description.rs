@@ -4,6 +4,7 @@
 use ringfort_core::tracking::TrackingMode;
 use ringfort_resp::Protocol;
 use ringfort_resp::error::Error;
+use ringfort_resp::text::utf8::readable;
 
 use crate::connection::kind::ConnectionKind;
 use crate::connection::peer_handler::{PeerHandler, PendingReplies};
@@ -48,7 +49,7 @@ impl ClientType {
 impl<R: PeerHandler> Connection<R> {
     /// Returns the connection's CLIENT LIST line, without the newline. `argument_bytes` is the size
     /// of the command that it is running.
-    pub fn describe(&self, now: Now, argument_bytes: usize) -> String {
+    pub fn list_line(&self, now: Now, argument_bytes: usize) -> Vec<u8> {
         let session = self.session();
         let now = now.mono_ms();
         let seconds_since = |ms: u64| now.saturating_sub(ms) / 1000;
@@ -68,11 +69,10 @@ impl<R: PeerHandler> Connection<R> {
         let waiting_bytes = output_bytes - buffer_bytes;
         let total_bytes = self.memory_bytes() + argument_bytes;
         let is_running = argument_bytes > 0 || self.wait() == Wait::Task;
-        format!(
+        let before = format!(
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} \
              multi={} watch={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={} rbp={} obl={} oll={} omem={} \
-             tot-mem={} events={} cmd={} user={} redir={} resp={} lib-name={} lib-ver={} \
-             tot-net-in={} tot-net-out={} tot-cmds={} capa={}",
+             tot-mem={} events={} cmd={} user=",
             self.id(),
             self.peer(),
             self.local(),
@@ -101,7 +101,11 @@ impl<R: PeerHandler> Connection<R> {
             total_bytes,
             events(self),
             self.last_command(),
-            String::from_utf8_lossy(session.user().map_or(b"(superuser)", |user| user.name())),
+        );
+        let user = session.user().map_or(&b"(superuser)"[..], |user| user.name());
+        let after = format!(
+            " redir={} resp={} lib-name={} lib-ver={} tot-net-in={} tot-net-out={} tot-cmds={} \
+             capa={}",
             session.redirect(),
             if session.protocol == Protocol::Resp3 { 3 } else { 2 },
             session.library_name,
@@ -110,7 +114,13 @@ impl<R: PeerHandler> Connection<R> {
             self.output_bytes(),
             self.started_commands().saturating_sub(u64::from(is_running)),
             if session.follows_redirects { "r" } else { "" },
-        )
+        );
+        [before.as_bytes(), user, after.as_bytes()].concat()
+    }
+
+    /// Returns [`Self::list_line`] as text, for logs.
+    pub fn describe(&self, now: Now, argument_bytes: usize) -> String {
+        readable(&self.list_line(now, argument_bytes))
     }
 }
 

@@ -82,7 +82,7 @@ fn handshake_config(worker: &Worker, ask: SyncRequest) -> ReplicaHandshakeConfig
     let settings = &config.replication;
     let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     ReplicaHandshakeConfig {
-        user: text(&settings.masteruser.to_string()),
+        user: settings.masteruser.as_option().map(<[u8]>::to_vec),
         password: settings.masterauth.as_option().map(<[u8]>::to_vec),
         listening_port: match settings.replica_announce_port {
             0 => config.port_or_other(config.tls.tls_replication),

@@ -71,13 +71,12 @@ pub(super) fn primary_address(worker: &Worker) -> (String, u16) {
 /// Describes another node as a server to send commands to, with the replication credentials.
 pub fn target_of(worker: &Worker, host: String, port: u16) -> Target {
     let config = &worker.node().config;
-    let user = config.replication.masteruser.to_string();
     Target {
         host,
         port,
         is_tls: config.tls.tls_replication,
         source: config.network.source_ip(),
-        user: (!user.is_empty()).then(|| user.into_bytes()),
+        user: config.replication.masteruser.as_option().map(<[u8]>::to_vec),
         password: config.replication.masterauth.as_option().map(<[u8]>::to_vec),
         ..Target::default()
     }
