@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use ringfort_resp::text::utf8::without_byte_order_mark;
+use ringfort_resp::text::utf8::{check_line_endings, without_byte_order_mark};
 use rpds::RedBlackTreeMapSync;
 
 use super::{BadRule, DefaultChannels, PasswordHash, RuleErrorKind, User};
@@ -74,6 +74,7 @@ impl Users {
         const FAULTS_MAX: usize = 20;
         let (mut names, mut faults) = (HashSet::new(), Vec::new());
         let text = without_byte_order_mark(text);
+        check_line_endings(text).map_err(|reason| format!("{file_name}: {reason}."))?;
         for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii)) {
             let words: Vec<&[u8]> =
                 line.split(|byte| *byte == b' ').map(<[u8]>::trim_ascii).collect();

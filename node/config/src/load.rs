@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
 
-use ringfort_resp::text::utf8::without_byte_order_mark;
+use ringfort_resp::text::utf8::{check_line_endings, without_byte_order_mark};
 use ringfort_server::{RINGFORT_VERSION, os_error_text};
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
@@ -257,6 +257,11 @@ impl Loader {
         depth: usize,
     ) -> Result<(), ConfigError> {
         let text = without_byte_order_mark(text);
+        if let Err(reason) = check_line_endings(text) {
+            // The line is not quoted, because it is the whole file with its passwords.
+            let place = ConfigLine { source: source.clone(), line: first_line, text: Vec::new() };
+            return Err(ConfigError::Line { place, reason: reason.into() });
+        }
         for (number, line) in text.split(|byte| *byte == b'\n').enumerate() {
             let line = quote::trim(line);
             if line.is_empty() || line[0] == b'#' {
@@ -492,6 +497,19 @@ mod tests {
         assert_eq!(config.network.port, 7);
         assert!(config.users.authenticate(b"ann", b"secret").is_some());
         assert_eq!(load("\u{feff}port 8").unwrap().config.network.port, 8);
+    }
+
+    /// Regression: a file with CR line endings is rejected instead of being read as one comment.
+    #[test]
+    fn cr_line_endings_are_rejected() {
+        let text = "# Ours.\ruser default on >secret\r";
+        let scratch = Scratch::new();
+        let acl_file = format!("aclfile {}", scratch.file("users.acl", text).display());
+        for text in [text, acl_file.as_str()] {
+            let error = load(text).unwrap_err().to_string();
+            assert!(error.contains("CR alone") && !error.contains("secret"), "{error}");
+        }
+        assert!(load("# Only a comment.\r\n").is_ok());
     }
 
     #[test]

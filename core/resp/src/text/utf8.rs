@@ -7,6 +7,16 @@ pub fn without_byte_order_mark(file: &[u8]) -> &[u8] {
     file.strip_prefix(BYTE_ORDER_MARK).unwrap_or(file)
 }
 
+/// Fails if `file` starts with a comment and its lines end with CR alone. It would be read as one
+/// comment, and its passwords would silently not apply.
+pub fn check_line_endings(file: &[u8]) -> Result<(), &'static str> {
+    let file = file.trim_ascii();
+    if file.starts_with(b"#") && file.contains(&b'\r') && !file.contains(&b'\n') {
+        return Err("The lines end with CR alone: save the file with LF or CRLF line endings");
+    }
+    Ok(())
+}
+
 /// Converts `bytes` for output that must be text, such as the log or a metric's label. Invalid
 /// UTF-8 becomes `\xHH`, because replacement characters would make different names look equal.
 pub fn readable(bytes: &[u8]) -> String {
