@@ -82,10 +82,11 @@ impl<N: Node> Worker<N> {
 
     /// Removes expired keys for at most one time slice, from the free stripes and those of `loan`.
     fn run_active_expiry(&mut self, loan: Option<&Loan>) {
-        self.cron_mut().expiry_unfinished = false;
+        let is_backlogged = self.pubsub().are_events_backlogged();
+        self.cron_mut().expiry_unfinished = is_backlogged;
         // An AOF that is being loaded may still contain commands for keys that have since expired.
         let rests = self.keyspace().settings.writes_held || N::Replication::is_data_partial(self);
-        if !self.keyspace().settings.active_expire || rests {
+        if !self.keyspace().settings.active_expire || rests || is_backlogged {
             return;
         }
         let from = ringfort_net::clock::monotonic_us();

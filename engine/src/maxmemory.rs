@@ -40,6 +40,7 @@ impl<N: Node> Worker<N> {
         let tolerated_bytes =
             if is_due { 0 } else { TRANSIENT_BYTES * self.server().workers() as u64 };
         let may_evict = self.keyspace().settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
+            && !self.pubsub().are_events_backlogged()
             && accounted.counted_bytes - self.settings().maxmemory > tolerated_bytes;
         // One worker at a time, or each would evict for the same excess. That worker continues
         // until the node is under its limit.

@@ -10,8 +10,8 @@
 //! without listing them.
 //!
 //! Some memory never counts, because evicting keys for it would gain nothing: running scripts,
-//! pending invalidations, input that waits for its turn or a lock, and the replication log beyond
-//! the backlog.
+//! queued invalidations and messages, input that waits for its turn or a lock, and the replication
+//! log beyond the backlog.
 
 use std::cell::Cell;
 use std::sync::atomic::AtomicI64;
@@ -145,7 +145,9 @@ impl<N: Node> Worker<N> {
         self.shared().workers.iter().for_each(|worker| worker.memory.add_to(&mut node));
         // A cluster's control thread holds no keys.
         let control = self.shared().server.workers[self.shared().workers.len()..].iter();
-        node.overhead_bytes += control.map(|thread| thread.memory_bytes.load(Relaxed)).sum::<i64>();
+        let queued_bytes = || self.shared().bus_message_bytes.load(Relaxed) as i64;
+        node.overhead_bytes +=
+            control.map(|thread| thread.memory_bytes.load(Relaxed) - queued_bytes()).sum::<i64>();
         node.overhead_bytes += ringfort_heap::bytes_of_other_threads() as i64;
         let backlog_bytes = self.settings().backlog_bytes;
         let log = &self.shared().log;

@@ -29,6 +29,11 @@ impl<N: Node> Worker<N> {
         {
             return flow;
         }
+        if self.pubsub().are_events_backlogged()
+            && let Some(flow) = self.delay_event_source(index, connection, command)
+        {
+            return flow;
+        }
         if let Some(flow) =
             N::Replication::before_command(self, index, connection, command, prepared)
         {

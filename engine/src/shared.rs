@@ -11,6 +11,7 @@ use ringfort_server::facts::Fact;
 use crate::admission::Restrictions;
 use crate::key_wait::KeyWaits;
 use crate::memory_use::PublishedUse;
+use crate::pubsub::MessageBacklog;
 use crate::scripts;
 
 /// The counters that one worker publishes and all workers read. Aligned to avoid false sharing.
@@ -47,6 +48,9 @@ pub struct Shared {
     pub subscriptions: AtomicUsize,
     /// The sequence number of the next keyspace event.
     pub(crate) event_stamps: AtomicU64,
+    pub message_backlog: CachePadded<MessageBacklog>,
+    /// The memory of the messages from the cluster bus that no worker has published yet.
+    pub bus_message_bytes: CachePadded<AtomicUsize>,
     /// The seeds of the key hash, which are the same on every worker.
     pub(crate) hash_seeds: [u64; 4],
     /// The databases that all workers share. Empty with a single worker, which keeps its own.
@@ -74,6 +78,8 @@ impl Shared {
             is_evicting: CachePadded::default(),
             subscriptions: AtomicUsize::new(0),
             event_stamps: AtomicU64::new(0),
+            message_backlog: CachePadded::default(),
+            bus_message_bytes: CachePadded::default(),
             hash_seeds,
             databases: SharedKeyspace::new(if workers > 1 { databases } else { 0 }),
             key_waits: KeyWaits::default(),

@@ -62,7 +62,7 @@ pub use stats::command_log::{CommandCost, CommandLogLimits, LoggedArgumentLimits
 pub use stats::command_stats;
 pub use stats::counters::{METERS, ServerStats};
 pub use support::clock::{Clock, Now};
-pub use support::message::{BACKLOG_MESSAGES_MAX, Message, WorkerId};
+pub use support::message::{Message, WorkerId};
 pub use support::mutex::lock;
 pub use support::os_error::{OsError, os_error_text};
 pub use support::{calls, listeners, log, process};

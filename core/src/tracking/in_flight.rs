@@ -1,6 +1,7 @@
 //! Accounts for the memory of invalidations that have not been sent yet. It must not count towards
 //! `maxmemory`: with a few clients, an evicted key's invalidations use more memory than the
-//! eviction freed, so each eviction would trigger further ones.
+//! eviction freed, so each eviction would trigger further ones. The same holds for keyspace events
+//! and other messages between workers.
 //!
 //! The bytes are counted per thread, like allocations, so that a worker can publish the difference.
 //! Only the sum over all workers is meaningful.
@@ -11,13 +12,13 @@ thread_local! {
     static BYTES: Cell<isize> = const { Cell::new(0) };
 }
 
-/// A guard that counts a number of bytes as unsent client-side caching invalidations, which are
+/// A guard that counts a number of bytes as unsent invalidations or messages, which are
 /// exempt from `maxmemory`, until it is dropped.
 #[derive(Debug, Default)]
 pub struct InFlightBytes(usize);
 
 impl InFlightBytes {
-    /// Returns the bytes of unsent client-side caching invalidations that this thread has added,
+    /// Returns the bytes of unsent invalidations or messages that this thread has added,
     /// minus those it has removed. Only the sum over all workers is meaningful.
     #[inline]
     pub fn thread_bytes() -> isize {

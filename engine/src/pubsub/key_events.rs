@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::keyspace::notify::{EventClasses, KeyEvent};
+use ringfort_core::tracking::InFlightBytes;
 use ringfort_net::Token;
 use ringfort_server::Role;
 
@@ -24,6 +25,7 @@ pub struct StampedEvent {
     stamp: u64,
     channel: Vec<u8>,
     message: Box<[u8]>,
+    queued: InFlightBytes,
 }
 
 /// A worker publishes the keyspace events sent to it once this many are pending, even if its
@@ -101,7 +103,9 @@ impl<N: Node> Worker<N> {
         }
         let stamp = self.shared().event_stamps.fetch_add(1, Relaxed);
         let home = home_of(&channel, self.server().workers());
-        let event = StampedEvent { stamp, channel, message: message.into() };
+        let queued = self.enter_backlog(&channel, message);
+        self.pubsub_mut().are_events_backlogged |= self.is_publishing_backlogged();
+        let event = StampedEvent { stamp, channel, message: message.into(), queued };
         self.post(home, move |worker| worker.pubsub_mut().events.push(event));
     }
 
@@ -115,10 +119,10 @@ impl<N: Node> Worker<N> {
         }
         let mut events = std::mem::take(&mut self.pubsub_mut().events);
         events.sort_unstable_by_key(|event| event.stamp);
-        for event in &events {
+        for event in events.drain(..) {
             self.publish(SubscriptionKind::Channel, &event.channel, &event.message);
+            self.leave_backlog(event.queued);
         }
-        events.clear();
         self.pubsub_mut().events = events;
     }
 }

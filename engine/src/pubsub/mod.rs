@@ -5,20 +5,23 @@
 //! ordering rules are in [`ringfort_core::clients::pubsub`]; SUBSCRIBE and related commands belong
 //! to the node.
 
+mod backlog;
 mod home;
 mod key_events;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+pub use backlog::{MESSAGE_OVERHEAD_BYTES, MessageBacklog};
 pub use home::{by_home, home_of, homes_of};
 use key_events::StampedEvent;
 use ringfort_commands::table::{Command, NodeCommand};
 use ringfort_core::clients::pubsub::{ChannelDirectory, Subscribers, SubscriptionKind};
 use ringfort_core::keyspace::notify::KeyEvent;
+use ringfort_core::tracking::InFlightBytes;
 use ringfort_resp::args::Args;
 use ringfort_server::session::ReplyMode;
-use ringfort_server::{BACKLOG_MESSAGES_MAX, ConnectionId, Flow, Role, Wait, subscribe};
+use ringfort_server::{ConnectionId, Flow, Role, subscribe};
 
 use crate::node::{Node, ReplicationHooks};
 use crate::worker::{Connection, Worker};
@@ -34,8 +37,9 @@ pub struct PubSub {
     collects_events: bool,
     /// The keyspace events of a task whose writes are not in the log yet.
     unlogged_events: Vec<KeyEvent>,
-    /// The connections whose PUBLISH waits because the mailbox of some worker is full.
+    /// The connections that wait for room in the [`MessageBacklog`].
     backlogged: Vec<ConnectionId>,
+    are_events_backlogged: bool,
 }
 
 /// One worker's pub/sub statistics for INFO. Channel counts are summed over workers; the pattern
@@ -64,6 +68,7 @@ struct Published {
     kind: SubscriptionKind,
     channel: Box<[u8]>,
     message: Box<[u8]>,
+    queued: InFlightBytes,
 }
 
 impl PubSub {
@@ -74,6 +79,12 @@ impl PubSub {
     #[inline]
     pub fn has_events(&self) -> bool {
         !self.events.is_empty()
+    }
+
+    /// Returns whether this worker's last keyspace event has found the [`MessageBacklog`] full.
+    #[inline]
+    pub(crate) fn are_events_backlogged(&self) -> bool {
+        self.are_events_backlogged
     }
 
     pub fn figures(&self) -> PubSubFigures {
@@ -117,8 +128,7 @@ impl<N: Node> Worker<N> {
             return Some(self.reject(connection, command.spec, error));
         }
         if self.is_publishing_backlogged() {
-            self.pubsub_mut().backlogged.push(index);
-            return Some(Flow::Wait(Wait::Backlog));
+            return Some(self.wait_for_backlog(index));
         }
         self.server_mut().feed_monitors(connection, command);
         let receivers = self.publish_command(kind, args);
@@ -134,26 +144,6 @@ impl<N: Node> Worker<N> {
             self.server_mut().connections_mut().deliver_deferred_pushes(index, connection);
         }
         Some(Flow::Next)
-    }
-
-    /// Resumes the clients whose PUBLISH waits under backpressure, once the mailboxes of all
-    /// workers have room. Until then they are not scheduled at all: retrying in every iteration
-    /// would keep this worker spinning.
-    #[inline]
-    pub(crate) fn end_backlog_waits(&mut self) {
-        if !self.pubsub().backlogged.is_empty() && !self.is_publishing_backlogged() {
-            for index in std::mem::take(&mut self.pubsub_mut().backlogged) {
-                self.server_mut().end_wait(index, Wait::Backlog);
-            }
-        }
-    }
-
-    /// Returns whether messages to some worker are piling up, so that publishers must wait.
-    pub fn is_publishing_backlogged(&self) -> bool {
-        (0..self.server().workers()).any(|to| {
-            to != self.server().id()
-                && self.server().mailbox().overflow_len(to) > BACKLOG_MESSAGES_MAX
-        })
     }
 
     /// Runs PUBLISH or SPUBLISH: delivers the message, forwards it to the replicas or the cluster
@@ -173,18 +163,20 @@ impl<N: Node> Worker<N> {
             return 0;
         }
         let (home, here) = (self.server().id(), audience.workers.contains(self.server().id()));
-        if audience.workers.len() > usize::from(here) {
+        let others = audience.workers.len() - usize::from(here);
+        if others > 0 {
+            let queued = self.enter_backlog(channel, message);
             let published =
-                Arc::new(Published { kind, channel: channel.into(), message: message.into() });
-            for to in audience.workers.iter().filter(|to| *to != home) {
-                let published = Arc::clone(&published);
+                Published { kind, channel: channel.into(), message: message.into(), queued };
+            let references = std::iter::repeat_n(Arc::new(published), others);
+            for (to, published) in audience.workers.iter().filter(|to| *to != home).zip(references)
+            {
                 self.post(to, move |worker| {
-                    worker.deliver_published(
-                        home,
-                        published.kind,
-                        &published.channel,
-                        &published.message,
-                    );
+                    let Published { kind, channel, message, .. } = &*published;
+                    worker.deliver_published(home, *kind, channel, message);
+                    if let Some(last) = Arc::into_inner(published) {
+                        worker.leave_backlog(last.queued);
+                    }
                 });
             }
         }

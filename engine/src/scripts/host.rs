@@ -226,6 +226,7 @@ impl<N: Node> ScriptHost<'_, N> {
             Handler::Node(which @ NodeCommand::Publish)
                 if worker.slot_map().is_none()
                     && progress.undo.is_none()
+                    && !worker.is_publishing_backlogged()
                     && home_of(&args[1], worker.server().workers()) == worker.server().id() =>
             {
                 worker.keyspace().lock_set().exclude_point_reads();

@@ -133,9 +133,32 @@ impl<D: Data> Control<D> {
 
     /// Forwards a message published by a local client to the other nodes.
     pub fn publish(&mut self, channel: &[u8], message: &[u8], is_sharded: bool) {
+        /// The most bytes of messages that wait for one fsync of nodes.conf.
+        const HELD_BYTES_MAX: usize = 64 << 20;
+        if !self.writing.holds_actions {
+            self.held_message_bytes = 0;
+        } else if self.held_message_bytes > HELD_BYTES_MAX {
+            return self.warn_of_dropped_message();
+        } else {
+            self.held_message_bytes += channel.len() + message.len() + size_of::<machine::Action>();
+        }
         let now_ms = self.now_ms();
         self.machine.publish(now_ms, channel, message, is_sharded);
         self.carry_out();
+    }
+
+    /// Logs, at most once per minute, that a published message is dropped.
+    pub fn warn_of_dropped_message(&mut self) {
+        if self.now_ms() >= self.next_drop_warning_ms {
+            self.next_drop_warning_ms = self.now_ms() + 60_000;
+            ringfort_server::warning!(
+                "Dropping Pub/Sub messages of the cluster bus: their queue is full"
+            );
+        }
+    }
+
+    pub fn data(&self) -> &D {
+        &self.data
     }
 
     /// Reports which slots have keys on this node. See [`machine::Machine::keys_found`].

@@ -147,6 +147,9 @@ pub struct Control<D: Data> {
     /// The number of queued or running requests to the data workers to replicate from another
     /// primary. Until they are done, the reported sync state refers to the previous primary.
     follows_ordered: usize,
+    /// The size of the published messages in `actions`.
+    held_message_bytes: usize,
+    next_drop_warning_ms: u64,
     /// The call IDs of tasks that are waiting for a cluster state change to be written to
     /// nodes.conf and to take effect.
     settled_waiters: Vec<u64>,
@@ -177,6 +180,8 @@ impl<D: Data> Control<D> {
             traffic: BusStats::default(),
             maps: (0, 0),
             follows_ordered: 0,
+            held_message_bytes: 0,
+            next_drop_warning_ms: 0,
             settled_waiters: Vec::new(),
             faults: Faults::default(),
         }

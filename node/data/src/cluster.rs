@@ -18,7 +18,7 @@ use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::scan;
 use ringfort_core::tracking::parts_of;
 use ringfort_engine::locks::{lock, lock_all, write_with};
-use ringfort_engine::pubsub::home_of;
+use ringfort_engine::pubsub::{MESSAGE_OVERHEAD_BYTES, home_of};
 use ringfort_engine::{Context, Permit, SlotMap as _, restriction};
 use ringfort_resp::Protocol;
 use ringfort_resp::args::OwnedArgs;
@@ -45,6 +45,10 @@ use crate::slot_moves::{Export, SlotMoves, drop_received, give};
 use crate::worker::{Worker, WorkerHandle};
 
 pub type Control = ringfort_control::Control<NodeData>;
+
+/// Messages from the cluster bus are dropped while this many bytes wait for the workers. Pausing the
+/// link instead would delay its heartbeats.
+const BUS_MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// One worker's cluster state.
 pub struct WorkerCluster {
@@ -87,11 +91,22 @@ impl Data for NodeData {
     }
 
     fn deliver(control: &mut Control, channel: Vec<u8>, message: Vec<u8>, is_sharded: bool) {
+        let engine = &control.data().0.engine;
+        if engine.bus_message_bytes.load(Relaxed) + engine.message_backlog.bytes()
+            > BUS_MESSAGE_BYTES_MAX
+        {
+            return control.warn_of_dropped_message();
+        }
+        let bytes = channel.len() + message.len() + MESSAGE_OVERHEAD_BYTES;
+        engine.bus_message_bytes.fetch_add(bytes, Relaxed);
         let kind =
             if is_sharded { SubscriptionKind::ShardChannel } else { SubscriptionKind::Channel };
         let home = home_of(&channel, control.server().workers());
         let publish = move |worker: &mut Worker| {
             worker.publish(kind, &channel, &message);
+            drop((channel, message));
+            worker.publish_memory_use();
+            worker.shared().bus_message_bytes.fetch_sub(bytes, Relaxed);
         };
         control.send(home, Message::post(publish));
     }
@@ -195,7 +210,16 @@ pub fn publish_on_bus(worker: &mut Worker, kind: SubscriptionKind, channel: &[u8
     let Some(cluster) = &worker.node().cluster else { return };
     let (control, is_sharded) = (cluster.control.worker, kind == SubscriptionKind::ShardChannel);
     let (channel, message) = (channel.to_vec(), message.to_vec());
-    let publish = move |control: &mut Control| control.publish(&channel, &message, is_sharded);
+    let bytes = channel.len() + message.len() + MESSAGE_OVERHEAD_BYTES;
+    worker.shared().message_backlog.add(bytes);
+    let publish = move |control: &mut Control| {
+        control.publish(&channel, &message, is_sharded);
+        if control.data().0.engine.message_backlog.remove(bytes) {
+            for worker in 0..control.server().workers() {
+                control.send(worker, Message::post(|_: &mut Worker| ()));
+            }
+        }
+    };
     worker.send(control, Message::post(publish));
 }
 

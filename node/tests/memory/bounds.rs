@@ -1,7 +1,9 @@
 //! Queues and temporary copies stay within their bounds.
 
+use std::thread;
+
 use crate::common::append_only::{assert_survives_a_kill, run_all, wait_for_info};
-use crate::common::client::frame;
+use crate::common::client::{frame, words};
 use crate::common::replication::{config_set, digest, number};
 use crate::common::{Node, Reply, Start, eventually};
 
@@ -97,4 +99,33 @@ fn a_long_logged_value_exists_twice_at_most() {
         assert_peak_grows_below(&node, 150, || assert_eq!(node.connect().call(&set), Reply::ok()));
         assert_survives_a_kill(&mut node);
     }
+}
+
+/// Regression: writers wait for the delivery of their keyspace events, which evict no keys and all
+/// arrive.
+#[test]
+fn keyspace_events_do_not_outrun_their_delivery() {
+    let node = Node::ringfort(4);
+    run_all(
+        &mut node.connect(),
+        &[
+            "DEBUG POPULATE 1000",
+            "CONFIG SET notify-keyspace-events K$ maxmemory 20mb maxmemory-policy allkeys-lru",
+        ],
+    );
+    let mut subscriber = node.connect();
+    (0..10).for_each(|number| drop(subscriber.run(&format!("PSUBSCRIBE *?x{number}*"))));
+    subscriber.run("SUBSCRIBE __keyspace@0__:last");
+    let mut sets = vec![words(&format!("SET {} v", "k".repeat(2000))); 500];
+    sets.push(words("SET last v"));
+    assert_peak_grows_below(&node, 25, || {
+        thread::scope(|scope| {
+            for mut writer in [(); 4].map(|()| node.connect()) {
+                let sets = &sets;
+                scope.spawn(move || (0..15).for_each(|_| drop(writer.pipeline(sets))));
+            }
+        });
+    });
+    (0..60).for_each(|_| assert_eq!(subscriber.read().texts()[2], "set"));
+    assert_eq!(node.info("evicted_keys"), "0");
 }

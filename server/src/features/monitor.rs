@@ -14,7 +14,6 @@ use crate::connection::state::Connection;
 use crate::role::operations::Role;
 use crate::role::server::Server;
 use crate::role::tasks::Handle;
-use crate::support::message::BACKLOG_MESSAGES_MAX;
 use crate::support::mutex::lock;
 
 /// The maximum bytes of MONITOR lines queued for a worker that cannot keep up. Beyond this, its
@@ -74,12 +73,16 @@ pub(crate) fn send_lines<R: Role>(role: &mut R) {
     let (id, workers) = (role.server().id(), role.server().workers());
     for to in 0..workers {
         let server = role.server_mut();
-        if to == id || server.mailbox().overflow_len(to) <= BACKLOG_MESSAGES_MAX {
-            send_lines_to(role, to);
-        } else if lock(&server.shared().monitor_lines[to]).len() > LINES_BYTES_MAX {
+        let is_monitored = server.shared().workers[to].monitors.load(Relaxed) > 0;
+        if is_monitored
+            && to != id
+            && lock(&server.shared().monitor_lines[to]).len() > LINES_BYTES_MAX
+        {
             *lock(&server.shared().monitor_lines[to]) = Vec::new();
             server.monitors_mut().take_notification(to);
             role.post(to, close_monitors);
+        } else if to == id || server.mailbox().overflow_len(to) == 0 {
+            send_lines_to(role, to);
         }
     }
 }

@@ -54,7 +54,3 @@ impl<R> Clone for WorkerId<R> {
 }
 
 impl<R> Copy for WorkerId<R> {}
-
-/// Backpressure: if more than this many messages to a worker are queued because its mailbox is
-/// full, connections that need that worker have to wait.
-pub const BACKLOG_MESSAGES_MAX: usize = 64;

@@ -1,0 +1,111 @@
+//! Bounds the published messages and keyspace events that are on their way between threads.
+//!
+//! The bound is node-wide, because a message makes two hops and only its origin can wait. While the
+//! backlog is full, publishers wait, and so does whatever raises keyspace events: writes, active
+//! expiry and background eviction. Delivery needs no lock, so the backlog always drains.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+
+use ringfort_commands::table::Command;
+use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_core::tracking::InFlightBytes;
+use ringfort_server::conditions::wake_all;
+use ringfort_server::{ConnectionId, Flow, Service, Wait};
+
+use crate::node::Node;
+use crate::worker::{Connection, Worker};
+
+const BACKLOG_BYTES_MAX: usize = 2 << 20;
+
+/// The approximate memory of a queued message, apart from its channel and payload.
+pub const MESSAGE_OVERHEAD_BYTES: usize = 128;
+
+#[derive(Default)]
+pub struct MessageBacklog {
+    bytes: AtomicUsize,
+    has_waiters: AtomicBool,
+}
+
+impl MessageBacklog {
+    pub fn bytes(&self) -> usize {
+        self.bytes.load(SeqCst)
+    }
+
+    pub fn add(&self, bytes: usize) {
+        self.bytes.fetch_add(bytes, SeqCst);
+    }
+
+    /// Returns whether the caller must wake all workers.
+    #[must_use]
+    pub fn remove(&self, bytes: usize) -> bool {
+        self.bytes.fetch_sub(bytes, SeqCst) - bytes <= BACKLOG_BYTES_MAX / 2
+            && self.has_waiters.load(SeqCst)
+            && self.has_waiters.swap(false, SeqCst)
+    }
+
+    /// If this returns true, the workers are woken once half of the backlog is free.
+    pub fn is_full(&self) -> bool {
+        let is_full = || self.bytes() > BACKLOG_BYTES_MAX;
+        is_full() && {
+            self.has_waiters.store(true, SeqCst);
+            // The backlog may have drained before the flag was set.
+            is_full()
+        }
+    }
+}
+
+impl<N: Node> Worker<N> {
+    /// Adds a message for a worker to the backlog, until [`Worker::leave_backlog`]. Its memory does
+    /// not count against `maxmemory`, because evictions raise more events.
+    pub(super) fn enter_backlog(&self, channel: &[u8], message: &[u8]) -> InFlightBytes {
+        let mut queued = InFlightBytes::default();
+        queued.set(channel.len() + message.len() + MESSAGE_OVERHEAD_BYTES);
+        self.shared().message_backlog.add(queued.bytes());
+        queued
+    }
+
+    pub(super) fn leave_backlog(&mut self, queued: InFlightBytes) {
+        if self.shared().message_backlog.remove(queued.bytes()) {
+            wake_all(self);
+        }
+    }
+
+    /// Returns whether publishers must wait.
+    pub fn is_publishing_backlogged(&self) -> bool {
+        self.shared().message_backlog.is_full()
+    }
+
+    /// Makes the connection wait if its command may raise keyspace events. Call this while
+    /// [`PubSub::are_events_backlogged`](super::PubSub::are_events_backlogged).
+    #[cold]
+    pub(crate) fn delay_event_source(
+        &mut self,
+        index: ConnectionId,
+        connection: &Connection<N>,
+        command: &Command,
+    ) -> Option<Flow> {
+        let reports_misses = self.keyspace().settings.notify.contains(EventClasses::KEY_MISS);
+        let raises = |it: &Command| self.may_write(it) || reports_misses && it.spec.uses_data();
+        connection.session().runs_any(command, raises).then(|| self.wait_for_backlog(index))
+    }
+
+    pub(super) fn wait_for_backlog(&mut self, index: ConnectionId) -> Flow {
+        self.pubsub_mut().backlogged.push(index);
+        Flow::Wait(Wait::Backlog)
+    }
+
+    /// Resumes the waiting clients and background work once the backlog has room. Until then they
+    /// are not scheduled at all: retrying in every iteration would keep this worker spinning.
+    #[inline]
+    pub(crate) fn end_backlog_waits(&mut self) {
+        let waits = self.pubsub().are_events_backlogged || !self.pubsub().backlogged.is_empty();
+        if waits && !self.is_publishing_backlogged() {
+            self.cron_mut().eviction_is_due |=
+                std::mem::take(&mut self.pubsub_mut().are_events_backlogged);
+            for index in std::mem::take(&mut self.pubsub_mut().backlogged) {
+                self.server_mut().end_wait(index, Wait::Backlog);
+            }
+        }
+    }
+}
