@@ -129,3 +129,14 @@ fn keyspace_events_do_not_outrun_their_delivery() {
     (0..60).for_each(|_| assert_eq!(subscriber.read().texts()[2], "set"));
     assert_eq!(node.info("evicted_keys"), "0");
 }
+
+/// Regression: replaced collections are freed as fast as new ones are built, also within a script.
+#[test]
+fn lazy_freeing_keeps_up_with_writes() {
+    let node = Node::ringfort(4);
+    let script = "for i = 1, 200 do redis.call('SADD', 's', i .. string.rep('x', 5000)) end
+        for _ = 1, 200 do redis.call('SUNIONSTORE', 'd', 's') end return redis.call('SCARD', 'd')";
+    assert_peak_grows_below(&node, 30, || {
+        assert_eq!(node.connect().call(&["EVAL", script, "0"]), Reply::Integer(200));
+    });
+}
