@@ -1,9 +1,11 @@
 //! Queues and temporary copies stay within their bounds.
 
 use std::thread;
+use std::time::Duration;
 
 use crate::common::append_only::{assert_survives_a_kill, run_all, wait_for_info};
 use crate::common::client::{frame, words};
+use crate::common::disk::{InjectedDiskFault, on_faulty_disk};
 use crate::common::replication::{config_set, digest, number};
 use crate::common::{Node, Reply, Start, eventually};
 
@@ -139,4 +141,29 @@ fn lazy_freeing_keeps_up_with_writes() {
     assert_peak_grows_below(&node, 30, || {
         assert_eq!(node.connect().call(&["EVAL", script, "0"]), Reply::Integer(200));
     });
+}
+
+/// Sends `request` up to `count` times without reading. Returns how many the node accepts before it
+/// stops receiving.
+fn accepted_requests(node: &Node, request: &[u8], count: usize) -> usize {
+    let mut client = node.connect();
+    client.tcp().set_write_timeout(Some(Duration::from_secs(1))).unwrap();
+    (0..count).take_while(|_| client.try_send(request).is_ok()).count()
+}
+
+/// Regression: writers wait while the AOF is far behind, and continue when it has caught up.
+#[test]
+fn writes_do_not_pile_up_behind_a_stalled_aof() {
+    let node = on_faulty_disk(Start::ringfort(4).words(&[
+        "--appendonly",
+        "yes",
+        "--appendfsync",
+        "always",
+    ]))
+    .node();
+    InjectedDiskFault::SyncHangs.begin(&node);
+    assert!(accepted_requests(&node, &frame(&["SET", "k", &"x".repeat(1 << 20)]), 200) < 150);
+    assert_eq!(node.connect().run("EXISTS k"), Reply::Integer(1));
+    InjectedDiskFault::SyncHangs.end(&node);
+    assert_eq!(node.connect().run("SET k v"), Reply::ok());
 }

@@ -5,6 +5,8 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Commands that the AOF gets instead of a range of the log.
@@ -15,11 +17,20 @@ pub struct Substitute {
 
 /// The substitutes that are not written yet, in the order of the log.
 #[derive(Default)]
-pub struct Substitutes(Mutex<VecDeque<Substitute>>);
+pub struct Substitutes {
+    queue: Mutex<VecDeque<Substitute>>,
+    bytes: AtomicU64,
+}
 
 impl Substitutes {
     pub(super) fn push(&self, substitute: Substitute) {
+        self.bytes.fetch_add(substitute.bytes.len() as u64, Relaxed);
         self.lock().push_back(substitute);
+    }
+
+    #[inline]
+    pub fn bytes(&self) -> u64 {
+        self.bytes.load(Relaxed)
     }
 
     /// Returns the offset of the next substitute.
@@ -32,10 +43,11 @@ impl Substitutes {
     pub fn take_at(&self, offset: u64) -> Option<Substitute> {
         let mut queue = self.lock();
         let count = queue.partition_point(|it| it.range.start <= offset);
+        self.bytes.fetch_sub(queue.range(..count).map(|it| it.bytes.len() as u64).sum(), Relaxed);
         queue.drain(..count).find(|it| it.range.start == offset)
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Substitute>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,5 +1,5 @@
-//! Delays clients' writes while a replica is behind. [`ringfort_replication::throttle`] has the
-//! rules.
+//! Delays clients' writes while a replica or the AOF is behind. [`ringfort_replication::throttle`]
+//! has the rules for replicas.
 //!
 //! A worker checks once per iteration in which it has written, and before each write while there is
 //! any pressure. A delayed command has not started and holds no locks.
@@ -42,6 +42,9 @@ pub fn produced(worker: &Worker) -> Produced {
 }
 
 fn pressure(worker: &Worker) -> Pressure {
+    if worker.node().persistence.held_replies().delays_writes() {
+        return Pressure::Full;
+    }
     let replication = &worker.node().shared.replication;
     if !replication.may_throttle.load(Relaxed) {
         return Pressure::None;
@@ -57,8 +60,8 @@ pub fn check_after_writes(worker: &mut Worker) {
     worker.node_mut().replication.writers.must_check = pressure(worker) != Pressure::None;
 }
 
-/// Makes the connection wait if its command writes while a replica is too far behind. Returns
-/// `None` if it may proceed.
+/// Makes the connection wait if its command writes while a replica or the AOF is too far behind.
+/// Returns `None` if it may proceed.
 #[cold]
 pub fn delay_write(
     worker: &mut Worker,

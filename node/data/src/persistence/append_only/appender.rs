@@ -310,7 +310,13 @@ impl Appender {
     }
 
     pub(super) fn unwritten_bytes(&self) -> u64 {
-        self.log.end().saturating_sub(self.status.written.load(Relaxed))
+        self.log.end().saturating_sub(self.status.written.load(Relaxed)) + self.substitutes.bytes()
+    }
+
+    /// Returns whether so much is unwritten that clients and the primary's stream must wait.
+    pub(super) fn is_far_behind(&self) -> bool {
+        const UNWRITTEN_BYTES_MAX: u64 = 64 << 20;
+        self.unwritten_bytes() > UNWRITTEN_BYTES_MAX
     }
 
     /// Returns the total size of all AOF files in bytes.

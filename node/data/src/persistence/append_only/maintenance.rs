@@ -16,9 +16,6 @@ use crate::persistence::load::is_data_partial;
 use crate::persistence::{Dependents, PersistenceError, snapshot};
 use crate::worker::{DataNode, Worker, WorkerHandle};
 
-/// A replica stops applying its primary's stream while its AOF is more than this many bytes behind.
-const UNWRITTEN_BYTES_MAX: u64 = 64 << 20;
-
 /// Passes the current fsync and timestamp settings, and whether a snapshot is running, to the
 /// AOF appender. Call this when the configuration changes and when a snapshot starts or ends.
 pub fn configure_appender(worker: &Worker) {
@@ -47,7 +44,7 @@ pub fn watch_append_only(worker: &mut Worker) {
     // Otherwise the primary's writes would only accumulate in memory.
     let holds = appender.is_some_and(|appender| match appender.is_failing() {
         true => !worker.node().config.replication.replica_ignore_disk_write_errors,
-        false => appender.unwritten_bytes() > UNWRITTEN_BYTES_MAX,
+        false => appender.is_far_behind(),
     });
     match (std::mem::replace(&mut worker.node_mut().persistence.is_held_for_file, holds), holds) {
         (false, true) => DataNode::begin_link_hold(worker),

@@ -43,6 +43,12 @@ struct Reply {
 }
 
 impl HeldReplies {
+    /// Returns whether new writes must wait for the AOF. If that is failing, they are refused instead.
+    #[inline]
+    pub fn delays_writes(&self) -> bool {
+        self.appender.as_ref().is_some_and(|it| it.is_far_behind() && !it.is_failing())
+    }
+
     /// Returns whether the AOF has made work for this worker: a held reply can be released, an
     /// awaited fsync has advanced, or the appender has changed.
     #[inline]
@@ -59,7 +65,7 @@ impl HeldReplies {
     /// to be woken by later progress.
     pub fn has_news_or_waits(&self, file: &AppendOnly, worker: usize) -> bool {
         if let Some(appender) = &self.appender
-            && (!self.replies.is_empty() || self.awaited.is_some())
+            && (!self.replies.is_empty() || self.awaited.is_some() || appender.is_far_behind())
         {
             appender.wait(worker);
         }
