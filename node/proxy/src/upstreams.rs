@@ -103,9 +103,14 @@ impl Proxy {
         if is_grouped && !upstream.is_ready() {
             return self.submit_later(number, command, waiting);
         }
+        let (origin, is_full) = (waiting.origin, upstream.is_full());
         upstream.push(command, waiting, now_us);
         if !std::mem::replace(&mut upstream.is_listed, true) {
             self.listed.push(number);
+        }
+        // A transaction or a split command cannot wait halfway, so its client waits afterwards.
+        if is_full {
+            self.hold_client(origin);
         }
     }
 

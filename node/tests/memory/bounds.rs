@@ -6,7 +6,8 @@ use std::time::Duration;
 use crate::common::append_only::{assert_survives_a_kill, run_all, wait_for_info};
 use crate::common::client::{frame, words};
 use crate::common::disk::{InjectedDiskFault, on_faulty_disk};
-use crate::common::replication::{config_set, digest, number};
+use crate::common::proxy::proxy_for_servers;
+use crate::common::replication::{Stopped, config_set, digest, number};
 use crate::common::{Node, Reply, Start, eventually};
 
 const MB: u64 = 1 << 20;
@@ -166,4 +167,18 @@ fn writes_do_not_pile_up_behind_a_stalled_aof() {
     assert_eq!(node.connect().run("EXISTS k"), Reply::Integer(1));
     InjectedDiskFault::SyncHangs.end(&node);
     assert_eq!(node.connect().run("SET k v"), Reply::ok());
+}
+
+/// Regression: the limit of a proxy's backend connection also holds for transactions and for
+/// commands that are split.
+#[test]
+fn a_proxy_queues_a_bounded_amount_for_a_stalled_backend() {
+    let (nodes, value) = ([(); 2].map(|()| Node::ringfort(1)), "x".repeat(8 << 20));
+    let transaction = [frame(&["MULTI"]), frame(&["SET", "a", &value]), frame(&["EXEC"])].concat();
+    let split = format!("MSET a {value} 1key v 2key v 3key v 4key v 5key v 6key v");
+    for request in [transaction, frame(&split.split(' ').collect::<Vec<_>>())] {
+        let proxy = proxy_for_servers(&nodes.each_ref(), &["timeout 60000"]);
+        let _stopped = nodes.each_ref().map(Stopped::stop);
+        assert!(accepted_requests(&proxy, &request, 25) < 20);
+    }
 }

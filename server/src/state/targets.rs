@@ -144,6 +144,11 @@ impl Targets {
     /// Marks another server as unreachable and starts its backoff. Callers that wait for the
     /// connection get this error, and so do all others until the next attempt.
     pub(crate) fn failed(&mut self, target: &Target, reason: &str) {
+        /// How long after its backoff an unreachable server that nothing has asked for is forgotten.
+        const FORGOTTEN_MS: u64 = 60_000;
+        self.links.retain(|_, link| {
+            !matches!(link.state, TargetState::Resting { until_ms, .. } if until_ms + FORGOTTEN_MS < now_ms())
+        });
         let Some(link) = self.links.get_mut(target) else { return };
         let until_ms = now_ms() + if target.skips_backoff { 0 } else { link.backoff.pause_ms() };
         link.backoff.failed();
