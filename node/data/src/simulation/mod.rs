@@ -10,8 +10,8 @@
 //! - The final data, every snapshot and the AOF must equal the model at their points ([`stored`]).
 //!
 //! During the run, memory must stay within its limit, a full cache must stay full, and every
-//! command must finish. [`replica_set`] simulates several nodes with faults, and [`restarts`]
-//! startup and shutdown. None has a cluster.
+//! command must finish. [`replica_set`] simulates several nodes with faults, [`restarts`] startup
+//! and shutdown, and [`overload`] queues that fill up. None has a cluster.
 //!
 //! `make sim-node` and `make sim-replication` take `SEEDS=…` to run more seeds, and `SEED=…` to trace
 //! one.
@@ -21,6 +21,7 @@ mod directory;
 mod history;
 mod model;
 mod node;
+mod overload;
 mod random;
 mod replica;
 mod replica_set;
@@ -49,10 +50,12 @@ enum Kind {
     ReplicaSet,
     Synchronous,
     Restarts,
+    Overload,
 }
 
 impl Kind {
-    const ALL: &[Kind] = &[Kind::Node, Kind::ReplicaSet, Kind::Synchronous, Kind::Restarts];
+    const ALL: &[Kind] =
+        &[Kind::Node, Kind::ReplicaSet, Kind::Synchronous, Kind::Restarts, Kind::Overload];
 }
 
 fn number_in(variable: &str) -> Option<u64> {
@@ -94,6 +97,7 @@ fn child_process() {
         Kind::ReplicaSet => replica_set::run(random, false),
         Kind::Synchronous => replica_set::run(random, true),
         Kind::Restarts => restarts::run(random),
+        Kind::Overload => overload::run(seed, random),
     }
     eprintln!("{PASSED}");
 }
@@ -102,6 +106,7 @@ fn run_part(kind: Kind, part: u64) {
     let (target, count) = match kind {
         Kind::Node => ("sim-node", 320),
         Kind::Restarts => ("sim-node", 100),
+        Kind::Overload => ("sim-node", 48),
         Kind::ReplicaSet => ("sim-replication", 240),
         Kind::Synchronous => ("sim-replication", 40),
     };
@@ -143,6 +148,11 @@ fn every_seed_passes_3() {
 #[test]
 fn every_seed_passes_with_restarts() {
     (0..PARTS).for_each(|part| run_part(Kind::Restarts, part));
+}
+
+#[test]
+fn every_seed_passes_under_overload() {
+    (0..PARTS).for_each(|part| run_part(Kind::Overload, part));
 }
 
 #[test]

@@ -76,6 +76,8 @@ pub struct Node {
     loaded: mpsc::Receiver<Result<(), PersistenceError>>,
     random: RefCell<Random>,
     preemption_percent: usize,
+    /// A worker that gets no turns, as if a long command kept it busy.
+    pub frozen_worker: Cell<Option<usize>>,
 }
 
 impl Node {
@@ -110,6 +112,7 @@ impl Node {
             files: RefCell::new(Box::pin(files)),
             loaded,
             preemption_percent: random.pick(&[0, 5, 30]),
+            frozen_worker: Cell::default(),
             random: random.into(),
         });
         node.preempt_own_workers();
@@ -163,6 +166,7 @@ impl Node {
         let worker = &self.workers[id];
         if self.network.asleep_until_us(id) <= now_us()
             && !self.has_stopped()
+            && self.frozen_worker.get() != Some(id)
             && let Ok(mut event_loop) = worker.event_loop.try_borrow_mut()
         {
             let flow = on_thread(&worker.counters, || event_loop.iterate()).unwrap();
@@ -226,6 +230,13 @@ impl Node {
 
     pub fn dataset_bytes(&self) -> u64 {
         self.workers.iter().map(|it| it.counters.get().dataset_bytes).sum::<isize>() as u64
+    }
+
+    /// Asserts that all of the node's memory, counted or not, is within the manual's estimate.
+    pub fn check_total_memory(&self, maxmemory: u64) {
+        let heap_bytes = self.workers.iter().map(|it| it.counters.get().heap_bytes).sum::<isize>();
+        let bytes = heap_bytes.max(0) as u64 + self.shared.history.log.memory_bytes();
+        assert!(bytes <= maxmemory + maxmemory / 10 + (16 << 20), "the node takes {bytes} bytes");
     }
 
     /// Returns the memory that counts against `maxmemory`.

@@ -337,6 +337,7 @@ impl Run {
 
     fn check_memory(&mut self) {
         let Some(maxmemory) = self.maxmemory else { return };
+        self.node.check_total_memory(maxmemory);
         let (counted, dataset) = (self.node.counted_bytes(), self.node.dataset_bytes());
         assert!(counted <= maxmemory + EXCESS_BYTES_MAX, "{counted} bytes are over {maxmemory}");
         assert!(dataset <= CACHE_BYTES + EXCESS_BYTES_MAX, "the keys take {dataset} bytes");

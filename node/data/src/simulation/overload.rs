@@ -1,0 +1,105 @@
+//! A simulation of a cache whose clients send far more than it can hold, while one worker, a snapshot
+//! or the clients themselves are stalled. The node's total memory must stay within its documented
+//! limit, and the node must recover afterwards. The memory is checked between iterations, so the
+//! integration tests cover the peaks within one command.
+
+use std::rc::Rc;
+
+use ringfort_net::simulation::PipeId;
+
+use super::client::Client;
+use super::node::Node;
+use super::random::Random;
+use super::resp::{Frame, encode, words};
+use super::workload::Operation;
+
+const MAXMEMORY: u64 = 24 << 20;
+const STEPS: usize = 1000;
+
+/// A way to make memory pile up. In its commands, `$` stands for 30 KB of text.
+#[derive(Debug)]
+struct Load {
+    setup: &'static [&'static str],
+    repeated: &'static [&'static str],
+    reads_replies: bool,
+}
+
+const fn load(setup: &'static [&str], repeated: &'static [&str]) -> Load {
+    Load { setup, repeated, reads_replies: true }
+}
+
+// Commands are split at spaces, so the scripts have tabs instead.
+const LOADS: [Load; 6] = [
+    load(&["CONFIG SET notify-keyspace-events KEA"], &["SET $ v"]),
+    load(&["CONFIG SET notify-keyspace-events KEm"], &["GET $"]),
+    load(&[], &["PUBLISH a $", "PUBLISH b $", "PUBLISH c $"]),
+    load(&["BGSAVE"], &["SETRANGE a 500000 $", "SETRANGE b 500000 $", "FLUSHDB ASYNC"]),
+    load(
+        &["EVAL for\ti=1,200\tdo\tredis.call('SADD','s',i..('x'):rep(5000))end 0"],
+        &["EVAL for\ti=1,100\tdo\tredis.call('SUNIONSTORE','d','s')end 0", "BLPOP none 0"],
+    ),
+    Load { reads_replies: false, ..load(&[], &["ECHO $"]) },
+];
+
+/// Runs and checks one seed on the current thread, in an empty current directory.
+pub fn run(seed: u64, mut random: Random) {
+    ringfort_server::log::set_level(None);
+    let (load, workers) = (&LOADS[seed as usize % LOADS.len()], random.within(2..=4));
+    eprintln!("{workers} workers, {load:?}");
+    let node = start(workers, &mut random);
+    let expand = |line: &str| words(&line.replace('$', &"x".repeat(30_000)));
+    let mut administrator = Client::connect(&node, 0, random.fork());
+    let setup = ["DEBUG POPULATE 5000"].iter().chain(load.setup);
+    administrator.plan(setup.map(|line| Operation::Administration(expand(line))));
+    // One subscriber and two loading clients per worker.
+    let connect = |count| (0..count).map(|_| node.network.connect()).collect::<Vec<PipeId>>();
+    let (subscribers, clients) = (connect(workers), connect(2 * workers));
+    subscribers.iter().for_each(|pipe| node.network.write(*pipe, b"PSUBSCRIBE ?\r\n"));
+    finish(&node, &mut administrator);
+
+    let mut requests = Vec::new();
+    load.repeated.iter().for_each(|line| encode(&expand(line), &mut requests));
+    // The last worker delivers keyspace events.
+    let frozen = random.pick(&[0, workers - 1, workers - 1]);
+    for step in 0..2 * STEPS {
+        node.frozen_worker.set((STEPS / 2..3 * STEPS / 2).contains(&step).then_some(frozen));
+        for pipe in clients.iter().filter(|pipe| node.network.unread_bytes(**pipe) == 0) {
+            node.network.write(*pipe, &requests);
+        }
+        for pipe in clients.iter().filter(|_| load.reads_replies).chain(&subscribers) {
+            node.network.read(*pipe, usize::MAX, &mut Vec::new());
+        }
+        node.step(false);
+        node.check_total_memory(MAXMEMORY);
+    }
+    administrator.plan([Operation::administration("SET recovered yes")]);
+    finish(&node, &mut administrator);
+}
+
+fn start(workers: usize, random: &mut Random) -> Rc<Node> {
+    let configuration = format!(
+        "maxmemory {MAXMEMORY}
+        maxmemory-policy allkeys-lru
+        client-output-buffer-limit normal 2mb 0 0 pubsub 0 0 0
+        rdb-key-save-delay 100000000
+        save ''
+        io-spin-us 0
+        connection-balancing no
+        enable-debug-command yes"
+    );
+    let node = Node::start(workers, &configuration, random.fork());
+    while !node.has_loaded() {
+        node.step(true);
+    }
+    node
+}
+
+fn finish(node: &Node, client: &mut Client) {
+    while !client.is_done() {
+        client.step(node);
+        node.step(false);
+    }
+    for record in client.finished.drain(..) {
+        assert!(!matches!(record.replies[0], Frame::Error(_)), "{:?}", record.replies);
+    }
+}
