@@ -105,13 +105,27 @@ class Package(unittest.TestCase):
             printf '#!/bin/sh\\necho "$1" >> /var/log/ringfort/events\\n' > notify; chmod 755 notify
             echo "sentinel notification-script main $PWD/notify" >> sentinel.conf
             cd /etc/systemd/system; mkdir ringfort.service.d ringfort-sentinel.service.d
-            printf '%s\\n' [Service] ReadWritePaths=/srv/data PrivateUsers=no {CapabilityBoundingSet,AmbientCapabilities}=CAP_NET_BIND_SERVICE \\
+            printf '%s\\n' [Service] ReadWritePaths=/srv/data {CapabilityBoundingSet,AmbientCapabilities}=CAP_NET_BIND_SERVICE \\
               > ringfort.service.d/override.conf
             printf '%s\\n' [Service] 'ExecPaths=/etc/ringfort/notify /bin/sh' > ringfort-sentinel.service.d/override.conf
             systemctl daemon-reload; systemctl start ringfort ringfort-sentinel""")
         self.assertEqual(self.sh("redis-cli -p 379 save; ls /srv/data").split(), ["OK", "dump.rdb"])
         self.assertEqual(self.sh("runuser -u nobody -g ringfort -- redis-cli -s /run/ringfort/socket ping"), "PONG")
         eventually("the script has run", lambda: "+sdown" in self.sh("cat /var/log/ringfort/events", check=False))
+
+    def test_every_role_gives_its_socket_to_another_group(self):
+        """Regression: `unixsocketgroup` works in the units' sandbox, and admits only that group."""
+        self.install()
+        for unit in UNITS.split():
+            socket = f"/run/{unit}/socket"
+            self.sh(f"""
+                printf '%s\\n' 'unixsocket {socket}' 'unixsocketperm 770' 'unixsocketgroup www-data' \\
+                  >> /etc/ringfort/{unit.removeprefix('ringfort-')}.conf
+                mkdir /etc/systemd/system/{unit}.service.d
+                printf '%s\\n' [Service] SupplementaryGroups=www-data > /etc/systemd/system/{unit}.service.d/override.conf
+                systemctl daemon-reload; systemctl start {unit}""")
+            self.assertEqual(self.sh(f"runuser -u www-data -- redis-cli -s {socket} ping"), "PONG")
+            self.assertIn("Permission denied", self.sh(f"runuser -u nobody -- redis-cli -s {socket} ping", check=False))
 
     def test_an_upgrade_and_a_removal_keep_data_and_configuration(self):
         self.install()

@@ -11,7 +11,14 @@ pub fn assign(path: &Path, group: &str) -> io::Result<()> {
         Err(_) => id_in(&fs::read_to_string("/etc/group")?, group)
             .ok_or_else(|| io::Error::other("no such group in /etc/group"))?,
     };
-    std::os::unix::fs::chown(path, None, Some(id))
+    std::os::unix::fs::chown(path, None, Some(id)).map_err(|error| {
+        let hint = match error.kind() {
+            io::ErrorKind::PermissionDenied => "the server's user must be a member of the group",
+            io::ErrorKind::InvalidInput => "the group is not mapped in this user namespace",
+            _ => return error,
+        };
+        io::Error::new(error.kind(), format!("{error}; {hint}"))
+    })
 }
 
 fn id_in(groups: &str, name: &str) -> Option<u32> {
