@@ -24,11 +24,14 @@ def setUpModule():
     unpack_archive(HOME / "archive")
     (HOME / "stage").mkdir()
     (HOME / "archive/bin").rename(HOME / "stage/out")
+    # Podman refuses to store layers on overlayfs, which is the root of a CI job's container.
+    # Volumes stay on the disk. The mount ends with the tests' mount namespace.
+    run("mount", "--mkdir", "-t", "tmpfs", "none", HOME / "images")
     for variable, text in {
         "CONTAINERS_STORAGE_CONF": f'[storage]\ndriver="overlay"\ngraphroot="{HOME}/images"\nrunroot="{HOME}/run"\n',
         "CONTAINERS_CONF": f'[containers]\ncgroups="disabled"\ndefault_ulimits=[]\nlog_driver="k8s-file"\n'
         f'[network]\nnetwork_backend="netavark"\nnetwork_config_dir="{HOME}/networks"\n'
-        f'[engine]\nruntime="crun"\ncgroup_manager="cgroupfs"\nevents_logger="none"\ntmp_dir="{HOME}/tmp"\n',
+        f'[engine]\nruntime="crun"\ncgroup_manager="cgroupfs"\nevents_logger="none"\ntmp_dir="{HOME}/tmp"\nvolume_path="{HOME}/volumes"\n',
     }.items():
         (HOME / variable).write_text(text)
         os.environ[variable] = str(HOME / variable)
