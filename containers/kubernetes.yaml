@@ -23,6 +23,12 @@ spec:
   replicas: 6
   # A replica is not ready without its primary, which may have a higher ordinal.
   podManagementPolicy: Parallel
+  # With that policy, a rolling update stops a pod although one with a lower ordinal is unready,
+  # and it ignores the disruption budget. Update by evicting the pods, as docs/containers.md shows.
+  updateStrategy:
+    type: OnDelete
+    # Removes the defaults of an existing StatefulSet, which are invalid with OnDelete.
+    rollingUpdate: null
   selector:
     matchLabels: {app: ringfort}
   template:
@@ -76,14 +82,13 @@ spec:
           ports:
             - {name: clients, containerPort: 6379}
             - {name: bus, containerPort: 16379}
-          # A rolling update continues once this pod has loaded its data, has synced if it is a
+          # Another pod may be evicted once this pod has loaded its data, has synced if it is a
           # replica, and sees a working cluster or has not joined one. A restarted primary sees a
           # working cluster only after a majority has confirmed that it was not replaced.
           readinessProbe:
             periodSeconds: 2
             timeoutSeconds: 2
-            # Lets the other nodes learn about this one. Before Kubernetes 1.34, `minReadySeconds`
-            # has no effect with the Parallel policy.
+            # Lets the other nodes learn about this one. A disruption budget ignores `minReadySeconds`.
             successThreshold: 3
             exec:
               command:
