@@ -4,6 +4,7 @@
 //! fail, and a line that ends with `# → text` must print that text. Each page runs in its own
 //! network and PID namespaces, so that its ports are free and no process outlives the test.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -69,6 +70,21 @@ fn checked(line: &str) -> String {
         "out=$({}); echo \"$out\"; case $out in *'{wanted}'*) ;; *) echo \"wanted: {wanted}\"; exit 1 ;; esac",
         command.trim_end()
     )
+}
+
+/// Regression: the introduction lists exactly the directives that the generated tables mark as
+/// Ringfort's own.
+#[test]
+fn the_list_of_own_directives_is_complete() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
+    let page = fs::read_to_string(path).unwrap();
+    let (_, rest) = page.split_once("These directives exist only in").unwrap();
+    let (list, tables) = rest.split_once("\n\n").unwrap();
+    let listed: BTreeSet<&str> = list.split('`').skip(1).step_by(2).collect();
+    let rows = tables.lines().filter(|row| row.contains("Ringfort only"));
+    let marked: BTreeSet<&str> = rows.filter_map(|row| row.split('`').nth(1)).collect();
+    assert!(marked.contains("workers"));
+    assert_eq!(listed, marked);
 }
 
 #[test]
