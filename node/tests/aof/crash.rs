@@ -13,7 +13,6 @@ use std::time::Duration;
 use crate::common::append_only::{aof_directory, appending, files, kill};
 use crate::common::client::frame;
 use crate::common::disk::{lose_unsynced, on_faulty_disk};
-use crate::common::node::testing_redis;
 use crate::common::{Client, Node, Random, Reply, eventually, scaled};
 
 const ROUNDS: usize = 100;
@@ -56,9 +55,6 @@ enum Crash {
 }
 
 fn kill_often(appendfsync: &str, crash: Crash, seed: u64) {
-    if testing_redis() {
-        return; // Redis starts too slowly for this many restarts.
-    }
     let mut random = Random::new(seed);
     let mut node = match crash {
         Crash::Kill => appending(appendfsync).in_memory().node(),

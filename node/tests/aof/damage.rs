@@ -8,7 +8,6 @@ use std::process::Command;
 use crate::common::append_only::{aof_directory, appending, files, kill, last_file, rewrite};
 use crate::common::check::CheckDirectory;
 use crate::common::client::{frame, words};
-use crate::common::node::testing_redis;
 use crate::common::{Node, Random};
 
 /// The bytes of a generated AOF, with the end offset of each entry. An entry is a command that
@@ -106,9 +105,6 @@ fn starts_with(
 
 #[test]
 fn truncated_aof_loads_up_to_the_last_complete_command() {
-    if testing_redis() {
-        return; // Redis logs the truncation with different wording.
-    }
     let mut random = Random::new(11);
     let (mut node, path) = killed();
     for round in 0..24 {
@@ -129,9 +125,6 @@ fn truncated_aof_loads_up_to_the_last_complete_command() {
 
 #[test]
 fn a_tail_of_zeros_is_dropped() {
-    if testing_redis() {
-        return; // Redis rejects trailing zeros.
-    }
     let mut random = Random::new(12);
     let (mut node, path) = killed();
     for round in 0..12 {
@@ -149,9 +142,6 @@ fn a_tail_of_zeros_is_dropped() {
 /// the file unchanged. `check --fix` repairs the file and saves the bytes that it removes.
 #[test]
 fn garbage_tail_stops_startup_until_fixed() {
-    if testing_redis() {
-        return;
-    }
     let (mut node, path) = killed();
     let set = frame(&words("SET key value"));
     let text = String::from_utf8(set.repeat(50)).unwrap();
@@ -192,9 +182,6 @@ fn garbage_tail_stops_startup_until_fixed() {
 
 #[test]
 fn corruption_in_the_middle_stops_startup_and_reports_file_and_offset() {
-    if testing_redis() {
-        return;
-    }
     let mut random = Random::new(13);
     let (node, path) = killed();
     for round in 0..24 {

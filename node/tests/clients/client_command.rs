@@ -48,21 +48,19 @@ fn client_info_has_all_fields() {
         (got["multi"], got["cmd"], got["user"], got["resp"]),
         ("-1", "client|info", "default", "2")
     );
-    if !node.is_redis() {
-        // Since Redis 7.4.
-        assert_eq!(got["watch"], "1");
-        // Since Redis 7.2.
-        assert_eq!(client.run("CLIENT SETINFO LIB-NAME some-lib"), Reply::ok());
-        assert_eq!(client.run("CLIENT SETINFO lib-ver 1.2.3"), Reply::ok());
-        assert!(client.run("CLIENT SETINFO lib-nosuch x").is_error());
-        assert!(client.run("CLIENT SETINFO lib-name \"a b\"").is_error());
-        let info = client.run("CLIENT INFO").text();
-        assert_eq!(
-            (fields(&info)["lib-name"], fields(&info)["lib-ver"]),
-            ("some-lib", "1.2.3"),
-            "{info}"
-        );
-    }
+    // Since Redis 7.4.
+    assert_eq!(got["watch"], "1");
+    // Since Redis 7.2.
+    assert_eq!(client.run("CLIENT SETINFO LIB-NAME some-lib"), Reply::ok());
+    assert_eq!(client.run("CLIENT SETINFO lib-ver 1.2.3"), Reply::ok());
+    assert!(client.run("CLIENT SETINFO lib-nosuch x").is_error());
+    assert!(client.run("CLIENT SETINFO lib-name \"a b\"").is_error());
+    let info = client.run("CLIENT INFO").text();
+    assert_eq!(
+        (fields(&info)["lib-name"], fields(&info)["lib-ver"]),
+        ("some-lib", "1.2.3"),
+        "{info}"
+    );
     client.run("HELLO 3");
     client.run("SUBSCRIBE a b");
     client.read();
@@ -226,10 +224,6 @@ fn reset_keeps_the_library_name() {
 #[test]
 fn no_touch_client_does_not_reset_idle_times() {
     let node = Node::ringfort(2);
-    if node.is_redis() {
-        eprintln!("skipped: CLIENT NO-TOUCH requires Redis 7.2");
-        return;
-    }
     let (mut client, mut other) = (node.connect(), node.connect());
     client.run("SET a x");
     assert_eq!(client.run("CLIENT NO-TOUCH on"), Reply::ok());

@@ -322,11 +322,9 @@ fn pubsub_introspection_covers_all_workers() {
     assert!(client.run("PUBSUB NOSUCH").is_error());
     assert_eq!(node.info("pubsub_channels"), "3");
     assert_eq!(node.info("pubsub_patterns"), "4");
-    if !node.is_redis() {
-        // Since Redis 7.2.
-        assert_eq!(node.info("pubsub_clients"), "8");
-        assert_eq!(node.info("pubsubshard_channels"), "1");
-    }
+    // Since Redis 7.2.
+    assert_eq!(node.info("pubsub_clients"), "8");
+    assert_eq!(node.info("pubsubshard_channels"), "1");
 
     // Disconnecting removes a client's subscriptions.
     subscribers.truncate(1);

@@ -121,7 +121,7 @@ fn a_deep_pipeline_does_not_hold_its_worker() {
         other.send(b"BLPOP nothing 0.001\r\nINCRBY done 0\r\n");
         drop(stopped);
         other.read();
-        assert!(node.is_redis() || other.read().integer() < PAIRS as i64, "{slow}");
+        assert!(other.read().integer() < PAIRS as i64, "{slow}");
         for done in 1..=PAIRS {
             assert_eq!((deep.read().members().len(), deep.read().integer()), (1, done as i64));
         }

@@ -58,10 +58,8 @@ fn info_has_every_field_of_redis() {
     assert_eq!(info_field(&mut client, "role"), "master");
     assert_eq!(info_field(&mut client, "run_id").len(), 40);
     assert!(info_field(&mut client, "db0").starts_with("keys=1,expires=1,avg_ttl="));
-    if !ours.is_redis() {
-        assert!(info_field(&mut client, "redis_version").starts_with("7.4."));
-        assert!(!info_field(&mut client, "ringfort_version").is_empty());
-    }
+    assert!(info_field(&mut client, "redis_version").starts_with("7.4."));
+    assert!(!info_field(&mut client, "ringfort_version").is_empty());
 }
 
 /// Runs `line` once on each of eight new connections, which covers all workers.

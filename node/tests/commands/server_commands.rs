@@ -7,9 +7,6 @@ use crate::common::{Client, Node, Reply, Start, eventually};
 #[test]
 fn shutdown_is_refused_if_saving_fails() {
     let mut node = Node::ringfort(2);
-    if node.is_redis() {
-        return;
-    }
     // A file cannot be renamed over a non-empty directory, so saving fails.
     std::fs::create_dir_all(node.directory().join("dump.rdb/in the way")).unwrap();
     let mut client = node.connect();
@@ -31,9 +28,6 @@ fn signals_use_the_configured_shutdown_flags() {
     let mut node = Start::ringfort(2)
         .words(&["--shutdown-on-sigterm", "save", "--shutdown-on-sigint", "nosave now"])
         .node();
-    if node.is_redis() {
-        return;
-    }
     std::fs::create_dir_all(node.directory().join("dump.rdb/in the way")).unwrap();
     let mut client = node.connect();
     // Both shutdowns are refused: a signal after a failed shutdown does not force an exit.
@@ -133,9 +127,6 @@ fn info_reports_ids_listeners_and_average_ttl() {
     let directory = TemporaryDirectory::new();
     let socket = directory.path().join("node.sock").display().to_string();
     let node = Start::ringfort(4).option("--unixsocket", &socket).node();
-    if node.is_redis() {
-        return;
-    }
     let mut client = node.connect();
     let (run_id, replid) = (node.info("run_id"), node.info("master_replid"));
     assert!(run_id != replid && replid.len() == 40, "{run_id} {replid}");

@@ -3,8 +3,7 @@
 //!
 //! The tests drive a built binary over real sockets, and use only its TLS crate, as their TLS
 //! client. The binary is the `ringfort` that Cargo built, or the one named by the environment
-//! variable `RINGFORT_BIN`. With `RINGFORT_BIN=/usr/bin/redis-server` the same tests run against
-//! Redis, which verifies their expectations. `RINGFORT_IO_BACKEND=epoll` selects the other driver.
+//! variable `RINGFORT_BIN`. `RINGFORT_IO_BACKEND=epoll` selects the other driver.
 //! Helpers never sleep to wait for an event: they wait for a log line, a reply or a process exit,
 //! each with a deadline.
 

@@ -1,7 +1,6 @@
 //! Starts and stops Ringfort and Debian's redis-server. Each server gets its own temporary
 //! directory and a free loopback port, and is killed by PID when the test drops it.
 
-use std::ffi::OsStr;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -36,11 +35,6 @@ pub fn built_binary() -> PathBuf {
     let binary = tests.ancestors().nth(2).expect("the directory above `deps`").join("ringfort");
     assert!(binary.exists(), "{binary:?} is not built: run the tests with `make unit`");
     binary
-}
-
-/// Returns true if `RINGFORT_BIN` points to redis-server instead of Ringfort.
-pub fn testing_redis() -> bool {
-    ringfort_binary().file_name() == Some(OsStr::new("redis-server"))
 }
 
 /// Returns the `io-backend` that the environment variable `RINGFORT_IO_BACKEND` selects for the
@@ -118,8 +112,8 @@ pub struct Start {
 
 impl Start {
     pub fn ringfort(workers: usize) -> Start {
-        let kind = if testing_redis() { ServerProgram::Redis } else { ServerProgram::Ringfort };
-        Start::of(kind, ringfort_binary()).option("--shards", &workers.to_string())
+        Start::of(ServerProgram::Ringfort, ringfort_binary())
+            .option("--shards", &workers.to_string())
     }
 
     /// Configures a proxy with one `--backend` option for each of `lines`, such as
@@ -160,23 +154,8 @@ impl Start {
     }
 
     /// Adds the command-line option `name` with one `value` to the server's arguments.
-    /// Ringfort-only options are dropped when starting Redis.
-    pub fn option(mut self, name: &str, value: &str) -> Start {
-        let ours = [
-            "--shards",
-            "--io-backend",
-            "--io-spin-us",
-            "--pipeline-order",
-            "--connection-balancing",
-            "--min-sync-replicas",
-            "--min-sync-replicas-timeout",
-            "--quorum-state-file",
-        ]
-        .contains(&name);
-        if !(ours && self.kind == ServerProgram::Redis) {
-            self.options.extend([name.to_owned(), value.to_owned()]);
-        }
-        self
+    pub fn option(self, name: &str, value: &str) -> Start {
+        self.words(&[name, value])
     }
 
     /// Appends command-line arguments verbatim.
@@ -486,7 +465,7 @@ impl Node {
         self.process.id()
     }
 
-    /// Returns true if this server is Redis, either as a peer or as the binary under test.
+    /// Returns true if this server is a Redis or Valkey peer.
     pub fn is_redis(&self) -> bool {
         self.start.kind == ServerProgram::Redis
     }

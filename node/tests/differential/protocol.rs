@@ -337,7 +337,7 @@ fn hello_switches_the_protocol_and_describes_the_server() {
     assert_eq!(reply.field("modules"), Reply::Array(vec![]));
     assert_eq!(reply.field("id"), client.run("CLIENT ID"));
     let version = reply.field("version").text();
-    assert!(version.starts_with(if node.is_redis() { "7.0." } else { "7.4." }), "{version}");
+    assert!(version.starts_with("7.4."), "{version}");
     assert_eq!(client.run("CLIENT GETNAME"), Reply::bulk("someone"));
     assert!(matches!(client.run("HELLO 2"), Reply::Array(_)));
     assert_eq!(client.run("GET none"), Reply::NullBulk);

@@ -33,10 +33,6 @@ fn payloads_of_redis_8_and_valkey_9_are_accepted() {
     for version in [11, 12, 80, 81] {
         let payload = sealed(b"\x00\x05hello".to_vec(), version);
         let restore = [b"RESTORE", &b"key"[..], b"0", &payload, b"REPLACE"];
-        if node.is_redis() {
-            assert!(client.call(&restore).is_error());
-            continue;
-        }
         assert_eq!(client.call(&restore), Reply::ok());
         assert_eq!(client.run("GET key"), Reply::bulk("hello"));
     }
@@ -187,11 +183,9 @@ fn a_dump_follows_the_configuration() {
         set(node, "rdbcompression", "no");
     }
     assert_eq!(dump(&ours), dump(&theirs));
-    if !ours.is_redis() {
-        set(&ours, "rdb-compat", "9");
-        let payload = dump(&ours);
-        assert_eq!(payload[payload.len() - 10..][..2], [9, 0]);
-    }
+    set(&ours, "rdb-compat", "9");
+    let payload = dump(&ours);
+    assert_eq!(payload[payload.len() - 10..][..2], [9, 0]);
 }
 
 fn dumped(reply: Reply) -> Vec<u8> {

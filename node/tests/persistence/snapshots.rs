@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
-use crate::common::node::{TemporaryDirectory, testing_redis};
+use crate::common::node::TemporaryDirectory;
 use crate::common::replication::{EMPTY_DIGEST, Server, Writer, digest, fill, number};
 use crate::common::{Client, Node, Reply, Start, eventually};
 
@@ -456,9 +456,6 @@ fn empty_collections_in_an_rdb_are_skipped() {
 #[test]
 fn saving_and_loading_can_be_made_slow() {
     let mut node = Start::ringfort(2).configuration("save \"\"\n").node();
-    if node.is_redis() {
-        return;
-    }
     let mut client = node.connect();
     client.run("DEBUG POPULATE 2000");
     client.run("SET a b");
@@ -532,15 +529,10 @@ fn truncated_rdb_is_rejected_with_its_offset() {
     for length in [good.len() - 1, good.len() - 9, good.len() / 2, 20, 9] {
         let log = refused(&node, &good[..length]);
         assert!(log.contains("offset") || length < 10, "truncated at {length}: {log}");
-        if !node.is_redis() {
-            // The log names an offset near the end of the truncated file.
-            let places = log.split(|char: char| !char.is_ascii_digit());
-            let mut places = places.filter_map(|text| text.parse::<usize>().ok());
-            assert!(
-                places.any(|place| place <= length && place + 4096 > length),
-                "{length}: {log}"
-            );
-        }
+        // The log names an offset near the end of the truncated file.
+        let places = log.split(|char: char| !char.is_ascii_digit());
+        let mut places = places.filter_map(|text| text.parse::<usize>().ok());
+        assert!(places.any(|place| place <= length && place + 4096 > length), "{length}: {log}");
     }
     // The intact file still loads.
     fs::write(file(&node), &good).unwrap();
@@ -646,9 +638,6 @@ fn debug_reload_gives_the_same_data() {
 /// to the reloaded data, because it would be lost.
 #[test]
 fn a_debug_reload_loses_no_write() {
-    if testing_redis() {
-        return; // Redis rejects writes while it loads.
-    }
     let node = Node::ringfort(2);
     node.connect().run("DEBUG POPULATE 50000 key 10");
     let writing = AtomicBool::new(true);
@@ -681,9 +670,6 @@ const LOADING_ALREADY: &str = "ERR Another load is in progress";
 /// running, because loads share the staging databases and the file reader.
 #[test]
 fn one_load_at_a_time() {
-    if testing_redis() {
-        return; // Redis is single-threaded.
-    }
     let mut node = Node::ringfort(2);
     node.connect().run("DEBUG POPULATE 100000 key 10");
     let expected = digest(&node);

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Output, Stdio};
 
-use crate::common::node::{Process, TemporaryDirectory, ringfort_binary, testing_redis};
+use crate::common::node::{Process, TemporaryDirectory, ringfort_binary};
 use crate::common::ports::free_port;
 use crate::common::{Client, Node, Reply, Start, eventually};
 
@@ -31,15 +31,13 @@ fn config(client: &mut Client, name: &str) -> String {
 fn startup_logs_the_lines_that_supervisors_wait_for() {
     let mut node = Node::ringfort(2);
     let log = node.log();
-    assert!(log.contains(&format!("PID: {}", node.pid())) || node.is_redis(), "{log}");
+    assert!(log.contains(&format!("PID: {}", node.pid())), "{log}");
     assert!(log.contains("Server initialized"), "{log}");
     let (initialized, ready) =
         (log.find("Server initialized"), log.find("Ready to accept connections"));
     assert!(initialized < ready, "{log}");
     assert!(log.contains(&format!("{}", node.port())), "{log}");
-    if !node.is_redis() {
-        assert!(log.contains("Ready to accept connections tcp"), "{log}");
-    }
+    assert!(log.contains("Ready to accept connections tcp"), "{log}");
     assert!(node.is_running());
 }
 
@@ -205,10 +203,6 @@ fn a_bad_configuration_is_an_error_with_its_line() {
 
 #[test]
 fn unsupported_loadmodule_stops_startup() {
-    if testing_redis() {
-        eprintln!("skipped: Redis supports modules");
-        return;
-    }
     let port = free_port().to_string();
     let output = run(&["--port", &port, "--save", "", "--loadmodule", "/lib/x.so"]);
     let said = text(&output.stderr) + &text(&output.stdout);
@@ -292,9 +286,6 @@ fn port_and_addresses_can_be_changed() {
 /// startup.
 #[test]
 fn valkey_directives_are_accepted() {
-    if testing_redis() {
-        return;
-    }
     let text = "primaryauth secret\ncommandlog-execution-slower-than 5000\ndual-channel-replication-enabled no\n\
                 commandlog-large-reply-max-len 128\nrdb-version-check strict\nhide-user-data-from-log yes\n";
     let node = Start::ringfort(2).configuration(text).node();
@@ -312,9 +303,6 @@ fn valkey_directives_are_accepted() {
 fn node_exits_when_a_worker_fails() {
     for worker in ["0", "1", "2"] {
         let mut node = Start::ringfort(3).node();
-        if node.is_redis() {
-            return;
-        }
         node.connect().send_command(&["DEBUG", "LOSE-RING", worker]);
         assert_eq!(node.wait().code(), Some(1));
         let log = node.log();
@@ -499,9 +487,6 @@ fn fill(client: &mut Client, keys: usize) {
 /// sets up replication.
 #[test]
 fn a_daemon_serves_clients_when_its_start_returns() {
-    if testing_redis() {
-        return;
-    }
     let node = Start::ringfort(1).node();
     let mut client = node.connect();
     fill(&mut client, 200_000);
@@ -533,9 +518,6 @@ fn a_daemon_serves_clients_when_its_start_returns() {
 /// the reason.
 #[test]
 fn failed_daemon_startup_exits_with_an_error() {
-    if testing_redis() {
-        return;
-    }
     let directory = TemporaryDirectory::new();
     let place = directory.path().display().to_string();
     let node = Node::ringfort(1);
@@ -555,9 +537,6 @@ fn failed_daemon_startup_exits_with_an_error() {
 /// has already started.
 #[test]
 fn exiting_node_leaves_its_successors_files() {
-    if testing_redis() {
-        return;
-    }
     let directory = TemporaryDirectory::new();
     let path = |name: &str| directory.path().join(name).display().to_string();
     let (pidfile, socket) = (path("node.pid"), path("node.sock"));

@@ -132,9 +132,6 @@ fn two_nodes_do_not_pin_workers_to_the_same_cpu() {
         cpus.split(',').filter(|cpu| *cpu != "any").map(str::to_owned).collect()
     };
     let nodes = [(); 2].map(|()| Start::ringfort(2).node());
-    if nodes[0].is_redis() {
-        return;
-    }
     let [first, second] = nodes.each_ref().map(|node| pinned(&node.log()));
     assert!(first.iter().all(|cpu| !second.contains(cpu)), "{first:?} and {second:?}");
 }
@@ -176,9 +173,7 @@ fn worker_count_follows_the_cgroup_cpu_quota() {
     let group = HalfCpu::new().expect("create a cgroup with a CPU quota");
     let enter = format!("echo $$ > {}/cgroup.procs && exec \"$@\"", group.0.display());
     let node = Start::ringfort(0).through(&["sh", "-c", &enter, "sh"]).node();
-    if !node.is_redis() {
-        let log = node.log();
-        assert!(log.contains("workers=1, cpus=any") && log.contains("quota is 0.50 CPUs"), "{log}");
-    }
+    let log = node.log();
+    assert!(log.contains("workers=1, cpus=any") && log.contains("quota is 0.50 CPUs"), "{log}");
     drop(node);
 }

@@ -2,8 +2,7 @@
 //! unless the same data would be rejected again. An invalid replication stream breaks the link and
 //! has no other effect.
 //!
-//! The faulty primary is a mock on a test thread. Where Redis gives weaker guarantees (it exits on
-//! a bad RDB and continues after an unknown command), the assertions apply only to Ringfort.
+//! The faulty primary is a mock on a test thread.
 
 use std::io::Write;
 use std::net::TcpListener;
@@ -15,7 +14,7 @@ use crate::common::fake_primary::{
     FakePrimary, MARK, MockPsyncReply, OFFSET, REPLID, counted, full_resync, linked, marked,
     snapshot, wait_for_offset,
 };
-use crate::common::node::{TemporaryDirectory, testing_redis};
+use crate::common::node::TemporaryDirectory;
 use crate::common::replication::{
     Server, assert_same_data, config_set, digest, fill, follow, follow_port, link_is_up, number,
     offset, replica_of, replication_field, syncs, wait_for_link, wait_for_link_down,
@@ -24,11 +23,7 @@ use crate::common::{Client, Node, Reply, eventually};
 
 const OTHER_REPLID: &str = "fedcba9876543210fedcba9876543210fedcba98";
 
-/// Returns the `repl-diskless-load` modes to test. Redis flushes its data before loading a file and
-/// exits if the file is bad, so only `swapdb` can be tested against it.
-fn diskless_load_modes() -> &'static [&'static str] {
-    if testing_redis() { &["swapdb"] } else { &["disabled", "on-empty-db", "swapdb"] }
-}
+const DISKLESS_LOAD_MODES: [&str; 3] = ["disabled", "on-empty-db", "swapdb"];
 
 fn check_failed_sync(what: &str, answer: Vec<u8>) {
     check_failed_syncs(&[(what, answer)]);
@@ -39,8 +34,7 @@ fn check_failed_sync(what: &str, answer: Vec<u8>) {
 /// check mostly waits for the next retry, but each one starts a node.
 fn check_failed_syncs(cases: &[(&str, Vec<u8>)]) {
     const SIDE_BY_SIDE: usize = 6;
-    let all =
-        cases.iter().flat_map(|case| diskless_load_modes().iter().map(move |load| (case, *load)));
+    let all = cases.iter().flat_map(|case| DISKLESS_LOAD_MODES.map(|load| (case, load)));
     let all: Vec<_> = all.collect();
     for some in all.chunks(SIDE_BY_SIDE) {
         std::thread::scope(|scope| {
@@ -107,9 +101,6 @@ fn truncated_snapshot_fails_the_sync() {
 /// retry costs the primary a new snapshot.
 #[test]
 fn unloadable_snapshot_is_not_retried() {
-    if testing_redis() {
-        return; // Redis retries indefinitely.
-    }
     let with = |at: usize, bytes: &[u8]| {
         let mut snapshot = snapshot();
         snapshot[at..at + bytes.len()].copy_from_slice(bytes);
@@ -125,7 +116,7 @@ fn unloadable_snapshot_is_not_retried() {
     ];
     std::thread::scope(|scope| {
         for (number, (what, snapshot)) in cases.iter().enumerate() {
-            let load = diskless_load_modes()[number % 3];
+            let load = DISKLESS_LOAD_MODES[number % 3];
             let answer = if number % 2 == 0 { marked(snapshot, &MARK) } else { counted(snapshot) };
             scope.spawn(move || check_refused_data(what, answer, load, number % 2 == 0));
         }
@@ -166,9 +157,6 @@ fn check_refused_data(what: &str, answer: Vec<u8>, load: &str, is_renamed: bool)
 /// renamed only after its data has been loaded.
 #[test]
 fn only_a_valid_snapshot_replaces_the_saved_rdb() {
-    if testing_redis() {
-        return; // Redis exits.
-    }
     let whole = snapshot();
     let mut bad = whole.clone();
     let end = bad.len();
@@ -199,9 +187,6 @@ fn only_a_valid_snapshot_replaces_the_saved_rdb() {
 /// immediately instead of stalling until `repl-timeout`.
 #[test]
 fn a_full_sync_whose_file_cannot_be_written_fails_at_once() {
-    if testing_redis() {
-        return; // Redis exits.
-    }
     // Declare a large snapshot but send only its start.
     let mut begun = full_resync();
     begun.extend_from_slice(b"$100000000\r\n");
@@ -233,9 +218,6 @@ fn a_full_sync_whose_file_cannot_be_written_fails_at_once() {
 /// reload is rejected during a full sync, and a full sync during a reload is retried.
 #[test]
 fn debug_reload_and_full_sync_exclude_each_other() {
-    if testing_redis() {
-        return; // Redis is single-threaded.
-    }
     let whole = counted(&snapshot());
     let (begun, rest) = whole.split_at(whole.len() - 12);
     let (begun, again) = (begun.to_vec(), whole.clone());
@@ -285,9 +267,6 @@ fn wrong_lengths_fail_the_sync() {
 
 #[test]
 fn wrong_checksum_fails_the_sync() {
-    if testing_redis() {
-        return; // Redis exits.
-    }
     let mut bytes = snapshot();
     let end = bytes.len();
     bytes[end - 8..].copy_from_slice(b"checksum");
@@ -299,10 +278,6 @@ fn wrong_checksum_fails_the_sync() {
 fn invalid_snapshot_header_fails_the_sync() {
     let mut cases = Vec::new();
     for line in ["$nonsense\r\n", "-ERR no snapshot\r\n", "what?\r\n", "$EOF:short\r\n"] {
-        // Redis treats a non-numeric length as zero, and accepts an EOF marker that is too short.
-        if testing_redis() && line.starts_with('$') {
-            continue;
-        }
         let mut bytes = full_resync();
         bytes.extend_from_slice(line.as_bytes());
         cases.push((line, bytes));
@@ -324,24 +299,12 @@ fn invalid_psync_reply_fails_the_sync() {
         "nonsense\r\n",
         "\r\n\r\n\r\n",
     ];
-    let mut cases = Vec::new();
-    for line in lines {
-        // Redis falls back to SYNC if it does not understand the reply, accepts any offset, and
-        // resumes on any +CONTINUE.
-        let weaker = ["-ERR", "+FULL", "+CONTINUE", "nonsense"];
-        if testing_redis() && weaker.iter().any(|start| line.starts_with(start)) {
-            continue;
-        }
-        cases.push((*line, line.as_bytes().to_vec()));
-    }
+    let cases: Vec<_> = lines.iter().map(|line| (*line, line.as_bytes().to_vec())).collect();
     check_failed_syncs(&cases);
 }
 
 #[test]
 fn unknown_command_only_breaks_the_link() {
-    if testing_redis() {
-        return; // Redis logs the command and continues, diverging from its primary.
-    }
     for bad in [frame(&["NOSUCHCOMMAND", "x"]), frame(&["SET", "too few"])] {
         check_broken_link(bad, 3);
     }
@@ -378,9 +341,6 @@ fn check_broken_link(bad: Vec<u8>, questions: usize) {
 /// writes would go to the previous database.
 #[test]
 fn select_of_a_missing_database_breaks_the_link() {
-    if testing_redis() {
-        return; // Redis continues in the previous database.
-    }
     check_broken_link(frame(&["SELECT", "16"]), 2);
     let parts: [&[&str]; 5] =
         [&["MULTI"], &["SET", "a", "3"], &["SELECT", "16"], &["SET", "a", "4"], &["EXEC"]];
@@ -391,9 +351,6 @@ fn select_of_a_missing_database_breaks_the_link() {
 /// crashing the replica on the first write.
 #[test]
 fn out_of_range_repl_stream_db_breaks_the_link() {
-    if testing_redis() {
-        return; // Redis continues in database 0.
-    }
     let mut bytes = b"REDIS0010\xfa\x0erepl-stream-db\x0216".to_vec();
     bytes.extend_from_slice(&snapshot()[9..]);
     let stream = [counted(&bytes), frame(&["SET", "a", "1"])].concat();
@@ -414,18 +371,12 @@ fn out_of_range_repl_stream_db_breaks_the_link() {
 /// would make the replica diverge.
 #[test]
 fn non_replicable_write_breaks_the_link() {
-    if testing_redis() {
-        return; // Redis runs the command.
-    }
     check_broken_link(frame(&["MIGRATE", "127.0.0.1", "1", "new", "0", "1"]), 2);
 }
 
 /// Regression: unknown stream options must break the link instead of silently losing the write.
 #[test]
 fn an_entry_that_cannot_be_added_breaks_the_link() {
-    if testing_redis() {
-        return; // Redis continues without the entry.
-    }
     check_broken_link(frame(&["XADD", "s", "NEW", "producer", "message", "*", "f", "v"]), 2);
     check_broken_link(frame(&["XTRIM", "s", "MAXLEN", "1", "NEW"]), 2);
 }
@@ -434,9 +385,6 @@ fn an_entry_that_cannot_be_added_breaks_the_link() {
 /// connection and server commands, EXEC, and multi-key commands.
 #[test]
 fn every_command_of_a_primary_that_fails_is_counted() {
-    if testing_redis() {
-        return; // Redis does not count commands that it rejects before execution.
-    }
     let primary = FakePrimary::honest();
     let replica = linked(&primary);
     let mut bad: Vec<Vec<u8>> =
@@ -455,9 +403,6 @@ fn every_command_of_a_primary_that_fails_is_counted() {
 
 #[test]
 fn link_resumes_after_a_protocol_error() {
-    if testing_redis() {
-        return;
-    }
     let primary = FakePrimary::start(|number, _| match number {
         1 => MockPsyncReply::KeepOpen(counted(&snapshot())),
         _ => MockPsyncReply::KeepOpen(b"+CONTINUE\r\n".to_vec()),

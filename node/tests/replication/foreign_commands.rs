@@ -5,7 +5,6 @@
 use crate::common::client::{frame, words};
 use crate::common::cluster::{OURS, id, join, member, wait_until_primary};
 use crate::common::fake_primary::{FakePrimary, OFFSET, linked, wait_for_offset};
-use crate::common::node::testing_redis;
 use crate::common::replication::number;
 use crate::common::{Node, Reply, eventually};
 
@@ -38,9 +37,6 @@ fn scripts_are_loaded_and_flushed() {
 /// slots. The test's keys `a`, `b` and `c` are in slots 15495, 3300 and 7365.
 #[test]
 fn trimslots_deletes_the_keys_of_its_slots() {
-    if testing_redis() {
-        return; // Debian's Redis predates TRIMSLOTS.
-    }
     let primary = FakePrimary::honest();
     let replica = linked(&primary);
     send(&primary, &replica, &["SET a 1", "SET b 1", "SET c 1"]);
@@ -56,9 +52,6 @@ fn trimslots_deletes_the_keys_of_its_slots() {
 /// SUBSCRIBE or MONITOR would make later writes fail.
 #[test]
 fn non_data_commands_are_skipped() {
-    if testing_redis() {
-        return; // Redis runs them.
-    }
     let primary = FakePrimary::honest();
     let replica = linked(&primary);
     let beside = [
@@ -95,9 +88,6 @@ fn non_data_commands_are_skipped() {
 /// stream.
 #[test]
 fn cluster_replica_applies_setslot_and_targeted_failover() {
-    if testing_redis() {
-        return;
-    }
     let stream = FakePrimary::honest();
     let port = stream.port.to_string();
     let primary = member(OURS).option("--cluster-announce-port", &port).node();

@@ -1,7 +1,6 @@
 //! A new replica receives a snapshot and then the command stream. For every pair of servers and
 //! every configuration, both must end up with the same data digest.
 
-use crate::common::node::testing_redis;
 use crate::common::replication::{
     EMPTY_DIGEST, Server, Writer, assert_same_data, digest, fill, follow, link_is_up, replica_of,
     syncs, wait_for_link,
@@ -190,9 +189,6 @@ fn bgsave_does_not_interfere_with_a_full_sync() {
 /// key did not exist in the old data.
 #[test]
 fn full_sync_that_creates_a_watched_key_aborts_the_transaction() {
-    if testing_redis() {
-        return; // When it loads a file, Redis only touches the watched keys of the old data.
-    }
     for load in ["disabled", "swapdb"] {
         let primary = Server::Ours(2).node();
         let replica = Server::Ours(2).start().option("--repl-diskless-load", load).node();

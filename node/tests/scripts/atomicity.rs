@@ -248,7 +248,7 @@ fn long_script_does_not_block_unrelated_keys() {
     assert_eq!(client.run("GET key:0").error(), BUSY_EVAL);
     let answers = (0..32).map(|number| client.run(&format!("INCR key:{number}")));
     let refused = answers.filter(Reply::is_error).count();
-    assert!(node.is_redis() || (1..32).contains(&refused), "{refused} of 32 keys refused");
+    assert!((1..32).contains(&refused), "{refused} of 32 keys refused");
     assert_eq!(client.run("SCRIPT KILL"), Reply::ok());
     assert!(running.read().is_error());
 }

@@ -51,7 +51,7 @@ fn client_certificates_are_checked_in_all_three_auth_modes() {
     for reason in
         ["not issued by a trusted CA", "certificate has expired", "did not present a certificate"]
     {
-        assert!(node.is_redis() || node.wait_for_log(reason));
+        assert!(node.wait_for_log(reason));
     }
 }
 
