@@ -15,8 +15,7 @@
 //!
 //! [`Identity::decide`] takes the latter and returns the former.
 //!
-//! The node owns this state, and uses it from one thread at a time. This module has no randomness
-//! (new replids are passed in) and no log.
+//! Only the node's [`History`](crate::history::History) changes this state.
 //!
 //! Source: replies and INFO of Redis 7.0.15; Valkey `src/replication.c`.
 
@@ -182,12 +181,6 @@ impl Identity {
         Identity { replid, replid2: None }
     }
 
-    /// Creates a replication identity with a given previous ID and second offset (`replid2`), as
-    /// saved in an RDB file or on another node.
-    pub fn with_second(replid: Replid, replid2: Option<(Replid, u64)>) -> Identity {
-        Identity { replid, replid2 }
-    }
-
     pub fn replid(&self) -> Replid {
         self.replid
     }
@@ -262,12 +255,6 @@ impl Identity {
             self.shift(new, offset);
         }
         changed
-    }
-
-    /// Forgets the previous replication ID, so that no replica can resync with it. Call it when
-    /// that history's bytes or data were dropped.
-    pub fn forget_replid2(&mut self) {
-        self.replid2 = None;
     }
 
     /// Starts a new history with the ID `new` and no previous one. Call it after a full sync, or
@@ -380,8 +367,6 @@ mod tests {
             (identity.replid(), identity.replid2()),
             (replid(b'b'), Some((replid(b'a'), 11)))
         );
-        identity.forget_replid2();
-        assert_eq!(identity, Identity::new(replid(b'b')));
     }
 
     #[test]

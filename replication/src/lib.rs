@@ -12,6 +12,7 @@ pub mod apply;
 pub mod bulk;
 pub mod failover;
 pub mod handshake;
+pub mod history;
 pub mod identity;
 pub mod interleaved;
 pub mod log;

@@ -82,7 +82,7 @@ impl Data for NodeData {
         DataFacts {
             offset: shared.history.log.end(),
             in_step_ms: (in_step_ms > 0).then_some(in_step_ms),
-            is_whole: shared.history.is_whole.load(Relaxed),
+            is_whole: shared.history.is_whole(),
         }
     }
 

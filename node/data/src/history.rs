@@ -1,33 +1,38 @@
-//! Which replication history the data belongs to, and how exactly. Replication advances it, and
-//! persistence stores it with the data.
+//! Shares the node's [`history::History`] between threads. Replication advances it, and persistence
+//! stores it with the data. Commands read copies of its flags, which [`History::update`] derives.
 
+use std::ops::Deref;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use ringfort_engine::{Restrictions, restriction};
+use ringfort_replication::history;
 use ringfort_replication::identity::{Identity, Replid};
 use ringfort_replication::log::Log;
 use ringfort_server::{lock, log};
 
 use crate::worker::Worker;
 
+/// [`history::Condition`] explains the flags.
 pub struct History {
     pub log: Arc<Log>,
-    identity: Mutex<Identity>,
-    /// Whether this node is a replica.
-    is_replica: AtomicBool,
-    /// The data is a complete copy of a primary's dataset at some point: from a finished sync, from
-    /// a file with a replication offset, or from this node's own time as a primary. False while the
-    /// data is being replaced.
-    pub is_whole: AtomicBool,
-    /// A client has written to this node since it became a replica (`replica-read-only no`). Such
-    /// writes are in neither the log nor the AOF. Only a promotion clears this.
-    pub has_local_writes: AtomicBool,
-    /// This replica has evicted keys since its last full sync; see
-    /// [`super::replication::eviction`].
-    pub has_evicted: AtomicBool,
     pub restrictions: Arc<Restrictions>,
+    machine: Mutex<history::History>,
+    is_whole: AtomicBool,
+    has_local_writes: AtomicBool,
+    has_evicted: AtomicBool,
+}
+
+/// Excludes transitions, so the log's offsets belong to these IDs for as long as it exists.
+pub struct IdentityGuard<'a>(MutexGuard<'a, history::History>);
+
+impl Deref for IdentityGuard<'_> {
+    type Target = Identity;
+
+    fn deref(&self) -> &Identity {
+        self.0.identity()
+    }
 }
 
 impl History {
@@ -36,43 +41,53 @@ impl History {
             Replid::parse(replid.as_bytes()).expect("a replication ID has 40 hexadecimal digits");
         History {
             log: Arc::clone(&engine.log),
-            identity: Mutex::new(Identity::new(replid)),
-            is_replica: AtomicBool::new(false),
+            restrictions: Arc::clone(&engine.restrictions),
+            machine: Mutex::new(history::History::new(replid, Arc::clone(&engine.log))),
             is_whole: AtomicBool::new(false),
             has_local_writes: AtomicBool::new(false),
             has_evicted: AtomicBool::new(false),
-            restrictions: Arc::clone(&engine.restrictions),
         }
     }
 
-    pub fn identity(&self) -> MutexGuard<'_, Identity> {
-        lock(&self.identity)
+    /// Runs `transition` under the lock, and then updates the copies of the flags.
+    pub fn update<T>(&self, transition: impl FnOnce(&mut history::History) -> T) -> T {
+        let mut machine = lock(&self.machine);
+        let result = transition(&mut machine);
+        self.publish(machine.condition());
+        result
+    }
+
+    fn publish(&self, condition: history::Condition) {
+        self.is_whole.store(condition.is_whole, Relaxed);
+        self.has_local_writes.store(condition.has_local_writes, Relaxed);
+        self.has_evicted.store(condition.has_evicted, Relaxed);
+        self.restrictions.set(restriction::INCONSISTENT, condition.is_inconsistent);
+        self.restrictions.set(restriction::REPLICA, condition.is_replica);
+        log::set_role(if condition.is_replica { log::Role::Replica } else { log::Role::Primary });
+    }
+
+    pub fn identity(&self) -> IdentityGuard<'_> {
+        IdentityGuard(lock(&self.machine))
     }
 
     pub fn is_replica(&self) -> bool {
-        self.is_replica.load(Relaxed)
+        self.restrictions.bits() & restriction::REPLICA != 0
     }
 
-    pub fn set_replica(&self, is_replica: bool) {
-        self.restrictions.set(restriction::REPLICA, is_replica);
-        self.is_replica.store(is_replica, Relaxed);
-        log::set_role(if is_replica { log::Role::Replica } else { log::Role::Primary });
+    pub fn is_whole(&self) -> bool {
+        self.is_whole.load(Relaxed)
     }
 
-    /// Whether this replica has applied some writes of its primary without earlier ones. Such data is
-    /// neither served nor saved.
     pub fn is_inconsistent(&self) -> bool {
         self.restrictions.has(restriction::INCONSISTENT)
     }
 
-    pub fn set_inconsistent(&self, is_inconsistent: bool) {
-        self.restrictions.set(restriction::INCONSISTENT, is_inconsistent);
+    pub fn has_evicted(&self) -> bool {
+        self.has_evicted.load(Relaxed)
     }
 
-    /// Whether this replica has accepted client writes or evicted keys, so that its data differs
-    /// from what its replication log describes.
     pub fn has_diverged(&self) -> bool {
-        self.has_local_writes.load(Relaxed) || self.has_evicted.load(Relaxed)
+        self.has_local_writes.load(Relaxed) || self.has_evicted()
     }
 
     /// Whether the data is exactly the result of the replication log, apart from a running load.
@@ -80,40 +95,50 @@ impl History {
         !self.is_inconsistent() && !self.has_diverged()
     }
 
+    /// Records a client's write to this replica. Only the first one takes the lock.
+    #[cold]
+    pub fn note_local_write(&self) {
+        if !self.has_local_writes.load(Relaxed) {
+            self.update(|it| it.note_local_write());
+        }
+    }
+
+    /// Records an eviction on this replica, and returns whether it is the first.
+    pub fn note_eviction(&self) -> bool {
+        !self.has_evicted() && self.update(|it| it.note_eviction())
+    }
+
     /// Starts the replication log, if it is not active.
     pub fn start_log(&self) {
         if !self.log.is_active() {
-            // Earlier writes were not logged, so this is a new history and needs a new replid.
-            self.identity().replace(ringfort_process::random::replid());
-            self.log.start(self.log.end());
-            let identity = self.identity();
-            let replid2 = identity.replid2().map_or(Replid::NONE, |(replid2, _)| replid2);
+            let replid = ringfort_process::random::replid();
+            self.update(|it| it.start_log(replid));
             ringfort_server::notice!(
-                "Replication backlog created, my new replication IDs are '{}' and '{replid2}'",
-                identity.replid()
+                "Replication backlog created, my new replication IDs are '{replid}' and '{}'",
+                Replid::NONE
             );
         }
     }
 }
 
 /// Restarts the replication log at startup from the replication ID, offset and database stored
-/// with the data, to allow partial resynchronization. A replica adopts the ID; a primary keeps
-/// it as its secondary ID.
+/// with the data, to allow partial resynchronization.
 pub fn resume_replication_at(worker: &mut Worker, replid: Replid, offset: u64, database: u32) {
-    let shared = Arc::clone(&worker.node().shared);
     // The cluster may have made this node a replica meanwhile.
-    let follows = shared.history.is_replica();
-    let mut identity = shared.history.identity();
-    shared.history.log.start(offset);
-    shared.history.is_whole.store(true, Relaxed);
+    let follows = worker.node().shared.history.update(|it| {
+        it.restore(replid, offset);
+        it.condition().is_replica
+    });
     if follows {
-        identity.replace(replid);
         worker.node_mut().stream_database = database as usize;
-    } else {
-        let own = identity.replid();
-        identity.replace(replid);
-        identity.shift(own, offset);
     }
+}
+
+/// Copies the node's role to this worker. All stripes must be locked, so that a write which has
+/// started under the old role also ends under it.
+pub fn adopt_role(worker: &mut Worker) {
+    worker.keyspace_mut().settings.is_replica = worker.node().shared.history.is_replica();
+    log_own_writes(worker);
 }
 
 /// Enables propagation of this worker's writes to the replication log if the node is a primary

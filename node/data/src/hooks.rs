@@ -114,7 +114,7 @@ impl ReplicationHooks<DataNode> for WorkerReplication {
     }
 
     fn on_replica_eviction(worker: &Worker) {
-        note_replica_eviction(worker);
+        note_replica_eviction(&worker.node().shared.history);
     }
 
     fn on_primary_key_error(

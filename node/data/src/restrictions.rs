@@ -1,7 +1,5 @@
 //! The errors for the node states that reject commands ([`restriction`]).
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use ringfort_commands::table::{Flags, Handler, SessionCommand, Spec};
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_engine::restriction;
@@ -120,7 +118,7 @@ pub fn check_role(worker: &Worker, caller: Caller, writes: bool) -> Result<(), E
         {
             return Err(Error::READ_ONLY);
         }
-        worker.node().shared.history.has_local_writes.store(true, Relaxed);
+        worker.node().shared.history.note_local_write();
     }
     Ok(())
 }

@@ -253,7 +253,7 @@ impl Shard {
             Loss::Data | Loss::Disk => data.log.clear(),
         }
         data.state_file.take_if(|_| loss == Loss::Disk);
-        data.identity.forget_replid2();
+        data.identity.replace(data.identity.replid());
         (data.is_leading, data.is_whole) = (false, !data.log.is_empty());
         data.held.clear();
         data.calls.clear();

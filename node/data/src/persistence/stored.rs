@@ -142,7 +142,7 @@ pub async fn load_snapshot(
         if has_checksum {
             return resume_replication_at(worker, replid, offset, position.database.unwrap_or(0));
         }
-        shared.history.is_whole.store(true, Relaxed);
+        shared.history.update(|it| it.mark_whole());
         ringfort_server::notice!(
             "The RDB has no checksum, so an edit would go unnoticed. Its replication offset is \
              ignored, and replication resumes with a full sync"

@@ -14,6 +14,7 @@ use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::keyspace::view::MaxmemoryPolicy;
 use ringfort_engine::Context;
 
+use crate::history::History;
 use crate::persistence::Loading;
 use crate::worker::Worker;
 
@@ -27,9 +28,8 @@ pub fn may_evict_as_replica(worker: &Worker) -> bool {
 }
 
 /// Records that this replica has evicted keys. Call this before their stripes are unlocked.
-pub fn note_replica_eviction(worker: &Worker) {
-    let has_evicted = &worker.node().shared.history.has_evicted;
-    if !has_evicted.load(Relaxed) && !has_evicted.swap(true, Relaxed) {
+pub fn note_replica_eviction(history: &History) {
+    if history.note_eviction() {
         ringfort_server::notice!(
             "This replica is over maxmemory and evicts keys that its primary still has \
              (replica-ignore-maxmemory no)"
@@ -40,7 +40,7 @@ pub fn note_replica_eviction(worker: &Worker) {
 /// Whether eviction may have removed keys that the primary has. The configuration counts too,
 /// because an earlier process may have evicted them and then written the RDB or AOF base.
 pub(super) fn may_lack_keys(worker: &Worker) -> bool {
-    is_evicting_replica(worker) || worker.node().shared.history.has_evicted.load(Relaxed)
+    is_evicting_replica(worker) || worker.node().shared.history.has_evicted()
 }
 
 /// Evicts the keys of a replicated write that has failed, while their stripes are still locked
@@ -62,7 +62,7 @@ pub(super) fn drop_keys_of_failed(worker: &mut Worker, command: &Command, contex
         }
     }
     if has_removed {
-        worker.node().shared.history.has_evicted.store(true, Relaxed);
+        worker.node().shared.history.note_eviction();
     }
 }
 

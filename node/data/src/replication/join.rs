@@ -57,7 +57,9 @@ pub async fn obtain_ticket(
             Join::Proceed(ticket) => {
                 if ticket.is_some() && shared.history.has_diverged() {
                     // Only a full sync makes the data match the log again.
-                    shared.history.identity().replace(ringfort_process::random::replid());
+                    shared
+                        .history
+                        .update(|it| it.require_full_sync(ringfort_process::random::replid()));
                 }
                 return Ok(ticket);
             }

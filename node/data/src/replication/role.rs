@@ -18,6 +18,7 @@ use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{on_all_workers, on_worker};
 use ringfort_store::Database;
 
+use crate::history::adopt_role;
 use crate::persistence::append_only;
 use crate::persistence::load::empty_data;
 use crate::persistence::snapshot::save::update_save_restriction;
@@ -33,7 +34,7 @@ use crate::worker::{Worker, WorkerHandle};
 /// Makes the node a replica before the workers start, so that it neither accepts writes nor
 /// expires keys while it loads.
 pub fn begin_as_replica(shared: &Shared, host: String, port: u16) {
-    shared.history.set_replica(true);
+    shared.history.update(|it| it.start_as_replica());
     shared.replication.follower().set_primary(host, port, monotonic_us() / 1000);
 }
 
@@ -145,17 +146,12 @@ async fn nominate(worker: &WorkerHandle, accepts_inconsistent: bool) -> Option<b
 }
 
 /// Promotes this replica, whose link must have closed. With all stripes locked, the log's end is then
-/// the offset where the histories diverge: the node gets a new replid, the old one stays valid up to
-/// there, and the next write is preceded by SELECT. The node's own replicas are disconnected, and
-/// get the new replid with a partial resynchronization.
-///
-/// A replica that has evicted keys, or whose clients have written to it, has data that the log
-/// never described. It rewrites its AOF first, and drops the old replid, so that other nodes get
-/// that data by a full sync.
+/// the offset where the histories diverge. The node's own replicas are disconnected, so that they
+/// learn the new replid. Data that the log never described is first stored by an AOF rewrite.
 pub(super) async fn promote(worker: &WorkerHandle) {
     let shared = Arc::clone(&worker.borrow().node().shared);
     shared.replication.in_step_ms.store(0, Relaxed);
-    shared.history.set_inconsistent(false);
+    shared.history.update(|it| it.begin_promotion());
     let pause_writes =
         |worker: &mut Worker| pause::start(worker, PauseBy::Promotion, u64::MAX, PauseMode::Write);
     on_all_workers(worker, pause_writes).await;
@@ -165,38 +161,27 @@ pub(super) async fn promote(worker: &WorkerHandle) {
     }
     append_only::wait_for_base(worker).await;
     let locked = lock_all(worker).await;
-    // Read the offset before the role changes: afterwards this node appends its own PINGs and
-    // messages.
     let replid = ringfort_process::random::replid();
-    let end = shared.history.log.end();
-    let old = shared.history.identity().replid();
-    let has_diverged = shared.history.has_diverged();
-    shared.history.has_local_writes.store(false, Relaxed);
-    shared.history.has_evicted.store(false, Relaxed);
-    match has_diverged {
-        true => shared.history.identity().replace(replid),
-        false => shared.history.identity().shift(replid, end),
-    }
-    shared.replication.note_new_history();
-    shared.history.log.forget_database();
-    shared.history.set_replica(false);
-    let logged = shared.history.log.is_active();
-    let begin = move |worker: &mut Worker| {
-        worker.keyspace_mut().settings.is_replica = false;
+    // Both precede the published role: from then on this node appends its own PINGs and messages.
+    let previous = shared.history.update(|it| {
+        let previous = it.promote(replid);
+        shared.replication.note_new_history();
+        previous
+    });
+    let begin = |worker: &mut Worker| {
+        adopt_role(worker);
         worker.keyspace_mut().databases.iter_mut().for_each(Database::forget_own_expiries);
-        worker.keyspace_mut().propagated.enabled = logged;
     };
     locked.on_all_workers(worker, begin).await;
-    if has_diverged {
-        ringfort_server::warning!(
+    match previous {
+        Some((old, offset)) => ringfort_server::warning!(
+            "Setting secondary replication ID to {old}, valid up to offset: {offset}. New \
+             replication ID is {replid}"
+        ),
+        None => ringfort_server::warning!(
             "This node evicted keys or accepted writes while it was a replica, so its replicas need \
              a full sync. New replication ID is {replid}"
-        );
-    } else {
-        ringfort_server::warning!(
-            "Setting secondary replication ID to {old}, valid up to offset: {}. New replication ID is {replid}",
-            end + 1
-        );
+        ),
     }
     locked.release(worker);
     remember_primary(worker, None).await;
@@ -272,19 +257,16 @@ pub(super) async fn demote(worker: &WorkerHandle) {
     );
     // Clients cannot start new writes from here on. Writes already started still go into this
     // primary's log.
-    let has_keys =
-        |worker: &Worker| worker.shared().workers.iter().any(|it| it.keys.load(Relaxed) > 0);
-    shared.history.is_whole.fetch_or(has_keys(&worker.borrow()), Relaxed);
-    shared.history.set_replica(true);
+    let has_keys = shared.engine.workers.iter().any(|it| it.keys.load(Relaxed) > 0);
+    shared.history.update(|it| it.demote(has_keys));
     update_restrictions(&worker.borrow());
     // Otherwise clients in WAIT would block forever.
     wake_ack_waiters(&mut worker.borrow_mut());
     super::failover::writes_settled(worker).await;
     let locked = lock_all(worker).await;
     let end = |worker: &mut Worker| {
-        worker.keyspace_mut().settings.is_replica = true;
+        adopt_role(worker);
         worker.unblock_key_waits();
-        worker.keyspace_mut().propagated.enabled = false;
     };
     locked.on_all_workers(worker, end).await;
     locked.release(worker);

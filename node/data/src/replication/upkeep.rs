@@ -61,8 +61,7 @@ pub fn trim_log(worker: &mut Worker, is_exporting: bool) {
         "Replication backlog freed after {} seconds without connected replicas.",
         config.repl_backlog_ttl_seconds
     );
-    shared.history.identity().replace(ringfort_process::random::replid());
-    shared.history.log.stop();
+    shared.history.update(|it| it.stop_log(ringfort_process::random::replid()));
     worker.post_all(|worker| {
         worker.keyspace_mut().propagated.enabled = false;
         worker.keyspace_mut().propagated.clear();

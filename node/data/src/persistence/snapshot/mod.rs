@@ -354,7 +354,7 @@ async fn snapshot_frozen(
     // Monitoring tools know the pause at the start of a snapshot by Redis's name.
     worker.borrow_mut().server_mut().note_latency("fork", cut_us);
     let mut sizes = vec![DatabaseSize::default(); parts[0].0.len()];
-    let (mut dirty, mut lacks_keys) = (0, shared.history.has_evicted.load(Relaxed));
+    let (mut dirty, mut lacks_keys) = (0, shared.history.has_evicted());
     for (part, changes, lacks_imports) in parts {
         dirty += changes;
         lacks_keys |= lacks_imports;

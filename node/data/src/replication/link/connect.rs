@@ -1,7 +1,6 @@
 //! Connects this replica to its primary: the socket, the handshake, and acting on its outcome.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use ringfort_net::Stream;
@@ -333,14 +332,7 @@ fn join_main(worker: &mut Worker, replid: Replid, offset: u64, client_id: u64) -
 fn continue_history(worker: &mut Worker, replid: Option<Replid>) {
     ringfort_server::notice!("Successful partial resynchronization with master.");
     let shared = Arc::clone(&worker.node().shared);
-    if !shared.history.log.is_active() {
-        shared.history.log.start(shared.history.log.end());
-    }
-    let end = shared.history.log.end();
-    shared.history.is_whole.store(true, Relaxed);
-    if let Some(replid) = replid
-        && shared.history.identity().adopt(replid, end)
-    {
+    if let Some(replid) = shared.history.update(|it| it.continue_stream(replid)) {
         ringfort_server::notice!("Master replication ID changed to {replid}");
         shared.replication.note_new_history();
         worker.post_all(close_replicas);

@@ -121,7 +121,7 @@ fn handle_primary_error(worker: &mut Worker, spec: &Spec, text: &[u8], is_unsupp
     if is_unsupported || is_required {
         // The transaction's or plan's stripes are still locked, so no client has seen its writes.
         if !is_file && worker.is_inside() {
-            shared.history.set_inconsistent(true);
+            shared.history.update(|it| it.mark_inconsistent());
         }
         let reason = unsupported(spec, &text);
         worker.node_mut().replication.errors.pending.get_or_insert(FatalError {
@@ -176,8 +176,7 @@ pub(super) fn break_link_after_error(worker: &mut Worker, connection: &mut Conne
         ringfort_server::warning!(
             "A transaction or batch was applied only in part. A full sync is required."
         );
-        worker.node().shared.history.identity().replace(ringfort_process::random::replid());
-        worker.node().shared.history.is_whole.store(false, Relaxed);
+        worker.node().shared.history.update(|it| it.lose_data(ringfort_process::random::replid()));
         worker.node().shared.synchronous.machine().handle_data_lost();
     }
     true

@@ -20,6 +20,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_config::DisklessLoad;
 use ringfort_process::temporary_files;
 use ringfort_replication::bulk::{BulkReader, PayloadProgress};
+use ringfort_replication::history::SyncPoint;
 use ringfort_replication::identity::Replid;
 use ringfort_replication::interleaved::{Part, Progress, Receiver, ResumePoint};
 use ringfort_server::lock;
@@ -29,7 +30,7 @@ use crate::persistence::file_sink::{FileResult, FileSink};
 use crate::persistence::load::{LoadGuard, Loader, drop_load, try_begin_load};
 use crate::persistence::{Loading, PersistenceError};
 use crate::replication::link::buffer::{BufferLimits, StreamBuffer};
-use crate::replication::link::install::{SyncPoint, finish_sync};
+use crate::replication::link::install::finish_sync;
 use crate::replication::link::{
     LinkPhase, PrimaryLink, close_channel, close_link, send_cancel, update_follower,
 };

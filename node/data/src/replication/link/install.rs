@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_replication::identity::Replid;
+use ringfort_replication::history::SyncPoint;
 use ringfort_server::conditions::until;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{blocking, on_all_workers, sleep_ms};
@@ -42,21 +42,6 @@ const PARTIAL_PATIENCE_MS: u64 = 5000;
 
 /// The bytes of buffered log that are applied at a time.
 const REPLAYED_BYTES: usize = 256 << 10;
-
-/// The place of a full sync's RDB in its primary's history.
-#[derive(Clone, Copy)]
-pub(super) struct SyncPoint {
-    pub replid: Replid,
-    pub offset: u64,
-    /// The data is partial until the log has been applied up to here.
-    pub consistent_at: u64,
-}
-
-impl SyncPoint {
-    fn is_partial(&self) -> bool {
-        self.consistent_at > self.offset
-    }
-}
 
 /// Runs the three steps. `buffer` is `None` if the log follows the RDB on the link.
 pub(super) async fn finish_sync(
@@ -176,7 +161,7 @@ async fn install(
         Source::File(file) => replace_data(worker, load_guard, &file, point).await,
     };
     if let (Ok(()), true, Some(catch_up)) = (&result, point.is_partial(), catch_up) {
-        result = make_consistent(worker, catch_up, point.consistent_at).await;
+        result = make_consistent(worker, catch_up, point).await;
         // An enabled AOF is rewritten anyway.
         let borrowed = worker.borrow();
         if result.is_ok() && is_on_disk && !borrowed.node().config.persistence.appendonly {
@@ -252,15 +237,14 @@ async fn replace_data(
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
     shared.persistence.loading.begin(Loading::REFUSING, bytes, now_s);
     shared.persistence.update_loading();
-    shared.history.is_whole.store(false, Relaxed);
+    shared.history.update(|it| it.begin_replacing());
     load::empty_data(worker).await;
     match load::read_file(worker, file, load_guard, false, false).await {
         Ok((position, _)) => {
             take_over(worker, load_guard, Duplicates::KeepLast, &position, point).await
         }
         Err(error) => {
-            // The old data is gone, so a partial resynchronization must not be attempted.
-            shared.history.identity().replace(ringfort_process::random::replid());
+            shared.history.update(|it| it.lose_data(ringfort_process::random::replid()));
             shared.persistence.append_only.close();
             Err(error)
         }
@@ -282,14 +266,8 @@ async fn take_over(
             shared.persistence.loading.mode.store(Loading::REFUSING, Relaxed);
             shared.persistence.update_loading();
         }
-        shared.history.identity().replace(point.replid);
         shared.persistence.append_only.close();
-        shared.history.log.start(point.offset);
-        shared.history.is_whole.store(!point.is_partial(), Relaxed);
-        shared.history.has_evicted.store(false, Relaxed);
-        // A member accepts no further local writes.
-        shared.history.has_local_writes.fetch_and(!shared.synchronous.is_member(), Relaxed);
-        shared.history.set_inconsistent(false);
+        shared.history.update(|it| it.install_sync(point, shared.synchronous.is_member()));
         shared.synchronous.machine().handle_replaced(position.log_summary.clone(), point.offset);
         worker.node_mut().stream_database = position.database.unwrap_or(0) as usize;
         worker.post_all(close_replicas);
@@ -297,12 +275,13 @@ async fn take_over(
     .await
 }
 
-/// Applies the buffered log up to `offset`. If that fails, discards the partial data.
+/// Applies the buffered log until the data is consistent. If that fails, discards the data.
 async fn make_consistent(
     worker: &WorkerHandle,
     catch_up: &mut CatchUp,
-    offset: u64,
+    point: SyncPoint,
 ) -> Result<(), PersistenceError> {
+    let offset = point.consistent_at;
     let shared = Arc::clone(&worker.borrow().node().shared);
     while shared.history.log.end() < offset {
         let result = match catch_up.is_done() || catch_up.offset == offset {
@@ -310,14 +289,14 @@ async fn make_consistent(
             false => catch_up.step(worker, offset).await,
         };
         if result.is_err() {
-            shared.history.identity().replace(ringfort_process::random::replid());
+            shared.history.update(|it| it.lose_data(ringfort_process::random::replid()));
             shared.synchronous.machine().handle_data_lost();
             update_follower(&mut worker.borrow_mut(), |follower, _| follower.refuse_omissions());
             load::empty_data(worker).await;
             return result;
         }
     }
-    shared.history.is_whole.store(true, Relaxed);
+    shared.history.update(|it| it.complete_sync(point));
     Ok(())
 }
 

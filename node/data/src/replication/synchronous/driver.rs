@@ -201,7 +201,7 @@ async fn lead(worker: &WorkerHandle) {
     on_all_workers(worker, gate::open).await;
     promote(worker, |session| session.capabilities.quorum).await;
     begin_log(worker).await;
-    shared.history.is_whole.store(true, Relaxed);
+    shared.history.update(|it| it.mark_whole());
 }
 
 /// Makes this node a primary. If it is one already, disconnects the replicas that `must_reconnect`.

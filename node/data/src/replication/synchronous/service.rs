@@ -29,7 +29,7 @@ pub(super) struct Announced {
 pub fn restrict_at_start(shared: &Shared) {
     let machine = shared.synchronous.machine();
     if machine.is_candidate() {
-        shared.history.set_replica(true);
+        shared.history.update(|it| it.start_as_replica());
     }
     restrict(shared, machine.service());
     // Otherwise the first announcement also starts the pause.
