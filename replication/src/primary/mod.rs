@@ -11,9 +11,11 @@
 //! | streamed, with an end mark | `capa eof` | after the first acknowledgement |
 //! | from a file, with a length | the only kind with `repl-diskless-sync no` | after the file |
 
+mod admission;
 mod feed;
 mod transfer;
 
+pub use admission::{Admission, PsyncFacts, Requester, readable_versions};
 pub use feed::{
     Activity, Feed, FeedAction, PAYLOAD_BYTES_MAX, ReplicaStage, SEND_BYTES_MAX, TimerAction,
 };

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_replication::synchronous::{Address, Join, Ticket};
-use ringfort_resp::error::Error;
+use ringfort_replication::primary::Requester;
+use ringfort_replication::synchronous::{Address, Join, Machine, Ticket};
 use ringfort_server::tasks::sleep_ms;
 
 use crate::replication::link::update_follower;
@@ -104,21 +104,21 @@ pub fn accept_invitation(worker: &mut Worker) {
     update_follower(worker, |follower, _| follower.reconnect_at_once());
 }
 
-/// Fails if a PSYNC from `session` must not be served, or needs a ticket first.
-pub fn check_ticket(worker: &Worker, session: &ReplicaSession) -> Result<(), Error> {
-    let machine = worker.node().shared.synchronous.machine();
+/// Classifies the sender of a PSYNC by its ticket, and warns about one that cannot obtain any.
+pub fn check_ticket(machine: &Machine, session: &ReplicaSession) -> Requester {
     match &session.ticket {
-        Some(ticket) if machine.admits(ticket) => {}
-        Some(_) => return Err(Error::new("NOMASTERLINK Can't SYNC in a term that has ended")),
-        None if !machine.invites_replicas() || session.rdb_only => {}
-        None if session.capabilities.quorum => {
-            return Err(Error::new("JOINQUORUM This primary replicates synchronously"));
+        Some(ticket) if !machine.admits(ticket) => Requester::Outdated,
+        Some(ticket) if ticket.is_fetch => Requester::Candidate,
+        Some(_) => Requester::Member,
+        None if !machine.invites_replicas() || session.rdb_only => Requester::Asynchronous,
+        None if session.capabilities.quorum => Requester::Invited,
+        None => {
+            ringfort_server::warning!(
+                "A replica that does not count towards min-sync-replicas is connecting. Promoting \
+                 it can lose committed writes: set replica-priority 0 or \
+                 cluster-replica-no-failover yes on it"
+            );
+            Requester::Asynchronous
         }
-        None => ringfort_server::warning!(
-            "A replica that does not count towards min-sync-replicas is connecting. Promoting it \
-             can lose committed writes: set replica-priority 0 or cluster-replica-no-failover yes \
-             on it"
-        ),
     }
-    Ok(())
 }

@@ -7,12 +7,13 @@ use std::sync::{Arc, Mutex};
 
 use ringfort_cluster::id::NodeId;
 use ringfort_config::RdbCompat;
-use ringfort_replication::failover::{PSYNC_REFUSED, may_take_over};
 use ringfort_replication::handshake::{ReplconfOption, parse_replconf};
 use ringfort_replication::identity::{PsyncDecision, PsyncRequest, Replid};
 use ringfort_replication::interleaved::ResumePoint;
 use ringfort_replication::log::Reader;
-use ringfort_replication::primary::{Feed, FeedAction, SyncKind};
+use ringfort_replication::primary::{
+    Admission, Feed, FeedAction, PsyncFacts, SyncKind, readable_versions,
+};
 use ringfort_replication::rdb::writer;
 use ringfort_replication::synchronous::{Record, Words};
 use ringfort_resp::args::{Args, OwnedArgs};
@@ -38,8 +39,6 @@ use crate::replication::transfers::{self, Transfer};
 use crate::replication::{PrimaryLink, Replica, ReplicaStage};
 use crate::worker::{Connection, Worker};
 
-/// Replicas that announce at least this version can read the RDB format of Valkey 9.
-pub const READS_FIELD_TIMES: [u8; 3] = [9, 0, 0];
 /// Replicas that announce at least this version accept CLUSTER SETSLOT in the stream.
 const READS_OPEN_SLOTS: [u8; 3] = [8, 0, 0];
 /// Replicas that announce at least this version accept the command that names the successor of a
@@ -159,35 +158,29 @@ pub fn psync(
     if worker.shared().server.shutting_down.load(Relaxed) {
         return Err(Error::new("ERR Can't SYNC while the server is shutting down"));
     }
-    let state = Arc::clone(&worker.node().shared);
+    let shared = &worker.node().shared;
     let Some(session) = connection.kind_mut().announced() else { return Ok(Flow::Next) };
-    check_ticket(worker, session)?;
-    // The ticket proves that this node has the data which a member needs.
-    let has_ticket = session.ticket.is_some();
-    if is_failing_over(worker) && !session.ticket.is_some_and(|ticket| ticket.is_fetch) {
-        return Err(PSYNC_REFUSED);
-    }
-    let takes_over = args.len() == 4 && args.is(3, "failover");
-    if takes_over {
-        let request = PsyncRequest::parse(args)?;
-        may_take_over(&request, state.history.is_replica(), &state.history.identity().replid())?;
-        return Ok(take_over(worker, index, connection, args));
-    }
-    if state.history.is_replica() && !state.replication.follower().is_up() && !has_ticket {
-        return Err(Error::new("NOMASTERLINK Can't SYNC while not connected with my master"));
-    }
-    if !feeds_replicas(worker) && !has_ticket {
-        // Replicas retry later after this error code.
-        return Err(Error::new(
-            "NOMASTERLINK Can't SYNC while the cluster has not confirmed that this is still a primary",
-        ));
-    }
+    // Each lock is taken in its own statement, so that no two are held together.
+    let requester = check_ticket(&shared.synchronous.machine(), session);
+    let is_failing_over = is_failing_over(worker);
+    let is_replica = shared.history.is_replica();
+    let replid = shared.history.identity().replid();
+    let is_linked = shared.replication.follower().is_up();
+    let is_confirmed = feeds_replicas(worker);
     // The gate does not hold a replica's output.
-    if !connection.output().is_empty()
+    let has_pending_output = !connection.output().is_empty()
         && (connection.waiting_output_bytes() > OUTPUT_MAX
-            || gate::has_undecided_replies(worker, connection))
-    {
-        return Err(Error::new("ERR SYNC and PSYNC are invalid with pending output"));
+            || gate::has_undecided_replies(worker, connection));
+    let facts = PsyncFacts {
+        replid,
+        is_replica,
+        is_linked,
+        is_failing_over,
+        is_confirmed,
+        has_pending_output,
+    };
+    if facts.admit(requester, args)? == Admission::TakeOver {
+        return Ok(take_over(worker, index, connection, args));
     }
     worker.publish_propagated();
     let asked = if args.len() == 3 { Some(PsyncRequest::parse(args)?) } else { None };
@@ -267,24 +260,16 @@ fn synchronize(
     Ok(())
 }
 
-/// Returns the RDB versions after 10 that a replica is known to read. Redis does not announce its
-/// version, so `rdb-compat` can supply it.
+/// Returns the RDB versions after 10 that a replica is known to read.
 fn newer_versions_of(worker: &Worker, session: &ReplicaSession, host: &str) -> NewerVersions {
     if session.version == [0; 3]
         && let Some(versions) = channels::versions_of_main(worker, session, host)
     {
         return versions;
     }
-    match worker.node().config.persistence.rdb_compat {
-        RdbCompat::Nine => NewerVersions::empty(),
-        _ if session.capabilities.rdb_14 => NewerVersions::all(),
-        _ if session.version >= READS_FIELD_TIMES => NewerVersions::VALKEY_80,
-        // Only Valkey announces a version, and it reads none of Redis's newer formats.
-        _ if session.version != [0; 3] => NewerVersions::empty(),
-        RdbCompat::Auto if session.capabilities.rdb_channel_repl => NewerVersions::REDIS_12,
-        RdbCompat::Auto => NewerVersions::empty(),
-        configured => configured.newer_versions(),
-    }
+    let compat = worker.node().config.persistence.rdb_compat;
+    let configured = (!matches!(compat, RdbCompat::Auto)).then(|| compat.newer_versions());
+    readable_versions(session.version, session.capabilities, configured)
 }
 
 /// Returns the IP address that `connection` comes from.

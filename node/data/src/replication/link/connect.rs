@@ -29,9 +29,8 @@ use crate::replication::serve::close_replicas;
 use crate::worker::{Connection, Worker, WorkerHandle};
 
 /// The version announced to the primary: the newest release whose RDB format this node reads.
-/// Valkey checks it, and so does Ringfort ([`super::super::requests::READS_FIELD_TIMES`]). Given an
-/// older version, Valkey would abort a snapshot at the first newer type, without telling the
-/// replica why.
+/// Valkey and Ringfort check it. Given an older version, Valkey would abort a snapshot at the first
+/// newer type, without telling the replica why.
 const ANNOUNCED_VERSION: &str = "9.2.0";
 
 /// A handshake, with the start of a reply line whose end has not arrived.
