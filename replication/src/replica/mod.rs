@@ -1,9 +1,11 @@
 //! The replica's state machines. A [`Follower`] decides when to connect to the primary, and whether
 //! a full sync survives a lost link. A [`StreamCursor`] decides which bytes of the primary's stream
-//! may be logged and acknowledged.
+//! may be logged and acknowledged. A [`LinkTimer`] decides on keepalives and timeouts.
 
 mod cursor;
 mod follower;
+mod link;
 
 pub use cursor::StreamCursor;
 pub use follower::{Follower, FollowerAction, LinkReport, LinkRequest, LinkState};
+pub use link::{Keepalive, LinkFacts, LinkPhase, LinkTimer};

@@ -18,6 +18,7 @@ use ringfort_server::session::Session;
 use ringfort_server::tasks::call_on;
 use ringfort_server::{ConnectionId, ConnectionKind, Role};
 
+use crate::history::History;
 use crate::replication::failover;
 use crate::replication::join;
 use crate::replication::link::follower::{primary_address, update_follower};
@@ -45,8 +46,7 @@ pub(super) struct PendingHandshake {
 
 impl PendingHandshake {
     /// Returns false if the connection has asked for the log of a snapshot that was not installed.
-    fn is_at_joined_point(&self, worker: &Worker) -> bool {
-        let history = &worker.node().shared.history;
+    fn is_at_joined_point(&self, history: &History) -> bool {
         self.joined.is_none_or(|point| point == (history.identity().replid(), history.log.end()))
     }
 
@@ -234,7 +234,9 @@ pub(super) fn advance_handshake(
             incoming(worker).filter(|sync| replid.is_none_or(|it| it == sync.replid()))?;
             LinkPhase::Buffering
         }
-        HandshakeOutcome::Continue { replid } if pending.is_at_joined_point(worker) => {
+        HandshakeOutcome::Continue { replid }
+            if pending.is_at_joined_point(&worker.node().shared.history) =>
+        {
             continue_history(worker, replid);
             become_streaming(worker, index, connection);
             return Some(used);

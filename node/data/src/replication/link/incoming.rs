@@ -382,7 +382,7 @@ pub(super) fn resume_receiving(worker: &mut Worker) {
     for index in [replication.link_index, replication.channel_index].into_iter().flatten() {
         let Some(mut connection) = worker.server_mut().take_connection(index) else { continue };
         let link = connection.kind().link();
-        if link.is_some_and(|link| link.feeds_sync() && !is_ahead(worker, link)) {
+        if link.is_some_and(|link| link.phase.feeds_sync() && !is_ahead(worker, link)) {
             connection.pause_receiving(worker.server_mut().sockets_mut(), false);
         }
         worker.server_mut().put_connection(index, connection);

@@ -88,7 +88,7 @@ pub(super) async fn finish_sync(
     match unapplied {
         Ok(unapplied) => hand_over_to_link(&mut worker, &unapplied),
         Err(fault) => {
-            log_broken_stream(&worker, &fault);
+            log_broken_stream(&worker.node().shared, &fault);
             close_link(&mut worker);
         }
     }

@@ -40,7 +40,7 @@ pub use incoming::{IncomingSync, SyncReport};
 use incoming::{incoming, receive_sync};
 pub use replay::Replay;
 use replay::ReplayState;
-use ringfort_replication::replica::StreamCursor;
+use ringfort_replication::replica::{self, Keepalive, LinkFacts, LinkTimer, StreamCursor};
 use ringfort_resp::encode::write_command;
 use ringfort_server::conditions::until_on;
 use ringfort_server::tasks::on_worker;
@@ -72,8 +72,7 @@ pub struct PrimaryLink {
     has_farewell: bool,
     /// The link was opened with a ticket of synchronous replication.
     is_synchronous: bool,
-    sent_ms: u64,
-    last_io_ms: u64,
+    timer: LinkTimer,
     /// The start of the log, if it has overtaken the snapshot on the second connection.
     early_log: Vec<u8>,
     /// Bytes waiting to be sent to the primary.
@@ -83,19 +82,7 @@ pub struct PrimaryLink {
     replay: Option<ReplayState>,
 }
 
-enum LinkPhase {
-    Handshake(Box<PendingHandshake>),
-    /// The input is an RDB with a length or an end mark.
-    Snapshot,
-    /// The input is an interleaved sync.
-    Interleaved,
-    /// The input is the log, while a second connection receives the RDB.
-    Buffering,
-    /// The snapshot received in a full sync is being installed. Further input from the primary
-    /// waits.
-    Finishing,
-    Stream,
-}
+type LinkPhase = replica::LinkPhase<Box<PendingHandshake>>;
 
 impl PrimaryLink {
     fn new(phase: LinkPhase, now_ms: u64) -> PrimaryLink {
@@ -107,8 +94,7 @@ impl PrimaryLink {
             closing: false,
             has_farewell: false,
             is_synchronous: false,
-            sent_ms: now_ms,
-            last_io_ms: now_ms,
+            timer: LinkTimer::new(now_ms),
             early_log: Vec::new(),
             output: Vec::new(),
             parallel: parallel::ParallelApply::default(),
@@ -122,10 +108,6 @@ impl PrimaryLink {
 
     pub fn is_held(&self) -> bool {
         self.held || !self.is_streaming()
-    }
-
-    fn feeds_sync(&self) -> bool {
-        matches!(self.phase, LinkPhase::Snapshot | LinkPhase::Interleaved | LinkPhase::Buffering)
     }
 
     fn send(&mut self, words: &[&str]) {
@@ -171,7 +153,7 @@ pub fn note_link_input(worker: &mut Worker, connection: &mut Connection, bytes: 
     replication.counters.input_bytes.fetch_add(bytes as u64, Relaxed);
     replication.link_io_ms.store(now_ms, Relaxed);
     if let Some(link) = connection.kind_mut().link_mut() {
-        link.last_io_ms = now_ms;
+        link.timer.handle_input(now_ms);
         if link.is_streaming() {
             replication.in_step_ms.store(now_ms, Relaxed);
         }
@@ -242,7 +224,7 @@ fn become_streaming(worker: &mut Worker, index: ConnectionId, connection: &mut C
     link.phase = LinkPhase::Stream;
     worker.node().shared.replication.in_step_ms.store(now_ms, Relaxed);
     link.cursor = StreamCursor::acknowledging();
-    link.last_io_ms = now_ms;
+    link.timer.handle_input(now_ms);
     connection.parser_mut().restart();
     update_follower(worker, |follower, _| follower.handle_streaming());
     match stream_database(worker) {
@@ -295,12 +277,12 @@ pub fn settle_link(worker: &mut Worker, connection: &mut Connection) -> bool {
         log_grew(worker);
         // The primary's clients wait for a synchronous replica, so it does not wait to be asked.
         if link.is_synchronous {
-            link.sent_ms = worker.server().now().mono_ms();
+            link.timer.handle_ack_sent(worker.server().now().mono_ms());
             push_ack(&mut link.output, &worker.node().shared);
         }
     }
     if link.cursor.poll_ack() {
-        link.sent_ms = worker.server().now().mono_ms();
+        link.timer.handle_ack_sent(worker.server().now().mono_ms());
         push_ack(&mut link.output, &worker.node().shared);
         // The primary may be asking on behalf of WAITAOF.
         await_sync(worker);
@@ -339,7 +321,7 @@ pub fn break_link(
     if connection.kind_mut().link_mut().is_some_and(|link| link.refuse_replay(reason)) {
         return;
     }
-    log_broken_stream(worker, reason);
+    log_broken_stream(&worker.node().shared, reason);
     update_follower(worker, |follower, now_ms| follower.handle_fault(reason, now_ms));
     if let Some(link) = connection.kind_mut().link_mut() {
         link.held = true;
@@ -348,11 +330,11 @@ pub fn break_link(
     worker.server_mut().mark_dirty(index, connection);
 }
 
-fn log_broken_stream(worker: &Worker, reason: &str) {
+fn log_broken_stream(shared: &Shared, reason: &str) {
     ringfort_server::warning!(
         "== CRITICAL == This replica cannot follow its master's replication stream: {reason}"
     );
-    worker.node().shared.replication.counters.unknown_commands.fetch_add(1, Relaxed);
+    shared.replication.counters.unknown_commands.fetch_add(1, Relaxed);
 }
 
 /// Returns whether a connection can be removed now. If it is the link to the primary and one of
@@ -500,37 +482,23 @@ pub fn watch_link(worker: &mut Worker) {
 
 /// Returns false if the connection has timed out.
 fn watch_connection(worker: &mut Worker, connection: &mut Connection, timeout_ms: u64) -> bool {
-    const ACK_MS: u64 = 1000;
     let (now_ms, is_paused) = (worker.server().now().mono_ms(), connection.is_receiving_paused());
     let is_main = worker.node().replication.link_index == Some(connection.index());
     let Some(link) = connection.kind_mut().link_mut().filter(|it| !it.closing) else { return true };
     link.cursor.shrink();
     let is_installing = incoming(worker).is_some_and(|sync| sync.is_installing());
-    // The other connection's timeout covers a main connection that waits for it.
-    let is_excused = matches!(link.phase, LinkPhase::Finishing)
-        || is_installing && is_paused
-        || is_main && !is_installing && worker.node().replication.channel_index.is_some();
-    if is_excused {
-        link.last_io_ms = now_ms;
-    }
-    if now_ms.saturating_sub(link.sent_ms) >= ACK_MS {
-        link.sent_ms = now_ms;
-        match link.phase {
-            LinkPhase::Handshake(_) => {}
-            // The primary closes the second connection once its kernel has the whole RDB. A byte
-            // that arrives after that resets the connection, and the RDB's unsent end is lost.
-            _ if !is_main => {}
-            LinkPhase::Snapshot | LinkPhase::Buffering | LinkPhase::Finishing => {
-                link.output.push(b'\n');
-            }
-            LinkPhase::Interleaved => {
-                let position = incoming(worker).and_then(|sync| sync.poll_confirmation(true));
-                position.into_iter().for_each(|position| link.confirm(position));
-            }
-            LinkPhase::Stream => push_ack(&mut link.output, &worker.node().shared),
+    let has_channel = worker.node().replication.channel_index.is_some();
+    let facts = LinkFacts { is_main, has_channel, is_installing, is_paused };
+    match link.timer.tick(&link.phase, facts, now_ms) {
+        Some(Keepalive::Newline) => link.output.push(b'\n'),
+        Some(Keepalive::Confirmation) => {
+            let position = incoming(worker).and_then(|sync| sync.poll_confirmation(true));
+            position.into_iter().for_each(|position| link.confirm(position));
         }
+        Some(Keepalive::Ack) => push_ack(&mut link.output, &worker.node().shared),
+        None => {}
     }
-    now_ms.saturating_sub(link.last_io_ms) <= timeout_ms
+    !link.timer.has_expired(timeout_ms, now_ms)
 }
 
 /// Appends a REPLCONF ACK to `output`, with the synced offset (FACK) if there is an AOF.
