@@ -50,7 +50,7 @@ pub async fn obtain_ticket(
         if !follower().is_connecting(attempt) {
             break;
         }
-        let reply = reply.map_err(|error| give_up(worker, format!("{primary}: {error}")))?;
+        let reply = reply.map_err(|error| fail_join(worker, format!("{primary}: {error}")))?;
         let join = step_locked(worker, |machine, _| machine.handle_join_reply(reply)).await;
         let join = synchronous.machine().confirm_join(join);
         let pause_ms = match join {
@@ -82,7 +82,7 @@ pub async fn obtain_ticket(
                 if asks_takeover {
                     failover::answered(&mut worker.borrow_mut(), false);
                 }
-                return Err(give_up(worker, reason));
+                return Err(fail_join(worker, reason));
             }
         };
         drop(alone);
@@ -91,7 +91,7 @@ pub async fn obtain_ticket(
     Err(NotJoined)
 }
 
-fn give_up(worker: &WorkerHandle, reason: String) -> NotJoined {
+fn fail_join(worker: &WorkerHandle, reason: String) -> NotJoined {
     ringfort_server::warning!("Cannot join the MASTER's term: {reason}");
     update_follower(&mut worker.borrow_mut(), |it, _| it.handle_handshake_error(reason));
     NotJoined
