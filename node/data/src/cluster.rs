@@ -38,10 +38,9 @@ use crate::replication::{Follow, become_primary, follow, forget_data, writes_set
 use crate::shared::Shared;
 use crate::slot_moves::source::{begin_export, end_export};
 use crate::slot_moves::target::{
-    announce_export_cancelled, announce_slots_left, forget_moves_at_primary, settle_arrived,
-    slots_arriving, stripes_arrived, tell_replicas_of_arrived,
+    announce_slots_left, complete_imports, drop_received, forget_moves_at_primary,
 };
-use crate::slot_moves::{Export, SlotMoves, drop_received, give};
+use crate::slot_moves::{SlotMoves, moves};
 use crate::worker::{Worker, WorkerHandle};
 
 pub type Control = ringfort_control::Control<NodeData>;
@@ -358,16 +357,7 @@ async fn execute_orders(worker: WorkerHandle) {
                 let number = map.number;
                 let new = Arc::clone(&map);
                 until(&worker, move |worker| !removes_from(worker, &new)).await;
-                tell_replicas_of_arrived(&mut worker.borrow_mut(), &map);
-                // Install the keys of newly assigned slots before any worker serves them.
-                let arrived = stripes_arrived(&worker.borrow_mut(), &map);
-                if !arrived.is_empty() {
-                    let (locked, map) = (lock(&worker, arrived).await, Arc::clone(&map));
-                    locked
-                        .on_all_workers(&worker, move |worker| settle_arrived(worker, &map))
-                        .await;
-                    locked.release(&worker);
-                }
+                complete_imports(&worker, Arc::clone(&map)).await;
                 let unseen =
                     worker.borrow().node().cluster.as_ref().map(|it| it.map.unseen_in(&map));
                 on_all_workers(&worker, move |worker| take_map(worker, Arc::clone(&map))).await;
@@ -416,20 +406,11 @@ async fn execute_orders(worker: WorkerHandle) {
                 forget_data(&worker).await;
             }
             Order::CopySlots { name, slots, host, port } => {
-                let export = Export::new(worker.borrow().server().workers());
-                on_all_workers(&worker, move |worker| {
-                    begin_export(worker, name, Arc::clone(&export))
-                })
-                .await;
-                let giving = give(Rc::clone(&worker), name, slots, host, port);
-                worker.borrow_mut().server_mut().spawn(giving);
+                begin_export(&worker, name, slots, host, port).await;
             }
-            Order::EndCopy(name) => {
-                on_all_workers(&worker, move |worker| end_export(worker, name)).await;
-                announce_export_cancelled(&mut worker.borrow_mut(), name);
-            }
+            Order::EndCopy(name) => end_export(&worker, name).await,
             Order::DropReceived(name) => {
-                let slots = slots_arriving(&mut worker.borrow_mut(), name);
+                let slots = moves(&mut worker.borrow_mut()).imported_slots(name);
                 start_removal(&mut worker.borrow_mut(), &slots, |worker| {
                     drop_received(worker, name)
                 });

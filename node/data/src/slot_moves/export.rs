@@ -7,7 +7,7 @@
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use ringfort_commands::migration::SlotExporter;
 use ringfort_server::lock;
@@ -63,6 +63,23 @@ impl Export {
             answered_ms: AtomicU64::new(0),
             failure: OnceLock::new(),
         })
+    }
+
+    pub(super) fn exporter(&self, worker: usize) -> MutexGuard<'_, SlotExporter> {
+        lock(&self.departures[worker])
+    }
+
+    /// Reports a change to every worker's queues, and enforces the hard limit unless it is 0.
+    pub(super) fn record(&self, limit_bytes: usize, change: impl Fn(&mut SlotExporter)) {
+        let mut backlog_bytes = 0;
+        for departure in &self.departures {
+            let mut departure = lock(departure);
+            change(&mut departure);
+            backlog_bytes += departure.backlog_bytes();
+        }
+        if limit_bytes > 0 && backlog_bytes > limit_bytes {
+            self.fail_at_limit("hard", limit_bytes);
+        }
     }
 
     pub(super) fn backlog_bytes(&self) -> usize {

@@ -27,6 +27,7 @@
 //! then.
 
 pub mod export;
+mod imports;
 pub mod source;
 pub mod target;
 pub mod throttle;
@@ -39,10 +40,8 @@ use ringfort_cluster::id::NodeId;
 use ringfort_cluster::slots::SlotSet;
 use ringfort_commands::migration::SlotExporter;
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_resp::slot::Slot;
-use ringfort_server::{ConnectionId, lock};
-pub use source::give;
-pub use target::{drop_received, sync_slots};
+use ringfort_server::ConnectionId;
+pub use target::sync_slots;
 
 use crate::worker::Worker;
 
@@ -75,13 +74,52 @@ pub struct SlotMoves {
     throttled: Vec<ConnectionId>,
     /// Whether a timer will retry those connections.
     has_stall_timer: bool,
-    arriving: Vec<target::IncomingMigration>,
+    imports: imports::Imports,
     /// Worker 0 only: the slots of the outgoing migrations whose end has not been announced to the
     /// replicas, by migration name.
     told: BTreeMap<NodeId, SlotSet>,
     /// Worker 0 of a replica only: the slots of the migrations to and from its primary that were
     /// announced and have not ended, by migration name.
     at_primary: BTreeMap<NodeId, SlotSet>,
+}
+
+impl SlotMoves {
+    /// Returns the outgoing migration `name` unless it has ended on this worker. Its end undoes its
+    /// effects, so nothing may be done for it afterwards.
+    fn outgoing(&mut self, name: NodeId) -> Option<&mut OutgoingMigration> {
+        self.leaving.iter_mut().find(|outgoing| outgoing.name == name)
+    }
+
+    fn begin_outgoing(&mut self, name: NodeId, export: Arc<Export>) {
+        self.leaving.push(OutgoingMigration { name, export, holds_writes: false });
+    }
+
+    /// Stops the outgoing migration `name` if it is running. Returns whether it has paused writes.
+    fn end_outgoing(&mut self, name: NodeId) -> Option<bool> {
+        let ended = self.leaving.extract_if(.., |outgoing| outgoing.name == name).last()?;
+        // A sender that waits for a stalled target keeps the export alive, so free its queues now.
+        ended.export.fail(export::ExportError::Cancelled);
+        Some(ended.holds_writes)
+    }
+
+    /// Returns the slots that migration `name` imports, or an empty set if it is not running.
+    pub fn imported_slots(&self, name: NodeId) -> SlotSet {
+        self.imports.slots(name).cloned().unwrap_or_default()
+    }
+
+    /// Records on a replica the start (`Some`) or end (`None`) of one of its primary's slot
+    /// migrations. Returns the slots previously recorded for it.
+    fn note_at_primary(&mut self, name: NodeId, slots: Option<SlotSet>) -> Option<SlotSet> {
+        match slots {
+            Some(slots) => self.at_primary.insert(name, slots),
+            None => self.at_primary.remove(&name),
+        }
+    }
+}
+
+/// Panics outside cluster mode, where neither CLUSTER SYNCSLOTS nor a control thread runs.
+pub fn moves(worker: &mut Worker) -> &mut SlotMoves {
+    &mut worker.node_mut().cluster.as_mut().expect("slots migrate only in cluster mode").moves
 }
 
 /// Reports the pending propagated commands to the outgoing slot migrations. Call this before
@@ -94,16 +132,8 @@ pub fn follow_propagated(worker: &mut Worker) {
 fn tell_departures(worker: &Worker, tell: impl Fn(&mut SlotExporter, &Keyspace)) {
     let leaving = worker.node().cluster.iter().flat_map(|cluster| &cluster.moves.leaving);
     for OutgoingMigration { export, .. } in leaving {
-        let mut backlog_bytes = 0;
-        for departure in &export.departures {
-            let mut departure = lock(departure);
-            tell(&mut departure, worker.keyspace());
-            backlog_bytes += departure.backlog_bytes();
-        }
         let limit_bytes = worker.server().settings().output_replica.hard_bytes;
-        if limit_bytes > 0 && backlog_bytes > limit_bytes {
-            export.fail_at_limit("hard", limit_bytes);
-        }
+        export.record(limit_bytes, |departure| tell(departure, worker.keyspace()));
     }
 }
 
@@ -116,9 +146,4 @@ pub fn follow_undone(worker: &mut Worker, database: usize, key: &[u8]) {
 #[inline]
 pub fn gives_slots(worker: &Worker) -> bool {
     worker.node().cluster.as_ref().is_some_and(|cluster| !cluster.moves.leaving.is_empty())
-}
-
-/// Returns the members of `slots` that this worker owns, in ascending order.
-fn own_slots(worker: &Worker, slots: &SlotSet) -> Vec<Slot> {
-    slots.iter().filter(|slot| worker.keyspace().own.has(slot.stripe())).collect()
 }

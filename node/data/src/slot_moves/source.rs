@@ -4,7 +4,6 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,18 +20,18 @@ use ringfort_server::conditions::{until_or_deadline, wake_all};
 use ringfort_server::outgoing::{OutgoingError, Target, ask};
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::join_all;
-use ringfort_server::tasks::{call_on, next_iteration, on_all_workers, sleep_ms, task_at};
-use ringfort_server::{Role, WorkerId, lock};
+use ringfort_server::tasks::{call_on, next_iteration, on_all_workers, sleep_ms, task_on_worker};
+use ringfort_server::{Role, WorkerId};
 
 use super::export::ExportError;
-use crate::cluster::tell_control;
+use crate::cluster::{Control, tell_control};
 use crate::persistence::snapshot::begin_log;
 use crate::replication::link::target_of;
 use crate::replication::synchronous::commit;
 use crate::replication::writes_settled;
-use crate::slot_moves::target::tell_replicas_of_leave;
+use crate::slot_moves::target::{announce_export_cancelled, tell_replicas_of_leave};
 use crate::slot_moves::throttle::{is_export_behind, retry_throttled};
-use crate::slot_moves::{Export, HELD_BYTES_MIN, Halts, OutgoingMigration, own_slots};
+use crate::slot_moves::{Export, HELD_BYTES_MIN, moves};
 use crate::worker::{Worker, WorkerHandle};
 
 /// The number of entries that a slot migration scans per event loop iteration, during which clients
@@ -60,24 +59,50 @@ struct Destination {
     export: Arc<Export>,
     target: Arc<Target>,
     timeout_ms: u64,
+    control: WorkerId<Control>,
 }
 
-/// Runs the slot migration `name`: sends the keys of `slots` to the node at `host:port`, and
-/// reports progress to the cluster's control thread.
-pub async fn give(worker: WorkerHandle, name: NodeId, slots: SlotSet, host: String, port: u16) {
-    let Some(export) = export_named(&mut worker.borrow_mut(), name) else { return };
-    let destination = {
-        let worker = worker.borrow();
-        let target = target_of(&worker, host, port);
-        let timeout_ms = worker.node().config.cluster.cluster_node_timeout_ms.max(1_000) as u64;
-        Destination { name, export, target: Arc::new(target), timeout_ms }
-    };
-    let send = async {
-        if let Err(why) = destination.send_all(&worker, slots).await {
-            destination.export.fail(why);
+/// Starts the slot migration `name`, which sends the keys of `slots` to the node at `host:port` and
+/// reports to the cluster's control thread. Runs on worker 0.
+pub async fn begin_export(
+    worker: &WorkerHandle,
+    name: NodeId,
+    slots: SlotSet,
+    host: String,
+    port: u16,
+) {
+    let export = Export::new(worker.borrow().server().workers());
+    let shared = Arc::clone(&export);
+    let begin = move |worker: &mut Worker| moves(worker).begin_outgoing(name, Arc::clone(&shared));
+    on_all_workers(worker, begin).await;
+    let mut worker = worker.borrow_mut();
+    let target = Arc::new(target_of(&worker, host, port));
+    let timeout_ms = worker.node().config.cluster.cluster_node_timeout_ms.max(1_000) as u64;
+    let control = worker.node().cluster.as_ref().expect("the export is registered").control;
+    let destination = Destination { name, export, target, timeout_ms, control };
+    let handle = worker.server().handle();
+    worker.server_mut().spawn(async move {
+        let send = async {
+            if let Err(why) = destination.send_all(&handle, slots).await {
+                destination.export.fail(why);
+            }
+        };
+        join(send, destination.watch(&handle)).await;
+    });
+}
+
+/// Stops the slot migration `name`, and resumes the writes that it paused. Runs on worker 0.
+pub async fn end_export(worker: &WorkerHandle, name: NodeId) {
+    on_all_workers(worker, move |worker| {
+        let Some(held_writes) = moves(worker).end_outgoing(name) else { return };
+        retry_throttled(worker);
+        // End the pause only if this export started it; other exports continue.
+        if held_writes {
+            pause::end(worker, PauseBy::SlotMove);
         }
-    };
-    join(send, destination.watch(&worker)).await;
+    })
+    .await;
+    announce_export_cancelled(&mut worker.borrow_mut(), name);
 }
 
 impl Destination {
@@ -87,12 +112,9 @@ impl Destination {
     async fn watch(&self, worker: &WorkerHandle) {
         let name = self.name;
         let mut over_since_ms = None;
-        while leaving(&mut worker.borrow_mut(), name).is_some() {
-            let (limit, now_ms) = {
-                let borrowed = worker.borrow();
-                let server = borrowed.server();
-                (server.settings().output_replica, server.now().mono_ms())
-            };
+        while moves(&mut worker.borrow_mut()).outgoing(name).is_some() {
+            let limit = worker.borrow().server().settings().output_replica;
+            let now_ms = worker.borrow().server().now().mono_ms();
             if limit.soft_bytes == 0 || self.export.backlog_bytes() <= limit.soft_bytes {
                 over_since_ms = None;
             } else if now_ms - *over_since_ms.get_or_insert(now_ms) > limit.soft_ms {
@@ -105,24 +127,25 @@ impl Destination {
                 return;
             }
             let export = Arc::clone(&self.export);
-            let has_ended = move |worker: &mut Worker| {
-                export.check().is_err() || leaving(worker, name).is_none()
-            };
+            let has_ended = move |_: &mut Worker| export.check().is_err();
             until_or_deadline(worker, (now_ms + PERIOD_MS) * 1000, has_ended).await;
         }
     }
 
     async fn send_all(&self, worker: &WorkerHandle, slots: SlotSet) -> Result<(), ExportError> {
         let (name, period) = (self.name, commit::period(&worker.borrow()));
+        // The migration may have ended before this task started.
+        self.export.check()?;
         let queues = self.establish(worker, &slots).await?;
         // The migration tracks changes through propagated commands, so the log must be active.
         begin_log(worker).await;
         tell_replicas_of_leave(&mut worker.borrow_mut(), name, slots.clone());
         on_all_workers(worker, move |worker| {
             worker.publish_propagated();
-            let departure = SlotExporter::new(own_slots(worker, &slots), queues, HELD_BYTES_MIN);
-            if let Some(export) = export_named(worker, name) {
-                *lock(&export.departures[worker.server().id()]) = departure;
+            let (id, own) = (worker.server().id(), worker.keyspace().own);
+            let slots = slots.iter().filter(|slot| own.has(slot.stripe())).collect();
+            if let Some(outgoing) = moves(worker).outgoing(name) {
+                *outgoing.export.exporter(id) = SlotExporter::new(slots, queues, HELD_BYTES_MIN);
             }
         })
         .await;
@@ -131,7 +154,8 @@ impl Destination {
         let _ = self.ask(worker, &[b"SNAPSHOT-EOF", name.as_bytes()]).await;
         self.tell(worker, MigrationStage::Following, self.export.backlog_bytes());
         self.catch_up(worker).await?;
-        while halts(&worker.borrow()).before_pause || !self.may_hold_writes(worker).await {
+        let halts = || moves(&mut worker.borrow_mut()).halts;
+        while halts().before_pause || !self.may_hold_writes(worker).await {
             self.halt(worker, MigrationStage::Following).await?;
         }
         let until_ms = ringfort_net::clock::monotonic_us() / 1000 + HELD_MS;
@@ -141,7 +165,7 @@ impl Destination {
         // A primary that has been replaced would hand over outdated keys.
         commit::confirm(worker, period).await.map_err(|_| ExportError::Uncommitted)?;
         self.ask(worker, &[b"READY", name.as_bytes()]).await?;
-        while halts(&worker.borrow()).before_grant {
+        while halts().before_grant {
             self.halt(worker, MigrationStage::Holding).await?;
         }
         let held =
@@ -155,15 +179,8 @@ impl Destination {
     }
 
     async fn may_hold_writes(&self, worker: &WorkerHandle) -> bool {
-        let control = worker
-            .borrow()
-            .node()
-            .cluster
-            .as_ref()
-            .expect("slots migrate only in cluster mode")
-            .control;
         let name = self.name;
-        call_on(worker, control, move |control| control.may_hold_writes(name)).await
+        call_on(worker, self.control, move |control| control.may_hold_writes(name)).await
     }
 
     /// Waits briefly because another slot migration goes first or a test has halted this one. Then
@@ -190,15 +207,7 @@ impl Destination {
         worker: &WorkerHandle,
         slots: &SlotSet,
     ) -> Result<usize, ExportError> {
-        let control = worker
-            .borrow()
-            .node()
-            .cluster
-            .as_ref()
-            .expect("slots migrate only in cluster mode")
-            .control;
-        let myself = call_on(worker, control, |control| control.my_id());
-        let myself = myself.await;
+        let myself = call_on(worker, self.control, |control| control.my_id()).await;
         let ranges = slots.ranges().flat_map(|(first, last)| [first, last]);
         let ranges: Vec<String> = ranges.map(|slot| slot.number().to_string()).collect();
         let mut words: Vec<&[u8]> = vec![b"ESTABLISH", b"SOURCE", myself.as_bytes()];
@@ -230,7 +239,7 @@ impl Destination {
     /// changes made before the call, and few later changes are queued. While writes are paused for
     /// the migration, none are queued.
     async fn catch_up(&self, worker: &WorkerHandle) -> Result<(), ExportError> {
-        let (here, workers) = (worker.borrow().server().id(), worker.borrow().server().workers());
+        let workers = worker.borrow().server().workers();
         let behind = Arc::new(AtomicUsize::new(workers));
         let sent = (0..workers).map(async |id| {
             let (destination, behind) = (self.clone(), Arc::clone(&behind));
@@ -240,10 +249,7 @@ impl Destination {
                     wake_all(&mut *worker.borrow_mut());
                 }
             };
-            if id == here {
-                return send(Rc::clone(worker)).await;
-            }
-            task_at(worker, WorkerId::new(id), send).await
+            task_on_worker(worker, id, send).await
         });
         join_all(sent).await;
         self.export.check()
@@ -306,33 +312,13 @@ impl Destination {
             if is_idle {
                 let (export, behind) = (Arc::clone(&self.export), Arc::clone(behind));
                 let has_work = move |worker: &mut Worker| {
-                    let has_batch =
-                        lock(&export.departures[worker.server().id()]).backlog_bytes() > 0;
+                    let has_batch = export.exporter(worker.server().id()).backlog_bytes() > 0;
                     has_batch || behind.load(Relaxed) == 0 || export.check().is_err()
                 };
                 until_or_deadline(worker, (now_ms + PERIOD_MS) * 1000, has_work).await;
             }
         }
     }
-}
-
-fn halts(worker: &Worker) -> Halts {
-    worker.node().cluster.as_ref().map(|cluster| cluster.moves.halts).unwrap_or_default()
-}
-
-fn leaving(worker: &mut Worker, name: NodeId) -> Option<&mut OutgoingMigration> {
-    worker
-        .node_mut()
-        .cluster
-        .as_mut()?
-        .moves
-        .leaving
-        .iter_mut()
-        .find(|leaving| leaving.name == name)
-}
-
-fn export_named(worker: &mut Worker, name: NodeId) -> Option<Arc<Export>> {
-    leaving(worker, name).map(|leaving| Arc::clone(&leaving.export))
 }
 
 /// Returns what to send next for slot migration `name`, and whether this worker has caught up
@@ -345,9 +331,9 @@ fn next_export_part(
 ) -> Result<(ExportStep, bool), ExportError> {
     // Report this iteration's changes to the departure before reading from it.
     worker.publish_propagated();
-    let leaving = leaving(worker, name).ok_or(ExportError::Cancelled)?;
-    let (export, holds_writes) = (Arc::clone(&leaving.export), leaving.holds_writes);
-    let mut departure = lock(&export.departures[worker.server().id()]);
+    let outgoing = moves(worker).outgoing(name).ok_or(ExportError::Cancelled)?;
+    let (export, holds_writes) = (Arc::clone(&outgoing.export), outgoing.holds_writes);
+    let mut departure = export.exporter(worker.server().id());
     if mark.is_none() {
         *mark = departure.mark();
     }
@@ -366,28 +352,19 @@ fn next_export_part(
         worker.post_all(retry_throttled);
     }
     worker.queue_for_missed_stripes(BackgroundWork::Export, move |worker, loan| {
-        let Some(export) = export_named(worker, name) else { return };
+        let Some(outgoing) = moves(worker).outgoing(name) else { return };
+        let export = Arc::clone(&outgoing.export);
         worker.background_step(Some(loan), |worker| {
-            let mut departure = lock(&export.departures[worker.server().id()]);
-            departure.sweep(worker.keyspace(), ENTRIES_PER_ITERATION);
+            export.exporter(worker.server().id()).sweep(worker.keyspace(), ENTRIES_PER_ITERATION);
         });
     });
     export.check()?;
     Ok((next, is_close))
 }
 
-/// Registers the outgoing slot migration `name` on this worker. The cluster's control thread
-/// later orders its end, which undoes its effects, so nothing may be done for a migration that
-/// is no longer registered.
-pub fn begin_export(worker: &mut Worker, name: NodeId, export: Arc<Export>) {
-    if let Some(cluster) = &mut worker.node_mut().cluster {
-        cluster.moves.leaving.push(OutgoingMigration { name, export, holds_writes: false });
-    }
-}
-
 fn hold_writes(worker: &mut Worker, name: NodeId, until_ms: u64) {
-    if let Some(leaving) = leaving(worker, name) {
-        leaving.holds_writes = true;
+    if let Some(outgoing) = moves(worker).outgoing(name) {
+        outgoing.holds_writes = true;
         pause::start(worker, PauseBy::SlotMove, until_ms, PauseMode::Write);
     }
 }
@@ -400,21 +377,6 @@ fn hold_writes_for_grant(worker: &mut Worker, name: NodeId, until_ms: u64) -> bo
         return false;
     }
     hold_writes(worker, name, u64::MAX);
-    let export = export_named(worker, name);
-    export.map(|export| lock(&export.departures[worker.server().id()]).end()).is_some()
-}
-
-/// Unregisters the outgoing slot migration `name` on this worker: stops sending and resumes the
-/// writes that it paused.
-pub fn end_export(worker: &mut Worker, name: NodeId) {
-    let Some(cluster) = &mut worker.node_mut().cluster else { return };
-    let ended = cluster.moves.leaving.extract_if(.., |leaving| leaving.name == name);
-    let Some(ended) = ended.last() else { return };
-    // A sender that waits for a stalled target keeps the export alive, so free its queues now.
-    ended.export.fail(ExportError::Cancelled);
-    retry_throttled(worker);
-    // End the pause only if this export started it; other exports continue.
-    if ended.holds_writes {
-        pause::end(worker, PauseBy::SlotMove);
-    }
+    let id = worker.server().id();
+    moves(worker).outgoing(name).map(|outgoing| outgoing.export.exporter(id).end()).is_some()
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::machine::MigrationStage;
@@ -12,7 +13,7 @@ use ringfort_commands::table;
 use ringfort_control::SlotMap;
 use ringfort_core::keyspace::snapshot;
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_engine::locks::{lock_all, write_importing_slots};
+use ringfort_engine::locks::{lock, lock_all, write_importing_slots};
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::Slot;
@@ -30,20 +31,8 @@ use crate::replication::ack::{replicas_at, request_acks};
 use crate::replication::next_ack;
 use crate::replication::publish::{publish_apart, replicate_keyless};
 use crate::replication::synchronous::commit;
+use crate::slot_moves::moves;
 use crate::worker::{Client, Worker, WorkerHandle};
-
-pub struct IncomingMigration {
-    name: NodeId,
-    slots: SlotSet,
-    arrival: SlotImporter,
-    /// When the progress of an incoming slot migration was last reported to the cluster's control
-    /// thread.
-    told_ms: u64,
-    /// The incoming slot migration has failed, and its keys are being deleted.
-    is_over: bool,
-    /// The imported keys are in the log only if this node has been the primary throughout.
-    period: commit::Period,
-}
 
 /// The maximum milliseconds that the target of a slot migration waits for its replicas to
 /// acknowledge the imported keys.
@@ -60,7 +49,7 @@ pub async fn sync_slots(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Err
             return Ok(client.reply(|reply| reply.ok()));
         };
         let known = (arrives || leaves).then(|| slots.clone());
-        let ended = note_at_primary(&mut worker.borrow_mut(), name, known);
+        let ended = moves(&mut worker.borrow_mut()).note_at_primary(name, known);
         // Hides keys whose slots another node still owns.
         let (hidden, shown) = (arrives.then_some(slots), ended.unwrap_or_default());
         on_all_workers(worker, move |worker| match &hidden {
@@ -173,10 +162,7 @@ async fn begin(
     // Wait until the keys of an earlier attempt are deleted. Replicas could not distinguish them
     // from the new keys.
     let wanted = slots.clone();
-    let is_tidy = move |worker: &mut Worker| {
-        let mut arriving = worker.node().cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
-        arriving.all(|earlier| earlier.slots.without(&wanted) == earlier.slots)
-    };
+    let is_tidy = move |worker: &mut Worker| !moves(worker).imports.has_any_of(&wanted);
     let workers = worker.borrow().server().workers();
     for to in 0..workers {
         until_on(worker, to, is_tidy.clone()).await;
@@ -185,13 +171,8 @@ async fn begin(
     tell_replicas_of_move(&mut worker.borrow_mut(), b"ESTABLISH", name, &slots);
     let locked = lock_all(worker).await;
     let begin = move |worker: &mut Worker| {
-        let arrival = SlotImporter::new(worker.keyspace_mut());
-        let (slots, period) = (slots.clone(), commit::period(worker));
-        let arriving =
-            IncomingMigration { name, slots, arrival, told_ms: 0, is_over: false, period };
-        if let Some(cluster) = &mut worker.node_mut().cluster {
-            cluster.moves.arriving.push(arriving);
-        }
+        let (importer, period) = (SlotImporter::new(worker.keyspace_mut()), commit::period(worker));
+        moves(worker).imports.begin(name, slots.clone(), importer, period);
     };
     locked.on_all_workers(worker, begin).await;
     locked.release(worker);
@@ -207,11 +188,11 @@ async fn begin(
 /// sent everything. Returns once the AOF has the imported keys, and the replicas too unless they
 /// take more than [`REPLICAS_MS`]. With synchronous replication, it fails unless they are committed.
 async fn finish(worker: &WorkerHandle, name: NodeId) -> Result<(), Error> {
-    let is_here = move |worker: &mut Worker| arriving(worker, name).is_some();
+    let is_here = move |worker: &mut Worker| moves(worker).imports.slots(name).is_some();
     if on_all_workers(worker, is_here).await.contains(&false) {
         return Err(NO_MOVE);
     }
-    let period = arriving(&mut worker.borrow_mut(), name).ok_or(NO_MOVE)?.period;
+    let period = moves(&mut worker.borrow_mut()).imports.period(name).ok_or(NO_MOVE)?;
     commit::confirm(worker, period).await?;
     let deadline_ms = ringfort_net::clock::monotonic_us() / 1000 + REPLICAS_MS;
     let (end, online) = {
@@ -240,16 +221,15 @@ const NO_MOVE: Error = Error::new("ERR No such slot migration");
 /// Deletes the keys imported by the failed slot migration `name`, and announces its end to the
 /// replicas.
 pub async fn drop_received(worker: WorkerHandle, name: NodeId) {
-    let stop = move |worker: &mut Worker| {
-        if let Some(arriving) = arriving(worker, name) {
-            arriving.is_over = true;
-        }
-    };
-    on_all_workers(&worker, stop).await;
+    on_all_workers(&worker, move |worker| moves(worker).imports.fail(name)).await;
     // Delete key by key and propagate it, because replicas store these keys with all others.
     let workers = worker.borrow().server().workers();
     for owner in 0..workers {
-        let drop_some = move |worker: &mut Worker| drop_some_arrived(worker, name);
+        let drop_some = move |worker: &mut Worker| {
+            let Some(deletions) = moves(worker).imports.drop_some(name) else { return false };
+            publish_apart(worker, &deletions);
+            true
+        };
         while write_importing_slots(&worker, owner, stops_key_removal, drop_some).await {
             next_iteration().await;
         }
@@ -257,21 +237,9 @@ pub async fn drop_received(worker: WorkerHandle, name: NodeId) {
     tell_replicas_of_end(&mut worker.borrow_mut(), name, false);
 }
 
-fn arriving(worker: &mut Worker, name: NodeId) -> Option<&mut IncomingMigration> {
-    let arriving = &mut worker.node_mut().cluster.as_mut()?.moves.arriving;
-    arriving.iter_mut().find(|arriving| arriving.name == name)
-}
-
-/// Returns the slots that migration `name` imports, or an empty set if it is not running.
-pub fn slots_arriving(worker: &mut Worker, name: NodeId) -> SlotSet {
-    arriving(worker, name).map(|arriving| arriving.slots.clone()).unwrap_or_default()
-}
-
 /// Returns the separate key spaces that hold the keys imported so far, one per migration.
 pub fn arriving_keyspaces(worker: &mut Worker) -> impl Iterator<Item = &mut Keyspace> {
-    let moves =
-        worker.node_mut().cluster.iter_mut().flat_map(|cluster| &mut cluster.moves.arriving);
-    moves.map(|each| each.arrival.keyspace())
+    worker.node_mut().cluster.iter_mut().flat_map(|cluster| cluster.moves.imports.keyspaces())
 }
 
 fn make_room_for_import(worker: &mut Worker) -> Result<(), Error> {
@@ -281,14 +249,11 @@ fn make_room_for_import(worker: &mut Worker) -> Result<(), Error> {
 }
 
 fn run_arriving(worker: &mut Worker, name: NodeId, commands: &[u8]) -> Result<(), Error> {
-    const TELL_MS: u64 = 100;
-    let (now, now_ms) = (worker.server().now().wall_ms, worker.server().now().mono_ms());
-    let arriving = arriving(worker, name).filter(|arriving| !arriving.is_over).ok_or(NO_MOVE)?;
-    let result = arriving.arrival.run(commands, now);
-    let propagated = arriving.arrival.propagated().take();
-    let is_due = now_ms >= arriving.told_ms + TELL_MS;
+    let now = worker.server().now();
+    let (importer, is_due) = moves(worker).imports.accept(name, now.mono_ms()).ok_or(NO_MOVE)?;
+    let result = importer.run(commands, now.wall_ms);
+    let propagated = importer.propagated().take();
     if is_due {
-        arriving.told_ms = now_ms;
         tell_control(worker, move |control| {
             control.report_copy_progress(name, MigrationStage::Receiving, 0)
         });
@@ -297,61 +262,29 @@ fn run_arriving(worker: &mut Worker, name: NodeId, commands: &[u8]) -> Result<()
     result
 }
 
-/// Returns the stripes of the slots of those incoming slot migrations that `map` completes by
-/// assigning the slots to this node.
-pub fn stripes_arrived(worker: &Worker, map: &SlotMap) -> NumberSet {
-    let arriving = worker.node().cluster.iter().flat_map(|cluster| &cluster.moves.arriving);
-    let arrived = arriving.filter(|arriving| map.owns(&arriving.slots));
-    arrived.flat_map(|arrived| arrived.slots.iter()).map(Slot::stripe).collect()
-}
-
-/// Merges this worker's separately stored keys of incoming slot migrations into the key space,
-/// for the slots that `map` assigns to this node. Their stripes must be locked.
-pub fn settle_arrived(worker: &mut Worker, map: &SlotMap) {
-    let Some(cluster) = &mut worker.node_mut().cluster else { return };
-    let moves = std::mem::take(&mut cluster.moves.arriving).into_iter();
-    let (arrived, arriving): (Vec<_>, _) = moves.partition(|each| map.owns(&each.slots));
-    cluster.moves.arriving = arriving;
-    for mut arrived in arrived {
-        end_capture(worker, &mut arrived.arrival);
-        arrived.arrival.settle(worker.keyspace_mut());
+/// Ends the imports whose slots `map` assigns to this node: announces that to the replicas, and
+/// merges the keys into the key space. Call this before any worker serves those slots.
+pub async fn complete_imports(worker: &WorkerHandle, map: Arc<SlotMap>) {
+    let completed = moves(&mut worker.borrow_mut()).imports.completed(&map);
+    if completed.is_empty() {
+        return;
     }
-}
-
-/// Announces to the replicas the end of the incoming slot migrations that `map` completes. Call
-/// this before any client writes to those slots.
-pub fn tell_replicas_of_arrived(worker: &mut Worker, map: &SlotMap) {
-    let Some(cluster) = &worker.node().cluster else { return };
-    let arriving = cluster.moves.arriving.iter();
-    let arrived = arriving.filter(|arriving| map.owns(&arriving.slots));
-    let names: Vec<NodeId> = arrived.map(|arriving| arriving.name).collect();
-    names.into_iter().for_each(|name| tell_replicas_of_end(worker, name, true));
-}
-
-/// Deletes a batch of keys imported by the failed slot migration `name`, and propagates that.
-/// Returns whether more may remain; if not, unregisters the migration on this worker.
-fn drop_some_arrived(worker: &mut Worker, name: NodeId) -> bool {
-    const KEYS_MAX: usize = 500;
-    let Some(arriving) = arriving(worker, name) else { return false };
-    if arriving.arrival.drop_some(KEYS_MAX) {
-        let propagated = arriving.arrival.propagated().take();
-        publish_apart(worker, &propagated);
-        return true;
+    for (name, _) in &completed {
+        tell_replicas_of_end(&mut worker.borrow_mut(), *name, true);
     }
-    if let Some(cluster) = &mut worker.node_mut().cluster {
-        cluster.moves.arriving.retain(|arriving| arriving.name != name);
-    }
-    false
-}
-
-/// Records on a replica the start (`Some`) or end (`None`) of one of its primary's slot
-/// migrations. Returns the slots previously recorded for it.
-fn note_at_primary(worker: &mut Worker, name: NodeId, slots: Option<SlotSet>) -> Option<SlotSet> {
-    let at_primary = &mut worker.node_mut().cluster.as_mut()?.moves.at_primary;
-    match slots {
-        Some(slots) => at_primary.insert(name, slots),
-        None => at_primary.remove(&name),
-    }
+    let merge = move |worker: &mut Worker| {
+        for mut importer in moves(worker).imports.take_completed(&map) {
+            // A running snapshot needs the remaining keys before their key space disappears.
+            while let Some(captured) = snapshot::step(importer.keyspace(), usize::MAX) {
+                bring(worker, captured);
+            }
+            importer.settle(worker.keyspace_mut());
+        }
+    };
+    let slots = completed.iter().flat_map(|(_, slots)| slots.iter());
+    let locked = lock(worker, slots.map(Slot::stripe).collect::<NumberSet>()).await;
+    locked.on_all_workers(worker, merge).await;
+    locked.release(worker);
 }
 
 /// Forgets the slot migrations that the former primary announced, after this node is promoted.
@@ -365,19 +298,16 @@ pub fn forget_moves_at_primary(worker: &mut Worker) {
 /// remembers to announce its end.
 pub fn tell_replicas_of_leave(worker: &mut Worker, name: NodeId, slots: SlotSet) {
     tell_replicas_of_move(worker, b"LEAVE", name, &slots);
-    if let Some(cluster) = &mut worker.node_mut().cluster {
-        cluster.moves.told.insert(name, slots);
-    }
+    moves(worker).told.insert(name, slots);
 }
 
 /// Announces to the replicas the end of the outgoing slot migrations whose slots are all in
 /// `slots`. Call this once their keys are deleted.
 pub fn announce_slots_left(worker: &mut Worker, slots: &SlotSet) {
-    let Some(cluster) = &mut worker.node_mut().cluster else { return };
-    let told = std::mem::take(&mut cluster.moves.told).into_iter();
+    let told = std::mem::take(&mut moves(worker).told).into_iter();
     let (left, others): (BTreeMap<_, _>, _) =
         told.partition(|(_, told)| told.without(slots).is_empty());
-    cluster.moves.told = others;
+    moves(worker).told = others;
     for name in left.into_keys() {
         tell_replicas_of_move(worker, b"LEFT", name, &SlotSet::default());
     }
@@ -386,7 +316,7 @@ pub fn announce_slots_left(worker: &mut Worker, slots: &SlotSet) {
 /// Announces to the replicas the end of the outgoing slot migration `name` if this node keeps
 /// its slots after all.
 pub fn announce_export_cancelled(worker: &mut Worker, name: NodeId) {
-    let told = worker.node().cluster.as_ref().and_then(|it| it.moves.told.get(&name).cloned());
+    let told = moves(worker).told.get(&name).cloned();
     if let Some(slots) = told.filter(|slots| keeps(worker, slots)) {
         announce_slots_left(worker, &slots);
     }
@@ -406,14 +336,4 @@ fn tell_replicas_of_end(worker: &mut Worker, name: NodeId, is_success: bool) {
     let words = [&b"CLUSTER"[..], b"SYNCSLOTS", b"FINISH", b"STATE", state, b"NAME"];
     let words = words.into_iter().chain([&name.as_bytes()[..]]);
     replicate_keyless(worker, &OwnedArgs::new(words).args());
-}
-
-// --- Snapshots -------------------------------------------------------------------------------
-
-/// Adds the remaining keys of the incoming slot migration `arrival` to the running snapshot, if
-/// any, because they are about to be merged into the key space.
-fn end_capture(worker: &mut Worker, arrival: &mut SlotImporter) {
-    while let Some(captured) = snapshot::step(arrival.keyspace(), usize::MAX) {
-        bring(worker, captured);
-    }
 }
