@@ -4,6 +4,7 @@
 //! | Module | Contents |
 //! | --- | --- |
 //! | `machine` | the state machine of one cluster node |
+//! | `handover` | the steps of a slot migration's source, up to the grant |
 //! | `state` | a node's view of its cluster |
 //! | `message`, `wire` | the messages of the cluster bus, and their binary encoding |
 //! | `nodes_conf` | the nodes.conf file format |
@@ -16,6 +17,7 @@
 #![forbid(unsafe_code)]
 
 pub mod announce;
+pub mod handover;
 pub mod id;
 pub mod ip_or_name;
 pub mod machine;

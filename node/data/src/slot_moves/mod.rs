@@ -36,6 +36,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use export::Export;
+use ringfort_cluster::handover::{Halts, Signals};
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::slots::SlotSet;
 use ringfort_commands::migration::SlotExporter;
@@ -44,13 +45,6 @@ use ringfort_server::ConnectionId;
 pub use target::sync_slots;
 
 use crate::worker::Worker;
-
-/// Steps before which tests can halt a slot migration (DEBUG SLOTMIGRATION).
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Halts {
-    pub before_pause: bool,
-    pub before_grant: bool,
-}
 
 /// A slot migration sends values of at least this many bytes in parts.
 const HELD_BYTES_MIN: usize = 64 << 10;
@@ -69,6 +63,8 @@ pub struct SlotMoves {
     /// The steps before which DEBUG SLOTMIGRATION halts outgoing slot migrations. Used only on
     /// worker 0.
     pub halts: Halts,
+    /// Worker 0 only: see [`Signals::ended_copies`].
+    ended_copies: u64,
     leaving: Vec<OutgoingMigration>,
     /// Connections whose next write is delayed until an outgoing slot migration catches up.
     throttled: Vec<ConnectionId>,
@@ -84,6 +80,10 @@ pub struct SlotMoves {
 }
 
 impl SlotMoves {
+    fn signals(&self) -> Signals {
+        Signals { halts: self.halts, ended_copies: self.ended_copies }
+    }
+
     /// Returns the outgoing migration `name` unless it has ended on this worker. Its end undoes its
     /// effects, so nothing may be done for it afterwards.
     fn outgoing(&mut self, name: NodeId) -> Option<&mut OutgoingMigration> {

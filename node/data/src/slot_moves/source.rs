@@ -1,5 +1,4 @@
-//! The source of a slot migration: sends the slots' keys to the target, then pauses writes and
-//! sends the remaining changes.
+//! The source of a slot migration: performs the steps that [`Handover`] orders.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -10,17 +9,18 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 
 use futures_util::future::join;
+use ringfort_cluster::handover::{Handover, Signals, Step};
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::machine::MigrationStage;
 use ringfort_cluster::slots::SlotSet;
 use ringfort_commands::migration::{ExportStep, QueueMark, SlotExporter};
 use ringfort_engine::BackgroundWork;
+use ringfort_net::clock::monotonic_us;
 use ringfort_resp::Value;
 use ringfort_server::conditions::{until_or_deadline, wake_all};
 use ringfort_server::outgoing::{OutgoingError, Target, ask};
 use ringfort_server::pause::{self, PauseBy, PauseMode};
-use ringfort_server::tasks::join_all;
-use ringfort_server::tasks::{call_on, next_iteration, on_all_workers, sleep_ms, task_on_worker};
+use ringfort_server::tasks::{call_on, join_all, next_iteration, on_all_workers, task_on_worker};
 use ringfort_server::{Role, WorkerId};
 
 use super::export::ExportError;
@@ -42,15 +42,8 @@ const ENTRIES_PER_ITERATION: usize = 256;
 /// waits for the next one.
 const PARTS_IN_FLIGHT: usize = 16;
 
-/// The milliseconds that the target of a slot migration has to receive the remaining changes while
-/// writes are paused. It normally needs only a few.
-const HELD_MS: u64 = 5_000;
-
-/// The milliseconds between checks of whether a halted slot migration may continue.
-const HALT_MS: u64 = 10;
-
-/// How often an outgoing slot migration reports its progress, and is checked against the replicas'
-/// soft output buffer limit.
+/// How often an outgoing slot migration reports its progress, is checked against the replicas' soft
+/// output buffer limit, and sends a keepalive while it waits.
 const PERIOD_MS: u64 = 100;
 
 #[derive(Clone)]
@@ -102,6 +95,7 @@ pub async fn end_export(worker: &WorkerHandle, name: NodeId) {
         }
     })
     .await;
+    moves(&mut worker.borrow_mut()).ended_copies += 1;
     announce_export_cancelled(&mut worker.borrow_mut(), name);
 }
 
@@ -136,6 +130,35 @@ impl Destination {
         let (name, period) = (self.name, commit::period(&worker.borrow()));
         // The migration may have ended before this task started.
         self.export.check()?;
+        let mut handover = Handover::default();
+        loop {
+            let signals = moves(&mut worker.borrow_mut()).signals();
+            match handover.next_step(monotonic_us() / 1000, signals) {
+                Step::SendSnapshot => self.send_keys(worker, slots.clone()).await?,
+                Step::CatchUp => self.catch_up(worker).await?,
+                Step::RequestTurn => {
+                    let request = move |control: &mut Control| control.may_hold_writes(name);
+                    handover.handle_turn(call_on(worker, self.control, request).await);
+                }
+                Step::Wait(stage) => {
+                    self.wait(worker, signals).await?;
+                    self.tell(worker, stage, 0);
+                }
+                Step::PauseWrites { until_ms } => {
+                    on_all_workers(worker, move |worker| hold_writes(worker, name, until_ms)).await;
+                    writes_settled(worker).await;
+                }
+                Step::ConfirmCommit => {
+                    commit::confirm(worker, period).await.map_err(|_| ExportError::Uncommitted)?;
+                }
+                Step::SendReady => drop(self.ask(worker, &[b"READY", name.as_bytes()]).await?),
+                Step::Grant { until_ms } => return self.grant(worker, until_ms).await,
+            }
+        }
+    }
+
+    async fn send_keys(&self, worker: &WorkerHandle, slots: SlotSet) -> Result<(), ExportError> {
+        let name = self.name;
         let queues = self.establish(worker, &slots).await?;
         // The migration tracks changes through propagated commands, so the log must be active.
         begin_log(worker).await;
@@ -153,21 +176,11 @@ impl Destination {
         // This only updates the state that the target reports, so errors are ignored.
         let _ = self.ask(worker, &[b"SNAPSHOT-EOF", name.as_bytes()]).await;
         self.tell(worker, MigrationStage::Following, self.export.backlog_bytes());
-        self.catch_up(worker).await?;
-        let halts = || moves(&mut worker.borrow_mut()).halts;
-        while halts().before_pause || !self.may_hold_writes(worker).await {
-            self.halt(worker, MigrationStage::Following).await?;
-        }
-        let until_ms = ringfort_net::clock::monotonic_us() / 1000 + HELD_MS;
-        on_all_workers(worker, move |worker| hold_writes(worker, name, until_ms)).await;
-        writes_settled(worker).await;
-        self.catch_up(worker).await?;
-        // A primary that has been replaced would hand over outdated keys.
-        commit::confirm(worker, period).await.map_err(|_| ExportError::Uncommitted)?;
-        self.ask(worker, &[b"READY", name.as_bytes()]).await?;
-        while halts().before_grant {
-            self.halt(worker, MigrationStage::Holding).await?;
-        }
+        Ok(())
+    }
+
+    async fn grant(&self, worker: &WorkerHandle, until_ms: u64) -> Result<(), ExportError> {
+        let name = self.name;
         let held =
             on_all_workers(worker, move |worker| hold_writes_for_grant(worker, name, until_ms));
         if held.await.contains(&false) {
@@ -178,20 +191,17 @@ impl Destination {
         Ok(())
     }
 
-    async fn may_hold_writes(&self, worker: &WorkerHandle) -> bool {
-        let name = self.name;
-        call_on(worker, self.control, move |control| control.may_hold_writes(name)).await
-    }
-
-    /// Waits briefly because another slot migration goes first or a test has halted this one. Then
-    /// sends the target the queued changes and a keepalive, and reports `stage` to the control
-    /// thread.
-    async fn halt(&self, worker: &WorkerHandle, stage: MigrationStage) -> Result<(), ExportError> {
-        sleep_ms(worker, HALT_MS).await;
+    /// Waits until the signals differ from `seen`, a batch of changes is queued, or a keepalive is
+    /// due. Then sends the changes and a keepalive. The signals change only on this worker, and
+    /// another worker wakes it when the queued changes delay a writer.
+    async fn wait(&self, worker: &WorkerHandle, seen: Signals) -> Result<(), ExportError> {
+        let export = Arc::clone(&self.export);
+        let has_work = move |worker: &mut Worker| {
+            moves(worker).signals() != seen || export.backlog_bytes() > 0
+        };
+        until_or_deadline(worker, monotonic_us() + PERIOD_MS * 1000, has_work).await;
         self.catch_up(worker).await?;
-        self.ask(worker, &[b"RUN", self.name.as_bytes(), b"0", b""]).await?;
-        self.tell(worker, stage, 0);
-        Ok(())
+        self.ask(worker, &[b"RUN", self.name.as_bytes(), b"0", b""]).await.map(drop)
     }
 
     fn tell(&self, worker: &WorkerHandle, stage: MigrationStage, waiting_bytes: usize) {
@@ -369,9 +379,8 @@ fn hold_writes(worker: &mut Worker, name: NodeId, until_ms: u64) {
     }
 }
 
-/// Extends the write pause of slot migration `name` until the cluster confirms who owns the
-/// slots, because the target has all data and may own them from now on. Returns false if the
-/// migration has already ended, or the pause did at `until_ms`.
+/// Performs one worker's part of [`Step::Grant`]. Returns false if the migration has already ended,
+/// or the pause did at `until_ms`.
 fn hold_writes_for_grant(worker: &mut Worker, name: NodeId, until_ms: u64) -> bool {
     if worker.server().now().mono_ms() >= until_ms {
         return false;
