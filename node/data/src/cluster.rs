@@ -290,13 +290,13 @@ fn removes_from(worker: &Worker, map: &SlotMap) -> bool {
     removals.any(|slots| map.has_any(slots))
 }
 
-/// Handles a freeze of this worker for `still_ms` (a stopped process or a paused virtual
+/// Handles a freeze of this worker for `frozen_ms` (a stopped process or a paused virtual
 /// machine). A primary may have been replaced meanwhile, so after a long freeze writes are
 /// paused until the control thread sends a new map.
-pub fn distrust_map_after_freeze(worker: &mut Worker, still_ms: u64) {
+pub fn distrust_map_after_freeze(worker: &mut Worker, frozen_ms: u64) {
     let timeout_ms = worker.node().config.cluster.cluster_node_timeout_ms.max(1) as u64;
     let Some(cluster) = &mut worker.node_mut().cluster else { return };
-    if still_ms < missed_after_ms(timeout_ms) {
+    if frozen_ms < missed_after_ms(timeout_ms) {
         return;
     }
     cluster.is_in_doubt = true;

@@ -72,10 +72,10 @@ impl Export {
     /// Reports a change to every worker's queues, and enforces the hard limit unless it is 0.
     pub(super) fn record(&self, limit_bytes: usize, change: impl Fn(&mut SlotExporter)) {
         let mut backlog_bytes = 0;
-        for departure in &self.departures {
-            let mut departure = lock(departure);
-            change(&mut departure);
-            backlog_bytes += departure.backlog_bytes();
+        for exporter in &self.departures {
+            let mut exporter = lock(exporter);
+            change(&mut exporter);
+            backlog_bytes += exporter.backlog_bytes();
         }
         if limit_bytes > 0 && backlog_bytes > limit_bytes {
             self.fail_at_limit("hard", limit_bytes);
@@ -83,7 +83,7 @@ impl Export {
     }
 
     pub(super) fn backlog_bytes(&self) -> usize {
-        self.departures.iter().map(|departure| lock(departure).backlog_bytes()).sum()
+        self.departures.iter().map(|exporter| lock(exporter).backlog_bytes()).sum()
     }
 
     pub(super) fn note_answer(&self, now_ms: u64) {
@@ -98,7 +98,7 @@ impl Export {
     /// reason is kept.
     pub(super) fn fail(&self, reason: ExportError) {
         if self.failure.set(reason).is_ok() {
-            self.departures.iter().for_each(|departure| lock(departure).end());
+            self.departures.iter().for_each(|exporter| lock(exporter).end());
         }
     }
 

@@ -73,7 +73,7 @@ pub struct SlotMoves {
     imports: imports::Imports,
     /// Worker 0 only: the slots of the outgoing migrations whose end has not been announced to the
     /// replicas, by migration name.
-    told: BTreeMap<NodeId, SlotSet>,
+    announced: BTreeMap<NodeId, SlotSet>,
     /// Worker 0 of a replica only: the slots of the migrations to and from its primary that were
     /// announced and have not ended, by migration name.
     at_primary: BTreeMap<NodeId, SlotSet>,
@@ -126,21 +126,21 @@ pub fn moves(worker: &mut Worker) -> &mut SlotMoves {
 /// the commands are moved elsewhere and before their stripes are unlocked.
 #[inline]
 pub fn follow_propagated(worker: &mut Worker) {
-    tell_departures(worker, |departure, keyspace| departure.follow(keyspace, &keyspace.propagated));
+    record_change(worker, |exporter, keyspace| exporter.follow(keyspace, &keyspace.propagated));
 }
 
-fn tell_departures(worker: &Worker, tell: impl Fn(&mut SlotExporter, &Keyspace)) {
+fn record_change(worker: &Worker, change: impl Fn(&mut SlotExporter, &Keyspace)) {
     let leaving = worker.node().cluster.iter().flat_map(|cluster| &cluster.moves.leaving);
     for OutgoingMigration { export, .. } in leaving {
         let limit_bytes = worker.server().settings().output_replica.hard_bytes;
-        export.record(limit_bytes, |departure| tell(departure, worker.keyspace()));
+        export.record(limit_bytes, |exporter| change(exporter, worker.keyspace()));
     }
 }
 
 /// Tells the outgoing slot migrations that a script's writes to this key, which were already
 /// reported to them, have been rolled back.
 pub fn follow_undone(worker: &mut Worker, database: usize, key: &[u8]) {
-    tell_departures(worker, |departure, keyspace| departure.take_back(keyspace, database, key));
+    record_change(worker, |exporter, keyspace| exporter.take_back(keyspace, database, key));
 }
 
 #[inline]

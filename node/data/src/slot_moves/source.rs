@@ -142,7 +142,7 @@ impl Destination {
                 }
                 Step::Wait(stage) => {
                     self.wait(worker, signals).await?;
-                    self.tell(worker, stage, 0);
+                    self.report(worker, stage, 0);
                 }
                 Step::PauseWrites { until_ms } => {
                     on_all_workers(worker, move |worker| hold_writes(worker, name, until_ms)).await;
@@ -175,7 +175,7 @@ impl Destination {
         self.catch_up(worker).await?;
         // This only updates the state that the target reports, so errors are ignored.
         let _ = self.ask(worker, &[b"SNAPSHOT-EOF", name.as_bytes()]).await;
-        self.tell(worker, MigrationStage::Following, self.export.backlog_bytes());
+        self.report(worker, MigrationStage::Following, self.export.backlog_bytes());
         Ok(())
     }
 
@@ -204,7 +204,7 @@ impl Destination {
         self.ask(worker, &[b"RUN", self.name.as_bytes(), b"0", b""]).await.map(drop)
     }
 
-    fn tell(&self, worker: &WorkerHandle, stage: MigrationStage, waiting_bytes: usize) {
+    fn report(&self, worker: &WorkerHandle, stage: MigrationStage, waiting_bytes: usize) {
         let name = self.name;
         tell_control(&mut worker.borrow_mut(), move |control| {
             control.report_copy_progress(name, stage, waiting_bytes as u64);
@@ -276,10 +276,10 @@ impl Destination {
         behind: &Arc<AtomicUsize>,
     ) -> Result<(), ExportError> {
         type Answer<'a> = Pin<Box<dyn Future<Output = Result<Value, ExportError>> + 'a>>;
-        let mut away: VecDeque<Answer<'_>> = VecDeque::new();
+        let mut in_flight: VecDeque<Answer<'_>> = VecDeque::new();
         let name = self.name;
         let (mut mark, mut has_caught_up) = (None, false);
-        let (mut told_ms, mut parts_in_a_row) = (0, 0);
+        let (mut reported_ms, mut parts_in_a_row) = (0, 0);
         loop {
             let (next, is_close) = next_export_part(&mut worker.borrow_mut(), name, &mut mark)?;
             if is_close && !std::mem::replace(&mut has_caught_up, true) {
@@ -297,20 +297,22 @@ impl Destination {
                 let asked = poll_fn(|context| Poll::Ready(answer.as_mut().poll(context))).await;
                 match asked {
                     Poll::Ready(answered) => drop(answered?),
-                    Poll::Pending => away.push_back(answer),
+                    Poll::Pending => in_flight.push_back(answer),
                 }
             }
             let is_done = is_close && behind.load(Relaxed) == 0;
-            while away.len() >= PARTS_IN_FLIGHT || (is_idle || is_done) && !away.is_empty() {
-                away.pop_front().expect("a request is in flight").await?;
+            while in_flight.len() >= PARTS_IN_FLIGHT
+                || (is_idle || is_done) && !in_flight.is_empty()
+            {
+                in_flight.pop_front().expect("a request is in flight").await?;
             }
             if is_done {
                 return Ok(());
             }
             let now_ms = worker.borrow().server().now().mono_ms();
-            if now_ms >= told_ms + PERIOD_MS {
-                told_ms = now_ms;
-                self.tell(worker, MigrationStage::Copying, self.export.backlog_bytes());
+            if now_ms >= reported_ms + PERIOD_MS {
+                reported_ms = now_ms;
+                self.report(worker, MigrationStage::Copying, self.export.backlog_bytes());
             }
             // Clients can write many parts in one event loop iteration, so one is not enough.
             parts_in_a_row += 1;
@@ -339,24 +341,24 @@ fn next_export_part(
     name: NodeId,
     mark: &mut Option<QueueMark>,
 ) -> Result<(ExportStep, bool), ExportError> {
-    // Report this iteration's changes to the departure before reading from it.
+    // Report this iteration's changes to the exporter before reading from it.
     worker.publish_propagated();
     let outgoing = moves(worker).outgoing(name).ok_or(ExportError::Cancelled)?;
     let (export, holds_writes) = (Arc::clone(&outgoing.export), outgoing.holds_writes);
-    let mut departure = export.exporter(worker.server().id());
+    let mut exporter = export.exporter(worker.server().id());
     if mark.is_none() {
-        *mark = departure.mark();
+        *mark = exporter.mark();
     }
-    let was_behind = is_export_behind(worker, &departure);
+    let was_behind = is_export_behind(worker, &exporter);
     let locked = worker.guard();
-    let next = departure.next(locked.keyspace(), ENTRIES_PER_ITERATION);
-    let is_behind = is_export_behind(&locked, &departure);
+    let next = exporter.next(locked.keyspace(), ENTRIES_PER_ITERATION);
+    let is_behind = is_export_behind(&locked, &exporter);
     let is_close = next == ExportStep::Nothing
         || !holds_writes
-            && mark.as_ref().is_some_and(|mark| departure.has_passed(mark))
+            && mark.as_ref().is_some_and(|mark| exporter.has_passed(mark))
             && !is_behind;
-    // Before the guard, which reports writes to the departure.
-    drop(departure);
+    // Before the guard, which reports writes to the exporter.
+    drop(exporter);
     drop(locked);
     if was_behind && !is_behind {
         worker.post_all(retry_throttled);

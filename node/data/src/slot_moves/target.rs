@@ -43,8 +43,8 @@ const REPLICAS_MS: u64 = 500;
 pub async fn sync_slots(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let worker = &client.worker;
     if client.caller.is_primary {
-        let told = if args.is(2, "conf") { parse_task(args) } else { Some(parse_event(args)?) };
-        let Some(MigrationNotice { name, slots, arrives, leaves }) = told else {
+        let notice = if args.is(2, "conf") { parse_task(args) } else { Some(parse_event(args)?) };
+        let Some(MigrationNotice { name, slots, arrives, leaves }) = notice else {
             // Redis primaries send other configuration too, which a replica can ignore.
             return Ok(client.reply(|reply| reply.ok()));
         };
@@ -72,7 +72,7 @@ pub async fn sync_slots(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Err
         let owner = owner.filter(|owner| *owner < worker.borrow().server().workers());
         let commands = args.at(5).to_vec();
         make_room_for_import(&mut worker.borrow_mut())?;
-        let run = move |worker: &mut Worker| run_arriving(worker, name, &commands);
+        let run = move |worker: &mut Worker| import_batch(worker, name, &commands);
         write_importing_slots(worker, owner.ok_or(Error::SYNTAX)?, |_| false, run).await?;
     } else if args.is(2, "snapshot-eof") && args.len() == 4 {
         tell_control(&mut worker.borrow_mut(), move |it| {
@@ -117,8 +117,9 @@ fn parse_task(args: &Args<'_>) -> Option<MigrationNotice> {
         let numbers = slot(first)?.number()..=slot(last)?.number();
         numbers.filter_map(Slot::new).for_each(|slot| slots.insert(slot));
     }
-    let goes_on = !["completed", "failed", "canceled"].contains(&state);
-    let (arrives, leaves) = (goes_on && operation == "import", goes_on && operation == "migrate");
+    let is_running = !["completed", "failed", "canceled"].contains(&state);
+    let (arrives, leaves) =
+        (is_running && operation == "import", is_running && operation == "migrate");
     Some(MigrationNotice { name: NodeId::parse(name.as_bytes())?, slots, arrives, leaves })
 }
 
@@ -157,15 +158,15 @@ async fn begin(
     slots: SlotSet,
 ) -> Result<(), Error> {
     let control = worker.borrow().node().cluster.as_ref().ok_or(Error::NO_CLUSTER)?.control;
-    let told = slots.clone();
-    call_on(worker, control, move |control| control.receive_slots(name, source, told)).await?;
+    let copy = slots.clone();
+    call_on(worker, control, move |control| control.receive_slots(name, source, copy)).await?;
     // Wait until the keys of an earlier attempt are deleted. Replicas could not distinguish them
     // from the new keys.
     let wanted = slots.clone();
-    let is_tidy = move |worker: &mut Worker| !moves(worker).imports.has_any_of(&wanted);
+    let is_clear = move |worker: &mut Worker| !moves(worker).imports.has_any_of(&wanted);
     let workers = worker.borrow().server().workers();
     for to in 0..workers {
-        until_on(worker, to, is_tidy.clone()).await;
+        until_on(worker, to, is_clear.clone()).await;
     }
     drop_keys(worker, &slots).await;
     tell_replicas_of_move(&mut worker.borrow_mut(), b"ESTABLISH", name, &slots);
@@ -248,7 +249,7 @@ fn make_room_for_import(worker: &mut Worker) -> Result<(), Error> {
     room.map_err(|_| Error::new("ERR Ran out of memory (OOM) during slot import"))
 }
 
-fn run_arriving(worker: &mut Worker, name: NodeId, commands: &[u8]) -> Result<(), Error> {
+fn import_batch(worker: &mut Worker, name: NodeId, commands: &[u8]) -> Result<(), Error> {
     let now = worker.server().now();
     let (importer, is_due) = moves(worker).imports.accept(name, now.mono_ms()).ok_or(NO_MOVE)?;
     let result = importer.run(commands, now.wall_ms);
@@ -298,16 +299,16 @@ pub fn forget_moves_at_primary(worker: &mut Worker) {
 /// remembers to announce its end.
 pub fn tell_replicas_of_leave(worker: &mut Worker, name: NodeId, slots: SlotSet) {
     tell_replicas_of_move(worker, b"LEAVE", name, &slots);
-    moves(worker).told.insert(name, slots);
+    moves(worker).announced.insert(name, slots);
 }
 
 /// Announces to the replicas the end of the outgoing slot migrations whose slots are all in
 /// `slots`. Call this once their keys are deleted.
 pub fn announce_slots_left(worker: &mut Worker, slots: &SlotSet) {
-    let told = std::mem::take(&mut moves(worker).told).into_iter();
+    let announced = std::mem::take(&mut moves(worker).announced).into_iter();
     let (left, others): (BTreeMap<_, _>, _) =
-        told.partition(|(_, told)| told.without(slots).is_empty());
-    moves(worker).told = others;
+        announced.partition(|(_, moved)| moved.without(slots).is_empty());
+    moves(worker).announced = others;
     for name in left.into_keys() {
         tell_replicas_of_move(worker, b"LEFT", name, &SlotSet::default());
     }
@@ -316,8 +317,8 @@ pub fn announce_slots_left(worker: &mut Worker, slots: &SlotSet) {
 /// Announces to the replicas the end of the outgoing slot migration `name` if this node keeps
 /// its slots after all.
 pub fn announce_export_cancelled(worker: &mut Worker, name: NodeId) {
-    let told = moves(worker).told.get(&name).cloned();
-    if let Some(slots) = told.filter(|slots| keeps(worker, slots)) {
+    let announced = moves(worker).announced.get(&name).cloned();
+    if let Some(slots) = announced.filter(|slots| keeps(worker, slots)) {
         announce_slots_left(worker, &slots);
     }
 }
