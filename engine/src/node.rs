@@ -50,18 +50,12 @@ pub trait Node: Sized + 'static {
     /// Acts on an event, after the engine has.
     fn handle(worker: &mut Worker<Self>, event: ServiceEvent<Worker<Self>>);
 
-    /// See [`Service::may_keep_output`](ringfort_server::Service::may_keep_output).
-    fn may_keep_output(
-        worker: &mut Worker<Self>,
-        connection: &Connection<Self>,
-        acknowledges_writes: bool,
-    ) -> bool;
-
     /// See [`Service::keep_output`](ringfort_server::Service::keep_output).
     fn keep_output(
         worker: &mut Worker<Self>,
         connection: &mut Connection<Self>,
         output: Vec<u8>,
+        acknowledges_writes: bool,
     ) -> Option<Vec<u8>>;
 
     /// Returns whether the node has work for another iteration, so that the worker must not sleep.

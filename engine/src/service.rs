@@ -109,13 +109,13 @@ impl<N: Node> Service for Worker<N> {
     }
 
     #[inline]
-    fn may_keep_output(&mut self, connection: &Connection<N>, writes: bool) -> bool {
-        N::may_keep_output(self, connection, writes)
-    }
-
-    #[inline]
-    fn keep_output(&mut self, connection: &mut Connection<N>, output: Vec<u8>) -> Option<Vec<u8>> {
-        N::keep_output(self, connection, output)
+    fn keep_output(
+        &mut self,
+        connection: &mut Connection<N>,
+        output: Vec<u8>,
+        writes: bool,
+    ) -> Option<Vec<u8>> {
+        N::keep_output(self, connection, output, writes)
     }
 
     fn has_work(&self) -> bool {

@@ -9,6 +9,7 @@
 
 pub mod append_only;
 pub mod apply;
+pub mod barrier;
 pub mod bulk;
 pub mod failover;
 pub mod handshake;

@@ -3,6 +3,7 @@
 
 use ringfort_server::lock;
 
+use crate::barrier::fail_uncommitted;
 use crate::cluster::report_drained_slots;
 use crate::persistence::append_only::maintenance::watch_append_only;
 use crate::persistence::append_only::rewrite::rewrite_if_due;
@@ -25,7 +26,7 @@ use crate::worker::Worker;
 
 pub fn run_periodic_work(worker: &mut Worker) {
     watch_replicas(worker);
-    gate::fail_overdue(worker);
+    fail_uncommitted(worker, worker.server().now().mono_ms(), gate::Failure::TimedOut);
     let has_waiting_replicas = !lock(&worker.node().shared.replication.waiting).is_empty();
     drop_stalled_replicas(worker, has_waiting_replicas);
     run_pace_cron(worker);

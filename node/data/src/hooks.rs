@@ -208,11 +208,6 @@ impl Dependents for DataNode {
         start_sync_if_due(worker);
     }
 
-    fn on_aof_synced(worker: &mut Worker) {
-        wake_ack_waiters(worker);
-        link::acknowledge_sync(worker);
-    }
-
     fn on_aof_disabled(worker: &mut Worker) {
         wake_ack_waiters(worker);
     }

@@ -5,6 +5,7 @@
 //! [`worker::DataNode`]. The engine calls them through [`worker`], [`hooks`] and [`peers`].
 
 pub mod aof;
+mod barrier;
 mod cluster;
 mod commands;
 mod cron;

@@ -10,7 +10,6 @@ use ringfort_resp::args::Args;
 use ringfort_server::input::{self, INPUT_PAUSE_BYTES};
 use ringfort_server::{CommandSource, ConnectionId, Flow, Wait, lookup_error};
 
-use crate::persistence::append_only::replies::store_log;
 use crate::replication::buffer_limits::snapshot_bytes_for;
 use crate::replication::link::incoming::is_ahead;
 use crate::replication::link::parallel::{PLAN_BYTES_MIN, plan_ahead, start_plan};
@@ -99,7 +98,8 @@ impl PeerHooks<DataNode> for Peers {
     fn flush_peer(worker: &mut Worker, connection: &mut Connection) -> bool {
         if connection.kind().link().is_some() {
             let stays = settle_link(worker, connection);
-            store_log(worker);
+            let node = worker.node_mut();
+            node.persistence.aof.store(&node.shared.history.log);
             if stays {
                 take_link_output(connection);
             }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use ringfort_commands::table::NodeCommand;
 use ringfort_config::Config;
 use ringfort_core::clients::pubsub::SubscriptionKind;
+use ringfort_replication::barrier::OutputBarrier;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_server::ServiceEvent;
@@ -14,19 +15,18 @@ use ringfort_server::facts::Version;
 use ringfort_server::http::{Description, Observer};
 use ringfort_server::tasks::Tasks;
 
+use crate::barrier::{self, HeldOutput};
 use crate::cluster::{WorkerCluster, distrust_map_after_freeze, publish_on_bus};
 use crate::commands;
 use crate::cron::run_periodic_work;
 use crate::peers::Peers;
 use crate::persistence::WorkerPersistence;
-use crate::persistence::append_only::replies::{keep_replies, serve_append_only};
 use crate::persistence::snapshot::{produce_chunk, publish_handed_over_bytes};
 use crate::replication::WorkerReplication;
 use crate::replication::link::errors::note_primary_error;
 use crate::replication::link::forget_link;
 use crate::replication::publish::{append_held, replicate_keyless};
 use crate::replication::serve::{forget_replica, has_log_to_send, list_readers};
-use crate::replication::synchronous::gate;
 use crate::shared::Shared;
 use crate::shutdown::signalled;
 use crate::usage::{WorkerUsage, count_usage};
@@ -46,6 +46,7 @@ pub struct DataNode {
     pub config: Arc<Version<Config>>,
     pub replication: WorkerReplication,
     pub persistence: WorkerPersistence,
+    pub barrier: OutputBarrier<HeldOutput>,
     /// The database currently selected in the primary's stream. Used only on worker 0.
     pub stream_database: usize,
     /// `None` if cluster mode is off.
@@ -99,8 +100,7 @@ impl ringfort_engine::Node for DataNode {
             }
             ServiceEvent::BeforeFlush => {
                 list_readers(worker);
-                gate::release_committed(worker);
-                serve_append_only(worker);
+                barrier::advance(worker);
             }
             ServiceEvent::AfterFlush if worker.node().persistence.snapshot().has_work() => {
                 // Submit the replies now, so that they do not wait for the next snapshot chunk.
@@ -122,43 +122,34 @@ impl ringfort_engine::Node for DataNode {
     }
 
     #[inline]
-    fn may_keep_output(
-        worker: &mut Worker,
-        connection: &Connection,
-        acknowledges_writes: bool,
-    ) -> bool {
-        gate::may_keep(worker, connection, acknowledges_writes) || acknowledges_writes
-    }
-
-    #[inline]
     fn keep_output(
         worker: &mut Worker,
         connection: &mut Connection,
         output: Vec<u8>,
+        acknowledges_writes: bool,
     ) -> Option<Vec<u8>> {
-        let output = gate::keep(worker, connection, output)?;
-        keep_replies(worker, connection, output)
+        barrier::keep_output(worker, connection, output, acknowledges_writes)
     }
 
     #[inline]
     fn has_work(worker: &Worker) -> bool {
-        let DataNode { shared, persistence, .. } = worker.node();
-        persistence.snapshot().has_work()
+        worker.node().persistence.snapshot().has_work()
             || has_log_to_send(worker)
-            || gate::has_work(worker)
-            || persistence.held_replies().has_news(&shared.persistence.append_only)
+            || barrier::has_committed(worker.node())
+            || barrier::has_aof_news(worker.node())
     }
 
     fn sleep(worker: &mut Worker, until_us: u64, tasks: &Tasks) -> io::Result<()> {
-        let is_committed = gate::wakes(worker);
         let (node, server, _) = worker.parts();
         let (shared, replication) = (&node.shared, &node.replication);
         let (reads, seen) = (!replication.readers.is_empty(), replication.log_end_seen);
-        let (kept, id) = (node.persistence.held_replies(), server.id());
+        let (awaited, aof, id) = (node.barrier.awaited(), &node.persistence.aof, server.id());
         let is_woken = || {
             reads && shared.history.log.end() != seen
-                || is_committed(&shared.synchronous)
-                || kept.has_news_or_waits(&shared.persistence.append_only, id)
+                || awaited
+                    .committed
+                    .is_some_and(|it| shared.synchronous.commit.await_offset(id, it))
+                || aof.has_news_or_waits(&shared.persistence.append_only, awaited.written, id)
         };
         server.sleep(until_us, tasks, is_woken)
     }

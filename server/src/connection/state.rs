@@ -614,9 +614,9 @@ impl<R: PeerHandler> Connection<R> {
         self.insertions = Insertions::default();
     }
 
-    /// Takes the long strings that the output leaves out, after [`Connection::begin_send`].
+    /// Takes the long strings that the output leaves out, when its send begins.
     #[inline]
-    pub(crate) fn take_sent_insertions(&mut self) -> Option<Insertions> {
+    pub fn take_sent_insertions(&mut self) -> Option<Insertions> {
         (!self.insertions.is_empty()).then(|| std::mem::take(&mut self.insertions))
     }
 

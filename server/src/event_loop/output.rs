@@ -85,22 +85,11 @@ fn flush_connection<R: Role>(role: &mut R, index: ConnectionId) {
 
 #[inline]
 fn begin_send<R: Role>(role: &mut R, connection: &mut Connection<R>) {
-    let (mut output, acknowledges_writes) = connection.begin_send();
-    let may_keep = role.may_keep_output(connection, acknowledges_writes);
+    let (output, acknowledges_writes) = connection.begin_send();
+    let Some(output) = role.keep_output(connection, output, acknowledges_writes) else { return };
     match connection.take_sent_insertions() {
-        // The role can hold back only a plain buffer.
-        Some(insertions) if may_keep => insertions.copy_into(&mut output),
-        Some(insertions) => {
-            return role.server_mut().submit_spliced(connection.slot(), output, insertions);
-        }
-        None => {}
-    }
-    let output = match may_keep {
-        true => role.keep_output(connection, output),
-        false => Some(output),
-    };
-    if let Some(output) = output {
-        role.server_mut().submit(connection.slot(), output);
+        Some(insertions) => role.server_mut().submit_spliced(connection.slot(), output, insertions),
+        None => role.server_mut().submit(connection.slot(), output),
     }
 }
 

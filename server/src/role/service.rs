@@ -183,23 +183,15 @@ pub trait Service: PeerHandler {
     #[inline]
     fn handle(&mut self, _event: ServiceEvent<Self>) {}
 
-    /// Returns whether the send that is beginning must pass through
-    /// [`Service::keep_output`]. `acknowledges_writes` says whether it may have a reply to a write.
-    #[inline]
-    fn may_keep_output(
-        &mut self,
-        _connection: &Connection<Self>,
-        _acknowledges_writes: bool,
-    ) -> bool {
-        false
-    }
-
     /// Lets the role delay output. Returns the output to send now, or `None` if the role keeps it
-    /// and later calls [`Server::send_kept`].
+    /// and later calls [`Server::send_kept`]. To keep or change it, the role must first complete
+    /// it with [`Connection::take_sent_insertions`].
+    #[inline]
     fn keep_output(
         &mut self,
         _connection: &mut Connection<Self>,
         output: Vec<u8>,
+        _acknowledges_writes: bool,
     ) -> Option<Vec<u8>> {
         Some(output)
     }

@@ -11,7 +11,7 @@ use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
 use ringfort_server::{Unblock, lock};
 
-use crate::persistence::append_only::replies::await_sync;
+use crate::persistence::append_only::progress::await_sync;
 use crate::persistence::append_only::rewrite::start_rewrite;
 use crate::persistence::snapshot;
 use crate::persistence::snapshot::save::start_save;

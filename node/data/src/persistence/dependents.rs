@@ -57,9 +57,6 @@ pub trait Dependents {
     /// Called on worker 0 when the next snapshot may start.
     fn on_snapshot_released(worker: &mut Worker);
 
-    /// Called when more of the AOF is on disk.
-    fn on_aof_synced(worker: &mut Worker);
-
     fn on_aof_disabled(worker: &mut Worker);
 
     /// Called when another worker has inserted `bytes` of load `number`, which is not of a file.

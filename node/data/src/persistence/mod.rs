@@ -29,7 +29,7 @@ pub mod stored;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
-use append_only::{AppendOnly, HeldReplies};
+use append_only::{AofProgress, AppendOnly};
 pub use dependents::{CommandReplay, Dependents, ReplayError, ReplicaAddress};
 pub use error::PersistenceError;
 use load::{LoadTarget, Loader};
@@ -69,8 +69,7 @@ impl Persistence {
 #[derive(Default)]
 pub struct WorkerPersistence {
     snapshot: WorkerSnapshot,
-    /// This worker's replies that are held back until the AOF has stored their writes.
-    kept: HeldReplies,
+    pub aof: AofProgress,
     /// This worker's part of the databases that a load is filling. `None` if there is no load.
     load: Option<LoadTarget>,
     file_loader: Option<Loader>,
@@ -82,10 +81,5 @@ impl WorkerPersistence {
     #[inline]
     pub fn snapshot(&self) -> &WorkerSnapshot {
         &self.snapshot
-    }
-
-    #[inline]
-    pub fn held_replies(&self) -> &HeldReplies {
-        &self.kept
     }
 }

@@ -42,7 +42,7 @@ pub fn produced(worker: &Worker) -> Produced {
 }
 
 fn pressure(worker: &Worker) -> Pressure {
-    if worker.node().persistence.held_replies().delays_writes() {
+    if worker.node().persistence.aof.delays_writes() {
         return Pressure::Full;
     }
     let replication = &worker.node().shared.replication;

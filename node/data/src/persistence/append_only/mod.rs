@@ -8,7 +8,7 @@
 //! | `output` | copies the log to the open file |
 //! | `appender` | the threads and system calls that write and sync |
 //! | `group_commit` | group commit: one sync for many replies |
-//! | `replies` | holds back a worker's replies until their writes are stored |
+//! | `progress` | a worker's view of how much is stored and synced |
 //! | `rewrite` | BGREWRITEAOF and the initial base |
 //! | `maintenance` | configuration changes, periodic work and shutdown |
 //! | `load` | startup and DEBUG LOADAOF |
@@ -23,7 +23,7 @@ pub mod group_commit;
 pub mod load;
 pub mod maintenance;
 pub mod output;
-pub mod replies;
+pub mod progress;
 pub mod rewrite;
 
 use std::collections::HashSet;
@@ -39,7 +39,7 @@ pub use maintenance::{
     end, is_awaiting_base, reconfigure, store_local_writes, sync, wait_for_base,
 };
 use output::IncrementWriter;
-pub use replies::HeldReplies;
+pub use progress::AofProgress;
 pub use rewrite::begin_with;
 use ringfort_engine::{Restrictions, restriction};
 use ringfort_replication::append_only::rewrites::{RewriteReport, Rewrites};

@@ -47,7 +47,7 @@ use ringfort_server::tasks::on_worker;
 use ringfort_server::{ConnectionId, ConnectionKind, Role, Wait};
 pub use stream::validate_stored;
 
-use crate::persistence::append_only::replies::await_sync;
+use crate::persistence::append_only::progress::await_sync;
 use crate::replication::publish::log_grew;
 use crate::shared::Shared;
 use crate::worker::{Connection, Worker, WorkerHandle};

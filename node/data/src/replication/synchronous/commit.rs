@@ -37,7 +37,7 @@ impl Commit {
     }
 
     #[inline]
-    pub(super) fn offset(&self) -> u64 {
+    pub fn offset(&self) -> u64 {
         self.offset.load(SeqCst)
     }
 
@@ -56,7 +56,7 @@ impl Commit {
     }
 
     /// Has `worker` woken when `offset` is committed. Returns whether it already is.
-    pub(super) fn await_offset(&self, worker: usize, offset: u64) -> bool {
+    pub fn await_offset(&self, worker: usize, offset: u64) -> bool {
         self.awaited[worker].store(offset, SeqCst);
         self.offset() >= offset
     }

@@ -1,9 +1,8 @@
-//! Holds back one worker's replies until the writes that they reveal are committed.
+//! Decides which commit offset a connection's output waits for in the [`barrier`].
 //!
 //! Commands run at once. The gate notes what each connection has read, and decides when its output
 //! is about to be sent: a write waits for the end of the log, and a read for the last write to its
-//! slots. A held send counts as in flight, so later replies queue behind it, within the usual limits
-//! on output.
+//! slots.
 //!
 //! If the wait times out or the node is deposed, the outcome is unknown. Every reply from the first
 //! one that depends on the data is replaced with an error. The connection is then closed, because
@@ -14,11 +13,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_commands::table::{Command, Flags, Handler, SessionCommand, Spec};
 use ringfort_engine::{Prepared, restriction};
 use ringfort_net::Token;
+use ringfort_replication::barrier::Until;
 use ringfort_resp::ReplyFrame;
 use ringfort_resp::slot::{Slot, slot_of};
-use ringfort_server::{ConnectionId, Role, Unblock, Wait};
+use ringfort_server::{ConnectionId, Unblock, Wait};
 
-use crate::persistence::append_only::replies::send_when_stored;
+use crate::barrier;
 use crate::replication::ack::request_acks;
 use crate::worker::{Connection, Worker};
 
@@ -31,11 +31,6 @@ pub struct Gate {
     is_open: bool,
     /// The marks of the connections, by index. Empty if the gate has never been open.
     marks: Vec<Mark>,
-    /// The decision of [`may_keep`], for [`keep`].
-    verdict: Option<Verdict>,
-    held: Vec<Held>,
-    /// The lowest offset in `held`.
-    lowest: u64,
     /// The log's end after this worker's last append, and whether that was in this iteration.
     written_to: u64,
     has_appended: bool,
@@ -62,23 +57,15 @@ enum Scope {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Failure {
+pub enum Failure {
     TimedOut,
     Deposed,
 }
 
-enum Verdict {
-    Hold { offset: u64, start: usize, writes: bool },
+#[derive(Clone, Copy)]
+pub enum Verdict {
+    Hold { offset: u64, until: Until, start: usize },
     Fail { start: usize, reason: Failure },
-}
-
-struct Held {
-    token: Token,
-    bytes: Vec<u8>,
-    start: usize,
-    offset: u64,
-    writes: bool,
-    deadline_ms: u64,
 }
 
 impl Mark {
@@ -98,10 +85,15 @@ impl Gate {
         self.is_open
     }
 
-    /// Returns the lowest offset that a held reply waits for.
     #[inline]
-    fn awaited(&self) -> Option<u64> {
-        (!self.held.is_empty()).then_some(self.lowest)
+    pub fn has_marks(&self) -> bool {
+        !self.marks.is_empty()
+    }
+
+    /// `written_to` is the log's end after this worker's last append.
+    #[inline]
+    pub fn begin_flush(&mut self, written_to: u64) {
+        self.has_appended = std::mem::replace(&mut self.written_to, written_to) != written_to;
     }
 
     /// Widens a connection's mark to `scope`. `start` is the current length of its output.
@@ -196,18 +188,9 @@ pub fn has_undecided_replies(worker: &Worker, connection: &Connection) -> bool {
     mark.is_some_and(|it| it.token == connection.token().0 && it.scope != Scope::Nothing)
 }
 
-/// Decides about the send that is beginning. Returns whether [`keep`] must get it.
-#[inline]
-pub fn may_keep(worker: &mut Worker, connection: &Connection, writes: bool) -> bool {
-    if gate(worker).marks.is_empty() {
-        return false;
-    }
-    gate(worker).verdict = decide(worker, connection, writes);
-    gate(worker).verdict.is_some()
-}
-
+/// Decides about the send that is beginning. Returns `None` if it needs no commit.
 #[inline(never)]
-fn decide(worker: &mut Worker, connection: &Connection, writes: bool) -> Option<Verdict> {
+pub fn decide(worker: &mut Worker, connection: &Connection, writes: bool) -> Option<Verdict> {
     let (at, token) = (connection.index().number(), connection.token());
     let mark = gate(worker).marks.get_mut(at).filter(|mark| mark.token == token.0)?;
     let (scope, start) = (mark.scope, std::mem::take(&mut mark.start));
@@ -226,7 +209,15 @@ fn decide(worker: &mut Worker, connection: &Connection, writes: bool) -> Option<
         _ if writes => offset_for_write(worker),
         _ => offset_for_read(worker, at, scope),
     };
-    (offset > commit_offset(worker)).then_some(Verdict::Hold { offset, start, writes })
+    (offset > commit_offset(worker)).then(|| {
+        let timeout_ms = worker.node().config.replication.min_sync_replicas_timeout_ms;
+        let deadline_ms = worker.server().now().mono_ms() + u64::from(timeout_ms);
+        let until = match writes {
+            true => Until::WrittenAndCommitted { deadline_ms },
+            false => Until::Committed { deadline_ms },
+        };
+        Verdict::Hold { offset, until, start }
+    })
 }
 
 /// A write that has changed nothing, such as a failed SET NX, must not succeed on a primary that has
@@ -255,42 +246,10 @@ fn offset_for_read(worker: &Worker, at: usize, scope: Scope) -> u64 {
     offset.unwrap_or(end)
 }
 
-/// Carries out the decision of [`may_keep`]. Returns the bytes that the gate does not hold.
-#[inline]
-pub fn keep(worker: &mut Worker, connection: &mut Connection, bytes: Vec<u8>) -> Option<Vec<u8>> {
-    if gate(worker).verdict.is_none() {
-        Some(bytes)
-    } else {
-        apply_verdict(worker, connection, bytes)
-    }
-}
-
-#[inline(never)]
-fn apply_verdict(
-    worker: &mut Worker,
-    connection: &mut Connection,
-    bytes: Vec<u8>,
-) -> Option<Vec<u8>> {
-    match gate(worker).verdict.take() {
-        None => Some(bytes),
-        Some(Verdict::Fail { start, reason }) => {
-            Some(fail(worker, connection, bytes, start, reason))
-        }
-        Some(Verdict::Hold { offset, start, writes }) => {
-            let timeout_ms = worker.node().config.replication.min_sync_replicas_timeout_ms;
-            let deadline_ms = worker.server().now().mono_ms() + u64::from(timeout_ms);
-            let (gate, token) = (gate(worker), connection.token());
-            gate.lowest = gate.awaited().map_or(offset, |lowest| lowest.min(offset));
-            gate.held.push(Held { token, bytes, start, offset, writes, deadline_ms });
-            None
-        }
-    }
-}
-
 /// Replaces the replies in `bytes` from `start` on with errors, as well as all later ones, and has
 /// the connection closed. A subscriber gets nothing, because it would take an error for a reply.
 #[cold]
-fn fail(
+pub fn fail(
     worker: &mut Worker,
     connection: &mut Connection,
     mut bytes: Vec<u8>,
@@ -322,69 +281,6 @@ fn fail(
     bytes
 }
 
-/// Sends the replies that have been committed. Runs in each iteration, before the flush.
-#[inline]
-pub fn release_committed(worker: &mut Worker) {
-    if !gate(worker).is_open {
-        return;
-    }
-    let written_to = worker.node().replication.log_written_to;
-    let gate = gate(worker);
-    gate.has_appended = std::mem::replace(&mut gate.written_to, written_to) != written_to;
-    if has_work(worker) {
-        release_up_to(worker, commit_offset(worker));
-    }
-}
-
-#[inline(never)]
-fn release_up_to(worker: &mut Worker, offset: u64) {
-    let mut held = std::mem::take(&mut gate(worker).held);
-    for reply in held.extract_if(.., |reply| reply.offset <= offset) {
-        match reply.writes {
-            true => send_when_stored(worker, reply.token, reply.offset, reply.bytes),
-            false => worker.server_mut().send_kept(reply.token, reply.bytes),
-        }
-    }
-    let gate = gate(worker);
-    gate.lowest = held.iter().map(|reply| reply.offset).min().unwrap_or(0);
-    gate.held = held;
-}
-
-#[inline]
-pub fn has_work(worker: &Worker) -> bool {
-    worker.node().replication.gate.awaited().is_some_and(|it| it <= commit_offset(worker))
-}
-
-/// Returns a closure like [`has_work`], for a worker that has announced that it will sleep. It also
-/// has the worker woken by a later commit.
-pub fn wakes(worker: &Worker) -> impl Fn(&super::Synchronous) -> bool + use<> {
-    let (awaited, id) = (worker.node().replication.gate.awaited(), worker.server().id());
-    move |shared| awaited.is_some_and(|offset| shared.commit.await_offset(id, offset))
-}
-
-/// Fails the replies that have waited too long. Runs periodically.
-pub fn fail_overdue(worker: &mut Worker) {
-    let now_ms = worker.server().now().mono_ms();
-    if gate(worker).held.first().is_some_and(|first| first.deadline_ms <= now_ms) {
-        fail_held(worker, now_ms, Failure::TimedOut);
-    }
-}
-
-fn fail_held(worker: &mut Worker, deadline_ms: u64, reason: Failure) {
-    release_up_to(worker, commit_offset(worker));
-    let due = gate(worker).held.extract_if(.., |reply| reply.deadline_ms <= deadline_ms);
-    for Held { token, bytes, start, .. } in due.collect::<Vec<_>>() {
-        let Some(index) = worker.server().index_of(token) else { continue };
-        let Some(mut connection) = worker.server_mut().take_connection(index) else { continue };
-        let bytes = fail(worker, &mut connection, bytes, start, reason);
-        worker.server_mut().put_connection(index, connection);
-        match bytes.is_empty() {
-            true => worker.close_connection(index),
-            false => worker.server_mut().send_kept(token, bytes),
-        }
-    }
-}
-
 /// Starts to hold back this worker's replies.
 pub(super) fn open(worker: &mut Worker) {
     let (node, server, _) = worker.parts();
@@ -405,7 +301,7 @@ fn last_command_uses_data(connection: &Connection) -> bool {
 /// Stops holding back replies, and fails those that are not committed. `is_clean` says whether all
 /// writes in the log are committed.
 pub(super) fn close(worker: &mut Worker, is_clean: bool) {
-    fail_held(worker, u64::MAX, Failure::Deposed);
+    barrier::fail_uncommitted(worker, u64::MAX, Failure::Deposed);
     let is_solitary = commit_offset(worker) == u64::MAX;
     let (node, server, _) = worker.parts();
     let gate = &mut node.replication.gate;

@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | `driver` | passing inputs to the machine, and performing its actions |
 //! | `commit` | acknowledgements, and the commit offset |
-//! | `gate` | one worker's held replies |
+//! | `gate` | the commit offset that a connection's output waits for |
 //! | `service` | pausing or refusing commands without a quorum |
 //! | `seal` | marking the stored data as complete at shutdown |
 //! | `members` | requests between members |
@@ -40,7 +40,7 @@ pub struct Synchronous {
     /// Inputs that may cause actions go through [`driver::step`].
     machine: Mutex<Machine>,
     file: Arc<QuorumFile>,
-    commit: Commit,
+    pub commit: Commit,
     announced: Mutex<Announced>,
     /// Whether the machine has a shard, for readers that must not lock.
     is_member: AtomicBool,
