@@ -108,7 +108,7 @@ pub trait ReplicationHooks<N: Node> {
     fn holds_snapshot_data(worker: &Worker<N>) -> bool;
 
     /// Called before a command is routed. Makes the connection wait if the command writes while a
-    /// replica is too far behind.
+    /// replica, the AOF or a slot export is too far behind.
     fn before_command(
         worker: &mut Worker<N>,
         index: ConnectionId,
@@ -154,15 +154,6 @@ pub trait ClusterHooks<N: Node> {
 
     /// Returns whether slots are being copied to another node.
     fn is_exporting(worker: &Worker<N>) -> bool;
-
-    /// Makes the connection wait if an export cannot keep up with commands like this one. Returns
-    /// `None` if it may proceed.
-    fn throttle(
-        worker: &mut Worker<N>,
-        index: ConnectionId,
-        connection: &Connection<N>,
-        command: &Command,
-    ) -> Option<Flow>;
 
     /// Called before the worker's pending propagated commands are taken, with their stripes locked.
     fn on_propagated(worker: &mut Worker<N>);

@@ -8,7 +8,7 @@ use ringfort_server::session::ReplyMode;
 use ringfort_server::{ConnectionId, Flow, Role};
 
 use crate::locks::{Locked, end_command};
-use crate::node::{ClusterHooks, Node, ReplicationHooks};
+use crate::node::{Node, ReplicationHooks};
 use crate::point_read::Attempt;
 use crate::prepare::Prepared;
 use crate::worker::{Connection, Worker};
@@ -24,11 +24,6 @@ impl<N: Node> Worker<N> {
         prepared: &Prepared,
     ) -> Flow {
         let spec = command.spec;
-        if N::Cluster::is_exporting(self)
-            && let Some(flow) = N::Cluster::throttle(self, index, connection, command)
-        {
-            return flow;
-        }
         if self.pubsub().are_events_backlogged()
             && let Some(flow) = self.delay_event_source(index, connection, command)
         {

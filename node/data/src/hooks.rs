@@ -26,12 +26,11 @@ use crate::replication::payload::{add_payload, fail_payload};
 use crate::replication::publish::log_grew;
 use crate::replication::requests::{psync, replconf};
 use crate::replication::synchronous::{commit, gate};
-use crate::replication::throttle::delay_write;
 use crate::replication::{WorkerReplication, link};
 use crate::restrictions::{check_restrictions, check_restrictions_of_script, check_role};
 use crate::slot_moves::target::arriving_keyspaces;
-use crate::slot_moves::throttle::throttle_for_export;
 use crate::slot_moves::{follow_propagated, follow_undone, gives_slots};
+use crate::throttle::delay_write;
 use crate::usage::count_propagated;
 use crate::worker::{Connection, DataNode, Worker, WorkerHandle};
 
@@ -93,11 +92,15 @@ impl ReplicationHooks<DataNode> for WorkerReplication {
         command: &Command,
         prepared: &Prepared,
     ) -> Option<Flow> {
+        if (worker.node().throttle.must_check() || gives_slots(worker))
+            && let Some(flow) = delay_write(worker, index, connection, command)
+        {
+            return Some(flow);
+        }
         if worker.node().replication.gate.is_open() {
             gate::note_command(worker, index, connection, command, prepared);
         }
-        let must_check = worker.node().replication.writers.must_check();
-        must_check.then(|| delay_write(worker, index, connection, command)).flatten()
+        None
     }
 
     #[inline]
@@ -146,16 +149,6 @@ impl ClusterHooks<DataNode> for WorkerCluster {
     #[inline]
     fn is_exporting(worker: &Worker) -> bool {
         gives_slots(worker)
-    }
-
-    #[inline]
-    fn throttle(
-        worker: &mut Worker,
-        index: ConnectionId,
-        connection: &Connection,
-        command: &Command,
-    ) -> Option<Flow> {
-        throttle_for_export(worker, index, connection, command)
     }
 
     #[inline]

@@ -23,6 +23,7 @@ mod shutdown;
 mod simulation;
 mod slot_moves;
 mod start;
+mod throttle;
 mod usage;
 mod worker;
 

@@ -188,6 +188,7 @@ pub(super) fn create_worker(
         config,
         replication: Default::default(),
         persistence: Default::default(),
+        throttle: Default::default(),
         barrier: Default::default(),
         stream_database: 0,
         cluster,

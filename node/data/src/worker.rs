@@ -29,6 +29,7 @@ use crate::replication::publish::{append_held, replicate_keyless};
 use crate::replication::serve::{forget_replica, has_log_to_send, list_readers};
 use crate::shared::Shared;
 use crate::shutdown::signalled;
+use crate::throttle::WriteThrottle;
 use crate::usage::{WorkerUsage, count_usage};
 
 pub type Worker = ringfort_engine::Worker<DataNode>;
@@ -46,6 +47,7 @@ pub struct DataNode {
     pub config: Arc<Version<Config>>,
     pub replication: WorkerReplication,
     pub persistence: WorkerPersistence,
+    pub throttle: WriteThrottle,
     pub barrier: OutputBarrier<HeldOutput>,
     /// The database currently selected in the primary's stream. Used only on worker 0.
     pub stream_database: usize,

@@ -8,7 +8,7 @@
 //! | `serve`, `session` | their connections: sending, timeouts, closing |
 //! | `full_sync`, `payload` | a snapshot for replicas, and its way to each of them |
 //! | `transfers`, `channels` | interleaved syncs, and syncs over two connections |
-//! | `buffer_limits`, `throttle` | bounds on what this node holds for its replicas |
+//! | `buffer_limits` | bounds on what this node holds for its replicas |
 //! | `progress` | INFO fields about full syncs |
 //! | `link` | this node as a replica |
 //! | `eviction` | eviction on a replica |
@@ -35,7 +35,6 @@ pub mod serve;
 pub mod session;
 pub mod successor;
 pub mod synchronous;
-pub mod throttle;
 pub mod transfers;
 pub mod upkeep;
 
@@ -92,9 +91,9 @@ pub struct Replication {
     transfers: Mutex<Vec<Arc<transfers::Transfer>>>,
     channels: Mutex<channels::Channels>,
     /// Whether any replica may have a throttle with limits.
-    may_throttle: AtomicBool,
+    pub may_throttle: AtomicBool,
     /// The number of workers that are delaying writes.
-    throttled_workers: AtomicUsize,
+    pub throttled_workers: AtomicUsize,
     sync_rate: Mutex<progress::RateMeter>,
     pub counters: Counters,
     /// Since when the replication backlog has been unneeded, in monotonic milliseconds, for
@@ -124,7 +123,6 @@ pub struct WorkerReplication {
     /// Encoded keyless commands, such as PING, that are appended to the replication log once its
     /// pause ends; see [`publish::append_keyless`].
     held: Vec<u8>,
-    pub writers: throttle::Writers,
     pub gate: synchronous::gate::Gate,
     /// The connection to the primary. This and the fields below are used only on worker 0.
     link_index: Option<ConnectionId>,

@@ -13,7 +13,7 @@ use ringfort_server::lock;
 use ringfort_server::tasks::call_on;
 
 use crate::replication::synchronous::commit;
-use crate::replication::throttle;
+use crate::throttle;
 use crate::worker::Worker;
 
 /// Appends `propagated` to the replication log without MULTI and EXEC: writes that need not be
@@ -32,7 +32,7 @@ pub fn log_grew(worker: &mut Worker) {
     /// The backlog may exceed its configured size by this many bytes.
     const TRIM_BYTES: u64 = 256 << 10;
     wake_readers(worker);
-    throttle::check_after_writes(worker);
+    throttle::update_pressure(worker);
     let end = worker.node().shared.history.log.end();
     worker.node_mut().replication.log_written_to = end;
     if end.wrapping_sub(worker.node().replication.log_trimmed_at) > TRIM_BYTES {

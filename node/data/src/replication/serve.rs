@@ -19,7 +19,8 @@ use crate::persistence::snapshot::sinks::{sink_failed, sink_sent};
 use crate::replication::ack::wake_ack_waiters;
 use crate::replication::publish::{repeat_open_slots, trim_backlog};
 use crate::replication::synchronous::commit;
-use crate::replication::{ReplicaSession, channels, throttle, transfers};
+use crate::replication::{ReplicaSession, channels, transfers};
+use crate::throttle;
 use crate::worker::{Connection, Worker};
 
 pub(super) fn address_of(worker: &Worker, index: ConnectionId) -> ReplicaAddress {

@@ -27,7 +27,7 @@ use crate::persistence::snapshot::{self, sinks};
 use crate::replication::Replica;
 use crate::replication::buffer_limits::snapshot_bytes_for;
 use crate::replication::session::connection_at;
-use crate::replication::throttle::{self, output_limit_bytes};
+use crate::throttle::{self, output_limit_bytes};
 use crate::worker::{Worker, WorkerHandle};
 
 pub const NO_TRANSFER: Error = Error::new("ERR No such full sync to resume");

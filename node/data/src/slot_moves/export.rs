@@ -1,7 +1,7 @@
 //! The state of a slot export that all workers share, and the limit on its queues.
 //!
 //! Writes to keys that have already been sent are queued for the target. While the target answers,
-//! [`throttle`](super::throttle) keeps the queues short. When it does not, they grow up to the
+//! [`throttle`](crate::throttle) keeps the queues short. When it does not, they grow up to the
 //! replica class of `client-output-buffer-limit`, and then the export fails. The source still has
 //! every key, so nothing is lost.
 

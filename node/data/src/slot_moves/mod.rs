@@ -2,7 +2,7 @@
 //! clients use them. The cluster's state machine decides when that happens and who owns the slots.
 //!
 //! - `source`, the source: every worker sends the keys that it owns, and then the changes to them.
-//! - `export`, `throttle`: how the source bounds the changes that wait to be sent.
+//! - `export`, `backlog`: how the source bounds the changes that wait to be sent.
 //! - `target`, the target: imported keys are stored separately until a slot map assigns the slots
 //!   to this node, so no client sees half a slot.
 //!
@@ -26,11 +26,11 @@
 //! A replica that is promoted in between deletes the keys of those slots that it does not own by
 //! then.
 
+pub mod backlog;
 pub mod export;
 mod imports;
 pub mod source;
 pub mod target;
-pub mod throttle;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -66,10 +66,6 @@ pub struct SlotMoves {
     /// Worker 0 only: see [`Signals::ended_copies`].
     ended_copies: u64,
     leaving: Vec<OutgoingMigration>,
-    /// Connections whose next write is delayed until an outgoing slot migration catches up.
-    throttled: Vec<ConnectionId>,
-    /// Whether a timer will retry those connections.
-    has_stall_timer: bool,
     imports: imports::Imports,
     /// Worker 0 only: the slots of the outgoing migrations whose end has not been announced to the
     /// replicas, by migration name.

@@ -29,9 +29,10 @@ use crate::persistence::snapshot::begin_log;
 use crate::replication::link::target_of;
 use crate::replication::synchronous::commit;
 use crate::replication::writes_settled;
+use crate::slot_moves::backlog::is_export_behind;
 use crate::slot_moves::target::{announce_export_cancelled, tell_replicas_of_leave};
-use crate::slot_moves::throttle::{is_export_behind, retry_throttled};
 use crate::slot_moves::{Export, HELD_BYTES_MIN, moves};
+use crate::throttle::retry_throttled;
 use crate::worker::{Worker, WorkerHandle};
 
 /// The number of entries that a slot migration scans per event loop iteration, during which clients

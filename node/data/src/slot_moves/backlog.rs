@@ -1,0 +1,57 @@
+//! Decides which writes the [`throttle`](crate::throttle) delays for an export.
+//!
+//! Without this an export never catches up with clients that write faster than the target applies
+//! the writes. Reads and writes to other slots are not delayed, except behind a delayed command on
+//! the same connection. A stalled target delays no client: its export fails at a limit instead
+//! ([`export`](super::export)).
+
+use ringfort_commands::migration::SlotExporter;
+use ringfort_commands::table::{Command, Handler};
+use ringfort_resp::slot::{Slot, slot_of};
+use ringfort_server::{Service, lock};
+
+use crate::throttle::output_limit_bytes;
+use crate::worker::Worker;
+
+/// The unsent bytes of a slot migration, over all workers, at which client writes are delayed. This
+/// absorbs bursts.
+const BACKLOG_BYTES_MAX: usize = 4 << 20;
+
+/// The unsent bytes of a slot migration on one worker at which client writes are delayed once that
+/// worker has scanned all its keys. This much may be left to send when all writes are paused for
+/// the handover.
+const SWEPT_BACKLOG_BYTES_MAX: usize = 256 << 10;
+
+/// Returns whether one worker's unsent slot migration data (`departure`) is large enough to
+/// delay writers. The caller checks whether the target is stalled.
+pub(super) fn is_export_behind(worker: &Worker, departure: &SlotExporter) -> bool {
+    // Writers must slow down well before the export fails.
+    let limit_bytes = output_limit_bytes(worker).map_or(usize::MAX, |bytes| bytes as usize);
+    let total_bytes = BACKLOG_BYTES_MAX.min(limit_bytes / 4);
+    let mut bytes_max = total_bytes / worker.server().workers();
+    if departure.is_swept() {
+        bytes_max = bytes_max.min(SWEPT_BACKLOG_BYTES_MAX);
+    }
+    departure.backlog_bytes() > bytes_max
+}
+
+pub fn delays(worker: &Worker, command: &Command) -> bool {
+    if worker.node().cluster.is_none() || !worker.may_write(command) {
+        return false;
+    }
+    // In a cluster all keys of a command are in one slot.
+    let slot = command.keys().next().map(slot_of);
+    // A script that declares no keys may write to any slot.
+    if slot.is_none() && !matches!(command.spec.handler, Handler::Script(_)) {
+        return false;
+    }
+    let exports = worker.node().cluster.iter().flat_map(|cluster| &cluster.moves.leaving);
+    let now_ms = worker.server().now().mono_ms();
+    let is_behind = |departure: &SlotExporter, slot: Option<Slot>| {
+        slot.is_none_or(|slot| departure.has_slot(slot)) && is_export_behind(worker, departure)
+    };
+    exports
+        .filter(|leaving| !leaving.export.is_stalled(now_ms))
+        .flat_map(|leaving| &leaving.export.departures)
+        .any(|departure| is_behind(&lock(departure), slot))
+}
