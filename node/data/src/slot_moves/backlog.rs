@@ -22,17 +22,17 @@ const BACKLOG_BYTES_MAX: usize = 4 << 20;
 /// the handover.
 const SWEPT_BACKLOG_BYTES_MAX: usize = 256 << 10;
 
-/// Returns whether one worker's unsent slot migration data (`departure`) is large enough to
+/// Returns whether one worker's unsent slot migration data is large enough to
 /// delay writers. The caller checks whether the target is stalled.
-pub(super) fn is_export_behind(worker: &Worker, departure: &SlotExporter) -> bool {
+pub(super) fn is_export_behind(worker: &Worker, exporter: &SlotExporter) -> bool {
     // Writers must slow down well before the export fails.
     let limit_bytes = output_limit_bytes(worker).map_or(usize::MAX, |bytes| bytes as usize);
     let total_bytes = BACKLOG_BYTES_MAX.min(limit_bytes / 4);
     let mut bytes_max = total_bytes / worker.server().workers();
-    if departure.is_swept() {
+    if exporter.is_swept() {
         bytes_max = bytes_max.min(SWEPT_BACKLOG_BYTES_MAX);
     }
-    departure.backlog_bytes() > bytes_max
+    exporter.backlog_bytes() > bytes_max
 }
 
 pub fn delays(worker: &Worker, command: &Command) -> bool {
@@ -47,11 +47,11 @@ pub fn delays(worker: &Worker, command: &Command) -> bool {
     }
     let exports = worker.node().cluster.iter().flat_map(|cluster| &cluster.moves.leaving);
     let now_ms = worker.server().now().mono_ms();
-    let is_behind = |departure: &SlotExporter, slot: Option<Slot>| {
-        slot.is_none_or(|slot| departure.has_slot(slot)) && is_export_behind(worker, departure)
+    let is_behind = |exporter: &SlotExporter, slot: Option<Slot>| {
+        slot.is_none_or(|slot| exporter.has_slot(slot)) && is_export_behind(worker, exporter)
     };
     exports
         .filter(|leaving| !leaving.export.is_stalled(now_ms))
         .flat_map(|leaving| &leaving.export.departures)
-        .any(|departure| is_behind(&lock(departure), slot))
+        .any(|exporter| is_behind(&lock(exporter), slot))
 }

@@ -408,9 +408,10 @@ impl Appender {
             // This is read after `end`, so no key change after a snapshot point can reach the
             // earlier file. Keyless commands can, because a snapshot point does not block them; the
             // next file repeats them.
-            let cut = lock(&self.next).front().map(IncrementWriter::offset);
+            let snapshot_point = lock(&self.next).front().map(IncrementWriter::offset);
             let bytes_before = output.file_bytes;
-            let written = output.write(&self.log, &self.substitutes, cut.unwrap_or(end), now_s);
+            let written =
+                output.write(&self.log, &self.substitutes, snapshot_point.unwrap_or(end), now_s);
             self.figures.open_bytes.store(output.file_bytes, Relaxed);
             let mut unsynced = lock(&self.unsynced);
             let is_known = unsynced.last().is_some_and(|last| Arc::ptr_eq(last, &output.file));
@@ -420,7 +421,7 @@ impl Appender {
             drop(unsynced);
             written?;
             *reached = output.offset().max(*reached);
-            if cut.is_none() {
+            if snapshot_point.is_none() {
                 return Ok(());
             }
             self.take_next(output);
