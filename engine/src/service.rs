@@ -108,7 +108,7 @@ impl<N: Node> Service for Worker<N> {
         N::handle(self, event);
     }
 
-    #[inline]
+    #[inline(always)]
     fn keep_output(
         &mut self,
         connection: &mut Connection<N>,

@@ -23,7 +23,7 @@ pub struct HeldOutput {
 }
 
 /// Returns `bytes` if they may be sent now, and otherwise holds them.
-#[inline]
+#[inline(always)]
 pub fn keep_output(
     worker: &mut Worker,
     connection: &mut Connection,

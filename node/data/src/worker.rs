@@ -123,7 +123,7 @@ impl ringfort_engine::Node for DataNode {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn keep_output(
         worker: &mut Worker,
         connection: &mut Connection,
