@@ -58,8 +58,7 @@ pub fn exec<N: Node>(
     if wants_memory && let Err(error) = &room {
         worker.unwatch(connection);
         worker.server_mut().feed_monitors(connection, command);
-        let text = format!("EXECABORT Transaction discarded because of: {}", error.0);
-        return worker.reject(connection, spec, Error::text(text));
+        return worker.reject(connection, spec, Error::exec_abort(&error.0));
     }
     if worker.is_clustered()
         && let Err(error) =
@@ -227,10 +226,7 @@ fn start<N: Node>(
             }
             Err(error) => {
                 worker.borrow().keyspace().followers.unwatch(Watcher(id), &watched);
-                client.error(Error::text(format!(
-                    "EXECABORT Transaction discarded because of: {}",
-                    error.0
-                )))
+                client.error(Error::exec_abort(&error.0))
             }
         };
         let mut worker = worker.borrow_mut();

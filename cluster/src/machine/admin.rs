@@ -477,7 +477,7 @@ mod tests {
             Ok(Reply::Ok) => "OK".to_owned(),
             Ok(Reply::Status(text)) => text,
             Ok(Reply::Integer(number)) => number.to_string(),
-            Err(Error(text)) => text.into_owned(),
+            Err(error) => error.0.into_owned(),
         }
     }
 

@@ -18,7 +18,7 @@ pub use restrictions::{Restrictions, restriction};
 use ringfort_commands::table::spec::KeysHandler;
 use ringfort_commands::table::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_resp::error::Error;
+use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_server::pause::PauseBy;
 use ringfort_server::{Flow, Role, abort_exec, discard_transaction, pause};
 use ringfort_store::Key;
@@ -185,7 +185,8 @@ impl<N: Node> Worker<N> {
             self.check_restrictions_of_scripts(queued.clone(), caller)
         };
         let error = busy.or_else(|| refused().err())?;
-        let is_temporary = error == Error::LOADING || self.server().pause().is_by(PauseBy::Quorum);
+        let is_temporary =
+            error.kind() == ErrorKind::Loading || self.server().pause().is_by(PauseBy::Quorum);
         if is_temporary && pause::holds(self, command, connection) {
             // Let the command wait with the paused clients: a load or an election may finish in a
             // moment.

@@ -1,6 +1,6 @@
 //! The reasons why a script or a function library is not accepted.
 
-use ringfort_resp::error::Error;
+use ringfort_resp::error::{Error, ErrorKind};
 
 /// Displayed as in Redis, without the `ERR` prefix.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,6 +29,25 @@ pub enum SourceError {
 
 impl From<SourceError> for Error {
     fn from(error: SourceError) -> Error {
-        Error::text(format!("ERR {error}"))
+        use SourceError::*;
+        let kind = match error {
+            Invalid(_) | FunctionName | RepeatedFunction | NoFunctions => ErrorKind::Syntax,
+            FunctionExists(_) | LibraryExists(_) | RestoredLibraryExists(_) | UnknownLibrary => {
+                ErrorKind::State
+            }
+        };
+        Error::text(format!("ERR {error}")).with_kind(kind)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn library_code_cannot_choose_the_error_kind() {
+        let imitation = SourceError::Invalid(SourceError::UnknownLibrary.to_string());
+        assert_eq!(Error::from(imitation).kind(), ErrorKind::Syntax);
+        assert_eq!(Error::from(SourceError::UnknownLibrary).kind(), ErrorKind::State);
     }
 }

@@ -11,7 +11,7 @@ use ringfort_core::keyspace::notify::KeyEvent;
 use ringfort_core::propagation::commands::{PropagatedCommands, Targets};
 use ringfort_net::Ticks;
 use ringfort_resp::args::Args;
-use ringfort_resp::error::Error;
+use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_resp::slot::{Slot, slot_of};
 use ringfort_resp::{Protocol, Reply};
 use ringfort_script::{FunctionFlags, Host, HostCallStatus, LogLevel, TickAction};
@@ -131,11 +131,11 @@ impl<N: Node> ScriptHost<'_, N> {
                 spec,
                 std::iter::empty(),
             );
-            allowed.map_err(|error| match error {
-                error if error == Error::PRIMARY_DOWN => {
+            allowed.map_err(|error| match error.kind() {
+                ErrorKind::PrimaryDown => {
                     Error::new("ERR Can not execute the command on a stale replica")
                 }
-                error => error,
+                _ => error,
             })?;
         }
         let Context { database, caller, .. } = progress.context;

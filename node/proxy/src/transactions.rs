@@ -163,8 +163,7 @@ impl Proxy {
     }
 
     fn abort(&mut self, connection: &mut Connection, spec: &'static Spec, error: Error) -> Flow {
-        let text = format!("EXECABORT Transaction discarded because of: {}", error.0);
-        self.reject(connection, spec, Error::text(text))
+        self.reject(connection, spec, Error::exec_abort(&error.0))
     }
 
     /// Forwards WATCH on a backend connection that the client has to itself until it stops

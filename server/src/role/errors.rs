@@ -27,8 +27,7 @@ pub fn abort_exec<R: Role>(role: &mut R, connection: &mut Connection<R>, error: 
     discard_transaction(role, connection);
     connection.session_mut().set_opted(false);
     let reason = error.0.strip_prefix("ERR ").unwrap_or(&error.0);
-    let text = format!("EXECABORT Transaction discarded because of: {reason}");
-    answer_error(role, connection, Error::text(text))
+    answer_error(role, connection, Error::exec_abort(reason))
 }
 
 /// Replies with `error` instead of running the command, counts it as rejected, and makes an open

@@ -12,7 +12,7 @@ use ringfort_resp::text::number::{integer, parse_integer};
 use super::string_ranges::{included, inclusive_range_clamped};
 use crate::handlers::context::Cx;
 
-const BIT_OFFSET: Error = Error::new("ERR bit offset is not an integer or out of range");
+const BIT_OFFSET: Error = Error::state("ERR bit offset is not an integer or out of range");
 const BIT_VALUE: Error = Error::new("ERR bit is not an integer or out of range");
 
 /// Implements `SETBIT key offset value`.

@@ -8,7 +8,7 @@
 use ringfort_core::keyspace::keys::{Caller, Keys};
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_resp::args::OwnedArgs;
-use ringfort_resp::error::Error;
+use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_resp::{Protocol, Reply};
 use ringfort_store::Hasher;
 
@@ -51,7 +51,11 @@ impl DryRun {
             let key = self.keyspace.hasher.key(name);
             self.keyspace.databases[0].remove(&key);
         }
-        result.or_else(|error| if depends_on_node(&error) { Ok(()) } else { Err(error) })
+        // The scratch database has no keys and low limits, and its caller is not a primary.
+        result.or_else(|error| match error.kind() {
+            ErrorKind::State | ErrorKind::PrimaryOnlySyntax => Ok(()),
+            _ => Err(error),
+        })
     }
 
     fn run(&mut self, command: &Command) -> Result<(), Error> {
@@ -61,24 +65,6 @@ impl DryRun {
         self.reply.clear();
         handler(&mut Cx::new(keys, Reply::new(&mut self.reply, Protocol::Resp2)), &command.args)
     }
-}
-
-/// Returns whether an error from running a command against an empty scratch database (a dry run) is
-/// caused by that database's missing keys or its limits, and not by the arguments.
-fn depends_on_node(error: &Error) -> bool {
-    const PREFIXES: [&str; 6] = [
-        // Only a primary may combine it with an explicit ID.
-        "ERR syntax error, IDMP/IDMPAUTO can be used only",
-        // A propagated trim has `=` instead of `~`, and keeps its LIMIT.
-        "ERR syntax error, LIMIT cannot be used without the special ~",
-        "NOGROUP",
-        "ERR The XGROUP subcommand requires the key to exist",
-        "ERR The specified key does not exist",
-        "ERR bit offset is not an integer or out of range",
-    ];
-    [Error::NO_SUCH_KEY, Error::DB_OUT_OF_RANGE, Error::SAME_OBJECT, Error::STRING_TOO_LONG]
-        .contains(error)
-        || PREFIXES.iter().any(|prefix| error.0.starts_with(prefix))
 }
 
 /// Whether a command has keyword options or a payload, which is where newer servers extend

@@ -18,7 +18,7 @@ use crate::handlers::context::Cx;
 
 const NOT_ONE: Error = Error::new("WRONGTYPE Key is not a valid HyperLogLog string value.");
 const CORRUPT: Error = Error::new("INVALIDOBJ Corrupted HLL object detected");
-const NO_KEY: Error = Error::new("ERR The specified key does not exist");
+const NO_KEY: Error = Error::state("ERR The specified key does not exist");
 const NOT_SPARSE: Error = Error::new("ERR HLL encoding is not sparse");
 
 fn corrupt(_: Corrupt) -> Error {

@@ -8,7 +8,7 @@ use ringfort_collections::Growth;
 use ringfort_collections::listpack::Element;
 use ringfort_core::keyspace::keys::{Keys, NewCollection};
 use ringfort_core::keyspace::notify::EventClasses;
-use ringfort_core::keyspace::scan::ScanOptions;
+use ringfort_core::keyspace::scan::{ScanOptions, parse_cursor};
 use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
@@ -292,10 +292,7 @@ fn srandmember_many(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Implements `SSCAN key cursor [MATCH pattern] [COUNT count]`.
 pub fn sscan(cx: &mut Cx, args: &Args) -> CommandResult {
-    let options = ScanOptions::parse(&args.from(1));
-    if options.as_ref().is_err_and(|error| *error == Error::INVALID_CURSOR) {
-        return Err(Error::INVALID_CURSOR);
-    }
+    parse_cursor(args.at(2))?;
     let key = cx.keys.key(args.at(1));
     let Some(value) = cx.keys.read_collection(&key, Type::Set)? else {
         // For a missing key, invalid options are ignored.
@@ -304,7 +301,7 @@ pub fn sscan(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.array(0);
         return Ok(());
     };
-    let options = options?;
+    let options = ScanOptions::parse(&args.from(1))?;
     if options.filter.type_name.is_some() {
         return Err(Error::SYNTAX);
     }

@@ -5,7 +5,7 @@
 //! table is built at compile time.
 
 use ringfort_resp::args::Args;
-use ringfort_resp::error::Error;
+use ringfort_resp::error::{Error, ErrorKind};
 
 use super::rows::{ALL, COMMANDS};
 use super::spec::{ProcessRole, Spec};
@@ -220,7 +220,7 @@ fn unknown_subcommand(args: &Args) -> Error {
     text.extend_from_slice(b"'. Try ");
     text.extend(args.at(0).iter().map(u8::to_ascii_uppercase));
     text.extend_from_slice(b" HELP.");
-    Error::text(String::from_utf8_lossy(&text))
+    Error::text(String::from_utf8_lossy(&text)).with_kind(ErrorKind::Syntax)
 }
 
 /// Returns the part of a client's argument that an error message quotes: up to its first NUL byte,

@@ -73,12 +73,12 @@ impl<'a> RangeQuery<'a> {
         }
         let (by, reverse) = (by.unwrap_or(RangeBy::Rank), reverse.unwrap_or(false));
         if limited && by == RangeBy::Rank {
-            return Err(Error::new(
+            return Err(Error::syntax(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             ));
         }
         if with_scores && by == RangeBy::Member {
-            return Err(Error::new(
+            return Err(Error::syntax(
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }

@@ -7,7 +7,7 @@ use ringfort_collections::stream::{
 use ringfort_core::keyspace::keys::{Keys, NewCollection};
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::args::Args;
-use ringfort_resp::error::{CommandResult, Error};
+use ringfort_resp::error::{CommandResult, Error, ErrorKind};
 use ringfort_store::Key;
 
 use super::trim_options::{ExactTrim, TrimOptions};
@@ -20,7 +20,8 @@ const EXHAUSTED: Error =
 const NOT_AFTER_LAST: Error =
     Error::new("ERR The ID specified in XADD is equal or smaller than the target stream top item");
 const NOT_AUTOMATIC: Error =
-    Error::new("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs");
+    Error::new("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs")
+        .with_kind(ErrorKind::PrimaryOnlySyntax);
 const TOO_LARGE: Error = Error::new("ERR Elements are too large to be stored");
 
 /// Implements `XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid]

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use ringfort_collections::stream::{ProducerLimits, Producers, Stream, StreamId};
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_resp::args::Args;
-use ringfort_resp::error::{CommandResult, Error};
+use ringfort_resp::error::{CommandResult, Error, ErrorKind};
 use ringfort_resp::text::number;
 use ringfort_store::Key;
 use xxhash_rust::xxh3::Xxh3;
@@ -47,7 +47,7 @@ impl<'a> Message<'a> {
         } else {
             return Ok(Some((Message { producer, iid }, at + 2 + usize::from(iid.is_some()))));
         };
-        Err(Error::text(format!("ERR syntax error, {fault}")))
+        Err(Error::text(format!("ERR syntax error, {fault}")).with_kind(ErrorKind::Syntax))
     }
 
     /// Returns the idempotent ID of the message whose fields and values are `pairs`.

@@ -3,7 +3,7 @@
 use ringfort_collections::stream::{NewId, StreamId};
 use ringfort_resp::error::Error;
 
-const INVALID: Error = Error::new("ERR Invalid stream ID specified as stream command argument");
+const INVALID: Error = Error::syntax("ERR Invalid stream ID specified as stream command argument");
 const INVALID_START: Error = Error::new("ERR invalid start ID for the interval");
 const INVALID_END: Error = Error::new("ERR invalid end ID for the interval");
 

@@ -32,10 +32,10 @@ mod trim_options;
 use ringfort_collections::Stream;
 use ringfort_core::keyspace::keys::{EditOutcome, Keys};
 use ringfort_core::keyspace::notify::EventClasses;
-use ringfort_resp::error::Error;
+use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_store::{Key, OwnedEntry, Type, Value, ValueMut};
 
-const NO_SUCH_KEY_FOR_GROUP: Error = Error::new(
+const NO_SUCH_KEY_FOR_GROUP: Error = Error::state(
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM \
      option to create an empty stream automatically.",
 );
@@ -102,9 +102,11 @@ fn wake_readers(keys: &mut Keys, key: &Key) {
 fn no_group(key: &[u8], group: &[u8]) -> Error {
     let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
     Error::text(format!("NOGROUP No such key '{key}' or consumer group '{group}'"))
+        .with_kind(ErrorKind::State)
 }
 
 fn no_group_of_key(key: &[u8], group: &[u8]) -> Error {
     let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
     Error::text(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
+        .with_kind(ErrorKind::State)
 }

@@ -8,7 +8,7 @@ use ringfort_collections::stream::{ConsumerId, EntryLog, Group, Pending, StreamI
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_resp::Reply;
 use ringfort_resp::args::{Args, OwnedArgs};
-use ringfort_resp::error::{CommandResult, Error};
+use ringfort_resp::error::{CommandResult, Error, ErrorKind};
 use ringfort_store::{Key, Type};
 
 use super::propagation::{self, Claim};
@@ -143,6 +143,7 @@ fn no_group(key: &[u8], group: &[u8]) -> Error {
     Error::text(format!(
         "NOGROUP No such key '{key}' or consumer group '{group}' in XREADGROUP with GROUP option"
     ))
+    .with_kind(ErrorKind::State)
 }
 
 /// The group, consumer and options of an XREADGROUP call.

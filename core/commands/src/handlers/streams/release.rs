@@ -73,7 +73,7 @@ impl ReleaseOptions {
                 }
             }
         }
-        let texts = texts.ok_or(Error::new("ERR syntax error, expected IDS keyword"))?;
+        let texts = texts.ok_or(Error::syntax("ERR syntax error, expected IDS keyword"))?;
         let ids = texts.iter().map(ids::strict).collect::<Result<_, _>>()?;
         Ok(ReleaseOptions { ids, deliveries, force })
     }

@@ -3,22 +3,23 @@
 
 use ringfort_collections::stream::{EntryLog, NewId, References, StreamId, Trim, TrimThreshold};
 use ringfort_resp::args::Args;
-use ringfort_resp::error::Error;
+use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_resp::text::number;
 
 use super::idempotence::Message;
 use super::ids;
 
 const TWICE: Error =
-    Error::new("ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
+    Error::syntax("ERR syntax error, MAXLEN and MINID options at the same time are not compatible");
 const MAXLEN_NEGATIVE: Error = Error::new("ERR The MAXLEN argument must be >= 0.");
 const LIMIT_NEGATIVE: Error = Error::new("ERR The LIMIT argument must be >= 0.");
 const LIMIT_ALONE: Error =
-    Error::new("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy");
+    Error::syntax("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy");
 const LIMIT_EXACT: Error =
-    Error::new("ERR syntax error, LIMIT cannot be used without the special ~ option");
+    Error::new("ERR syntax error, LIMIT cannot be used without the special ~ option")
+        .with_kind(ErrorKind::PrimaryOnlySyntax);
 const NO_STRATEGY: Error =
-    Error::new("ERR syntax error, XTRIM must be called with a trimming strategy");
+    Error::syntax("ERR syntax error, XTRIM must be called with a trimming strategy");
 
 /// Without LIMIT, approximate (`~`) trimming of a stream removes at most this many stream nodes'
 /// worth of entries, or `LIMIT_DEFAULT` entries if nodes have no entry limit.
