@@ -1,9 +1,9 @@
 //! Parses the slot map of a Redis Cluster from CLUSTER SLOTS replies and from MOVED and ASK
 //! redirections.
 
-use ringfort_resp::Value;
 use ringfort_resp::slot::SLOTS;
 use ringfort_resp::text::plain::is_plain;
+use ringfort_resp::{RemoteError, Value};
 use ringfort_sort::ColdSort;
 
 /// The host and port on which a node accepts client connections.
@@ -86,12 +86,12 @@ fn named(host: &str, port: i64) -> Option<Address> {
     is_plain(host).then(|| Address { host: host.to_owned(), port })
 }
 
-/// Parses a RESP redirection error into its slot and target address. `word` is the expected code,
-/// `MOVED` or `ASK`; any other error gives `None`. `asked` is the node that replied, whose host is
+/// Parses a RESP redirection error into its slot and target address. `code` is the expected one,
+/// `Moved` or `Ask`; any other error gives `None`. `asked` is the node that replied, whose host is
 /// used if the error has none.
-pub fn redirection(error: &[u8], word: &str, asked: &Address) -> Option<(u16, Address)> {
-    let mut words = std::str::from_utf8(error).ok()?.trim_end().split(' ');
-    if words.next()?.strip_prefix('-')? != word {
+pub fn redirection(error: &[u8], code: RemoteError, asked: &Address) -> Option<(u16, Address)> {
+    let mut words = std::str::from_utf8(error).ok()?.trim_end().split(' ').skip(1);
+    if RemoteError::of(error.strip_prefix(b"-")?) != code {
         return None;
     }
     let slot = words.next()?.parse().ok().filter(|slot| usize::from(*slot) < SLOTS)?;
@@ -154,23 +154,23 @@ mod tests {
 
     #[test]
     fn redirections_are_parsed() {
-        let to = |error: &str, word| redirection(error.as_bytes(), word, &asked());
+        let to = |error: &str, code| redirection(error.as_bytes(), code, &asked());
         assert_eq!(
-            to("-MOVED 3999 127.0.0.1:6381\r\n", "MOVED"),
+            to("-MOVED 3999 127.0.0.1:6381\r\n", RemoteError::Moved),
             Some((3999, at("127.0.0.1:6381")))
         );
-        assert_eq!(to("-ASK 1 ::1:6381\r\n", "ASK"), Some((1, at("[::1]:6381"))));
-        assert_eq!(to("-MOVED 1 :6381\r\n", "MOVED"), Some((1, at("10.0.0.9:6381"))));
-        assert_eq!(to("-MOVED 1 ?:6381\r\n", "MOVED"), Some((1, at("10.0.0.9:6381"))));
-        assert_eq!(to("-ASK 1 a:1\r\n", "MOVED"), None);
-        assert_eq!(to("-MOVED 16384 a:1\r\n", "MOVED"), None);
-        assert_eq!(to("-MOVEDX\r\n", "MOVED"), None);
+        assert_eq!(to("-ASK 1 ::1:6381\r\n", RemoteError::Ask), Some((1, at("[::1]:6381"))));
+        assert_eq!(to("-MOVED 1 :6381\r\n", RemoteError::Moved), Some((1, at("10.0.0.9:6381"))));
+        assert_eq!(to("-MOVED 1 ?:6381\r\n", RemoteError::Moved), Some((1, at("10.0.0.9:6381"))));
+        assert_eq!(to("-ASK 1 a:1\r\n", RemoteError::Moved), None);
+        assert_eq!(to("-MOVED 16384 a:1\r\n", RemoteError::Moved), None);
+        assert_eq!(to("-MOVEDX\r\n", RemoteError::Moved), None);
     }
 
     proptest! {
         #[test]
         fn parsing_a_redirection_never_panics(error: Vec<u8>) {
-            redirection(&error, "MOVED", &asked());
+            redirection(&error, RemoteError::Moved, &asked());
         }
     }
 }

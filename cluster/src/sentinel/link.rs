@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ringfort_resp::Value;
+use ringfort_resp::{RemoteError, Value};
 
 use super::action::{Action, ConnectionId};
 use super::hello;
@@ -368,9 +368,10 @@ impl Link {
     /// Records a monitored process as alive if its `reply` to the ping sent at `sent_ms` is valid:
     /// PONG, LOADING or MASTERDOWN. Returns whether it was.
     pub fn handle_pong(&mut self, now_ms: u64, sent_ms: u64, reply: &Value) -> bool {
-        let words = [&b"PONG"[..], b"LOADING", b"MASTERDOWN"];
         let text = reply.bytes().unwrap_or_default();
-        if !words.iter().any(|word| text.starts_with(word)) {
+        if !text.starts_with(b"PONG")
+            && !matches!(RemoteError::of(text), RemoteError::Loading | RemoteError::PrimaryDown)
+        {
             return false;
         }
         self.failures = 0;

@@ -62,7 +62,7 @@ pub use own::SentinelOptions;
 use own::{ConnectionPeer, LocalSentinel};
 use primary::Primary;
 use process::Process;
-use ringfort_resp::Value;
+use ringfort_resp::{RemoteError, Value};
 pub use scripts::ScriptExit;
 
 /// The interval between runs of the sentinel's timers, unless a timeout is due earlier.
@@ -211,7 +211,7 @@ impl Machine {
         match process.link.take_reply(own.out.now_ms, connection) {
             None => {
                 let text = reply.bytes().filter(|_| reply.is_error()).unwrap_or_default();
-                if text.starts_with(b"NOAUTH") || text.starts_with(b"NOPERM") {
+                if RemoteError::of(text).is_denial() {
                     process.link.refused(&mut own.out, connection);
                 }
                 if let [kind, _, message] = reply.members()

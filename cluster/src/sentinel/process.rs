@@ -1,6 +1,6 @@
 //! A monitored data node, primary or replica, and the commands that a sentinel sends it.
 
-use ringfort_resp::Value;
+use ringfort_resp::{RemoteError, Value};
 
 use super::address::{self, Address};
 use super::hello::Hello;
@@ -95,7 +95,7 @@ impl Process {
         if self.link.handle_pong(out.now_ms, sent_ms, reply) {
             return self.down_ms.is_some();
         }
-        if reply.bytes().is_some_and(|text| text.starts_with(b"BUSY"))
+        if reply.bytes().map(RemoteError::of) == Some(RemoteError::Busy)
             && self.down_ms.is_some()
             && !self.was_told_to_kill
         {

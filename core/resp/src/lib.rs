@@ -10,6 +10,7 @@ pub mod encode;
 pub mod error;
 pub mod frame;
 mod insertions;
+pub mod remote_error;
 pub mod reply;
 pub mod request;
 pub mod slot;
@@ -18,6 +19,7 @@ pub mod value;
 
 pub use frame::ReplyFrame;
 pub use insertions::{INSERTED_BYTES_MIN, Insertions};
+pub use remote_error::RemoteError;
 pub use reply::{BulkValue, Deferred, Protocol, Reply};
 pub use request::{Batch, Limits, Parser, ProtocolError};
 pub use value::{ReplyError, ReplyLimits, ReplyParser, Value};

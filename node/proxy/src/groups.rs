@@ -13,7 +13,7 @@ use ringfort_proxy::groups::{Action, Call, Group, GroupsConfig, Machine, Route, 
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
-use ringfort_resp::{Protocol, ReplyLimits, ReplyParser, Value};
+use ringfort_resp::{Protocol, RemoteError, ReplyLimits, ReplyParser, Value};
 use ringfort_server::Role;
 use ringfort_server::outgoing::{ask, encoded};
 use ringfort_server::tasks::join_all;
@@ -431,7 +431,7 @@ impl Proxy {
         again.due_us = 0;
         if let Some(error) = reply.strip_prefix(b"-") {
             again.reason = String::from_utf8_lossy(error).trim_end().to_owned();
-            if again.reason.contains("BUSYKEY") {
+            if RemoteError::of(error) == RemoteError::BusyKey {
                 return self.remove_stale_copy(again, from, to);
             }
             if again.may_read_at_source() {

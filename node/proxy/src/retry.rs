@@ -9,6 +9,7 @@ use ringfort_commands::table::{Handler, NodeCommand};
 use ringfort_proxy::cluster_slots::redirection;
 use ringfort_proxy::groups::Group;
 use ringfort_resp::error::Error;
+use ringfort_resp::remote_error::{RemoteError, has_refusal_message};
 
 use super::Proxy;
 use super::answer::each_command;
@@ -18,19 +19,6 @@ use super::upstream::{Exclusivity, Origin, PendingCommand, Upstream, UpstreamKin
 
 /// The delay before the proxy retries sending a command to a backend, in microseconds.
 pub const PAUSE_US: u64 = 10_000;
-
-/// Substrings of error replies which show that a backend node did not run the command, so that the
-/// proxy may retry it. They are needed for scripts, which can return any error code after having
-/// run.
-const REFUSALS: [&str; 7] = [
-    "Multiple keys request during rehashing",
-    "The slot is being handed over",
-    "The cluster is down",
-    "Hash slot not served",
-    "is loading the dataset in memory",
-    "Link with MASTER is down",
-    "write against a read only replica",
-];
 
 pub struct PendingRetry {
     pub due_us: u64,
@@ -82,22 +70,23 @@ impl Proxy {
         waiting: &PendingCommand,
         error: &[u8],
     ) -> bool {
+        use RemoteError::{ClusterDown, Loading, PrimaryDown, ReadOnly, TryAgain};
         if matches!(waiting.origin, Origin::Nobody | Origin::Mover(_)) {
             return false;
         }
-        let refuses: &[&str] = match self.places {
+        let code = RemoteError::of(&error[1..]);
+        let is_refusal = match self.places {
             RoutingTable::Cluster { .. } => {
-                &["-TRYAGAIN", "-CLUSTERDOWN", "-LOADING", "-MASTERDOWN"]
+                matches!(code, TryAgain | ClusterDown | Loading | PrimaryDown)
             }
             // READONLY means that the group has a new primary.
-            RoutingTable::Groups(..) => &["-READONLY", "-LOADING", "-MASTERDOWN"],
+            RoutingTable::Groups(..) => matches!(code, ReadOnly | Loading | PrimaryDown),
             RoutingTable::Unknown | RoutingTable::Ring(..) => return false,
         };
         let asked = self.nodes[usize::from(upstream.kind.node)].address.clone();
-        let moved = redirection(error, "MOVED", &asked);
-        let ask = redirection(error, "ASK", &asked);
+        let moved = redirection(error, RemoteError::Moved, &asked);
+        let ask = redirection(error, RemoteError::Ask, &asked);
         let reason = String::from_utf8_lossy(&error[1..]).trim_end().to_owned();
-        let is_refusal = || refuses.iter().any(|word| error.starts_with(word.as_bytes()));
         let is_script = is_script(upstream.answered_command(waiting));
         let (to, wait_us) = match (moved, ask) {
             // Otherwise a script could make the proxy send its password to any address.
@@ -117,9 +106,7 @@ impl Proxy {
                 (RetryTarget::Reroute, 0)
             }
             (_, Some((_, address))) => (RetryTarget::Asked(self.node_at(&address)), 0),
-            _ if is_refusal()
-                && (!is_script || REFUSALS.iter().any(|text| reason.contains(text))) =>
-            {
+            _ if is_refusal && (!is_script || has_refusal_message(&reason)) => {
                 self.look_again();
                 (RetryTarget::Reroute, PAUSE_US)
             }

@@ -25,6 +25,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 
+use ringfort_resp::RemoteError;
 use ringfort_resp::text::number::parse_integer;
 
 use super::ReplicaCapabilities;
@@ -274,14 +275,14 @@ impl Handshake {
         };
         match to {
             Command::Ping => {
+                let code = RemoteError::of(&line[1..]);
                 // These errors are fine: the primary wants AUTH, which comes next, or this user may
                 // not PING.
-                let passes = [&b"-NOAUTH"[..], b"-NOPERM", b"-ERR operation not permitted"];
+                let passes = code.is_denial() || code == RemoteError::NotPermitted;
                 // The source of a fetch has no primary, and may refuse to serve stale data.
-                let is_stale_source = line.starts_with(b"-MASTERDOWN")
+                let is_stale_source = code == RemoteError::PrimaryDown
                     && self.config.ticket.is_some_and(|ticket| ticket.is_fetch);
-                if is_error && !is_stale_source && !passes.iter().any(|pass| line.starts_with(pass))
-                {
+                if is_error && !is_stale_source && !passes {
                     return Err(HandshakeError::Ping(text()));
                 }
                 self.introduce();
@@ -397,22 +398,20 @@ impl Handshake {
     }
 
     fn handle_refusal(&mut self, line: &[u8], text: String) -> Result<(), HandshakeError> {
-        let says = |codes: &[&str]| {
-            let code = line[1..].split(|byte| *byte == b' ').next().unwrap_or_default();
-            codes.iter().any(|expected| code == expected.as_bytes())
-        };
-        if says(&["JOINQUORUM"]) {
+        use RemoteError::{Busy, JoinQuorum, Loading, NoPrimaryLink, PrimaryDown, TryAgain};
+        let code = RemoteError::of(&line[1..]);
+        if code == JoinQuorum {
             return Err(HandshakeError::Invited);
         }
         if self.config.failover {
             return Err(HandshakeError::FailoverRefused(text));
         }
-        if says(&["NOMASTERLINK", "LOADING", "MASTERDOWN", "BUSY", "TRYAGAIN"]) {
+        if matches!(code, NoPrimaryLink | Loading | PrimaryDown | Busy | TryAgain) {
             return Err(HandshakeError::TryLater(text));
         }
         // SYNC would be denied as well.
         let is_main = matches!(self.config.ask, SyncRequest::Fresh | SyncRequest::Continue { .. });
-        if says(&["NOAUTH", "NOPERM"]) || !is_main || self.config.ticket.is_some() {
+        if code.is_denial() || !is_main || self.config.ticket.is_some() {
             return Err(HandshakeError::Refused(text));
         }
         self.ignored.push_back(IgnoredAnswer { to: Command::Psync.name(), answer: text });

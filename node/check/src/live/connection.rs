@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 use ringfort_resp::encode::write_command;
-use ringfort_resp::{ReplyLimits, ReplyParser, Value};
+use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
 
 use super::target::Target;
 use super::transport::Transport;
@@ -51,9 +51,12 @@ impl Connection {
         let replies = server.pipeline(&[greeting]);
         let reply = replies.map_err(|it| Failure::Fatal(format!("{it}; {hint}")))?.remove(0);
         match reply {
-            Value::Error(error) if error.starts_with(b"NOAUTH") => Err(Failure::Fatal(
-                "the server requires a password; put it in the URL or in REDISCLI_AUTH".to_owned(),
-            )),
+            Value::Error(error) if RemoteError::of(&error) == RemoteError::NoAuth => {
+                Err(Failure::Fatal(
+                    "the server requires a password; put it in the URL or in REDISCLI_AUTH"
+                        .to_owned(),
+                ))
+            }
             Value::Error(error) => Err(Failure::Fatal(error_text(&error))),
             _ => Ok(server),
         }

@@ -1,6 +1,6 @@
 //! The steps of a slot move: the command that each step sends, and how its reply is handled.
 
-use ringfort_resp::Value;
+use ringfort_resp::{RemoteError, Value};
 
 use super::{Batch, Mover, NAME_PREFIX};
 use crate::groups::action::{Action, Call, CallPurpose};
@@ -215,7 +215,7 @@ impl Machine {
                 }
             }
             MoveStep::Carry(keys) => match (reply, &keys[..]) {
-                (Value::Error(text), _) if memchr::memmem::find(text, b"BUSYKEY").is_none() => {
+                (Value::Error(text), _) if RemoteError::of(text) != RemoteError::BusyKey => {
                     return None;
                 }
                 // The key was already moved, so the target's copy is authoritative.

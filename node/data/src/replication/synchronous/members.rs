@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use ringfort_config::Config;
 use ringfort_replication::synchronous::{Address, Ask, Reply, Request, Words};
-use ringfort_resp::Value;
 use ringfort_resp::error::Error;
+use ringfort_resp::{RemoteError, Value};
 use ringfort_server::outgoing::{Target, ask};
 use ringfort_server::{ConnectionId, Flow};
 
@@ -42,7 +42,7 @@ pub async fn send(worker: &WorkerHandle, to: &Address, request: &Request) -> Res
     let command = [&b"REPLCONF"[..], OPTION.as_bytes(), text.as_bytes()];
     match ask(worker, &target, command, TIMEOUT_MS).await.map_err(|error| error.to_string())? {
         Value::Bulk(text) => Reply::decode(&text).ok_or_else(|| "an invalid reply".to_owned()),
-        Value::Error(text) if text.starts_with(b"ERR Unrecognized REPLCONF option") => {
+        Value::Error(text) if RemoteError::of(&text) == RemoteError::UnknownReplconfOption => {
             Ok(Reply::Asynchronous)
         }
         Value::Error(text) => Err(String::from_utf8_lossy(&text).into_owned()),
