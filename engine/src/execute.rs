@@ -124,9 +124,7 @@ impl<N: Node> Worker<N> {
         let keys = context.keys(keyspace, *first);
         let mut cx = Cx::new(keys, Reply::new(out, context.protocol));
         let scope = Scope::data_if(writes);
-        if let Err(error) = handler(&mut cx, &command.args) {
-            cx.reply.error(&error);
-        }
+        let result = handler(&mut cx, &command.args);
         drop(scope);
         if may_omit {
             omission::end_write(cx.keys.keyspace, context.database, command);
@@ -135,17 +133,18 @@ impl<N: Node> Worker<N> {
             return cx.wait;
         }
         let is_cut = cx.reply.is_cut();
-        let failed = match cx.reply.last_error() {
-            None => false,
-            Some(text) => {
+        let failed = match result {
+            Ok(()) => false,
+            Err(error) => {
+                cx.reply.error(&error);
+                let text = error.0.as_bytes();
                 match &mut effects {
                     Some(effects) => effects.error(text),
                     None => server.command_stats_mut().error(text),
                 }
                 // A script may expect the error, which also occurred on the primary.
                 if context.caller.is_primary && !context.caller.is_script {
-                    let text = text.to_vec();
-                    N::Replication::on_primary_key_error(self, command, context, &text);
+                    N::Replication::on_primary_key_error(self, command, context, &error);
                 }
                 true
             }

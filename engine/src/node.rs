@@ -134,7 +134,7 @@ pub trait ReplicationHooks<N: Node> {
         worker: &mut Worker<N>,
         command: &Command,
         context: &Context,
-        error: &[u8],
+        error: &Error,
     );
 
     /// Called after this worker has appended to the replication log, at the latest before its

@@ -44,7 +44,7 @@ pub async fn run<N: Node>(client: Client<N>, which: NodeCommand, command: OwnedC
         Ok(reply) => (reply, false),
         Err(error) => {
             if client.caller.is_primary && !client.caller.is_script {
-                worker.borrow_mut().note_primary_error(command.spec, error.0.as_bytes());
+                worker.borrow_mut().note_primary_error(command.spec, &error);
             }
             (client.error(error), true)
         }

@@ -6,6 +6,7 @@ use ringfort_commands::table::{Command, Spec};
 use ringfort_core::clients::pubsub::Subscribers;
 use ringfort_core::tracking::Tracking;
 use ringfort_resp::Batch;
+use ringfort_resp::error::Error;
 use ringfort_script::FunctionFlags;
 use ringfort_server::http::{Description, Observer};
 use ringfort_server::session::Session;
@@ -152,7 +153,7 @@ impl<N: Node> Service for Worker<N> {
 
 impl<N: Node> Worker<N> {
     /// Tells the node that a command from its primary or its AOF has failed with `error`.
-    pub(crate) fn note_primary_error(&mut self, spec: &Spec, error: &[u8]) {
+    pub(crate) fn note_primary_error(&mut self, spec: &Spec, error: &Error) {
         N::handle(self, ServiceEvent::PrimaryCommandFailed { spec, error });
     }
 

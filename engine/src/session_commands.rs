@@ -31,7 +31,7 @@ impl<N: Node> Worker<N> {
             Err(error) => {
                 self.server_mut().command_stats_mut().error(error.0.as_bytes());
                 if connection.session().caller.is_primary {
-                    self.note_primary_error(command.spec, error.0.as_bytes());
+                    self.note_primary_error(command.spec, &error);
                 }
                 let protocol = connection.session().protocol;
                 Reply::new(connection.reply_buffer(), protocol).error(&error);

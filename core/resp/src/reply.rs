@@ -30,9 +30,6 @@ pub struct Reply<'a> {
     /// are dropped.
     end_max: usize,
     is_cut: bool,
-    /// The offset in the reply buffer of the last error's text (after its `-`), for the error
-    /// statistics. `None` if no error was written.
-    error_at: Option<usize>,
 }
 
 /// The position in a reply at which an array, map or set header is inserted once its length is
@@ -44,7 +41,7 @@ pub struct Deferred {
 
 impl<'a> Reply<'a> {
     pub fn new(out: &'a mut Vec<u8>, protocol: Protocol) -> Self {
-        Reply { out, protocol, end_max: usize::MAX, is_cut: false, error_at: None }
+        Reply { out, protocol, end_max: usize::MAX, is_cut: false }
     }
 
     /// Limits the reply to `bytes_max` bytes. Only bulk strings are checked against the limit
@@ -64,13 +61,6 @@ impl<'a> Reply<'a> {
 
     pub fn is_resp3(&self) -> bool {
         self.protocol == Protocol::Resp3
-    }
-
-    /// Returns the text of the last error written (`ERR …`), without the line ending.
-    #[inline]
-    pub fn last_error(&self) -> Option<&[u8]> {
-        let text = &self.out[self.error_at?..];
-        Some(&text[..memchr::memchr(b'\r', text).unwrap_or(text.len())])
     }
 
     /// Appends bytes that are already RESP-encoded.
@@ -115,7 +105,6 @@ impl<'a> Reply<'a> {
     /// Writes an error. Line breaks in `text` become spaces, as in [`Reply::simple_line`].
     pub fn error_line(&mut self, text: &[u8]) {
         self.out.push(b'-');
-        self.error_at = Some(self.out.len());
         self.one_line(text);
     }
 
@@ -426,14 +415,5 @@ mod tests {
         assert_eq!([(); 3].map(|()| reply.bulk_gap(100)), [Some(6), Some(14), None]);
         assert!(reply.is_cut());
         assert_eq!(out, b"$100\r\n\r\n$100\r\n\r\n");
-    }
-
-    #[test]
-    fn last_error_is_recorded() {
-        let mut out = Vec::new();
-        let mut reply = Reply::new(&mut out, Protocol::Resp2);
-        assert_eq!(reply.last_error(), None);
-        reply.error(&Error::SYNTAX);
-        assert_eq!(reply.last_error(), Some(&b"ERR syntax error"[..]));
     }
 }

@@ -391,7 +391,7 @@ impl<N: Node> Worker<N> {
             self.server_mut().command_stats_mut().error(text);
         }
         if let Some(text) = error.filter(|_| context.caller.is_primary) {
-            self.note_primary_error(command.spec, text);
+            self.note_primary_error(command.spec, &Error::text(String::from_utf8_lossy(text)));
         }
         self.server_mut().clock_mut().time_since(run.started);
         self.count_answered(command, context.client, error.is_some(), outcome.reply.len());

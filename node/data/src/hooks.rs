@@ -124,7 +124,7 @@ impl ReplicationHooks<DataNode> for WorkerReplication {
         worker: &mut Worker,
         command: &Command,
         context: &Context,
-        error: &[u8],
+        error: &Error,
     ) {
         note_primary_key_error(worker, command, context, error);
     }

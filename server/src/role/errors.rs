@@ -50,7 +50,7 @@ pub(crate) fn answer_error_of<R: Role>(
     error: Error,
 ) -> Flow {
     if connection.session().caller.is_primary {
-        role.handle(ServiceEvent::PrimaryCommandFailed { spec, error: error.0.as_bytes() });
+        role.handle(ServiceEvent::PrimaryCommandFailed { spec, error: &error });
     }
     answer_error(role, connection, error)
 }

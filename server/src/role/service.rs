@@ -72,7 +72,7 @@ pub enum ServiceEvent<'a, R: PeerHandler> {
     /// ACL users have changed, so blocked clients may no longer be allowed to run their commands.
     UsersChanged,
     /// A command from the primary has failed on this node.
-    PrimaryCommandFailed { spec: &'a Spec, error: &'a [u8] },
+    PrimaryCommandFailed { spec: &'a Spec, error: &'a Error },
     /// A command has run, other than in a script, while [`Server::measure_commands`] is on.
     CommandMeasured { command: &'a Command<'a>, cost: &'a CommandCost },
     /// The connection's transaction has been discarded, which also ends its watches.

@@ -14,7 +14,7 @@ use ringfort_store::Hasher;
 
 use crate::handlers::context::Cx;
 use crate::table::spec::Argument;
-use crate::table::{Command, Flags, Handler};
+use crate::table::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
 
 /// Validates the arguments of commands by running them against an empty key space, which is reused
 /// from one command to the next.
@@ -64,6 +64,21 @@ impl DryRun {
         let keys = Keys { keyspace, database: 0, now: 0, caller, first: None };
         self.reply.clear();
         handler(&mut Cx::new(keys, Reply::new(&mut self.reply, Protocol::Resp2)), &command.args)
+    }
+}
+
+/// Returns whether a replicated command's error of this `kind` means that this node cannot apply
+/// the write. Covers the syntax and payload errors that a dry run does not find: those of commands
+/// without keys, and those reported only when the key exists. A write that exceeds the size limit
+/// of a collection is lost in the same way, and so is a transaction that is aborted.
+pub fn is_unsupported_write(spec: &Spec, kind: ErrorKind) -> bool {
+    use ErrorKind::{CollectionFull, ExecAbort, PrimaryOnlySyntax, State, Syntax};
+    match spec.handler {
+        Handler::Session(SessionCommand::Exec) => kind == ExecAbort,
+        _ if !spec.flags.contains(Flags::WRITE) => false,
+        // All other errors of FUNCTION concern its options, its code or its payload.
+        Handler::Node(NodeCommand::Function) => kind != State,
+        _ => matches!(kind, Syntax | PrimaryOnlySyntax | CollectionFull),
     }
 }
 
@@ -155,6 +170,41 @@ mod tests {
         ] {
             assert_eq!(with_command(line, |command| dry_run.check(command)), Ok(()), "{line}");
             assert!(dry_run.keyspace.is_empty(), "{line}");
+        }
+    }
+
+    #[test]
+    fn the_error_kind_decides_whether_a_write_is_unsupported() {
+        for (line, error, expected) in [
+            ("FLUSHALL NEW", Error::SYNTAX, true),
+            ("SADD s a", Error::COLLECTION_FULL, true),
+            ("SADD s a", Error::WRONG_TYPE, false),
+            ("SADD s a", Error::new("ERR syntax error"), false),
+            ("RENAME a b", Error::NO_SUCH_KEY, false),
+            ("XGROUP CREATE s g 0 NEW", Error::subcommand_arity("XGROUP", b"CREATE"), true),
+            ("GET k", Error::SYNTAX, false),
+            ("EXEC", Error::EXEC_ABORT, true),
+            ("EXEC", Error::exec_abort("OOM"), true),
+            ("EXEC", Error::EXEC_WITHOUT_MULTI, false),
+            ("FUNCTION RESTORE payload", Error::BAD_PAYLOAD, true),
+            ("FUNCTION DELETE name", Error::state("ERR Library not found"), false),
+        ] {
+            let spec = with_command(line, |command| command.spec);
+            assert_eq!(is_unsupported_write(spec, error.kind()), expected, "{line}: {error:?}");
+        }
+    }
+
+    #[test]
+    fn handlers_mark_their_syntax_errors() {
+        let mut dry_run = DryRun::default();
+        for line in [
+            "XADD s NEW f v",
+            "XADD s IDMP p i IDMP p i * f v",
+            "XTRIM s MAXLEN 1 MINID 1",
+            "ZRANGESTORE d s 0 -1 LIMIT 0 1",
+        ] {
+            let error = with_command(line, |command| dry_run.check(command)).expect_err(line);
+            assert_eq!(error.kind(), ErrorKind::Syntax, "{line}");
         }
     }
 

@@ -77,9 +77,6 @@ impl SlotImporter {
                 let mut cx = Cx::new(keys, Reply::new(&mut out, Protocol::Resp2));
                 let _scope = ringfort_heap::Scope::data();
                 handler(&mut cx, &args)?;
-                if let Some(text) = cx.reply.last_error() {
-                    return Err(Error::text(String::from_utf8_lossy(text)));
-                }
             }
             at += parsed;
         }

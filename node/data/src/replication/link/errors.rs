@@ -15,8 +15,8 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_commands::handlers::dry_run::{DryRun, has_options_or_payload};
-use ringfort_commands::table::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
+use ringfort_commands::handlers::dry_run::{DryRun, has_options_or_payload, is_unsupported_write};
+use ringfort_commands::table::{Command, Flags, Handler, Spec};
 use ringfort_config::PropagationError;
 use ringfort_engine::Context;
 use ringfort_process::temporary_files;
@@ -75,7 +75,7 @@ impl StreamErrors {
     }
 }
 
-/// Handles a key command from the primary or the AOF that has failed with the error `text`. An
+/// Handles a key command from the primary or the AOF that has failed with `error`. An
 /// unsupported write ends the link or the load. Otherwise a replica that evicts drops the
 /// command's keys, and any other node follows `propagation-error-behavior`.
 #[cold]
@@ -83,32 +83,32 @@ pub fn note_primary_key_error(
     worker: &mut Worker,
     command: &Command,
     context: &Context,
-    text: &[u8],
+    error: &Error,
 ) {
     let is_malformed = worker.node_mut().replication.errors.dry_run(command).is_err();
-    let is_unsupported =
-        is_malformed || is_unsupported_write(command.spec, &String::from_utf8_lossy(text));
+    let is_unsupported = is_malformed || is_unsupported_write(command.spec, error.kind());
     if !is_unsupported && may_lack_keys(worker) {
         return drop_keys_of_failed(worker, command, context);
     }
-    handle_primary_error(worker, command.spec, text, is_unsupported);
+    // The text may quote an argument. Log it as a reply would show it.
+    let text = error.0.replace(['\r', '\n'], " ");
+    handle_primary_error(worker, command.spec, &text, is_unsupported);
 }
 
 /// Handles a command from the primary or the AOF, other than a key command, that has failed
-/// with the error `text`. An unsupported write ends the link or the load; other errors follow
+/// with `error`. An unsupported write ends the link or the load; other errors follow
 /// `propagation-error-behavior`. A script's failure is ignored on a replica that evicts.
 #[cold]
-pub fn note_primary_error(worker: &mut Worker, spec: &Spec, text: &[u8]) {
+pub fn note_primary_error(worker: &mut Worker, spec: &Spec, error: &Error) {
     // Redis up to version 6 replicates whole scripts, which may fail on an evicted key too.
     if matches!(spec.handler, Handler::Script(_)) && may_lack_keys(worker) {
         return;
     }
-    let is_unsupported = is_unsupported_write(spec, &String::from_utf8_lossy(text));
-    handle_primary_error(worker, spec, text, is_unsupported);
+    handle_primary_error(worker, spec, &error.0, is_unsupported_write(spec, error.kind()));
 }
 
-fn handle_primary_error(worker: &mut Worker, spec: &Spec, text: &[u8], is_unsupported: bool) {
-    let (name, text) = (spec.name, String::from_utf8_lossy(text));
+fn handle_primary_error(worker: &mut Worker, spec: &Spec, text: &str, is_unsupported: bool) {
+    let name = spec.name;
     let shared = &worker.node().shared;
     let is_loading = shared.persistence.loading.mode.load(Relaxed) != Loading::NO;
     let is_file = is_loading && !shared.replication.is_syncing.load(Relaxed);
@@ -123,7 +123,7 @@ fn handle_primary_error(worker: &mut Worker, spec: &Spec, text: &[u8], is_unsupp
         if !is_file && worker.is_inside() {
             shared.history.update(|it| it.mark_inconsistent());
         }
-        let reason = unsupported(spec, &text);
+        let reason = unsupported(spec, text);
         worker.node_mut().replication.errors.pending.get_or_insert(FatalError {
             reason,
             is_file,
@@ -180,28 +180,6 @@ pub(super) fn break_link_after_error(worker: &mut Worker, connection: &mut Conne
         worker.node().shared.synchronous.machine().handle_data_lost();
     }
     true
-}
-
-/// Returns whether the error `text` of a replicated command means that this node cannot apply the
-/// write. Covers the syntax and payload errors that a dry run does not find: those of commands
-/// without keys, and those reported only when the key exists. A write that exceeds the size limit
-/// of a collection is lost in the same way, and so is a transaction that is aborted.
-fn is_unsupported_write(spec: &Spec, text: &str) -> bool {
-    let prefixes = [
-        &*Error::SYNTAX.0,
-        &*Error::COLLECTION_FULL.0,
-        "ERR unknown subcommand",
-        "ERR Invalid stream ID",
-    ];
-    match spec.handler {
-        Handler::Session(SessionCommand::Exec) => text.starts_with("EXECABORT"),
-        _ if !spec.flags.contains(Flags::WRITE) => false,
-        // All other errors of FUNCTION concern its options, its code or its payload.
-        Handler::Node(NodeCommand::Function) => {
-            !text.ends_with("already exists") && !text.ends_with("Library not found")
-        }
-        _ => prefixes.iter().any(|prefix| text.starts_with(prefix)),
-    }
 }
 
 fn unsupported(spec: &Spec, text: &str) -> String {
