@@ -186,13 +186,13 @@ impl World {
         if self.is_watched {
             self.confirm();
         }
-        self.after(WORK_MS, Event::Work);
+        self.clock.after(WORK_MS, Event::Work);
     }
 
     /// Finishes a simulated host's loading of a file or full sync if it is due, and tells its
     /// cluster state machine which slots have keys. Returns whether the host is still loading.
     pub(super) fn finish_loading(&mut self, host: Host) -> bool {
-        let now_ms = self.now_ms;
+        let now_ms = self.clock.now_ms;
         let data = &mut self.hosts[host].data;
         let Link::Loading { until_ms, image } = &mut data.link else { return false };
         if now_ms < *until_ms {
@@ -208,7 +208,7 @@ impl World {
 
     /// Simulates one client write to each slot that the host serves, unless its writes are paused.
     fn write(&mut self, host: Host) {
-        let now_ms = self.now_ms;
+        let now_ms = self.clock.now_ms;
         let data = &mut self.hosts[host].data;
         data.written.clear();
         if data.served.is_empty() || data.paused_until_ms > now_ms || data.giving.holds_writes() {
@@ -227,13 +227,12 @@ impl World {
     fn replicate(&mut self, host: Host, ip: IpOrName) {
         let primary = self.host_of(ip).filter(|primary| {
             let feeds = self.hosts[*primary].machine.as_ref().is_some_and(Machine::feeds_replicas);
-            let is_cut = self.network.is_cut(host, *primary) || self.network.is_cut(*primary, host);
             feeds
-                && !is_cut
+                && !self.network.partitions.separates(host, *primary)
                 && !self.is_frozen(*primary)
                 && !matches!(self.hosts[*primary].data.link, Link::Loading { .. })
         });
-        let (now_ms, sync_ms) = (self.now_ms, self.random.below(self.sync_ms_max + 1));
+        let (now_ms, sync_ms) = (self.clock.now_ms, self.random.below(self.sync_ms_max + 1));
         let Some(primary) = primary else {
             self.hosts[host].data.link = Link::Down;
             return;

@@ -5,10 +5,7 @@
 //! `make sim-fleets SEED=n` shows the faults of one seed. Faults come one at a time, because two at
 //! once may hit the only nodes that have some write.
 
-use super::seeds::{check_found, seeds};
 use super::*;
-
-pub(super) const SEEDS: u64 = 600;
 
 struct Fleet {
     world: World,
@@ -22,23 +19,23 @@ struct Fleet {
 fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     let mut random = Random::new(seed ^ 0xf1ee7);
     let (primaries, replicas) = (3, 1 + usize::from(random.below(4) == 0));
-    let node_timeout_ms = [500, 1000, 2000][random.below(3) as usize];
+    let node_timeout_ms = random.pick(&[500, 1000, 2000]);
     let config = Config {
         node_timeout_ms,
         require_full_coverage: false,
         allow_replica_migration: false,
         manual_failover_timeout_ms: 2000,
-        replica_validity_factor: [10, 10, 0][random.below(3) as usize],
+        replica_validity_factor: random.pick(&[10, 10, 0]),
         ..Config::default()
     };
     let members = primaries * (replicas + 1);
     let mut world = World::new(seed, members + 1, &config);
-    world.is_loud = is_loud;
+    world.clock.is_loud = is_loud;
     world.network.delay_max_ms = random.below(10);
     world.plant(fault);
     world.form_with(members, primaries);
     world.sync_ms_max = random.below(1500);
-    world.saves_per_mille = [0, 5, 50][random.below(3) as usize];
+    world.saves_per_mille = random.pick(&[0, 5, 50]);
     if random.below(4) == 0 {
         let sync_disk_ms = random.below(100);
         world.hosts.iter_mut().for_each(|process| process.sync_disk_ms = sync_disk_ms);
@@ -58,10 +55,6 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
 }
 
 impl Fleet {
-    fn choose(&mut self, hosts: &[Host]) -> Host {
-        hosts[self.random.below(hosts.len() as u64) as usize]
-    }
-
     fn members(&self) -> Vec<Host> {
         (0..self.world.hosts.len()).filter(|host| self.spare != Some(*host)).collect()
     }
@@ -101,10 +94,8 @@ impl Fleet {
             return self.join();
         }
         let victims = self.victims();
-        let host = self.choose(&victims);
-        if self.world.is_loud {
-            println!("{:>6} fault at {host}", self.world.now_ms);
-        }
+        let host = self.random.pick(&victims);
+        self.world.clock.trace(|| format!("fault at {host}"));
         let for_ms = 50 + self.random.below(4 * self.node_timeout_ms);
         match self.random.below(8) {
             0 | 1 => self.kill(host),
@@ -113,23 +104,23 @@ impl Fleet {
                 self.world.run_ms(for_ms);
             }
             3 => {
-                self.world.cut_off(host);
+                self.world.isolate(host);
                 self.world.run_ms(for_ms);
-                self.world.network.cuts.clear();
+                self.world.network.partitions.heal();
             }
             4 | 5 => {
                 // Partition the node before killing it, so that its last messages arrive late.
-                self.world.cut_off(host);
+                self.world.isolate(host);
                 let dies_ms = self.random.below(1000);
                 self.world.run_ms(dies_ms);
                 self.kill(host);
-                self.world.network.cuts.clear();
+                self.world.network.partitions.heal();
             }
             _ => {
                 let follower = self.members().into_iter().find(|other| {
                     self.world.machine(*other).state().myself().primary == Some(self.world.id(host))
                 });
-                let how = ["", "", " FORCE"][self.random.below(3) as usize];
+                let how = self.random.pick(&["", "", " FORCE"]);
                 let _ =
                     self.world.command(follower.unwrap_or(host), &format!("CLUSTER FAILOVER{how}"));
             }
@@ -141,7 +132,7 @@ impl Fleet {
     /// all members.
     fn victims(&mut self) -> Vec<Host> {
         let (members, owners) = (self.members(), self.owners());
-        let (source, target) = (self.choose(&owners), self.choose(&owners));
+        let (source, target) = (self.random.pick(&owners), self.random.pick(&owners));
         if source == target {
             return members;
         }
@@ -149,15 +140,13 @@ impl Fleet {
         let ids = [source, target].map(|host| self.world.id(host));
         if self.random.below(2) == 0 {
             // The last steps take only a few milliseconds, so advance one event at a time.
-            let is_granted = |world: &mut World| {
+            let is_granted = |world: &World| {
                 let mut moves = world.machine(source).slot_moves().iter();
                 moves.all(|it| {
                     it.stage.has_ended() || it.stage == crate::machine::MigrationStage::Granted
                 })
             };
-            while !is_granted(&mut self.world) {
-                self.world.step();
-            }
+            self.world.step_until(is_granted);
             (0..self.random.below(12)).for_each(|_| self.world.step());
         } else {
             let passed_ms = self.random.below(700);
@@ -193,7 +182,7 @@ impl Fleet {
     fn join(&mut self) {
         let spare = self.spare.take().expect("checked by the caller");
         let owners = self.owners();
-        let primary = self.choose(&owners);
+        let primary = self.random.pick(&owners);
         let (id, ip) = (self.world.id(primary), self.world.hosts[primary].ip);
         self.world.command(spare, &format!("CLUSTER MEET {ip} 6379 {BUS_PORT}")).unwrap();
         let hosts = self.world.hosts.len();
@@ -216,15 +205,15 @@ impl Fleet {
 
 #[test]
 fn confirmed_writes_survive_faults() {
-    seeds(SEEDS, |seed, is_loud| run(seed, None, is_loud));
+    run_seeds(600, |seed, is_loud| run(seed, None, is_loud));
 }
 
 #[test]
 fn failover_to_an_empty_replica_is_detected() {
-    check_found(InjectedBug::EmptyReplicaStands, run);
+    check_found(SEEDS, InjectedBug::EmptyReplicaStands, run);
 }
 
 #[test]
 fn deleting_keys_on_an_unconfirmed_claim_is_detected() {
-    check_found(InjectedBug::KeysRemovedAtClaim, run);
+    check_found(SEEDS, InjectedBug::KeysRemovedAtClaim, run);
 }

@@ -14,11 +14,11 @@ struct InputGenerator {
 
 impl InputGenerator {
     fn id(&mut self) -> NodeId {
-        self.ids[self.random.below(self.ids.len() as u64) as usize]
+        self.random.pick(&self.ids)
     }
 
     fn ip(&mut self) -> IpAddr {
-        address(self.random.below(4) as usize)
+        address(self.random.index(4))
     }
 
     fn ports(&mut self) -> Ports {
@@ -124,7 +124,7 @@ impl InputGenerator {
 fn random_inputs_never_panic() {
     for seed in 0..200 {
         let mut random = Random::new(seed);
-        let ids: Vec<NodeId> = (0..5).map(|_| random.id()).collect();
+        let ids: Vec<NodeId> = (0..5).map(|_| NodeId::from_random(random.bytes())).collect();
         let mut machine = Machine::new(
             ClusterState::new(new_node(0, ids[0])),
             Config::default(),

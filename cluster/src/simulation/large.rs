@@ -13,8 +13,9 @@ impl World {
     /// which primary `i` has one replica, host `i + primaries`.
     fn ready(seed: u64, primaries: usize, config: &Config) -> World {
         let mut random = Random::new(seed);
-        let mut nodes: Vec<Node> =
-            (0..2 * primaries).map(|host| new_node(host, random.id())).collect();
+        let mut nodes: Vec<Node> = (0..2 * primaries)
+            .map(|host| new_node(host, NodeId::from_random(random.bytes())))
+            .collect();
         for host in 0..primaries {
             let id = nodes[host].id;
             nodes[host].config_epoch = host as u64 + 1;
@@ -89,8 +90,7 @@ fn large_cluster_recovers_as_fast_without_broadcasting_suspicions() {
 #[test]
 #[ignore = "takes minutes and gigabytes: make sim-large"]
 fn a_thousand_nodes_lose_a_third_of_the_primaries() {
-    let primaries =
-        std::env::var("PRIMARIES").ok().and_then(|count| count.parse().ok()).unwrap_or(500);
+    let primaries = ringfort_simulation::env_number("PRIMARIES").unwrap_or(500) as usize;
     lose_a_third(primaries);
 }
 
@@ -98,8 +98,7 @@ fn a_thousand_nodes_lose_a_third_of_the_primaries() {
 #[test]
 #[ignore = "takes minutes and gigabytes: make sim-large"]
 fn a_thousand_nodes_with_redis_gossip() {
-    let primaries =
-        std::env::var("PRIMARIES").ok().and_then(|count| count.parse().ok()).unwrap_or(500);
+    let primaries = ringfort_simulation::env_number("PRIMARIES").unwrap_or(500) as usize;
     let mut world = World::ready(1, primaries, &Config::default());
     world.network.hides_family = true;
     world.run_ms(15_000);

@@ -18,7 +18,7 @@ mod large;
 mod network;
 mod rules;
 mod scenarios;
-pub(crate) mod seeds;
+mod seeds;
 mod slot_moves;
 pub(crate) mod synchronous;
 mod writes;
@@ -29,6 +29,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use network::{Network, Wire};
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
+use ringfort_simulation::{Clock, Random, Simulation, check_found, run_seeds};
 use rules::{GROUP_SLOTS, Rules};
 
 use crate::id::NodeId;
@@ -37,7 +38,6 @@ use crate::machine::{
     Action, Config, DataFacts, InjectedBug, KeyspaceInfo, LinkId, Machine, Reply, missed_after_ms,
 };
 use crate::message::{Body, Message, NodeFlags, Ports};
-use crate::random::Random;
 use crate::slots::SlotSet;
 use crate::state::{ClusterState, Node};
 
@@ -45,14 +45,13 @@ use crate::state::{ClusterState, Node};
 type Host = usize;
 
 const BUS_PORT: u16 = 16_379;
+const SEEDS: u64 = 1000;
 
 struct World {
-    now_ms: u64,
+    clock: Clock<Event>,
     random: Random,
     hosts: Vec<Process>,
     network: Network,
-    events: BTreeMap<(u64, u64), Event>,
-    events_len: u64,
     rules: Rules,
     /// The chance, in thousandths, that a simulated node is killed after each action that it
     /// carries out.
@@ -69,8 +68,6 @@ struct World {
     saves_per_mille: u64,
     /// The upper bound of the random time that a simulated full sync or file load takes.
     sync_ms_max: u64,
-    /// Whether to print the processes' actions, for debugging a seed.
-    is_loud: bool,
     /// Whether losing a simulated write that all replicas had confirmed fails the test. It requires
     /// faults that leave the nodes time to recover.
     is_strict: bool,
@@ -146,7 +143,7 @@ impl World {
     /// determines all its randomness.
     fn new(seed: u64, hosts: usize, config: &Config) -> World {
         let mut random = Random::new(seed);
-        let nodes = (0..hosts).map(|host| new_node(host, random.id()));
+        let nodes = (0..hosts).map(|host| new_node(host, NodeId::from_random(random.bytes())));
         let mut world = World::with_disks(seed, nodes.map(ClusterState::new).collect(), config);
         world.start_all();
         world
@@ -169,12 +166,10 @@ impl World {
             data: data::Data::default(),
         };
         World {
-            now_ms: 0,
+            clock: Clock::new(false),
             random: Random::new(!seed),
             hosts: disks.into_iter().enumerate().map(make).collect(),
             network: Network::default(),
-            events: BTreeMap::new(),
-            events_len: 0,
             rules: Rules::default(),
             kills_per_mille: 0,
             restart_ms_min: 0,
@@ -183,7 +178,6 @@ impl World {
             writes: writes::Writes::default(),
             saves_per_mille: 0,
             sync_ms_max: 0,
-            is_loud: false,
             is_strict: false,
             is_watched: true,
         }
@@ -191,7 +185,7 @@ impl World {
 
     fn start_all(&mut self) {
         (0..self.hosts.len()).for_each(|host| self.start(host));
-        self.after(0, Event::Work);
+        self.clock.after(0, Event::Work);
     }
 
     /// Creates a simulated cluster of `primaries` primaries with `replicas` replicas each, formed
@@ -260,7 +254,7 @@ impl World {
     fn command(&mut self, host: Host, line: &str) -> Result<Reply, Error> {
         let words = OwnedArgs::new(line.split(' ').map(str::as_bytes));
         let args: Args<'_> = words.args();
-        let now_ms = self.now_ms;
+        let now_ms = self.clock.now_ms;
         let process = &mut self.hosts[host];
         let data =
             KeyspaceInfo { is_empty: process.data.now.keys.is_empty(), has_keys_in: &|_| false };
@@ -270,69 +264,6 @@ impl World {
         }
         self.carry_out(host);
         reply.expect("a command")
-    }
-
-    fn run_ms(&mut self, ms: u64) {
-        let end_ms = self.now_ms + ms;
-        while self.events.first_key_value().is_some_and(|((at_ms, _), _)| *at_ms <= end_ms) {
-            self.step();
-        }
-        self.now_ms = end_ms;
-    }
-
-    /// Runs the simulation until `is_so` returns true, and returns the simulated milliseconds that
-    /// took. Panics after two simulated minutes, with `what` describing the condition.
-    fn run_until(&mut self, what: &str, mut is_so: impl FnMut(&mut World) -> bool) -> u64 {
-        let start_ms = self.now_ms;
-        while !is_so(self) {
-            assert!(
-                self.now_ms < start_ms + 120_000,
-                "timed out waiting until {what}. {:?}",
-                self.disagreement()
-            );
-            self.run_ms(10);
-        }
-        self.now_ms - start_ms
-    }
-
-    fn after(&mut self, ms: u64, event: Event) {
-        self.events_len += 1;
-        self.events.insert((self.now_ms + ms, self.events_len), event);
-    }
-
-    fn step(&mut self) {
-        let Some(((at_ms, _), event)) = self.events.pop_first() else { return };
-        self.now_ms = at_ms;
-        if let Some(host) = self.concerned(&event).filter(|host| self.is_frozen(*host)) {
-            return self.after(self.hosts[host].frozen_until_ms - at_ms, event);
-        }
-        match event {
-            Event::Tick(host) => {
-                if self.hosts[host].tick_ms == at_ms {
-                    self.with(host, |machine| machine.tick(at_ms));
-                }
-            }
-            Event::LookedUp(host, other) => {
-                let (id, ip) = (self.id(other), self.hosts[other].ip);
-                self.with(host, |machine| machine.handle_resolved(at_ms, id, ip));
-            }
-            Event::Start(host) => self.start(host),
-            Event::Thawed(host) => {
-                if self.with(host, |machine| machine.tick(at_ms)).is_some() {
-                    self.take_map(host);
-                }
-            }
-            Event::Written(host, life) if self.hosts[host].life == life => {
-                if let Some(state) = self.hosts[host].writing.take() {
-                    self.hosts[host].disk = state;
-                    self.carry_out(host);
-                }
-            }
-            Event::Written(..) => {}
-            Event::Work => self.work(),
-            Event::Copy(copy) => self.copy(copy),
-            _ => self.carry(event),
-        }
     }
 
     /// Returns the simulated host that handles `event`, which must wait while that host is frozen.
@@ -350,20 +281,18 @@ impl World {
     }
 
     fn is_frozen(&self, host: Host) -> bool {
-        self.hosts[host].frozen_until_ms > self.now_ms
+        self.hosts[host].frozen_until_ms > self.clock.now_ms
     }
 
     /// Freezes a simulated node for `for_ms`. It then handles the events that arrived meanwhile.
     fn freeze(&mut self, host: Host, for_ms: u64) {
-        if self.is_loud {
-            println!("{:>6} {host} is frozen for {for_ms} ms", self.now_ms);
-        }
-        self.hosts[host].frozen_until_ms = self.now_ms + for_ms;
+        self.clock.trace(|| format!("{host} is frozen for {for_ms} ms"));
+        self.hosts[host].frozen_until_ms = self.clock.now_ms + for_ms;
         if for_ms >= missed_after_ms(self.hosts[host].config.node_timeout_ms) {
             // The data side notices the long pause, and serves nothing until it gets a new slot
             // map.
             self.hosts[host].data.served = SlotSet::default();
-            self.after(for_ms, Event::Thawed(host));
+            self.clock.after(for_ms, Event::Thawed(host));
         }
     }
 
@@ -373,7 +302,7 @@ impl World {
         let process = &mut self.hosts[host];
         let machine = process.machine.as_mut()?;
         // The machine samples the facts only when it is woken, and may miss intermediate values.
-        machine.set_facts(self.now_ms, process.data.facts());
+        machine.set_facts(self.clock.now_ms, process.data.facts());
         let output = input(machine);
         self.carry_out(host);
         Some(output)
@@ -387,7 +316,7 @@ impl World {
         }
         process.life += 1;
         process.frozen_until_ms = 0;
-        process.data.load_file(self.now_ms + load_ms);
+        process.data.load_file(self.clock.now_ms + load_ms);
         let facts = process.data.facts();
         let seed = self.random.next();
         let small = ClusterState::new(process.disk.myself().clone());
@@ -397,7 +326,8 @@ impl World {
             std::mem::replace(&mut process.disk, small)
         };
         state.unix_zero_ms = 1_700_000_000_000;
-        let mut machine = Machine::new(state, process.config.clone(), facts, seed, self.now_ms);
+        let mut machine =
+            Machine::new(state, process.config.clone(), facts, seed, self.clock.now_ms);
         machine.plant(self.fault);
         process.machine = Some(machine);
         if self.is_watched {
@@ -405,7 +335,7 @@ impl World {
         }
         self.carry_out(host);
         self.finish_loading(host);
-        let now_ms = self.now_ms;
+        let now_ms = self.clock.now_ms;
         self.with(host, |machine| machine.tick(now_ms));
     }
 
@@ -417,9 +347,7 @@ impl World {
     /// Kills a simulated node and closes its connections. Confirmed writes that die with it are no
     /// longer required to survive.
     fn kill(&mut self, host: Host) {
-        if self.is_loud {
-            println!("{:>6} {host} dies", self.now_ms);
-        }
+        self.clock.trace(|| format!("{host} dies"));
         (self.hosts[host].machine, self.hosts[host].writing) = (None, None);
         self.forgive_owned(host);
         self.forgive_lost();
@@ -431,24 +359,24 @@ impl World {
         while self.hosts[host].writing.is_none()
             && let Some(action) = self.hosts[host].machine.as_mut().and_then(Machine::poll_action)
         {
-            if self.is_loud && !matches!(action, Action::Send { .. } | Action::SlotsChanged) {
-                println!("{:>6} {host} {action:?}", self.now_ms);
+            if !matches!(action, Action::Send { .. } | Action::SlotsChanged) {
+                self.clock.trace(|| format!("{host} {action:?}"));
             }
             self.perform(host, action);
             if self.random.below(1000) < self.kills_per_mille {
                 self.kill(host);
                 let pause_ms = self.restart_ms_min + self.random.below(3000);
-                self.after(pause_ms, Event::Start(host));
+                self.clock.after(pause_ms, Event::Start(host));
             }
         }
         let Some(machine) = &self.hosts[host].machine else { return };
         if self.is_watched {
             self.rules.check(host, machine);
         }
-        let tick_ms = machine.next_timeout_ms().max(self.now_ms + 1);
+        let tick_ms = machine.next_timeout_ms().max(self.clock.now_ms + 1);
         if self.hosts[host].tick_ms != tick_ms {
             self.hosts[host].tick_ms = tick_ms;
-            self.after(tick_ms - self.now_ms, Event::Tick(host));
+            self.clock.at(tick_ms, Event::Tick(host));
         }
     }
 
@@ -459,7 +387,7 @@ impl World {
             Action::Persist { synced: true } if process.sync_disk_ms > 0 => {
                 process.writing = Some(machine.state().clone());
                 let (life, sync_ms) = (process.life, process.sync_disk_ms);
-                self.after(sync_ms, Event::Written(host, life));
+                self.clock.after(sync_ms, Event::Written(host, life));
             }
             Action::Persist { .. } if self.is_watched => process.disk = machine.state().clone(),
             Action::Connect { link, ip, .. } => self.dial(host, link, ip),
@@ -493,12 +421,12 @@ impl World {
             Action::Follow { ip, .. } => process.data.follow(ip),
             Action::PauseWrites { until_ms } => {
                 process.data.paused_until_ms = until_ms;
-                let (now_ms, offset) = (self.now_ms, process.data.now.offset);
+                let (now_ms, offset) = (self.clock.now_ms, process.data.now.offset);
                 process.machine.as_mut().expect("it runs").writes_paused(now_ms, offset);
             }
             Action::Resolve { host_name, .. } => {
                 let other = host_name.parse().expect("hosts are named by their numbers");
-                self.after(1, Event::LookedUp(host, other));
+                self.clock.after(1, Event::LookedUp(host, other));
             }
             Action::ResumeWrites => process.data.paused_until_ms = 0,
             Action::DropAllKeys => self.lose_data(host),
@@ -512,15 +440,56 @@ impl World {
     }
 
     /// Describes the first way in which the running simulated nodes are unhealthy or disagree about
-    /// slot owners or roles. Returns `None` if they have converged.
-    fn disagreement(&self) -> Option<String> {
-        self.disagreement_but(None)
-    }
-
-    /// Describes the first way in which the running simulated nodes are unhealthy or disagree about
     /// slot owners or roles, or returns `None`. Ignores the host `alone`, which is not in the
     /// cluster.
     fn disagreement_but(&self, alone: Option<Host>) -> Option<String> {
         rules::disagreement(self, alone)
+    }
+}
+
+impl Simulation for World {
+    type Event = Event;
+    const PATIENCE_MS: u64 = 120_000;
+
+    fn clock(&mut self) -> &mut Clock<Event> {
+        &mut self.clock
+    }
+
+    fn dispatch(&mut self, event: Event) {
+        let at_ms = self.clock.now_ms;
+        if let Some(host) = self.concerned(&event).filter(|host| self.is_frozen(*host)) {
+            return self.clock.at(self.hosts[host].frozen_until_ms, event);
+        }
+        match event {
+            Event::Tick(host) => {
+                if self.hosts[host].tick_ms == at_ms {
+                    self.with(host, |machine| machine.tick(at_ms));
+                }
+            }
+            Event::LookedUp(host, other) => {
+                let (id, ip) = (self.id(other), self.hosts[other].ip);
+                self.with(host, |machine| machine.handle_resolved(at_ms, id, ip));
+            }
+            Event::Start(host) => self.start(host),
+            Event::Thawed(host) => {
+                if self.with(host, |machine| machine.tick(at_ms)).is_some() {
+                    self.take_map(host);
+                }
+            }
+            Event::Written(host, life) if self.hosts[host].life == life => {
+                if let Some(state) = self.hosts[host].writing.take() {
+                    self.hosts[host].disk = state;
+                    self.carry_out(host);
+                }
+            }
+            Event::Written(..) => {}
+            Event::Work => self.work(),
+            Event::Copy(copy) => self.copy(copy),
+            _ => self.carry(event),
+        }
+    }
+
+    fn disagreement(&self) -> Option<String> {
+        self.disagreement_but(None)
     }
 }

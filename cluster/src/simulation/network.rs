@@ -1,7 +1,9 @@
 //! Simulated connections between nodes, and their faults.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
+
+use ringfort_simulation::Partitions;
 
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
@@ -19,8 +21,7 @@ const RETRY_MS: u64 = 100;
 pub(super) struct Network {
     wires: BTreeMap<Wire, [End; 2]>,
     last: Wire,
-    /// One-way partitions: no messages get from the first host to the second.
-    pub(super) cuts: BTreeSet<(Host, Host)>,
+    pub(super) partitions: Partitions,
     /// Whether the simulated network reorders, loses and duplicates messages. TCP prevents that on
     /// one connection, but two nodes share two connections, which can break.
     pub(super) is_rough: bool,
@@ -67,10 +68,6 @@ impl Network {
     pub(super) fn host_at(&self, wire: Wire, side: usize) -> Option<Host> {
         Some(self.wires.get(&wire)?[side].host)
     }
-
-    pub(super) fn is_cut(&self, from: Host, to: Host) -> bool {
-        self.cuts.contains(&(from, to))
-    }
 }
 
 impl World {
@@ -92,9 +89,10 @@ impl World {
                 let group = self.hosts[candidate].disk.myself().shard_id;
                 let last_ms = self.network.voted_ms.get(&(host, group)).copied();
                 let pause_ms = 2 * self.hosts[host].config.node_timeout_ms;
-                let may_vote = last_ms.is_none_or(|last_ms| self.now_ms >= last_ms + pause_ms);
+                let may_vote =
+                    last_ms.is_none_or(|last_ms| self.clock.now_ms >= last_ms + pause_ms);
                 if may_vote {
-                    self.network.voted_ms.insert((host, group), self.now_ms);
+                    self.network.voted_ms.insert((host, group), self.clock.now_ms);
                 }
                 may_vote
             }
@@ -103,9 +101,8 @@ impl World {
     }
 
     /// Partitions a simulated host from all others, in both directions.
-    pub(super) fn cut_off(&mut self, host: Host) {
-        let others = 0..self.hosts.len();
-        self.network.cuts.extend(others.flat_map(|other| [(host, other), (other, host)]));
+    pub(super) fn isolate(&mut self, host: Host) {
+        self.network.partitions.isolate(host, 0..self.hosts.len());
     }
 
     /// Starts a simulated attempt by `host` to open the cluster bus link `link` to `ip`. An attempt
@@ -162,20 +159,20 @@ impl World {
     fn travel(&mut self, wire: Wire, side: usize, event: Event) {
         let Some(ends) = self.network.wires.get(&wire) else { return };
         let is_message = matches!(event, Event::Arrive(..));
-        if !is_message && self.network.is_cut(ends[1 - side].host, ends[side].host) {
+        if !is_message && self.network.partitions.blocks(ends[1 - side].host, ends[side].host) {
             return;
         }
         let delay_ms = self.random.below(self.network.delay_max_ms + 1);
-        let mut at_ms = self.now_ms + delay_ms;
+        let mut at_ms = self.clock.now_ms + delay_ms;
         if !self.network.is_rough {
             at_ms = at_ms.max(ends[side].last_ms);
         }
         self.network.wires.get_mut(&wire).expect("there")[side].last_ms = at_ms;
-        self.after(at_ms - self.now_ms, event);
+        self.clock.at(at_ms, event);
     }
 
     pub(super) fn carry(&mut self, event: Event) {
-        let now_ms = self.now_ms;
+        let now_ms = self.clock.now_ms;
         match event {
             Event::Dial(wire) => {
                 let Some([caller, called]) = self.network.wires.get(&wire).copied() else { return };
@@ -201,14 +198,14 @@ impl World {
             Event::Arrive(wire, side, message) => {
                 let Some(ends) = self.network.wires.get(&wire) else { return };
                 let held_until_ms = ends[side].held_until_ms;
-                if self.network.is_cut(ends[1 - side].host, ends[side].host) {
+                if self.network.partitions.blocks(ends[1 - side].host, ends[side].host) {
                     // TCP retransmits the message, so it arrives late once the partition heals.
                     self.network.wires.get_mut(&wire).expect("there")[side].held_until_ms =
                         now_ms + RETRY_MS;
-                    return self.after(RETRY_MS, Event::Arrive(wire, side, message));
+                    return self.clock.after(RETRY_MS, Event::Arrive(wire, side, message));
                 }
                 if held_until_ms > now_ms && !self.network.is_rough {
-                    return self.after(held_until_ms - now_ms, Event::Arrive(wire, side, message));
+                    return self.clock.at(held_until_ms, Event::Arrive(wire, side, message));
                 }
                 if let Some((host, link)) = self.end_alive(wire, side) {
                     self.with(host, |machine| machine.handle_message(now_ms, link, *message));
@@ -226,7 +223,7 @@ impl World {
     fn drop_end(&mut self, wire: Wire, host: Host, link: LinkId) {
         self.network.wires.remove(&wire);
         self.hosts[host].links.remove(&link);
-        let now_ms = self.now_ms;
+        let now_ms = self.clock.now_ms;
         self.with(host, |machine| machine.link_down(now_ms, link));
     }
 

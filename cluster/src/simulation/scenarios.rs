@@ -67,7 +67,7 @@ fn votes_delayed_by_slow_disks_count() {
 fn the_replica_with_the_most_data_wins() {
     let mut world = cluster(3);
     // Let the first two replicas fall behind.
-    world.network.cuts.extend([(0, 3), (0, 6)]);
+    world.network.partitions.blocked.extend([(0, 3), (0, 6)]);
     world.run_ms(500);
     world.kill(0);
     world.run_until("the last one owns the slots", |world| world.all_see_owner(9));
@@ -90,7 +90,7 @@ fn manual_failover_loses_no_write() {
     world.run_until("the replica takes writes", |world| {
         assert!(
             !(world.takes_writes(0) && world.takes_writes(3))
-                || world.hosts[0].data.paused_until_ms > world.now_ms
+                || world.hosts[0].data.paused_until_ms > world.clock.now_ms
         );
         world.takes_writes(3)
     });
@@ -288,7 +288,7 @@ fn a_restarted_primary_still_waits_for_the_sibling_of_a_no_failover_replica() {
 fn a_replica_that_dies_before_its_election_does_not_delay_a_restarted_primary() {
     let mut world = cluster(1);
     // The replica can answer its primary, but cannot collect a majority.
-    world.network.cuts.extend([(3, 1), (3, 2)]);
+    world.network.partitions.blocked.extend([(3, 1), (3, 2)]);
     world.kill(0);
     world.start(0);
     world.run_ms(500);
@@ -316,11 +316,11 @@ fn primaries_that_all_lost_their_data_are_replaced() {
 #[test]
 fn minority_partition_stops_serving_and_recovers() {
     let mut world = cluster(0);
-    world.network.cuts.extend([(0, 1), (1, 0), (0, 2), (2, 0)]);
+    world.network.partitions.isolate(0, [1, 2]);
     world.run_until("it stops", |world| !world.takes_writes(0));
     assert_eq!(world.machine(0).state().health, Health::Failed(FailReason::NoMajority));
     assert!(world.takes_writes(1) && world.takes_writes(2));
-    world.network.cuts.clear();
+    world.network.partitions.heal();
     world.run_until("it takes writes again", |world| world.takes_writes(0));
 }
 
@@ -370,7 +370,7 @@ fn nodes_with_new_addresses_reconnect_through_a_seed() {
     }
     (0..6).for_each(|host| world.start(host));
     world.run_ms(1000);
-    let (now_ms, ip, ports) = (world.now_ms, world.hosts[0].ip, world.hosts[0].config.ports);
+    let (now_ms, ip, ports) = (world.clock.now_ms, world.hosts[0].ip, world.hosts[0].config.ports);
     for host in 1..6 {
         world.with(host, |machine| machine.search(now_ms, ip.into(), ports));
     }
@@ -459,14 +459,12 @@ fn a_one_sided_meet_is_retried() {
     for (deaf, hides_family) in [(0, false), (1, false), (1, true)] {
         let mut world = meeting(1);
         world.network.hides_family = hides_family;
-        while world.now_ms < 5 * NODE_TIMEOUT_MS {
-            if let Some((_, Event::Arrive(wire, side, message))) = world.events.first_key_value()
-                && matches!(message.body, Body::Pong(_))
-                && world.network.host_at(*wire, *side) == Some(deaf)
-            {
-                world.events.pop_first();
-            } else {
-                world.step();
+        while world.clock.now_ms < 5 * NODE_TIMEOUT_MS {
+            match world.clock.pop().expect("an event is scheduled") {
+                Event::Arrive(wire, side, message)
+                    if matches!(message.body, Body::Pong(_))
+                        && world.network.host_at(wire, side) == Some(deaf) => {}
+                event => world.dispatch(event),
             }
         }
         assert!(knows(&world, 1 - deaf, deaf) && !knows(&world, deaf, 1 - deaf));

@@ -4,7 +4,6 @@
 use ringfort_resp::slot::Slot;
 
 use super::data::Image;
-use super::seeds::{SEEDS, check_found, seeds};
 use super::writes::{Keys, Write};
 use super::*;
 use crate::machine::{MigrationStage, Service};
@@ -63,7 +62,7 @@ impl World {
                 data.now.leaving.insert(name, slots.clone());
                 let (life, target) = (self.hosts[host].life, self.host_of(ip));
                 let copy = Copy { host, life, name, slots, target, step: Step::Begin };
-                self.after(1, Event::Copy(copy));
+                self.clock.after(1, Event::Copy(copy));
             }
             Action::EndCopy { name } => {
                 data.giving.sent.remove(&name);
@@ -108,24 +107,24 @@ impl World {
         });
         if has_taken_over {
             leaving.clear();
-            let (now_ms, slots) = (self.now_ms, keys.slots().collect());
+            let (now_ms, slots) = (self.clock.now_ms, keys.slots().collect());
             self.with(host, |machine| machine.keys_found(now_ms, &slots));
         }
     }
 
     pub(super) fn copy(&mut self, copy: Copy) {
         let Copy { host, life, name, ref slots, target, step } = copy;
-        let (now_ms, source) = (self.now_ms, self.id(host));
+        let (now_ms, source) = (self.clock.now_ms, self.id(host));
         let process = &self.hosts[host];
         if process.life != life || !process.data.giving.sent.contains(&name) {
             return;
         }
         if self.is_frozen(host) || target.is_some_and(|target| self.is_frozen(target)) {
-            return self.after(50, Event::Copy(copy));
+            return self.clock.after(50, Event::Copy(copy));
         }
         let is_reachable = |target: &Host| {
-            let is_cut = self.network.is_cut(host, *target) || self.network.is_cut(*target, host);
-            !is_cut && self.hosts[*target].machine.is_some()
+            !self.network.partitions.separates(host, *target)
+                && self.hosts[*target].machine.is_some()
         };
         let Some(target) = target.filter(is_reachable) else {
             self.with(host, |machine| machine.copy_failed(now_ms, name, "cut"));
@@ -164,14 +163,14 @@ impl World {
                 self.with(target, |machine| machine.slots_received(now_ms, name));
                 if self.cuts_claims && self.random.below(10) == 0 {
                     // Keep the source from hearing the claim.
-                    self.network.cuts.insert((target, host));
+                    self.network.partitions.blocked.insert((target, host));
                 }
                 self.with(host, |machine| machine.slots_copied(now_ms, name));
                 return;
             }
         };
         let pause_ms = self.random.below(300);
-        self.after(pause_ms, Event::Copy(Copy { step: next, ..copy }));
+        self.clock.after(pause_ms, Event::Copy(Copy { step: next, ..copy }));
     }
 
     /// Starts migrating a random slot from the simulated `host` to `target`, if `host` is running
@@ -181,7 +180,7 @@ impl World {
         let slots: Vec<Slot> = machine.state().myself().slots().iter().collect();
         // Giving away its last slot would make this node a replica.
         if slots.len() > 1 {
-            let slot = slots[random.below(slots.len() as u64) as usize].number();
+            let slot = random.pick(&slots).number();
             let target = self.id(target);
             let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {target}");
             let _ = self.command(host, &line);
@@ -191,10 +190,10 @@ impl World {
 
 fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     let mut random = Random::new(seed ^ 0x0110_7e5d);
-    let primaries = 3 + random.below(2) as usize;
+    let primaries = 3 + random.index(2);
     let config = Config { node_timeout_ms: 1000, ..Config::default() };
     let mut world = World::cluster(seed, primaries, 0, &config);
-    world.is_loud = is_loud;
+    world.clock.is_loud = is_loud;
     world.network.delay_max_ms = random.below(30);
     world.plant(fault);
     world.run_ms(3000);
@@ -208,15 +207,15 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     (world.restart_ms_min, world.kills_per_mille) = (200, random.below(8));
     world.cuts_claims = true;
     for _ in 0..5 + random.below(20) {
-        let host = random.below(primaries as u64) as usize;
-        let other = random.below(primaries as u64) as usize;
+        let host = random.index(primaries);
+        let other = random.index(primaries);
         match random.below(4 + calm) {
             0 => {
                 world.kill(host);
-                world.after(world.restart_ms_min + random.below(4000), Event::Start(host));
+                world.clock.after(world.restart_ms_min + random.below(4000), Event::Start(host));
             }
-            1 => world.network.cuts.extend([(host, other), (other, host)]),
-            2 => world.network.cuts.clear(),
+            1 => world.network.partitions.isolate(host, [other]),
+            2 => world.network.partitions.heal(),
             3 if world.hosts[host].machine.is_some() => {
                 let _ = world.command(host, "CLUSTER CANCELSLOTMIGRATIONS");
             }
@@ -224,7 +223,7 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
         }
         world.run_ms(random.below(1500));
     }
-    world.network.cuts.clear();
+    world.network.partitions.heal();
     world.cuts_claims = false;
     (world.network.is_rough, world.kills_per_mille) = (false, 0);
     (0..world.hosts.len()).for_each(|host| world.start(host));
@@ -250,17 +249,13 @@ fn target_that_restarts_after_claiming_returns_the_slots() {
     let target = world.id(1);
     world.command(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 0 NODE {target}")).unwrap();
     let slot = Slot::new(0).unwrap();
-    while world.machine(0).slot_moves()[0].stage != MigrationStage::Granted {
-        world.step();
-    }
+    world.step_until(|world| world.machine(0).slot_moves()[0].stage == MigrationStage::Granted);
     // Keep all other nodes from hearing the claim.
-    world.network.cuts.extend([(1, 0), (1, 2)]);
-    while !world.machine(1).state().myself().slots().contains(slot) {
-        world.step();
-    }
+    world.network.partitions.blocked.extend([(1, 0), (1, 2)]);
+    world.step_until(|world| world.machine(1).state().myself().slots().contains(slot));
     world.kill(1);
     world.run_ms(300);
-    world.network.cuts.clear();
+    world.network.partitions.heal();
     world.start(1);
     world.run_until("all agree", |world| world.disagreement().is_none());
     assert!(world.machine(0).state().myself().slots().contains(slot));
@@ -278,10 +273,8 @@ fn claimed_unheard() -> World {
     let target = world.id(1);
     world.command(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 0 NODE {target}")).unwrap();
     let slot = Slot::new(0).unwrap();
-    while !world.machine(1).state().myself().slots().contains(slot) {
-        world.step();
-    }
-    world.cut_off(1);
+    world.step_until(|world| world.machine(1).state().myself().slots().contains(slot));
+    world.isolate(1);
     world
 }
 
@@ -311,7 +304,7 @@ fn late_claim_from_a_replaced_target_loses_no_keys() {
         world.machine(0).state().owner(Slot::new(4).unwrap()).map(|node| node.id)
             == Some(world.id(4))
     });
-    world.network.cuts.clear();
+    world.network.partitions.heal();
     world.run_ms(200);
     world.start(1);
     check_settled(world);
@@ -324,7 +317,7 @@ fn late_claim_from_a_replaced_target_loses_no_keys() {
 fn target_replaced_while_frozen_becomes_a_replica() {
     let mut world = claimed_unheard();
     world.freeze(1, 4000);
-    world.network.cuts.clear();
+    world.network.partitions.heal();
     world.run_ms(4000);
     check_settled(world);
 }
@@ -346,7 +339,7 @@ fn late_progress_report_does_not_revert_the_stage() {
         while world.machine(host).slot_moves().first().is_none_or(|each| each.stage != reached) {
             world.step();
         }
-        let now_ms = world.now_ms;
+        let now_ms = world.clock.now_ms;
         world.with(host, |machine| machine.report_copy_progress(now_ms, name, late, 0));
         assert_eq!(world.machine(host).slot_moves()[0].stage, reached);
     }
@@ -400,9 +393,7 @@ fn reset_target_drops_its_unconfirmed_claim() {
         let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {target}");
         world.command(0, &line).unwrap();
     }
-    while !world.machine(1).is_unconfirmed() {
-        world.step();
-    }
+    world.step_until(|world| world.machine(1).is_unconfirmed());
     for host in 0..2 {
         world.lose_data(host);
         world.command(host, "CLUSTER RESET").unwrap();
@@ -415,15 +406,15 @@ fn reset_target_drops_its_unconfirmed_claim() {
 
 #[test]
 fn migrating_slots_keep_their_keys_when_nodes_die() {
-    seeds(SEEDS / 3, |seed, is_loud| run(seed, None, is_loud));
+    run_seeds(SEEDS / 3, |seed, is_loud| run(seed, None, is_loud));
 }
 
 #[test]
 fn claiming_slots_without_their_keys_is_detected() {
-    check_found(InjectedBug::SlotsTakenWithoutKeys, run);
+    check_found(SEEDS, InjectedBug::SlotsTakenWithoutKeys, run);
 }
 
 #[test]
 fn forgotten_grant_is_detected() {
-    check_found(InjectedBug::GrantForgotten, run);
+    check_found(SEEDS, InjectedBug::GrantForgotten, run);
 }

@@ -82,7 +82,7 @@ fn strings(texts: &[&[u8]]) -> Value {
 
 impl World {
     pub(super) fn start_node(&mut self, node: usize) {
-        let (run, now_ms) = (self.random.next(), self.now_ms);
+        let (run, now_ms) = (self.random.next(), self.clock.now_ms);
         let data = &mut self.nodes[node];
         *data = Node {
             run_id: format!("{run:040x}"),
@@ -102,7 +102,7 @@ impl World {
     /// Queues it instead inside MULTI, or if a write pause blocks it.
     pub(super) fn serve(&mut self, node: usize, wire: Wire, command: Command) {
         let data = &mut self.nodes[node];
-        let is_paused = data.is_paused(self.now_ms);
+        let is_paused = data.is_paused(self.clock.now_ms);
         let client = data.clients.entry(wire).or_default();
         if !client.waiting.is_empty() || is_paused && command[0] == b"PUBLISH" {
             return client.waiting.push(command);
@@ -126,7 +126,7 @@ impl World {
     }
 
     fn execute(&mut self, node: usize, wire: Wire, command: &Command) -> Value {
-        let now_ms = self.now_ms;
+        let now_ms = self.clock.now_ms;
         let loads = self.nodes[node].loads_until_ms > now_ms;
         // Only a hello message may be invalid UTF-8, and it is taken from `command`.
         let words: Vec<&str> =
@@ -228,7 +228,7 @@ impl World {
                     data.offset
                 );
                 if !data.is_linked {
-                    let seconds = (self.now_ms - data.heard_ms) / 1000;
+                    let seconds = (self.clock.now_ms - data.heard_ms) / 1000;
                     let _ = write!(text, "master_link_down_since_seconds:{seconds}\r\n");
                 }
                 let _ = write!(text, "slave_priority:{}\r\n", data.priority);
@@ -262,16 +262,16 @@ impl World {
                 (None, Some(primary)) => self.replicate(node, primary),
                 (None, None) => self.write(node),
             }
-            if !self.nodes[node].is_paused(self.now_ms) {
+            if !self.nodes[node].is_paused(self.clock.now_ms) {
                 self.serve_waiting(node);
             }
         }
-        self.after(WORK_MS, Event::Work);
+        self.clock.after(WORK_MS, Event::Work);
     }
 
     fn write(&mut self, node: usize) {
         let written = 1 + self.random.below(100);
-        if !self.nodes[node].is_paused(self.now_ms) {
+        if !self.nodes[node].is_paused(self.clock.now_ms) {
             self.nodes[node].offset += written;
         }
     }
@@ -286,13 +286,13 @@ impl World {
         let process = &self.processes[host];
         let answers = process.is_running
             && !process.is_stopped
-            && !self.network.is_cut(self.data_host(node), host);
+            && !self.network.partitions.separates(self.data_host(node), host);
         let is_heir = self.nodes[heir].follows == Some(own_ip);
         if self.nodes[node].follows.is_none() {
             let has_all = self.nodes[heir].offset == self.nodes[node].offset;
             if is_heir && self.nodes[heir].is_linked && has_all {
                 self.nodes[node].follow(Some(successor));
-            } else if self.now_ms > until_ms {
+            } else if self.clock.now_ms > until_ms {
                 self.stay_primary(node);
             }
         } else if answers && is_heir {
@@ -317,12 +317,12 @@ impl World {
         let (is_running, offset) = (process.is_running, source.offset);
         let feeds = is_running
             && !process.is_stopped
-            && source.loads_until_ms <= self.now_ms
-            && !self.network.is_cut(host, from);
+            && source.loads_until_ms <= self.clock.now_ms
+            && !self.network.partitions.separates(host, from);
         let data = &mut self.nodes[node];
         if feeds {
-            (data.offset, data.heard_ms, data.is_linked) = (offset, self.now_ms, true);
-        } else if !is_running || self.now_ms > data.heard_ms + REPL_TIMEOUT_MS {
+            (data.offset, data.heard_ms, data.is_linked) = (offset, self.clock.now_ms, true);
+        } else if !is_running || self.clock.now_ms > data.heard_ms + REPL_TIMEOUT_MS {
             data.is_linked = false;
         }
     }

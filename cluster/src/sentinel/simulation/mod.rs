@@ -23,12 +23,12 @@ use data::Node;
 use network::{Message, Network, Wire};
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::{Protocol, Reply, ReplyLimits, ReplyParser, Value};
+use ringfort_simulation::{Clock, Random, Simulation};
 use rules::Rules;
 
 use super::election::Vote;
 use super::failover::{FailoverKind, FailoverStep};
 use super::{Action, ConnectionId, InjectedBug, Line, Machine, SentinelOptions};
-use crate::random::Random;
 
 /// The index of a simulated process. Sentinels come first, then data nodes.
 type Host = usize;
@@ -75,15 +75,13 @@ impl Default for Settings {
 }
 
 struct World {
-    now_ms: u64,
+    clock: Clock<Event>,
     random: Random,
     settings: Settings,
     processes: Vec<Process>,
     sentinels: Vec<Sentinel>,
     nodes: Vec<Node>,
     network: Network,
-    events: BTreeMap<(u64, u64), Event>,
-    events_len: u64,
     rules: Rules,
     /// The chance, in thousandths, that a simulated sentinel is killed after each action that it
     /// carries out.
@@ -92,8 +90,6 @@ struct World {
     /// configuration file.
     save_ms_max: u64,
     fault: Option<InjectedBug>,
-    /// Whether to print the sentinels' logs, for debugging a seed.
-    is_loud: bool,
 }
 
 struct Process {
@@ -218,23 +214,20 @@ impl World {
         };
         let hosts = settings.sentinels + nodes;
         let mut world = World {
-            now_ms: 0,
+            clock: Clock::new(false),
             random: Random::new(!seed),
             processes: (0..hosts).map(process).collect(),
             sentinels: std::iter::repeat_with(sentinel).take(settings.sentinels).collect(),
             nodes: (0..nodes).map(node).collect(),
             network: Network::default(),
-            events: BTreeMap::new(),
-            events_len: 0,
             rules: Rules::new(&settings),
             kills_per_mille: 0,
             save_ms_max: 0,
             fault: None,
-            is_loud: false,
             settings,
         };
         (0..hosts).rev().for_each(|host| world.start(host));
-        world.after(0, Event::Work);
+        world.clock.after(0, Event::Work);
         world
     }
 
@@ -264,72 +257,25 @@ impl World {
         sentinels.filter_map(|(host, sentinel)| Some((host, sentinel.machine.as_ref()?)))
     }
 
-    fn tell(&self, host: Host, what: impl FnOnce() -> String) {
-        if self.is_loud {
-            println!("{:>7} {host} {}", self.now_ms, what());
-        }
-    }
-
-    fn run_ms(&mut self, ms: u64) {
-        let end_ms = self.now_ms + ms;
-        while self.events.first_key_value().is_some_and(|((at_ms, _), _)| *at_ms <= end_ms) {
-            self.step();
-        }
-        self.now_ms = end_ms;
-    }
-
-    /// Runs the simulation until `is_so` returns true, and returns the simulated milliseconds that
-    /// took. Panics after five simulated minutes, with `what` describing the condition.
-    fn run_until(&mut self, what: &str, mut is_so: impl FnMut(&mut World) -> bool) -> u64 {
-        const PATIENCE_MS: u64 = 300_000;
-        let start_ms = self.now_ms;
-        while !is_so(self) {
-            assert!(
-                self.now_ms < start_ms + PATIENCE_MS,
-                "timed out waiting until {what}. {:?}",
-                self.disagreement()
-            );
-            self.run_ms(10);
-        }
-        self.now_ms - start_ms
-    }
-
-    fn after(&mut self, ms: u64, event: Event) {
-        self.events_len += 1;
-        self.events.insert((self.now_ms + ms, self.events_len), event);
-    }
-
-    fn step(&mut self) {
-        let Some(((at_ms, _), event)) = self.events.pop_first() else { return };
-        self.now_ms = at_ms;
-        match event {
-            Event::Tick(host) => {
-                if self.sentinels[host].tick_ms == at_ms && !self.processes[host].is_stopped {
-                    self.with(host, |machine| machine.tick(at_ms));
-                }
-            }
-            Event::Saved(host, life, version, lines) => self.saved(host, life, version, lines),
-            Event::Start(host) => self.start(host),
-            Event::Continue(host) => self.go_on(host),
-            Event::Work => self.work(),
-            Event::Dial(_) | Event::GiveUp(_) | Event::Arrive(..) => self.carry(event),
-        }
-    }
-
     fn start(&mut self, host: Host) {
         let process = &mut self.processes[host];
         if process.is_running {
             return;
         }
         process.is_running = true;
-        self.tell(host, || "starts".to_owned());
+        self.clock.trace(|| format!("{host} starts"));
         if let Some(node) = self.node_at(host) {
             return self.start_node(node);
         }
         let seed = self.random.next();
         let sentinel = &mut self.sentinels[host];
-        let made =
-            Machine::new(&sentinel.disk, SentinelOptions::default(), seed, self.now_ms, &|_| true);
+        let made = Machine::new(
+            &sentinel.disk,
+            SentinelOptions::default(),
+            seed,
+            self.clock.now_ms,
+            &|_| true,
+        );
         let mut machine = made.expect("a saved configuration can be read");
         machine.own.fault = self.fault;
         self.rules.started(host, &machine);
@@ -338,7 +284,7 @@ impl World {
             let line = format!("SENTINEL DEBUG {}", self.settings.periods);
             assert_eq!(self.command(host, &line), Value::Simple(b"OK".to_vec()));
         }
-        let now_ms = self.now_ms;
+        let now_ms = self.clock.now_ms;
         self.with(host, |machine| machine.tick(now_ms));
     }
 
@@ -351,7 +297,7 @@ impl World {
         }
         (process.is_running, process.is_stopped) = (false, false);
         process.life += 1;
-        self.tell(host, || "dies".to_owned());
+        self.clock.trace(|| format!("{host} dies"));
         if let Some(sentinel) = self.sentinels.get_mut(host) {
             sentinel.machine = None;
             sentinel.is_saving = false;
@@ -363,7 +309,7 @@ impl World {
     }
 
     fn stop(&mut self, host: Host) {
-        self.tell(host, || "is frozen".to_owned());
+        self.clock.trace(|| format!("{host} is frozen"));
         self.processes[host].is_stopped = self.processes[host].is_running;
     }
 
@@ -371,10 +317,10 @@ impl World {
         if !std::mem::take(&mut self.processes[host].is_stopped) {
             return;
         }
-        self.tell(host, || "goes on".to_owned());
+        self.clock.trace(|| format!("{host} goes on"));
         self.release_held();
         if host < self.settings.sentinels {
-            let now_ms = self.now_ms;
+            let now_ms = self.clock.now_ms;
             self.with(host, |machine| machine.tick(now_ms));
         }
     }
@@ -410,7 +356,7 @@ impl World {
         let mut reply = Reply::new(&mut bytes, Protocol::Resp2);
         let machine = self.sentinels[host].machine.as_mut().expect("it runs");
         let world = super::CommandEnv { is_executable: &|_| true };
-        if let Err(error) = machine.command(self.now_ms, &words.args(), &mut reply, &world) {
+        if let Err(error) = machine.command(self.clock.now_ms, &words.args(), &mut reply, &world) {
             reply.error(&error);
         }
         self.collect(host);
@@ -421,7 +367,7 @@ impl World {
     /// Runs a command that has arrived on `wire` at the simulated sentinel `host`, and queues the
     /// reply, which may wait for the disk.
     fn answer(&mut self, host: Host, wire: Wire, command: &[Vec<u8>]) {
-        let now_ms = self.now_ms;
+        let now_ms = self.clock.now_ms;
         let (reply, waits) = match &command[0][..] {
             b"PING" => (Value::Simple(b"PONG".to_vec()), false),
             b"PUBLISH" => {
@@ -463,18 +409,18 @@ impl World {
     fn collect(&mut self, host: Host) {
         let sentinel = &mut self.sentinels[host];
         let machine = sentinel.machine.as_mut().expect("the sentinel is running");
-        self.rules.check(self.now_ms, host, machine);
+        self.rules.check(self.clock.now_ms, host, machine);
         while let Some(action) = machine.poll_action() {
-            self.rules.decided(self.now_ms, host, machine, &action);
+            self.rules.decided(self.clock.now_ms, host, machine, &action);
             match action {
                 Action::Persist => sentinel.wanted += 1,
                 action => sentinel.tasks.push_back((sentinel.wanted, Task::Do(action))),
             }
         }
-        let tick_ms = machine.next_timeout_ms().max(self.now_ms + 1);
+        let tick_ms = machine.next_timeout_ms().max(self.clock.now_ms + 1);
         if sentinel.tick_ms != tick_ms {
             sentinel.tick_ms = tick_ms;
-            self.after(tick_ms - self.now_ms, Event::Tick(host));
+            self.clock.at(tick_ms, Event::Tick(host));
         }
     }
 
@@ -496,7 +442,7 @@ impl World {
             if self.random.below(1000) < self.kills_per_mille {
                 self.kill(host);
                 let pause_ms = self.random.below(3000);
-                self.after(pause_ms, Event::Start(host));
+                self.clock.after(pause_ms, Event::Start(host));
             }
             if !self.processes[host].is_running {
                 return;
@@ -531,9 +477,9 @@ impl World {
                 }
             }
             Action::Event { kind, text, .. } => {
-                self.tell(host, || format!("{kind} {}", text.escape_ascii()));
+                self.clock.trace(|| format!("{host} {kind} {}", text.escape_ascii()));
             }
-            Action::Log { text, .. } => self.tell(host, || text),
+            Action::Log { text, .. } => self.clock.trace(|| format!("{host} {text}")),
             Action::Crash => self.kill(host),
             Action::Persist
             | Action::LookUp { .. }
@@ -557,7 +503,7 @@ impl World {
         let lines = sentinel.machine.as_ref().expect("it runs").lines().into_iter();
         let lines: Lines = lines.map(Line::into_words).collect();
         sentinel.is_saving = true;
-        self.after(save_ms, Event::Saved(host, self.processes[host].life, version, lines));
+        self.clock.after(save_ms, Event::Saved(host, self.processes[host].life, version, lines));
     }
 
     fn saved(&mut self, host: Host, life: u32, version: u64, lines: Lines) {
@@ -568,9 +514,9 @@ impl World {
             return;
         }
         if self.processes[host].is_stopped {
-            return self.after(PAUSE_MS, Event::Saved(host, life, version, lines));
+            return self.clock.after(PAUSE_MS, Event::Saved(host, life, version, lines));
         }
-        let now_ms = self.now_ms;
+        let now_ms = self.clock.now_ms;
         let sentinel = &mut self.sentinels[host];
         (sentinel.disk, sentinel.saved, sentinel.is_saving) = (lines, version, false);
         if version == sentinel.wanted {
@@ -579,9 +525,32 @@ impl World {
             self.carry_out(host);
         }
     }
+}
 
-    /// Describes the first way in which the simulated sentinels and data nodes have not converged,
-    /// or returns `None` if they have.
+impl Simulation for World {
+    type Event = Event;
+    const PATIENCE_MS: u64 = 300_000;
+
+    fn clock(&mut self) -> &mut Clock<Event> {
+        &mut self.clock
+    }
+
+    fn dispatch(&mut self, event: Event) {
+        let at_ms = self.clock.now_ms;
+        match event {
+            Event::Tick(host) => {
+                if self.sentinels[host].tick_ms == at_ms && !self.processes[host].is_stopped {
+                    self.with(host, |machine| machine.tick(at_ms));
+                }
+            }
+            Event::Saved(host, life, version, lines) => self.saved(host, life, version, lines),
+            Event::Start(host) => self.start(host),
+            Event::Continue(host) => self.go_on(host),
+            Event::Work => self.work(),
+            Event::Dial(_) | Event::GiveUp(_) | Event::Arrive(..) => self.carry(event),
+        }
+    }
+
     fn disagreement(&self) -> Option<String> {
         rules::disagreement(self)
     }

@@ -1,9 +1,10 @@
 //! Simulated connections between processes, and their faults. Messages on a connection arrive in
 //! order or not at all.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 
 use ringfort_resp::Value;
+use ringfort_simulation::{Partitions, Pipe};
 
 use super::{ConnectionId, Event, Host, World};
 
@@ -27,8 +28,7 @@ pub(super) enum Message {
 pub(super) struct Network {
     connections: BTreeMap<Wire, Connection>,
     last: Wire,
-    /// One-way partitions: no messages get from the first host to the second.
-    pub(super) cuts: BTreeSet<(Host, Host)>,
+    pub(super) partitions: Partitions,
     pub(super) delay_max_ms: u64,
 }
 
@@ -42,25 +42,13 @@ struct Connection {
 struct End {
     host: Host,
     is_closed: bool,
-    /// The messages in flight to this end of a simulated connection.
-    messages: VecDeque<Message>,
-    /// The number of messages that are due but held back by a partition or a frozen process.
-    held: usize,
-    /// When the last message sent to this end of a simulated connection arrives.
-    last_ms: u64,
-}
-
-impl Network {
-    pub(super) fn is_cut(&self, one: Host, other: Host) -> bool {
-        self.cuts.contains(&(one, other)) || self.cuts.contains(&(other, one))
-    }
+    incoming: Pipe<Message>,
 }
 
 impl World {
     pub(super) fn dial(&mut self, host: Host, id: ConnectionId, ip: &str) {
         let called = ip.parse().ok().and_then(|ip| self.host_of(ip));
-        let end =
-            |host| End { host, is_closed: false, messages: VecDeque::new(), held: 0, last_ms: 0 };
+        let end = |host| End { host, is_closed: false, incoming: Pipe::default() };
         self.network.last += 1;
         let wire = self.network.last;
         // An attempt to connect to an unused address gets no answer.
@@ -69,9 +57,9 @@ impl World {
         self.sentinels[host].links.insert(id, wire);
         if called.is_some() {
             let delay_ms = self.delay_ms();
-            self.after(delay_ms, Event::Dial(wire));
+            self.clock.after(delay_ms, Event::Dial(wire));
         }
-        self.after(CONNECT_MS_MAX, Event::GiveUp(wire));
+        self.clock.after(CONNECT_MS_MAX, Event::GiveUp(wire));
     }
 
     fn delay_ms(&mut self) -> u64 {
@@ -83,11 +71,8 @@ impl World {
     pub(super) fn send(&mut self, wire: Wire, side: usize, message: Message) {
         let delay_ms = self.delay_ms();
         let Some(connection) = self.network.connections.get_mut(&wire) else { return };
-        let end = &mut connection.ends[side];
-        end.last_ms = end.last_ms.max(self.now_ms + delay_ms);
-        end.messages.push_back(message);
-        let ms = end.last_ms - self.now_ms;
-        self.after(ms, Event::Arrive(wire, side));
+        let at_ms = connection.ends[side].incoming.send(message, self.clock.now_ms + delay_ms);
+        self.clock.at(at_ms, Event::Arrive(wire, side));
     }
 
     /// Closes end `side` (0 is the client, 1 the server) of a simulated connection, and notifies
@@ -102,7 +87,7 @@ impl World {
     /// but that have not arrived.
     pub(super) fn abandon(&mut self, wire: Wire) {
         let Some(connection) = self.network.connections.get_mut(&wire) else { return };
-        connection.ends[1].messages.iter_mut().for_each(|message| *message = Message::Nothing);
+        connection.ends[1].incoming.in_flight.iter_mut().for_each(|it| *it = Message::Nothing);
         self.hang_up(wire, 0);
     }
 
@@ -124,17 +109,17 @@ impl World {
             for side in 0..2 {
                 let way = (connection.ends[1 - side].host, connection.ends[side].host);
                 let end = &mut connection.ends[side];
-                let is_free = end.held > 0
-                    && !self.network.cuts.contains(&way)
+                let is_free = end.incoming.held > 0
+                    && !self.network.partitions.blocks(way.0, way.1)
                     && !self.processes[way.1].is_stopped;
                 if is_free {
-                    free.push((*wire, side, std::mem::take(&mut end.held)));
+                    free.push((*wire, side, std::mem::take(&mut end.incoming.held)));
                 }
             }
         }
         for (wire, side, count) in free {
             let delay_ms = self.delay_ms();
-            (0..count).for_each(|_| self.after(delay_ms, Event::Arrive(wire, side)));
+            (0..count).for_each(|_| self.clock.after(delay_ms, Event::Arrive(wire, side)));
         }
     }
 
@@ -143,7 +128,7 @@ impl World {
             Event::Dial(wire) => {
                 let Some(connection) = self.network.connections.get_mut(&wire) else { return };
                 let [caller, called] = &connection.ends;
-                if self.network.cuts.contains(&(caller.host, called.host)) {
+                if self.network.partitions.blocks(caller.host, called.host) {
                     return;
                 }
                 // The host of a frozen process still accepts connections.
@@ -159,7 +144,7 @@ impl World {
                     return;
                 }
                 if self.processes[caller.host].is_stopped {
-                    self.after(CONNECT_MS_MAX, Event::GiveUp(wire));
+                    self.clock.after(CONNECT_MS_MAX, Event::GiveUp(wire));
                 } else {
                     self.hang_up(wire, 0);
                     self.lose(wire);
@@ -175,12 +160,9 @@ impl World {
         let (from, host) = (connection.ends[1 - side].host, connection.ends[side].host);
         let end = &mut connection.ends[side];
         let is_stopped = self.processes.get(host).is_some_and(|process| process.is_stopped);
-        if self.network.cuts.contains(&(from, host)) || is_stopped {
-            end.held += 1;
-            return;
-        }
-        let message = end.messages.pop_front().expect("each event has its message");
-        let (now_ms, id, is_closed) = (self.now_ms, connection.id, end.is_closed);
+        let is_blocked = self.network.partitions.blocks(from, host) || is_stopped;
+        let Some(message) = end.incoming.arrive(is_blocked) else { return };
+        let (now_ms, id, is_closed) = (self.clock.now_ms, connection.id, end.is_closed);
         match message {
             Message::Closed => {
                 match self.node_at(host).filter(|node| *node < self.nodes.len()) {
@@ -210,7 +192,7 @@ impl World {
     /// Tells the simulated sentinel that opened `wire` that the connection has failed or closed.
     fn lose(&mut self, wire: Wire) {
         let connection = &self.network.connections[&wire];
-        let (now_ms, host, id) = (self.now_ms, connection.ends[0].host, connection.id);
+        let (now_ms, host, id) = (self.clock.now_ms, connection.ends[0].host, connection.id);
         self.sentinels[host].links.remove(&id);
         self.with(host, |machine| machine.disconnected(now_ms, id));
     }

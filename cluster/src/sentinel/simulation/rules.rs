@@ -242,7 +242,7 @@ pub(super) fn disagreement(world: &World) -> Option<String> {
 /// Returns the address of a simulated data node whose clients are paused, if any.
 pub(super) fn paused(world: &World) -> Option<IpAddr> {
     let mut nodes =
-        (0..world.nodes.len()).filter(|node| world.nodes[*node].is_paused(world.now_ms));
+        (0..world.nodes.len()).filter(|node| world.nodes[*node].is_paused(world.clock.now_ms));
     nodes.next().map(|node| world.processes[world.data_host(node)].ip)
 }
 

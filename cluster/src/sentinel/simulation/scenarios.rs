@@ -8,7 +8,7 @@ const DOWN_AFTER_MS: u64 = 1000;
 fn quiet(settings: Settings) -> World {
     let mut world = World::new(1, settings);
     // The output is shown only if the test fails.
-    world.is_loud = true;
+    world.clock.is_loud = true;
     world.network.delay_max_ms = 2;
     world.save_ms_max = 5;
     world.form();
@@ -46,12 +46,8 @@ impl World {
         self.machines().map(|(_, machine)| machine.own.current_epoch).max().unwrap_or(0)
     }
 
-    fn cut(&mut self, one: Host, other: Host) {
-        self.network.cuts.extend([(one, other), (other, one)]);
-    }
-
     fn heal(&mut self) {
-        self.network.cuts.clear();
+        self.network.partitions.heal();
         self.release_held();
     }
 }
@@ -93,7 +89,7 @@ fn minority_cannot_fail_over() {
     // Isolate a replica with two sentinels, which are enough for the quorum.
     let apart = [0, 1, 6];
     for host in apart {
-        (0..8).filter(|other| !apart.contains(other)).for_each(|other| world.cut(host, other));
+        world.network.partitions.isolate(host, (0..8).filter(|other| !apart.contains(other)));
     }
     world.run_ms(60_000);
     assert!((0..5).all(|host| world.primary_at(host) == 5));
@@ -108,7 +104,7 @@ fn minority_cannot_fail_over() {
 fn primary_in_a_minority_partition_is_replaced_and_becomes_a_replica() {
     let mut world = quiet(Settings { sentinels: 5, quorum: 2, ..Settings::default() });
     for host in [0, 1, 5] {
-        [2, 3, 4, 6, 7].into_iter().for_each(|other| world.cut(host, other));
+        world.network.partitions.isolate(host, [2, 3, 4, 6, 7]);
     }
     world.run_ms(20_000);
     assert!((0..5).all(|host| (world.primary_at(host) == 5) == (host < 2)));
@@ -122,16 +118,16 @@ fn split_vote_is_retried_soon() {
     let mut world = quiet(Settings { sentinels: 4, ..Settings::default() });
     let [one, other, friend, foe] = world.by_rank()[..] else { unreachable!() };
     // Both will start an election first, because they cannot see each other.
-    world.cut(one, other);
+    world.network.partitions.isolate(one, [other]);
     world.run_ms(10_000);
     world.kill(4);
     world.run_ms(DOWN_AFTER_MS - 100);
     // Each candidate reaches one voter before its rival does.
-    world.network.cuts.extend([(one, foe), (other, friend)]);
+    world.network.partitions.blocked.extend([(one, foe), (other, friend)]);
     world.run_until("both stand", |world| world.epoch() > 0);
     world.run_ms(10);
     world.heal();
-    world.cut(one, other);
+    world.network.partitions.isolate(one, [other]);
     world.run_ms(10);
     assert_eq!(world.rules.leaders(), 0);
     let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(4));
@@ -192,7 +188,7 @@ fn another_replica_is_promoted_if_the_chosen_one_dies() {
 fn new_primary_that_dies_during_reconfiguration_is_replaced() {
     let mut world = quiet(Settings::default());
     // Keep the replicas apart, so that reconfiguration takes a long time.
-    world.cut(4, 5);
+    world.network.partitions.isolate(4, [5]);
     world.kill(3);
     world.run_until("the primary is replaced", |world| world.is_replaced(3));
     let successor = world.primary_at(0);
@@ -285,9 +281,7 @@ fn a_primary_that_dies_while_the_sentinels_are_frozen_is_replaced_afterwards() {
         let link = &world.machine(0).primaries[NAME.as_bytes()].process.link;
         link.unanswered_ms.is_some()
     };
-    while !is_pinging(&world) {
-        world.step();
-    }
+    world.step_until(is_pinging);
     world.stop(0);
     world.run_ms(100);
     world.kill(1);
@@ -314,7 +308,7 @@ fn a_sentinel_that_has_a_replica_to_promote_gets_elected() {
 #[test]
 fn a_replica_that_was_disconnected_long_before_the_primary_died_is_not_promoted() {
     let mut world = quiet(Settings::default());
-    [4, 5].into_iter().for_each(|replica| world.cut(3, replica));
+    world.network.partitions.isolate(3, [4, 5]);
     world.run_ms(120_000);
     assert!(!world.nodes[1].is_linked && !world.nodes[2].is_linked);
     world.kill(3);
@@ -420,9 +414,7 @@ fn refused_handover_unpauses_clients_immediately() {
     let mut world = quiet(Settings::default());
     world.nodes[0].refuses_failover = true;
     assert_eq!(world.fail_over(0, FailoverKind::Coordinated), Value::Simple(b"OK".to_vec()));
-    while rules::paused(&world).is_none() {
-        world.step();
-    }
+    world.step_until(|world| rules::paused(world).is_some());
     let took_ms = world.run_until("they go on", |world| rules::paused(world).is_none());
     assert!(took_ms < 100, "{took_ms} ms");
     world.run_until("all agree", |world| world.disagreement().is_none());
@@ -438,7 +430,7 @@ fn down_reports_do_not_carry_over_to_the_new_primary() {
         world.kill(3);
         world.run_until("the primary is replaced", |world| world.is_replaced(3));
         let successor = world.primary_at(0);
-        world.cut(lonely, successor);
+        world.network.partitions.isolate(lonely, [successor]);
         world.run_ms(4000);
         assert_eq!((world.epoch(), world.primary_at(lonely)), (1, successor));
     }
@@ -450,8 +442,8 @@ fn down_reports_do_not_carry_over_to_the_new_primary() {
 fn new_primary_gets_a_fresh_timeout() {
     let mut world = quiet(Settings { quorum: 1, ..Settings::default() });
     let lonely = world.by_rank()[2];
-    world.cut(lonely, 4);
-    world.cut(lonely, 5);
+    world.network.partitions.isolate(lonely, [4]);
+    world.network.partitions.isolate(lonely, [5]);
     world.run_ms(5000);
     world.kill(3);
     world.run_until("the primary is replaced", |world| world.is_replaced(3));
@@ -465,7 +457,7 @@ fn new_primary_gets_a_fresh_timeout() {
 fn two_forced_failovers_in_one_epoch_converge() {
     let mut world = quiet(Settings { sentinels: 5, nodes: 4, quorum: 3, ..Settings::default() });
     for host in [0, 1, 6] {
-        [2, 3, 4, 5, 7, 8].into_iter().for_each(|other| world.cut(host, other));
+        world.network.partitions.isolate(host, [2, 3, 4, 5, 7, 8]);
     }
     world.run_ms(2000);
     for sentinel in [0, 4] {
@@ -487,7 +479,7 @@ fn leader_accepts_a_newer_failover_back_to_the_old_primary() {
     world.nodes[2].priority = 0;
     world.run_ms(10_000);
     // Keep the replicas apart, so that reconfiguration takes a long time.
-    world.cut(4, 5);
+    world.network.partitions.isolate(4, [5]);
     world.fail_over(0, FailoverKind::Forced);
     world.run_until("the old primary follows", |world| world.nodes[0].is_linked);
     assert_eq!(
@@ -513,7 +505,7 @@ fn failover_is_aborted_by_a_newer_config_epoch() {
     world.fail_over(0, FailoverKind::Forced);
     let other = world.machine(1).id().to_owned();
     let hello = format!("10.0.0.2,26379,{other},5,{NAME},10.0.1.1,{PORT},5");
-    let now_ms = world.now_ms;
+    let now_ms = world.clock.now_ms;
     world.with(0, |machine| machine.handle_hello(now_ms, hello.as_bytes()));
     world.run_until("all agree", |world| world.disagreement().is_none());
     assert!((0..3).all(|host| world.primary_at(host) == 3));

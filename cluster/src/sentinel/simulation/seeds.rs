@@ -4,9 +4,11 @@
 //! `make sim-sentinels SEED=n` runs one seed and prints a trace. `make sim-sentinels SEEDS=n` runs
 //! the first `n` seeds.
 
-use crate::simulation::seeds::{check_found, seeds};
+use ringfort_simulation::{check_found, run_seeds};
 
 use super::*;
+
+const SEEDS: u64 = 1000;
 
 /// SENTINEL DEBUG arguments that shorten the sentinels' intervals, so that simulation runs spend
 /// little time waiting.
@@ -16,20 +18,20 @@ pub(super) const PERIODS: &str = "info-period 1000 publish-period 500 tilt-perio
 
 fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     let mut random = Random::new(seed ^ 0x5e47);
-    let sentinels = 3 + 2 * random.below(2) as usize;
+    let sentinels = 3 + 2 * random.index(2);
     let settings = Settings {
         sentinels,
         primaries: 1 + usize::from(random.below(4) == 0),
-        nodes: 2 + random.below(3) as usize,
-        quorum: 1 + random.below(sentinels as u64) as usize,
-        down_after_ms: [300, 600, 1000][random.below(3) as usize],
-        failover_timeout_ms: [1000, 3000, 6000][random.below(3) as usize],
+        nodes: 2 + random.index(3),
+        quorum: 1 + random.index(sentinels),
+        down_after_ms: random.pick(&[300, 600, 1000]),
+        failover_timeout_ms: random.pick(&[1000, 3000, 6000]),
         periods: PERIODS,
     };
     let mut world = World::new(seed, settings);
-    world.is_loud = is_loud;
+    world.clock.is_loud = is_loud;
     world.network.delay_max_ms = random.below(30);
-    let save_ms_max = [0, 5, 50][random.below(3) as usize];
+    let save_ms_max = random.pick(&[0, 5, 50]);
     world.save_ms_max = save_ms_max;
     world.fault = fault;
     let has_operator = random.below(3) == 0;
@@ -44,7 +46,7 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
         world.run_ms(random.below(2000));
     }
     (world.kills_per_mille, world.save_ms_max) = (0, save_ms_max);
-    world.network.cuts.clear();
+    world.network.partitions.heal();
     world.release_held();
     for host in 0..world.processes.len() {
         world.start(host);
@@ -73,13 +75,12 @@ impl World {
     /// Injects one random fault into the sentinel simulation (a kill, freeze or partition), or
     /// heals all partitions. If `has_operator` is set, it may instead run SENTINEL FAILOVER.
     pub(super) fn trouble(&mut self, random: &mut Random, has_operator: bool) {
-        let hosts = self.processes.len() as u64;
-        let host = random.below(hosts) as usize;
+        let hosts = self.processes.len();
+        let host = random.index(hosts);
         match random.below(if has_operator { 10 } else { 8 }) {
             8 | 9 => {
-                let sentinel = random.below(self.settings.sentinels as u64) as usize;
-                let kind =
-                    [FailoverKind::Forced, FailoverKind::Coordinated][random.below(2) as usize];
+                let sentinel = random.index(self.settings.sentinels);
+                let kind = random.pick(&[FailoverKind::Forced, FailoverKind::Coordinated]);
                 let process = &self.processes[sentinel];
                 if process.is_running && !process.is_stopped {
                     self.fail_over(sentinel, kind);
@@ -91,7 +92,7 @@ impl World {
                 let host =
                     primary.filter(|_| random.below(3) > 0).map_or(host, |it| self.data_host(it));
                 self.kill(host);
-                self.after(random.below(8000), Event::Start(host));
+                self.clock.after(random.below(8000), Event::Start(host));
                 let ip = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 1 + random.below(5) as u8));
                 if host < self.settings.sentinels
                     && random.below(3) == 0
@@ -102,25 +103,15 @@ impl World {
             }
             2 => {
                 self.stop(host);
-                self.after(random.below(5000), Event::Continue(host));
+                self.clock.after(random.below(5000), Event::Continue(host));
             }
             3 => {
-                self.network.cuts.insert((host, random.below(hosts) as usize));
+                self.network.partitions.blocked.insert((host, random.index(hosts)));
             }
-            4 => {
-                let others = (0..hosts as usize).filter(|other| *other != host);
-                self.network.cuts.extend(others.flat_map(|other| [(host, other), (other, host)]));
-            }
-            5 => {
-                let side: BTreeSet<Host> =
-                    (0..hosts as usize).filter(|_| random.below(2) == 0).collect();
-                let pairs = (0..hosts as usize)
-                    .flat_map(|from| (0..hosts as usize).map(move |to| (from, to)));
-                let apart = pairs.filter(|(from, to)| side.contains(from) != side.contains(to));
-                self.network.cuts.extend(apart);
-            }
+            4 => self.network.partitions.isolate(host, (0..hosts).filter(|other| *other != host)),
+            5 => self.network.partitions.split(hosts, random),
             _ => {
-                self.network.cuts.clear();
+                self.network.partitions.heal();
                 self.release_held();
             }
         }
@@ -129,25 +120,25 @@ impl World {
 
 #[test]
 fn a_thousand_sentinels_keep_their_invariants() {
-    seeds(1000, |seed, is_loud| run(seed, None, is_loud));
+    run_seeds(SEEDS, |seed, is_loud| run(seed, None, is_loud));
 }
 
 #[test]
 fn second_vote_in_one_epoch_is_detected() {
-    check_found(InjectedBug::VotesTwice, run);
+    check_found(SEEDS, InjectedBug::VotesTwice, run);
 }
 
 #[test]
 fn vote_sent_before_it_is_persisted_is_detected() {
-    check_found(InjectedBug::VoteSentBeforePersisted, run);
+    check_found(SEEDS, InjectedBug::VoteSentBeforePersisted, run);
 }
 
 #[test]
 fn leader_without_a_majority_is_detected() {
-    check_found(InjectedBug::NeedsNoMajority, run);
+    check_found(SEEDS, InjectedBug::NeedsNoMajority, run);
 }
 
 #[test]
 fn failover_without_a_quorum_is_detected() {
-    check_found(InjectedBug::NeedsNoQuorum, run);
+    check_found(SEEDS, InjectedBug::NeedsNoQuorum, run);
 }

@@ -2,9 +2,8 @@
 //!
 //! This simulation's data nodes still answer the sentinels, but report the state of that shard.
 
-use std::collections::BTreeSet;
+use ringfort_simulation::{Partitions, Random, Simulation};
 
-use crate::random::Random;
 use crate::simulation::synchronous::{
     Control, NodeIndex, Orders, Plan, Shard, check_seeds, check_tolerated_faults, count_lost_writes,
 };
@@ -32,7 +31,7 @@ impl Sentinels {
             None if is_heir && heir.is_linked && heir.offset == data.offset => {
                 world.nodes[node].follows = Some(successor)
             }
-            None if world.now_ms > until_ms => world.stay_primary(node),
+            None if world.clock.now_ms > until_ms => world.stay_primary(node),
             None => {}
         }
     }
@@ -50,7 +49,7 @@ impl Control for Sentinels {
             ..Settings::default()
         };
         let mut world = World::new(seed, settings);
-        (world.is_loud, world.network.delay_max_ms) = (is_loud, plan.delay_max_ms);
+        (world.clock.is_loud, world.network.delay_max_ms) = (is_loud, plan.delay_max_ms);
         if plan.has_spare {
             world.kill(world.data_host(plan.nodes - 1));
             // The sentinels are not expected to discover it during the setup.
@@ -60,30 +59,29 @@ impl Control for Sentinels {
     }
 
     fn next_event_ms(&self) -> u64 {
-        self.world.events.first_key_value().map_or(u64::MAX, |((at_ms, _), _)| *at_ms)
+        self.world.clock.next_event_ms()
     }
 
     fn run_next_event(&mut self) {
-        let next = self.world.events.first_entry();
-        let Some(work) = next.filter(|next| matches!(next.get(), Event::Work)) else {
-            return self.world.step();
-        };
+        let Some(event) = self.world.clock.pop() else { return };
+        if !matches!(event, Event::Work) {
+            return self.world.dispatch(event);
+        }
         // The shard takes the place of the simulation's own writes and replication.
-        work.remove();
         for node in 0..self.plan.nodes {
             let process = &self.world.processes[self.world.data_host(node)];
             if process.is_running && !process.is_stopped {
                 self.hand_over(node);
-                if !self.world.nodes[node].is_paused(self.world.now_ms) {
+                if !self.world.nodes[node].is_paused(self.world.clock.now_ms) {
                     self.world.serve_waiting(node);
                 }
             }
         }
-        self.world.after(super::data::WORK_MS, Event::Work);
+        self.world.clock.after(super::data::WORK_MS, Event::Work);
     }
 
     fn observe(&mut self, now_ms: u64, shard: &Shard) {
-        self.world.now_ms = now_ms;
+        self.world.clock.now_ms = now_ms;
         for (data, node) in self.world.nodes.iter_mut().zip(&shard.nodes) {
             (data.offset, data.is_linked) = (node.offset(), node.is_linked());
             if node.is_running() {
@@ -103,7 +101,7 @@ impl Control for Sentinels {
                 primary: data.follows,
                 asks_takeover: data.fails_over.is_some(),
                 is_frozen: process.is_stopped,
-                is_paused: data.is_paused(self.world.now_ms),
+                is_paused: data.is_paused(self.world.clock.now_ms),
                 may_lead: true,
                 is_routed: true,
             });
@@ -134,21 +132,21 @@ impl Control for Sentinels {
     fn kill(&mut self, node: NodeIndex, restart_ms: u64) {
         let host = self.world.data_host(node);
         self.world.kill(host);
-        self.world.after(restart_ms, Event::Start(host));
+        self.world.clock.after(restart_ms, Event::Start(host));
     }
 
     fn freeze(&mut self, node: NodeIndex, for_ms: u64) {
         let host = self.world.data_host(node);
         self.world.stop(host);
-        self.world.after(for_ms, Event::Continue(host));
+        self.world.clock.after(for_ms, Event::Continue(host));
     }
 
-    fn cuts(&mut self) -> (&mut BTreeSet<(usize, usize)>, usize) {
-        (&mut self.world.network.cuts, self.world.settings.sentinels)
+    fn partitions(&mut self) -> (&mut Partitions, usize) {
+        (&mut self.world.network.partitions, self.world.settings.sentinels)
     }
 
     fn heal(&mut self) {
-        self.world.network.cuts.clear();
+        self.world.network.partitions.heal();
         self.world.release_held();
         for host in 0..self.world.processes.len() {
             self.world.start(host);

@@ -37,7 +37,7 @@ impl Shard {
             self.release_replies(node);
         }
         let pause_ms = self.random.below(PAUSE_MS_MAX);
-        self.after(pause_ms, Event::Client);
+        self.clock.after(pause_ms, Event::Client);
     }
 
     fn read(&mut self, node: NodeIndex) {
@@ -49,7 +49,7 @@ impl Shard {
     }
 
     fn hold(&mut self, node: NodeIndex, offset: u64, is_write: bool) {
-        self.nodes[node].held.push(HeldReply { offset, is_write, sent_ms: self.now_ms });
+        self.nodes[node].held.push(HeldReply { offset, is_write, sent_ms: self.clock.now_ms });
     }
 
     /// Sends the replies that are committed. Returns whether there were any.

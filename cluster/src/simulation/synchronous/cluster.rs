@@ -1,14 +1,13 @@
 //! Runs the synchronous shard in a cluster. The first hosts are its nodes, and two more primaries
 //! vote in its failovers.
 
-use std::collections::BTreeSet;
+use ringfort_simulation::{Partitions, Random, Simulation};
 
 use super::{
     Control, NodeIndex, Orders, Plan, Shard, check_seeds, check_tolerated_faults, count_lost_writes,
 };
 use crate::ip_or_name::IpOrName;
 use crate::machine::Config;
-use crate::random::Random;
 use crate::simulation::rules::GROUP_SLOTS;
 use crate::simulation::{BUS_PORT, Event, Host, World};
 
@@ -50,8 +49,8 @@ impl Control for Cluster {
         };
         let mut world = World::new(seed, plan.nodes + VOTERS, &config);
         // The shard takes the place of the simulation's own writes and replication.
-        world.events.retain(|_, event| !matches!(event, Event::Work));
-        (world.is_loud, world.network.delay_max_ms) = (is_loud, plan.delay_max_ms);
+        world.clock.cancel(|event| matches!(event, Event::Work));
+        (world.clock.is_loud, world.network.delay_max_ms) = (is_loud, plan.delay_max_ms);
         world.network.hides_family = seed.is_multiple_of(4);
         for (group, host) in [0, plan.nodes, plan.nodes + 1].into_iter().enumerate() {
             let first = group as u16 * GROUP_SLOTS;
@@ -67,7 +66,7 @@ impl Control for Cluster {
     }
 
     fn next_event_ms(&self) -> u64 {
-        self.world.events.first_key_value().map_or(u64::MAX, |((at_ms, _), _)| *at_ms)
+        self.world.clock.next_event_ms()
     }
 
     fn run_next_event(&mut self) {
@@ -75,7 +74,7 @@ impl Control for Cluster {
     }
 
     fn observe(&mut self, now_ms: u64, shard: &Shard) {
-        self.world.now_ms = now_ms;
+        self.world.clock.now_ms = now_ms;
         for (process, node) in self.world.hosts.iter_mut().zip(&shard.nodes) {
             process.data.imitate(node.offset(), node.is_whole);
             if node.is_linked() {
@@ -94,7 +93,7 @@ impl Control for Cluster {
                 }),
                 asks_takeover: false,
                 is_frozen: self.world.is_frozen(host),
-                is_paused: process.data.paused_until_ms > self.world.now_ms,
+                is_paused: process.data.paused_until_ms > self.world.clock.now_ms,
                 may_lead: machine.feeds_replicas() && process.data.follows.is_none(),
                 is_routed: !process.data.served.is_empty(),
             });
@@ -130,19 +129,19 @@ impl Control for Cluster {
 
     fn kill(&mut self, node: NodeIndex, restart_ms: u64) {
         self.world.kill(node);
-        self.world.after(restart_ms, Event::Start(node));
+        self.world.clock.after(restart_ms, Event::Start(node));
     }
 
     fn freeze(&mut self, node: NodeIndex, for_ms: u64) {
         self.world.freeze(node, for_ms);
     }
 
-    fn cuts(&mut self) -> (&mut BTreeSet<(usize, usize)>, usize) {
-        (&mut self.world.network.cuts, 0)
+    fn partitions(&mut self) -> (&mut Partitions, usize) {
+        (&mut self.world.network.partitions, 0)
     }
 
     fn heal(&mut self) {
-        self.world.network.cuts.clear();
+        self.world.network.partitions.heal();
         self.world.network.is_rough = false;
         (0..self.world.hosts.len()).for_each(|host| self.world.start(host));
     }

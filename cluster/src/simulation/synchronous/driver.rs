@@ -43,9 +43,9 @@ impl Shard {
         assert!((0..TICKS_MAX).any(is_settled), "node {node} never runs out of actions");
         let data = &mut self.nodes[node];
         let Some(at_ms) = data.machine.as_ref().and_then(Machine::next_timeout_ms) else { return };
-        let at_ms = at_ms.max(self.now_ms + 1);
+        let at_ms = at_ms.max(self.clock.now_ms + 1);
         if std::mem::replace(&mut data.timer_ms, at_ms) != at_ms {
-            self.after(at_ms - self.now_ms, Event::Timer(node));
+            self.clock.at(at_ms, Event::Timer(node));
         }
     }
 
@@ -54,7 +54,7 @@ impl Shard {
         node: NodeIndex,
         input: impl FnOnce(&mut Machine, &Facts) -> T,
     ) -> Option<T> {
-        let facts = self.nodes[node].facts(self.now_ms);
+        let facts = self.nodes[node].facts(self.clock.now_ms);
         Some(input(self.nodes[node].machine.as_mut()?, &facts))
     }
 
@@ -118,8 +118,8 @@ impl Shard {
     }
 
     fn store(&mut self, node: NodeIndex, state: State) {
-        let fails =
-            self.now_ms < self.nodes[node].disk_fails_until_ms || self.chance(self.faults.disk);
+        let fails = self.clock.now_ms < self.nodes[node].disk_fails_until_ms
+            || self.chance(self.faults.disk);
         // Syncing the directory can fail after the file has been replaced.
         if !fails || self.chance(200) {
             self.nodes[node].state_file = Some(state.clone());
@@ -127,7 +127,7 @@ impl Shard {
         if fails {
             self.trace(node, || "cannot store its state".to_owned());
             self.counts.add("failed stores");
-            self.nodes[node].machine().handle_store_failed("no space", self.now_ms);
+            self.nodes[node].machine().handle_store_failed("no space", self.clock.now_ms);
         } else {
             self.nodes[node].machine().handle_stored(state);
         }
@@ -143,7 +143,7 @@ impl Shard {
             data.begun_at = offset + 1;
         }
         data.machine().handle_appending(&record, offset);
-        data.machine().handle_appended(offset + 1, self.now_ms);
+        data.machine().handle_appended(offset + 1, self.clock.now_ms);
         self.append(node, Entry::Record(record));
         self.release_replies(node);
     }
@@ -197,9 +197,9 @@ impl Shard {
 
     /// Sends a request. [`Shard::end_call`] handles its reply or failure.
     pub(super) fn call(&mut self, node: NodeIndex, to: &Address, request: Request, call: Call) {
-        let number = self.next_serial();
+        let number = self.clock.next_serial();
         self.nodes[node].calls.insert(number, call);
-        self.after(REQUEST_TIMEOUT_MS, Event::Timeout(node, number));
+        self.clock.after(REQUEST_TIMEOUT_MS, Event::Timeout(node, number));
         if let Some(to) = self.node_at(to) {
             self.send(node, to, Message::Request(number, request));
         }

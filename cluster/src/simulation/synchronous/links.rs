@@ -69,9 +69,9 @@ impl Shard {
     pub(super) fn reconnect(&mut self, node: NodeIndex, pause_ms: u64) {
         let Some(target) = self.nodes[node].link.target.take() else { return };
         self.close_link(node);
-        let attempt = self.next_serial();
+        let attempt = self.clock.next_serial();
         self.nodes[node].link = Link { target: Some(target), attempt, ..Link::default() };
-        self.after(pause_ms, Event::Connect(node, attempt));
+        self.clock.after(pause_ms, Event::Connect(node, attempt));
     }
 
     pub(super) fn connect(&mut self, node: NodeIndex, attempt: u64) {
@@ -104,13 +104,13 @@ impl Shard {
         };
         match self.nodes[node].machine().confirm_join(join) {
             Join::Proceed(ticket) => self.send_psync(node, ticket),
-            Join::Retry { after_ms } => self.after(after_ms, Event::Connect(node, attempt)),
+            Join::Retry { after_ms } => self.clock.after(after_ms, Event::Connect(node, attempt)),
             Join::Redirect(other)
                 if self.network.follows_redirects && !self.nodes[node].orders.asks_takeover =>
             {
                 self.follow(node, other.host().parse().expect("an IP address"))
             }
-            Join::Redirect(_) => self.after(RECONNECT_MS, Event::Connect(node, attempt)),
+            Join::Redirect(_) => self.clock.after(RECONNECT_MS, Event::Connect(node, attempt)),
             Join::Refuse(reason) => {
                 self.trace(node, || format!("cannot join: {reason}"));
                 self.reconnect(node, RECONNECT_MS)
@@ -138,11 +138,11 @@ impl Shard {
     ) {
         match message {
             ToSource::Psync(ticket, request) => {
-                let feed = Feed { replica, attempt, id: self.next_serial(), ticket };
+                let feed = Feed { replica, attempt, id: self.clock.next_serial(), ticket };
                 let answer = self.serve_psync(node, feed, &request);
                 if matches!(answer, ToReplica::Snapshot(..)) {
                     let transfer_ms = self.random.below(SNAPSHOT_MS_MAX);
-                    self.network.delay(node, replica, self.now_ms + transfer_ms);
+                    self.network.delay(node, replica, self.clock.now_ms + transfer_ms);
                 }
                 self.send(node, replica, Message::ToReplica(attempt, answer));
             }
@@ -150,7 +150,7 @@ impl Shard {
                 let data = &mut self.nodes[node];
                 let feed = data.feeds.iter().find(|feed| feed.attempt == attempt);
                 let Some(&Feed { id, ticket: Some(ticket), .. }) = feed else { return };
-                let is_tick_due = data.machine().handle_ack(&ticket, id, offset, self.now_ms);
+                let is_tick_due = data.machine().handle_ack(&ticket, id, offset, self.clock.now_ms);
                 // The moment after a reply is the most dangerous one for a crash.
                 let has_crashed = self.release_replies(node) && self.maybe_crash(node);
                 if is_tick_due && !has_crashed {
@@ -283,7 +283,7 @@ impl Shard {
     pub(super) fn acknowledge(&mut self, node: NodeIndex) {
         let data = &mut self.nodes[node];
         let Link { source: Some(source), attempt, is_up: true, .. } = data.link else { return };
-        data.acknowledged_ms = self.now_ms;
+        data.acknowledged_ms = self.clock.now_ms;
         let ack = ToSource::Ack(data.offset());
         self.send(node, source, Message::ToSource(attempt, ack));
     }

@@ -24,12 +24,11 @@ mod node;
 mod rules;
 mod run;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ringfort_replication::synchronous::{Address, Record};
-
-use crate::random::Random;
+use ringfort_simulation::{Clock, Random};
 
 use network::{Envelope, Network};
 use node::Node;
@@ -53,15 +52,12 @@ enum Entry {
 }
 
 pub(crate) struct Shard {
-    now_ms: u64,
+    clock: Clock<Event>,
     random: Random,
     pub(crate) nodes: Vec<Node>,
     /// All entries that any node has ever appended.
     entries: Vec<Entry>,
     network: Network,
-    events: BTreeMap<(u64, u64), Event>,
-    /// The last number given to an event, a request or a connection.
-    serial: u64,
     rules: Rules,
     counts: Counts,
     faults: FaultRates,
@@ -69,7 +65,6 @@ pub(crate) struct Shard {
     losses_left: Option<usize>,
     /// The nodes that have crashed here, and that the other simulation has yet to kill.
     crashed: BTreeSet<NodeIndex>,
-    is_loud: bool,
 }
 
 /// The chances of the faults that strike in the middle of the protocol, in thousandths.
@@ -103,40 +98,23 @@ fn address(ip: IpAddr) -> Address {
 impl Shard {
     fn new(seed: u64, plan: &Plan, is_loud: bool) -> Shard {
         let mut shard = Shard {
-            now_ms: 0,
+            clock: Clock::new(is_loud),
             random: Random::new(seed ^ 0x5ba2d),
             nodes: (0..plan.nodes).map(|_| Node::new(plan.k)).collect(),
             entries: Vec::new(),
             network: Network::new(plan.delay_max_ms),
-            events: BTreeMap::new(),
-            serial: 0,
             rules: Rules::default(),
             counts: Counts::default(),
             faults: FaultRates::default(),
             losses_left: None,
             crashed: BTreeSet::new(),
-            is_loud,
         };
         for node in 0..plan.nodes {
             let phase_ms = shard.random.below(CRON_MS);
-            shard.after(phase_ms, Event::Cron(node));
+            shard.clock.after(phase_ms, Event::Cron(node));
         }
-        shard.after(0, Event::Client);
+        shard.clock.after(0, Event::Client);
         shard
-    }
-
-    fn next_serial(&mut self) -> u64 {
-        self.serial += 1;
-        self.serial
-    }
-
-    fn after(&mut self, ms: u64, event: Event) {
-        let serial = self.next_serial();
-        self.events.insert((self.now_ms + ms, serial), event);
-    }
-
-    fn next_event_ms(&self) -> u64 {
-        self.events.first_key_value().map_or(u64::MAX, |((at_ms, _), _)| *at_ms)
     }
 
     fn chance(&mut self, per_mille: u64) -> bool {
@@ -144,23 +122,20 @@ impl Shard {
     }
 
     fn trace(&self, node: NodeIndex, text: impl FnOnce() -> String) {
-        if self.is_loud {
-            println!("{:>6} node {node}: {}", self.now_ms, text());
-        }
+        self.clock.trace(|| format!("node {node}: {}", text()));
     }
 
     fn run_next_event(&mut self) {
-        let Some(((at_ms, _), event)) = self.events.pop_first() else { return };
-        self.now_ms = at_ms;
+        let Some(event) = self.clock.pop() else { return };
         match event {
             Event::Cron(node) => {
-                self.after(CRON_MS, Event::Cron(node));
+                self.clock.after(CRON_MS, Event::Cron(node));
                 if self.nodes[node].is_active() {
                     self.cron(node);
                 }
             }
             Event::Timer(node) => {
-                if self.nodes[node].is_active() && self.nodes[node].timer_ms == at_ms {
+                if self.nodes[node].is_active() && self.nodes[node].timer_ms == self.clock.now_ms {
                     self.tick(node);
                 }
             }
@@ -169,7 +144,7 @@ impl Shard {
             Event::Timeout(node, _) | Event::Connect(node, _)
                 if self.nodes[node].orders.is_frozen =>
             {
-                self.after(CRON_MS, event)
+                self.clock.after(CRON_MS, event)
             }
             Event::Timeout(node, call) => self.end_call(node, call, None),
             Event::Connect(node, attempt) => self.connect(node, attempt),
@@ -178,7 +153,7 @@ impl Shard {
 
     fn cron(&mut self, node: NodeIndex) {
         const HEARTBEAT_MS: u64 = 1000;
-        if self.now_ms >= self.nodes[node].acknowledged_ms + HEARTBEAT_MS {
+        if self.clock.now_ms >= self.nodes[node].acknowledged_ms + HEARTBEAT_MS {
             self.acknowledge(node);
         }
         self.tick(node);

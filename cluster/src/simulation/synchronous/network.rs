@@ -3,9 +3,10 @@
 //! Those of replication links arrive in order. Requests and replies may overtake them, or be lost.
 //! A partition or a frozen receiver holds messages back, so they can arrive many seconds late.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use ringfort_replication::synchronous::{Address, Reply, Request};
+use ringfort_simulation::Partitions;
 
 use super::links::{ToReplica, ToSource};
 use super::{Event, NodeIndex, Shard};
@@ -30,8 +31,7 @@ pub(super) struct Envelope {
 #[derive(Default)]
 pub(super) struct Network {
     delay_max_ms: u64,
-    /// One-way partitions, from the first node to the second.
-    cuts: BTreeSet<(NodeIndex, NodeIndex)>,
+    pub(super) partitions: Partitions,
     /// When the last ordered message from the first node to the second arrives.
     last_ms: BTreeMap<(NodeIndex, NodeIndex), u64>,
     held: Vec<Envelope>,
@@ -58,7 +58,7 @@ impl Shard {
     }
 
     pub(super) fn send(&mut self, from: NodeIndex, to: NodeIndex, message: Message) {
-        let mut at_ms = self.now_ms + 1 + self.random.below(self.network.delay_max_ms);
+        let mut at_ms = self.clock.now_ms + 1 + self.random.below(self.network.delay_max_ms);
         if matches!(message, Message::ToSource(..) | Message::ToReplica(..)) {
             at_ms = self.network.delay(from, to, at_ms);
         } else if self.chance(self.faults.loss) {
@@ -66,12 +66,12 @@ impl Shard {
         } else if self.chance(self.faults.loss) {
             at_ms += self.random.below(3000);
         }
-        self.after(at_ms - self.now_ms, Event::Arrive(Envelope { from, to, message }));
+        self.clock.at(at_ms, Event::Arrive(Envelope { from, to, message }));
     }
 
     pub(super) fn arrive(&mut self, envelope: Envelope) {
         let Envelope { from, to, .. } = envelope;
-        if self.network.cuts.contains(&(from, to)) || self.nodes[to].orders.is_frozen {
+        if self.network.partitions.blocks(from, to) || self.nodes[to].orders.is_frozen {
             return self.network.held.push(envelope);
         }
         match envelope.message {
@@ -85,11 +85,6 @@ impl Shard {
             }
             Message::ToReplica(attempt, message) => self.handle_as_replica(to, attempt, message),
         }
-    }
-
-    pub(super) fn set_cuts(&mut self, cuts: BTreeSet<(NodeIndex, NodeIndex)>) {
-        self.network.cuts = cuts;
-        self.release_held_messages();
     }
 
     /// Delivers the held messages whose path is clear again. It does so at once, because later

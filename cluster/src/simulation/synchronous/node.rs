@@ -169,7 +169,7 @@ impl Shard {
     }
 
     pub(super) fn new_replid(&mut self) -> Replid {
-        Replid::parse(self.random.id().as_str().as_bytes()).expect("both have 40 digits")
+        Replid::from_random(self.random.bytes())
     }
 
     fn start(&mut self, node: NodeIndex, ip: IpAddr) {
@@ -245,7 +245,7 @@ impl Shard {
         self.nodes[node].machine = None;
         self.close_link(node);
         self.close_feeds(node, |_| true);
-        let lost = self.random.below(8) as usize;
+        let lost = self.random.index(8);
         let data = &mut self.nodes[node];
         match loss {
             Loss::Nothing => {}

@@ -2,13 +2,10 @@
 //!
 //! A run with any faults may need an operator. A run with tolerated faults must not.
 
-use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use ringfort_replication::synchronous::Machine;
-
-use crate::random::Random;
-use crate::simulation::seeds::seeds;
+use ringfort_simulation::{Partitions, Random, run_seeds};
 
 use super::rules::Counts;
 use super::{FaultRates, NodeIndex, Shard};
@@ -59,8 +56,8 @@ pub(crate) trait Control {
 
     fn freeze(&mut self, node: NodeIndex, for_ms: u64);
 
-    /// Returns the set of one-way partitions, and the index of the first data node in it.
-    fn cuts(&mut self) -> (&mut BTreeSet<(usize, usize)>, usize);
+    /// Returns the partitions, and the host number of the first data node.
+    fn partitions(&mut self) -> (&mut Partitions, usize);
 
     /// Ends all partitions, and starts all processes.
     fn heal(&mut self);
@@ -83,8 +80,8 @@ enum Kind {
 
 impl Plan {
     fn draw(random: &mut Random, kind: Kind) -> Plan {
-        let (k, members) = [(1, 2), (1, 3), (1, 3), (1, 3), (1, 4), (2, 3), (2, 4), (2, 5)]
-            [random.below(8) as usize];
+        let (k, members) =
+            random.pick(&[(1, 2), (1, 3), (1, 3), (1, 3), (1, 4), (2, 3), (2, 4), (2, 5)]);
         let has_spare = members < 5 && random.below(3) == 0;
         let (nodes, delay_max_ms) = (members + usize::from(has_spare), random.below(30));
         match kind {
@@ -108,38 +105,39 @@ impl<C: Control> Run<C> {
 
     /// Calls `act` on the other simulation, and keeps the two consistent.
     fn with_control<T>(&mut self, act: impl FnOnce(&mut C, &mut Random) -> T) -> T {
-        self.control.observe(self.shard.now_ms, &self.shard);
+        self.control.observe(self.shard.clock.now_ms, &self.shard);
         let result = act(&mut self.control, &mut self.random);
         self.control.give_orders(&mut self.shard);
         result
     }
 
     fn run_ms(&mut self, ms: u64) {
-        let end_ms = self.shard.now_ms + ms;
+        let end_ms = self.shard.clock.now_ms + ms;
         loop {
             while let Some(node) = self.shard.crashed.first().copied() {
                 self.with_control(|control, random| control.kill(node, random.below(2000)));
                 self.shard.crashed.remove(&node);
                 self.with_control(|_, _| {});
             }
-            let (control_ms, shard_ms) = (self.control.next_event_ms(), self.shard.next_event_ms());
+            let (control_ms, shard_ms) =
+                (self.control.next_event_ms(), self.shard.clock.next_event_ms());
             if control_ms.min(shard_ms) > end_ms {
                 break;
             } else if shard_ms < control_ms {
                 self.shard.run_next_event();
             } else {
-                self.shard.now_ms = control_ms;
+                self.shard.clock.now_ms = control_ms;
                 self.with_control(|control, _| control.run_next_event());
             }
         }
-        self.shard.now_ms = end_ms;
+        self.shard.clock.now_ms = end_ms;
     }
 
     fn run_until(&mut self, what: &str, mut is_so: impl FnMut(&mut Self) -> bool) {
-        let end_ms = self.shard.now_ms + PATIENCE_MS;
+        let end_ms = self.shard.clock.now_ms + PATIENCE_MS;
         while !is_so(self) {
             assert!(
-                self.shard.now_ms < end_ms,
+                self.shard.clock.now_ms < end_ms,
                 "the shard does not {what}:{}",
                 self.shard.describe()
             );
@@ -150,7 +148,7 @@ impl<C: Control> Run<C> {
     /// Runs all phases, and returns the shard at the end.
     fn complete(mut self) -> Shard {
         self.form();
-        let mut rate = |high: u64| [0, 0, high][self.random.below(3) as usize];
+        let mut rate = |high: u64| self.random.pick(&[0, 0, high]);
         self.shard.faults = FaultRates { crash: rate(12), disk: rate(60), loss: rate(60) };
         self.inject_faults();
         self.recover();
@@ -162,7 +160,7 @@ impl<C: Control> Run<C> {
         const ROUNDS: usize = 3;
         self.form();
         for _ in 0..ROUNDS {
-            let mut rate = |high: u64| [0, high][self.random.below(2) as usize];
+            let mut rate = |high: u64| self.random.pick(&[0, high]);
             self.shard.faults = FaultRates { crash: rate(30), disk: 0, loss: rate(60) };
             self.shard.losses_left = Some(self.plan.k);
             self.inject_faults();
@@ -184,14 +182,13 @@ impl<C: Control> Run<C> {
     fn inject_faults(&mut self) {
         for _ in 0..3 + self.random.below(8) {
             self.inject_fault();
-            let pause_ms_max = [30, 500, 2000][self.random.below(3) as usize];
-            let pause_ms = self.random.below(pause_ms_max);
+            let pause_ms = self.random.below_one_of(&[30, 500, 2000]);
             self.run_ms(pause_ms);
         }
     }
 
     fn inject_fault(&mut self) {
-        let any = self.random.below(self.plan.nodes as u64) as usize;
+        let any = self.random.index(self.plan.nodes);
         let primary = self.shard.nodes.iter().position(|it| it.is_leading && it.has_writes);
         let node = primary.filter(|_| self.random.below(2) == 0).unwrap_or(any);
         let for_ms = self.random.below(3000);
@@ -203,14 +200,14 @@ impl<C: Control> Run<C> {
             2 => self.with_control(|control, _| control.freeze(node, for_ms)),
             // The logs of the replicas come to differ.
             3 | 4 => {
-                let (cuts, first) = self.control.cuts();
-                cuts.insert((first + primary.unwrap_or(0), first + any));
+                let (partitions, first) = self.control.partitions();
+                partitions.blocked.insert((first + primary.unwrap_or(0), first + any));
             }
             5 if self.shard.nodes[any].is_active() => self.shard.reconnect(any, 0),
             // A run that must recover automatically skips the next three faults. Each can cost a
             // vote in addition to the data losses that the run allows.
             6..=8 if self.shard.losses_left.is_some() => self.with_control(C::inject_fault),
-            6 => self.shard.nodes[node].disk_fails_until_ms = self.shard.now_ms + for_ms,
+            6 => self.shard.nodes[node].disk_fails_until_ms = self.shard.clock.now_ms + for_ms,
             7 => self.change_k(),
             8 => self.forget_member(node),
             _ => self.with_control(C::inject_fault),
@@ -218,15 +215,17 @@ impl<C: Control> Run<C> {
         if self.random.below(4) == 0 {
             self.with_control(|control, _| control.add_spare());
         }
-        self.copy_cuts();
+        self.copy_partitions();
     }
 
-    fn copy_cuts(&mut self) {
-        let (cuts, first) = self.control.cuts();
+    fn copy_partitions(&mut self) {
+        let (partitions, first) = self.control.partitions();
         let of_nodes = |(from, to): &(usize, usize)| {
             Some((from.checked_sub(first)?, to.checked_sub(first)?)).filter(|_| from != to)
         };
-        self.shard.set_cuts(cuts.iter().filter_map(of_nodes).collect());
+        let blocked = partitions.blocked.iter().filter_map(of_nodes).collect();
+        self.shard.network.partitions = Partitions { blocked };
+        self.shard.release_held_messages();
     }
 
     /// Switches `min-sync-replicas` between 1 and 2 on all nodes.
@@ -260,8 +259,8 @@ impl<C: Control> Run<C> {
         self.shard.nodes.iter_mut().for_each(|node| node.disk_fails_until_ms = 0);
         self.run_ms(0);
         self.with_control(|control, _| control.heal());
-        self.copy_cuts();
-        self.shard.now_ms
+        self.copy_partitions();
+        self.shard.clock.now_ms
     }
 
     /// Ends the faults, and checks that the shard recovers. An operator helps only if more was lost
@@ -272,10 +271,10 @@ impl<C: Control> Run<C> {
         self.run_until("recover", |run| {
             run.with_control(|control, _| control.add_spare());
             if run.plan.k == 0 || !run.shard.has_lost_quorum() {
-                had_quorum_ms = run.shard.now_ms;
-            } else if run.shard.now_ms > had_quorum_ms + OPERATOR_MS {
+                had_quorum_ms = run.shard.clock.now_ms;
+            } else if run.shard.clock.now_ms > had_quorum_ms + OPERATOR_MS {
                 is_forced |= run.force();
-                had_quorum_ms = run.shard.now_ms;
+                had_quorum_ms = run.shard.clock.now_ms;
             }
             run.shard.is_healthy(healed_ms, None)
         });
@@ -299,7 +298,7 @@ impl<C: Control> Run<C> {
 /// exercise the whole protocol, including the events named in `also`.
 pub(crate) fn check_seeds<C: Control>(usual: u64, also: &[&str]) {
     let total = Mutex::new(Counts::default());
-    seeds(usual, |seed, is_loud| {
+    run_seeds(usual, |seed, is_loud| {
         let shard = Run::<C>::new(seed, Kind::AnyFaults, is_loud).complete();
         let mut total = total.lock().expect("the mutex is not poisoned");
         total.add("runs");
@@ -336,7 +335,7 @@ pub(crate) fn check_seeds<C: Control>(usual: u64, also: &[&str]) {
 
 /// Asserts that faults within the protocol's tolerance never cost the shard its quorum.
 pub(crate) fn check_tolerated_faults<C: Control>(usual: u64) {
-    seeds(usual, |seed, is_loud| {
+    run_seeds(usual, |seed, is_loud| {
         Run::<C>::new(seed, Kind::ToleratedFaults, is_loud).complete_without_operator();
     });
 }
