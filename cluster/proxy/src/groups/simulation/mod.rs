@@ -18,34 +18,13 @@ mod wires;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfort_simulation::{Clock, Random, Simulation};
+
 use super::{Group, GroupsConfig, InjectedBug, LEASE_MS, Location, Machine, Slot, SlotRecord};
 
 use node::Node;
 use shell::Proxy;
 use wires::{Wire, WireId};
-
-/// Splitmix64, as in Steele, Lea and Flood, "Fast Splittable Pseudorandom Number Generators", 2014.
-#[derive(Debug)]
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ mixed >> 31
-    }
-
-    /// Returns a random number below `bound`.
-    fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
-    }
-
-    fn below_one_of(&mut self, bounds: [u64; 3]) -> u64 {
-        let bound = bounds[self.below(3) as usize];
-        self.below(bound)
-    }
-}
 
 /// The number of slots that contain test keys in the proxy simulation. Each has `KEYS_OF_TAG` keys.
 const TAGS: usize = 4;
@@ -80,7 +59,7 @@ enum Event {
 }
 
 struct World {
-    now_ms: u64,
+    clock: Clock<Event>,
     random: Random,
     proxies: Vec<Proxy>,
     nodes: Vec<Node>,
@@ -93,15 +72,12 @@ struct World {
     /// Whether the simulated backend groups are unable to reach each other, so that MIGRATE fails.
     is_migration_cut: bool,
     delay_ms_max: u64,
-    events: BTreeMap<(u64, u64), Event>,
-    events_len: u64,
     /// The expected value of each simulated key, given the commands that have run.
     truth: BTreeMap<Vec<u8>, u64>,
     /// Whether the proxy simulation checks its invariants. Cleared by a failover, which may lose
     /// writes.
     is_strict: bool,
     fault: Option<InjectedBug>,
-    is_loud: bool,
     /// The number of simulated client commands that were answered.
     answered: u64,
     /// The highest latency of any simulated client command so far, in milliseconds.
@@ -114,8 +90,8 @@ struct World {
 impl World {
     fn new(seed: u64, proxies: usize, groups: usize) -> World {
         let mut world = World {
-            now_ms: 0,
-            random: Random(!seed),
+            clock: Clock::new(false),
+            random: Random::new(!seed),
             proxies: (0..proxies).map(|_| Proxy::default()).collect(),
             nodes: (0..groups).map(|_| Node::default()).collect(),
             wires: BTreeMap::new(),
@@ -123,18 +99,15 @@ impl World {
             cuts: BTreeSet::new(),
             is_migration_cut: false,
             delay_ms_max: 1,
-            events: BTreeMap::new(),
-            events_len: 0,
             truth: BTreeMap::new(),
             is_strict: true,
             fault: None,
-            is_loud: false,
             answered: 0,
             slowest_ms: 0,
             source_reads: 0,
             warnings: Vec::new(),
         };
-        world.after(0, Event::Replicate);
+        world.clock.after(0, Event::Replicate);
         world
     }
 
@@ -148,47 +121,52 @@ impl World {
         GroupsConfig { id, groups: groups.collect(), home: home.collect() }
     }
 
-    fn tell(&self, what: impl FnOnce() -> String) {
-        if self.is_loud {
-            println!("{:>7} {}", self.now_ms, what());
+    /// Freezes the simulated proxy with this index for `ms` milliseconds. Its events and incoming
+    /// data wait until it resumes.
+    fn pause(&mut self, proxy: usize, ms: u64) {
+        if self.proxies[proxy].machine.is_some() && !self.proxies[proxy].is_paused {
+            self.clock.trace(|| format!("proxy {proxy} is paused for {ms} ms"));
+            self.proxies[proxy].is_paused = true;
+            self.clock.after(ms, Event::Continue(proxy));
         }
     }
 
-    fn after(&mut self, ms: u64, event: Event) {
-        self.events_len += 1;
-        self.events.insert((self.now_ms + ms, self.events_len), event);
-    }
-
-    fn run_ms(&mut self, ms: u64) {
-        let end_ms = self.now_ms + ms;
-        while self.events.first_key_value().is_some_and(|((at_ms, _), _)| *at_ms <= end_ms) {
-            self.run_next();
+    fn go_on(&mut self, proxy: usize) {
+        if !std::mem::take(&mut self.proxies[proxy].is_paused) {
+            return;
         }
-        self.now_ms = end_ms;
-    }
-
-    fn run_next(&mut self) {
-        if let Some(((at_ms, _), event)) = self.events.pop_first() {
-            self.now_ms = at_ms;
-            self.step(event);
+        self.clock.trace(|| format!("proxy {proxy} resumes"));
+        self.release_held();
+        // Choose at random whether the received data or the missed events are handled first.
+        let ms = if self.random.below(2) == 0 { 0 } else { self.delay_ms_max + 1 };
+        for event in std::mem::take(&mut self.proxies[proxy].missed) {
+            self.later(proxy, ms, event);
         }
     }
 
-    fn run_until(&mut self, what: &str, mut is_so: impl FnMut(&World) -> bool) -> u64 {
-        const PATIENCE_MS: u64 = 200_000;
-        let start_ms = self.now_ms;
-        while !is_so(self) {
-            assert!(
-                self.now_ms < start_ms + PATIENCE_MS,
-                "timed out waiting until {what}. {:#?}",
-                self.disagreement()
-            );
-            self.run_ms(10);
+    /// Simulates a failover of backend group `at`, which loses the most recent writes, or all data
+    /// if `loses_all` is set. Breaks the group's connections and turns off the invariant checks.
+    fn fail_over(&mut self, at: usize, loses_all: bool) {
+        self.clock.trace(|| format!("group {at} fails over, losing all data: {loses_all}"));
+        self.is_strict = false;
+        if loses_all {
+            self.nodes[at].lose_all();
+        } else {
+            self.nodes[at].become_replica();
         }
-        self.now_ms - start_ms
+        self.break_wires(|wire| wire.group == at);
+    }
+}
+
+impl Simulation for World {
+    type Event = Event;
+    const PATIENCE_MS: u64 = 200_000;
+
+    fn clock(&mut self) -> &mut Clock<Event> {
+        &mut self.clock
     }
 
-    fn step(&mut self, event: Event) {
+    fn dispatch(&mut self, event: Event) {
         match event {
             Event::Arrive(wire, side) => self.arrive(wire, side),
             Event::Proxy { proxy, life, event } => {
@@ -206,44 +184,12 @@ impl World {
             Event::Replicate => {
                 self.nodes.iter_mut().for_each(Node::replicate);
                 let ms = 20 + self.random.below(200);
-                self.after(ms, Event::Replicate);
+                self.clock.after(ms, Event::Replicate);
             }
         }
     }
 
-    /// Freezes the simulated proxy with this index for `ms` milliseconds. Its events and incoming
-    /// data wait until it resumes.
-    fn pause(&mut self, proxy: usize, ms: u64) {
-        if self.proxies[proxy].machine.is_some() && !self.proxies[proxy].is_paused {
-            self.tell(|| format!("proxy {proxy} is paused for {ms} ms"));
-            self.proxies[proxy].is_paused = true;
-            self.after(ms, Event::Continue(proxy));
-        }
-    }
-
-    fn go_on(&mut self, proxy: usize) {
-        if !std::mem::take(&mut self.proxies[proxy].is_paused) {
-            return;
-        }
-        self.tell(|| format!("proxy {proxy} resumes"));
-        self.release_held();
-        // Choose at random whether the received data or the missed events are handled first.
-        let ms = if self.random.below(2) == 0 { 0 } else { self.delay_ms_max + 1 };
-        for event in std::mem::take(&mut self.proxies[proxy].missed) {
-            self.later(proxy, ms, event);
-        }
-    }
-
-    /// Simulates a failover of backend group `at`, which loses the most recent writes, or all data
-    /// if `loses_all` is set. Breaks the group's connections and turns off the invariant checks.
-    fn fail_over(&mut self, at: usize, loses_all: bool) {
-        self.tell(|| format!("group {at} fails over, losing all data: {loses_all}"));
-        self.is_strict = false;
-        if loses_all {
-            self.nodes[at].lose_all();
-        } else {
-            self.nodes[at].become_replica();
-        }
-        self.break_wires(|wire| wire.group == at);
+    fn disagreement(&self) -> Option<String> {
+        self.find_disagreement()
     }
 }

@@ -93,7 +93,7 @@ fn ok() -> Value {
 
 impl World {
     pub(super) fn run_command(&mut self, at: usize, command: &[Vec<u8>]) -> Value {
-        let now_ms = self.now_ms;
+        let now_ms = self.clock.now_ms;
         let words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
         if self.nodes[at].is_shut() && matches!(words[0], b"SET" | b"DEL" | b"MIGRATE") {
             return Value::Error(b"NOREPLICAS Not enough good replicas to write.".to_vec());
@@ -114,7 +114,7 @@ impl World {
             }
             [b"CLIENT", b"KILL", b"ID", client] => {
                 let client: i64 = std::str::from_utf8(client).unwrap().parse().unwrap();
-                self.tell(|| format!("group {at} kills connection {client}"));
+                self.clock.trace(|| format!("group {at} kills connection {client}"));
                 self.break_wires(|wire| wire.group == at && wire.client == client);
                 Value::Integer(1)
             }

@@ -61,7 +61,7 @@ impl World {
     /// Describes the first way in which the proxy simulation has not converged, such as a slot that
     /// is still moving, or a proxy that is dead or routes by an old map. Returns `None` if it has
     /// converged.
-    pub(super) fn disagreement(&self) -> Option<String> {
+    pub(super) fn find_disagreement(&self) -> Option<String> {
         for tag in 0..TAGS {
             let slot = slot(tag);
             let Some(record) = self.record(slot) else {
@@ -83,7 +83,10 @@ impl World {
                         machine.describe(0)
                     ));
                 }
-                if proxy.workers.iter().any(|worker| worker.route(slot, self.now_ms) != Some(owner))
+                if proxy
+                    .workers
+                    .iter()
+                    .any(|worker| worker.route(slot, self.clock.now_ms) != Some(owner))
                 {
                     return Some(format!(
                         "a worker of proxy {number} has no route to {slot}: {record}"
@@ -97,7 +100,7 @@ impl World {
     /// Asserts that the proxy simulation has converged, and that each key is at the backend group
     /// that owns its slot and has the value last written.
     pub(super) fn check_outcome(&self) {
-        assert_eq!(self.disagreement(), None);
+        assert_eq!(self.find_disagreement(), None);
         for (at, node) in self.nodes.iter().enumerate() {
             for (key, value) in node.keys() {
                 let place = self.record(Slot::of(key)).expect("the slot has a record").place;
@@ -113,7 +116,7 @@ impl World {
     /// Asserts that the proxy simulation has converged after failovers, and resumes its invariant
     /// checks with the current data as the expected state.
     pub(super) fn be_strict_again(&mut self) {
-        assert_eq!(self.disagreement(), None);
+        assert_eq!(self.find_disagreement(), None);
         self.truth.clear();
         for at in 0..self.nodes.len() {
             for (key, value) in self.nodes[at].keys() {

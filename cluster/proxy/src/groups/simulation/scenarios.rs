@@ -1,6 +1,6 @@
 //! Tests of individual behaviours.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use ringfort_simulation::panics;
 
 use super::*;
 use crate::groups::MoveStage;
@@ -16,7 +16,7 @@ fn settled(proxies: usize) -> World {
 
 impl World {
     fn move_all(&mut self, proxy: usize, to: usize) {
-        let now_ms = self.now_ms;
+        let now_ms = self.clock.now_ms;
         self.with(proxy, |machine| machine.move_slots(now_ms, 0..=1023, group(to)).unwrap());
     }
 
@@ -27,9 +27,7 @@ impl World {
     }
 
     fn run_until_closing(&mut self) {
-        while !self.nodes[0].record(slot(0)).is_some_and(SlotRecord::is_closing) {
-            self.run_next();
-        }
+        self.step_until(|world| world.nodes[0].record(slot(0)).is_some_and(SlotRecord::is_closing));
     }
 
     fn has_moved(&self) -> bool {
@@ -70,7 +68,7 @@ fn slot_reopens_if_its_target_is_unreachable() {
     world.cuts.extend(cuts);
     world.run_ms(4 * LEASE_MS);
     for proxy in &world.proxies {
-        assert_eq!(proxy.workers[0].route(slot(0), world.now_ms), Some(group(0)));
+        assert_eq!(proxy.workers[0].route(slot(0), world.clock.now_ms), Some(group(0)));
     }
     world.cuts.clear();
     world.release_held();
@@ -83,7 +81,7 @@ fn another_proxy_resumes_the_moves_of_a_dead_proxy() {
     world.move_all(0, 1);
     world.run_until_closing();
     world.kill(0);
-    world.run_until("the slot has moved", World::has_moved);
+    world.run_until("the slot has moved", |world| world.has_moved());
     world.start(0);
     world.run_until_moved();
 }
@@ -91,12 +89,12 @@ fn another_proxy_resumes_the_moves_of_a_dead_proxy() {
 #[test]
 fn no_move_waits_for_a_proxy_that_has_left() {
     let mut world = settled(2);
-    let now_ms = world.now_ms;
+    let now_ms = world.clock.now_ms;
     world.with(1, |machine| machine.leave(now_ms));
     world.run_ms(5);
     world.kill(1);
     world.move_all(0, 1);
-    let ms = world.run_until("the slot has moved", World::has_moved);
+    let ms = world.run_until("the slot has moved", |world| world.has_moved());
     assert!(ms < 500, "the move took {ms} ms");
 }
 
@@ -104,7 +102,7 @@ fn no_move_waits_for_a_proxy_that_has_left() {
 /// backend group 0, and group 1 for the others.
 fn check_told(world: &World, text: &str) {
     let machine = world.proxies[0].machine.as_ref().expect("it runs");
-    let told = machine.describe(world.now_ms);
+    let told = machine.describe(world.clock.now_ms);
     for tag in 0..TAGS {
         let text = if tag % 2 == 0 { text } else { "at group 1" };
         let line = format!("slot {}: {text}", slot(tag));
@@ -140,7 +138,7 @@ fn move_to_where_old_keys_are(fault: Option<InjectedBug>) {
 #[test]
 fn stale_keys_at_the_target_do_not_reappear() {
     move_to_where_old_keys_are(None);
-    check_harm(|| move_to_where_old_keys_are(Some(InjectedBug::LeavesTargetsUnclean)));
+    assert!(panics(|| move_to_where_old_keys_are(Some(InjectedBug::LeavesTargetsUnclean))));
 }
 
 /// Delays the reply that grants a lease, then cuts the proxy off while slots move away, and asserts
@@ -158,14 +156,10 @@ fn grant_a_lease_late(fault: Option<InjectedBug>) {
         let mut wires = world.wires.values().filter(|it| (it.proxy, it.group) == (1, 0));
         wires.any(|it| it.is_machines && !it.expected.is_empty())
     };
-    while !is_asked(&world) {
-        world.run_next();
-    }
+    world.step_until(is_asked);
     let before_ms = until_ms(&world);
     world.pause(1, 1800);
-    while until_ms(&world) == before_ms {
-        world.run_next();
-    }
+    world.step_until(|world| until_ms(world) != before_ms);
     world.cuts.insert((1, 0, true));
     world.move_all(0, 1);
     world.run_ms(2 * LEASE_MS);
@@ -177,7 +171,7 @@ fn grant_a_lease_late(fault: Option<InjectedBug>) {
 #[test]
 fn lease_starts_when_it_is_requested() {
     grant_a_lease_late(None);
-    check_harm(|| grant_a_lease_late(Some(InjectedBug::LeaseFromReply)));
+    assert!(panics(|| grant_a_lease_late(Some(InjectedBug::LeaseFromReply))));
 }
 
 /// Regression: slots move even if network latency makes draining their commands take longer than
@@ -234,7 +228,7 @@ fn an_evicted_map_is_restored() {
     for leaves in [false, true] {
         let mut world = moved_to_group_1();
         world.evict(&[0, 1, 2], &all);
-        let now_ms = world.now_ms;
+        let now_ms = world.clock.now_ms;
         if leaves {
             world.with(0, |machine| machine.leave(now_ms));
         }
@@ -266,7 +260,7 @@ fn evicted_leases_are_waited_for() {
     world.cuts.extend([(1, 0, true), (1, 1, true)]);
     world.evict(&[0, 1], &["leases"]);
     world.move_all(0, 1);
-    world.run_until("the slot has moved", World::has_moved);
+    world.run_until("the slot has moved", |world| world.has_moved());
     world.cuts.clear();
     world.release_held();
     world.run_until_moved();
@@ -282,9 +276,7 @@ fn stuck_move(seed: u64) -> World {
     let is_moving = |record: SlotRecord| {
         matches!(record.place, Location::Between { stage: MoveStage::Moving, .. })
     };
-    while !world.nodes[0].record(slot(0)).is_some_and(is_moving) {
-        world.run_next();
-    }
+    world.step_until(|world| world.nodes[0].record(slot(0)).is_some_and(is_moving));
     let arrived = world.nodes[0].keys().keys().next().expect("clients have written").clone();
     world.run_command(0, &[b"MIGRATE".to_vec(), b"1".to_vec(), arrived]);
     world.nodes[1].is_full = true;
@@ -319,15 +311,11 @@ fn a_move_to_an_unreachable_group_serves_reads() {
 #[test]
 fn a_move_is_not_reversed_in_part() {
     let mut world = stuck_move(1);
-    let (now_ms, number) = (world.now_ms, slot(0).number());
+    let (now_ms, number) = (world.clock.now_ms, slot(0).number());
     world.with(0, |machine| machine.move_slots(now_ms, number..=number, group(0)).unwrap());
     world.run_ms(LEASE_MS);
     assert_eq!(world.nodes[1].record(slot(0)), world.nodes[1].record(slot(2)));
     world.nodes[1].is_full = false;
     world.run_until_moved();
     assert_eq!(world.nodes[0].record(slot(0)).unwrap().place, Location::At(group(0)));
-}
-
-fn check_harm(run: impl Fn()) {
-    assert!(catch_unwind(AssertUnwindSafe(run)).is_err(), "the injected fault was not detected");
 }

@@ -2,29 +2,18 @@
 //!
 //! `SEED=n` runs one seed and prints a trace. `SEEDS=n` runs the first `n` seeds.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use ringfort_simulation::run_seeds;
 
 use super::*;
 use crate::groups::{MoveError, scripts};
 
 const SEEDS: u64 = 300;
 
-/// A guard that prints the seed if the test panics.
-struct SeedGuard(u64);
-
-impl Drop for SeedGuard {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("seed {0} failed; rerun with SEED={0} for a trace", self.0);
-        }
-    }
-}
-
 fn run(seed: u64, fault: Option<InjectedBug>, has_failovers: bool, is_loud: bool) {
-    let mut random = Random(seed ^ 0x6709);
-    let (proxies, groups) = (2 + random.below(2) as usize, 2 + random.below(2) as usize);
+    let mut random = Random::new(seed ^ 0x6709);
+    let (proxies, groups) = (2 + random.index(2), 2 + random.index(2));
     let mut world = World::new(seed, proxies, groups);
-    (world.fault, world.is_loud) = (fault, is_loud);
+    (world.fault, world.clock.is_loud) = (fault, is_loud);
     world.delay_ms_max = random.below(4);
     world.start_all();
     // Often long enough for the groups' grace period for unknown leases to expire.
@@ -34,7 +23,7 @@ fn run(seed: u64, fault: Option<InjectedBug>, has_failovers: bool, is_loud: bool
             world.wish(&mut random);
         }
         world.trouble(&mut random, has_failovers);
-        world.run_ms(random.below_one_of([100, 1000, 3000]));
+        world.run_ms(random.below_one_of(&[100, 1000, 3000]));
     }
     world.calm_down();
     if has_failovers {
@@ -51,7 +40,7 @@ fn run(seed: u64, fault: Option<InjectedBug>, has_failovers: bool, is_loud: bool
 
 impl World {
     fn calm_down(&mut self) {
-        self.tell(|| "all faults are healed".to_owned());
+        self.clock.trace(|| "all faults are healed".to_owned());
         self.cuts.clear();
         self.is_migration_cut = false;
         self.accept_writes();
@@ -71,15 +60,15 @@ impl World {
     }
 
     fn wish(&mut self, random: &mut Random) {
-        let proxy = random.below(self.proxies.len() as u64) as usize;
-        let slot = slot(random.below(TAGS as u64) as usize).number();
+        let proxy = random.index(self.proxies.len());
+        let slot = slot(random.index(TAGS)).number();
         let slots = if random.below(2) == 0 { slot..=slot } else { 0..=1023 };
-        let (now_ms, to) = (self.now_ms, random.below(self.nodes.len() as u64) as usize);
+        let (now_ms, to) = (self.clock.now_ms, random.index(self.nodes.len()));
         let keeps = random.below(5) == 0;
         if self.proxies[proxy].is_paused || self.proxies[proxy].machine.is_none() {
             return;
         }
-        self.tell(|| {
+        self.clock.trace(|| {
             format!("proxy {proxy} is asked to move {slots:?} to {to} (keep instead: {keeps})")
         });
         self.with(proxy, |machine| {
@@ -93,43 +82,45 @@ impl World {
     }
 
     fn trouble(&mut self, random: &mut Random, has_failovers: bool) {
-        let proxy = random.below(self.proxies.len() as u64) as usize;
-        let group = random.below(self.nodes.len() as u64) as usize;
+        let proxy = random.index(self.proxies.len());
+        let group = random.index(self.nodes.len());
         match random.below(if has_failovers { 18 } else { 16 }) {
             0..=3 => self.wish(random),
-            4 | 5 => self.pause(proxy, random.below_one_of([50, 1000, 8000])),
+            4 | 5 => self.pause(proxy, random.below_one_of(&[50, 1000, 8000])),
             6 => {
                 self.kill(proxy);
-                self.after(random.below(6000), Event::Start(proxy));
+                self.clock.after(random.below(6000), Event::Start(proxy));
             }
             7 | 8 => {
-                let which = [&[true][..], &[false], &[true, false]][random.below(3) as usize];
-                self.tell(|| format!("proxy {proxy} is cut off from group {group}: {which:?}"));
+                let which = [&[true][..], &[false], &[true, false]][random.index(3)];
+                self.clock
+                    .trace(|| format!("proxy {proxy} is cut off from group {group}: {which:?}"));
                 self.cuts.extend(which.iter().map(|is_machines| (proxy, group, *is_machines)));
             }
             9 => {
-                self.tell(|| format!("connections of proxy {proxy} with group {group} break"));
+                self.clock
+                    .trace(|| format!("connections of proxy {proxy} with group {group} break"));
                 self.break_wires(|wire| wire.proxy == proxy && wire.group == group);
             }
             10 => self.is_migration_cut = true,
             11 => {
-                self.tell(|| "all partitions are healed".to_owned());
+                self.clock.trace(|| "all partitions are healed".to_owned());
                 self.cuts.clear();
                 self.is_migration_cut = false;
                 self.accept_writes();
                 self.release_held();
             }
             12 => {
-                self.tell(|| format!("group {group} rejects writes"));
+                self.clock.trace(|| format!("group {group} rejects writes"));
                 self.nodes[group].set_shut(true);
             }
             13 | 14 => {
-                self.tell(|| format!("group {group} is out of memory"));
+                self.clock.trace(|| format!("group {group} is out of memory"));
                 self.nodes[group].is_full = true;
             }
             15 => {
-                let key = ["slots", "leases", "state"][random.below(3) as usize];
-                self.tell(|| format!("group {group} evicts its {key}"));
+                let key = random.pick(&["slots", "leases", "state"]);
+                self.clock.trace(|| format!("group {group} evicts its {key}"));
                 self.nodes[group].evict(key);
                 // Let the group repair this loss before the next eviction.
                 self.run_command(group, &scripts::change(LEASE_MS, &[]));
@@ -139,36 +130,20 @@ impl World {
     }
 }
 
-fn seeds(run: impl Fn(u64, bool)) {
-    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let seeds = match number("SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("SEEDS").unwrap_or(SEEDS),
-    };
-    let is_loud = seeds.end - seeds.start == 1;
-    for seed in seeds {
-        let _told = SeedGuard(seed);
-        run(seed, is_loud);
-    }
-}
-
 #[test]
 fn slot_moves_are_invisible_to_clients() {
-    seeds(|seed, is_loud| run(seed, None, false, is_loud));
+    run_seeds(SEEDS, |seed, is_loud| run(seed, None, false, is_loud));
 }
 
 #[test]
 fn moves_complete_and_recover_after_failovers() {
-    seeds(|seed, is_loud| run(seed, None, true, is_loud));
+    run_seeds(SEEDS, |seed, is_loud| run(seed, None, true, is_loud));
 }
 
 fn check_found(fault: InjectedBug) {
-    let fails = |seed: &u64| {
-        catch_unwind(AssertUnwindSafe(|| run(*seed, Some(fault), false, false))).is_err()
-    };
-    let found = (0..10 * SEEDS).find(fails);
-    assert!(found.is_some(), "no seed finds {fault:?}");
-    println!("seed {found:?} finds {fault:?}");
+    ringfort_simulation::check_found(10 * SEEDS, fault, |seed, bug, _| {
+        run(seed, bug, false, false)
+    });
 }
 
 #[test]

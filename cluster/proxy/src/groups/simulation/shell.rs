@@ -117,9 +117,9 @@ impl World {
         if self.proxies[at].machine.is_some() {
             return;
         }
-        self.tell(|| format!("proxy {at} starts"));
+        self.clock.trace(|| format!("proxy {at} starts"));
         let life = self.proxies[at].life;
-        let mut machine = Machine::new(self.now_ms, self.config(format!("p{at}x{life}")));
+        let mut machine = Machine::new(self.clock.now_ms, self.config(format!("p{at}x{life}")));
         machine.fault = self.fault;
         let proxy = &mut self.proxies[at];
         *proxy = Proxy { machine: Some(machine), life, has_clients: true, ..Proxy::default() };
@@ -133,7 +133,7 @@ impl World {
         if self.proxies[at].machine.is_none() {
             return;
         }
-        self.tell(|| format!("proxy {at} dies"));
+        self.clock.trace(|| format!("proxy {at} dies"));
         let life = self.proxies[at].life + 1;
         self.proxies[at] = Proxy { life, ..Proxy::default() };
         let dead = self.wires.iter_mut().filter(|(_, it)| it.proxy == at && it.is_open[1]);
@@ -150,7 +150,7 @@ impl World {
 
     pub(super) fn later(&mut self, proxy: usize, ms: u64, event: Event) {
         let life = self.proxies[proxy].life;
-        self.after(ms, super::Event::Proxy { proxy, life, event });
+        self.clock.after(ms, super::Event::Proxy { proxy, life, event });
     }
 
     /// Applies `input` to the state machine of simulated proxy `at`, if it is running, and carries
@@ -165,7 +165,7 @@ impl World {
         let tick_ms = machine.next_timeout_ms();
         if tick_ms != self.proxies[at].tick_ms && tick_ms < u64::MAX {
             self.proxies[at].tick_ms = tick_ms;
-            self.later(at, tick_ms - self.now_ms, Event::Tick);
+            self.later(at, tick_ms - self.clock.now_ms, Event::Tick);
         }
     }
 
@@ -176,16 +176,16 @@ impl World {
                 proxy.newest = Some(map.clone());
                 for worker in 0..WORKERS {
                     // Each worker adopts maps in order, after a random delay.
-                    let ms = self.now_ms + self.random.below(3);
+                    let ms = self.clock.now_ms + self.random.below(3);
                     let proxy = &mut self.proxies[at];
                     proxy.map_ms = proxy.map_ms.max(ms);
-                    let ms = proxy.map_ms - self.now_ms;
+                    let ms = proxy.map_ms - self.clock.now_ms;
                     self.later(at, ms, Event::Map { worker, map: map.clone() });
                 }
             }
             Action::Warn(text) => self.warnings.push(text),
             Action::Ask { call, group, command } => {
-                self.tell(|| {
+                self.clock.trace(|| {
                     let words = command.iter().filter(|word| word.len() < 100);
                     let words: Vec<_> = words.map(|word| String::from_utf8_lossy(word)).collect();
                     let words = words.join(" ").replace("{ringfort-proxy}:", "");
@@ -194,7 +194,7 @@ impl World {
                 self.write(at, WORKERS, group, command, Expected::Call(call));
             }
             Action::MoveKeys { call, from, to, keys } => {
-                let now_ms = self.now_ms;
+                let now_ms = self.clock.now_ms;
                 let holds = |map: &RouteMap| map.holds(from, now_ms) && map.holds(to, now_ms);
                 let expected = Expected::Call(call);
                 if self.proxies[at].newest.as_ref().is_some_and(holds) {
@@ -237,8 +237,7 @@ impl World {
     }
 
     fn write_now(&mut self, at: usize, id: WireId, command: Vec<Vec<u8>>, expected: Expected) {
-        self.events_len += 1;
-        let number = self.events_len;
+        let number = self.clock.next_serial();
         match self.wires.get_mut(&id).filter(|wire| wire.is_open[1]) {
             Some(wire) => wire.expected.push_back((number, expected)),
             None => return self.later(at, 0, Event::Answered(expected, None)),
@@ -248,7 +247,7 @@ impl World {
     }
 
     pub(super) fn handle(&mut self, at: usize, event: Event) {
-        let now_ms = self.now_ms;
+        let now_ms = self.clock.now_ms;
         match event {
             Event::Tick => self.with(at, |machine| machine.tick(now_ms)),
             Event::Map { worker, map } => {
@@ -260,7 +259,7 @@ impl World {
                 self.later(at, ms, Event::Client);
                 if self.proxies[at].has_clients {
                     let command = self.clients_command();
-                    let worker = self.random.below(WORKERS as u64) as usize;
+                    let worker = self.random.index(WORKERS);
                     self.attempt(
                         at,
                         Op { worker, command, since_ms: now_ms, moved: None, is_stuck: false },
@@ -274,7 +273,8 @@ impl World {
                 if it.expected.iter().any(|(it, _)| *it == number) {
                     // The proxy closes the connection, but commands already sent may still arrive.
                     let (client, to) = (it.client, group(it.group));
-                    self.tell(|| format!("proxy {at} abandons connection {client} to group {to}"));
+                    self.clock
+                        .trace(|| format!("proxy {at} abandons connection {client} to group {to}"));
                     self.send(wire, 0, Message::Closed);
                     self.with(at, |machine| machine.given_up(now_ms, to, client));
                     self.lose(wire);
@@ -296,7 +296,7 @@ impl World {
     }
 
     fn attempt(&mut self, at: usize, mut op: Op) {
-        let (now_ms, slot) = (self.now_ms, op.slot());
+        let (now_ms, slot) = (self.clock.now_ms, op.slot());
         let map = self.proxies[at].workers[op.worker].map.as_ref();
         let route = map.map_or(Route::Held, |map| map.route(slot, now_ms));
         let is_stuck = std::mem::take(&mut op.is_stuck) || route == Route::Held;
@@ -334,7 +334,7 @@ impl World {
     }
 
     fn answered(&mut self, at: usize, expected: Expected, reply: Option<Value>) {
-        let now_ms = self.now_ms;
+        let now_ms = self.clock.now_ms;
         let (mut op, sent) = match expected {
             Expected::Ready => {
                 let wires = &self.wires;
@@ -407,7 +407,7 @@ impl World {
         };
         if serial > proxy.drained && proxy.workers.iter().all(is_free) {
             proxy.drained = serial;
-            let now_ms = self.now_ms;
+            let now_ms = self.clock.now_ms;
             self.with(at, |machine| machine.drained(now_ms, serial));
         }
     }

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use ringfort_resp::Value;
+use ringfort_simulation::{Pipe, Simulation};
 
 use super::shell::{self, Expected};
 use super::{Event, World};
@@ -31,9 +32,7 @@ pub(super) struct Wire {
     /// (index 1).
     pub is_open: [bool; 2],
     /// The simulated messages in flight to the backend node (index 0) and to the proxy (index 1).
-    messages: [VecDeque<Message>; 2],
-    held: [usize; 2],
-    last_ms: [u64; 2],
+    pipes: [Pipe<Message>; 2],
     /// The replies that the simulated proxy awaits on this connection, oldest first, each with its
     /// request's number.
     pub expected: VecDeque<(u64, Expected)>,
@@ -57,9 +56,7 @@ impl World {
             name,
             client: self.wires_len as i64,
             is_open: [true; 2],
-            messages: Default::default(),
-            held: [0; 2],
-            last_ms: [0; 2],
+            pipes: Default::default(),
             expected: VecDeque::new(),
         };
         self.wires.insert(id, wire);
@@ -67,30 +64,18 @@ impl World {
     }
 
     pub(super) fn send(&mut self, id: WireId, side: usize, message: Message) {
-        let ms = self.now_ms + self.random.below(self.delay_ms_max + 1);
+        let ms = self.clock.now_ms + self.random.below(self.delay_ms_max + 1);
         let Some(wire) = self.wires.get_mut(&id) else { return };
-        wire.last_ms[side] = wire.last_ms[side].max(ms);
-        wire.messages[side].push_back(message);
-        let ms = wire.last_ms[side] - self.now_ms;
-        self.after(ms, Event::Arrive(id, side));
-    }
-
-    fn is_cut(&self, wire: &Wire) -> bool {
-        self.cuts.contains(&(wire.proxy, wire.group, wire.is_machines))
+        self.clock.at(wire.pipes[side].send(message, ms), Event::Arrive(id, side));
     }
 
     pub(super) fn arrive(&mut self, id: WireId, side: usize) {
-        let Some(wire) = self.wires.get(&id) else { return };
+        let Some(wire) = self.wires.get_mut(&id) else { return };
         let stands = side == 1
             && self.proxies[wire.proxy].life == wire.life
             && self.proxies[wire.proxy].is_paused;
-        let is_held = stands || self.is_cut(wire);
-        let Some(wire) = self.wires.get_mut(&id) else { return };
-        if is_held {
-            wire.held[side] += 1;
-            return;
-        }
-        let message = wire.messages[side].pop_front().expect("each event has its message");
+        let is_held = stands || self.cuts.contains(&(wire.proxy, wire.group, wire.is_machines));
+        let Some(message) = wire.pipes[side].arrive(is_held) else { return };
         if !wire.is_open[side] {
             return;
         }
@@ -110,7 +95,7 @@ impl World {
                 let (proxy, life) = (wire.proxy, wire.life);
                 let Some((_, expected)) = wire.expected.pop_front() else { return };
                 let event = shell::Event::Answered(expected, Some(reply));
-                self.step(Event::Proxy { proxy, life, event });
+                self.dispatch(Event::Proxy { proxy, life, event });
             }
         }
     }
@@ -122,7 +107,7 @@ impl World {
         let (proxy, life) = (wire.proxy, wire.life);
         for (_, expected) in std::mem::take(&mut wire.expected) {
             let event = shell::Event::Answered(expected, None);
-            self.step(Event::Proxy { proxy, life, event });
+            self.dispatch(Event::Proxy { proxy, life, event });
         }
     }
 
@@ -149,15 +134,15 @@ impl World {
                 continue;
             }
             for side in 0..2 {
-                free.push((*id, side, std::mem::take(&mut wire.held[side])));
+                free.push((*id, side, std::mem::take(&mut wire.pipes[side].held)));
             }
         }
         for (id, side, held) in free {
             let ms = self.random.below(self.delay_ms_max + 1);
-            (0..held).for_each(|_| self.after(ms, Event::Arrive(id, side)));
+            (0..held).for_each(|_| self.clock.after(ms, Event::Arrive(id, side)));
         }
         self.wires.retain(|_, wire| {
-            wire.is_open != [false; 2] || wire.messages.iter().any(|side| !side.is_empty())
+            wire.is_open != [false; 2] || wire.pipes.iter().any(|pipe| !pipe.in_flight.is_empty())
         });
     }
 }
