@@ -183,12 +183,9 @@ impl Fleet {
         let spare = self.spare.take().expect("checked by the caller");
         let owners = self.owners();
         let primary = self.random.pick(&owners);
-        let (id, ip) = (self.world.id(primary), self.world.hosts[primary].ip);
-        self.world.command(spare, &format!("CLUSTER MEET {ip} 6379 {BUS_PORT}")).unwrap();
-        let hosts = self.world.hosts.len();
-        self.world.run_until("all know the new node", |world| {
-            world.machines().all(|(_, machine)| machine.state().nodes_len() == hosts)
-        });
+        let id = self.world.id(primary);
+        self.world.meet(spare, primary);
+        self.world.run_until_met(self.world.hosts.len());
         self.world.run_until("it replicates", |world| {
             world.command(spare, &format!("CLUSTER REPLICATE {id}")).is_ok()
         });

@@ -219,13 +219,8 @@ impl World {
             let last = first + usize::from(GROUP_SLOTS) - 1;
             self.command(host, &format!("CLUSTER ADDSLOTSRANGE {first} {last}")).unwrap();
         }
-        for host in 1..hosts {
-            let ip = self.hosts[host].ip;
-            self.command(0, &format!("CLUSTER MEET {ip} 6379 {BUS_PORT}")).unwrap();
-        }
-        self.run_until("all know each other", |world| {
-            world.machines().take(hosts).all(|(_, it)| it.state().nodes_len() == hosts)
-        });
+        (1..hosts).for_each(|host| self.meet(0, host));
+        self.run_until_met(hosts);
         for host in primaries..hosts {
             let primary = self.id(host % primaries);
             self.run_until("the primary is known as a primary", |world| {
@@ -234,6 +229,25 @@ impl World {
         }
         let others = (hosts < self.hosts.len()).then_some(hosts);
         self.run_until("all agree", |world| world.disagreement_but(others).is_none());
+    }
+
+    fn meet(&mut self, host: Host, other: Host) {
+        let ip = self.hosts[other].ip;
+        self.command(host, &format!("CLUSTER MEET {ip} 6379 {BUS_PORT}")).unwrap();
+    }
+
+    /// Runs until the first `hosts` nodes know each other.
+    fn run_until_met(&mut self, hosts: usize) {
+        self.run_until("all know each other", |world| {
+            world.machines().take(hosts).all(|(_, it)| it.state().nodes_len() == hosts)
+        });
+    }
+
+    /// Repairs the network, and starts all processes.
+    fn end_faults(&mut self) {
+        self.network.partitions.heal();
+        (self.network.is_rough, self.cuts_claims, self.kills_per_mille) = (false, false, 0);
+        (0..self.hosts.len()).for_each(|host| self.start(host));
     }
 
     fn id(&self, host: Host) -> NodeId {

@@ -170,11 +170,9 @@ fn joined() -> World {
     (world.network.delay_max_ms, world.sync_ms_max) = (2, 2000);
     world.run_ms(5000);
     world.is_strict = true;
-    let (ip, id) = (world.hosts[0].ip, world.id(0));
-    world.command(6, &format!("CLUSTER MEET {ip} 6379 {BUS_PORT}")).unwrap();
-    world.run_until("all know the new node", |world| {
-        world.machines().all(|(_, machine)| machine.state().nodes_len() == 7)
-    });
+    let id = world.id(0);
+    world.meet(6, 0);
+    world.run_until_met(7);
     world.command(6, &format!("CLUSTER REPLICATE {id}")).unwrap();
     world
 }
@@ -412,8 +410,7 @@ fn a_forgotten_node_stays_forgotten_until_it_is_met() {
             "{host} has readmitted the node"
         );
     }
-    let ip = world.hosts[5].ip;
-    world.command(0, &format!("CLUSTER MEET {ip} 6379 {BUS_PORT}")).unwrap();
+    world.meet(0, 5);
     world.run_until("all know it again", |world| world.is_known_everywhere(forgotten));
 }
 
@@ -424,10 +421,10 @@ fn a_node_that_is_forgotten_soon_after_it_was_met_stays_forgotten() {
     for seed in 1..6 {
         let mut world = World::cluster(seed, 3, 1, &config());
         world.network.delay_max_ms = 2;
-        let (id, ip) = (world.id(5), world.hosts[5].ip);
+        let id = world.id(5);
         world.command(0, &format!("CLUSTER FORGET {id}")).unwrap();
         world.run_ms(5000);
-        world.command(1, &format!("CLUSTER MEET {ip} 6379 {BUS_PORT}")).unwrap();
+        world.meet(1, 5);
         world.run_until("all know it again", |world| world.is_known_everywhere(id));
         world.run_ms(5000);
         world.command(0, &format!("CLUSTER FORGET {id}")).unwrap();
@@ -443,8 +440,7 @@ fn a_node_that_is_forgotten_soon_after_it_was_met_stays_forgotten() {
 fn meeting(seed: u64) -> World {
     let mut world = World::new(seed, 2, &config());
     world.network.delay_max_ms = 2;
-    let ip = world.hosts[1].ip;
-    world.command(0, &format!("CLUSTER MEET {ip} 6379 {BUS_PORT}")).unwrap();
+    world.meet(0, 1);
     world
 }
 
@@ -524,11 +520,8 @@ fn reset_primary_stops_claiming_its_slots() {
     world.lose_data(0);
     world.command(0, "CLUSTER RESET").unwrap();
     assert_eq!(world.hosts[0].disk.myself().slots_len(), 0);
-    let ip = world.hosts[0].ip;
-    world.command(1, &format!("CLUSTER MEET {ip} 6379 {BUS_PORT}")).unwrap();
-    world.run_until("both know each other", |world| {
-        world.machines().all(|(_, machine)| machine.state().nodes_len() == 2)
-    });
+    world.meet(1, 0);
+    world.run_until_met(2);
     world.run_until("all agree", |world| world.disagreement().is_none());
     assert!(world.all_see_owner(1));
 }

@@ -38,10 +38,7 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
         }
         world.run_ms(random.below(3 * config.node_timeout_ms));
     }
-    world.kills_per_mille = 0;
-    world.network.partitions.heal();
-    world.network.is_rough = false;
-    (0..world.hosts.len()).for_each(|host| world.start(host));
+    world.end_faults();
     world.run_until("all agree after the faults", |world| world.disagreement().is_none());
     world.rules.check_outcome(world.machine(0).state());
 }

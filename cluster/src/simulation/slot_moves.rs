@@ -180,11 +180,13 @@ impl World {
         let slots: Vec<Slot> = machine.state().myself().slots().iter().collect();
         // Giving away its last slot would make this node a replica.
         if slots.len() > 1 {
-            let slot = random.pick(&slots).number();
-            let target = self.id(target);
-            let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {target}");
-            let _ = self.command(host, &line);
+            let _ = self.migrate(random.pick(&slots).number(), host, target);
         }
+    }
+
+    fn migrate(&mut self, slot: u16, source: Host, target: Host) -> Result<Reply, Error> {
+        let id = self.id(target);
+        self.command(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}"))
     }
 }
 
@@ -223,10 +225,7 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
         }
         world.run_ms(random.below(1500));
     }
-    world.network.partitions.heal();
-    world.cuts_claims = false;
-    (world.network.is_rough, world.kills_per_mille) = (false, 0);
-    (0..world.hosts.len()).for_each(|host| world.start(host));
+    world.end_faults();
     world.run_until("all agree after the faults", |world| world.disagreement().is_none());
     world.run_until("all moves have ended", |world| {
         let mut moves = world.machines().flat_map(|(_, machine)| machine.slot_moves());
@@ -239,15 +238,19 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     }
 }
 
+/// Returns three primaries, of which host 0 has started to migrate slot 0 to host 1.
+fn migrating() -> World {
+    let mut world = World::cluster(1, 3, 0, &Config { node_timeout_ms: 1000, ..Config::default() });
+    world.run_ms(3000);
+    world.migrate(0, 0, 1).unwrap();
+    world
+}
+
 /// A migration target that restarts right after claiming the slots gives them back. Only the source
 /// still has the keys, so the claim in the target's nodes.conf must not take effect.
 #[test]
 fn target_that_restarts_after_claiming_returns_the_slots() {
-    let config = Config { node_timeout_ms: 1000, ..Config::default() };
-    let mut world = World::cluster(1, 3, 0, &config);
-    world.run_ms(3000);
-    let target = world.id(1);
-    world.command(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 0 NODE {target}")).unwrap();
+    let mut world = migrating();
     let slot = Slot::new(0).unwrap();
     world.step_until(|world| world.machine(0).slot_moves()[0].stage == MigrationStage::Granted);
     // Keep all other nodes from hearing the claim.
@@ -270,8 +273,7 @@ fn claimed_unheard() -> World {
     let mut world = World::cluster(1, 3, 1, &config);
     world.run_ms(3000);
     world.is_strict = true;
-    let target = world.id(1);
-    world.command(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 0 NODE {target}")).unwrap();
+    world.migrate(0, 0, 1).unwrap();
     let slot = Slot::new(0).unwrap();
     world.step_until(|world| world.machine(1).state().myself().slots().contains(slot));
     world.isolate(1);
@@ -326,11 +328,7 @@ fn target_replaced_while_frozen_becomes_a_replica() {
 /// That would leave the source's slots withheld, or make the target refuse the grant.
 #[test]
 fn late_progress_report_does_not_revert_the_stage() {
-    let config = Config { node_timeout_ms: 1000, ..Config::default() };
-    let mut world = World::cluster(1, 3, 0, &config);
-    world.run_ms(3000);
-    let target = world.id(1);
-    world.command(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 0 NODE {target}")).unwrap();
+    let mut world = migrating();
     let name = world.machine(0).slot_moves()[0].name;
     for (host, reached, late) in [
         (1, MigrationStage::Ready, MigrationStage::Receiving),
@@ -359,11 +357,8 @@ fn mutual_slot_grants_do_not_deadlock() {
         world.run_ms(3000);
         // Make grants slow compared with copies.
         world.network.delay_max_ms = 300;
-        for (from, to) in [(0, 1), (1, 0)] {
-            let (slot, target) = (from as u16 * GROUP_SLOTS, world.id(to));
-            let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {target}");
-            world.command(from, &order).unwrap();
-        }
+        world.migrate(0, 0, 1).unwrap();
+        world.migrate(GROUP_SLOTS, 1, 0).unwrap();
         let mut is_crossed = false;
         let took_ms = world.run_until("both moves end", |world| {
             let ours = [0, 1].map(|host| world.id(host));
@@ -385,14 +380,8 @@ fn mutual_slot_grants_do_not_deadlock() {
 /// of keeping writes paused for a confirmation from the cluster that it has left.
 #[test]
 fn reset_target_drops_its_unconfirmed_claim() {
-    let config = Config { node_timeout_ms: 1000, ..Config::default() };
-    let mut world = World::cluster(1, 3, 0, &config);
-    world.run_ms(3000);
-    let target = world.id(1);
-    for slot in 0..2 {
-        let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {target}");
-        world.command(0, &line).unwrap();
-    }
+    let mut world = migrating();
+    world.migrate(1, 0, 1).unwrap();
     world.step_until(|world| world.machine(1).is_unconfirmed());
     for host in 0..2 {
         world.lose_data(host);

@@ -308,6 +308,20 @@ impl World {
         self.hang_up_all(host);
     }
 
+    fn heal(&mut self) {
+        self.network.partitions.heal();
+        self.release_held();
+    }
+
+    /// Repairs the network, and starts or resumes all processes.
+    fn end_faults(&mut self) {
+        self.heal();
+        for host in 0..self.processes.len() {
+            self.start(host);
+            self.go_on(host);
+        }
+    }
+
     fn stop(&mut self, host: Host) {
         self.clock.trace(|| format!("{host} is frozen"));
         self.processes[host].is_stopped = self.processes[host].is_running;

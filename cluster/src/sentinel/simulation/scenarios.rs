@@ -45,11 +45,6 @@ impl World {
     fn epoch(&self) -> u64 {
         self.machines().map(|(_, machine)| machine.own.current_epoch).max().unwrap_or(0)
     }
-
-    fn heal(&mut self) {
-        self.network.partitions.heal();
-        self.release_held();
-    }
 }
 
 #[test]

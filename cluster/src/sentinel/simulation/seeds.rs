@@ -46,12 +46,7 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
         world.run_ms(random.below(2000));
     }
     (world.kills_per_mille, world.save_ms_max) = (0, save_ms_max);
-    world.network.partitions.heal();
-    world.release_held();
-    for host in 0..world.processes.len() {
-        world.start(host);
-        world.go_on(host);
-    }
+    world.end_faults();
     world.run_until("all agree after the faults", |world| world.disagreement().is_none());
     world.check_clients();
 }
@@ -110,10 +105,7 @@ impl World {
             }
             4 => self.network.partitions.isolate(host, (0..hosts).filter(|other| *other != host)),
             5 => self.network.partitions.split(hosts, random),
-            _ => {
-                self.network.partitions.heal();
-                self.release_held();
-            }
+            _ => self.heal(),
         }
     }
 }

@@ -146,12 +146,7 @@ impl Control for Sentinels {
     }
 
     fn heal(&mut self) {
-        self.world.network.partitions.heal();
-        self.world.release_held();
-        for host in 0..self.world.processes.len() {
-            self.world.start(host);
-            self.world.go_on(host);
-        }
+        self.world.end_faults();
     }
 }
 

@@ -9,7 +9,7 @@ use super::{
 use crate::ip_or_name::IpOrName;
 use crate::machine::Config;
 use crate::simulation::rules::GROUP_SLOTS;
-use crate::simulation::{BUS_PORT, Event, Host, World};
+use crate::simulation::{Event, Host, World};
 
 const VOTERS: usize = 2;
 
@@ -57,10 +57,7 @@ impl Control for Cluster {
             let line = format!("CLUSTER ADDSLOTSRANGE {first} {}", first + GROUP_SLOTS - 1);
             world.command(host, &line).expect("the slots are free");
         }
-        for host in 1..world.hosts.len() {
-            let line = format!("CLUSTER MEET {} 6379 {BUS_PORT}", world.hosts[host].ip);
-            world.command(0, &line).expect("a valid address");
-        }
+        (1..world.hosts.len()).for_each(|host| world.meet(0, host));
         let (unassigned, is_rough) = ((1..plan.nodes).collect(), seed.is_multiple_of(3));
         Cluster { world, plan: *plan, unassigned, is_rough }
     }
@@ -141,9 +138,7 @@ impl Control for Cluster {
     }
 
     fn heal(&mut self) {
-        self.world.network.partitions.heal();
-        self.world.network.is_rough = false;
-        (0..self.world.hosts.len()).for_each(|host| self.world.start(host));
+        self.world.end_faults();
     }
 }
 
