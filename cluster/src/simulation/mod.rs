@@ -60,7 +60,7 @@ struct World {
     restart_ms_min: u64,
     /// Whether the simulation occasionally partitions a slot migration's target from its source
     /// just before it claims the slots.
-    cuts_claims: bool,
+    partitions_claims: bool,
     fault: Option<InjectedBug>,
     writes: writes::Writes,
     /// The chance, in thousandths, that a simulated node saves its data to disk at each step of
@@ -173,7 +173,7 @@ impl World {
             rules: Rules::default(),
             kills_per_mille: 0,
             restart_ms_min: 0,
-            cuts_claims: false,
+            partitions_claims: false,
             fault: None,
             writes: writes::Writes::default(),
             saves_per_mille: 0,
@@ -246,7 +246,7 @@ impl World {
     /// Repairs the network, and starts all processes.
     fn end_faults(&mut self) {
         self.network.partitions.heal();
-        (self.network.is_rough, self.cuts_claims, self.kills_per_mille) = (false, false, 0);
+        (self.network.is_rough, self.partitions_claims, self.kills_per_mille) = (false, false, 0);
         (0..self.hosts.len()).for_each(|host| self.start(host));
     }
 

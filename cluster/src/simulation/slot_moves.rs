@@ -161,7 +161,7 @@ impl World {
                 self.hosts[target].data.now.offset += 1;
                 self.feed_replicas(target);
                 self.with(target, |machine| machine.slots_received(now_ms, name));
-                if self.cuts_claims && self.random.below(10) == 0 {
+                if self.partitions_claims && self.random.below(10) == 0 {
                     // Keep the source from hearing the claim.
                     self.network.partitions.blocked.insert((target, host));
                 }
@@ -207,7 +207,7 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     let calm = random.below(4) + 1;
     // No process restarts before the messages of its previous incarnation have arrived.
     (world.restart_ms_min, world.kills_per_mille) = (200, random.below(8));
-    world.cuts_claims = true;
+    world.partitions_claims = true;
     for _ in 0..5 + random.below(20) {
         let host = random.index(primaries);
         let other = random.index(primaries);

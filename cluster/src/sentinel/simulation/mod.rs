@@ -318,7 +318,7 @@ impl World {
         self.heal();
         for host in 0..self.processes.len() {
             self.start(host);
-            self.go_on(host);
+            self.resume(host);
         }
     }
 
@@ -327,11 +327,11 @@ impl World {
         self.processes[host].is_stopped = self.processes[host].is_running;
     }
 
-    fn go_on(&mut self, host: Host) {
+    fn resume(&mut self, host: Host) {
         if !std::mem::take(&mut self.processes[host].is_stopped) {
             return;
         }
-        self.clock.trace(|| format!("{host} goes on"));
+        self.clock.trace(|| format!("{host} resumes"));
         self.release_held();
         if host < self.settings.sentinels {
             let now_ms = self.clock.now_ms;
@@ -559,7 +559,7 @@ impl Simulation for World {
             }
             Event::Saved(host, life, version, lines) => self.saved(host, life, version, lines),
             Event::Start(host) => self.start(host),
-            Event::Continue(host) => self.go_on(host),
+            Event::Continue(host) => self.resume(host),
             Event::Work => self.work(),
             Event::Dial(_) | Event::GiveUp(_) | Event::Arrive(..) => self.carry(event),
         }

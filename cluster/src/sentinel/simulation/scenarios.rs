@@ -257,7 +257,7 @@ fn a_primary_that_dies_during_tilt_is_replaced_afterwards() {
         let frozen = world.by_rank()[..tilted].to_vec();
         frozen.iter().for_each(|host| world.stop(*host));
         world.run_ms(3000);
-        frozen.iter().for_each(|host| world.go_on(*host));
+        frozen.iter().for_each(|host| world.resume(*host));
         world.run_ms(500);
         assert!(frozen.iter().all(|host| world.machine(*host).own.tilt.since_ms.is_some()));
         world.kill(3);
@@ -281,7 +281,7 @@ fn a_primary_that_dies_while_the_sentinels_are_frozen_is_replaced_afterwards() {
     world.run_ms(100);
     world.kill(1);
     world.run_ms(60_000);
-    world.go_on(0);
+    world.resume(0);
     let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(1));
     assert!(took_ms < 32_000, "{took_ms} ms");
 }
@@ -366,7 +366,7 @@ fn interrupt_hand_over(meanwhile: impl FnOnce(&mut World)) -> u64 {
     meanwhile(&mut world);
     let took_ms = world.run_until("they go on", |world| rules::paused(world).is_none());
     world.start(0);
-    world.go_on(4);
+    world.resume(4);
     world.run_until("all agree", |world| world.disagreement().is_none());
     took_ms
 }

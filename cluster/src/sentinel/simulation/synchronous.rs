@@ -93,7 +93,7 @@ impl Control for Sentinels {
         }
     }
 
-    fn give_orders(&self, shard: &mut Shard) {
+    fn apply_orders(&self, shard: &mut Shard) {
         for (node, data) in self.world.nodes.iter().enumerate() {
             let process = &self.world.processes[self.world.data_host(node)];
             let orders = process.is_running.then(|| Orders {

@@ -80,7 +80,7 @@ impl Control for Cluster {
         }
     }
 
-    fn give_orders(&self, shard: &mut Shard) {
+    fn apply_orders(&self, shard: &mut Shard) {
         for (host, process) in self.world.hosts[..self.plan.nodes].iter().enumerate() {
             let orders = process.machine.as_ref().map(|machine| Orders {
                 running_at: Some(process.ip),

@@ -41,7 +41,7 @@ pub(crate) trait Control {
     fn observe(&mut self, now_ms: u64, shard: &Shard);
 
     /// Passes each node's orders to [`Shard::update`].
-    fn give_orders(&self, shard: &mut Shard);
+    fn apply_orders(&self, shard: &mut Shard);
 
     /// Does the next step of the setup. Returns whether the setup is finished.
     fn set_up(&mut self) -> bool;
@@ -107,7 +107,7 @@ impl<C: Control> Run<C> {
     fn with_control<T>(&mut self, act: impl FnOnce(&mut C, &mut Random) -> T) -> T {
         self.control.observe(self.shard.clock.now_ms, &self.shard);
         let result = act(&mut self.control, &mut self.random);
-        self.control.give_orders(&mut self.shard);
+        self.control.apply_orders(&mut self.shard);
         result
     }
 

@@ -68,9 +68,9 @@ struct World {
     /// The simulated network partitions, as (proxy index, backend group index, flag). The flag says
     /// whether the resharding state machine's connections (`true`) or the workers' (`false`) are
     /// cut.
-    cuts: BTreeSet<(usize, usize, bool)>,
+    partitions: BTreeSet<(usize, usize, bool)>,
     /// Whether the simulated backend groups are unable to reach each other, so that MIGRATE fails.
-    is_migration_cut: bool,
+    is_migration_blocked: bool,
     delay_ms_max: u64,
     /// The expected value of each simulated key, given the commands that have run.
     truth: BTreeMap<Vec<u8>, u64>,
@@ -96,8 +96,8 @@ impl World {
             nodes: (0..groups).map(|_| Node::default()).collect(),
             wires: BTreeMap::new(),
             wires_len: 0,
-            cuts: BTreeSet::new(),
-            is_migration_cut: false,
+            partitions: BTreeSet::new(),
+            is_migration_blocked: false,
             delay_ms_max: 1,
             truth: BTreeMap::new(),
             is_strict: true,
@@ -131,7 +131,7 @@ impl World {
         }
     }
 
-    fn go_on(&mut self, proxy: usize) {
+    fn resume(&mut self, proxy: usize) {
         if !std::mem::take(&mut self.proxies[proxy].is_paused) {
             return;
         }
@@ -179,7 +179,7 @@ impl Simulation for World {
                     self.handle(proxy, event);
                 }
             }
-            Event::Continue(proxy) => self.go_on(proxy),
+            Event::Continue(proxy) => self.resume(proxy),
             Event::Start(proxy) => self.start(proxy),
             Event::Replicate => {
                 self.nodes.iter_mut().for_each(Node::replicate);

@@ -160,8 +160,8 @@ impl World {
             let Some(value) = self.nodes[from].data.keys.get(key).copied() else { continue };
             self.check_migration(from, to, key);
             // The target may have received the key even though its reply was lost.
-            let is_lost = self.is_migration_cut && self.random.below(2) == 0;
-            if self.is_migration_cut && !is_lost {
+            let is_lost = self.is_migration_blocked && self.random.below(2) == 0;
+            if self.is_migration_blocked && !is_lost {
                 return error("IOERR error or timeout writing to target instance");
             }
             if self.nodes[to].is_shut() {

@@ -64,13 +64,13 @@ fn slot_reopens_if_its_target_is_unreachable() {
     let mut world = settled(2);
     world.move_all(0, 1);
     world.run_until_closing();
-    let cuts = (0..2).flat_map(|proxy| [(proxy, 1, true), (proxy, 1, false)]);
-    world.cuts.extend(cuts);
+    let partitions = (0..2).flat_map(|proxy| [(proxy, 1, true), (proxy, 1, false)]);
+    world.partitions.extend(partitions);
     world.run_ms(4 * LEASE_MS);
     for proxy in &world.proxies {
         assert_eq!(proxy.workers[0].route(slot(0), world.clock.now_ms), Some(group(0)));
     }
-    world.cuts.clear();
+    world.partitions.clear();
     world.release_held();
     world.run_until_moved();
 }
@@ -149,7 +149,7 @@ fn grant_a_lease_late(fault: Option<InjectedBug>) {
     if let Some(machine) = &mut world.proxies[1].machine {
         machine.fault = fault;
     }
-    world.cuts.insert((1, 1, true));
+    world.partitions.insert((1, 1, true));
     let until_ms =
         |world: &World| world.proxies[1].machine.as_ref().map(|it| it.links[&group(0)].until_ms);
     let is_asked = |world: &World| {
@@ -160,10 +160,10 @@ fn grant_a_lease_late(fault: Option<InjectedBug>) {
     let before_ms = until_ms(&world);
     world.pause(1, 1800);
     world.step_until(|world| until_ms(world) != before_ms);
-    world.cuts.insert((1, 0, true));
+    world.partitions.insert((1, 0, true));
     world.move_all(0, 1);
     world.run_ms(2 * LEASE_MS);
-    world.cuts.clear();
+    world.partitions.clear();
     world.release_held();
     world.run_until_moved();
 }
@@ -257,11 +257,11 @@ fn a_map_that_is_lost_everywhere_is_reported() {
 #[test]
 fn evicted_leases_are_waited_for() {
     let mut world = settled(2);
-    world.cuts.extend([(1, 0, true), (1, 1, true)]);
+    world.partitions.extend([(1, 0, true), (1, 1, true)]);
     world.evict(&[0, 1], &["leases"]);
     world.move_all(0, 1);
     world.run_until("the slot has moved", |world| world.has_moved());
-    world.cuts.clear();
+    world.partitions.clear();
     world.release_held();
     world.run_until_moved();
 }
@@ -302,7 +302,7 @@ fn a_move_to_a_full_group_serves_reads_and_can_be_reversed() {
 #[test]
 fn a_move_to_an_unreachable_group_serves_reads() {
     let mut world = stuck_move(1);
-    world.cuts.extend((0..2).flat_map(|proxy| [(proxy, 1, true), (proxy, 1, false)]));
+    world.partitions.extend((0..2).flat_map(|proxy| [(proxy, 1, true), (proxy, 1, false)]));
     world.run_ms(2 * LEASE_MS);
     world.source_reads = 0;
     world.run_until("the source answers reads", |world| world.source_reads > 0);

@@ -20,7 +20,7 @@ fn run(seed: u64, fault: Option<InjectedBug>, has_failovers: bool, is_loud: bool
     world.run_ms(random.below(2 * LEASE_MS));
     for _ in 0..3 + random.below(8) {
         if random.below(2) == 0 {
-            world.wish(&mut random);
+            world.request_move(&mut random);
         }
         world.trouble(&mut random, has_failovers);
         world.run_ms(random.below_one_of(&[100, 1000, 3000]));
@@ -29,7 +29,7 @@ fn run(seed: u64, fault: Option<InjectedBug>, has_failovers: bool, is_loud: bool
     if has_failovers {
         world.be_strict_again();
         for _ in 0..2 {
-            world.wish(&mut random);
+            world.request_move(&mut random);
             world.run_ms(random.below(500));
         }
         world.calm_down();
@@ -41,12 +41,12 @@ fn run(seed: u64, fault: Option<InjectedBug>, has_failovers: bool, is_loud: bool
 impl World {
     fn calm_down(&mut self) {
         self.clock.trace(|| "all faults are healed".to_owned());
-        self.cuts.clear();
-        self.is_migration_cut = false;
+        self.partitions.clear();
+        self.is_migration_blocked = false;
         self.accept_writes();
         for proxy in 0..self.proxies.len() {
             self.start(proxy);
-            self.go_on(proxy);
+            self.resume(proxy);
         }
         self.release_held();
         self.run_until("all agree after the faults", |world| world.disagreement().is_none());
@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    fn wish(&mut self, random: &mut Random) {
+    fn request_move(&mut self, random: &mut Random) {
         let proxy = random.index(self.proxies.len());
         let slot = slot(random.index(TAGS)).number();
         let slots = if random.below(2) == 0 { slot..=slot } else { 0..=1023 };
@@ -85,7 +85,7 @@ impl World {
         let proxy = random.index(self.proxies.len());
         let group = random.index(self.nodes.len());
         match random.below(if has_failovers { 18 } else { 16 }) {
-            0..=3 => self.wish(random),
+            0..=3 => self.request_move(random),
             4 | 5 => self.pause(proxy, random.below_one_of(&[50, 1000, 8000])),
             6 => {
                 self.kill(proxy);
@@ -95,18 +95,19 @@ impl World {
                 let which = [&[true][..], &[false], &[true, false]][random.index(3)];
                 self.clock
                     .trace(|| format!("proxy {proxy} is cut off from group {group}: {which:?}"));
-                self.cuts.extend(which.iter().map(|is_machines| (proxy, group, *is_machines)));
+                self.partitions
+                    .extend(which.iter().map(|is_machines| (proxy, group, *is_machines)));
             }
             9 => {
                 self.clock
                     .trace(|| format!("connections of proxy {proxy} with group {group} break"));
                 self.break_wires(|wire| wire.proxy == proxy && wire.group == group);
             }
-            10 => self.is_migration_cut = true,
+            10 => self.is_migration_blocked = true,
             11 => {
                 self.clock.trace(|| "all partitions are healed".to_owned());
-                self.cuts.clear();
-                self.is_migration_cut = false;
+                self.partitions.clear();
+                self.is_migration_blocked = false;
                 self.accept_writes();
                 self.release_held();
             }

@@ -74,7 +74,8 @@ impl World {
         let stands = side == 1
             && self.proxies[wire.proxy].life == wire.life
             && self.proxies[wire.proxy].is_paused;
-        let is_held = stands || self.cuts.contains(&(wire.proxy, wire.group, wire.is_machines));
+        let is_held =
+            stands || self.partitions.contains(&(wire.proxy, wire.group, wire.is_machines));
         let Some(message) = wire.pipes[side].arrive(is_held) else { return };
         if !wire.is_open[side] {
             return;
@@ -130,7 +131,7 @@ impl World {
     pub(super) fn release_held(&mut self) {
         let mut free = Vec::new();
         for (id, wire) in &mut self.wires {
-            if self.cuts.contains(&(wire.proxy, wire.group, wire.is_machines)) {
+            if self.partitions.contains(&(wire.proxy, wire.group, wire.is_machines)) {
                 continue;
             }
             for side in 0..2 {
