@@ -19,6 +19,7 @@ use ringfort_proxy::groups::scripts::{
 use ringfort_proxy::groups::{Epoch, Group, Location, MoveStage, Slot, SlotRecord};
 use ringfort_resp::encode::write_command;
 use ringfort_resp::{ReplyLimits, ReplyParser, Value};
+use ringfort_simulation::Random;
 use tables::Tables;
 
 /// A `redis-server` process for a test, with a connection to it. The process is killed on drop.
@@ -95,37 +96,25 @@ impl Redis {
     }
 }
 
-struct Random(u64);
+fn any_slot(random: &mut Random) -> Slot {
+    Slot::new(random.below(4) as u16).expect("a valid slot number")
+}
 
-impl Random {
-    /// Returns a pseudorandom number below `bound`, using George Marsaglia's xorshift.
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0 % bound
-    }
+fn any_epoch(random: &mut Random) -> Epoch {
+    (0..=random.below(6)).fold(Epoch::default(), |epoch, _| epoch.after(epoch, 7))
+}
 
-    fn slot(&mut self) -> Slot {
-        Slot::new(self.below(4) as u16).expect("a valid slot number")
-    }
-
-    fn epoch(&mut self) -> Epoch {
-        (0..=self.below(6)).fold(Epoch::default(), |epoch, _| epoch.after(epoch, 7))
-    }
-
-    fn record(&mut self) -> SlotRecord {
-        let mut group = || Group::new(self.below(3) as u16).expect("a valid group number");
-        let (from, to) = (group(), group());
-        let place = match self.below(5) {
-            0 => Location::At(from),
-            1 => Location::Between { stage: MoveStage::Leaving, from, to },
-            2 => Location::Between { stage: MoveStage::Closing, from, to },
-            3 => Location::Between { stage: MoveStage::Reversing, from, to },
-            _ => Location::Between { stage: MoveStage::Moving, from, to },
-        };
-        SlotRecord { epoch: self.epoch(), place }
-    }
+fn any_record(random: &mut Random) -> SlotRecord {
+    let mut group = || Group::new(random.below(3) as u16).expect("a valid group number");
+    let (from, to) = (group(), group());
+    let place = match random.below(5) {
+        0 => Location::At(from),
+        1 => Location::Between { stage: MoveStage::Leaving, from, to },
+        2 => Location::Between { stage: MoveStage::Closing, from, to },
+        3 => Location::Between { stage: MoveStage::Reversing, from, to },
+        _ => Location::Between { stage: MoveStage::Moving, from, to },
+    };
+    SlotRecord { epoch: any_epoch(random), place }
 }
 
 const FOREVER_MS: u64 = 3_600_000;
@@ -166,7 +155,7 @@ impl Pair {
 
     fn lease(&mut self, random: &mut Random, lease_ms: u64) {
         let id = format!("p{}", random.below(4));
-        let part = [LeaseRole::Guest, LeaseRole::Mover, LeaseRole::Gone][random.below(3) as usize];
+        let part = random.pick(&[LeaseRole::Guest, LeaseRole::Mover, LeaseRole::Gone]);
         let in_force = random.below(self.number + 1);
         let known = if random.below(2) == 0 { self.number } else { in_force };
         let is_stranger = random.below(5) == 0;
@@ -189,10 +178,10 @@ impl Pair {
         let change = |random: &mut Random| {
             let expected = match random.below(4) {
                 0 => Expected::None,
-                1 => Expected::Exactly(random.epoch()),
+                1 => Expected::Exactly(any_epoch(random)),
                 _ => Expected::Older,
             };
-            (random.slot(), expected, random.record())
+            (any_slot(random), expected, any_record(random))
         };
         let changes: Vec<_> = (0..1 + random.below(3)).map(|_| change(random)).collect();
         let replies = self.ask(|_| scripts::change(lease_ms, &changes));
@@ -216,7 +205,7 @@ impl Pair {
     }
 
     fn evict(&mut self, random: &mut Random, lease_ms: u64) {
-        let key = ["slots", "leases", "state"][random.below(3) as usize];
+        let key = random.pick(&["slots", "leases", "state"]);
         self.redis.ask_words(&format!("DEL {{ringfort-proxy}}:{key}"));
         self.tables.evict(key);
         self.lease(random, lease_ms);
@@ -225,14 +214,16 @@ impl Pair {
     fn remove(&mut self, random: &mut Random, lease_ms: u64) {
         let key = |random: &mut Random| format!("key{}", random.below(20)).into_bytes();
         let keys: Vec<_> =
-            (0..1 + random.below(3)).map(|_| (key(random), random.epoch())).collect();
+            (0..1 + random.below(3)).map(|_| (key(random), any_epoch(random))).collect();
         for (key, _) in &keys {
             self.redis.ask(&[b"SET".to_vec(), key.clone(), b"1".to_vec()]);
             self.keys.insert(key.clone());
         }
         // Give the keys' slots records, some of which will have a matching epoch.
-        let records: Vec<_> =
-            keys.iter().map(|(key, _)| (Slot::of(key), Expected::Older, random.record())).collect();
+        let records: Vec<_> = keys
+            .iter()
+            .map(|(key, _)| (Slot::of(key), Expected::Older, any_record(random)))
+            .collect();
         self.ask(|_| scripts::change(lease_ms, &records));
         let [theirs, ours] = self.ask(|_| scripts::remove(lease_ms, &keys));
         assert_eq!(theirs, ours, "{keys:?}");
@@ -249,7 +240,7 @@ fn scripts_match_the_simulation() {
         number: 0,
     };
     for seed in 1..=60 {
-        let mut random = Random(seed);
+        let mut random = Random::new(seed);
         // Delete all state, including leases that proxies rely on.
         pair.redis.ask_words("FLUSHALL");
         pair.tables = Tables::default();
@@ -257,7 +248,7 @@ fn scripts_match_the_simulation() {
         pair.keys.clear();
         (pair.lives, pair.number) = Default::default();
         // The grace period for unknown leases ends either immediately or never.
-        let first_ms = [0, FOREVER_MS][random.below(2) as usize];
+        let first_ms = random.pick(&[0, FOREVER_MS]);
         pair.lease(&mut random, first_ms);
         for _ in 0..60 {
             let lease_ms = if random.below(4) == 0 { 0 } else { FOREVER_MS };

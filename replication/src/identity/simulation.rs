@@ -1,6 +1,8 @@
 //! Simulates nodes that randomly write, replicate from each other, lose links and get promoted.
 //! After a partial resynchronization, a replica's data must be a prefix of its primary's.
 
+use ringfort_simulation::Random;
+
 use super::*;
 
 /// A simulated node. Its data is the replication stream that produced it.
@@ -23,7 +25,7 @@ enum Role {
 }
 
 struct Simulation {
-    random: u64,
+    random: Random,
     seed: u64,
     nodes: Vec<Node>,
     replids: u8,
@@ -33,7 +35,7 @@ struct Simulation {
 
 impl Simulation {
     fn new(seed: u64, nodes: usize) -> Simulation {
-        let random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+        let random = Random::new(seed);
         let mut simulation =
             Simulation { random, seed, nodes: Vec::new(), replids: 0, continued: 0, by_second: 0 };
         for _ in 0..nodes {
@@ -48,34 +50,28 @@ impl Simulation {
         simulation
     }
 
-    fn next(&mut self, below: usize) -> usize {
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
-        (self.random % below as u64) as usize
-    }
-
     fn new_replid(&mut self) -> Replid {
         self.replids += 1;
         Replid::from_random([self.replids; 20])
     }
 
     fn step(&mut self) {
-        let node = self.next(self.nodes.len());
-        match (self.next(12), self.nodes[node].role) {
+        let node = self.random.index(self.nodes.len());
+        match (self.random.index(12), self.nodes[node].role) {
             (0..4, Role::Primary) => {
-                for _ in 0..=self.next(5) {
-                    let byte = self.next(256) as u8;
+                for _ in 0..=self.random.index(5) {
+                    let byte = self.random.index(256) as u8;
                     self.nodes[node].stream.push(byte);
                 }
             }
             (4, _) => {
                 let Node { stream, first, .. } = &self.nodes[node];
                 let (end, first) = (stream.len() as u64, *first);
-                self.nodes[node].first = first + self.next((end - first) as usize + 1) as u64 / 2;
+                self.nodes[node].first =
+                    first + self.random.index((end - first) as usize + 1) as u64 / 2;
             }
             (5, _) => {
-                let of = self.next(self.nodes.len());
+                let of = self.random.index(self.nodes.len());
                 if of != node && !self.follows(of, node) {
                     self.nodes[node].role = Role::Replica { of, linked: false };
                     self.disconnect_replicas(node);
@@ -121,7 +117,7 @@ impl Simulation {
     fn transfer(&mut self, node: usize, of: usize) {
         let from = self.nodes[node].stream.len();
         let missing = self.nodes[of].stream.len() - from;
-        let count = self.next(missing + 1);
+        let count = self.random.index(missing + 1);
         let bytes = self.nodes[of].stream[from..from + count].to_vec();
         self.nodes[node].stream.extend(bytes);
     }
