@@ -33,6 +33,7 @@ mod workload;
 
 use std::process::Command;
 
+use ringfort_simulation::{env_number, run_seeds_on};
 use rlimit::Resource;
 
 /// The number of tests that share the seeds.
@@ -56,10 +57,6 @@ enum Kind {
 impl Kind {
     const ALL: &[Kind] =
         &[Kind::Node, Kind::ReplicaSet, Kind::Synchronous, Kind::Restarts, Kind::Overload];
-}
-
-fn number_in(variable: &str) -> Option<u64> {
-    std::env::var(variable).ok().filter(|it| !it.is_empty()).map(|it| it.parse().expect("a number"))
 }
 
 /// Runs one seed in a child process, and returns its trace, as the error if it fails. A node needs
@@ -110,17 +107,15 @@ fn run_part(kind: Kind, part: u64) {
         Kind::ReplicaSet => ("sim-replication", 240),
         Kind::Synchronous => ("sim-replication", 40),
     };
-    let (traced, count) = (number_in("SEED"), number_in("SEEDS").unwrap_or(count));
-    let seeds = traced.map_or(0..count, |seed| seed..seed + 1).filter(|seed| seed % PARTS == part);
-    let fails = |seed: &u64| {
-        let outcome = run_in_child(kind, *seed, traced.is_some());
-        if let (Ok(trace), Some(_)) | (Err(trace), _) = (&outcome, traced) {
-            println!("{trace}");
+    run_seeds_on(1, count, &|seed, is_traced| {
+        if seed % PARTS == part {
+            match run_in_child(kind, seed, is_traced) {
+                Ok(trace) if is_traced => println!("{trace}"),
+                Ok(_) => {}
+                Err(trace) => panic!("{trace}\n`make {target} SEED={seed}` traces this seed"),
+            }
         }
-        outcome.is_err()
-    };
-    let failed: Vec<_> = seeds.filter(fails).collect();
-    assert!(failed.is_empty(), "seeds {failed:?} fail; `make {target} SEED=…` traces one");
+    });
 }
 
 #[test]
@@ -205,7 +200,7 @@ fn a_slow_replica_evicts_no_keys_after_its_snapshot() {
 #[test]
 fn a_seed_gives_the_same_run_each_time() {
     // In the last three, evictions change if Lua's garbage counts against `maxmemory`.
-    for seed in (0..number_in("SEEDS").map_or(12, |seeds| seeds.div_ceil(8))).chain([25, 26, 35]) {
+    for seed in (0..env_number("SEEDS").map_or(12, |seeds| seeds.div_ceil(8))).chain([25, 26, 35]) {
         let trace = || run_in_child(Kind::Node, seed, true).unwrap();
         assert!(trace() == trace(), "seed {seed}");
         // The nodes' log lines have random IDs, so compare only the time of each line.
