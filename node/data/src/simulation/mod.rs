@@ -118,25 +118,24 @@ fn run_part(kind: Kind, part: u64) {
     });
 }
 
-#[test]
-fn every_seed_passes_0() {
-    run_part(Kind::Node, 0);
+/// Defines a module with one test for each of the [`PARTS`], so that they can run in parallel.
+macro_rules! test_in_parts {
+    ($module:ident, $kind:ident) => {
+        mod $module {
+            test_in_parts!($kind: part_0 = 0, part_1 = 1, part_2 = 2, part_3 = 3);
+        }
+    };
+    ($kind:ident: $($test:ident = $part:literal),+) => {$(
+        #[test]
+        fn $test() {
+            super::run_part(super::Kind::$kind, $part);
+        }
+    )+};
 }
 
-#[test]
-fn every_seed_passes_1() {
-    run_part(Kind::Node, 1);
-}
-
-#[test]
-fn every_seed_passes_2() {
-    run_part(Kind::Node, 2);
-}
-
-#[test]
-fn every_seed_passes_3() {
-    run_part(Kind::Node, 3);
-}
+test_in_parts!(every_seed_passes, Node);
+test_in_parts!(every_replica_set_passes, ReplicaSet);
+test_in_parts!(every_replica_set_passes_synchronously, Synchronous);
 
 /// Regression: a node serves no data before it has loaded its files, and acknowledges no write that
 /// its shutdown does not save.
@@ -148,46 +147,6 @@ fn every_seed_passes_with_restarts() {
 #[test]
 fn every_seed_passes_under_overload() {
     (0..PARTS).for_each(|part| run_part(Kind::Overload, part));
-}
-
-#[test]
-fn every_replica_set_passes_0() {
-    run_part(Kind::ReplicaSet, 0);
-}
-
-#[test]
-fn every_replica_set_passes_1() {
-    run_part(Kind::ReplicaSet, 1);
-}
-
-#[test]
-fn every_replica_set_passes_2() {
-    run_part(Kind::ReplicaSet, 2);
-}
-
-#[test]
-fn every_replica_set_passes_3() {
-    run_part(Kind::ReplicaSet, 3);
-}
-
-#[test]
-fn every_replica_set_passes_synchronously_0() {
-    run_part(Kind::Synchronous, 0);
-}
-
-#[test]
-fn every_replica_set_passes_synchronously_1() {
-    run_part(Kind::Synchronous, 1);
-}
-
-#[test]
-fn every_replica_set_passes_synchronously_2() {
-    run_part(Kind::Synchronous, 2);
-}
-
-#[test]
-fn every_replica_set_passes_synchronously_3() {
-    run_part(Kind::Synchronous, 3);
 }
 
 /// Regression: the output of a finished snapshot counted against `maxmemory` while a slow replica
