@@ -20,7 +20,7 @@ use crate::replication::serve::watch_replicas;
 use crate::replication::synchronous::{driver, gate};
 use crate::replication::transfers::expire_transfers;
 use crate::replication::upkeep::{ping_replicas, trim_log};
-use crate::slot_moves::gives_slots;
+use crate::slot_moves::has_exports;
 use crate::usage::watch_measuring;
 use crate::worker::Worker;
 
@@ -42,7 +42,7 @@ pub fn run_periodic_work(worker: &mut Worker) {
         start_sync_if_due(worker);
         update_restrictions(worker);
         ping_replicas(worker);
-        trim_log(worker, gives_slots(worker));
+        trim_log(worker, has_exports(worker));
         start_scheduled_save(worker);
         save_if_due(worker);
         watch_append_only(worker);

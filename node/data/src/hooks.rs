@@ -29,7 +29,7 @@ use crate::replication::synchronous::{commit, gate};
 use crate::replication::{WorkerReplication, link};
 use crate::restrictions::{check_restrictions, check_restrictions_of_script, check_role};
 use crate::slot_moves::target::arriving_keyspaces;
-use crate::slot_moves::{follow_propagated, follow_undone, gives_slots};
+use crate::slot_moves::{follow_propagated, follow_undone, has_exports};
 use crate::throttle::delay_write;
 use crate::usage::count_propagated;
 use crate::worker::{Connection, DataNode, Worker, WorkerHandle};
@@ -92,7 +92,7 @@ impl ReplicationHooks<DataNode> for WorkerReplication {
         command: &Command,
         prepared: &Prepared,
     ) -> Option<Flow> {
-        if (worker.node().throttle.must_check() || gives_slots(worker))
+        if (worker.node().throttle.must_check() || has_exports(worker))
             && let Some(flow) = delay_write(worker, index, connection, command)
         {
             return Some(flow);
@@ -148,12 +148,12 @@ impl ClusterHooks<DataNode> for WorkerCluster {
 
     #[inline]
     fn is_exporting(worker: &Worker) -> bool {
-        gives_slots(worker)
+        has_exports(worker)
     }
 
     #[inline]
     fn on_propagated(worker: &mut Worker) {
-        if gives_slots(worker) || worker.node().usage.slots.is_some() {
+        if has_exports(worker) || worker.node().usage.slots.is_some() {
             worker.keyspace_mut().propagated.copy_reference();
         }
         follow_propagated(worker);

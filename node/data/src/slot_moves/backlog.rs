@@ -52,6 +52,6 @@ pub fn delays(worker: &Worker, command: &Command) -> bool {
     };
     exports
         .filter(|leaving| !leaving.export.is_stalled(now_ms))
-        .flat_map(|leaving| &leaving.export.departures)
+        .flat_map(|leaving| &leaving.export.exporters)
         .any(|exporter| is_behind(&lock(exporter), slot))
 }

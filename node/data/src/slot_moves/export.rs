@@ -48,7 +48,7 @@ pub(super) enum ExportError {
 pub struct Export {
     /// The outgoing queues of a slot migration, one per worker. Each worker scans the slots that it
     /// owns, and a worker that changes keys reports the change to all queues.
-    pub(super) departures: Box<[Mutex<SlotExporter>]>,
+    pub(super) exporters: Box<[Mutex<SlotExporter>]>,
     /// When the target of the slot migration last answered, in monotonic milliseconds.
     answered_ms: AtomicU64,
     failure: OnceLock<ExportError>,
@@ -59,20 +59,20 @@ impl Export {
     pub fn new(workers: usize) -> Arc<Export> {
         let idle = |_| Mutex::new(SlotExporter::new(Vec::new(), 0, HELD_BYTES_MIN));
         Arc::new(Export {
-            departures: (0..workers).map(idle).collect(),
+            exporters: (0..workers).map(idle).collect(),
             answered_ms: AtomicU64::new(0),
             failure: OnceLock::new(),
         })
     }
 
     pub(super) fn exporter(&self, worker: usize) -> MutexGuard<'_, SlotExporter> {
-        lock(&self.departures[worker])
+        lock(&self.exporters[worker])
     }
 
     /// Reports a change to every worker's queues, and enforces the hard limit unless it is 0.
     pub(super) fn record(&self, limit_bytes: usize, change: impl Fn(&mut SlotExporter)) {
         let mut backlog_bytes = 0;
-        for exporter in &self.departures {
+        for exporter in &self.exporters {
             let mut exporter = lock(exporter);
             change(&mut exporter);
             backlog_bytes += exporter.backlog_bytes();
@@ -83,7 +83,7 @@ impl Export {
     }
 
     pub(super) fn backlog_bytes(&self) -> usize {
-        self.departures.iter().map(|exporter| lock(exporter).backlog_bytes()).sum()
+        self.exporters.iter().map(|exporter| lock(exporter).backlog_bytes()).sum()
     }
 
     pub(super) fn note_answer(&self, now_ms: u64) {
@@ -98,7 +98,7 @@ impl Export {
     /// reason is kept.
     pub(super) fn fail(&self, reason: ExportError) {
         if self.failure.set(reason).is_ok() {
-            self.departures.iter().for_each(|exporter| lock(exporter).end());
+            self.exporters.iter().for_each(|exporter| lock(exporter).end());
         }
     }
 

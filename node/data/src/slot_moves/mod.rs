@@ -41,7 +41,6 @@ use ringfort_cluster::id::NodeId;
 use ringfort_cluster::slots::SlotSet;
 use ringfort_commands::migration::SlotExporter;
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_server::ConnectionId;
 pub use target::sync_slots;
 
 use crate::worker::Worker;
@@ -140,6 +139,6 @@ pub fn follow_undone(worker: &mut Worker, database: usize, key: &[u8]) {
 }
 
 #[inline]
-pub fn gives_slots(worker: &Worker) -> bool {
+pub fn has_exports(worker: &Worker) -> bool {
     worker.node().cluster.as_ref().is_some_and(|cluster| !cluster.moves.leaving.is_empty())
 }
