@@ -89,12 +89,13 @@ impl SlotMoves {
         self.leaving.push(OutgoingMigration { name, export, holds_writes: false });
     }
 
-    /// Stops the outgoing migration `name` if it is running. Returns whether it has paused writes.
+    /// Stops the outgoing migration `name` if it is running. Returns whether its pause of writes must
+    /// end. The next migration may have begun its own before the order to stop arrives.
     fn end_outgoing(&mut self, name: NodeId) -> Option<bool> {
         let ended = self.leaving.extract_if(.., |outgoing| outgoing.name == name).last()?;
         // A sender that waits for a stalled target keeps the export alive, so free its queues now.
         ended.export.fail(export::ExportError::Cancelled);
-        Some(ended.holds_writes)
+        Some(ended.holds_writes && !self.leaving.iter().any(|other| other.holds_writes))
     }
 
     /// Returns the slots that migration `name` imports, or an empty set if it is not running.
@@ -141,4 +142,21 @@ pub fn follow_undone(worker: &mut Worker, database: usize, key: &[u8]) {
 #[inline]
 pub fn has_exports(worker: &Worker) -> bool {
     worker.node().cluster.as_ref().is_some_and(|cluster| !cluster.moves.leaving.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: the late end of one migration does not resume writes during another's handover.
+    #[test]
+    fn writes_stay_paused_while_any_migration_needs_that() {
+        let (mut moves, names) =
+            (SlotMoves::default(), [1, 2].map(|it| NodeId::from_random([it; 20])));
+        for name in names {
+            moves.begin_outgoing(name, Export::new(1));
+            moves.outgoing(name).unwrap().holds_writes = true;
+        }
+        assert_eq!(names.map(|name| moves.end_outgoing(name)), [Some(false), Some(true)]);
+    }
 }
