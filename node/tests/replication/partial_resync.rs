@@ -413,3 +413,19 @@ fn sub_replicas_stay_connected_while_the_primary_changes() {
         assert_same_data(&[next, &replica, &last]);
     }
 }
+
+/// Regression: a replica that is further behind than its output limit gets a full sync, although the
+/// log still has its offset. It would otherwise be disconnected after every request.
+#[test]
+fn an_offset_beyond_the_output_limit_gets_a_full_sync() {
+    let limits =
+        ["--repl-backlog-size", "16kb", "--client-output-buffer-limit", "replica 16kb 0 0"];
+    let primary = Server::Ours(1).start().words(&limits).option("--appendonly", "yes").node();
+    let mut client = primary.connect();
+    // The log is trimmed by whole blocks of 64 KiB.
+    client.call(&["SET", "k", &"x".repeat(40_000)]);
+    assert_eq!(primary.info("repl_backlog_first_byte_offset"), "1");
+    let full_syncs = syncs(&primary).full;
+    client.send_command(&["PSYNC", &primary.info("master_replid"), "1"]);
+    eventually("a full sync starts", || (syncs(&primary).full > full_syncs).then_some(()));
+}

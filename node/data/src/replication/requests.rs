@@ -336,7 +336,13 @@ fn find_in_backlog(worker: &Worker, asked: &PsyncRequest, name: &str) -> Option<
     let shared = &worker.node().shared;
     let log = &shared.history.log;
     let identity = shared.history.identity();
-    match identity.decide(asked, log.is_active().then(|| log.first()..=log.end())) {
+    // A replica that is further behind than its output limit would be disconnected at once, and
+    // would ask for the same offset forever.
+    let first = match worker.server().settings().output_replica.hard_bytes {
+        0 => log.first(),
+        limit_bytes => log.first().max(log.end().saturating_sub(limit_bytes as u64)),
+    };
+    match identity.decide(asked, log.is_active().then(|| first..=log.end())) {
         PsyncDecision::Continue { from } => Some((log.reader_at(from)?, identity.replid())),
         PsyncDecision::Full(reason) => {
             ringfort_server::notice!("{}", reason.in_words(name));
