@@ -1,5 +1,5 @@
 //! The primary's side of a full sync: collects the replicas that need one, and sends the same
-//! snapshot to all that read the same RDB versions.
+//! snapshot to all that need the same RDB version.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,13 +9,17 @@ use ringfort_replication::primary::{Framing, SyncSettings};
 use ringfort_replication::snapshot::Owner;
 use ringfort_server::tasks::blocking;
 use ringfort_server::{Role, lock};
+use ringfort_store::rdb::NewerVersions;
 
 use crate::persistence::load::{self, is_data_partial};
 use crate::persistence::snapshot::sinks::Sink;
-use crate::persistence::snapshot::{SnapshotOptions, cut, file_sink, release, stream, try_reserve};
+use crate::persistence::snapshot::{
+    SnapshotOptions, cut, file_sink, forget_sink, release, stream, try_reserve,
+};
 use crate::replication::payload::{
     PayloadSource, WaitingReplica, begin_payload, fail_payload, send_file,
 };
+use crate::replication::session::connection_at;
 use crate::worker::{Worker, WorkerHandle};
 
 pub fn sync_settings(worker: &Worker) -> SyncSettings {
@@ -43,15 +47,11 @@ pub fn start_sync_if_due(worker: &mut Worker) {
         let is_urgent = waiting.iter().any(|waiting| waiting.replica.ticket.is_some());
         let is_due =
             (is_urgent || settings.is_due(waiting.len(), waited)) && !is_data_partial(worker);
-        // The format that different servers have in common may lack data that each could read.
-        let versions = first.newer_versions;
-        let joins = |waiting: &WaitingReplica| waiting.newer_versions == versions;
-        let ids =
-            || waiting.iter().filter(|it| joins(it)).map(|waiting| waiting.replica.id).collect();
+        let ids = || waiting.iter().map(|waiting| waiting.replica.id).collect();
         if !is_due || !try_reserve(worker, Owner::Replicas(ids())) {
             return;
         }
-        waiting.extract_if(.., |it| joins(it)).collect::<Vec<_>>()
+        std::mem::take(&mut *waiting)
     };
     // The first replica's worker is the streamer, which saves one message per chunk.
     let streamer = waiters[0].address.worker;
@@ -70,12 +70,22 @@ async fn sync(worker: WorkerHandle, mut waiters: Vec<WaitingReplica>, diskless: 
     let versions = waiters[0].newer_versions;
     let omits = waiters.iter().all(|waiting| waiting.framing == Framing::Interleaved);
     let options = SnapshotOptions::for_replicas(&worker.borrow(), waiters.len(), versions, omits);
+    let mut cut = cut(&worker, options).await;
+    let shared = Arc::clone(&worker.borrow().node().shared);
+    // The version that different servers have in common may lack data that each could read.
+    let best_of = |versions: NewerVersions| versions.best_for(cut.newer_data);
+    for later in waiters.extract_if(.., |it| best_of(it.newer_versions) != best_of(versions)) {
+        forget_sink(&mut worker.borrow_mut(), later.replica.id);
+        worker.borrow_mut().post(later.address.worker, move |worker| {
+            if connection_at(worker, later.address).is_some() {
+                lock(&worker.node().shared.replication.waiting).push(later);
+            }
+        });
+    }
     let (filed, streamed): (Vec<_>, Vec<_>) =
         waiters.into_iter().partition(|waiting| waiting.framing == Framing::Length);
     let target = if streamed.is_empty() { "disk" } else { "replicas sockets" };
     ringfort_server::notice!("Starting BGSAVE for SYNC with target: {target}");
-    let mut cut = cut(&worker, options).await;
-    let shared = Arc::clone(&worker.borrow().node().shared);
     let streamer = worker.borrow().server().id();
     let (replid, database) = (cut.replid, cut.database.unwrap_or(0));
     for (waiting, reader) in streamed.iter().chain(&filed).cloned().zip(cut.readers.drain(..)) {

@@ -157,6 +157,7 @@ pub struct SnapshotPoint {
     /// The database selected in a replica's stream at the snapshot point. `None` on a primary,
     /// which emits SELECT afterwards.
     pub database: Option<u32>,
+    pub newer_data: NewerData,
     /// Whether the RDB may include the replication offset, so that a restart from it can resume
     /// replication there.
     is_resumable: bool,
@@ -260,7 +261,7 @@ pub struct SnapshotOptions {
 }
 
 impl SnapshotOptions {
-    /// Returns the options for a full sync of this many `replicas`. They all read
+    /// Returns the options for a full sync of this many `replicas`. The first reads
     /// `newer_versions`, and `omits` says whether all use an interleaved sync.
     pub fn for_replicas(
         worker: &Worker,
@@ -307,11 +308,9 @@ async fn snapshot_frozen(
 ) -> SnapshotPoint {
     let SnapshotOptions { purpose, mut options, newer_versions, log_it, readers, omits } =
         snapshot_options;
-    if !newer_versions.is_empty() {
-        let parts = on_all_workers(worker, newer_data).await;
-        let data = parts.into_iter().fold(NewerData::default(), NewerData::union);
-        options.format.version = newer_versions.best_for(data).unwrap_or(options.format.version);
-    }
+    let parts = on_all_workers(worker, newer_data).await;
+    let newer_data = parts.into_iter().fold(NewerData::default(), NewerData::union);
+    options.format.version = newer_versions.best_for(newer_data).unwrap_or(options.format.version);
     let version = options.format.version;
     let shared = Arc::clone(&worker.borrow().node().shared);
     // The link may have failed while this snapshot waited for it.
@@ -378,6 +377,7 @@ async fn snapshot_frozen(
         offset,
         replid,
         database,
+        newer_data,
         is_resumable,
         log_summary,
         sizes,
