@@ -28,10 +28,6 @@ pub struct MessageBacklog {
 }
 
 impl MessageBacklog {
-    pub fn bytes(&self) -> usize {
-        self.bytes.load(SeqCst)
-    }
-
     pub fn add(&self, bytes: usize) {
         self.bytes.fetch_add(bytes, SeqCst);
     }
@@ -46,7 +42,7 @@ impl MessageBacklog {
 
     /// If this returns true, the workers are woken once half of the backlog is free.
     pub fn is_full(&self) -> bool {
-        let is_full = || self.bytes() > BACKLOG_BYTES_MAX;
+        let is_full = || self.bytes.load(SeqCst) > BACKLOG_BYTES_MAX;
         is_full() && {
             self.has_waiters.store(true, SeqCst);
             // The backlog may have drained before the flag was set.

@@ -157,10 +157,6 @@ impl<D: Data> Control<D> {
         }
     }
 
-    pub fn data(&self) -> &D {
-        &self.data
-    }
-
     /// Reports which slots have keys on this node. See [`machine::Machine::keys_found`].
     pub fn keys_found(&mut self, slots: &SlotSet) {
         let now_ms = self.now_ms();

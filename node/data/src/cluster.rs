@@ -72,11 +72,21 @@ pub struct WorkerCluster {
 
 /// The data node's side of the interface to the cluster's control thread. Through it, that thread
 /// reads the replication state and sends instructions and pub/sub messages to the workers.
-pub struct NodeData(pub Arc<Shared>);
+pub struct NodeData {
+    shared: Arc<Shared>,
+    /// The bytes of messages that the bus has delivered since the workers' backlog became full.
+    excess_message_bytes: usize,
+}
+
+impl NodeData {
+    pub fn new(shared: Arc<Shared>) -> NodeData {
+        NodeData { shared, excess_message_bytes: 0 }
+    }
+}
 
 impl Data for NodeData {
     fn facts(&self) -> DataFacts {
-        let shared = &self.0;
+        let shared = &self.shared;
         let in_step_ms = shared.replication.in_step_ms.load(Relaxed);
         DataFacts {
             offset: shared.history.log.end(),
@@ -90,13 +100,17 @@ impl Data for NodeData {
     }
 
     fn deliver(control: &mut Control, channel: Vec<u8>, message: Vec<u8>, is_sharded: bool) {
-        let engine = &control.data().0.engine;
-        if engine.bus_message_bytes.load(Relaxed) + engine.message_backlog.bytes()
-            > BUS_MESSAGE_BYTES_MAX
+        let NodeData { shared, excess_message_bytes } = &mut control.data;
+        let engine = &shared.engine;
+        if !engine.message_backlog.is_full() {
+            *excess_message_bytes = 0;
+        }
+        if engine.bus_message_bytes.load(Relaxed).max(*excess_message_bytes) > BUS_MESSAGE_BYTES_MAX
         {
             return control.warn_of_dropped_message();
         }
         let bytes = channel.len() + message.len() + MESSAGE_OVERHEAD_BYTES;
+        *excess_message_bytes += bytes;
         engine.bus_message_bytes.fetch_add(bytes, Relaxed);
         let kind =
             if is_sharded { SubscriptionKind::ShardChannel } else { SubscriptionKind::Channel };
@@ -213,7 +227,7 @@ pub fn publish_on_bus(worker: &mut Worker, kind: SubscriptionKind, channel: &[u8
     worker.shared().message_backlog.add(bytes);
     let publish = move |control: &mut Control| {
         control.publish(&channel, &message, is_sharded);
-        if control.data().0.engine.message_backlog.remove(bytes) {
+        if control.data.shared.engine.message_backlog.remove(bytes) {
             for worker in 0..control.server().workers() {
                 control.send(worker, Message::post(|_: &mut Worker| ()));
             }

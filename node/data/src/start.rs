@@ -209,7 +209,7 @@ fn start_control(shared: Arc<Shared>, member: ringfort_control::Member) -> Start
         // The control thread is not latency-critical, and spinning would take CPU time from the
         // workers.
         let settings = Settings { spin_us: 0, ..shared.config.current().server_settings() };
-        let (workers, data) = (shared.engine.workers.len(), NodeData(Arc::clone(&shared)));
+        let (workers, data) = (shared.engine.workers.len(), NodeData::new(Arc::clone(&shared)));
         let server = Server::new(workers, Arc::clone(&shared.server), settings, sockets, mailbox);
         let control = Control::new(server, data, member);
         reactor::run(&Rc::new(RefCell::new(control)))

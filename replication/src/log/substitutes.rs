@@ -38,13 +38,12 @@ impl Substitutes {
         self.lock().front().map(|it| it.range.start)
     }
 
-    /// Takes the substitute that starts at `offset`, and drops earlier ones, whose writes a rewrite
-    /// has covered.
-    pub fn take_at(&self, offset: u64) -> Option<Substitute> {
+    /// Takes the next substitute, if it starts before `end`.
+    pub fn take_before(&self, end: u64) -> Option<Substitute> {
         let mut queue = self.lock();
-        let count = queue.partition_point(|it| it.range.start <= offset);
-        self.bytes.fetch_sub(queue.range(..count).map(|it| it.bytes.len() as u64).sum(), Relaxed);
-        queue.drain(..count).find(|it| it.range.start == offset)
+        let next = queue.front().filter(|it| it.range.start < end)?;
+        self.bytes.fetch_sub(next.bytes.len() as u64, Relaxed);
+        queue.pop_front()
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<Substitute>> {

@@ -16,10 +16,6 @@ use crate::role::server::Server;
 use crate::role::tasks::Handle;
 use crate::support::mutex::lock;
 
-/// The maximum bytes of MONITOR lines queued for a worker that cannot keep up. Beyond this, its
-/// monitors are disconnected.
-const LINES_BYTES_MAX: usize = 64 << 20;
-
 impl<R: Role> Server<R> {
     /// Sends a command that is about to run to the MONITOR clients.
     #[inline]
@@ -73,11 +69,7 @@ pub(crate) fn send_lines<R: Role>(role: &mut R) {
     let (id, workers) = (role.server().id(), role.server().workers());
     for to in 0..workers {
         let server = role.server_mut();
-        let is_monitored = server.shared().workers[to].monitors.load(Relaxed) > 0;
-        if is_monitored
-            && to != id
-            && lock(&server.shared().monitor_lines[to]).len() > LINES_BYTES_MAX
-        {
+        if server.monitors_mut().take_overflow(to) && to != id {
             *lock(&server.shared().monitor_lines[to]) = Vec::new();
             server.monitors_mut().take_notification(to);
             role.post(to, close_monitors);

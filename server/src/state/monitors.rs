@@ -7,6 +7,11 @@ use crate::connection::id::ConnectionId;
 use crate::state::shared::Shared;
 use crate::support::mutex::lock;
 
+/// A worker with this many bytes of queued lines is behind. One long command can cause that, so its
+/// monitors are disconnected only once another worker has added [`EXCESS_BYTES_MAX`] more.
+const LINES_BYTES_MAX: usize = 64 << 20;
+const EXCESS_BYTES_MAX: usize = 4 << 20;
+
 pub(crate) struct Monitors {
     shared: Arc<Shared>,
     worker: usize,
@@ -14,12 +19,22 @@ pub(crate) struct Monitors {
     /// For each worker, whether it has yet to be notified of queued lines.
     unnotified: Vec<bool>,
     unnotified_count: usize,
+    /// For each worker, the bytes that this one has queued since it fell behind.
+    excess_bytes: Vec<usize>,
 }
 
 impl Monitors {
     pub(crate) fn new(shared: Arc<Shared>, worker: usize) -> Self {
         let unnotified = vec![false; shared.workers.len()];
-        Monitors { shared, worker, connections: Vec::new(), unnotified, unnotified_count: 0 }
+        let excess_bytes = vec![0; shared.workers.len()];
+        Monitors {
+            excess_bytes,
+            shared,
+            worker,
+            connections: Vec::new(),
+            unnotified,
+            unnotified_count: 0,
+        }
     }
 
     pub(crate) fn connections(&self) -> Vec<ConnectionId> {
@@ -42,7 +57,10 @@ impl Monitors {
     pub(crate) fn queue(&mut self, lines: &[u8]) {
         for (to, is_unnotified) in self.unnotified.iter_mut().enumerate() {
             if !lines.is_empty() && self.shared.workers[to].monitors.load(Relaxed) > 0 {
-                lock(&self.shared.monitor_lines[to]).extend_from_slice(lines);
+                let (mut queued, excess) =
+                    (lock(&self.shared.monitor_lines[to]), &mut self.excess_bytes[to]);
+                *excess = if queued.len() > LINES_BYTES_MAX { *excess + lines.len() } else { 0 };
+                queued.extend_from_slice(lines);
                 self.unnotified_count += usize::from(!std::mem::replace(is_unnotified, true));
             }
         }
@@ -59,5 +77,10 @@ impl Monitors {
         let is_due = std::mem::take(&mut self.unnotified[to]);
         self.unnotified_count -= usize::from(is_due);
         is_due
+    }
+
+    /// Returns whether worker `to` cannot keep up. The caller must then drop its lines.
+    pub(crate) fn take_overflow(&mut self, to: usize) -> bool {
+        self.excess_bytes[to] > EXCESS_BYTES_MAX && std::mem::take(&mut self.excess_bytes[to]) > 0
     }
 }

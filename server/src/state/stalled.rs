@@ -7,8 +7,8 @@
 //! and none if `maxmemory` is set, where it would cause evictions.
 //!
 //! A paused client's input is still received, because it may not read before it has written its whole
-//! pipeline. That input must not escape `client-output-buffer-limit`. Beyond half of that limit the
-//! commands therefore run, as in Redis, and their replies count against it.
+//! pipeline. That input must not escape `client-output-buffer-limit`. Beyond half of the hard limit
+//! the commands therefore run, as in Redis, and their replies count against it.
 
 use ringfort_net::Sockets;
 
@@ -131,7 +131,9 @@ fn paused_input_bytes_max<R: PeerHandler>(
     connection: &Connection<R>,
     settings: &Settings,
 ) -> usize {
-    let limit = settings.output_limit(connection);
-    let lowest = [limit.hard_bytes, limit.soft_bytes].into_iter().filter(|it| *it > 0).min();
-    lowest.map_or(usize::MAX, |bytes| (bytes / 2).max(OUTPUT_PAUSE_BYTES))
+    match settings.output_limit(connection).hard_bytes {
+        // Nothing would bound the replies, which can be far larger than their commands.
+        0 => usize::MAX,
+        bytes => (bytes / 2).max(OUTPUT_PAUSE_BYTES),
+    }
 }

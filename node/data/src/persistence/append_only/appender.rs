@@ -435,6 +435,8 @@ impl Appender {
         (next.checksum_before, next.room_bytes) = (output.checksum(), output.room_bytes);
         self.figures.closed_bytes.fetch_add(self.figures.open_bytes.swap(0, Relaxed), Relaxed);
         std::mem::replace(output, next).end();
+        // A rewrite has covered whatever the previous file lacks.
+        while self.substitutes.take_before(output.offset()).is_some() {}
         true
     }
 }

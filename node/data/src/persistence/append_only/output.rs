@@ -153,7 +153,7 @@ impl IncrementWriter {
         if offset >= self.part_end {
             (self.part_end, self.is_filtered) = (end, offset < log.only_writes_from());
             if self.is_filtered {
-                if let Some(substitute) = substitutes.take_at(offset) {
+                if let Some(substitute) = substitutes.take_before(offset + 1) {
                     self.part_end = substitute.range.end;
                     while self.reader.read(self.reader.available(self.part_end) as usize).is_some()
                     {
