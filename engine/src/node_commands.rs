@@ -44,7 +44,11 @@ pub async fn run<N: Node>(client: Client<N>, which: NodeCommand, command: OwnedC
         Ok(reply) => (reply, false),
         Err(error) => {
             if client.caller.is_primary && !client.caller.is_script {
-                worker.borrow_mut().note_primary_error(command.spec, &error);
+                let note = |worker: &mut Worker<N>| worker.note_primary_error(command.spec, &error);
+                match client.inside {
+                    true => worker.borrow_mut().as_part_of_unit(note),
+                    false => note(&mut worker.borrow_mut()),
+                }
             }
             (client.error(error), true)
         }

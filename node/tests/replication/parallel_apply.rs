@@ -108,12 +108,12 @@ fn an_unknown_option_stops_a_lagging_replica_right_before_it() {
 
 /// Returns a replica whose primary has sent a failing write between `before` and `after`, if it has
 /// applied later writes. For a batch, that depends on how the stream arrives.
-fn replica_with_failed_write(before: &[u8], after: &[u8]) -> Option<Node> {
+fn replica_with_failed_write(before: &[u8], failing: &[&str], after: &[u8]) -> Option<Node> {
     let mut first = Some(MockPsyncReply::KeepOpen(counted(&snapshot())));
     let primary =
         FakePrimary::start(move |_, _| first.take().unwrap_or(MockPsyncReply::ThenClose(vec![])));
     let replica = linked(&primary);
-    let (failing, later) = (frame(&["INCRBY", "a", "one"]), frame(&["SET", "b", "x"]));
+    let (failing, later) = (frame(failing), frame(&["SET", "b", "x"]));
     primary.send(&[before, &failing, &later, after].concat());
     primary.wait_for_psync(2);
     replica.log().contains("A full sync is required").then_some(replica)
@@ -123,15 +123,18 @@ fn replica_with_failed_write(before: &[u8], after: &[u8]) -> Option<Node> {
 fn a_batch_that_fails_halfway_is_neither_served_nor_saved_nor_promoted() {
     let writes: Vec<u8> =
         (0..50_000).flat_map(|key| frame(&["SET", &key.to_string(), "x"])).collect();
-    let replica = (0..20).find_map(|_| replica_with_failed_write(&writes, &[]));
+    let replica =
+        (0..20).find_map(|_| replica_with_failed_write(&writes, &["INCRBY", "a", "one"], &[]));
     assert_refuses_until_a_full_sync(replica.expect("a batch fails"));
 }
 
 /// Regression: a transaction that fails halfway is treated like such a batch.
 #[test]
 fn a_transaction_that_fails_halfway_is_neither_served_nor_saved_nor_promoted() {
-    let replica = replica_with_failed_write(&frame(&["MULTI"]), &frame(&["EXEC"]));
-    assert_refuses_until_a_full_sync(replica.expect("the transaction fails"));
+    for failing in [["INCRBY", "a", "one"], ["FUNCTION", "LOAD", "#!other name=a\n"]] {
+        let replica = replica_with_failed_write(&frame(&["MULTI"]), &failing, &frame(&["EXEC"]));
+        assert_refuses_until_a_full_sync(replica.expect("the transaction fails"));
+    }
 }
 
 fn assert_refuses_until_a_full_sync(replica: Node) {
