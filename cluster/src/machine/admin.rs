@@ -308,14 +308,20 @@ impl Machine {
                     return error("Target node is myself");
                 }
                 self.refuse_replica(other)?;
-                let moves =
-                    if is_mine { &mut self.state.migrating } else { &mut self.state.importing };
-                moves.insert(slot, other);
-                if !is_mine {
-                    self.import_sources.insert(slot, other);
+                if is_mine {
+                    self.state.migrating.insert(slot, other);
+                } else {
+                    self.begin_key_import(slot, other);
                 }
             }
             (b"stable", _) => {
+                if !is_mine && self.state.migrating.contains_key(&slot) {
+                    let text = format!(
+                        "Closing slot {}, which another node owns. Its keys here are unreachable, and a restart deletes them",
+                        slot.number()
+                    );
+                    self.log(Level::Warning, text);
+                }
                 self.keep_keys_if_open(slot);
                 self.state.migrating.remove(&slot);
                 self.state.importing.remove(&slot);

@@ -29,6 +29,13 @@ impl Machine {
         self.settle();
     }
 
+    /// Marks a slot as IMPORTING from `source`. That also keeps the keys of a draining slot.
+    pub(super) fn begin_key_import(&mut self, slot: Slot, source: NodeId) {
+        self.state.migrating.remove(&slot);
+        self.state.importing.insert(slot, source);
+        self.import_sources.insert(slot, source);
+    }
+
     pub(super) fn is_open(&self, slot: Slot) -> bool {
         self.state.migrating.contains_key(&slot) || self.state.importing.contains_key(&slot)
     }

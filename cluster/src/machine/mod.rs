@@ -323,6 +323,7 @@ impl Machine {
             (*id, Peer { number, eagerness, since_ms: now_ms, ..Peer::default() })
         });
         let peers = peers.collect();
+        let import_sources = state.importing.clone();
         let mut machine = Machine {
             peers,
             spare_numbers: Vec::new(),
@@ -338,7 +339,7 @@ impl Machine {
             suspects_len: 0,
             disclaimed: SlotSet::default(),
             strays: StrayKeys::default(),
-            import_sources: BTreeMap::new(),
+            import_sources,
             heir: None,
             candidacy: Candidacy::None,
             voted_for_own_replica_ms: None,

@@ -50,7 +50,7 @@ impl Machine {
             if args.is(3, "migrating") {
                 self.state.migrating.insert(slot, other);
             } else if args.is(3, "importing") {
-                self.state.importing.insert(slot, other);
+                self.begin_key_import(slot, other);
             } else {
                 // A slot that goes to another shard stays open until it is drained.
                 if other == primary {
