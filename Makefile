@@ -47,7 +47,7 @@ AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
 .PHONY: help run cluster build dist package test test-full tools lint unit debug-binary audit test-shipping test-valkey loom model sim sim-fleets \
-	sim-sentinels sim-large sim-node sim-replication sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare \
+	sim-sentinels sim-large sim-node sim-replication sim-cluster-nodes sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare \
 	instructions flamegraph clean
 
 help: ## list the targets
@@ -142,6 +142,9 @@ sim-node: ## run SEEDS simulations of a whole node, or trace one with SEED=…
 
 sim-replication: ## the same for real primaries and replicas, with broken links, restarts and failing disks
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-data-role --lib every_replica_set_passes -- --nocapture
+
+sim-cluster-nodes: ## the same for real nodes in cluster mode, with slot migrations and failovers; HAZARDS=1
+	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-data-role --lib every_cluster_passes -- --nocapture
 
 sim-synchronous: ## the same for synchronous replication, in a cluster and under sentinels
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib ::synchronous_shard -- --nocapture --test-threads 1

@@ -49,10 +49,7 @@ pub fn run<R: Send + 'static>(
     let (pending, work) = awaited(waker, work);
     #[cfg(feature = "simulation")]
     if crate::simulation::now_us().is_some() {
-        match crate::simulation::devices() {
-            Some(devices) => devices.defer(Box::new(work)),
-            None => work(),
-        }
+        crate::simulation::run_job(Box::new(work));
         return Ok(pending);
     }
     spawn(name, work)?;
@@ -74,8 +71,9 @@ fn spawn_boxed(name: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<Thread>
     std::thread::Builder::new().name(name.to_owned()).spawn(work).map(|it| it.thread().clone())
 }
 
-/// A background thread, started in advance, that runs jobs in order. It exits after this handle is
-/// dropped.
+/// A background thread, started in advance, that runs jobs in order. It exits after its last handle
+/// is dropped.
+#[derive(Clone)]
 pub struct BackgroundThread(mpsc::Sender<Box<dyn FnOnce() + Send>>);
 
 impl BackgroundThread {
@@ -83,6 +81,10 @@ impl BackgroundThread {
     /// errors, are as for [`run`].
     pub fn start(name: &str) -> io::Result<BackgroundThread> {
         let (worker, work) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
+        #[cfg(feature = "simulation")]
+        if crate::simulation::now_us().is_some() {
+            return Ok(BackgroundThread(worker));
+        }
         let work = move || work.into_iter().for_each(|work| work());
         spawn(name, work)?;
         Ok(BackgroundThread(worker))
@@ -97,8 +99,17 @@ impl BackgroundThread {
     ) -> Pending<R> {
         let (pending, work) = awaited(waker, work);
         // If the thread has died, the job is dropped, which is reported as a panic.
-        let _ = self.0.send(Box::new(work));
+        self.post(work);
         pending
+    }
+
+    /// Queues `work` without waiting for its result.
+    pub fn post(&self, work: impl FnOnce() + Send + 'static) {
+        #[cfg(feature = "simulation")]
+        if crate::simulation::now_us().is_some() {
+            return crate::simulation::run_job(Box::new(work));
+        }
+        let _ = self.0.send(Box::new(work));
     }
 }
 

@@ -59,6 +59,10 @@ impl std::error::Error for ListenError {
 /// name. Port 0 lets the system choose; see [`local_address`]. IPv6 sockets do not accept IPv4
 /// connections.
 pub fn listen_tcp(host: &str, port: u16, backlog: i32) -> Result<OwnedFd, ListenError> {
+    #[cfg(feature = "simulation")]
+    if crate::simulation::now_us().is_some() {
+        return Ok(crate::simulation::placeholder_socket());
+    }
     listen_tcp_overlapping(&[], host, port, backlog)
 }
 
@@ -210,12 +214,20 @@ pub fn local_address(fd: RawFd) -> String {
 
 /// Returns the peer's IP address, or `None` for a Unix socket or a closed connection.
 pub fn peer_ip(fd: RawFd) -> Option<IpAddr> {
-    with_socket(fd, |socket| Ok(socket.peer_addr()?.as_socket().map(|a| a.ip()))).ok()?
+    ip_of(with_socket(fd, |socket| socket.peer_addr()))
 }
 
 /// Returns the local IP address, or `None` for a Unix socket or on error.
 pub fn local_ip(fd: RawFd) -> Option<IpAddr> {
-    with_socket(fd, |socket| Ok(socket.local_addr()?.as_socket().map(|a| a.ip()))).ok()?
+    ip_of(with_socket(fd, |socket| socket.local_addr()))
+}
+
+fn ip_of(address: io::Result<socket2::SockAddr>) -> Option<IpAddr> {
+    #[cfg(feature = "simulation")]
+    if crate::simulation::now_us().is_some() {
+        return Some([127, 0, 0, 1].into());
+    }
+    Some(address.ok()?.as_socket()?.ip())
 }
 
 /// Whether `fd` is a Unix socket.

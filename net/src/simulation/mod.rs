@@ -11,6 +11,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 
+pub(crate) use network::placeholder_socket;
 pub use network::{Network, PipeId};
 
 /// The wall clock when the simulated monotonic clock reads zero, in Unix microseconds.
@@ -41,6 +42,14 @@ pub fn set_devices(devices: Rc<dyn Devices>) {
 
 pub fn devices() -> Option<Rc<dyn Devices>> {
     DEVICES.with_borrow(Clone::clone)
+}
+
+/// Runs a blocking job now, or when the host's devices say so.
+pub(crate) fn run_job(job: Box<dyn FnOnce()>) {
+    match devices() {
+        Some(devices) => devices.defer(job),
+        None => job(),
+    }
 }
 
 /// Switches the calling thread to simulated time, for the rest of its life.

@@ -50,14 +50,14 @@ impl Pipe {
 struct WorkerState {
     waker: Option<Waker>,
     asleep_until_us: u64,
+    /// New connections for the worker's listener.
+    backlog: VecDeque<OwnedFd>,
 }
 
 #[derive(Default)]
 struct State {
     pipes: Vec<Pipe>,
     workers: Vec<WorkerState>,
-    /// New connections, which worker 0 accepts.
-    backlog: VecDeque<OwnedFd>,
 }
 
 impl State {
@@ -66,7 +66,7 @@ impl State {
             pipe.holder.is_some_and(|(holder, _)| holder == worker)
                 && (pipe.is_readable() || pipe.has_finished_send())
         };
-        worker == 0 && !self.backlog.is_empty() || self.pipes.iter().any(is_ready)
+        !self.workers[worker].backlog.is_empty() || self.pipes.iter().any(is_ready)
     }
 }
 
@@ -74,7 +74,7 @@ impl State {
 #[derive(Clone, Default)]
 pub struct Network(Rc<RefCell<State>>);
 
-fn placeholder_socket() -> OwnedFd {
+pub(crate) fn placeholder_socket() -> OwnedFd {
     UnixDatagram::unbound().expect("a file descriptor is available").into()
 }
 
@@ -100,15 +100,20 @@ impl Network {
     /// Returns the time until which a worker sleeps, or 0 if it has an event or has been woken.
     pub fn asleep_until_us(&self, worker: usize) -> u64 {
         let state = self.0.borrow();
-        let WorkerState { waker, asleep_until_us } = &state.workers[worker];
+        let WorkerState { waker, asleep_until_us, .. } = &state.workers[worker];
         let is_woken = waker.as_ref().is_some_and(Waker::was_called) || state.has_events(worker);
         if is_woken { 0 } else { *asleep_until_us }
     }
 
     /// Opens a connection to the node.
     pub fn connect(&self) -> PipeId {
+        self.connect_to(0)
+    }
+
+    /// Opens a connection to the first listener of `worker`.
+    pub fn connect_to(&self, worker: usize) -> PipeId {
         let (pipe, socket) = self.dial();
-        self.0.borrow_mut().backlog.push_back(socket);
+        self.0.borrow_mut().workers[worker].backlog.push_back(socket);
         pipe
     }
 
@@ -238,10 +243,8 @@ impl Driver for SimulatedDriver {
     fn poll(&mut self) -> io::Result<()> {
         let state = &mut *self.network.0.borrow_mut();
         state.workers[self.worker].asleep_until_us = 0;
-        if self.worker == 0 {
-            let accepted = |socket| Completion::Accepted { listener: 0, result: Ok(socket) };
-            self.completions.extend(state.backlog.drain(..).map(accepted));
-        }
+        let accepted = |socket| Completion::Accepted { listener: 0, result: Ok(socket) };
+        self.completions.extend(state.workers[self.worker].backlog.drain(..).map(accepted));
         for (index, attached) in (0..).zip(&self.attached) {
             let Some((number, _)) = attached else { continue };
             let pipe = &mut state.pipes[*number];

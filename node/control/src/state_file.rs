@@ -9,7 +9,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex};
 
 use ringfort_config::disk::{sync_directory_of, with_suffix};
 use ringfort_net::Waker;
@@ -21,9 +21,9 @@ pub struct StateFile {
     /// The current nodes.conf, open and locked with `flock` for as long as this value exists.
     locked: Arc<Mutex<File>>,
     writer: BackgroundThread,
-    /// Sends replaced nodes.conf files to a thread that closes them. Freeing a file takes longer
-    /// than replacing it, and nothing needs to wait for that.
-    replaced: mpsc::Sender<File>,
+    /// Closes replaced nodes.conf files. Freeing a file takes longer than replacing it, and
+    /// nothing needs to wait for that.
+    closer: BackgroundThread,
 }
 
 impl StateFile {
@@ -49,23 +49,22 @@ impl StateFile {
         }
         let text = std::fs::read_to_string(&path).map_err(failed)?;
         let writer = BackgroundThread::start("ringfort-state").map_err(failed)?;
-        let (replaced, to_close) = mpsc::channel::<File>();
-        let close = std::thread::Builder::new().name("ringfort-closer".to_owned());
-        close.spawn(move || to_close.into_iter().for_each(drop)).map_err(failed)?;
-        Ok((StateFile { path, locked: Arc::new(Mutex::new(file)), writer, replaced }, text))
+        let closer = BackgroundThread::start("ringfort-closer").map_err(failed)?;
+        Ok((StateFile { path, locked: Arc::new(Mutex::new(file)), writer, closer }, text))
     }
 
     /// Atomically replaces the contents of nodes.conf with `text` on the writer thread, with an
     /// fsync if `synced` is set. Wakes `waker` when done.
     pub fn write(&self, waker: &Waker, text: String, synced: bool) -> Pending<io::Result<()>> {
         let (path, locked) = (self.path.clone(), Arc::clone(&self.locked));
-        let replaced = self.replaced.clone();
+        let closer = self.closer.clone();
         self.writer.run(waker, move || {
             let temporary = with_suffix(&path, &format!(".tmp-{}", std::process::id()));
             let file = replace(&path, &temporary, &text, synced).inspect_err(|_| {
                 let _ = std::fs::remove_file(&temporary);
             })?;
-            let _ = replaced.send(std::mem::replace(&mut *lock(&locked), file));
+            let replaced = std::mem::replace(&mut *lock(&locked), file);
+            closer.post(move || drop(replaced));
             Ok(())
         })
     }

@@ -206,14 +206,22 @@ pub(super) fn create_worker(
 
 fn start_control(shared: Arc<Shared>, member: ringfort_control::Member) -> Start {
     Box::new(move |sockets, mailbox| {
-        // The control thread is not latency-critical, and spinning would take CPU time from the
-        // workers.
-        let settings = Settings { spin_us: 0, ..shared.config.current().server_settings() };
-        let (workers, data) = (shared.engine.workers.len(), NodeData::new(Arc::clone(&shared)));
-        let server = Server::new(workers, Arc::clone(&shared.server), settings, sockets, mailbox);
-        let control = Control::new(server, data, member);
-        reactor::run(&Rc::new(RefCell::new(control)))
+        reactor::run(&create_control(&shared, sockets, mailbox, member))
     })
+}
+
+pub(super) fn create_control(
+    shared: &Arc<Shared>,
+    sockets: Sockets,
+    mailbox: Mailbox<Message>,
+    member: ringfort_control::Member,
+) -> Rc<RefCell<Control>> {
+    // The control thread is not latency-critical, and spinning would take CPU time from the
+    // workers.
+    let settings = Settings { spin_us: 0, ..shared.config.current().server_settings() };
+    let (workers, data) = (shared.engine.workers.len(), NodeData::new(Arc::clone(shared)));
+    let server = Server::new(workers, Arc::clone(&shared.server), settings, sockets, mailbox);
+    Rc::new(RefCell::new(Control::new(server, data, member)))
 }
 
 /// Worker 0's startup task: loads the saved data, then connects to the configured primary, if any.

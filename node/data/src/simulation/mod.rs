@@ -11,14 +11,16 @@
 //!
 //! During the run, memory must stay within its limit, a full cache must stay full, and every
 //! command must finish. [`replica_set`] simulates several nodes with faults, [`restarts`] startup
-//! and shutdown, and [`overload`] queues that fill up. None has a cluster.
+//! and shutdown, and [`overload`] queues that fill up. Only [`cluster`] has cluster mode.
 //!
 //! `make sim-node` and `make sim-replication` take `SEEDS=…` to run more seeds, and `SEED=…` to trace
 //! one.
 
 mod client;
+mod cluster;
 mod directory;
 mod history;
+mod host;
 mod model;
 mod node;
 mod overload;
@@ -29,6 +31,8 @@ mod resp;
 mod restarts;
 mod scenario;
 mod stored;
+mod trace;
+mod wire;
 mod workload;
 
 use std::process::Command;
@@ -52,11 +56,18 @@ enum Kind {
     Synchronous,
     Restarts,
     Overload,
+    Cluster,
 }
 
 impl Kind {
-    const ALL: &[Kind] =
-        &[Kind::Node, Kind::ReplicaSet, Kind::Synchronous, Kind::Restarts, Kind::Overload];
+    const ALL: &[Kind] = &[
+        Kind::Node,
+        Kind::ReplicaSet,
+        Kind::Synchronous,
+        Kind::Restarts,
+        Kind::Overload,
+        Kind::Cluster,
+    ];
 }
 
 /// Runs one seed in a child process, and returns its trace, as the error if it fails. A node needs
@@ -94,6 +105,7 @@ fn child_process() {
         Kind::ReplicaSet => replica_set::run(random, false),
         Kind::Synchronous => replica_set::run(random, true),
         Kind::Restarts => restarts::run(random),
+        Kind::Cluster => cluster::run(random),
         Kind::Overload => overload::run(seed, random),
     }
     eprintln!("{PASSED}");
@@ -103,6 +115,7 @@ fn run_part(kind: Kind, part: u64) {
     let (target, count) = match kind {
         Kind::Node => ("sim-node", 320),
         Kind::Restarts => ("sim-node", 100),
+        Kind::Cluster => ("sim-cluster-nodes", 40),
         Kind::Overload => ("sim-node", 48),
         Kind::ReplicaSet => ("sim-replication", 240),
         Kind::Synchronous => ("sim-replication", 40),
@@ -134,6 +147,7 @@ macro_rules! test_in_parts {
 }
 
 test_in_parts!(every_seed_passes, Node);
+test_in_parts!(every_cluster_passes, Cluster);
 test_in_parts!(every_replica_set_passes, ReplicaSet);
 test_in_parts!(every_replica_set_passes_synchronously, Synchronous);
 
@@ -163,10 +177,14 @@ fn a_seed_gives_the_same_run_each_time() {
         let trace = || run_in_child(Kind::Node, seed, true).unwrap();
         assert!(trace() == trace(), "seed {seed}");
         // The nodes' log lines have random IDs, so compare only the time of each line.
-        let times = || -> Vec<String> {
-            let trace = run_in_child(Kind::ReplicaSet, seed, true).unwrap();
+        let times = |kind| -> Vec<String> {
+            let trace = run_in_child(kind, seed, true).unwrap();
             trace.lines().filter_map(|line| Some(line.split_once(" host ")?.0.to_owned())).collect()
         };
-        assert!(times() == times(), "seed {seed} of a replica set");
+        assert!(times(Kind::ReplicaSet) == times(Kind::ReplicaSet), "seed {seed} of a replica set");
+        assert!(
+            seed > 1 || times(Kind::Cluster) == times(Kind::Cluster),
+            "seed {seed} of a cluster"
+        );
     }
 }

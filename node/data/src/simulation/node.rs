@@ -11,12 +11,14 @@ use std::sync::{Arc, mpsc};
 use std::task::{Context, Waker};
 
 use ringfort_config::{ConfigSource, Loader};
+use ringfort_control::{Member, SlotMap};
 use ringfort_core::tracking::InFlightBytes;
 use ringfort_engine::locks::all_stripes;
 use ringfort_net::files::FileExecutor;
 use ringfort_net::simulation::{self, Network, PipeId};
 use ringfort_net::{Backend, mesh};
 use ringfort_replication::identity::Replid;
+use ringfort_server::Role;
 use ringfort_server::listeners;
 use ringfort_server::reactor::EventLoop;
 use ringfort_store::swap_thread_dataset_bytes;
@@ -24,12 +26,13 @@ use ringfort_store::swap_thread_dataset_bytes;
 use super::model::Model;
 use super::random::Random;
 use super::stored;
+use crate::cluster::Control;
 use crate::persistence::PersistenceError;
 use crate::persistence::load::is_data_partial;
 use crate::replication::failover::is_failing_over;
 use crate::shared::Shared;
-use crate::start::{create_worker, set_initial_role};
-use crate::worker::{Worker, WorkerHandle};
+use crate::start::{create_control, create_worker, set_initial_role};
+use crate::worker::Worker;
 
 /// The counters that a worker keeps in thread-local storage.
 #[derive(Clone, Copy, Default)]
@@ -60,17 +63,34 @@ fn on_thread<T>(counters: &Cell<ThreadCounters>, work: impl FnOnce() -> T) -> T 
     result
 }
 
-struct SimulatedWorker {
-    handle: WorkerHandle,
-    /// Borrowed while the worker runs or is preempted.
-    event_loop: RefCell<EventLoop<Worker>>,
+struct SimulatedThread<R: Role> {
+    handle: Rc<RefCell<R>>,
+    /// Borrowed while the thread runs or is preempted.
+    event_loop: RefCell<EventLoop<R>>,
     counters: Cell<ThreadCounters>,
+}
+
+impl<R: Role> SimulatedThread<R> {
+    fn new(create: impl FnOnce() -> Rc<RefCell<R>>) -> Self {
+        let counters = Cell::default();
+        let handle = on_thread(&counters, create);
+        let event_loop = EventLoop::new(handle.clone()).unwrap().into();
+        SimulatedThread { handle, event_loop, counters }
+    }
+
+    /// Runs one iteration, unless the thread is preempted. Returns whether its loop continues.
+    fn iterate(&self) -> bool {
+        let Ok(mut event_loop) = self.event_loop.try_borrow_mut() else { return true };
+        on_thread(&self.counters, || event_loop.iterate()).unwrap().is_continue()
+    }
 }
 
 pub struct Node {
     pub network: Network,
     pub shared: Arc<Shared>,
-    workers: Vec<SimulatedWorker>,
+    workers: Vec<SimulatedThread<Worker>>,
+    /// `None` outside cluster mode.
+    control: Option<SimulatedThread<Control>>,
     /// The work of the thread that writes files.
     files: RefCell<Pin<Box<dyn Future<Output = ()>>>>,
     loaded: mpsc::Receiver<Result<(), PersistenceError>>,
@@ -88,7 +108,10 @@ impl Node {
         loader.read_source(text.as_bytes(), ConfigSource::StandardInput, 1).unwrap();
         let config = loader.finish().unwrap().config;
         let (id, seeds) = (ringfort_process::random::hex(), [(); 4].map(|()| random.next()));
-        let server = ringfort_server::Shared::new(workers, Backend::Epoll, id.clone()).unwrap();
+        let node_id = std::array::from_fn(|at| seeds[at / 8].to_le_bytes()[at % 8]);
+        let member = Member::load(&config, workers, node_id).unwrap();
+        let (map, threads) = (member.as_ref().map(Member::map), workers + member.iter().len());
+        let server = ringfort_server::Shared::new(threads, Backend::Epoll, id.clone()).unwrap();
         let (executor, files) = FileExecutor::simulated();
         let shared =
             Shared::new(server.into(), workers, config, seeds, &id, Default::default(), executor);
@@ -97,16 +120,18 @@ impl Node {
         let (loading, loaded) = mpsc::channel();
         let mut loading = Some(loading);
         // Small windows, so that backpressure occurs.
-        let mailboxes = mesh(workers, random.pick(&[2, 1024])).unwrap();
-        let workers = mailboxes.into_iter().map(|mailbox| {
-            let (sockets, counters) = (network.add_worker(listeners::PLAIN), Cell::default());
-            let create = || create_worker(shared.clone(), sockets, mailbox, None, loading.take());
-            let handle = on_thread(&counters, create);
-            let event_loop = EventLoop::new(handle.clone()).unwrap().into();
-            SimulatedWorker { handle, event_loop, counters }
+        let mailboxes = mesh(threads, random.pick(&[2, 1024])).unwrap().into_iter();
+        let mut threads = mailboxes.map(|mailbox| (network.add_worker(listeners::PLAIN), mailbox));
+        let workers = threads.by_ref().take(workers).map(|(sockets, mailbox)| {
+            SimulatedThread::new(|| {
+                create_worker(shared.clone(), sockets, mailbox, map.clone(), loading.take())
+            })
         });
         let node = Rc::new(Node {
             workers: workers.collect(),
+            control: member.zip(threads.next()).map(|(member, (sockets, mailbox))| {
+                SimulatedThread::new(|| create_control(&shared, sockets, mailbox, member))
+            }),
             network,
             shared,
             files: RefCell::new(Box::pin(files)),
@@ -133,6 +158,15 @@ impl Node {
         let admit = || worker.handle.borrow_mut().server_mut().keep_connection(socket.into());
         on_thread(&worker.counters, admit);
         pipe
+    }
+
+    pub fn connect_to_bus(&self) -> PipeId {
+        self.network.connect_to(self.workers.len())
+    }
+
+    pub fn slot_map(&self) -> Arc<SlotMap> {
+        let worker = self.workers[0].handle.borrow();
+        Arc::clone(&worker.node().cluster.as_ref().expect("cluster mode is on").map)
     }
 
     /// Returns true once, when the node has loaded its files.
@@ -163,20 +197,25 @@ impl Node {
 
     /// Runs one iteration of a worker, unless it is asleep or preempted.
     fn run_worker(&self, id: usize) {
-        let worker = &self.workers[id];
         if self.network.asleep_until_us(id) <= now_us()
             && !self.has_stopped()
             && self.frozen_worker.get() != Some(id)
-            && let Ok(mut event_loop) = worker.event_loop.try_borrow_mut()
         {
-            let flow = on_thread(&worker.counters, || event_loop.iterate()).unwrap();
-            assert!(flow.is_continue() || self.has_stopped());
+            let continues = match self.workers.get(id) {
+                Some(worker) => worker.iterate(),
+                None => self.control.iter().all(SimulatedThread::iterate),
+            };
+            assert!(continues || self.has_stopped());
         }
+    }
+
+    fn threads(&self) -> usize {
+        self.shared.server.workers.len()
     }
 
     /// Gives most workers a turn, starting with a random one.
     pub fn run_workers(&self) {
-        let count = self.workers.len();
+        let count = self.threads();
         let first = self.random.borrow_mut().within(0..=count - 1);
         for id in (first..count).chain(0..first).filter(|_| self.percent(75)) {
             self.run_worker(id);
@@ -205,7 +244,7 @@ impl Node {
 
     /// Returns the time until the first worker wakes.
     pub fn sleep_us(&self) -> u64 {
-        let asleep = (0..self.workers.len()).map(|id| self.network.asleep_until_us(id));
+        let asleep = (0..self.threads()).map(|id| self.network.asleep_until_us(id));
         asleep.min().unwrap_or(0).saturating_sub(now_us())
     }
 

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use ringfort_net::simulation;
 
 use super::client::Client;
+use super::host::Host;
 use super::node::now_us;
 use super::random::Random;
-use super::replica_set::host::Host;
 use super::resp::{Frame, words};
 use super::workload::Operation;
 

@@ -2,9 +2,10 @@
 
 use ringfort_engine::restriction;
 
-use super::host::{Disk, port_of};
 use super::{Run, Stop};
+use crate::simulation::host::{Disk, port_of};
 use crate::simulation::node::now_us;
+use crate::simulation::trace::trace;
 
 /// The longest that a host stays down, or its disk or a wire stays faulty.
 const FAULT_US_MAX: usize = 1_500_000;
@@ -40,7 +41,7 @@ impl Run {
                 let bytes_max = self.random.pick(&[1000, 100_000, 300_000]);
                 let full = Disk::Full(self.random.within(0..=bytes_max) as u64);
                 let disk = self.random.pick(&[Disk::Stalled, full, full, Disk::FailsToSync]);
-                self.trace(host, format_args!("disk {disk:?}"));
+                trace(host, format_args!("disk {disk:?}"));
                 self.hosts[host].set_disk(disk);
                 self.members[host].repair_at_us = until_us;
                 // A fault shows only if there are writes.
@@ -74,10 +75,7 @@ impl Run {
             None => wire.break_after(bytes),
         }
         let host = wire.ends[0].host;
-        self.trace(
-            host,
-            format_args!("its wire breaks after {bytes} or stalls until {until_us:?}"),
-        );
+        trace(host, format_args!("its wire breaks after {bytes} or stalls until {until_us:?}"));
     }
 
     /// Promotes `host`. Some of the others follow it, and the rest keep their roles.

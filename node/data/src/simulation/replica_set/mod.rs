@@ -18,29 +18,26 @@
 
 mod faults;
 mod histories;
-pub mod host;
 mod ledger;
-mod wire;
 mod writer;
 
-use std::io::{PipeReader, PipeWriter, Read};
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use histories::Histories;
-use host::{Disk, Host, Listening};
 use ledger::Ledger;
 use ringfort_config::AppendFsync;
 use ringfort_net::simulation;
 use ringfort_replication::identity::Replid;
 use ringfort_server::lock;
-use wire::{End, Wire};
 use writer::Writer;
 
 use super::client::Client;
+use super::host::{Disk, Host, Listening};
 use super::node::now_us;
 use super::random::Random;
+use super::trace::{SharedLog, trace};
+use super::wire::Wire;
 use super::workload::{Features, Operation};
 
 /// The most bursts of writes in a run.
@@ -121,14 +118,11 @@ struct Run {
     bursts: usize,
     next_burst_us: u64,
     checks: usize,
-    /// The pipe that is the log file of all nodes.
-    log: (PipeReader, PipeWriter),
+    log: SharedLog,
 }
 
 impl Run {
     fn new(mut random: Random, is_synchronous: bool) -> Run {
-        let log = std::io::pipe().unwrap();
-        ringfort_server::log::set_file(Some(format!("/proc/self/fd/{}", log.1.as_raw_fd()).into()));
         let listening = Listening::default();
         let hosts: Vec<_> = (0..if is_synchronous { 3 } else { random.within(2..=4) })
             .map(|number| {
@@ -163,19 +157,7 @@ impl Run {
             bursts: 0,
             next_burst_us: 0,
             checks: 0,
-            log,
-        }
-    }
-
-    fn trace(&self, host: usize, text: std::fmt::Arguments) {
-        eprintln!("{:9} host {host}: {text}", now_us());
-    }
-
-    fn trace_log(&self, host: usize) {
-        let mut lines = vec![0; rustix::io::ioctl_fionread(&self.log.0).unwrap() as usize];
-        (&self.log.0).read_exact(&mut lines).unwrap();
-        for line in String::from_utf8_lossy(&lines).lines() {
-            self.trace(host, format_args!("{}", line.splitn(6, ' ').last().unwrap_or_default()));
+            log: SharedLog::open(),
         }
     }
 
@@ -214,7 +196,7 @@ impl Run {
         let mut has_moved = false;
         for at in 0..self.wires.len() {
             has_moved |= self.wires[at].step();
-            if let Some(offset) = self.wires[at].acknowledged.take() {
+            if let Some(offset) = self.wires[at].acknowledged() {
                 self.check_acknowledgement(self.wires[at].ends[0].host, offset);
             }
         }
@@ -257,7 +239,7 @@ impl Run {
             return;
         }
         administrator.plan([Operation::administration(line)]);
-        self.trace(host, format_args!("> {line}"));
+        trace(host, format_args!("> {line}"));
     }
 
     fn step_clients(&mut self, host: usize) -> bool {
@@ -279,18 +261,15 @@ impl Run {
         if now_us() >= self.members[host].repair_at_us {
             self.hosts[host].set_disk(Disk::Healthy);
             if self.hosts[host].node.is_none() {
-                self.trace(host, format_args!("starts"));
+                trace(host, format_args!("starts"));
                 self.hosts[host].start();
             }
         }
         let dials = self.hosts[host].step();
-        self.trace_log(host);
+        self.log.trace(host);
         let Some(node) = self.hosts[host].node.clone() else { return };
-        for (pipe, other) in dials {
-            let network = &self.hosts[other].node.as_ref().expect("it is listening").network;
-            let ends =
-                [End::new(host, &node.network, pipe), End::new(other, network, network.connect())];
-            let mut wire = Wire::new(ends, self.random.fork());
+        for dial in dials {
+            let mut wire = Wire::new(&self.hosts, host, dial, self.random.fork());
             if self.fragile_wires > 0 && self.random.percent(50) {
                 self.fragile_wires -= 1;
                 wire.break_after(self.random.within(0..=150_000));
@@ -313,7 +292,7 @@ impl Run {
     }
 
     fn stop(&mut self, host: usize, stop: Stop) {
-        self.trace(host, format_args!("stops by {stop:?}"));
+        trace(host, format_args!("stops by {stop:?}"));
         let promised = self.promised(host, stop);
         self.hosts[host].stop(stop == Stop::PowerLoss);
         self.wires.iter_mut().for_each(|wire| wire.kill(host, stop == Stop::PowerLoss));

@@ -2,6 +2,7 @@
 
 use ringfort_net::simulation::{Network, PipeId};
 
+use crate::simulation::host::{Dial, Host};
 use crate::simulation::node::now_us;
 use crate::simulation::random::Random;
 use crate::simulation::resp::{Frame, number};
@@ -17,7 +18,7 @@ pub struct End {
 }
 
 impl End {
-    pub fn new(host: usize, network: &Network, pipe: PipeId) -> End {
+    fn new(host: usize, network: &Network, pipe: PipeId) -> End {
         End { host, network: network.clone(), pipe, in_transit: Vec::new(), is_dead: false }
     }
 
@@ -27,7 +28,7 @@ impl End {
 }
 
 pub struct Wire {
-    /// The replica, and its primary.
+    /// The node that has connected, such as a replica, and the one that has accepted.
     pub ends: [End; 2],
     /// The size of the socket buffers towards the replica.
     buffer_bytes: usize,
@@ -36,20 +37,28 @@ pub struct Wire {
     /// Nothing arrives any more, not even the end of the connection.
     is_broken: bool,
     pub stalled_until_us: u64,
-    /// The offset of the last REPLCONF ACK that the replica has sent.
-    pub acknowledged: Option<u64>,
+    /// The bytes that the replica has sent in its last step.
+    last_sent: Vec<u8>,
     random: Random,
 }
 
 impl Wire {
-    pub fn new(ends: [End; 2], mut random: Random) -> Wire {
+    /// Completes the connection that the node on host `from` has opened.
+    pub fn new(hosts: &[Host], from: usize, dial: Dial, mut random: Random) -> Wire {
+        let [own, other] =
+            [from, dial.host].map(|it| hosts[it].node.as_ref().expect("it is running"));
+        let accepted = if dial.is_bus { other.connect_to_bus() } else { other.network.connect() };
+        let ends = [
+            End::new(from, &own.network, dial.pipe),
+            End::new(dial.host, &other.network, accepted),
+        ];
         Wire {
             ends,
             buffer_bytes: random.pick(&[2 << 10, 16 << 10, 256 << 10]),
             bytes_left: usize::MAX,
             is_broken: false,
             stalled_until_us: 0,
-            acknowledged: None,
+            last_sent: Vec::new(),
             random,
         }
     }
@@ -66,6 +75,11 @@ impl Wire {
         }
     }
 
+    /// Returns the offset of the last REPLCONF ACK that the replica has sent in its last step.
+    pub fn acknowledged(&self) -> Option<u64> {
+        last_acknowledgement(&self.last_sent)
+    }
+
     pub fn is_over(&self) -> bool {
         self.ends.iter().all(End::is_closed)
     }
@@ -74,11 +88,10 @@ impl Wire {
     pub fn step(&mut self) -> bool {
         let [replica, primary] = &mut self.ends;
         let mut has_moved = false;
+        self.last_sent.clear();
         if !replica.is_dead {
-            let mut sent = Vec::new();
-            has_moved |= replica.network.read(replica.pipe, usize::MAX, &mut sent) > 0;
-            self.acknowledged = last_acknowledgement(&sent);
-            replica.in_transit.extend(sent);
+            has_moved |= replica.network.read(replica.pipe, usize::MAX, &mut self.last_sent) > 0;
+            replica.in_transit.extend(&self.last_sent);
         }
         if !primary.is_dead {
             let room = self.buffer_bytes - primary.in_transit.len();

@@ -1,4 +1,4 @@
-//! One host of a replica set: a directory, a disk that can fail, and the node that runs there.
+//! One simulated host: a directory, a disk that can fail, and the node that runs there.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +20,9 @@ use crate::simulation::random::Random;
 /// The port of host 0. The others follow.
 pub const FIRST_PORT: u16 = 7000;
 
+/// The distance from a port to that of its cluster bus.
+const BUS_OFFSET: u16 = 10_000;
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Disk {
     Healthy,
@@ -33,11 +36,17 @@ pub enum Disk {
 /// The hosts whose nodes accept connections.
 pub type Listening = Rc<RefCell<BTreeSet<usize>>>;
 
+/// A connection that a node has opened to the node on `host`.
+pub struct Dial {
+    pub pipe: PipeId,
+    pub host: usize,
+    pub is_bus: bool,
+}
+
 struct HostDevices {
     listening: Listening,
     network: RefCell<Network>,
-    /// The node's new connections, each with the host that it is for.
-    dials: RefCell<Vec<(PipeId, usize)>>,
+    dials: RefCell<Vec<Dial>>,
     jobs: RefCell<Vec<Box<dyn FnOnce()>>>,
     disk: Cell<Disk>,
     /// The synced size of each incremental AOF file, by inode.
@@ -46,12 +55,12 @@ struct HostDevices {
 
 impl Devices for HostDevices {
     fn connect(&self, port: u16) -> io::Result<OwnedFd> {
-        let host = usize::from(port - FIRST_PORT);
+        let host = usize::from(port % BUS_OFFSET - FIRST_PORT);
         if !self.listening.borrow().contains(&host) {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         let (pipe, socket) = self.network.borrow().dial();
-        self.dials.borrow_mut().push((pipe, host));
+        self.dials.borrow_mut().push(Dial { pipe, host, is_bus: port > BUS_OFFSET });
         Ok(socket)
     }
 
@@ -147,6 +156,10 @@ impl Host {
         self
     }
 
+    pub fn configure(&mut self, lines: &str) {
+        self.fixed += lines;
+    }
+
     pub fn set_disk(&self, disk: Disk) {
         self.devices.disk.set(disk);
     }
@@ -165,8 +178,8 @@ impl Host {
         self.node = Some(node);
     }
 
-    /// Gives the node and its disk a turn. Returns the node's new connections, each with its host.
-    pub fn step(&mut self) -> Vec<(PipeId, usize)> {
+    /// Gives the node and its disk a turn. Returns the node's new connections.
+    pub fn step(&mut self) -> Vec<Dial> {
         let Some(node) = self.node.clone() else { return Vec::new() };
         self.enter();
         node.preempt_own_workers();
@@ -206,6 +219,12 @@ impl Host {
         let node = self.node.take().expect("the node is running");
         let config = node.shared.config.current();
         let primary = config.replication.replicaof.0.as_ref().map(|(_, port)| *port);
+        let primary = primary.filter(|_| !config.cluster.cluster_enabled);
+        if config.cluster.cluster_enabled {
+            // The node's files stay open, so only a copy is free of its lock.
+            let [path, copy] = ["nodes.conf", "copy"].map(|name| self.directory.join(name));
+            std::fs::copy(&path, &copy).and_then(|_| std::fs::rename(copy, path)).unwrap();
+        }
         self.rewritten = rewritten_lines(config.persistence.appendonly, primary);
         self.devices.listening.borrow_mut().remove(&self.number);
         self.set_disk(Disk::Healthy);

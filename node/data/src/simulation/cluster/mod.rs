@@ -1,0 +1,281 @@
+//! A simulation of seven real nodes in cluster mode.
+//!
+//! In each episode an operator migrates a slot, atomically or key by key, while nodes fail, restart,
+//! are cut off and fail over. Clients keep incrementing [counters](counter), in some runs beside keys
+//! that are evicted. No acknowledged increment may be lost, and after each episode the healed cluster
+//! must serve every key again.
+//!
+//! Most runs replicate synchronously. The others have only faults that lose no write without that.
+//!
+//! Two *hazards* are known to lose writes, and occur only with `HAZARDS=1`: a failover during a
+//! key-by-key migration, and CLUSTER FAILOVER TAKEOVER.
+
+mod counter;
+mod fleet;
+
+use counter::Counter;
+use fleet::{Fleet, HOSTS, SHARDS};
+use ringfort_engine::SlotMap;
+use ringfort_resp::slot::{Slot, slot_of};
+use ringfort_server::lock;
+
+use super::host::port_of;
+use super::node::now_us;
+use super::random::Random;
+use super::resp::Frame;
+use super::trace::trace;
+
+/// The hash tags of the keys. The first two shards start with one each.
+const TAGS: [&str; 2] = ["{b}", "{c}"];
+const SLOT_RANGES: [&str; 3] = ["0 5000", "5001 16382", "16383 16383"];
+
+/// The room for evictable keys that a node gets in each episode.
+const CACHE_BYTES: u64 = 200_000;
+
+/// The time in which a cluster without faults must reach a goal.
+const GOAL_US_MAX: u64 = 90_000_000;
+
+/// Runs and checks one seed on the current thread, in an empty current directory.
+pub fn run(mut random: Random) {
+    let (is_synchronous, evicts) = (random.percent(80), random.percent(40));
+    eprintln!("synchronous: {is_synchronous}, evicts: {evicts}");
+    let mut run = Run {
+        fleet: Fleet::new(is_synchronous, random.fork()),
+        random,
+        is_synchronous,
+        has_hazards: std::env::var("HAZARDS").is_ok_and(|it| !it.is_empty()),
+        ids: Vec::new(),
+        counters: Vec::new(),
+    };
+    run.create_cluster();
+    let keys = TAGS.iter().flat_map(|tag| (0..3).map(move |number| format!("{tag}{number}")));
+    run.counters = keys.map(|key| Counter::new(key, evicts)).collect();
+    run.recover();
+    for _ in 0..3 {
+        if evicts {
+            run.limit_memory(|counted_bytes| counted_bytes + CACHE_BYTES);
+        }
+        run.run_episode();
+    }
+}
+
+struct Run {
+    fleet: Fleet,
+    random: Random,
+    is_synchronous: bool,
+    has_hazards: bool,
+    /// The node ID of each host.
+    ids: Vec<String>,
+    counters: Vec<Counter>,
+}
+
+/// One migration, and the two nodes that its faults affect.
+struct Episode {
+    slot: Slot,
+    /// The shard that owns the slot. The other shard with keys is the target.
+    source: usize,
+    primary: usize,
+    replica: usize,
+    may_fail_over: bool,
+    /// A synchronous shard survives the crash of one node.
+    may_crash: bool,
+}
+
+impl Run {
+    fn step(&mut self) {
+        self.counters.iter_mut().for_each(|it| it.step(&self.fleet, &mut self.random));
+        self.fleet.step();
+    }
+
+    fn run_for(&mut self, us: u64) {
+        let until_us = now_us() + us;
+        while now_us() < until_us {
+            self.step();
+        }
+    }
+
+    fn retry(&mut self, goal: &str, mut is_reached: impl FnMut(&mut Run) -> bool) {
+        let deadline_us = now_us() + GOAL_US_MAX;
+        while !is_reached(self) {
+            assert!(now_us() < deadline_us, "timeout: {goal}");
+            self.run_for(100_000);
+        }
+    }
+
+    /// Runs a command as the operator. Returns `None` if it fails.
+    fn call(&mut self, host: usize, line: &str) -> Option<Frame> {
+        let mut request = self.fleet.send(host, &[line])?;
+        loop {
+            self.step();
+            if let Some(reply) = request.poll() {
+                trace(host, format_args!("> {line}: {reply:?}"));
+                return Some(reply).filter(|it| !matches!(it, Frame::Error(_)));
+            }
+        }
+    }
+
+    fn insist(&mut self, host: usize, line: &str) {
+        self.retry(line, |run| run.call(host, line).is_some());
+    }
+
+    fn create_cluster(&mut self) {
+        self.fleet.heal();
+        for host in 0..HOSTS {
+            self.insist(host, &format!("CLUSTER SET-CONFIG-EPOCH {}", host + 1));
+            let Some(Frame::Text(id)) = self.call(host, "CLUSTER MYID") else { panic!("no ID") };
+            self.ids.push(String::from_utf8_lossy(&id).into_owned());
+            (0..host).for_each(|other| {
+                self.insist(host, &format!("CLUSTER MEET 127.0.0.1 {}", port_of(other)))
+            });
+        }
+        for (shard, slots) in SHARDS.into_iter().zip(SLOT_RANGES) {
+            self.insist(shard.start, &format!("CLUSTER ADDSLOTSRANGE {slots}"));
+            let replicate = format!("CLUSTER REPLICATE {}", self.ids[shard.start]);
+            shard.skip(1).for_each(|replica| self.insist(replica, &replicate));
+        }
+    }
+
+    fn limit_memory(&mut self, limit_of: fn(u64) -> u64) {
+        for host in 0..HOSTS - 1 {
+            let node = self.fleet.node(host).expect("the fleet is healed");
+            let limit = limit_of(node.counted_bytes());
+            if node.shared.config.current().server_settings().maxmemory_bytes != limit {
+                self.insist(host, &format!("CONFIG SET maxmemory {limit}"));
+            }
+        }
+    }
+
+    /// Ends all faults, and waits until the cluster serves every key and can survive new faults.
+    fn recover(&mut self) {
+        self.fleet.heal();
+        // Buffers alone can exceed such a tight limit, and would keep refusing writes.
+        self.limit_memory(|_| 0);
+        let before: Vec<_> = self.counters.iter().map(Counter::value).collect();
+        self.retry("the cluster recovers", |run| {
+            run.counters.iter().zip(&before).all(|(counter, before)| counter.value() > *before)
+                && (0..2).all(|shard| run.is_healthy(shard))
+        });
+    }
+
+    fn is_healthy(&self, shard: usize) -> bool {
+        let [primary] = self.fleet.primaries(shard)[..] else { return false };
+        SHARDS[shard].clone().all(|host| {
+            let shared = &self.fleet.node(host).expect("the fleet is healed").shared;
+            let (machine, follower) = (shared.synchronous.machine(), shared.replication.follower());
+            let follows = follower.is_up() && follower.report().port == port_of(primary);
+            (host == primary || follows && lock(&shared.replication.incoming).is_none())
+                && (!self.is_synchronous || machine.is_complete() && machine.members().len() == 3)
+        })
+    }
+
+    /// Returns whether a primary of `shard` serves `slot` without redirections.
+    fn serves(&self, shard: usize, slot: Slot) -> bool {
+        let mut primaries =
+            self.fleet.primaries(shard).into_iter().filter_map(|it| self.fleet.node(it));
+        primaries.any(|node| node.slot_map().serves(slot))
+    }
+
+    fn run_episode(&mut self) {
+        let slot = slot_of(self.random.pick(&TAGS).as_bytes());
+        self.retry("one shard serves the slot", |run| {
+            run.serves(0, slot) != run.serves(1, slot) && (0..2).all(|it| run.is_healthy(it))
+        });
+        let (shard, is_atomic) = (self.random.within(0..=1), self.random.percent(50));
+        let primary = self.fleet.primaries(shard)[0];
+        let replicas: Vec<_> = SHARDS[shard].clone().filter(|host| *host != primary).collect();
+        let episode = &mut Episode {
+            slot,
+            source: usize::from(self.serves(1, slot)),
+            primary,
+            replica: self.random.pick(&replicas),
+            may_fail_over: is_atomic || self.has_hazards,
+            may_crash: true,
+        };
+        self.disturb(episode, 70);
+        let _ = if is_atomic {
+            self.migrate_atomically(episode)
+        } else {
+            self.migrate_keys(episode, 2)
+        };
+        (0..3).for_each(|_| self.disturb(episode, 60));
+        let pause_us = self.random.pick(&[0, 500_000, 2_500_000]);
+        self.run_for(pause_us);
+        self.recover();
+        if !is_atomic {
+            self.retry("the migration ends", |run| run.finish_key_migration(episode).is_some());
+            self.recover();
+        }
+    }
+
+    /// Injects a fault with a chance of `percent`, and lets some time pass.
+    fn disturb(&mut self, episode: &mut Episode, percent: usize) {
+        let pause_us_max = self.random.pick(&[0, 30_000, 300_000]);
+        let pause_us = self.random.within(0..=pause_us_max);
+        self.run_for(pause_us as u64);
+        if !self.random.percent(percent) {
+            return;
+        }
+        let Episode { primary, replica, may_fail_over, .. } = *episode;
+        let may_lose_primary = may_fail_over && self.is_synchronous;
+        let host = if may_lose_primary && self.random.percent(50) { primary } else { replica };
+        // An asynchronous replica must not fail once it may have become the primary.
+        let is_planned_only = may_fail_over && !self.is_synchronous;
+        match self.random.within(0..=7) {
+            0 | 1 if !is_planned_only => self.fleet.partition(host, 0..HOSTS),
+            2 if !is_planned_only => self.fleet.partition(replica, primary..primary + 1),
+            3 if !is_planned_only && std::mem::take(&mut episode.may_crash) => {
+                self.fleet.stop(host, self.random.percent(50));
+            }
+            4 if may_lose_primary => drop(self.call(replica, "CLUSTER FAILOVER FORCE")),
+            5 if may_lose_primary && self.has_hazards => {
+                self.call(replica, "CLUSTER FAILOVER TAKEOVER");
+            }
+            0..=6 if may_fail_over => drop(self.call(replica, "CLUSTER FAILOVER")),
+            _ => self.fleet.break_wire(),
+        }
+    }
+
+    /// Returns the hosts of the source's and the target's primary.
+    fn ends(&self, episode: &Episode) -> Option<(usize, usize)> {
+        let primary = |shard| self.fleet.primaries(shard).pop();
+        primary(episode.source).zip(primary(1 - episode.source))
+    }
+
+    fn migrate_atomically(&mut self, episode: &Episode) -> Option<()> {
+        let ((source, target), slot) = (self.ends(episode)?, episode.slot.number());
+        let line =
+            format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {}", self.ids[target]);
+        self.call(source, &line).map(drop)
+    }
+
+    fn set_slot(&mut self, host: usize, slot: Slot, state: &str, other: usize) -> Option<Frame> {
+        self.call(host, &format!("CLUSTER SETSLOT {} {state} {}", slot.number(), self.ids[other]))
+    }
+
+    /// Opens the slot, and moves up to `count` keys.
+    fn migrate_keys(&mut self, episode: &Episode, count: usize) -> Option<()> {
+        let ((source, target), slot) = (self.ends(episode)?, episode.slot);
+        self.set_slot(target, slot, "IMPORTING", source)?;
+        self.set_slot(source, slot, "MIGRATING", target)?;
+        let keys =
+            self.call(source, &format!("CLUSTER GETKEYSINSLOT {} {count}", slot.number()))?;
+        for keys in keys.into_words().chunks(20) {
+            let keys = String::from_utf8(keys.join(&b' ')).unwrap();
+            // The two spaces enclose the empty key argument.
+            self.call(
+                source,
+                &format!("MIGRATE host {}  0 1500 REPLACE KEYS {keys}", port_of(target)),
+            )?;
+        }
+        Some(())
+    }
+
+    fn finish_key_migration(&mut self, episode: &Episode) -> Option<()> {
+        let ((source, target), slot) = (self.ends(episode)?, episode.slot);
+        if !self.serves(1 - episode.source, slot) {
+            self.migrate_keys(episode, 1_000_000)?;
+            self.set_slot(target, slot, "NODE", target)?;
+        }
+        self.set_slot(source, slot, "NODE", target).map(drop)
+    }
+}
