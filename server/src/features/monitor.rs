@@ -58,7 +58,8 @@ impl<R: Role> Server<R> {
 
     /// Queues formatted MONITOR lines for every worker that has MONITOR clients.
     pub fn tell_monitors(&mut self, lines: &[u8]) {
-        self.monitors_mut().queue(lines);
+        let maxmemory_bytes = self.settings().maxmemory_bytes;
+        self.monitors_mut().queue(lines, maxmemory_bytes);
     }
 }
 

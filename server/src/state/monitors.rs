@@ -7,10 +7,11 @@ use crate::connection::id::ConnectionId;
 use crate::state::shared::Shared;
 use crate::support::mutex::lock;
 
-/// A worker with this many bytes of queued lines is behind. One long command can cause that, so its
-/// monitors are disconnected only once another worker has added [`EXCESS_BYTES_MAX`] more.
+/// A worker with this many bytes of queued lines is behind, or with 1/32 of `maxmemory` if that is
+/// less, because the lines count against it. One long command can cause that, so its monitors are
+/// disconnected only once another worker has added [`EXCESS_BYTES_MAX`] more.
 const LINES_BYTES_MAX: usize = 64 << 20;
-const EXCESS_BYTES_MAX: usize = 4 << 20;
+const EXCESS_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) struct Monitors {
     shared: Arc<Shared>,
@@ -54,12 +55,16 @@ impl Monitors {
     }
 
     /// Queues formatted lines for every worker that has MONITOR clients.
-    pub(crate) fn queue(&mut self, lines: &[u8]) {
+    pub(crate) fn queue(&mut self, lines: &[u8], maxmemory_bytes: u64) {
+        let bytes_max = match maxmemory_bytes {
+            0 => LINES_BYTES_MAX,
+            bytes => LINES_BYTES_MAX.min(bytes as usize / 32),
+        };
         for (to, is_unnotified) in self.unnotified.iter_mut().enumerate() {
             if !lines.is_empty() && self.shared.workers[to].monitors.load(Relaxed) > 0 {
                 let (mut queued, excess) =
                     (lock(&self.shared.monitor_lines[to]), &mut self.excess_bytes[to]);
-                *excess = if queued.len() > LINES_BYTES_MAX { *excess + lines.len() } else { 0 };
+                *excess = if queued.len() > bytes_max { *excess + lines.len() } else { 0 };
                 queued.extend_from_slice(lines);
                 self.unnotified_count += usize::from(!std::mem::replace(is_unnotified, true));
             }

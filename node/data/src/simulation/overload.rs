@@ -22,14 +22,17 @@ struct Load {
     setup: &'static [&'static str],
     repeated: &'static [&'static str],
     reads_replies: bool,
+    /// The command of the clients that only read.
+    observer: &'static str,
 }
 
 const fn load(setup: &'static [&str], repeated: &'static [&str]) -> Load {
-    Load { setup, repeated, reads_replies: true }
+    Load { setup, repeated, reads_replies: true, observer: "PSUBSCRIBE ?" }
 }
 
 // Commands are split at spaces, so the scripts have tabs instead.
-const LOADS: [Load; 6] = [
+const LOADS: [Load; 7] = [
+    Load { observer: "MONITOR", ..load(&[], &["EXISTS $"]) },
     load(&["CONFIG SET notify-keyspace-events KEA"], &["SET $ v"]),
     load(&["CONFIG SET notify-keyspace-events KEm"], &["GET $"]),
     load(&[], &["PUBLISH a $", "PUBLISH b $", "PUBLISH c $"]),
@@ -51,10 +54,12 @@ pub fn run(seed: u64, mut random: Random) {
     let mut administrator = Client::connect(&node, 0, random.fork());
     let setup = ["DEBUG POPULATE 5000"].iter().chain(load.setup);
     administrator.plan(setup.map(|line| Operation::Administration(expand(line))));
-    // One subscriber and two loading clients per worker.
+    // One observer and two loading clients per worker.
     let connect = |count| (0..count).map(|_| node.network.connect()).collect::<Vec<PipeId>>();
-    let (subscribers, clients) = (connect(workers), connect(2 * workers));
-    subscribers.iter().for_each(|pipe| node.network.write(*pipe, b"PSUBSCRIBE ?\r\n"));
+    let (observers, clients) = (connect(workers), connect(2 * workers));
+    observers
+        .iter()
+        .for_each(|pipe| node.network.write(*pipe, format!("{}\r\n", load.observer).as_bytes()));
     finish(&node, &mut administrator);
 
     let mut requests = Vec::new();
@@ -66,7 +71,7 @@ pub fn run(seed: u64, mut random: Random) {
         for pipe in clients.iter().filter(|pipe| node.network.unread_bytes(**pipe) == 0) {
             node.network.write(*pipe, &requests);
         }
-        for pipe in clients.iter().filter(|_| load.reads_replies).chain(&subscribers) {
+        for pipe in clients.iter().filter(|_| load.reads_replies).chain(&observers) {
             node.network.read(*pipe, usize::MAX, &mut Vec::new());
         }
         node.step(false);
