@@ -7,7 +7,9 @@ use crate::common::append_only::{assert_survives_a_kill, run_all, wait_for_info}
 use crate::common::client::{frame, words};
 use crate::common::disk::{InjectedDiskFault, on_faulty_disk};
 use crate::common::proxy::proxy_for_servers;
-use crate::common::replication::{Stopped, config_set, digest, number};
+use crate::common::replication::{
+    Server, Stopped, config_set, digest, number, replica_of, wait_until_caught_up,
+};
 use crate::common::{Node, Reply, Start, eventually};
 
 const MB: u64 = 1 << 20;
@@ -181,4 +183,17 @@ fn a_proxy_queues_a_bounded_amount_for_a_stalled_backend() {
         let _stopped = nodes.each_ref().map(Stopped::stop);
         assert!(accepted_requests(&proxy, &request, 25) < 20);
     }
+}
+
+/// Regression: a replica needs three copies of a long value at most, and keeps only the stored one.
+#[test]
+fn a_replica_frees_its_copies_of_a_long_value() {
+    let primary = Server::Ours(1).node();
+    let replica = replica_of(&primary, Server::Ours(4));
+    assert_peak_grows_below(&replica, 215, || {
+        primary.connect().call(&["SET", "k", &"x".repeat(60 << 20)]);
+        wait_until_caught_up(&primary, &replica);
+    });
+    let is_freed = || (number(&replica, "used_memory") as u64) < 80 * MB;
+    eventually("the copies are freed", || is_freed().then_some(()));
 }

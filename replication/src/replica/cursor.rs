@@ -65,6 +65,8 @@ impl StreamCursor {
         if bytes > 0 {
             log(&self.unlogged[..bytes]);
             self.unlogged.drain(..bytes);
+            // One long command must not keep its memory for as long as the link lasts.
+            self.unlogged.shrink_to(4 << 20);
             self.logged = self.whole;
         }
         bytes > 0

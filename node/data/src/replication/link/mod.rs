@@ -40,6 +40,7 @@ pub use incoming::{IncomingSync, SyncReport};
 use incoming::{incoming, receive_sync};
 pub use replay::Replay;
 use replay::ReplayState;
+use ringfort_core::propagation::commands::LONG_BYTES_MIN;
 use ringfort_replication::replica::{self, Keepalive, LinkFacts, LinkTimer, StreamCursor};
 use ringfort_resp::encode::write_command;
 use ringfort_server::conditions::until_on;
@@ -269,7 +270,14 @@ pub fn settle_link(worker: &mut Worker, connection: &mut Connection) -> bool {
     let database = connection.session().database;
     let Some(link) = connection.kind_mut().link_mut() else { return true };
     let log = &worker.node().shared.history.log;
-    if is_settled && !link.is_file() && link.cursor.log_applied(|bytes| _ = log.append_raw(bytes)) {
+    let append = |bytes: &[u8]| {
+        // The log has pages of its own, and cannot reuse those of the command's input.
+        if bytes.len() >= LONG_BYTES_MIN {
+            ringfort_heap::purge_now(bytes.len());
+        }
+        log.append_raw(bytes);
+    };
+    if is_settled && !link.is_file() && link.cursor.log_applied(append) {
         worker.node_mut().stream_database = database;
         if !link.is_replay() {
             update_follower(worker, |follower, _| follower.handle_applied());
