@@ -9,7 +9,12 @@ from pathlib import Path
 from support import ARCHIVE, DEB, SCRATCH, SOURCE, run
 
 # `echo` stands in for Cargo. The empty configurations trust no other user's checkout.
-ENVIRONMENT = {"PATH": os.environ["PATH"], "CARGO": "echo", "GIT_CONFIG_GLOBAL": os.devnull, "GIT_CONFIG_SYSTEM": os.devnull}
+ENVIRONMENT = {
+    "PATH": os.environ["PATH"],
+    "CARGO": "echo",
+    "GIT_CONFIG_GLOBAL": os.devnull,
+    "GIT_CONFIG_SYSTEM": os.devnull,
+}
 
 
 class Version(unittest.TestCase):
@@ -17,7 +22,9 @@ class Version(unittest.TestCase):
         self.checkout = Path(tempfile.mkdtemp(dir=SCRATCH))
         shutil.copytree(SOURCE / "packaging", self.checkout / "packaging")
         shutil.copy(SOURCE / ".gitattributes", self.checkout)
-        self.sh("git init; git add .; git -c user.name=test -c user.email=test@localhost commit -m test")
+        self.sh(
+            "git init; git add .; git -c user.name=test -c user.email=test@localhost commit -m test"
+        )
 
     def sh(self, script, check=True):
         return run("bash", "-ec", script, cwd=self.checkout, env=ENVIRONMENT, check=check)
@@ -38,5 +45,7 @@ class Version(unittest.TestCase):
 
     def test_an_exported_source_has_its_commit(self):
         self.sh("git archive --prefix=exported/ HEAD | tar -x")
-        self.assertEqual(self.sh("cat exported/packaging/commit"), self.sh("git log --format='%ct %h'"))
+        self.assertEqual(
+            self.sh("cat exported/packaging/commit"), self.sh("git log --format='%ct %h'")
+        )
         self.assertRegex(self.sh("exported/packaging/build target", check=False), "^rustc ")
