@@ -99,6 +99,13 @@ class Kubernetes(unittest.TestCase):
         def refusals():
             return (self.home / "update.log").read_text().count("disruption budget")
 
+        def check_replacement(pod, unready):
+            before = refusals()
+            eventually(f"the eviction of {pod} is refused", lambda: refusals() > before)
+            self.assertEqual(self.pods_with("ringfort"), PODS[: PODS.index(pod) + 1])
+            self.set_ready(unready, True)
+            eventually(f"{pod} is replaced", lambda: pod in self.pods_with("next"))
+
         self.sh(f"kubectl apply -f {MANIFEST}")
         # After a cold start, no pod is ready until most of the others run.
         eventually("all pods exist before any is ready", lambda: self.pods_with("ringfort") == PODS)
@@ -113,12 +120,8 @@ class Kubernetes(unittest.TestCase):
         update = self.start(
             "update", "\n".join(commands_of("docs/containers.md", "Updating the pods"))
         )
-        for number, pod in reversed(list(enumerate(PODS))):
-            before = refusals()
-            eventually(f"the eviction of {pod} is refused", lambda: refusals() > before)
-            self.assertEqual(self.pods_with("ringfort"), PODS[: number + 1])
-            self.set_ready(unready, True)
-            eventually(f"{pod} is replaced", lambda: pod in self.pods_with("next"))
+        for pod in reversed(PODS):
+            check_replacement(pod, unready)
             unready = pod
         self.assertIsNone(update.poll())
         self.set_ready(unready, True)
