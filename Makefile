@@ -83,11 +83,11 @@ tools: ## install the tests' dependencies: Redis, client libraries, other projec
 lint: LINTED_PYTHON = node/tests/valkey packaging/tests/test_kubernetes.py packaging/tests/test_version.py
 lint: ## check the formatting, and run clippy, ShellCheck, Ruff and mypy with warnings denied
 	$(CARGO) fmt --all --check
-	$(CARGO) clippy --workspace --all-targets -- -D warnings
 	shellcheck replication/model/check perf/durability-instructions.sh
 	ruff check --quiet --no-cache $(LINTED_PYTHON)
 	ruff format --quiet --no-cache --check --line-length 100 $(LINTED_PYTHON)
 	mypy --strict --no-error-summary --cache-dir "$(TARGET_DIRECTORY)/mypy" node/tests/valkey
+	$(CARGO) clippy --workspace --all-targets -- -D warnings
 
 # The benchmarks also run once, so that they keep working and their results are checked.
 unit: export RINGFORT_SKIP_LOG = $(TARGET_DIRECTORY)/tmp/skipped-tests

@@ -11,7 +11,6 @@ import unittest
 from pathlib import Path
 
 import yaml
-
 from support import DEADLINE_S, SCRATCH, SOURCE, commands_of, eventually, run
 
 TOOLS = SOURCE / ".tools/kubernetes/bin"
