@@ -2,7 +2,9 @@
 
 use std::sync::{Arc, LazyLock};
 
+use ringfort_resp::error::Error;
 use ringfort_resp::slot::{SLOTS, Slot};
+use ringfort_resp::text::number;
 
 /// The size of a slot bitmap, in bytes.
 pub const SET_BYTES: usize = SLOTS / 8;
@@ -115,6 +117,11 @@ impl std::fmt::Debug for SlotSet {
             .entries(self.ranges().map(|(first, last)| first.number()..=last.number()))
             .finish()
     }
+}
+
+pub fn parse_slot(text: &[u8]) -> Result<Slot, Error> {
+    let slot = number::parse_integer(text).and_then(|slot| Slot::new(u16::try_from(slot).ok()?));
+    slot.ok_or(Error::new("ERR Invalid or out of range slot"))
 }
 
 #[cfg(test)]

@@ -1,41 +1,55 @@
-//! Runs a share of the replication stream that the link's worker has handed to this one
-//! ([`ringfort_replication::apply`]).
+//! Runs commands from a primary or an AOF that belong to no connection. Their replies are dropped.
 
-use ringfort_commands::table::{Command, Handler};
-use ringfort_resp::{Batch, Limits, Parser};
+use ringfort_commands::table::{Command, Handler, OwnedCommand};
+use ringfort_server::monitor;
 
 use crate::admission::Permit;
+use crate::client::Client;
 use crate::execute::Context;
+use crate::locks::lock_all;
 use crate::node::Node;
-use crate::worker::Worker;
+use crate::prepare::Prepared;
+use crate::transaction::{MonitorFeed, run_for_node, run_task};
+use crate::worker::{Worker, WorkerHandle};
+
+/// What MONITOR shows in place of a client's address.
+const MONITOR_LABEL: &str = "replay";
 
 impl<N: Node> Worker<N> {
-    /// Runs `commands` from the primary, in RESP, and discards their replies. Their stripes must be
-    /// locked.
-    ///
-    /// # Panics
-    /// Unless all of them are complete, known key commands.
-    pub fn apply_commands(&mut self, context: Context, mut commands: &[u8]) {
-        const BATCH_COMMANDS: usize = 64;
-        let limits = Limits { bulk_bytes_max: usize::MAX, authenticated: true };
-        let (mut batch, mut prepared, mut replies) = (Batch::default(), Vec::new(), Vec::new());
-        while !commands.is_empty() {
-            batch.clear();
-            prepared.clear();
-            let (span, _) = Parser::default().parse(commands, &limits, BATCH_COMMANDS, &mut batch);
-            assert!(span > 0, "the link has parsed these commands");
-            self.prepare_pipeline(context.database, &batch, commands, &mut prepared, |_| {});
-            self.server_mut().clock_mut().start_timing();
-            for (at, prepared) in prepared.iter().enumerate() {
-                let spec = prepared.spec.expect("the link has looked up this command");
-                let Handler::Keys(handler) = spec.handler else { panic!("not a key command") };
-                let command = Command { spec, args: batch.args(at, commands) };
-                let mut admitted = Permit::OF_NODE.admit(command, handler, context);
-                admitted.first = prepared.first_key_of(&command);
-                replies.clear();
-                self.run_admitted(&admitted, &mut replies);
-            }
-            commands = &commands[span..];
+    /// Runs a key command whose stripes are locked. `reply` is scratch space.
+    #[inline]
+    pub fn apply_command(
+        &mut self,
+        context: Context,
+        command: Command,
+        prepared: &Prepared,
+        reply: &mut Vec<u8>,
+    ) {
+        let Handler::Keys(handler) = command.spec.handler else { panic!("not a key command") };
+        reply.clear();
+        if self.server().has_monitors() {
+            monitor::write_line(reply, context.database, MONITOR_LABEL, &command);
+            self.server_mut().tell_monitors(reply);
         }
+        let mut admitted = Permit::OF_NODE.admit(command, handler, context);
+        admitted.first = prepared.first_key_of(&command);
+        self.run_admitted(&admitted, reply);
     }
+}
+
+/// Runs commands that need a task, such as scripts or FLUSHALL, as one atomic unit.
+pub async fn apply_unit<N: Node>(
+    worker: &WorkerHandle<N>,
+    context: Context,
+    mut commands: Vec<OwnedCommand>,
+) {
+    let client = Client::without_connection(worker, context);
+    if let [only] = &commands[..]
+        && let Handler::Node(which) = only.spec.handler
+    {
+        return drop(run_for_node(&client, which, commands.remove(0)).await);
+    }
+    let label = worker.borrow().server().has_monitors().then(|| MONITOR_LABEL.into());
+    let (feed, locked) = (MonitorFeed::new(label, None), lock_all(worker).await);
+    run_task(client, commands, locked, Default::default(), feed, false).await;
 }

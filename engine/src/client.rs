@@ -14,8 +14,8 @@ use ringfort_store::number_set::NumberSet;
 
 use crate::execute::Context;
 use crate::locks::{TaskGuard, lock_unless_busy};
-use crate::node::{Node, ReplicationHooks};
-use crate::worker::{Connection, Worker};
+use crate::node::Node;
+use crate::worker::{Connection, Worker, WorkerHandle};
 
 /// A handle to the client whose command runs as an async task, with the writes that the task has
 /// yet to propagate.
@@ -50,6 +50,22 @@ impl<N: Node> DerefMut for Client<N> {
 }
 
 impl<N: Node> Client<N> {
+    pub(crate) fn without_connection(worker: &WorkerHandle<N>, context: Context) -> Client<N> {
+        let client = ringfort_server::Client {
+            worker: Rc::clone(worker),
+            index: ConnectionId::NONE,
+            generation: 0,
+            id: context.client,
+            database: context.database,
+            protocol: context.protocol,
+            caller: context.caller,
+            user: None,
+            now: context.now,
+            inside: false,
+        };
+        Client { client, propagated: Rc::default(), enclosing: None }
+    }
+
     pub fn context(&self) -> Context {
         Context {
             database: self.database,
@@ -75,7 +91,7 @@ impl<N: Node> Client<N> {
         if let Some(enclosing) = &self.enclosing {
             return Ok(TaskGuard::of_transaction(enclosing, stripes));
         }
-        let is_partial = || N::Replication::is_data_partial(&self.worker.borrow());
+        let is_partial = || N::is_data_partial(&self.worker.borrow());
         let was_partial = is_partial();
         let locked = lock_unless_busy(&self.worker, stripes, self.caller).await?;
         if !was_partial && !self.caller.is_primary && is_partial() {
@@ -126,7 +142,7 @@ impl<N: Node> Client<N> {
     /// the node may have become a replica while the command waited, and the write would not be
     /// logged.
     pub fn check_role(&self, writes: bool) -> Result<(), Error> {
-        N::Replication::check_role(&self.worker.borrow(), self.caller, writes)
+        N::check_role(&self.worker.borrow(), self.caller, writes)
     }
 
     /// Holds back this client's CLIENT TRACKING invalidations for later key changes until after its

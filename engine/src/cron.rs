@@ -6,8 +6,8 @@ use ringfort_core::keyspace::guards::Loan;
 use ringfort_core::maintenance::active_expiry;
 use ringfort_store::{DetachedTables, epoch};
 
-use crate::background::BackgroundWork;
-use crate::node::{Node, ReplicationHooks};
+use crate::background::{self, BackgroundWork};
+use crate::node::Node;
 use crate::worker::Worker;
 
 /// Background work that a worker has yet to finish: active expiry, eviction and freeing flushed
@@ -85,14 +85,14 @@ impl<N: Node> Worker<N> {
         let is_backlogged = self.pubsub().are_events_backlogged();
         self.cron_mut().expiry_unfinished = is_backlogged;
         // An AOF that is being loaded may still contain commands for keys that have since expired.
-        let rests = self.keyspace().settings.writes_held || N::Replication::is_data_partial(self);
+        let rests = self.keyspace().settings.writes_held || N::is_data_partial(self);
         if !self.keyspace().settings.active_expire || rests || is_backlogged {
             return;
         }
         let from = ringfort_net::clock::monotonic_us();
         loop {
             let now = self.server().now().wall_ms;
-            let step = self.background_step(loan, |worker| {
+            let step = background::step(self, loan, |worker| {
                 active_expiry::step(worker.keyspace_mut(), now, EXPIRY_STEP_ENTRIES)
             });
             self.keyspace_mut().stats.active_expired_keys += step.expired as u64;
@@ -108,7 +108,7 @@ impl<N: Node> Worker<N> {
         let took_us = ringfort_net::clock::monotonic_us() - from;
         self.keyspace_mut().stats.expire_cycle_cpu_us += took_us;
         self.server_mut().note_latency("expire-cycle", took_us);
-        self.queue_for_missed_stripes(BackgroundWork::Expiry, |worker, loan| {
+        background::queue_for_missed_stripes(self, BackgroundWork::Expiry, |worker, loan| {
             worker.run_active_expiry(Some(loan));
         });
         if !self.keyspace().events.list.is_empty() {

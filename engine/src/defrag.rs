@@ -9,7 +9,7 @@ use ringfort_heap::{Scope, Usage};
 use ringfort_net::clock::monotonic_us;
 use ringfort_server::tasks::sleep_ms;
 
-use crate::node::{Node, ReplicationHooks};
+use crate::node::Node;
 use crate::settings::DefragSettings;
 use crate::worker::{Worker, WorkerHandle};
 
@@ -123,7 +123,7 @@ impl<N: Node> Worker<N> {
     }
 
     fn may_defragment(&self) -> bool {
-        self.settings().defrag.is_enabled && !N::Replication::is_data_partial(self)
+        self.settings().defrag.is_enabled && !N::is_data_partial(self)
     }
 
     /// Runs the defragmentation `pass` for one time slice. Returns the milliseconds to sleep to

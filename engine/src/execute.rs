@@ -10,7 +10,7 @@ use ringfort_server::Role;
 use ringfort_store::Key;
 
 use crate::admission::Admitted;
-use crate::node::{Node, ReplicationHooks};
+use crate::node::Node;
 use crate::scripts::Effects;
 use crate::worker::{Connection, Worker};
 
@@ -27,6 +27,12 @@ pub struct Context {
 }
 
 impl Context {
+    /// Returns the context of a command that the node runs itself, with its primary's privileges.
+    pub fn of_node(database: usize, now: i64) -> Context {
+        let caller = Caller { is_primary: true, ..Caller::default() };
+        Context { database, protocol: Protocol::Resp2, caller, client: 0, now }
+    }
+
     /// Marks the context as that of a command whose reply goes to a script; see
     /// [`Caller::is_script`].
     pub fn for_script(mut self) -> Self {
@@ -144,7 +150,7 @@ impl<N: Node> Worker<N> {
                 }
                 // A script may expect the error, which also occurred on the primary.
                 if context.caller.is_primary && !context.caller.is_script {
-                    N::Replication::on_primary_key_error(self, command, context, &error);
+                    N::on_primary_key_error(self, command, context, &error);
                 }
                 true
             }

@@ -5,28 +5,22 @@
 //! clients, pub/sub, scripts, expiry and eviction are here too.
 //!
 //! Replication, persistence and the cluster are not. The engine calls them through [`Node`], and
-//! they use a [`Worker`] in these ways:
-//!
-//! | to | use |
-//! | --- | --- |
-//! | lock | [`locks::lock`] in a task, [`Worker::background_step`] for a scan |
-//! | apply | [`Worker::run_admitted`], or [`Worker::keyspace_mut`] under a lock |
-//! | read the log | [`Shared::log`] |
+//! they reach keys through [`KeyAccess`].
 
 mod admission;
 mod apply;
-mod background;
+pub mod background;
 mod client;
 mod cron;
 mod defrag;
 mod execute;
+mod key_access;
 mod key_wait;
 pub mod locks;
 mod maxmemory;
 mod memory_use;
 mod node;
 mod node_commands;
-mod peers;
 mod point_read;
 mod prepare;
 mod propagation;
@@ -42,12 +36,12 @@ mod transaction;
 mod worker;
 
 pub use admission::{Admitted, Permit, Restrictions, restriction};
-pub use background::BackgroundWork;
+pub use apply::apply_unit;
 pub use client::Client;
 pub use execute::Context;
+pub use key_access::KeyAccess;
 pub use memory_use::AccountedMemory;
-pub use node::{ClusterHooks, Node, ReplicationHooks, SlotMap};
-pub use peers::PeerHooks;
+pub use node::{Node, SlotMap};
 pub use prepare::Prepared;
 pub use settings::{DefragSettings, Settings};
 pub use shared::Shared;

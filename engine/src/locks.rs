@@ -7,7 +7,7 @@
 
 use futures_channel::oneshot;
 use ringfort_commands::table::Command;
-use ringfort_core::keyspace::guards::{Loan, ParkedStripes, StripeGuard};
+use ringfort_core::keyspace::guards::{Loan, LockHolder, ParkedStripes, StripeGuard};
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::propagation::commands::PropagatedCommands;
@@ -16,11 +16,12 @@ use ringfort_resp::slot::{STRIPES, slot_of};
 use ringfort_server::conditions::until;
 use ringfort_server::pause::Pause;
 use ringfort_server::tasks::{on_all_workers, on_worker, task_on_worker};
-use ringfort_server::{ConnectionId, Flow, Role, Wait, input};
+use ringfort_server::{ConnectionId, Flow, Handle, Scheduler, Wait, input};
 use ringfort_store::Priority;
 use ringfort_store::lock_queue::LockQueue;
 use ringfort_store::number_set::NumberSet;
 
+use crate::key_access::KeyAccess;
 use crate::node::Node;
 use crate::worker::{Worker, WorkerHandle};
 
@@ -28,11 +29,10 @@ use crate::worker::{Worker, WorkerHandle};
 /// unit's keys, logs its writes, and then unlocks.
 pub type Locked<'a, N> = StripeGuard<'a, Worker<N>>;
 
-// Not imported, because its `keyspace` would hide that of the worker.
-impl<N: Node> ringfort_core::keyspace::guards::LockHolder for Worker<N> {
+impl<N: Node> LockHolder for Worker<N> {
     #[inline]
-    fn keyspace(&mut self) -> &mut Keyspace {
-        self.keyspace_mut()
+    fn keyspace_mut(&mut self) -> &mut Keyspace {
+        Worker::keyspace_mut(self)
     }
 
     #[inline]
@@ -305,14 +305,8 @@ impl<N: Node> Worker<N> {
         })
     }
 
-    /// Runs `work` on the stripes of `loan` that this worker owns.
-    fn with_lent<T>(&mut self, loan: &Loan, work: impl FnOnce(&mut Worker<N>) -> T) -> T {
-        let own = self.keyspace().own;
-        self.inside(&loan.filter(|stripe| own.has(stripe)), work)
-    }
-
     /// Unlocks a task's stripes after serving the clients blocked on their keys.
-    fn unlock_parked(&mut self, parked: ParkedStripes) {
+    pub(crate) fn unlock_parked(&mut self, parked: ParkedStripes) {
         self.publish_logged_events();
         if self.keyspace().has_touched() {
             parked.loan().with(self, |worker| {
@@ -336,29 +330,34 @@ pub struct TaskGuard {
 }
 
 /// Locks the stripes, waiting as long as necessary.
-pub async fn lock<N: Node>(worker: &WorkerHandle<N>, stripes: NumberSet) -> TaskGuard {
-    match lock_or_refuse(worker, stripes, false).await {
+pub async fn lock<W: KeyAccess>(worker: &Handle<W>, stripes: NumberSet) -> TaskGuard {
+    match W::lock_or_refuse(worker, stripes, false).await {
         Ok(locked) => locked,
         Err(_) => unreachable!("a lock request that is not refusable cannot fail"),
     }
 }
 
 /// Locks all stripes, waiting as long as necessary.
-pub async fn lock_all<N: Node>(worker: &WorkerHandle<N>) -> TaskGuard {
+pub async fn lock_all<W: KeyAccess>(worker: &Handle<W>) -> TaskGuard {
     lock(worker, all_stripes()).await
+}
+
+/// Waits for the writes that started before a pause to finish, by briefly locking all stripes.
+pub async fn writes_settled<W: KeyAccess>(worker: &Handle<W>) {
+    lock_all(worker).await.release(worker);
 }
 
 /// Locks `stripes` like [`lock`], but fails with BUSY if a long-running script holds one of the
 /// locks. Commands from this node's primary wait instead, or the replica would diverge.
-pub async fn lock_unless_busy<N: Node>(
-    worker: &WorkerHandle<N>,
+pub async fn lock_unless_busy<W: KeyAccess>(
+    worker: &Handle<W>,
     stripes: NumberSet,
     caller: Caller,
 ) -> Result<TaskGuard, Error> {
-    lock_or_refuse(worker, stripes, !caller.is_primary).await
+    W::lock_or_refuse(worker, stripes, !caller.is_primary).await
 }
 
-async fn lock_or_refuse<N: Node>(
+pub(crate) async fn lock_or_refuse<N: Node>(
     worker: &WorkerHandle<N>,
     stripes: NumberSet,
     is_refusable: bool,
@@ -378,32 +377,32 @@ async fn lock_or_refuse<N: Node>(
 /// Locks `stripes`, runs the write `work` and unlocks them, for writes that no pause check
 /// precedes, such as background deletions. Waits while `is_held` reports that writes are paused, so
 /// that no write follows the start of a pause.
-pub async fn write_with<N: Node, T>(
-    worker: &WorkerHandle<N>,
+pub async fn write_with<W: KeyAccess, T>(
+    worker: &Handle<W>,
     stripes: NumberSet,
     is_held: fn(&Pause) -> bool,
-    work: impl FnOnce(&mut Worker<N>) -> T,
+    work: impl FnOnce(&mut W) -> T,
 ) -> T {
     loop {
         let locked = lock(worker, stripes).await;
-        if !is_held(worker.borrow().server().pause()) {
+        if !is_held(worker.borrow().pause()) {
             return locked.use_once(worker, work);
         }
         locked.release(worker);
-        until(worker, move |worker| !is_held(worker.server().pause())).await;
+        until(worker, move |worker| !is_held(worker.pause())).await;
     }
 }
 
 /// Runs `job` on worker `to`, to change the separately stored keys of an incoming slot migration.
 /// First waits while a task has locked all stripes or `is_held` reports a pause; see
 /// [`write_with`].
-pub async fn write_importing_slots<N: Node, T: Send + 'static>(
-    worker: &WorkerHandle<N>,
+pub async fn write_importing_slots<W: KeyAccess, T: Send + 'static>(
+    worker: &Handle<W>,
     to: usize,
     is_held: fn(&Pause) -> bool,
-    job: impl FnOnce(&mut Worker<N>) -> T + Send + 'static,
+    job: impl FnOnce(&mut W) -> T + Send + 'static,
 ) -> T {
-    let run = async move |worker: WorkerHandle<N>| {
+    let run = async move |worker: Handle<W>| {
         let first = worker.borrow().keyspace().own.at(0);
         write_with(&worker, NumberSet::of(first), is_held, job).await
     };
@@ -432,19 +431,15 @@ impl TaskGuard {
     }
 
     /// Runs `work` on the task's worker with access to the locked stripes.
-    pub fn with<N: Node, T>(
-        &self,
-        worker: &WorkerHandle<N>,
-        work: impl FnOnce(&mut Worker<N>) -> T,
-    ) -> T {
+    pub fn with<W: KeyAccess, T>(&self, worker: &Handle<W>, work: impl FnOnce(&mut W) -> T) -> T {
         worker.borrow_mut().inside(&self.loan, work)
     }
 
     /// Runs `work` with access to the locked stripes, then unlocks them.
-    pub fn use_once<N: Node, T>(
+    pub fn use_once<W: KeyAccess, T>(
         self,
-        worker: &WorkerHandle<N>,
-        work: impl FnOnce(&mut Worker<N>) -> T,
+        worker: &Handle<W>,
+        work: impl FnOnce(&mut W) -> T,
     ) -> T {
         let result = self.with(worker, work);
         self.release(worker);
@@ -452,24 +447,24 @@ impl TaskGuard {
     }
 
     /// Runs `job` on worker `to`, lending it the locked stripes that it owns.
-    pub async fn on_worker<N: Node, T: Send + 'static>(
+    pub async fn on_worker<W: KeyAccess, T: Send + 'static>(
         &self,
-        worker: &WorkerHandle<N>,
+        worker: &Handle<W>,
         to: usize,
-        job: impl FnOnce(&mut Worker<N>) -> T + Send + 'static,
+        job: impl FnOnce(&mut W) -> T + Send + 'static,
     ) -> T {
         let loan = self.loan();
-        on_worker(worker, to, move |worker| worker.with_lent(&loan, job)).await
+        on_worker(worker, to, move |worker| with_lent(worker, &loan, job)).await
     }
 
     /// Runs `job` on every worker, lending each the locked stripes that it owns.
-    pub async fn on_all_workers<N: Node, T: Send + 'static>(
+    pub async fn on_all_workers<W: KeyAccess, T: Send + 'static>(
         &self,
-        worker: &WorkerHandle<N>,
-        job: impl Fn(&mut Worker<N>) -> T + Send + Clone + 'static,
+        worker: &Handle<W>,
+        job: impl Fn(&mut W) -> T + Send + Clone + 'static,
     ) -> Vec<T> {
         let loan = self.loan();
-        on_all_workers(worker, move |worker| worker.with_lent(&loan, &job)).await
+        on_all_workers(worker, move |worker| with_lent(worker, &loan, &job)).await
     }
 
     /// Appends `propagated` to the replication log as one transaction, then unlocks the stripes, so
@@ -487,9 +482,15 @@ impl TaskGuard {
     }
 
     /// Unlocks the stripes, unless they belong to an enclosing transaction.
-    pub fn release<N: Node>(self, worker: &WorkerHandle<N>) {
+    pub fn release<W: KeyAccess>(self, worker: &Handle<W>) {
         if let Some(parked) = self.parked {
             worker.borrow_mut().unlock_parked(parked);
         }
     }
+}
+
+/// Runs `work` on the stripes of `loan` that `worker` owns.
+fn with_lent<W: KeyAccess, T>(worker: &mut W, loan: &Loan, work: impl FnOnce(&mut W) -> T) -> T {
+    let own = worker.keyspace().own;
+    worker.inside(&loan.filter(|stripe| own.has(stripe)), work)
 }

@@ -9,7 +9,7 @@ use ringfort_core::maintenance::eviction;
 use ringfort_net::clock::monotonic_us;
 use ringfort_resp::error::Error;
 
-use crate::node::{Node, ReplicationHooks};
+use crate::node::Node;
 use crate::worker::Worker;
 
 /// The maximum number of keys evicted between two checks of the memory use and the clock.
@@ -28,11 +28,11 @@ impl<N: Node> Worker<N> {
     /// iteration with writes.
     pub(crate) fn evict_if_over_memory(&mut self) {
         let is_due = std::mem::take(&mut self.cron_mut().eviction_is_due);
-        if self.settings().maxmemory == 0 || N::Replication::is_data_partial(self) {
+        if self.settings().maxmemory == 0 || N::is_data_partial(self) {
             return;
         }
         let accounted = self.account_memory();
-        N::Replication::on_memory_accounted(self, accounted);
+        N::on_memory_accounted(self, accounted);
         if accounted.counted_bytes <= self.settings().maxmemory {
             self.cron_mut().unevicted_bytes = None;
             return;
@@ -70,7 +70,7 @@ impl<N: Node> Worker<N> {
         if !caller.is_primary {
             return self.make_room();
         }
-        if N::Replication::may_evict_as_replica(self) {
+        if N::may_evict_as_replica(self) {
             self.cron_mut().eviction_is_due = true;
             let _ = self.make_room();
         }
@@ -102,7 +102,7 @@ impl<N: Node> Worker<N> {
     fn evict(&mut self, excess_max: u64) -> bool {
         let is_replica = self.keyspace().settings.is_replica;
         let is_forbidden = match is_replica {
-            true => !N::Replication::may_evict_as_replica(self),
+            true => !N::may_evict_as_replica(self),
             false => self.keyspace().settings.import_mode,
         };
         if is_forbidden {
@@ -135,7 +135,7 @@ impl<N: Node> Worker<N> {
             let mut worker = self.guard();
             let done = eviction::evict_some(worker.keyspace_mut(), now, EVICTIONS_PER_STEP, bytes);
             if is_replica && done.is_some() {
-                N::Replication::on_replica_eviction(&worker);
+                N::on_replica_eviction(&worker);
             }
             drop(worker);
             // Events hold copies of the evicted keys, which would count in the next step.

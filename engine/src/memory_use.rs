@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::tracking::InFlightBytes;
 use ringfort_store::{garbage, thread_dataset_bytes};
 
-use crate::node::{ClusterHooks, Node, ReplicationHooks};
+use crate::node::Node;
 use crate::worker::Worker;
 
 /// How many milliseconds a finished snapshot or slot migration still counts as running for
@@ -118,7 +118,7 @@ impl<N: Node> Worker<N> {
     #[inline]
     pub fn publish_memory_use(&self) {
         let (state, now_ms) = (self.memory_use(), self.server().now().mono_ms());
-        if N::Replication::holds_snapshot_data(self) || N::Cluster::is_exporting(self) {
+        if N::holds_snapshot_data(self) || N::is_exporting(self) {
             state.transfers_until_ms.set(now_ms + LINGER_MS);
         }
         let dataset_bytes = thread_dataset_bytes();

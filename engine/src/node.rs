@@ -12,21 +12,22 @@ use ringfort_resp::slot::Slot;
 use ringfort_script::FunctionFlags;
 use ringfort_server::http::{Description, Observer};
 use ringfort_server::tasks::Tasks;
-use ringfort_server::{ConnectionId, Flow, ServiceEvent};
+use ringfort_server::{ConnectionId, Flow, PeerHandler, ServiceEvent};
 
 use crate::client::Client;
 use crate::execute::Context;
 use crate::memory_use::AccountedMemory;
-use crate::peers::PeerHooks;
 use crate::prepare::Prepared;
 use crate::worker::{Connection, Worker};
 
 /// One worker's state outside the engine: configuration, replication, persistence and the cluster.
 /// The worker owns it ([`Worker::node`]).
 pub trait Node: Sized + 'static {
-    type Replication: ReplicationHooks<Self>;
-    type Cluster: ClusterHooks<Self>;
-    type Peers: PeerHooks<Self>;
+    /// See [`Peers`](ringfort_server::Peers).
+    type Link: 'static;
+    type Replica: Default + 'static;
+    type PeerHandler: PeerHandler<Worker<Self>>;
+    type SlotMap: SlotMap;
 
     /// Runs a command that concerns the whole node, such as INFO or FLUSHALL, and returns its
     /// reply.
@@ -66,15 +67,12 @@ pub trait Node: Sized + 'static {
 
     /// Returns the node's status for metrics and the dashboard.
     fn describe(observer: &impl Observer<Worker<Self>>) -> impl Future<Output = Description>;
-}
 
-/// The effects of replication and persistence on commands.
-pub trait ReplicationHooks<N: Node> {
     /// Runs REPLCONF, PSYNC or SYNC.
-    fn run_command(
-        worker: &mut Worker<N>,
+    fn run_replica_command(
+        worker: &mut Worker<Self>,
         index: ConnectionId,
-        connection: &mut Connection<N>,
+        connection: &mut Connection<Self>,
         which: SessionCommand,
         args: &Args,
     ) -> Result<Flow, Error>;
@@ -82,7 +80,7 @@ pub trait ReplicationHooks<N: Node> {
     /// Fails if a [`restriction`](crate::restriction) forbids the command, or one of the `others`
     /// that it would run.
     fn check_restrictions<'s>(
-        worker: &Worker<N>,
+        worker: &Worker<Self>,
         caller: Caller,
         spec: &'s Spec,
         others: impl Iterator<Item = &'s Spec> + Clone,
@@ -90,48 +88,48 @@ pub trait ReplicationHooks<N: Node> {
 
     /// Fails if a restriction forbids a script with these declared flags.
     fn check_restrictions_of_script(
-        worker: &Worker<N>,
+        worker: &Worker<Self>,
         flags: FunctionFlags,
         caller: Caller,
     ) -> Result<(), Error>;
 
     /// Fails if a task that `writes` has locked its stripes only after the node became read-only.
-    fn check_role(worker: &Worker<N>, caller: Caller, writes: bool) -> Result<(), Error>;
+    fn check_role(worker: &Worker<Self>, caller: Caller, writes: bool) -> Result<(), Error>;
 
     /// Returns the host and port of this node's primary, or `None` if it has none.
-    fn primary_address(worker: &Worker<N>) -> Option<(String, u16)>;
+    fn primary_address(worker: &Worker<Self>) -> Option<(String, u16)>;
 
     /// Returns whether a load has filled only a part of the databases so far.
-    fn is_data_partial(worker: &Worker<N>) -> bool;
+    fn is_data_partial(worker: &Worker<Self>) -> bool;
 
     /// Returns whether a snapshot is running, or its output is yet to be sent or written.
-    fn holds_snapshot_data(worker: &Worker<N>) -> bool;
+    fn holds_snapshot_data(worker: &Worker<Self>) -> bool;
 
     /// Called before a command is routed. Makes the connection wait if the command writes while a
     /// replica, the AOF or a slot export is too far behind.
     fn before_command(
-        worker: &mut Worker<N>,
+        worker: &mut Worker<Self>,
         index: ConnectionId,
-        connection: &Connection<N>,
+        connection: &Connection<Self>,
         command: &Command,
         prepared: &Prepared,
     ) -> Option<Flow>;
 
     /// Returns whether this worker holds back output until replicas have the writes that it reveals.
-    fn is_synchronous_primary(worker: &Worker<N>) -> bool;
+    fn is_synchronous_primary(worker: &Worker<Self>) -> bool;
 
     /// Called on a synchronous primary for each subscriber that gets a keyspace event.
-    fn on_key_event(worker: &mut Worker<N>, subscriber: Token);
+    fn on_key_event(worker: &mut Worker<Self>, subscriber: Token);
 
     /// Returns whether this node is a replica that may evict keys now.
-    fn may_evict_as_replica(worker: &Worker<N>) -> bool;
+    fn may_evict_as_replica(worker: &Worker<Self>) -> bool;
 
     /// Called when a replica has evicted keys, before their stripes are unlocked.
-    fn on_replica_eviction(worker: &Worker<N>);
+    fn on_replica_eviction(worker: &Worker<Self>);
 
     /// Called when a key command from the primary or the AOF has failed, with its stripes locked.
     fn on_primary_key_error(
-        worker: &mut Worker<N>,
+        worker: &mut Worker<Self>,
         command: &Command,
         context: &Context,
         error: &Error,
@@ -139,27 +137,22 @@ pub trait ReplicationHooks<N: Node> {
 
     /// Called after this worker has appended to the replication log, at the latest before its
     /// replies leave.
-    fn on_log_grown(worker: &mut Worker<N>);
+    fn on_log_grown(worker: &mut Worker<Self>);
 
     /// Called with the node's memory, whenever background eviction has compared it to `maxmemory`.
-    fn on_memory_accounted(worker: &mut Worker<N>, memory: AccountedMemory);
-}
-
-/// The effects of cluster mode on commands.
-pub trait ClusterHooks<N: Node> {
-    type SlotMap: SlotMap;
+    fn on_memory_accounted(worker: &mut Worker<Self>, memory: AccountedMemory);
 
     /// Returns this worker's slot map, or `None` if cluster mode is off.
-    fn slot_map(worker: &Worker<N>) -> Option<&Self::SlotMap>;
+    fn slot_map(worker: &Worker<Self>) -> Option<&Self::SlotMap>;
 
     /// Returns whether slots are being copied to another node.
-    fn is_exporting(worker: &Worker<N>) -> bool;
+    fn is_exporting(worker: &Worker<Self>) -> bool;
 
     /// Called before the worker's pending propagated commands are taken, with their stripes locked.
-    fn on_propagated(worker: &mut Worker<N>);
+    fn on_propagated(worker: &mut Worker<Self>);
 
     /// Called when a script's writes to `key` have been rolled back.
-    fn on_rolled_back(worker: &mut Worker<N>, database: usize, key: &[u8]);
+    fn on_rolled_back(worker: &mut Worker<Self>, database: usize, key: &[u8]);
 }
 
 /// Which slots a cluster node serves.

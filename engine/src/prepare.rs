@@ -87,7 +87,7 @@ impl<N: Node> Worker<N> {
     /// `prepared`, and calls `each` for each. Also prefetches their keys' tables, buckets and
     /// entries. Each pointer level is requested a few commands after the previous one, so that it
     /// has arrived by then and cache misses overlap with other work.
-    pub(crate) fn prepare_pipeline(
+    pub fn prepare_pipeline(
         &self,
         database: usize,
         batch: &Batch,

@@ -10,7 +10,7 @@ use std::ops::Range;
 use ringfort_core::propagation::commands::{LONG_BYTES_MIN, PropagatedCommands, Targets};
 use ringfort_replication::log::Log;
 
-use crate::node::{ClusterHooks, Node, ReplicationHooks};
+use crate::node::Node;
 use crate::worker::Worker;
 
 impl<N: Node> Worker<N> {
@@ -25,7 +25,7 @@ impl<N: Node> Worker<N> {
 
     #[cold]
     fn publish_pending(&mut self) {
-        N::Cluster::on_propagated(self);
+        N::on_propagated(self);
         let (log, propagated) = (&self.shared().log, &self.keyspace().propagated);
         if propagated.bytes_len() < LONG_BYTES_MIN {
             append(log, propagated, |numbers| propagated.runs_in(numbers));
@@ -46,7 +46,7 @@ impl<N: Node> Worker<N> {
     #[inline]
     pub(crate) fn notify_log_readers(&mut self) {
         if self.take_appended() {
-            N::Replication::on_log_grown(self);
+            N::on_log_grown(self);
         }
     }
 
@@ -67,13 +67,13 @@ impl<N: Node> Worker<N> {
             log.append_transaction(propagated.len(), propagated.runs());
         }
         propagated.clear();
-        N::Replication::on_log_grown(self);
+        N::on_log_grown(self);
     }
 
     /// Takes this worker's pending propagated commands, after reporting them to any outgoing slot
     /// migrations, for a caller that appends them to the replication log together with others.
     pub fn take_propagated(&mut self) -> PropagatedCommands {
-        N::Cluster::on_propagated(self);
+        N::on_propagated(self);
         self.keyspace_mut().propagated.take()
     }
 }

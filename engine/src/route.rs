@@ -8,7 +8,7 @@ use ringfort_server::session::ReplyMode;
 use ringfort_server::{ConnectionId, Flow, Role};
 
 use crate::locks::{Locked, end_command};
-use crate::node::{Node, ReplicationHooks};
+use crate::node::Node;
 use crate::point_read::Attempt;
 use crate::prepare::Prepared;
 use crate::worker::{Connection, Worker};
@@ -29,9 +29,7 @@ impl<N: Node> Worker<N> {
         {
             return flow;
         }
-        if let Some(flow) =
-            N::Replication::before_command(self, index, connection, command, prepared)
-        {
+        if let Some(flow) = N::before_command(self, index, connection, command, prepared) {
             return flow;
         }
         if let Handler::Keys(handler) = spec.handler {

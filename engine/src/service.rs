@@ -11,15 +11,24 @@ use ringfort_script::FunctionFlags;
 use ringfort_server::http::{Description, Observer};
 use ringfort_server::session::Session;
 use ringfort_server::tasks::Tasks;
-use ringfort_server::{ConnectionId, Flow, Server, Service, ServiceEvent, Wait};
+use ringfort_server::{ConnectionId, Flow, Peers, Server, Service, ServiceEvent, Wait};
 use ringfort_store::{epoch, garbage};
 
 use crate::node::Node;
 use crate::prepare::Prepared;
 use crate::worker::{Connection, Worker};
 
+impl<N: Node> Peers for Worker<N> {
+    type Link = N::Link;
+    type Replica = N::Replica;
+    type PendingReplies = ();
+
+    const LISTS_LINKS: bool = true;
+}
+
 impl<N: Node> Service for Worker<N> {
     type Prepared = Prepared;
+    type PeerHandler = N::PeerHandler;
 
     const MOVES_CLIENTS: bool = true;
 

@@ -10,7 +10,7 @@ use ringfort_server::commands::run_session_command;
 use ringfort_server::session::Transaction;
 use ringfort_server::{ConnectionId, Flow, Role};
 
-use crate::node::{Node, ReplicationHooks};
+use crate::node::Node;
 use crate::worker::{Connection, Worker};
 
 impl<N: Node> Worker<N> {
@@ -60,7 +60,7 @@ impl<N: Node> Worker<N> {
         match which {
             Watch => return self.watch(index, connection, command),
             Replconf | Psync | Sync => {
-                return N::Replication::run_command(self, index, connection, which, args);
+                return N::run_replica_command(self, index, connection, which, args);
             }
             Unwatch => {
                 self.unwatch(connection);

@@ -214,7 +214,7 @@ fn start<N: Node>(
     connection.hold_pushes();
     let exec = OwnedCommand::from(*exec);
     let label = worker.server().monitor_label(connection);
-    let feed = MonitorFeed { label, lines: Vec::new(), exec: exec.clone() };
+    let feed = MonitorFeed::new(label, Some(exec.clone()));
     worker.stats_mut().transactions += 1;
     worker.start_task(index, connection, move |client| async move {
         let (worker, id, started) = (client.worker.clone(), client.id, Ticks::now());
@@ -237,15 +237,19 @@ fn start<N: Node>(
 }
 
 /// The MONITOR output of a transaction, in command order.
-struct MonitorFeed {
+pub(crate) struct MonitorFeed {
     /// The client's label in MONITOR lines. `None` if there were no monitors when the transaction
     /// began.
     label: Option<Box<str>>,
     lines: Vec<u8>,
-    exec: OwnedCommand,
+    exec: Option<OwnedCommand>,
 }
 
 impl MonitorFeed {
+    pub(crate) fn new(label: Option<Box<str>>, exec: Option<OwnedCommand>) -> MonitorFeed {
+        MonitorFeed { label, lines: Vec::new(), exec }
+    }
+
     fn add(&mut self, database: usize, command: &Command) {
         if let Some(label) = &self.label {
             monitor::write_line(&mut self.lines, database, label, command);
@@ -255,15 +259,17 @@ impl MonitorFeed {
     /// Appends the line for EXEC to the transaction's MONITOR lines and sends them all to the
     /// monitors. Call this before unlocking the stripes.
     async fn tell<N: Node>(mut self, client: &Client<N>) {
-        if let Some(label) = &self.label {
-            monitor::write_line(&mut self.lines, client.database, label, &self.exec.get());
+        if let Some(exec) = self.exec.take() {
+            self.add(client.database, &exec.get());
+        }
+        if self.label.is_some() {
             let workers = client.worker.borrow().server().workers();
             monitor::feed_alone(&client.worker, 0..workers, &self.lines).await;
         }
     }
 }
 
-async fn run_task<N: Node>(
+pub(crate) async fn run_task<N: Node>(
     mut client: Client<N>,
     queue: Vec<OwnedCommand>,
     mut locked: TaskGuard,

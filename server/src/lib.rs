@@ -3,7 +3,8 @@
 //! the slow log, statistics and HTTP.
 //!
 //! A role ([`Role`]) is a struct that has a [`Server`] as a field. The event loop
-//! ([`reactor::run`]) serves any role, through the traits [`Service`] and [`PeerHandler`].
+//! ([`reactor::run`]) serves any role, through the traits [`Service`] and [`PeerHandler`]. Tasks
+//! need only a [`Scheduler`].
 //!
 //! This crate deliberately knows nothing about keys, replication, clusters or configuration
 //! directives.
@@ -36,7 +37,7 @@ mod support;
 pub use commands::subscribe;
 pub use connection::id::ConnectionId;
 pub use connection::kind::ConnectionKind;
-pub use connection::peer_handler::{PeerHandler, PendingReplies};
+pub use connection::peer_handler::{PeerHandler, Peers, PendingReplies};
 pub use connection::push::Push;
 pub use connection::session;
 pub use connection::state::{Connection, Unblock, Wait};
@@ -50,6 +51,7 @@ pub use role::client::{Client, start_task};
 pub use role::errors::{abort_exec, discard_transaction, lookup_error};
 pub use role::notable_commands::note_slow_command;
 pub use role::operations::Role;
+pub use role::scheduler::Scheduler;
 pub use role::server::Server;
 pub use role::service::{Flow, PreparedCommand, Service, ServiceEvent};
 pub use role::tasks::Handle;

@@ -18,8 +18,7 @@ use ringfort_server::launch::{Start, launch};
 use ringfort_server::session::Session;
 use ringfort_server::tasks::{call_on, sleep_ms};
 use ringfort_server::{
-    Connection, ConnectionId, Flow, PeerHandler, Server, Service, Settings, Shared, WorkerId,
-    reactor,
+    Connection, ConnectionId, Flow, Peers, Server, Service, Settings, Shared, WorkerId, reactor,
 };
 
 struct Talk {
@@ -100,6 +99,7 @@ struct Counter {
 
 impl Service for Counter {
     type Prepared = Option<&'static Spec>;
+    type PeerHandler = ();
 
     fn server(&self) -> &Server<Self> {
         &self.server
@@ -122,7 +122,7 @@ impl Service for Counter {
     }
 }
 
-impl PeerHandler for Counter {
+impl Peers for Counter {
     type Replica = ();
     type Link = ();
     type PendingReplies = ();

@@ -48,7 +48,7 @@ impl Default for TestKeyspace {
 }
 
 impl LockHolder for TestKeyspace {
-    fn keyspace(&mut self) -> &mut Keyspace {
+    fn keyspace_mut(&mut self) -> &mut Keyspace {
         &mut self.keyspace
     }
 }

@@ -34,7 +34,7 @@ use super::view::Keyspace;
 
 /// The owner of a worker's key space, which a guard borrows.
 pub trait LockHolder {
-    fn keyspace(&mut self) -> &mut Keyspace;
+    fn keyspace_mut(&mut self) -> &mut Keyspace;
 
     /// Finishes an atomic unit just before its stripes are unlocked, for example by logging its
     /// writes.
@@ -42,7 +42,7 @@ pub trait LockHolder {
 }
 
 impl LockHolder for Keyspace {
-    fn keyspace(&mut self) -> &mut Keyspace {
+    fn keyspace_mut(&mut self) -> &mut Keyspace {
         self
     }
 }
@@ -56,20 +56,20 @@ impl<'a, H: LockHolder> StripeGuard<'a, H> {
     /// stripes. It starts with those that [`StripeGuard::keep`] has left locked.
     #[inline]
     pub fn new(holder: &'a mut H) -> Self {
-        holder.keyspace().lock_set().open_guard();
+        holder.keyspace_mut().lock_set().open_guard();
         StripeGuard(holder)
     }
 
     /// Tries to lock `stripes`. If one is not available, unlocks the others and returns `None`.
     pub fn try_lock(holder: &'a mut H, stripes: &NumberSet) -> Option<Self> {
         let guard = StripeGuard::new(holder);
-        guard.0.keyspace().lock_set().try_lock_all(stripes).then_some(guard)
+        guard.0.keyspace_mut().lock_set().try_lock_all(stripes).then_some(guard)
     }
 
     /// Leaves the stripes to the worker's next guard, which the caller must create soon.
     #[inline]
     pub fn keep(self) {
-        ManuallyDrop::new(self).0.keyspace().lock_set().close_guard();
+        ManuallyDrop::new(self).0.keyspace_mut().lock_set().close_guard();
     }
 
     /// Hands `stripes` over to a task, and unlocks any others.
@@ -77,7 +77,7 @@ impl<'a, H: LockHolder> StripeGuard<'a, H> {
     /// # Panics
     /// If the guard does not hold them, or is inside another guard.
     pub fn park(self, stripes: NumberSet) -> ParkedStripes {
-        let keyspace = self.0.keyspace();
+        let keyspace = self.0.keyspace_mut();
         keyspace.lock_set().park(&stripes);
         ParkedStripes::new(keyspace, stripes)
     }
@@ -102,11 +102,11 @@ impl<H: LockHolder> DerefMut for StripeGuard<'_, H> {
 impl<H: LockHolder> Drop for StripeGuard<'_, H> {
     #[inline(always)]
     fn drop(&mut self) {
-        if self.0.keyspace().lock_set().has_one_guard() {
+        if self.0.keyspace_mut().lock_set().has_one_guard() {
             self.0.before_unlock();
-            self.0.keyspace().lock_set().unlock();
+            self.0.keyspace_mut().lock_set().unlock();
         }
-        self.0.keyspace().lock_set().close_guard();
+        self.0.keyspace_mut().lock_set().close_guard();
     }
 }
 
@@ -204,7 +204,7 @@ impl Loan {
     /// If the stripes have been unlocked, or another worker is using one of them.
     pub fn with<H: LockHolder, T>(&self, holder: &mut H, work: impl FnOnce(&mut H) -> T) -> T {
         let parked = self.parked.upgrade().expect("the stripes of a loan are still locked");
-        let locks = holder.keyspace().lock_set();
+        let locks = holder.keyspace_mut().lock_set();
         assert!(Arc::ptr_eq(&parked.node, locks.reservations()), "the loan is of another node");
         let added = self.stripes.without(&locks.held());
         {
@@ -227,7 +227,7 @@ struct LoanInUse<'a, H: LockHolder> {
 
 impl<H: LockHolder> Drop for LoanInUse<'_, H> {
     fn drop(&mut self) {
-        self.holder.keyspace().lock_set().leave(&self.before);
+        self.holder.keyspace_mut().lock_set().leave(&self.before);
         let mut in_use = lock(&self.parked.in_use);
         *in_use = in_use.without(&self.added);
     }

@@ -25,7 +25,7 @@ use ringfort_store::Key;
 
 use super::execute::Context;
 use super::worker::{Connection, Worker};
-use crate::node::{Node, ReplicationHooks};
+use crate::node::Node;
 
 /// A key command that has passed the checks before execution, such as those for cluster
 /// redirection. The stripes of its keys are locked, unless it is a point read.
@@ -116,8 +116,7 @@ impl<N: Node> Worker<N> {
             return Ok(());
         }
         let mut declared = commands.filter_map(|command| self.declared_flags(&command));
-        declared
-            .try_for_each(|flags| N::Replication::check_restrictions_of_script(self, flags, caller))
+        declared.try_for_each(|flags| N::check_restrictions_of_script(self, flags, caller))
     }
 
     /// Rejects DEBUG unless `enable-debug-command` allows it for this connection.
@@ -176,12 +175,7 @@ impl<N: Node> Worker<N> {
         let queued = connection.session().queued_for(spec);
         let busy = self.busy_with_script(command).filter(|_| !caller.is_primary);
         let refused = || {
-            N::Replication::check_restrictions(
-                self,
-                caller,
-                spec,
-                queued.clone().map(|it| it.spec),
-            )?;
+            N::check_restrictions(self, caller, spec, queued.clone().map(|it| it.spec))?;
             self.check_restrictions_of_scripts(queued.clone(), caller)
         };
         let error = busy.or_else(|| refused().err())?;

@@ -13,7 +13,7 @@ use ringfort_server::tasks::ReplyTo;
 use ringfort_server::{Flow, Role, discard_transaction};
 
 use super::restriction;
-use crate::node::{Node, ReplicationHooks};
+use crate::node::Node;
 use crate::worker::{Connection, Worker};
 
 impl<N: Node> Worker<N> {
@@ -83,7 +83,7 @@ impl<N: Node> Worker<N> {
     }
 
     fn redirection(&self) -> Option<Error> {
-        let (host, port) = N::Replication::primary_address(self).filter(|_| self.redirects())?;
+        let (host, port) = N::primary_address(self).filter(|_| self.redirects())?;
         Some(Error::text(format!("REDIRECT {host}:{port}")))
     }
 }

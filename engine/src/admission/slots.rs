@@ -8,7 +8,7 @@ use ringfort_core::keyspace::keys::Caller;
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::{Slot, slot_of};
 
-use crate::node::{ClusterHooks, Node, SlotMap};
+use crate::node::{Node, SlotMap};
 use crate::worker::Worker;
 
 /// Returns the slot of a command's keys, or `None` if it has no keys. Fails with CROSSSLOT if they
@@ -46,8 +46,8 @@ fn refused_in_clusters(command: &Command, databases: usize) -> Option<Error> {
 
 impl<N: Node> Worker<N> {
     #[inline]
-    pub(crate) fn slot_map(&self) -> Option<&<N::Cluster as ClusterHooks<N>>::SlotMap> {
-        N::Cluster::slot_map(self)
+    pub(crate) fn slot_map(&self) -> Option<&N::SlotMap> {
+        N::slot_map(self)
     }
 
     #[inline]

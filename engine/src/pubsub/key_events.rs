@@ -13,10 +13,10 @@ use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::keyspace::notify::{EventClasses, KeyEvent};
 use ringfort_core::tracking::InFlightBytes;
 use ringfort_net::Token;
-use ringfort_server::Role;
+use ringfort_server::Scheduler;
 
 use super::home::home_of;
-use crate::node::{Node, ReplicationHooks};
+use crate::node::Node;
 use crate::worker::Worker;
 
 /// A keyspace event with its sequence number, sent to the home worker of its channel.
@@ -46,7 +46,7 @@ impl<N: Node> Worker<N> {
             return;
         }
         // A synchronous primary can hold back an event only if its write is in the log.
-        if N::Replication::is_synchronous_primary(self) && self.is_inside() {
+        if N::is_synchronous_primary(self) && self.is_inside() {
             let mut events = std::mem::take(&mut self.keyspace_mut().events.list);
             return self.pubsub_mut().unlogged_events.append(&mut events);
         }
@@ -80,7 +80,7 @@ impl<N: Node> Worker<N> {
         let by_name = subscribers.receivers(SubscriptionKind::Channel, channel, home);
         let by_pattern = subscribers.matching(channel, home).flat_map(|(_, listeners)| listeners);
         for subscriber in by_name.chain(by_pattern).collect::<Vec<_>>() {
-            N::Replication::on_key_event(self, Token(subscriber.0));
+            N::on_key_event(self, Token(subscriber.0));
         }
     }
 

@@ -21,9 +21,9 @@ use ringfort_core::keyspace::notify::KeyEvent;
 use ringfort_core::tracking::InFlightBytes;
 use ringfort_resp::args::Args;
 use ringfort_server::session::ReplyMode;
-use ringfort_server::{ConnectionId, Flow, Role, subscribe};
+use ringfort_server::{ConnectionId, Flow, Role, Scheduler, subscribe};
 
-use crate::node::{Node, ReplicationHooks};
+use crate::node::Node;
 use crate::worker::{Connection, Worker};
 
 /// One worker's subscription registries and pending keyspace events.
@@ -196,7 +196,7 @@ impl<N: Node> Worker<N> {
     ) {
         let (pubsub, server) = self.pubsub_and_server();
         subscribe::deliver(server, &pubsub.subscribers, home, kind, channel, message);
-        if N::Replication::is_synchronous_primary(self) && channel.starts_with(b"__key") {
+        if N::is_synchronous_primary(self) && channel.starts_with(b"__key") {
             self.report_event_receivers(home, channel);
         }
     }

@@ -21,7 +21,7 @@ use super::running::RunningScript;
 use super::undo::Undo;
 use crate::admission::Permit;
 use crate::execute::Context;
-use crate::node::{Node, ReplicationHooks};
+use crate::node::Node;
 use crate::pubsub::{home_of, published_kind};
 use crate::worker::Worker;
 
@@ -125,12 +125,8 @@ impl<N: Node> ScriptHost<'_, N> {
             if progress.out_of_memory && spec.flags.contains(Flags::DENYOOM) {
                 return Err(Error::OUT_OF_MEMORY);
             }
-            let allowed = N::Replication::check_restrictions(
-                worker,
-                progress.context.caller,
-                spec,
-                std::iter::empty(),
-            );
+            let allowed =
+                N::check_restrictions(worker, progress.context.caller, spec, std::iter::empty());
             allowed.map_err(|error| match error.kind() {
                 ErrorKind::PrimaryDown => {
                     Error::new("ERR Can not execute the command on a stale replica")
@@ -307,7 +303,7 @@ impl<N: Node> Host for ScriptHost<'_, N> {
 
     fn set_targets(&mut self, flags: u8) {
         // A failover or a restart would take back a write that is not propagated.
-        self.progress.targets = match N::Replication::is_synchronous_primary(self.worker) {
+        self.progress.targets = match N::is_synchronous_primary(self.worker) {
             true => Targets::BOTH,
             false => Targets::from_bits_retain(flags),
         };

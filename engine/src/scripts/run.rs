@@ -146,7 +146,7 @@ async fn resume_as_task<N: Node>(
     mut run: ScriptRun,
     command: &Command<'_>,
 ) -> Result<Vec<u8>, EffectCounts> {
-    let reply = go_on(client, &locked, &mut run, command).await;
+    let reply = resume(client, &locked, &mut run, command).await;
     let reply = reply.ok_or(run.progress.effects.published());
     let mut progress = client.worker.borrow_mut().finish_script(run);
     // The writes of commands that the task ran come first, in order.
@@ -219,6 +219,9 @@ async fn run_locked<N: Node>(
     let mut run = match begun {
         Ok(run) => run.expect("all stripes are locked"),
         Err(error) => {
+            if client.caller.is_primary {
+                worker.borrow_mut().note_primary_error(command.spec, &error);
+            }
             worker.borrow_mut().count_command(command, client.id, true);
             return client.error(error);
         }
@@ -230,7 +233,7 @@ async fn run_locked<N: Node>(
             worker.borrow_mut().count_script(&run, command, &outcome);
             outcome.reply
         }
-        _ => go_on(client, locked, &mut run, command)
+        _ => resume(client, locked, &mut run, command)
             .await
             .expect("a script with all stripes locked never restarts"),
     };
@@ -244,7 +247,7 @@ async fn run_locked<N: Node>(
 /// Resumes a script until it ends, and returns its reply. Yields to the event loop after each time
 /// slice, and runs the commands that the script hands over. Returns `None` if the script was rolled
 /// back and must restart.
-async fn go_on<N: Node>(
+async fn resume<N: Node>(
     client: &Client<N>,
     locked: &TaskGuard,
     run: &mut ScriptRun,

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8};
 use ringfort_commands::table::{Command, Flags, Handler};
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
-use ringfort_server::{Role, lock};
+use ringfort_server::{Scheduler, lock};
 use ringfort_store::number_set::NumberSet;
 
 use crate::admission::restriction;

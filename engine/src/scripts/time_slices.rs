@@ -15,8 +15,8 @@ use ringfort_resp::error::Error;
 use ringfort_resp::slot::slot_of;
 use ringfort_resp::text::number;
 use ringfort_script::{FunctionFlags, Interpreter, ScriptInvocation, ScriptName, ScriptOutcome};
-use ringfort_server::Role;
 use ringfort_server::facts::Version;
+use ringfort_server::{Role, Scheduler};
 use ringfort_store::number_set::NumberSet;
 
 use super::cache::{Digest, Source, digest, read_digest};
@@ -28,7 +28,7 @@ use super::running::{KillState, RunningScript};
 use super::undo::Undo;
 use crate::execute::Context;
 use crate::locks::all_stripes;
-use crate::node::{Node, ReplicationHooks};
+use crate::node::Node;
 use crate::worker::Worker;
 
 /// A client's request to run a script or function.
@@ -274,17 +274,13 @@ impl<N: Node> Worker<N> {
     ) -> Result<bool, Error> {
         let Some(flags) = flags else {
             // A script without flags is checked again when it first writes.
-            N::Replication::check_restrictions_of_script(
-                self,
-                FunctionFlags::NO_WRITES,
-                context.caller,
-            )?;
+            N::check_restrictions_of_script(self, FunctionFlags::NO_WRITES, context.caller)?;
             return Ok(out_of_memory);
         };
         if self.is_clustered() && flags.contains(FunctionFlags::NO_CLUSTER) {
             return Err(Error::new("ERR Can not run script on cluster, 'no-cluster' flag is set."));
         }
-        N::Replication::check_restrictions_of_script(self, flags, context.caller)?;
+        N::check_restrictions_of_script(self, flags, context.caller)?;
         if flags.contains(FunctionFlags::NO_WRITES) {
             return Ok(false);
         }

@@ -13,7 +13,7 @@ use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_store::OwnedEntry;
 
 use super::host::ScriptState;
-use crate::node::{ClusterHooks, Node};
+use crate::node::Node;
 use crate::worker::Worker;
 
 /// A script's undo log: the entries as they were before the script changed them.
@@ -116,7 +116,7 @@ impl<N: Node> Worker<N> {
                 Some(entry) => drop(keys.insert(&hashed, entry)),
                 None => drop(keys.remove(&hashed)),
             }
-            N::Cluster::on_rolled_back(self, database, &key);
+            N::on_rolled_back(self, database, &key);
         }
     }
 }

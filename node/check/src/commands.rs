@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use ringfort_apply::filter::validate_stored;
 use ringfort_commands::handlers::dry_run::DryRun;
 use ringfort_commands::table::Command;
-use ringfort_data_role::{check_stored, validate_stored};
+use ringfort_data_role::check_stored;
 use ringfort_resp::args::Args;
 use ringfort_resp::text::number;
 use ringfort_resp::{Batch, Limits, Parser};

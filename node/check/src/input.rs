@@ -5,7 +5,7 @@ use std::io::{self, BufReader, Read, Seek};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use ringfort_data_role::aof::tail;
+use ringfort_persistence::aof::tail;
 use ringfort_replication::append_only::damage::TailDamage;
 use ringfort_server::os_error_text;
 

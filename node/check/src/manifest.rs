@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use ringfort_config::read_file;
-use ringfort_data_role::aof::layout::{self, AofLayout, ListedFile};
+use ringfort_persistence::aof::layout::{self, AofLayout, ListedFile};
 use ringfort_replication::append_only::{AofFileKind, Manifest, ManifestEntry};
 
 use super::append_only::AofReport;

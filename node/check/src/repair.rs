@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::{self, BufRead, Read};
 use std::path::Path;
 
-use ringfort_data_role::aof::tail;
+use ringfort_persistence::aof::tail;
 use ringfort_process::directory_lock;
 
 use super::append_only::{AofReport, DamageCause, DamageCriteria};
@@ -112,8 +112,8 @@ fn is_confirmed() -> bool {
 }
 
 fn cut(file: &AofReport, kept: u64, whereto: &str) -> bool {
-    let done =
-        lock_directory_of(&file.path).and_then(|_lock| tail::cut(&file.path, kept..file.bytes));
+    let done = lock_directory_of(&file.path)
+        .and_then(|_lock| tail::truncate(&file.path, kept..file.bytes));
     match &done {
         Ok(saved) => {
             say(format!("The removed bytes are saved in {}", saved.display()));

@@ -43,7 +43,7 @@ use ringfort_resp::Batch;
 use ringfort_server::session::Session;
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{
-    Connection, ConnectionId, Flow, PeerHandler, Server, Service, ServiceEvent, Settings,
+    Connection, ConnectionId, Flow, PeerHandler, Peers, Server, Service, ServiceEvent, Settings,
 };
 use ringfort_tls::PeerKind;
 pub use state_file::StateFile;
@@ -247,6 +247,7 @@ impl<D: Data> Control<D> {
 
 impl<D: Data> Service for Control<D> {
     type Prepared = Option<&'static Spec>;
+    type PeerHandler = Self;
 
     fn server(&self) -> &Server<Self> {
         &self.server
@@ -287,30 +288,32 @@ impl<D: Data> Service for Control<D> {
     }
 }
 
-impl<D: Data> PeerHandler for Control<D> {
+impl<D: Data> Peers for Control<D> {
     type Replica = ();
     type Link = BusLink;
     type PendingReplies = ();
+}
 
-    fn tls_callers(&self, _listener: usize) -> Option<PeerKind> {
-        self.machine.config().tls_bus.then_some(PeerKind::Nodes)
+impl<D: Data> PeerHandler<Self> for Control<D> {
+    fn tls_callers(control: &Self, _listener: usize) -> Option<PeerKind> {
+        control.machine.config().tls_bus.then_some(PeerKind::Nodes)
     }
 
-    fn accepted(&mut self, _listener: usize, socket: Stream) -> Option<Stream> {
-        self.accept_link(socket);
+    fn accepted(control: &mut Self, _listener: usize, socket: Stream) -> Option<Stream> {
+        control.accept_link(socket);
         None
     }
 
     fn link_received(
-        &mut self,
+        control: &mut Self,
         index: ConnectionId,
         connection: &mut Connection<Self>,
         data: &[u8],
     ) {
-        self.receive(index, connection, data);
+        control.receive(index, connection, data);
     }
 
-    fn flush_peer(&mut self, connection: &mut Connection<Self>) -> bool {
+    fn flush_peer(_: &mut Self, connection: &mut Connection<Self>) -> bool {
         bus::send_published(connection);
         true
     }

@@ -14,33 +14,29 @@ use ringfort_cluster::slots::SlotSet;
 use ringfort_commands::table::{self, Command, Handler};
 use ringfort_control::{Data, Order, SlotMap};
 use ringfort_core::clients::pubsub::SubscriptionKind;
-use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::scan;
 use ringfort_core::tracking::parts_of;
-use ringfort_engine::locks::{lock, lock_all, write_with};
+use ringfort_engine::locks::{lock, lock_all, write_with, writes_settled};
 use ringfort_engine::pubsub::{MESSAGE_OVERHEAD_BYTES, home_of};
 use ringfort_engine::{Context, Permit, SlotMap as _, restriction};
-use ringfort_resp::Protocol;
+use ringfort_links::publish::replicate_set_slot;
+use ringfort_links::synchronous::driver::step;
+use ringfort_links::{Follow, become_primary, follow, forget_data};
+use ringfort_migration::source::{begin_export, end_export};
+use ringfort_migration::stops_key_removal;
+use ringfort_migration::target::{announce_slots_left, complete_imports, drop_received};
+use ringfort_persistence::load::is_data_partial;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::{Slot, slot_of};
-use ringfort_resp::text::number;
 use ringfort_server::conditions::until;
-use ringfort_server::pause::{self, Pause, PauseBy, PauseMode};
-use ringfort_server::tasks::{next_iteration, on_all_workers, on_worker};
-use ringfort_server::{Message, Role, Service, WorkerId};
+use ringfort_server::pause::{self, PauseBy, PauseMode};
+use ringfort_server::tasks::{call_on, next_iteration, on_all_workers, on_worker};
+use ringfort_server::{Message, Scheduler, Service, WorkerId};
 use ringfort_store::number_set::NumberSet;
 
 use crate::commands::leave_channels;
-use crate::persistence::load::is_data_partial;
-use crate::replication::synchronous::driver::step;
-use crate::replication::{Follow, become_primary, follow, forget_data, writes_settled};
 use crate::shared::Shared;
-use crate::slot_moves::source::{begin_export, end_export};
-use crate::slot_moves::target::{
-    announce_slots_left, complete_imports, drop_received, forget_moves_at_primary,
-};
-use crate::slot_moves::{SlotMoves, moves};
 use crate::worker::{Worker, WorkerHandle};
 
 pub type Control = ringfort_control::Control<NodeData>;
@@ -63,7 +59,6 @@ pub struct WorkerCluster {
     /// This node may have been replaced as primary, so writes are paused until the next slot map
     /// arrives.
     is_in_doubt: bool,
-    pub moves: SlotMoves,
     /// Slots of other nodes that have keys here, either because the keys are being deleted or
     /// because a replica received them before it serves the slots. They are hidden, so that no key
     /// is counted on two nodes.
@@ -87,10 +82,9 @@ impl NodeData {
 impl Data for NodeData {
     fn facts(&self) -> DataFacts {
         let shared = &self.shared;
-        let in_step_ms = shared.replication.in_step_ms.load(Relaxed);
         DataFacts {
             offset: shared.history.log.end(),
-            in_step_ms: (in_step_ms > 0).then_some(in_step_ms),
+            in_step_ms: shared.replication.in_step_ms(),
             is_whole: shared.history.is_whole(),
         }
     }
@@ -134,33 +128,14 @@ impl WorkerCluster {
             is_executing_orders: false,
             removals: Vec::new(),
             is_in_doubt: false,
-            moves: SlotMoves::default(),
             gone: SlotSet::default(),
         }
     }
 }
 
-/// Returns whether replicas may sync from this node. Always true outside cluster mode; see
-/// [`SlotMap::feeds_replicas`].
-pub fn feeds_replicas(worker: &Worker) -> bool {
-    worker.node().cluster.as_ref().is_none_or(|cluster| cluster.map.feeds_replicas)
-}
-
-/// Returns whether the cluster has this node as a primary that cannot have been replaced during a
-/// restart. Always true outside cluster mode.
-pub fn is_confirmed_primary(worker: &Worker) -> bool {
-    feeds_replicas(worker) && worker.node().cluster.as_ref().is_none_or(|it| it.map.is_primary)
-}
-
 /// Returns whether this node or its primary owns the slot. False outside cluster mode.
 pub fn holds(worker: &Worker, slot: Slot) -> bool {
     worker.node().cluster.as_ref().is_some_and(|cluster| !cluster.map.has_left(slot))
-}
-
-/// Returns whether this node owns all of `slots` and no other node may have claimed any of
-/// them.
-pub fn keeps(worker: &Worker, slots: &SlotSet) -> bool {
-    worker.node().cluster.as_ref().is_some_and(|cluster| cluster.map.keeps(slots))
 }
 
 /// Stops this worker from serving a slot that is about to change owner, so that it gets no new
@@ -173,15 +148,12 @@ pub fn close_slot(worker: &mut Worker, slot: Slot) {
     }
 }
 
-pub fn hide_slots(worker: &mut Worker, slots: &SlotSet) {
+pub fn set_hidden(worker: &mut Worker, slots: &SlotSet, is_hidden: bool) {
     if let Some(cluster) = &mut worker.node_mut().cluster {
-        cluster.gone = cluster.map.without_held(&cluster.gone.with(slots));
-    }
-}
-
-pub fn show_slots(worker: &mut Worker, slots: &SlotSet) {
-    if let Some(cluster) = &mut worker.node_mut().cluster {
-        cluster.gone = cluster.gone.without(slots);
+        cluster.gone = match is_hidden {
+            true => cluster.map.without_held(&cluster.gone.with(slots)),
+            false => cluster.gone.without(slots),
+        };
     }
 }
 
@@ -243,9 +215,7 @@ pub fn delete(worker: &mut Worker, database: usize, keys: &[impl AsRef<[u8]>]) {
     keys.iter().for_each(|key| args.push(key.as_ref()));
     let spec = table::lookup(b"del").expect("DEL is in the command table");
     let Handler::Keys(handler) = spec.handler else { unreachable!("DEL is a key command") };
-    let caller = Caller { is_primary: true, ..Caller::default() };
-    let now = worker.server().now().wall_ms;
-    let context = Context { database, protocol: Protocol::Resp2, caller, client: 0, now };
+    let context = Context::of_node(database, worker.server().now().wall_ms);
     let command = Command { spec, args: args.args() };
     worker.run_admitted(&Permit::OF_NODE.admit(command, handler, context), &mut Vec::new());
 }
@@ -416,7 +386,7 @@ async fn execute_orders(worker: WorkerHandle) {
             Order::DropAllKeys => {
                 step(&worker, |machine, _| machine.handle_leave()).await;
                 become_primary(&worker).await;
-                forget_moves_at_primary(&mut worker.borrow_mut());
+                worker.borrow_mut().node_mut().migrations.forget_those_at_primary();
                 forget_data(&worker).await;
             }
             Order::CopySlots { name, slots, host, port } => {
@@ -424,7 +394,7 @@ async fn execute_orders(worker: WorkerHandle) {
             }
             Order::EndCopy(name) => end_export(&worker, name).await,
             Order::DropReceived(name) => {
-                let slots = moves(&mut worker.borrow_mut()).imported_slots(name);
+                let slots = worker.borrow().node().migrations.imported_slots(name);
                 start_removal(&mut worker.borrow_mut(), &slots, |worker| {
                     drop_received(worker, name)
                 });
@@ -433,10 +403,26 @@ async fn execute_orders(worker: WorkerHandle) {
     }
 }
 
+/// Sends CLUSTER SETSLOT for each migrating or importing slot to all replicas again, because a
+/// replica that has just finished a full sync does not know these states.
+pub fn repeat_open_slots(worker: &mut Worker) {
+    let control = worker.node().cluster.as_ref().map(|cluster| cluster.control);
+    let Some(control) = control.filter(|_| !worker.node().shared.history.is_replica()) else {
+        return;
+    };
+    let handle = worker.server().handle();
+    worker.server_mut().spawn(async move {
+        for words in call_on(&handle, control, |control| control.open_slots()).await {
+            let args = OwnedArgs::new(words.iter().map(String::as_bytes));
+            replicate_set_slot(&mut *handle.borrow_mut(), &args.args());
+        }
+    });
+}
+
 /// Cleans up after the slot migrations of the former primary, which may have left keys in other
 /// nodes' slots.
 pub async fn after_promotion(worker: &WorkerHandle) {
-    on_worker(worker, 0, forget_moves_at_primary).await;
+    on_worker(worker, 0, |worker| worker.node_mut().migrations.forget_those_at_primary()).await;
     report_slots_with_keys(worker).await;
 }
 
@@ -461,17 +447,12 @@ pub fn report_drained_slots(worker: &mut Worker) {
     let Some(draining) = cluster.map(|cluster| cluster.map.draining()) else { return };
     let is_drained = |slot: &Slot| {
         let locked = worker.lock(&NumberSet::of(slot.stripe()));
-        locked.is_some_and(|it| it.keyspace().slot_len(*slot) == 0 && !is_data_partial(&it))
+        locked.is_some_and(|it| it.keyspace().slot_len(*slot) == 0 && !is_data_partial(&*it))
     };
     let drained: SlotSet = draining.iter().filter(is_drained).collect();
     if !drained.is_empty() {
         tell_control(worker, move |control| control.slots_drained(&drained));
     }
-}
-
-pub fn parse_slot(text: &[u8]) -> Result<Slot, Error> {
-    let slot = number::parse_integer(text).and_then(|slot| Slot::new(u16::try_from(slot).ok()?));
-    slot.ok_or(Error::new("ERR Invalid or out of range slot"))
 }
 
 /// Starts deleting, in the background, this node's keys in `slots`, which another node now owns.
@@ -481,7 +462,7 @@ fn remove_lost(worker: &WorkerHandle, slots: SlotSet) {
     start_removal(&mut worker.borrow_mut(), &removed, |worker| async move {
         // Keys loaded from a file have not been hidden by any map change.
         let hidden = slots.clone();
-        on_all_workers(&worker, move |worker| hide_slots(worker, &hidden)).await;
+        on_all_workers(&worker, move |worker| set_hidden(worker, &hidden, true)).await;
         // Wait for the load to finish. Deletions are not logged during it, so the AOF would restore
         // the keys.
         until(&worker, |worker| {
@@ -489,8 +470,8 @@ fn remove_lost(worker: &WorkerHandle, slots: SlotSet) {
         })
         .await;
         drop_keys_while(&worker, &slots, |worker| !worker.node().shared.history.is_replica()).await;
-        announce_slots_left(&mut worker.borrow_mut(), &slots);
-        on_all_workers(&worker, move |worker| show_slots(worker, &slots)).await;
+        announce_slots_left(&mut *worker.borrow_mut(), &slots);
+        on_all_workers(&worker, move |worker| set_hidden(worker, &slots, false)).await;
     });
 }
 
@@ -511,13 +492,6 @@ pub async fn flush_slot(worker: &WorkerHandle, slot: Slot) -> Result<(), Error> 
     } else {
         Err(Error::new("UNCOMMITTED This node is no longer the primary. Some keys may remain"))
     }
-}
-
-/// Returns whether `pause` stops the deletion of this node's leftover keys in slots that other
-/// nodes own. Only a failover pause does, because the DELs would go past the offset promised to the
-/// replica. Some other pauses end only with a map that itself waits for the deletion.
-pub fn stops_key_removal(pause: &Pause) -> bool {
-    pause.is_by(PauseBy::Failover)
 }
 
 async fn drop_keys_while(worker: &WorkerHandle, slots: &SlotSet, may_delete: fn(&Worker) -> bool) {

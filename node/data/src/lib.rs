@@ -1,34 +1,26 @@
-//! The data role: what a data node adds to the engine ([`ringfort_engine`]). That is replication,
-//! persistence, the cluster, and the commands that concern the whole node.
+//! The data role: joins the engine ([`ringfort_engine`]) with the drivers of persistence,
+//! replication and slot migration, and adds the cluster and the commands that concern the whole node.
 //!
-//! These functions take the engine's [`worker::Worker`], and keep their state in its
-//! [`worker::DataNode`]. The engine calls them through [`worker`], [`hooks`] and [`peers`].
+//! Only this crate sees the whole [`worker::Worker`]. The engine calls it through [`worker`], and the
+//! drivers through [`contexts`].
 
-pub mod aof;
-mod barrier;
 mod cluster;
 mod commands;
+mod contexts;
 mod cron;
-mod history;
-mod hooks;
 mod maxmemory_warnings;
-mod peers;
-mod persistence;
-mod replication;
 mod restrictions;
 mod settings;
 mod shared;
 mod shutdown;
 #[cfg(test)]
 mod simulation;
-mod slot_moves;
 mod start;
 mod throttle;
 mod usage;
 mod worker;
 
 pub use commands::check_stored;
-pub use replication::validate_stored;
 pub use start::{serve, validate_workers};
 
 // The unit tests use the same allocator as the binary.

@@ -3,16 +3,13 @@
 use ringfort_commands::table::{Flags, Handler, SessionCommand, Spec};
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_engine::restriction;
+use ringfort_links::commands::INCONSISTENT;
+use ringfort_links::synchronous::service::refusal;
+use ringfort_persistence::load::check_loading;
 use ringfort_resp::error::Error;
 use ringfort_script::FunctionFlags;
 
-use crate::persistence::load::check_loading;
-use crate::replication::synchronous::service::refusal;
 use crate::worker::Worker;
-
-pub const INCONSISTENT: Error = Error::new(
-    "MASTERDOWN This replica has applied only a part of its master's last writes, and needs a full sync.",
-);
 
 /// Fails if the node's state, such as loading or read-only, forbids the command. The checks run
 /// in the same order as in Redis, and commands from the primary always pass. `others` are the
@@ -45,7 +42,7 @@ pub fn check_restrictions<'s>(
         return Err(Error::UNSAVED);
     }
     if has(restriction::UNWRITTEN) && !follows && (writes || is_ping) {
-        return Err(worker.node().shared.persistence.append_only.error());
+        return Err(worker.node().shared.persistence.aof().error());
     }
     if has(restriction::FEW_REPLICAS) && writes {
         return Err(Error::NO_REPLICAS);
@@ -97,7 +94,7 @@ pub fn check_restrictions_of_script(
         return Err(Error::UNSAVED);
     }
     if has(restriction::UNWRITTEN) && writes {
-        return Err(worker.node().shared.persistence.append_only.error());
+        return Err(worker.node().shared.persistence.aof().error());
     }
     if has(restriction::FEW_REPLICAS) && writes {
         return Err(Error::NO_REPLICAS);
@@ -114,7 +111,7 @@ pub fn check_restrictions_of_script(
 pub fn check_role(worker: &Worker, caller: Caller, writes: bool) -> Result<(), Error> {
     if writes && !caller.is_primary && worker.node().shared.history.is_replica() {
         if worker.node().config.replication.replica_read_only
-            || worker.node().shared.synchronous.is_member()
+            || worker.node().shared.replication.synchronous().is_member()
         {
             return Err(Error::READ_ONLY);
         }

@@ -7,6 +7,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_config::{Config, Directive, EvictionPolicy, RdbCompat, SetError};
 use ringfort_core::keyspace::view::{KeyspaceSettings, MaxmemoryPolicy};
 use ringfort_engine::{DefragSettings, Settings};
+use ringfort_links::role::update_restrictions;
+use ringfort_links::synchronous::driver::step;
+use ringfort_persistence::append_only::maintenance::configure_appender;
+use ringfort_persistence::{Loading, append_only};
 use ringfort_process::reconfigure::{Reconfigure, could_not_apply};
 use ringfort_replication::rdb::writer;
 use ringfort_server::facts::{Change, Fact, Version};
@@ -16,10 +20,6 @@ use ringfort_store::rdb::NewerVersions;
 
 use crate::cluster::configure_cluster;
 use crate::maxmemory_warnings;
-use crate::persistence::append_only::maintenance::configure_appender;
-use crate::persistence::{Loading, append_only};
-use crate::replication::role::update_restrictions;
-use crate::replication::synchronous::driver::step;
 use crate::usage::update_measuring;
 use crate::worker::Worker;
 
@@ -72,14 +72,16 @@ impl Reconfigure<super::worker::DataNode> for Worker {
         }
         // These counters are process-wide, so only one worker resets them.
         if self.server().id() == 0 {
-            self.node().shared.replication.counters.reset();
-            self.node().shared.synchronous.uncommitted_replies.store(0, Relaxed);
+            self.node().shared.replication.counters().reset();
+            self.node().shared.replication.synchronous().uncommitted_replies.store(0, Relaxed);
+            self.node().shared.stream.unexpected_errors.store(0, Relaxed);
+            self.node().shared.stream.parallel_commands.store(0, Relaxed);
             self.shared().scripts.reset_statistics();
         }
     }
 
     fn is_loading(&self) -> bool {
-        self.node().shared.persistence.loading.mode.load(Relaxed) != Loading::NO
+        self.node().shared.persistence.loading_mode() != Loading::NO
     }
 
     async fn validate(
@@ -95,7 +97,7 @@ impl Reconfigure<super::worker::DataNode> for Worker {
         }
         let dir = if change.touches("dir") { persistence.dir.as_path() } else { Path::new(".") };
         let (directory, dir) =
-            (append_only::AofDirectory::of(&client.worker.borrow()), dir.to_owned());
+            (append_only::AofDirectory::of(&*client.worker.borrow()), dir.to_owned());
         if !change.touches("appendonly") {
             let locked = blocking_io(&client.worker, move || directory.lock_in(&dir)).await;
             return locked.map_err(|error| {
@@ -118,8 +120,8 @@ impl Reconfigure<super::worker::DataNode> for Worker {
         turn: Change<Config>,
     ) {
         let worker = &client.worker;
-        update_restrictions(&worker.borrow());
-        configure_appender(&worker.borrow());
+        update_restrictions(&*worker.borrow());
+        configure_appender(&*worker.borrow());
         let has_changed = |name| change.iter().any(|directive| directive.name == name);
         if has_changed("maxmemory") {
             maxmemory_warnings::warn_about_setting(&worker.borrow());

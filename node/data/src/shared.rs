@@ -3,15 +3,13 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, Mutex};
 
+use ringfort_apply::SharedStream;
+use ringfort_apply::history::History;
 use ringfort_config::Config;
 use ringfort_net::files::FileExecutor;
 use ringfort_process::Signals;
 use ringfort_server::facts::Fact;
 
-use crate::history::History;
-use crate::persistence::Persistence;
-use crate::replication::Replication;
-use crate::replication::synchronous::Synchronous;
 use crate::shutdown::Shutdown;
 use crate::usage::hot_keys::HotKeySession;
 
@@ -23,12 +21,10 @@ pub struct Shared {
     pub shutdown: Mutex<Shutdown>,
     /// Reports the OS signals that request a shutdown: SIGTERM and SIGINT.
     pub signals: Signals,
-    /// The background executor that writes files, such as RDB snapshots, for the workers.
-    pub files: FileExecutor,
-    pub history: History,
-    pub replication: Replication,
-    pub synchronous: Synchronous,
-    pub persistence: Persistence,
+    pub history: Arc<History>,
+    pub stream: Arc<SharedStream>,
+    pub persistence: Arc<ringfort_persistence::Shared>,
+    pub replication: Arc<ringfort_links::Shared>,
     /// The current or last HOTKEYS session.
     pub hot_keys: Mutex<Option<Arc<HotKeySession>>>,
 }
@@ -46,25 +42,39 @@ impl Shared {
     ) -> Result<Self, String> {
         // Member IDs are public, so they must not reveal a seed of the key hasher.
         let seed = BuildHasherDefault::<DefaultHasher>::default().hash_one(hash_seeds);
-        let synchronous = Synchronous::open(&config, workers, seed)?;
         let engine = ringfort_engine::Shared::new(
             Arc::clone(&server),
             workers,
             config.databases(),
             hash_seeds,
         );
+        let (history, config) =
+            (Arc::new(History::new(replid, &engine)), Arc::new(Fact::new(config)));
+        let now_s = server.started_ms / 1000;
+        let persistence = Arc::new(ringfort_persistence::Shared::new(
+            history.clone(),
+            config.clone(),
+            files,
+            now_s,
+        ));
+        let replication = ringfort_links::Shared::open(
+            history.clone(),
+            config.clone(),
+            persistence.clone(),
+            workers,
+            seed,
+        )?;
         Ok(Shared {
-            synchronous,
-            history: History::new(replid, &engine),
-            replication: Replication::new(workers),
-            persistence: Persistence::new(&engine.restrictions, server.started_ms / 1000),
+            history,
+            stream: Arc::default(),
+            persistence,
+            replication: Arc::new(replication),
             server,
             engine: Arc::new(engine),
-            config: Arc::new(Fact::new(config)),
+            config,
             shutdown: Mutex::default(),
             hot_keys: Mutex::default(),
             signals,
-            files,
         })
     }
 }

@@ -10,19 +10,19 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_config::{NO_SHUTDOWN, ShutdownOn};
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_engine::locks::{all_stripes, lock_unless_busy};
+use ringfort_links::ack::{request_last_acks, wake_ack_waiters};
+use ringfort_links::next_ack;
+use ringfort_links::synchronous::seal::PendingSeal;
+use ringfort_persistence::load::is_data_partial;
+use ringfort_persistence::{append_only, snapshot};
 use ringfort_process::ShutdownSignal;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_server::calls::Answer;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{call_on, on_all_workers, on_worker};
-use ringfort_server::{Role, lock};
+use ringfort_server::{Scheduler, lock};
 
-use crate::persistence::load::is_data_partial;
-use crate::persistence::{append_only, snapshot};
-use crate::replication::ack::{request_last_acks, wake_ack_waiters};
-use crate::replication::synchronous::seal::PendingSeal;
-use crate::replication::{self, next_ack};
 use crate::shared::Shared;
 use crate::worker::{Client, Worker, WorkerHandle};
 
@@ -38,7 +38,7 @@ pub async fn shutdown(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Erro
             }
             shutdown.stage = ShutdownStage::Aborted;
         }
-        wake_ack_waiters(&mut worker);
+        wake_ack_waiters(&mut *worker);
         return Ok(client.reply(|reply| reply.ok()));
     };
     if how.failover && client.worker.borrow().node().cluster.is_none() {
@@ -141,7 +141,7 @@ fn join(worker: &WorkerHandle, now: bool) -> Option<(bool, Answer)> {
     shutdown.joined.push((worker.server().id(), number));
     let was_aborted = shutdown.stage == ShutdownStage::Aborted;
     drop(shutdown);
-    wake_ack_waiters(&mut worker);
+    wake_ack_waiters(&mut *worker);
     Some((was_aborted, answer))
 }
 
@@ -174,7 +174,7 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     if !wait_for_initial_aof(worker, how).await || !store_data(worker, how).await {
         return false;
     }
-    shared.persistence.append_only.unlock();
+    shared.persistence.aof().unlock();
     // Stop accepting first, so that a client that sees its connection close cannot connect again.
     on_worker(worker, 0, |worker| worker.server_mut().sockets_mut().unlisten_all()).await;
     let mut worker = worker.borrow_mut();
@@ -218,10 +218,11 @@ async fn store_data(worker: &WorkerHandle, how: ShutdownOn) -> bool {
 /// writes, and therefore vote again after its restart.
 fn should_seal(worker: &Worker, how: ShutdownOn) -> bool {
     let shared = &worker.node().shared;
-    shared.synchronous.is_member()
+    shared.replication.synchronous().is_member()
         && (wants_snapshot(worker, how) || worker.node().config.persistence.appendonly)
         && lock(&shared.engine.running).is_empty()
-        && (!is_data_partial(worker) || shared.synchronous.machine().may_vote_after_load())
+        && (!is_data_partial(worker)
+            || shared.replication.synchronous().machine().may_vote_after_load())
 }
 
 /// Like [`store_data`], for a synchronous member.
@@ -229,7 +230,7 @@ async fn store_and_seal(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     let shared = Arc::clone(&worker.borrow().node().shared);
     hold_writes(worker).await;
     // This waits for the load of a full sync, after which the AOF needs a new base.
-    let seal = PendingSeal::begin(worker, &shared).await;
+    let seal = PendingSeal::begin(worker, &shared.replication).await;
     // The handover appends to the log, so it cannot follow the save. If the save fails, the
     // successor's election deposes this node.
     hand_over(worker, how).await;
@@ -254,7 +255,7 @@ async fn save_snapshot(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     // Later writes would not be in any file. That includes those after a load that is about to end.
     hold_writes(worker).await;
     // A partially loaded dataset must not overwrite the RDB file.
-    if is_data_partial(&worker.borrow()) {
+    if is_data_partial(&*worker.borrow()) {
         return true;
     }
     ringfort_server::notice!("Saving the final RDB snapshot before exiting.");
@@ -270,12 +271,12 @@ async fn save_snapshot(worker: &WorkerHandle, how: ShutdownOn) -> bool {
 async fn hand_over(worker: &WorkerHandle, how: ShutdownOn) {
     if how.failover && worker.borrow().node().cluster.is_some() {
         hold_writes(worker).await;
-        replication::name_successor(worker).await;
+        ringfort_links::name_successor(worker).await;
     }
 }
 
 async fn close_aof(worker: &WorkerHandle) {
-    if worker.borrow().node().shared.persistence.append_only.appender().is_some() {
+    if worker.borrow().node().shared.persistence.aof().appender().is_some() {
         hold_writes(worker).await;
         append_only::end(worker).await;
     }
@@ -315,7 +316,7 @@ async fn wait_for_replicas(worker: &WorkerHandle) {
     // Do not append a GETACK if this node has become a replica meanwhile, or if a failover needs
     // this exact offset. Replicas also acknowledge unprompted, only later.
     if !state.history.is_replica() && !worker.borrow().server().pause().is_by(PauseBy::Failover) {
-        request_last_acks(&mut worker.borrow_mut());
+        request_last_acks(&mut *worker.borrow_mut());
     }
     let behind = || {
         state.replication.online().iter().filter(|replica| replica.ack.load(Relaxed) < end).count()

@@ -9,26 +9,23 @@ use std::sync::{Arc, mpsc};
 
 use ringfort_config::{Config, LoadedConfig};
 use ringfort_control::SlotMap;
+use ringfort_links::role::{begin_as_replica, follow_configured_primary, update_restrictions};
+use ringfort_links::synchronous::driver::step;
+use ringfort_links::synchronous::service::restrict_at_start;
 use ringfort_net::files::FileExecutor;
 use ringfort_net::{Mailbox, Sockets};
+use ringfort_persistence::{PersistenceError, stored};
 use ringfort_process::random;
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::listeners::{self, CannotListen, Listen, Listeners};
-use ringfort_server::{Message, Role, Server, Settings, WorkerId, reactor};
+use ringfort_server::{Message, Scheduler, Server, Settings, WorkerId, reactor};
 
 use crate::cluster::{Control, NodeData, WorkerCluster, report_slots_with_keys};
 use crate::maxmemory_warnings;
-use crate::persistence::{PersistenceError, stored};
-use crate::replication::role::{begin_as_replica, follow_configured_primary, update_restrictions};
-use crate::replication::synchronous::driver::step;
-use crate::replication::synchronous::service::restrict_at_start;
 use crate::settings::engine_settings;
 use crate::shared::Shared;
 use crate::usage::update_measuring;
 use crate::worker::{DataNode, Worker, WorkerHandle};
-
-/// The listener ID of the port that each worker has for itself with `cluster-shard-ports`.
-pub const OWN_PORT: usize = usize::MAX;
 
 /// The number of file descriptors reserved per worker.
 const FILES_PER_WORKER: u64 = 24;
@@ -155,7 +152,7 @@ fn start(
     Box::new(move |mut sockets, mailbox| {
         let is_first = listeners.is_some();
         listeners.unwrap_or_default().accept_in(&mut sockets);
-        own_port.into_iter().for_each(|socket| sockets.listen(OWN_PORT, socket));
+        own_port.into_iter().for_each(|socket| sockets.listen(listeners::OWN_PORT, socket));
         reactor::run(&create_worker(shared, sockets, mailbox, map, is_first.then_some(loaded)))
     })
 }
@@ -164,9 +161,9 @@ fn start(
 pub(super) fn set_initial_role(shared: &Shared) {
     let config = shared.config.current();
     if let Some((host, port)) = &config.replication.replicaof.0 {
-        begin_as_replica(shared, host.to_string(), *port);
+        begin_as_replica(&shared.replication, host.to_string(), *port);
     }
-    restrict_at_start(shared);
+    restrict_at_start(&shared.replication);
 }
 
 /// Creates a worker on the current thread. With `loaded`, it loads the saved data and sends the
@@ -184,13 +181,13 @@ pub(super) fn create_worker(
     let (engine, settings) = (Arc::clone(&shared.engine), engine_settings(&config));
     let cluster = map.map(|map| WorkerCluster::new(WorkerId::new(workers), map));
     let node = DataNode {
+        stream: ringfort_apply::Stream::new(Arc::clone(&shared.stream)),
+        persistence: ringfort_persistence::Persistence::new(Arc::clone(&shared.persistence)),
+        replication: ringfort_links::Replication::new(Arc::clone(&shared.replication)),
+        migrations: Default::default(),
+        throttle: Default::default(),
         shared,
         config,
-        replication: Default::default(),
-        persistence: Default::default(),
-        throttle: Default::default(),
-        barrier: Default::default(),
-        stream_database: 0,
         cluster,
         usage: Default::default(),
     };
@@ -226,7 +223,7 @@ pub(super) fn create_control(
 
 /// Worker 0's startup task: loads the saved data, then connects to the configured primary, if any.
 async fn begin(worker: WorkerHandle, loaded: mpsc::Sender<Result<(), PersistenceError>>) {
-    update_restrictions(&worker.borrow());
+    update_restrictions(&*worker.borrow());
     let result = stored::load_at_start(&worker).await;
     if result.is_err() {
         worker.borrow().shared().server.shutting_down.store(true, Relaxed);

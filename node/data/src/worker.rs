@@ -4,33 +4,37 @@
 use std::io;
 use std::sync::Arc;
 
-use ringfort_commands::table::NodeCommand;
+use ringfort_apply::errors::{note_primary_error, note_primary_key_error};
+use ringfort_apply::{Stream, eviction};
+use ringfort_commands::table::{Command, NodeCommand, SessionCommand, Spec};
 use ringfort_config::Config;
+use ringfort_control::SlotMap;
 use ringfort_core::clients::pubsub::SubscriptionKind;
-use ringfort_replication::barrier::OutputBarrier;
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_engine::{AccountedMemory, Context, Prepared};
+use ringfort_links::synchronous::gate;
+use ringfort_links::{
+    PrimaryLink, ReplicaSession, Replication, barrier, buffer_limits, link, publish, requests,
+    role, serve,
+};
+use ringfort_migration::{Migrations, follow_propagated, follow_undone};
+use ringfort_net::Token;
+use ringfort_persistence::{Persistence, load, snapshot};
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
-use ringfort_server::ServiceEvent;
+use ringfort_script::FunctionFlags;
 use ringfort_server::facts::Version;
 use ringfort_server::http::{Description, Observer};
 use ringfort_server::tasks::Tasks;
+use ringfort_server::{ConnectionId, Flow, ServiceEvent};
 
-use crate::barrier::{self, HeldOutput};
 use crate::cluster::{WorkerCluster, distrust_map_after_freeze, publish_on_bus};
-use crate::commands;
 use crate::cron::run_periodic_work;
-use crate::peers::Peers;
-use crate::persistence::WorkerPersistence;
-use crate::persistence::snapshot::{produce_chunk, publish_handed_over_bytes};
-use crate::replication::WorkerReplication;
-use crate::replication::link::errors::note_primary_error;
-use crate::replication::link::forget_link;
-use crate::replication::publish::{append_held, replicate_keyless};
-use crate::replication::serve::{forget_replica, has_log_to_send, list_readers};
 use crate::shared::Shared;
 use crate::shutdown::signalled;
-use crate::throttle::WriteThrottle;
-use crate::usage::{WorkerUsage, count_usage};
+use crate::throttle::{WriteThrottle, delay_write};
+use crate::usage::{WorkerUsage, count_propagated, count_usage};
+use crate::{commands, restrictions};
 
 pub type Worker = ringfort_engine::Worker<DataNode>;
 
@@ -45,21 +49,21 @@ pub type Client = ringfort_engine::Client<DataNode>;
 pub struct DataNode {
     pub shared: Arc<Shared>,
     pub config: Arc<Version<Config>>,
-    pub replication: WorkerReplication,
-    pub persistence: WorkerPersistence,
+    pub stream: Stream,
+    pub persistence: Persistence<Worker>,
+    pub replication: Replication,
+    pub migrations: Migrations,
     pub throttle: WriteThrottle,
-    pub barrier: OutputBarrier<HeldOutput>,
-    /// The database currently selected in the primary's stream. Used only on worker 0.
-    pub stream_database: usize,
     /// `None` if cluster mode is off.
     pub cluster: Option<WorkerCluster>,
     pub usage: WorkerUsage,
 }
 
 impl ringfort_engine::Node for DataNode {
-    type Replication = WorkerReplication;
-    type Cluster = WorkerCluster;
-    type Peers = Peers;
+    type Link = PrimaryLink;
+    type Replica = ReplicaSession;
+    type PeerHandler = ringfort_links::Peers;
+    type SlotMap = SlotMap;
 
     async fn run_command(
         client: Client,
@@ -81,7 +85,7 @@ impl ringfort_engine::Node for DataNode {
         match worker.node().cluster {
             // The cluster bus also delivers the message to replicas.
             Some(_) => publish_on_bus(worker, kind, &args[1], &args[2]),
-            None => replicate_keyless(worker, args),
+            None => publish::replicate_keyless(worker, args),
         }
     }
 
@@ -89,10 +93,7 @@ impl ringfort_engine::Node for DataNode {
     fn handle(worker: &mut Worker, event: ServiceEvent<Worker>) {
         match event {
             ServiceEvent::Frozen { ms } => distrust_map_after_freeze(worker, ms),
-            ServiceEvent::PeriodicWork => {
-                run_periodic_work(worker);
-                publish_handed_over_bytes(worker);
-            }
+            ServiceEvent::PeriodicWork => run_periodic_work(worker),
             ServiceEvent::Work { .. } => {
                 if worker.server().id() == 0
                     && let Some(signal) = worker.node().shared.signals.take()
@@ -101,23 +102,23 @@ impl ringfort_engine::Node for DataNode {
                 }
             }
             ServiceEvent::BeforeFlush => {
-                list_readers(worker);
+                serve::list_readers(worker);
                 barrier::advance(worker);
             }
             ServiceEvent::AfterFlush if worker.node().persistence.snapshot().has_work() => {
                 // Submit the replies now, so that they do not wait for the next snapshot chunk.
                 // If the driver is broken, the next iteration reports that.
                 let _ = worker.server_mut().sockets_mut().iterate();
-                produce_chunk(worker);
+                snapshot::produce_chunk(worker);
             }
             ServiceEvent::CommandMeasured { command, cost } => count_usage(worker, command, cost),
-            ServiceEvent::PauseChanged { .. } => append_held(worker),
+            ServiceEvent::PauseChanged { .. } => publish::append_held(worker),
             ServiceEvent::PrimaryCommandFailed { spec, error } => {
                 note_primary_error(worker, spec, error)
             }
             ServiceEvent::ConnectionClosed(index, connection) => {
-                forget_link(worker, connection);
-                forget_replica(worker, index, connection);
+                link::forget_link(worker, connection);
+                serve::forget_replica(worker, index, connection);
             }
             _ => {}
         }
@@ -135,28 +136,141 @@ impl ringfort_engine::Node for DataNode {
 
     #[inline]
     fn has_work(worker: &Worker) -> bool {
-        worker.node().persistence.snapshot().has_work()
-            || has_log_to_send(worker)
-            || barrier::has_committed(worker.node())
-            || barrier::has_aof_news(worker.node())
+        worker.node().persistence.snapshot().has_work() || barrier::has_work(worker)
     }
 
     fn sleep(worker: &mut Worker, until_us: u64, tasks: &Tasks) -> io::Result<()> {
         let (node, server, _) = worker.parts();
-        let (shared, replication) = (&node.shared, &node.replication);
-        let (reads, seen) = (!replication.readers.is_empty(), replication.log_end_seen);
-        let (awaited, aof, id) = (node.barrier.awaited(), &node.persistence.aof, server.id());
-        let is_woken = || {
-            reads && shared.history.log.end() != seen
-                || awaited
-                    .committed
-                    .is_some_and(|it| shared.synchronous.commit.await_offset(id, it))
-                || aof.has_news_or_waits(&shared.persistence.append_only, awaited.written, id)
-        };
-        server.sleep(until_us, tasks, is_woken)
+        let (replication, aof, id) = (&node.replication, node.persistence.aof(), server.id());
+        server.sleep(until_us, tasks, || barrier::has_work_or_waits(replication, aof, id))
     }
 
     async fn describe(observer: &impl Observer<Worker>) -> Description {
         commands::info::describe(observer).await
+    }
+
+    fn run_replica_command(
+        worker: &mut Worker,
+        index: ConnectionId,
+        connection: &mut Connection,
+        which: SessionCommand,
+        args: &Args,
+    ) -> Result<Flow, Error> {
+        match which {
+            SessionCommand::Replconf => requests::replconf(worker, index, connection, args),
+            _ => requests::psync(worker, index, connection, args),
+        }
+    }
+
+    fn check_restrictions<'s>(
+        worker: &Worker,
+        caller: Caller,
+        spec: &'s Spec,
+        others: impl Iterator<Item = &'s Spec> + Clone,
+    ) -> Result<(), Error> {
+        restrictions::check_restrictions(worker, caller, spec, others)
+    }
+
+    fn check_restrictions_of_script(
+        worker: &Worker,
+        flags: FunctionFlags,
+        caller: Caller,
+    ) -> Result<(), Error> {
+        restrictions::check_restrictions_of_script(worker, flags, caller)
+    }
+
+    fn check_role(worker: &Worker, caller: Caller, writes: bool) -> Result<(), Error> {
+        restrictions::check_role(worker, caller, writes)
+    }
+
+    fn primary_address(worker: &Worker) -> Option<(String, u16)> {
+        let (host, port) = worker.node().config.replication.replicaof.0.as_ref()?;
+        Some((host.to_string(), *port))
+    }
+
+    fn is_data_partial(worker: &Worker) -> bool {
+        load::is_data_partial(worker)
+    }
+
+    #[inline]
+    fn holds_snapshot_data(worker: &Worker) -> bool {
+        worker.node().persistence.snapshot().holds_data()
+            || worker.node().replication.holds_payload()
+    }
+
+    #[inline]
+    fn before_command(
+        worker: &mut Worker,
+        index: ConnectionId,
+        connection: &Connection,
+        command: &Command,
+        prepared: &Prepared,
+    ) -> Option<Flow> {
+        if (worker.node().replication.is_pressured() || worker.node().migrations.has_exports())
+            && let Some(flow) = delay_write(worker, index, connection, command)
+        {
+            return Some(flow);
+        }
+        if worker.node().replication.is_synchronous_primary() {
+            gate::note_command(worker, index, connection, command, prepared);
+        }
+        None
+    }
+
+    #[inline]
+    fn is_synchronous_primary(worker: &Worker) -> bool {
+        worker.node().replication.is_synchronous_primary()
+    }
+
+    fn on_key_event(worker: &mut Worker, subscriber: Token) {
+        gate::note_event(worker, subscriber);
+    }
+
+    fn may_evict_as_replica(worker: &Worker) -> bool {
+        role::may_evict_as_replica(worker)
+    }
+
+    fn on_replica_eviction(worker: &Worker) {
+        eviction::note_replica_eviction(&worker.node().shared.history);
+    }
+
+    fn on_primary_key_error(
+        worker: &mut Worker,
+        command: &Command,
+        context: &Context,
+        error: &Error,
+    ) {
+        note_primary_key_error(worker, command, context, error);
+    }
+
+    fn on_log_grown(worker: &mut Worker) {
+        publish::log_grew(worker);
+    }
+
+    fn on_memory_accounted(worker: &mut Worker, memory: AccountedMemory) {
+        buffer_limits::limit_buffers_to_container(worker, memory);
+    }
+
+    #[inline]
+    fn slot_map(worker: &Worker) -> Option<&SlotMap> {
+        worker.node().cluster.as_ref().map(|cluster| &*cluster.map)
+    }
+
+    #[inline]
+    fn is_exporting(worker: &Worker) -> bool {
+        worker.node().migrations.has_exports()
+    }
+
+    #[inline]
+    fn on_propagated(worker: &mut Worker) {
+        if worker.node().migrations.has_exports() || worker.node().usage.slots.is_some() {
+            worker.keyspace_mut().propagated.copy_reference();
+        }
+        follow_propagated(worker);
+        count_propagated(worker);
+    }
+
+    fn on_rolled_back(worker: &mut Worker, database: usize, key: &[u8]) {
+        follow_undone(worker, database, key);
     }
 }

@@ -14,10 +14,9 @@ use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
 use ringfort_resp::{Protocol, RemoteError, ReplyLimits, ReplyParser, Value};
-use ringfort_server::Role;
+use ringfort_server::Scheduler;
 use ringfort_server::outgoing::{ask, encoded};
-use ringfort_server::tasks::join_all;
-use ringfort_server::tasks::on_worker;
+use ringfort_server::tasks::{join_all, on_worker};
 
 use super::backends::GroupLine;
 use super::retry::{PAUSE_US, PendingRetry, RetryTarget, RouteDecision, keys_in};

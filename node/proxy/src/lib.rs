@@ -46,7 +46,7 @@ use ringfort_server::facts::{Fact, Version};
 use ringfort_server::http::{Description, Observer};
 use ringfort_server::session::Session;
 use ringfort_server::tasks::Tasks;
-use ringfort_server::{ConnectionId, Flow, PeerHandler, Server, Service, ServiceEvent};
+use ringfort_server::{ConnectionId, Flow, PeerHandler, Peers, Server, Service, ServiceEvent};
 use routing::{RoutingTable, TopologyView};
 pub use start::serve;
 use upstream::Upstream;
@@ -148,6 +148,7 @@ impl Proxy {
 
 impl Service for Proxy {
     type Prepared = Option<&'static Spec>;
+    type PeerHandler = Self;
 
     const AUDIENCE: ProcessRole = ProcessRole::OfProxy;
 
@@ -237,24 +238,26 @@ impl Service for Proxy {
     }
 }
 
-impl PeerHandler for Proxy {
+impl Peers for Proxy {
     type Replica = ();
     /// The purpose of the proxy's connection to a backend node: forwarded commands, or Pub/Sub
     /// messages.
     type Link = upstreams::Link;
     type PendingReplies = ReplyOrder;
+}
 
-    fn link_received(&mut self, _: ConnectionId, connection: &mut Connection, data: &[u8]) {
+impl PeerHandler<Self> for Proxy {
+    fn link_received(proxy: &mut Self, _: ConnectionId, connection: &mut Connection, data: &[u8]) {
         match connection.kind().link() {
-            Some(upstreams::Link::Upstream(number)) => self.upstream_received(*number, data),
-            Some(upstreams::Link::Publisher(_)) => self.publisher_received(connection, data),
+            Some(upstreams::Link::Upstream(number)) => proxy.upstream_received(*number, data),
+            Some(upstreams::Link::Publisher(_)) => proxy.publisher_received(connection, data),
             None => {}
         }
     }
 
-    fn delays_output(&mut self, index: ConnectionId, connection: &mut Connection) -> bool {
-        self.server.workers() > 1
-            && self.delayed.delays(index, connection, self.server.now().mono_us)
+    fn delays_output(proxy: &mut Self, index: ConnectionId, connection: &mut Connection) -> bool {
+        proxy.server.workers() > 1
+            && proxy.delayed.delays(index, connection, proxy.server.now().mono_us)
     }
 }
 

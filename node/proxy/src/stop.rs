@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_server::conditions::until_or_deadline;
 use ringfort_server::tasks::{on_all_workers, tasks_on_all_workers};
-use ringfort_server::{ConnectionId, Role};
+use ringfort_server::{ConnectionId, Role, Scheduler};
 
 use super::upstream::Upstream;
 use super::{Handle, Proxy, groups};

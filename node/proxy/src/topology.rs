@@ -7,12 +7,11 @@ use std::sync::Arc;
 use ringfort_proxy::cluster_slots::{self, Address, SlotRange};
 use ringfort_proxy::ring::Ring;
 use ringfort_resp::Value;
-use ringfort_server::Role;
+use ringfort_server::Scheduler;
 use ringfort_server::conditions::until_or_deadline;
 use ringfort_server::facts::{self, Version};
 use ringfort_server::outgoing::{Target, ask};
-use ringfort_server::tasks::join_all;
-use ringfort_server::tasks::sleep_ms;
+use ringfort_server::tasks::{join_all, sleep_ms};
 use ringfort_sort::ColdSort;
 
 use super::backends::{BackendTopology, Backends, Primary, Reads};

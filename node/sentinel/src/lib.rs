@@ -28,7 +28,7 @@ use ringfort_server::facts::{Fact, Version};
 use ringfort_server::http::{Description, Observer};
 use ringfort_server::session::Session;
 use ringfort_server::tasks::Tasks;
-use ringfort_server::{Connection, Flow, PeerHandler, Server, Service, ServiceEvent};
+use ringfort_server::{Connection, Flow, PeerHandler, Peers, Server, Service, ServiceEvent};
 pub use start::{check_file, machine, serve};
 
 /// The state of the sentinel's configuration file writes, which run one at a time.
@@ -102,6 +102,7 @@ impl Reconfigure for Sentinel {
 
 impl Service for Sentinel {
     type Prepared = Option<&'static Spec>;
+    type PeerHandler = Self;
 
     const AUDIENCE: ProcessRole = ProcessRole::OfSentinel;
 
@@ -176,17 +177,19 @@ impl Service for Sentinel {
     }
 }
 
-impl PeerHandler for Sentinel {
+impl Peers for Sentinel {
     type Replica = ();
     type Link = ReplyStream;
     type PendingReplies = ();
+}
 
+impl PeerHandler<Self> for Sentinel {
     fn link_received(
-        &mut self,
+        sentinel: &mut Self,
         index: ringfort_server::ConnectionId,
         connection: &mut Connection<Self>,
         data: &[u8],
     ) {
-        self.receive(index, connection, data);
+        sentinel.receive(index, connection, data);
     }
 }

@@ -98,7 +98,17 @@ fn sources_of(crate_directory: &str) -> Vec<(ModulePath, PathBuf)> {
 
 #[test]
 fn directories_of_the_node_are_acyclic() {
-    let crates = ["check", "config", "control", "data", "process", "proxy", "sentinel"];
+    let crates = [
+        "check",
+        "config",
+        "control",
+        "data",
+        "links",
+        "persistence",
+        "process",
+        "proxy",
+        "sentinel",
+    ];
     let importers = crates.map(|name| assert_acyclic(sources_of(&format!("node/{name}"))));
     assert!(importers.iter().sum::<usize>() > 3, "the imports were not found");
 }

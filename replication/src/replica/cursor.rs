@@ -53,11 +53,6 @@ impl StreamCursor {
         }
     }
 
-    /// Like [`StreamCursor::handle_started`], for a stream that is neither logged nor acknowledged.
-    pub fn handle_started_unlogged(&mut self, bytes: usize) {
-        self.started += bytes as u64;
-    }
-
     /// Passes the applied bytes to `log`, and returns whether there were any. No started command
     /// may still be running.
     pub fn log_applied(&mut self, log: impl FnOnce(&[u8])) -> bool {

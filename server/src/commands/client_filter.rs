@@ -5,7 +5,7 @@ use ringfort_resp::error::Error;
 use ringfort_resp::text::number::parse_integer;
 
 use crate::connection::description::{ClientType, flags};
-use crate::connection::peer_handler::PeerHandler;
+use crate::connection::peer_handler::Peers;
 use crate::connection::state::Connection;
 use crate::state::settings::Settings;
 
@@ -89,7 +89,7 @@ impl ClientFilter {
     /// `caller` is the ID of the client that runs the command. No filter matches an outgoing
     /// connection on which this process is the client, or a link that the role hides, such as an AOF
     /// replay.
-    pub(super) fn matches<R: PeerHandler>(
+    pub(super) fn matches<R: Peers>(
         &self,
         connection: &Connection<R>,
         caller: u64,
@@ -97,7 +97,7 @@ impl ClientFilter {
     ) -> bool {
         let kind = connection.kind();
         !kind.is_peer()
-            && kind.link().is_none_or(R::is_listed)
+            && (R::LISTS_LINKS || kind.link().is_none())
             && !(self.skips_caller && connection.id() == caller)
             && self.conditions.iter().all(|(it, wanted)| it.holds(connection, now_ms) == *wanted)
     }
@@ -154,7 +154,7 @@ impl Condition {
         })
     }
 
-    fn holds<R: PeerHandler>(&self, connection: &Connection<R>, now_ms: u64) -> bool {
+    fn holds<R: Peers>(&self, connection: &Connection<R>, now_ms: u64) -> bool {
         let session = connection.session();
         let seconds_since = |ms: u64| now_ms.saturating_sub(ms) / 1000;
         // An empty name means that there is none.
@@ -227,7 +227,7 @@ mod tests {
     /// A role without peers, for a connection that needs only the type.
     enum Bare {}
 
-    impl PeerHandler for Bare {
+    impl Peers for Bare {
         type Link = ();
         type Replica = ();
         type PendingReplies = ();

@@ -7,7 +7,7 @@ use ringfort_resp::error::Error;
 use ringfort_resp::text::utf8::readable;
 
 use crate::connection::kind::ConnectionKind;
-use crate::connection::peer_handler::{PeerHandler, PendingReplies};
+use crate::connection::peer_handler::{Peers, PendingReplies};
 use crate::connection::state::{Connection, Wait};
 use crate::support::clock::Now;
 
@@ -34,7 +34,7 @@ impl ClientType {
         }
     }
 
-    pub fn of<R: PeerHandler>(connection: &Connection<R>) -> Self {
+    pub fn of<R: Peers>(connection: &Connection<R>) -> Self {
         let session = connection.session();
         match connection.kind() {
             ConnectionKind::Replica(_) => ClientType::Replica,
@@ -46,7 +46,7 @@ impl ClientType {
     }
 }
 
-impl<R: PeerHandler> Connection<R> {
+impl<R: Peers> Connection<R> {
     /// Returns the connection's CLIENT LIST line, without the newline. `argument_bytes` is the size
     /// of the command that it is running.
     pub fn list_line(&self, now: Now, argument_bytes: usize) -> Vec<u8> {
@@ -125,7 +125,7 @@ impl<R: PeerHandler> Connection<R> {
 }
 
 /// Returns the `flags` field of CLIENT LIST: one letter per special state, or N for none.
-pub(crate) fn flags<R: PeerHandler>(connection: &Connection<R>) -> String {
+pub(crate) fn flags<R: Peers>(connection: &Connection<R>) -> String {
     let session = connection.session();
     let letters = [
         (ClientType::of(connection) == ClientType::Replica, 'S'),
@@ -149,7 +149,7 @@ pub(crate) fn flags<R: PeerHandler>(connection: &Connection<R>) -> String {
 }
 
 /// Returns the `events` field of CLIENT LIST: `r` while receiving, `w` while sending.
-fn events<R: PeerHandler>(connection: &Connection<R>) -> &'static str {
+fn events<R: Peers>(connection: &Connection<R>) -> &'static str {
     match (!connection.is_receiving_paused(), connection.is_sending()) {
         (true, false) => "r",
         (true, true) => "rw",

@@ -6,6 +6,9 @@
 pub struct ConnectionId(pub(crate) u32);
 
 impl ConnectionId {
+    /// The ID of no connection.
+    pub const NONE: ConnectionId = ConnectionId(u32::MAX);
+
     /// Returns a small number, for spreading connections over some resource.
     pub fn number(self) -> usize {
         self.0 as usize

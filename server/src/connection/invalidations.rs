@@ -4,10 +4,9 @@
 use std::sync::Arc;
 
 use ringfort_core::tracking::{BACKLOG_BYTES_MAX, ConnectionAddress, InFlightBytes, Inbox};
-use ringfort_resp::Protocol;
-use ringfort_resp::Reply;
+use ringfort_resp::{Protocol, Reply};
 
-use crate::connection::peer_handler::PeerHandler;
+use crate::connection::peer_handler::Peers;
 use crate::connection::session::ReplyMode;
 use crate::connection::state::{Connection, Wait};
 
@@ -25,7 +24,7 @@ pub(crate) struct Invalidations {
     sending: InFlightBytes,
 }
 
-impl<R: PeerHandler> Connection<R> {
+impl<R: Peers> Connection<R> {
     #[inline]
     pub fn inbox(&self) -> Option<&Arc<Inbox>> {
         self.invalidations().map(|it| &it.inbox)

@@ -1,10 +1,10 @@
 //! The kinds of connection: clients, replicas, links and outgoing connections.
 
 use crate::connection::outgoing_peer::Peer;
-use crate::connection::peer_handler::PeerHandler;
+use crate::connection::peer_handler::Peers;
 
 /// The kind of a connection, with the state specific to that kind.
-pub enum ConnectionKind<R: PeerHandler> {
+pub enum ConnectionKind<R: Peers> {
     /// A client, whose commands are run and answered.
     Client,
     /// A client that has announced itself as a replica (REPLCONF). Its commands are still run and
@@ -20,7 +20,7 @@ pub enum ConnectionKind<R: PeerHandler> {
     Peer(Box<Peer>),
 }
 
-impl<R: PeerHandler> ConnectionKind<R> {
+impl<R: Peers> ConnectionKind<R> {
     #[inline]
     pub fn is_replica(&self) -> bool {
         matches!(self, ConnectionKind::Replica(_))

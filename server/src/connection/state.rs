@@ -15,7 +15,7 @@ use crate::connection::id::ConnectionId;
 use crate::connection::input_buffer::InputBuffer;
 use crate::connection::invalidations::Invalidations;
 use crate::connection::kind::ConnectionKind;
-use crate::connection::peer_handler::{PeerHandler, PendingReplies};
+use crate::connection::peer_handler::{Peers, PendingReplies};
 use crate::connection::session::{ReplyMode, Session};
 use crate::support::activity::Activity;
 
@@ -55,7 +55,7 @@ pub enum Unblock {
     RoleChanged,
 }
 
-pub struct Connection<R: PeerHandler> {
+pub struct Connection<R: Peers> {
     /// The client ID.
     id: u64,
     /// Identifies the connection on its worker. Later connections never get the same token.
@@ -136,7 +136,7 @@ pub struct Connection<R: PeerHandler> {
     output_bytes: u64,
 }
 
-impl<R: PeerHandler> Connection<R> {
+impl<R: Peers> Connection<R> {
     #[expect(clippy::too_many_arguments, reason = "there is one caller, which names each argument")]
     pub(crate) fn new(
         id: u64,
@@ -368,7 +368,7 @@ impl<R: PeerHandler> Connection<R> {
 }
 
 /// Identity and parts.
-impl<R: PeerHandler> Connection<R> {
+impl<R: Peers> Connection<R> {
     /// Returns the client ID.
     #[inline]
     pub fn id(&self) -> u64 {
@@ -463,7 +463,7 @@ impl<R: PeerHandler> Connection<R> {
 }
 
 /// Input, and the waits that suspend it.
-impl<R: PeerHandler> Connection<R> {
+impl<R: Peers> Connection<R> {
     #[inline]
     pub fn input(&self) -> &InputBuffer {
         &self.input
@@ -581,7 +581,7 @@ impl<R: PeerHandler> Connection<R> {
 }
 
 /// Output.
-impl<R: PeerHandler> Connection<R> {
+impl<R: Peers> Connection<R> {
     /// Returns the bytes for the next send.
     #[inline]
     pub fn output(&self) -> &[u8] {
@@ -723,7 +723,7 @@ impl<R: PeerHandler> Connection<R> {
 }
 
 /// Activity and statistics.
-impl<R: PeerHandler> Connection<R> {
+impl<R: Peers> Connection<R> {
     #[inline]
     pub fn created_ms(&self) -> u64 {
         self.created_ms

@@ -6,11 +6,11 @@ use ringfort_net::Token;
 use ringfort_resp::Protocol;
 
 use crate::connection::id::ConnectionId;
-use crate::connection::peer_handler::PeerHandler;
+use crate::connection::peer_handler::Peers;
 use crate::connection::push::Push;
 use crate::connection::state::{Connection, Wait};
 
-pub struct Connections<R: PeerHandler> {
+pub struct Connections<R: Peers> {
     entries: Vec<Entry<R>>,
     free: Vec<ConnectionId>,
     /// Maps client IDs to connection indexes.
@@ -25,7 +25,7 @@ pub struct Connections<R: PeerHandler> {
     deferred_input_bytes: usize,
 }
 
-struct Entry<R: PeerHandler> {
+struct Entry<R: Peers> {
     generation: u32,
     connection: Option<Box<Connection<R>>>,
 }
@@ -36,7 +36,7 @@ struct DeferredPush {
     resp3: Vec<u8>,
 }
 
-impl<R: PeerHandler> Default for Connections<R> {
+impl<R: Peers> Default for Connections<R> {
     fn default() -> Self {
         Connections {
             entries: Vec::new(),
@@ -54,7 +54,7 @@ impl<R: PeerHandler> Default for Connections<R> {
 /// connections at one index.
 const GENERATION_MASK: u32 = 0x00ff_ffff;
 
-impl<R: PeerHandler> Connections<R> {
+impl<R: Peers> Connections<R> {
     /// Reserves a free index for a connection, and returns it with the connection's token.
     pub fn reserve(&mut self) -> (ConnectionId, Token) {
         let Connections { entries, free, .. } = self;

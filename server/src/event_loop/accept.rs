@@ -9,15 +9,17 @@ use ringfort_tls::{PeerKind, TlsError};
 
 use crate::connection::id::ConnectionId;
 use crate::connection::kind::ConnectionKind;
+use crate::connection::peer_handler::PeerHandler;
 use crate::connection::session::Session;
 use crate::role::operations::Role;
 use crate::role::server::Server;
+use crate::support::listeners;
 use crate::support::message::Message;
 
 /// Handles a newly accepted socket: starts its TLS handshake, or passes it to the role if the
 /// listener has no TLS. Then aborts handshakes that are too old or too many.
 pub fn came<R: Role>(role: &mut R, listener: usize, socket: OwnedFd) {
-    match role.tls_callers(listener) {
+    match R::PeerHandler::tls_callers(role, listener) {
         Some(callers) => begin_handshake(role.server_mut(), listener, socket, callers),
         None => offer(role, listener, socket.into()),
     }
@@ -26,7 +28,9 @@ pub fn came<R: Role>(role: &mut R, listener: usize, socket: OwnedFd) {
 
 /// Offers a new connection to the role, and otherwise serves it as a client.
 fn offer<R: Role>(role: &mut R, listener: usize, stream: Stream) {
-    if let Some(stream) = role.accepted(listener, stream) {
+    if listener == listeners::OWN_PORT {
+        role.server_mut().keep_connection(stream);
+    } else if let Some(stream) = R::PeerHandler::accepted(role, listener, stream) {
         deal(role, stream);
     }
 }

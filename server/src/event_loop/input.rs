@@ -9,6 +9,7 @@ use ringfort_tls::looks_like_tls;
 use crate::connection::id::ConnectionId;
 use crate::connection::input_buffer::InputBuffer;
 use crate::connection::kind::ConnectionKind;
+use crate::connection::peer_handler::PeerHandler;
 use crate::connection::state::{Connection, Wait};
 use crate::event_loop::command_source::{CommandSource, FromClient};
 use crate::event_loop::dispatch::dispatch;
@@ -57,7 +58,7 @@ pub fn received<R: Role>(role: &mut R, index: ConnectionId, data: &[u8]) {
     }
     if let ConnectionKind::Link(_) = connection.kind() {
         if !connection.is_closing() {
-            role.link_received(index, &mut connection, data);
+            R::PeerHandler::link_received(role, index, &mut connection, data);
         }
         return settle_link(role, index, connection);
     }
@@ -105,7 +106,7 @@ pub fn resumed<R: Role>(role: &mut R, index: ConnectionId) {
     };
     role.server_mut().restart_time_budget_interval();
     if let ConnectionKind::Link(_) = connection.kind() {
-        role.link_resumed(index, &mut connection);
+        R::PeerHandler::link_resumed(role, index, &mut connection);
         return settle_link(role, index, connection);
     }
     run_kept::<R, FromClient>(role, index, &mut connection);
@@ -170,7 +171,7 @@ pub fn run_kept<R: Role, S: CommandSource<R>>(
 /// Finishes processing a link's input, and returns it to the connection table. The query buffer
 /// limit does not apply, or a replica's link would break at the same command forever.
 fn settle_link<R: Role>(role: &mut R, index: ConnectionId, mut connection: Box<Connection<R>>) {
-    let pauses = role.is_link_ahead(&connection);
+    let pauses = R::PeerHandler::is_link_ahead(role, &connection);
     let server = role.server_mut();
     settle_receiving(server, &mut connection, pauses);
     server.mark_dirty(index, &mut connection);

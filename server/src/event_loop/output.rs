@@ -5,7 +5,7 @@ use ringfort_net::Token;
 
 use crate::connection::id::ConnectionId;
 use crate::connection::kind::ConnectionKind;
-use crate::connection::peer_handler::PendingReplies;
+use crate::connection::peer_handler::{PeerHandler, PendingReplies};
 use crate::connection::state::{Connection, Wait};
 use crate::features::{eviction, monitor, tracking};
 use crate::role::operations::Role;
@@ -30,7 +30,7 @@ pub fn flush<R: Role>(role: &mut R) {
         monitor::send_lines(role);
     }
     let mut dirty = std::mem::take(role.server_mut().connections_mut().dirty_mut());
-    role.order_output(&mut dirty);
+    R::PeerHandler::order_output(role, &mut dirty);
     for index in dirty.drain(..) {
         flush_connection(role, index);
     }
@@ -49,14 +49,14 @@ fn flush_connection<R: Role>(role: &mut R, index: ConnectionId) {
     };
     connection.set_dirty(false);
     let is_peer = matches!(connection.kind(), ConnectionKind::Link(_) | ConnectionKind::Replica(_));
-    if is_peer && !role.flush_peer(&mut connection) {
+    if is_peer && !R::PeerHandler::flush_peer(role, &mut connection) {
         role.server_mut().put_connection(index, connection);
         role.close_connection(index);
         return;
     }
     if !connection.is_sending()
         && !connection.output().is_empty()
-        && !role.delays_output(index, &mut connection)
+        && !R::PeerHandler::delays_output(role, index, &mut connection)
     {
         begin_send(role, &mut connection);
     }
@@ -106,7 +106,7 @@ fn is_over_output_limit<R: Role>(role: &R, connection: &mut Connection<R>) -> bo
         return false;
     }
     let bytes = if is_replica {
-        role.replica_bytes(connection)
+        R::PeerHandler::replica_bytes(role, connection)
     } else {
         connection.output_memory_bytes().saturating_sub(OUTPUT_UNLIMITED_BYTES)
     };

@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_net::{EndReason, Event, Spin, Ticks};
 
 use crate::connection::id::ConnectionId;
+use crate::connection::peer_handler::PeerHandler;
 use crate::connection::state::Wait;
 use crate::event_loop::maintenance::Maintenance;
 use crate::event_loop::{accept, input, output};
@@ -186,7 +187,7 @@ fn serve_sockets<R: Role>(role: &mut R) {
                 }
             }
             Event::Sent { token, buffer, result } => output::sent(role, token, buffer, result),
-            Event::PiecesSent { token, result } => role.pieces_sent(token, result),
+            Event::PiecesSent { token, result } => R::PeerHandler::pieces_sent(role, token, result),
             Event::Ended { token, reason } => {
                 if let Some(index) = role.server().index_of(token) {
                     peer_ended(role, index, reason);

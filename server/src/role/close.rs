@@ -1,6 +1,7 @@
 //! Closing a connection, and ending its session.
 
 use crate::connection::id::ConnectionId;
+use crate::connection::peer_handler::PeerHandler;
 use crate::connection::state::Connection;
 use crate::role::operations::Role;
 use crate::role::service::ServiceEvent;
@@ -27,7 +28,7 @@ pub(crate) fn close<R: Role>(role: &mut R, index: ConnectionId) {
     let Some(mut connection) = role.server_mut().take_connection(index) else {
         return;
     };
-    if !role.may_close(index, &mut connection) {
+    if !R::PeerHandler::may_close(role, index, &mut connection) {
         role.server_mut().put_connection(index, connection);
         return;
     }

@@ -7,17 +7,18 @@
 use std::rc::Rc;
 
 use crate::role::operations::Role;
+use crate::role::scheduler::Scheduler;
 use crate::role::server::Condition;
 use crate::role::tasks::{Handle, task_on_worker};
 
 /// Waits until `condition` holds. It still holds when the caller continues.
-pub async fn until<R: Role>(worker: &Handle<R>, condition: impl Fn(&mut R) -> bool + 'static) {
+pub async fn until<R: Scheduler>(worker: &Handle<R>, condition: impl Fn(&mut R) -> bool + 'static) {
     wait(worker, None, Rc::new(condition)).await;
 }
 
 /// Like [`until`], but gives up at `deadline_us` on the monotonic clock. Returns whether the
 /// condition holds.
-pub async fn until_or_deadline<R: Role>(
+pub async fn until_or_deadline<R: Scheduler>(
     worker: &Handle<R>,
     deadline_us: u64,
     condition: impl Fn(&mut R) -> bool + 'static,
@@ -26,7 +27,7 @@ pub async fn until_or_deadline<R: Role>(
 }
 
 /// Waits until `condition` has held on worker `to`.
-pub async fn until_on<R: Role>(
+pub async fn until_on<R: Scheduler>(
     worker: &Handle<R>,
     to: usize,
     condition: impl Fn(&mut R) -> bool + Send + 'static,
@@ -36,21 +37,24 @@ pub async fn until_on<R: Role>(
 }
 
 /// Makes all workers check their conditions.
-pub fn wake_all<R: Role>(role: &mut R) {
+pub fn wake_all<R: Scheduler>(role: &mut R) {
     role.post_all(|_| {});
 }
 
-async fn wait<R: Role>(worker: &Handle<R>, deadline_us: Option<u64>, holds: Condition<R>) -> bool {
+async fn wait<R: Scheduler>(
+    worker: &Handle<R>,
+    deadline_us: Option<u64>,
+    holds: Condition<R>,
+) -> bool {
     loop {
         let answer = {
             let role = &mut *worker.borrow_mut();
             if holds(role) {
                 return true;
             }
-            let server = role.server_mut();
-            let (call, answer) = server.calls_mut().expect();
-            deadline_us.into_iter().for_each(|at_us| server.calls_mut().limit(call, at_us));
-            server.conditions_mut().push((call, Rc::clone(&holds)));
+            let (call, answer) = role.calls().expect();
+            deadline_us.into_iter().for_each(|at_us| role.calls().limit(call, at_us));
+            role.add_condition(call, Rc::clone(&holds));
             answer
         };
         if answer.await.is_none() {

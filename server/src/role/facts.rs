@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::OwnedMutexGuard;
 
-use crate::role::operations::Role;
+use crate::role::scheduler::Scheduler;
 use crate::role::tasks::{AsyncMutex, Handle, on_all_workers};
 use crate::support::mutex::lock;
 
@@ -69,7 +69,7 @@ impl<T: Send + Sync + 'static> Change<T> {
 
     /// Stores `value` as the new version of a process-wide value, such as the configuration.
     /// Returns once `put` has applied it on every worker.
-    pub async fn put<R: Role>(
+    pub async fn put<R: Scheduler>(
         &self,
         worker: &Handle<R>,
         value: T,

@@ -10,6 +10,7 @@ pub mod facts;
 pub mod moves;
 pub mod notable_commands;
 pub mod operations;
+pub mod scheduler;
 pub mod server;
 pub mod service;
 pub mod tasks;

@@ -8,39 +8,14 @@ use crate::connection::state::Connection;
 use crate::role::close::close;
 use crate::role::errors::{answer_error_of, reject};
 use crate::role::notable_commands::note_command;
-use crate::role::service::{Flow, Service, ServiceEvent};
-use crate::support::message::Message;
+use crate::role::scheduler::Scheduler;
+use crate::role::service::{Flow, Service};
 
 /// One worker's state and behaviour for its kind of process, such as data node, sentinel or proxy.
-/// A type becomes a role by implementing [`Service`] and [`PeerHandler`](crate::PeerHandler).
+/// A type becomes a role by implementing [`Service`].
 ///
 /// One thread owns it: the event loop borrows it for an iteration, and tasks between awaits.
-pub trait Role: Service {
-    /// Sends a message to worker `to`, after letting the role log its pending writes.
-    fn send(&mut self, to: usize, message: Message) {
-        self.handle(ServiceEvent::Sending);
-        self.server_mut().mailbox_mut().send(to, message);
-    }
-
-    /// Runs `job` on worker `to` without waiting for it. If that is this worker, it runs
-    /// immediately.
-    fn post(&mut self, to: usize, job: impl FnOnce(&mut Self) + Send + 'static) {
-        if to == self.server().id() {
-            job(self);
-        } else {
-            self.send(to, Message::post(job));
-        }
-    }
-
-    /// Runs `job` on every worker that serves clients: immediately on this one, and without waiting
-    /// for the others.
-    fn post_all(&mut self, job: impl Fn(&mut Self) + Send + Clone + 'static) {
-        for to in 0..self.server().workers() {
-            let job = job.clone();
-            self.post(to, move |role| job(role));
-        }
-    }
-
+pub trait Role: Service + Scheduler {
     /// Closes a connection immediately and releases its session's state, unless the role defers the
     /// close.
     fn close_connection(&mut self, index: ConnectionId) {

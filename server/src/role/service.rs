@@ -9,7 +9,7 @@ use ringfort_resp::Batch;
 use ringfort_resp::error::Error;
 
 use crate::connection::id::ConnectionId;
-use crate::connection::peer_handler::PeerHandler;
+use crate::connection::peer_handler::{PeerHandler, Peers};
 use crate::connection::session::Session;
 use crate::connection::state::{Connection, Wait};
 use crate::role::client::Client;
@@ -48,7 +48,7 @@ impl PreparedCommand for Option<&'static Spec> {
 }
 
 /// Something that a role may have to act on. The first six occur in this order in an iteration.
-pub enum ServiceEvent<'a, R: PeerHandler> {
+pub enum ServiceEvent<'a, R: Peers> {
     /// The worker was frozen for this long, because the process or its machine was stopped. Input
     /// that arrived meanwhile has not run yet.
     Frozen { ms: u64 },
@@ -123,8 +123,9 @@ pub trait Observer<R: Role> {
 }
 
 /// The commands and the background work of a [`Role`].
-pub trait Service: PeerHandler {
+pub trait Service: Peers {
     type Prepared: PreparedCommand;
+    type PeerHandler: PeerHandler<Self>;
 
     /// The kind of process, which determines the commands that clients are offered.
     const AUDIENCE: ProcessRole = ProcessRole::OfData;

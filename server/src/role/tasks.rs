@@ -17,11 +17,12 @@ use std::task::{Context, Poll};
 
 use futures_channel::oneshot;
 use futures_util::future::{FutureExt, JoinAll, LocalBoxFuture};
-use ringfort_net::Ticks;
+use ringfort_net::{Ticks, Waker};
 
 use crate::connection::id::ConnectionId;
 use crate::connection::state::Connection;
 use crate::role::operations::Role;
+use crate::role::scheduler::Scheduler;
 pub use crate::support::executor::{Tasks, next_iteration};
 use crate::support::message::{Message, WorkerId};
 use crate::support::os_error::OsError;
@@ -84,10 +85,10 @@ impl Steps {
 }
 
 /// Suspends the task for `ms` milliseconds.
-pub async fn sleep_ms<R: Role>(worker: &Handle<R>, ms: u64) {
+pub async fn sleep_ms<R: Scheduler>(worker: &Handle<R>, ms: u64) {
     let answer = {
         let mut worker = worker.borrow_mut();
-        let calls = worker.server_mut().calls_mut();
+        let calls = worker.calls();
         let (number, answer) = calls.expect();
         calls.limit(number, ringfort_net::clock::monotonic_us() + ms * 1000);
         answer
@@ -100,18 +101,24 @@ pub async fn sleep_ms<R: Role>(worker: &Handle<R>, ms: u64) {
 pub type AsyncMutex = tokio::sync::Mutex<()>;
 pub type AsyncMutexGuard<'a> = tokio::sync::MutexGuard<'a, ()>;
 
+/// Returns the waker with which other threads wake this worker.
+pub fn own_waker(worker: &Handle<impl Scheduler>) -> Waker {
+    let worker = worker.borrow();
+    worker.waker_of(worker.id()).clone()
+}
+
 /// Runs blocking work, such as a file system call, on a separate thread. Fails if no thread can be
 /// spawned.
-pub async fn blocking<R: Role, T: Send + 'static>(
+pub async fn blocking<R: Scheduler, T: Send + 'static>(
     worker: &Handle<R>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> std::io::Result<T> {
-    let waker = worker.borrow().server().mailbox().waker().clone();
+    let waker = own_waker(worker);
     Ok(ringfort_net::blocking::run(&waker, "ringfort-blocks", work)?.await)
 }
 
 /// Runs blocking I/O on a separate thread.
-pub async fn blocking_io<R: Role, T: Send + 'static>(
+pub async fn blocking_io<R: Scheduler, T: Send + 'static>(
     worker: &Handle<R>,
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T, OsError> {
@@ -137,11 +144,11 @@ impl<T: Send + 'static> ReplyTo<T> {
 
     /// Sends the reply from the worker of `role`. It goes through the mailbox, so that it arrives
     /// after that worker's earlier messages and its logged writes.
-    pub fn send<R: Role>(self, role: &mut R, value: T) {
+    pub fn send<R: Scheduler>(self, role: &mut R, value: T) {
         let ReplyTo { worker, sender } = self;
         // The task may have stopped waiting.
         let deliver = move || drop(sender.send(value));
-        if worker == role.server().id() {
+        if worker == role.id() {
             deliver();
         } else {
             role.send(worker, Message::Post(Box::new(move |_| deliver())));
@@ -180,27 +187,27 @@ fn typed<T: 'static>(result: AnyResult) -> T {
 }
 
 /// Runs `job` on worker `to` and returns its result. If that is this worker, it runs immediately.
-pub async fn on_worker<R: Role, T: Send + 'static>(
+pub async fn on_worker<R: Scheduler, T: Send + 'static>(
     worker: &Handle<R>,
     to: usize,
     job: impl FnOnce(&mut R) -> T + Send + 'static,
 ) -> T {
     // PUBLISH often takes this path, which should not allocate.
-    if worker.borrow().server().id() == to {
+    if worker.borrow().id() == to {
         return job(&mut worker.borrow_mut());
     }
     call_on(worker, WorkerId::new(to), job).await
 }
 
-async fn run_job<R: Role>(worker: &Handle<R>, to: usize, job: AnyJob<R>) -> AnyResult {
-    if worker.borrow().server().id() == to {
+async fn run_job<R: Scheduler>(worker: &Handle<R>, to: usize, job: AnyJob<R>) -> AnyResult {
+    if worker.borrow().id() == to {
         return job(&mut worker.borrow_mut());
     }
     send_job(worker, WorkerId::new(to), job).await
 }
 
 /// Runs `job` on another worker, which may have a different role, and returns its result.
-pub async fn call_on<R: Role, P: Role, T: Send + 'static>(
+pub async fn call_on<R: Scheduler, P: Scheduler, T: Send + 'static>(
     worker: &Handle<R>,
     place: WorkerId<P>,
     job: impl FnOnce(&mut P) -> T + Send + 'static,
@@ -208,12 +215,12 @@ pub async fn call_on<R: Role, P: Role, T: Send + 'static>(
     typed(send_job(worker, place, any_job(job)).await)
 }
 
-fn send_job<R: Role, P: Role>(
+fn send_job<R: Scheduler, P: Scheduler>(
     worker: &Handle<R>,
     place: WorkerId<P>,
     job: AnyJob<P>,
 ) -> Reply<AnyResult> {
-    let (reply_to, answer) = ReplyTo::new(worker.borrow().server().id());
+    let (reply_to, answer) = ReplyTo::new(worker.borrow().id());
     let run = move |role: &mut P| {
         let result = job(role);
         reply_to.send(role, result);
@@ -223,7 +230,7 @@ fn send_job<R: Role, P: Role>(
 }
 
 /// Runs a task on another worker, which may have a different role, and returns its result.
-pub async fn task_at<R: Role, P: Role, T: Send + 'static, F>(
+pub async fn task_at<R: Scheduler, P: Scheduler, T: Send + 'static, F>(
     worker: &Handle<R>,
     place: WorkerId<P>,
     task: impl FnOnce(Handle<P>) -> F + Send + 'static,
@@ -234,16 +241,16 @@ where
     typed(send_task(worker, place, any_task(task)).await)
 }
 
-fn send_task<R: Role, P: Role>(
+fn send_task<R: Scheduler, P: Scheduler>(
     worker: &Handle<R>,
     place: WorkerId<P>,
     task: AnyTask<P>,
 ) -> Reply<AnyResult> {
-    let (reply_to, answer) = ReplyTo::new(worker.borrow().server().id());
+    let (reply_to, answer) = ReplyTo::new(worker.borrow().id());
     let start = move |role: &mut P| {
-        let handle = role.server().handle();
+        let handle = role.task_handle();
         let task = task(Rc::clone(&handle));
-        role.server_mut().spawn(async move {
+        role.spawn(async move {
             let result = task.await;
             reply_to.send(&mut *handle.borrow_mut(), result);
         });
@@ -254,7 +261,7 @@ fn send_task<R: Role, P: Role>(
 
 /// Runs `task` on worker `to` and returns its result. If that is this worker, it runs as part of
 /// the caller.
-pub async fn task_on_worker<R: Role, T: Send + 'static, F: Future<Output = T> + 'static>(
+pub async fn task_on_worker<R: Scheduler, T: Send + 'static, F: Future<Output = T> + 'static>(
     worker: &Handle<R>,
     to: usize,
     task: impl FnOnce(Handle<R>) -> F + Send + 'static,
@@ -262,8 +269,8 @@ pub async fn task_on_worker<R: Role, T: Send + 'static, F: Future<Output = T> + 
     typed(run_task(worker, to, any_task(task)).await)
 }
 
-async fn run_task<R: Role>(worker: &Handle<R>, to: usize, task: AnyTask<R>) -> AnyResult {
-    let is_here = worker.borrow().server().id() == to;
+async fn run_task<R: Scheduler>(worker: &Handle<R>, to: usize, task: AnyTask<R>) -> AnyResult {
+    let is_here = worker.borrow().id() == to;
     match is_here {
         true => task(Rc::clone(worker)).await,
         false => send_task(worker, WorkerId::new(to), task).await,
@@ -271,7 +278,7 @@ async fn run_task<R: Role>(worker: &Handle<R>, to: usize, task: AnyTask<R>) -> A
 }
 
 /// Runs `job` concurrently on each worker in `workers`, and returns the results in that order.
-pub async fn on_workers<R: Role, T: Send + 'static>(
+pub async fn on_workers<R: Scheduler, T: Send + 'static>(
     worker: &Handle<R>,
     workers: impl IntoIterator<Item = usize>,
     job: impl Fn(&mut R) -> T + Send + Clone + 'static,
@@ -282,14 +289,14 @@ pub async fn on_workers<R: Role, T: Send + 'static>(
 
 /// Runs `job` concurrently on every worker that serves clients, and returns the results in worker
 /// order. Each client is on exactly one worker for the whole operation.
-pub async fn on_all_workers<R: Role, T: Send + 'static>(
+pub async fn on_all_workers<R: Scheduler, T: Send + 'static>(
     worker: &Handle<R>,
     job: impl Fn(&mut R) -> T + Send + Clone + 'static,
 ) -> Vec<T> {
-    let workers = worker.borrow().server().workers();
-    let _block = worker.borrow().server().shared().block_moves();
+    let workers = worker.borrow().workers();
+    let _block = worker.borrow().block_moves();
     let job = move |role: &mut R| {
-        role.server_mut().admit_arrivals();
+        role.admit_arrivals();
         job(role)
     };
     on_workers(worker, 0..workers, job).await
@@ -297,11 +304,15 @@ pub async fn on_all_workers<R: Role, T: Send + 'static>(
 
 /// Runs `task` concurrently on every worker that serves clients, and returns the results in worker
 /// order.
-pub async fn tasks_on_all_workers<R: Role, T: Send + 'static, F: Future<Output = T> + 'static>(
+pub async fn tasks_on_all_workers<
+    R: Scheduler,
+    T: Send + 'static,
+    F: Future<Output = T> + 'static,
+>(
     worker: &Handle<R>,
     task: impl FnOnce(Handle<R>) -> F + Send + Copy + 'static,
 ) -> Vec<T> {
-    let workers = worker.borrow().server().workers();
+    let workers = worker.borrow().workers();
     let tasks = (0..workers).map(|to| run_task(worker, to, any_task(task)));
     join_all(tasks).await.into_iter().map(typed).collect()
 }

@@ -4,7 +4,7 @@
 use ringfort_commands::table::{Command, Flags, Handler, NodeCommand};
 
 use crate::connection::id::ConnectionId;
-use crate::connection::peer_handler::PeerHandler;
+use crate::connection::peer_handler::Peers;
 use crate::connection::state::Connection;
 
 /// Which commands a pause delays, ordered from least to most strict.
@@ -155,7 +155,7 @@ impl Pause {
     /// Returns whether a pause, such as CLIENT PAUSE, delays this command of this connection. EXEC
     /// is judged by its queued commands. The primary and replicas are never delayed.
     /// `may_write` tells which commands a pause of writes delays.
-    pub(crate) fn holds<R: PeerHandler>(
+    pub(crate) fn holds<R: Peers>(
         &self,
         command: &Command,
         connection: &Connection<R>,

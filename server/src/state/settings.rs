@@ -7,7 +7,7 @@ use ringfort_commands::table::{RenameOutcome, Renames};
 use ringfort_resp::Limits;
 use ringfort_resp::args::Args;
 
-use crate::connection::peer_handler::PeerHandler;
+use crate::connection::peer_handler::Peers;
 use crate::connection::state::Connection;
 use crate::stats::command_log::{CommandLogKind, CommandLogLimits, LoggedArgumentLimits};
 
@@ -22,6 +22,13 @@ pub struct OutputLimit {
     pub hard_bytes: usize,
     pub soft_bytes: usize,
     pub soft_ms: u64,
+}
+
+impl OutputLimit {
+    /// Returns the lower of the two limits, if there is any.
+    pub fn lowest_bytes(self) -> Option<u64> {
+        [self.hard_bytes as u64, self.soft_bytes as u64].into_iter().filter(|it| *it > 0).min()
+    }
 }
 
 /// The field of a TLS client certificate that holds the ACL user name.
@@ -147,7 +154,7 @@ impl Settings {
 
     /// Returns the class of `client-output-buffer-limit` that applies to `connection`.
     #[inline]
-    pub(crate) fn output_limit<R: PeerHandler>(&self, connection: &Connection<R>) -> OutputLimit {
+    pub(crate) fn output_limit<R: Peers>(&self, connection: &Connection<R>) -> OutputLimit {
         if connection.kind().is_replica() {
             self.output_replica
         } else if connection.is_subscriber() {
@@ -158,7 +165,7 @@ impl Settings {
     }
 
     /// Returns the size above which a single reply exceeds the connection's hard output limit.
-    pub fn reply_bytes_max<R: PeerHandler>(&self, connection: &Connection<R>) -> usize {
+    pub fn reply_bytes_max<R: Peers>(&self, connection: &Connection<R>) -> usize {
         match self.output_limit(connection).hard_bytes {
             0 => usize::MAX,
             bytes => bytes.saturating_add(OUTPUT_UNLIMITED_BYTES),

@@ -13,7 +13,7 @@
 use ringfort_net::Sockets;
 
 use crate::connection::id::ConnectionId;
-use crate::connection::peer_handler::PeerHandler;
+use crate::connection::peer_handler::Peers;
 use crate::connection::state::{Connection, Wait};
 use crate::connection::table::Connections;
 use crate::state::settings::Settings;
@@ -51,7 +51,7 @@ impl StalledClients {
     /// Returns whether a connection has too much unsent output to run another command. If so,
     /// remembers it as a candidate for the larger limit. `input_bytes` have yet to run.
     #[inline]
-    pub(crate) fn must_pause<R: PeerHandler>(
+    pub(crate) fn must_pause<R: Peers>(
         &mut self,
         connection: &Connection<R>,
         input_bytes: usize,
@@ -63,7 +63,7 @@ impl StalledClients {
     }
 
     #[cold]
-    fn is_over_allowance<R: PeerHandler>(
+    fn is_over_allowance<R: Peers>(
         &mut self,
         connection: &Connection<R>,
         settings: &Settings,
@@ -78,7 +78,7 @@ impl StalledClients {
 
     /// Takes the larger limit back once its client no longer needs it. Returns the connection that
     /// may get it next.
-    pub(crate) fn review<R: PeerHandler>(
+    pub(crate) fn review<R: Peers>(
         &mut self,
         connections: &mut Connections<R>,
         settings: &Settings,
@@ -95,7 +95,7 @@ impl StalledClients {
     /// larger limit, unless another client on this worker has that limit or `maxmemory` is set.
     /// Also ends the wait of a client with too much input. Returns whether the wait has ended.
     #[cold]
-    pub(crate) fn favor<R: PeerHandler>(
+    pub(crate) fn favor<R: Peers>(
         &mut self,
         connection: &mut Connection<R>,
         settings: &Settings,
@@ -127,10 +127,7 @@ impl StalledClients {
 }
 
 #[cold]
-fn paused_input_bytes_max<R: PeerHandler>(
-    connection: &Connection<R>,
-    settings: &Settings,
-) -> usize {
+fn paused_input_bytes_max<R: Peers>(connection: &Connection<R>, settings: &Settings) -> usize {
     match settings.output_limit(connection).hard_bytes {
         // Nothing would bound the replies, which can be far larger than their commands.
         0 => usize::MAX,

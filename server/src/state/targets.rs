@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use crate::connection::id::ConnectionId;
 use crate::connection::kind::ConnectionKind;
 use crate::connection::outgoing_peer::{Answered, OutgoingError, Peer, Target, WAITING_MAX};
-use crate::connection::peer_handler::PeerHandler;
+use crate::connection::peer_handler::Peers;
 use crate::connection::state::Connection;
 use crate::connection::table::Connections;
 use crate::support::calls::Calls;
@@ -85,7 +85,7 @@ fn now_ms() -> u64 {
 
 impl TargetLink {
     /// Returns the open connection's index, state and output.
-    fn peer<'c, R: PeerHandler>(
+    fn peer<'c, R: Peers>(
         &self,
         connections: &'c mut Connections<R>,
     ) -> Option<(ConnectionId, &'c mut Peer, &'c mut Vec<u8>)> {
@@ -105,7 +105,7 @@ impl Targets {
 
     /// Sends or queues the encoded command `bytes` for `target`. Its reply completes `call`.
     /// Returns true if the caller must start connecting.
-    pub(crate) fn send<R: PeerHandler>(
+    pub(crate) fn send<R: Peers>(
         &mut self,
         connections: &mut Connections<R>,
         target: &Target,
@@ -160,7 +160,7 @@ impl Targets {
 
     /// Handles the timeout of `call`. Returns its error, and the connection to close if the server
     /// is silent. Closing fails all other requests on it too.
-    pub(crate) fn time_out<R: PeerHandler>(
+    pub(crate) fn time_out<R: Peers>(
         &mut self,
         connections: &mut Connections<R>,
         target: &Target,
@@ -181,7 +181,7 @@ impl Targets {
 
     /// Passes the replies received on an outgoing connection to the waiting tasks. Returns false if
     /// the connection must be closed, for example after an invalid reply.
-    pub(crate) fn received<R: PeerHandler>(
+    pub(crate) fn received<R: Peers>(
         &mut self,
         connection: &mut Connection<R>,
         data: &[u8],
@@ -199,7 +199,7 @@ impl Targets {
     }
 
     /// Returns the connections that have been idle since `since_ms`.
-    pub(crate) fn unused<R: PeerHandler>(
+    pub(crate) fn unused<R: Peers>(
         &self,
         connections: &mut Connections<R>,
         since_ms: u64,

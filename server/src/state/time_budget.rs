@@ -8,7 +8,7 @@
 use ringfort_net::Ticks;
 
 use crate::connection::id::ConnectionId;
-use crate::connection::peer_handler::PeerHandler;
+use crate::connection::peer_handler::Peers;
 use crate::connection::state::Wait;
 use crate::connection::table::Connections;
 
@@ -51,7 +51,7 @@ impl TimeBudget {
     /// Gives all connections a new budget, and resumes those that had used up theirs. Called at the
     /// end of an iteration.
     #[inline]
-    pub(crate) fn renew<R: PeerHandler>(&mut self, connections: &mut Connections<R>) {
+    pub(crate) fn renew<R: Peers>(&mut self, connections: &mut Connections<R>) {
         while let Some((index, _)) = self.used.pop() {
             connections.end_wait(index, Wait::NextIteration);
         }

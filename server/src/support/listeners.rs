@@ -11,6 +11,8 @@ use ringfort_net::listen::{self, ListenError};
 /// The listener number for plain-text clients. Roles may define numbers other than this and `TLS`.
 pub const PLAIN: usize = 0;
 pub const TLS: usize = 1;
+/// A port whose clients stay on the worker that listens on it.
+pub const OWN_PORT: usize = usize::MAX;
 
 /// Listening sockets, each with the number of its kind of listener (such as plain text or TLS), to
 /// be registered with a worker's driver.

@@ -13,8 +13,8 @@ use ringfort_resp::args::OwnedArgs;
 use ringfort_server::launch::{Running, Start, launch};
 use ringfort_server::session::Session;
 use ringfort_server::{
-    Client, Connection, ConnectionId, Flow, Handle, PeerHandler, Role, Server, Service, Settings,
-    Shared, commands, reactor, start_task,
+    Client, Connection, ConnectionId, Flow, Handle, Peers, Role, Server, Service, Settings, Shared,
+    commands, reactor, start_task,
 };
 
 pub struct Tiny {
@@ -23,6 +23,7 @@ pub struct Tiny {
 
 impl Service for Tiny {
     type Prepared = Option<&'static Spec>;
+    type PeerHandler = ();
 
     fn server(&self) -> &Server<Self> {
         &self.server
@@ -77,7 +78,7 @@ impl Service for Tiny {
     }
 }
 
-impl PeerHandler for Tiny {
+impl Peers for Tiny {
     type Replica = ();
     type Link = ();
     type PendingReplies = ();

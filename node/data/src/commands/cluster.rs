@@ -1,8 +1,12 @@
 //! CLUSTER. Subcommands that access keys are handled here; the rest go to the control thread.
 
+use ringfort_cluster::slots::parse_slot;
 use ringfort_control::KeyCounts;
 use ringfort_core::keyspace::scan;
 use ringfort_core::keyspace::view::Keyspace;
+use ringfort_links::commands::INCONSISTENT;
+use ringfort_links::publish::replicate_set_slot;
+use ringfort_migration::sync_slots;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::{Slot, slot_of};
@@ -10,12 +14,8 @@ use ringfort_resp::text::number;
 use ringfort_server::tasks::{call_on, on_all_workers, task_at};
 use ringfort_store::number_set::NumberSet;
 
-use crate::cluster::{Control, close_slot, flush_slot, parse_slot, tell_control};
+use crate::cluster::{Control, close_slot, flush_slot, tell_control};
 use crate::commands::slot_stats;
-use crate::replication::publish::replicate_set_slot;
-use crate::restrictions::INCONSISTENT;
-use crate::slot_moves::sync_slots;
-use crate::slot_moves::target::arriving_keyspaces;
 use crate::worker::{Client, Worker};
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -75,7 +75,10 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         return slot_stats::run(&client, &words).await;
     }
     if words.is(1, "syncslots") {
-        return sync_slots(&client, &words).await;
+        return Ok(match sync_slots(worker, client.caller.is_primary, &words).await? {
+            Some(workers) => client.reply(|reply| reply.int(workers as i64)),
+            None => client.reply(|reply| reply.ok()),
+        });
     }
     if words.is(1, "flushslot") {
         if words.len() > 3 && !words.is(3, "sync") && !words.is(3, "async") {
@@ -98,7 +101,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let answer = move |control| ringfort_control::answer(control, copy, protocol, asker, keys);
     let answer = task_at(worker, control, answer).await;
     if answer.is_ok() && words.is(1, "setslot") {
-        replicate_set_slot(&mut worker.borrow_mut(), &words);
+        replicate_set_slot(&mut *worker.borrow_mut(), &words);
     }
     if gives_slot && in_slot == 0 && answer.is_err() {
         // The slot stays with this node, so resume serving it.
@@ -131,5 +134,5 @@ fn keys_arriving(worker: &mut Worker, slot: Slot, database: Option<usize>) -> us
         Some(database) => keyspace.databases[database].slot_len(slot),
         None => keyspace.slot_len(slot),
     };
-    arriving_keyspaces(worker).map(count).sum()
+    worker.node_mut().migrations.imported_keys().map(count).sum()
 }

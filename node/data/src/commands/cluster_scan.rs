@@ -6,6 +6,7 @@
 
 use std::sync::LazyLock;
 
+use ringfort_cluster::slots::parse_slot;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::scan::{KeyNames, ScanOptions, ScanProgress};
 use ringfort_engine::SlotMap;
@@ -15,7 +16,6 @@ use ringfort_resp::slot::{SLOTS, STRIPE_SLOTS, Slot, hash_tag, slot_of};
 use ringfort_store::Cursor;
 use ringfort_store::number_set::NumberSet;
 
-use crate::cluster::parse_slot;
 use crate::commands::keyspace::{may_skip_stripe, scan_locked};
 use crate::worker::Client;
 

@@ -2,6 +2,8 @@
 
 use ringfort_core::keyspace::{debug, digest};
 use ringfort_engine::locks::all_stripes;
+use ringfort_links::publish::replicate_keyless;
+use ringfort_persistence::{append_only, stored};
 use ringfort_resp::Protocol;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
@@ -12,8 +14,6 @@ use ringfort_server::tasks::{call_on, on_all_workers, on_worker};
 use ringfort_store::number_set::NumberSet;
 
 use crate::cluster::is_gone;
-use crate::persistence::{append_only, stored};
-use crate::replication::publish::replicate_keyless;
 use crate::worker::{Client, Worker};
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -23,7 +23,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let bypasses_log = words.is(1, "populate")
         || words.is(1, "loadaof")
         || words.is(1, "reload") && words.is(2, "nosave");
-    if bypasses_log && client.worker.borrow().node().shared.synchronous.is_member() {
+    if bypasses_log && client.worker.borrow().node().shared.replication.synchronous().is_member() {
         return Err(Error::new("ERR A synchronous member changes its data only through its log"));
     }
     if words.is(1, "sleep") && count == 3 {
@@ -95,7 +95,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         return halt_slot_moves(&client, &words).await;
     }
     if words.is(1, "replicate") && count >= 3 {
-        replicate_keyless(&mut client.worker.borrow_mut(), &words.from(2));
+        replicate_keyless(&mut *client.worker.borrow_mut(), &words.from(2));
         return ok();
     }
     if count >= 3 && ringfort_control::FAULTS.iter().any(|name| words.is(1, name)) {
@@ -154,8 +154,7 @@ async fn halt_slot_moves(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, E
     }
     let on = &words[3] != b"0";
     on_worker(&client.worker, 0, move |worker: &mut Worker| {
-        let Some(cluster) = &mut worker.node_mut().cluster else { return };
-        let halts = &mut cluster.moves.halts;
+        let halts = worker.node_mut().migrations.halts_mut();
         *(if pause { &mut halts.before_pause } else { &mut halts.before_grant }) = on;
     })
     .await;

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use ringfort_cluster::slots::SlotSet;
+use ringfort_cluster::slots::{SlotSet, parse_slot};
 use ringfort_commands::table::NodeCommand;
 use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
@@ -14,7 +14,7 @@ use ringfort_server::http::KeyRanking;
 use ringfort_server::lock;
 use ringfort_server::tasks::on_all_workers;
 
-use crate::cluster::{holds, parse_slot};
+use crate::cluster::holds;
 use crate::usage::hot_keys::{self, COUNT_MAX, HotKeyOptions, HotKeyReport, HotKeySession};
 use crate::usage::update_measuring;
 use crate::worker::{Client, Worker, WorkerHandle};

@@ -7,6 +7,9 @@ use ringfort_core::keyspace::flush;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::scan::{self, KeyNames, ScanFilter, ScanProgress};
 use ringfort_engine::locks::{TaskGuard, all_stripes};
+use ringfort_links::publish::publish_apart;
+use ringfort_persistence::load::is_data_partial;
+use ringfort_persistence::snapshot;
 use ringfort_resp::Reply;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
@@ -18,9 +21,6 @@ use ringfort_store::number_set::NumberSet;
 use ringfort_store::{Cursor, DetachedTables};
 
 use crate::cluster::{count_keys, count_keys_unlocked, is_gone};
-use crate::persistence::load::is_data_partial;
-use crate::persistence::snapshot;
-use crate::replication::publish::publish_apart;
 use crate::worker::{Client, Connection, Worker};
 
 pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -151,7 +151,7 @@ pub(super) fn scan_locked(
         client.add_all_propagated(propagated);
     } else {
         // Deletions of expired keys need not be propagated as a transaction.
-        publish_apart(&mut client.worker.borrow_mut(), &propagated);
+        publish_apart(&mut *client.worker.borrow_mut(), &propagated);
     }
 }
 
@@ -223,7 +223,7 @@ async fn draw_key(client: &Client, locked: &TaskGuard) -> Option<Vec<u8>> {
                 client.add_all_propagated(propagated);
             } else {
                 // Deletions of expired keys need not be propagated as a transaction.
-                publish_apart(&mut client.worker.borrow_mut(), &propagated);
+                publish_apart(&mut *client.worker.borrow_mut(), &propagated);
             }
             found = key;
             if found.is_some() {
@@ -267,7 +267,7 @@ async fn flush(
         return Err(error);
     }
     if database.is_none() {
-        snapshot::give_up_background_save(&mut client.worker.borrow_mut());
+        snapshot::cancel_background_save(&mut *client.worker.borrow_mut());
     }
     let is_script = client.caller.is_script;
     let flush = move |worker: &mut Worker| {
@@ -291,7 +291,7 @@ async fn flush(
     let saves = {
         let worker = client.worker.borrow();
         // FLUSHALL may also come from an AOF that is being loaded; do not save then.
-        !worker.node().config.persistence.save.0.is_empty() && !is_data_partial(&worker)
+        !worker.node().config.persistence.save.0.is_empty() && !is_data_partial(&*worker)
     };
     if database.is_none() && saves {
         replace_file(client).await;

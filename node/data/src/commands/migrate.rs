@@ -8,6 +8,7 @@
 use ringfort_commands::table::Command;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_engine::locks::TaskGuard;
+use ringfort_links::synchronous::commit;
 use ringfort_resp::Value;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
@@ -17,7 +18,6 @@ use ringfort_server::outgoing::{OutgoingError, Target, ask};
 use ringfort_server::tasks::join_all;
 
 use crate::cluster::delete;
-use crate::replication::synchronous::commit;
 use crate::worker::{Client, Worker};
 
 /// The number of keys that MIGRATE sends per batch. This limits the memory for their serialized
@@ -123,7 +123,7 @@ async fn migrate(
     client.worker.borrow().check_slots(std::iter::once(command), caller)?;
     client.check_role(!order.keeps)?;
     // The target must not get a value that a failover here can take back.
-    let period = commit::period(&client.worker.borrow());
+    let period = commit::period(&*client.worker.borrow());
     commit::confirm(&client.worker, period).await?;
     let (mut found, mut restored, mut refused, mut lost) = (false, Vec::new(), None, None);
     for keys in order.keys.chunks(KEYS_TOGETHER) {

@@ -10,8 +10,7 @@ mod keyspace;
 mod memory;
 mod migrate;
 mod pubsub;
-mod quorum;
-mod replication;
+mod save;
 mod scripts;
 mod slot_stats;
 
@@ -19,19 +18,19 @@ pub use keyspace::answer_at_once;
 pub use pubsub::leave_channels;
 use ringfort_commands::handlers::dry_run::DryRun;
 use ringfort_commands::table::{Command, Handler, NodeCommand};
-use ringfort_engine::locks::all_stripes;
+use ringfort_engine::locks::{all_stripes, writes_settled};
+use ringfort_links::synchronous;
 use ringfort_process::{acl, reconfigure};
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_server::access::changes_users;
 use ringfort_server::commands::run as run_on_clients;
 
-use crate::replication::writes_settled;
 use crate::shutdown;
 use crate::worker::Client;
 
 /// Checks, without a running node, whether a stored command would make an AOF load fail; see
-/// `replication/link/errors.rs`.
+/// [`ringfort_apply::errors`].
 pub fn check_stored(command: &Command, dry_run: &mut DryRun) -> Result<(), Error> {
     match command.spec.handler {
         Handler::Node(NodeCommand::Flushall | NodeCommand::Flushdb) => {
@@ -85,10 +84,13 @@ pub async fn answer(
             memory::run(client, which).await
         }
         Shutdown => shutdown::shutdown(&client, args).await,
-        Replicaof | Failover | Wait | Waitaof | Role | Save | Bgsave | Lastsave | Bgrewriteaof => {
-            replication::run(client, which, args).await
+        Replicaof | Failover | Wait | Waitaof | Role => {
+            ringfort_links::commands::run(&client, which, args).await
         }
-        QuorumForce | QuorumForget | QuorumLeave => quorum::run(&client, which, &args.args()).await,
+        Save | Bgsave | Lastsave | Bgrewriteaof => save::run(&client, which, &args.args()).await,
+        QuorumForce | QuorumForget | QuorumLeave => {
+            synchronous::commands::run(&client, which, &args.args()).await
+        }
         Debug => debug::run(client, args).await,
         Script => scripts::script(client, args).await,
         Function => scripts::function(client, args).await,

@@ -15,7 +15,7 @@ use ringfort_server::conditions::until_on;
 use ringfort_server::lookahead::{self, Following};
 use ringfort_server::subscribe::{self, Change};
 use ringfort_server::tasks::{on_all_workers, on_worker};
-use ringfort_server::{ConnectionId, Role};
+use ringfort_server::{ConnectionId, Scheduler};
 
 use crate::cluster::publish_on_bus;
 use crate::worker::{Client, Connection, Worker, WorkerHandle};

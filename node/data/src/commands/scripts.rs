@@ -8,6 +8,7 @@ use ringfort_engine::scripts::{
     BUSY_EVAL, Functions, Library, LibraryPolicy, Source, SourceError, check_library, digest,
     read_digest, write_digest,
 };
+use ringfort_persistence::snapshot::rdb_version;
 use ringfort_resp::Reply;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
@@ -17,7 +18,6 @@ use ringfort_server::{facts, lock};
 use ringfort_store::rdb::input::Input;
 use ringfort_store::rdb::{dump, opcode, string};
 
-use crate::persistence::snapshot::rdb_version;
 use crate::worker::Client;
 
 pub async fn script(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -97,7 +97,7 @@ async fn run_subcommand(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Er
         b"stats" => stats(client, &all),
         b"kill" => kill(client, true),
         b"dump" => {
-            let version = rdb_version(&client.worker.borrow());
+            let version = rdb_version(&*client.worker.borrow());
             let mut payload = Vec::new();
             all.write_rdb(&mut payload, dump::VERSION);
             Ok(client.reply(|reply| reply.bulk(&dump::sealed(payload, version))))

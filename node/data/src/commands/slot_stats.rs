@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 
+use ringfort_cluster::slots::parse_slot;
 use ringfort_config::SlotMetrics;
 use ringfort_engine::locks::all_stripes;
 use ringfort_resp::args::Args;
@@ -12,7 +13,7 @@ use ringfort_resp::text::number;
 use ringfort_server::tasks::on_all_workers;
 use ringfort_sort::ColdSort;
 
-use crate::cluster::{holds, parse_slot};
+use crate::cluster::holds;
 use crate::usage::slots::{SlotCounters, SlotUsage};
 use crate::worker::{Client, Worker};
 

@@ -11,9 +11,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringfort_net::simulation::{self, Devices, Network, PipeId};
+use ringfort_persistence::append_only::Appender;
 use rlimit::{INFINITY, Resource};
 
-use crate::persistence::append_only::Appender;
 use crate::simulation::node::Node;
 use crate::simulation::random::Random;
 
@@ -198,7 +198,7 @@ impl Host {
     }
 
     fn run_disk(&mut self, node: &Node) {
-        if let Some(current) = node.shared.persistence.append_only.appender()
+        if let Some(current) = node.shared.persistence.aof().appender()
             && !self.appenders.iter().any(|it| Arc::ptr_eq(it, &current))
         {
             self.appenders.push(current);

@@ -14,22 +14,21 @@ use ringfort_config::{ConfigSource, Loader};
 use ringfort_control::{Member, SlotMap};
 use ringfort_core::tracking::InFlightBytes;
 use ringfort_engine::locks::all_stripes;
+use ringfort_links::failover::is_failing_over;
 use ringfort_net::files::FileExecutor;
 use ringfort_net::simulation::{self, Network, PipeId};
 use ringfort_net::{Backend, mesh};
+use ringfort_persistence::PersistenceError;
+use ringfort_persistence::load::is_data_partial;
 use ringfort_replication::identity::Replid;
-use ringfort_server::Role;
-use ringfort_server::listeners;
 use ringfort_server::reactor::EventLoop;
+use ringfort_server::{Role, listeners};
 use ringfort_store::swap_thread_dataset_bytes;
 
 use super::model::Model;
 use super::random::Random;
 use super::stored;
 use crate::cluster::Control;
-use crate::persistence::PersistenceError;
-use crate::persistence::load::is_data_partial;
-use crate::replication::failover::is_failing_over;
 use crate::shared::Shared;
 use crate::start::{create_control, create_worker, set_initial_role};
 use crate::worker::Worker;
@@ -179,11 +178,11 @@ impl Node {
     }
 
     pub fn is_loading(&self) -> bool {
-        is_data_partial(&self.workers[0].handle.borrow())
+        is_data_partial(&*self.workers[0].handle.borrow())
     }
 
     pub fn is_failing_over(&self) -> bool {
-        is_failing_over(&self.workers[0].handle.borrow())
+        is_failing_over(&*self.workers[0].handle.borrow())
     }
 
     /// Returns the replication ID and offset.
@@ -258,7 +257,7 @@ impl Node {
 
     fn run_disk(&self) {
         self.run_file_jobs();
-        if let Some(appender) = self.shared.persistence.append_only.appender() {
+        if let Some(appender) = self.shared.persistence.aof().appender() {
             appender.flush().expect("the AOF can be written");
         }
     }

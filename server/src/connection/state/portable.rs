@@ -6,7 +6,7 @@ use ringfort_resp::Parser;
 use super::{Connection, Wait};
 use crate::connection::input_buffer::InputBuffer;
 use crate::connection::kind::ConnectionKind;
-use crate::connection::peer_handler::{PeerHandler, PendingReplies};
+use crate::connection::peer_handler::{Peers, PendingReplies};
 use crate::connection::session::Session;
 
 /// A client between two commands, without its socket.
@@ -29,7 +29,7 @@ pub(crate) struct PortableClient {
     output_bytes: u64,
 }
 
-impl<R: PeerHandler> Connection<R> {
+impl<R: Peers> Connection<R> {
     /// Keeps the connection on its worker, because its client has chosen that one.
     pub(crate) fn forbid_moves(&mut self) {
         self.is_bound = true;

@@ -182,7 +182,7 @@ impl Summary {
                 memory_bytes: thread_bytes() as i64,
                 error_replies: commands.error_replies,
                 commands_ns: commands.commands.iter().map(|command| command.ns).sum(),
-                log_offset: worker.node().replication.log_written_to,
+                log_offset: worker.node().replication.log_written_to(),
                 ..WorkerSummary::default()
             }],
             keyspace: worker.keyspace().stats,

@@ -72,7 +72,7 @@ pub async fn stats(client: &Client) -> Vec<u8> {
         int(reply, "clients.slaves", replicas);
         int(reply, "clients.normal", summary.clients_bytes as u64);
         int(reply, "cluster.links", summary.cluster_links_bytes);
-        int(reply, "aof.buffer", shared.persistence.append_only.unwritten_bytes());
+        int(reply, "aof.buffer", shared.persistence.aof().unwritten_bytes());
         int(reply, "lua.caches", shared.engine.scripts.figures().text_bytes as u64);
         int(reply, "functions.caches", shared.engine.functions.current().source_bytes() as u64);
         for (at, database) in &filled {

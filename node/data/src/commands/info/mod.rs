@@ -141,8 +141,6 @@ struct Info<'a> {
     used_bytes: u64,
 }
 
-mod replication;
-
 /// Formats a byte count in human-readable form, such as `1.50M`.
 fn human(bytes: u64) -> String {
     let value = bytes as f64;
@@ -161,9 +159,13 @@ impl Info<'_> {
             "tls" => self.worker.shared().server.certificates.write_info(text),
             "clients" => self.clients(text),
             "memory" => self.memory(text),
-            "persistence" => self.persistence(text),
+            "persistence" => ringfort_persistence::info::write_section(
+                self.worker,
+                self.summary.keyspace.dirty,
+                text,
+            ),
             "stats" => self.stats(text),
-            "replication" => self.replication(text),
+            "replication" => ringfort_links::info::write_section(self.worker, text),
             "cpu" => info::write_cpu(text),
             "commandstats" => self.command_stats(text),
             "errorstats" => self.error_stats(text),
@@ -305,7 +307,7 @@ impl Info<'_> {
             "mem_clients_slaves": replicas,
             "mem_clients_normal": self.summary.clients_bytes,
             "mem_cluster_links": self.summary.cluster_links_bytes,
-            "mem_aof_buffer": shared.persistence.append_only.unwritten_bytes(),
+            "mem_aof_buffer": shared.persistence.aof().unwritten_bytes(),
             "mem_allocator": "mimalloc",
             "active_defrag_running": self.summary.defrag_cpu_percent,
             "lazyfree_pending_objects": self.summary.detached_tables,
@@ -317,7 +319,7 @@ impl Info<'_> {
         let summary = self.summary;
         let keyspace = &summary.keyspace;
         let [commands, input, output, iterations, busy_us] = summary.rates;
-        let counters = &self.worker.node().shared.replication.counters;
+        let counters = self.worker.node().shared.replication.counters();
         fields!(text,
             "total_connections_received": summary.total(|worker| worker.server.connections_received),
             "total_commands_processed": summary.total(|worker| worker.server.commands),
@@ -362,7 +364,7 @@ impl Info<'_> {
             "tracking_total_keys": summary.tracking.keys,
             "tracking_total_items": summary.tracking.items,
             "tracking_total_prefixes": summary.tracking.prefixes,
-            "unexpected_error_replies": counters.unexpected_errors.load(Relaxed),
+            "unexpected_error_replies": self.worker.node().shared.stream.unexpected_errors.load(Relaxed),
             "total_error_replies": summary.total(|worker| worker.error_replies),
             "dump_payload_sanitizations": 0,
             "total_reads_processed": summary.workers.iter().map(|worker| worker.enters).sum::<u64>(),
@@ -472,7 +474,7 @@ impl Info<'_> {
             "spins": summary.total(|worker| worker.server.spins),
             "spins_fruitful": summary.total(|worker| worker.server.spins_fruitful),
         );
-        self.replication_of_our_own(text);
+        ringfort_links::info::write_own_fields(self.worker, self.summary.handed_over_bytes, text);
         let uptime_us =
             (ringfort_net::clock::wall_clock_ms() - self.worker.shared().server.started_ms).max(1)
                 * 1000;

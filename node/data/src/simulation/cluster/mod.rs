@@ -17,7 +17,6 @@ use counter::Counter;
 use fleet::{Fleet, HOSTS, SHARDS};
 use ringfort_engine::SlotMap;
 use ringfort_resp::slot::{Slot, slot_of};
-use ringfort_server::lock;
 
 use super::host::port_of;
 use super::node::now_us;
@@ -161,9 +160,10 @@ impl Run {
         let [primary] = self.fleet.primaries(shard)[..] else { return false };
         SHARDS[shard].clone().all(|host| {
             let shared = &self.fleet.node(host).expect("the fleet is healed").shared;
-            let (machine, follower) = (shared.synchronous.machine(), shared.replication.follower());
+            let (machine, follower) =
+                (shared.replication.synchronous().machine(), shared.replication.follower());
             let follows = follower.is_up() && follower.report().port == port_of(primary);
-            (host == primary || follows && lock(&shared.replication.incoming).is_none())
+            (host == primary || follows && !shared.replication.is_syncing())
                 && (!self.is_synchronous || machine.is_complete() && machine.members().len() == 3)
         })
     }

@@ -145,7 +145,7 @@ impl Run {
         } else {
             let is_caught_up = is_up && node.position() == primary.position();
             let is_stored = !shared.config.current().persistence.appendonly
-                || shared.persistence.append_only.synced().is_some();
+                || shared.persistence.aof().synced().is_some();
             let has_quorum = !shared.engine.restrictions.has(restriction::NO_QUORUM);
             let is_repaired = (parent.is_none() || is_caught_up) && has_quorum;
             return is_repaired && is_stored && self.check_data(host);

@@ -29,7 +29,6 @@ use ledger::Ledger;
 use ringfort_config::AppendFsync;
 use ringfort_net::simulation;
 use ringfort_replication::identity::Replid;
-use ringfort_server::lock;
 use writer::Writer;
 
 use super::client::Client;
@@ -71,7 +70,7 @@ pub fn run(mut random: Random, is_synchronous: bool) {
     }
     assert!(run.checks > 0, "no node had a known history");
     let nodes = run.hosts.iter().filter_map(|host| host.node.as_ref());
-    let parallel = nodes.map(|it| it.shared.replication.counters.parallel_commands.load(Relaxed));
+    let parallel = nodes.map(|it| it.shared.stream.parallel_commands.load(Relaxed));
     eprintln!("{} checks, {} commands applied in parallel", run.checks, parallel.sum::<u64>());
 }
 
@@ -163,14 +162,14 @@ impl Run {
 
     fn is_syncing(&self) -> bool {
         let mut nodes = self.hosts.iter().filter_map(|host| host.node.as_ref());
-        nodes.any(|node| lock(&node.shared.replication.incoming).is_some())
+        nodes.any(|node| node.shared.replication.is_syncing())
     }
 
     /// Returns whether any node may lose its data without stopping a synchronous shard for good.
     fn survives_crash(&self) -> bool {
         let is_safe = |host: &Host| {
             host.node.as_ref().is_some_and(|node| {
-                let machine = node.shared.synchronous.machine();
+                let machine = node.shared.replication.synchronous().machine();
                 machine.is_complete() && machine.members().len() == self.hosts.len()
             })
         };
@@ -245,7 +244,7 @@ impl Run {
     fn step_clients(&mut self, host: usize) -> bool {
         let Some(node) = &self.hosts[host].node else { return false };
         if let Some(ledger) = &mut self.ledger {
-            let leads = node.shared.synchronous.machine().commit_offset().is_some();
+            let leads = node.shared.replication.synchronous().machine().commit_offset().is_some();
             ledger.step(host, node, leads, &mut self.random);
         }
         let Member { administrator, writers, .. } = &mut self.members[host];
@@ -306,7 +305,7 @@ impl Run {
     fn promised(&self, host: usize, stop: Stop) -> Option<(Replid, u64)> {
         let (node, member) = (self.hosts[host].node.as_ref()?, &self.members[host]);
         let (replid, config) = (node.position().0, node.shared.config.current());
-        let synced = node.shared.persistence.append_only.synced();
+        let synced = node.shared.persistence.aof().synced();
         let synced = synced.filter(|_| config.persistence.appendonly)?;
         let branch = self.histories.branch(replid)?;
         let keeps_replies =

@@ -1,0 +1,95 @@
+//! The part of a worker that code outside the engine needs to use keys.
+
+use ringfort_core::keyspace::guards::{Loan, LockHolder, ParkedStripes};
+use ringfort_core::keyspace::view::Keyspace;
+use ringfort_resp::error::Error;
+use ringfort_server::pause::Pause;
+use ringfort_server::{Handle, Scheduler};
+use ringfort_store::number_set::NumberSet;
+
+use crate::background::QueuedWork;
+use crate::locks::{TaskGuard, lock_or_refuse};
+use crate::node::Node;
+use crate::settings::Settings;
+use crate::shared::KeyspaceCounters;
+use crate::worker::Worker;
+
+/// A worker's key space and [`locks`](crate::locks), without its clients or its [`Node`].
+pub trait KeyAccess: Scheduler + LockHolder {
+    /// The worker's node, as a type parameter that lets the node's crate implement the traits of
+    /// other crates for the worker.
+    type Node;
+
+    fn keyspace(&self) -> &Keyspace;
+
+    fn settings(&self) -> &Settings;
+
+    /// Returns what each worker has published about its keys.
+    fn counters(&self) -> &[KeyspaceCounters];
+
+    fn pause(&self) -> &Pause;
+
+    /// See [`Worker::publish_propagated`].
+    fn publish_propagated(&mut self);
+
+    /// See [`Worker::inside`].
+    fn inside<T>(&mut self, loan: &Loan, work: impl FnOnce(&mut Self) -> T) -> T;
+
+    /// Waits for `stripes`. If `is_refusable`, fails while a long-running script holds any.
+    fn lock_or_refuse(
+        worker: &Handle<Self>,
+        stripes: NumberSet,
+        is_refusable: bool,
+    ) -> impl Future<Output = Result<TaskGuard, Error>>;
+
+    fn unlock_parked(&mut self, parked: ParkedStripes);
+
+    fn queued_work(&mut self) -> &mut QueuedWork;
+}
+
+impl<N: Node> KeyAccess for Worker<N> {
+    type Node = N;
+
+    #[inline]
+    fn keyspace(&self) -> &Keyspace {
+        Worker::keyspace(self)
+    }
+
+    #[inline]
+    fn settings(&self) -> &Settings {
+        Worker::settings(self)
+    }
+
+    fn counters(&self) -> &[KeyspaceCounters] {
+        &self.shared().workers
+    }
+
+    fn pause(&self) -> &Pause {
+        self.server().pause()
+    }
+
+    #[inline]
+    fn publish_propagated(&mut self) {
+        Worker::publish_propagated(self);
+    }
+
+    fn inside<T>(&mut self, loan: &Loan, work: impl FnOnce(&mut Self) -> T) -> T {
+        Worker::inside(self, loan, work)
+    }
+
+    fn lock_or_refuse(
+        worker: &Handle<Self>,
+        stripes: NumberSet,
+        is_refusable: bool,
+    ) -> impl Future<Output = Result<TaskGuard, Error>> {
+        lock_or_refuse(worker, stripes, is_refusable)
+    }
+
+    fn unlock_parked(&mut self, parked: ParkedStripes) {
+        Worker::unlock_parked(self, parked);
+    }
+
+    fn queued_work(&mut self) -> &mut QueuedWork {
+        self.queued_work_mut()
+    }
+}

@@ -1,0 +1,299 @@
+//! Applies an AOF, or the log that was buffered during a full sync: in order, without expiring
+//! keys, and without replies.
+//!
+//! Runs of key commands execute while all stripes are locked, or as [`plans`]. A transaction runs
+//! only once its EXEC has arrived.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_cluster::slots::SlotSet;
+use ringfort_commands::table::{Command, Handler, OwnedCommand, SessionCommand, lookup};
+use ringfort_core::keyspace::guards::Loan;
+use ringfort_engine::locks::{lock, lock_all};
+use ringfort_engine::{Context as CommandContext, Prepared};
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
+use ringfort_resp::{Batch, Parser};
+use ringfort_server::Handle;
+use ringfort_server::tasks::next_iteration;
+
+use crate::errors::{FatalError, note_primary_error, take_fatal};
+use crate::filter::{Action, classify, unknown_command};
+use crate::plans::{self, BATCH_COMMANDS, NO_LIMITS, PLAN_BYTES_MIN};
+use crate::{Context, SharedStream};
+
+/// The input's capacity that is kept after a long command.
+const INPUT_BYTES_KEPT: usize = 1 << 20;
+
+pub struct Applier {
+    /// Set for an AOF, to end [`SharedStream::is_file`] on drop.
+    of_file: Option<Arc<SharedStream>>,
+    database: usize,
+    input: Vec<u8>,
+    /// The length of the input's applied commands, and of those plus the open transaction.
+    applied: usize,
+    parsed: usize,
+    /// The bytes that were applied before those in `input`.
+    applied_before: u64,
+    parser: Parser,
+    transaction: Option<Vec<OwnedCommand>>,
+    reply: Vec<u8>,
+}
+
+/// A part of the stream that cannot run under the applier's locks.
+enum Task {
+    Command(OwnedCommand),
+    Transaction(Vec<OwnedCommand>),
+    DropSlots(SlotSet),
+}
+
+/// Handles a REPLCONF in the stream.
+pub type Replconf<C> = fn(&mut C, &Args);
+
+impl Applier {
+    /// Starts to apply the primary's log, which has selected `database`.
+    pub fn of_log(database: usize) -> Applier {
+        Applier {
+            of_file: None,
+            database,
+            input: Vec::new(),
+            applied: 0,
+            parsed: 0,
+            applied_before: 0,
+            parser: Parser::default(),
+            transaction: None,
+            reply: Vec::new(),
+        }
+    }
+
+    pub fn of_file(cx: &impl Context) -> Applier {
+        let mut applier = Applier::of_log(0);
+        applier.of_file.insert(Arc::clone(&cx.stream().shared)).is_file.store(true, Relaxed);
+        applier
+    }
+
+    /// Applies the commands that `bytes` complete, and lets the event loop run. After an error, the
+    /// applier must not be used for more.
+    pub async fn apply<C: Context>(
+        &mut self,
+        cx: &Handle<C>,
+        bytes: &[u8],
+        replconf: Replconf<C>,
+    ) -> Result<(), FatalError> {
+        let mut input = std::mem::take(&mut self.input);
+        input.drain(..self.applied);
+        if self.applied > INPUT_BYTES_KEPT {
+            input.shrink_to(INPUT_BYTES_KEPT);
+        }
+        self.applied_before += self.applied as u64;
+        self.parsed -= std::mem::take(&mut self.applied);
+        input.extend_from_slice(bytes);
+        let result = self.run(cx, &input, replconf).await;
+        self.input = input;
+        next_iteration().await;
+        result
+    }
+
+    /// Returns the commands that the last call has applied.
+    pub fn last_applied(&self) -> &[u8] {
+        &self.input[..self.applied]
+    }
+
+    /// Returns the incomplete command or transaction that follows them.
+    pub fn unapplied(&self) -> &[u8] {
+        &self.input[self.applied..]
+    }
+
+    pub fn applied_bytes(&self) -> u64 {
+        self.applied_before + self.applied as u64
+    }
+
+    /// Returns the database that the applied commands have selected.
+    pub fn database(&self) -> usize {
+        self.database
+    }
+
+    async fn run<C: Context>(
+        &mut self,
+        cx: &Handle<C>,
+        input: &[u8],
+        replconf: Replconf<C>,
+    ) -> Result<(), FatalError> {
+        loop {
+            while self.run_plan(cx, input).await? {}
+            let locked = lock_all(cx).await;
+            let loan = locked.loan();
+            let task =
+                loan.with(&mut *cx.borrow_mut(), |cx| self.run_locked(cx, &loan, input, replconf));
+            locked.release(cx);
+            let Some(task) = task? else { return Ok(()) };
+            self.parser.restart();
+            self.run_task(cx, task).await?;
+        }
+    }
+
+    /// Returns false if no plan is worthwhile for the next commands.
+    async fn run_plan(
+        &mut self,
+        cx: &Handle<impl Context>,
+        input: &[u8],
+    ) -> Result<bool, FatalError> {
+        let may_plan = cx.borrow().workers() > 1 && plans::is_order_free(&*cx.borrow());
+        if !may_plan || self.transaction.is_some() || input.len() - self.parsed < PLAN_BYTES_MIN {
+            return Ok(false);
+        }
+        let mut planner = plans::new_planner(&*cx.borrow(), self.database);
+        planner.extend(&input[self.parsed..]);
+        let plan = planner.finish();
+        let (bytes, database) = (plan.bytes, plan.database);
+        if bytes < PLAN_BYTES_MIN {
+            return Ok(false);
+        }
+        let locked = lock(cx, plan.stripes).await;
+        plans::run_plan(cx, plan, &locked).await;
+        locked.release(cx);
+        self.parser.restart();
+        self.parsed += bytes;
+        self.end_command(&mut *cx.borrow_mut(), false)?;
+        self.database = database;
+        Ok(true)
+    }
+
+    /// Runs commands up to the end of `input`, or up to one that needs a task.
+    fn run_locked<C: Context>(
+        &mut self,
+        cx: &mut C,
+        loan: &Loan,
+        input: &[u8],
+        replconf: Replconf<C>,
+    ) -> Result<Option<Task>, FatalError> {
+        let (mut batch, mut prepared) = (Batch::default(), Vec::new());
+        loop {
+            let (start, rest) = (self.parsed, &input[self.parsed..]);
+            batch.clear();
+            let (span, syntax) = self.parser.parse(rest, &NO_LIMITS, BATCH_COMMANDS, &mut batch);
+            cx.look_up(self.database, &batch, rest, &mut prepared);
+            for (at, prepared) in prepared.iter().enumerate() {
+                self.parsed = start + batch.end(at);
+                let is_exec = self.transaction.is_some();
+                let task = self.take_command(cx, loan, batch.args(at, rest), prepared, replconf)?;
+                if task.is_some() {
+                    return Ok(task);
+                }
+                self.end_command(cx, is_exec)?;
+            }
+            self.parsed = start + span;
+            syntax.map_err(|error| error.text())?;
+            if batch.is_empty() {
+                return Ok(None);
+            }
+        }
+    }
+
+    fn take_command<C: Context>(
+        &mut self,
+        cx: &mut C,
+        loan: &Loan,
+        args: Args,
+        prepared: &Prepared,
+        replconf: Replconf<C>,
+    ) -> Result<Option<Task>, String> {
+        use SessionCommand::{Discard, Exec, Multi, Replconf, Select};
+        let (is_file, in_transaction) = (self.of_file.is_some(), self.transaction.is_some());
+        match classify(cx, &args, prepared.spec, is_file, in_transaction)? {
+            Action::Run => {}
+            Action::Skip(_) => return Ok(None),
+            Action::DropSlots(slots) => return Ok(Some(Task::DropSlots(slots))),
+        }
+        let Some(spec) = prepared.spec else {
+            let original = cx.original_name(&args).ok_or_else(|| unknown_command(&args))?;
+            let args = original.args();
+            let spec = Some(lookup::resolve_quietly(&args).ok_or_else(|| unknown_command(&args))?);
+            return self.take_command(cx, loan, args, &Prepared { spec, ..*prepared }, replconf);
+        };
+        let command = Command { spec, args };
+        match (spec.handler, &mut self.transaction) {
+            (Handler::Keys(_) | Handler::Session(Select), None) => {
+                self.run_command(cx, command, prepared)
+            }
+            (Handler::Session(Multi), None) => self.transaction = Some(Vec::new()),
+            (Handler::Session(Exec), Some(_)) => return Ok(self.run_transaction(cx, loan)),
+            (Handler::Session(Discard), Some(_)) => self.transaction = None,
+            (Handler::Session(Multi), _) => note_primary_error(cx, spec, &Error::NESTED_MULTI),
+            (Handler::Session(Exec), _) => note_primary_error(cx, spec, &Error::EXEC_WITHOUT_MULTI),
+            (Handler::Session(Replconf), _) => replconf(cx, &args),
+            (Handler::Node(_) | Handler::Script(_), None) => {
+                return Ok(Some(Task::Command(command.into())));
+            }
+            (
+                Handler::Keys(_) | Handler::Node(_) | Handler::Script(_) | Handler::Session(Select),
+                Some(queue),
+            ) => queue.push(command.into()),
+            // Such as PING. They concern only a connection.
+            (Handler::Session(_) | Handler::Container, _) => {}
+        }
+        Ok(None)
+    }
+
+    /// Runs a key command or a valid SELECT.
+    #[inline]
+    fn run_command(&mut self, cx: &mut impl Context, command: Command, prepared: &Prepared) {
+        if !self.select(cx, &command) {
+            let context = CommandContext::of_node(self.database, cx.now().wall_ms);
+            cx.apply_command(context, command, prepared, &mut self.reply);
+        }
+    }
+
+    /// Returns whether `command` is a SELECT.
+    #[inline]
+    fn select(&mut self, cx: &impl Context, command: &Command) -> bool {
+        let Handler::Session(SessionCommand::Select) = command.spec.handler else { return false };
+        self.database = cx.database_named(command.args.at(1)).expect("`classify` has checked it");
+        true
+    }
+
+    fn run_transaction(&mut self, cx: &mut impl Context, loan: &Loan) -> Option<Task> {
+        let queue = self.transaction.take()?;
+        if queue.iter().any(|it| matches!(it.spec.handler, Handler::Node(_) | Handler::Script(_))) {
+            return Some(Task::Transaction(queue));
+        }
+        let unprepared = Prepared::default();
+        cx.inside(loan, |cx| {
+            queue.iter().for_each(|it| self.run_command(cx, it.get(), &unprepared))
+        });
+        None
+    }
+
+    async fn run_task<C: Context>(&mut self, cx: &Handle<C>, task: Task) -> Result<(), FatalError> {
+        let context = CommandContext::of_node(self.database, cx.borrow().now().wall_ms);
+        let is_exec = matches!(task, Task::Transaction(_));
+        match task {
+            Task::Command(command) => C::apply_unit(cx, context, vec![command]).await,
+            Task::Transaction(queue) => {
+                queue.iter().for_each(|it| _ = self.select(&*cx.borrow(), &it.get()));
+                C::apply_unit(cx, context, queue).await;
+            }
+            Task::DropSlots(slots) => C::drop_keys(cx, &slots).await,
+        }
+        self.end_command(&mut *cx.borrow_mut(), is_exec)
+    }
+
+    /// Counts the parsed commands as applied, unless the last has failed or a transaction is open.
+    #[inline]
+    fn end_command(&mut self, cx: &mut impl Context, is_exec: bool) -> Result<(), FatalError> {
+        if let Some(error) = take_fatal(cx, self.of_file.is_some(), || is_exec) {
+            return Err(error);
+        }
+        if self.transaction.is_none() {
+            self.applied = self.parsed;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Applier {
+    fn drop(&mut self) {
+        self.of_file.iter().for_each(|shared| shared.is_file.store(false, Relaxed));
+    }
+}

@@ -1,0 +1,171 @@
+//! Handles a command from the primary or from an AOF that fails on this node.
+//!
+//! | error | primary's stream | AOF |
+//! | --- | --- | --- |
+//! | a write with unknown syntax or payload | breaks the link | stops the load |
+//! | any other, on a replica that evicts | evicts the command's keys | evicts the command's keys |
+//! | any other, by default | is logged and skipped | is logged and skipped |
+//! | any other, with `propagation-error-behavior panic` | ends a read-only replica | stops the load |
+//!
+//! The offset never includes a command that broke the link, so the write is never acknowledged.
+//! Commands of a transaction that have options are validated when they are queued. If a
+//! transaction, or a batch on several workers, still fails halfway, the data matches no offset, and
+//! the replica discards its replication ID so that the next link makes a full sync. It also
+//! refuses reads and promotion until then.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_commands::handlers::dry_run::{DryRun, has_options_or_payload, is_unsupported_write};
+use ringfort_commands::table::{Command, Flags, Handler, Spec};
+use ringfort_config::PropagationError;
+use ringfort_engine::Context as CommandContext;
+use ringfort_process::temporary_files;
+use ringfort_resp::error::Error;
+
+use crate::Context;
+use crate::eviction::{drop_keys_of_failed, may_lack_keys};
+
+/// One worker's state for errors of replicated commands.
+#[derive(Default)]
+pub(crate) struct StreamErrors {
+    /// The error of a replicated command that must break the replication link. A command handler
+    /// cannot reach the connection, so the link picks this up before it runs or logs anything else.
+    pending: Option<FatalError>,
+    /// A validator that checks replicated commands without applying them. Created on first use.
+    dry_run: Option<Box<DryRun>>,
+}
+
+/// The reason why a stream cannot be applied further.
+#[derive(Debug)]
+pub struct FatalError {
+    pub reason: String,
+    /// Other commands of the failed one's transaction or [plan](crate::plans) have been applied.
+    pub is_partial: bool,
+    /// During DEBUG LOADAOF a worker has both an AOF and a link to the primary.
+    is_file: bool,
+}
+
+impl From<String> for FatalError {
+    fn from(reason: String) -> FatalError {
+        FatalError { reason, is_partial: false, is_file: false }
+    }
+}
+
+/// Hands the link an error that another worker had while it applied its share of a plan of this
+/// many `commands`. The link's offset returns to the start of the plan.
+pub(crate) fn note_failed_plan(cx: &mut impl Context, error: FatalError, commands: u64) {
+    let reason = format!("{}. It is one of the next {commands} writes", error.reason);
+    let error = FatalError { reason, is_partial: true, ..error };
+    cx.stream_mut().errors.pending = Some(error);
+}
+
+impl StreamErrors {
+    pub(crate) fn take_pending(&mut self) -> Option<FatalError> {
+        self.pending.take()
+    }
+
+    fn dry_run(&mut self, command: &Command) -> Result<(), Error> {
+        self.dry_run.get_or_insert_default().check(command)
+    }
+
+    /// Checks by a dry run that a replicated command with options or a payload can be applied,
+    /// before it is queued for EXEC. Other commands pass. The error says why it cannot be applied.
+    pub(crate) fn validate_queued(&mut self, command: &Command) -> Result<(), String> {
+        if !has_options_or_payload(command) {
+            return Ok(());
+        }
+        self.dry_run(command).map_err(|error| unsupported(command.spec, &error.0))
+    }
+}
+
+/// Handles a key command from the primary or the AOF that has failed with `error`. An
+/// unsupported write ends the link or the load. Otherwise a replica that evicts drops the
+/// command's keys, and any other node follows `propagation-error-behavior`.
+#[cold]
+pub fn note_primary_key_error(
+    cx: &mut impl Context,
+    command: &Command,
+    context: &CommandContext,
+    error: &Error,
+) {
+    let is_malformed = cx.stream_mut().errors.dry_run(command).is_err();
+    let is_unsupported = is_malformed || is_unsupported_write(command.spec, error.kind());
+    if !is_unsupported && may_lack_keys(cx) {
+        return drop_keys_of_failed(cx, command, context);
+    }
+    // The text may quote an argument. Log it as a reply would show it.
+    let text = error.0.replace(['\r', '\n'], " ");
+    handle_primary_error(cx, command.spec, &text, is_unsupported);
+}
+
+/// Handles a command from the primary or the AOF, other than a key command, that has failed
+/// with `error`. An unsupported write ends the link or the load; other errors follow
+/// `propagation-error-behavior`. A script's failure is ignored on a replica that evicts.
+#[cold]
+pub fn note_primary_error(cx: &mut impl Context, spec: &Spec, error: &Error) {
+    // Redis up to version 6 replicates whole scripts, which may fail on an evicted key too.
+    if matches!(spec.handler, Handler::Script(_)) && may_lack_keys(cx) {
+        return;
+    }
+    handle_primary_error(cx, spec, &error.0, is_unsupported_write(spec, error.kind()));
+}
+
+fn handle_primary_error(cx: &mut impl Context, spec: &Spec, text: &str, is_unsupported: bool) {
+    let name = spec.name;
+    let is_file = cx.stream().shared.is_file.load(Relaxed);
+    if !is_file {
+        cx.stream().shared.unexpected_errors.fetch_add(1, Relaxed);
+    }
+    // A synchronous member must not acknowledge a write that it has skipped.
+    let is_required = !is_file && cx.is_member() && spec.flags.contains(Flags::WRITE);
+    if is_unsupported || is_required {
+        // The transaction's or plan's stripes are still locked, so no client has seen its writes.
+        if !is_file && cx.is_inside() {
+            cx.history().update(|it| it.mark_inconsistent());
+        }
+        let reason = unsupported(spec, text);
+        cx.stream_mut().errors.pending.get_or_insert(FatalError { is_file, ..reason.into() });
+        return;
+    }
+    let settings = &cx.config().replication;
+    let is_fatal = match settings.propagation_error_behavior {
+        PropagationError::Ignore => false,
+        // A writable replica's own clients may have caused the error.
+        PropagationError::Panic => is_file || settings.replica_read_only,
+        PropagationError::PanicOnReplicas => !is_file && settings.replica_read_only,
+    };
+    if is_file && is_fatal {
+        let reason = format!("'{name}' failed, and propagation-error-behavior is panic: {text}");
+        cx.stream_mut().errors.pending.get_or_insert(FatalError { is_file, ..reason.into() });
+    } else if is_file {
+        ringfort_server::warning!("Skipping the command '{name}' in the AOF, which failed: {text}");
+    } else {
+        ringfort_server::warning!(
+            "== CRITICAL == This replica is sending an error to its master: '{text}' after \
+             processing the command '{name}'"
+        );
+        if is_fatal {
+            ringfort_server::warning!("Exiting, as propagation-error-behavior requires.");
+            temporary_files::exit(1);
+        }
+    }
+}
+
+/// Takes the error of the last command or plan of an AOF, or else of the primary's stream, if that
+/// must end.
+#[inline]
+pub fn take_fatal(
+    cx: &mut impl Context,
+    is_file: bool,
+    was_exec: impl FnOnce() -> bool,
+) -> Option<FatalError> {
+    let error = cx.stream_mut().errors.pending.take_if(|it| it.is_file == is_file)?;
+    Some(FatalError { is_partial: error.is_partial || was_exec(), ..error })
+}
+
+fn unsupported(spec: &Spec, text: &str) -> String {
+    format!(
+        "the command '{}' cannot be applied, probably because a newer server wrote it: {text}",
+        spec.name
+    )
+}

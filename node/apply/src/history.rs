@@ -1,0 +1,150 @@
+//! Shares the node's [`history::History`] between threads. Replication advances it, and persistence
+//! stores it with the data. Commands read copies of its flags, which [`History::update`] derives.
+
+use std::ops::Deref;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use ringfort_engine::{Restrictions, restriction};
+use ringfort_replication::history;
+use ringfort_replication::identity::{Identity, Replid};
+use ringfort_replication::log::Log;
+use ringfort_server::{lock, log};
+
+use crate::Context;
+
+/// [`history::Condition`] explains the flags.
+pub struct History {
+    pub log: Arc<Log>,
+    pub restrictions: Arc<Restrictions>,
+    machine: Mutex<history::History>,
+    is_whole: AtomicBool,
+    has_local_writes: AtomicBool,
+    has_evicted: AtomicBool,
+}
+
+/// Excludes transitions, so the log's offsets belong to these IDs for as long as it exists.
+pub struct IdentityGuard<'a>(MutexGuard<'a, history::History>);
+
+impl Deref for IdentityGuard<'_> {
+    type Target = Identity;
+
+    fn deref(&self) -> &Identity {
+        self.0.identity()
+    }
+}
+
+impl History {
+    pub fn new(replid: &str, engine: &ringfort_engine::Shared) -> History {
+        let replid =
+            Replid::parse(replid.as_bytes()).expect("a replication ID has 40 hexadecimal digits");
+        History {
+            log: Arc::clone(&engine.log),
+            restrictions: Arc::clone(&engine.restrictions),
+            machine: Mutex::new(history::History::new(replid, Arc::clone(&engine.log))),
+            is_whole: AtomicBool::new(false),
+            has_local_writes: AtomicBool::new(false),
+            has_evicted: AtomicBool::new(false),
+        }
+    }
+
+    /// Runs `transition` under the lock, and then updates the copies of the flags.
+    pub fn update<T>(&self, transition: impl FnOnce(&mut history::History) -> T) -> T {
+        let mut machine = lock(&self.machine);
+        let result = transition(&mut machine);
+        self.publish(machine.condition());
+        result
+    }
+
+    fn publish(&self, condition: history::Condition) {
+        self.is_whole.store(condition.is_whole, Relaxed);
+        self.has_local_writes.store(condition.has_local_writes, Relaxed);
+        self.has_evicted.store(condition.has_evicted, Relaxed);
+        self.restrictions.set(restriction::INCONSISTENT, condition.is_inconsistent);
+        self.restrictions.set(restriction::REPLICA, condition.is_replica);
+        log::set_role(if condition.is_replica { log::Role::Replica } else { log::Role::Primary });
+    }
+
+    pub fn identity(&self) -> IdentityGuard<'_> {
+        IdentityGuard(lock(&self.machine))
+    }
+
+    pub fn is_replica(&self) -> bool {
+        self.restrictions.bits() & restriction::REPLICA != 0
+    }
+
+    pub fn is_whole(&self) -> bool {
+        self.is_whole.load(Relaxed)
+    }
+
+    pub fn is_inconsistent(&self) -> bool {
+        self.restrictions.has(restriction::INCONSISTENT)
+    }
+
+    pub fn has_evicted(&self) -> bool {
+        self.has_evicted.load(Relaxed)
+    }
+
+    pub fn has_diverged(&self) -> bool {
+        self.has_local_writes.load(Relaxed) || self.has_evicted()
+    }
+
+    /// Whether the data is exactly the result of the replication log, apart from a running load.
+    pub fn data_matches_log(&self) -> bool {
+        !self.is_inconsistent() && !self.has_diverged()
+    }
+
+    /// Records a client's write to this replica. Only the first one takes the lock.
+    #[cold]
+    pub fn note_local_write(&self) {
+        if !self.has_local_writes.load(Relaxed) {
+            self.update(|it| it.note_local_write());
+        }
+    }
+
+    /// Records an eviction on this replica, and returns whether it is the first.
+    pub fn note_eviction(&self) -> bool {
+        !self.has_evicted() && self.update(|it| it.note_eviction())
+    }
+
+    /// Starts the replication log, if it is not active.
+    pub fn start_log(&self) {
+        if !self.log.is_active() {
+            let replid = ringfort_process::random::replid();
+            self.update(|it| it.start_log(replid));
+            ringfort_server::notice!(
+                "Replication backlog created, my new replication IDs are '{replid}' and '{}'",
+                Replid::NONE
+            );
+        }
+    }
+}
+
+/// Restarts the replication log at startup from the replication ID, offset and database stored
+/// with the data, to allow partial resynchronization.
+pub fn resume_replication_at(cx: &mut impl Context, replid: Replid, offset: u64, database: u32) {
+    // The cluster may have made this node a replica meanwhile.
+    let follows = cx.history().update(|it| {
+        it.restore(replid, offset);
+        it.condition().is_replica
+    });
+    if follows {
+        cx.stream_mut().database = database as usize;
+    }
+}
+
+/// Copies the node's role to this worker. All stripes must be locked, so that a write which has
+/// started under the old role also ends under it.
+pub fn adopt_role(cx: &mut impl Context) {
+    cx.keyspace_mut().settings.is_replica = cx.history().is_replica();
+    log_own_writes(cx);
+}
+
+/// Enables propagation of this worker's writes to the replication log if the node is a primary
+/// with an active log, and disables it otherwise. All stripes must be locked, to exclude a role
+/// change.
+pub fn log_own_writes(cx: &mut impl Context) {
+    let is_logged = cx.history().log.is_active();
+    cx.keyspace_mut().propagated.enabled = is_logged && !cx.keyspace().settings.is_replica;
+}

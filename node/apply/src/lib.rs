@@ -1,0 +1,120 @@
+//! What persistence and replication both build on: the [`history`] of a node's data, and applying
+//! a stream of commands from a primary or an AOF.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | [`filter`] | whether a command of the stream runs, is skipped, or ends the stream |
+//! | [`errors`], [`eviction`] | what happens when one fails |
+//! | [`plans`] | applies a part of the stream on several workers |
+//! | [`applier`] | applies a stream that has no connection |
+//! | [`hold`] | stops the primary's stream, so that the data matches the log |
+
+#![forbid(unsafe_code)]
+
+pub mod applier;
+pub mod errors;
+pub mod eviction;
+pub mod filter;
+pub mod history;
+pub mod hold;
+pub mod plans;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use ringfort_cluster::slots::SlotSet;
+use ringfort_commands::table::{Command, OwnedCommand};
+use ringfort_config::Config;
+use ringfort_engine::{Context as CommandContext, KeyAccess, Prepared};
+use ringfort_resp::Batch;
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_server::Handle;
+use ringfort_server::facts::Version;
+
+use crate::errors::StreamErrors;
+use crate::history::History;
+use crate::hold::Holds;
+
+/// All that this crate can reach of a worker.
+pub trait Context: KeyAccess + Host<<Self as KeyAccess>::Node> {}
+
+impl<C: KeyAccess + Host<C::Node>> Context for C {}
+
+/// What the node `N` provides on its workers.
+pub trait Host<N>: Sized {
+    fn config(&self) -> &Arc<Version<Config>>;
+
+    fn history(&self) -> &Arc<History>;
+
+    fn stream(&self) -> &Stream;
+
+    fn stream_mut(&mut self) -> &mut Stream;
+
+    /// Returns whether this node belongs to a synchronous shard.
+    fn is_member(&self) -> bool;
+
+    /// Returns whether a transaction, script or plan is running.
+    fn is_inside(&self) -> bool;
+
+    fn has_monitors(&self) -> bool;
+
+    /// Parses the argument of SELECT.
+    fn database_named(&self, name: &[u8]) -> Result<usize, Error>;
+
+    /// Returns `args` under the command's original name, if `rename-command` has changed it.
+    fn original_name(&self, args: &Args) -> Option<OwnedArgs>;
+
+    /// Looks up the commands of `batch`, and prefetches their keys.
+    fn look_up(
+        &mut self,
+        database: usize,
+        batch: &Batch,
+        bytes: &[u8],
+        prepared: &mut Vec<Prepared>,
+    );
+
+    /// See [`ringfort_engine::Worker::apply_command`].
+    fn apply_command(
+        &mut self,
+        context: CommandContext,
+        command: Command,
+        prepared: &Prepared,
+        reply: &mut Vec<u8>,
+    );
+
+    /// See [`ringfort_engine::apply_unit`].
+    fn apply_unit(
+        cx: &Handle<Self>,
+        context: CommandContext,
+        commands: Vec<OwnedCommand>,
+    ) -> impl Future<Output = ()>;
+
+    /// Deletes the keys of `slots`, and propagates that.
+    fn drop_keys(cx: &Handle<Self>, slots: &SlotSet) -> impl Future<Output = ()>;
+}
+
+/// One worker's state of the stream.
+pub struct Stream {
+    pub shared: Arc<SharedStream>,
+    /// The database selected at the end of a replica's log. Used only on worker 0, like `holds`.
+    pub database: usize,
+    pub holds: Holds,
+    errors: StreamErrors,
+}
+
+#[derive(Default)]
+pub struct SharedStream {
+    /// Whether the commands come from an AOF. The primary's stream is held meanwhile.
+    is_file: AtomicBool,
+    /// The number of commands that were applied in plans.
+    pub parallel_commands: AtomicU64,
+    /// The number of commands from the primary that failed on this node.
+    pub unexpected_errors: AtomicU64,
+}
+
+impl Stream {
+    pub fn new(shared: Arc<SharedStream>) -> Stream {
+        Stream { shared, database: 0, holds: Holds::default(), errors: StreamErrors::default() }
+    }
+}

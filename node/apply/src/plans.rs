@@ -1,0 +1,85 @@
+//! Applies a [`Plan`] on the other workers, while all of its stripes are locked.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_commands::table::Command;
+use ringfort_config::PropagationError;
+use ringfort_core::keyspace::guards::Loan;
+use ringfort_engine::Context as CommandContext;
+use ringfort_engine::locks::TaskGuard;
+use ringfort_replication::apply::{Plan, Planner};
+use ringfort_resp::{Batch, Limits, Parser};
+use ringfort_server::Handle;
+use ringfort_server::tasks::on_all_workers;
+
+use crate::Context;
+use crate::errors::{FatalError, note_failed_plan};
+
+/// A shorter plan costs more in messages and locks than it saves.
+pub const PLAN_BYTES_MIN: usize = 8 << 10;
+pub(crate) const BATCH_COMMANDS: usize = 64;
+pub(crate) const NO_LIMITS: Limits = Limits { bulk_bytes_max: usize::MAX, authenticated: true };
+
+/// Returns whether nothing observes or depends on the order of commands with different keys.
+pub fn is_order_free(cx: &impl Context) -> bool {
+    let (settings, keyspace) = (cx.settings(), cx.keyspace());
+    let config = &cx.config().replication;
+    !cx.has_monitors()
+        && keyspace.settings.notify.is_empty()
+        && !keyspace.propagated.enabled
+        && (settings.maxmemory == 0 || settings.replica_ignores_maxmemory)
+        && config.propagation_error_behavior == PropagationError::Ignore
+}
+
+pub fn new_planner(cx: &impl Context, database: usize) -> Planner {
+    Planner::new(cx.workers() - 1, database, cx.settings().databases)
+}
+
+/// Applies `plan`, whose stripes are `locked`. An error becomes this worker's
+/// [pending one](crate::errors::take_fatal).
+pub async fn run_plan<C: Context>(cx: &Handle<C>, plan: Plan, locked: &TaskGuard) {
+    let (loan, commands, plan) = (locked.loan(), plan.commands, Arc::new(plan));
+    let (planner, now) = (cx.borrow().id(), cx.borrow().now().wall_ms);
+    cx.borrow().stream().shared.parallel_commands.fetch_add(commands, Relaxed);
+    let apply = move |cx: &mut C| {
+        // The shares are numbered like the workers, without the one that has planned.
+        let share = (cx.id() != planner).then(|| cx.id() - usize::from(cx.id() > planner))?;
+        apply_share(cx, &plan, share, &loan, now)
+    };
+    if let Some(failure) = on_all_workers(cx, apply).await.into_iter().flatten().next() {
+        note_failed_plan(&mut *cx.borrow_mut(), failure, commands);
+        // Wait for the reads that were admitted before the failure, and have yet to find the locks.
+        on_all_workers(cx, |_| ()).await;
+    }
+}
+
+fn apply_share(
+    cx: &mut impl Context,
+    plan: &Plan,
+    share: usize,
+    loan: &Loan,
+    now: i64,
+) -> Option<FatalError> {
+    let (mut batch, mut prepared, mut reply) = (Batch::default(), Vec::new(), Vec::new());
+    cx.inside(&loan.filter(|stripe| plan.share_of(stripe) == share), |cx| {
+        for run in &plan.shares[share] {
+            let (context, mut rest) =
+                (CommandContext::of_node(run.database, now), &run.commands[..]);
+            while !rest.is_empty() {
+                batch.clear();
+                let (span, _) =
+                    Parser::default().parse(rest, &NO_LIMITS, BATCH_COMMANDS, &mut batch);
+                assert!(span > 0, "the planner has parsed these commands");
+                cx.look_up(run.database, &batch, rest, &mut prepared);
+                for (at, prepared) in prepared.iter().enumerate() {
+                    let spec = prepared.spec.expect("the planner has looked up this command");
+                    let command = Command { spec, args: batch.args(at, rest) };
+                    cx.apply_command(context, command, prepared, &mut reply);
+                }
+                rest = &rest[span..];
+            }
+        }
+    });
+    cx.stream_mut().errors.take_pending()
+}

@@ -1,0 +1,167 @@
+//! Drives a worker's [output barrier](ringfort_replication::barrier) from the AOF and the quorum.
+//!
+//! Held output counts as a send in flight. The connection's later replies queue behind it, within
+//! the usual limits on output, and the client cannot move to another worker.
+//!
+//! If the AOF or the quorum fails, the writes can be neither acknowledged nor undone. Their clients
+//! get an error that says so, and are closed.
+
+use ringfort_net::Token;
+use ringfort_persistence::append_only::AofProgress;
+use ringfort_replication::barrier::Until;
+use ringfort_server::{Connection, Role};
+
+use crate::ack::wake_ack_waiters;
+use crate::link::acknowledge_sync;
+use crate::serve::has_log_to_send;
+use crate::synchronous::gate::{self, Failure, Verdict};
+use crate::{Context, Replication};
+
+pub struct HeldOutput {
+    token: Token,
+    bytes: Vec<u8>,
+    /// The position of the first reply that a failure replaces.
+    start: usize,
+}
+
+/// Returns `bytes` if they may be sent now, and otherwise holds them.
+#[inline(always)]
+pub fn keep_output<C: Context>(
+    cx: &mut C,
+    connection: &mut Connection<C>,
+    mut bytes: Vec<u8>,
+    writes: bool,
+) -> Option<Vec<u8>> {
+    let is_gated = cx.replication().gate.has_marks();
+    let verdict = if is_gated { gate::decide(cx, connection, writes) } else { None };
+    if verdict.is_none() && !writes {
+        return Some(bytes);
+    }
+    if let Some(insertions) = connection.take_sent_insertions() {
+        insertions.copy_into(&mut bytes);
+    }
+    if let Some(Verdict::Fail { start, reason }) = verdict {
+        bytes = gate::fail(cx, connection, bytes, start, reason);
+    }
+    let token = connection.token();
+    if let Some(Verdict::Hold { offset, until, start }) = verdict {
+        cx.replication_mut().barrier.hold(offset, until, HeldOutput { token, bytes, start });
+    } else {
+        let Some(offset) = cx.persistence().aof().unstored_end() else { return Some(bytes) };
+        cx.replication_mut().barrier.hold(
+            offset,
+            Until::Written,
+            HeldOutput { token, bytes, start: 0 },
+        );
+        cx.persistence().aof().note_held();
+    }
+    None
+}
+
+/// Stores the new part of the log, and sends the output that may leave. Runs before each flush.
+#[inline]
+pub fn advance(cx: &mut impl Context) {
+    let replication = cx.replication_mut();
+    if replication.gate.is_open() {
+        replication.gate.begin_flush(replication.log_written_to);
+        if has_committed(cx) {
+            release_committed(cx);
+        }
+    }
+    if cx.persistence_mut().aof_mut().refresh() {
+        // Neither replies nor WAITAOF wait for an AOF that was closed.
+        release_written_to(cx, u64::MAX);
+        wake_ack_waiters(cx);
+    }
+    cx.persistence_mut().aof_mut().store();
+    if has_aof_news(cx) {
+        release_written(cx);
+        if cx.persistence_mut().aof_mut().poll_synced() {
+            wake_ack_waiters(cx);
+            acknowledge_sync(cx);
+        }
+    }
+}
+
+/// Returns whether there is output or log to send, so that the worker must not sleep.
+#[inline]
+pub fn has_work(cx: &impl Context) -> bool {
+    has_log_to_send(cx) || has_committed(cx) || has_aof_news(cx)
+}
+
+/// Like [`has_work`], for worker `id`, which has announced that it will sleep. Later progress wakes
+/// it.
+#[inline]
+pub fn has_work_or_waits(replication: &Replication, aof: &AofProgress, id: usize) -> bool {
+    let (shared, awaited) = (&replication.shared, replication.barrier.awaited());
+    !replication.readers.is_empty() && shared.history.log.end() != replication.log_end_seen
+        || awaited.committed.is_some_and(|it| shared.synchronous.commit.await_offset(id, it))
+        || aof.has_news_or_waits(awaited.written, id)
+}
+
+#[inline]
+fn has_committed(cx: &impl Context) -> bool {
+    let Replication { barrier, shared, .. } = cx.replication();
+    barrier.awaited().committed.is_some_and(|it| it <= shared.synchronous.commit.offset())
+}
+
+#[inline]
+fn has_aof_news(cx: &impl Context) -> bool {
+    cx.persistence().aof().has_news(cx.replication().barrier.awaited().written)
+}
+
+#[inline(never)]
+fn release_committed(cx: &mut impl Context) {
+    let committed = cx.replication().shared.synchronous.commit.offset();
+    let stored = cx.persistence().aof().stored();
+    let (Replication { barrier, .. }, server) = cx.replication_and_server();
+    let send = |it: HeldOutput| server.send_kept(it.token, it.bytes);
+    let unwritten = barrier.release_committed(committed, stored, send);
+    (0..unwritten).for_each(|_| cx.persistence().aof().note_held());
+}
+
+fn release_written_to(cx: &mut impl Context, offset: u64) {
+    let (Replication { barrier, .. }, server) = cx.replication_and_server();
+    barrier.release_written(offset, |it| server.send_kept(it.token, it.bytes));
+}
+
+fn release_written(cx: &mut impl Context) {
+    // In this order, no write that was stored before the failure gets the error.
+    let (failure, stored) = (cx.persistence().aof().failure(), cx.persistence().aof().stored());
+    release_written_to(cx, stored);
+    let Some(failure) = failure else { return };
+    let (Replication { barrier, .. }, server) = cx.replication_and_server();
+    barrier.release_written(u64::MAX, |HeldOutput { token, mut bytes, .. }| {
+        // Output to the primary remains valid, so only clients get the error.
+        if let Some(index) = server.index_of(token)
+            && let Some(connection) = server.connection(index)
+            && connection.kind().is_client()
+        {
+            let text = format!(
+                "-MISCONF Errors writing to the AOF file: {failure}. Commands without a reply may have taken effect\r\n"
+            );
+            bytes = text.into_bytes();
+            connection.discard_output();
+            connection.close_after_reply();
+        }
+        server.send_kept(token, bytes);
+    });
+}
+
+/// Fails the output that is uncommitted and whose deadline is at most `now_ms`.
+pub fn fail_uncommitted(cx: &mut impl Context, now_ms: u64, reason: Failure) {
+    if cx.replication().barrier.next_deadline_ms().is_none_or(|it| it > now_ms) {
+        return;
+    }
+    release_committed(cx);
+    for HeldOutput { token, bytes, start } in cx.replication_mut().barrier.take_overdue(now_ms) {
+        let Some(index) = cx.server().index_of(token) else { continue };
+        let Some(mut connection) = cx.server_mut().take_connection(index) else { continue };
+        let bytes = gate::fail(cx, &mut connection, bytes, start, reason);
+        cx.server_mut().put_connection(index, connection);
+        match bytes.is_empty() {
+            true => cx.close_connection(index),
+            false => cx.server_mut().send_kept(token, bytes),
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! The I/O side of FAILOVER: feeds events to its state machine ([`ringfort_replication::failover`])
+//! and executes the resulting actions.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_engine::locks::writes_settled;
+use ringfort_replication::failover::{Command, FailoverAction, FailoverStage, Replica};
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
+use ringfort_server::pause::{self, PauseBy, PauseMode};
+use ringfort_server::tasks::on_all_workers;
+use ringfort_server::{Client, Handle, lock};
+
+use crate::ack::request_last_acks;
+use crate::{Context, Shared, next_ack};
+
+/// Returns the value of INFO's `master_failover_state`.
+pub fn failover_word(cx: &impl Context) -> &'static str {
+    lock(&cx.replication().shared.failover).stage().name()
+}
+
+/// Returns the connected replicas in the form that the state machine of the FAILOVER command takes.
+fn replicas(shared: &Shared) -> Vec<Replica> {
+    // A synchronous shard is never handed to a replica that is not part of it.
+    let is_synchronous = shared.synchronous.is_member();
+    let all = shared.replicas();
+    all.iter()
+        .filter(|replica| !is_synchronous || replica.ticket.is_some())
+        .map(|replica| Replica {
+            host: lock(&replica.address).clone(),
+            port: replica.port.load(Relaxed),
+            online: replica.stage() == super::ReplicaStage::Online,
+            acked: replica.ack.load(Relaxed),
+        })
+        .collect()
+}
+
+/// Handles `FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`: starts or aborts a
+/// handover to a replica. Replies OK without waiting for the handover.
+pub async fn command(client: &Client<impl Context>, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+    let cx = &client.worker;
+    let command = Command::parse(&args.args())?;
+    let shared = Arc::clone(&cx.borrow().replication().shared);
+    let now_ms = ringfort_net::clock::monotonic_us() / 1000;
+    let known = replicas(&shared);
+    let follows = shared.history.is_replica();
+    lock(&shared.failover).handle_command(command, follows, &known, now_ms)?;
+    run_actions(cx).await;
+    if lock(&shared.failover).stage() == FailoverStage::WaitingForSync {
+        let handle = Arc::clone(&shared);
+        let mut borrowed = cx.borrow_mut();
+        let watched = borrowed.task_handle();
+        borrowed.spawn(watch(watched, handle));
+    }
+    Ok(client.reply(|reply| reply.ok()))
+}
+
+/// Feeds replica acknowledgements and timeouts to the state machine of the FAILOVER command, until
+/// it stops waiting for a replica to catch up.
+async fn watch(cx: Handle<impl Context>, shared: Arc<Shared>) {
+    request_last_acks(&mut *cx.borrow_mut());
+    loop {
+        let deadline_ms = lock(&shared.failover).next_timeout_ms();
+        let acked = next_ack(&cx, deadline_ms);
+        let known = replicas(&shared);
+        let now_ms = ringfort_net::clock::monotonic_us() / 1000;
+        {
+            let mut failover = lock(&shared.failover);
+            failover.handle_acks(&known, shared.history.log.end());
+            failover.tick(now_ms);
+        }
+        run_actions(&cx).await;
+        if lock(&shared.failover).stage() != FailoverStage::WaitingForSync {
+            return;
+        }
+        if let Some(acked) = acked {
+            acked.arrives().await;
+        }
+    }
+}
+
+/// Handles the target replica's answer to this primary's request to take over during a FAILOVER.
+/// `granted` means that it has accepted.
+pub fn answered(cx: &mut impl Context, granted: bool) {
+    let shared = Arc::clone(&cx.replication().shared);
+    {
+        let mut failover = lock(&shared.failover);
+        if granted {
+            failover.handle_granted();
+        } else {
+            failover.handle_refused();
+        }
+    }
+    let handle = cx.task_handle();
+    cx.spawn(async move { run_actions(&handle).await });
+}
+
+/// Aborts a FAILOVER that still waits for a replica, because this node has been deposed.
+pub fn abort_if_waiting(cx: &mut impl Context) {
+    lock(&cx.replication().shared.failover).handle_deposed();
+    let handle = cx.task_handle();
+    cx.spawn(async move { run_actions(&handle).await });
+}
+
+/// Executes the pending actions of the FAILOVER command's state machine until none is left. They
+/// are serialized across workers, so that the end of a pause cannot overtake its start.
+async fn run_actions<C: Context>(cx: &Handle<C>) {
+    let shared = Arc::clone(&cx.borrow().replication().shared);
+    let _alone = shared.failover_steps.lock().await;
+    loop {
+        let action = lock(&shared.failover).poll_action();
+        match action {
+            None => return,
+            Some(FailoverAction::Log(text)) => ringfort_server::notice!("{text}"),
+            Some(FailoverAction::PauseWrites) => {
+                let pause =
+                    |cx: &mut C| pause::start(cx, PauseBy::Failover, u64::MAX, PauseMode::Write);
+                on_all_workers(cx, pause).await;
+                writes_settled(cx).await;
+                let known = replicas(&shared);
+                lock(&shared.failover).handle_writes_paused(&known, shared.history.log.end());
+            }
+            Some(FailoverAction::ResumeWrites) => {
+                on_all_workers(cx, |cx| pause::end(cx, PauseBy::Failover)).await;
+            }
+            Some(FailoverAction::BecomeReplica { host, port }) => {
+                super::follow(cx, host, port, super::Follow::WithTakeover).await;
+            }
+            Some(FailoverAction::BecomePrimary) => _ = super::become_primary(cx).await,
+        }
+    }
+}
+
+pub fn is_failing_over(cx: &impl Context) -> bool {
+    lock(&cx.replication().shared.failover).stage() != FailoverStage::NoFailover
+}

@@ -1,0 +1,414 @@
+//! The driver of a data node's replication: the I/O around the state machines in the `replication`
+//! crate. Its state is private, and it reaches a worker through [`Context`].
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | `publish`, `maintenance` | the node's own commands in the replication log, and trimming it |
+//! | `requests` | REPLCONF and PSYNC from this node's replicas |
+//! | `serve`, `session` | their connections: sending, timeouts, closing |
+//! | `full_sync`, `payload` | a snapshot for replicas, and its way to each of them |
+//! | `transfers`, `channels` | interleaved syncs, and syncs over two connections |
+//! | `buffer_limits` | bounds on what this node holds for its replicas |
+//! | `progress` | INFO fields about full syncs |
+//! | `link` | this node as a replica |
+//! | `role` | REPLICAOF, promotion, and the resulting restrictions |
+//! | `failover`, `successor` | FAILOVER, SHUTDOWN FAILOVER |
+//! | `synchronous` | `min-sync-replicas`: elections, and replies that wait for a commit |
+//! | `join` | a synchronous replica's request before its handshake |
+//! | `ack` | waits for acknowledgements from replicas |
+//! | `barrier`, `pressure` | replies and writes that wait for the AOF or for replicas |
+//! | `peers`, `commands`, `info` | the calls from the event loop and from clients |
+
+#![forbid(unsafe_code)]
+
+pub mod ack;
+pub mod barrier;
+pub mod buffer_limits;
+mod channels;
+pub mod commands;
+pub mod failover;
+pub mod full_sync;
+pub mod info;
+mod join;
+pub mod link;
+pub mod maintenance;
+mod payload;
+mod peers;
+pub mod pressure;
+mod progress;
+pub mod publish;
+pub mod requests;
+pub mod role;
+pub mod serve;
+mod session;
+mod successor;
+pub mod synchronous;
+pub mod transfers;
+
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+pub use ack::{AckWaiters, NextAck, next_ack};
+pub use link::PrimaryLink;
+pub use peers::Peers;
+use ringfort_apply::history::History;
+use ringfort_cluster::id::NodeId;
+use ringfort_config::Config;
+use ringfort_engine::{KeyAccess, Prepared};
+use ringfort_replication::barrier::OutputBarrier;
+use ringfort_replication::failover::Failover;
+pub use ringfort_replication::primary::ReplicaStage;
+use ringfort_replication::replica::Follower;
+use ringfort_replication::synchronous::Ticket;
+use ringfort_replication::throttle::Throttle;
+use ringfort_server::facts::Fact;
+use ringfort_server::tasks::AsyncMutex;
+use ringfort_server::{ConnectionId, Handle, Role, Server, Service, lock};
+pub use role::{Follow, become_primary, become_primary_if_consistent, follow, forget_data};
+pub use session::ReplicaSession;
+pub use successor::name_successor;
+use synchronous::Synchronous;
+
+/// All that this crate can reach of a worker. Links and replicas are connections, so that includes
+/// the server.
+pub trait Context:
+    ringfort_persistence::Context
+    + Role<Link = PrimaryLink, Replica = ReplicaSession, Prepared = Prepared>
+    + Host<<Self as KeyAccess>::Node>
+{
+}
+
+impl<C> Context for C where
+    C: ringfort_persistence::Context
+        + Role<Link = PrimaryLink, Replica = ReplicaSession, Prepared = Prepared>
+        + Host<C::Node>
+{
+}
+
+/// What the node `N` provides on its workers.
+pub trait Host<N>: Service {
+    fn replication(&self) -> &Replication;
+
+    fn replication_mut(&mut self) -> &mut Replication;
+
+    fn replication_and_server(&mut self) -> (&mut Replication, &mut Server<Self>);
+
+    /// Returns the memory that counts against `maxmemory`.
+    fn counted_memory_bytes(&self) -> u64;
+
+    /// Stops or resumes expiry and eviction.
+    fn hold_deletions(&mut self, holds: bool);
+
+    /// Fails the commands that are blocked on keys, because the node has become a replica.
+    fn unblock_key_waits(&mut self);
+
+    /// Changes the configuration on all workers.
+    fn reconfigure(cx: &Handle<Self>, change: impl FnOnce(&mut Config))
+    -> impl Future<Output = ()>;
+
+    /// Returns whether replicas may sync from this node. Always true outside cluster mode.
+    fn feeds_replicas(&self) -> bool;
+
+    /// Returns whether the cluster has this node as a primary that cannot have been replaced during
+    /// a restart. Always true outside cluster mode.
+    fn is_confirmed_primary(&self) -> bool;
+
+    fn cluster_node_id(cx: &Handle<Self>) -> impl Future<Output = Option<NodeId>>;
+
+    /// Called when a replica has finished a full sync.
+    fn on_replica_online(&mut self);
+
+    /// Called when this node has won the election of its synchronous shard.
+    fn on_promoted(cx: &Handle<Self>) -> impl Future<Output = ()>;
+}
+
+/// The state that all workers share. It changes rarely, and its locks are held briefly.
+pub struct Shared {
+    history: Arc<History>,
+    config: Arc<Fact<Config>>,
+    persistence: Arc<ringfort_persistence::Shared>,
+    synchronous: Synchronous,
+    /// A lock that serializes changes between the primary and replica roles.
+    role_changes: AsyncMutex,
+    /// A lock that serializes the actions of the FAILOVER command across workers.
+    failover_steps: AsyncMutex,
+    /// This node's replicas, whether waiting for a full sync, receiving one or online.
+    replicas: Mutex<Vec<Arc<Replica>>>,
+    /// How often the log has continued under a new replication ID.
+    histories: AtomicU64,
+    /// For each worker, the number of its replica connections that receive the replication log.
+    readers: Vec<AtomicUsize>,
+    /// The number of replicas whose last acknowledgement is within `min-replicas-max-lag`.
+    good_replicas: AtomicUsize,
+    acks: AckWaiters,
+    /// Any worker may read it. Inputs go through [`link::update_follower`].
+    follower: Mutex<Follower>,
+    /// The full sync from the primary, which may outlast a link.
+    incoming: Mutex<Option<link::SyncReport>>,
+    /// Whether `incoming` is set, for readers that must not lock.
+    is_syncing: AtomicBool,
+    /// When the primary last sent anything, in monotonic milliseconds.
+    link_io_ms: AtomicU64,
+    /// When the primary last sent data on the live stream, in monotonic milliseconds. 0 if the
+    /// current primary has sent none.
+    in_step_ms: AtomicU64,
+    /// The value of `replica-serve-stale-data`.
+    serves_stale: AtomicBool,
+    /// Replicas that wait for a full sync, in the order of their requests.
+    waiting: Mutex<Vec<payload::WaitingReplica>>,
+    transfers: Mutex<Vec<Arc<transfers::Transfer>>>,
+    channels: Mutex<channels::Channels>,
+    /// Whether any replica may have a throttle with limits.
+    may_throttle: AtomicBool,
+    /// The number of workers that are delaying writes.
+    throttled_workers: AtomicUsize,
+    sync_rate: Mutex<progress::RateMeter>,
+    counters: Counters,
+    /// Since when the replication backlog has been unneeded, in monotonic milliseconds, for
+    /// `repl-backlog-ttl`. 0 while it is needed.
+    idle_since_ms: AtomicU64,
+    /// When replicas were last sent a PING, in monotonic milliseconds.
+    pinged_ms: AtomicU64,
+    failover: Mutex<Failover>,
+}
+
+/// One worker's state.
+pub struct Replication {
+    shared: Arc<Shared>,
+    barrier: OutputBarrier<barrier::HeldOutput>,
+    /// Whether a reader of the log was behind after this worker's last append.
+    is_pressured: bool,
+    /// Whether a replica of this worker had unsent snapshot data at the last periodic check.
+    holds_payload: bool,
+    /// The indexes of this worker's replica connections that receive the replication log.
+    /// `log_end_seen` is the log's end when they were last served.
+    readers: Vec<ConnectionId>,
+    log_end_seen: u64,
+    /// The replication log's end offset after this worker last appended to it.
+    log_written_to: u64,
+    /// The replication log's end offset when this worker last trimmed the backlog.
+    log_trimmed_at: u64,
+    /// When this worker last found the snapshot and replica buffers too large for the container's
+    /// memory limit, in monotonic milliseconds.
+    buffers_limited_ms: u64,
+    /// Encoded keyless commands, such as PING, that are appended to the replication log once its
+    /// pause ends; see [`publish::append_keyless`].
+    held: Vec<u8>,
+    gate: synchronous::gate::Gate,
+    /// The connection to the primary. This and the fields below are used only on worker 0.
+    link_index: Option<ConnectionId>,
+    /// The second connection to the primary, which receives only a snapshot.
+    channel_index: Option<ConnectionId>,
+    incoming: Option<Box<link::IncomingSync>>,
+    /// Whether a task will resume the link when the stream is no longer held.
+    awaits_release: bool,
+}
+
+impl Replication {
+    pub fn new(shared: Arc<Shared>) -> Replication {
+        Replication {
+            shared,
+            barrier: OutputBarrier::default(),
+            is_pressured: false,
+            holds_payload: false,
+            readers: Vec::new(),
+            log_end_seen: 0,
+            log_written_to: 0,
+            log_trimmed_at: 0,
+            buffers_limited_ms: 0,
+            held: Vec::new(),
+            gate: Default::default(),
+            link_index: None,
+            channel_index: None,
+            incoming: None,
+            awaits_release: false,
+        }
+    }
+
+    /// Returns whether writes must [check the pressure](pressure::update).
+    #[inline]
+    pub fn is_pressured(&self) -> bool {
+        self.is_pressured
+    }
+
+    /// Returns whether this worker holds back output until it is committed.
+    #[inline]
+    pub fn is_synchronous_primary(&self) -> bool {
+        self.gate.is_open()
+    }
+
+    /// Returns the log's end after this worker's last append.
+    pub fn log_written_to(&self) -> u64 {
+        self.log_written_to
+    }
+
+    /// Returns whether a replica has yet to receive snapshot data. A slow one does so long after
+    /// the snapshot has ended.
+    #[inline]
+    pub fn holds_payload(&self) -> bool {
+        self.holds_payload
+    }
+}
+
+/// Replication counters for INFO.
+#[derive(Debug, Default)]
+pub struct Counters {
+    pub sync_full: AtomicU64,
+    pub sync_partial_ok: AtomicU64,
+    pub sync_partial_err: AtomicU64,
+    /// The number of interleaved syncs that were resumed, as primary or as replica.
+    pub sync_resumed: AtomicU64,
+    /// The bytes sent and received in full syncs.
+    pub sync_bytes: AtomicU64,
+    /// How often a write had to wait for a replica.
+    pub throttled_writes: AtomicU64,
+    pub input_bytes: AtomicU64,
+    pub output_bytes: AtomicU64,
+    /// The number of links broken because the primary sent an unsupported command.
+    pub unknown_commands: AtomicU64,
+}
+
+impl Counters {
+    /// Performs CONFIG RESETSTAT, which keeps `unknown_commands` and `sync_bytes`.
+    pub fn reset(&self) {
+        let syncs = [&self.sync_full, &self.sync_partial_ok, &self.sync_partial_err];
+        let others =
+            [&self.sync_resumed, &self.throttled_writes, &self.input_bytes, &self.output_bytes];
+        syncs.into_iter().chain(others).for_each(|counter| counter.store(0, Relaxed));
+    }
+}
+
+/// The state of one of this node's replicas that all workers share. The worker of its connection
+/// updates it.
+#[derive(Debug)]
+pub struct Replica {
+    /// The client ID of the connection on which the replica asked for the sync.
+    pub id: u64,
+    /// The value of [`Shared::histories`] before its PSYNC was answered.
+    history: u64,
+    pub address: Mutex<String>,
+    pub port: AtomicU16,
+    pub stage: AtomicU8,
+    /// The highest offset that the replica has acknowledged.
+    pub ack: AtomicU64,
+    /// The highest offset that the replica has reported as synced to its AOF, or 0.
+    pub synced: AtomicU64,
+    /// When the replica last acknowledged, in monotonic milliseconds.
+    pub ack_ms: AtomicU64,
+    /// The bytes of log and snapshot that this node retains for the replica.
+    pub pending_bytes: AtomicU64,
+    /// The replica's read position in the log, or `u64::MAX` if it has none yet.
+    pub position: AtomicU64,
+    /// The replica accepts CLUSTER SETSLOT in the replication stream.
+    pub reads_open_slots: bool,
+    /// The replica accepts CLUSTER FAILOVER … REPLICAID in the replication stream.
+    pub takes_successors: bool,
+    /// The replica's cluster node ID, if it announced one.
+    pub member: Option<NodeId>,
+    /// Set if the replica takes part in synchronous replication.
+    pub ticket: Option<Ticket>,
+    pub throttle: Mutex<Throttle>,
+}
+
+impl Replica {
+    /// Returns the replica's `host:port`, for log messages.
+    pub fn name(&self) -> String {
+        format!("{}:{}", lock(&self.address), self.port.load(Relaxed))
+    }
+}
+
+impl Shared {
+    /// Fails, with a message for the log, if the state of synchronous replication cannot be loaded.
+    pub fn open(
+        history: Arc<History>,
+        config: Arc<Fact<Config>>,
+        persistence: Arc<ringfort_persistence::Shared>,
+        workers: usize,
+        seed: u64,
+    ) -> Result<Shared, String> {
+        Ok(Shared {
+            synchronous: Synchronous::open(&config.current(), workers, seed)?,
+            history,
+            config,
+            persistence,
+            role_changes: AsyncMutex::default(),
+            failover_steps: AsyncMutex::default(),
+            replicas: Mutex::default(),
+            histories: AtomicU64::new(0),
+            readers: (0..workers).map(|_| AtomicUsize::new(0)).collect(),
+            good_replicas: AtomicUsize::new(0),
+            acks: AckWaiters::default(),
+            follower: Mutex::default(),
+            incoming: Mutex::default(),
+            is_syncing: AtomicBool::new(false),
+            link_io_ms: AtomicU64::new(0),
+            in_step_ms: AtomicU64::new(0),
+            serves_stale: AtomicBool::new(true),
+            waiting: Mutex::default(),
+            transfers: Mutex::default(),
+            channels: Mutex::default(),
+            may_throttle: AtomicBool::new(false),
+            throttled_workers: AtomicUsize::new(0),
+            sync_rate: Mutex::default(),
+            counters: Counters::default(),
+            idle_since_ms: AtomicU64::new(0),
+            // Start the PING period now, so that the first replica does not find a PING right after
+            // the offset it requests.
+            pinged_ms: AtomicU64::new(ringfort_net::clock::monotonic_us() / 1000),
+            failover: Mutex::new(Failover::new()),
+        })
+    }
+
+    #[inline]
+    pub fn synchronous(&self) -> &Synchronous {
+        &self.synchronous
+    }
+
+    pub fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    /// Returns whether a full sync from the primary is running or suspended.
+    pub fn is_syncing(&self) -> bool {
+        self.is_syncing.load(Relaxed)
+    }
+
+    /// Returns when the current primary last sent data on the live stream, in monotonic
+    /// milliseconds.
+    pub fn in_step_ms(&self) -> Option<u64> {
+        Some(self.in_step_ms.load(Relaxed)).filter(|ms| *ms > 0)
+    }
+
+    /// Ends the stream of the current replicas. Call it after the replication ID has changed and
+    /// before the next append. They would store the new bytes under the old ID, and closing their
+    /// connections on other workers takes time.
+    fn note_new_history(&self) {
+        self.histories.fetch_add(1, Release);
+    }
+
+    /// Returns whether the log that was read so far belongs to the history that `replica` knows.
+    fn has_history_of(&self, replica: &Replica) -> bool {
+        self.histories.load(Acquire) == replica.history
+    }
+
+    pub fn replicas(&self) -> MutexGuard<'_, Vec<Arc<Replica>>> {
+        lock(&self.replicas)
+    }
+
+    pub fn follower(&self) -> MutexGuard<'_, Follower> {
+        lock(&self.follower)
+    }
+
+    /// Returns the replicas that receive the live stream.
+    pub fn online(&self) -> Vec<Arc<Replica>> {
+        let online = |replica: &&Arc<Replica>| replica.stage() == ReplicaStage::Online;
+        self.replicas().iter().filter(online).cloned().collect()
+    }
+}
+
+impl Replica {
+    pub fn stage(&self) -> ReplicaStage {
+        ReplicaStage::from_number(self.stage.load(Relaxed))
+    }
+}

@@ -1,0 +1,333 @@
+//! Connects this replica to its primary: the socket, the handshake, and acting on its outcome.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ringfort_apply::history::History;
+use ringfort_net::Stream;
+use ringfort_replication::bulk::BulkReader;
+use ringfort_replication::handshake::{
+    Handshake, HandshakeError, HandshakeOutcome, ReplicaCapabilities, ReplicaHandshakeConfig,
+    SyncRequest,
+};
+use ringfort_replication::identity::Replid;
+use ringfort_replication::interleaved::Receiver;
+use ringfort_replication::replica::LinkRequest;
+use ringfort_replication::synchronous::Ticket;
+use ringfort_server::session::Session;
+use ringfort_server::{Connection, ConnectionId, ConnectionKind, Handle, outgoing};
+
+use crate::link::follower::{primary_address, update_follower};
+use crate::link::incoming::{
+    Framing, begin_sync, incoming, link_resumed, receive_sync, resume_receiving,
+};
+use crate::link::{LinkPhase, PrimaryLink, become_streaming, close_link, main_link};
+use crate::serve::close_replicas;
+use crate::{Context, failover, join};
+
+/// The version announced to the primary: the newest release whose RDB format this node reads.
+/// Valkey and Ringfort check it. Given an older version, Valkey would abort a snapshot at the first
+/// newer type, without telling the replica why.
+const ANNOUNCED_VERSION: &str = "9.2.0";
+
+/// A handshake, with the start of a reply line whose end has not arrived.
+pub(super) struct PendingHandshake {
+    handshake: Handshake,
+    partial: Vec<u8>,
+    /// The primary has asked for a second connection, and this is one of the two.
+    has_two_channels: bool,
+    /// The snapshot point from which this connection has asked Valkey for the log.
+    joined: Option<(Replid, u64)>,
+}
+
+impl PendingHandshake {
+    /// Returns false if the connection has asked for the log of a snapshot that was not installed.
+    fn is_at_joined_point(&self, history: &History) -> bool {
+        self.joined.is_none_or(|point| point == (history.identity().replid(), history.log.end()))
+    }
+
+    /// Returns how many bytes of `data` belong to the handshake.
+    fn receive(&mut self, data: &[u8]) -> Result<usize, HandshakeError> {
+        let end = data.iter().position(|byte| *byte == b'\n').map_or(data.len(), |at| at + 1);
+        self.partial.extend_from_slice(&data[..end]);
+        let used = self.handshake.receive(&self.partial)?;
+        self.partial.drain(..used);
+        Ok(end)
+    }
+}
+
+async fn open_socket(cx: &Handle<impl Context>) -> Option<Stream> {
+    let config = cx.borrow().config().clone();
+    let timeout = Duration::from_secs(config.replication.repl_timeout_seconds.into());
+    let source = config.network.source_ip();
+    let ((host, port), is_tls) = (primary_address(&*cx.borrow()), config.tls.tls_replication);
+    let socket = outgoing::open(cx, &host, port, is_tls, source, timeout).await;
+    let text = ringfort_server::os_error_text;
+    socket
+        .map_err(|error| {
+            ringfort_server::warning!("Error condition on socket for SYNC: {}", text(&error))
+        })
+        .ok()
+}
+
+/// Returns the configuration of a handshake that asks for `ask`, and offers nothing optional.
+fn handshake_config(cx: &impl Context, ask: SyncRequest) -> ReplicaHandshakeConfig {
+    let config = &cx.config();
+    let settings = &config.replication;
+    let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    ReplicaHandshakeConfig {
+        user: settings.masteruser.as_option().map(<[u8]>::to_vec),
+        password: settings.masterauth.as_option().map(<[u8]>::to_vec),
+        listening_port: match settings.replica_announce_port {
+            0 => config.port_or_other(config.tls.tls_replication),
+            port => port,
+        },
+        announce_ip: text(&settings.replica_announce_ip.to_string()),
+        version: ANNOUNCED_VERSION,
+        cluster_node_id: None,
+        offers: ReplicaCapabilities { rdb_14: true, ..ReplicaCapabilities::default() },
+        ask,
+        failover: false,
+        ticket: None,
+    }
+}
+
+/// Connects to the primary for the follower's `attempt`, and starts the handshake.
+pub(super) async fn connect<C: Context>(cx: Handle<C>, attempt: u64) {
+    if !cx.borrow().replication().shared.follower().is_following() {
+        return;
+    }
+    let (cx, (host, port)) = (&cx, primary_address(&*cx.borrow()));
+    ringfort_server::notice!("Connecting to MASTER {host}:{port}");
+    ringfort_server::notice!("MASTER <-> REPLICA sync started");
+    let opened = match join::obtain_ticket(cx, attempt).await {
+        Ok(ticket) => open_socket(cx).await.map(|socket| (socket, ticket)),
+        Err(join::NotJoined) => None,
+    };
+    let Some((socket, ticket)) = opened else {
+        return update_follower(&mut *cx.borrow_mut(), |follower, now_ms| {
+            follower.handle_connect_failed(attempt, now_ms);
+        });
+    };
+    let cluster_node_id = C::cluster_node_id(cx).await.map(|id| id.to_string());
+    let cx = &mut *cx.borrow_mut();
+    if let Some(request) = update_follower(cx, |follower, _| follower.handle_connected(attempt)) {
+        let config = ReplicaHandshakeConfig { cluster_node_id, ..main_config(cx, request, ticket) };
+        cx.replication_mut().link_index = Some(attach(cx, socket, config, false));
+    }
+}
+
+/// Returns the configuration of the main connection's handshake.
+fn main_config(
+    cx: &mut impl Context,
+    request: LinkRequest,
+    ticket: Option<Ticket>,
+) -> ReplicaHandshakeConfig {
+    let shared = Arc::clone(&cx.replication().shared);
+    let suspended = incoming(cx).filter(|_| request.resumes);
+    let ask = match suspended.and_then(|sync| sync.resume_point()) {
+        Some(point) => SyncRequest::Resume(point),
+        None => {
+            let (replid, offset) = (shared.history.identity().replid(), shared.history.log.end());
+            ringfort_server::notice!(
+                "Trying a partial resynchronization (request {replid}:{}).",
+                offset + 1
+            );
+            SyncRequest::Continue { replid, offset }
+        }
+    };
+    let config = &cx.config();
+    let offers = ReplicaCapabilities {
+        interleaved: config.replication.repl_interleaved_sync && request.accepts_omissions,
+        // A ticket covers one connection.
+        rdb_channel_repl: config.replication.repl_rdb_channel && ticket.is_none(),
+        dual_channel: config.valkey.dual_channel_replication && ticket.is_none(),
+        rdb_14: true,
+        quorum: true,
+        ..ReplicaCapabilities::default()
+    };
+    ReplicaHandshakeConfig {
+        offers,
+        // With a ticket, the other node has taken over already.
+        failover: request.asks_takeover && ticket.is_none(),
+        ticket,
+        ..handshake_config(cx, ask)
+    }
+}
+
+/// Opens the connection for the snapshot, on behalf of the main connection `main` with this
+/// `generation`.
+async fn open_channel(
+    cx: Handle<impl Context>,
+    main: ConnectionId,
+    generation: u32,
+    ask: SyncRequest,
+) {
+    let socket = open_socket(&cx).await;
+    let mut cx = cx.borrow_mut();
+    if cx.server_mut().connection_of(main, generation).is_none() {
+        return;
+    }
+    let Some(socket) = socket else { return close_link(&mut *cx) };
+    let config = handshake_config(&*cx, ask);
+    let index = attach(&mut *cx, socket, config, true);
+    cx.replication_mut().channel_index = Some(index);
+}
+
+/// Starts a handshake on `socket`. `is_channel` if it is the second connection.
+fn attach(
+    cx: &mut impl Context,
+    socket: Stream,
+    config: ReplicaHandshakeConfig,
+    is_channel: bool,
+) -> ConnectionId {
+    let mut session = Session::own();
+    session.caller.is_primary = true;
+    let is_synchronous = config.ticket.is_some();
+    let mut handshake = Handshake::new(config);
+    let output = handshake.poll_send().unwrap_or_default();
+    let pending = PendingHandshake {
+        handshake,
+        partial: Vec::new(),
+        has_two_channels: is_channel,
+        joined: None,
+    };
+    let (phase, now_ms) = (LinkPhase::Handshake(Box::new(pending)), cx.now().mono_ms());
+    let link = PrimaryLink { output, is_synchronous, ..PrimaryLink::new(phase, now_ms) };
+    let server = cx.server_mut();
+    let (index, connection) = server.attach_own(socket, session, ConnectionKind::Link(link.into()));
+    server.insert_connection(index, connection);
+    server.list_dirty(index);
+    index
+}
+
+/// Feeds up to one line of `data` to the handshake, queues its next requests, and acts on its
+/// outcome. Returns the number of bytes consumed, or `None` if the connection must close.
+pub(super) fn advance_handshake<C: Context>(
+    cx: &mut C,
+    index: ConnectionId,
+    connection: &mut Connection<C>,
+    data: &[u8],
+) -> Option<usize> {
+    let link = connection.kind_mut().link_mut()?;
+    let LinkPhase::Handshake(pending) = &mut link.phase else { return Some(0) };
+    if pending.handshake.awaits().is_none() {
+        ringfort_server::warning!("The primary has sent a reply that this replica did not ask for");
+        return None;
+    }
+    let used = pending.receive(data).map_err(|error| note_failure(cx, &error)).ok()?;
+    link.output.extend(pending.handshake.poll_send().unwrap_or_default());
+    let Some(outcome) = pending.handshake.poll_outcome() else { return Some(used) };
+    update_follower(cx, |follower, _| follower.handle_accepted());
+    let bulk = || Framing::Bulk(BulkReader::new());
+    link.phase = match outcome {
+        // A small snapshot may have been installed already.
+        HandshakeOutcome::Continue { replid } if incoming(cx).is_some() => {
+            incoming(cx).filter(|sync| replid.is_none_or(|it| it == sync.replid()))?;
+            LinkPhase::Buffering
+        }
+        HandshakeOutcome::Continue { replid } if pending.is_at_joined_point(&cx.history()) => {
+            continue_history(cx, replid);
+            become_streaming(cx, index, connection);
+            return Some(used);
+        }
+        // A primary without PSYNC has no replication ID either.
+        HandshakeOutcome::Sync if !pending.has_two_channels => {
+            ringfort_server::notice!("Master does not support PSYNC. Retrying with SYNC...");
+            begin_sync(cx, (ringfort_process::random::replid(), 0), bulk(), false)?;
+            LinkPhase::Snapshot
+        }
+        HandshakeOutcome::FullResync { replid, offset } if !pending.has_two_channels => {
+            begin_sync(cx, (replid, offset), bulk(), false)?;
+            LinkPhase::Snapshot
+        }
+        HandshakeOutcome::Interleaved { replid, offset, token } if !pending.has_two_channels => {
+            let framing = Framing::Interleaved(Receiver::new(token, offset));
+            begin_sync(cx, (replid, offset), framing, true)?;
+            LinkPhase::Interleaved
+        }
+        HandshakeOutcome::Resumed(point) => {
+            // A sync that was installed meanwhile continues with a partial resynchronization.
+            if link_resumed(cx, point).is_none() {
+                update_follower(cx, |follower, _| follower.reconnect_at_once());
+                return None;
+            }
+            LinkPhase::Interleaved
+        }
+        HandshakeOutcome::ResumeRefused => {
+            update_follower(cx, |follower, _| follower.handle_resume_refused());
+            return None;
+        }
+        HandshakeOutcome::SecondChannel(ask) if !pending.has_two_channels => {
+            ringfort_server::notice!(
+                "MASTER <-> REPLICA sync: Opening a second connection for the snapshot"
+            );
+            pending.has_two_channels = true;
+            let (handle, generation) = (cx.task_handle(), cx.server().generation(index));
+            cx.spawn(open_channel(handle, index, generation, ask));
+            if ask == SyncRequest::DualChannel {
+                return Some(used);
+            }
+            LinkPhase::Buffering
+        }
+        HandshakeOutcome::FullResync { replid, offset } if is_channel(cx, index) => {
+            begin_sync(cx, (replid, offset), bulk(), true)?;
+            let early = std::mem::take(&mut main_link(cx)?.early_log);
+            receive_sync(cx, true, &early)?;
+            resume_receiving(cx);
+            LinkPhase::Snapshot
+        }
+        HandshakeOutcome::DualChannelSnapshot { replid, offset, client_id } => {
+            begin_sync(cx, (replid, offset), bulk(), true)?;
+            join_main(cx, replid, offset, client_id)?;
+            LinkPhase::Snapshot
+        }
+        _ => {
+            ringfort_server::warning!(
+                "The primary does not continue the log from the snapshot point"
+            );
+            return None;
+        }
+    };
+    Some(used)
+}
+
+fn is_channel(cx: &impl Context, index: ConnectionId) -> bool {
+    cx.replication().channel_index == Some(index)
+}
+
+fn note_failure(cx: &mut impl Context, error: &HandshakeError) {
+    match error {
+        HandshakeError::Invited => return join::accept_invitation(cx),
+        HandshakeError::FailoverRefused(_) => failover::answered(cx, false),
+        _ => {}
+    }
+    ringfort_server::warning!("{error}");
+    update_follower(cx, |follower, _| follower.handle_handshake_error(error.to_string()));
+}
+
+/// Has the main connection of a dual-channel sync ask for the log from the snapshot point.
+fn join_main(cx: &mut impl Context, replid: Replid, offset: u64, client_id: u64) -> Option<()> {
+    let index = cx.replication().link_index?;
+    let link = main_link(cx)?;
+    let LinkPhase::Handshake(pending) = &mut link.phase else { return None };
+    pending.joined = Some((replid, offset));
+    pending.handshake.join(replid, offset, client_id);
+    link.output.extend(pending.handshake.poll_send()?);
+    cx.server_mut().list_dirty(index);
+    Some(())
+}
+
+/// Handles an accepted partial resynchronization. `replid` is the primary's current ID.
+fn continue_history(cx: &mut impl Context, replid: Option<Replid>) {
+    ringfort_server::notice!("Successful partial resynchronization with master.");
+    let shared = Arc::clone(&cx.replication().shared);
+    if let Some(replid) = shared.history.update(|it| it.continue_stream(replid)) {
+        ringfort_server::notice!("Master replication ID changed to {replid}");
+        shared.note_new_history();
+        cx.post_all(close_replicas);
+    }
+    ringfort_server::notice!(
+        "MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization."
+    );
+}

@@ -1,0 +1,94 @@
+//! Passes inputs to the replica's [`Follower`], and performs its actions. Runs on worker 0.
+
+use ringfort_net::clock::monotonic_us;
+use ringfort_replication::identity::Replid;
+use ringfort_replication::replica::{Follower, FollowerAction};
+use ringfort_resp::Value;
+use ringfort_server::Handle;
+use ringfort_server::outgoing::{Target, ask};
+use ringfort_server::tasks::sleep_ms;
+
+use crate::link::connect::connect;
+use crate::link::incoming::{discard_sync, set_load_suspended};
+use crate::role::update_stale;
+use crate::{Context, failover};
+
+/// The timeout of a request for the primary's replication ID.
+const ASK_TIMEOUT_MS: u64 = 5000;
+
+/// Calls `input` with the follower and the time in monotonic milliseconds, and performs the
+/// resulting actions. They may call this function again.
+pub fn update_follower<T>(cx: &mut impl Context, input: impl FnOnce(&mut Follower, u64) -> T) -> T {
+    let now_ms = cx.now().mono_ms();
+    let mut follower = cx.replication().shared.follower();
+    let (was_up, timeout_before) = (follower.is_up(), follower.next_timeout_ms());
+    let result = input(&mut follower, now_ms);
+    let (is_up, timeout) = (follower.is_up(), follower.next_timeout_ms());
+    let actions: Vec<_> = std::iter::from_fn(|| follower.poll_action()).collect();
+    drop(follower);
+    if is_up != was_up {
+        update_stale(&cx.replication().shared, is_up);
+    }
+    if let Some(at_ms) = timeout.filter(|_| timeout != timeout_before) {
+        let handle = cx.task_handle();
+        cx.spawn(async move {
+            sleep_ms(&handle, at_ms - now_ms).await;
+            tick_follower(&mut *handle.borrow_mut());
+        });
+    }
+    actions.into_iter().for_each(|action| perform(cx, action));
+    result
+}
+
+pub(super) fn tick_follower(cx: &mut impl Context) {
+    let timeout_ms = u64::from(cx.config().replication.repl_timeout_seconds) * 1000;
+    update_follower(cx, |follower, _| follower.tick(timeout_ms, monotonic_us() / 1000));
+}
+
+fn perform(cx: &mut impl Context, action: FollowerAction) {
+    let handle = cx.task_handle();
+    match action {
+        FollowerAction::Connect { attempt } => cx.spawn(connect(handle, attempt)),
+        FollowerAction::AskReplid { attempt } => cx.spawn(async move {
+            let replid = ask_replid(&handle).await;
+            update_follower(&mut *handle.borrow_mut(), |follower, now_ms| {
+                follower.handle_replid(attempt, replid, now_ms);
+            });
+        }),
+        FollowerAction::SuspendLoad => set_load_suspended(cx, true),
+        FollowerAction::ResumeLoad => set_load_suspended(cx, false),
+        FollowerAction::DiscardSync { reason } => discard_sync(cx, &reason),
+        FollowerAction::TakeoverGranted => failover::answered(cx, true),
+    }
+}
+
+/// Returns the host and port of the primary.
+pub(super) fn primary_address(cx: &impl Context) -> (String, u16) {
+    let follower = cx.replication().shared.follower();
+    (follower.report().host.clone(), follower.report().port)
+}
+
+/// Describes another node as a server to send commands to, with the replication credentials.
+pub fn target_of(cx: &impl Context, host: String, port: u16) -> Target {
+    let config = &cx.config();
+    Target {
+        host,
+        port,
+        is_tls: config.tls.tls_replication,
+        source: config.network.source_ip(),
+        user: config.replication.masteruser.as_option().map(<[u8]>::to_vec),
+        password: config.replication.masterauth.as_option().map(<[u8]>::to_vec),
+        ..Target::default()
+    }
+}
+
+/// Fetches the primary's replication ID from its INFO. Returns `None` if that fails.
+async fn ask_replid(cx: &Handle<impl Context>) -> Option<Replid> {
+    let (host, port) = primary_address(&*cx.borrow());
+    let target = target_of(&*cx.borrow(), host, port);
+    let answer = ask(cx, &target, [&b"INFO"[..], b"replication"], ASK_TIMEOUT_MS).await.ok()?;
+    let Value::Bulk(text) = answer else { return None };
+    let value =
+        text.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"master_replid:"));
+    Replid::parse(value?.trim_ascii_end())
+}

@@ -1,0 +1,565 @@
+//! This node as a replica: the link to its primary, from connecting to applying the replication
+//! stream.
+//!
+//! Worker 0 runs the link. It is a connection like a client's, whose commands run in order, with
+//! two differences:
+//!
+//! - Its replies are dropped.
+//! - The bytes of its commands are appended to this node's log unchanged, once the whole command or
+//!   transaction has been applied.
+//!
+//! So the log's end is the applied offset, the acknowledged offset, and the offset from which a
+//! broken link requests a partial resynchronization. The log is identical to the primary's,
+//! including PING and GETACK, which is all that sub-replicas need.
+//!
+//! An acknowledgement is sent every second, when the primary requests one (GETACK), and when the
+//! stream begins. A synchronous replica also sends one whenever it has applied something.
+//!
+//! **Closing.** A link ends only after every command it has started has been applied. Until then
+//! its connection remains, without a socket. Input that was received but not started, including a
+//! partial transaction, is dropped and requested again by the next link.
+
+mod buffer;
+mod connect;
+mod follower;
+pub(crate) mod incoming;
+mod install;
+pub(crate) mod parallel;
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use connect::{PendingHandshake, advance_handshake};
+use follower::tick_follower;
+pub use follower::{target_of, update_follower};
+pub use incoming::{IncomingSync, SyncReport};
+use incoming::{incoming, receive_sync};
+use ringfort_apply::errors::{FatalError, take_fatal};
+use ringfort_core::propagation::commands::LONG_BYTES_MIN;
+use ringfort_persistence::append_only::progress::await_sync;
+use ringfort_replication::replica::{self, Keepalive, LinkFacts, LinkTimer, StreamCursor};
+use ringfort_replication::synchronous::{Record, Words};
+use ringfort_resp::args::Args;
+use ringfort_resp::encode::write_command;
+use ringfort_server::conditions::until;
+use ringfort_server::{Connection, ConnectionId, ConnectionKind, Peers, Role, Wait};
+
+use crate::publish::log_grew;
+use crate::{Context, Shared};
+
+/// Tells a Ringfort primary not to wait for this node to resume its sync.
+const CANCEL: [&str; 3] = ["REPLCONF", "ringfort-cancel", "1"];
+
+/// The replication state of a connection to the primary.
+pub struct PrimaryLink {
+    phase: LinkPhase,
+    cursor: StreamCursor,
+    /// Whether a command of the primary's stream has been skipped because it changes no data. Only
+    /// the first such command is written to the server log.
+    has_skipped: bool,
+    /// Whether the replication link is suspended, so that no further commands from the primary are
+    /// started.
+    held: bool,
+    /// The socket to the primary is closed. The connection is removed once its started commands
+    /// have been applied.
+    closing: bool,
+    /// The link sends its output before it closes.
+    has_farewell: bool,
+    /// The link was opened with a ticket of synchronous replication.
+    is_synchronous: bool,
+    timer: LinkTimer,
+    /// The start of the log, if it has overtaken the snapshot on the second connection.
+    early_log: Vec<u8>,
+    /// Bytes waiting to be sent to the primary.
+    output: Vec<u8>,
+    pub parallel: parallel::ParallelApply,
+}
+
+type LinkPhase = replica::LinkPhase<Box<PendingHandshake>>;
+
+impl PrimaryLink {
+    fn new(phase: LinkPhase, now_ms: u64) -> PrimaryLink {
+        PrimaryLink {
+            phase,
+            cursor: StreamCursor::default(),
+            has_skipped: false,
+            held: false,
+            closing: false,
+            has_farewell: false,
+            is_synchronous: false,
+            timer: LinkTimer::new(now_ms),
+            early_log: Vec::new(),
+            output: Vec::new(),
+            parallel: parallel::ParallelApply::default(),
+        }
+    }
+
+    pub fn is_streaming(&self) -> bool {
+        matches!(self.phase, LinkPhase::Stream)
+    }
+
+    pub fn is_held(&self) -> bool {
+        self.held || !self.is_streaming()
+    }
+
+    fn send(&mut self, words: &[&str]) {
+        write_command(&mut self.output, words.iter().map(|word| word.as_bytes()));
+    }
+
+    fn confirm(&mut self, position: u64) {
+        self.send(&["REPLCONF", "ringfort-received", &position.to_string()]);
+    }
+}
+
+/// Discards the replies in a link's output buffer and replaces them with the pending bytes for the
+/// primary. While a send is in flight, those bytes stay with the link.
+pub fn take_output(connection: &mut Connection<impl Peers<Link = PrimaryLink>>) {
+    let is_sending = connection.is_sending();
+    let (ConnectionKind::Link(link), output) = connection.kind_and_output() else { return };
+    output.clear();
+    if !link.closing && !is_sending {
+        output.append(&mut link.output);
+    }
+}
+
+/// Returns whether every command from the primary that this connection has started has been
+/// applied.
+fn is_drained(connection: &Connection<impl Context>) -> bool {
+    connection.wait() != Wait::Task
+}
+
+pub fn note_link_input<C: Context>(cx: &mut C, connection: &mut Connection<C>, bytes: usize) {
+    let now_ms = cx.now().mono_ms();
+    let replication = &cx.replication().shared;
+    replication.counters.input_bytes.fetch_add(bytes as u64, Relaxed);
+    replication.link_io_ms.store(now_ms, Relaxed);
+    if let Some(link) = connection.kind_mut().link_mut() {
+        link.timer.handle_input(now_ms);
+        if link.is_streaming() {
+            replication.in_step_ms.store(now_ms, Relaxed);
+        }
+    }
+}
+
+/// Processes handshake and full sync bytes from the primary. Returns how many bytes at the end of
+/// `data` belong to the command stream.
+pub fn receive_from_primary<C: Context>(
+    cx: &mut C,
+    index: ConnectionId,
+    connection: &mut Connection<C>,
+    mut data: &[u8],
+) -> usize {
+    while let Some(link) = connection.kind_mut().link_mut().filter(|link| !link.closing)
+        && !data.is_empty()
+    {
+        let used = match link.phase {
+            LinkPhase::Stream | LinkPhase::Finishing => return data.len(),
+            LinkPhase::Handshake(_) => advance_handshake(cx, index, connection, data),
+            LinkPhase::Buffering if incoming(cx).is_none() => {
+                link.early_log.extend_from_slice(data);
+                Some(data.len())
+            }
+            LinkPhase::Buffering => receive_sync(cx, true, data),
+            LinkPhase::Snapshot | LinkPhase::Interleaved => receive_snapshot(cx, link, data),
+        };
+        cx.server_mut().mark_dirty(index, connection);
+        let Some(used) = used else {
+            connection.close_after_reply();
+            break;
+        };
+        data = &data[used..];
+    }
+    0
+}
+
+fn receive_snapshot(cx: &mut impl Context, link: &mut PrimaryLink, data: &[u8]) -> Option<usize> {
+    let used = receive_sync(cx, false, data);
+    match (&link.phase, used) {
+        (LinkPhase::Interleaved, None) => link.send(&CANCEL),
+        (LinkPhase::Interleaved, Some(_)) => update_follower(cx, |it, _| it.reconnect_at_once()),
+        _ => {}
+    }
+    let sync = incoming(cx)?;
+    if matches!(link.phase, LinkPhase::Snapshot) && sync.is_installing() {
+        link.phase = LinkPhase::Finishing;
+    }
+    sync.poll_confirmation(false).into_iter().for_each(|position| link.confirm(position));
+    used
+}
+
+/// Returns the database that the primary's stream has selected, or an error if this node lacks it.
+fn stream_database(cx: &impl Context) -> Result<usize, String> {
+    let (database, databases) = (cx.stream().database, cx.settings().databases);
+    (database < databases).then_some(database).ok_or_else(|| {
+        format!(
+            "its stream has selected database {database}, but this node has {databases} databases"
+        )
+    })
+}
+
+fn become_streaming<C: Context>(cx: &mut C, index: ConnectionId, connection: &mut Connection<C>) {
+    let now_ms = cx.now().mono_ms();
+    let Some(link) = connection.kind_mut().link_mut() else { return };
+    link.phase = LinkPhase::Stream;
+    cx.replication().shared.in_step_ms.store(now_ms, Relaxed);
+    link.cursor = StreamCursor::acknowledging();
+    link.timer.handle_input(now_ms);
+    connection.parser_mut().restart();
+    update_follower(cx, |follower, _| follower.handle_streaming());
+    match stream_database(cx) {
+        Ok(database) => connection.session_mut().database = database,
+        Err(fault) => break_link(cx, index, connection, &fault),
+    }
+}
+
+// --- The stream ------------------------------------------------------------------------------
+
+/// Advances the link's position in the primary's stream past a command that has run or started,
+/// unless a transaction is open. The command ends `end` bytes into the current input.
+pub fn note_ran(connection: &mut Connection<impl Context>, end: usize) {
+    let in_transaction = connection.session().in_transaction();
+    if let Some(link) = connection.kind_mut().link_mut() {
+        link.cursor.handle_command(end, in_transaction);
+    }
+}
+
+/// Buffers the bytes of started commands from the primary until they can be appended to the
+/// replication log.
+pub fn note_begun<C: Context>(cx: &mut C, connection: &mut Connection<C>, bytes: &[u8]) {
+    let Some(link) = connection.kind_mut().link_mut().filter(|_| !bytes.is_empty()) else { return };
+    cx.stream_mut().holds.set_applying(true);
+    // In a simulation, applying takes so long that a burst makes the link lag.
+    #[cfg(feature = "simulation")]
+    ringfort_net::simulation::advance_us(bytes.len() as u64 / 8);
+    link.cursor.handle_started(bytes);
+}
+
+/// Appends the applied commands from the primary to this replica's replication log and answers
+/// a pending GETACK. Runs at the end of an event loop iteration. Returns false if the link is
+/// closing and its connection can now be removed.
+pub fn settle_link<C: Context>(cx: &mut C, connection: &mut Connection<C>) -> bool {
+    // A command that runs as a task may not have been applied yet.
+    let is_settled = is_drained(connection);
+    if is_settled {
+        break_link_after_error(cx, connection);
+    }
+    let database = connection.session().database;
+    let Some(link) = connection.kind_mut().link_mut() else { return true };
+    if is_settled && link.cursor.log_applied(|bytes| log_applied(cx, bytes, database)) {
+        update_follower(cx, |follower, _| follower.handle_applied());
+        // The primary's clients wait for a synchronous replica, so it does not wait to be asked.
+        if link.is_synchronous {
+            link.timer.handle_ack_sent(cx.now().mono_ms());
+            push_ack(&mut link.output, &cx.replication().shared);
+        }
+    }
+    if is_settled && link.is_streaming() {
+        cx.stream_mut().holds.set_applying(false);
+    }
+    if link.cursor.poll_ack() {
+        link.timer.handle_ack_sent(cx.now().mono_ms());
+        push_ack(&mut link.output, &cx.replication().shared);
+        // The primary may be asking on behalf of WAITAOF.
+        await_sync(cx);
+    }
+    !(link.closing && is_settled)
+}
+
+/// Appends applied commands of the primary's stream to the log. They end in `database`.
+fn log_applied(cx: &mut impl Context, bytes: &[u8], database: usize) {
+    // The log has pages of its own, and cannot reuse those of the command's input.
+    if bytes.len() >= LONG_BYTES_MIN {
+        ringfort_heap::purge_now(bytes.len());
+    }
+    cx.history().log.append_raw(bytes);
+    cx.stream_mut().database = database;
+    log_grew(cx);
+}
+
+/// Closes the link if its last command failed in a way that requires it, and excludes that command
+/// from the replication offset. Returns whether it did.
+#[inline]
+pub fn break_link_after_error<C: Context>(cx: &mut C, connection: &mut Connection<C>) -> bool {
+    if !connection.kind().link().is_some_and(PrimaryLink::is_streaming) {
+        return false;
+    }
+    let Some(error) = take_fatal(cx, false, || connection.last_command() == "exec") else {
+        return false;
+    };
+    connection.kind_mut().link_mut().into_iter().for_each(|link| link.cursor.handle_failure());
+    break_link(cx, connection.index(), connection, &error.reason);
+    forget_history_if_partial(cx, &error);
+    true
+}
+
+/// Forces a full sync if the data matches no offset after `error`.
+fn forget_history_if_partial(cx: &impl Context, error: &FatalError) {
+    if error.is_partial {
+        ringfort_server::warning!(
+            "A transaction or batch was applied only in part. A full sync is required."
+        );
+        lose_data(&cx.replication().shared);
+    }
+}
+
+fn lose_data(shared: &Shared) {
+    shared.history.update(|it| it.lose_data(ringfort_process::random::replid()));
+    shared.synchronous.machine().handle_data_lost();
+}
+
+/// Logs the first command of this link that is skipped.
+pub fn note_skipped(connection: &mut Connection<impl Context>, name: &str) {
+    let link = connection.kind_mut().link_mut();
+    if link.is_some_and(|link| !std::mem::replace(&mut link.has_skipped, true)) {
+        ringfort_server::notice!(
+            "Skipping '{name}' in the primary's stream because it changes no data. Further skipped \
+             commands are not logged"
+        );
+    }
+}
+
+/// Has the link resume when the stream is no longer held.
+#[inline]
+pub fn resume_after_hold<C: Context>(cx: &mut C) {
+    let is_held = cx.stream().holds.is_held();
+    if !is_held || std::mem::replace(&mut cx.replication_mut().awaits_release, true) {
+        return;
+    }
+    let handle = cx.task_handle();
+    cx.spawn(async move {
+        until(&handle, |cx| !cx.stream().holds.is_held()).await;
+        let cx = &mut *handle.borrow_mut();
+        cx.replication_mut().awaits_release = false;
+        if let Some(index) = cx.replication().link_index {
+            cx.server_mut().connections_mut().resume(index);
+        }
+    });
+}
+
+/// Passes on the record of synchronous replication that a REPLCONF GETACK may carry.
+pub fn take_record(cx: &mut impl Context, args: &Args) {
+    if let Some(record) = args.get(2).filter(|_| args.is(1, "getack")).and_then(Record::decode) {
+        cx.replication().shared.synchronous.machine().handle_record(record);
+    }
+}
+
+/// Records a REPLCONF GETACK from the primary. It is answered once the preceding commands have
+/// been applied.
+pub fn acknowledge(connection: &mut Connection<impl Context>) {
+    if let Some(link) = connection.kind_mut().link_mut() {
+        link.cursor.handle_getack();
+    }
+}
+
+/// Reports the newly synced AOF offset to the primary, if this worker has the link.
+pub fn acknowledge_sync(cx: &mut impl Context) {
+    let Some(index) = cx.replication().link_index else { return };
+    let (replication, server) = cx.replication_and_server();
+    let link = server.connection(index).and_then(|it| it.kind_mut().link_mut());
+    if let Some(link) = link.filter(|link| link.is_streaming()) {
+        push_ack(&mut link.output, &replication.shared);
+        server.list_dirty(index);
+    }
+}
+
+/// Closes the link to the primary, and logs `reason`, because its stream cannot be applied. The
+/// data and the replication offset stay unchanged.
+pub fn break_link<C: Context>(
+    cx: &mut C,
+    index: ConnectionId,
+    connection: &mut Connection<C>,
+    reason: &str,
+) {
+    log_broken_stream(&cx.replication().shared, reason);
+    update_follower(cx, |follower, now_ms| follower.handle_fault(reason, now_ms));
+    if let Some(link) = connection.kind_mut().link_mut() {
+        link.held = true;
+    }
+    connection.close_after_reply();
+    cx.server_mut().mark_dirty(index, connection);
+}
+
+fn log_broken_stream(shared: &Shared, reason: &str) {
+    ringfort_server::warning!(
+        "== CRITICAL == This replica cannot follow its master's replication stream: {reason}"
+    );
+    shared.counters.unknown_commands.fetch_add(1, Relaxed);
+}
+
+/// Returns whether a connection can be removed now. If it is the link to the primary and one of
+/// its commands is still running, closes only the socket and returns false.
+pub fn may_close_link<C: Context>(
+    cx: &mut C,
+    index: ConnectionId,
+    connection: &mut Connection<C>,
+) -> bool {
+    let drained = is_drained(connection);
+    let Some(link) = connection.kind_mut().link_mut() else { return true };
+    if drained {
+        return true;
+    }
+    if !link.closing {
+        link.closing = true;
+        cx.server_mut().sockets_mut().close(connection.slot());
+        connection.discard_input();
+    }
+    cx.server_mut().mark_dirty(index, connection);
+    false
+}
+
+/// Cleans up after the connection to the primary has closed: logs the applied commands, and tells
+/// the follower.
+pub fn forget_link<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
+    settle_link(cx, connection);
+    if connection.kind_mut().take_link().is_none() {
+        return;
+    }
+    connection.session_mut().transaction = None;
+    if cx.replication().link_index != Some(connection.index()) {
+        return forget_channel(cx, connection.index());
+    }
+    cx.replication_mut().link_index = None;
+    update_follower(cx, |follower, now_ms| follower.handle_link_closed(now_ms));
+    close_channel(cx);
+    ringfort_server::warning!("Connection with master lost.");
+}
+
+/// Handles the end of the second connection. That is expected once the RDB has arrived.
+fn forget_channel(cx: &mut impl Context, index: ConnectionId) {
+    let was_current = cx.replication_mut().channel_index.take_if(|it| *it == index);
+    if was_current.is_some() && !incoming(cx).is_some_and(|sync| sync.is_installing()) {
+        update_follower(cx, |it, _| it.abort_sync("the connection for the snapshot was lost"));
+        close_link(cx);
+    }
+}
+
+/// Closes the second connection, unless it is being served now.
+fn close_channel(cx: &mut impl Context) {
+    if let Some(index) = cx.replication().channel_index
+        && cx.server_mut().connection(index).is_some()
+    {
+        cx.replication_mut().channel_index = None;
+        cx.close_connection(index);
+    }
+}
+
+/// Returns the main connection's link, unless it is being served now.
+fn main_link(cx: &mut impl Context) -> Option<&mut PrimaryLink> {
+    let index = cx.replication().link_index?;
+    cx.server_mut().connection(index)?.kind_mut().link_mut()
+}
+
+/// Stops following the primary, and starts closing the link.
+pub fn stop(cx: &mut impl Context) {
+    // The primary would otherwise wait for this node to resume its sync.
+    send_cancel(cx);
+    update_follower(cx, |follower, _| follower.stop());
+    close_link(cx);
+}
+
+/// Has an interleaved link tell the primary that its sync is cancelled, before it closes.
+fn send_cancel(cx: &mut impl Context) {
+    if let Some(link) = main_link(cx).filter(|link| matches!(link.phase, LinkPhase::Interleaved)) {
+        link.send(&CANCEL);
+        link.has_farewell = true;
+    }
+}
+
+/// Starts closing the link to the primary, if there is one.
+fn close_link(cx: &mut impl Context) {
+    let Some(index) = cx.replication().link_index else { return };
+    let Some(connection) = cx.server_mut().connection(index) else { return };
+    if connection.kind().link().is_some_and(|link| link.has_farewell) {
+        connection.close_after_reply();
+        cx.server_mut().list_dirty(index);
+    } else {
+        cx.close_connection(index);
+    }
+}
+
+fn has_link(cx: &impl Context) -> bool {
+    cx.replication().link_index.is_some()
+}
+
+/// Periodically sends acknowledgements or keepalives to the primary, and closes a link that has
+/// timed out.
+pub fn watch_link(cx: &mut impl Context) {
+    let timeout_ms = u64::from(cx.config().replication.repl_timeout_seconds) * 1000;
+    tick_follower(cx);
+    let replication = &cx.replication();
+    for index in [replication.channel_index, replication.link_index].into_iter().flatten() {
+        let Some(mut connection) = cx.server_mut().take_connection(index) else { continue };
+        let is_alive = watch_connection(cx, &mut connection, timeout_ms);
+        cx.server_mut().mark_dirty(index, &mut connection);
+        cx.server_mut().put_connection(index, connection);
+        if !is_alive {
+            ringfort_server::warning!("MASTER timeout: no data nor PING received...");
+            cx.close_connection(index);
+        }
+    }
+}
+
+/// Returns false if the connection has timed out.
+fn watch_connection<C: Context>(
+    cx: &mut C,
+    connection: &mut Connection<C>,
+    timeout_ms: u64,
+) -> bool {
+    let (now_ms, is_paused) = (cx.now().mono_ms(), connection.is_receiving_paused());
+    let is_main = cx.replication().link_index == Some(connection.index());
+    let Some(link) = connection.kind_mut().link_mut().filter(|it| !it.closing) else { return true };
+    link.cursor.shrink();
+    let is_installing = incoming(cx).is_some_and(|sync| sync.is_installing());
+    let has_channel = cx.replication().channel_index.is_some();
+    let facts = LinkFacts { is_main, has_channel, is_installing, is_paused };
+    match link.timer.tick(&link.phase, facts, now_ms) {
+        Some(Keepalive::Newline) => link.output.push(b'\n'),
+        Some(Keepalive::Confirmation) => {
+            let position = incoming(cx).and_then(|sync| sync.poll_confirmation(true));
+            position.into_iter().for_each(|position| link.confirm(position));
+        }
+        Some(Keepalive::Ack) => push_ack(&mut link.output, &cx.replication().shared),
+        None => {}
+    }
+    !link.timer.has_expired(timeout_ms, now_ms)
+}
+
+/// Appends a REPLCONF ACK to `output`, with the synced offset (FACK) if there is an AOF.
+fn push_ack(output: &mut Vec<u8>, shared: &Shared) {
+    let applied = shared.history.log.end().to_string();
+    let synced = shared.persistence.aof().synced().map(|synced| synced.to_string());
+    let mut words = vec!["REPLCONF", "ACK", &applied];
+    words.extend(synced.iter().flat_map(|synced| ["FACK", synced]));
+    write_command(output, words.into_iter().map(str::as_bytes));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Node;
+
+    impl Peers for Node {
+        type Link = PrimaryLink;
+        type Replica = ();
+        type PendingReplies = ();
+    }
+
+    /// Regression: an acknowledgement queued while a send is in flight must go out with the next
+    /// send, and not be discarded with the replies.
+    #[test]
+    fn ack_queued_during_a_send_goes_out_with_the_next_send() {
+        let mut connection = Connection::<Node>::for_test();
+        let mut link = PrimaryLink::new(LinkPhase::Stream, 0);
+        link.output = b"an ack".to_vec();
+        *connection.kind_mut() = ConnectionKind::Link(Box::new(link));
+        connection.begin_own_send();
+        for _ in 0..2 {
+            connection.output_mut().extend_from_slice(b"+OK\r\n");
+            take_output(&mut connection);
+            assert_eq!(connection.output(), b"");
+        }
+        connection.end_send();
+        take_output(&mut connection);
+        assert_eq!(connection.output(), b"an ack");
+    }
+}

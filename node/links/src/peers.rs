@@ -1,0 +1,180 @@
+//! The data role's connections to other nodes: the link to its primary, and its replicas.
+
+use std::io;
+
+use ringfort_apply::filter::{Action, classify, unknown_command};
+use ringfort_apply::plans::PLAN_BYTES_MIN;
+use ringfort_engine::Prepared;
+use ringfort_net::Token;
+use ringfort_net::clock::monotonic_us;
+use ringfort_replication::apply::PLAN_BYTES_MAX;
+use ringfort_resp::args::Args;
+use ringfort_server::input::{self, INPUT_PAUSE_BYTES};
+use ringfort_server::{
+    CommandSource, Connection, ConnectionId, Flow, PeerHandler, Wait, start_task,
+};
+
+use crate::Context;
+use crate::buffer_limits::snapshot_bytes_for;
+use crate::link::incoming::is_ahead;
+use crate::link::parallel::{plan_ahead, start_plan};
+use crate::link::{
+    break_link, break_link_after_error, may_close_link, note_begun, note_link_input, note_ran,
+    note_skipped, receive_from_primary, resume_after_hold, settle_link, take_output,
+};
+use crate::serve::{replica_send_completed, send_to_replica};
+
+pub struct Peers;
+
+impl<C: Context> PeerHandler<C> for Peers {
+    fn link_received(cx: &mut C, index: ConnectionId, connection: &mut Connection<C>, data: &[u8]) {
+        note_link_input(cx, connection, data.len());
+        resume_after_hold(cx);
+        if connection.is_ready_for_input() {
+            let command_bytes = receive_from_primary(cx, index, connection, data);
+            let commands = &data[data.len() - command_bytes..];
+            let is_short = commands.len() < PLAN_BYTES_MIN && !is_planning(connection);
+            if is_short || cx.workers() == 1 {
+                return input::run_received::<_, FromPrimary>(cx, index, connection, commands);
+            }
+            connection.keep_input(commands);
+        } else {
+            connection.keep_input(data);
+        }
+        Self::link_resumed(cx, index, connection);
+    }
+
+    fn link_resumed(cx: &mut C, index: ConnectionId, connection: &mut Connection<C>) {
+        if connection.wait() != Wait::None {
+            return plan_ahead(connection);
+        }
+        resume_after_hold(cx);
+        if start_plan(cx, index, connection, FromPrimary::is_held) {
+            return;
+        }
+        let start_us = monotonic_us();
+        input::run_kept::<_, FromPrimary>(cx, index, connection);
+        if let Some(link) = connection.kind_mut().link_mut() {
+            link.parallel.note_busy(start_us, monotonic_us());
+        }
+    }
+
+    fn is_link_ahead(cx: &C, connection: &Connection<C>) -> bool {
+        let waits = connection.wait() != Wait::None || FromPrimary::is_held(cx, connection);
+        let bytes_max = if is_planning(connection) { PLAN_BYTES_MAX } else { INPUT_PAUSE_BYTES };
+        let is_dispatching =
+            connection.kind().link().is_some_and(|it| it.parallel.is_dispatching());
+        waits && connection.input().len() > bytes_max
+            || is_dispatching && connection.is_receiving_paused()
+            || connection.kind().link().is_some_and(|link| is_ahead(cx, link))
+    }
+
+    /// Moves replicas to the end of the connections to be flushed, because their sends are large
+    /// and the kernel performs sends sequentially.
+    fn order_output(cx: &C, dirty: &mut [ConnectionId]) {
+        let readers = &cx.replication().readers;
+        if !readers.is_empty() {
+            dirty.sort_by_key(|index| readers.contains(index));
+        }
+    }
+
+    fn flush_peer(cx: &mut C, connection: &mut Connection<C>) -> bool {
+        if connection.kind().link().is_some() {
+            let stays = settle_link(cx, connection);
+            cx.persistence_mut().aof_mut().store();
+            if stays {
+                take_output(connection);
+            }
+            return stays;
+        }
+        send_to_replica(cx, connection);
+        true
+    }
+
+    fn pieces_sent(cx: &mut C, token: Token, result: io::Result<()>) {
+        replica_send_completed(cx, token, result);
+    }
+
+    fn replica_bytes(cx: &C, connection: &Connection<C>) -> usize {
+        let end = cx.history().log.end();
+        let Some(replica) = connection.kind().replica() else { return 0 };
+        let log_bytes = replica.limited_bytes(end) as usize;
+        log_bytes + snapshot_bytes_for(cx, replica.stage(), log_bytes)
+    }
+
+    fn may_close(cx: &mut C, index: ConnectionId, connection: &mut Connection<C>) -> bool {
+        may_close_link(cx, index, connection)
+    }
+}
+
+fn is_planning(connection: &Connection<impl Context>) -> bool {
+    connection.kind().link().is_some_and(|link| link.parallel.is_active())
+}
+
+/// The commands of the primary's stream. They are trusted: a replica must keep up with
+/// its primary, and must apply whatever the primary has accepted.
+struct FromPrimary;
+
+impl<C: Context> CommandSource<C> for FromPrimary {
+    const IS_TRUSTED: bool = true;
+
+    fn is_held(cx: &C, connection: &Connection<C>) -> bool {
+        cx.stream().holds.is_held() || connection.kind().link().is_some_and(|link| link.is_held())
+    }
+
+    #[inline]
+    fn intercept(
+        cx: &mut C,
+        index: ConnectionId,
+        connection: &mut Connection<C>,
+        args: &Args,
+        prepared: &Prepared,
+    ) -> Option<Flow> {
+        // Replies to the primary are discarded.
+        connection.output_mut().clear();
+        if break_link_after_error(cx, connection) {
+            return Some(Flow::Wait(Wait::None));
+        }
+        match classify(cx, args, prepared.spec, false, connection.session().in_transaction()) {
+            Ok(Action::Run) => None,
+            Ok(Action::Skip(name)) => {
+                note_skipped(connection, name);
+                Some(Flow::Next)
+            }
+            Ok(Action::DropSlots(slots)) => {
+                Some(start_task(cx, index, connection, async move |client| {
+                    C::drop_keys(&client.worker, &slots).await;
+                    Vec::new()
+                }))
+            }
+            Err(fault) => {
+                break_link(cx, index, connection, &fault);
+                Some(Flow::Wait(Wait::None))
+            }
+        }
+    }
+
+    #[inline]
+    fn on_command(_: &mut C, connection: &mut Connection<C>, end: usize) {
+        note_ran(connection, end);
+    }
+
+    fn on_consumed(cx: &mut C, connection: &mut Connection<C>, bytes: &[u8]) {
+        note_begun(cx, connection, bytes);
+    }
+
+    fn on_unknown(cx: &mut C, index: ConnectionId, link: &mut Connection<C>, args: &Args) -> Flow {
+        break_link(cx, index, link, &unknown_command(args));
+        Flow::Wait(Wait::None)
+    }
+
+    fn on_protocol_error(
+        cx: &mut C,
+        index: ConnectionId,
+        link: &mut Connection<C>,
+        text: String,
+    ) -> bool {
+        break_link(cx, index, link, &text);
+        false
+    }
+}

@@ -1,0 +1,128 @@
+//! The node's own commands in the replication log, and trimming the log. The engine appends the
+//! writes of clients.
+//!
+//! **Lifetime of the log.** It starts with the first full sync, the first slot migration to another
+//! node, or the loading of an RDB file with a replication offset. On a primary without replicas it
+//! ends after `repl-backlog-ttl` (`cron`).
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_core::propagation::commands::PropagatedCommands;
+use ringfort_resp::args::Args;
+use ringfort_server::lock;
+
+use crate::synchronous::commit;
+use crate::{Context, pressure};
+
+/// Appends `propagated` to the replication log without MULTI and EXEC: writes that need not be
+/// atomic, or writes to slots still being imported. Does nothing if this node has become a
+/// replica meanwhile, because the log then belongs to the primary.
+pub fn publish_apart(cx: &mut impl Context, propagated: &PropagatedCommands) {
+    if !propagated.is_empty() && cx.keyspace().propagated.enabled {
+        cx.history().log.append_propagated(propagated.runs());
+        log_grew(cx);
+    }
+}
+
+/// Wakes the workers that send the replication log to replicas after an append, and trims the
+/// backlog if enough has been added.
+pub fn log_grew(cx: &mut impl Context) {
+    /// The backlog may exceed its configured size by this many bytes.
+    const TRIM_BYTES: u64 = 256 << 10;
+    wake_readers(cx);
+    pressure::update(cx);
+    let end = cx.history().log.end();
+    cx.replication_mut().log_written_to = end;
+    if end.wrapping_sub(cx.replication().log_trimmed_at) > TRIM_BYTES {
+        cx.replication_mut().log_trimmed_at = end;
+        trim_backlog(cx);
+    }
+}
+
+/// Trims the backlog to its configured size. Data that the slowest replica retains anyway stays
+/// available, since it may spare another replica a full sync.
+pub fn trim_backlog(cx: &impl Context) {
+    let shared = &cx.replication().shared;
+    let slowest = shared.replicas().iter().map(|it| it.position.load(Relaxed)).min();
+    let transfers = lock(&shared.transfers);
+    let slowest = transfers.iter().map(|it| it.replica.position.load(Relaxed)).chain(slowest).min();
+    drop(transfers);
+    let slowest = slowest.into_iter().chain(commit::retained_offset(cx)).min();
+    let backlog_bytes = cx.config().replication.repl_backlog_size_bytes as u64;
+    match slowest {
+        Some(slowest) => shared.history.log.trim_before(slowest, backlog_bytes),
+        None => shared.history.log.trim(backlog_bytes),
+    }
+}
+
+/// Appends a command that touches no key, such as PUBLISH, to the replication log after this
+/// worker's pending writes. Does nothing if propagation is off.
+pub fn replicate_keyless(cx: &mut impl Context, args: &Args) {
+    if !cx.keyspace().propagated.enabled {
+        return;
+    }
+    let mut command = PropagatedCommands::default();
+    command.enabled = true;
+    command.verbatim(0, args);
+    cx.publish_propagated();
+    for (_, bytes) in command.iter() {
+        append_keyless(cx, bytes);
+    }
+}
+
+/// Replicates CLUSTER SETSLOT, so that a promoted replica knows which slots are migrating. Does
+/// nothing unless all replicas support it.
+pub fn replicate_set_slot(cx: &mut impl Context, args: &Args) {
+    let takes_it = {
+        let replicas = cx.replication().shared.replicas();
+        !replicas.is_empty() && replicas.iter().all(|replica| replica.reads_open_slots)
+    };
+    if takes_it {
+        replicate_keyless(cx, args);
+    }
+}
+
+/// Appends a keyless command to the log: PING, GETACK or a slot migration notice. These can
+/// occur while writes are paused and the replication offset must not advance
+/// ([`holds_stream`](ringfort_server::pause::Pause::holds_stream)): a Redis replica takes over
+/// only at exactly the announced offset, and a saved file must not be behind the replicas. They
+/// are then buffered until the pause ends, and dropped if this node is a replica by then. All
+/// keyless commands go through here, unless the sender has paused the stream itself.
+pub fn append_keyless(cx: &mut impl Context, command: &[u8]) {
+    if cx.pause().holds_stream() {
+        cx.replication_mut().held.extend_from_slice(command);
+        return;
+    }
+    append_during_pause(cx, command);
+}
+
+/// Like [`append_keyless`], even while the stream is paused.
+pub fn append_during_pause(cx: &mut impl Context, command: &[u8]) {
+    // The node may have been demoted while the caller waited, and the log is then its primary's.
+    if !cx.keyspace().settings.is_replica {
+        cx.history().log.append_keyless(command);
+        log_grew(cx);
+    }
+}
+
+/// Appends the commands that [`append_keyless`] has buffered, if the stream is no
+/// longer paused. Call this when a pause changes.
+pub fn append_held(cx: &mut impl Context) {
+    if cx.replication().held.is_empty() || cx.pause().holds_stream() {
+        return;
+    }
+    let held = std::mem::take(&mut cx.replication_mut().held);
+    // A replica never appends its own commands.
+    if !cx.history().is_replica() {
+        append_keyless(cx, &held);
+    }
+}
+
+/// Wakes the other workers that send the log to replicas.
+fn wake_readers(cx: &impl Context) {
+    for (other, readers) in cx.replication().shared.readers.iter().enumerate() {
+        if other != cx.id() && readers.load(Relaxed) > 0 {
+            cx.waker_of(other).wake();
+        }
+    }
+}

@@ -1,0 +1,518 @@
+//! Handles REPLCONF, PSYNC and SYNC from this node's replicas, each on the worker of its
+//! connection.
+
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU64};
+use std::sync::{Arc, Mutex};
+
+use ringfort_cluster::id::NodeId;
+use ringfort_config::RdbCompat;
+use ringfort_persistence::snapshot::rdb_version;
+use ringfort_replication::handshake::{ReplconfOption, parse_replconf};
+use ringfort_replication::identity::{PsyncDecision, PsyncRequest, Replid};
+use ringfort_replication::interleaved::ResumePoint;
+use ringfort_replication::log::Reader;
+use ringfort_replication::primary::{
+    Admission, Feed, FeedAction, PsyncFacts, SyncKind, readable_versions,
+};
+use ringfort_replication::rdb::writer;
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_server::session::ReplyMode;
+use ringfort_server::{Connection, ConnectionId, Flow, lock, start_task};
+use ringfort_store::rdb::{NewerVersions, crc64};
+
+use crate::ack::wake_ack_waiters;
+use crate::channels::{self, Channel, Offer};
+use crate::failover::is_failing_over;
+use crate::full_sync::{start_sync_if_due, sync_settings};
+use crate::join::check_ticket;
+use crate::link::{acknowledge, take_record};
+use crate::payload::{WaitingReplica, full_resync_line};
+use crate::publish::trim_backlog;
+use crate::serve::{add_reader, address_of, perform_feed_action};
+use crate::session::ReplicaSession;
+use crate::synchronous::{commit, gate, members};
+use crate::transfers::{self, Transfer};
+use crate::{Context, Replica, ReplicaStage};
+
+/// Replicas that announce at least this version accept CLUSTER SETSLOT in the stream.
+const READS_OPEN_SLOTS: [u8; 3] = [8, 0, 0];
+/// Replicas that announce at least this version accept the command that names the successor of a
+/// primary that is shutting down.
+const TAKES_SUCCESSORS: [u8; 3] = [9, 0, 0];
+
+/// The maximum bytes of unsent replies, to earlier pipelined commands, that a connection may have
+/// when it becomes a replica.
+const OUTPUT_MAX: usize = 1 << 16;
+
+/// Handles `REPLCONF option value ...`: stores what a replica announces, processes its ACK, or
+/// records a GETACK from the primary. It also carries the requests of synchronous replication.
+pub fn replconf<C: Context>(
+    cx: &mut C,
+    index: ConnectionId,
+    connection: &mut Connection<C>,
+    args: &Args,
+) -> Result<Flow, Error> {
+    if connection.kind().link().is_some() {
+        // GETACK from the primary requests this node's offset.
+        if args.is(1, "getack") {
+            acknowledge(connection);
+            take_record(cx, args);
+        }
+        return Ok(Flow::Next);
+    }
+    if args.len() == 3 && args.is(1, members::OPTION) {
+        return members::answer(cx, index, connection, args.at(2));
+    }
+    let request = parse_replconf(args)?;
+    for option in request.options {
+        match option {
+            ReplconfOption::Ack { offset, fsynced } => {
+                acknowledged(cx, index, connection, offset, fsynced.unwrap_or(0));
+            }
+            ReplconfOption::Received(_) | ReplconfOption::Cancel => {
+                control_transfer(cx, index, connection, option);
+            }
+            _ if connection.kind().is_replica() => {}
+            _ => {
+                if let Some(replica) = connection.kind_mut().announced() {
+                    announce(cx, replica, option)?;
+                }
+            }
+        }
+    }
+    if request.answered {
+        connection.reply().ok();
+    }
+    Ok(Flow::Next)
+}
+
+fn announce(
+    cx: &impl Context,
+    replica: &mut ReplicaSession,
+    option: ReplconfOption,
+) -> Result<(), Error> {
+    match option {
+        ReplconfOption::ListeningPort(port) => replica.port = port,
+        ReplconfOption::IpAddress(ip) => replica.announced_ip = Some(ip),
+        ReplconfOption::Capabilities(more) => {
+            replica.capabilities = replica.capabilities.with(more)
+        }
+        ReplconfOption::Version(version) => replica.version = version,
+        ReplconfOption::ClusterNodeId(id) => replica.member = NodeId::parse(&id),
+        ReplconfOption::Ticket(ticket) => replica.ticket = Some(ticket),
+        ReplconfOption::RdbOnly(only) => replica.rdb_only = only,
+        ReplconfOption::RdbFilter { .. } => replica.without_keys = true,
+        ReplconfOption::Resume(point) => {
+            transfers::named(cx, point.token)?;
+            replica.resume = Some(point);
+        }
+        option => channels::announce(cx, &mut replica.channel, option)?,
+    }
+    Ok(())
+}
+
+/// Handles a replica's confirmation or cancellation of its interleaved sync.
+fn control_transfer<C: Context>(
+    cx: &mut C,
+    index: ConnectionId,
+    connection: &mut Connection<C>,
+    option: ReplconfOption,
+) {
+    let Some(transfer) = connection.kind().replica().and_then(|it| it.transfer.clone()) else {
+        return;
+    };
+    let ReplconfOption::Received(position) = option else { return transfer.cancel(cx) };
+    if let Err(error) = transfer.confirm(cx, address_of(cx, index), position) {
+        let name = transfer.replica.name();
+        ringfort_server::warning!("Replica {name} confirmed bytes that it cannot have: {error}");
+        transfer.cancel(cx);
+    }
+    cx.server_mut().mark_dirty(index, connection);
+}
+
+/// Handles `PSYNC replid offset [FAILOVER]` and `SYNC`: turns the connection into a replica,
+/// and either continues from the backlog or queues it for a full sync. With FAILOVER, this node
+/// is promoted first.
+pub fn psync<C: Context>(
+    cx: &mut C,
+    index: ConnectionId,
+    connection: &mut Connection<C>,
+    args: &Args,
+) -> Result<Flow, Error> {
+    if connection.kind().is_replica() || connection.kind().link().is_some() {
+        return Ok(Flow::Next);
+    }
+    let session = connection.session();
+    if session.subscriptions + session.shard_subscriptions > 0 || session.monitor {
+        return Err(Error::new(
+            "ERR A client with subscriptions, or in MONITOR, can't be a replica",
+        ));
+    }
+    if cx.server().shared().shutting_down.load(Relaxed) {
+        return Err(Error::new("ERR Can't SYNC while the server is shutting down"));
+    }
+    let shared = &cx.replication().shared;
+    let Some(session) = connection.kind_mut().announced() else { return Ok(Flow::Next) };
+    // Each lock is taken in its own statement, so that no two are held together.
+    let requester = check_ticket(&shared.synchronous.machine(), session);
+    let is_failing_over = is_failing_over(cx);
+    let is_replica = shared.history.is_replica();
+    let replid = shared.history.identity().replid();
+    let is_linked = shared.follower().is_up();
+    let is_confirmed = cx.feeds_replicas();
+    // The gate does not hold a replica's output.
+    let has_pending_output = !connection.output().is_empty()
+        && (connection.waiting_output_bytes() > OUTPUT_MAX
+            || gate::has_undecided_replies(cx, connection));
+    let facts = PsyncFacts {
+        replid,
+        is_replica,
+        is_linked,
+        is_failing_over,
+        is_confirmed,
+        has_pending_output,
+    };
+    if facts.admit(requester, args)? == Admission::TakeOver {
+        return Ok(take_over(cx, index, connection, args));
+    }
+    cx.publish_propagated();
+    let asked = if args.len() == 3 { Some(PsyncRequest::parse(args)?) } else { None };
+    let Some(session) = connection.kind_mut().announced() else { return Ok(Flow::Next) };
+    // A snapshot that is followed by a stream (`redis-cli --replica`) must contain all keys, so
+    // the filter applies only with `rdb-only`.
+    if session.without_keys && session.rdb_only {
+        send_functions(cx, connection, asked.is_some());
+    } else if let Some(point) = session.resume.take() {
+        resume_transfer(cx, index, connection, point)?;
+    } else {
+        synchronize(cx, index, connection, asked)?;
+    }
+    Ok(Flow::Next)
+}
+
+/// Starts a partial resynchronization or a full sync. `asked` is `None` for SYNC.
+fn synchronize<C: Context>(
+    cx: &mut C,
+    index: ConnectionId,
+    connection: &mut Connection<C>,
+    asked: Option<PsyncRequest>,
+) -> Result<(), Error> {
+    let Some(replica) = describe_replica(cx, connection) else { return Ok(()) };
+    channels::remove_offer(cx, replica.id);
+    let host = host_of(connection).to_owned();
+    let Some(session) = connection.kind_mut().announced() else { return Ok(()) };
+    let (name, channel) = (replica.name(), session.channel);
+    ringfort_server::notice!("Replica {name} asks for synchronization");
+    let reader = match (&asked, channel) {
+        (Some(asked), Channel::Joining { snapshot_id }) => {
+            Some(channels::join(cx, address_of(cx, index), snapshot_id, asked)?)
+        }
+        (Some(asked), Channel::Only) if !session.rdb_only => find_in_backlog(cx, asked, &name),
+        _ => None,
+    };
+    // Replicas behind one address may share a name. One that continues has had its whole snapshot.
+    let is_own =
+        |it: &&Arc<Transfer>| it.replica.name() == name && (reader.is_none() || it.has_ended());
+    for transfer in transfers::suspended(cx).iter().filter(is_own) {
+        transfers::cancel_because(cx, transfer, "the replica has asked for another sync");
+    }
+    if let Some(reader) = reader {
+        continue_from(cx, index, connection, replica, reader);
+        return Ok(());
+    }
+    let is_negotiable = asked.is_some() && !session.rdb_only && channel == Channel::Only;
+    let versions = newer_versions_of(cx, session, &host);
+    let offer = Offer { main_id: replica.id, host, listening_port: session.port, versions };
+    let framing = match sync_settings(cx).choose(session.capabilities, is_negotiable) {
+        SyncKind::Direct(framing) => framing,
+        SyncKind::RdbChannel => {
+            channels::add_offer(cx, offer);
+            let line = format!("+RDBCHANNELSYNC {}\r\n", replica.id);
+            channels::await_snapshot_channel(cx, &replica, address_of(cx, index), session);
+            attach(cx, connection, replica, true, &line);
+            return Ok(());
+        }
+        SyncKind::DualChannel => {
+            channels::add_offer(cx, offer);
+            connection.reply().simple("DUALCHANNELSYNC");
+            return Ok(());
+        }
+    };
+    session.update(Feed::await_snapshot);
+    let waiting = WaitingReplica {
+        address: address_of(cx, index),
+        replica: Arc::clone(&replica),
+        framing,
+        channel,
+        newer_versions: versions,
+        by_sync: asked.is_none(),
+        since_ms: cx.now().mono_ms(),
+    };
+    attach(cx, connection, replica, asked.is_some(), "");
+    wait_for_snapshot(cx, waiting);
+    Ok(())
+}
+
+/// Returns the RDB versions after 10 that a replica is known to read.
+fn newer_versions_of(cx: &impl Context, session: &ReplicaSession, host: &str) -> NewerVersions {
+    if session.version == [0; 3]
+        && let Some(versions) = channels::versions_of_main(cx, session, host)
+    {
+        return versions;
+    }
+    let compat = cx.config().persistence.rdb_compat;
+    let configured = (!matches!(compat, RdbCompat::Auto)).then(|| compat.newer_versions());
+    readable_versions(session.version, session.capabilities, configured)
+}
+
+/// Returns the IP address that `connection` comes from.
+pub fn host_of(connection: &Connection<impl Context>) -> &str {
+    let peer = connection.peer();
+    let host = peer.rsplit_once(':').map_or(peer, |(ip, _)| ip);
+    host.trim_start_matches('[').trim_end_matches(']')
+}
+
+fn describe_replica<C: Context>(cx: &C, connection: &mut Connection<C>) -> Option<Arc<Replica>> {
+    let (id, host) = (connection.id(), host_of(connection).to_owned());
+    let session = connection.kind_mut().announced()?;
+    Some(Arc::new(Replica {
+        id,
+        history: cx.replication().shared.histories.load(Acquire),
+        address: Mutex::new(session.announced_ip.clone().unwrap_or(host)),
+        port: AtomicU16::new(session.port),
+        stage: AtomicU8::new(ReplicaStage::Announced as u8),
+        ack: AtomicU64::new(0),
+        synced: AtomicU64::new(0),
+        ack_ms: AtomicU64::new(cx.now().mono_ms()),
+        pending_bytes: AtomicU64::new(0),
+        position: AtomicU64::new(u64::MAX),
+        reads_open_slots: session.version >= READS_OPEN_SLOTS,
+        takes_successors: session.version >= TAKES_SUCCESSORS,
+        member: session.member,
+        ticket: session.ticket,
+        throttle: Mutex::default(),
+    }))
+}
+
+/// Turns the connection into that of `replica`. After the reply `line`, it gets no more replies.
+fn attach<C: Context>(
+    cx: &mut C,
+    connection: &mut Connection<C>,
+    replica: Arc<Replica>,
+    is_psync: bool,
+    line: &str,
+) {
+    connection.become_replica(if is_psync { "psync" } else { "sync" });
+    connection.session_mut().reply_mode = ReplyMode::Off;
+    connection.output_mut().extend_from_slice(line.as_bytes());
+    if cx.config().replication.repl_disable_tcp_nodelay
+        && let Err(error) = ringfort_net::connect::set_nodelay(connection.file(), false)
+    {
+        ringfort_server::verbose!("Could not set socket options of a replica: {error}");
+    }
+    cx.server_mut().mark_dirty(connection.index(), connection);
+    let Some(session) = connection.kind_mut().replica_mut() else { return };
+    replica.stage.store(session.stage() as u8, Relaxed);
+    let mut replicas = cx.replication().shared.replicas();
+    // A replica with two connections is listed once. So is one that resumes before this node has
+    // noticed the loss of its old connection.
+    if !session.channel.is_snapshot() && replicas.iter().all(|it| it.id != replica.id) {
+        replicas.push(Arc::clone(&replica));
+    }
+    session.shared = Some(replica);
+}
+
+/// Returns a reader at the requested offset, if the backlog has it.
+fn find_in_backlog(
+    cx: &impl Context,
+    asked: &PsyncRequest,
+    name: &str,
+) -> Option<(Reader, Replid)> {
+    // Trim first, so that the decision does not depend on when the backlog was last trimmed.
+    trim_backlog(cx);
+    let shared = &cx.replication().shared;
+    let log = &shared.history.log;
+    let identity = shared.history.identity();
+    // A replica that is further behind than its output limit would be disconnected at once, and
+    // would ask for the same offset forever.
+    let first = match cx.server().settings().output_replica.hard_bytes {
+        0 => log.first(),
+        limit_bytes => log.first().max(log.end().saturating_sub(limit_bytes as u64)),
+    };
+    match identity.decide(asked, log.is_active().then(|| first..=log.end())) {
+        PsyncDecision::Continue { from } => Some((log.reader_at(from)?, identity.replid())),
+        PsyncDecision::Full(reason) => {
+            ringfort_server::notice!("{}", reason.in_words(name));
+            if !asked.is_fresh() {
+                shared.counters.sync_partial_err.fetch_add(1, Relaxed);
+            }
+            None
+        }
+    }
+}
+
+/// Accepts a partial resynchronization of the history `replid` from the position of `reader`.
+fn continue_from<C: Context>(
+    cx: &mut C,
+    index: ConnectionId,
+    connection: &mut Connection<C>,
+    replica: Arc<Replica>,
+    (reader, replid): (Reader, Replid),
+) {
+    let Some(session) = connection.kind_mut().announced() else { return };
+    let (shared, from) = (&cx.replication().shared, reader.offset());
+    shared.counters.sync_partial_ok.fetch_add(1, Relaxed);
+    ringfort_server::notice!(
+        "Partial resynchronization request from {} accepted. Sending {} bytes of backlog starting \
+         from offset {}.",
+        replica.name(),
+        shared.history.log.end() - from,
+        from + 1
+    );
+    if session.channel == Channel::Only {
+        replica.ack.store(from, Relaxed);
+        session.update(|feed| feed.handle_continue(reader, cx.now().mono_ms()));
+    } else {
+        // The replica has none of the data until it has loaded the other connection's snapshot.
+        session.channel = Channel::Main;
+        session.update(Feed::await_log);
+        session.update(|feed| feed.begin_log(reader));
+    }
+    let line = match session.capabilities.psync2 {
+        true => format!("+CONTINUE {replid}\r\n"),
+        false => "+CONTINUE\r\n".to_owned(),
+    };
+    attach(cx, connection, replica, true, &line);
+    add_reader(cx, index);
+    wake_ack_waiters(cx);
+}
+
+fn wait_for_snapshot(cx: &mut impl Context, waiting: WaitingReplica) {
+    let shared = &cx.replication().shared;
+    lock(&shared.waiting).push(waiting);
+    let config = &cx.config().replication;
+    if shared.persistence.is_snapshot_running() {
+        ringfort_server::notice!(
+            "Can't attach the replica to the current BGSAVE. Waiting for next BGSAVE for SYNC"
+        );
+    } else if config.repl_diskless_sync && config.repl_diskless_sync_delay_seconds > 0 {
+        ringfort_server::notice!("Delay next BGSAVE for diskless SYNC");
+    }
+    cx.post(0, start_sync_if_due);
+}
+
+fn resume_transfer<C: Context>(
+    cx: &mut C,
+    index: ConnectionId,
+    connection: &mut Connection<C>,
+    point: ResumePoint,
+) -> Result<(), Error> {
+    let transfer = transfers::resume(cx, point, address_of(cx, index))?;
+    let (ResumePoint { token, position }, replica) = (point, Arc::clone(&transfer.replica));
+    ringfort_server::notice!(
+        "Resuming the full sync of replica {} at byte {position}",
+        replica.name()
+    );
+    if let Some(session) = connection.kind_mut().announced() {
+        session.transfer = Some(transfer);
+        session.update(|feed| feed.begin_transfer(cx.now().mono_ms()));
+    }
+    attach(cx, connection, replica, true, &format!("+RESUME {token} {position}\r\n"));
+    add_reader(cx, index);
+    Ok(())
+}
+
+/// Sends an RDB that contains only the functions, to a client such as
+/// `redis-cli --functions-rdb`.
+fn send_functions<C: Context>(cx: &C, connection: &mut Connection<C>, is_psync: bool) {
+    let mut payload = Vec::new();
+    writer::write_header(&mut payload, rdb_version(cx));
+    cx.functions().current().write_rdb(&mut payload, rdb_version(cx));
+    let checksum = crc64::checksum(0, &payload);
+    writer::write_end(&mut payload, Some(checksum));
+    let output = connection.reply_buffer();
+    if is_psync {
+        let history = &cx.history();
+        let line = full_resync_line(&history.identity().replid(), history.log.end());
+        output.extend_from_slice(line.as_bytes());
+    }
+    output.extend_from_slice(format!("${}\r\n", payload.len()).as_bytes());
+    output.extend_from_slice(&payload);
+    connection.close_after_reply();
+}
+
+/// Handles PSYNC ... FAILOVER from this node's primary: promotes this node, then serves the
+/// former primary as a replica.
+fn take_over<C: Context>(
+    cx: &mut C,
+    index: ConnectionId,
+    connection: &mut Connection<C>,
+    args: &Args,
+) -> Flow {
+    let replid = String::from_utf8_lossy(args.at(1)).escape_debug().to_string();
+    ringfort_server::notice!("Failover request received for replid {replid}.");
+    let own = OwnedArgs::new(args.iter().take(3));
+    start_task(cx, index, connection, move |client| async move {
+        super::become_primary(&client.worker).await;
+        let answered = client.with_connection(|cx, connection| {
+            let sender = connection.describe(cx.now(), 0);
+            ringfort_server::notice!("MASTER MODE enabled (failover request from '{sender}')");
+            psync(cx, client.index, connection, &own.args())
+        });
+        match answered {
+            Some(Err(error)) => client.error(error),
+            _ => Vec::new(),
+        }
+    })
+}
+
+/// Handles a REPLCONF ACK from a replica: records its applied and fsynced offsets, ends its full
+/// sync, and wakes waiters such as WAIT. Closes the link if `offset` is past the end of the log.
+fn acknowledged<C: Context>(
+    cx: &mut C,
+    index: ConnectionId,
+    connection: &mut Connection<C>,
+    offset: u64,
+    synced: u64,
+) {
+    let Some(session) = connection.kind_mut().replica_mut() else { return };
+    let Some(replica) = session.shared.clone() else { return };
+    let end = cx.history().log.end();
+    if offset > end {
+        // The replica has a different history, so its acknowledgement must not count for WAIT.
+        ringfort_server::warning!(
+            "Replica acknowledged offset {offset}, but this node is only at {end}: closing the link."
+        );
+        connection.close_after_reply();
+        cx.server_mut().mark_dirty(index, connection);
+        return;
+    }
+    replica.ack.fetch_max(offset, Relaxed);
+    replica.synced.fetch_max(synced, Relaxed);
+    replica.ack_ms.store(cx.now().mono_ms(), Relaxed);
+    let action = end_full_sync(cx, index, session);
+    if let Some(ticket) = session.ticket.filter(|_| session.stage() == ReplicaStage::Online) {
+        commit::acknowledged(cx, &ticket, connection.id(), offset);
+    }
+    if let Some(action) = action {
+        perform_feed_action(cx, connection, action);
+        cx.server_mut().mark_dirty(index, connection);
+    }
+    wake_ack_waiters(cx);
+}
+
+/// Switches a connection to the live stream, if its replica can have loaded the snapshot.
+fn end_full_sync(
+    cx: &impl Context,
+    index: ConnectionId,
+    session: &mut ReplicaSession,
+) -> Option<FeedAction> {
+    let Some(transfer) = &session.transfer else { return session.update(Feed::handle_ack) };
+    let (unsent, reader) = transfer.finish(cx, address_of(cx, index))?.finish();
+    let name = transfer.replica.name();
+    ringfort_server::notice!("Streamed RDB transfer with replica {name} succeeded (socket).");
+    session.transfer = None;
+    Some(session.update(|feed| feed.end_transfer(unsent, reader)))
+}

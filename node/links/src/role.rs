@@ -1,0 +1,281 @@
+//! The node's replication role: REPLICAOF, promotion, and the resulting restrictions on commands.
+//!
+//! Sentinels send REPLICAOF inside MULTI … EXEC; `engine/src/transaction.rs` explains how such a
+//! transaction runs.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_apply::eviction::is_evicting_replica;
+use ringfort_apply::history::adopt_role;
+use ringfort_engine::locks::{lock_all, writes_settled};
+use ringfort_engine::restriction;
+use ringfort_net::clock::monotonic_us;
+use ringfort_persistence::load::empty_data;
+use ringfort_persistence::snapshot::save::update_save_restriction;
+use ringfort_persistence::{Loading, append_only};
+use ringfort_replication::synchronous::{Address, Machine};
+use ringfort_resp::args::OwnedArgs;
+use ringfort_server::Handle;
+use ringfort_server::conditions::until_on;
+use ringfort_server::pause::{self, PauseBy, PauseMode};
+use ringfort_server::tasks::{on_all_workers, on_worker};
+use ringfort_store::Database;
+
+use crate::ack::wake_ack_waiters;
+use crate::link::{self, update_follower};
+use crate::publish::replicate_keyless;
+use crate::serve::close_replicas;
+use crate::synchronous::driver::step_locked;
+use crate::{Context, Shared};
+
+/// Makes the node a replica before the workers start, so that it neither accepts writes nor
+/// expires keys while it loads.
+pub fn begin_as_replica(shared: &Shared, host: String, port: u16) {
+    shared.history.update(|it| it.start_as_replica());
+    shared.follower().set_primary(host, port, monotonic_us() / 1000);
+}
+
+/// Updates whether this node refuses to serve stale data (`replica-serve-stale-data no`).
+/// `is_up` is the new state of the link to its primary.
+pub fn update_stale(shared: &Shared, is_up: bool) {
+    let serves = shared.serves_stale.load(Relaxed);
+    shared
+        .history
+        .restrictions
+        .set(restriction::STALE, shared.history.is_replica() && !is_up && !serves);
+}
+
+/// Recomputes the flags that make the node reject commands (stale, read-only, too few replicas,
+/// failed save) after a change of configuration or role.
+pub fn update_restrictions(cx: &impl Context) {
+    let shared = &cx.replication().shared;
+    let config = &cx.config().replication;
+    shared.serves_stale.store(config.replica_serve_stale_data, Relaxed);
+    let is_up = shared.follower().is_up();
+    update_stale(&cx.replication().shared, is_up);
+    let is_replica = shared.history.is_replica();
+    let is_member = is_replica && shared.synchronous.is_member();
+    shared.history.restrictions.set(restriction::MEMBER, is_member);
+    let is_read_only = is_member || is_replica && config.replica_read_only;
+    shared.history.restrictions.set(restriction::READ_ONLY, is_read_only);
+    count_good_replicas(cx);
+    update_save_restriction(cx);
+}
+
+/// Recounts the replicas within the allowed lag, and updates the `min-replicas-to-write`
+/// restriction.
+pub fn count_good_replicas(cx: &impl Context) {
+    let shared = &cx.replication().shared;
+    let config = &cx.config().replication;
+    let lag_ms = u64::from(config.min_replicas_max_lag_seconds) * 1000;
+    let wanted = config.min_replicas_to_write as usize;
+    let now_ms = cx.now().mono_ms();
+    let good = shared
+        .online()
+        .iter()
+        .filter(|replica| now_ms.saturating_sub(replica.ack_ms.load(Relaxed)) <= lag_ms)
+        .count();
+    shared.good_replicas.store(good, Relaxed);
+    let few = !shared.history.is_replica() && wanted > 0 && lag_ms > 0 && good < wanted;
+    shared.history.restrictions.set(restriction::FEW_REPLICAS, few);
+}
+
+/// Flushes all databases and, on a primary, propagates FLUSHALL.
+pub async fn forget_data(cx: &Handle<impl Context>) {
+    empty_data(cx).await;
+    replicate_keyless(&mut *cx.borrow_mut(), &OwnedArgs::new([&b"FLUSHALL"[..]]).args());
+}
+
+/// Stops replicating. Returns once the link has closed, and its started commands or a received
+/// snapshot have been applied.
+pub(super) async fn close_link(cx: &Handle<impl Context>) {
+    on_worker(cx, 0, link::stop).await;
+    until_on(cx, 0, |cx| cx.replication().shared.follower().is_idle()).await;
+}
+
+/// Like [`close_link`], when the node leaves its primary for good.
+async fn stop_following(cx: &Handle<impl Context>) {
+    close_link(cx).await;
+    // Reset this here, not whenever a link ends: the cluster may not have read it yet, and would
+    // conclude that a replica that has just finished its first sync has no data.
+    cx.borrow().replication().shared.in_step_ms.store(0, Relaxed);
+}
+
+pub(super) async fn remember_primary<C: Context>(cx: &Handle<C>, primary: Option<(String, u16)>) {
+    let primary = primary.map(|(host, port)| (ringfort_config::Text::from(host.as_bytes()), port));
+    C::reconfigure(cx, |config| config.replication.replicaof.0 = primary).await;
+}
+
+/// Makes this node a primary, for REPLICAOF NO ONE or a failover. In a synchronous shard, it only
+/// becomes a candidate. Returns whether this call has promoted an asynchronous replica.
+pub async fn become_primary(cx: &Handle<impl Context>) -> bool {
+    nominate(cx, true).await == Some(true)
+}
+
+/// Like [`become_primary`], but an asynchronous replica whose data is inconsistent stays one.
+/// Returns false in that case.
+pub async fn become_primary_if_consistent(cx: &Handle<impl Context>) -> bool {
+    nominate(cx, false).await.is_some()
+}
+
+async fn nominate(cx: &Handle<impl Context>, accepts_inconsistent: bool) -> Option<bool> {
+    let shared = Arc::clone(&cx.borrow().replication().shared);
+    let _alone = shared.role_changes.lock().await;
+    if shared.history.is_replica() && !shared.synchronous.is_member() {
+        stop_following(cx).await;
+        // Check only now, because the link's last commands may have failed.
+        if shared.history.is_inconsistent() && !accepts_inconsistent {
+            on_worker(cx, 0, |cx| update_follower(cx, |it, _| it.start(false))).await;
+            return None;
+        }
+    }
+    let is_candidate = step_locked(cx, Machine::handle_nomination).await;
+    let promotes = !is_candidate && shared.history.is_replica();
+    if promotes {
+        promote(cx).await;
+    }
+    Some(promotes)
+}
+
+/// Promotes this replica, whose link must have closed. With all stripes locked, the log's end is then
+/// the offset where the histories diverge. The node's own replicas are disconnected, so that they
+/// learn the new replid. Data that the log never described is first stored by an AOF rewrite.
+pub(super) async fn promote<C: Context>(cx: &Handle<C>) {
+    let shared = Arc::clone(&cx.borrow().replication().shared);
+    shared.in_step_ms.store(0, Relaxed);
+    shared.history.update(|it| it.begin_promotion());
+    let pause_writes =
+        |cx: &mut C| pause::start(cx, PauseBy::Promotion, u64::MAX, PauseMode::Write);
+    on_all_workers(cx, pause_writes).await;
+    writes_settled(cx).await;
+    if shared.history.has_diverged() {
+        append_only::store_local_writes(cx).await;
+    }
+    append_only::wait_for_base(cx).await;
+    let locked = lock_all(cx).await;
+    let replid = ringfort_process::random::replid();
+    // Both precede the published role: from then on this node appends its own PINGs and messages.
+    let previous = shared.history.update(|it| {
+        let previous = it.promote(replid);
+        shared.note_new_history();
+        previous
+    });
+    let begin = |cx: &mut C| {
+        adopt_role(cx);
+        cx.keyspace_mut().databases.iter_mut().for_each(Database::forget_own_expiries);
+    };
+    locked.on_all_workers(cx, begin).await;
+    match previous {
+        Some((old, offset)) => ringfort_server::warning!(
+            "Setting secondary replication ID to {old}, valid up to offset: {offset}. New \
+             replication ID is {replid}"
+        ),
+        None => ringfort_server::warning!(
+            "This node evicted keys or accepted writes while it was a replica, so its replicas need \
+             a full sync. New replication ID is {replid}"
+        ),
+    }
+    locked.release(cx);
+    remember_primary(cx, None).await;
+    update_restrictions(&*cx.borrow());
+    let resume = |cx: &mut C| {
+        close_replicas(cx);
+        pause::end(cx, PauseBy::Promotion);
+    };
+    on_all_workers(cx, resume).await;
+}
+
+/// How a node starts to follow a primary.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Follow {
+    Plain,
+    /// This node was the primary, and asks the other to take over (FAILOVER).
+    WithTakeover,
+    /// The cluster has moved this node, so it may leave its synchronous shard.
+    IntoOtherShard,
+}
+
+/// Makes this node a replica of `host:port`.
+pub async fn follow(cx: &Handle<impl Context>, host: String, port: u16, how: Follow) {
+    let shared = Arc::clone(&cx.borrow().replication().shared);
+    let _alone = shared.role_changes.lock().await;
+    follow_locked(cx, host, port, how).await;
+}
+
+/// Follows the primary that `replicaof` names at startup, if any. The directive is read under the
+/// lock on role changes, so that this does not undo an early client's REPLICAOF.
+pub async fn follow_configured_primary(cx: &Handle<impl Context>) {
+    let shared = Arc::clone(&cx.borrow().replication().shared);
+    let _alone = shared.role_changes.lock().await;
+    let primary = shared.config.current().replication.replicaof.0.clone();
+    if let Some((host, port)) = primary {
+        follow_locked(cx, host.to_string(), port, Follow::Plain).await;
+    }
+}
+
+/// Like [`follow`], for a caller that holds the lock on role changes.
+pub(super) async fn follow_locked<C: Context>(
+    cx: &Handle<C>,
+    host: String,
+    port: u16,
+    how: Follow,
+) {
+    let shared = Arc::clone(&cx.borrow().replication().shared);
+    // A candidate reports this address as soon as it is a replica.
+    if shared.history.restrictions.has(restriction::UNELECTED) {
+        close_link(cx).await;
+        shared.follower().set_primary(host.clone(), port, monotonic_us() / 1000);
+    }
+    let (primary, may_leave) = (Address::new(&host, port), how == Follow::IntoOtherShard);
+    step_locked(cx, |machine, _| machine.handle_follow(primary, may_leave)).await;
+    // A replica keeps its sub-replicas until its data or replid changes: the new primary may never
+    // answer, or may share the same history.
+    if shared.history.is_replica() {
+        stop_following(cx).await;
+    } else {
+        demote(cx).await;
+    }
+    shared.follower().set_primary(host.clone(), port, monotonic_us() / 1000);
+    remember_primary(cx, Some((host, port))).await;
+    update_restrictions(&*cx.borrow());
+    let asks_takeover = how == Follow::WithTakeover;
+    let start = move |cx: &mut C| update_follower(cx, |it, _| it.start(asks_takeover));
+    on_worker(cx, 0, start).await;
+}
+
+/// Makes this primary a replica without a link, and disconnects its replicas. It stops logging its
+/// writes while all stripes are locked, and keeps its log so that it can request a partial
+/// resynchronization.
+pub(super) async fn demote<C: Context>(cx: &Handle<C>) {
+    let shared = Arc::clone(&cx.borrow().replication().shared);
+    ringfort_server::notice!(
+        "Before turning into a replica, using my own master parameters to synthesize a cached master: I may be able \
+         to synchronize with the new master with just a partial transfer."
+    );
+    // Clients cannot start new writes from here on. Writes already started still go into this
+    // primary's log.
+    let has_keys = cx.borrow().counters().iter().any(|it| it.keys.load(Relaxed) > 0);
+    shared.history.update(|it| it.demote(has_keys));
+    update_restrictions(&*cx.borrow());
+    // Otherwise clients in WAIT would block forever.
+    wake_ack_waiters(&mut *cx.borrow_mut());
+    writes_settled(cx).await;
+    let locked = lock_all(cx).await;
+    let end = |cx: &mut C| {
+        adopt_role(cx);
+        cx.unblock_key_waits();
+    };
+    locked.on_all_workers(cx, end).await;
+    locked.release(cx);
+    on_all_workers(cx, close_replicas).await;
+}
+
+/// Whether this node is a replica that may evict now. It may not during a load or a full sync: the
+/// new data counts as used memory, and with `swapdb` it would push out the data that is still
+/// served.
+pub fn may_evict_as_replica(cx: &impl Context) -> bool {
+    is_evicting_replica(cx)
+        && cx.replication().shared.persistence.loading_mode() == Loading::NO
+        && !cx.replication().shared.is_syncing.load(Relaxed)
+}

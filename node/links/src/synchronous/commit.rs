@@ -1,0 +1,173 @@
+//! The commit offset that all workers share, and the inputs that advance it.
+
+use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+
+use ringfort_replication::log::Log;
+use ringfort_replication::synchronous::{
+    INDEXED_BYTES_MAX, LogSummary, Machine, PendingWrites, Record, Ticket,
+};
+use ringfort_resp::error::Error;
+use ringfort_server::{Handle, lock};
+
+use crate::Context;
+use crate::ack::{next_ack, request_acks};
+use crate::publish::log_grew;
+use crate::synchronous::driver::request_tick;
+
+pub struct Commit {
+    /// It stays at its last value when the node steps down.
+    offset: AtomicU64,
+    /// For each worker that is about to sleep, the lowest offset that it waits for.
+    awaited: Vec<AtomicU64>,
+    pending: Mutex<PendingWrites>,
+    /// Changes whenever this node starts or stops leading. It is odd while the node leads.
+    period: AtomicU64,
+}
+
+impl Commit {
+    pub(super) fn new(workers: usize) -> Commit {
+        Commit {
+            offset: AtomicU64::new(0),
+            awaited: (0..workers).map(|_| AtomicU64::new(u64::MAX)).collect(),
+            pending: Mutex::default(),
+            period: AtomicU64::new(0),
+        }
+    }
+
+    #[inline]
+    pub fn offset(&self) -> u64 {
+        self.offset.load(SeqCst)
+    }
+
+    pub(super) fn is_leading(&self) -> bool {
+        self.period.load(Relaxed) % 2 == 1
+    }
+
+    pub(super) fn begin_leading(&self) {
+        self.offset.store(0, SeqCst);
+        self.period.fetch_add(1, SeqCst);
+    }
+
+    pub(super) fn end_leading(&self) {
+        self.period.fetch_add(1, SeqCst);
+        *lock(&self.pending) = PendingWrites::default();
+    }
+
+    /// Has `worker` woken when `offset` is committed. Returns whether it already is.
+    pub fn await_offset(&self, worker: usize, offset: u64) -> bool {
+        self.awaited[worker].store(offset, SeqCst);
+        self.offset() >= offset
+    }
+
+    /// Passes the index of the uncommitted writes to `look`. Returns `None` if another worker is
+    /// using it, unless this one `waits`.
+    pub(super) fn with_pending<T>(
+        &self,
+        log: &Log,
+        waits: bool,
+        look: impl FnOnce(&PendingWrites) -> T,
+    ) -> Option<T> {
+        let mut pending = if waits { lock(&self.pending) } else { self.pending.try_lock().ok()? };
+        pending.update(log, self.offset());
+        Some(look(&pending))
+    }
+}
+
+fn commit(cx: &impl Context) -> &Commit {
+    &cx.replication().shared.synchronous.commit
+}
+
+/// Publishes the commit offset of the locked `machine`, and wakes the workers that wait for it.
+fn publish(cx: &impl Context, machine: &Machine) {
+    let (commit, server) = (commit(cx), cx.server());
+    let Some(offset) = machine.commit_offset().filter(|it| *it != commit.offset()) else { return };
+    commit.offset.store(offset, SeqCst);
+    for (other, awaited) in commit.awaited.iter().enumerate() {
+        if other != server.id() && awaited.load(SeqCst) <= offset {
+            awaited.store(u64::MAX, SeqCst);
+            server.mailbox().waker_of(other).wake();
+        }
+    }
+}
+
+/// Handles a member's acknowledgement on the connection with client ID `link`.
+pub fn acknowledged(cx: &mut impl Context, ticket: &Ticket, link: u64, offset: u64) {
+    let mut machine = cx.replication().shared.synchronous.machine();
+    let is_tick_due = machine.handle_ack(ticket, link, offset, cx.now().mono_ms());
+    publish(cx, &machine);
+    drop(machine);
+    if is_tick_due {
+        request_tick(cx);
+    }
+}
+
+pub fn link_closed(cx: &mut impl Context, ticket: &Ticket, link: u64) {
+    cx.replication().shared.synchronous.machine().handle_link_closed(ticket, link);
+    request_tick(cx);
+}
+
+/// Appends a record to the log. The commit offset is published first, so that no write after the
+/// record is committed under the old membership.
+pub(super) fn append(cx: &mut impl Context, record: &Record) {
+    cx.publish_propagated();
+    let shared = &cx.replication().shared;
+    let (mut machine, log) = (shared.synchronous.machine(), &shared.history.log);
+    machine.handle_appending(record, log.end());
+    publish(cx, &machine);
+    machine.handle_appended(log.append_keyless(&record.command()), cx.now().mono_ms());
+    publish(cx, &machine);
+    drop(machine);
+    log_grew(cx);
+}
+
+/// Returns the log's end and its summary. The machine's lock keeps [`append`] from separating them.
+pub fn log_end(cx: &impl Context) -> (u64, Option<LogSummary>) {
+    let history = &cx.history();
+    let is_exact = history.data_matches_log();
+    let machine = cx.replication().shared.synchronous.machine();
+    (history.log.end(), machine.log_summary().filter(|_| is_exact))
+}
+
+/// Returns the offset from which the backlog must be kept for the index of uncommitted writes.
+pub fn retained_offset(cx: &impl Context) -> Option<u64> {
+    let (commit, end) = (commit(cx), cx.history().log.end());
+    commit.is_leading().then(|| commit.offset().max(end.saturating_sub(INDEXED_BYTES_MAX)))
+}
+
+/// Identifies a time during which this node has led one term, or has not led at all.
+pub fn period(cx: &impl Context) -> u64 {
+    commit(cx).period.load(SeqCst)
+}
+
+/// Waits until the log so far is committed, which also shows that this node is still the primary.
+/// Fails if that takes too long, or if the [`period`] `since` has ended. An asynchronous node does not wait.
+pub async fn confirm(cx: &Handle<impl Context>, since: u64) -> Result<(), Error> {
+    const UNCONFIRMED: Error = Error::new("UNCOMMITTED The synchronous replicas did not confirm");
+    let (end, deadline_ms) = {
+        let mut cx = cx.borrow_mut();
+        if period(&*cx) == since && !commit(&*cx).is_leading() {
+            return if cx.replication().shared.synchronous.is_member() {
+                Err(UNCONFIRMED)
+            } else {
+                Ok(())
+            };
+        }
+        request_acks(&mut *cx);
+        let timeout_ms = cx.config().replication.min_sync_replicas_timeout_ms;
+        let deadline_ms = cx.now().mono_ms() + u64::from(timeout_ms);
+        (cx.history().log.end(), deadline_ms)
+    };
+    loop {
+        let ack = next_ack(cx, Some(deadline_ms));
+        // The offset is read first, so that it cannot belong to a later term.
+        let is_committed = commit(&*cx.borrow()).offset() >= end;
+        let is_same_period = period(&*cx.borrow()) == since;
+        match (is_same_period, is_committed, ack) {
+            (true, true, _) => return Ok(()),
+            (true, false, Some(ack)) => ack.arrives().await,
+            _ => return Err(UNCONFIRMED),
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! Decides which commit offset a connection's output waits for in the [`barrier`].
+//!
+//! Commands run at once. The gate notes what each connection has read, and decides when its output
+//! is about to be sent: a write waits for the end of the log, and a read for the last write to its
+//! slots.
+//!
+//! If the wait times out or the node is deposed, the outcome is unknown. Every reply from the first
+//! one that depends on the data is replaced with an error. The connection is then closed, because
+//! the client has also lost the replies to commands such as SELECT and MULTI.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_commands::table::{Command, Flags, Handler, SessionCommand, Spec};
+use ringfort_engine::{Prepared, restriction};
+use ringfort_net::Token;
+use ringfort_replication::barrier::Until;
+use ringfort_resp::ReplyFrame;
+use ringfort_resp::slot::{Slot, slot_of};
+use ringfort_server::{Connection, ConnectionId, Unblock, Wait};
+
+use crate::ack::request_acks;
+use crate::{Context, Replication, barrier};
+
+/// A connection with more unanswered reads than this waits for the writes to all slots.
+const SLOTS_MAX: usize = 1024;
+
+#[derive(Default)]
+pub struct Gate {
+    /// Whether this node is a synchronous primary.
+    is_open: bool,
+    /// The marks of the connections, by index. Empty if the gate has never been open.
+    marks: Vec<Mark>,
+    /// The log's end after this worker's last append, and whether that was in this iteration.
+    written_to: u64,
+    has_appended: bool,
+}
+
+/// The data that a connection's unsent and upcoming replies depend on.
+#[derive(Default)]
+struct Mark {
+    /// The mark is void for a later connection with the same index.
+    token: u64,
+    scope: Scope,
+    /// The position in the output of the first reply that depends on the data.
+    start: usize,
+    slots: Vec<Slot>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Scope {
+    #[default]
+    Nothing,
+    Slots,
+    AnySlot,
+    Failed(Failure),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Failure {
+    TimedOut,
+    Deposed,
+}
+
+#[derive(Clone, Copy)]
+pub enum Verdict {
+    Hold { offset: u64, until: Until, start: usize },
+    Fail { start: usize, reason: Failure },
+}
+
+impl Mark {
+    #[inline]
+    fn add(&mut self, slot: Slot) {
+        if self.slots.len() < SLOTS_MAX {
+            self.slots.push(slot);
+        } else {
+            self.scope = self.scope.max(Scope::AnySlot);
+        }
+    }
+}
+
+impl Gate {
+    #[inline]
+    pub fn is_open(&self) -> bool {
+        self.is_open
+    }
+
+    #[inline]
+    pub fn has_marks(&self) -> bool {
+        !self.marks.is_empty()
+    }
+
+    /// `written_to` is the log's end after this worker's last append.
+    #[inline]
+    pub fn begin_flush(&mut self, written_to: u64) {
+        self.has_appended = std::mem::replace(&mut self.written_to, written_to) != written_to;
+    }
+
+    /// Widens a connection's mark to `scope`. `start` is the current length of its output.
+    #[inline(always)]
+    fn mark(&mut self, index: ConnectionId, token: Token, start: usize, scope: Scope) -> &mut Mark {
+        let at = index.number();
+        if at >= self.marks.len() {
+            return self.add_mark(at, Mark { token: token.0, scope, start, slots: Vec::new() });
+        }
+        let mark = &mut self.marks[at];
+        if mark.scope == Scope::Nothing || mark.token != token.0 {
+            (mark.token, mark.start, mark.scope) = (token.0, start, scope);
+            mark.slots.clear();
+        } else if scope > mark.scope {
+            mark.scope = scope;
+        }
+        mark
+    }
+
+    #[cold]
+    fn add_mark(&mut self, at: usize, mark: Mark) -> &mut Mark {
+        self.marks.resize_with(at, Mark::default);
+        self.marks.push(mark);
+        &mut self.marks[at]
+    }
+}
+
+fn gate(cx: &mut impl Context) -> &mut Gate {
+    &mut cx.replication_mut().gate
+}
+
+fn commit_offset(cx: &impl Context) -> u64 {
+    cx.replication().shared.synchronous.commit.offset()
+}
+
+/// Records the data that a command's reply will depend on. The gate must be open.
+#[inline]
+pub fn note_command<C: Context>(
+    cx: &mut C,
+    index: ConnectionId,
+    connection: &Connection<C>,
+    command: &Command,
+    prepared: &Prepared,
+) {
+    let (spec, token, start) = (command.spec, connection.token(), connection.unsent_output_bytes());
+    if spec.flags.contains(Flags::WRITE) {
+        gate(cx).mark(index, token, start, Scope::AnySlot);
+    } else if spec.only_key().is_some() && prepared.first_key > 0 {
+        gate(cx).mark(index, token, start, Scope::Slots).add(prepared.slot);
+    } else {
+        note_other_command(cx, index, connection, command);
+    }
+}
+
+/// Marked as cold so that the inlined caller keeps its registers for the common commands.
+#[cold]
+#[inline(never)]
+fn note_other_command<C: Context>(
+    cx: &mut C,
+    index: ConnectionId,
+    connection: &Connection<C>,
+    command: &Command,
+) {
+    let (token, start) = (connection.token(), connection.unsent_output_bytes());
+    let reads = match command.spec.handler {
+        // Hashing all keys is worth it only if some write is uncommitted.
+        Handler::Keys(_)
+            if !command.has_pattern_keys() && commit_offset(cx) < cx.history().log.end() =>
+        {
+            let mark = gate(cx).mark(index, token, start, Scope::Slots);
+            return command.keys().for_each(|key| mark.add(slot_of(key)));
+        }
+        Handler::Session(SessionCommand::Exec) if !connection.session().watched.is_empty() => true,
+        _ => connection.session().runs_any(command, |it| it.spec.uses_data()),
+    };
+    if reads {
+        gate(cx).mark(index, token, start, Scope::AnySlot);
+    }
+}
+
+/// Makes a subscriber's output wait for the write that has caused a keyspace event.
+pub fn note_event(cx: &mut impl Context, subscriber: Token) {
+    if let Some(index) = cx.server().index_of(subscriber) {
+        gate(cx).mark(index, subscriber, 0, Scope::AnySlot).start = 0;
+    }
+}
+
+/// Returns whether the connection has unsent replies that the gate may have to hold.
+pub fn has_undecided_replies<C: Context>(cx: &C, connection: &Connection<C>) -> bool {
+    let mark = cx.replication().gate.marks.get(connection.index().number());
+    mark.is_some_and(|it| it.token == connection.token().0 && it.scope != Scope::Nothing)
+}
+
+/// Decides about the send that is beginning. Returns `None` if it needs no commit.
+#[inline(never)]
+pub fn decide<C: Context>(cx: &mut C, connection: &Connection<C>, writes: bool) -> Option<Verdict> {
+    let (at, token) = (connection.index().number(), connection.token());
+    let mark = gate(cx).marks.get_mut(at).filter(|mark| mark.token == token.0)?;
+    let (scope, start) = (mark.scope, std::mem::take(&mut mark.start));
+    // The mark also covers the reply of a task that is still running.
+    if connection.wait() != Wait::Task {
+        mark.scope = Scope::Nothing;
+    }
+    if scope == Scope::Nothing
+        || start >= connection.sending_bytes()
+        || !connection.kind().is_client()
+    {
+        return None;
+    }
+    let offset = match scope {
+        Scope::Failed(reason) => return Some(Verdict::Fail { start, reason }),
+        _ if writes => offset_for_write(cx),
+        _ => offset_for_read(cx, at, scope),
+    };
+    (offset > commit_offset(cx)).then(|| {
+        let timeout_ms = cx.config().replication.min_sync_replicas_timeout_ms;
+        let deadline_ms = cx.now().mono_ms() + u64::from(timeout_ms);
+        let until = match writes {
+            true => Until::WrittenAndCommitted { deadline_ms },
+            false => Until::Committed { deadline_ms },
+        };
+        Verdict::Hold { offset, until, start }
+    })
+}
+
+/// A write that has changed nothing, such as a failed SET NX, must not succeed on a primary that has
+/// been replaced. So it too waits for something that was appended after it arrived.
+fn offset_for_write(cx: &mut impl Context) -> u64 {
+    if !std::mem::replace(&mut gate(cx).has_appended, true) {
+        request_acks(cx);
+        gate(cx).written_to = cx.replication().log_written_to;
+    }
+    cx.history().log.end()
+}
+
+fn offset_for_read(cx: &impl Context, at: usize, scope: Scope) -> u64 {
+    let (shared, slots) = (&cx.replication().shared, &cx.replication().gate.marks[at].slots);
+    let (commit, log) = (&shared.synchronous.commit, &shared.history.log);
+    let end = log.end();
+    if commit.offset() >= end {
+        return 0;
+    }
+    // With a quorum, waiting for the whole log is better than waiting for a lock.
+    let waits = shared.history.restrictions.has(restriction::NO_QUORUM);
+    let offset = commit.with_pending(log, waits, |pending| match scope {
+        Scope::Slots => slots.iter().map(|slot| pending.of_slot(*slot)).max().unwrap_or(0),
+        _ => pending.of_any_slot(),
+    });
+    offset.unwrap_or(end)
+}
+
+/// Replaces the replies in `bytes` from `start` on with errors, as well as all later ones, and has
+/// the connection closed. A subscriber gets nothing, because it would take an error for a reply.
+#[cold]
+pub fn fail<C: Context>(
+    cx: &mut C,
+    connection: &mut Connection<C>,
+    mut bytes: Vec<u8>,
+    start: usize,
+    reason: Failure,
+) -> Vec<u8> {
+    let (mut replies, mut rest) = (0, &bytes[start..]);
+    while let Ok(Some(length)) = ReplyFrame::default().length(rest) {
+        replies += usize::from(rest[0] != b'>' && !connection.is_subscriber());
+        rest = &rest[length..];
+    }
+    bytes.truncate(start);
+    let cause = match reason {
+        Failure::TimedOut => "Too few replicas confirmed within min-sync-replicas-timeout",
+        Failure::Deposed => "This node is no longer the primary",
+    };
+    let text = format!("UNCOMMITTED {cause}. The outcome of this command is unknown");
+    for _ in 0..replies {
+        cx.server_mut().command_stats_mut().error(text.as_bytes());
+        bytes.extend([b"-", text.as_bytes(), b"\r\n"].into_iter().flatten());
+    }
+    cx.replication().shared.synchronous.uncommitted_replies.fetch_add(replies as u64, Relaxed);
+    gate(cx).mark(connection.index(), connection.token(), 0, Scope::Failed(reason)).start = 0;
+    connection.close_after_reply();
+    // A client that stayed blocked would pop an element that it can no longer receive.
+    if let Some(call) = connection.unblock(Unblock::Timeout) {
+        cx.calls().finish(call, ());
+    }
+    bytes
+}
+
+/// Starts to hold back this worker's replies.
+pub(super) fn open<C: Context>(cx: &mut C) {
+    let (Replication { gate, .. }, server) = cx.replication_and_server();
+    gate.is_open = true;
+    // A blocked client, or one that waits for locks, has passed `note_command` already.
+    let is_running = |it: &Connection<C>| it.wait() == Wait::Task && last_command_uses_data(it);
+    for (index, connection) in server.connections().iter().filter(|(_, it)| is_running(it)) {
+        gate.mark(index, connection.token(), connection.unsent_output_bytes(), Scope::AnySlot);
+    }
+}
+
+fn last_command_uses_data(connection: &Connection<impl Context>) -> bool {
+    let name = connection.last_command();
+    name == "exec" || ringfort_commands::table::lookup(name.as_bytes()).is_some_and(Spec::uses_data)
+}
+
+/// Stops holding back replies, and fails those that are not committed. `is_clean` says whether all
+/// writes in the log are committed.
+pub(super) fn close(cx: &mut impl Context, is_clean: bool) {
+    barrier::fail_uncommitted(cx, u64::MAX, Failure::Deposed);
+    let is_solitary = commit_offset(cx) == u64::MAX;
+    let (Replication { gate, .. }, server) = cx.replication_and_server();
+    gate.is_open = false;
+    for mark in &mut gate.marks {
+        let index = server.index_of(Token(mark.token));
+        let connection = index.and_then(|index| server.connection(index));
+        let answers_write = connection
+            .is_some_and(|it| it.acknowledges_writes() && it.unsent_output_bytes() > mark.start);
+        mark.scope = match mark.scope {
+            Scope::Nothing | Scope::Failed(_) => continue,
+            // No replica has confirmed that this node was still the primary when the write ran.
+            _ if answers_write && !is_solitary => Scope::Failed(Failure::Deposed),
+            _ if is_clean => Scope::Nothing,
+            _ => Scope::Failed(Failure::Deposed),
+        };
+    }
+}

@@ -1,0 +1,117 @@
+//! Applies the machine's status to clients: commands that it cannot serve first wait a moment, and
+//! then get an error that says why.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_engine::restriction;
+use ringfort_replication::synchronous::{Service, Status};
+use ringfort_resp::error::Error;
+use ringfort_server::pause::{self, PauseBy, PauseMode};
+use ringfort_server::tasks::on_all_workers;
+use ringfort_server::{Handle, lock};
+
+use crate::role::update_restrictions;
+use crate::{Context, Shared};
+
+/// How long commands wait before they are refused. An election takes a few milliseconds.
+const PATIENCE_MS: u64 = 1000;
+
+/// The status that the workers and the log have last been told.
+#[derive(Default)]
+pub(super) struct Announced {
+    service: Option<Service>,
+    status: Option<(Status, String)>,
+}
+
+/// Keeps a starting node from serving or changing its data before it is elected.
+pub fn restrict_at_start(shared: &Shared) {
+    let machine = shared.synchronous.machine();
+    if machine.is_candidate() {
+        shared.history.update(|it| it.start_as_replica());
+    }
+    restrict(shared, machine.service());
+    // Otherwise the first announcement also starts the pause.
+    lock(&shared.synchronous.announced).service =
+        Some(machine.service()).filter(|it| *it == Service::Everything);
+}
+
+fn restrict(shared: &Shared, service: Service) {
+    let restrictions = &shared.history.restrictions;
+    // In this order, writes are refused throughout a change between the two restricted states.
+    restrictions.set(restriction::NO_QUORUM, service != Service::Everything);
+    restrictions.set(restriction::UNELECTED, service == Service::Nothing);
+}
+
+/// Returns the error for a command that the current status forbids.
+pub fn refusal(cx: &impl Context) -> Error {
+    // Cluster clients retry after CLUSTERDOWN, with a new slot map.
+    let code = if cx.config().cluster.cluster_enabled { "CLUSTERDOWN" } else { "NOREPLICAS" };
+    let reason = cx.replication().shared.synchronous.machine().reason();
+    Error::text(format!("{code} Synchronous replication has no quorum: {reason}"))
+}
+
+/// Like [`announce`], but only if that restricts clients further.
+pub(super) async fn announce_if_stricter(cx: &Handle<impl Context>) {
+    let shared = Arc::clone(&cx.borrow().replication().shared);
+    let before = lock(&shared.synchronous.announced).service.unwrap_or(Service::Everything);
+    let service = shared.synchronous.machine().service();
+    if service > before {
+        announce(cx).await;
+    }
+}
+
+/// Brings the restrictions, the pause and the log up to date with the machine.
+pub(super) async fn announce(cx: &Handle<impl Context>) {
+    let shared = Arc::clone(&cx.borrow().replication().shared);
+    let (service, status, is_member) = {
+        let machine = shared.synchronous.machine();
+        (machine.service(), (machine.status(), machine.reason()), machine.has_shard())
+    };
+    if shared.synchronous.is_member.swap(is_member, Relaxed) != is_member {
+        update_restrictions(&*cx.borrow());
+    }
+    let before = {
+        let mut announced = lock(&shared.synchronous.announced);
+        log_change(announced.status.replace(status.clone()), status);
+        announced.service.replace(service)
+    };
+    if Some(service) == before {
+        return;
+    }
+    // No command may be refused before it has had the chance to wait.
+    if Some(service) < before {
+        restrict(&shared, service);
+    }
+    let until_ms = ringfort_net::clock::monotonic_us() / 1000 + PATIENCE_MS;
+    on_all_workers(cx, move |cx| pause_for(cx, service, until_ms)).await;
+    restrict(&shared, service);
+}
+
+fn pause_for(cx: &mut impl Context, service: Service, until_ms: u64) {
+    // Uncommitted deletions would keep their slots from being read.
+    cx.hold_deletions(service != Service::Everything);
+    pause::end(cx, PauseBy::Quorum);
+    match service {
+        Service::Everything => {}
+        Service::Reads => pause::start(cx, PauseBy::Quorum, until_ms, PauseMode::Write),
+        Service::Nothing => pause::start(cx, PauseBy::Quorum, until_ms, PauseMode::All),
+    }
+}
+
+fn log_change(before: Option<(Status, String)>, now: (Status, String)) {
+    if before.unwrap_or((Status::Off, String::new())) == now {
+        return;
+    }
+    match now {
+        (status, reason) if reason.is_empty() || status == Status::Candidate => {
+            ringfort_server::notice!("Synchronous replication: {}", status.name())
+        }
+        (status, reason) => {
+            ringfort_server::warning!(
+                "Synchronous replication: {}, because {reason}",
+                status.name()
+            )
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The state of a slot export that all workers share, and the limit on its queues.
+//!
+//! Writes to keys that have already been sent are queued for the target. While the target answers,
+//! [`backlog`](crate::backlog) keeps the queues short. When it does not, they grow up to the
+//! replica class of `client-output-buffer-limit`, and then the export fails. The source still has
+//! every key, so nothing is lost.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+
+use ringfort_commands::migration::SlotExporter;
+use ringfort_server::lock;
+use ringfort_server::outgoing::OutgoingError;
+
+use crate::HELD_BYTES_MIN;
+
+/// The target of a slot migration counts as stalled if it has not answered for this long.
+const STALL_MS: u64 = 500;
+
+/// The reason why a slot export has failed, as CLUSTER GETSLOTMIGRATIONS shows it.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum ExportError {
+    #[error("The migration was cancelled")]
+    Cancelled,
+    #[error("Unable to connect to target node: {0}")]
+    Unreachable(String),
+    #[error("Timed out after too long with no interaction")]
+    Silent,
+    #[error("Connection lost to target: {0}")]
+    Lost(OutgoingError),
+    /// The target's error reply.
+    #[error("{0}")]
+    Refused(String),
+    #[error("The target does not support this slot migration protocol")]
+    Unsupported,
+    #[error("Timed out before streaming completed")]
+    PauseExpired,
+    #[error("The source's synchronous replicas did not confirm its writes")]
+    Uncommitted,
+    #[error(
+        "The writes queued for the target exceeded the {kind} limit of \
+         client-output-buffer-limit replica ({limit_bytes} bytes)"
+    )]
+    OverLimit { kind: &'static str, limit_bytes: usize },
+}
+
+pub struct Export {
+    /// The outgoing queues of a slot migration, one per worker. Each worker scans the slots that it
+    /// owns, and a worker that changes keys reports the change to all queues.
+    pub(super) exporters: Box<[Mutex<SlotExporter>]>,
+    /// When the target of the slot migration last answered, in monotonic milliseconds.
+    answered_ms: AtomicU64,
+    failure: OnceLock<ExportError>,
+}
+
+impl Export {
+    /// Creates the shared state of an outgoing slot migration, with one idle exporter per worker.
+    pub fn new(workers: usize) -> Arc<Export> {
+        let idle = |_| Mutex::new(SlotExporter::new(Vec::new(), 0, HELD_BYTES_MIN));
+        Arc::new(Export {
+            exporters: (0..workers).map(idle).collect(),
+            answered_ms: AtomicU64::new(0),
+            failure: OnceLock::new(),
+        })
+    }
+
+    pub(super) fn exporter(&self, worker: usize) -> MutexGuard<'_, SlotExporter> {
+        lock(&self.exporters[worker])
+    }
+
+    /// Reports a change to every worker's queues, and enforces the hard limit unless it is 0.
+    pub(super) fn record(&self, limit_bytes: usize, change: impl Fn(&mut SlotExporter)) {
+        let mut backlog_bytes = 0;
+        for exporter in &self.exporters {
+            let mut exporter = lock(exporter);
+            change(&mut exporter);
+            backlog_bytes += exporter.backlog_bytes();
+        }
+        if limit_bytes > 0 && backlog_bytes > limit_bytes {
+            self.fail_at_limit("hard", limit_bytes);
+        }
+    }
+
+    pub(super) fn backlog_bytes(&self) -> usize {
+        self.exporters.iter().map(|exporter| lock(exporter).backlog_bytes()).sum()
+    }
+
+    pub(super) fn note_answer(&self, now_ms: u64) {
+        self.answered_ms.fetch_max(now_ms, Relaxed);
+    }
+
+    pub(super) fn is_stalled(&self, now_ms: u64) -> bool {
+        now_ms > self.answered_ms.load(Relaxed) + STALL_MS
+    }
+
+    /// Fails the outgoing slot migration: frees its queues and stops recording writes. The first
+    /// reason is kept.
+    pub(super) fn fail(&self, reason: ExportError) {
+        if self.failure.set(reason).is_ok() {
+            self.exporters.iter().for_each(|exporter| lock(exporter).end());
+        }
+    }
+
+    #[cold]
+    pub(super) fn fail_at_limit(&self, kind: &'static str, limit_bytes: usize) {
+        self.fail(ExportError::OverLimit { kind, limit_bytes });
+    }
+
+    /// Returns the reason as an error if the outgoing slot migration has failed.
+    ///
+    /// The queues of a failed migration look as if everything had been sent, so call this after
+    /// reading one and before trusting the result.
+    pub(super) fn check(&self) -> Result<(), ExportError> {
+        self.failure.get().cloned().map_or(Ok(()), Err)
+    }
+}

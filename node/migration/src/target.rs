@@ -1,0 +1,299 @@
+//! The target of a slot migration: stores imported keys separately until this node owns their
+//! slots.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use ringfort_cluster::id::NodeId;
+use ringfort_cluster::machine::MigrationStage;
+use ringfort_cluster::slots::{SlotSet, parse_slot};
+use ringfort_commands::migration::SlotImporter;
+use ringfort_control::SlotMap;
+use ringfort_core::keyspace::snapshot;
+use ringfort_engine::locks::{lock, lock_all, write_importing_slots};
+use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::Slot;
+use ringfort_resp::text::number;
+use ringfort_server::Handle;
+use ringfort_server::conditions::until_on;
+use ringfort_server::tasks::{call_on, next_iteration, on_all_workers};
+use ringfort_store::number_set::NumberSet;
+
+use crate::{Context, stops_key_removal, tell_control};
+
+/// The maximum milliseconds that the target of a slot migration waits for its replicas to
+/// acknowledge the imported keys.
+const REPLICAS_MS: u64 = 500;
+
+/// Handles CLUSTER SYNCSLOTS, from a migration's source or from this node's primary. The parent
+/// module describes the protocol. Returns the number to reply with, or `None` for OK.
+pub async fn sync_slots<C: Context>(
+    cx: &Handle<C>,
+    is_from_primary: bool,
+    args: &Args<'_>,
+) -> Result<Option<usize>, Error> {
+    if is_from_primary {
+        let notice = if args.is(2, "conf") { parse_task(args) } else { Some(parse_event(args)?) };
+        let Some(MigrationNotice { name, slots, arrives, leaves }) = notice else {
+            // Redis primaries send other configuration too, which a replica can ignore.
+            return Ok(None);
+        };
+        let known = (arrives || leaves).then(|| slots.clone());
+        let ended = cx.borrow_mut().migrations_mut().note_at_primary(name, known);
+        // Hides keys whose slots another node still owns.
+        let (hidden, shown) = (arrives.then_some(slots), ended.unwrap_or_default());
+        on_all_workers(cx, move |cx| match &hidden {
+            Some(slots) => cx.set_hidden(slots, true),
+            None => cx.set_hidden(&shown, false),
+        })
+        .await;
+        return Ok(None);
+    }
+    if args.is(2, "establish") {
+        let (name, source, slots) = parse_move(&args.from(3))?;
+        let source = source.ok_or(Error::SYNTAX)?;
+        begin(cx, name, source, slots).await?;
+        return Ok(Some(cx.borrow().workers()));
+    }
+    let name = args.get(3).and_then(NodeId::parse).ok_or(Error::SYNTAX)?;
+    if args.is(2, "run") && args.len() == 6 {
+        let owner = usize::try_from(number::integer(args.at(4))?).ok();
+        let owner = owner.filter(|owner| *owner < cx.borrow().workers());
+        let commands = args.at(5).to_vec();
+        cx.borrow_mut().make_room_for_import().map_err(|_| OUT_OF_MEMORY)?;
+        let run = move |cx: &mut C| import_batch(cx, name, &commands);
+        write_importing_slots(cx, owner.ok_or(Error::SYNTAX)?, |_| false, run).await?;
+    } else if args.is(2, "snapshot-eof") && args.len() == 4 {
+        tell_control(&mut *cx.borrow_mut(), move |it| {
+            it.report_copy_progress(name, MigrationStage::Keeping, 0)
+        });
+    } else if args.is(2, "ready") && args.len() == 4 {
+        finish(cx, name).await?;
+    } else {
+        return Err(Error::SYNTAX);
+    }
+    Ok(None)
+}
+
+/// A primary's announcement of a slot migration to its replicas. If neither `arrives` nor `leaves`
+/// is set, the migration has ended.
+struct MigrationNotice {
+    name: NodeId,
+    slots: SlotSet,
+    arrives: bool,
+    leaves: bool,
+}
+
+/// Parses the CLUSTER SYNCSLOTS command with which a Valkey or Ringfort primary announces the start
+/// or end of a slot migration to its replicas.
+fn parse_event(args: &Args<'_>) -> Result<MigrationNotice, Error> {
+    let (name, _, slots) = parse_move(&args.from(3))?;
+    let (arrives, leaves) = (args.is(2, "establish"), args.is(2, "leave"));
+    Ok(MigrationNotice { name, slots, arrives, leaves })
+}
+
+/// Parses the slot migration announcement that a primary with Redis 8.4 or later sends at each
+/// state change: `CONF ASM-TASK name:source:target:import|migrate:state:first-last
+/// …`. Returns `None` for anything else. Source: redis `src/cluster_asm.c`, `asmTaskSerialize`.
+fn parse_task(args: &Args<'_>) -> Option<MigrationNotice> {
+    let task = std::str::from_utf8(args.get(4).filter(|_| args.is(3, "asm-task"))?).ok()?;
+    let parts: Vec<&str> = task.split(':').collect();
+    let &[name, _, _, operation, state, ranges, ..] = &parts[..] else { return None };
+    let slot = |text: &str| parse_slot(text.as_bytes()).ok();
+    let mut slots = SlotSet::default();
+    for range in ranges.split(' ') {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        let numbers = slot(first)?.number()..=slot(last)?.number();
+        numbers.filter_map(Slot::new).for_each(|slot| slots.insert(slot));
+    }
+    let is_running = !["completed", "failed", "canceled"].contains(&state);
+    let (arrives, leaves) =
+        (is_running && operation == "import", is_running && operation == "migrate");
+    Some(MigrationNotice { name: NodeId::parse(name.as_bytes())?, slots, arrives, leaves })
+}
+
+/// Parses the options of CLUSTER SYNCSLOTS, `[SOURCE id] NAME name [SLOTSRANGE first last …]`, in
+/// any order, ignoring others. Returns the slot migration's name, source node and slots.
+fn parse_move(args: &Args<'_>) -> Result<(NodeId, Option<NodeId>, SlotSet), Error> {
+    let (mut name, mut source, mut slots) = (None, None, SlotSet::default());
+    let id = |at: usize| args.get(at).and_then(NodeId::parse).ok_or(Error::SYNTAX);
+    let mut at = 0;
+    while at < args.len() {
+        if args.is(at, "slotsrange") {
+            at += 1;
+            while let (Some(first), Some(last)) = (args.get(at), args.get(at + 1))
+                && let (Ok(first), Ok(last)) = (parse_slot(first), parse_slot(last))
+            {
+                let range = (first.number()..=last.number()).filter_map(Slot::new);
+                range.for_each(|slot| slots.insert(slot));
+                at += 2;
+            }
+            continue;
+        }
+        if args.is(at, "name") {
+            name = Some(id(at + 1)?);
+        } else if args.is(at, "source") {
+            source = Some(id(at + 1)?);
+        }
+        at += 2;
+    }
+    Ok((name.ok_or(Error::SYNTAX)?, source, slots))
+}
+
+async fn begin<C: Context>(
+    cx: &Handle<C>,
+    name: NodeId,
+    source: NodeId,
+    slots: SlotSet,
+) -> Result<(), Error> {
+    let control = cx.borrow().control();
+    let copy = slots.clone();
+    call_on(cx, control, move |control| control.receive_slots(name, source, copy)).await?;
+    // Wait until the keys of an earlier attempt are deleted. Replicas could not distinguish them
+    // from the new keys.
+    let wanted = slots.clone();
+    let is_clear = move |cx: &mut C| !cx.migrations_mut().imports.has_any_of(&wanted);
+    let workers = cx.borrow().workers();
+    for to in 0..workers {
+        until_on(cx, to, is_clear.clone()).await;
+    }
+    C::drop_slots(cx, &slots).await;
+    tell_replicas_of_move(&mut *cx.borrow_mut(), b"ESTABLISH", name, &slots);
+    let locked = lock_all(cx).await;
+    let begin = move |cx: &mut C| {
+        let (importer, period) = (SlotImporter::new(cx.keyspace_mut()), cx.period());
+        cx.migrations_mut().imports.begin(name, slots.clone(), importer, period);
+    };
+    locked.on_all_workers(cx, begin).await;
+    locked.release(cx);
+    // If the migration ended before this, nothing else would delete its keys.
+    if call_on(cx, control, move |control| control.is_moving(name)).await {
+        return Ok(());
+    }
+    drop_received(Rc::clone(cx), name).await;
+    Err(NO_MOVE)
+}
+
+/// Handles CLUSTER SYNCSLOTS READY, with which the source of slot migration `name` says that it has
+/// sent everything. Returns once the AOF has the imported keys, and the replicas too unless they
+/// take more than [`REPLICAS_MS`]. With synchronous replication, it fails unless they are committed.
+async fn finish<C: Context>(cx: &Handle<C>, name: NodeId) -> Result<(), Error> {
+    let is_here = move |cx: &mut C| cx.migrations_mut().imports.slots(name).is_some();
+    if on_all_workers(cx, is_here).await.contains(&false) {
+        return Err(NO_MOVE);
+    }
+    let period = cx.borrow_mut().migrations_mut().imports.period(name).ok_or(NO_MOVE)?;
+    C::confirm(cx, period).await?;
+    // Sync first, because the source is about to delete keys that are durable there.
+    C::store_log(cx, REPLICAS_MS).await?;
+    tell_control(&mut *cx.borrow_mut(), move |control| control.slots_received(name));
+    Ok(())
+}
+
+const OUT_OF_MEMORY: Error = Error::new("ERR Ran out of memory (OOM) during slot import");
+const NO_MOVE: Error = Error::new("ERR No such slot migration");
+
+/// Deletes the keys imported by the failed slot migration `name`, and announces its end to the
+/// replicas.
+pub async fn drop_received<C: Context>(cx: Handle<C>, name: NodeId) {
+    on_all_workers(&cx, move |cx| cx.migrations_mut().imports.fail(name)).await;
+    // Delete key by key and propagate it, because replicas store these keys with all others.
+    let workers = cx.borrow().workers();
+    for owner in 0..workers {
+        let drop_some = move |cx: &mut C| {
+            let Some(deletions) = cx.migrations_mut().imports.drop_some(name) else { return false };
+            cx.log_writes(&deletions);
+            true
+        };
+        while write_importing_slots(&cx, owner, stops_key_removal, drop_some).await {
+            next_iteration().await;
+        }
+    }
+    tell_replicas_of_end(&mut *cx.borrow_mut(), name, false);
+}
+
+fn import_batch(cx: &mut impl Context, name: NodeId, commands: &[u8]) -> Result<(), Error> {
+    let now = cx.now();
+    let (importer, is_due) =
+        cx.migrations_mut().imports.accept(name, now.mono_ms()).ok_or(NO_MOVE)?;
+    let result = importer.run(commands, now.wall_ms);
+    let propagated = importer.propagated().take();
+    if is_due {
+        tell_control(cx, move |control| {
+            control.report_copy_progress(name, MigrationStage::Receiving, 0)
+        });
+    }
+    cx.log_writes(&propagated);
+    result
+}
+
+/// Ends the imports whose slots `map` assigns to this node: announces that to the replicas, and
+/// merges the keys into the key space. Call this before any worker serves those slots.
+pub async fn complete_imports<C: Context>(cx: &Handle<C>, map: Arc<SlotMap>) {
+    let completed = cx.borrow_mut().migrations_mut().imports.completed(&map);
+    if completed.is_empty() {
+        return;
+    }
+    for (name, _) in &completed {
+        tell_replicas_of_end(&mut *cx.borrow_mut(), *name, true);
+    }
+    let merge = move |cx: &mut C| {
+        for mut importer in cx.migrations_mut().imports.take_completed(&map) {
+            // A running snapshot needs the remaining keys before their key space disappears.
+            while let Some(captured) = snapshot::step(importer.keyspace(), usize::MAX) {
+                cx.submit_chunk(captured);
+            }
+            importer.settle(cx.keyspace_mut());
+        }
+    };
+    let slots = completed.iter().flat_map(|(_, slots)| slots.iter());
+    let locked = lock(cx, slots.map(Slot::stripe).collect::<NumberSet>()).await;
+    locked.on_all_workers(cx, merge).await;
+    locked.release(cx);
+}
+
+/// Announces to the replicas that the outgoing migration `name` of `slots` is starting, and
+/// remembers to announce its end.
+pub fn tell_replicas_of_leave(cx: &mut impl Context, name: NodeId, slots: SlotSet) {
+    tell_replicas_of_move(cx, b"LEAVE", name, &slots);
+    cx.migrations_mut().announced.insert(name, slots);
+}
+
+/// Announces to the replicas the end of the outgoing slot migrations whose slots are all in
+/// `slots`. Call this once their keys are deleted.
+pub fn announce_slots_left(cx: &mut impl Context, slots: &SlotSet) {
+    let announced = std::mem::take(&mut cx.migrations_mut().announced).into_iter();
+    let (left, others): (BTreeMap<_, _>, _) =
+        announced.partition(|(_, moved)| moved.without(slots).is_empty());
+    cx.migrations_mut().announced = others;
+    for name in left.into_keys() {
+        tell_replicas_of_move(cx, b"LEFT", name, &SlotSet::default());
+    }
+}
+
+/// Announces to the replicas the end of the outgoing slot migration `name` if this node keeps
+/// its slots after all.
+pub fn announce_export_cancelled(cx: &mut impl Context, name: NodeId) {
+    let announced = cx.migrations_mut().announced.get(&name).cloned();
+    if let Some(slots) = announced.filter(|slots| cx.keeps(slots)) {
+        announce_slots_left(cx, &slots);
+    }
+}
+
+fn tell_replicas_of_move(cx: &mut impl Context, event: &[u8], name: NodeId, slots: &SlotSet) {
+    let ranges = slots.ranges().flat_map(|(first, last)| [first, last]);
+    let ranges: Vec<String> = ranges.map(|slot| slot.number().to_string()).collect();
+    let mut words = vec![&b"CLUSTER"[..], b"SYNCSLOTS", event, b"NAME"];
+    words.extend([name.as_bytes(), &b"SLOTSRANGE"[..]]);
+    words.extend(ranges.iter().map(String::as_bytes));
+    cx.log_notice(&OwnedArgs::new(words).args());
+}
+
+fn tell_replicas_of_end(cx: &mut impl Context, name: NodeId, is_success: bool) {
+    let state: &[u8] = if is_success { b"SUCCESS" } else { b"FAILED" };
+    let words = [&b"CLUSTER"[..], b"SYNCSLOTS", b"FINISH", b"STATE", state, b"NAME"];
+    let words = words.into_iter().chain([&name.as_bytes()[..]]);
+    cx.log_notice(&OwnedArgs::new(words).args());
+}

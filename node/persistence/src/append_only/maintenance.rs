@@ -1,0 +1,199 @@
+//! AOF maintenance: configuration changes, periodic checks, promotion and shutdown.
+
+use std::sync::Arc;
+
+use ringfort_apply::hold;
+use ringfort_config::{AppendFsync, Config};
+use ringfort_net::clock::monotonic_us;
+use ringfort_replication::append_only::AofPosition;
+use ringfort_replication::append_only::writer::SyncPolicy;
+use ringfort_server::conditions::{until, until_or_deadline};
+use ringfort_server::facts::Change;
+use ringfort_server::tasks::{blocking_io, on_worker};
+use ringfort_server::{Handle, lock};
+
+use crate::append_only::rewrite::{Rewrite, rewrite_if_due};
+use crate::load::is_data_partial;
+use crate::{Context, PersistenceError, snapshot};
+
+/// Passes the current fsync and timestamp settings, and whether a snapshot is running, to the
+/// AOF appender. Call this when the configuration changes and when a snapshot starts or ends.
+pub fn configure_appender(cx: &impl Context) {
+    let shared = &cx.persistence().shared;
+    let Some(appender) = shared.append_only.appender() else { return };
+    // Read the settings under the lock, so that the later of two workers wins.
+    let snapshot = lock(&shared.snapshot);
+    let persistence = &shared.config.current().persistence;
+    let is_busy = snapshot.schedule.is_busy();
+    let policy = match persistence.appendfsync {
+        _ if is_busy && persistence.no_appendfsync_on_rewrite => SyncPolicy::Never,
+        AppendFsync::Always => SyncPolicy::Always,
+        AppendFsync::EverySecond => SyncPolicy::EverySecond,
+        AppendFsync::No => SyncPolicy::Never,
+    };
+    appender.configure(policy, persistence.aof_timestamp_enabled, is_busy);
+}
+
+/// Records AOF latencies, and suspends applying the primary's stream while the AOF fails or
+/// lags. Runs periodically on worker 0.
+pub fn watch_append_only<C: Context>(cx: &mut C) {
+    let appender = cx.persistence().shared.append_only.appender();
+    for (event, took_us) in appender.iter().flat_map(|it| it.stats.take_latencies()) {
+        cx.note_latency(event, took_us);
+    }
+    // Otherwise the primary's writes would only accumulate in memory.
+    let holds = appender.is_some_and(|appender| match appender.is_failing() {
+        true => !cx.config().replication.replica_ignore_disk_write_errors,
+        false => appender.is_far_behind(),
+    });
+    match (std::mem::replace(&mut cx.persistence_mut().is_held_for_file, holds), holds) {
+        (false, true) => cx.stream_mut().holds.add(),
+        (true, false) => cx.stream_mut().holds.remove(),
+        _ => {}
+    }
+}
+
+/// Starts or stops the AOF after `appendonly` has changed. `inside` means that this runs in a
+/// transaction, which a rewrite has to wait for. `turn` is the lock on configuration changes; it is
+/// released before any wait.
+pub async fn reconfigure<C: Context>(cx: &Handle<C>, inside: bool, turn: Change<Config>) {
+    let shared = Arc::clone(&cx.borrow().persistence().shared);
+    let file = &shared.append_only;
+    let is_wanted = cx.borrow().config().persistence.appendonly;
+    lock(&file.rewrites).schedule(is_wanted && file.appender().is_none());
+    if is_wanted {
+        rewrite_if_due(&mut *cx.borrow_mut());
+        if inside || file.rewrite_report().is_scheduled {
+            ringfort_server::notice!(
+                "AOF was enabled. An AOF background was scheduled to start when possible."
+            );
+        }
+        return;
+    }
+    let closed = file.close();
+    let under_way = {
+        // The lock keeps the rewrite from ending, so that no other snapshot is cancelled.
+        let rewrites = lock(&file.rewrites);
+        rewrites.report().since_ms.inspect(|_| {
+            ringfort_server::notice!("Killing running AOF rewrite child: cancelling its snapshot");
+            snapshot::cancel(&mut *cx.borrow_mut());
+        })
+    };
+    if inside {
+        return;
+    }
+    // The rewrite needs stripe locks to finish, and a transaction that holds them all may be
+    // waiting to change the configuration.
+    drop(turn);
+    // Flush before replying, because the client may then copy the files. A failure is logged.
+    if let Some(closed) = closed {
+        let _ = blocking_io(cx, move || closed.flush()).await;
+    }
+    if under_way.is_some() {
+        until(cx, move |_| shared.append_only.rewrite_report().since_ms != under_way).await;
+    }
+}
+
+/// Writes the replication log to the AOF, up to its current end, and fsyncs it. Does nothing
+/// without an AOF.
+pub async fn sync(cx: &Handle<impl Context>) -> Result<(), PersistenceError> {
+    let appender = cx.borrow().persistence().shared.append_only.appender();
+    let Some(appender) = appender else { return Ok(()) };
+    Ok(blocking_io(cx, move || appender.flush()).await?)
+}
+
+/// Returns whether the first AOF rewrite is still running after a short wait. Used at shutdown:
+/// exiting now would leave older files for the next startup to load.
+///
+/// After a failed rewrite this instead awaits one more attempt, unless `is_forced` (SHUTDOWN
+/// FORCE). If that fails too, waiting would not help, and the node may exit.
+pub async fn is_awaiting_base<C: Context>(cx: &Handle<C>, is_forced: bool) -> bool {
+    const PATIENCE_US: u64 = 2_000_000;
+    let shared = Arc::clone(&cx.borrow().persistence().shared);
+    if !lacks_base(&*cx.borrow()) {
+        return false;
+    }
+    let failures = {
+        let mut rewrites = lock(&shared.append_only.rewrites);
+        if rewrites.report().since_ms.is_none() {
+            rewrites.schedule(true);
+        }
+        rewrites.report().failures_in_a_row
+    };
+    rewrite_if_due(&mut *cx.borrow_mut());
+    let has_ended = move |cx: &mut C| {
+        !lacks_base(cx)
+            || cx.persistence().shared.append_only.rewrite_report().failures_in_a_row > failures
+    };
+    if failures > 0 && !is_forced {
+        until(cx, has_ended).await;
+    } else if !until_or_deadline(cx, monotonic_us() + PATIENCE_US, has_ended).await {
+        return true;
+    }
+    if lacks_base(&*cx.borrow()) {
+        ringfort_server::warning!(
+            "The initial AOF cannot be written, so no AOF has the current data."
+        );
+    }
+    false
+}
+
+/// Rewrites the AOF before the promotion of a replica that has evicted keys or accepted writes.
+/// Those changes are not in the log, so only a rewrite can store them. Writes must be paused.
+pub async fn store_local_writes(cx: &Handle<impl Context>) {
+    if !cx.borrow().config().persistence.appendonly {
+        return;
+    }
+    ringfort_server::notice!(
+        "The promotion waits for an AOF rewrite that stores this replica's own changes"
+    );
+    snapshot::interrupt(cx).await;
+    let rewrite = Rewrite::begin(&*cx.borrow());
+    if rewrite.run(cx).await.is_err() {
+        // Commands appended to the old files would be replayed on the wrong data. The rewrite is
+        // retried in the background.
+        cx.borrow().persistence().shared.append_only.close();
+    }
+}
+
+/// Waits before a promotion until the AOF has a base with the current data; otherwise a crash would
+/// lose acknowledged writes. Stops waiting if the rewrite fails, so that a bad disk cannot block a
+/// failover.
+pub async fn wait_for_base<C: Context>(cx: &Handle<C>) {
+    let is_coming = |cx: &C| {
+        lacks_base(cx)
+            && cx.persistence().shared.append_only.rewrite_report().failures_in_a_row == 0
+    };
+    if is_coming(&*cx.borrow()) {
+        ringfort_server::notice!("The promotion waits until the AOF has the current data");
+    }
+    until(cx, move |cx| !is_coming(cx)).await;
+}
+
+fn lacks_base(cx: &impl Context) -> bool {
+    cx.config().persistence.appendonly
+        && !is_data_partial(cx)
+        && cx.persistence().shared.append_only.synced().is_none()
+}
+
+/// Flushes the AOF at shutdown and appends the replication position, unless this is a replica whose
+/// data has diverged. Client writes must have stopped.
+pub async fn end(cx: &Handle<impl Context>) {
+    hold::begin(cx).await;
+    let shared = Arc::clone(&cx.borrow().persistence().shared);
+    // Read these on the link's worker, so that a full sync cannot change them halfway.
+    let last = on_worker(cx, 0, move |cx| {
+        let (replid, offset) = (shared.history.identity().replid(), shared.history.log.end());
+        let database = cx.stream().database as u32;
+        // After its own writes or evictions, a replica's data matches no offset in the stream.
+        let is_exact = !shared.history.has_diverged();
+        let line = move |checksum| AofPosition { replid, offset, database, checksum }.line();
+        Some((shared.append_only.appender()?, is_exact.then_some(line)))
+    });
+    let Some((appender, line)) = last.await else { return };
+    ringfort_server::notice!("Calling fsync() on the AOF file.");
+    let flush = move || line.map_or_else(|| appender.flush(), |line| appender.flush_with(line));
+    if let Err(error) = blocking_io(cx, flush).await {
+        ringfort_server::warning!("Fail to fsync the AOF file: {error}.");
+    }
+}

@@ -1,0 +1,168 @@
+//! The append-only file (AOF). It is one more reader of the replication log, like a replica, so no
+//! worker writes a record twice, and replicas and the AOF see the same order.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | `directory` | the files and their manifest |
+//! | `checksum` | binds the replication offset in the last file to the content of all files |
+//! | `output` | copies the log to the open file |
+//! | `appender` | the threads and system calls that write and sync |
+//! | `group_commit` | group commit: one sync for many replies |
+//! | `progress` | a worker's view of how much is stored and synced |
+//! | `rewrite` | BGREWRITEAOF and the initial base |
+//! | `maintenance` | configuration changes, periodic work and shutdown |
+//! | `load` | startup and DEBUG LOADAOF |
+//!
+//! Any code that changes the data without the log, such as a full sync, must call
+//! [`AppendOnly::close`]. The AOF then starts afresh, from a rewrite or from the received snapshot.
+
+pub(crate) mod appender;
+pub(crate) mod checksum;
+pub(crate) mod directory;
+pub(crate) mod group_commit;
+pub mod load;
+pub mod maintenance;
+pub(crate) mod output;
+pub mod progress;
+pub mod rewrite;
+
+use std::collections::HashSet;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::{Arc, Mutex};
+
+pub use appender::Appender;
+pub use directory::AofDirectory;
+pub use load::{begin, reload};
+pub use maintenance::{
+    end, is_awaiting_base, reconfigure, store_local_writes, sync, wait_for_base,
+};
+use output::IncrementWriter;
+pub use progress::AofProgress;
+pub use rewrite::begin_with;
+use ringfort_engine::{Restrictions, restriction};
+use ringfort_replication::append_only::rewrites::{RewriteReport, Rewrites};
+use ringfort_resp::error::Error;
+use ringfort_server::lock;
+
+use crate::append_only::maintenance::configure_appender;
+use crate::{Context, PersistenceError};
+
+/// The AOF state that all workers share.
+pub struct AppendOnly {
+    restrictions: Arc<Restrictions>,
+    appender: Mutex<Option<Arc<Appender>>>,
+    /// A counter incremented, under the lock of `appender`, whenever the AOF appender changes. Each
+    /// worker caches both.
+    generation: AtomicU64,
+    /// The last AOF error because of which writes were refused.
+    failure: Mutex<String>,
+    pub(crate) rewrites: Mutex<Rewrites>,
+    /// The absolute paths of the AOF files that this process has loaded or written. A rewrite makes
+    /// only these obsolete: the data of any other file was never in memory.
+    known_files: Arc<Mutex<HashSet<PathBuf>>>,
+    locked: Arc<directory::LockedDirectories>,
+}
+
+impl AppendOnly {
+    pub(super) fn new(restrictions: Arc<Restrictions>) -> AppendOnly {
+        AppendOnly {
+            restrictions,
+            appender: Mutex::default(),
+            generation: AtomicU64::new(0),
+            failure: Mutex::default(),
+            rewrites: Mutex::default(),
+            known_files: Arc::default(),
+            locked: Arc::default(),
+        }
+    }
+
+    /// Returns the current appender, or `None` if no AOF is being written.
+    pub fn appender(&self) -> Option<Arc<Appender>> {
+        lock(&self.appender).clone()
+    }
+
+    /// Returns the log offset up to which the AOF is synced, or `None` if there is no AOF or it has
+    /// no base yet.
+    pub fn synced(&self) -> Option<u64> {
+        self.appender()?.synced()
+    }
+
+    /// With `appendfsync everysec`, starts the next fsync now, because a client waits for it.
+    pub fn hurry(&self) {
+        self.appender().inspect(|appender| appender.hurry());
+    }
+
+    pub(crate) fn rewrite_report(&self) -> RewriteReport {
+        lock(&self.rewrites).report()
+    }
+
+    /// Returns the number of log bytes not yet written to the AOF.
+    pub fn unwritten_bytes(&self) -> u64 {
+        self.appender().map_or(0, |appender| appender.unwritten_bytes())
+    }
+
+    /// Returns the MISCONF error with which writes are rejected while the AOF is failing.
+    pub fn error(&self) -> Error {
+        Error::text(format!("MISCONF Errors writing to the AOF file: {}", lock(&self.failure)))
+    }
+
+    /// Stops the AOF: detaches and returns its appender, if any, and stops rejecting writes for AOF
+    /// errors. The appender still writes the log up to its current end, but replies no longer wait
+    /// for it.
+    pub fn close(&self) -> Option<Arc<Appender>> {
+        let mut appender = lock(&self.appender);
+        self.generation.fetch_add(1, Release);
+        self.restrictions.set(restriction::UNWRITTEN, false);
+        appender.take().inspect(|appender| appender.close())
+    }
+
+    /// Unlocks the AOF at shutdown, after its last write, so that a successor need not wait until
+    /// this process has freed its memory. A running rewrite keeps the lock until the exit.
+    pub fn unlock(&self) {
+        let rewrites = lock(&self.rewrites);
+        if rewrites.report().since_ms.is_none() {
+            lock(&self.locked).clear();
+        }
+    }
+
+    fn generation(&self) -> u64 {
+        self.generation.load(Acquire)
+    }
+
+    /// Rejects or allows client writes, depending on whether the AOF is currently failing.
+    fn update_restriction(&self) {
+        let appender = lock(&self.appender);
+        let failure = appender.as_ref().and_then(|appender| appender.failure());
+        if let Some(failure) = &failure {
+            lock(&self.failure).clone_from(failure);
+        }
+        self.restrictions.set(restriction::UNWRITTEN, failure.is_some());
+    }
+}
+
+/// Starts and installs the AOF appender, which writes the replication log to `output`. Fails if
+/// the AOF was closed since `generation`, its change counter, was read. All stripes must be
+/// locked.
+fn open_append_only(
+    cx: &impl Context,
+    output: IncrementWriter,
+    generation: u64,
+) -> Result<Arc<Appender>, PersistenceError> {
+    let shared = Arc::clone(&cx.persistence().shared);
+    let file = &cx.persistence().shared.append_only;
+    let mut current = lock(&file.appender);
+    if file.generation() != generation {
+        return Err(PersistenceError::Cancelled);
+    }
+    let workers = (0..cx.workers()).map(|to| cx.waker_of(to).clone()).collect();
+    let log = Arc::clone(&shared.history.log);
+    let notify = move || shared.append_only.update_restriction();
+    let appender = Appender::start(log, output, workers, Box::new(notify))?;
+    *current = Some(Arc::clone(&appender));
+    file.generation.fetch_add(1, Release);
+    drop(current);
+    configure_appender(cx);
+    Ok(appender)
+}

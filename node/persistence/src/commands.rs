@@ -1,0 +1,72 @@
+//! SAVE, BGSAVE, BGREWRITEAOF and LASTSAVE. The first three return the text of their reply.
+//! `inside` says that the command is part of a transaction, which a snapshot has to wait for.
+
+use ringfort_resp::args::Args;
+use ringfort_resp::error::Error;
+use ringfort_server::{Handle, lock};
+
+use crate::append_only::rewrite::start_rewrite;
+use crate::snapshot::save::start_save;
+use crate::{Context, snapshot};
+
+type Status = Result<&'static str, Error>;
+
+fn check_not_saving(cx: &impl Context) -> Result<(), Error> {
+    match lock(&cx.persistence().shared.snapshot).saves.report().since_ms {
+        Some(_) => Err(Error::new("ERR Background save already in progress")),
+        None => Ok(()),
+    }
+}
+
+pub async fn save(cx: &Handle<impl Context>) -> Status {
+    check_not_saving(&*cx.borrow())?;
+    snapshot::save(cx).await.map(|()| "OK").map_err(|error| Error::text(format!("ERR {error}")))
+}
+
+pub fn background_save(cx: &mut impl Context, args: &Args, inside: bool) -> Status {
+    let schedule = match args.len() {
+        1 => false,
+        2 if args.is(1, "schedule") => true,
+        _ => return Err(Error::SYNTAX),
+    };
+    check_not_saving(cx)?;
+    if !inside && start_save(cx) {
+        return Ok("Background saving started");
+    }
+    // Another snapshot, such as a full sync, is running. The save can only be scheduled after it.
+    if !schedule && !inside {
+        return Err(Error::new(
+            "ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to \
+             schedule a BGSAVE whenever possible.",
+        ));
+    }
+    cx.persistence().shared.schedule_save();
+    Ok("Background saving scheduled")
+}
+
+/// Handles BGSAVE CANCEL. It leaves the snapshots of SAVE, full syncs and AOF rewrites running.
+pub fn cancel_background_save(cx: &mut impl Context) -> Status {
+    if snapshot::cancel_background_save(cx) {
+        Ok("Background saving cancelled")
+    } else if lock(&cx.persistence().shared.snapshot).saves.take_scheduled() {
+        Ok("Scheduled background saving cancelled")
+    } else {
+        Err(Error::new("ERR Background saving is currently not in progress or scheduled"))
+    }
+}
+
+pub fn background_rewrite(cx: &mut impl Context, inside: bool) -> Status {
+    if cx.persistence().shared.append_only.rewrite_report().since_ms.is_some() {
+        return Err(Error::new("ERR Background append only file rewriting already in progress"));
+    }
+    if !inside && start_rewrite(cx) {
+        return Ok("Background append only file rewriting started");
+    }
+    lock(&cx.persistence().shared.append_only.rewrites).schedule(true);
+    Ok("Background append only file rewriting scheduled")
+}
+
+/// Returns the Unix time of the last save or, as in Redis, of startup if there has been none.
+pub fn last_save_s(cx: &impl Context) -> i64 {
+    lock(&cx.persistence().shared.snapshot).saves.report().last_save_s
+}

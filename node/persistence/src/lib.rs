@@ -1,0 +1,148 @@
+//! The driver of a data node's snapshots, AOF and loads.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | [`snapshot`] | takes a snapshot, for a file or for replicas |
+//! | [`append_only`], [`aof`] | writes and loads the AOF; validates its files |
+//! | [`load`], `loading` | loads an RDB into the databases, and reports the progress |
+//! | [`stored`] | selects the files to load at startup |
+//! | [`commands`], [`info`] | SAVE and its relatives; the fields of INFO |
+//! | [`file_sink`], [`file_source`], `rdb_source` | file I/O that does not block a worker |
+//! | `pace` | artificial delays |
+//!
+//! Its state is private. It reaches a worker through [`Context`], which has no connections.
+
+#![forbid(unsafe_code)]
+
+pub mod aof;
+pub mod append_only;
+pub mod commands;
+mod error;
+pub mod file_sink;
+pub mod file_source;
+pub mod info;
+pub mod load;
+mod loading;
+mod pace;
+mod rdb_source;
+pub mod snapshot;
+pub mod stored;
+
+use std::sync::{Arc, Mutex};
+
+use append_only::{AofProgress, AppendOnly};
+pub use error::PersistenceError;
+use load::LoadTarget;
+pub use loading::Loading;
+use ringfort_apply::history::History;
+use ringfort_config::Config;
+use ringfort_core::keyspace::view::Keyspace;
+use ringfort_engine::KeyAccess;
+use ringfort_engine::scripts::Functions;
+use ringfort_net::files::FileExecutor;
+use ringfort_server::facts::Fact;
+use ringfort_store::DetachedTables;
+pub use snapshot::sinks::ReplicaAddress;
+use snapshot::{SnapshotState, WorkerSnapshot};
+
+/// All that this crate can reach of a worker.
+pub trait Context: ringfort_apply::Context + Host<<Self as KeyAccess>::Node> {}
+
+impl<C: ringfort_apply::Context + Host<C::Node>> Context for C {}
+
+/// What the node `N` provides on its workers.
+pub trait Host<N>: Sized {
+    fn persistence(&self) -> &Persistence<Self>;
+
+    fn persistence_mut(&mut self) -> &mut Persistence<Self>;
+
+    fn functions(&self) -> &Arc<Fact<Functions>>;
+
+    /// Returns this worker's keys of the slots that are being imported, one key space per
+    /// migration.
+    fn imported_keys(&mut self) -> impl Iterator<Item = &mut Keyspace>;
+
+    /// Frees `tables` in small steps.
+    fn free_later(&mut self, tables: impl IntoIterator<Item = DetachedTables>);
+
+    fn memory_bytes(&self) -> u64;
+
+    fn publish_memory_use(&mut self);
+
+    fn note_latency(&mut self, event: &'static str, us: u64);
+
+    fn reset_statistics(&mut self);
+
+    /// Starts the most urgent of the snapshots that wait. Called on worker 0 when one has ended.
+    fn start_next_snapshot(&mut self);
+}
+
+/// The state that all workers share.
+pub struct Shared {
+    history: Arc<History>,
+    config: Arc<Fact<Config>>,
+    /// The background executor that writes files, such as RDB snapshots, for the workers.
+    files: FileExecutor,
+    append_only: AppendOnly,
+    snapshot: Mutex<SnapshotState>,
+    loading: Loading,
+}
+
+impl Shared {
+    /// Returns the state of a node that has yet to load its files, and refuses commands until then.
+    pub fn new(
+        history: Arc<History>,
+        config: Arc<Fact<Config>>,
+        files: FileExecutor,
+        now_s: i64,
+    ) -> Shared {
+        let shared = Shared {
+            append_only: AppendOnly::new(Arc::clone(&history.restrictions)),
+            snapshot: Mutex::new(SnapshotState::new(now_s)),
+            loading: Loading::default(),
+            history,
+            config,
+            files,
+        };
+        shared.begin_loading(Loading::REFUSING, 0, now_s);
+        shared
+    }
+
+    #[inline]
+    pub fn aof(&self) -> &AppendOnly {
+        &self.append_only
+    }
+}
+
+/// One worker's state.
+pub struct Persistence<C> {
+    shared: Arc<Shared>,
+    snapshot: WorkerSnapshot<C>,
+    aof: AofProgress,
+    /// This worker's part of the databases that a load is filling. `None` if there is no load.
+    load: Option<LoadTarget>,
+    /// Whether the primary's stream is held because the AOF is failing or far behind.
+    is_held_for_file: bool,
+}
+
+impl<C> Persistence<C> {
+    pub fn new(shared: Arc<Shared>) -> Self {
+        let (snapshot, aof) = (WorkerSnapshot::new(), AofProgress::new(Arc::clone(&shared)));
+        Persistence { shared, snapshot, aof, load: None, is_held_for_file: false }
+    }
+
+    #[inline]
+    pub fn snapshot(&self) -> &WorkerSnapshot<C> {
+        &self.snapshot
+    }
+
+    #[inline]
+    pub fn aof(&self) -> &AofProgress {
+        &self.aof
+    }
+
+    #[inline]
+    pub fn aof_mut(&mut self) -> &mut AofProgress {
+        &mut self.aof
+    }
+}

@@ -1,0 +1,220 @@
+//! Snapshots to permanent files: SAVE, BGSAVE and the AOF base.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_engine::restriction;
+use ringfort_replication::log::Reader;
+use ringfort_replication::snapshot::Owner;
+use ringfort_server::{Handle, lock};
+
+use crate::load::is_data_partial;
+use crate::snapshot::sinks::Sink;
+use crate::snapshot::timeline::SnapshotPurpose;
+use crate::snapshot::{
+    FrozenDataset, SnapshotOptions, cancel, capture_options, file_sink, interrupt, release,
+    snapshot_frozen, stream, take_point, try_reserve,
+};
+use crate::{Context, PersistenceError};
+
+/// Saves the dataset to the configured RDB file. Fails if a load or another snapshot is in
+/// progress.
+pub async fn save(cx: &Handle<impl Context>) -> Result<(), PersistenceError> {
+    if is_data_partial(&*cx.borrow()) {
+        return Err(PersistenceError::Loading);
+    }
+    if !try_reserve(&*cx.borrow(), Owner::Task) {
+        return Err(PersistenceError::OtherSnapshot);
+    }
+    let result = save_locked(cx, None).await;
+    release(cx);
+    result
+}
+
+/// Saves the RDB file immediately, cancelling any running snapshot. That snapshot's replicas must
+/// request a new sync.
+pub async fn save_before_all(cx: &Handle<impl Context>) -> Result<(), PersistenceError> {
+    interrupt(cx).await;
+    let result = save_locked(cx, None).await;
+    release(cx);
+    result
+}
+
+/// Saves the RDB file. The caller must hold the exclusive right to take a snapshot, and passes
+/// `still` if it has also locked all stripes.
+pub async fn save_locked(
+    cx: &Handle<impl Context>,
+    frozen: Option<&FrozenDataset>,
+) -> Result<(), PersistenceError> {
+    let (snapshot_options, path) = {
+        let cx = cx.borrow();
+        let persistence = &cx.config().persistence;
+        let path = PathBuf::from(std::ffi::OsStr::new(&*persistence.dbfilename.to_string()));
+        note_save_started(&*cx);
+        (snapshot_options_for_file(&*cx, SnapshotPurpose::Save, false), path)
+    };
+    let point = match frozen {
+        Some(frozen) => snapshot_frozen(cx, frozen, snapshot_options).await,
+        None => take_point(cx, snapshot_options).await,
+    };
+    let dirty = point.dirty;
+    let (sink, answer) = file_sink(&mut *cx.borrow_mut(), path);
+    if let Some(frozen) = frozen {
+        frozen.lend(cx, true).await;
+    }
+    stream(cx, point, vec![Sink::File(Some(sink))]).await;
+    if let Some(frozen) = frozen {
+        frozen.lend(cx, false).await;
+    }
+    let done = answer.await;
+    let cx = cx.borrow();
+    let shared = Arc::clone(&cx.persistence().shared);
+    let mut report = lock(&shared.snapshot);
+    let now = cx.now();
+    report.since_snapshot_point().end(done.is_ok());
+    report.saves.handle_ended(done.is_ok().then_some(dirty), now.mono_ms(), now.wall_ms / 1000);
+    match &done {
+        Ok(_) => ringfort_server::notice!("DB saved on disk"),
+        Err(_) if report.schedule.is_cancelled() => {}
+        Err(error) => ringfort_server::warning!("Write error while saving DB to the disk: {error}"),
+    }
+    drop(report);
+    update_save_restriction(&*cx);
+    done.map(drop)
+}
+
+fn note_save_started(cx: &impl Context) {
+    let (now, snapshot) = (cx.now(), &cx.persistence().shared.snapshot);
+    lock(snapshot).saves.handle_started(now.mono_ms(), now.wall_ms / 1000);
+}
+
+/// A callback that runs at the snapshot point of an AOF base, while the data is frozen. It receives
+/// a log reader at that point and the database selected in a replica's stream.
+pub trait AtSnapshotPoint<C>:
+    FnOnce(&C, Option<Reader>, Option<u32>) -> Result<(), PersistenceError>
+{
+}
+
+impl<C, F: FnOnce(&C, Option<Reader>, Option<u32>) -> Result<(), PersistenceError>>
+    AtSnapshotPoint<C> for F
+{
+}
+
+/// Writes a snapshot to `path` as an AOF base. The caller must hold the exclusive right to take a
+/// snapshot. `is_logged` says whether later writes are appended after it.
+pub async fn write_base<C: Context>(
+    cx: &Handle<C>,
+    path: PathBuf,
+    is_logged: bool,
+    at_snapshot_point: impl AtSnapshotPoint<C>,
+) -> Result<(), PersistenceError> {
+    let snapshot_options =
+        snapshot_options_for_file(&*cx.borrow(), SnapshotPurpose::Rewrite, is_logged);
+    let frozen = FrozenDataset::begin(cx).await;
+    let mut point = snapshot_frozen(cx, &frozen, snapshot_options).await;
+    let begun = at_snapshot_point(&*cx.borrow(), point.readers.pop().flatten(), point.database);
+    if begun.is_err() {
+        cancel(&mut *cx.borrow_mut());
+    }
+    frozen.end(cx).await;
+    let (sink, answer) = file_sink(&mut *cx.borrow_mut(), path);
+    stream(cx, point, vec![Sink::File(Some(sink))]).await;
+    let done = answer.await;
+    cx.borrow().persistence().shared.note_snapshot_ended(done.is_ok());
+    begun.and(done.map(drop))
+}
+
+/// Returns the options for a snapshot to a file. `is_logged` means that it is an AOF base after
+/// which later writes are appended, so it needs a replication log reader.
+fn snapshot_options_for_file<C: Context>(
+    cx: &C,
+    purpose: SnapshotPurpose,
+    is_logged: bool,
+) -> SnapshotOptions<C> {
+    let options = capture_options(cx, cx.config().persistence.rdbcompression);
+    SnapshotOptions {
+        purpose,
+        options,
+        newer_versions: cx.config().persistence.rdb_compat.newer_versions(),
+        log_it: is_logged,
+        readers: usize::from(is_logged),
+        omits: false,
+        log_end: |cx| (cx.history().log.end(), None),
+    }
+}
+
+/// Starts a BGSAVE. Returns false if another snapshot or a load is in progress.
+pub fn start_save(cx: &mut impl Context) -> bool {
+    let may_start = !is_data_partial(cx) && try_reserve(cx, Owner::BackgroundSave);
+    if may_start {
+        spawn_save(cx);
+    }
+    may_start
+}
+
+fn spawn_save(cx: &mut impl Context) {
+    let handle = cx.task_handle();
+    ringfort_server::notice!("Background saving started");
+    note_save_started(cx);
+    {
+        let keys = cx.counters().iter().map(|it| it.keys.load(Relaxed));
+        let mut report = lock(&cx.persistence().shared.snapshot);
+        // This is an estimate until the snapshot point gives the exact count.
+        (report.keys_done, report.keys_total) = (0, keys.sum());
+    }
+    cx.spawn(async move {
+        // Only a background save has no caller to report a failure to, so clients learn of it
+        // through rejected writes.
+        if save_locked(&handle, None).await.is_ok() {
+            ringfort_server::notice!("Background saving terminated with success");
+        } else if lock(&handle.borrow().persistence().shared.snapshot).schedule.was_preempted() {
+            ringfort_server::notice!("Background saving was cancelled");
+        } else {
+            ringfort_server::warning!("Background saving error");
+            let cx = handle.borrow();
+            lock(&cx.persistence().shared.snapshot).saves.handle_background_failure();
+            update_save_restriction(&*cx);
+        }
+        release(&handle);
+    });
+}
+
+/// Starts a scheduled BGSAVE, which could not start earlier because of EXEC or a full sync.
+pub fn start_scheduled_save(cx: &mut impl Context) {
+    let scheduled = lock(&cx.persistence().shared.snapshot).saves.take_scheduled();
+    if scheduled && !start_save(cx) {
+        lock(&cx.persistence().shared.snapshot).saves.schedule();
+    }
+}
+
+/// Rejects writes while the last BGSAVE has failed (`stop-writes-on-bgsave-error`).
+pub fn update_save_restriction(cx: &impl Context) {
+    let report = lock(&cx.persistence().shared.snapshot);
+    let persistence = &cx.config().persistence;
+    let unsaved = persistence.stop_writes_on_bgsave_error
+        && !persistence.save.0.is_empty()
+        && report.saves.report().has_failed;
+    cx.history().restrictions.set(restriction::UNSAVED, unsaved);
+}
+
+/// Starts a background save if one of the `save` points has been reached.
+pub fn save_if_due(cx: &mut impl Context) {
+    let points = &cx.config().persistence.save.0;
+    if points.is_empty() || is_data_partial(cx) {
+        return;
+    }
+    let changes: u64 = cx.counters().iter().map(|it| it.changes.load(Relaxed)).sum();
+    let now_s = cx.now().wall_ms / 1000;
+    let due = lock(&cx.persistence().shared.snapshot).saves.due(points, changes, now_s);
+    if let Some(point) = due
+        && try_reserve(cx, Owner::BackgroundSave)
+    {
+        ringfort_server::notice!(
+            "{} changes in {} seconds. Saving...",
+            point.changes,
+            point.seconds
+        );
+        spawn_save(cx);
+    }
+}
