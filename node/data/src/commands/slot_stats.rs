@@ -182,7 +182,7 @@ mod tests {
     fn check(line: &str, expected: Result<SlotSelection, &str>) {
         let args = OwnedArgs::new(line.split(' ').map(str::as_bytes));
         let parsed = parse(&args.args(), &[SlotMetric::KeyCount]);
-        assert_eq!(parsed, expected.map_err(|text| Error::text(text.to_owned())), "{line}");
+        assert_eq!(parsed.map_err(|it| it.0), expected.map_err(Into::into), "{line}");
     }
 
     #[test]
