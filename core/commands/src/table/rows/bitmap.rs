@@ -7,13 +7,33 @@ use crate::table::build::*;
 use crate::table::keys::flags_of_bitfield;
 use crate::table::spec::{Argument, KeySpec, Spec};
 
+const BIT_UNIT: Argument =
+    one_of("unit", &[token("byte", "BYTE"), token("bit", "BIT")]).since("7.0.0").optional();
+const RANGE: Argument = block(
+    "range",
+    &[integer("start"), block("end-unit-block", &[integer("end"), BIT_UNIT]).optional()],
+)
+.optional();
+
+const ENCODING: Argument = string("encoding");
+const OFFSET: Argument = integer("offset");
+const GET: Argument = block("get-block", &[ENCODING, OFFSET]).token("GET");
+const SET: Argument = block("set-block", &[ENCODING, OFFSET, integer("value")]).token("SET");
+const INCRBY: Argument =
+    block("incrby-block", &[ENCODING, OFFSET, integer("increment")]).token("INCRBY");
+const OVERFLOW: Argument =
+    one_of("overflow-block", &[token("wrap", "WRAP"), token("sat", "SAT"), token("fail", "FAIL")])
+        .token("OVERFLOW")
+        .optional();
+const WRITE: Argument = block("write", &[OVERFLOW, one_of("write-operation", &[SET, INCRBY])]);
+
 pub const COMMANDS: &[Spec] = &[
     Spec::new("setbit", 4)
         .run(bits::setbit)
         .flags("write denyoom")
         .acl("bitmap")
         .keys(&[KeySpec::at(1, "RW access update")])
-        .arguments(&[KEY, integer("offset"), integer("value")])
+        .arguments(&[KEY, OFFSET, integer("value")])
         .docs("2.2.0", "O(1)", "Sets or clears one bit of a string and returns its old value."),
     Spec::new("getbit", 3)
         .run(bits::getbit)
@@ -21,24 +41,14 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly fast")
         .acl("bitmap")
         .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY, integer("offset")])
+        .arguments(&[KEY, OFFSET])
         .docs("2.2.0", "O(1)", "Reads one bit of a string."),
     Spec::new("bitcount", -2)
         .run(bits::bitcount)
         .flags("readonly")
         .acl("bitmap")
         .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[
-            KEY,
-            block(
-                "range",
-                &[
-                    integer("start"),
-                    block("end-unit-block", &[integer("end"), BIT_UNIT]).optional(),
-                ],
-            )
-            .optional(),
-        ])
+        .arguments(&[KEY, RANGE])
         .docs("2.6.0", "O(N)", "Counts the set bits in a string or a range of it.")
         .history(&[("7.0.0", "`BYTE` and `BIT`."), ("8.0.0", "`end` is optional.")]),
     Spec::new("bitpos", -3)
@@ -46,18 +56,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly")
         .acl("bitmap")
         .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[
-            KEY,
-            integer("bit"),
-            block(
-                "range",
-                &[
-                    integer("start"),
-                    block("end-unit-block", &[integer("end"), BIT_UNIT]).optional(),
-                ],
-            )
-            .optional(),
-        ])
+        .arguments(&[KEY, integer("bit"), RANGE])
         .docs("2.8.7", "O(N)", "Finds the first set or clear bit in a string.")
         .history(&[("7.0.0", "`BYTE` and `BIT`.")]),
     Spec::new("bitop", -4)
@@ -90,51 +89,7 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RW access update variable_flags")
             .flags_in_use(flags_of_bitfield)
             .notes("Read or write access, depending on the operations")])
-        .arguments(&[
-            KEY,
-            one_of(
-                "operation",
-                &[
-                    block("get-block", &[string("encoding"), integer("offset")]).token("GET"),
-                    block(
-                        "write",
-                        &[
-                            one_of(
-                                "overflow-block",
-                                &[
-                                    token("wrap", "WRAP"),
-                                    token("sat", "SAT"),
-                                    token("fail", "FAIL"),
-                                ],
-                            )
-                            .token("OVERFLOW")
-                            .optional(),
-                            one_of(
-                                "write-operation",
-                                &[
-                                    block(
-                                        "set-block",
-                                        &[string("encoding"), integer("offset"), integer("value")],
-                                    )
-                                    .token("SET"),
-                                    block(
-                                        "incrby-block",
-                                        &[
-                                            string("encoding"),
-                                            integer("offset"),
-                                            integer("increment"),
-                                        ],
-                                    )
-                                    .token("INCRBY"),
-                                ],
-                            ),
-                        ],
-                    ),
-                ],
-            )
-            .optional()
-            .multiple(),
-        ])
+        .arguments(&[KEY, one_of("operation", &[GET, WRITE]).optional().multiple()])
         .docs(
             "3.2.0",
             "O(1) for each operation",
@@ -145,20 +100,10 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly fast")
         .acl("bitmap")
         .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[
-            KEY,
-            block("get-block", &[string("encoding"), integer("offset")])
-                .token("GET")
-                .optional()
-                .multiple()
-                .multiple_token(),
-        ])
+        .arguments(&[KEY, GET.optional().multiple().multiple_token()])
         .docs(
             "6.0.0",
             "O(1) for each operation",
             "Reads integers of any width at any bit offset of a string.",
         ),
 ];
-
-const BIT_UNIT: Argument =
-    one_of("unit", &[token("byte", "BYTE"), token("bit", "BIT")]).since("7.0.0").optional();

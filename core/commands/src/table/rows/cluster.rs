@@ -1,7 +1,8 @@
 //! The CLUSTER command, and the connection commands for cluster clients.
 
+use super::common::*;
 use crate::table::build::*;
-use crate::table::spec::{KeySpec, NodeCommand, SessionCommand, Spec};
+use crate::table::spec::{Argument, KeySpec, NodeCommand, SessionCommand, Spec};
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("cluster", -2).subcommands_of(CLUSTER).docs(
@@ -17,7 +18,7 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[
             string("cursor"),
             pattern("match-pattern").token("MATCH").optional(),
-            integer("count").token("COUNT").optional(),
+            COUNT,
             string("type").token("TYPE").optional(),
             integer("slot").token("SLOT").optional(),
         ])
@@ -48,6 +49,8 @@ pub const COMMANDS: &[Spec] = &[
     ),
 ];
 
+const SLOT_RANGE: Argument = block("range", &[integer("start-slot"), integer("end-slot")]);
+
 const CLUSTER: &[Spec] = &[
     Spec::new("cluster|addslots", -3)
         .node(NodeCommand::Cluster)
@@ -61,7 +64,7 @@ const CLUSTER: &[Spec] = &[
     Spec::new("cluster|addslotsrange", -4)
         .node(NodeCommand::Cluster)
         .flags("no_async_loading admin stale")
-        .arguments(&[block("range", &[integer("start-slot"), integer("end-slot")]).multiple()])
+        .arguments(&[SLOT_RANGE.multiple()])
         .docs(
             "7.0.0",
             "O(N), where N is the number of slots",
@@ -107,7 +110,7 @@ const CLUSTER: &[Spec] = &[
     Spec::new("cluster|delslotsrange", -4)
         .node(NodeCommand::Cluster)
         .flags("no_async_loading admin stale")
-        .arguments(&[block("range", &[integer("start-slot"), integer("end-slot")]).multiple()])
+        .arguments(&[SLOT_RANGE.multiple()])
         .docs(
             "7.0.0",
             "O(N), where N is the number of slots",
@@ -124,10 +127,7 @@ const CLUSTER: &[Spec] = &[
         .node(NodeCommand::Cluster)
         .flags("write no_async_loading admin all_databases")
         .acl("keyspace")
-        .arguments(&[
-            integer("slot"),
-            one_of("flush-type", &[token("async", "ASYNC"), token("sync", "SYNC")]).optional(),
-        ])
+        .arguments(&[integer("slot"), FLUSH_MODE])
         .docs("9.0.0", "O(N), where N is the number of keys", "Removes the keys of a slot."),
     Spec::new("cluster|flushslots", 2)
         .node(NodeCommand::Cluster)
@@ -191,12 +191,7 @@ const CLUSTER: &[Spec] = &[
         .flags("no_async_loading admin stale all_databases")
         .arguments(&[block(
             "migration-group",
-            &[
-                block("range", &[integer("start-slot"), integer("end-slot")])
-                    .token("SLOTSRANGE")
-                    .multiple(),
-                string("node-id").token("NODE"),
-            ],
+            &[SLOT_RANGE.token("SLOTSRANGE").multiple(), string("node-id").token("NODE")],
         )
         .multiple()])
         .docs(
@@ -309,15 +304,7 @@ const CLUSTER: &[Spec] = &[
             &[
                 block("slotsrange", &[integer("start-slot"), integer("end-slot")])
                     .token("SLOTSRANGE"),
-                block(
-                    "orderby",
-                    &[
-                        string("metric"),
-                        integer("limit").token("LIMIT").optional(),
-                        one_of("order", &[token("asc", "ASC"), token("desc", "DESC")]).optional(),
-                    ],
-                )
-                .token("ORDERBY"),
+                block("orderby", &[string("metric"), LIMIT, ORDER]).token("ORDERBY"),
             ],
         )])
         .docs(

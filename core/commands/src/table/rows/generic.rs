@@ -2,6 +2,7 @@
 
 use ringfort_store::PointRead;
 
+use super::common::*;
 use crate::handlers::{dump, expire, keys, object, sort};
 use crate::table::build::*;
 use crate::table::spec::{
@@ -20,10 +21,11 @@ const SORT_GET: Argument = pattern("get-pattern")
     .optional()
     .multiple()
     .multiple_token();
-const SORT_ORDER: Argument =
-    one_of("order", &[token("asc", "ASC"), token("desc", "DESC")]).optional();
 const SORT_ALPHA: Argument = token("sorting", "ALPHA").optional();
 const SORT_COST: &str = "O(N+M*log(M)) for N elements and M returned; O(N) if unsorted";
+
+const SORT_PATTERN_KEYS: KeySpec = KeySpec::unknown("RO access", FindKeys::Unknown)
+    .notes("Keys named by the BY and GET patterns, which depend on the elements");
 
 const RESTORE_ARGUMENTS: &[Argument] = &[
     KEY,
@@ -99,7 +101,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write fast")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RW update")])
-        .arguments(&[KEY, integer("seconds"), EXPIRE_CONDITION])
+        .arguments(&[KEY, integer("seconds"), EXPIRY_CONDITION.since("7.0.0")])
         .docs("1.0.0", "O(1)", "Sets a key's time to live in seconds.")
         .history(&[("7.0.0", "`NX`, `XX`, `GT` and `LT`.")]),
     Spec::new("pexpire", -3)
@@ -107,7 +109,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write fast")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RW update")])
-        .arguments(&[KEY, integer("milliseconds"), EXPIRE_CONDITION])
+        .arguments(&[KEY, integer("milliseconds"), EXPIRY_CONDITION.since("7.0.0")])
         .docs("2.6.0", "O(1)", "Sets a key's time to live in milliseconds.")
         .history(&[("7.0.0", "`NX`, `XX`, `GT` and `LT`.")]),
     Spec::new("expireat", -3)
@@ -115,7 +117,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write fast")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RW update")])
-        .arguments(&[KEY, unix_time("unix-time-seconds"), EXPIRE_CONDITION])
+        .arguments(&[KEY, unix_time("unix-time-seconds"), EXPIRY_CONDITION.since("7.0.0")])
         .docs("1.2.0", "O(1)", "Makes a key expire at a Unix time in seconds.")
         .history(&[("7.0.0", "`NX`, `XX`, `GT` and `LT`.")]),
     Spec::new("pexpireat", -3)
@@ -123,7 +125,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write fast")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RW update")])
-        .arguments(&[KEY, unix_time("unix-time-milliseconds"), EXPIRE_CONDITION])
+        .arguments(&[KEY, unix_time("unix-time-milliseconds"), EXPIRY_CONDITION.since("7.0.0")])
         .docs("2.6.0", "O(1)", "Makes a key expire at a Unix time in milliseconds.")
         .history(&[("7.0.0", "`NX`, `XX`, `GT` and `LT`.")]),
     Spec::new("ttl", 2)
@@ -216,8 +218,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("set sortedset list dangerous")
         .keys(&[
             KeySpec::at(1, "RO access"),
-            KeySpec::unknown("RO access", FindKeys::Unknown)
-                .notes("Keys named by the BY and GET patterns, which depend on the elements"),
+            SORT_PATTERN_KEYS,
             KeySpec::unknown("OW update", FindKeys::SortDestination)
                 .notes("The STORE destination, which can appear anywhere among the options"),
         ])
@@ -226,7 +227,7 @@ pub const COMMANDS: &[Spec] = &[
             SORT_BY,
             SORT_LIMIT,
             SORT_GET,
-            SORT_ORDER,
+            ORDER,
             SORT_ALPHA,
             key("destination").key_spec(2).token("STORE").optional(),
         ])
@@ -239,12 +240,8 @@ pub const COMMANDS: &[Spec] = &[
         .run(sort::sort_ro)
         .flags("readonly movablekeys pattern_keys")
         .acl("set sortedset list dangerous")
-        .keys(&[
-            KeySpec::at(1, "RO access"),
-            KeySpec::unknown("RO access", FindKeys::Unknown)
-                .notes("Keys named by the BY and GET patterns, which depend on the elements"),
-        ])
-        .arguments(&[KEY, SORT_BY, SORT_LIMIT, SORT_GET, SORT_ORDER, SORT_ALPHA])
+        .keys(&[KeySpec::at(1, "RO access"), SORT_PATTERN_KEYS])
+        .arguments(&[KEY, SORT_BY, SORT_LIMIT, SORT_GET, ORDER, SORT_ALPHA])
         .docs("7.0.0", SORT_COST, "Sorts a list, set or sorted set, and returns the result."),
     Spec::new("dump", 2)
         .run(dump::dump)
@@ -252,7 +249,11 @@ pub const COMMANDS: &[Spec] = &[
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
-        .docs("2.6.0", "O(N), where N is the size of the value in bytes", "Serializes a key's value for RESTORE.")
+        .docs(
+            "2.6.0",
+            "O(N), where N is the size of the value in bytes",
+            "Serializes a key's value for RESTORE.",
+        )
         .tips(&["nondeterministic_output"]),
     Spec::new("restore", -4)
         .run(dump::restore)
@@ -260,7 +261,11 @@ pub const COMMANDS: &[Spec] = &[
         .acl("keyspace dangerous")
         .keys(&[KeySpec::at(1, "OW update")])
         .arguments(RESTORE_ARGUMENTS)
-        .docs("2.6.0", "O(N), where N is the size of the value in bytes", "Creates a key from a DUMP payload.")
+        .docs(
+            "2.6.0",
+            "O(N), where N is the size of the value in bytes",
+            "Creates a key from a DUMP payload.",
+        )
         .history(&[
             ("3.0.0", "`REPLACE`."),
             ("5.0.0", "`ABSTTL`."),
@@ -339,8 +344,8 @@ pub const COMMANDS: &[Spec] = &[
         .acl("keyspace")
         .arguments(&[
             integer("cursor"),
-            pattern("pattern").token("MATCH").optional(),
-            integer("count").token("COUNT").optional(),
+            MATCH,
+            COUNT,
             string("type").token("TYPE").since("6.0.0").optional(),
         ])
         .docs(
@@ -357,7 +362,11 @@ pub const COMMANDS: &[Spec] = &[
         .docs("1.0.0", "O(1)", "Returns a random key from the database.")
         .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"]),
     Spec::new("object", -2)
-        .docs("2.2.3", "Depends on the subcommand", "Inspects the internal representation of a key.")
+        .docs(
+            "2.2.3",
+            "Depends on the subcommand",
+            "Inspects the internal representation of a key.",
+        )
         .subcommands_of(OBJECT_SUBCOMMANDS),
     Spec::new("wait", 3)
         .node(NodeCommand::Wait)
@@ -420,10 +429,3 @@ const OBJECT_SUBCOMMANDS: &[Spec] = &[
         .docs("2.2.3", "O(1)", "Returns the reference count of a key's value.")
         .tips(&["nondeterministic_output"]),
 ];
-
-const EXPIRE_CONDITION: Argument = one_of(
-    "condition",
-    &[token("nx", "NX"), token("xx", "XX"), token("gt", "GT"), token("lt", "LT")],
-)
-.since("7.0.0")
-.optional();

@@ -1,17 +1,54 @@
 //! The geospatial commands. A geospatial index is stored as a sorted set.
 
+use super::common::*;
 use crate::handlers::geo::{radius, read, search, write};
 use crate::table::build::*;
 use crate::table::spec::{Argument, BeginSearch, FindKeys, KeySpec, Spec};
+
+const LONGITUDE: Argument = double("longitude");
+const LATITUDE: Argument = double("latitude");
+const MEMBER: Argument = string("member");
+const RADIUS: Argument = double("radius");
+const UNIT: Argument =
+    one_of("unit", &[token("m", "M"), token("km", "KM"), token("ft", "FT"), token("mi", "MI")]);
+const WITHCOORD: Argument = token("withcoord", "WITHCOORD").optional();
+const WITHDIST: Argument = token("withdist", "WITHDIST").optional();
+const WITHHASH: Argument = token("withhash", "WITHHASH").optional();
+const COUNT_ANY: Argument =
+    block("count", &[integer("count").token("COUNT"), token("any", "ANY").optional()]).optional();
+const COUNT_ANY_SINCE_6_2: Argument = block(
+    "count",
+    &[integer("count").token("COUNT"), token("any", "ANY").since("6.2.0").optional()],
+)
+.optional();
+const STORE: Argument = key("key").key_spec(1).token("STORE").optional();
+const STOREDIST: Argument = key("key").key_spec(2).token("STOREDIST").optional();
 
 const POLYGON: Argument = block(
     "polygon",
     &[
         integer("num-vertices").token("BYPOLYGON"),
-        block("vertices", &[double("longitude"), double("latitude")]).multiple(),
+        block("vertices", &[LONGITUDE, LATITUDE]).multiple(),
     ],
 )
 .since("9.0.0");
+
+const CENTER: Argument = one_of(
+    "from",
+    &[
+        MEMBER.token("FROMMEMBER"),
+        block("longitude_latitude", &[LONGITUDE, LATITUDE]).token("FROMLONLAT"),
+    ],
+)
+.optional();
+const SHAPE: Argument = one_of(
+    "by",
+    &[
+        block("circle", &[RADIUS.token("BYRADIUS"), UNIT]),
+        block("box", &[double("width").token("BYBOX"), double("height"), UNIT]),
+        POLYGON,
+    ],
+);
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("geoadd", -5)
@@ -21,13 +58,9 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[
             KEY,
-            one_of("condition", &[token("nx", "NX"), token("xx", "XX")]).since("6.2.0").optional(),
+            NX_OR_XX.since("6.2.0"),
             token("change", "CH").since("6.2.0").optional(),
-            block(
-                "longitude_latitude_member",
-                &[double("longitude"), double("latitude"), string("member")],
-            )
-            .multiple(),
+            block("longitude_latitude_member", &[LONGITUDE, LATITUDE, MEMBER]).multiple(),
         ])
         .docs(
             "3.2.0",
@@ -46,24 +79,17 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .arguments(&[
             KEY,
-            double("longitude"),
-            double("latitude"),
-            double("radius"),
-            one_of(
-                "unit",
-                &[token("m", "M"), token("km", "KM"), token("ft", "FT"), token("mi", "MI")],
-            ),
-            token("withcoord", "WITHCOORD").optional(),
-            token("withdist", "WITHDIST").optional(),
-            token("withhash", "WITHHASH").optional(),
-            block(
-                "count",
-                &[integer("count").token("COUNT"), token("any", "ANY").since("6.2.0").optional()],
-            )
-            .optional(),
-            one_of("order", &[token("asc", "ASC"), token("desc", "DESC")]).optional(),
-            key("key").key_spec(1).token("STORE").optional(),
-            key("key").key_spec(2).token("STOREDIST").optional(),
+            LONGITUDE,
+            LATITUDE,
+            RADIUS,
+            UNIT,
+            WITHCOORD,
+            WITHDIST,
+            WITHHASH,
+            COUNT_ANY_SINCE_6_2,
+            ORDER,
+            STORE,
+            STOREDIST,
         ])
         .docs(
             "3.2.0",
@@ -82,21 +108,8 @@ pub const COMMANDS: &[Spec] = &[
             behind("STOREDIST", 5, "OW update"),
         ])
         .arguments(&[
-            KEY,
-            string("member"),
-            double("radius"),
-            one_of(
-                "unit",
-                &[token("m", "M"), token("km", "KM"), token("ft", "FT"), token("mi", "MI")],
-            ),
-            token("withcoord", "WITHCOORD").optional(),
-            token("withdist", "WITHDIST").optional(),
-            token("withhash", "WITHHASH").optional(),
-            block("count", &[integer("count").token("COUNT"), token("any", "ANY").optional()])
-                .optional(),
-            one_of("order", &[token("asc", "ASC"), token("desc", "DESC")]).optional(),
-            key("key").key_spec(1).token("STORE").optional(),
-            key("key").key_spec(2).token("STOREDIST").optional(),
+            KEY, MEMBER, RADIUS, UNIT, WITHCOORD, WITHDIST, WITHHASH, COUNT_ANY, ORDER, STORE,
+            STOREDIST,
         ])
         .docs(
             "3.2.0",
@@ -115,22 +128,15 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[
             KEY,
-            double("longitude"),
-            double("latitude"),
-            double("radius"),
-            one_of(
-                "unit",
-                &[token("m", "M"), token("km", "KM"), token("ft", "FT"), token("mi", "MI")],
-            ),
-            token("withcoord", "WITHCOORD").optional(),
-            token("withdist", "WITHDIST").optional(),
-            token("withhash", "WITHHASH").optional(),
-            block(
-                "count",
-                &[integer("count").token("COUNT"), token("any", "ANY").since("6.2.0").optional()],
-            )
-            .optional(),
-            one_of("order", &[token("asc", "ASC"), token("desc", "DESC")]).optional(),
+            LONGITUDE,
+            LATITUDE,
+            RADIUS,
+            UNIT,
+            WITHCOORD,
+            WITHDIST,
+            WITHHASH,
+            COUNT_ANY_SINCE_6_2,
+            ORDER,
         ])
         .docs(
             "3.2.10",
@@ -144,21 +150,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly")
         .acl("geo")
         .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[
-            KEY,
-            string("member"),
-            double("radius"),
-            one_of(
-                "unit",
-                &[token("m", "M"), token("km", "KM"), token("ft", "FT"), token("mi", "MI")],
-            ),
-            token("withcoord", "WITHCOORD").optional(),
-            token("withdist", "WITHDIST").optional(),
-            token("withhash", "WITHHASH").optional(),
-            block("count", &[integer("count").token("COUNT"), token("any", "ANY").optional()])
-                .optional(),
-            one_of("order", &[token("asc", "ASC"), token("desc", "DESC")]).optional(),
-        ])
+        .arguments(&[KEY, MEMBER, RADIUS, UNIT, WITHCOORD, WITHDIST, WITHHASH, COUNT_ANY, ORDER])
         .docs(
             "3.2.10",
             "O(N+log(M)) for N nearby members in an index of M",
@@ -170,91 +162,28 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly")
         .acl("geo")
         .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY, string("member").multiple()])
+        .arguments(&[KEY, MEMBER.multiple()])
         .docs("3.2.0", "O(N) for N members", "Returns the Geohash strings of members."),
     Spec::new("geopos", -2)
         .run(read::geopos)
         .flags("readonly")
         .acl("geo")
         .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY, string("member").multiple()])
+        .arguments(&[KEY, MEMBER.multiple()])
         .docs("3.2.0", "O(N) for N members", "Returns the longitude and latitude of members."),
     Spec::new("geodist", -4)
         .run(read::geodist)
         .flags("readonly")
         .acl("geo")
         .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[
-            KEY,
-            string("member1"),
-            string("member2"),
-            one_of(
-                "unit",
-                &[token("m", "M"), token("km", "KM"), token("ft", "FT"), token("mi", "MI")],
-            )
-            .optional(),
-        ])
+        .arguments(&[KEY, string("member1"), string("member2"), UNIT.optional()])
         .docs("3.2.0", "O(1)", "Returns the distance between two members."),
     Spec::new("geosearch", -7)
         .run(search::geosearch)
         .flags("readonly")
         .acl("geo")
         .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[
-            KEY,
-            one_of(
-                "from",
-                &[
-                    string("member").token("FROMMEMBER"),
-                    block("longitude_latitude", &[double("longitude"), double("latitude")])
-                        .token("FROMLONLAT"),
-                ],
-            )
-            .optional(),
-            one_of(
-                "by",
-                &[
-                    block(
-                        "circle",
-                        &[
-                            double("radius").token("BYRADIUS"),
-                            one_of(
-                                "unit",
-                                &[
-                                    token("m", "M"),
-                                    token("km", "KM"),
-                                    token("ft", "FT"),
-                                    token("mi", "MI"),
-                                ],
-                            ),
-                        ],
-                    ),
-                    block(
-                        "box",
-                        &[
-                            double("width").token("BYBOX"),
-                            double("height"),
-                            one_of(
-                                "unit",
-                                &[
-                                    token("m", "M"),
-                                    token("km", "KM"),
-                                    token("ft", "FT"),
-                                    token("mi", "MI"),
-                                ],
-                            ),
-                        ],
-                    ),
-                    POLYGON,
-                ],
-            ),
-            one_of("order", &[token("asc", "ASC"), token("desc", "DESC")]).optional(),
-            block("count", &[integer("count").token("COUNT"), token("any", "ANY").optional()])
-                .optional(),
-            token("withcoord", "WITHCOORD").optional(),
-            token("withdist", "WITHDIST").optional(),
-            token("withhash", "WITHHASH").optional(),
-        ])
+        .arguments(&[KEY, CENTER, SHAPE, ORDER, COUNT_ANY, WITHCOORD, WITHDIST, WITHHASH])
         .docs(
             "6.2.0",
             "O(N+log(M)) for N nearby members in an index of M",
@@ -269,55 +198,10 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[
             key("destination"),
             key("source").key_spec(1),
-            one_of(
-                "from",
-                &[
-                    string("member").token("FROMMEMBER"),
-                    block("longitude_latitude", &[double("longitude"), double("latitude")])
-                        .token("FROMLONLAT"),
-                ],
-            )
-            .optional(),
-            one_of(
-                "by",
-                &[
-                    block(
-                        "circle",
-                        &[
-                            double("radius").token("BYRADIUS"),
-                            one_of(
-                                "unit",
-                                &[
-                                    token("m", "M"),
-                                    token("km", "KM"),
-                                    token("ft", "FT"),
-                                    token("mi", "MI"),
-                                ],
-                            ),
-                        ],
-                    ),
-                    block(
-                        "box",
-                        &[
-                            double("width").token("BYBOX"),
-                            double("height"),
-                            one_of(
-                                "unit",
-                                &[
-                                    token("m", "M"),
-                                    token("km", "KM"),
-                                    token("ft", "FT"),
-                                    token("mi", "MI"),
-                                ],
-                            ),
-                        ],
-                    ),
-                    POLYGON,
-                ],
-            ),
-            one_of("order", &[token("asc", "ASC"), token("desc", "DESC")]).optional(),
-            block("count", &[integer("count").token("COUNT"), token("any", "ANY").optional()])
-                .optional(),
+            CENTER,
+            SHAPE,
+            ORDER,
+            COUNT_ANY,
             token("storedist", "STOREDIST").optional(),
         ])
         .docs(

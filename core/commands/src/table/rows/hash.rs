@@ -2,6 +2,7 @@
 
 use ringfort_store::PointRead;
 
+use super::common::*;
 use crate::handlers::hashes::{counters, expiry, get_and_set, random, read, scan, write};
 use crate::table::build::*;
 use crate::table::spec::{Argument, KeySpec, Spec};
@@ -9,15 +10,6 @@ use crate::table::spec::{Argument, KeySpec, Spec};
 const FIELD: Argument = string("field");
 const PAIRS: Argument = block("field_value", &[FIELD, string("value")]).multiple();
 const FIELDS: Argument = block("fields", &[integer("numfields"), FIELD.multiple()]).token("FIELDS");
-const CONDITION: Argument = one_of(
-    "condition",
-    &[token("nx", "NX"), token("xx", "XX"), token("gt", "GT"), token("lt", "LT")],
-)
-.optional();
-const EX: Argument = integer("seconds").token("EX");
-const PX: Argument = integer("milliseconds").token("PX");
-const EXAT: Argument = unix_time("unix-time-seconds").token("EXAT");
-const PXAT: Argument = unix_time("unix-time-milliseconds").token("PXAT");
 
 const O_FIELDS: &str = "O(N), where N is the number of fields given";
 
@@ -170,8 +162,8 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[
             KEY,
             integer("cursor"),
-            pattern("pattern").token("MATCH").optional(),
-            integer("count").token("COUNT").optional(),
+            MATCH,
+            COUNT,
             token("novalues", "NOVALUES").optional(),
         ])
         .docs(
@@ -185,28 +177,28 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RW update")])
-        .arguments(&[KEY, integer("seconds"), CONDITION, FIELDS])
+        .arguments(&[KEY, integer("seconds"), EXPIRY_CONDITION, FIELDS])
         .docs("9.0.0", O_FIELDS, "Sets the time to live of hash fields in seconds."),
     Spec::new("hpexpire", -6)
         .run(expiry::hpexpire)
         .flags("write fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RW update")])
-        .arguments(&[KEY, integer("milliseconds"), CONDITION, FIELDS])
+        .arguments(&[KEY, integer("milliseconds"), EXPIRY_CONDITION, FIELDS])
         .docs("9.0.0", O_FIELDS, "Sets the time to live of hash fields in milliseconds."),
     Spec::new("hexpireat", -6)
         .run(expiry::hexpireat)
         .flags("write fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RW update")])
-        .arguments(&[KEY, integer("unix-time-seconds"), CONDITION, FIELDS])
+        .arguments(&[KEY, integer("unix-time-seconds"), EXPIRY_CONDITION, FIELDS])
         .docs("9.0.0", O_FIELDS, "Makes hash fields expire at a Unix time in seconds."),
     Spec::new("hpexpireat", -6)
         .run(expiry::hpexpireat)
         .flags("write fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RW update")])
-        .arguments(&[KEY, integer("unix-time-milliseconds"), CONDITION, FIELDS])
+        .arguments(&[KEY, integer("unix-time-milliseconds"), EXPIRY_CONDITION, FIELDS])
         .docs("9.0.0", O_FIELDS, "Makes hash fields expire at a Unix time in milliseconds."),
     Spec::new("hpersist", -5)
         .run(expiry::hpersist)
@@ -256,11 +248,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write fast")
         .acl("hash")
         .keys(&[KeySpec::at(1, "RW access update")])
-        .arguments(&[
-            KEY,
-            one_of("expiration", &[EX, PX, EXAT, PXAT, token("persist", "PERSIST")]).optional(),
-            FIELDS,
-        ])
+        .arguments(&[KEY, EXPIRY_OR_PERSIST, FIELDS])
         .docs("9.0.0", O_FIELDS, "Reads hash fields and optionally sets or removes their expiry."),
     Spec::new("hsetex", -6)
         .run(get_and_set::hsetex)
@@ -269,9 +257,9 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RW insert")])
         .arguments(&[
             KEY,
-            one_of("key-condition", &[token("nx", "NX"), token("xx", "XX")]).optional(),
+            one_of("key-condition", &[NX, XX]).optional(),
             one_of("fields-condition", &[token("fnx", "FNX"), token("fxx", "FXX")]).optional(),
-            one_of("expiration", &[EX, PX, EXAT, PXAT, token("keepttl", "KEEPTTL")]).optional(),
+            EXPIRY_OR_KEEPTTL,
             block(
                 "fields",
                 &[integer("numfields"), block("data", &[FIELD, string("value")]).multiple()],

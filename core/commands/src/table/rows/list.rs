@@ -2,6 +2,7 @@
 
 use ringfort_store::PointRead;
 
+use super::common::*;
 use crate::handlers::lists;
 use crate::table::build::*;
 use crate::table::spec::{Argument, KeySpec, Spec, WaitsFor};
@@ -14,6 +15,10 @@ const SOURCE: Argument = key("source");
 const TARGET: Argument = key("destination").key_spec(1);
 
 const LEFT_OR_RIGHT: &[Argument] = &[token("left", "LEFT"), token("right", "RIGHT")];
+const FROM: Argument = one_of("wherefrom", LEFT_OR_RIGHT);
+const TO: Argument = one_of("whereto", LEFT_OR_RIGHT);
+const WHERE: Argument = one_of("where", LEFT_OR_RIGHT);
+const TIMEOUT: Argument = double("timeout");
 
 const HOW_MANY: Argument = block(
     "how-many",
@@ -203,8 +208,8 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[
             SOURCE,
             TARGET,
-            one_of("wherefrom", LEFT_OR_RIGHT),
-            one_of("whereto", LEFT_OR_RIGHT),
+            FROM,
+            TO,
         ])
         .docs("6.2.0", "O(1)", "Pops an element from one list and pushes it onto another."),
     Spec::new("lmovem", -5)
@@ -215,8 +220,8 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[
             SOURCE,
             TARGET,
-            one_of("wherefrom", LEFT_OR_RIGHT),
-            one_of("whereto", LEFT_OR_RIGHT),
+            FROM,
+            TO,
             HOW_MANY,
         ])
         .docs(
@@ -238,10 +243,10 @@ pub const COMMANDS: &[Spec] = &[
         .acl("list")
         .keys(&[KeySpec::counted(1, POPPED)])
         .arguments(&[
-            integer("numkeys"),
+            NUMKEYS,
             KEY.multiple(),
-            one_of("where", LEFT_OR_RIGHT),
-            integer("count").token("COUNT").optional(),
+            WHERE,
+            COUNT,
         ])
         .docs(
             "7.0.0",
@@ -254,7 +259,7 @@ pub const COMMANDS: &[Spec] = &[
         .waits_for(WaitsFor::List)
         .acl("list")
         .keys(&[KeySpec::range(1, -2, POPPED)])
-        .arguments(&[KEY.multiple(), double("timeout")])
+        .arguments(&[KEY.multiple(), TIMEOUT])
         .docs(
             "2.0.0",
             "O(N), where N is the number of keys",
@@ -267,7 +272,7 @@ pub const COMMANDS: &[Spec] = &[
         .waits_for(WaitsFor::List)
         .acl("list")
         .keys(&[KeySpec::range(1, -2, POPPED)])
-        .arguments(&[KEY.multiple(), double("timeout")])
+        .arguments(&[KEY.multiple(), TIMEOUT])
         .docs(
             "2.0.0",
             "O(N), where N is the number of keys",
@@ -281,11 +286,11 @@ pub const COMMANDS: &[Spec] = &[
         .acl("list")
         .keys(&[KeySpec::counted(2, POPPED)])
         .arguments(&[
-            double("timeout"),
-            integer("numkeys"),
+            TIMEOUT,
+            NUMKEYS,
             KEY.multiple(),
-            one_of("where", LEFT_OR_RIGHT),
-            integer("count").token("COUNT").optional(),
+            WHERE,
+            COUNT,
         ])
         .docs(
             "7.0.0",
@@ -301,9 +306,9 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[
             SOURCE,
             TARGET,
-            one_of("wherefrom", LEFT_OR_RIGHT),
-            one_of("whereto", LEFT_OR_RIGHT),
-            double("timeout"),
+            FROM,
+            TO,
+            TIMEOUT,
         ])
         .docs(
             "6.2.0",
@@ -319,9 +324,9 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[
             SOURCE,
             TARGET,
-            one_of("wherefrom", LEFT_OR_RIGHT),
-            one_of("whereto", LEFT_OR_RIGHT),
-            double("timeout"),
+            FROM,
+            TO,
+            TIMEOUT,
             HOW_MANY,
         ])
         .docs(
@@ -335,7 +340,7 @@ pub const COMMANDS: &[Spec] = &[
         .waits_for(WaitsFor::ListToMove)
         .acl("list")
         .keys(SOURCE_AND_TARGET)
-        .arguments(&[SOURCE, TARGET, double("timeout")])
+        .arguments(&[SOURCE, TARGET, TIMEOUT])
         .docs(
             "2.2.0",
             "O(1)",

@@ -6,6 +6,7 @@
 mod acl;
 mod bitmap;
 mod cluster;
+mod common;
 mod connection;
 mod generic;
 mod geo;

@@ -1,5 +1,6 @@
 //! The scripting and function commands.
 
+use super::common::*;
 use crate::table::build::*;
 use crate::table::spec::{
     Argument, KeySpec, NodeCommand, ScriptCommand, SessionCommand, Spec, Split,
@@ -34,10 +35,6 @@ pub const COMMANDS: &[Spec] =
         ),
     ];
 
-const FLUSH_MODE: Argument =
-    one_of("flush-type", &[token("async", "ASYNC"), token("sync", "SYNC")]).optional();
-
-const NUMKEYS: Argument = integer("numkeys");
 const KEYS: Argument = KEY.optional().multiple();
 const ARGS: Argument = string("arg").optional().multiple();
 

@@ -2,6 +2,7 @@
 
 use ringfort_store::PointRead;
 
+use super::common::*;
 use crate::handlers::{set_algebra, sets};
 use crate::table::build::*;
 use crate::table::spec::{Argument, KeySpec, Spec};
@@ -122,26 +123,21 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly movablekeys")
         .acl("set")
         .keys(&[KeySpec::counted(1, "RO access")])
-        .arguments(&[integer("numkeys"), KEYS, integer("limit").token("LIMIT").optional()])
+        .arguments(&[NUMKEYS, KEYS, LIMIT])
         .docs("7.0.0", INTERSECTION_COST, "Counts the members in the intersection of sets."),
     Spec::new("sunioncard", -3)
         .run(set_algebra::sunioncard)
         .flags("readonly movablekeys")
         .acl("set")
         .keys(&[KeySpec::counted(1, "RO access")])
-        .arguments(&[
-            integer("numkeys"),
-            KEYS,
-            token("approx", "APPROX").optional(),
-            integer("limit").token("LIMIT").optional(),
-        ])
+        .arguments(&[NUMKEYS, KEYS, token("approx", "APPROX").optional(), LIMIT])
         .docs("8.10.0", ALL_MEMBERS_COST, "Counts the members in the union of sets."),
     Spec::new("sdiffcard", -3)
         .run(set_algebra::sdiffcard)
         .flags("readonly movablekeys")
         .acl("set")
         .keys(&[KeySpec::counted(1, "RO access")])
-        .arguments(&[integer("numkeys"), KEYS, integer("limit").token("LIMIT").optional()])
+        .arguments(&[NUMKEYS, KEYS, LIMIT])
         .docs(
             "8.10.0",
             "O(N*M) in the worst case, for M sets of which the first has N members",
@@ -197,12 +193,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly")
         .acl("set")
         .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[
-            KEY,
-            integer("cursor"),
-            pattern("pattern").token("MATCH").optional(),
-            integer("count").token("COUNT").optional(),
-        ])
+        .arguments(&[KEY, integer("cursor"), MATCH, COUNT])
         .docs(
             "2.8.0",
             "O(1) per call, O(N) for a full iteration over N members",

@@ -2,9 +2,30 @@
 
 use ringfort_store::PointRead;
 
+use super::common::*;
 use crate::handlers::sorted_sets::{combine, pop, range, read, write};
 use crate::table::build::*;
-use crate::table::spec::{KeySpec, Spec, WaitsFor};
+use crate::table::spec::{Argument, KeySpec, Spec, WaitsFor};
+
+const WITHSCORES: Argument = token("withscores", "WITHSCORES").optional();
+const WEIGHTS: Argument = integer("weight").token("WEIGHTS").optional().multiple();
+const AGGREGATE: Argument = one_of(
+    "aggregate",
+    &[
+        token("sum", "SUM"),
+        token("min", "MIN"),
+        token("max", "MAX"),
+        token("count", "COUNT").since("8.8.0"),
+    ],
+)
+.token("AGGREGATE")
+.optional();
+const SOURCES: Argument = key("key").key_spec(1).multiple();
+const MIN_OR_MAX: Argument = one_of("where", &[token("min", "MIN"), token("max", "MAX")]);
+const SORT_BY: Argument =
+    one_of("sortby", &[token("byscore", "BYSCORE"), token("bylex", "BYLEX")]).optional();
+const RANGE_LIMIT: Argument =
+    block("offset_count", &[integer("offset"), integer("count")]).token("LIMIT").optional();
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("zadd", -4)
@@ -14,7 +35,7 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[
             KEY,
-            one_of("condition", &[token("nx", "NX"), token("xx", "XX")]).since("3.0.2").optional(),
+            NX_OR_XX.since("3.0.2"),
             one_of("comparison", &[token("gt", "GT"), token("lt", "LT")]).since("6.2.0").optional(),
             token("change", "CH").since("3.0.2").optional(),
             token("increment", "INCR").since("3.0.2").optional(),
@@ -91,23 +112,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write denyoom")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "OW update"), KeySpec::counted(2, "RO access")])
-        .arguments(&[
-            key("destination"),
-            integer("numkeys"),
-            key("key").key_spec(1).multiple(),
-            integer("weight").token("WEIGHTS").optional().multiple(),
-            one_of(
-                "aggregate",
-                &[
-                    token("sum", "SUM"),
-                    token("min", "MIN"),
-                    token("max", "MAX"),
-                    token("count", "COUNT").since("8.8.0"),
-                ],
-            )
-            .token("AGGREGATE")
-            .optional(),
-        ])
+        .arguments(&[key("destination"), NUMKEYS, SOURCES, WEIGHTS, AGGREGATE])
         .docs(
             "2.0.0",
             "O(N+M*log(M)) for N input members and M result members",
@@ -118,23 +123,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write denyoom")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "OW update"), KeySpec::counted(2, "RO access")])
-        .arguments(&[
-            key("destination"),
-            integer("numkeys"),
-            key("key").key_spec(1).multiple(),
-            integer("weight").token("WEIGHTS").optional().multiple(),
-            one_of(
-                "aggregate",
-                &[
-                    token("sum", "SUM"),
-                    token("min", "MIN"),
-                    token("max", "MAX"),
-                    token("count", "COUNT").since("8.8.0"),
-                ],
-            )
-            .token("AGGREGATE")
-            .optional(),
-        ])
+        .arguments(&[key("destination"), NUMKEYS, SOURCES, WEIGHTS, AGGREGATE])
         .docs(
             "2.0.0",
             "O(N*K+M*log(M)) for K sets, N members in the smallest and M in the result",
@@ -145,7 +134,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write denyoom")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "OW update"), KeySpec::counted(2, "RO access")])
-        .arguments(&[key("destination"), integer("numkeys"), key("key").key_spec(1).multiple()])
+        .arguments(&[key("destination"), NUMKEYS, SOURCES])
         .docs(
             "6.2.0",
             "O(L+(N-K)*log(N)) for L input members, N in the first set and K in the result",
@@ -156,23 +145,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::counted(1, "RO access")])
-        .arguments(&[
-            integer("numkeys"),
-            KEY.multiple(),
-            integer("weight").token("WEIGHTS").optional().multiple(),
-            one_of(
-                "aggregate",
-                &[
-                    token("sum", "SUM"),
-                    token("min", "MIN"),
-                    token("max", "MAX"),
-                    token("count", "COUNT").since("8.8.0"),
-                ],
-            )
-            .token("AGGREGATE")
-            .optional(),
-            token("withscores", "WITHSCORES").optional(),
-        ])
+        .arguments(&[NUMKEYS, KEY.multiple(), WEIGHTS, AGGREGATE, WITHSCORES])
         .docs(
             "6.2.0",
             "O(N+M*log(M)) for N input members and M result members",
@@ -183,23 +156,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::counted(1, "RO access")])
-        .arguments(&[
-            integer("numkeys"),
-            KEY.multiple(),
-            integer("weight").token("WEIGHTS").optional().multiple(),
-            one_of(
-                "aggregate",
-                &[
-                    token("sum", "SUM"),
-                    token("min", "MIN"),
-                    token("max", "MAX"),
-                    token("count", "COUNT").since("8.8.0"),
-                ],
-            )
-            .token("AGGREGATE")
-            .optional(),
-            token("withscores", "WITHSCORES").optional(),
-        ])
+        .arguments(&[NUMKEYS, KEY.multiple(), WEIGHTS, AGGREGATE, WITHSCORES])
         .docs(
             "6.2.0",
             "O(N*K+M*log(M)) for K sets, N members in the smallest and M in the result",
@@ -210,11 +167,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::counted(1, "RO access")])
-        .arguments(&[
-            integer("numkeys"),
-            KEY.multiple(),
-            integer("limit").token("LIMIT").optional(),
-        ])
+        .arguments(&[NUMKEYS, KEY.multiple(), LIMIT])
         .docs(
             "7.0.0",
             "O(N*K) for K sets and N members in the smallest",
@@ -225,11 +178,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::counted(1, "RO access")])
-        .arguments(&[
-            integer("numkeys"),
-            KEY.multiple(),
-            token("withscores", "WITHSCORES").optional(),
-        ])
+        .arguments(&[NUMKEYS, KEY.multiple(), WITHSCORES])
         .docs(
             "6.2.0",
             "O(L+(N-K)*log(N)) for L input members, N in the first set and K in the result",
@@ -245,15 +194,10 @@ pub const COMMANDS: &[Spec] = &[
             KEY,
             string("start"),
             string("stop"),
-            one_of("sortby", &[token("byscore", "BYSCORE"), token("bylex", "BYLEX")])
-                .since("6.2.0")
-                .optional(),
+            SORT_BY.since("6.2.0"),
             token("rev", "REV").since("6.2.0").optional(),
-            block("offset_count", &[integer("offset"), integer("count")])
-                .token("LIMIT")
-                .since("6.2.0")
-                .optional(),
-            token("withscores", "WITHSCORES").optional(),
+            RANGE_LIMIT.since("6.2.0"),
+            WITHSCORES,
         ])
         .docs(
             "1.2.0",
@@ -271,9 +215,9 @@ pub const COMMANDS: &[Spec] = &[
             key("src").key_spec(1),
             string("min"),
             string("max"),
-            one_of("sortby", &[token("byscore", "BYSCORE"), token("bylex", "BYLEX")]).optional(),
+            SORT_BY,
             token("rev", "REV").optional(),
-            block("offset_count", &[integer("offset"), integer("count")]).token("LIMIT").optional(),
+            RANGE_LIMIT,
         ])
         .docs(
             "6.2.0",
@@ -286,13 +230,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[
-            KEY,
-            double("min"),
-            double("max"),
-            token("withscores", "WITHSCORES").since("2.0.0").optional(),
-            block("offset_count", &[integer("offset"), integer("count")]).token("LIMIT").optional(),
-        ])
+        .arguments(&[KEY, double("min"), double("max"), WITHSCORES.since("2.0.0"), RANGE_LIMIT])
         .docs(
             "1.0.5",
             "O(log(N)+M) to return M of N members",
@@ -306,13 +244,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[
-            KEY,
-            double("max"),
-            double("min"),
-            token("withscores", "WITHSCORES").optional(),
-            block("offset_count", &[integer("offset"), integer("count")]).token("LIMIT").optional(),
-        ])
+        .arguments(&[KEY, double("max"), double("min"), WITHSCORES, RANGE_LIMIT])
         .docs(
             "2.2.0",
             "O(log(N)+M) to return M of N members",
@@ -326,12 +258,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[
-            KEY,
-            string("min"),
-            string("max"),
-            block("offset_count", &[integer("offset"), integer("count")]).token("LIMIT").optional(),
-        ])
+        .arguments(&[KEY, string("min"), string("max"), RANGE_LIMIT])
         .docs(
             "2.8.9",
             "O(log(N)+M) to return M of N members",
@@ -344,12 +271,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[
-            KEY,
-            string("max"),
-            string("min"),
-            block("offset_count", &[integer("offset"), integer("count")]).token("LIMIT").optional(),
-        ])
+        .arguments(&[KEY, string("max"), string("min"), RANGE_LIMIT])
         .docs(
             "2.8.9",
             "O(log(N)+M) to return M of N members",
@@ -386,12 +308,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[
-            KEY,
-            integer("start"),
-            integer("stop"),
-            token("withscores", "WITHSCORES").optional(),
-        ])
+        .arguments(&[KEY, integer("start"), integer("stop"), WITHSCORES])
         .docs(
             "1.2.0",
             "O(log(N)+M) to return M of N members",
@@ -460,8 +377,8 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[
             KEY,
             integer("cursor"),
-            pattern("pattern").token("MATCH").optional(),
-            integer("count").token("COUNT").optional(),
+            MATCH,
+            COUNT,
             token("noscores", "NOSCORES").optional(),
         ])
         .docs(
@@ -497,12 +414,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write")
         .acl("sortedset")
         .keys(&[KeySpec::counted(1, "RW access delete")])
-        .arguments(&[
-            integer("numkeys"),
-            KEY.multiple(),
-            one_of("where", &[token("min", "MIN"), token("max", "MAX")]),
-            integer("count").token("COUNT").optional(),
-        ])
+        .arguments(&[NUMKEYS, KEY.multiple(), MIN_OR_MAX, COUNT])
         .docs(
             "7.0.0",
             "O(K)+O(M*log(N)) to check K keys and pop M of N members",
@@ -540,13 +452,7 @@ pub const COMMANDS: &[Spec] = &[
         .waits_for(WaitsFor::SortedSet)
         .acl("sortedset")
         .keys(&[KeySpec::counted(2, "RW access delete")])
-        .arguments(&[
-            double("timeout"),
-            integer("numkeys"),
-            KEY.multiple(),
-            one_of("where", &[token("min", "MIN"), token("max", "MAX")]),
-            integer("count").token("COUNT").optional(),
-        ])
+        .arguments(&[double("timeout"), NUMKEYS, KEY.multiple(), MIN_OR_MAX, COUNT])
         .docs(
             "7.0.0",
             "O(K)+O(M*log(N)) to check K keys and pop M of N members",
@@ -557,11 +463,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly")
         .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[
-            KEY,
-            block("options", &[integer("count"), token("withscores", "WITHSCORES").optional()])
-                .optional(),
-        ])
+        .arguments(&[KEY, block("options", &[integer("count"), WITHSCORES]).optional()])
         .docs(
             "6.2.0",
             "O(N), where N is the number of members returned",

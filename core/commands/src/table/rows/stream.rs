@@ -1,5 +1,6 @@
 //! The stream commands.
 
+use super::common::*;
 use crate::handlers::streams::{
     add, claim, consumers, delete, group, idempotence, info, pending, range, read, release, set_id,
     trim,
@@ -35,8 +36,6 @@ const IDS: Argument = block("ids", &[integer("numids"), string("id").multiple()]
 
 const STREAMS: Argument =
     block("streams", &[KEY.multiple(), string("id").multiple()]).token("STREAMS");
-
-const COUNT: Argument = integer("count").token("COUNT").optional();
 
 const BLOCK: Argument = integer("milliseconds").token("BLOCK").optional();
 
@@ -113,7 +112,11 @@ pub const COMMANDS: &[Spec] = &[
         .acl("stream")
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[KEY, string("id").multiple()])
-        .docs("5.0.0", "O(1) for each ID", "Deletes stream entries and returns how many were deleted."),
+        .docs(
+            "5.0.0",
+            "O(1) for each ID",
+            "Deletes stream entries and returns how many were deleted.",
+        ),
     Spec::new("xdelex", -5)
         .run(delete::xdelex)
         .flags("write fast")
@@ -249,7 +252,11 @@ pub const COMMANDS: &[Spec] = &[
         .acl("stream")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, string("group"), string("id").multiple()])
-        .docs("5.0.0", "O(1) for each ID", "Acknowledges entries and returns how many were pending."),
+        .docs(
+            "5.0.0",
+            "O(1) for each ID",
+            "Acknowledges entries and returns how many were pending.",
+        ),
     Spec::new("xpending", -3)
         .run(pending::xpending)
         .flags("readonly")

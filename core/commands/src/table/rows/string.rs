@@ -2,10 +2,16 @@
 
 use ringfort_store::PointRead;
 
+use super::common::*;
 use crate::handlers::{counters, increx, lcs, string_ranges, strings};
 use crate::table::build::*;
 use crate::table::keys::{flags_of_delex, flags_of_set};
-use crate::table::spec::{KeySpec, Spec, Split};
+use crate::table::spec::{Argument, KeySpec, Spec, Split};
+
+const IFNE: Argument = string("ifne-value").token("IFNE");
+const IFDEQ: Argument = string("ifdeq-digest").token("IFDEQ");
+const IFDNE: Argument = string("ifdne-digest").token("IFDNE");
+const PAIRS: Argument = block("data", &[KEY, string("value")]).multiple();
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("set", -3)
@@ -21,12 +27,12 @@ pub const COMMANDS: &[Spec] = &[
             one_of(
                 "condition",
                 &[
-                    token("nx", "NX"),
-                    token("xx", "XX"),
+                    NX,
+                    XX,
                     string("comparison-value").token("IFEQ").since("8.1.0"),
-                    string("ifne-value").token("IFNE").since("8.4.0"),
-                    string("ifdeq-digest").token("IFDEQ").since("8.4.0"),
-                    string("ifdne-digest").token("IFDNE").since("8.4.0"),
+                    IFNE.since("8.4.0"),
+                    IFDEQ.since("8.4.0"),
+                    IFDNE.since("8.4.0"),
                 ],
             )
             .since("2.6.12")
@@ -35,10 +41,10 @@ pub const COMMANDS: &[Spec] = &[
             one_of(
                 "expiration",
                 &[
-                    integer("seconds").token("EX").since("2.6.12"),
-                    integer("milliseconds").token("PX").since("2.6.12"),
-                    unix_time("unix-time-seconds").token("EXAT").since("6.2.0"),
-                    unix_time("unix-time-milliseconds").token("PXAT").since("6.2.0"),
+                    EX.since("2.6.12"),
+                    PX.since("2.6.12"),
+                    EXAT.since("6.2.0"),
+                    PXAT.since("6.2.0"),
                     token("keepttl", "KEEPTTL").since("6.0.0"),
                 ],
             )
@@ -68,20 +74,7 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[
             KeySpec::at(1, "RW access update").notes("RW and update because the expiry changes")
         ])
-        .arguments(&[
-            KEY,
-            one_of(
-                "expiration",
-                &[
-                    integer("seconds").token("EX"),
-                    integer("milliseconds").token("PX"),
-                    unix_time("unix-time-seconds").token("EXAT"),
-                    unix_time("unix-time-milliseconds").token("PXAT"),
-                    token("persist", "PERSIST"),
-                ],
-            )
-            .optional(),
-        ])
+        .arguments(&[KEY, EXPIRY_OR_PERSIST])
         .docs("6.2.0", "O(1)", "Reads a string and optionally sets or removes its expiry."),
     Spec::new("getdel", 2)
         .run(strings::getdel)
@@ -186,7 +179,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write denyoom")
         .acl("string")
         .keys(&[KeySpec::all_from(1, "OW update").step(2)])
-        .arguments(&[block("data", &[KEY, string("value")]).multiple()])
+        .arguments(&[PAIRS])
         .docs("1.0.1", "O(N), where N is the number of keys", "Stores several strings at once.")
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"]),
     Spec::new("msetnx", -3)
@@ -194,7 +187,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write denyoom")
         .acl("string")
         .keys(&[KeySpec::all_from(1, "OW insert").step(2)])
-        .arguments(&[block("data", &[KEY, string("value")]).multiple()])
+        .arguments(&[PAIRS])
         .docs(
             "1.0.1",
             "O(N), where N is the number of keys",
@@ -205,22 +198,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write denyoom")
         .acl("string")
         .keys(&[KeySpec::counted(1, "OW update").step(2)])
-        .arguments(&[
-            integer("numkeys"),
-            block("data", &[KEY, string("value")]).multiple(),
-            one_of("condition", &[token("nx", "NX"), token("xx", "XX")]).optional(),
-            one_of(
-                "expiration",
-                &[
-                    integer("seconds").token("EX"),
-                    integer("milliseconds").token("PX"),
-                    unix_time("unix-time-seconds").token("EXAT"),
-                    unix_time("unix-time-milliseconds").token("PXAT"),
-                    token("keepttl", "KEEPTTL"),
-                ],
-            )
-            .optional(),
-        ])
+        .arguments(&[NUMKEYS, PAIRS, NX_OR_XX, EXPIRY_OR_KEEPTTL])
         .docs(
             "9.1.0",
             "O(N), where N is the number of keys",
@@ -240,16 +218,8 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RW delete variable_flags").flags_in_use(flags_of_delex)])
         .arguments(&[
             KEY,
-            one_of(
-                "condition",
-                &[
-                    string("ifeq-value").token("IFEQ"),
-                    string("ifne-value").token("IFNE"),
-                    string("ifdeq-digest").token("IFDEQ"),
-                    string("ifdne-digest").token("IFDNE"),
-                ],
-            )
-            .optional(),
+            one_of("condition", &[string("ifeq-value").token("IFEQ"), IFNE, IFDEQ, IFDNE])
+                .optional(),
         ])
         .docs(
             "8.4.0",
@@ -275,7 +245,7 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[
             KEY,
-            one_of("condition", &[token("nx", "NX"), token("xx", "XX")]).optional(),
+            NX_OR_XX,
             one_of(
                 "increment",
                 &[double("float").token("BYFLOAT"), integer("integer").token("BYINT")],
@@ -284,17 +254,7 @@ pub const COMMANDS: &[Spec] = &[
             token("saturate", "SATURATE").optional(),
             string("lowerbound").token("LBOUND").optional(),
             string("upperbound").token("UBOUND").optional(),
-            one_of(
-                "expiration",
-                &[
-                    integer("seconds").token("EX"),
-                    integer("milliseconds").token("PX"),
-                    unix_time("unix-time-seconds").token("EXAT"),
-                    unix_time("unix-time-milliseconds").token("PXAT"),
-                    token("persist", "PERSIST"),
-                ],
-            )
-            .optional(),
+            EXPIRY_OR_PERSIST,
             token("enx", "ENX").optional(),
         ])
         .docs("8.8.0", "O(1)", "Adds to a number within bounds, and optionally sets its expiry."),

@@ -1,0 +1,28 @@
+//! The definitions that the rows of several command groups share.
+
+use crate::table::build::*;
+use crate::table::spec::Argument;
+
+pub const NX: Argument = token("nx", "NX");
+pub const XX: Argument = token("xx", "XX");
+pub const NX_OR_XX: Argument = one_of("condition", &[NX, XX]).optional();
+
+pub const EX: Argument = integer("seconds").token("EX");
+pub const PX: Argument = integer("milliseconds").token("PX");
+pub const EXAT: Argument = unix_time("unix-time-seconds").token("EXAT");
+pub const PXAT: Argument = unix_time("unix-time-milliseconds").token("PXAT");
+pub const EXPIRY_OR_PERSIST: Argument =
+    one_of("expiration", &[EX, PX, EXAT, PXAT, token("persist", "PERSIST")]).optional();
+pub const EXPIRY_OR_KEEPTTL: Argument =
+    one_of("expiration", &[EX, PX, EXAT, PXAT, token("keepttl", "KEEPTTL")]).optional();
+pub const EXPIRY_CONDITION: Argument =
+    one_of("condition", &[NX, XX, token("gt", "GT"), token("lt", "LT")]).optional();
+
+pub const NUMKEYS: Argument = integer("numkeys");
+pub const COUNT: Argument = integer("count").token("COUNT").optional();
+pub const LIMIT: Argument = integer("limit").token("LIMIT").optional();
+pub const MATCH: Argument = pattern("pattern").token("MATCH").optional();
+pub const ORDER: Argument =
+    one_of("order", &[token("asc", "ASC"), token("desc", "DESC")]).optional();
+pub const FLUSH_MODE: Argument =
+    one_of("flush-type", &[token("async", "ASYNC"), token("sync", "SYNC")]).optional();
