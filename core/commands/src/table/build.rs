@@ -93,7 +93,7 @@ impl Spec {
     }
 
     /// Sets a command's ACL categories from `words`: names without `@`, separated by spaces. List
-    /// only those that the command's flags do not imply.
+    /// only those that the command's group and flags do not imply.
     pub const fn acl(mut self, words: &str) -> Spec {
         self.acl = Acl::of(words);
         self

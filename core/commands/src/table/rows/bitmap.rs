@@ -31,7 +31,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("setbit", 4)
         .run(bits::setbit)
         .flags("write denyoom")
-        .acl("bitmap")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, OFFSET, integer("value")])
         .docs("2.2.0", "O(1)", "Sets or clears one bit of a string and returns its old value."),
@@ -39,14 +38,12 @@ pub const COMMANDS: &[Spec] = &[
         .run(bits::getbit)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("bitmap")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, OFFSET])
         .docs("2.2.0", "O(1)", "Reads one bit of a string."),
     Spec::new("bitcount", -2)
         .run(bits::bitcount)
         .flags("readonly")
-        .acl("bitmap")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, RANGE])
         .docs("2.6.0", "O(N)", "Counts the set bits in a string or a range of it.")
@@ -54,7 +51,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("bitpos", -3)
         .run(bits::bitpos)
         .flags("readonly")
-        .acl("bitmap")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, integer("bit"), RANGE])
         .docs("2.8.7", "O(N)", "Finds the first set or clear bit in a string.")
@@ -62,7 +58,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("bitop", -4)
         .run(bitop::bitop)
         .flags("write denyoom")
-        .acl("bitmap")
         .keys(&[KeySpec::at(2, "OW update"), KeySpec::all_from(3, "RO access")])
         .arguments(&[
             one_of(
@@ -85,7 +80,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("bitfield", -2)
         .run(bitfield::bitfield)
         .flags("write denyoom")
-        .acl("bitmap")
         .keys(&[KeySpec::at(1, "RW access update variable_flags")
             .flags_in_use(flags_of_bitfield)
             .notes("Read or write access, depending on the operations")])
@@ -98,7 +92,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("bitfield_ro", -2)
         .run(bitfield::bitfield_ro)
         .flags("readonly fast")
-        .acl("bitmap")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, GET.optional().multiple().multiple_token()])
         .docs(

@@ -7,37 +7,31 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("ping", -1)
         .session(SessionCommand::Ping)
         .flags("fast sentinel")
-        .acl("connection")
         .arguments(&[string("message").optional()])
         .docs("1.0.0", "O(1)", "Replies with PONG, or with the given message.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Spec::new("echo", 2)
         .session(SessionCommand::Echo)
         .flags("loading stale fast")
-        .acl("connection")
         .arguments(&[string("message")])
         .docs("1.0.0", "O(1)", "Replies with the given message."),
     Spec::new("quit", -1)
         .session(SessionCommand::Quit)
         .flags("noscript loading stale fast no_auth allow_busy sentinel")
-        .acl("connection")
         .docs("1.0.0", "O(1)", "Closes the connection after sending pending replies.")
         .deprecated("7.2.0", "just closing the connection"),
     Spec::new("reset", 1)
         .session(SessionCommand::Reset)
         .flags("noscript loading stale fast no_auth allow_busy sentinel")
-        .acl("connection")
         .docs("6.2.0", "O(1)", "Resets the connection to its initial state."),
     Spec::new("select", 2)
         .session(SessionCommand::Select)
         .flags("loading stale fast")
-        .acl("connection")
         .arguments(&[integer("index")])
         .docs("1.0.0", "O(1)", "Switches the connection to another database."),
     Spec::new("auth", -2)
         .session(SessionCommand::Auth)
         .flags("noscript loading stale fast no_auth allow_busy sentinel")
-        .acl("connection")
         .arguments(&[string("username").since("6.0.0").optional(), string("password")])
         .docs(
             "1.0.0",
@@ -48,7 +42,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("hello", -1)
         .session(SessionCommand::Hello)
         .flags("noscript loading stale fast no_auth allow_busy sentinel")
-        .acl("connection")
         .arguments(&[block(
             "arguments",
             &[
@@ -74,55 +67,47 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|caching", 3)
         .session(SessionCommand::ClientCaching)
         .flags("noscript loading stale sentinel")
-        .acl("connection")
         .arguments(&[one_of("mode", &[token("yes", "YES"), token("no", "NO")])])
         .docs("6.0.0", "O(1)", "Sets whether the keys of the next command are tracked."),
     Spec::new("client|capa", -3)
         .session(SessionCommand::ClientCapa)
         .flags("noscript loading stale allow_busy")
-        .acl("connection")
         .arguments(&[string("capability").multiple()])
         .docs("8.0.0", "O(1)", "Declares what the client supports, such as `redirect`."),
     Spec::new("client|getname", 2)
         .session(SessionCommand::ClientGetname)
         .flags("noscript loading stale sentinel")
-        .acl("connection")
         .docs("2.6.9", "O(1)", "Returns the connection's name."),
     Spec::new("client|getredir", 2)
         .session(SessionCommand::ClientGetredir)
         .flags("noscript loading stale sentinel")
-        .acl("connection")
         .docs(
             "6.0.0",
             "O(1)",
             "Returns the ID of the client that receives this connection's invalidations.",
         ),
-    Spec::new("client|help", 2)
-        .session(SessionCommand::Help)
-        .flags("loading stale sentinel")
-        .acl("connection")
-        .docs("5.0.0", "O(1)", "Lists the subcommands."),
+    Spec::new("client|help", 2).session(SessionCommand::Help).flags("loading stale sentinel").docs(
+        "5.0.0",
+        "O(1)",
+        "Lists the subcommands.",
+    ),
     Spec::new("client|id", 2)
         .session(SessionCommand::ClientId)
         .flags("noscript loading stale sentinel")
-        .acl("connection")
         .docs("5.0.0", "O(1)", "Returns the connection's ID."),
     Spec::new("client|import-source", 3)
         .session(SessionCommand::ClientImportSource)
         .flags("noscript loading stale")
-        .acl("connection")
         .arguments(&[ON_OFF])
         .docs("8.1.0", "O(1)", "Lets the connection see expired keys while import-mode is on."),
     Spec::new("client|info", 2)
         .session(SessionCommand::ClientInfo)
         .flags("noscript loading stale sentinel")
-        .acl("connection")
         .docs("6.2.0", "O(1)", "Describes the connection.")
         .tips(&["nondeterministic_output"]),
     Spec::new("client|kill", -3)
         .node(NodeCommand::ClientKill)
         .flags("admin noscript loading stale sentinel")
-        .acl("connection")
         .arguments(&[one_of(
             "filter",
             &[
@@ -172,7 +157,6 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|list", -2)
         .node(NodeCommand::ClientList)
         .flags("admin noscript loading stale sentinel")
-        .acl("connection")
         .arguments(&[
             one_of(
                 "client-type",
@@ -205,13 +189,11 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|no-evict", 3)
         .session(SessionCommand::ClientNoEvict)
         .flags("admin noscript loading stale sentinel")
-        .acl("connection")
         .arguments(&[ON_OFF])
         .docs("7.0.0", "O(1)", "Sets whether the connection is exempt from client eviction."),
     Spec::new("client|no-touch", 3)
         .session(SessionCommand::ClientNoTouch)
         .flags("noscript loading stale")
-        .acl("connection")
         .arguments(&[ON_OFF])
         .docs(
             "7.2.0",
@@ -221,7 +203,6 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|pause", -3)
         .node(NodeCommand::ClientPause)
         .flags("admin noscript loading stale sentinel")
-        .acl("connection")
         .arguments(&[
             integer("timeout"),
             one_of("mode", &[token("write", "WRITE"), token("all", "ALL")])
@@ -233,7 +214,6 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|reply", 3)
         .session(SessionCommand::ClientReply)
         .flags("noscript loading stale sentinel")
-        .acl("connection")
         .arguments(&[one_of(
             "action",
             &[token("on", "ON"), token("off", "OFF"), token("skip", "SKIP")],
@@ -246,7 +226,6 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|setinfo", 4)
         .session(SessionCommand::ClientSetinfo)
         .flags("noscript loading stale sentinel")
-        .acl("connection")
         .arguments(&[one_of(
             "attr",
             &[string("libname").token("lib-name"), string("libver").token("lib-ver")],
@@ -256,14 +235,12 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|setname", 3)
         .session(SessionCommand::ClientSetname)
         .flags("noscript loading stale sentinel")
-        .acl("connection")
         .arguments(&[string("connection-name")])
         .docs("2.6.9", "O(1)", "Sets the connection's name.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Spec::new("client|tracking", -3)
         .node(NodeCommand::ClientTracking)
         .flags("noscript loading stale sentinel")
-        .acl("connection")
         .arguments(&[
             one_of("status", &[token("on", "ON"), token("off", "OFF")]),
             integer("client-id").token("REDIRECT").optional(),
@@ -281,12 +258,10 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|trackinginfo", 2)
         .session(SessionCommand::ClientTrackinginfo)
         .flags("noscript loading stale sentinel")
-        .acl("connection")
         .docs("6.2.0", "O(1)", "Returns the connection's tracking settings."),
     Spec::new("client|unblock", -3)
         .node(NodeCommand::ClientUnblock)
         .flags("admin noscript loading stale sentinel")
-        .acl("connection")
         .arguments(&[
             integer("client-id"),
             one_of("unblock-type", &[token("timeout", "TIMEOUT"), token("error", "ERROR")])
@@ -300,7 +275,6 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|unpause", 2)
         .node(NodeCommand::ClientUnpause)
         .flags("admin noscript loading stale sentinel")
-        .acl("connection")
         .docs(
             "6.2.0",
             "O(N), where N is the number of paused connections",

@@ -54,7 +54,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("geoadd", -5)
         .run(write::geoadd)
         .flags("write denyoom")
-        .acl("geo")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[
             KEY,
@@ -71,7 +70,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("georadius", -6)
         .run(radius::georadius)
         .flags("write denyoom")
-        .acl("geo")
         .keys(&[
             KeySpec::at(1, "RO access"),
             behind("STORE", 6, "OW update"),
@@ -101,7 +99,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("georadiusbymember", -5)
         .run(radius::georadiusbymember)
         .flags("write denyoom")
-        .acl("geo")
         .keys(&[
             KeySpec::at(1, "RO access"),
             behind("STORE", 5, "OW update"),
@@ -124,7 +121,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("georadius_ro", -6)
         .run(radius::georadius_ro)
         .flags("readonly")
-        .acl("geo")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[
             KEY,
@@ -148,7 +144,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("georadiusbymember_ro", -5)
         .run(radius::georadiusbymember_ro)
         .flags("readonly")
-        .acl("geo")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, MEMBER, RADIUS, UNIT, WITHCOORD, WITHDIST, WITHHASH, COUNT_ANY, ORDER])
         .docs(
@@ -160,28 +155,24 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("geohash", -2)
         .run(read::geohash)
         .flags("readonly")
-        .acl("geo")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, MEMBER.multiple()])
         .docs("3.2.0", "O(N) for N members", "Returns the Geohash strings of members."),
     Spec::new("geopos", -2)
         .run(read::geopos)
         .flags("readonly")
-        .acl("geo")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, MEMBER.multiple()])
         .docs("3.2.0", "O(N) for N members", "Returns the longitude and latitude of members."),
     Spec::new("geodist", -4)
         .run(read::geodist)
         .flags("readonly")
-        .acl("geo")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, string("member1"), string("member2"), UNIT.optional()])
         .docs("3.2.0", "O(1)", "Returns the distance between two members."),
     Spec::new("geosearch", -7)
         .run(search::geosearch)
         .flags("readonly")
-        .acl("geo")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, CENTER, SHAPE, ORDER, COUNT_ANY, WITHCOORD, WITHDIST, WITHHASH])
         .docs(
@@ -193,7 +184,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("geosearchstore", -8)
         .run(search::geosearchstore)
         .flags("write denyoom")
-        .acl("geo")
         .keys(&[KeySpec::at(1, "OW update"), KeySpec::at(2, "RO access")])
         .arguments(&[
             key("destination"),

@@ -17,7 +17,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("hset", -4)
         .run(write::hset)
         .flags("write denyoom fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, PAIRS])
         .docs("2.0.0", O_FIELDS, "Sets fields of a hash, creating the hash if needed.")
@@ -25,14 +24,12 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("hsetnx", 4)
         .run(write::hsetnx)
         .flags("write denyoom fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RW insert")])
         .arguments(&[KEY, FIELD, string("value")])
         .docs("2.0.0", "O(1)", "Sets a field of a hash unless it exists."),
     Spec::new("hmset", -4)
         .run(write::hmset)
         .flags("write denyoom fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, PAIRS])
         .docs("2.0.0", O_FIELDS, "Sets several fields of a hash to values.")
@@ -41,7 +38,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(read::hget)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, FIELD])
         .docs("2.0.0", "O(1)", "Reads a field of a hash."),
@@ -49,7 +45,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(read::hmget)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, FIELD.multiple()])
         .docs("2.0.0", O_FIELDS, "Reads several fields of a hash."),
@@ -57,7 +52,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(read::hgetall)
         .point_read(PointRead::Value)
         .flags("readonly")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
         .docs(
@@ -70,7 +64,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(read::hkeys)
         .point_read(PointRead::Value)
         .flags("readonly")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
         .docs("2.0.0", "O(N), where N is the size of the hash", "Lists the fields of a hash.")
@@ -79,7 +72,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(read::hvals)
         .point_read(PointRead::Value)
         .flags("readonly")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
         .docs("2.0.0", "O(N), where N is the size of the hash", "Lists the values of a hash.")
@@ -88,7 +80,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(read::hlen)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY])
         .docs("2.0.0", "O(1)", "Counts the fields of a hash."),
@@ -96,7 +87,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(read::hstrlen)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY, FIELD])
         .docs("3.2.0", "O(1)", "Returns the length of a field's value in bytes."),
@@ -104,14 +94,12 @@ pub const COMMANDS: &[Spec] = &[
         .run(read::hexists)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY, FIELD])
         .docs("2.0.0", "O(1)", "Checks whether a hash has a field."),
     Spec::new("hdel", -3)
         .run(write::hdel)
         .flags("write fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[KEY, FIELD.multiple()])
         .docs(
@@ -123,14 +111,12 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("hincrby", 4)
         .run(counters::hincrby)
         .flags("write denyoom fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, FIELD, integer("increment")])
         .docs("2.0.0", "O(1)", "Adds an integer to a field. A missing field counts as 0."),
     Spec::new("hincrbyfloat", 4)
         .run(counters::hincrbyfloat)
         .flags("write denyoom fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, FIELD, double("increment")])
         .docs(
@@ -141,7 +127,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("hrandfield", -2)
         .run(random::hrandfield)
         .flags("readonly")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[
             KEY,
@@ -157,7 +142,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("hscan", -3)
         .run(scan::hscan)
         .flags("readonly")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[
             KEY,
@@ -175,49 +159,42 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("hexpire", -6)
         .run(expiry::hexpire)
         .flags("write fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, integer("seconds"), EXPIRY_CONDITION, FIELDS])
         .docs("9.0.0", O_FIELDS, "Sets the time to live of hash fields in seconds."),
     Spec::new("hpexpire", -6)
         .run(expiry::hpexpire)
         .flags("write fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, integer("milliseconds"), EXPIRY_CONDITION, FIELDS])
         .docs("9.0.0", O_FIELDS, "Sets the time to live of hash fields in milliseconds."),
     Spec::new("hexpireat", -6)
         .run(expiry::hexpireat)
         .flags("write fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, integer("unix-time-seconds"), EXPIRY_CONDITION, FIELDS])
         .docs("9.0.0", O_FIELDS, "Makes hash fields expire at a Unix time in seconds."),
     Spec::new("hpexpireat", -6)
         .run(expiry::hpexpireat)
         .flags("write fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, integer("unix-time-milliseconds"), EXPIRY_CONDITION, FIELDS])
         .docs("9.0.0", O_FIELDS, "Makes hash fields expire at a Unix time in milliseconds."),
     Spec::new("hpersist", -5)
         .run(expiry::hpersist)
         .flags("write fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, FIELDS])
         .docs("9.0.0", O_FIELDS, "Removes the time to live of hash fields."),
     Spec::new("httl", -5)
         .run(expiry::httl)
         .flags("readonly fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, FIELDS])
         .docs("9.0.0", O_FIELDS, "Returns the remaining time to live of hash fields in seconds."),
     Spec::new("hpttl", -5)
         .run(expiry::hpttl)
         .flags("readonly fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, FIELDS])
         .docs(
@@ -228,14 +205,12 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("hexpiretime", -5)
         .run(expiry::hexpiretime)
         .flags("readonly fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, FIELDS])
         .docs("9.0.0", O_FIELDS, "Returns the Unix time in seconds at which hash fields expire."),
     Spec::new("hpexpiretime", -5)
         .run(expiry::hpexpiretime)
         .flags("readonly fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, FIELDS])
         .docs(
@@ -246,14 +221,12 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("hgetex", -5)
         .run(get_and_set::hgetex)
         .flags("write fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, EXPIRY_OR_PERSIST, FIELDS])
         .docs("9.0.0", O_FIELDS, "Reads hash fields and optionally sets or removes their expiry."),
     Spec::new("hsetex", -6)
         .run(get_and_set::hsetex)
         .flags("write denyoom fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RW insert")])
         .arguments(&[
             KEY,
@@ -270,7 +243,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("hgetdel", -5)
         .run(get_and_set::hgetdel)
         .flags("write fast")
-        .acl("hash")
         .keys(&[KeySpec::at(1, "RW access delete")])
         .arguments(&[KEY, FIELDS])
         .docs("9.1.0", O_FIELDS, "Reads fields of a hash and removes them."),

@@ -8,14 +8,12 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("pfadd", -2)
         .run(hyperloglogs::pfadd)
         .flags("write denyoom fast")
-        .acl("hyperloglog")
         .keys(&[KeySpec::at(1, "RW insert")])
         .arguments(&[KEY, string("element").optional().multiple()])
         .docs("2.8.9", "O(1) for each element", "Adds elements to a HyperLogLog, creating it if needed."),
     Spec::new("pfcount", -2)
         .run(hyperloglogs::pfcount)
         .flags("readonly may_replicate")
-        .acl("hyperloglog")
         .keys(&[KeySpec::all_from(1, "RW access")
             .notes("RW because the cached estimate is written to the key and replicated")])
         .arguments(&[KEY.multiple()])
@@ -27,7 +25,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("pfmerge", -2)
         .run(hyperloglogs::pfmerge)
         .flags("write denyoom")
-        .acl("hyperloglog")
         .keys(&[KeySpec::at(1, "RW access insert"), KeySpec::all_from(2, "RO access")])
         .arguments(&[key("destkey"), key("sourcekey").key_spec(1).multiple()])
         .docs(
@@ -38,7 +35,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("pfdebug", 3)
         .run(hyperloglogs::pfdebug)
         .flags("write denyoom admin")
-        .acl("hyperloglog")
         .keys(&[KeySpec::at(2, "RW access")])
         .arguments(&[string("subcommand"), KEY])
         .docs("2.8.9", "N/A", "Inspects or converts the encoding of a HyperLogLog.")
@@ -46,7 +42,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("pfselftest", 1)
         .run(hyperloglogs::pfselftest)
         .flags("admin")
-        .acl("hyperloglog")
         .docs("2.8.9", "N/A", "Runs a self-test of the HyperLogLog implementation.")
         .system(),
 ];

@@ -33,7 +33,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("lpush", -3)
         .run(lists::lpush)
         .flags("write denyoom fast")
-        .acl("list")
         .keys(&[KeySpec::at(1, "RW insert")])
         .arguments(&[KEY, string("element").multiple()])
         .docs(
@@ -45,7 +44,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("rpush", -3)
         .run(lists::rpush)
         .flags("write denyoom fast")
-        .acl("list")
         .keys(&[KeySpec::at(1, "RW insert")])
         .arguments(&[KEY, string("element").multiple()])
         .docs(
@@ -57,7 +55,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("lpushx", -3)
         .run(lists::lpushx)
         .flags("write denyoom fast")
-        .acl("list")
         .keys(&[KeySpec::at(1, "RW insert")])
         .arguments(&[KEY, string("element").multiple()])
         .docs(
@@ -69,7 +66,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("rpushx", -3)
         .run(lists::rpushx)
         .flags("write denyoom fast")
-        .acl("list")
         .keys(&[KeySpec::at(1, "RW insert")])
         .arguments(&[KEY, string("element").multiple()])
         .docs(
@@ -81,7 +77,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("lpop", -2)
         .run(lists::lpop)
         .flags("write fast")
-        .acl("list")
         .keys(&[KeySpec::at(1, POPPED)])
         .arguments(&[KEY, integer("count").since("6.2.0").optional()])
         .docs(
@@ -93,7 +88,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("rpop", -2)
         .run(lists::rpop)
         .flags("write fast")
-        .acl("list")
         .keys(&[KeySpec::at(1, POPPED)])
         .arguments(&[KEY, integer("count").since("6.2.0").optional()])
         .docs(
@@ -106,7 +100,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(lists::llen)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("list")
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY])
         .docs("1.0.0", "O(1)", "Counts the elements of a list."),
@@ -114,7 +107,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(lists::lindex)
         .point_read(PointRead::Value)
         .flags("readonly")
-        .acl("list")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, integer("index")])
         .docs(
@@ -126,7 +118,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(lists::lrange)
         .point_read(PointRead::Value)
         .flags("readonly")
-        .acl("list")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, integer("start"), integer("stop")])
         .docs(
@@ -137,7 +128,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("lset", 4)
         .run(lists::lset)
         .flags("write denyoom")
-        .acl("list")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, integer("index"), string("element")])
         .docs(
@@ -148,7 +138,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("linsert", 5)
         .run(lists::linsert)
         .flags("write denyoom")
-        .acl("list")
         .keys(&[KeySpec::at(1, "RW insert")])
         .arguments(&[
             KEY,
@@ -164,7 +153,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("ltrim", 4)
         .run(lists::ltrim)
         .flags("write")
-        .acl("list")
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[KEY, integer("start"), integer("stop")])
         .docs(
@@ -175,7 +163,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("lrem", 4)
         .run(lists::lrem)
         .flags("write")
-        .acl("list")
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[KEY, integer("count"), string("element")])
         .docs(
@@ -186,7 +173,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("lpos", -3)
         .run(lists::lpos)
         .flags("readonly")
-        .acl("list")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[
             KEY,
@@ -203,7 +189,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("lmove", 5)
         .run(lists::lmove)
         .flags("write denyoom")
-        .acl("list")
         .keys(SOURCE_AND_TARGET)
         .arguments(&[
             SOURCE,
@@ -215,7 +200,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("lmovem", -5)
         .run(lists::lmovem)
         .flags("write denyoom")
-        .acl("list")
         .keys(SOURCE_AND_TARGET)
         .arguments(&[
             SOURCE,
@@ -232,7 +216,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("rpoplpush", 3)
         .run(lists::rpoplpush)
         .flags("write denyoom")
-        .acl("list")
         .keys(SOURCE_AND_TARGET)
         .arguments(&[SOURCE, TARGET])
         .docs("1.2.0", "O(1)", "Moves the tail element of one list to the head of another.")
@@ -240,7 +223,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("lmpop", -4)
         .run(lists::lmpop)
         .flags("write movablekeys")
-        .acl("list")
         .keys(&[KeySpec::counted(1, POPPED)])
         .arguments(&[
             NUMKEYS,
@@ -257,7 +239,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(lists::blpop)
         .flags("write blocking")
         .waits_for(WaitsFor::List)
-        .acl("list")
         .keys(&[KeySpec::range(1, -2, POPPED)])
         .arguments(&[KEY.multiple(), TIMEOUT])
         .docs(
@@ -270,7 +251,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(lists::brpop)
         .flags("write blocking")
         .waits_for(WaitsFor::List)
-        .acl("list")
         .keys(&[KeySpec::range(1, -2, POPPED)])
         .arguments(&[KEY.multiple(), TIMEOUT])
         .docs(
@@ -283,7 +263,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(lists::blmpop)
         .flags("write blocking movablekeys")
         .waits_for(WaitsFor::List)
-        .acl("list")
         .keys(&[KeySpec::counted(2, POPPED)])
         .arguments(&[
             TIMEOUT,
@@ -301,7 +280,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(lists::blmove)
         .flags("write denyoom blocking")
         .waits_for(WaitsFor::ListToMove)
-        .acl("list")
         .keys(SOURCE_AND_TARGET)
         .arguments(&[
             SOURCE,
@@ -319,7 +297,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(lists::blmovem)
         .flags("write denyoom blocking")
         .waits_for(WaitsFor::ListToMove)
-        .acl("list")
         .keys(SOURCE_AND_TARGET)
         .arguments(&[
             SOURCE,
@@ -338,7 +315,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(lists::brpoplpush)
         .flags("write denyoom blocking")
         .waits_for(WaitsFor::ListToMove)
-        .acl("list")
         .keys(SOURCE_AND_TARGET)
         .arguments(&[SOURCE, TARGET, TIMEOUT])
         .docs(

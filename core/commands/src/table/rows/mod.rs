@@ -26,28 +26,29 @@ mod transactions;
 
 use super::keys::KEY_SPECS_MAX;
 use super::lookup;
-use super::spec::{Acl, BeginSearch, FindKeys, Flags, KeyFlags, KeySpec, Spec, WaitsFor};
+use super::spec::{Acl, BeginSearch, FindKeys, Flags, Handler, KeyFlags, KeySpec, Spec, WaitsFor};
 
-const FAMILIES: &[(&str, &[Spec])] = &[
-    ("string", string::COMMANDS),
-    ("bitmap", bitmap::COMMANDS),
-    ("list", list::COMMANDS),
-    ("hash", hash::COMMANDS),
-    ("set", set::COMMANDS),
-    ("sorted-set", sorted_set::COMMANDS),
-    ("geo", geo::COMMANDS),
-    ("hyperloglog", hyperloglog::COMMANDS),
-    ("stream", stream::COMMANDS),
-    ("generic", generic::COMMANDS),
-    ("connection", connection::COMMANDS),
-    ("server", server::COMMANDS),
-    ("server", acl::COMMANDS),
-    ("pubsub", pubsub::COMMANDS),
-    ("transactions", transactions::COMMANDS),
-    ("cluster", cluster::COMMANDS),
-    ("scripting", scripting::COMMANDS),
-    ("sentinel", sentinel::COMMANDS),
-    ("proxy", proxy::COMMANDS),
+/// Each group's name, the ACL category of all its commands that have a handler, and its rows.
+const FAMILIES: &[(&str, Acl, &[Spec])] = &[
+    ("string", Acl::STRING, string::COMMANDS),
+    ("bitmap", Acl::BITMAP, bitmap::COMMANDS),
+    ("list", Acl::LIST, list::COMMANDS),
+    ("hash", Acl::HASH, hash::COMMANDS),
+    ("set", Acl::SET, set::COMMANDS),
+    ("sorted-set", Acl::SORTEDSET, sorted_set::COMMANDS),
+    ("geo", Acl::GEO, geo::COMMANDS),
+    ("hyperloglog", Acl::HYPERLOGLOG, hyperloglog::COMMANDS),
+    ("stream", Acl::STREAM, stream::COMMANDS),
+    ("generic", Acl::empty(), generic::COMMANDS),
+    ("connection", Acl::CONNECTION, connection::COMMANDS),
+    ("server", Acl::empty(), server::COMMANDS),
+    ("server", Acl::empty(), acl::COMMANDS),
+    ("pubsub", Acl::empty(), pubsub::COMMANDS),
+    ("transactions", Acl::TRANSACTION, transactions::COMMANDS),
+    ("cluster", Acl::empty(), cluster::COMMANDS),
+    ("scripting", Acl::SCRIPTING, scripting::COMMANDS),
+    ("sentinel", Acl::empty(), sentinel::COMMANDS),
+    ("proxy", Acl::empty(), proxy::COMMANDS),
 ];
 
 /// The number of top-level commands, not counting subcommands.
@@ -82,7 +83,7 @@ const fn count() -> (usize, usize) {
     let (mut commands, mut subcommands) = (0, 0);
     let mut family = 0;
     while family < FAMILIES.len() {
-        let list = FAMILIES[family].1;
+        let list = FAMILIES[family].2;
         let mut index = 0;
         while index < list.len() {
             subcommands += list[index].declared_subcommands.len();
@@ -99,16 +100,16 @@ const fn assemble() -> [Spec; COUNT] {
     let (mut id, mut next_child) = (0, COMMANDS);
     let mut family = 0;
     while family < FAMILIES.len() {
-        let (group, list) = FAMILIES[family];
+        let (group, category, list) = FAMILIES[family];
         let mut index = 0;
         while index < list.len() {
             let children = list[index].declared_subcommands;
-            all[id] = finish(list[index], id, group);
+            all[id] = finish(list[index], id, group, category);
             (all[id].first_subcommand, all[id].subcommand_count) =
                 (next_child as u16, children.len() as u16);
             let mut child = 0;
             while child < children.len() {
-                all[next_child] = finish(children[child], next_child, group);
+                all[next_child] = finish(children[child], next_child, group, category);
                 next_child += 1;
                 child += 1;
             }
@@ -122,13 +123,16 @@ const fn assemble() -> [Spec; COUNT] {
 
 /// Completes a command's spec for the command table: fills in its ID, its group and the other
 /// derived fields.
-const fn finish(mut spec: Spec, id: usize, group: &'static str) -> Spec {
+const fn finish(mut spec: Spec, id: usize, group: &'static str, category: Acl) -> Spec {
     assert!(spec.keys.len() <= KEY_SPECS_MAX);
     assert!(spec.flags.contains(Flags::BLOCKING) != matches!(spec.waits_for, WaitsFor::Nothing));
     spec.id = id as u16;
     spec.docs.group = group;
     spec.words = lookup::name_words(spec.name.as_bytes());
     spec.words_prove_match = lookup::words_prove_match(spec.name.as_bytes());
+    if !matches!(spec.handler, Handler::Container) {
+        spec.acl = spec.acl.union(category);
+    }
     spec.acl = spec.acl.union(implied_categories(spec.flags, spec.acl));
     if let [
         KeySpec {

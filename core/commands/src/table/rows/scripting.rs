@@ -45,7 +45,7 @@ const fn script(
     arguments: &'static [Argument],
     reads: bool,
 ) -> Spec {
-    let spec = Spec::new(name, -3).script(which).acl("scripting").arguments(arguments);
+    let spec = Spec::new(name, -3).script(which).arguments(arguments);
     if reads {
         spec.flags("noscript skip_monitor no_mandatory_keys stale readonly").keys(&[DECLARED_READ])
     } else {
@@ -61,7 +61,6 @@ const SCRIPT: &[Spec] = &[
     Spec::new("script|debug", -3)
         .node(NodeCommand::Script)
         .flags("noscript")
-        .acl("scripting")
         .arguments(&[one_of(
             "mode",
             &[token("yes", "YES"), token("sync", "SYNC"), token("no", "NO")],
@@ -71,7 +70,6 @@ const SCRIPT: &[Spec] = &[
         .node(NodeCommand::Script)
         .flags("noscript stale")
         .split(Split::All)
-        .acl("scripting")
         .arguments(&[string("sha1").multiple()])
         .docs(
             "2.6.0",
@@ -82,27 +80,24 @@ const SCRIPT: &[Spec] = &[
     Spec::new("script|flush", -2)
         .node(NodeCommand::Script)
         .flags("noscript stale streamed")
-        .acl("scripting")
         .arguments(&[FLUSH_MODE])
         .docs("2.6.0", "O(N), where N is the number of scripts", "Empties the script cache.")
         .history(&[("6.2.0", "`ASYNC` and `SYNC`.")])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
-    Spec::new("script|help", 2)
-        .session(SessionCommand::Help)
-        .flags("loading stale")
-        .acl("scripting")
-        .docs("5.0.0", "O(1)", "Lists the subcommands."),
+    Spec::new("script|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
+        "5.0.0",
+        "O(1)",
+        "Lists the subcommands.",
+    ),
     Spec::new("script|kill", 2)
         .node(NodeCommand::Script)
         .flags("noscript allow_busy")
         .split(Split::Any)
-        .acl("scripting")
         .docs("2.6.0", "O(1)", "Aborts the running script if it has not written any data.")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
     Spec::new("script|load", 3)
         .node(NodeCommand::Script)
         .flags("noscript stale streamed")
-        .acl("scripting")
         .arguments(&[string("script")])
         .docs(
             "2.6.0",
@@ -113,7 +108,6 @@ const SCRIPT: &[Spec] = &[
     Spec::new("script|show", 3)
         .node(NodeCommand::Script)
         .flags("noscript stale")
-        .acl("scripting")
         .arguments(&[string("sha1")])
         .docs("8.0.0", "O(1)", "Returns the source of a cached script."),
 ];
@@ -122,7 +116,6 @@ const FUNCTION: &[Spec] = &[
     Spec::new("function|delete", 3)
         .node(NodeCommand::Function)
         .flags("write noscript")
-        .acl("scripting")
         .arguments(&[string("library-name")])
         .docs("7.0.0", "O(1)", "Removes a library with its functions.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
@@ -130,7 +123,6 @@ const FUNCTION: &[Spec] = &[
         .node(NodeCommand::Function)
         .flags("noscript")
         .split(Split::Same)
-        .acl("scripting")
         .docs(
             "7.0.0",
             "O(N), where N is the number of functions",
@@ -139,27 +131,24 @@ const FUNCTION: &[Spec] = &[
     Spec::new("function|flush", -2)
         .node(NodeCommand::Function)
         .flags("write noscript")
-        .acl("scripting")
         .arguments(&[FLUSH_MODE])
         .docs("7.0.0", "O(N), where N is the number of functions", "Removes all libraries.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
-    Spec::new("function|help", 2)
-        .session(SessionCommand::Help)
-        .flags("loading stale")
-        .acl("scripting")
-        .docs("7.0.0", "O(1)", "Lists the subcommands."),
+    Spec::new("function|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
+        "7.0.0",
+        "O(1)",
+        "Lists the subcommands.",
+    ),
     Spec::new("function|kill", 2)
         .node(NodeCommand::Function)
         .flags("noscript allow_busy")
         .split(Split::Any)
-        .acl("scripting")
         .docs("7.0.0", "O(1)", "Aborts the running function if it has not written any data.")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
     Spec::new("function|list", -2)
         .node(NodeCommand::Function)
         .flags("noscript")
         .split(Split::Same)
-        .acl("scripting")
         .arguments(&[
             string("library-name-pattern").token("LIBRARYNAME").optional(),
             token("withcode", "WITHCODE").optional(),
@@ -169,14 +158,12 @@ const FUNCTION: &[Spec] = &[
     Spec::new("function|load", -3)
         .node(NodeCommand::Function)
         .flags("write denyoom noscript")
-        .acl("scripting")
         .arguments(&[token("replace", "REPLACE").optional(), string("function-code")])
         .docs("7.0.0", "O(1), not counting compilation", "Loads a function library.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Spec::new("function|restore", -3)
         .node(NodeCommand::Function)
         .flags("write denyoom noscript")
-        .acl("scripting")
         .arguments(&[
             string("serialized-value"),
             one_of(
@@ -195,7 +182,6 @@ const FUNCTION: &[Spec] = &[
         .node(NodeCommand::Function)
         .flags("noscript allow_busy")
         .split(Split::Same)
-        .acl("scripting")
         .docs(
             "7.0.0",
             "O(1)",

@@ -19,7 +19,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("sadd", -3)
         .run(sets::sadd)
         .flags("write denyoom fast")
-        .acl("set")
         .keys(&[KeySpec::at(1, "RW insert")])
         .arguments(&[KEY, string("member").multiple()])
         .docs(
@@ -31,7 +30,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("srem", -3)
         .run(sets::srem)
         .flags("write fast")
-        .acl("set")
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[KEY, string("member").multiple()])
         .docs(
@@ -44,7 +42,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(sets::scard)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("set")
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY])
         .docs("1.0.0", "O(1)", "Counts the members of a set."),
@@ -52,7 +49,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(sets::sismember)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("set")
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY, string("member")])
         .docs("1.0.0", "O(1)", "Checks whether a set contains a member."),
@@ -60,7 +56,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(sets::smismember)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("set")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, string("member").multiple()])
         .docs(
@@ -72,7 +67,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(sets::smembers)
         .point_read(PointRead::Value)
         .flags("readonly")
-        .acl("set")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
         .docs("1.0.0", "O(N), where N is the number of members", "Lists the members of a set.")
@@ -80,14 +74,12 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("smove", 4)
         .run(sets::smove)
         .flags("write fast")
-        .acl("set")
         .keys(&[KeySpec::at(1, "RW access delete"), KeySpec::at(2, "RW insert")])
         .arguments(&[key("source"), key("destination").key_spec(1), string("member")])
         .docs("1.0.0", "O(1)", "Moves a member from one set to another."),
     Spec::new("spop", -2)
         .run(sets::spop)
         .flags("write fast")
-        .acl("set")
         .keys(&[KeySpec::at(1, "RW access delete")])
         .arguments(&[KEY, integer("count").since("3.2.0").optional()])
         .docs(
@@ -100,7 +92,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("srandmember", -2)
         .run(sets::srandmember)
         .flags("readonly")
-        .acl("set")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, integer("count").since("2.6.0").optional()])
         .docs(
@@ -113,7 +104,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("sinter", -2)
         .run(set_algebra::sinter)
         .flags("readonly")
-        .acl("set")
         .keys(&[KeySpec::all_from(1, "RO access")])
         .arguments(&[KEYS])
         .docs("1.0.0", INTERSECTION_COST, "Returns the intersection of sets.")
@@ -121,21 +111,18 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("sintercard", -3)
         .run(set_algebra::sintercard)
         .flags("readonly movablekeys")
-        .acl("set")
         .keys(&[KeySpec::counted(1, "RO access")])
         .arguments(&[NUMKEYS, KEYS, LIMIT])
         .docs("7.0.0", INTERSECTION_COST, "Counts the members in the intersection of sets."),
     Spec::new("sunioncard", -3)
         .run(set_algebra::sunioncard)
         .flags("readonly movablekeys")
-        .acl("set")
         .keys(&[KeySpec::counted(1, "RO access")])
         .arguments(&[NUMKEYS, KEYS, token("approx", "APPROX").optional(), LIMIT])
         .docs("8.10.0", ALL_MEMBERS_COST, "Counts the members in the union of sets."),
     Spec::new("sdiffcard", -3)
         .run(set_algebra::sdiffcard)
         .flags("readonly movablekeys")
-        .acl("set")
         .keys(&[KeySpec::counted(1, "RO access")])
         .arguments(&[NUMKEYS, KEYS, LIMIT])
         .docs(
@@ -146,14 +133,12 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("sinterstore", -3)
         .run(set_algebra::sinterstore)
         .flags("write denyoom")
-        .acl("set")
         .keys(&[KeySpec::at(1, "RW update"), KeySpec::all_from(2, "RO access")])
         .arguments(&[DESTINATION, SOURCES])
         .docs("1.0.0", INTERSECTION_COST, "Stores the intersection of sets in a key."),
     Spec::new("sunion", -2)
         .run(set_algebra::sunion)
         .flags("readonly")
-        .acl("set")
         .keys(&[KeySpec::all_from(1, "RO access")])
         .arguments(&[KEYS])
         .docs("1.0.0", ALL_MEMBERS_COST, "Returns the union of sets.")
@@ -161,14 +146,12 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("sunionstore", -3)
         .run(set_algebra::sunionstore)
         .flags("write denyoom")
-        .acl("set")
         .keys(&[KeySpec::at(1, "OW update"), KeySpec::all_from(2, "RO access")])
         .arguments(&[DESTINATION, SOURCES])
         .docs("1.0.0", ALL_MEMBERS_COST, "Stores the union of sets in a key."),
     Spec::new("sdiff", -2)
         .run(set_algebra::sdiff)
         .flags("readonly")
-        .acl("set")
         .keys(&[KeySpec::all_from(1, "RO access")])
         .arguments(&[KEYS])
         .docs(
@@ -180,7 +163,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("sdiffstore", -3)
         .run(set_algebra::sdiffstore)
         .flags("write denyoom")
-        .acl("set")
         .keys(&[KeySpec::at(1, "OW update"), KeySpec::all_from(2, "RO access")])
         .arguments(&[DESTINATION, SOURCES])
         .docs(
@@ -191,7 +173,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("sscan", -3)
         .run(sets::sscan)
         .flags("readonly")
-        .acl("set")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, integer("cursor"), MATCH, COUNT])
         .docs(

@@ -31,7 +31,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zadd", -4)
         .run(write::zadd)
         .flags("write denyoom fast")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[
             KEY,
@@ -54,7 +53,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zincrby", 4)
         .run(write::zincrby)
         .flags("write denyoom fast")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, integer("increment"), string("member")])
         .docs(
@@ -65,7 +63,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zrem", -3)
         .run(write::zrem)
         .flags("write fast")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[KEY, string("member").multiple()])
         .docs(
@@ -77,7 +74,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zremrangebyscore", 4)
         .run(write::zremrangebyscore)
         .flags("write")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[KEY, double("min"), double("max")])
         .docs(
@@ -88,7 +84,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zremrangebyrank", 4)
         .run(write::zremrangebyrank)
         .flags("write")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[KEY, integer("start"), integer("stop")])
         .docs(
@@ -99,7 +94,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zremrangebylex", 4)
         .run(write::zremrangebylex)
         .flags("write")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[KEY, string("min"), string("max")])
         .docs(
@@ -110,7 +104,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zunionstore", -4)
         .run(combine::zunionstore)
         .flags("write denyoom")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "OW update"), KeySpec::counted(2, "RO access")])
         .arguments(&[key("destination"), NUMKEYS, SOURCES, WEIGHTS, AGGREGATE])
         .docs(
@@ -121,7 +114,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zinterstore", -4)
         .run(combine::zinterstore)
         .flags("write denyoom")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "OW update"), KeySpec::counted(2, "RO access")])
         .arguments(&[key("destination"), NUMKEYS, SOURCES, WEIGHTS, AGGREGATE])
         .docs(
@@ -132,7 +124,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zdiffstore", -4)
         .run(combine::zdiffstore)
         .flags("write denyoom")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "OW update"), KeySpec::counted(2, "RO access")])
         .arguments(&[key("destination"), NUMKEYS, SOURCES])
         .docs(
@@ -143,7 +134,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zunion", -3)
         .run(combine::zunion)
         .flags("readonly")
-        .acl("sortedset")
         .keys(&[KeySpec::counted(1, "RO access")])
         .arguments(&[NUMKEYS, KEY.multiple(), WEIGHTS, AGGREGATE, WITHSCORES])
         .docs(
@@ -154,7 +144,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zinter", -3)
         .run(combine::zinter)
         .flags("readonly")
-        .acl("sortedset")
         .keys(&[KeySpec::counted(1, "RO access")])
         .arguments(&[NUMKEYS, KEY.multiple(), WEIGHTS, AGGREGATE, WITHSCORES])
         .docs(
@@ -165,7 +154,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zintercard", -3)
         .run(combine::zintercard)
         .flags("readonly")
-        .acl("sortedset")
         .keys(&[KeySpec::counted(1, "RO access")])
         .arguments(&[NUMKEYS, KEY.multiple(), LIMIT])
         .docs(
@@ -176,7 +164,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zdiff", -3)
         .run(combine::zdiff)
         .flags("readonly")
-        .acl("sortedset")
         .keys(&[KeySpec::counted(1, "RO access")])
         .arguments(&[NUMKEYS, KEY.multiple(), WITHSCORES])
         .docs(
@@ -188,7 +175,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(range::zrange)
         .point_read(PointRead::Value)
         .flags("readonly")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[
             KEY,
@@ -208,7 +194,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zrangestore", -5)
         .run(range::zrangestore)
         .flags("write denyoom")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "OW update"), KeySpec::at(2, "RO access")])
         .arguments(&[
             key("dst"),
@@ -228,7 +213,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(range::zrangebyscore)
         .point_read(PointRead::Value)
         .flags("readonly")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, double("min"), double("max"), WITHSCORES.since("2.0.0"), RANGE_LIMIT])
         .docs(
@@ -242,7 +226,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(range::zrevrangebyscore)
         .point_read(PointRead::Value)
         .flags("readonly")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, double("max"), double("min"), WITHSCORES, RANGE_LIMIT])
         .docs(
@@ -256,7 +239,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(range::zrangebylex)
         .point_read(PointRead::Value)
         .flags("readonly")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, string("min"), string("max"), RANGE_LIMIT])
         .docs(
@@ -269,7 +251,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(range::zrevrangebylex)
         .point_read(PointRead::Value)
         .flags("readonly")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, string("max"), string("min"), RANGE_LIMIT])
         .docs(
@@ -282,7 +263,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(read::zcount)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, double("min"), double("max")])
         .docs(
@@ -294,7 +274,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(read::zlexcount)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, string("min"), string("max")])
         .docs(
@@ -306,7 +285,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(range::zrevrange)
         .point_read(PointRead::Value)
         .flags("readonly")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, integer("start"), integer("stop"), WITHSCORES])
         .docs(
@@ -319,7 +297,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(read::zcard)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY])
         .docs("1.2.0", "O(1)", "Counts the members of a sorted set."),
@@ -327,7 +304,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(read::zscore)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, string("member")])
         .docs("1.2.0", "O(1)", "Returns the score of a member."),
@@ -335,7 +311,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(read::zmscore)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, string("member").multiple()])
         .docs(
@@ -347,7 +322,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(read::zrank)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, string("member"), token("withscore", "WITHSCORE").optional()])
         .docs(
@@ -360,7 +334,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(read::zrevrank)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, string("member"), token("withscore", "WITHSCORE").optional()])
         .docs(
@@ -372,7 +345,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zscan", -3)
         .run(read::zscan)
         .flags("readonly")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[
             KEY,
@@ -390,7 +362,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zpopmin", -2)
         .run(pop::zpopmin)
         .flags("write fast")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RW access delete")])
         .arguments(&[KEY, integer("count").optional()])
         .docs(
@@ -401,7 +372,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zpopmax", -2)
         .run(pop::zpopmax)
         .flags("write fast")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RW access delete")])
         .arguments(&[KEY, integer("count").optional()])
         .docs(
@@ -412,7 +382,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zmpop", -4)
         .run(pop::zmpop)
         .flags("write")
-        .acl("sortedset")
         .keys(&[KeySpec::counted(1, "RW access delete")])
         .arguments(&[NUMKEYS, KEY.multiple(), MIN_OR_MAX, COUNT])
         .docs(
@@ -424,7 +393,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(pop::bzpopmin)
         .flags("write blocking fast")
         .waits_for(WaitsFor::SortedSet)
-        .acl("sortedset")
         .keys(&[KeySpec::range(1, -2, "RW access delete")])
         .arguments(&[KEY.multiple(), double("timeout")])
         .docs(
@@ -437,7 +405,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(pop::bzpopmax)
         .flags("write blocking fast")
         .waits_for(WaitsFor::SortedSet)
-        .acl("sortedset")
         .keys(&[KeySpec::range(1, -2, "RW access delete")])
         .arguments(&[KEY.multiple(), double("timeout")])
         .docs(
@@ -450,7 +417,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(pop::bzmpop)
         .flags("write blocking")
         .waits_for(WaitsFor::SortedSet)
-        .acl("sortedset")
         .keys(&[KeySpec::counted(2, "RW access delete")])
         .arguments(&[double("timeout"), NUMKEYS, KEY.multiple(), MIN_OR_MAX, COUNT])
         .docs(
@@ -461,7 +427,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("zrandmember", -2)
         .run(read::zrandmember)
         .flags("readonly")
-        .acl("sortedset")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, block("options", &[integer("count"), WITHSCORES]).optional()])
         .docs(

@@ -43,7 +43,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("xadd", -5)
         .run(add::xadd)
         .flags("write denyoom fast")
-        .acl("stream")
         .keys(&[KeySpec::at(1, "RW update")
             .notes("UPDATE instead of INSERT because of the optional trimming feature")])
         .arguments(&[
@@ -78,14 +77,12 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("xlen", 2)
         .run(range::xlen)
         .flags("readonly fast")
-        .acl("stream")
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY])
         .docs("5.0.0", "O(1)", "Counts the entries of a stream."),
     Spec::new("xrange", -4)
         .run(range::xrange)
         .flags("readonly")
-        .acl("stream")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, string("start"), string("end"), COUNT])
         .docs(
@@ -97,7 +94,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("xrevrange", -4)
         .run(range::xrevrange)
         .flags("readonly")
-        .acl("stream")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, string("end"), string("start"), COUNT])
         .docs(
@@ -109,7 +105,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("xdel", -3)
         .run(delete::xdel)
         .flags("write fast")
-        .acl("stream")
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[KEY, string("id").multiple()])
         .docs(
@@ -120,7 +115,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("xdelex", -5)
         .run(delete::xdelex)
         .flags("write fast")
-        .acl("stream")
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[KEY, REFERENCES, IDS])
         .docs(
@@ -131,7 +125,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("xackdel", -6)
         .run(delete::xackdel)
         .flags("write fast")
-        .acl("stream")
         .keys(&[KeySpec::at(1, "RW update delete")])
         .arguments(&[KEY, string("group"), REFERENCES, IDS])
         .docs(
@@ -142,7 +135,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("xnack", -7)
         .run(release::xnack)
         .flags("write fast")
-        .acl("stream")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[
             KEY,
@@ -163,7 +155,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("xcfgset", -2)
         .run(idempotence::xcfgset)
         .flags("write fast")
-        .acl("stream")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[
             KEY,
@@ -178,7 +169,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("xidmprecord", 5)
         .run(idempotence::xidmprecord)
         .flags("write denyoom fast")
-        .acl("stream")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, string("pid"), string("iid"), string("stream-id")])
         .docs(
@@ -189,7 +179,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("xtrim", -4)
         .run(trim::xtrim)
         .flags("write")
-        .acl("stream")
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[KEY, block("trim", TRIM), REFERENCES.since("8.2.0")])
         .docs(
@@ -205,7 +194,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("xsetid", -3)
         .run(set_id::xsetid)
         .flags("write denyoom fast")
-        .acl("stream")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[
             KEY,
@@ -219,7 +207,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(read::xread)
         .flags("readonly blocking movablekeys")
         .waits_for(WaitsFor::Entries)
-        .acl("stream")
         .keys(&[streams_keys(1)])
         .arguments(&[COUNT, BLOCK, STREAMS])
         .docs(
@@ -231,7 +218,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(read::xreadgroup)
         .flags("write blocking movablekeys")
         .waits_for(WaitsFor::EntriesForGroup)
-        .acl("stream")
         .keys(&[streams_keys(4)])
         .arguments(&[
             block("group-block", &[string("group"), string("consumer")]).token("GROUP"),
@@ -249,7 +235,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("xack", -4)
         .run(pending::xack)
         .flags("write fast")
-        .acl("stream")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, string("group"), string("id").multiple()])
         .docs(
@@ -260,7 +245,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("xpending", -3)
         .run(pending::xpending)
         .flags("readonly")
-        .acl("stream")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[
             KEY,
@@ -287,7 +271,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("xclaim", -6)
         .run(claim::xclaim)
         .flags("write fast")
-        .acl("stream")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[
             KEY,
@@ -311,7 +294,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("xautoclaim", -6)
         .run(claim::xautoclaim)
         .flags("write fast")
-        .acl("stream")
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[
             KEY,
@@ -346,7 +328,6 @@ const XGROUP_SUBCOMMANDS: &[Spec] = &[
     Spec::new("xgroup|create", -5)
         .run(group::create)
         .flags("write denyoom")
-        .acl("stream")
         .keys(&[KeySpec::at(2, "RW insert")])
         .arguments(&[
             KEY,
@@ -360,7 +341,6 @@ const XGROUP_SUBCOMMANDS: &[Spec] = &[
     Spec::new("xgroup|setid", -5)
         .run(group::set_id)
         .flags("write")
-        .acl("stream")
         .keys(&[KeySpec::at(2, "RW update")])
         .arguments(&[KEY, string("group"), GROUP_ID, ENTRIES_READ])
         .docs("5.0.0", "O(1)", "Sets a group's last delivered ID.")
@@ -368,7 +348,6 @@ const XGROUP_SUBCOMMANDS: &[Spec] = &[
     Spec::new("xgroup|destroy", 4)
         .run(group::destroy)
         .flags("write")
-        .acl("stream")
         .keys(&[KeySpec::at(2, "RW delete")])
         .arguments(&[KEY, string("group")])
         .docs(
@@ -379,29 +358,26 @@ const XGROUP_SUBCOMMANDS: &[Spec] = &[
     Spec::new("xgroup|createconsumer", 5)
         .run(consumers::create)
         .flags("write denyoom")
-        .acl("stream")
         .keys(&[KeySpec::at(2, "RW insert")])
         .arguments(&[KEY, string("group"), string("consumer")])
         .docs("6.2.0", "O(1)", "Creates a consumer in a group."),
     Spec::new("xgroup|delconsumer", 5)
         .run(consumers::remove)
         .flags("write")
-        .acl("stream")
         .keys(&[KeySpec::at(2, "RW delete")])
         .arguments(&[KEY, string("group"), string("consumer")])
         .docs("5.0.0", "O(1)", "Removes a consumer and its pending entries from a group."),
-    Spec::new("xgroup|help", 2)
-        .session(SessionCommand::Help)
-        .flags("loading stale")
-        .acl("stream")
-        .docs("5.0.0", "O(1)", "Lists the subcommands."),
+    Spec::new("xgroup|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
+        "5.0.0",
+        "O(1)",
+        "Lists the subcommands.",
+    ),
 ];
 
 const XINFO_SUBCOMMANDS: &[Spec] = &[
     Spec::new("xinfo|stream", -3)
         .run(info::stream)
         .flags("readonly")
-        .acl("stream")
         .keys(&[KeySpec::at(2, "RO access")])
         .arguments(&[KEY, block("full-block", &[token("full", "FULL"), COUNT]).optional()])
         .docs("5.0.0", "O(1)", "Describes a stream. FULL includes its entries and groups.")
@@ -417,7 +393,6 @@ const XINFO_SUBCOMMANDS: &[Spec] = &[
     Spec::new("xinfo|groups", 3)
         .run(info::groups)
         .flags("readonly")
-        .acl("stream")
         .keys(&[KeySpec::at(2, "RO access")])
         .arguments(&[KEY])
         .docs("5.0.0", "O(1)", "Lists a stream's consumer groups.")
@@ -425,15 +400,14 @@ const XINFO_SUBCOMMANDS: &[Spec] = &[
     Spec::new("xinfo|consumers", 4)
         .run(info::consumers)
         .flags("readonly")
-        .acl("stream")
         .keys(&[KeySpec::at(2, "RO access")])
         .arguments(&[KEY, string("group")])
         .docs("5.0.0", "O(1)", "Lists a group's consumers.")
         .history(&[("7.2.0", "The field `inactive`; `idle` counts from the last attempt.")])
         .tips(&["nondeterministic_output"]),
-    Spec::new("xinfo|help", 2)
-        .session(SessionCommand::Help)
-        .flags("loading stale")
-        .acl("stream")
-        .docs("5.0.0", "O(1)", "Lists the subcommands."),
+    Spec::new("xinfo|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
+        "5.0.0",
+        "O(1)",
+        "Lists the subcommands.",
+    ),
 ];

@@ -17,7 +17,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("set", -3)
         .run(strings::set)
         .flags("write denyoom")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RW access update variable_flags")
             .flags_in_use(flags_of_set)
             .notes("RW and ACCESS apply only with the `GET` option")])
@@ -63,14 +62,12 @@ pub const COMMANDS: &[Spec] = &[
         .run(strings::get)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
         .docs("1.0.0", "O(1)", "Reads a string."),
     Spec::new("getex", -2)
         .run(strings::getex)
         .flags("write fast")
-        .acl("string")
         .keys(&[
             KeySpec::at(1, "RW access update").notes("RW and update because the expiry changes")
         ])
@@ -79,14 +76,12 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("getdel", 2)
         .run(strings::getdel)
         .flags("write fast")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RW access delete")])
         .arguments(&[KEY])
         .docs("6.2.0", "O(1)", "Reads a string and removes its key."),
     Spec::new("getset", 3)
         .run(strings::getset)
         .flags("write denyoom fast")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, string("value")])
         .docs("1.0.0", "O(1)", "Stores a string and returns the old value.")
@@ -95,7 +90,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(string_ranges::getrange)
         .point_read(PointRead::Value)
         .flags("readonly")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, integer("start"), integer("end")])
         .docs("2.4.0", "O(N), where N is the length of the reply", "Reads part of a string."),
@@ -103,7 +97,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(string_ranges::getrange)
         .point_read(PointRead::Value)
         .flags("readonly")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, integer("start"), integer("end")])
         .docs("1.0.0", "O(N), where N is the length of the reply", "Reads part of a string.")
@@ -111,7 +104,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("setrange", 4)
         .run(string_ranges::setrange)
         .flags("write denyoom")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY, integer("offset"), string("value")])
         .docs(
@@ -122,7 +114,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("append", 3)
         .run(string_ranges::append)
         .flags("write denyoom fast")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RW insert")])
         .arguments(&[KEY, string("value")])
         .docs(
@@ -134,42 +125,36 @@ pub const COMMANDS: &[Spec] = &[
         .run(strings::strlen)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY])
         .docs("2.2.0", "O(1)", "Returns the length of a string in bytes."),
     Spec::new("incr", 2)
         .run(counters::incr)
         .flags("write denyoom fast")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY])
         .docs("1.0.0", "O(1)", "Adds 1 to an integer value. A missing key counts as 0."),
     Spec::new("incrby", 3)
         .run(counters::incrby)
         .flags("write denyoom fast")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, integer("increment")])
         .docs("1.0.0", "O(1)", "Adds to an integer value. A missing key counts as 0."),
     Spec::new("incrbyfloat", 3)
         .run(counters::incrbyfloat)
         .flags("write denyoom fast")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, double("increment")])
         .docs("2.6.0", "O(1)", "Adds to a floating-point value. A missing key counts as 0."),
     Spec::new("decr", 2)
         .run(counters::decr)
         .flags("write denyoom fast")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY])
         .docs("1.0.0", "O(1)", "Subtracts 1 from an integer value. A missing key counts as 0."),
     Spec::new("decrby", 3)
         .run(counters::decrby)
         .flags("write denyoom fast")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, integer("decrement")])
         .docs("1.0.0", "O(1)", "Subtracts from an integer value. A missing key counts as 0."),
@@ -177,7 +162,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(strings::mset)
         .split(Split::Ok)
         .flags("write denyoom")
-        .acl("string")
         .keys(&[KeySpec::all_from(1, "OW update").step(2)])
         .arguments(&[PAIRS])
         .docs("1.0.1", "O(N), where N is the number of keys", "Stores several strings at once.")
@@ -185,7 +169,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("msetnx", -3)
         .run(strings::msetnx)
         .flags("write denyoom")
-        .acl("string")
         .keys(&[KeySpec::all_from(1, "OW insert").step(2)])
         .arguments(&[PAIRS])
         .docs(
@@ -196,7 +179,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("msetex", -4)
         .run(strings::msetex)
         .flags("write denyoom")
-        .acl("string")
         .keys(&[KeySpec::counted(1, "OW update").step(2)])
         .arguments(&[NUMKEYS, PAIRS, NX_OR_XX, EXPIRY_OR_KEEPTTL])
         .docs(
@@ -207,14 +189,12 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("delifeq", 3)
         .run(strings::delifeq)
         .flags("write fast")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RW access delete")])
         .arguments(&[KEY, string("value")])
         .docs("9.0.0", "O(1)", "Removes a key if its value equals the given string."),
     Spec::new("delex", -2)
         .run(strings::delex)
         .flags("write fast")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RW delete variable_flags").flags_in_use(flags_of_delex)])
         .arguments(&[
             KEY,
@@ -230,7 +210,6 @@ pub const COMMANDS: &[Spec] = &[
         .run(strings::digest)
         .point_read(PointRead::Value)
         .flags("readonly fast")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
         .docs(
@@ -241,7 +220,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("increx", -2)
         .run(increx::increx)
         .flags("write denyoom fast")
-        .acl("string")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[
             KEY,
@@ -263,7 +241,6 @@ pub const COMMANDS: &[Spec] = &[
         .point_read(PointRead::Value)
         .split(Split::Elements)
         .flags("readonly fast")
-        .acl("string")
         .keys(&[KeySpec::all_from(1, "RO access")])
         .arguments(&[KEY.multiple()])
         .docs("1.0.0", "O(N), where N is the number of keys", "Reads several strings at once.")
@@ -271,7 +248,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("setnx", 3)
         .run(strings::setnx)
         .flags("write denyoom fast")
-        .acl("string")
         .keys(&[KeySpec::at(1, "OW insert")])
         .arguments(&[KEY, string("value")])
         .docs("1.0.0", "O(1)", "Stores a string unless the key exists.")
@@ -279,7 +255,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("setex", 4)
         .run(strings::setex)
         .flags("write denyoom")
-        .acl("string")
         .keys(&[KeySpec::at(1, "OW update")])
         .arguments(&[KEY, integer("seconds"), string("value")])
         .docs("2.0.0", "O(1)", "Stores a string with a time to live in seconds.")
@@ -287,7 +262,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("psetex", 4)
         .run(strings::psetex)
         .flags("write denyoom")
-        .acl("string")
         .keys(&[KeySpec::at(1, "OW update")])
         .arguments(&[KEY, integer("milliseconds"), string("value")])
         .docs("2.6.0", "O(1)", "Stores a string with a time to live in milliseconds.")
@@ -295,7 +269,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("lcs", -3)
         .run(lcs::lcs)
         .flags("readonly")
-        .acl("string")
         .keys(&[KeySpec::range(1, 1, "RO access")])
         .arguments(&[
             key("key1"),

@@ -7,17 +7,14 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("multi", 1)
         .session(SessionCommand::Multi)
         .flags("noscript loading stale fast allow_busy")
-        .acl("transaction")
         .docs("1.2.0", "O(1)", "Opens a transaction."),
     Spec::new("exec", 1)
         .session(SessionCommand::Exec)
         .flags("noscript loading stale skip_slowlog")
-        .acl("transaction")
         .docs("1.2.0", "Depends on the commands", "Runs the queued commands of a transaction."),
     Spec::new("discard", 1)
         .session(SessionCommand::Discard)
         .flags("noscript loading stale fast allow_busy")
-        .acl("transaction")
         .docs(
             "2.0.0",
             "O(N), where N is the number of queued commands",
@@ -26,7 +23,6 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("watch", -2)
         .session(SessionCommand::Watch)
         .flags("noscript loading stale fast allow_busy")
-        .acl("transaction")
         .keys(&[KeySpec::all_from(1, "RO")])
         .arguments(&[KEY.multiple()])
         .docs(
@@ -37,6 +33,5 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("unwatch", 1)
         .session(SessionCommand::Unwatch)
         .flags("noscript loading stale fast allow_busy")
-        .acl("transaction")
         .docs("2.2.0", "O(1)", "Stops watching all keys."),
 ];
