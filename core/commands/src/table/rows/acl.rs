@@ -1,11 +1,11 @@
 //! The ACL command, which is available in every role.
 
+use super::common::*;
 use crate::table::build::*;
-use crate::table::spec::{NodeCommand, SessionCommand, Spec};
+use crate::table::spec::{NodeCommand, Spec};
 
-pub const COMMANDS: &[Spec] = &[Spec::new("acl", -2)
+pub const COMMANDS: &[Spec] = &[container("acl", "6.0.0", "Manages users and their permissions.")
     .flags("sentinel")
-    .docs("6.0.0", "Depends on the subcommand", "Manages users and their permissions.")
     .subcommands_of(SUBCOMMANDS)];
 
 const fn open(name: &'static str, arity: i16, which: NodeCommand) -> Spec {
@@ -53,11 +53,7 @@ const SUBCOMMANDS: &[Spec] = &[
             ("6.2.0", "Also returns channel patterns."),
             ("7.0.0", "Also returns selectors, and formats patterns as rules."),
         ]),
-    Spec::new("acl|help", 2).session(SessionCommand::Help).flags("loading stale sentinel").docs(
-        "6.0.0",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help("acl|help", "6.0.0").flags("loading stale sentinel"),
     admin("acl|list", 2, NodeCommand::AclList).docs(
         "6.0.0",
         "O(N), where N is the number of users",

@@ -330,9 +330,5 @@ const CLUSTER: &[Spec] = &[
         .node(NodeCommand::Cluster)
         .flags("no_async_loading admin stale may_replicate streamed all_databases")
         .docs("9.0.0", "", "Coordinates slot migration between nodes. For internal use."),
-    Spec::new("cluster|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
-        "5.0.0",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help("cluster|help", "5.0.0"),
 ];

@@ -1,7 +1,7 @@
 //! The definitions that the rows of several command groups share.
 
 use crate::table::build::*;
-use crate::table::spec::Argument;
+use crate::table::spec::{Argument, SessionCommand, Spec};
 
 pub const NX: Argument = token("nx", "NX");
 pub const XX: Argument = token("xx", "XX");
@@ -26,3 +26,14 @@ pub const ORDER: Argument =
     one_of("order", &[token("asc", "ASC"), token("desc", "DESC")]).optional();
 pub const FLUSH_MODE: Argument =
     one_of("flush-type", &[token("async", "ASYNC"), token("sync", "SYNC")]).optional();
+
+/// Starts the row of a command that only has subcommands.
+pub const fn container(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
+    Spec::new(name, -2).docs(since, "Depends on the subcommand", summary)
+}
+
+/// Returns the row of a container's HELP subcommand.
+pub const fn help(name: &'static str, since: &'static str) -> Spec {
+    let spec = Spec::new(name, 2).session(SessionCommand::Help).flags("loading stale");
+    spec.docs(since, "O(1)", "Lists the subcommands.")
+}

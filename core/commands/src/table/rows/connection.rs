@@ -1,5 +1,6 @@
 //! The connection commands, including CLIENT.
 
+use super::common::*;
 use crate::table::build::*;
 use crate::table::spec::{Argument, NodeCommand, SessionCommand, Spec};
 
@@ -57,9 +58,8 @@ pub const COMMANDS: &[Spec] = &[
             "Selects the protocol version, and optionally authenticates and names the connection.",
         )
         .history(&[("6.2.0", "Without a version, returns the connection's current state.")]),
-    Spec::new("client", -2)
+    container("client", "2.4.0", "Inspects and controls client connections.")
         .flags("sentinel")
-        .docs("2.4.0", "Depends on the subcommand", "Inspects and controls client connections.")
         .subcommands_of(CLIENT_SUBCOMMANDS),
 ];
 
@@ -86,11 +86,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             "O(1)",
             "Returns the ID of the client that receives this connection's invalidations.",
         ),
-    Spec::new("client|help", 2).session(SessionCommand::Help).flags("loading stale sentinel").docs(
-        "5.0.0",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help("client|help", "5.0.0").flags("loading stale sentinel"),
     Spec::new("client|id", 2)
         .session(SessionCommand::ClientId)
         .flags("noscript loading stale sentinel")

@@ -6,8 +6,7 @@ use super::common::*;
 use crate::handlers::{dump, expire, keys, object, sort};
 use crate::table::build::*;
 use crate::table::spec::{
-    Argument, BeginSearch, FindKeys, KeySpec, NodeCommand, OtherDatabase, SessionCommand, Spec,
-    Split,
+    Argument, BeginSearch, FindKeys, KeySpec, NodeCommand, OtherDatabase, Spec, Split,
 };
 
 const SORT_BY: Argument =
@@ -361,12 +360,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("keyspace")
         .docs("1.0.0", "O(1)", "Returns a random key from the database.")
         .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"]),
-    Spec::new("object", -2)
-        .docs(
-            "2.2.3",
-            "Depends on the subcommand",
-            "Inspects the internal representation of a key.",
-        )
+    container("object", "2.2.3", "Inspects the internal representation of a key.")
         .subcommands_of(OBJECT_SUBCOMMANDS),
     Spec::new("wait", 3)
         .node(NodeCommand::Wait)
@@ -407,11 +401,7 @@ const OBJECT_SUBCOMMANDS: &[Spec] = &[
         .arguments(&[KEY])
         .docs("4.0.0", "O(1)", "Returns a key's access frequency counter under an LFU policy.")
         .tips(&["nondeterministic_output"]),
-    Spec::new("object|help", 2)
-        .session(SessionCommand::Help)
-        .flags("loading stale")
-        .acl("keyspace")
-        .docs("6.2.0", "O(1)", "Lists the subcommands."),
+    help("object|help", "6.2.0").acl("keyspace"),
     Spec::new("object|idletime", 3)
         .run(object::idletime)
         .flags("readonly")

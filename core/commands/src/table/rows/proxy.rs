@@ -1,26 +1,20 @@
 //! The PROXY command, which is available only in a proxy.
 
+use super::common::*;
 use crate::table::build::*;
-use crate::table::spec::{NodeCommand, SessionCommand, Spec};
+use crate::table::spec::{NodeCommand, Spec};
 
-pub const COMMANDS: &[Spec] = &[Spec::new("proxy", -2)
-    .flags("admin only_proxy")
-    .docs(
-        "7.2.0",
-        "Depends on the subcommand",
-        "Shows and changes the assignment of slots to node groups.",
-    )
-    .subcommands_of(SUBCOMMANDS)];
+pub const COMMANDS: &[Spec] =
+    &[container("proxy", "7.2.0", "Shows and changes the assignment of slots to node groups.")
+        .flags("admin only_proxy")
+        .subcommands_of(SUBCOMMANDS)];
 
 const fn proxy(name: &'static str, arity: i16, which: NodeCommand) -> Spec {
     Spec::new(name, arity).node(which).flags("admin only_proxy")
 }
 
 const SUBCOMMANDS: &[Spec] = &[
-    Spec::new("proxy|help", 2)
-        .session(SessionCommand::Help)
-        .flags("loading stale only_proxy")
-        .docs("7.2.0", "O(1)", "Lists the subcommands."),
+    help("proxy|help", "7.2.0").flags("loading stale only_proxy"),
     proxy("proxy|keep", 4, NodeCommand::ProxyKeep)
         .arguments(&[integer("first-slot"), integer("last-slot")])
         .docs(

@@ -1,7 +1,8 @@
 //! The Pub/Sub commands.
 
+use super::common::*;
 use crate::table::build::*;
-use crate::table::spec::{KeySpec, NodeCommand, SessionCommand, Spec};
+use crate::table::spec::{KeySpec, NodeCommand, Spec};
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("subscribe", -2)
@@ -63,8 +64,7 @@ pub const COMMANDS: &[Spec] = &[
             "O(N) for N subscribers of the channel",
             "Sends a message to a shard channel.",
         ),
-    Spec::new("pubsub", -2)
-        .docs("2.8.0", "Depends on the subcommand", "Inspects channels and their subscribers.")
+    container("pubsub", "2.8.0", "Inspects channels and their subscribers.")
         .subcommands_of(PUBSUB_SUBCOMMANDS),
 ];
 
@@ -78,11 +78,7 @@ const PUBSUB_SUBCOMMANDS: &[Spec] = &[
             "O(N), where N is the number of channels",
             "Lists the channels that have subscribers.",
         ),
-    Spec::new("pubsub|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
-        "6.2.0",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help("pubsub|help", "6.2.0"),
     Spec::new("pubsub|numpat", 2)
         .node(NodeCommand::PubsubNumpat)
         .flags("pubsub loading stale")

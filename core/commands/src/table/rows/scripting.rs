@@ -2,9 +2,7 @@
 
 use super::common::*;
 use crate::table::build::*;
-use crate::table::spec::{
-    Argument, KeySpec, NodeCommand, ScriptCommand, SessionCommand, Spec, Split,
-};
+use crate::table::spec::{Argument, KeySpec, NodeCommand, ScriptCommand, Spec, Split};
 
 pub const COMMANDS: &[Spec] =
     &[
@@ -23,16 +21,8 @@ pub const COMMANDS: &[Spec] =
             .docs("7.0.0", "Depends on the function", "Runs a function."),
         script("fcall_ro", ScriptCommand::Fcall, &[string("function"), NUMKEYS, KEYS, ARGS], true)
             .docs("7.0.0", "Depends on the function", "Runs a read-only function."),
-        Spec::new("script", -2).subcommands_of(SCRIPT).docs(
-            "2.6.0",
-            "Depends on the subcommand",
-            "Manages the script cache.",
-        ),
-        Spec::new("function", -2).subcommands_of(FUNCTION).docs(
-            "7.0.0",
-            "Depends on the subcommand",
-            "Manages function libraries.",
-        ),
+        container("script", "2.6.0", "Manages the script cache.").subcommands_of(SCRIPT),
+        container("function", "7.0.0", "Manages function libraries.").subcommands_of(FUNCTION),
     ];
 
 const KEYS: Argument = KEY.optional().multiple();
@@ -84,11 +74,7 @@ const SCRIPT: &[Spec] = &[
         .docs("2.6.0", "O(N), where N is the number of scripts", "Empties the script cache.")
         .history(&[("6.2.0", "`ASYNC` and `SYNC`.")])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
-    Spec::new("script|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
-        "5.0.0",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help("script|help", "5.0.0"),
     Spec::new("script|kill", 2)
         .node(NodeCommand::Script)
         .flags("noscript allow_busy")
@@ -134,11 +120,7 @@ const FUNCTION: &[Spec] = &[
         .arguments(&[FLUSH_MODE])
         .docs("7.0.0", "O(N), where N is the number of functions", "Removes all libraries.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
-    Spec::new("function|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
-        "7.0.0",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help("function|help", "7.0.0"),
     Spec::new("function|kill", 2)
         .node(NodeCommand::Function)
         .flags("noscript allow_busy")

@@ -1,12 +1,13 @@
 //! The SENTINEL command, which is available only in a sentinel.
 
+use super::common::*;
 use crate::table::build::*;
-use crate::table::spec::{Argument, NodeCommand, SessionCommand, Spec};
+use crate::table::spec::{Argument, NodeCommand, Spec};
 
-pub const COMMANDS: &[Spec] = &[Spec::new("sentinel", -2)
-    .flags("admin only_sentinel")
-    .docs("2.8.4", "Depends on the subcommand", "Inspects and controls a sentinel.")
-    .subcommands_of(SUBCOMMANDS)];
+pub const COMMANDS: &[Spec] =
+    &[container("sentinel", "2.8.4", "Inspects and controls a sentinel.")
+        .flags("admin only_sentinel")
+        .subcommands_of(SUBCOMMANDS)];
 
 const PRIMARY: Argument = string("primary-name");
 
@@ -59,10 +60,7 @@ const SUBCOMMANDS: &[Spec] = &[
         "O(1)",
         "Returns the address of a primary.",
     ),
-    Spec::new("sentinel|help", 2)
-        .session(SessionCommand::Help)
-        .flags("loading stale only_sentinel")
-        .docs("6.2.0", "O(1)", "Lists the subcommands."),
+    help("sentinel|help", "6.2.0").flags("loading stale only_sentinel"),
     sentinel("sentinel|info-cache", -3).arguments(&[string("nodename").multiple()]).docs(
         "3.2.0",
         "O(N), where N is the number of instances",

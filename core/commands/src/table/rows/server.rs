@@ -1,5 +1,6 @@
 //! The server commands: databases, configuration and introspection.
 
+use super::common::*;
 use crate::handlers::object;
 use crate::table::build::*;
 use crate::table::spec::{Argument, KeySpec, NodeCommand, SessionCommand, Spec};
@@ -58,8 +59,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("1.0.0", "O(1)", "Reports the server's state and statistics.")
         .history(&[("7.0.0", "Accepts multiple sections.")])
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
-    Spec::new("config", -2)
-        .docs("2.0.0", "Depends on the subcommand", "Reads and changes the configuration.")
+    container("config", "2.0.0", "Reads and changes the configuration.")
         .subcommands_of(CONFIG_SUBCOMMANDS),
     Spec::new("command", -1)
         .session(SessionCommand::Command)
@@ -77,24 +77,16 @@ pub const COMMANDS: &[Spec] = &[
             "Provides subcommands for debugging and testing the server.",
         )
         .system(),
-    Spec::new("memory", -2)
-        .docs("4.0.0", "Depends on the subcommand", "Inspects memory use.")
-        .subcommands_of(MEMORY_SUBCOMMANDS),
-    Spec::new("slowlog", -2)
-        .docs("2.2.12", "Depends on the subcommand", "Inspects the log of slow commands.")
+    container("memory", "4.0.0", "Inspects memory use.").subcommands_of(MEMORY_SUBCOMMANDS),
+    container("slowlog", "2.2.12", "Inspects the log of slow commands.")
         .subcommands_of(SLOWLOG_SUBCOMMANDS),
-    Spec::new("commandlog", -2)
-        .docs("8.1.0", "Depends on the subcommand", "Inspects the logs of slow and large commands.")
+    container("commandlog", "8.1.0", "Inspects the logs of slow and large commands.")
         .subcommands_of(COMMANDLOG_SUBCOMMANDS),
-    Spec::new("hotkeys", -2)
-        .docs("8.6.0", "Depends on the subcommand", "Finds the keys that cause the most load.")
+    container("hotkeys", "8.6.0", "Finds the keys that cause the most load.")
         .subcommands_of(HOTKEYS_SUBCOMMANDS),
-    Spec::new("module", -2)
-        .docs("4.0.0", "Depends on the subcommand", "Inspects modules, which are not supported.")
+    container("module", "4.0.0", "Inspects modules, which are not supported.")
         .subcommands_of(MODULE_SUBCOMMANDS),
-    Spec::new("latency", -2)
-        .docs("2.8.13", "Depends on the subcommand", "Inspects latency events.")
-        .subcommands_of(LATENCY_SUBCOMMANDS),
+    container("latency", "2.8.13", "Inspects latency events.").subcommands_of(LATENCY_SUBCOMMANDS),
     Spec::new("monitor", 1).node(NodeCommand::Monitor).flags("admin noscript loading stale").docs(
         "1.0.0",
         "",
@@ -173,8 +165,7 @@ pub const COMMANDS: &[Spec] = &[
             integer("milliseconds").token("TIMEOUT").optional(),
         ])
         .docs("6.2.0", "O(1)", "Hands the role of primary over to a replica."),
-    Spec::new("quorum", -2)
-        .docs("7.2.0", "Depends on the subcommand", "Administers synchronous replication.")
+    container("quorum", "7.2.0", "Administers synchronous replication.")
         .subcommands_of(QUORUM_SUBCOMMANDS),
     Spec::new("replconf", -1)
         .session(SessionCommand::Replconf)
@@ -226,11 +217,7 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
             "Returns the parameters that match a pattern.",
         )
         .history(&[("7.0.0", "Accepts multiple patterns.")]),
-    Spec::new("config|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
-        "5.0.0",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help("config|help", "5.0.0"),
     Spec::new("config|resetstat", 2)
         .node(NodeCommand::ConfigResetstat)
         .flags("admin noscript loading stale")
@@ -291,11 +278,7 @@ const COMMAND_SUBCOMMANDS: &[Spec] = &[
             "O(N), where N is the number of arguments",
             "Extracts the keys and their access flags from a full command.",
         ),
-    Spec::new("command|help", 2)
-        .session(SessionCommand::Help)
-        .flags("loading stale sentinel")
-        .acl("connection")
-        .docs("5.0.0", "O(1)", "Lists the subcommands."),
+    help("command|help", "5.0.0").flags("loading stale sentinel").acl("connection"),
     Spec::new("command|info", -2)
         .session(SessionCommand::CommandInfo)
         .flags("loading stale sentinel")
@@ -327,11 +310,7 @@ const MEMORY_SUBCOMMANDS: &[Spec] = &[
         .node(NodeCommand::MemoryDoctor)
         .docs("4.0.0", "O(1)", "Reports possible memory problems.")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
-    Spec::new("memory|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
-        "4.0.0",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help("memory|help", "4.0.0"),
     Spec::new("memory|malloc-stats", 2)
         .node(NodeCommand::MemoryMallocStats)
         .docs(
@@ -376,11 +355,7 @@ const SLOWLOG_SUBCOMMANDS: &[Spec] = &[
         )
         .history(&[("4.0.0", "Entries include the client's address and name.")])
         .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
-    Spec::new("slowlog|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
-        "6.2.0",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help("slowlog|help", "6.2.0"),
     Spec::new("slowlog|len", 2)
         .node(NodeCommand::SlowlogLen)
         .flags("admin loading stale")
@@ -409,11 +384,7 @@ const COMMANDLOG_SUBCOMMANDS: &[Spec] = &[
         .arguments(&[integer("count"), COMMANDLOG_TYPE])
         .docs("8.1.0", "O(N), where N is the number of entries", "Lists a log's latest entries.")
         .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
-    Spec::new("commandlog|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
-        "8.1.0",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help("commandlog|help", "8.1.0"),
     Spec::new("commandlog|len", 3)
         .node(NodeCommand::CommandlogLen)
         .flags("admin loading stale")
@@ -434,11 +405,7 @@ const HOTKEYS_SUBCOMMANDS: &[Spec] = &[
         .flags("admin noscript")
         .docs("8.6.0", "O(1)", "Lists the top keys of the current or last tracking session.")
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"]),
-    Spec::new("hotkeys|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
-        "8.6.1",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help("hotkeys|help", "8.6.1"),
     Spec::new("hotkeys|reset", 2)
         .node(NodeCommand::HotkeysReset)
         .flags("admin noscript")
@@ -479,11 +446,7 @@ const QUORUM_SUBCOMMANDS: &[Spec] = &[
         .flags("admin noscript stale no_multi")
         .arguments(&[string("member-id")])
         .docs("7.2.0", "O(1)", "Removes a disconnected member from the shard."),
-    Spec::new("quorum|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
-        "7.2.0",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help("quorum|help", "7.2.0"),
     Spec::new("quorum|leave", 2)
         .node(NodeCommand::QuorumLeave)
         .flags("admin noscript stale no_multi")
@@ -491,11 +454,7 @@ const QUORUM_SUBCOMMANDS: &[Spec] = &[
 ];
 
 const MODULE_SUBCOMMANDS: &[Spec] = &[
-    Spec::new("module|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
-        "5.0.0",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help("module|help", "5.0.0"),
     Spec::new("module|list", 2)
         .session(SessionCommand::ModuleList)
         .flags("admin noscript")
@@ -515,11 +474,7 @@ const LATENCY_SUBCOMMANDS: &[Spec] = &[
         .arguments(&[string("event")])
         .docs("2.8.13", "O(1)", "Draws an event's latency over time.")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"]),
-    Spec::new("latency|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
-        "2.8.13",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help("latency|help", "2.8.13"),
     Spec::new("latency|histogram", -2)
         .node(NodeCommand::LatencyHistogram)
         .flags("admin noscript loading stale")

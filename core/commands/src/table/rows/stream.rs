@@ -6,9 +6,7 @@ use crate::handlers::streams::{
     trim,
 };
 use crate::table::build::*;
-use crate::table::spec::{
-    Argument, BeginSearch, FindKeys, KeySpec, SessionCommand, Spec, WaitsFor,
-};
+use crate::table::spec::{Argument, BeginSearch, FindKeys, KeySpec, Spec, WaitsFor};
 
 /// A key spec for the keys after STREAMS, which are followed by the same number of IDs.
 const fn streams_keys(start_from: i16) -> KeySpec {
@@ -311,11 +309,9 @@ pub const COMMANDS: &[Spec] = &[
         )
         .history(&[("7.0.0", "The reply lists the pending entries that were found to be deleted.")])
         .tips(&["nondeterministic_output"]),
-    Spec::new("xgroup", -2)
-        .docs("5.0.0", "Depends on the subcommand", "Creates, changes and removes consumer groups.")
+    container("xgroup", "5.0.0", "Creates, changes and removes consumer groups.")
         .subcommands_of(XGROUP_SUBCOMMANDS),
-    Spec::new("xinfo", -2)
-        .docs("5.0.0", "Depends on the subcommand", "Inspects streams and their consumer groups.")
+    container("xinfo", "5.0.0", "Inspects streams and their consumer groups.")
         .subcommands_of(XINFO_SUBCOMMANDS),
 ];
 
@@ -367,11 +363,7 @@ const XGROUP_SUBCOMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(2, "RW delete")])
         .arguments(&[KEY, string("group"), string("consumer")])
         .docs("5.0.0", "O(1)", "Removes a consumer and its pending entries from a group."),
-    Spec::new("xgroup|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
-        "5.0.0",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help("xgroup|help", "5.0.0"),
 ];
 
 const XINFO_SUBCOMMANDS: &[Spec] = &[
@@ -405,9 +397,5 @@ const XINFO_SUBCOMMANDS: &[Spec] = &[
         .docs("5.0.0", "O(1)", "Lists a group's consumers.")
         .history(&[("7.2.0", "The field `inactive`; `idle` counts from the last attempt.")])
         .tips(&["nondeterministic_output"]),
-    Spec::new("xinfo|help", 2).session(SessionCommand::Help).flags("loading stale").docs(
-        "5.0.0",
-        "O(1)",
-        "Lists the subcommands.",
-    ),
+    help("xinfo|help", "5.0.0"),
 ];
