@@ -51,28 +51,28 @@ pub const COMMANDS: &[Spec] = &[
 
 const SLOT_RANGE: Argument = block("range", &[integer("start-slot"), integer("end-slot")]);
 
+/// Starts the row of a subcommand that administers the cluster.
+const fn admin(name: &'static str, arity: i16) -> Spec {
+    Spec::new(name, arity).node(NodeCommand::Cluster).flags("no_async_loading admin stale")
+}
+
+/// Starts the row of a subcommand that describes the cluster, even while the node is loading.
+const fn report(name: &'static str, arity: i16) -> Spec {
+    Spec::new(name, arity).node(NodeCommand::Cluster).flags("stale loading")
+}
+
 const CLUSTER: &[Spec] = &[
-    Spec::new("cluster|addslots", -3)
-        .node(NodeCommand::Cluster)
-        .flags("no_async_loading admin stale")
-        .arguments(&[integer("slot").multiple()])
-        .docs(
-            "3.0.0",
-            "O(N), where N is the number of slots",
-            "Assigns unowned slots to this node.",
-        ),
-    Spec::new("cluster|addslotsrange", -4)
-        .node(NodeCommand::Cluster)
-        .flags("no_async_loading admin stale")
-        .arguments(&[SLOT_RANGE.multiple()])
-        .docs(
-            "7.0.0",
-            "O(N), where N is the number of slots",
-            "Assigns ranges of unowned slots to this node.",
-        ),
-    Spec::new("cluster|bumpepoch", 2)
-        .node(NodeCommand::Cluster)
-        .flags("no_async_loading admin stale")
+    admin("cluster|addslots", -3).arguments(&[integer("slot").multiple()]).docs(
+        "3.0.0",
+        "O(N), where N is the number of slots",
+        "Assigns unowned slots to this node.",
+    ),
+    admin("cluster|addslotsrange", -4).arguments(&[SLOT_RANGE.multiple()]).docs(
+        "7.0.0",
+        "O(N), where N is the number of slots",
+        "Assigns ranges of unowned slots to this node.",
+    ),
+    admin("cluster|bumpepoch", 2)
         .docs("3.0.0", "O(1)", "Raises this node's config epoch above that of all other nodes.")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|cancelslotmigrations", 2)
@@ -98,24 +98,16 @@ const CLUSTER: &[Spec] = &[
         .flags("stale")
         .arguments(&[integer("slot")])
         .docs("3.0.0", "O(1)", "Counts this node's keys in a slot."),
-    Spec::new("cluster|delslots", -3)
-        .node(NodeCommand::Cluster)
-        .flags("no_async_loading admin stale")
-        .arguments(&[integer("slot").multiple()])
-        .docs(
-            "3.0.0",
-            "O(N), where N is the number of slots",
-            "Marks slots as unassigned on this node.",
-        ),
-    Spec::new("cluster|delslotsrange", -4)
-        .node(NodeCommand::Cluster)
-        .flags("no_async_loading admin stale")
-        .arguments(&[SLOT_RANGE.multiple()])
-        .docs(
-            "7.0.0",
-            "O(N), where N is the number of slots",
-            "Marks ranges of slots as unassigned on this node.",
-        ),
+    admin("cluster|delslots", -3).arguments(&[integer("slot").multiple()]).docs(
+        "3.0.0",
+        "O(N), where N is the number of slots",
+        "Marks slots as unassigned on this node.",
+    ),
+    admin("cluster|delslotsrange", -4).arguments(&[SLOT_RANGE.multiple()]).docs(
+        "7.0.0",
+        "O(N), where N is the number of slots",
+        "Marks ranges of slots as unassigned on this node.",
+    ),
     Spec::new("cluster|failover", -2)
         .node(NodeCommand::Cluster)
         .flags("no_async_loading admin stale streamed")
@@ -129,15 +121,16 @@ const CLUSTER: &[Spec] = &[
         .acl("keyspace")
         .arguments(&[integer("slot"), FLUSH_MODE])
         .docs("9.0.0", "O(N), where N is the number of keys", "Removes the keys of a slot."),
-    Spec::new("cluster|flushslots", 2)
-        .node(NodeCommand::Cluster)
-        .flags("no_async_loading admin stale")
-        .docs("3.0.0", "O(1)", "Unassigns all slots of this node, which must be empty."),
-    Spec::new("cluster|forget", 3)
-        .node(NodeCommand::Cluster)
-        .flags("no_async_loading admin stale")
-        .arguments(&[string("node-id")])
-        .docs("3.0.0", "O(1)", "Removes a node from this node's view of the cluster."),
+    admin("cluster|flushslots", 2).docs(
+        "3.0.0",
+        "O(1)",
+        "Unassigns all slots of this node, which must be empty.",
+    ),
+    admin("cluster|forget", 3).arguments(&[string("node-id")]).docs(
+        "3.0.0",
+        "O(1)",
+        "Removes a node from this node's view of the cluster.",
+    ),
     Spec::new("cluster|getkeysinslot", 4)
         .node(NodeCommand::Cluster)
         .flags("stale")
@@ -148,18 +141,14 @@ const CLUSTER: &[Spec] = &[
             "Lists this node's keys in a slot.",
         )
         .tips(&["nondeterministic_output"]),
-    Spec::new("cluster|getslotmigrations", 2)
-        .node(NodeCommand::Cluster)
-        .flags("no_async_loading admin stale")
+    admin("cluster|getslotmigrations", 2)
         .docs(
             "9.0.0",
             "O(N), where N is the number of migrations",
             "Lists active and finished slot migrations to and from this node.",
         )
         .tips(&["nondeterministic_output"]),
-    Spec::new("cluster|info", 2)
-        .node(NodeCommand::Cluster)
-        .flags("stale loading")
+    report("cluster|info", 2)
         .docs("3.0.0", "O(1)", "Reports the cluster's state as seen by this node.")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|keyslot", 3)
@@ -176,9 +165,7 @@ const CLUSTER: &[Spec] = &[
             "Lists the connections of this node on the cluster bus.",
         )
         .tips(&["nondeterministic_output"]),
-    Spec::new("cluster|meet", -4)
-        .node(NodeCommand::Cluster)
-        .flags("no_async_loading admin stale")
+    admin("cluster|meet", -4)
         .arguments(&[
             string("ip"),
             integer("port"),
@@ -199,19 +186,11 @@ const CLUSTER: &[Spec] = &[
             "O(N), where N is the number of slots",
             "Migrates slots with all their keys to other nodes atomically.",
         ),
-    Spec::new("cluster|myid", 2).node(NodeCommand::Cluster).flags("stale loading").docs(
-        "3.0.0",
-        "O(1)",
-        "Returns this node's ID.",
-    ),
-    Spec::new("cluster|myshardid", 2)
-        .node(NodeCommand::Cluster)
-        .flags("stale loading")
+    report("cluster|myid", 2).docs("3.0.0", "O(1)", "Returns this node's ID."),
+    report("cluster|myshardid", 2)
         .docs("7.2.0", "O(1)", "Returns the ID of this node's shard.")
         .tips(&["nondeterministic_output"]),
-    Spec::new("cluster|nodes", 2)
-        .node(NodeCommand::Cluster)
-        .flags("stale loading")
+    report("cluster|nodes", 2)
         .docs(
             "3.0.0",
             "O(N), where N is the number of nodes",
@@ -228,9 +207,7 @@ const CLUSTER: &[Spec] = &[
             "Lists the replicas of a primary.",
         )
         .tips(&["nondeterministic_output"]),
-    Spec::new("cluster|replicate", -3)
-        .node(NodeCommand::Cluster)
-        .flags("no_async_loading admin stale")
+    admin("cluster|replicate", -3)
         .arguments(&[one_of(
             "args",
             &[
@@ -251,15 +228,12 @@ const CLUSTER: &[Spec] = &[
             "O(N), where N is the number of nodes; a replica's keys are removed",
             "Removes this node from its cluster and resets its cluster state.",
         ),
-    Spec::new("cluster|saveconfig", 2)
-        .node(NodeCommand::Cluster)
-        .flags("no_async_loading admin stale")
-        .docs("3.0.0", "O(1)", "Writes nodes.conf."),
-    Spec::new("cluster|set-config-epoch", 3)
-        .node(NodeCommand::Cluster)
-        .flags("no_async_loading admin stale")
-        .arguments(&[integer("config-epoch")])
-        .docs("3.0.0", "O(1)", "Sets the configuration epoch of a new node."),
+    admin("cluster|saveconfig", 2).docs("3.0.0", "O(1)", "Writes nodes.conf."),
+    admin("cluster|set-config-epoch", 3).arguments(&[integer("config-epoch")]).docs(
+        "3.0.0",
+        "O(1)",
+        "Sets the configuration epoch of a new node.",
+    ),
     Spec::new("cluster|setslot", -4)
         .node(NodeCommand::Cluster)
         .flags("no_async_loading admin stale streamed")
@@ -276,9 +250,7 @@ const CLUSTER: &[Spec] = &[
             ),
         ])
         .docs("3.0.0", "O(1)", "Assigns a slot to a node, or sets its migration state."),
-    Spec::new("cluster|shards", 2)
-        .node(NodeCommand::Cluster)
-        .flags("stale loading")
+    report("cluster|shards", 2)
         .docs(
             "7.0.0",
             "O(N), where N is the number of nodes",
@@ -296,9 +268,7 @@ const CLUSTER: &[Spec] = &[
         )
         .tips(&["nondeterministic_output"])
         .deprecated("5.0.0", "`CLUSTER REPLICAS`"),
-    Spec::new("cluster|slot-stats", -4)
-        .node(NodeCommand::Cluster)
-        .flags("stale loading")
+    report("cluster|slot-stats", -4)
         .arguments(&[one_of(
             "filter",
             &[
@@ -313,9 +283,7 @@ const CLUSTER: &[Spec] = &[
             "Returns usage statistics per slot.",
         )
         .tips(&["nondeterministic_output", "request_policy:all_shards"]),
-    Spec::new("cluster|slots", 2)
-        .node(NodeCommand::Cluster)
-        .flags("stale loading")
+    report("cluster|slots", 2)
         .docs(
             "3.0.0",
             "O(N), where N is the number of nodes",

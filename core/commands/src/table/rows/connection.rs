@@ -63,10 +63,18 @@ pub const COMMANDS: &[Spec] = &[
         .subcommands_of(CLIENT_SUBCOMMANDS),
 ];
 
+/// Starts the row of a CLIENT subcommand about the caller's own connection.
+const fn own(name: &'static str, arity: i16, which: SessionCommand) -> Spec {
+    Spec::new(name, arity).session(which).flags("noscript loading stale sentinel")
+}
+
+/// Starts the row of a CLIENT subcommand about other connections.
+const fn admin(name: &'static str, arity: i16, which: NodeCommand) -> Spec {
+    Spec::new(name, arity).node(which).flags("admin noscript loading stale sentinel")
+}
+
 const CLIENT_SUBCOMMANDS: &[Spec] = &[
-    Spec::new("client|caching", 3)
-        .session(SessionCommand::ClientCaching)
-        .flags("noscript loading stale sentinel")
+    own("client|caching", 3, SessionCommand::ClientCaching)
         .arguments(&[one_of("mode", &[token("yes", "YES"), token("no", "NO")])])
         .docs("6.0.0", "O(1)", "Sets whether the keys of the next command are tracked."),
     Spec::new("client|capa", -3)
@@ -74,36 +82,31 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         .flags("noscript loading stale allow_busy")
         .arguments(&[string("capability").multiple()])
         .docs("8.0.0", "O(1)", "Declares what the client supports, such as `redirect`."),
-    Spec::new("client|getname", 2)
-        .session(SessionCommand::ClientGetname)
-        .flags("noscript loading stale sentinel")
-        .docs("2.6.9", "O(1)", "Returns the connection's name."),
-    Spec::new("client|getredir", 2)
-        .session(SessionCommand::ClientGetredir)
-        .flags("noscript loading stale sentinel")
-        .docs(
-            "6.0.0",
-            "O(1)",
-            "Returns the ID of the client that receives this connection's invalidations.",
-        ),
+    own("client|getname", 2, SessionCommand::ClientGetname).docs(
+        "2.6.9",
+        "O(1)",
+        "Returns the connection's name.",
+    ),
+    own("client|getredir", 2, SessionCommand::ClientGetredir).docs(
+        "6.0.0",
+        "O(1)",
+        "Returns the ID of the client that receives this connection's invalidations.",
+    ),
     help("client|help", "5.0.0").flags("loading stale sentinel"),
-    Spec::new("client|id", 2)
-        .session(SessionCommand::ClientId)
-        .flags("noscript loading stale sentinel")
-        .docs("5.0.0", "O(1)", "Returns the connection's ID."),
+    own("client|id", 2, SessionCommand::ClientId).docs(
+        "5.0.0",
+        "O(1)",
+        "Returns the connection's ID.",
+    ),
     Spec::new("client|import-source", 3)
         .session(SessionCommand::ClientImportSource)
         .flags("noscript loading stale")
         .arguments(&[ON_OFF])
         .docs("8.1.0", "O(1)", "Lets the connection see expired keys while import-mode is on."),
-    Spec::new("client|info", 2)
-        .session(SessionCommand::ClientInfo)
-        .flags("noscript loading stale sentinel")
+    own("client|info", 2, SessionCommand::ClientInfo)
         .docs("6.2.0", "O(1)", "Describes the connection.")
         .tips(&["nondeterministic_output"]),
-    Spec::new("client|kill", -3)
-        .node(NodeCommand::ClientKill)
-        .flags("admin noscript loading stale sentinel")
+    admin("client|kill", -3, NodeCommand::ClientKill)
         .arguments(&[one_of(
             "filter",
             &[
@@ -150,9 +153,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             ("6.2.0", "`LADDR`."),
             ("7.4.0", "`MAXAGE`."),
         ]),
-    Spec::new("client|list", -2)
-        .node(NodeCommand::ClientList)
-        .flags("admin noscript loading stale sentinel")
+    admin("client|list", -2, NodeCommand::ClientList)
         .arguments(&[
             one_of(
                 "client-type",
@@ -196,9 +197,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             "O(1)",
             "Sets whether the connection's commands leave LRU and LFU data unchanged.",
         ),
-    Spec::new("client|pause", -3)
-        .node(NodeCommand::ClientPause)
-        .flags("admin noscript loading stale sentinel")
+    admin("client|pause", -3, NodeCommand::ClientPause)
         .arguments(&[
             integer("timeout"),
             one_of("mode", &[token("write", "WRITE"), token("all", "ALL")])
@@ -207,9 +206,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         ])
         .docs("3.0.0", "O(1)", "Pauses client commands for a given time.")
         .history(&[("6.2.0", "Accepts a mode, `WRITE` or `ALL`.")]),
-    Spec::new("client|reply", 3)
-        .session(SessionCommand::ClientReply)
-        .flags("noscript loading stale sentinel")
+    own("client|reply", 3, SessionCommand::ClientReply)
         .arguments(&[one_of(
             "action",
             &[token("on", "ON"), token("off", "OFF"), token("skip", "SKIP")],
@@ -219,18 +216,14 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             "O(1)",
             "Turns replies on or off for the connection, or skips the next reply.",
         ),
-    Spec::new("client|setinfo", 4)
-        .session(SessionCommand::ClientSetinfo)
-        .flags("noscript loading stale sentinel")
+    own("client|setinfo", 4, SessionCommand::ClientSetinfo)
         .arguments(&[one_of(
             "attr",
             &[string("libname").token("lib-name"), string("libver").token("lib-ver")],
         )])
         .docs("7.2.0", "O(1)", "Records the name or version of the client library.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
-    Spec::new("client|setname", 3)
-        .session(SessionCommand::ClientSetname)
-        .flags("noscript loading stale sentinel")
+    own("client|setname", 3, SessionCommand::ClientSetname)
         .arguments(&[string("connection-name")])
         .docs("2.6.9", "O(1)", "Sets the connection's name.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
@@ -251,13 +244,12 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             "O(N log N) for N prefixes",
             "Turns key invalidation messages for client-side caching on or off.",
         ),
-    Spec::new("client|trackinginfo", 2)
-        .session(SessionCommand::ClientTrackinginfo)
-        .flags("noscript loading stale sentinel")
-        .docs("6.2.0", "O(1)", "Returns the connection's tracking settings."),
-    Spec::new("client|unblock", -3)
-        .node(NodeCommand::ClientUnblock)
-        .flags("admin noscript loading stale sentinel")
+    own("client|trackinginfo", 2, SessionCommand::ClientTrackinginfo).docs(
+        "6.2.0",
+        "O(1)",
+        "Returns the connection's tracking settings.",
+    ),
+    admin("client|unblock", -3, NodeCommand::ClientUnblock)
         .arguments(&[
             integer("client-id"),
             one_of("unblock-type", &[token("timeout", "TIMEOUT"), token("error", "ERROR")])
@@ -268,14 +260,11 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             "O(log N), where N is the number of connections",
             "Unblocks a client that is waiting in a blocking command.",
         ),
-    Spec::new("client|unpause", 2)
-        .node(NodeCommand::ClientUnpause)
-        .flags("admin noscript loading stale sentinel")
-        .docs(
-            "6.2.0",
-            "O(N), where N is the number of paused connections",
-            "Resumes clients paused by CLIENT PAUSE.",
-        ),
+    admin("client|unpause", 2, NodeCommand::ClientUnpause).docs(
+        "6.2.0",
+        "O(N), where N is the number of paused connections",
+        "Resumes clients paused by CLIENT PAUSE.",
+    ),
 ];
 
 const ON_OFF: Argument = one_of("enabled", &[token("on", "ON"), token("off", "OFF")]);

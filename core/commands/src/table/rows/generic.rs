@@ -6,7 +6,7 @@ use super::common::*;
 use crate::handlers::{dump, expire, keys, object, sort};
 use crate::table::build::*;
 use crate::table::spec::{
-    Argument, BeginSearch, FindKeys, KeySpec, NodeCommand, OtherDatabase, Spec, Split,
+    Argument, BeginSearch, FindKeys, KeySpec, KeysHandler, NodeCommand, OtherDatabase, Spec, Split,
 };
 
 const SORT_BY: Argument =
@@ -36,57 +36,62 @@ const RESTORE_ARGUMENTS: &[Argument] = &[
     integer("frequency").token("FREQ").since("5.0.0").optional(),
 ];
 
-pub const COMMANDS: &[Spec] = &[
-    Spec::new("del", -2)
-        .run(keys::del)
+/// Starts the row of a command that treats each key on its own, and replies with a count.
+const fn each_key(name: &'static str, handler: KeysHandler) -> Spec {
+    Spec::new(name, -2)
+        .run(handler)
         .split(Split::Sum)
-        .flags("write")
         .acl("keyspace")
-        .keys(&[KeySpec::all_from(1, "RM delete")])
-        .arguments(&[KEY.multiple()])
-        .docs(
-            "1.0.0",
-            "O(N) for N keys, plus the number of elements of each collection",
-            "Removes keys.",
-        )
-        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
-    Spec::new("unlink", -2)
-        .run(keys::unlink)
-        .split(Split::Sum)
+        .arguments(const { &[KEY.multiple()] })
+        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
+}
+
+/// Starts the row of EXPIRE or one of its variants.
+const fn set_expiry(name: &'static str, handler: KeysHandler) -> Spec {
+    Spec::new(name, -3)
+        .run(handler)
         .flags("write fast")
         .acl("keyspace")
+        .keys(const { &[KeySpec::at(1, "RW update")] })
+        .history(&[("7.0.0", "`NX`, `XX`, `GT` and `LT`.")])
+}
+
+/// Starts the row of TTL or one of its variants.
+const fn read_expiry(name: &'static str, handler: KeysHandler) -> Spec {
+    Spec::new(name, 2)
+        .run(handler)
+        .point_read(PointRead::Key)
+        .flags("readonly fast")
+        .acl("keyspace")
+        .keys(const { &[KeySpec::at(1, "RO access")] })
+        .arguments(&[KEY])
+}
+
+pub const COMMANDS: &[Spec] = &[
+    each_key("del", keys::del).flags("write").keys(&[KeySpec::all_from(1, "RM delete")]).docs(
+        "1.0.0",
+        "O(N) for N keys, plus the number of elements of each collection",
+        "Removes keys.",
+    ),
+    each_key("unlink", keys::unlink)
+        .flags("write fast")
         .keys(&[KeySpec::all_from(1, "RM delete")])
-        .arguments(&[KEY.multiple()])
         .docs(
             "4.0.0",
             "O(1) for each key; its memory is freed later",
             "Removes keys and frees their memory in the background.",
-        )
-        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
-    Spec::new("exists", -2)
-        .run(keys::exists)
+        ),
+    each_key("exists", keys::exists)
         .point_read(PointRead::Key)
-        .split(Split::Sum)
         .flags("readonly fast")
-        .acl("keyspace")
         .keys(&[KeySpec::all_from(1, "RO")])
-        .arguments(&[KEY.multiple()])
         .docs("1.0.0", "O(N), where N is the number of keys", "Counts how many of the keys exist.")
-        .history(&[("3.0.3", "Accepts multiple keys.")])
-        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
-    Spec::new("touch", -2)
-        .run(keys::touch)
-        .split(Split::Sum)
-        .flags("readonly fast")
-        .acl("keyspace")
-        .keys(&[KeySpec::all_from(1, "RO")])
-        .arguments(&[KEY.multiple()])
-        .docs(
-            "3.2.1",
-            "O(N), where N is the number of keys",
-            "Updates the access time of keys and counts those that exist.",
-        )
-        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
+        .history(&[("3.0.3", "Accepts multiple keys.")]),
+    each_key("touch", keys::touch).flags("readonly fast").keys(&[KeySpec::all_from(1, "RO")]).docs(
+        "3.2.1",
+        "O(N), where N is the number of keys",
+        "Updates the access time of keys and counts those that exist.",
+    ),
     Spec::new("type", 2)
         .run(keys::key_type)
         .point_read(PointRead::Value)
@@ -95,74 +100,36 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY])
         .docs("1.0.0", "O(1)", "Returns the type of a key's value."),
-    Spec::new("expire", -3)
-        .run(expire::expire)
-        .flags("write fast")
-        .acl("keyspace")
-        .keys(&[KeySpec::at(1, "RW update")])
+    set_expiry("expire", expire::expire)
         .arguments(&[KEY, integer("seconds"), EXPIRY_CONDITION.since("7.0.0")])
-        .docs("1.0.0", "O(1)", "Sets a key's time to live in seconds.")
-        .history(&[("7.0.0", "`NX`, `XX`, `GT` and `LT`.")]),
-    Spec::new("pexpire", -3)
-        .run(expire::pexpire)
-        .flags("write fast")
-        .acl("keyspace")
-        .keys(&[KeySpec::at(1, "RW update")])
+        .docs("1.0.0", "O(1)", "Sets a key's time to live in seconds."),
+    set_expiry("pexpire", expire::pexpire)
         .arguments(&[KEY, integer("milliseconds"), EXPIRY_CONDITION.since("7.0.0")])
-        .docs("2.6.0", "O(1)", "Sets a key's time to live in milliseconds.")
-        .history(&[("7.0.0", "`NX`, `XX`, `GT` and `LT`.")]),
-    Spec::new("expireat", -3)
-        .run(expire::expireat)
-        .flags("write fast")
-        .acl("keyspace")
-        .keys(&[KeySpec::at(1, "RW update")])
+        .docs("2.6.0", "O(1)", "Sets a key's time to live in milliseconds."),
+    set_expiry("expireat", expire::expireat)
         .arguments(&[KEY, unix_time("unix-time-seconds"), EXPIRY_CONDITION.since("7.0.0")])
-        .docs("1.2.0", "O(1)", "Makes a key expire at a Unix time in seconds.")
-        .history(&[("7.0.0", "`NX`, `XX`, `GT` and `LT`.")]),
-    Spec::new("pexpireat", -3)
-        .run(expire::pexpireat)
-        .flags("write fast")
-        .acl("keyspace")
-        .keys(&[KeySpec::at(1, "RW update")])
+        .docs("1.2.0", "O(1)", "Makes a key expire at a Unix time in seconds."),
+    set_expiry("pexpireat", expire::pexpireat)
         .arguments(&[KEY, unix_time("unix-time-milliseconds"), EXPIRY_CONDITION.since("7.0.0")])
-        .docs("2.6.0", "O(1)", "Makes a key expire at a Unix time in milliseconds.")
-        .history(&[("7.0.0", "`NX`, `XX`, `GT` and `LT`.")]),
-    Spec::new("ttl", 2)
-        .run(expire::ttl)
-        .point_read(PointRead::Key)
-        .flags("readonly fast")
-        .acl("keyspace")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY])
+        .docs("2.6.0", "O(1)", "Makes a key expire at a Unix time in milliseconds."),
+    read_expiry("ttl", expire::ttl)
         .docs("1.0.0", "O(1)", "Returns a key's remaining time to live in seconds.")
         .history(&[("2.8.0", "Returns -2 for a key that does not exist.")])
         .tips(&["nondeterministic_output"]),
-    Spec::new("pttl", 2)
-        .run(expire::pttl)
-        .point_read(PointRead::Key)
-        .flags("readonly fast")
-        .acl("keyspace")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY])
+    read_expiry("pttl", expire::pttl)
         .docs("2.6.0", "O(1)", "Returns a key's remaining time to live in milliseconds.")
         .history(&[("2.8.0", "Returns -2 for a key that does not exist.")])
         .tips(&["nondeterministic_output"]),
-    Spec::new("expiretime", 2)
-        .run(expire::expiretime)
-        .point_read(PointRead::Key)
-        .flags("readonly fast")
-        .acl("keyspace")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY])
-        .docs("7.0.0", "O(1)", "Returns the Unix time in seconds at which a key expires."),
-    Spec::new("pexpiretime", 2)
-        .run(expire::pexpiretime)
-        .point_read(PointRead::Key)
-        .flags("readonly fast")
-        .acl("keyspace")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY])
-        .docs("7.0.0", "O(1)", "Returns the Unix time in milliseconds at which a key expires."),
+    read_expiry("expiretime", expire::expiretime).docs(
+        "7.0.0",
+        "O(1)",
+        "Returns the Unix time in seconds at which a key expires.",
+    ),
+    read_expiry("pexpiretime", expire::pexpiretime).docs(
+        "7.0.0",
+        "O(1)",
+        "Returns the Unix time in milliseconds at which a key expires.",
+    ),
     Spec::new("persist", 2)
         .run(expire::persist)
         .flags("write fast")
@@ -384,38 +351,37 @@ pub const COMMANDS: &[Spec] = &[
         .tips(&["request_policy:all_shards", "response_policy:agg_min"]),
 ];
 
+/// Starts the row of an OBJECT subcommand.
+const fn inspect(name: &'static str, handler: KeysHandler) -> Spec {
+    Spec::new(name, 3)
+        .run(handler)
+        .flags("readonly")
+        .acl("keyspace")
+        .keys(const { &[KeySpec::at(2, "RO")] })
+        .arguments(&[KEY])
+        .tips(&["nondeterministic_output"])
+}
+
 const OBJECT_SUBCOMMANDS: &[Spec] = &[
-    Spec::new("object|encoding", 3)
-        .run(object::encoding)
-        .flags("readonly")
-        .acl("keyspace")
-        .keys(&[KeySpec::at(2, "RO")])
-        .arguments(&[KEY])
-        .docs("2.2.3", "O(1)", "Returns the encoding of a key's value.")
-        .tips(&["nondeterministic_output"]),
-    Spec::new("object|freq", 3)
-        .run(object::freq)
-        .flags("readonly")
-        .acl("keyspace")
-        .keys(&[KeySpec::at(2, "RO")])
-        .arguments(&[KEY])
-        .docs("4.0.0", "O(1)", "Returns a key's access frequency counter under an LFU policy.")
-        .tips(&["nondeterministic_output"]),
+    inspect("object|encoding", object::encoding).docs(
+        "2.2.3",
+        "O(1)",
+        "Returns the encoding of a key's value.",
+    ),
+    inspect("object|freq", object::freq).docs(
+        "4.0.0",
+        "O(1)",
+        "Returns a key's access frequency counter under an LFU policy.",
+    ),
     help("object|help", "6.2.0").acl("keyspace"),
-    Spec::new("object|idletime", 3)
-        .run(object::idletime)
-        .flags("readonly")
-        .acl("keyspace")
-        .keys(&[KeySpec::at(2, "RO")])
-        .arguments(&[KEY])
-        .docs("2.2.3", "O(1)", "Returns the seconds since a key was last accessed.")
-        .tips(&["nondeterministic_output"]),
-    Spec::new("object|refcount", 3)
-        .run(object::refcount)
-        .flags("readonly")
-        .acl("keyspace")
-        .keys(&[KeySpec::at(2, "RO")])
-        .arguments(&[KEY])
-        .docs("2.2.3", "O(1)", "Returns the reference count of a key's value.")
-        .tips(&["nondeterministic_output"]),
+    inspect("object|idletime", object::idletime).docs(
+        "2.2.3",
+        "O(1)",
+        "Returns the seconds since a key was last accessed.",
+    ),
+    inspect("object|refcount", object::refcount).docs(
+        "2.2.3",
+        "O(1)",
+        "Returns the reference count of a key's value.",
+    ),
 ];

@@ -3,7 +3,7 @@
 use super::common::*;
 use crate::handlers::geo::{radius, read, search, write};
 use crate::table::build::*;
-use crate::table::spec::{Argument, BeginSearch, FindKeys, KeySpec, Spec};
+use crate::table::spec::{Argument, BeginSearch, FindKeys, KeySpec, KeysHandler, Spec};
 
 const LONGITUDE: Argument = double("longitude");
 const LATITUDE: Argument = double("latitude");
@@ -49,6 +49,14 @@ const SHAPE: Argument = one_of(
         POLYGON,
     ],
 );
+
+/// Starts the row of a command that reads one index.
+const fn query(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    Spec::new(name, arity)
+        .run(handler)
+        .flags("readonly")
+        .keys(const { &[KeySpec::at(1, "RO access")] })
+}
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("geoadd", -5)
@@ -118,10 +126,7 @@ pub const COMMANDS: &[Spec] = &[
             "6.2.0",
             "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",
         ),
-    Spec::new("georadius_ro", -6)
-        .run(radius::georadius_ro)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    query("georadius_ro", -6, radius::georadius_ro)
         .arguments(&[
             KEY,
             LONGITUDE,
@@ -141,10 +146,7 @@ pub const COMMANDS: &[Spec] = &[
         )
         .history(&[("6.2.0", "`ANY` with `COUNT`.")])
         .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument"),
-    Spec::new("georadiusbymember_ro", -5)
-        .run(radius::georadiusbymember_ro)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    query("georadiusbymember_ro", -5, radius::georadiusbymember_ro)
         .arguments(&[KEY, MEMBER, RADIUS, UNIT, WITHCOORD, WITHDIST, WITHHASH, COUNT_ANY, ORDER])
         .docs(
             "3.2.10",
@@ -152,28 +154,20 @@ pub const COMMANDS: &[Spec] = &[
             "Finds the members within a radius of a member.",
         )
         .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments"),
-    Spec::new("geohash", -2)
-        .run(read::geohash)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY, MEMBER.multiple()])
-        .docs("3.2.0", "O(N) for N members", "Returns the Geohash strings of members."),
-    Spec::new("geopos", -2)
-        .run(read::geopos)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY, MEMBER.multiple()])
-        .docs("3.2.0", "O(N) for N members", "Returns the longitude and latitude of members."),
-    Spec::new("geodist", -4)
-        .run(read::geodist)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    query("geohash", -2, read::geohash).arguments(&[KEY, MEMBER.multiple()]).docs(
+        "3.2.0",
+        "O(N) for N members",
+        "Returns the Geohash strings of members.",
+    ),
+    query("geopos", -2, read::geopos).arguments(&[KEY, MEMBER.multiple()]).docs(
+        "3.2.0",
+        "O(N) for N members",
+        "Returns the longitude and latitude of members.",
+    ),
+    query("geodist", -4, read::geodist)
         .arguments(&[KEY, string("member1"), string("member2"), UNIT.optional()])
         .docs("3.2.0", "O(1)", "Returns the distance between two members."),
-    Spec::new("geosearch", -7)
-        .run(search::geosearch)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    query("geosearch", -7, search::geosearch)
         .arguments(&[KEY, CENTER, SHAPE, ORDER, COUNT_ANY, WITHCOORD, WITHDIST, WITHHASH])
         .docs(
             "6.2.0",

@@ -5,13 +5,50 @@ use ringfort_store::PointRead;
 use super::common::*;
 use crate::handlers::hashes::{counters, expiry, get_and_set, random, read, scan, write};
 use crate::table::build::*;
-use crate::table::spec::{Argument, KeySpec, Spec};
+use crate::table::spec::{Argument, KeySpec, KeysHandler, Spec};
 
 const FIELD: Argument = string("field");
 const PAIRS: Argument = block("field_value", &[FIELD, string("value")]).multiple();
 const FIELDS: Argument = block("fields", &[integer("numfields"), FIELD.multiple()]).token("FIELDS");
 
 const O_FIELDS: &str = "O(N), where N is the number of fields given";
+
+/// Starts the row of a command that reads a whole hash.
+const fn read_all(name: &'static str, handler: KeysHandler) -> Spec {
+    Spec::new(name, 2)
+        .run(handler)
+        .point_read(PointRead::Value)
+        .flags("readonly")
+        .keys(const { &[KeySpec::at(1, "RO access")] })
+        .arguments(&[KEY])
+        .tips(&["nondeterministic_output_order"])
+}
+
+/// Starts the row of a command that reveals no field's value.
+const fn inspect(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    Spec::new(name, arity)
+        .run(handler)
+        .point_read(PointRead::Value)
+        .flags("readonly fast")
+        .keys(const { &[KeySpec::at(1, "RO")] })
+}
+
+/// Starts the row of a command that changes when fields expire.
+const fn set_expiry(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    Spec::new(name, arity)
+        .run(handler)
+        .flags("write fast")
+        .keys(const { &[KeySpec::at(1, "RW update")] })
+}
+
+/// Starts the row of HTTL or one of its variants.
+const fn read_expiry(name: &'static str, handler: KeysHandler) -> Spec {
+    Spec::new(name, -5)
+        .run(handler)
+        .flags("readonly fast")
+        .keys(const { &[KeySpec::at(1, "RO access")] })
+        .arguments(&[KEY, FIELDS])
+}
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("hset", -4)
@@ -48,55 +85,36 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, FIELD.multiple()])
         .docs("2.0.0", O_FIELDS, "Reads several fields of a hash."),
-    Spec::new("hgetall", 2)
-        .run(read::hgetall)
-        .point_read(PointRead::Value)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY])
-        .docs(
-            "2.0.0",
-            "O(N), where N is the size of the hash",
-            "Reads all fields and values of a hash.",
-        )
-        .tips(&["nondeterministic_output_order"]),
-    Spec::new("hkeys", 2)
-        .run(read::hkeys)
-        .point_read(PointRead::Value)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY])
-        .docs("2.0.0", "O(N), where N is the size of the hash", "Lists the fields of a hash.")
-        .tips(&["nondeterministic_output_order"]),
-    Spec::new("hvals", 2)
-        .run(read::hvals)
-        .point_read(PointRead::Value)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY])
-        .docs("2.0.0", "O(N), where N is the size of the hash", "Lists the values of a hash.")
-        .tips(&["nondeterministic_output_order"]),
-    Spec::new("hlen", 2)
-        .run(read::hlen)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO")])
-        .arguments(&[KEY])
-        .docs("2.0.0", "O(1)", "Counts the fields of a hash."),
-    Spec::new("hstrlen", 3)
-        .run(read::hstrlen)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO")])
-        .arguments(&[KEY, FIELD])
-        .docs("3.2.0", "O(1)", "Returns the length of a field's value in bytes."),
-    Spec::new("hexists", 3)
-        .run(read::hexists)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO")])
-        .arguments(&[KEY, FIELD])
-        .docs("2.0.0", "O(1)", "Checks whether a hash has a field."),
+    read_all("hgetall", read::hgetall).docs(
+        "2.0.0",
+        "O(N), where N is the size of the hash",
+        "Reads all fields and values of a hash.",
+    ),
+    read_all("hkeys", read::hkeys).docs(
+        "2.0.0",
+        "O(N), where N is the size of the hash",
+        "Lists the fields of a hash.",
+    ),
+    read_all("hvals", read::hvals).docs(
+        "2.0.0",
+        "O(N), where N is the size of the hash",
+        "Lists the values of a hash.",
+    ),
+    inspect("hlen", 2, read::hlen).arguments(&[KEY]).docs(
+        "2.0.0",
+        "O(1)",
+        "Counts the fields of a hash.",
+    ),
+    inspect("hstrlen", 3, read::hstrlen).arguments(&[KEY, FIELD]).docs(
+        "3.2.0",
+        "O(1)",
+        "Returns the length of a field's value in bytes.",
+    ),
+    inspect("hexists", 3, read::hexists).arguments(&[KEY, FIELD]).docs(
+        "2.0.0",
+        "O(1)",
+        "Checks whether a hash has a field.",
+    ),
     Spec::new("hdel", -3)
         .run(write::hdel)
         .flags("write fast")
@@ -156,68 +174,43 @@ pub const COMMANDS: &[Spec] = &[
             "Iterates incrementally over the fields of a hash.",
         )
         .tips(&["nondeterministic_output"]),
-    Spec::new("hexpire", -6)
-        .run(expiry::hexpire)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW update")])
+    set_expiry("hexpire", -6, expiry::hexpire)
         .arguments(&[KEY, integer("seconds"), EXPIRY_CONDITION, FIELDS])
         .docs("9.0.0", O_FIELDS, "Sets the time to live of hash fields in seconds."),
-    Spec::new("hpexpire", -6)
-        .run(expiry::hpexpire)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW update")])
+    set_expiry("hpexpire", -6, expiry::hpexpire)
         .arguments(&[KEY, integer("milliseconds"), EXPIRY_CONDITION, FIELDS])
         .docs("9.0.0", O_FIELDS, "Sets the time to live of hash fields in milliseconds."),
-    Spec::new("hexpireat", -6)
-        .run(expiry::hexpireat)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW update")])
+    set_expiry("hexpireat", -6, expiry::hexpireat)
         .arguments(&[KEY, integer("unix-time-seconds"), EXPIRY_CONDITION, FIELDS])
         .docs("9.0.0", O_FIELDS, "Makes hash fields expire at a Unix time in seconds."),
-    Spec::new("hpexpireat", -6)
-        .run(expiry::hpexpireat)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW update")])
+    set_expiry("hpexpireat", -6, expiry::hpexpireat)
         .arguments(&[KEY, integer("unix-time-milliseconds"), EXPIRY_CONDITION, FIELDS])
         .docs("9.0.0", O_FIELDS, "Makes hash fields expire at a Unix time in milliseconds."),
-    Spec::new("hpersist", -5)
-        .run(expiry::hpersist)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW update")])
-        .arguments(&[KEY, FIELDS])
-        .docs("9.0.0", O_FIELDS, "Removes the time to live of hash fields."),
-    Spec::new("httl", -5)
-        .run(expiry::httl)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY, FIELDS])
-        .docs("9.0.0", O_FIELDS, "Returns the remaining time to live of hash fields in seconds."),
-    Spec::new("hpttl", -5)
-        .run(expiry::hpttl)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY, FIELDS])
-        .docs(
-            "9.0.0",
-            O_FIELDS,
-            "Returns the remaining time to live of hash fields in milliseconds.",
-        ),
-    Spec::new("hexpiretime", -5)
-        .run(expiry::hexpiretime)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY, FIELDS])
-        .docs("9.0.0", O_FIELDS, "Returns the Unix time in seconds at which hash fields expire."),
-    Spec::new("hpexpiretime", -5)
-        .run(expiry::hpexpiretime)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY, FIELDS])
-        .docs(
-            "9.0.0",
-            O_FIELDS,
-            "Returns the Unix time in milliseconds at which hash fields expire.",
-        ),
+    set_expiry("hpersist", -5, expiry::hpersist).arguments(&[KEY, FIELDS]).docs(
+        "9.0.0",
+        O_FIELDS,
+        "Removes the time to live of hash fields.",
+    ),
+    read_expiry("httl", expiry::httl).docs(
+        "9.0.0",
+        O_FIELDS,
+        "Returns the remaining time to live of hash fields in seconds.",
+    ),
+    read_expiry("hpttl", expiry::hpttl).docs(
+        "9.0.0",
+        O_FIELDS,
+        "Returns the remaining time to live of hash fields in milliseconds.",
+    ),
+    read_expiry("hexpiretime", expiry::hexpiretime).docs(
+        "9.0.0",
+        O_FIELDS,
+        "Returns the Unix time in seconds at which hash fields expire.",
+    ),
+    read_expiry("hpexpiretime", expiry::hpexpiretime).docs(
+        "9.0.0",
+        O_FIELDS,
+        "Returns the Unix time in milliseconds at which hash fields expire.",
+    ),
     Spec::new("hgetex", -5)
         .run(get_and_set::hgetex)
         .flags("write fast")

@@ -5,7 +5,7 @@ use ringfort_store::PointRead;
 use super::common::*;
 use crate::handlers::lists;
 use crate::table::build::*;
-use crate::table::spec::{Argument, KeySpec, Spec, WaitsFor};
+use crate::table::spec::{Argument, KeySpec, KeysHandler, Spec, WaitsFor};
 
 const POPPED: &str = "RW access delete";
 
@@ -29,45 +29,52 @@ const HOW_MANY: Argument = block(
 )
 .optional();
 
-pub const COMMANDS: &[Spec] = &[
-    Spec::new("lpush", -3)
-        .run(lists::lpush)
+/// Starts the row of LPUSH or one of its variants.
+const fn push(name: &'static str, handler: KeysHandler) -> Spec {
+    Spec::new(name, -3)
+        .run(handler)
         .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW insert")])
-        .arguments(&[KEY, string("element").multiple()])
+        .keys(const { &[KeySpec::at(1, "RW insert")] })
+        .arguments(const { &[KEY, string("element").multiple()] })
+}
+
+/// Starts the row of a command that moves elements between lists without blocking.
+const fn move_now(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    Spec::new(name, arity).run(handler).flags("write denyoom").keys(SOURCE_AND_TARGET)
+}
+
+/// Starts the row of a blocking command that moves elements between lists.
+const fn move_or_block(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    Spec::new(name, arity)
+        .run(handler)
+        .flags("write denyoom blocking")
+        .waits_for(WaitsFor::ListToMove)
+        .keys(SOURCE_AND_TARGET)
+}
+
+pub const COMMANDS: &[Spec] = &[
+    push("lpush", lists::lpush)
         .docs(
             "1.0.0",
             "O(N), where N is the number of elements pushed",
             "Pushes elements onto the head of a list, creating it if needed.",
         )
         .history(&[("2.4.0", "Accepts multiple elements.")]),
-    Spec::new("rpush", -3)
-        .run(lists::rpush)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW insert")])
-        .arguments(&[KEY, string("element").multiple()])
+    push("rpush", lists::rpush)
         .docs(
             "1.0.0",
             "O(N), where N is the number of elements pushed",
             "Pushes elements onto the tail of a list, creating it if needed.",
         )
         .history(&[("2.4.0", "Accepts multiple elements.")]),
-    Spec::new("lpushx", -3)
-        .run(lists::lpushx)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW insert")])
-        .arguments(&[KEY, string("element").multiple()])
+    push("lpushx", lists::lpushx)
         .docs(
             "2.2.0",
             "O(N), where N is the number of elements pushed",
             "Pushes elements onto the head of an existing list.",
         )
         .history(&[("4.0.0", "Accepts multiple elements.")]),
-    Spec::new("rpushx", -3)
-        .run(lists::rpushx)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW insert")])
-        .arguments(&[KEY, string("element").multiple()])
+    push("rpushx", lists::rpushx)
         .docs(
             "2.2.0",
             "O(N), where N is the number of elements pushed",
@@ -186,10 +193,7 @@ pub const COMMANDS: &[Spec] = &[
             "O(N), where N is the number of elements examined",
             "Finds the indices of an element in a list.",
         ),
-    Spec::new("lmove", 5)
-        .run(lists::lmove)
-        .flags("write denyoom")
-        .keys(SOURCE_AND_TARGET)
+    move_now("lmove", 5, lists::lmove)
         .arguments(&[
             SOURCE,
             TARGET,
@@ -197,10 +201,7 @@ pub const COMMANDS: &[Spec] = &[
             TO,
         ])
         .docs("6.2.0", "O(1)", "Pops an element from one list and pushes it onto another."),
-    Spec::new("lmovem", -5)
-        .run(lists::lmovem)
-        .flags("write denyoom")
-        .keys(SOURCE_AND_TARGET)
+    move_now("lmovem", -5, lists::lmovem)
         .arguments(&[
             SOURCE,
             TARGET,
@@ -213,10 +214,7 @@ pub const COMMANDS: &[Spec] = &[
             "O(N), where N is the number of elements moved",
             "Moves several elements from one list to another.",
         ),
-    Spec::new("rpoplpush", 3)
-        .run(lists::rpoplpush)
-        .flags("write denyoom")
-        .keys(SOURCE_AND_TARGET)
+    move_now("rpoplpush", 3, lists::rpoplpush)
         .arguments(&[SOURCE, TARGET])
         .docs("1.2.0", "O(1)", "Moves the tail element of one list to the head of another.")
         .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments"),
@@ -276,11 +274,7 @@ pub const COMMANDS: &[Spec] = &[
             "O(N+M) for N keys and M elements popped",
             "Pops elements from the first non-empty list, or blocks until there is one.",
         ),
-    Spec::new("blmove", 6)
-        .run(lists::blmove)
-        .flags("write denyoom blocking")
-        .waits_for(WaitsFor::ListToMove)
-        .keys(SOURCE_AND_TARGET)
+    move_or_block("blmove", 6, lists::blmove)
         .arguments(&[
             SOURCE,
             TARGET,
@@ -293,11 +287,7 @@ pub const COMMANDS: &[Spec] = &[
             "O(1)",
             "Moves an element from one list to another, blocking while the source is empty.",
         ),
-    Spec::new("blmovem", -6)
-        .run(lists::blmovem)
-        .flags("write denyoom blocking")
-        .waits_for(WaitsFor::ListToMove)
-        .keys(SOURCE_AND_TARGET)
+    move_or_block("blmovem", -6, lists::blmovem)
         .arguments(&[
             SOURCE,
             TARGET,
@@ -311,11 +301,7 @@ pub const COMMANDS: &[Spec] = &[
             "O(N), where N is the number of elements moved",
             "Moves several elements to another list, blocking while the source has too few.",
         ),
-    Spec::new("brpoplpush", 4)
-        .run(lists::brpoplpush)
-        .flags("write denyoom blocking")
-        .waits_for(WaitsFor::ListToMove)
-        .keys(SOURCE_AND_TARGET)
+    move_or_block("brpoplpush", 4, lists::brpoplpush)
         .arguments(&[SOURCE, TARGET, TIMEOUT])
         .docs(
             "2.2.0",

@@ -241,16 +241,18 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
 ];
 
+/// Starts the row of a COMMAND subcommand.
+const fn introspect(name: &'static str, arity: i16, which: SessionCommand) -> Spec {
+    Spec::new(name, arity).session(which).flags("loading stale sentinel").acl("connection")
+}
+
 const COMMAND_SUBCOMMANDS: &[Spec] = &[
-    Spec::new("command|count", 2)
-        .session(SessionCommand::CommandCount)
-        .flags("loading stale sentinel")
-        .acl("connection")
-        .docs("2.8.13", "O(1)", "Counts the commands."),
-    Spec::new("command|docs", -2)
-        .session(SessionCommand::CommandDocs)
-        .flags("loading stale sentinel")
-        .acl("connection")
+    introspect("command|count", 2, SessionCommand::CommandCount).docs(
+        "2.8.13",
+        "O(1)",
+        "Counts the commands.",
+    ),
+    introspect("command|docs", -2, SessionCommand::CommandDocs)
         .arguments(&[string("command-name").optional().multiple()])
         .docs(
             "7.0.0",
@@ -258,20 +260,14 @@ const COMMAND_SUBCOMMANDS: &[Spec] = &[
             "Returns the documentation of commands.",
         )
         .tips(&["nondeterministic_output_order"]),
-    Spec::new("command|getkeys", -3)
-        .session(SessionCommand::CommandGetkeys)
-        .flags("loading stale sentinel")
-        .acl("connection")
+    introspect("command|getkeys", -3, SessionCommand::CommandGetkeys)
         .arguments(&[string("command"), string("arg").optional().multiple()])
         .docs(
             "2.8.13",
             "O(N), where N is the number of arguments",
             "Extracts the keys from a full command.",
         ),
-    Spec::new("command|getkeysandflags", -3)
-        .session(SessionCommand::CommandGetkeysandflags)
-        .flags("loading stale sentinel")
-        .acl("connection")
+    introspect("command|getkeysandflags", -3, SessionCommand::CommandGetkeysandflags)
         .arguments(&[string("command"), string("arg").optional().multiple()])
         .docs(
             "7.0.0",
@@ -279,18 +275,12 @@ const COMMAND_SUBCOMMANDS: &[Spec] = &[
             "Extracts the keys and their access flags from a full command.",
         ),
     help("command|help", "5.0.0").flags("loading stale sentinel").acl("connection"),
-    Spec::new("command|info", -2)
-        .session(SessionCommand::CommandInfo)
-        .flags("loading stale sentinel")
-        .acl("connection")
+    introspect("command|info", -2, SessionCommand::CommandInfo)
         .arguments(&[string("command-name").optional().multiple()])
         .docs("2.8.13", "O(N), where N is the number of names", "Describes commands.")
         .history(&[("7.0.0", "Without a name, describes all commands.")])
         .tips(&["nondeterministic_output_order"]),
-    Spec::new("command|list", -2)
-        .session(SessionCommand::CommandList)
-        .flags("loading stale sentinel")
-        .acl("connection")
+    introspect("command|list", -2, SessionCommand::CommandList)
         .arguments(&[one_of(
             "filterby",
             &[
@@ -462,22 +452,21 @@ const MODULE_SUBCOMMANDS: &[Spec] = &[
         .tips(&["nondeterministic_output_order"]),
 ];
 
+/// Starts the row of a LATENCY subcommand.
+const fn latency(name: &'static str, arity: i16, which: NodeCommand) -> Spec {
+    Spec::new(name, arity).node(which).flags("admin noscript loading stale")
+}
+
 const LATENCY_SUBCOMMANDS: &[Spec] = &[
-    Spec::new("latency|doctor", 2)
-        .node(NodeCommand::LatencyDoctor)
-        .flags("admin noscript loading stale")
+    latency("latency|doctor", 2, NodeCommand::LatencyDoctor)
         .docs("2.8.13", "O(1)", "Reports possible causes of latency.")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"]),
-    Spec::new("latency|graph", 3)
-        .node(NodeCommand::LatencyGraph)
-        .flags("admin noscript loading stale")
+    latency("latency|graph", 3, NodeCommand::LatencyGraph)
         .arguments(&[string("event")])
         .docs("2.8.13", "O(1)", "Draws an event's latency over time.")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"]),
     help("latency|help", "2.8.13"),
-    Spec::new("latency|histogram", -2)
-        .node(NodeCommand::LatencyHistogram)
-        .flags("admin noscript loading stale")
+    latency("latency|histogram", -2, NodeCommand::LatencyHistogram)
         .arguments(&[string("COMMAND").optional().multiple()])
         .docs(
             "7.0.0",
@@ -485,20 +474,14 @@ const LATENCY_SUBCOMMANDS: &[Spec] = &[
             "Returns latency histograms per command.",
         )
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"]),
-    Spec::new("latency|history", 3)
-        .node(NodeCommand::LatencyHistory)
-        .flags("admin noscript loading stale")
+    latency("latency|history", 3, NodeCommand::LatencyHistory)
         .arguments(&[string("event")])
         .docs("2.8.13", "O(1)", "Lists an event's latency samples.")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"]),
-    Spec::new("latency|latest", 2)
-        .node(NodeCommand::LatencyLatest)
-        .flags("admin noscript loading stale")
+    latency("latency|latest", 2, NodeCommand::LatencyLatest)
         .docs("2.8.13", "O(1)", "Lists the latest sample of every event.")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"]),
-    Spec::new("latency|reset", -2)
-        .node(NodeCommand::LatencyReset)
-        .flags("admin noscript loading stale")
+    latency("latency|reset", -2, NodeCommand::LatencyReset)
         .arguments(&[string("event").optional().multiple()])
         .docs("2.8.13", "O(1)", "Clears the latency samples of events.")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum"]),

@@ -5,7 +5,7 @@ use ringfort_store::PointRead;
 use super::common::*;
 use crate::handlers::{set_algebra, sets};
 use crate::table::build::*;
-use crate::table::spec::{Argument, KeySpec, Spec};
+use crate::table::spec::{Argument, KeySpec, KeysHandler, Spec};
 
 const KEYS: Argument = KEY.multiple();
 const SOURCES: Argument = key("key").key_spec(1).multiple();
@@ -14,6 +14,29 @@ const DESTINATION: Argument = key("destination");
 const INTERSECTION_COST: &str =
     "O(N*M) in the worst case, for M sets of which the smallest has N members";
 const ALL_MEMBERS_COST: &str = "O(N), where N is the total number of members in all sets";
+
+/// Starts the row of SINTER, SUNION or SDIFF.
+const fn combine(name: &'static str, handler: KeysHandler) -> Spec {
+    Spec::new(name, -2)
+        .run(handler)
+        .flags("readonly")
+        .keys(const { &[KeySpec::all_from(1, "RO access")] })
+        .arguments(&[KEYS])
+        .tips(&["nondeterministic_output_order"])
+}
+
+/// Starts the row of SINTERSTORE, SUNIONSTORE or SDIFFSTORE.
+const fn combine_and_store(name: &'static str, handler: KeysHandler) -> Spec {
+    Spec::new(name, -3).run(handler).flags("write denyoom").arguments(&[DESTINATION, SOURCES])
+}
+
+/// Starts the row of SINTERCARD, SUNIONCARD or SDIFFCARD.
+const fn combine_and_count(name: &'static str, handler: KeysHandler) -> Spec {
+    Spec::new(name, -3)
+        .run(handler)
+        .flags("readonly movablekeys")
+        .keys(const { &[KeySpec::counted(1, "RO access")] })
+}
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("sadd", -3)
@@ -101,70 +124,40 @@ pub const COMMANDS: &[Spec] = &[
         )
         .history(&[("2.6.0", "Accepts a count.")])
         .tips(&["nondeterministic_output"]),
-    Spec::new("sinter", -2)
-        .run(set_algebra::sinter)
-        .flags("readonly")
-        .keys(&[KeySpec::all_from(1, "RO access")])
-        .arguments(&[KEYS])
-        .docs("1.0.0", INTERSECTION_COST, "Returns the intersection of sets.")
-        .tips(&["nondeterministic_output_order"]),
-    Spec::new("sintercard", -3)
-        .run(set_algebra::sintercard)
-        .flags("readonly movablekeys")
-        .keys(&[KeySpec::counted(1, "RO access")])
+    combine("sinter", set_algebra::sinter).docs(
+        "1.0.0",
+        INTERSECTION_COST,
+        "Returns the intersection of sets.",
+    ),
+    combine_and_count("sintercard", set_algebra::sintercard)
         .arguments(&[NUMKEYS, KEYS, LIMIT])
         .docs("7.0.0", INTERSECTION_COST, "Counts the members in the intersection of sets."),
-    Spec::new("sunioncard", -3)
-        .run(set_algebra::sunioncard)
-        .flags("readonly movablekeys")
-        .keys(&[KeySpec::counted(1, "RO access")])
+    combine_and_count("sunioncard", set_algebra::sunioncard)
         .arguments(&[NUMKEYS, KEYS, token("approx", "APPROX").optional(), LIMIT])
         .docs("8.10.0", ALL_MEMBERS_COST, "Counts the members in the union of sets."),
-    Spec::new("sdiffcard", -3)
-        .run(set_algebra::sdiffcard)
-        .flags("readonly movablekeys")
-        .keys(&[KeySpec::counted(1, "RO access")])
-        .arguments(&[NUMKEYS, KEYS, LIMIT])
-        .docs(
-            "8.10.0",
-            "O(N*M) in the worst case, for M sets of which the first has N members",
-            "Counts the members of a set that are in none of the other sets.",
-        ),
-    Spec::new("sinterstore", -3)
-        .run(set_algebra::sinterstore)
-        .flags("write denyoom")
+    combine_and_count("sdiffcard", set_algebra::sdiffcard).arguments(&[NUMKEYS, KEYS, LIMIT]).docs(
+        "8.10.0",
+        "O(N*M) in the worst case, for M sets of which the first has N members",
+        "Counts the members of a set that are in none of the other sets.",
+    ),
+    combine_and_store("sinterstore", set_algebra::sinterstore)
         .keys(&[KeySpec::at(1, "RW update"), KeySpec::all_from(2, "RO access")])
-        .arguments(&[DESTINATION, SOURCES])
         .docs("1.0.0", INTERSECTION_COST, "Stores the intersection of sets in a key."),
-    Spec::new("sunion", -2)
-        .run(set_algebra::sunion)
-        .flags("readonly")
-        .keys(&[KeySpec::all_from(1, "RO access")])
-        .arguments(&[KEYS])
-        .docs("1.0.0", ALL_MEMBERS_COST, "Returns the union of sets.")
-        .tips(&["nondeterministic_output_order"]),
-    Spec::new("sunionstore", -3)
-        .run(set_algebra::sunionstore)
-        .flags("write denyoom")
+    combine("sunion", set_algebra::sunion).docs(
+        "1.0.0",
+        ALL_MEMBERS_COST,
+        "Returns the union of sets.",
+    ),
+    combine_and_store("sunionstore", set_algebra::sunionstore)
         .keys(&[KeySpec::at(1, "OW update"), KeySpec::all_from(2, "RO access")])
-        .arguments(&[DESTINATION, SOURCES])
         .docs("1.0.0", ALL_MEMBERS_COST, "Stores the union of sets in a key."),
-    Spec::new("sdiff", -2)
-        .run(set_algebra::sdiff)
-        .flags("readonly")
-        .keys(&[KeySpec::all_from(1, "RO access")])
-        .arguments(&[KEYS])
-        .docs(
-            "1.0.0",
-            ALL_MEMBERS_COST,
-            "Returns the members of the first set that are in none of the others.",
-        )
-        .tips(&["nondeterministic_output_order"]),
-    Spec::new("sdiffstore", -3)
-        .run(set_algebra::sdiffstore)
-        .flags("write denyoom")
+    combine("sdiff", set_algebra::sdiff).docs(
+        "1.0.0",
+        ALL_MEMBERS_COST,
+        "Returns the members of the first set that are in none of the others.",
+    ),
+    combine_and_store("sdiffstore", set_algebra::sdiffstore)
         .keys(&[KeySpec::at(1, "OW update"), KeySpec::all_from(2, "RO access")])
-        .arguments(&[DESTINATION, SOURCES])
         .docs(
             "1.0.0",
             ALL_MEMBERS_COST,

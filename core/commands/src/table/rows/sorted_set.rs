@@ -5,7 +5,7 @@ use ringfort_store::PointRead;
 use super::common::*;
 use crate::handlers::sorted_sets::{combine, pop, range, read, write};
 use crate::table::build::*;
-use crate::table::spec::{Argument, KeySpec, Spec, WaitsFor};
+use crate::table::spec::{Argument, KeySpec, KeysHandler, Spec, WaitsFor};
 
 const WITHSCORES: Argument = token("withscores", "WITHSCORES").optional();
 const WEIGHTS: Argument = integer("weight").token("WEIGHTS").optional().multiple();
@@ -26,6 +26,56 @@ const SORT_BY: Argument =
     one_of("sortby", &[token("byscore", "BYSCORE"), token("bylex", "BYLEX")]).optional();
 const RANGE_LIMIT: Argument =
     block("offset_count", &[integer("offset"), integer("count")]).token("LIMIT").optional();
+
+/// Starts the row of a command that removes a range of members.
+const fn remove_range(name: &'static str, handler: KeysHandler) -> Spec {
+    Spec::new(name, 4).run(handler).flags("write").keys(const { &[KeySpec::at(1, "RW delete")] })
+}
+
+/// Starts the row of ZUNIONSTORE, ZINTERSTORE or ZDIFFSTORE.
+const fn combine_and_store(name: &'static str, handler: KeysHandler) -> Spec {
+    Spec::new(name, -4)
+        .run(handler)
+        .flags("write denyoom")
+        .keys(const { &[KeySpec::at(1, "OW update"), KeySpec::counted(2, "RO access")] })
+}
+
+/// Starts the row of a command that combines sorted sets without storing the result.
+const fn combine_and_reply(name: &'static str, handler: KeysHandler) -> Spec {
+    Spec::new(name, -3)
+        .run(handler)
+        .flags("readonly")
+        .keys(const { &[KeySpec::counted(1, "RO access")] })
+}
+
+/// Starts the row of ZRANGE or one of its older variants.
+const fn read_range(name: &'static str, handler: KeysHandler) -> Spec {
+    Spec::new(name, -4)
+        .run(handler)
+        .point_read(PointRead::Value)
+        .flags("readonly")
+        .keys(const { &[KeySpec::at(1, "RO access")] })
+}
+
+/// Starts the row of a command that looks up scores or ranks.
+const fn look_up(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    Spec::new(name, arity)
+        .run(handler)
+        .point_read(PointRead::Value)
+        .flags("readonly fast")
+        .keys(const { &[KeySpec::at(1, "RO access")] })
+}
+
+/// Starts the row of BZPOPMIN or BZPOPMAX.
+const fn pop_or_block(name: &'static str, handler: KeysHandler) -> Spec {
+    Spec::new(name, -3)
+        .run(handler)
+        .flags("write blocking fast")
+        .waits_for(WaitsFor::SortedSet)
+        .keys(const { &[KeySpec::range(1, -2, "RW access delete")] })
+        .arguments(const { &[KEY.multiple(), double("timeout")] })
+        .history(&[("6.0.0", "`timeout` can be fractional.")])
+}
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("zadd", -4)
@@ -71,111 +121,77 @@ pub const COMMANDS: &[Spec] = &[
             "Removes members from a sorted set, and deletes the set if it becomes empty.",
         )
         .history(&[("2.4.0", "Accepts multiple members.")]),
-    Spec::new("zremrangebyscore", 4)
-        .run(write::zremrangebyscore)
-        .flags("write")
-        .keys(&[KeySpec::at(1, "RW delete")])
+    remove_range("zremrangebyscore", write::zremrangebyscore)
         .arguments(&[KEY, double("min"), double("max")])
         .docs(
             "1.2.0",
             "O(log(N)+M) to remove M of N members",
             "Removes the members in a range of scores.",
         ),
-    Spec::new("zremrangebyrank", 4)
-        .run(write::zremrangebyrank)
-        .flags("write")
-        .keys(&[KeySpec::at(1, "RW delete")])
+    remove_range("zremrangebyrank", write::zremrangebyrank)
         .arguments(&[KEY, integer("start"), integer("stop")])
         .docs(
             "2.0.0",
             "O(log(N)+M) to remove M of N members",
             "Removes the members in a range of ranks.",
         ),
-    Spec::new("zremrangebylex", 4)
-        .run(write::zremrangebylex)
-        .flags("write")
-        .keys(&[KeySpec::at(1, "RW delete")])
+    remove_range("zremrangebylex", write::zremrangebylex)
         .arguments(&[KEY, string("min"), string("max")])
         .docs(
             "2.8.9",
             "O(log(N)+M) to remove M of N members",
             "Removes the members in a lexicographic range. All scores must be equal.",
         ),
-    Spec::new("zunionstore", -4)
-        .run(combine::zunionstore)
-        .flags("write denyoom")
-        .keys(&[KeySpec::at(1, "OW update"), KeySpec::counted(2, "RO access")])
+    combine_and_store("zunionstore", combine::zunionstore)
         .arguments(&[key("destination"), NUMKEYS, SOURCES, WEIGHTS, AGGREGATE])
         .docs(
             "2.0.0",
             "O(N+M*log(M)) for N input members and M result members",
             "Stores the union of sorted sets under a key.",
         ),
-    Spec::new("zinterstore", -4)
-        .run(combine::zinterstore)
-        .flags("write denyoom")
-        .keys(&[KeySpec::at(1, "OW update"), KeySpec::counted(2, "RO access")])
+    combine_and_store("zinterstore", combine::zinterstore)
         .arguments(&[key("destination"), NUMKEYS, SOURCES, WEIGHTS, AGGREGATE])
         .docs(
             "2.0.0",
             "O(N*K+M*log(M)) for K sets, N members in the smallest and M in the result",
             "Stores the intersection of sorted sets under a key.",
         ),
-    Spec::new("zdiffstore", -4)
-        .run(combine::zdiffstore)
-        .flags("write denyoom")
-        .keys(&[KeySpec::at(1, "OW update"), KeySpec::counted(2, "RO access")])
+    combine_and_store("zdiffstore", combine::zdiffstore)
         .arguments(&[key("destination"), NUMKEYS, SOURCES])
         .docs(
             "6.2.0",
             "O(L+(N-K)*log(N)) for L input members, N in the first set and K in the result",
             "Stores the members of the first sorted set that are in none of the others.",
         ),
-    Spec::new("zunion", -3)
-        .run(combine::zunion)
-        .flags("readonly")
-        .keys(&[KeySpec::counted(1, "RO access")])
+    combine_and_reply("zunion", combine::zunion)
         .arguments(&[NUMKEYS, KEY.multiple(), WEIGHTS, AGGREGATE, WITHSCORES])
         .docs(
             "6.2.0",
             "O(N+M*log(M)) for N input members and M result members",
             "Returns the union of sorted sets.",
         ),
-    Spec::new("zinter", -3)
-        .run(combine::zinter)
-        .flags("readonly")
-        .keys(&[KeySpec::counted(1, "RO access")])
+    combine_and_reply("zinter", combine::zinter)
         .arguments(&[NUMKEYS, KEY.multiple(), WEIGHTS, AGGREGATE, WITHSCORES])
         .docs(
             "6.2.0",
             "O(N*K+M*log(M)) for K sets, N members in the smallest and M in the result",
             "Returns the intersection of sorted sets.",
         ),
-    Spec::new("zintercard", -3)
-        .run(combine::zintercard)
-        .flags("readonly")
-        .keys(&[KeySpec::counted(1, "RO access")])
+    combine_and_reply("zintercard", combine::zintercard)
         .arguments(&[NUMKEYS, KEY.multiple(), LIMIT])
         .docs(
             "7.0.0",
             "O(N*K) for K sets and N members in the smallest",
             "Counts the members of the intersection of sorted sets.",
         ),
-    Spec::new("zdiff", -3)
-        .run(combine::zdiff)
-        .flags("readonly")
-        .keys(&[KeySpec::counted(1, "RO access")])
+    combine_and_reply("zdiff", combine::zdiff)
         .arguments(&[NUMKEYS, KEY.multiple(), WITHSCORES])
         .docs(
             "6.2.0",
             "O(L+(N-K)*log(N)) for L input members, N in the first set and K in the result",
             "Returns the members of the first sorted set that are in none of the others.",
         ),
-    Spec::new("zrange", -4)
-        .run(range::zrange)
-        .point_read(PointRead::Value)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    read_range("zrange", range::zrange)
         .arguments(&[
             KEY,
             string("start"),
@@ -209,11 +225,7 @@ pub const COMMANDS: &[Spec] = &[
             "O(log(N)+M) to store M of N members",
             "Stores the members in a range under another key.",
         ),
-    Spec::new("zrangebyscore", -4)
-        .run(range::zrangebyscore)
-        .point_read(PointRead::Value)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    read_range("zrangebyscore", range::zrangebyscore)
         .arguments(&[KEY, double("min"), double("max"), WITHSCORES.since("2.0.0"), RANGE_LIMIT])
         .docs(
             "1.0.5",
@@ -222,11 +234,7 @@ pub const COMMANDS: &[Spec] = &[
         )
         .history(&[("2.0.0", "`WITHSCORES`.")])
         .deprecated("6.2.0", "`ZRANGE` with the `BYSCORE` argument"),
-    Spec::new("zrevrangebyscore", -4)
-        .run(range::zrevrangebyscore)
-        .point_read(PointRead::Value)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    read_range("zrevrangebyscore", range::zrevrangebyscore)
         .arguments(&[KEY, double("max"), double("min"), WITHSCORES, RANGE_LIMIT])
         .docs(
             "2.2.0",
@@ -235,11 +243,7 @@ pub const COMMANDS: &[Spec] = &[
         )
         .history(&[("2.1.6", "`min` and `max` can be exclusive bounds.")])
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments"),
-    Spec::new("zrangebylex", -4)
-        .run(range::zrangebylex)
-        .point_read(PointRead::Value)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    read_range("zrangebylex", range::zrangebylex)
         .arguments(&[KEY, string("min"), string("max"), RANGE_LIMIT])
         .docs(
             "2.8.9",
@@ -247,11 +251,7 @@ pub const COMMANDS: &[Spec] = &[
             "Returns the members in a lexicographic range. All scores must be equal.",
         )
         .deprecated("6.2.0", "`ZRANGE` with the `BYLEX` argument"),
-    Spec::new("zrevrangebylex", -4)
-        .run(range::zrevrangebylex)
-        .point_read(PointRead::Value)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    read_range("zrevrangebylex", range::zrevrangebylex)
         .arguments(&[KEY, string("max"), string("min"), RANGE_LIMIT])
         .docs(
             "2.8.9",
@@ -259,33 +259,17 @@ pub const COMMANDS: &[Spec] = &[
             "Returns the members in a lexicographic range, in reverse. All scores must be equal.",
         )
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments"),
-    Spec::new("zcount", 4)
-        .run(read::zcount)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY, double("min"), double("max")])
-        .docs(
-            "2.0.0",
-            "O(log(N)) for N members",
-            "Counts the members whose scores are in a range.",
-        ),
-    Spec::new("zlexcount", 4)
-        .run(read::zlexcount)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY, string("min"), string("max")])
-        .docs(
-            "2.8.9",
-            "O(log(N)) for N members",
-            "Counts the members in a lexicographic range. All scores must be equal.",
-        ),
-    Spec::new("zrevrange", -4)
-        .run(range::zrevrange)
-        .point_read(PointRead::Value)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    look_up("zcount", 4, read::zcount).arguments(&[KEY, double("min"), double("max")]).docs(
+        "2.0.0",
+        "O(log(N)) for N members",
+        "Counts the members whose scores are in a range.",
+    ),
+    look_up("zlexcount", 4, read::zlexcount).arguments(&[KEY, string("min"), string("max")]).docs(
+        "2.8.9",
+        "O(log(N)) for N members",
+        "Counts the members in a lexicographic range. All scores must be equal.",
+    ),
+    read_range("zrevrange", range::zrevrange)
         .arguments(&[KEY, integer("start"), integer("stop"), WITHSCORES])
         .docs(
             "1.2.0",
@@ -300,29 +284,17 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY])
         .docs("1.2.0", "O(1)", "Counts the members of a sorted set."),
-    Spec::new("zscore", 3)
-        .run(read::zscore)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY, string("member")])
-        .docs("1.2.0", "O(1)", "Returns the score of a member."),
-    Spec::new("zmscore", -3)
-        .run(read::zmscore)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY, string("member").multiple()])
-        .docs(
-            "6.2.0",
-            "O(N), where N is the number of members requested",
-            "Returns the scores of members.",
-        ),
-    Spec::new("zrank", -3)
-        .run(read::zrank)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO access")])
+    look_up("zscore", 3, read::zscore).arguments(&[KEY, string("member")]).docs(
+        "1.2.0",
+        "O(1)",
+        "Returns the score of a member.",
+    ),
+    look_up("zmscore", -3, read::zmscore).arguments(&[KEY, string("member").multiple()]).docs(
+        "6.2.0",
+        "O(N), where N is the number of members requested",
+        "Returns the scores of members.",
+    ),
+    look_up("zrank", -3, read::zrank)
         .arguments(&[KEY, string("member"), token("withscore", "WITHSCORE").optional()])
         .docs(
             "2.0.0",
@@ -330,11 +302,7 @@ pub const COMMANDS: &[Spec] = &[
             "Returns a member's rank, counted from the lowest score.",
         )
         .history(&[("7.2.0", "`WITHSCORE`.")]),
-    Spec::new("zrevrank", -3)
-        .run(read::zrevrank)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO access")])
+    look_up("zrevrank", -3, read::zrevrank)
         .arguments(&[KEY, string("member"), token("withscore", "WITHSCORE").optional()])
         .docs(
             "2.0.0",
@@ -389,30 +357,16 @@ pub const COMMANDS: &[Spec] = &[
             "O(K)+O(M*log(N)) to check K keys and pop M of N members",
             "Pops the lowest or highest scoring members from the first non-empty sorted set.",
         ),
-    Spec::new("bzpopmin", -3)
-        .run(pop::bzpopmin)
-        .flags("write blocking fast")
-        .waits_for(WaitsFor::SortedSet)
-        .keys(&[KeySpec::range(1, -2, "RW access delete")])
-        .arguments(&[KEY.multiple(), double("timeout")])
-        .docs(
-            "5.0.0",
-            "O(log(N)) for N members",
-            "Pops the member with the lowest score, or blocks until there is one.",
-        )
-        .history(&[("6.0.0", "`timeout` can be fractional.")]),
-    Spec::new("bzpopmax", -3)
-        .run(pop::bzpopmax)
-        .flags("write blocking fast")
-        .waits_for(WaitsFor::SortedSet)
-        .keys(&[KeySpec::range(1, -2, "RW access delete")])
-        .arguments(&[KEY.multiple(), double("timeout")])
-        .docs(
-            "5.0.0",
-            "O(log(N)) for N members",
-            "Pops the member with the highest score, or blocks until there is one.",
-        )
-        .history(&[("6.0.0", "`timeout` can be fractional.")]),
+    pop_or_block("bzpopmin", pop::bzpopmin).docs(
+        "5.0.0",
+        "O(log(N)) for N members",
+        "Pops the member with the lowest score, or blocks until there is one.",
+    ),
+    pop_or_block("bzpopmax", pop::bzpopmax).docs(
+        "5.0.0",
+        "O(log(N)) for N members",
+        "Pops the member with the highest score, or blocks until there is one.",
+    ),
     Spec::new("bzmpop", -5)
         .run(pop::bzmpop)
         .flags("write blocking")

@@ -6,7 +6,7 @@ use crate::handlers::streams::{
     trim,
 };
 use crate::table::build::*;
-use crate::table::spec::{Argument, BeginSearch, FindKeys, KeySpec, Spec, WaitsFor};
+use crate::table::spec::{Argument, BeginSearch, FindKeys, KeySpec, KeysHandler, Spec, WaitsFor};
 
 /// A key spec for the keys after STREAMS, which are followed by the same number of IDs.
 const fn streams_keys(start_from: i16) -> KeySpec {
@@ -366,11 +366,16 @@ const XGROUP_SUBCOMMANDS: &[Spec] = &[
     help("xgroup|help", "5.0.0"),
 ];
 
-const XINFO_SUBCOMMANDS: &[Spec] = &[
-    Spec::new("xinfo|stream", -3)
-        .run(info::stream)
+/// Starts the row of an XINFO subcommand.
+const fn describe(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    Spec::new(name, arity)
+        .run(handler)
         .flags("readonly")
-        .keys(&[KeySpec::at(2, "RO access")])
+        .keys(const { &[KeySpec::at(2, "RO access")] })
+}
+
+const XINFO_SUBCOMMANDS: &[Spec] = &[
+    describe("xinfo|stream", -3, info::stream)
         .arguments(&[KEY, block("full-block", &[token("full", "FULL"), COUNT]).optional()])
         .docs("5.0.0", "O(1)", "Describes a stream. FULL includes its entries and groups.")
         .history(&[
@@ -382,17 +387,11 @@ const XINFO_SUBCOMMANDS: &[Spec] = &[
             ),
             ("7.2.0", "The field `active-time`; `seen-time` is the time of the last attempt."),
         ]),
-    Spec::new("xinfo|groups", 3)
-        .run(info::groups)
-        .flags("readonly")
-        .keys(&[KeySpec::at(2, "RO access")])
+    describe("xinfo|groups", 3, info::groups)
         .arguments(&[KEY])
         .docs("5.0.0", "O(1)", "Lists a stream's consumer groups.")
         .history(&[("7.0.0", "The fields `entries-read` and `lag`.")]),
-    Spec::new("xinfo|consumers", 4)
-        .run(info::consumers)
-        .flags("readonly")
-        .keys(&[KeySpec::at(2, "RO access")])
+    describe("xinfo|consumers", 4, info::consumers)
         .arguments(&[KEY, string("group")])
         .docs("5.0.0", "O(1)", "Lists a group's consumers.")
         .history(&[("7.2.0", "The field `inactive`; `idle` counts from the last attempt.")])

@@ -6,12 +6,28 @@ use super::common::*;
 use crate::handlers::{counters, increx, lcs, string_ranges, strings};
 use crate::table::build::*;
 use crate::table::keys::{flags_of_delex, flags_of_set};
-use crate::table::spec::{Argument, KeySpec, Spec, Split};
+use crate::table::spec::{Argument, KeySpec, KeysHandler, Spec, Split};
 
 const IFNE: Argument = string("ifne-value").token("IFNE");
 const IFDEQ: Argument = string("ifdeq-digest").token("IFDEQ");
 const IFDNE: Argument = string("ifdne-digest").token("IFDNE");
 const PAIRS: Argument = block("data", &[KEY, string("value")]).multiple();
+
+/// Starts the row of a command that adds to a number.
+const fn counter(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    Spec::new(name, arity)
+        .run(handler)
+        .flags("write denyoom fast")
+        .keys(const { &[KeySpec::at(1, "RW access update")] })
+}
+
+/// Starts the row of a point read of a string's contents.
+const fn read_string(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    Spec::new(name, arity)
+        .run(handler)
+        .point_read(PointRead::Value)
+        .keys(const { &[KeySpec::at(1, "RO access")] })
+}
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("set", -3)
@@ -58,13 +74,11 @@ pub const COMMANDS: &[Spec] = &[
             ("8.1.0", "`IFEQ`."),
             ("8.4.0", "`IFNE`, `IFDEQ` and `IFDNE`."),
         ]),
-    Spec::new("get", 2)
-        .run(strings::get)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY])
-        .docs("1.0.0", "O(1)", "Reads a string."),
+    read_string("get", 2, strings::get).flags("readonly fast").arguments(&[KEY]).docs(
+        "1.0.0",
+        "O(1)",
+        "Reads a string.",
+    ),
     Spec::new("getex", -2)
         .run(strings::getex)
         .flags("write fast")
@@ -86,18 +100,12 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, string("value")])
         .docs("1.0.0", "O(1)", "Stores a string and returns the old value.")
         .deprecated("6.2.0", "`SET` with the `!GET` argument"),
-    Spec::new("getrange", 4)
-        .run(string_ranges::getrange)
-        .point_read(PointRead::Value)
+    read_string("getrange", 4, string_ranges::getrange)
         .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, integer("start"), integer("end")])
         .docs("2.4.0", "O(N), where N is the length of the reply", "Reads part of a string."),
-    Spec::new("substr", 4)
-        .run(string_ranges::getrange)
-        .point_read(PointRead::Value)
+    read_string("substr", 4, string_ranges::getrange)
         .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, integer("start"), integer("end")])
         .docs("1.0.0", "O(N), where N is the length of the reply", "Reads part of a string.")
         .deprecated("2.0.0", "`GETRANGE`"),
@@ -128,36 +136,31 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY])
         .docs("2.2.0", "O(1)", "Returns the length of a string in bytes."),
-    Spec::new("incr", 2)
-        .run(counters::incr)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW access update")])
-        .arguments(&[KEY])
-        .docs("1.0.0", "O(1)", "Adds 1 to an integer value. A missing key counts as 0."),
-    Spec::new("incrby", 3)
-        .run(counters::incrby)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW access update")])
-        .arguments(&[KEY, integer("increment")])
-        .docs("1.0.0", "O(1)", "Adds to an integer value. A missing key counts as 0."),
-    Spec::new("incrbyfloat", 3)
-        .run(counters::incrbyfloat)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW access update")])
-        .arguments(&[KEY, double("increment")])
-        .docs("2.6.0", "O(1)", "Adds to a floating-point value. A missing key counts as 0."),
-    Spec::new("decr", 2)
-        .run(counters::decr)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW access update")])
-        .arguments(&[KEY])
-        .docs("1.0.0", "O(1)", "Subtracts 1 from an integer value. A missing key counts as 0."),
-    Spec::new("decrby", 3)
-        .run(counters::decrby)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW access update")])
-        .arguments(&[KEY, integer("decrement")])
-        .docs("1.0.0", "O(1)", "Subtracts from an integer value. A missing key counts as 0."),
+    counter("incr", 2, counters::incr).arguments(&[KEY]).docs(
+        "1.0.0",
+        "O(1)",
+        "Adds 1 to an integer value. A missing key counts as 0.",
+    ),
+    counter("incrby", 3, counters::incrby).arguments(&[KEY, integer("increment")]).docs(
+        "1.0.0",
+        "O(1)",
+        "Adds to an integer value. A missing key counts as 0.",
+    ),
+    counter("incrbyfloat", 3, counters::incrbyfloat).arguments(&[KEY, double("increment")]).docs(
+        "2.6.0",
+        "O(1)",
+        "Adds to a floating-point value. A missing key counts as 0.",
+    ),
+    counter("decr", 2, counters::decr).arguments(&[KEY]).docs(
+        "1.0.0",
+        "O(1)",
+        "Subtracts 1 from an integer value. A missing key counts as 0.",
+    ),
+    counter("decrby", 3, counters::decrby).arguments(&[KEY, integer("decrement")]).docs(
+        "1.0.0",
+        "O(1)",
+        "Subtracts from an integer value. A missing key counts as 0.",
+    ),
     Spec::new("mset", -3)
         .run(strings::mset)
         .split(Split::Ok)
@@ -206,21 +209,12 @@ pub const COMMANDS: &[Spec] = &[
             "O(1), or O(N) for a digest of N bytes",
             "Removes a key, optionally depending on its value or digest.",
         ),
-    Spec::new("digest", 2)
-        .run(strings::digest)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY])
-        .docs(
-            "8.4.0",
-            "O(N), where N is the length of the string",
-            "Returns the XXH3 hash of a string.",
-        ),
-    Spec::new("increx", -2)
-        .run(increx::increx)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW access update")])
+    read_string("digest", 2, strings::digest).flags("readonly fast").arguments(&[KEY]).docs(
+        "8.4.0",
+        "O(N), where N is the length of the string",
+        "Returns the XXH3 hash of a string.",
+    ),
+    counter("increx", -2, increx::increx)
         .arguments(&[
             KEY,
             NX_OR_XX,
