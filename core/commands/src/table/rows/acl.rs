@@ -4,6 +4,8 @@ use super::common::*;
 use crate::table::build::*;
 use crate::table::spec::{NodeCommand, Spec};
 
+const O_USERS: &str = "O(N), where N is the number of users";
+
 pub const COMMANDS: &[Spec] = &[container("acl", "6.0.0", "Manages users and their permissions.")
     .flags("sentinel")
     .subcommands_of(SUBCOMMANDS)];
@@ -15,10 +17,6 @@ const fn open(name: &'static str, arity: i16, which: NodeCommand) -> Spec {
 const fn admin(name: &'static str, arity: i16, which: NodeCommand) -> Spec {
     Spec::new(name, arity).node(which).flags("admin noscript loading stale sentinel")
 }
-
-/// The COMMAND INFO tips for ACL subcommands that a cluster client must send to all nodes, because
-/// each node has its own list of users.
-const TO_ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 
 const SUBCOMMANDS: &[Spec] = &[
     open("acl|cat", -2, NodeCommand::AclCat).arguments(&[string("category").optional()]).docs(
@@ -56,7 +54,7 @@ const SUBCOMMANDS: &[Spec] = &[
     help("acl|help", "6.0.0").flags("loading stale sentinel"),
     admin("acl|list", 2, NodeCommand::AclList).docs(
         "6.0.0",
-        "O(N), where N is the number of users",
+        O_USERS,
         "Lists all users in the format of the ACL file.",
     ),
     admin("acl|load", 2, NodeCommand::AclLoad).docs(
@@ -73,7 +71,7 @@ const SUBCOMMANDS: &[Spec] = &[
         )
         .history(&[("7.2.0", "Entries include an ID and timestamps.")]),
     admin("acl|save", 2, NodeCommand::AclSave)
-        .docs("6.0.0", "O(N), where N is the number of users", "Writes all users to the ACL file.")
+        .docs("6.0.0", O_USERS, "Writes all users to the ACL file.")
         .tips(TO_ALL_NODES),
     admin("acl|setuser", -3, NodeCommand::AclSetuser)
         .arguments(&[string("username"), string("rule").optional().multiple()])
@@ -89,7 +87,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .tips(TO_ALL_NODES),
     admin("acl|users", 2, NodeCommand::AclUsers).docs(
         "6.0.0",
-        "O(N), where N is the number of users",
+        O_USERS,
         "Lists the names of all users.",
     ),
     open("acl|whoami", 2, NodeCommand::AclWhoami).docs(

@@ -4,6 +4,9 @@ use super::common::*;
 use crate::table::build::*;
 use crate::table::spec::{Argument, KeySpec, NodeCommand, SessionCommand, Spec};
 
+const O_NODES: &str = "O(N), where N is the number of nodes";
+const O_MIGRATIONS: &str = "O(N), where N is the number of migrations";
+
 pub const COMMANDS: &[Spec] = &[
     Spec::new("cluster", -2).subcommands_of(CLUSTER).docs(
         "3.0.0",
@@ -64,12 +67,12 @@ const fn report(name: &'static str, arity: i16) -> Spec {
 const CLUSTER: &[Spec] = &[
     admin("cluster|addslots", -3).arguments(&[integer("slot").multiple()]).docs(
         "3.0.0",
-        "O(N), where N is the number of slots",
+        O_SLOTS,
         "Assigns unowned slots to this node.",
     ),
     admin("cluster|addslotsrange", -4).arguments(&[SLOT_RANGE.multiple()]).docs(
         "7.0.0",
-        "O(N), where N is the number of slots",
+        O_SLOTS,
         "Assigns ranges of unowned slots to this node.",
     ),
     admin("cluster|bumpepoch", 2)
@@ -78,11 +81,7 @@ const CLUSTER: &[Spec] = &[
     Spec::new("cluster|cancelslotmigrations", 2)
         .node(NodeCommand::Cluster)
         .flags("no_async_loading admin stale all_databases")
-        .docs(
-            "9.0.0",
-            "O(N), where N is the number of migrations",
-            "Cancels all slot migrations from this node.",
-        ),
+        .docs("9.0.0", O_MIGRATIONS, "Cancels all slot migrations from this node."),
     Spec::new("cluster|count-failure-reports", 3)
         .node(NodeCommand::Cluster)
         .flags("admin stale")
@@ -100,12 +99,12 @@ const CLUSTER: &[Spec] = &[
         .docs("3.0.0", "O(1)", "Counts this node's keys in a slot."),
     admin("cluster|delslots", -3).arguments(&[integer("slot").multiple()]).docs(
         "3.0.0",
-        "O(N), where N is the number of slots",
+        O_SLOTS,
         "Marks slots as unassigned on this node.",
     ),
     admin("cluster|delslotsrange", -4).arguments(&[SLOT_RANGE.multiple()]).docs(
         "7.0.0",
-        "O(N), where N is the number of slots",
+        O_SLOTS,
         "Marks ranges of slots as unassigned on this node.",
     ),
     Spec::new("cluster|failover", -2)
@@ -120,7 +119,7 @@ const CLUSTER: &[Spec] = &[
         .flags("write no_async_loading admin all_databases")
         .acl("keyspace")
         .arguments(&[integer("slot"), FLUSH_MODE])
-        .docs("9.0.0", "O(N), where N is the number of keys", "Removes the keys of a slot."),
+        .docs("9.0.0", O_KEYS, "Removes the keys of a slot."),
     admin("cluster|flushslots", 2).docs(
         "3.0.0",
         "O(1)",
@@ -144,7 +143,7 @@ const CLUSTER: &[Spec] = &[
     admin("cluster|getslotmigrations", 2)
         .docs(
             "9.0.0",
-            "O(N), where N is the number of migrations",
+            O_MIGRATIONS,
             "Lists active and finished slot migrations to and from this node.",
         )
         .tips(&["nondeterministic_output"]),
@@ -159,11 +158,7 @@ const CLUSTER: &[Spec] = &[
     Spec::new("cluster|links", 2)
         .node(NodeCommand::Cluster)
         .flags("stale")
-        .docs(
-            "7.0.0",
-            "O(N), where N is the number of nodes",
-            "Lists the connections of this node on the cluster bus.",
-        )
+        .docs("7.0.0", O_NODES, "Lists the connections of this node on the cluster bus.")
         .tips(&["nondeterministic_output"]),
     admin("cluster|meet", -4)
         .arguments(&[
@@ -181,31 +176,19 @@ const CLUSTER: &[Spec] = &[
             &[SLOT_RANGE.token("SLOTSRANGE").multiple(), string("node-id").token("NODE")],
         )
         .multiple()])
-        .docs(
-            "9.0.0",
-            "O(N), where N is the number of slots",
-            "Migrates slots with all their keys to other nodes atomically.",
-        ),
+        .docs("9.0.0", O_SLOTS, "Migrates slots with all their keys to other nodes atomically."),
     report("cluster|myid", 2).docs("3.0.0", "O(1)", "Returns this node's ID."),
     report("cluster|myshardid", 2)
         .docs("7.2.0", "O(1)", "Returns the ID of this node's shard.")
         .tips(&["nondeterministic_output"]),
     report("cluster|nodes", 2)
-        .docs(
-            "3.0.0",
-            "O(N), where N is the number of nodes",
-            "Lists the nodes and their slots in the format of nodes.conf.",
-        )
+        .docs("3.0.0", O_NODES, "Lists the nodes and their slots in the format of nodes.conf.")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|replicas", 3)
         .node(NodeCommand::Cluster)
         .flags("admin stale")
         .arguments(&[string("node-id")])
-        .docs(
-            "5.0.0",
-            "O(N), where N is the number of replicas",
-            "Lists the replicas of a primary.",
-        )
+        .docs("5.0.0", O_REPLICAS, "Lists the replicas of a primary.")
         .tips(&["nondeterministic_output"]),
     admin("cluster|replicate", -3)
         .arguments(&[one_of(
@@ -251,21 +234,13 @@ const CLUSTER: &[Spec] = &[
         ])
         .docs("3.0.0", "O(1)", "Assigns a slot to a node, or sets its migration state."),
     report("cluster|shards", 2)
-        .docs(
-            "7.0.0",
-            "O(N), where N is the number of nodes",
-            "Lists the shards with their slots and nodes.",
-        )
+        .docs("7.0.0", O_NODES, "Lists the shards with their slots and nodes.")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|slaves", 3)
         .node(NodeCommand::Cluster)
         .flags("admin stale")
         .arguments(&[string("node-id")])
-        .docs(
-            "3.0.0",
-            "O(N), where N is the number of replicas",
-            "Lists the replicas of a primary.",
-        )
+        .docs("3.0.0", O_REPLICAS, "Lists the replicas of a primary.")
         .tips(&["nondeterministic_output"])
         .deprecated("5.0.0", "`CLUSTER REPLICAS`"),
     report("cluster|slot-stats", -4)
@@ -284,11 +259,7 @@ const CLUSTER: &[Spec] = &[
         )
         .tips(&["nondeterministic_output", "request_policy:all_shards"]),
     report("cluster|slots", 2)
-        .docs(
-            "3.0.0",
-            "O(N), where N is the number of nodes",
-            "Lists which nodes serve which slots.",
-        )
+        .docs("3.0.0", O_NODES, "Lists which nodes serve which slots.")
         .history(&[
             ("4.0.0", "Includes node IDs."),
             ("7.0.0", "Includes hostnames and other network metadata."),

@@ -27,6 +27,16 @@ pub const ORDER: Argument =
 pub const FLUSH_MODE: Argument =
     one_of("flush-type", &[token("async", "ASYNC"), token("sync", "SYNC")]).optional();
 
+pub const O_KEYS: &str = "O(N), where N is the number of keys";
+pub const O_SLOTS: &str = "O(N), where N is the number of slots";
+pub const O_REPLICAS: &str = "O(N), where N is the number of replicas";
+pub const O_PARAMETERS: &str = "O(N), where N is the number of parameters";
+
+/// The COMMAND INFO tips for commands that a cluster client must send to all nodes or to all
+/// shards, each of which must succeed. For example, each node has its own list of users.
+pub const TO_ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
+pub const TO_ALL_SHARDS: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
+
 /// Starts the row of a command that only has subcommands.
 pub const fn container(name: &'static str, since: &'static str, summary: &'static str) -> Spec {
     Spec::new(name, -2).docs(since, "Depends on the subcommand", summary)

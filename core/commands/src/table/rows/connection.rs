@@ -4,13 +4,15 @@ use super::common::*;
 use crate::table::build::*;
 use crate::table::spec::{Argument, NodeCommand, SessionCommand, Spec};
 
+const O_CONNECTIONS: &str = "O(N), where N is the number of connections";
+
 pub const COMMANDS: &[Spec] = &[
     Spec::new("ping", -1)
         .session(SessionCommand::Ping)
         .flags("fast sentinel")
         .arguments(&[string("message").optional()])
         .docs("1.0.0", "O(1)", "Replies with PONG, or with the given message.")
-        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+        .tips(TO_ALL_SHARDS),
     Spec::new("echo", 2)
         .session(SessionCommand::Echo)
         .flags("loading stale fast")
@@ -140,11 +142,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
                 .multiple(),
             ],
         )])
-        .docs(
-            "2.4.0",
-            "O(N), where N is the number of connections",
-            "Closes the connections that match.",
-        )
+        .docs("2.4.0", O_CONNECTIONS, "Closes the connections that match.")
         .history(&[
             ("2.8.12", "Filters."),
             ("2.8.12", "`ID`."),
@@ -169,11 +167,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             .optional(),
             integer("client-id").token("ID").since("6.2.0").optional().multiple(),
         ])
-        .docs(
-            "2.4.0",
-            "O(N), where N is the number of connections",
-            "Describes the open connections.",
-        )
+        .docs("2.4.0", O_CONNECTIONS, "Describes the open connections.")
         .history(&[
             ("2.8.12", "Field `id`."),
             ("5.0.0", "`TYPE`."),
@@ -222,11 +216,11 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
             &[string("libname").token("lib-name"), string("libver").token("lib-ver")],
         )])
         .docs("7.2.0", "O(1)", "Records the name or version of the client library.")
-        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+        .tips(TO_ALL_NODES),
     own("client|setname", 3, SessionCommand::ClientSetname)
         .arguments(&[string("connection-name")])
         .docs("2.6.9", "O(1)", "Sets the connection's name.")
-        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+        .tips(TO_ALL_NODES),
     Spec::new("client|tracking", -3)
         .node(NodeCommand::ClientTracking)
         .flags("noscript loading stale sentinel")

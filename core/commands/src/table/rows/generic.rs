@@ -36,6 +36,8 @@ const RESTORE_ARGUMENTS: &[Argument] = &[
     integer("frequency").token("FREQ").since("5.0.0").optional(),
 ];
 
+const O_BYTES: &str = "O(N), where N is the size of the value in bytes";
+
 /// Starts the row of a command that treats each key on its own, and replies with a count.
 const fn each_key(name: &'static str, handler: KeysHandler) -> Spec {
     Spec::new(name, -2)
@@ -85,11 +87,11 @@ pub const COMMANDS: &[Spec] = &[
         .point_read(PointRead::Key)
         .flags("readonly fast")
         .keys(&[KeySpec::all_from(1, "RO")])
-        .docs("1.0.0", "O(N), where N is the number of keys", "Counts how many of the keys exist.")
+        .docs("1.0.0", O_KEYS, "Counts how many of the keys exist.")
         .history(&[("3.0.3", "Accepts multiple keys.")]),
     each_key("touch", keys::touch).flags("readonly fast").keys(&[KeySpec::all_from(1, "RO")]).docs(
         "3.2.1",
-        "O(N), where N is the number of keys",
+        O_KEYS,
         "Updates the access time of keys and counts those that exist.",
     ),
     Spec::new("type", 2)
@@ -215,11 +217,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
-        .docs(
-            "2.6.0",
-            "O(N), where N is the size of the value in bytes",
-            "Serializes a key's value for RESTORE.",
-        )
+        .docs("2.6.0", O_BYTES, "Serializes a key's value for RESTORE.")
         .tips(&["nondeterministic_output"]),
     Spec::new("restore", -4)
         .run(dump::restore)
@@ -227,11 +225,7 @@ pub const COMMANDS: &[Spec] = &[
         .acl("keyspace dangerous")
         .keys(&[KeySpec::at(1, "OW update")])
         .arguments(RESTORE_ARGUMENTS)
-        .docs(
-            "2.6.0",
-            "O(N), where N is the size of the value in bytes",
-            "Creates a key from a DUMP payload.",
-        )
+        .docs("2.6.0", O_BYTES, "Creates a key from a DUMP payload.")
         .history(&[
             ("3.0.0", "`REPLACE`."),
             ("5.0.0", "`ABSTTL`."),
@@ -245,7 +239,7 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(RESTORE_ARGUMENTS)
         .docs(
             "3.0.0",
-            "O(N), where N is the size of the value in bytes",
+            O_BYTES,
             "The variant of RESTORE that cluster nodes send during slot migration.",
         )
         .system(),

@@ -50,6 +50,8 @@ const SHAPE: Argument = one_of(
     ],
 );
 
+const O_SEARCH: &str = "O(N+log(M)) for N nearby members in an index of M";
+
 /// Starts the row of a command that reads one index.
 const fn query(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
     Spec::new(name, arity)
@@ -99,7 +101,7 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "3.2.0",
-            "O(N+log(M)) for N nearby members in an index of M",
+            O_SEARCH,
             "Finds the members within a radius of a point, and optionally stores them.",
         )
         .history(&[("6.2.0", "`ANY` with `COUNT`."), ("7.0.0", "Units are case-insensitive.")])
@@ -118,7 +120,7 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "3.2.0",
-            "O(N+log(M)) for N nearby members in an index of M",
+            O_SEARCH,
             "Finds the members within a radius of a member, and optionally stores them.",
         )
         .history(&[("7.0.0", "Units are case-insensitive.")])
@@ -139,20 +141,12 @@ pub const COMMANDS: &[Spec] = &[
             COUNT_ANY_SINCE_6_2,
             ORDER,
         ])
-        .docs(
-            "3.2.10",
-            "O(N+log(M)) for N nearby members in an index of M",
-            "Finds the members within a radius of a point.",
-        )
+        .docs("3.2.10", O_SEARCH, "Finds the members within a radius of a point.")
         .history(&[("6.2.0", "`ANY` with `COUNT`.")])
         .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument"),
     query("georadiusbymember_ro", -5, radius::georadiusbymember_ro)
         .arguments(&[KEY, MEMBER, RADIUS, UNIT, WITHCOORD, WITHDIST, WITHHASH, COUNT_ANY, ORDER])
-        .docs(
-            "3.2.10",
-            "O(N+log(M)) for N nearby members in an index of M",
-            "Finds the members within a radius of a member.",
-        )
+        .docs("3.2.10", O_SEARCH, "Finds the members within a radius of a member.")
         .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments"),
     query("geohash", -2, read::geohash).arguments(&[KEY, MEMBER.multiple()]).docs(
         "3.2.0",
@@ -169,11 +163,7 @@ pub const COMMANDS: &[Spec] = &[
         .docs("3.2.0", "O(1)", "Returns the distance between two members."),
     query("geosearch", -7, search::geosearch)
         .arguments(&[KEY, CENTER, SHAPE, ORDER, COUNT_ANY, WITHCOORD, WITHDIST, WITHHASH])
-        .docs(
-            "6.2.0",
-            "O(N+log(M)) for N nearby members in an index of M",
-            "Finds the members inside a circle, box or polygon.",
-        )
+        .docs("6.2.0", O_SEARCH, "Finds the members inside a circle, box or polygon.")
         .history(&[("7.0.0", "Units are case-insensitive.")]),
     Spec::new("geosearchstore", -8)
         .run(search::geosearchstore)
@@ -190,7 +180,7 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "6.2.0",
-            "O(N+log(M)) for N nearby members in an index of M",
+            O_SEARCH,
             "Stores the members inside a circle, box or polygon in another key.",
         )
         .history(&[("7.0.0", "Units are case-insensitive.")]),

@@ -12,6 +12,7 @@ const PAIRS: Argument = block("field_value", &[FIELD, string("value")]).multiple
 const FIELDS: Argument = block("fields", &[integer("numfields"), FIELD.multiple()]).token("FIELDS");
 
 const O_FIELDS: &str = "O(N), where N is the number of fields given";
+const O_HASH: &str = "O(N), where N is the size of the hash";
 
 /// Starts the row of a command that reads a whole hash.
 const fn read_all(name: &'static str, handler: KeysHandler) -> Spec {
@@ -87,19 +88,11 @@ pub const COMMANDS: &[Spec] = &[
         .docs("2.0.0", O_FIELDS, "Reads several fields of a hash."),
     read_all("hgetall", read::hgetall).docs(
         "2.0.0",
-        "O(N), where N is the size of the hash",
+        O_HASH,
         "Reads all fields and values of a hash.",
     ),
-    read_all("hkeys", read::hkeys).docs(
-        "2.0.0",
-        "O(N), where N is the size of the hash",
-        "Lists the fields of a hash.",
-    ),
-    read_all("hvals", read::hvals).docs(
-        "2.0.0",
-        "O(N), where N is the size of the hash",
-        "Lists the values of a hash.",
-    ),
+    read_all("hkeys", read::hkeys).docs("2.0.0", O_HASH, "Lists the fields of a hash."),
+    read_all("hvals", read::hvals).docs("2.0.0", O_HASH, "Lists the values of a hash."),
     inspect("hlen", 2, read::hlen).arguments(&[KEY]).docs(
         "2.0.0",
         "O(1)",

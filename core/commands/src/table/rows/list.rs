@@ -29,6 +29,11 @@ const HOW_MANY: Argument = block(
 )
 .optional();
 
+const O_PUSHED: &str = "O(N), where N is the number of elements pushed";
+const O_POPPED: &str = "O(N), where N is the number of elements popped";
+const O_MOVED: &str = "O(N), where N is the number of elements moved";
+const O_NODE: &str = "O(N), where N is the number of elements in one list node";
+
 /// Starts the row of LPUSH or one of its variants.
 const fn push(name: &'static str, handler: KeysHandler) -> Spec {
     Spec::new(name, -3)
@@ -56,28 +61,28 @@ pub const COMMANDS: &[Spec] = &[
     push("lpush", lists::lpush)
         .docs(
             "1.0.0",
-            "O(N), where N is the number of elements pushed",
+            O_PUSHED,
             "Pushes elements onto the head of a list, creating it if needed.",
         )
         .history(&[("2.4.0", "Accepts multiple elements.")]),
     push("rpush", lists::rpush)
         .docs(
             "1.0.0",
-            "O(N), where N is the number of elements pushed",
+            O_PUSHED,
             "Pushes elements onto the tail of a list, creating it if needed.",
         )
         .history(&[("2.4.0", "Accepts multiple elements.")]),
     push("lpushx", lists::lpushx)
         .docs(
             "2.2.0",
-            "O(N), where N is the number of elements pushed",
+            O_PUSHED,
             "Pushes elements onto the head of an existing list.",
         )
         .history(&[("4.0.0", "Accepts multiple elements.")]),
     push("rpushx", lists::rpushx)
         .docs(
             "2.2.0",
-            "O(N), where N is the number of elements pushed",
+            O_PUSHED,
             "Pushes elements onto the tail of an existing list.",
         )
         .history(&[("4.0.0", "Accepts multiple elements.")]),
@@ -88,7 +93,7 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, integer("count").since("6.2.0").optional()])
         .docs(
             "1.0.0",
-            "O(N), where N is the number of elements popped",
+            O_POPPED,
             "Pops elements from the head of a list.",
         )
         .history(&[("6.2.0", "`count`.")]),
@@ -99,7 +104,7 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, integer("count").since("6.2.0").optional()])
         .docs(
             "1.0.0",
-            "O(N), where N is the number of elements popped",
+            O_POPPED,
             "Pops elements from the tail of a list.",
         )
         .history(&[("6.2.0", "`count`.")]),
@@ -118,7 +123,7 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, integer("index")])
         .docs(
             "1.0.0",
-            "O(N), where N is the number of elements in one list node",
+            O_NODE,
             "Reads an element of a list by its index.",
         ),
     Spec::new("lrange", 4)
@@ -139,7 +144,7 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, integer("index"), string("element")])
         .docs(
             "1.0.0",
-            "O(N), where N is the number of elements in one list node",
+            O_NODE,
             "Replaces an element of a list by its index.",
         ),
     Spec::new("linsert", 5)
@@ -211,7 +216,7 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "8.10.0",
-            "O(N), where N is the number of elements moved",
+            O_MOVED,
             "Moves several elements from one list to another.",
         ),
     move_now("rpoplpush", 3, lists::rpoplpush)
@@ -241,7 +246,7 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY.multiple(), TIMEOUT])
         .docs(
             "2.0.0",
-            "O(N), where N is the number of keys",
+            O_KEYS,
             "Pops the head of the first non-empty list, or blocks until there is one.",
         )
         .history(&[("6.0.0", "`timeout` can be fractional.")]),
@@ -253,7 +258,7 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY.multiple(), TIMEOUT])
         .docs(
             "2.0.0",
-            "O(N), where N is the number of keys",
+            O_KEYS,
             "Pops the tail of the first non-empty list, or blocks until there is one.",
         )
         .history(&[("6.0.0", "`timeout` can be fractional.")]),
@@ -298,7 +303,7 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "8.10.0",
-            "O(N), where N is the number of elements moved",
+            O_MOVED,
             "Moves several elements to another list, blocking while the source has too few.",
         ),
     move_or_block("brpoplpush", 4, lists::brpoplpush)

@@ -19,7 +19,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .arguments(&[integer("first-slot"), integer("last-slot")])
         .docs(
             "7.2.0",
-            "O(N), where N is the number of slots",
+            O_SLOTS,
             "Cancels the pending migration of slots, unless their keys are already moving.",
         ),
     proxy("proxy|move", 5, NodeCommand::ProxyMove)
@@ -31,7 +31,7 @@ const SUBCOMMANDS: &[Spec] = &[
         ),
     proxy("proxy|slots", 2, NodeCommand::ProxySlots).docs(
         "7.2.0",
-        "O(N), where N is the number of slots",
+        O_SLOTS,
         "Lists the slots of each group and the progress of migrations.",
     ),
 ];

@@ -4,47 +4,43 @@ use super::common::*;
 use crate::table::build::*;
 use crate::table::spec::{KeySpec, NodeCommand, Spec};
 
+const O_CHANNELS: &str = "O(N), where N is the number of channels";
+const O_CHANNELS_GIVEN: &str = "O(N), where N is the number of channels given";
+const O_PATTERNS: &str = "O(N), where N is the number of patterns";
+
 pub const COMMANDS: &[Spec] = &[
     Spec::new("subscribe", -2)
         .node(NodeCommand::Subscribe)
         .flags("pubsub noscript loading stale sentinel")
         .arguments(&[string("channel").multiple()])
-        .docs("2.0.0", "O(N), where N is the number of channels", "Subscribes to channels."),
+        .docs("2.0.0", O_CHANNELS, "Subscribes to channels."),
     Spec::new("unsubscribe", -1)
         .node(NodeCommand::Unsubscribe)
         .flags("pubsub noscript loading stale sentinel")
         .arguments(&[string("channel").optional().multiple()])
-        .docs("2.0.0", "O(N), where N is the number of channels", "Unsubscribes from channels."),
+        .docs("2.0.0", O_CHANNELS, "Unsubscribes from channels."),
     Spec::new("psubscribe", -2)
         .node(NodeCommand::Psubscribe)
         .flags("pubsub noscript loading stale sentinel")
         .arguments(&[pattern("pattern").multiple()])
-        .docs(
-            "2.0.0",
-            "O(N), where N is the number of patterns",
-            "Subscribes to all channels that match a pattern.",
-        ),
+        .docs("2.0.0", O_PATTERNS, "Subscribes to all channels that match a pattern."),
     Spec::new("punsubscribe", -1)
         .node(NodeCommand::Punsubscribe)
         .flags("pubsub noscript loading stale sentinel")
         .arguments(&[pattern("pattern").optional().multiple()])
-        .docs("2.0.0", "O(N), where N is the number of patterns", "Unsubscribes from patterns."),
+        .docs("2.0.0", O_PATTERNS, "Unsubscribes from patterns."),
     Spec::new("ssubscribe", -2)
         .node(NodeCommand::Ssubscribe)
         .flags("pubsub noscript loading stale")
         .keys(&[KeySpec::all_from(1, "not_key")])
         .arguments(&[string("shardchannel").multiple()])
-        .docs("7.0.0", "O(N), where N is the number of channels", "Subscribes to shard channels."),
+        .docs("7.0.0", O_CHANNELS, "Subscribes to shard channels."),
     Spec::new("sunsubscribe", -1)
         .node(NodeCommand::Sunsubscribe)
         .flags("pubsub noscript loading stale")
         .keys(&[KeySpec::all_from(1, "not_key")])
         .arguments(&[string("shardchannel").optional().multiple()])
-        .docs(
-            "7.0.0",
-            "O(N), where N is the number of channels",
-            "Unsubscribes from shard channels.",
-        ),
+        .docs("7.0.0", O_CHANNELS, "Unsubscribes from shard channels."),
     Spec::new("publish", 3)
         .node(NodeCommand::Publish)
         .flags("pubsub loading stale fast may_replicate sentinel")
@@ -73,11 +69,7 @@ const PUBSUB_SUBCOMMANDS: &[Spec] = &[
         .node(NodeCommand::PubsubChannels)
         .flags("pubsub loading stale")
         .arguments(&[pattern("pattern").optional()])
-        .docs(
-            "2.8.0",
-            "O(N), where N is the number of channels",
-            "Lists the channels that have subscribers.",
-        ),
+        .docs("2.8.0", O_CHANNELS, "Lists the channels that have subscribers."),
     help("pubsub|help", "6.2.0"),
     Spec::new("pubsub|numpat", 2)
         .node(NodeCommand::PubsubNumpat)
@@ -87,27 +79,15 @@ const PUBSUB_SUBCOMMANDS: &[Spec] = &[
         .node(NodeCommand::PubsubNumsub)
         .flags("pubsub loading stale")
         .arguments(&[string("channel").optional().multiple()])
-        .docs(
-            "2.8.0",
-            "O(N), where N is the number of channels given",
-            "Counts the subscribers of channels.",
-        ),
+        .docs("2.8.0", O_CHANNELS_GIVEN, "Counts the subscribers of channels."),
     Spec::new("pubsub|shardchannels", -2)
         .node(NodeCommand::PubsubShardchannels)
         .flags("pubsub loading stale")
         .arguments(&[pattern("pattern").optional()])
-        .docs(
-            "7.0.0",
-            "O(N), where N is the number of channels",
-            "Lists the shard channels that have subscribers.",
-        ),
+        .docs("7.0.0", O_CHANNELS, "Lists the shard channels that have subscribers."),
     Spec::new("pubsub|shardnumsub", -2)
         .node(NodeCommand::PubsubShardnumsub)
         .flags("pubsub loading stale")
         .arguments(&[string("shardchannel").optional().multiple()])
-        .docs(
-            "7.0.0",
-            "O(N), where N is the number of channels given",
-            "Counts the subscribers of shard channels.",
-        ),
+        .docs("7.0.0", O_CHANNELS_GIVEN, "Counts the subscribers of shard channels."),
 ];

@@ -4,6 +4,9 @@ use super::common::*;
 use crate::table::build::*;
 use crate::table::spec::{Argument, KeySpec, NodeCommand, ScriptCommand, Spec, Split};
 
+const O_SCRIPTS: &str = "O(N), where N is the number of scripts";
+const O_FUNCTIONS: &str = "O(N), where N is the number of functions";
+
 pub const COMMANDS: &[Spec] =
     &[
         script("eval", ScriptCommand::Eval, &[string("script"), NUMKEYS, KEYS, ARGS], false).docs(
@@ -61,19 +64,15 @@ const SCRIPT: &[Spec] = &[
         .flags("noscript stale")
         .split(Split::All)
         .arguments(&[string("sha1").multiple()])
-        .docs(
-            "2.6.0",
-            "O(N), where N is the number of scripts",
-            "Checks which scripts are in the script cache.",
-        )
+        .docs("2.6.0", O_SCRIPTS, "Checks which scripts are in the script cache.")
         .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"]),
     Spec::new("script|flush", -2)
         .node(NodeCommand::Script)
         .flags("noscript stale streamed")
         .arguments(&[FLUSH_MODE])
-        .docs("2.6.0", "O(N), where N is the number of scripts", "Empties the script cache.")
+        .docs("2.6.0", O_SCRIPTS, "Empties the script cache.")
         .history(&[("6.2.0", "`ASYNC` and `SYNC`.")])
-        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+        .tips(TO_ALL_NODES),
     help("script|help", "5.0.0"),
     Spec::new("script|kill", 2)
         .node(NodeCommand::Script)
@@ -90,7 +89,7 @@ const SCRIPT: &[Spec] = &[
             "O(N), where N is the length of the script",
             "Adds a script to the script cache.",
         )
-        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+        .tips(TO_ALL_NODES),
     Spec::new("script|show", 3)
         .node(NodeCommand::Script)
         .flags("noscript stale")
@@ -104,22 +103,18 @@ const FUNCTION: &[Spec] = &[
         .flags("write noscript")
         .arguments(&[string("library-name")])
         .docs("7.0.0", "O(1)", "Removes a library with its functions.")
-        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+        .tips(TO_ALL_SHARDS),
     Spec::new("function|dump", 2)
         .node(NodeCommand::Function)
         .flags("noscript")
         .split(Split::Same)
-        .docs(
-            "7.0.0",
-            "O(N), where N is the number of functions",
-            "Serializes all libraries for FUNCTION RESTORE.",
-        ),
+        .docs("7.0.0", O_FUNCTIONS, "Serializes all libraries for FUNCTION RESTORE."),
     Spec::new("function|flush", -2)
         .node(NodeCommand::Function)
         .flags("write noscript")
         .arguments(&[FLUSH_MODE])
-        .docs("7.0.0", "O(N), where N is the number of functions", "Removes all libraries.")
-        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+        .docs("7.0.0", O_FUNCTIONS, "Removes all libraries.")
+        .tips(TO_ALL_SHARDS),
     help("function|help", "7.0.0"),
     Spec::new("function|kill", 2)
         .node(NodeCommand::Function)
@@ -135,14 +130,14 @@ const FUNCTION: &[Spec] = &[
             string("library-name-pattern").token("LIBRARYNAME").optional(),
             token("withcode", "WITHCODE").optional(),
         ])
-        .docs("7.0.0", "O(N), where N is the number of functions", "Lists the libraries.")
+        .docs("7.0.0", O_FUNCTIONS, "Lists the libraries.")
         .tips(&["nondeterministic_output_order"]),
     Spec::new("function|load", -3)
         .node(NodeCommand::Function)
         .flags("write denyoom noscript")
         .arguments(&[token("replace", "REPLACE").optional(), string("function-code")])
         .docs("7.0.0", "O(1), not counting compilation", "Loads a function library.")
-        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+        .tips(TO_ALL_SHARDS),
     Spec::new("function|restore", -3)
         .node(NodeCommand::Function)
         .flags("write denyoom noscript")
@@ -154,12 +149,8 @@ const FUNCTION: &[Spec] = &[
             )
             .optional(),
         ])
-        .docs(
-            "7.0.0",
-            "O(N), where N is the number of functions",
-            "Loads libraries from a FUNCTION DUMP payload.",
-        )
-        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+        .docs("7.0.0", O_FUNCTIONS, "Loads libraries from a FUNCTION DUMP payload.")
+        .tips(TO_ALL_SHARDS),
     Spec::new("function|stats", 2)
         .node(NodeCommand::Function)
         .flags("noscript allow_busy")

@@ -4,6 +4,8 @@ use super::common::*;
 use crate::table::build::*;
 use crate::table::spec::{Argument, NodeCommand, Spec};
 
+const O_PRIMARIES: &str = "O(N), where N is the number of primaries";
+
 pub const COMMANDS: &[Spec] =
     &[container("sentinel", "2.8.4", "Inspects and controls a sentinel.")
         .flags("admin only_sentinel")
@@ -32,17 +34,13 @@ const SUBCOMMANDS: &[Spec] = &[
                 string("parameter").token("GET").multiple(),
             ],
         )])
-        .docs(
-            "6.2.0",
-            "O(N), where N is the number of parameters",
-            "Reads or changes the settings of the sentinel.",
-        )
+        .docs("6.2.0", O_PARAMETERS, "Reads or changes the settings of the sentinel.")
         .history(&[("7.2.0", "Accepts multiple parameters.")]),
     sentinel("sentinel|debug", -2)
         .arguments(&[block("data", &[string("parameter"), string("value")]).optional().multiple()])
         .docs(
             "7.0.0",
-            "O(N), where N is the number of parameters",
+            O_PARAMETERS,
             "Shows or changes the sentinel's internal intervals and timeouts.",
         ),
     sentinel("sentinel|failover", -3)
@@ -84,11 +82,7 @@ const SUBCOMMANDS: &[Spec] = &[
         .docs("2.8.4", "O(1)", "Reports the state of a primary.")
         .deprecated("8.0.0", "`SENTINEL PRIMARY`"),
     sentinel("sentinel|masters", 2)
-        .docs(
-            "2.8.4",
-            "O(N), where N is the number of primaries",
-            "Lists the primaries with their states.",
-        )
+        .docs("2.8.4", O_PRIMARIES, "Lists the primaries with their states.")
         .deprecated("8.0.0", "`SENTINEL PRIMARIES`"),
     sentinel("sentinel|monitor", 6)
         .arguments(&[string("name"), string("ip"), integer("port"), integer("quorum")])
@@ -101,7 +95,7 @@ const SUBCOMMANDS: &[Spec] = &[
     ),
     sentinel("sentinel|primaries", 2).docs(
         "8.0.0",
-        "O(N), where N is the number of primaries",
+        O_PRIMARIES,
         "Lists the primaries with their states.",
     ),
     sentinel("sentinel|primary", 3).arguments(&[PRIMARY]).docs(
@@ -116,12 +110,12 @@ const SUBCOMMANDS: &[Spec] = &[
     ),
     sentinel("sentinel|replicas", 3).arguments(&[PRIMARY]).docs(
         "5.0.0",
-        "O(N), where N is the number of replicas",
+        O_REPLICAS,
         "Lists the replicas of a primary with their states.",
     ),
     sentinel("sentinel|reset", 3).arguments(&[pattern("pattern")]).docs(
         "2.8.4",
-        "O(N), where N is the number of primaries",
+        O_PRIMARIES,
         "Clears the discovered state of the primaries that match a pattern.",
     ),
     sentinel("sentinel|sentinels", 3).arguments(&[PRIMARY]).docs(
@@ -146,10 +140,6 @@ const SUBCOMMANDS: &[Spec] = &[
         .docs("3.2.0", "", "Makes the sentinel crash during its next failover, for testing."),
     sentinel("sentinel|slaves", 3)
         .arguments(&[PRIMARY])
-        .docs(
-            "2.8.0",
-            "O(N), where N is the number of replicas",
-            "Lists the replicas of a primary with their states.",
-        )
+        .docs("2.8.0", O_REPLICAS, "Lists the replicas of a primary with their states.")
         .deprecated("5.0.0", "`SENTINEL REPLICAS`"),
 ];

@@ -5,6 +5,11 @@ use crate::handlers::object;
 use crate::table::build::*;
 use crate::table::spec::{Argument, KeySpec, NodeCommand, SessionCommand, Spec};
 
+const O_ENTRIES: &str = "O(N), where N is the number of entries";
+const O_NAMES: &str = "O(N), where N is the number of names";
+const O_ARGUMENTS: &str = "O(N), where N is the number of arguments";
+const O_HEAP: &str = "Depends on the memory in use; may be slow";
+
 pub const COMMANDS: &[Spec] = &[
     Spec::new("dbsize", 1)
         .node(NodeCommand::Dbsize)
@@ -23,7 +28,7 @@ pub const COMMANDS: &[Spec] = &[
             "Removes every key of the database.",
         )
         .history(&[("4.0.0", "`ASYNC`."), ("6.2.0", "`SYNC`.")])
-        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+        .tips(TO_ALL_SHARDS),
     Spec::new("flushall", -1)
         .node(NodeCommand::Flushall)
         .flags("write all_databases")
@@ -35,7 +40,7 @@ pub const COMMANDS: &[Spec] = &[
             "Removes every key of every database.",
         )
         .history(&[("4.0.0", "`ASYNC`."), ("6.2.0", "`SYNC`.")])
-        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+        .tips(TO_ALL_SHARDS),
     Spec::new("swapdb", 3)
         .node(NodeCommand::Swapdb)
         .flags("write fast")
@@ -121,11 +126,7 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("save", 1)
         .node(NodeCommand::Save)
         .flags("admin noscript no_async_loading no_multi")
-        .docs(
-            "1.0.0",
-            "O(N), where N is the number of keys",
-            "Saves an RDB snapshot and replies when it is on disk.",
-        ),
+        .docs("1.0.0", O_KEYS, "Saves an RDB snapshot and replies when it is on disk."),
     Spec::new("bgsave", -1)
         .node(NodeCommand::Bgsave)
         .flags("admin noscript no_async_loading")
@@ -211,34 +212,26 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
         .node(NodeCommand::ConfigGet)
         .flags("admin noscript loading stale")
         .arguments(&[string("parameter").multiple()])
-        .docs(
-            "2.0.0",
-            "O(N), where N is the number of parameters",
-            "Returns the parameters that match a pattern.",
-        )
+        .docs("2.0.0", O_PARAMETERS, "Returns the parameters that match a pattern.")
         .history(&[("7.0.0", "Accepts multiple patterns.")]),
     help("config|help", "5.0.0"),
     Spec::new("config|resetstat", 2)
         .node(NodeCommand::ConfigResetstat)
         .flags("admin noscript loading stale")
         .docs("2.0.0", "O(1)", "Resets the statistics to zero.")
-        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+        .tips(TO_ALL_NODES),
     Spec::new("config|rewrite", 2)
         .node(NodeCommand::ConfigRewrite)
         .flags("admin noscript loading stale")
         .docs("2.8.0", "O(1)", "Saves the current configuration to its file.")
-        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+        .tips(TO_ALL_NODES),
     Spec::new("config|set", -4)
         .node(NodeCommand::ConfigSet)
         .flags("admin noscript loading stale")
         .arguments(&[block("data", &[string("parameter"), string("value")]).multiple()])
-        .docs(
-            "2.0.0",
-            "O(N), where N is the number of parameters",
-            "Changes parameters at runtime.",
-        )
+        .docs("2.0.0", O_PARAMETERS, "Changes parameters at runtime.")
         .history(&[("7.0.0", "Sets several parameters at once.")])
-        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+        .tips(TO_ALL_NODES),
 ];
 
 /// Starts the row of a COMMAND subcommand.
@@ -254,30 +247,22 @@ const COMMAND_SUBCOMMANDS: &[Spec] = &[
     ),
     introspect("command|docs", -2, SessionCommand::CommandDocs)
         .arguments(&[string("command-name").optional().multiple()])
-        .docs(
-            "7.0.0",
-            "O(N), where N is the number of names",
-            "Returns the documentation of commands.",
-        )
+        .docs("7.0.0", O_NAMES, "Returns the documentation of commands.")
         .tips(&["nondeterministic_output_order"]),
     introspect("command|getkeys", -3, SessionCommand::CommandGetkeys)
         .arguments(&[string("command"), string("arg").optional().multiple()])
-        .docs(
-            "2.8.13",
-            "O(N), where N is the number of arguments",
-            "Extracts the keys from a full command.",
-        ),
+        .docs("2.8.13", O_ARGUMENTS, "Extracts the keys from a full command."),
     introspect("command|getkeysandflags", -3, SessionCommand::CommandGetkeysandflags)
         .arguments(&[string("command"), string("arg").optional().multiple()])
         .docs(
             "7.0.0",
-            "O(N), where N is the number of arguments",
+            O_ARGUMENTS,
             "Extracts the keys and their access flags from a full command.",
         ),
     help("command|help", "5.0.0").flags("loading stale sentinel").acl("connection"),
     introspect("command|info", -2, SessionCommand::CommandInfo)
         .arguments(&[string("command-name").optional().multiple()])
-        .docs("2.8.13", "O(N), where N is the number of names", "Describes commands.")
+        .docs("2.8.13", O_NAMES, "Describes commands.")
         .history(&[("7.0.0", "Without a name, describes all commands.")])
         .tips(&["nondeterministic_output_order"]),
     introspect("command|list", -2, SessionCommand::CommandList)
@@ -303,20 +288,12 @@ const MEMORY_SUBCOMMANDS: &[Spec] = &[
     help("memory|help", "4.0.0"),
     Spec::new("memory|malloc-stats", 2)
         .node(NodeCommand::MemoryMallocStats)
-        .docs(
-            "4.0.0",
-            "Depends on the memory in use; may be slow",
-            "Reports the allocator's own statistics.",
-        )
+        .docs("4.0.0", O_HEAP, "Reports the allocator's own statistics.")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     Spec::new("memory|purge", 2)
         .node(NodeCommand::MemoryPurge)
-        .docs(
-            "4.0.0",
-            "Depends on the memory in use; may be slow",
-            "Asks the allocator to return unused memory to the system.",
-        )
-        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+        .docs("4.0.0", O_HEAP, "Asks the allocator to return unused memory to the system.")
+        .tips(TO_ALL_SHARDS),
     Spec::new("memory|stats", 2)
         .node(NodeCommand::MemoryStats)
         .docs("4.0.0", "O(1)", "Reports a breakdown of memory use.")
@@ -338,11 +315,7 @@ const SLOWLOG_SUBCOMMANDS: &[Spec] = &[
         .node(NodeCommand::SlowlogGet)
         .flags("admin loading stale")
         .arguments(&[integer("count").optional()])
-        .docs(
-            "2.2.12",
-            "O(N), where N is the number of entries",
-            "Lists the latest entries of the slow log.",
-        )
+        .docs("2.2.12", O_ENTRIES, "Lists the latest entries of the slow log.")
         .history(&[("4.0.0", "Entries include the client's address and name.")])
         .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
     help("slowlog|help", "6.2.0"),
@@ -354,8 +327,8 @@ const SLOWLOG_SUBCOMMANDS: &[Spec] = &[
     Spec::new("slowlog|reset", 2)
         .node(NodeCommand::SlowlogReset)
         .flags("admin loading stale")
-        .docs("2.2.12", "O(N), where N is the number of entries", "Empties the slow log.")
-        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+        .docs("2.2.12", O_ENTRIES, "Empties the slow log.")
+        .tips(TO_ALL_NODES),
 ];
 
 const COMMANDLOG_TYPE: Argument = one_of(
@@ -372,7 +345,7 @@ const COMMANDLOG_SUBCOMMANDS: &[Spec] = &[
         .node(NodeCommand::CommandlogGet)
         .flags("admin loading stale")
         .arguments(&[integer("count"), COMMANDLOG_TYPE])
-        .docs("8.1.0", "O(N), where N is the number of entries", "Lists a log's latest entries.")
+        .docs("8.1.0", O_ENTRIES, "Lists a log's latest entries.")
         .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
     help("commandlog|help", "8.1.0"),
     Spec::new("commandlog|len", 3)
@@ -385,8 +358,8 @@ const COMMANDLOG_SUBCOMMANDS: &[Spec] = &[
         .node(NodeCommand::CommandlogReset)
         .flags("admin loading stale")
         .arguments(&[COMMANDLOG_TYPE])
-        .docs("8.1.0", "O(N), where N is the number of entries", "Empties a log.")
-        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+        .docs("8.1.0", O_ENTRIES, "Empties a log.")
+        .tips(TO_ALL_NODES),
 ];
 
 const HOTKEYS_SUBCOMMANDS: &[Spec] = &[

@@ -14,6 +14,7 @@ const DESTINATION: Argument = key("destination");
 const INTERSECTION_COST: &str =
     "O(N*M) in the worst case, for M sets of which the smallest has N members";
 const ALL_MEMBERS_COST: &str = "O(N), where N is the total number of members in all sets";
+const O_MEMBERS: &str = "O(N), where N is the number of members given";
 
 /// Starts the row of SINTER, SUNION or SDIFF.
 const fn combine(name: &'static str, handler: KeysHandler) -> Spec {
@@ -44,11 +45,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write denyoom fast")
         .keys(&[KeySpec::at(1, "RW insert")])
         .arguments(&[KEY, string("member").multiple()])
-        .docs(
-            "1.0.0",
-            "O(N), where N is the number of members given",
-            "Adds members to a set, creating it if needed.",
-        )
+        .docs("1.0.0", O_MEMBERS, "Adds members to a set, creating it if needed.")
         .history(&[("2.4.0", "Accepts multiple members.")]),
     Spec::new("srem", -3)
         .run(sets::srem)
@@ -57,7 +54,7 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, string("member").multiple()])
         .docs(
             "1.0.0",
-            "O(N), where N is the number of members given",
+            O_MEMBERS,
             "Removes members from a set, and deletes the set if it becomes empty.",
         )
         .history(&[("2.4.0", "Accepts multiple members.")]),
@@ -81,11 +78,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly fast")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, string("member").multiple()])
-        .docs(
-            "6.2.0",
-            "O(N), where N is the number of members given",
-            "Checks for each given member whether a set contains it.",
-        ),
+        .docs("6.2.0", O_MEMBERS, "Checks for each given member whether a set contains it."),
     Spec::new("smembers", 2)
         .run(sets::smembers)
         .point_read(PointRead::Value)

@@ -27,6 +27,16 @@ const SORT_BY: Argument =
 const RANGE_LIMIT: Argument =
     block("offset_count", &[integer("offset"), integer("count")]).token("LIMIT").optional();
 
+const O_LOG: &str = "O(log(N)) for N members";
+const O_RETURNED: &str = "O(log(N)+M) to return M of N members";
+const O_REMOVED: &str = "O(log(N)+M) to remove M of N members";
+const O_POPPED: &str = "O(log(N)*M) to pop M of N members";
+const O_UNION: &str = "O(N+M*log(M)) for N input members and M result members";
+const O_INTERSECTION: &str =
+    "O(N*K+M*log(M)) for K sets, N members in the smallest and M in the result";
+const O_DIFFERENCE: &str =
+    "O(L+(N-K)*log(N)) for L input members, N in the first set and K in the result";
+
 /// Starts the row of a command that removes a range of members.
 const fn remove_range(name: &'static str, handler: KeysHandler) -> Spec {
     Spec::new(name, 4).run(handler).flags("write").keys(const { &[KeySpec::at(1, "RW delete")] })
@@ -105,11 +115,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write denyoom fast")
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, integer("increment"), string("member")])
-        .docs(
-            "1.2.0",
-            "O(log(N)) for N members",
-            "Adds to a member's score. A missing member counts as 0.",
-        ),
+        .docs("1.2.0", O_LOG, "Adds to a member's score. A missing member counts as 0."),
     Spec::new("zrem", -3)
         .run(write::zrem)
         .flags("write fast")
@@ -123,60 +129,36 @@ pub const COMMANDS: &[Spec] = &[
         .history(&[("2.4.0", "Accepts multiple members.")]),
     remove_range("zremrangebyscore", write::zremrangebyscore)
         .arguments(&[KEY, double("min"), double("max")])
-        .docs(
-            "1.2.0",
-            "O(log(N)+M) to remove M of N members",
-            "Removes the members in a range of scores.",
-        ),
+        .docs("1.2.0", O_REMOVED, "Removes the members in a range of scores."),
     remove_range("zremrangebyrank", write::zremrangebyrank)
         .arguments(&[KEY, integer("start"), integer("stop")])
-        .docs(
-            "2.0.0",
-            "O(log(N)+M) to remove M of N members",
-            "Removes the members in a range of ranks.",
-        ),
+        .docs("2.0.0", O_REMOVED, "Removes the members in a range of ranks."),
     remove_range("zremrangebylex", write::zremrangebylex)
         .arguments(&[KEY, string("min"), string("max")])
         .docs(
             "2.8.9",
-            "O(log(N)+M) to remove M of N members",
+            O_REMOVED,
             "Removes the members in a lexicographic range. All scores must be equal.",
         ),
     combine_and_store("zunionstore", combine::zunionstore)
         .arguments(&[key("destination"), NUMKEYS, SOURCES, WEIGHTS, AGGREGATE])
-        .docs(
-            "2.0.0",
-            "O(N+M*log(M)) for N input members and M result members",
-            "Stores the union of sorted sets under a key.",
-        ),
+        .docs("2.0.0", O_UNION, "Stores the union of sorted sets under a key."),
     combine_and_store("zinterstore", combine::zinterstore)
         .arguments(&[key("destination"), NUMKEYS, SOURCES, WEIGHTS, AGGREGATE])
-        .docs(
-            "2.0.0",
-            "O(N*K+M*log(M)) for K sets, N members in the smallest and M in the result",
-            "Stores the intersection of sorted sets under a key.",
-        ),
+        .docs("2.0.0", O_INTERSECTION, "Stores the intersection of sorted sets under a key."),
     combine_and_store("zdiffstore", combine::zdiffstore)
         .arguments(&[key("destination"), NUMKEYS, SOURCES])
         .docs(
             "6.2.0",
-            "O(L+(N-K)*log(N)) for L input members, N in the first set and K in the result",
+            O_DIFFERENCE,
             "Stores the members of the first sorted set that are in none of the others.",
         ),
     combine_and_reply("zunion", combine::zunion)
         .arguments(&[NUMKEYS, KEY.multiple(), WEIGHTS, AGGREGATE, WITHSCORES])
-        .docs(
-            "6.2.0",
-            "O(N+M*log(M)) for N input members and M result members",
-            "Returns the union of sorted sets.",
-        ),
+        .docs("6.2.0", O_UNION, "Returns the union of sorted sets."),
     combine_and_reply("zinter", combine::zinter)
         .arguments(&[NUMKEYS, KEY.multiple(), WEIGHTS, AGGREGATE, WITHSCORES])
-        .docs(
-            "6.2.0",
-            "O(N*K+M*log(M)) for K sets, N members in the smallest and M in the result",
-            "Returns the intersection of sorted sets.",
-        ),
+        .docs("6.2.0", O_INTERSECTION, "Returns the intersection of sorted sets."),
     combine_and_reply("zintercard", combine::zintercard)
         .arguments(&[NUMKEYS, KEY.multiple(), LIMIT])
         .docs(
@@ -188,7 +170,7 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[NUMKEYS, KEY.multiple(), WITHSCORES])
         .docs(
             "6.2.0",
-            "O(L+(N-K)*log(N)) for L input members, N in the first set and K in the result",
+            O_DIFFERENCE,
             "Returns the members of the first sorted set that are in none of the others.",
         ),
     read_range("zrange", range::zrange)
@@ -203,7 +185,7 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .docs(
             "1.2.0",
-            "O(log(N)+M) to return M of N members",
+            O_RETURNED,
             "Returns a range of members by rank, score or lexicographic order.",
         )
         .history(&[("6.2.0", "`REV`, `BYSCORE`, `BYLEX` and `LIMIT`.")]),
@@ -227,18 +209,14 @@ pub const COMMANDS: &[Spec] = &[
         ),
     read_range("zrangebyscore", range::zrangebyscore)
         .arguments(&[KEY, double("min"), double("max"), WITHSCORES.since("2.0.0"), RANGE_LIMIT])
-        .docs(
-            "1.0.5",
-            "O(log(N)+M) to return M of N members",
-            "Returns the members whose scores are in a range.",
-        )
+        .docs("1.0.5", O_RETURNED, "Returns the members whose scores are in a range.")
         .history(&[("2.0.0", "`WITHSCORES`.")])
         .deprecated("6.2.0", "`ZRANGE` with the `BYSCORE` argument"),
     read_range("zrevrangebyscore", range::zrevrangebyscore)
         .arguments(&[KEY, double("max"), double("min"), WITHSCORES, RANGE_LIMIT])
         .docs(
             "2.2.0",
-            "O(log(N)+M) to return M of N members",
+            O_RETURNED,
             "Returns the members whose scores are in a range, the highest first.",
         )
         .history(&[("2.1.6", "`min` and `max` can be exclusive bounds.")])
@@ -247,7 +225,7 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, string("min"), string("max"), RANGE_LIMIT])
         .docs(
             "2.8.9",
-            "O(log(N)+M) to return M of N members",
+            O_RETURNED,
             "Returns the members in a lexicographic range. All scores must be equal.",
         )
         .deprecated("6.2.0", "`ZRANGE` with the `BYLEX` argument"),
@@ -255,25 +233,25 @@ pub const COMMANDS: &[Spec] = &[
         .arguments(&[KEY, string("max"), string("min"), RANGE_LIMIT])
         .docs(
             "2.8.9",
-            "O(log(N)+M) to return M of N members",
+            O_RETURNED,
             "Returns the members in a lexicographic range, in reverse. All scores must be equal.",
         )
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments"),
     look_up("zcount", 4, read::zcount).arguments(&[KEY, double("min"), double("max")]).docs(
         "2.0.0",
-        "O(log(N)) for N members",
+        O_LOG,
         "Counts the members whose scores are in a range.",
     ),
     look_up("zlexcount", 4, read::zlexcount).arguments(&[KEY, string("min"), string("max")]).docs(
         "2.8.9",
-        "O(log(N)) for N members",
+        O_LOG,
         "Counts the members in a lexicographic range. All scores must be equal.",
     ),
     read_range("zrevrange", range::zrevrange)
         .arguments(&[KEY, integer("start"), integer("stop"), WITHSCORES])
         .docs(
             "1.2.0",
-            "O(log(N)+M) to return M of N members",
+            O_RETURNED,
             "Returns the members in a range of ranks, counted from the highest score.",
         )
         .deprecated("6.2.0", "`ZRANGE` with the `REV` argument"),
@@ -296,19 +274,11 @@ pub const COMMANDS: &[Spec] = &[
     ),
     look_up("zrank", -3, read::zrank)
         .arguments(&[KEY, string("member"), token("withscore", "WITHSCORE").optional()])
-        .docs(
-            "2.0.0",
-            "O(log(N)) for N members",
-            "Returns a member's rank, counted from the lowest score.",
-        )
+        .docs("2.0.0", O_LOG, "Returns a member's rank, counted from the lowest score.")
         .history(&[("7.2.0", "`WITHSCORE`.")]),
     look_up("zrevrank", -3, read::zrevrank)
         .arguments(&[KEY, string("member"), token("withscore", "WITHSCORE").optional()])
-        .docs(
-            "2.0.0",
-            "O(log(N)) for N members",
-            "Returns a member's rank, counted from the highest score.",
-        )
+        .docs("2.0.0", O_LOG, "Returns a member's rank, counted from the highest score.")
         .history(&[("7.2.0", "`WITHSCORE`.")]),
     Spec::new("zscan", -3)
         .run(read::zscan)
@@ -332,21 +302,13 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write fast")
         .keys(&[KeySpec::at(1, "RW access delete")])
         .arguments(&[KEY, integer("count").optional()])
-        .docs(
-            "5.0.0",
-            "O(log(N)*M) to pop M of N members",
-            "Pops the members with the lowest scores.",
-        ),
+        .docs("5.0.0", O_POPPED, "Pops the members with the lowest scores."),
     Spec::new("zpopmax", -2)
         .run(pop::zpopmax)
         .flags("write fast")
         .keys(&[KeySpec::at(1, "RW access delete")])
         .arguments(&[KEY, integer("count").optional()])
-        .docs(
-            "5.0.0",
-            "O(log(N)*M) to pop M of N members",
-            "Pops the members with the highest scores.",
-        ),
+        .docs("5.0.0", O_POPPED, "Pops the members with the highest scores."),
     Spec::new("zmpop", -4)
         .run(pop::zmpop)
         .flags("write")
@@ -359,12 +321,12 @@ pub const COMMANDS: &[Spec] = &[
         ),
     pop_or_block("bzpopmin", pop::bzpopmin).docs(
         "5.0.0",
-        "O(log(N)) for N members",
+        O_LOG,
         "Pops the member with the lowest score, or blocks until there is one.",
     ),
     pop_or_block("bzpopmax", pop::bzpopmax).docs(
         "5.0.0",
-        "O(log(N)) for N members",
+        O_LOG,
         "Pops the member with the highest score, or blocks until there is one.",
     ),
     Spec::new("bzmpop", -5)

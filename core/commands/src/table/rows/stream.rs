@@ -8,6 +8,9 @@ use crate::handlers::streams::{
 use crate::table::build::*;
 use crate::table::spec::{Argument, BeginSearch, FindKeys, KeySpec, KeysHandler, Spec, WaitsFor};
 
+const O_RETURNED: &str = "O(N), where N is the number of entries returned";
+const O_GROUPS: &str = "O(G) for each ID, for G groups";
+
 /// A key spec for the keys after STREAMS, which are followed by the same number of IDs.
 const fn streams_keys(start_from: i16) -> KeySpec {
     KeySpec::new(
@@ -83,22 +86,14 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, string("start"), string("end"), COUNT])
-        .docs(
-            "5.0.0",
-            "O(N), where N is the number of entries returned",
-            "Returns the stream entries in a range of IDs, oldest first.",
-        )
+        .docs("5.0.0", O_RETURNED, "Returns the stream entries in a range of IDs, oldest first.")
         .history(&[("6.2.0", "Accepts exclusive bounds.")]),
     Spec::new("xrevrange", -4)
         .run(range::xrevrange)
         .flags("readonly")
         .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY, string("end"), string("start"), COUNT])
-        .docs(
-            "5.0.0",
-            "O(N), where N is the number of entries returned",
-            "Returns the stream entries in a range of IDs, newest first.",
-        )
+        .docs("5.0.0", O_RETURNED, "Returns the stream entries in a range of IDs, newest first.")
         .history(&[("6.2.0", "Accepts exclusive bounds.")]),
     Spec::new("xdel", -3)
         .run(delete::xdel)
@@ -115,21 +110,13 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write fast")
         .keys(&[KeySpec::at(1, "RW delete")])
         .arguments(&[KEY, REFERENCES, IDS])
-        .docs(
-            "8.2.0",
-            "O(G) for each ID, for G groups",
-            "Deletes stream entries, taking consumer groups into account.",
-        ),
+        .docs("8.2.0", O_GROUPS, "Deletes stream entries, taking consumer groups into account."),
     Spec::new("xackdel", -6)
         .run(delete::xackdel)
         .flags("write fast")
         .keys(&[KeySpec::at(1, "RW update delete")])
         .arguments(&[KEY, string("group"), REFERENCES, IDS])
-        .docs(
-            "8.2.0",
-            "O(G) for each ID, for G groups",
-            "Acknowledges stream entries and deletes them.",
-        ),
+        .docs("8.2.0", O_GROUPS, "Acknowledges stream entries and deletes them."),
     Spec::new("xnack", -7)
         .run(release::xnack)
         .flags("write fast")

@@ -167,28 +167,20 @@ pub const COMMANDS: &[Spec] = &[
         .flags("write denyoom")
         .keys(&[KeySpec::all_from(1, "OW update").step(2)])
         .arguments(&[PAIRS])
-        .docs("1.0.1", "O(N), where N is the number of keys", "Stores several strings at once.")
+        .docs("1.0.1", O_KEYS, "Stores several strings at once.")
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"]),
     Spec::new("msetnx", -3)
         .run(strings::msetnx)
         .flags("write denyoom")
         .keys(&[KeySpec::all_from(1, "OW insert").step(2)])
         .arguments(&[PAIRS])
-        .docs(
-            "1.0.1",
-            "O(N), where N is the number of keys",
-            "Stores several strings at once, only if none of the keys exists.",
-        ),
+        .docs("1.0.1", O_KEYS, "Stores several strings at once, only if none of the keys exists."),
     Spec::new("msetex", -4)
         .run(strings::msetex)
         .flags("write denyoom")
         .keys(&[KeySpec::counted(1, "OW update").step(2)])
         .arguments(&[NUMKEYS, PAIRS, NX_OR_XX, EXPIRY_OR_KEEPTTL])
-        .docs(
-            "9.1.0",
-            "O(N), where N is the number of keys",
-            "Stores several strings at once, with a shared expiry.",
-        ),
+        .docs("9.1.0", O_KEYS, "Stores several strings at once, with a shared expiry."),
     Spec::new("delifeq", 3)
         .run(strings::delifeq)
         .flags("write fast")
@@ -237,7 +229,7 @@ pub const COMMANDS: &[Spec] = &[
         .flags("readonly fast")
         .keys(&[KeySpec::all_from(1, "RO access")])
         .arguments(&[KEY.multiple()])
-        .docs("1.0.0", "O(N), where N is the number of keys", "Reads several strings at once.")
+        .docs("1.0.0", O_KEYS, "Reads several strings at once.")
         .tips(&["request_policy:multi_shard"]),
     Spec::new("setnx", 3)
         .run(strings::setnx)
