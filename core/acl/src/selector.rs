@@ -130,12 +130,10 @@ impl Selector {
         for (name, rules) in
             [("commands", self.commands.rules()), ("keys", &keys), ("channels", &channels)]
         {
-            reply.text(name);
-            reply.bulk(&rules.join(&b' '));
+            reply.field(name).bulk(&rules.join(&b' '));
         }
         if with_databases {
-            reply.text("databases");
-            reply.text(self.database_rule("").as_deref().unwrap_or("alldbs"));
+            reply.field("databases").text(self.database_rule("").as_deref().unwrap_or("alldbs"));
         }
     }
 

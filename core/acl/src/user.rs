@@ -173,12 +173,10 @@ impl User {
         let flags = self.flags();
         reply.set(flags.len());
         flags.into_iter().for_each(|flag| reply.text(flag));
-        reply.text("passwords");
-        reply.array(self.hashes().len());
+        reply.field("passwords").array(self.hashes().len());
         self.hashes().iter().for_each(|hash| reply.text(&hash.to_hex()));
         self.root.write(reply, with_databases);
-        reply.text("selectors");
-        reply.array(self.others.len());
+        reply.field("selectors").array(self.others.len());
         for selector in &self.others {
             reply.map(selector_pairs);
             selector.write(reply, with_databases);

@@ -185,6 +185,12 @@ impl<'a> Reply<'a> {
         self.bulk(text.as_bytes());
     }
 
+    /// Writes the name of a map's field. The caller then writes its value.
+    pub fn field(&mut self, name: &str) -> &mut Self {
+        self.text(name);
+        self
+    }
+
     /// Writes a collection element as a bulk string.
     #[inline]
     pub fn element(&mut self, element: impl BulkValue) {
@@ -215,6 +221,15 @@ impl<'a> Reply<'a> {
 
     pub fn null(&mut self) {
         self.raw(if self.is_resp3() { b"_\r\n" } else { b"$-1\r\n" });
+    }
+
+    /// Writes `value` with `write`, or a null if there is none.
+    #[inline]
+    pub fn or_null<T>(&mut self, value: Option<T>, write: impl FnOnce(&mut Self, T)) {
+        match value {
+            Some(value) => write(self, value),
+            None => self.null(),
+        }
     }
 
     /// Writes a null, as a null array in RESP2 (an aborted EXEC, a blocking pop that timed out).

@@ -6,6 +6,7 @@
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::maintenance::eviction;
+use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
@@ -20,10 +21,8 @@ pub fn dump(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let settings = &cx.keys.keyspace.settings;
     let (format, newer) = (settings.dump_format(), settings.dump_newer_versions);
-    match cx.keys.read(&key) {
-        None => cx.reply.null(),
-        Some(entry) => cx.reply.bulk(&dump::dump_for(&entry, format, newer)),
-    }
+    let payload = cx.keys.read(&key).map(|entry| dump::dump_for(&entry, format, newer));
+    cx.reply.or_null(payload.as_deref(), Reply::bulk);
     Ok(())
 }
 

@@ -108,8 +108,7 @@ fn reply_matches(reply: &mut Reply, table: &Table, options: &LcsOptions) {
         },
     );
     reply.finish_array(place, matches);
-    reply.text("len");
-    reply.int(table.len().into());
+    reply.field("len").int(table.len().into());
 }
 
 /// A run of bytes that LCS matched in both strings: its start offset in each string, and its

@@ -4,6 +4,7 @@
 
 use ringfort_core::keyspace::debug::reference_count;
 use ringfort_core::maintenance::eviction;
+use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
@@ -14,20 +15,16 @@ use crate::handlers::context::Cx;
 /// Implements `OBJECT ENCODING key`.
 pub fn encoding(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
-    match cx.keys.inspect_quietly(&key).map(|entry| entry.encoding().name()) {
-        None => cx.reply.null(),
-        Some(name) => cx.reply.text(name),
-    }
+    let name = cx.keys.inspect_quietly(&key).map(|entry| entry.encoding().name());
+    cx.reply.or_null(name, Reply::text);
     Ok(())
 }
 
 /// Implements `OBJECT REFCOUNT key`.
 pub fn refcount(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
-    match cx.keys.inspect_quietly(&key).map(|entry| reference_count(&entry)) {
-        None => cx.reply.null(),
-        Some(count) => cx.reply.int(count),
-    }
+    let count = cx.keys.inspect_quietly(&key).map(|entry| reference_count(&entry));
+    cx.reply.or_null(count, Reply::int);
     Ok(())
 }
 

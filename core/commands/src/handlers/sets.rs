@@ -247,10 +247,7 @@ pub fn srandmember(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let random = cx.keys.keyspace.next_random();
     let found = cx.keys.read_collection(&key, Type::Set)?;
-    match found.and_then(|value| SetView::of(value).random(random)) {
-        Some(member) => write_member(&mut cx.reply, member),
-        None => cx.reply.null(),
-    }
+    cx.reply.or_null(found.and_then(|value| SetView::of(value).random(random)), write_member);
     Ok(())
 }
 

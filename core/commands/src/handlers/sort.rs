@@ -14,6 +14,7 @@ use std::ops::Range;
 use ringfort_collections::listpack::Element;
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::slot::{hash_tag, slot_of};
@@ -60,10 +61,7 @@ fn run(cx: &mut Cx, args: &Args, may_store: bool) -> CommandResult {
     let mut name = Vec::new();
     for element in sorted {
         for pattern in &options.gets {
-            match pattern.look_up(keys, element, &mut name) {
-                Some(found) => cx.reply.element(found),
-                None => cx.reply.null(),
-            }
+            cx.reply.or_null(pattern.look_up(keys, element, &mut name), Reply::element);
         }
     }
     Ok(())

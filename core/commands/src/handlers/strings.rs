@@ -348,10 +348,7 @@ fn delete_if(cx: &mut Cx, key: &Key, holds: bool) {
 /// Implements `DIGEST key`.
 pub fn digest(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    match cx.keys.read_string(&key)? {
-        Some(value) => cx.reply.text(&digest_of(value)),
-        None => cx.reply.null(),
-    }
+    cx.reply.or_null(cx.keys.read_string(&key)?.map(digest_of).as_deref(), Reply::text);
     Ok(())
 }
 

@@ -53,10 +53,7 @@ fn command_info(whom: ProcessRole, reply: &mut Reply, names: &Args) {
     }
     reply.array(names.len());
     for name in names.iter() {
-        match lookup_full(whom, name) {
-            Some(spec) => write_info(reply, spec),
-            None => reply.null(),
-        }
+        reply.or_null(lookup_full(whom, name), write_info);
     }
 }
 
@@ -70,8 +67,7 @@ fn command_docs(whom: ProcessRole, reply: &mut Reply, names: &Args) {
     };
     reply.map(named.len());
     for spec in named {
-        reply.text(spec.name);
-        write_docs(reply, spec);
+        write_docs(reply.field(spec.name), spec);
     }
 }
 
@@ -208,54 +204,40 @@ impl LegacyRange {
 fn write_key_spec(reply: &mut Reply, key_spec: &KeySpec) {
     reply.map(3 + usize::from(key_spec.notes.is_some()));
     if let Some(notes) = key_spec.notes {
-        write_pair(reply, "notes", notes);
+        reply.field("notes").text(notes);
     }
-    reply.text("flags");
-    write_words(reply, key_spec.flags.words());
-    reply.text("begin_search");
-    reply.map(2);
+    write_words(reply.field("flags"), key_spec.flags.words());
+    reply.field("begin_search").map(2);
     match key_spec.begin {
         BeginSearch::Index(index) => {
-            write_pair(reply, "type", "index");
-            write_numbers(reply, &[("index", index.into())]);
+            reply.field("type").text("index");
+            write_numbers(reply, &[("index", index)]);
         }
         BeginSearch::Keyword { word, start_from } => {
-            write_pair(reply, "type", "keyword");
-            reply.text("spec");
-            reply.map(2);
-            write_pair(reply, "keyword", word);
-            reply.text("startfrom");
-            reply.int(start_from.into());
+            reply.field("type").text("keyword");
+            reply.field("spec").map(2);
+            reply.field("keyword").text(word);
+            reply.field("startfrom").int(start_from.into());
         }
         BeginSearch::Unknown => {
-            write_pair(reply, "type", "unknown");
-            write_numbers(reply, &[]);
+            reply.field("type").text("unknown");
+            reply.field("spec").map(0);
         }
     }
-    reply.text("find_keys");
-    reply.map(2);
+    reply.field("find_keys").map(2);
     match key_spec.find {
         FindKeys::Range { last, step, limit } => {
-            write_pair(reply, "type", "range");
-            write_numbers(
-                reply,
-                &[("lastkey", last.into()), ("keystep", step.into()), ("limit", limit.into())],
-            );
+            reply.field("type").text("range");
+            let (step, limit) = (step.into(), limit.into());
+            write_numbers(reply, &[("lastkey", last), ("keystep", step), ("limit", limit)]);
         }
         FindKeys::Count { count, first, step } => {
-            write_pair(reply, "type", "keynum");
-            write_numbers(
-                reply,
-                &[
-                    ("keynumidx", count.into()),
-                    ("firstkey", first.into()),
-                    ("keystep", step.into()),
-                ],
-            );
+            reply.field("type").text("keynum");
+            write_numbers(reply, &[("keynumidx", count), ("firstkey", first), ("keystep", step)]);
         }
         FindKeys::SortDestination | FindKeys::Unknown => {
-            write_pair(reply, "type", "unknown");
-            write_numbers(reply, &[]);
+            reply.field("type").text("unknown");
+            reply.field("spec").map(0);
         }
     }
 }
@@ -264,26 +246,24 @@ fn write_docs(reply: &mut Reply, spec: &Spec) {
     let docs = &spec.docs;
     let place = reply.deferred();
     let mut pairs = 3;
-    write_pair(reply, "summary", docs.summary);
-    write_pair(reply, "since", docs.since);
-    write_pair(reply, "group", docs.group);
+    reply.field("summary").text(docs.summary);
+    reply.field("since").text(docs.since);
+    reply.field("group").text(docs.group);
     if !docs.complexity.is_empty() {
         pairs += 1;
-        write_pair(reply, "complexity", docs.complexity);
+        reply.field("complexity").text(docs.complexity);
     }
     let deprecated = docs.deprecated_since.map(|_| "deprecated");
     let system = docs.system.then_some("syscmd");
     if deprecated.or(system).is_some() {
         pairs += 1;
-        reply.text("doc_flags");
-        write_words(reply, deprecated.into_iter().chain(system));
+        write_words(reply.field("doc_flags"), deprecated.into_iter().chain(system));
     }
     pairs += write_optional_pair(reply, "deprecated_since", docs.deprecated_since);
     pairs += write_optional_pair(reply, "replaced_by", docs.replaced_by);
     if !docs.history.is_empty() {
         pairs += 1;
-        reply.text("history");
-        reply.set(docs.history.len());
+        reply.field("history").set(docs.history.len());
         for (version, change) in docs.history {
             reply.array(2);
             reply.text(version);
@@ -292,16 +272,13 @@ fn write_docs(reply: &mut Reply, spec: &Spec) {
     }
     if !docs.arguments.is_empty() {
         pairs += 1;
-        reply.text("arguments");
-        write_arguments(reply, docs.arguments);
+        write_arguments(reply.field("arguments"), docs.arguments);
     }
     if spec.is_container() {
         pairs += 1;
-        reply.text("subcommands");
-        reply.map(spec.subcommands().len());
+        reply.field("subcommands").map(spec.subcommands().len());
         for sub in spec.subcommands() {
-            reply.text(sub.name);
-            write_docs(reply, sub);
+            write_docs(reply.field(sub.name), sub);
         }
     }
     reply.finish_map(place, pairs);
@@ -312,17 +289,16 @@ fn write_arguments(reply: &mut Reply, arguments: &[Argument]) {
     for argument in arguments {
         let place = reply.deferred();
         let mut pairs = 2;
-        write_pair(reply, "name", argument.name);
-        write_pair(reply, "type", argument.kind.word());
+        reply.field("name").text(argument.name);
+        reply.field("type").text(argument.kind.word());
         let group = matches!(argument.kind, ArgumentKind::OneOf | ArgumentKind::Block);
         if !group {
             pairs += 1;
-            write_pair(reply, "display_text", argument.display.unwrap_or(argument.name));
+            reply.field("display_text").text(argument.display.unwrap_or(argument.name));
         }
         if let Some(index) = argument.key_spec_index {
             pairs += 1;
-            reply.text("key_spec_index");
-            reply.int(index.into());
+            reply.field("key_spec_index").int(index.into());
         }
         pairs += write_optional_pair(reply, "token", argument.token);
         pairs += write_optional_pair(reply, "since", argument.since);
@@ -334,13 +310,11 @@ fn write_arguments(reply: &mut Reply, arguments: &[Argument]) {
         ];
         if flags.iter().any(Option::is_some) {
             pairs += 1;
-            reply.text("flags");
-            write_words(reply, flags.into_iter().flatten());
+            write_words(reply.field("flags"), flags.into_iter().flatten());
         }
         if group {
             pairs += 1;
-            reply.text("arguments");
-            write_arguments(reply, argument.children);
+            write_arguments(reply.field("arguments"), argument.children);
         }
         reply.finish_map(place, pairs);
     }
@@ -374,27 +348,20 @@ fn write_words(reply: &mut Reply, words: impl Iterator<Item = &'static str>) {
     reply.finish_set(place, count);
 }
 
-fn write_pair(reply: &mut Reply, name: &str, value: &str) {
-    reply.text(name);
-    reply.text(value);
-}
-
 /// Writes a name-value pair if `value` is present. Returns the number of pairs written, 0 or 1.
 fn write_optional_pair(reply: &mut Reply, name: &str, value: Option<&str>) -> usize {
     if let Some(value) = value {
-        write_pair(reply, name, value);
+        reply.field(name).text(value);
     }
     usize::from(value.is_some())
 }
 
 /// Writes the `spec` field of a key spec's `begin_search` or `find_keys` in a COMMAND INFO reply: a
 /// map of the named integers in `numbers`.
-fn write_numbers(reply: &mut Reply, numbers: &[(&str, i64)]) {
-    reply.text("spec");
-    reply.map(numbers.len());
+fn write_numbers(reply: &mut Reply, numbers: &[(&str, impl Copy + Into<i64>)]) {
+    reply.field("spec").map(numbers.len());
     for (name, number) in numbers {
-        reply.text(name);
-        reply.int(*number);
+        reply.field(name).int((*number).into());
     }
 }
 

@@ -59,9 +59,7 @@ pub fn geodist(cx: &mut Cx, args: &Args) -> CommandResult {
         let score = view.and_then(|view| view.score(&hasher, args.at(at)));
         score.map(Position::of_score)
     };
-    match position(2).zip(position(3)) {
-        Some((one, other)) => reply_distance(&mut cx.reply, distance(one, other) / unit),
-        None => cx.reply.null(),
-    }
+    let meters = position(2).zip(position(3)).map(|(one, other)| distance(one, other));
+    cx.reply.or_null(meters.map(|meters| meters / unit), reply_distance);
     Ok(())
 }

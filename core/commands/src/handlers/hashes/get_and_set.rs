@@ -9,13 +9,14 @@ use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number::integer;
 use ringfort_store::values::hash;
-use ringfort_store::{Hasher, Key, Type};
+use ringfort_store::{Key, Type};
 
 use super::expiry::{
     WRONG_NUMBER_OF_FIELDS, fields_at, fields_expire_at, fields_persist, fields_removed_by_time,
     options_and_fields,
 };
-use super::{NEW, check_room_to_rewrite, delete_expired, propagate_on_fields, view};
+use super::read::reply_values;
+use super::{NEW, check_room_to_rewrite, delete_expired, propagate_on_fields};
 use crate::handlers::context::Cx;
 
 /// An expiry option of HGETEX or HSETEX.
@@ -98,20 +99,6 @@ impl<'a> FieldOptions<'a> {
     }
 }
 
-/// Replies with an array of the values of `fields` in the hash at `key`, with null for each missing
-/// or expired field.
-fn reply_values(cx: &mut Cx, key: &Key, hasher: &Hasher, fields: &Args) -> Result<(), Error> {
-    let hash = view(&mut cx.keys, key)?;
-    cx.reply.array(fields.len());
-    for name in fields.iter() {
-        match hash.and_then(|hash| hash.get(hasher, name)) {
-            Some(found) => cx.reply.element(found.value),
-            None => cx.reply.null(),
-        }
-    }
-    Ok(())
-}
-
 /// Implements `HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS numfields field
 /// [field …]`.
 pub fn hgetex(cx: &mut Cx, args: &Args) -> CommandResult {
@@ -119,11 +106,10 @@ pub fn hgetex(cx: &mut Cx, args: &Args) -> CommandResult {
         options_and_fields(args, 2, 1, |words| FieldOptions::parse(words, false))?;
     let at = options.deadline(cx.keys.now, "hgetex")?;
     let key = cx.keys.key(args.at(1));
-    let hasher = cx.keys.keyspace.hasher.clone();
     if options.time.is_some() {
         check_room_to_rewrite(&mut cx.keys, &key, fields.len())?;
     }
-    reply_values(cx, &key, &hasher, &fields)?;
+    reply_values(cx, &key, &fields)?;
     if options.time.is_none() {
         return Ok(());
     }

@@ -18,10 +18,8 @@ pub fn hrandfield(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let seed = cx.keys.keyspace.next_random() | 1;
     if args.len() == 2 {
-        match view(&mut cx.keys, &key)?.and_then(|hash| hash.random(seed)) {
-            Some((name, _)) => cx.reply.element(name),
-            None => cx.reply.null(),
-        }
+        let pair = view(&mut cx.keys, &key)?.and_then(|hash| hash.random(seed));
+        cx.reply.or_null(pair.map(|(name, _)| name), Reply::element);
         return Ok(());
     }
     let count = integer(args.at(2))?;

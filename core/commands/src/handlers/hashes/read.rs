@@ -1,7 +1,9 @@
 //! Commands that read fields: HGET, HMGET, HGETALL, HKEYS, HVALS, HLEN, HSTRLEN, HEXISTS.
 
+use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::CommandResult;
+use ringfort_store::Key;
 use ringfort_store::values::hash::FieldValue;
 
 use super::view;
@@ -12,26 +14,15 @@ pub fn hget(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.keyspace.hasher.clone();
     let hash = view(&mut cx.keys, &key)?;
-    match hash.and_then(|hash| hash.get(&hasher, args.at(2))) {
-        Some(found) => cx.reply.element(found.value),
-        None => cx.reply.null(),
-    }
+    let found = hash.and_then(|hash| hash.get(&hasher, args.at(2)));
+    cx.reply.or_null(found.map(|found| found.value), Reply::element);
     Ok(())
 }
 
 /// Implements `HMGET key field [field …]`.
 pub fn hmget(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let hasher = cx.keys.keyspace.hasher.clone();
-    let hash = view(&mut cx.keys, &key)?;
-    cx.reply.array(args.len() - 2);
-    for name in args.from(2).iter() {
-        match hash.and_then(|hash| hash.get(&hasher, name)) {
-            Some(found) => cx.reply.element(found.value),
-            None => cx.reply.null(),
-        }
-    }
-    Ok(())
+    reply_values(cx, &key, &args.from(2))
 }
 
 /// Implements `HGETALL key`.
@@ -95,6 +86,20 @@ pub fn hexists(cx: &mut Cx, args: &Args) -> CommandResult {
     let hash = view(&mut cx.keys, &key)?;
     let found = hash.and_then(|hash| hash.get(&hasher, args.at(2)));
     cx.reply.int(found.is_some().into());
+    Ok(())
+}
+
+/// Replies with an array of the values of `fields` in the hash at `key`, with null for each missing
+/// or expired field.
+#[inline]
+pub(super) fn reply_values(cx: &mut Cx, key: &Key, fields: &Args) -> CommandResult {
+    let hasher = cx.keys.keyspace.hasher.clone();
+    let hash = view(&mut cx.keys, key)?;
+    cx.reply.array(fields.len());
+    for name in fields.iter() {
+        let found = hash.and_then(|hash| hash.get(&hasher, name));
+        cx.reply.or_null(found.map(|found| found.value), Reply::element);
+    }
     Ok(())
 }
 

@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
@@ -32,10 +33,7 @@ pub fn lindex(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.null();
         return Ok(());
     };
-    match ListRef::of(value).get(number::integer(args.at(2))?) {
-        Some(element) => cx.reply.element(element),
-        None => cx.reply.null(),
-    }
+    cx.reply.or_null(ListRef::of(value).get(number::integer(args.at(2))?), Reply::element);
     Ok(())
 }
 

@@ -22,10 +22,7 @@ pub fn lpos(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.array(found.len());
         found.iter().for_each(|index| cx.reply.int(*index as i64));
     } else {
-        match found.first() {
-            Some(index) => cx.reply.int(*index as i64),
-            None => cx.reply.null(),
-        }
+        cx.reply.or_null(found.first(), |reply, index| reply.int(*index as i64));
     }
     Ok(())
 }

@@ -30,7 +30,7 @@ pub fn zscore(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.keyspace.hasher.clone();
     let view = read(&mut cx.keys, &key)?;
-    reply_score(&mut cx.reply, view.and_then(|view| view.score(&hasher, args.at(2))));
+    cx.reply.or_null(view.and_then(|view| view.score(&hasher, args.at(2))), Reply::double);
     Ok(())
 }
 
@@ -41,16 +41,9 @@ pub fn zmscore(cx: &mut Cx, args: &Args) -> CommandResult {
     let view = read(&mut cx.keys, &key)?;
     cx.reply.array(args.len() - 2);
     for member in args.from(2).iter() {
-        reply_score(&mut cx.reply, view.and_then(|view| view.score(&hasher, member)));
+        cx.reply.or_null(view.and_then(|view| view.score(&hasher, member)), Reply::double);
     }
     Ok(())
-}
-
-fn reply_score(reply: &mut Reply, score: Option<f64>) {
-    match score {
-        Some(score) => reply.double(score),
-        None => reply.null(),
-    }
 }
 
 /// Implements `ZRANK key member [WITHSCORE]`.

@@ -44,12 +44,9 @@ pub fn groups(cx: &mut Cx, args: &Args) -> CommandResult {
     reply.array(stream.groups.len());
     for (name, group) in stream.groups.iter() {
         reply.map(6);
-        reply.text("name");
-        reply.bulk(name);
-        reply.text("consumers");
-        reply.int(group.consumers_len() as i64);
-        reply.text("pending");
-        reply.int(group.pending_len() as i64);
+        reply.field("name").bulk(name);
+        reply.field("consumers").int(group.consumers_len() as i64);
+        reply.field("pending").int(group.pending_len() as i64);
         progress(reply, group, &stream.log);
     }
     Ok(())
@@ -66,55 +63,40 @@ pub fn consumers(cx: &mut Cx, args: &Args) -> CommandResult {
     reply.array(group.consumers_len());
     for (_, consumer) in group.consumers() {
         reply.map(4);
-        reply.text("name");
-        reply.bulk(consumer.name());
-        reply.text("pending");
-        reply.int(consumer.pending_len() as i64);
-        reply.text("idle");
-        reply.int(now.saturating_sub(consumer.seen_at).max(0));
-        reply.text("inactive");
-        reply.int(consumer.active_at.map_or(-1, |at| now.saturating_sub(at)));
+        reply.field("name").bulk(consumer.name());
+        reply.field("pending").int(consumer.pending_len() as i64);
+        reply.field("idle").int(now.saturating_sub(consumer.seen_at).max(0));
+        reply.field("inactive").int(consumer.active_at.map_or(-1, |at| now.saturating_sub(at)));
     }
     Ok(())
 }
 
 fn short(reply: &mut Reply, stream: &Stream, now: i64) {
     begin_stream(reply, stream, 3, now);
-    reply.text("groups");
-    reply.int(stream.groups.len() as i64);
+    reply.field("groups").int(stream.groups.len() as i64);
     let all = StreamId::MIN..=StreamId::MAX;
     let edges = [
         ("first-entry", stream.log.range(all.clone()).next()),
         ("last-entry", stream.log.range_back(all).next()),
     ];
     for (name, entry) in edges {
-        reply.text(name);
-        match entry {
-            Some(entry) => reply::entry(reply, &entry),
-            None => reply.null(),
-        }
+        reply.field(name).or_null(entry.as_ref(), reply::entry);
     }
 }
 
 fn full(reply: &mut Reply, stream: &Stream, count: usize, now: i64) {
     begin_stream(reply, stream, 2, now);
-    reply.text("entries");
-    reply::entries(reply, stream.log.range(StreamId::MIN..=StreamId::MAX), count);
-    reply.text("groups");
-    reply.array(stream.groups.len());
+    reply::entries(reply.field("entries"), stream.log.range(StreamId::MIN..=StreamId::MAX), count);
+    reply.field("groups").array(stream.groups.len());
     for (name, group) in stream.groups.iter() {
         reply.map(7 + usize::from(group.released_len() > 0));
-        reply.text("name");
-        reply.bulk(name);
+        reply.field("name").bulk(name);
         progress(reply, group, &stream.log);
-        reply.text("pel-count");
-        reply.int(group.pending_len() as i64);
+        reply.field("pel-count").int(group.pending_len() as i64);
         if group.released_len() > 0 {
-            reply.text("nacked-count");
-            reply.int(group.released_len() as i64);
+            reply.field("nacked-count").int(group.released_len() as i64);
         }
-        reply.text("pending");
-        reply.array(group.pending_len().min(reply::limit(count)));
+        reply.field("pending").array(group.pending_len().min(reply::limit(count)));
         let pending = group.pending_in(StreamId::MIN..=StreamId::MAX);
         for (id, pending) in pending.take(reply::limit(count)) {
             reply.array(4);
@@ -123,24 +105,18 @@ fn full(reply: &mut Reply, stream: &Stream, count: usize, now: i64) {
             reply.int(pending.delivered_at);
             reply.int(pending.deliveries as i64);
         }
-        reply.text("consumers");
-        reply.array(group.consumers_len());
+        reply.field("consumers").array(group.consumers_len());
         group.consumers().for_each(|(_, each)| consumer(reply, group, each, count));
     }
 }
 
 fn consumer(reply: &mut Reply, group: &Group, consumer: &Consumer, count: usize) {
     reply.map(5);
-    reply.text("name");
-    reply.bulk(consumer.name());
-    reply.text("seen-time");
-    reply.int(consumer.seen_at);
-    reply.text("active-time");
-    reply.int(consumer.active_at.unwrap_or(-1));
-    reply.text("pel-count");
-    reply.int(consumer.pending_len() as i64);
-    reply.text("pending");
-    reply.array(consumer.pending_len().min(reply::limit(count)));
+    reply.field("name").bulk(consumer.name());
+    reply.field("seen-time").int(consumer.seen_at);
+    reply.field("active-time").int(consumer.active_at.unwrap_or(-1));
+    reply.field("pel-count").int(consumer.pending_len() as i64);
+    reply.field("pending").array(consumer.pending_len().min(reply::limit(count)));
     for id in consumer.pending_ids().take(reply::limit(count)) {
         let pending = group.pending(id);
         reply.array(3);
@@ -167,43 +143,26 @@ fn begin_stream(reply: &mut Reply, stream: &Stream, more: usize, now: i64) {
     reply.map(7 + idempotence.map_or(0, |fields| fields.len()) + more);
     counters(reply, &stream.log);
     for (name, value) in idempotence.into_iter().flatten() {
-        reply.text(name);
-        reply.int(value as i64);
+        reply.field(name).int(value as i64);
     }
 }
 
 /// Writes the seven length and ID fields of XINFO STREAM. Streams here use no radix tree, so it
 /// reports one tree node per stream node, plus a root.
 fn counters(reply: &mut Reply, log: &EntryLog) {
-    reply.text("length");
-    reply.int(log.len() as i64);
-    reply.text("radix-tree-keys");
-    reply.int(log.nodes_len() as i64);
-    reply.text("radix-tree-nodes");
-    reply.int(log.nodes_len() as i64 + 1);
-    reply.text("last-generated-id");
-    reply::id(reply, log.last_id);
-    reply.text("max-deleted-entry-id");
-    reply::id(reply, log.max_deleted_id);
-    reply.text("entries-added");
-    reply.int(log.entries_added as i64);
-    reply.text("recorded-first-entry-id");
-    reply::id(reply, log.first_id());
+    reply.field("length").int(log.len() as i64);
+    reply.field("radix-tree-keys").int(log.nodes_len() as i64);
+    reply.field("radix-tree-nodes").int(log.nodes_len() as i64 + 1);
+    reply::id(reply.field("last-generated-id"), log.last_id);
+    reply::id(reply.field("max-deleted-entry-id"), log.max_deleted_id);
+    reply.field("entries-added").int(log.entries_added as i64);
+    reply::id(reply.field("recorded-first-entry-id"), log.first_id());
 }
 
 /// Writes a consumer group's `last-delivered-id`, `entries-read` and `lag` fields to an XINFO
 /// reply. `log` holds the stream's entries.
 fn progress(reply: &mut Reply, group: &Group, log: &EntryLog) {
-    reply.text("last-delivered-id");
-    reply::id(reply, group.last_delivered_id);
-    reply.text("entries-read");
-    match group.entries_read {
-        Some(count) => reply.int(count as i64),
-        None => reply.null(),
-    }
-    reply.text("lag");
-    match group.lag(log) {
-        Some(lag) => reply.int(lag),
-        None => reply.null(),
-    }
+    reply::id(reply.field("last-delivered-id"), group.last_delivered_id);
+    reply.field("entries-read").or_null(group.entries_read.map(|count| count as i64), Reply::int);
+    reply.field("lag").or_null(group.lag(log), Reply::int);
 }
