@@ -622,6 +622,14 @@ impl<'a> Keys<'a> {
         }
     }
 
+    /// Emits `del` if a collection lost its last element and was therefore `removed`.
+    #[inline]
+    pub fn notify_if_emptied(&mut self, key: &Key, removed: bool) {
+        if removed {
+            self.notify(key, EventClasses::GENERIC, "del");
+        }
+    }
+
     /// Emits a keyspace event if its class is enabled.
     #[inline]
     pub fn notify(&mut self, key: &Key, class: EventClasses, event: &'static str) {
@@ -644,6 +652,13 @@ impl<'a> Keys<'a> {
     #[inline]
     pub fn propagate(&mut self, parts: &[&[u8]]) {
         self.keyspace.propagated.command(self.database, parts);
+    }
+
+    /// Propagates the command that consists of `front` followed by `rest`.
+    pub fn propagate_list<'p>(&mut self, front: &[&'p [u8]], rest: impl Iterator<Item = &'p [u8]>) {
+        if self.keyspace.propagated.enabled {
+            self.propagate(&front.iter().copied().chain(rest).collect::<Vec<_>>());
+        }
     }
 
     /// Propagates a command that older replicas do not know and can do without; see

@@ -166,9 +166,7 @@ pub fn fields_expired(keys: &mut Keys, key: &Key, names: &[&[u8]], hash_removed:
             .propagated
             .expiry(keys.database, &[&[&b"HDEL"[..], key.bytes], names].concat());
     }
-    if hash_removed {
-        keys.notify(key, EventClasses::GENERIC, "del");
-    }
+    keys.notify_if_emptied(key, hash_removed);
 }
 
 #[cfg(test)]

@@ -60,9 +60,7 @@ pub fn srem(cx: &mut Cx, args: &Args) -> CommandResult {
         && removed > 0
     {
         cx.keys.changed_many(&key, EventClasses::SET, "srem", removed as u64);
-        if edited.removed {
-            cx.keys.notify(&key, EventClasses::GENERIC, "del");
-        }
+        cx.keys.notify_if_emptied(&key, edited.removed);
         cx.keys.propagate_verbatim(args);
     }
     cx.reply.int(removed as i64);
@@ -90,9 +88,7 @@ pub fn smove(cx: &mut Cx, args: &Args) -> CommandResult {
         set::remove(entry, hasher, member);
     })?;
     cx.keys.changed(&source, EventClasses::SET, "srem");
-    if edited.is_some_and(|edited| edited.removed) {
-        cx.keys.notify(&source, EventClasses::GENERIC, "del");
-    }
+    cx.keys.notify_if_emptied(&source, edited.is_some_and(|edited| edited.removed));
     if add_all(&mut cx.keys, &destination, &args.from(3))? > 0 {
         cx.keys.changed(&destination, EventClasses::SET, "sadd");
     }
@@ -168,9 +164,7 @@ fn spop_one(cx: &mut Cx, args: &Args) -> CommandResult {
         return Ok(());
     };
     cx.keys.changed(&key, EventClasses::SET, "spop");
-    if edited.removed {
-        cx.keys.notify(&key, EventClasses::GENERIC, "del");
-    }
+    cx.keys.notify_if_emptied(&key, edited.removed);
     cx.keys.propagate(&[b"SREM", key.bytes, &member]);
     cx.reply.bulk(&member);
     Ok(())
@@ -224,9 +218,7 @@ fn spop_many(cx: &mut Cx, args: &Args) -> CommandResult {
         const MEMBERS_MAX: usize = 1024;
         let first_propagated = cx.keys.keyspace.propagated.len();
         for members in chosen.chunks(MEMBERS_MAX) {
-            let parts = [&b"SREM"[..], key.bytes].into_iter();
-            let parts: Vec<&[u8]> = parts.chain(members.iter().map(|member| &member[..])).collect();
-            cx.keys.propagate(&parts);
+            cx.keys.propagate_list(&[b"SREM", key.bytes], members.iter().map(Vec::as_slice));
         }
         cx.keys.keyspace.propagated.join_from(first_propagated);
     }

@@ -432,13 +432,8 @@ fn store(keys: &mut Keys, destination: &[u8], sorted: &[Element], gets: &[Patter
     keys.notify(&key, EventClasses::NEW, "new");
     keys.notify_replaced(&key, old);
     keys.changed_many(&key, EventClasses::LIST, "sortstore", elements.len() as u64);
-    if keys.keyspace.propagated.enabled {
-        for part in elements.chunks(ELEMENTS_PER_COMMAND) {
-            let front = [&b"RPUSH"[..], key.bytes];
-            let parts: Vec<&[u8]> =
-                front.into_iter().chain(part.iter().map(Vec::as_slice)).collect();
-            keys.propagate(&parts);
-        }
+    for part in elements.chunks(ELEMENTS_PER_COMMAND) {
+        keys.propagate_list(&[b"RPUSH", key.bytes], part.iter().map(Vec::as_slice));
     }
     elements.len()
 }

@@ -12,7 +12,7 @@ use ringfort_resp::text::number::integer;
 use ringfort_store::values::hash;
 use ringfort_store::{Key, Type};
 
-use super::{check_room_to_rewrite, delete_expired, propagate_on_fields, view};
+use super::{check_room_to_rewrite, delete_expired, view};
 use crate::handlers::context::Cx;
 use crate::handlers::expire::{Conditions, remaining, seconds};
 
@@ -166,11 +166,9 @@ pub(super) fn fields_removed_by_time(
 ) {
     keys.keyspace.stats.expired_fields += count as u64;
     keys.changed_many(key, EventClasses::HASH, "hexpired", removed.len() as u64);
-    if hash_removed {
-        keys.notify(key, EventClasses::GENERIC, "del");
-    }
+    keys.notify_if_emptied(key, hash_removed);
     if !removed.is_empty() {
-        propagate_on_fields(keys, &[b"HDEL", key.bytes], removed);
+        keys.propagate_list(&[b"HDEL", key.bytes], removed.iter().copied());
     }
 }
 
@@ -181,7 +179,7 @@ pub(super) fn fields_expire_at(keys: &mut Keys, key: &Key, names: &[&[u8]], at: 
     let (mut at_digits, mut count_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
     let at = at_digits.format(at).as_bytes();
     let count = count_digits.format(names.len()).as_bytes();
-    propagate_on_fields(keys, &[b"HPEXPIREAT", key.bytes, at, b"FIELDS", count], names);
+    keys.propagate_list(&[b"HPEXPIREAT", key.bytes, at, b"FIELDS", count], names.iter().copied());
 }
 
 /// Records that the TTLs of the hash fields `names` were removed: counts the changes, emits
@@ -190,7 +188,7 @@ pub(super) fn fields_persist(keys: &mut Keys, key: &Key, names: &[&[u8]]) {
     keys.changed_many(key, EventClasses::HASH, "hpersist", names.len() as u64);
     let mut count_digits = itoa::Buffer::new();
     let count = count_digits.format(names.len()).as_bytes();
-    propagate_on_fields(keys, &[b"HPERSIST", key.bytes, b"FIELDS", count], names);
+    keys.propagate_list(&[b"HPERSIST", key.bytes, b"FIELDS", count], names.iter().copied());
 }
 
 /// Implements `HPERSIST key FIELDS numfields field [field …]`.

@@ -16,7 +16,7 @@ use super::expiry::{
     options_and_fields,
 };
 use super::read::reply_values;
-use super::{NEW, check_room_to_rewrite, delete_expired, propagate_on_fields};
+use super::{NEW, check_room_to_rewrite, delete_expired};
 use crate::handlers::context::Cx;
 
 /// An expiry option of HGETEX or HSETEX.
@@ -173,10 +173,8 @@ pub fn hgetdel(cx: &mut Cx, args: &Args) -> CommandResult {
     };
     if !done.is_empty() {
         keys.changed_many(&key, EventClasses::HASH, "hdel", done.len() as u64);
-        if removed {
-            keys.notify(&key, EventClasses::GENERIC, "del");
-        }
-        propagate_on_fields(keys, &[b"HDEL", key.bytes], &done);
+        keys.notify_if_emptied(&key, removed);
+        keys.propagate_list(&[b"HDEL", key.bytes], done.iter().copied());
     }
     Ok(())
 }

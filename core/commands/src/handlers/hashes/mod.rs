@@ -96,7 +96,7 @@ fn must_avoid_hsetex(keys: &Keys) -> bool {
 /// HPEXPIREAT.
 fn propagate_without_hsetex(keys: &mut Keys, key: &Key, pairs: &[&[u8]]) {
     let (first, hasher) = (keys.keyspace.propagated.len(), keys.keyspace.hasher.clone());
-    propagate_on_fields(keys, &[b"HSET", key.bytes], pairs);
+    keys.propagate_list(&[b"HSET", key.bytes], pairs.iter().copied());
     for name in pairs.iter().step_by(2) {
         let hash = keys.peek(key).and_then(|entry| HashView::whole(entry.value()));
         if let Some(at) = hash.and_then(|hash| hash.get(&hasher, name)?.expire_at) {
@@ -105,11 +105,4 @@ fn propagate_without_hsetex(keys: &mut Keys, key: &Key, pairs: &[&[u8]]) {
         }
     }
     keys.keyspace.propagated.join_from(first);
-}
-
-/// Propagates the command that consists of `front` followed by the field `names`.
-fn propagate_on_fields(keys: &mut Keys, front: &[&[u8]], names: &[&[u8]]) {
-    if keys.keyspace.propagated.enabled {
-        keys.propagate(&[front, names].concat());
-    }
 }

@@ -82,9 +82,7 @@ pub fn hdel(cx: &mut Cx, args: &Args) -> CommandResult {
     let removed = edited.map_or(0, |edited| edited.result);
     if removed > 0 {
         keys.changed_many(&key, EventClasses::HASH, "hdel", removed as u64);
-        if edited.is_some_and(|edited| edited.removed) {
-            keys.notify(&key, EventClasses::GENERIC, "del");
-        }
+        keys.notify_if_emptied(&key, edited.is_some_and(|edited| edited.removed));
         keys.propagate_verbatim(args);
     }
     cx.reply.int(removed as i64);

@@ -115,9 +115,7 @@ pub fn ltrim(cx: &mut Cx, args: &Args) -> CommandResult {
     if let Some(edited) = edited {
         // The event is emitted even if nothing was removed, but then no change is counted.
         cx.keys.changed_many(&key, EventClasses::LIST, "ltrim", edited.result as u64);
-        if edited.removed {
-            cx.keys.notify(&key, EventClasses::GENERIC, "del");
-        }
+        cx.keys.notify_if_emptied(&key, edited.removed);
         if edited.result > 0 {
             cx.keys.propagate_verbatim(args);
         }
@@ -136,9 +134,7 @@ pub fn lrem(cx: &mut Cx, args: &Args) -> CommandResult {
     let count = edited.as_ref().map_or(0, |edited| edited.result);
     if count > 0 {
         cx.keys.changed_many(&key, EventClasses::LIST, "lrem", count as u64);
-        if edited.is_some_and(|edited| edited.removed) {
-            cx.keys.notify(&key, EventClasses::GENERIC, "del");
-        }
+        cx.keys.notify_if_emptied(&key, edited.is_some_and(|edited| edited.removed));
         cx.keys.propagate_verbatim(args);
     }
     cx.reply.int(count as i64);

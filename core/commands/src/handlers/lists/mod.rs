@@ -68,9 +68,7 @@ fn pop_name(end: End) -> &'static [u8] {
 #[inline]
 fn popped(keys: &mut Keys, key: &Key, end: End, count: usize, removed: bool) {
     keys.changed_many(key, EventClasses::LIST, pop_event(end), count as u64);
-    if removed {
-        keys.notify(key, EventClasses::GENERIC, "del");
-    }
+    keys.notify_if_emptied(key, removed);
 }
 
 #[cfg(test)]

@@ -135,8 +135,7 @@ fn propagate(
     keys.propagate(&[pop_name(options.from), source.bytes, pushed.len().to_string().as_bytes()]);
     let name: &[u8] = if options.to == End::Left { b"LPUSH" } else { b"RPUSH" };
     for elements in pushed.chunks(ELEMENTS_PER_COMMAND) {
-        let elements = elements.iter().map(Vec::as_slice);
-        keys.propagate(&[name, target.bytes].into_iter().chain(elements).collect::<Vec<_>>());
+        keys.propagate_list(&[name, target.bytes], elements.iter().map(Vec::as_slice));
     }
     keys.keyspace.propagated.join_from(first);
 }

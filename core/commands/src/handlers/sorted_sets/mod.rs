@@ -62,9 +62,7 @@ fn record_removed_members(
     removed: bool,
 ) {
     keys.changed_many(key, EventClasses::ZSET, event, count as u64);
-    if removed {
-        keys.notify(key, EventClasses::GENERIC, "del");
-    }
+    keys.notify_if_emptied(key, removed);
 }
 
 /// Replaces the value at `key` with a sorted set of `members` and emits the

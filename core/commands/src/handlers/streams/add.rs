@@ -109,9 +109,7 @@ fn propagate_effects(
     trimmed: &TrimPlan,
 ) {
     let (mut first, text) = (keys.keyspace.propagated.len(), id.to_string());
-    let parts: Vec<_> =
-        [b"XADD", key.bytes, text.as_bytes()].into_iter().chain(pairs.iter()).collect();
-    keys.propagate(&parts);
+    keys.propagate_list(&[b"XADD", key.bytes, text.as_bytes()], pairs.iter());
     if let Some(message) = message {
         // An optional command is cheaper outside a transaction. It precedes the trim, because Redis
         // requires the entry to exist.

@@ -93,9 +93,7 @@ pub(super) fn with_ids(keys: &mut Keys, front: &[&[u8]], ids: &[StreamId]) {
     }
     for ids in ids.chunks(IDS_PER_COMMAND) {
         let texts: Vec<String> = ids.iter().map(StreamId::to_string).collect();
-        let parts: Vec<_> =
-            front.iter().copied().chain(texts.iter().map(String::as_bytes)).collect();
-        keys.propagate(&parts);
+        keys.propagate_list(front, texts.iter().map(String::as_bytes));
     }
 }
 
