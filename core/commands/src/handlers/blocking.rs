@@ -34,9 +34,6 @@ pub fn deadline_in_ms(ms: &[u8], now: i64) -> Result<Option<i64>, Error> {
 fn after(ms: i64, now: i64) -> Result<Option<i64>, Error> {
     match ms {
         0 => Ok(None),
-        _ => match now.checked_add(ms) {
-            Some(deadline) => Ok(Some(deadline)),
-            None => Err(Error::new("ERR timeout is out of range")),
-        },
+        _ => now.checked_add(ms).map(Some).ok_or(Error::new("ERR timeout is out of range")),
     }
 }

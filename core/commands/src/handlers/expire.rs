@@ -5,10 +5,12 @@
 //! `ringfort_core::keyspace::keys`, and in the background by
 //! `ringfort_core::maintenance::active_expiry`.
 
+use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
+use ringfort_store::Key;
 
 use crate::handlers::context::Cx;
 
@@ -98,19 +100,24 @@ fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> 
         cx.reply.int(0);
         return Ok(());
     }
-    // On a replica this is never true: as with any expired key, it waits for the primary's DEL.
-    if keys.is_past(at) {
-        keys.remove(&key);
-        keys.changed(&key, EventClasses::GENERIC, "del");
-        let lazy = keys.keyspace.settings.lazyfree_lazy_expire;
-        keys.propagate_removal(&key, lazy);
-    } else {
-        keys.set_expiry(&key, Some(at));
-        keys.changed(&key, EventClasses::GENERIC, "expire");
-        keys.propagate(&[b"PEXPIREAT", key.bytes, itoa::Buffer::new().format(at).as_bytes()]);
-    }
+    expire_at(keys, &key, at);
     cx.reply.int(1);
     Ok(())
+}
+
+/// Makes an existing key expire at `at`, in Unix milliseconds, or deletes it if that has passed.
+#[inline]
+pub(super) fn expire_at(keys: &mut Keys, key: &Key, at: i64) {
+    // On a replica this is never true: as with any expired key, it waits for the primary's DEL.
+    if keys.is_past(at) {
+        keys.remove(key);
+        keys.changed(key, EventClasses::GENERIC, "del");
+        keys.propagate_removal(key, keys.keyspace.settings.lazyfree_lazy_expire);
+    } else {
+        keys.set_expiry(key, Some(at));
+        keys.changed(key, EventClasses::GENERIC, "expire");
+        keys.propagate(&[b"PEXPIREAT", key.bytes, itoa::Buffer::new().format(at).as_bytes()]);
+    }
 }
 
 /// Implements `TTL key`.

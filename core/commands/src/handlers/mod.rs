@@ -41,7 +41,13 @@ mod string_options;
 pub mod string_ranges;
 pub mod strings;
 
-use ringfort_core::keyspace::keys::Keys;
+use std::ops::Range;
+
+use context::Cx;
+use ringfort_core::keyspace::keys::{EditOutcome, Keys};
+use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::CommandResult;
 use ringfort_store::Key;
 
 use crate::table::{Command, Flags, OwnedCommand, WaitsFor};
@@ -99,6 +105,36 @@ impl Command<'_> {
     pub fn has_pattern_keys(&self) -> bool {
         self.spec.flags.contains(Flags::PATTERN_KEYS) && sort::has_patterns(&self.args)
     }
+}
+
+/// Converts the inclusive `start` and `stop` to an index range clamped to `len`. Negative values
+/// count from the end.
+fn index_range(start: i64, stop: i64, len: usize) -> Range<usize> {
+    let len = len as i64;
+    let from_front = |index: i64| if index < 0 { index + len } else { index };
+    let start = from_front(start).max(0);
+    let stop = from_front(stop).min(len - 1);
+    if start > stop { 0..0 } else { start as usize..stop as usize + 1 }
+}
+
+/// Ends a command such as HDEL, whose edit has returned the number of elements that it removed:
+/// replies with that number and, unless it is 0, records the change and propagates the command.
+#[inline]
+fn finish_removal(
+    cx: &mut Cx,
+    args: &Args,
+    key: &Key,
+    class: EventClasses,
+    event: &'static str,
+    edited: Option<EditOutcome<usize>>,
+) -> CommandResult {
+    if let Some(EditOutcome { result: count @ 1.., removed }) = edited {
+        cx.keys.changed_many(key, class, event, count as u64);
+        cx.keys.notify_if_emptied(key, removed);
+        cx.keys.propagate_verbatim(args);
+    }
+    cx.reply.int(edited.map_or(0, |edited| edited.result) as i64);
+    Ok(())
 }
 
 #[cfg(test)]

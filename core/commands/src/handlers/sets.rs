@@ -19,6 +19,7 @@ use ringfort_store::values::set::{self, SetView};
 use ringfort_store::{Key, Type};
 
 use crate::handlers::context::Cx;
+use crate::handlers::finish_removal;
 
 const MUST_BE_POSITIVE: Error = Error::new("ERR value is out of range, must be positive");
 
@@ -55,16 +56,7 @@ pub fn srem(cx: &mut Cx, args: &Args) -> CommandResult {
     let edited = cx.keys.edit(&key, Type::Set, |entry, hasher| {
         members.iter().filter(|member| set::remove(entry, hasher, member)).count()
     })?;
-    let removed = edited.map_or(0, |edited| edited.result);
-    if let Some(edited) = edited
-        && removed > 0
-    {
-        cx.keys.changed_many(&key, EventClasses::SET, "srem", removed as u64);
-        cx.keys.notify_if_emptied(&key, edited.removed);
-        cx.keys.propagate_verbatim(args);
-    }
-    cx.reply.int(removed as i64);
-    Ok(())
+    finish_removal(cx, args, &key, EventClasses::SET, "srem", edited)
 }
 
 /// Implements `SMOVE source destination member`.

@@ -424,8 +424,7 @@ fn store(keys: &mut Keys, destination: &[u8], sorted: &[Element], gets: &[Patter
         }
         return 0;
     }
-    let limit =
-        list::Limit::of_setting(keys.keyspace.settings.limits.list_max_listpack_size.into());
+    let limit = super::lists::limit(keys);
     let texts = elements.iter().map(Vec::as_slice);
     let list = list::created(End::Right, texts, limit);
     keys.put(&key, OwnedEntry::collection(key.bytes, list, None, access));

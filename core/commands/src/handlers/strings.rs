@@ -185,26 +185,10 @@ pub fn getex(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.null();
         return Ok(());
     };
-    let expire_at = match options.time {
-        Some(time) => Some(time.deadline(now, "getex")?),
-        None => None,
-    };
+    let expire_at = options.time.map(|time| time.deadline(now, "getex")).transpose()?;
     reply_value(&mut cx.reply, value);
     match expire_at {
-        // Only an absolute time can be in the past.
-        Some(at) if cx.keys.is_past(at) => {
-            let lazy = cx.keys.keyspace.settings.lazyfree_lazy_expire;
-            cx.keys.remove(&key);
-            cx.keys.changed(&key, EventClasses::GENERIC, "del");
-            cx.keys.propagate_removal(&key, lazy);
-        }
-        Some(at) => {
-            cx.keys.set_expiry(&key, Some(at));
-            cx.keys.changed(&key, EventClasses::GENERIC, "expire");
-            let mut digits = itoa::Buffer::new();
-            let digits = digits.format(at).as_bytes();
-            cx.keys.propagate(&[b"PEXPIREAT", key.bytes, digits]);
-        }
+        Some(at) => super::expire::expire_at(&mut cx.keys, &key, at),
         None if options.persist => {
             let expires = cx.keys.peek(&key).is_some_and(|entry| entry.expire_at().is_some());
             if expires {
@@ -281,10 +265,7 @@ pub fn msetex(cx: &mut Cx, args: &Args) -> CommandResult {
     if options.get || options.comparison.is_some() {
         return Err(Error::SYNTAX);
     }
-    let expire_at = match options.time {
-        Some(time) => Some(time.deadline(cx.keys.now, "msetex")?),
-        None => None,
-    };
+    let expire_at = options.time.map(|time| time.deadline(cx.keys.now, "msetex")).transpose()?;
     let pairs = (2..end).step_by(2);
     for at in pairs.clone() {
         let key = cx.keys.key(args.at(at));

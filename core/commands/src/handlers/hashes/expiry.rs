@@ -51,14 +51,16 @@ pub fn hpexpireat(cx: &mut Cx, args: &Args) -> CommandResult {
     set_expiry(cx, args, "hpexpireat", 0, 1)
 }
 
-/// Returns the hash field names after `FIELDS numfields`, where `position` is the index of FIELDS.
-/// Fails with `wrong_number` unless `numfields` matches the remaining arguments exactly.
-pub(super) fn fields_at<'a>(
+/// Returns the hash field names after `key FIELDS numfields`. Fails with `wrong_number` unless
+/// `numfields` matches the remaining arguments exactly.
+pub(super) fn fields_after_key<'a>(
     args: &Args<'a>,
-    position: usize,
     wrong_number: Error,
 ) -> Result<Args<'a>, Error> {
-    match split_fields(args, position, 1)? {
+    if !args.is(2, "fields") {
+        return Err(Error::SYNTAX);
+    }
+    match split_fields(args, 2, 1)? {
         Some((fields, rest)) if rest.is_empty() => Ok(fields),
         _ => Err(wrong_number),
     }
@@ -193,10 +195,7 @@ pub(super) fn fields_persist(keys: &mut Keys, key: &Key, names: &[&[u8]]) {
 
 /// Implements `HPERSIST key FIELDS numfields field [field …]`.
 pub fn hpersist(cx: &mut Cx, args: &Args) -> CommandResult {
-    if !args.is(2, "fields") {
-        return Err(Error::SYNTAX);
-    }
-    let fields = fields_at(args, 2, WRONG_NUMBER_OF_FIELDS)?;
+    let fields = fields_after_key(args, WRONG_NUMBER_OF_FIELDS)?;
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
     delete_expired(keys, &key, fields.iter());
@@ -246,10 +245,7 @@ pub fn hpexpiretime(cx: &mut Cx, args: &Args) -> CommandResult {
 }
 
 fn reply_expiries(cx: &mut Cx, args: &Args, shown: impl Fn(i64) -> i64) -> CommandResult {
-    if !args.is(2, "fields") {
-        return Err(Error::SYNTAX);
-    }
-    let fields = fields_at(args, 2, Error::SYNTAX)?;
+    let fields = fields_after_key(args, Error::SYNTAX)?;
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.keyspace.hasher.clone();
     let hash = view(&mut cx.keys, &key)?;

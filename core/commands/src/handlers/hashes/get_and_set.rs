@@ -12,8 +12,8 @@ use ringfort_store::values::hash;
 use ringfort_store::{Key, Type};
 
 use super::expiry::{
-    WRONG_NUMBER_OF_FIELDS, fields_at, fields_expire_at, fields_persist, fields_removed_by_time,
-    options_and_fields,
+    WRONG_NUMBER_OF_FIELDS, fields_after_key, fields_expire_at, fields_persist,
+    fields_removed_by_time, options_and_fields,
 };
 use super::read::reply_values;
 use super::{NEW, check_room_to_rewrite, delete_expired};
@@ -143,10 +143,7 @@ pub fn hgetex(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Implements `HGETDEL key FIELDS numfields field [field …]`.
 pub fn hgetdel(cx: &mut Cx, args: &Args) -> CommandResult {
-    if !args.is(2, "fields") {
-        return Err(Error::SYNTAX);
-    }
-    let fields = fields_at(args, 2, WRONG_NUMBER_OF_FIELDS)?;
+    let fields = fields_after_key(args, WRONG_NUMBER_OF_FIELDS)?;
     let key = cx.keys.key(args.at(1));
     delete_expired(&mut cx.keys, &key, fields.iter());
     // Count the lookup as a read in the keyspace statistics.

@@ -10,6 +10,7 @@ use ringfort_store::values::hash;
 
 use super::{NEW, delete_expired};
 use crate::handlers::context::Cx;
+use crate::handlers::finish_removal;
 
 /// Implements `HSET key field value [field value …]`.
 pub fn hset(cx: &mut Cx, args: &Args) -> CommandResult {
@@ -79,14 +80,7 @@ pub fn hdel(cx: &mut Cx, args: &Args) -> CommandResult {
     let edited = keys.edit(&key, Type::Hash, |entry, hasher| {
         names.filter(|name| hash::remove(entry, hasher, name)).count()
     })?;
-    let removed = edited.map_or(0, |edited| edited.result);
-    if removed > 0 {
-        keys.changed_many(&key, EventClasses::HASH, "hdel", removed as u64);
-        keys.notify_if_emptied(&key, edited.is_some_and(|edited| edited.removed));
-        keys.propagate_verbatim(args);
-    }
-    cx.reply.int(removed as i64);
-    Ok(())
+    finish_removal(cx, args, &key, EventClasses::HASH, "hdel", edited)
 }
 
 #[cfg(test)]

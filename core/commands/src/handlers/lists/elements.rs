@@ -1,8 +1,6 @@
 //! The commands that access list elements by index or by value: LLEN, LINDEX, LRANGE, LSET,
 //! LINSERT, LTRIM and LREM.
 
-use std::ops::Range;
-
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
@@ -13,14 +11,12 @@ use ringfort_store::values::list::{self, ListRef};
 
 use super::limit;
 use crate::handlers::context::Cx;
+use crate::handlers::{finish_removal, index_range};
 
 /// Implements `LLEN key`.
 pub fn llen(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let len = match cx.keys.read_collection(&key, Type::List)? {
-        Some(value) => ListRef::of(value).len(),
-        None => 0,
-    };
+    let len = cx.keys.read_collection(&key, Type::List)?.map_or(0, |it| ListRef::of(it).len());
     cx.reply.int(len as i64);
     Ok(())
 }
@@ -46,22 +42,12 @@ pub fn lrange(cx: &mut Cx, args: &Args) -> CommandResult {
         return Ok(());
     };
     let list = ListRef::of(value);
-    let range = range(start, stop, list.len());
+    let range = index_range(start, stop, list.len());
     cx.reply.array(range.len());
     for element in list.iter_from(range.start).take(range.len()) {
         cx.reply.element(element);
     }
     Ok(())
-}
-
-/// Converts the inclusive `start` and `stop` to an index range clamped to `len`. Negative values
-/// count from the end.
-fn range(start: i64, stop: i64, len: usize) -> Range<usize> {
-    let len = len as i64;
-    let from_front = |index: i64| if index < 0 { index + len } else { index };
-    let start = from_front(start).max(0);
-    let stop = from_front(stop).min(len - 1);
-    if start > stop { 0..0 } else { start as usize..stop as usize + 1 }
 }
 
 /// Implements `LSET key index element`. The key's existence and type are checked before the index
@@ -109,7 +95,7 @@ pub fn ltrim(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let limit = limit(&cx.keys);
     let edited = cx.keys.edit(&key, Type::List, |entry, _| {
-        let kept = range(start, stop, ListRef::of(entry.get().value()).len());
+        let kept = index_range(start, stop, ListRef::of(entry.get().value()).len());
         list::trim(entry, kept, limit)
     })?;
     if let Some(edited) = edited {
@@ -131,12 +117,5 @@ pub fn lrem(cx: &mut Cx, args: &Args) -> CommandResult {
     let limit = limit(&cx.keys);
     let edited =
         cx.keys.edit(&key, Type::List, |entry, _| list::remove(entry, count, args.at(3), limit))?;
-    let count = edited.as_ref().map_or(0, |edited| edited.result);
-    if count > 0 {
-        cx.keys.changed_many(&key, EventClasses::LIST, "lrem", count as u64);
-        cx.keys.notify_if_emptied(&key, edited.is_some_and(|edited| edited.removed));
-        cx.keys.propagate_verbatim(args);
-    }
-    cx.reply.int(count as i64);
-    Ok(())
+    finish_removal(cx, args, &key, EventClasses::LIST, "lrem", edited)
 }

@@ -24,7 +24,7 @@ use ringfort_store::Key;
 use ringfort_store::values::list::{End, Limit};
 
 #[inline]
-fn limit(keys: &Keys) -> Limit {
+pub(super) fn limit(keys: &Keys) -> Limit {
     Limit::of_setting(keys.keyspace.settings.limits.list_max_listpack_size.into())
 }
 

@@ -1,6 +1,6 @@
 //! LMOVE and RPOPLPUSH, which move an element between lists.
 
-use ringfort_core::keyspace::keys::{EditOutcome, Keys};
+use ringfort_core::keyspace::keys::EditOutcome;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
@@ -13,18 +13,16 @@ use crate::handlers::context::Cx;
 
 /// Implements `LMOVE source destination LEFT | RIGHT LEFT | RIGHT`.
 pub fn lmove(cx: &mut Cx, args: &Args) -> CommandResult {
-    let (from, to) = (super::end(args, 3)?, super::end(args, 4)?);
-    if moved(cx, args, from, to)? {
-        cx.keys.propagate_verbatim(args);
-    } else {
-        cx.reply.null();
-    }
-    Ok(())
+    move_or_null(cx, args, super::end(args, 3)?, super::end(args, 4)?)
 }
 
 /// Implements `RPOPLPUSH source destination`.
 pub fn rpoplpush(cx: &mut Cx, args: &Args) -> CommandResult {
-    if moved(cx, args, End::Right, End::Left)? {
+    move_or_null(cx, args, End::Right, End::Left)
+}
+
+fn move_or_null(cx: &mut Cx, args: &Args, from: End, to: End) -> CommandResult {
+    if moved(cx, args, from, to)? {
         cx.keys.propagate_verbatim(args);
     } else {
         cx.reply.null();
@@ -63,22 +61,10 @@ pub(super) fn moved(cx: &mut Cx, args: &Args, from: End, to: End) -> Result<bool
     else {
         return Ok(false);
     };
-    push_moved(keys, &target, to, &element)?;
+    push_texts(keys, &target, to, std::iter::once(&element[..]), true)?;
+    // The push event precedes the pop event. The pop counts one change for the whole move.
+    keys.changed_many(&target, EventClasses::LIST, push_event(to), 0);
     reply.bulk(&element);
     super::popped(keys, &source, from, 1, removed);
     Ok(true)
-}
-
-/// Pushes the element that LMOVE moves onto the list `target`, creating it if needed, and emits the
-/// push event, which precedes the pop event. Counts no change, because the pop counts one for the
-/// whole move.
-fn push_moved(
-    keys: &mut Keys,
-    target: &ringfort_store::Key,
-    to: End,
-    element: &[u8],
-) -> Result<(), Error> {
-    push_texts(keys, target, to, std::iter::once(element), true)?;
-    keys.changed_many(target, EventClasses::LIST, push_event(to), 0);
-    Ok(())
 }

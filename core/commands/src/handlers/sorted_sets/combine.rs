@@ -49,20 +49,9 @@ impl Aggregate {
         match self {
             // The sum of +inf and -inf is defined as 0.
             Aggregate::Sum | Aggregate::Count => zero_if_nan(one + other),
-            Aggregate::Min => {
-                if other < one {
-                    other
-                } else {
-                    one
-                }
-            }
-            Aggregate::Max => {
-                if other > one {
-                    other
-                } else {
-                    one
-                }
-            }
+            Aggregate::Min if other < one => other,
+            Aggregate::Max if other > one => other,
+            Aggregate::Min | Aggregate::Max => one,
         }
     }
 }

@@ -51,20 +51,6 @@ fn reply_pair(reply: &mut Reply, member: Element, score: f64) {
     }
 }
 
-/// Records that `count` members were removed from the sorted set at `key`: counts the changes,
-/// invalidates WATCHes and client caches, and emits the keyspace event `event`. Also emits `del` if
-/// the emptied sorted set was `removed`.
-fn record_removed_members(
-    keys: &mut Keys,
-    key: &Key,
-    event: &'static str,
-    count: usize,
-    removed: bool,
-) {
-    keys.changed_many(key, EventClasses::ZSET, event, count as u64);
-    keys.notify_if_emptied(key, removed);
-}
-
 /// Replaces the value at `key` with a sorted set of `members` and emits the
 /// keyspace event `event`, or deletes the key if there are none. Returns whether anything changed.
 /// Fails if the members exceed the collection size limit.

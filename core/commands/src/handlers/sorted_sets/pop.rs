@@ -2,6 +2,7 @@
 //! blocking variants.
 
 use ringfort_core::keyspace::keys::Keys;
+use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
@@ -9,7 +10,7 @@ use ringfort_resp::text::number;
 use ringfort_store::values::sorted_set::{self, SortedSetView};
 use ringfort_store::{Key, Type};
 
-use super::{read, record_removed_members};
+use super::read;
 use crate::handlers::blocking::deadline_in_seconds;
 use crate::handlers::context::{Cx, TimeoutReply};
 use crate::handlers::multi_pop::MultiPop;
@@ -78,7 +79,8 @@ fn pop(
     })?;
     let Some(edited) = edited else { return Ok(0) };
     if edited.result > 0 {
-        record_removed_members(keys, key, end.event(), edited.result, edited.removed);
+        keys.changed_many(key, EventClasses::ZSET, end.event(), edited.result as u64);
+        keys.notify_if_emptied(key, edited.removed);
     }
     Ok(edited.result)
 }

@@ -10,6 +10,7 @@ use ringfort_store::values::sorted_set::{MemberRange, ScoreRange, ScoredMembers,
 
 use super::{read, reply_pair, start_pairs, store};
 use crate::handlers::context::Cx;
+use crate::handlers::index_range;
 
 /// How the bounds of a sorted set range are interpreted: as ranks, as scores or lexicographically.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,6 +27,16 @@ struct ImpliedOptions {
     by: Option<RangeBy>,
     reverse: Option<bool>,
     stores: bool,
+}
+
+impl ImpliedOptions {
+    fn ascending(by: RangeBy) -> ImpliedOptions {
+        ImpliedOptions { by: Some(by), reverse: Some(false), stores: false }
+    }
+
+    fn descending(by: RangeBy) -> ImpliedOptions {
+        ImpliedOptions { by: Some(by), reverse: Some(true), stores: false }
+    }
 }
 
 /// The parsed arguments of a sorted set range command, such as ZRANGE.
@@ -98,7 +109,7 @@ impl<'a> RangeQuery<'a> {
         let ranks = match &self.range {
             Bounds::Ranks(start, stop) => {
                 let len = view.len();
-                let ranks = ranks(*start, *stop, len);
+                let ranks = index_range(*start, *stop, len);
                 return if self.reverse { len - ranks.end..len - ranks.start } else { ranks };
             }
             Bounds::Scores(range) => view.ranks_of_scores(range),
@@ -118,18 +129,6 @@ impl<'a> RangeQuery<'a> {
     }
 }
 
-/// Converts the inclusive `start` and `stop` to a rank range clamped to `len`. Negative values
-/// count from the end.
-pub(super) fn ranks(start: i64, stop: i64, len: usize) -> Range<usize> {
-    let len = len as i64;
-    let from_end = |index: i64| if index < 0 { index + len } else { index };
-    let (start, stop) = (from_end(start).max(0), from_end(stop).min(len - 1));
-    if start > stop || start >= len {
-        return 0..0;
-    }
-    start as usize..stop as usize + 1
-}
-
 const BY_NAME: ImpliedOptions = ImpliedOptions { by: None, reverse: None, stores: false };
 
 /// Implements `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`.
@@ -139,47 +138,27 @@ pub fn zrange(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Implements `ZREVRANGE key start stop [WITHSCORES]`.
 pub fn zrevrange(cx: &mut Cx, args: &Args) -> CommandResult {
-    reply_range(
-        cx,
-        args,
-        ImpliedOptions { by: Some(RangeBy::Rank), reverse: Some(true), stores: false },
-    )
+    reply_range(cx, args, ImpliedOptions::descending(RangeBy::Rank))
 }
 
 /// Implements `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`.
 pub fn zrangebyscore(cx: &mut Cx, args: &Args) -> CommandResult {
-    reply_range(
-        cx,
-        args,
-        ImpliedOptions { by: Some(RangeBy::Score), reverse: Some(false), stores: false },
-    )
+    reply_range(cx, args, ImpliedOptions::ascending(RangeBy::Score))
 }
 
 /// Implements `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`.
 pub fn zrevrangebyscore(cx: &mut Cx, args: &Args) -> CommandResult {
-    reply_range(
-        cx,
-        args,
-        ImpliedOptions { by: Some(RangeBy::Score), reverse: Some(true), stores: false },
-    )
+    reply_range(cx, args, ImpliedOptions::descending(RangeBy::Score))
 }
 
 /// Implements `ZRANGEBYLEX key min max [LIMIT offset count]`.
 pub fn zrangebylex(cx: &mut Cx, args: &Args) -> CommandResult {
-    reply_range(
-        cx,
-        args,
-        ImpliedOptions { by: Some(RangeBy::Member), reverse: Some(false), stores: false },
-    )
+    reply_range(cx, args, ImpliedOptions::ascending(RangeBy::Member))
 }
 
 /// Implements `ZREVRANGEBYLEX key max min [LIMIT offset count]`.
 pub fn zrevrangebylex(cx: &mut Cx, args: &Args) -> CommandResult {
-    reply_range(
-        cx,
-        args,
-        ImpliedOptions { by: Some(RangeBy::Member), reverse: Some(true), stores: false },
-    )
+    reply_range(cx, args, ImpliedOptions::descending(RangeBy::Member))
 }
 
 fn reply_range(cx: &mut Cx, args: &Args, fixed: ImpliedOptions) -> CommandResult {

@@ -11,8 +11,8 @@ use ringfort_resp::text::number;
 use ringfort_store::values::sorted_set::{self, MemberRange, ScoreRange, SortedSetView};
 use ringfort_store::{Hasher, Key, OwnedEntry, Packing, Type};
 
-use super::record_removed_members;
 use crate::handlers::context::Cx;
+use crate::handlers::{finish_removal, index_range};
 
 const NOT_A_NUMBER: Error = Error::new("ERR resulting score is not a number (NaN)");
 
@@ -206,20 +206,13 @@ pub fn zrem(cx: &mut Cx, args: &Args) -> CommandResult {
         }
         count
     })?;
-    let count = edited.map_or(0, |edited| edited.result);
-    if count > 0 {
-        let removed = edited.is_some_and(|edited| edited.removed);
-        record_removed_members(&mut cx.keys, &key, "zrem", count, removed);
-        cx.keys.propagate_verbatim(args);
-    }
-    cx.reply.int(count as i64);
-    Ok(())
+    finish_removal(cx, args, &key, EventClasses::ZSET, "zrem", edited)
 }
 
 /// Implements `ZREMRANGEBYRANK key start stop`.
 pub fn zremrangebyrank(cx: &mut Cx, args: &Args) -> CommandResult {
     let (start, stop) = (number::integer(args.at(2))?, number::integer(args.at(3))?);
-    remove_range(cx, args, "zremrangebyrank", |view| super::range::ranks(start, stop, view.len()))
+    remove_range(cx, args, "zremrangebyrank", |view| index_range(start, stop, view.len()))
 }
 
 /// Implements `ZREMRANGEBYSCORE key min max`.
@@ -249,12 +242,5 @@ fn remove_range(
         }
         count
     })?;
-    let count = edited.map_or(0, |edited| edited.result);
-    if count > 0 {
-        let removed = edited.is_some_and(|edited| edited.removed);
-        record_removed_members(&mut cx.keys, &key, event, count, removed);
-        cx.keys.propagate_verbatim(args);
-    }
-    cx.reply.int(count as i64);
-    Ok(())
+    finish_removal(cx, args, &key, EventClasses::ZSET, event, edited)
 }

@@ -4,7 +4,7 @@
 //! pending list instead. That is propagated as an XCLAIM, which has the same result on replicas.
 
 use ringfort_collections::Stream;
-use ringfort_collections::stream::{ConsumerId, Group, GroupMut, Pending, StreamId};
+use ringfort_collections::stream::{Group, Pending, StreamId};
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
@@ -13,7 +13,9 @@ use ringfort_resp::text::number;
 use ringfort_store::Key;
 
 use super::propagation::{self, Claim};
-use super::{count_group_changes, edit, group_changed, ids, no_group, read, release, reply};
+use super::{
+    count_group_changes, edit, group_changed, ids, no_group, read, release, reply, seen_consumer,
+};
 use crate::handlers::context::Cx;
 
 const XCLAIM_MIN_IDLE: Error = Error::new("ERR Invalid min-idle-time argument for XCLAIM");
@@ -54,23 +56,16 @@ impl XclaimOptions {
             last_id: StreamId::MIN,
         };
         while at < args.len() {
-            let value = args.get(at + 1);
-            let valued = match (args.is(at, "force"), args.is(at, "justid"), value) {
-                (true, ..) => {
-                    options.force = true;
-                    false
-                }
-                (_, true, _) => {
-                    options.just_id = true;
-                    false
-                }
-                (.., Some(value)) if options.valued(args, at, value, now)? => true,
+            match args.get(at + 1) {
+                _ if args.is(at, "force") => options.force = true,
+                _ if args.is(at, "justid") => options.just_id = true,
+                Some(value) if options.valued(args, at, value, now)? => at += 1,
                 _ => {
                     let option = String::from_utf8_lossy(args.at(at));
                     return Err(Error::text(format!("ERR Unrecognized XCLAIM option '{option}'")));
                 }
-            };
-            at += 1 + usize::from(valued);
+            }
+            at += 1;
         }
         Ok(options)
     }
@@ -138,7 +133,7 @@ pub fn xclaim(cx: &mut Cx, args: &Args) -> CommandResult {
             group.last_delivered_id = options.last_id;
             changes.progress = Some((options.last_id, group.entries_read));
         }
-        let consumer = claimer(&mut group, args.at(3), now, &mut changes);
+        let consumer = seen_consumer(&mut group, args.at(3), now, &mut changes.created);
         let deferred = reply.deferred();
         let mut written = 0;
         for &id in &options.ids {
@@ -205,7 +200,7 @@ pub fn xautoclaim(cx: &mut Cx, args: &Args) -> CommandResult {
             write_scan(reply, StreamId::MIN, &[], &[], just_id, stream);
             return changes;
         };
-        let consumer = claimer(&mut group, args.at(3), now, &mut changes);
+        let consumer = seen_consumer(&mut group, args.at(3), now, &mut changes.created);
         let (mut claimed, mut deleted) = (Vec::new(), Vec::new());
         let mut next = Some(start);
         let mut attempts = (count as usize).saturating_mul(ATTEMPTS_PER_CLAIM);
@@ -266,20 +261,6 @@ fn write_scan(
 fn check_group(cx: &mut Cx, key: &Key, name: &[u8]) -> Result<(), Error> {
     let group = read(&mut cx.keys, key)?.and_then(|stream| stream.groups.get(name));
     group.map(|_| ()).ok_or_else(|| no_group(key.bytes, name))
-}
-
-/// Returns the group's consumer `name` for XCLAIM or XAUTOCLAIM, and sets its last-seen time to
-/// `now`. Creates it if needed, and notes that in `changes`.
-fn claimer(group: &mut GroupMut, name: &[u8], now: i64, changes: &mut Changes) -> ConsumerId {
-    let consumer = match group.find_consumer(name) {
-        Some(consumer) => consumer,
-        None => {
-            changes.created = true;
-            group.create_consumer(name, now).expect("the consumer does not exist yet")
-        }
-    };
-    group.consumer_seen(consumer, now);
-    consumer
 }
 
 fn claim(group: &mut Group, id: StreamId, pending: Pending, now: i64, changes: &mut Changes) {

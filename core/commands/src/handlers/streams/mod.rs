@@ -30,6 +30,7 @@ pub mod trim;
 mod trim_options;
 
 use ringfort_collections::Stream;
+use ringfort_collections::stream::{ConsumerId, GroupMut};
 use ringfort_core::keyspace::keys::{EditOutcome, Keys};
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::error::{Error, ErrorKind};
@@ -74,6 +75,17 @@ fn stream_of(value: Value<'_>) -> Option<&Stream> {
         Value::Stream(stream) => Some(stream),
         _ => None,
     }
+}
+
+/// Returns the group's consumer `name`, and sets its last-seen time to `now`. Creates it if needed,
+/// and notes that in `created`.
+fn seen_consumer(group: &mut GroupMut, name: &[u8], now: i64, created: &mut bool) -> ConsumerId {
+    let consumer = group.find_consumer(name).unwrap_or_else(|| {
+        *created = true;
+        group.create_consumer(name, now).expect("the consumer does not exist yet")
+    });
+    group.consumer_seen(consumer, now);
+    consumer
 }
 
 /// Counts `changes` changes to a stream's consumer groups. As in Redis, these do not affect WATCH.

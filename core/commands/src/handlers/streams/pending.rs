@@ -109,10 +109,10 @@ fn summary(reply: &mut Reply, group: &Group) {
 
 fn list(reply: &mut Reply, group: &Group, filters: Filters, now: i64) {
     let Filters { range, count, min_idle, consumer } = filters;
-    let is_idle = |pending: &Pending| pending.is_idle(min_idle, now);
+    let is_idle = |(_, pending): &(StreamId, &Pending)| pending.is_idle(min_idle, now);
     let deferred = reply.deferred();
     let mut written = 0;
-    let mut write = |(id, pending): (StreamId, &Pending)| {
+    let write = |(id, pending): (StreamId, &Pending)| {
         reply.array(4);
         reply::id(reply, id);
         reply.bulk(group.owner_name(pending));
@@ -121,21 +121,10 @@ fn list(reply: &mut Reply, group: &Group, filters: Filters, now: i64) {
         reply.int(pending.deliveries as i64);
         written += 1;
     };
-    match consumer {
-        None => group
-            .pending_in(range)
-            .filter(|(_, pending)| is_idle(pending))
-            .take(count)
-            .for_each(&mut write),
-        Some(name) => {
-            if let Some(consumer) = group.find_consumer(name) {
-                group
-                    .pending_of(consumer, range)
-                    .filter(|(_, pending)| is_idle(pending))
-                    .take(count)
-                    .for_each(&mut write);
-            }
-        }
+    match consumer.map(|name| group.find_consumer(name)) {
+        None => group.pending_in(range).filter(is_idle).take(count).for_each(write),
+        Some(Some(id)) => group.pending_of(id, range).filter(is_idle).take(count).for_each(write),
+        Some(None) => {}
     }
     reply.finish_array(deferred, written);
 }

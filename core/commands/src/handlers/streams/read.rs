@@ -13,7 +13,7 @@ use ringfort_store::{Key, Type};
 
 use super::propagation::{self, Claim};
 use super::read_options::{self, GroupReadStart, XreadOptions};
-use super::{count_group_changes, edit, group_changed, reply, stream_of};
+use super::{count_group_changes, edit, group_changed, reply, seen_consumer, stream_of};
 use crate::handlers::context::{Cx, TimeoutReply};
 use crate::table::{Command, WaitsFor};
 
@@ -205,16 +205,7 @@ impl Reader<'_> {
             let Stream { log, groups, .. } = stream;
             let mut changes = Changes::default();
             let Some(mut group) = groups.get_mut(self.group) else { return changes };
-            let consumer = match group.find_consumer(self.consumer) {
-                Some(consumer) => consumer,
-                None => {
-                    changes.created = true;
-                    group
-                        .create_consumer(self.consumer, now)
-                        .expect("the consumer does not exist yet")
-                }
-            };
-            group.consumer_seen(consumer, now);
+            let consumer = seen_consumer(&mut group, self.consumer, now, &mut changes.created);
             // Check again, because a stream that is listed twice may have no new entries the second
             // time.
             changes.served = is_served(log, &group, wanted, self.claim_until);
