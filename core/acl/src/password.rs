@@ -1,5 +1,6 @@
 //! Password hashes. Only the hash of a password is stored, as in Redis's ACL files.
 
+use ringfort_resp::text::number::hex;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
@@ -26,7 +27,7 @@ impl PasswordHash {
     }
 
     pub fn to_hex(self) -> String {
-        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        hex(&self.0)
     }
 }
 

@@ -6,6 +6,7 @@ use std::fmt;
 use std::rc::Rc;
 
 use ringfort_resp::args::Args;
+use ringfort_resp::text::number::hex;
 use ringfort_resp::{Protocol, Reply};
 
 use crate::Host;
@@ -76,9 +77,7 @@ pub enum ScriptName {
 impl fmt::Display for ScriptName {
     fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
         match self {
-            ScriptName::Script(digest) => {
-                digest.iter().try_for_each(|byte| write!(formatter, "{byte:02x}"))
-            }
+            ScriptName::Script(digest) => formatter.write_str(&hex(digest)),
             ScriptName::Function(name) => formatter.write_str(name),
         }
     }

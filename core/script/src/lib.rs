@@ -14,7 +14,6 @@ mod flags;
 mod interpreter;
 mod libraries;
 mod lua;
-mod number;
 mod reply;
 mod sandbox;
 mod state_analysis;

@@ -21,6 +21,7 @@ use std::rc::Rc;
 
 use mlua_sys::{self as ffi, lua_State};
 use ringfort_heap::counted_bytes;
+use ringfort_resp::text::printf::as_lua;
 
 /// The Lua standard libraries that are exposed to scripts, at least in part.
 #[derive(Clone, Copy, Debug)]
@@ -428,7 +429,7 @@ impl Stack<'_> {
             return Some(bytes.to_vec());
         }
         let number = (self.kind(at) == LuaType::Number).then(|| self.number(at))??;
-        Some(crate::number::as_lua(number).into_bytes())
+        Some(as_lua(number).into_bytes())
     }
 
     /// Returns whether the value at `at` is `cjson.null`, a null light userdata.

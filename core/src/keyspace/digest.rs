@@ -9,12 +9,12 @@
 //!
 //! Expired entries that are still stored are included, as in Redis.
 
-mod hash;
-mod list;
-mod set;
 mod sorted_set;
-mod stream;
 
+use ringfort_collections::stream::{Stream, StreamId};
+use ringfort_store::values::hash::HashView;
+use ringfort_store::values::list::ListRef;
+use ringfort_store::values::set::SetView;
 use ringfort_store::{EntryRef, Packing, Type, Value};
 use sha1::{Digest as _, Sha1};
 
@@ -103,18 +103,56 @@ fn mix_value(digest: &mut Digest, entry: &EntryRef) {
     mix(digest, &type_number(value.value_type()).to_be_bytes());
     match value {
         Value::String(string) => string.with_bytes(|bytes| mix(digest, bytes)),
-        Value::Packed(Packing::List, _) | Value::List(_) => list::mix_elements(digest, value),
-        Value::Packed(Packing::Intset | Packing::Set, _) | Value::Set(_) => {
-            set::mix_members(digest, value)
-        }
-        Value::Packed(Packing::Hash, _) | Value::Hash(_) => hash::mix_fields(digest, value),
+        Value::Packed(Packing::List, _) | Value::List(_) => mix_list(digest, value),
+        Value::Packed(Packing::Intset | Packing::Set, _) | Value::Set(_) => mix_set(digest, value),
+        Value::Packed(Packing::Hash, _) | Value::Hash(_) => mix_hash(digest, value),
         Value::Packed(Packing::SortedSet, _) | Value::SortedSet(_) => {
             sorted_set::mix_members(digest, value)
         }
-        Value::Stream(stream) => stream::mix_entries(digest, stream),
+        Value::Stream(stream) => mix_stream(digest, stream),
     }
     if entry.expire_at().is_some() {
         xor(digest, &sha1(b"!!expire!!"));
+    }
+}
+
+/// Mixes a list's elements into the digest, in order.
+fn mix_list(digest: &mut Digest, value: Value) {
+    for element in ListRef::of(value).iter() {
+        element.with_bytes(|text| mix(digest, text));
+    }
+}
+
+/// XORs the hashes of a set's members into the digest, so their order does not matter.
+fn mix_set(digest: &mut Digest, value: Value) {
+    SetView::of(value).for_each(|member| member.with_bytes(|member| xor(digest, &sha1(member))));
+}
+
+/// XORs the digests of a hash's fields into the digest, so their order does not matter. As in Redis
+/// 7.4 and later, the digest reflects whether a field has a TTL.
+fn mix_hash(digest: &mut Digest, value: Value) {
+    let Some(hash) = HashView::whole(value) else { return };
+    hash.for_each(|name, found| {
+        let mut field = Digest::default();
+        name.with_bytes(|name| mix(&mut field, name));
+        found.value.with_bytes(|value| mix(&mut field, value));
+        if found.expire_at.is_some() {
+            xor(&mut field, &sha1(b"!!hexpire!!"));
+        }
+        xor(digest, &sha1(&field));
+    });
+}
+
+/// Mixes the IDs, fields and values of a stream's entries into the digest, in order. Consumer
+/// groups are ignored, as in Redis.
+fn mix_stream(digest: &mut Digest, stream: &Stream) {
+    for entry in stream.log.range(StreamId::MIN..=StreamId::MAX) {
+        let StreamId { ms, seq } = entry.id;
+        mix(digest, format!("{ms}.{seq}").as_bytes());
+        for (field, value) in entry.fields() {
+            field.with_bytes(|bytes| mix(digest, bytes));
+            value.with_bytes(|bytes| mix(digest, bytes));
+        }
     }
 }
 

@@ -4,5 +4,6 @@ pub mod glob;
 pub mod long_double;
 pub mod number;
 pub mod plain;
+pub mod printf;
 pub mod score;
 pub mod utf8;

@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use memchr::{memchr, memmem};
+use ringfort_resp::text::printf::as_lua;
 
 use super::arguments::{integer, integer_or, refused, text};
 use super::pattern::{Captured, MatchInput, Matcher};
@@ -258,7 +259,7 @@ fn expand(
                 result.extend_from_slice(&subject[part]);
             }
             Captured::Position(position) => {
-                result.extend_from_slice(crate::number::as_lua((position + 1) as f64).as_bytes());
+                result.extend_from_slice(as_lua((position + 1) as f64).as_bytes());
             }
         }
     }

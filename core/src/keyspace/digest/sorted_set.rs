@@ -1,6 +1,7 @@
 //! The digest of a sorted set: the XOR of its members' digests. Each member is mixed with its
 //! score, formatted with 17 significant digits.
 
+use ringfort_resp::text::printf;
 use ringfort_store::Value;
 use ringfort_store::values::sorted_set::SortedSetView;
 
@@ -19,24 +20,7 @@ pub(super) fn mix_members(digest: &mut Digest, value: Value) {
 
 /// Formats a score like C's `%.17g`.
 fn significant_digits(score: f64) -> String {
-    const DIGITS: i32 = 17;
-    if !score.is_finite() || score == 0.0 {
-        let text = if score.is_infinite() { "inf" } else { "0" };
-        return format!("{}{text}", if score.is_sign_negative() { "-" } else { "" });
-    }
-    let scientific = format!("{score:.*e}", DIGITS as usize - 1);
-    let (mantissa, exponent) =
-        scientific.split_once('e').expect("scientific notation has an exponent");
-    let exponent: i32 = exponent.parse().expect("the exponent is an integer");
-    let trimmed = |text: &str| match text.contains('.') {
-        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
-        false => text.to_owned(),
-    };
-    if (-4..DIGITS).contains(&exponent) {
-        return trimmed(&format!("{score:.*}", (DIGITS - 1 - exponent) as usize));
-    }
-    let sign = if exponent < 0 { '-' } else { '+' };
-    format!("{}e{sign}{:02}", trimmed(mantissa), exponent.abs())
+    printf::general(score, 17)
 }
 
 #[cfg(test)]

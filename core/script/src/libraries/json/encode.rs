@@ -2,10 +2,11 @@
 
 use std::io::Write as _;
 
+use ringfort_resp::text::printf::general;
+
 use super::settings::Setting;
 use crate::libraries::arguments::refused;
 use crate::lua::{LuaError, LuaType, Results, Stack};
-use crate::number::general;
 
 pub fn encode(stack: &mut Stack) -> Results {
     if stack.top() != 1 {
