@@ -21,7 +21,7 @@ use ringfort_resp::encode::write_command;
 use ringfort_resp::slot::Slot;
 use ringfort_resp::{Batch, Limits, Parser};
 use ringfort_store::rdb::dump;
-use ringfort_store::{EntryRef, Key, StringValue, Value};
+use ringfort_store::{EntryRef, Key, Value};
 
 use super::large_value::LargeValueExport;
 use crate::table::{Command, OtherDatabase};
@@ -373,14 +373,10 @@ impl SlotExporter {
         let time = digits.format(expire_at.unwrap_or(0)).as_bytes();
         match entry.value() {
             Value::String(value) => {
-                let mut digits = itoa::Buffer::new();
-                let value = match value {
-                    StringValue::Bytes(bytes) => bytes,
-                    StringValue::Integer(number) => digits.format(number).as_bytes(),
-                };
-                let parts = [&b"SET"[..], key, value, b"PXAT", time];
                 let count = if expire_at.is_some() { 5 } else { 3 };
-                self.command(slot, database, &parts[..count]);
+                value.with_bytes(|value| {
+                    self.command(slot, database, &[&b"SET"[..], key, value, b"PXAT", time][..count])
+                });
             }
             _ => {
                 let payload = dump::dump(&entry, recreate::FORMAT);

@@ -119,11 +119,7 @@ impl SortedSetDecoder {
             type_byte::ZSET => self.resume_pairs(start, input, builder, parse_score_text),
             type_byte::ZSET_2 => self.resume_pairs(start, input, builder, |input| {
                 let score = f64::from_le_bytes(input.array()?);
-                if score.is_nan() {
-                    Err(Input::malformed(start, "sorted set score is not a number"))
-                } else {
-                    Ok(score)
-                }
+                if score.is_nan() { Err(Input::malformed(start, NOT_A_NUMBER)) } else { Ok(score) }
             }),
             _ => parse_packed(type_byte, input, builder),
         }
@@ -209,6 +205,7 @@ fn parse_packed(
 }
 
 const EMPTY: &str = "empty sorted set";
+const NOT_A_NUMBER: &str = "sorted set score is not a number";
 
 fn within_limits(packed: Vec<u8>, builder: &DecodeContext) -> Collection {
     let view = Packed::new(&packed);
@@ -242,11 +239,9 @@ fn parse_score_text(input: &mut Input) -> Result<f64, DecodeError> {
     match input.byte()? {
         0xff => Ok(f64::NEG_INFINITY),
         0xfe => Ok(f64::INFINITY),
-        0xfd => Err(Input::malformed(at, "sorted set score is not a number")),
+        0xfd => Err(Input::malformed(at, NOT_A_NUMBER)),
         len => {
-            let text = input.take(len.into())?;
-            number::parse_double(text)
-                .ok_or(Input::malformed(at, "sorted set score is not a number"))
+            number::parse_double(input.take(len.into())?).ok_or(Input::malformed(at, NOT_A_NUMBER))
         }
     }
 }

@@ -88,8 +88,7 @@ impl<'a> SetView<'a> {
 
     /// Calls `f` with each member until it returns `false`.
     #[inline]
-    pub fn each_while(self, f: impl FnMut(Element<'a>) -> bool) {
-        let mut f = f;
+    pub fn each_while(self, mut f: impl FnMut(Element<'a>) -> bool) {
         match self {
             SetView::Intset(intset) => {
                 intset.iter().all(|integer| f(Element::Integer(integer)));
@@ -105,8 +104,7 @@ impl<'a> SetView<'a> {
 
     /// Calls `f` with each member.
     #[inline]
-    pub fn for_each(self, f: impl FnMut(Element<'a>)) {
-        let mut f = f;
+    pub fn for_each(self, mut f: impl FnMut(Element<'a>)) {
         self.each_while(|member| {
             f(member);
             true

@@ -164,36 +164,26 @@ impl<'a> SortedSetView<'a> {
                 packed.count_while(|pair| range.comes_after(pair.score)),
                 packed.count_while(|pair| !range.comes_before(pair.score)),
             ),
-            SortedSetView::Large(set) => (
-                if range.min_excluded {
-                    set.count_through(range.min)
-                } else {
-                    set.count_below(range.min)
-                },
-                if range.max_excluded {
-                    set.count_below(range.max)
-                } else {
-                    set.count_through(range.max)
-                },
-            ),
+            SortedSetView::Large(set) => {
+                let count = |score, through| match through {
+                    true => set.count_through(score),
+                    false => set.count_below(score),
+                };
+                (count(range.min, range.min_excluded), count(range.max, !range.max_excluded))
+            }
         };
         start..end.max(start)
     }
 
     /// Returns the ranks of the members in the lexicographic `range`.
     pub fn ranks_of_members(self, range: &MemberRange) -> Range<usize> {
-        let start = match range.min {
+        let count = |bound, is_end: bool| match bound {
             MemberBound::First => 0,
             MemberBound::Last => self.len(),
-            MemberBound::Included(member) => self.members_before(member, false),
-            MemberBound::Excluded(member) => self.members_before(member, true),
+            MemberBound::Included(member) => self.members_before(member, is_end),
+            MemberBound::Excluded(member) => self.members_before(member, !is_end),
         };
-        let end = match range.max {
-            MemberBound::First => 0,
-            MemberBound::Last => self.len(),
-            MemberBound::Included(member) => self.members_before(member, true),
-            MemberBound::Excluded(member) => self.members_before(member, false),
-        };
+        let (start, end) = (count(range.min, false), count(range.max, true));
         start..end.max(start)
     }
 
