@@ -15,6 +15,11 @@
 //! Retired memory counts as freed at once, so `maxmemory` does not evict keys for it. A thread
 //! normally keeps at most [`BATCH_BYTES`], and more only while another thread is preempted with a
 //! guard.
+//!
+//! `crossbeam-epoch` 0.9.21 would slow down GET and SET: with 4 to 64 threads, a guard takes 28 to
+//! 35 instructions instead of 11, and retiring a block 121 to 128 instead of 78 to 81 (callgrind).
+//! It also counts blocks, not bytes, so it retains up to 320 values of 1 MiB unless it is flushed.
+//! And it frees them on any thread that takes a guard, which makes a reader pay for writes.
 
 use std::alloc::Layout;
 use std::cell::RefCell;
