@@ -64,6 +64,11 @@ const fn report(name: &'static str, arity: i16) -> Spec {
     Spec::new(name, arity).node(NodeCommand::Cluster).flags("stale loading")
 }
 
+/// Starts the row of any other subcommand.
+const fn subcommand(name: &'static str, arity: i16) -> Spec {
+    Spec::new(name, arity).node(NodeCommand::Cluster)
+}
+
 const CLUSTER: &[Spec] = &[
     admin("cluster|addslots", -3).arguments(&[integer("slot").multiple()]).docs(
         "3.0.0",
@@ -78,12 +83,10 @@ const CLUSTER: &[Spec] = &[
     admin("cluster|bumpepoch", 2)
         .docs("3.0.0", "O(1)", "Raises this node's config epoch above that of all other nodes.")
         .tips(&["nondeterministic_output"]),
-    Spec::new("cluster|cancelslotmigrations", 2)
-        .node(NodeCommand::Cluster)
+    subcommand("cluster|cancelslotmigrations", 2)
         .flags("no_async_loading admin stale all_databases")
         .docs("9.0.0", O_MIGRATIONS, "Cancels all slot migrations from this node."),
-    Spec::new("cluster|count-failure-reports", 3)
-        .node(NodeCommand::Cluster)
+    subcommand("cluster|count-failure-reports", 3)
         .flags("admin stale")
         .arguments(&[string("node-id")])
         .docs(
@@ -92,11 +95,11 @@ const CLUSTER: &[Spec] = &[
             "Counts the active failure reports for a node.",
         )
         .tips(&["nondeterministic_output"]),
-    Spec::new("cluster|countkeysinslot", 3)
-        .node(NodeCommand::Cluster)
-        .flags("stale")
-        .arguments(&[integer("slot")])
-        .docs("3.0.0", "O(1)", "Counts this node's keys in a slot."),
+    subcommand("cluster|countkeysinslot", 3).flags("stale").arguments(&[integer("slot")]).docs(
+        "3.0.0",
+        "O(1)",
+        "Counts this node's keys in a slot.",
+    ),
     admin("cluster|delslots", -3).arguments(&[integer("slot").multiple()]).docs(
         "3.0.0",
         O_SLOTS,
@@ -107,15 +110,13 @@ const CLUSTER: &[Spec] = &[
         O_SLOTS,
         "Marks ranges of slots as unassigned on this node.",
     ),
-    Spec::new("cluster|failover", -2)
-        .node(NodeCommand::Cluster)
+    subcommand("cluster|failover", -2)
         .flags("no_async_loading admin stale streamed")
         .arguments(&[
             one_of("options", &[token("force", "FORCE"), token("takeover", "TAKEOVER")]).optional()
         ])
         .docs("3.0.0", "O(1)", "Promotes this replica in a manual failover."),
-    Spec::new("cluster|flushslot", -3)
-        .node(NodeCommand::Cluster)
+    subcommand("cluster|flushslot", -3)
         .flags("write no_async_loading admin all_databases")
         .acl("keyspace")
         .arguments(&[integer("slot"), FLUSH_MODE])
@@ -130,8 +131,7 @@ const CLUSTER: &[Spec] = &[
         "O(1)",
         "Removes a node from this node's view of the cluster.",
     ),
-    Spec::new("cluster|getkeysinslot", 4)
-        .node(NodeCommand::Cluster)
+    subcommand("cluster|getkeysinslot", 4)
         .flags("stale")
         .arguments(&[integer("slot"), integer("count")])
         .docs(
@@ -150,13 +150,12 @@ const CLUSTER: &[Spec] = &[
     report("cluster|info", 2)
         .docs("3.0.0", "O(1)", "Reports the cluster's state as seen by this node.")
         .tips(&["nondeterministic_output"]),
-    Spec::new("cluster|keyslot", 3)
-        .node(NodeCommand::Cluster)
-        .flags("stale")
-        .arguments(&[string("key")])
-        .docs("3.0.0", "O(N), where N is the length of the key", "Computes the slot of a key."),
-    Spec::new("cluster|links", 2)
-        .node(NodeCommand::Cluster)
+    subcommand("cluster|keyslot", 3).flags("stale").arguments(&[string("key")]).docs(
+        "3.0.0",
+        "O(N), where N is the length of the key",
+        "Computes the slot of a key.",
+    ),
+    subcommand("cluster|links", 2)
         .flags("stale")
         .docs("7.0.0", O_NODES, "Lists the connections of this node on the cluster bus.")
         .tips(&["nondeterministic_output"]),
@@ -168,8 +167,7 @@ const CLUSTER: &[Spec] = &[
         ])
         .docs("3.0.0", "O(1)", "Joins this node and another node into one cluster.")
         .history(&[("4.0.0", "Accepts the cluster bus port.")]),
-    Spec::new("cluster|migrateslots", -4)
-        .node(NodeCommand::Cluster)
+    subcommand("cluster|migrateslots", -4)
         .flags("no_async_loading admin stale all_databases")
         .arguments(&[block(
             "migration-group",
@@ -184,8 +182,7 @@ const CLUSTER: &[Spec] = &[
     report("cluster|nodes", 2)
         .docs("3.0.0", O_NODES, "Lists the nodes and their slots in the format of nodes.conf.")
         .tips(&["nondeterministic_output"]),
-    Spec::new("cluster|replicas", 3)
-        .node(NodeCommand::Cluster)
+    subcommand("cluster|replicas", 3)
         .flags("admin stale")
         .arguments(&[string("node-id")])
         .docs("5.0.0", O_REPLICAS, "Lists the replicas of a primary.")
@@ -200,8 +197,7 @@ const CLUSTER: &[Spec] = &[
         )])
         .docs("3.0.0", "O(1)", "Makes this node a replica of another.")
         .history(&[("9.0.0", "Accepts `NO ONE`.")]),
-    Spec::new("cluster|reset", -2)
-        .node(NodeCommand::Cluster)
+    subcommand("cluster|reset", -2)
         .flags("admin stale noscript")
         .arguments(&[
             one_of("reset-type", &[token("hard", "HARD"), token("soft", "SOFT")]).optional()
@@ -217,8 +213,7 @@ const CLUSTER: &[Spec] = &[
         "O(1)",
         "Sets the configuration epoch of a new node.",
     ),
-    Spec::new("cluster|setslot", -4)
-        .node(NodeCommand::Cluster)
+    subcommand("cluster|setslot", -4)
         .flags("no_async_loading admin stale streamed")
         .arguments(&[
             integer("slot"),
@@ -236,8 +231,7 @@ const CLUSTER: &[Spec] = &[
     report("cluster|shards", 2)
         .docs("7.0.0", O_NODES, "Lists the shards with their slots and nodes.")
         .tips(&["nondeterministic_output"]),
-    Spec::new("cluster|slaves", 3)
-        .node(NodeCommand::Cluster)
+    subcommand("cluster|slaves", 3)
         .flags("admin stale")
         .arguments(&[string("node-id")])
         .docs("3.0.0", O_REPLICAS, "Lists the replicas of a primary.")
@@ -265,8 +259,7 @@ const CLUSTER: &[Spec] = &[
             ("7.0.0", "Includes hostnames and other network metadata."),
         ])
         .tips(&["nondeterministic_output"]),
-    Spec::new("cluster|syncslots", -3)
-        .node(NodeCommand::Cluster)
+    subcommand("cluster|syncslots", -3)
         .flags("no_async_loading admin stale may_replicate streamed all_databases")
         .docs("9.0.0", "", "Coordinates slot migration between nodes. For internal use."),
     help("cluster|help", "5.0.0"),

@@ -8,25 +8,22 @@ const O_CHANNELS: &str = "O(N), where N is the number of channels";
 const O_CHANNELS_GIVEN: &str = "O(N), where N is the number of channels given";
 const O_PATTERNS: &str = "O(N), where N is the number of patterns";
 
+/// Starts the row of a command that changes subscriptions to channels or patterns.
+const fn subscription(name: &'static str, arity: i16, which: NodeCommand) -> Spec {
+    Spec::new(name, arity).node(which).flags("pubsub noscript loading stale sentinel")
+}
+
 pub const COMMANDS: &[Spec] = &[
-    Spec::new("subscribe", -2)
-        .node(NodeCommand::Subscribe)
-        .flags("pubsub noscript loading stale sentinel")
+    subscription("subscribe", -2, NodeCommand::Subscribe)
         .arguments(&[string("channel").multiple()])
         .docs("2.0.0", O_CHANNELS, "Subscribes to channels."),
-    Spec::new("unsubscribe", -1)
-        .node(NodeCommand::Unsubscribe)
-        .flags("pubsub noscript loading stale sentinel")
+    subscription("unsubscribe", -1, NodeCommand::Unsubscribe)
         .arguments(&[string("channel").optional().multiple()])
         .docs("2.0.0", O_CHANNELS, "Unsubscribes from channels."),
-    Spec::new("psubscribe", -2)
-        .node(NodeCommand::Psubscribe)
-        .flags("pubsub noscript loading stale sentinel")
+    subscription("psubscribe", -2, NodeCommand::Psubscribe)
         .arguments(&[pattern("pattern").multiple()])
         .docs("2.0.0", O_PATTERNS, "Subscribes to all channels that match a pattern."),
-    Spec::new("punsubscribe", -1)
-        .node(NodeCommand::Punsubscribe)
-        .flags("pubsub noscript loading stale sentinel")
+    subscription("punsubscribe", -1, NodeCommand::Punsubscribe)
         .arguments(&[pattern("pattern").optional().multiple()])
         .docs("2.0.0", O_PATTERNS, "Unsubscribes from patterns."),
     Spec::new("ssubscribe", -2)

@@ -10,6 +10,16 @@ const O_NAMES: &str = "O(N), where N is the number of names";
 const O_ARGUMENTS: &str = "O(N), where N is the number of arguments";
 const O_HEAP: &str = "Depends on the memory in use; may be slow";
 
+/// Starts the row of FLUSHDB or FLUSHALL.
+const fn flush(name: &'static str, which: NodeCommand) -> Spec {
+    Spec::new(name, -1)
+        .node(which)
+        .acl("keyspace dangerous")
+        .arguments(&[FLUSH_TYPE])
+        .history(&[("4.0.0", "`ASYNC`."), ("6.2.0", "`SYNC`.")])
+        .tips(TO_ALL_SHARDS)
+}
+
 pub const COMMANDS: &[Spec] = &[
     Spec::new("dbsize", 1)
         .node(NodeCommand::Dbsize)
@@ -17,30 +27,16 @@ pub const COMMANDS: &[Spec] = &[
         .acl("keyspace")
         .docs("1.0.0", "O(1)", "Counts the keys of the database.")
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"]),
-    Spec::new("flushdb", -1)
-        .node(NodeCommand::Flushdb)
-        .flags("write")
-        .acl("keyspace dangerous")
-        .arguments(&[FLUSH_TYPE])
-        .docs(
-            "1.0.0",
-            "O(N), where N is the number of keys in the database",
-            "Removes every key of the database.",
-        )
-        .history(&[("4.0.0", "`ASYNC`."), ("6.2.0", "`SYNC`.")])
-        .tips(TO_ALL_SHARDS),
-    Spec::new("flushall", -1)
-        .node(NodeCommand::Flushall)
-        .flags("write all_databases")
-        .acl("keyspace dangerous")
-        .arguments(&[FLUSH_TYPE])
-        .docs(
-            "1.0.0",
-            "O(N), where N is the number of keys in all databases",
-            "Removes every key of every database.",
-        )
-        .history(&[("4.0.0", "`ASYNC`."), ("6.2.0", "`SYNC`.")])
-        .tips(TO_ALL_SHARDS),
+    flush("flushdb", NodeCommand::Flushdb).flags("write").docs(
+        "1.0.0",
+        "O(N), where N is the number of keys in the database",
+        "Removes every key of the database.",
+    ),
+    flush("flushall", NodeCommand::Flushall).flags("write all_databases").docs(
+        "1.0.0",
+        "O(N), where N is the number of keys in all databases",
+        "Removes every key of every database.",
+    ),
     Spec::new("swapdb", 3)
         .node(NodeCommand::Swapdb)
         .flags("write fast")
@@ -207,27 +203,24 @@ const REPLICAOF_ARGUMENTS: Argument = one_of(
     ],
 );
 
+/// Starts the row of a CONFIG subcommand.
+const fn config(name: &'static str, arity: i16, which: NodeCommand) -> Spec {
+    Spec::new(name, arity).node(which).flags("admin noscript loading stale")
+}
+
 const CONFIG_SUBCOMMANDS: &[Spec] = &[
-    Spec::new("config|get", -3)
-        .node(NodeCommand::ConfigGet)
-        .flags("admin noscript loading stale")
+    config("config|get", -3, NodeCommand::ConfigGet)
         .arguments(&[string("parameter").multiple()])
         .docs("2.0.0", O_PARAMETERS, "Returns the parameters that match a pattern.")
         .history(&[("7.0.0", "Accepts multiple patterns.")]),
     help("config|help", "5.0.0"),
-    Spec::new("config|resetstat", 2)
-        .node(NodeCommand::ConfigResetstat)
-        .flags("admin noscript loading stale")
+    config("config|resetstat", 2, NodeCommand::ConfigResetstat)
         .docs("2.0.0", "O(1)", "Resets the statistics to zero.")
         .tips(TO_ALL_NODES),
-    Spec::new("config|rewrite", 2)
-        .node(NodeCommand::ConfigRewrite)
-        .flags("admin noscript loading stale")
+    config("config|rewrite", 2, NodeCommand::ConfigRewrite)
         .docs("2.8.0", "O(1)", "Saves the current configuration to its file.")
         .tips(TO_ALL_NODES),
-    Spec::new("config|set", -4)
-        .node(NodeCommand::ConfigSet)
-        .flags("admin noscript loading stale")
+    config("config|set", -4, NodeCommand::ConfigSet)
         .arguments(&[block("data", &[string("parameter"), string("value")]).multiple()])
         .docs("2.0.0", O_PARAMETERS, "Changes parameters at runtime.")
         .history(&[("7.0.0", "Sets several parameters at once.")])
@@ -310,23 +303,22 @@ const MEMORY_SUBCOMMANDS: &[Spec] = &[
         ),
 ];
 
+/// Starts the row of a SLOWLOG or COMMANDLOG subcommand.
+const fn log(name: &'static str, arity: i16, which: NodeCommand) -> Spec {
+    Spec::new(name, arity).node(which).flags("admin loading stale")
+}
+
 const SLOWLOG_SUBCOMMANDS: &[Spec] = &[
-    Spec::new("slowlog|get", -2)
-        .node(NodeCommand::SlowlogGet)
-        .flags("admin loading stale")
+    log("slowlog|get", -2, NodeCommand::SlowlogGet)
         .arguments(&[integer("count").optional()])
         .docs("2.2.12", O_ENTRIES, "Lists the latest entries of the slow log.")
         .history(&[("4.0.0", "Entries include the client's address and name.")])
         .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
     help("slowlog|help", "6.2.0"),
-    Spec::new("slowlog|len", 2)
-        .node(NodeCommand::SlowlogLen)
-        .flags("admin loading stale")
+    log("slowlog|len", 2, NodeCommand::SlowlogLen)
         .docs("2.2.12", "O(1)", "Counts the entries of the slow log.")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"]),
-    Spec::new("slowlog|reset", 2)
-        .node(NodeCommand::SlowlogReset)
-        .flags("admin loading stale")
+    log("slowlog|reset", 2, NodeCommand::SlowlogReset)
         .docs("2.2.12", O_ENTRIES, "Empties the slow log.")
         .tips(TO_ALL_NODES),
 ];
@@ -341,42 +333,35 @@ const COMMANDLOG_TYPE: Argument = one_of(
 );
 
 const COMMANDLOG_SUBCOMMANDS: &[Spec] = &[
-    Spec::new("commandlog|get", 4)
-        .node(NodeCommand::CommandlogGet)
-        .flags("admin loading stale")
+    log("commandlog|get", 4, NodeCommand::CommandlogGet)
         .arguments(&[integer("count"), COMMANDLOG_TYPE])
         .docs("8.1.0", O_ENTRIES, "Lists a log's latest entries.")
         .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
     help("commandlog|help", "8.1.0"),
-    Spec::new("commandlog|len", 3)
-        .node(NodeCommand::CommandlogLen)
-        .flags("admin loading stale")
+    log("commandlog|len", 3, NodeCommand::CommandlogLen)
         .arguments(&[COMMANDLOG_TYPE])
         .docs("8.1.0", "O(1)", "Counts the entries of a log.")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"]),
-    Spec::new("commandlog|reset", 3)
-        .node(NodeCommand::CommandlogReset)
-        .flags("admin loading stale")
+    log("commandlog|reset", 3, NodeCommand::CommandlogReset)
         .arguments(&[COMMANDLOG_TYPE])
         .docs("8.1.0", O_ENTRIES, "Empties a log.")
         .tips(TO_ALL_NODES),
 ];
 
+/// Starts the row of a HOTKEYS subcommand.
+const fn hotkeys(name: &'static str, arity: i16, which: NodeCommand) -> Spec {
+    Spec::new(name, arity).node(which).flags("admin noscript")
+}
+
 const HOTKEYS_SUBCOMMANDS: &[Spec] = &[
-    Spec::new("hotkeys|get", 2)
-        .node(NodeCommand::HotkeysGet)
-        .flags("admin noscript")
+    hotkeys("hotkeys|get", 2, NodeCommand::HotkeysGet)
         .docs("8.6.0", "O(1)", "Lists the top keys of the current or last tracking session.")
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"]),
     help("hotkeys|help", "8.6.1"),
-    Spec::new("hotkeys|reset", 2)
-        .node(NodeCommand::HotkeysReset)
-        .flags("admin noscript")
+    hotkeys("hotkeys|reset", 2, NodeCommand::HotkeysReset)
         .docs("8.6.0", "O(1)", "Frees the results of a stopped tracking session.")
         .tips(&["request_policy:special"]),
-    Spec::new("hotkeys|start", -2)
-        .node(NodeCommand::HotkeysStart)
-        .flags("admin noscript")
+    hotkeys("hotkeys|start", -2, NodeCommand::HotkeysStart)
         .arguments(&[
             block(
                 "metrics",
@@ -392,9 +377,7 @@ const HOTKEYS_SUBCOMMANDS: &[Spec] = &[
         ])
         .docs("8.6.0", "O(1)", "Starts tracking the CPU time and network traffic of keys.")
         .tips(&["request_policy:special"]),
-    Spec::new("hotkeys|stop", 2)
-        .node(NodeCommand::HotkeysStop)
-        .flags("admin noscript")
+    hotkeys("hotkeys|stop", 2, NodeCommand::HotkeysStop)
         .docs("8.6.0", "O(1)", "Stops tracking keys, and keeps the results.")
         .tips(&["request_policy:special"]),
 ];

@@ -40,6 +40,14 @@ const STREAMS: Argument =
 
 const BLOCK: Argument = integer("milliseconds").token("BLOCK").optional();
 
+/// Starts the row of a command that changes a stream's groups or settings.
+const fn update(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    Spec::new(name, arity)
+        .run(handler)
+        .flags("write fast")
+        .keys(const { &[KeySpec::at(1, "RW update")] })
+}
+
 pub const COMMANDS: &[Spec] = &[
     Spec::new("xadd", -5)
         .run(add::xadd)
@@ -117,10 +125,7 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RW update delete")])
         .arguments(&[KEY, string("group"), REFERENCES, IDS])
         .docs("8.2.0", O_GROUPS, "Acknowledges stream entries and deletes them."),
-    Spec::new("xnack", -7)
-        .run(release::xnack)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW update")])
+    update("xnack", -7, release::xnack)
         .arguments(&[
             KEY,
             string("group"),
@@ -137,10 +142,7 @@ pub const COMMANDS: &[Spec] = &[
             "O(1) for each ID",
             "Releases pending entries, so that any consumer can claim them.",
         ),
-    Spec::new("xcfgset", -2)
-        .run(idempotence::xcfgset)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW update")])
+    update("xcfgset", -2, idempotence::xcfgset)
         .arguments(&[
             KEY,
             integer("idmp-duration").token("IDMP-DURATION").optional(),
@@ -217,10 +219,7 @@ pub const COMMANDS: &[Spec] = &[
             "O(N) per stream for N entries returned; M blocked clients add O(M) to XADD",
             "Delivers new entries to a consumer of a group, or returns its pending entries.",
         ),
-    Spec::new("xack", -4)
-        .run(pending::xack)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW update")])
+    update("xack", -4, pending::xack)
         .arguments(&[KEY, string("group"), string("id").multiple()])
         .docs(
             "5.0.0",
@@ -253,10 +252,7 @@ pub const COMMANDS: &[Spec] = &[
         )
         .history(&[("6.2.0", "Accepts `IDLE` and exclusive bounds.")])
         .tips(&["nondeterministic_output"]),
-    Spec::new("xclaim", -6)
-        .run(claim::xclaim)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW update")])
+    update("xclaim", -6, claim::xclaim)
         .arguments(&[
             KEY,
             string("group"),
