@@ -225,7 +225,7 @@ impl Selector {
         let allowed = self.databases.as_ref()?;
         let Command { spec, args } = command;
         let is_forbidden = |at: &usize| {
-            let named = number::parse_integer(args.at(*at)).and_then(|it| usize::try_from(it).ok());
+            let named = number::parse_count(args.at(*at));
             named.is_some_and(|named| named < scope.databases && !allowed.contains(&named))
         };
         match spec.handler {

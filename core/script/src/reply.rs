@@ -4,6 +4,7 @@ use ringfort_resp::error::Error;
 use ringfort_resp::text::number::parse_integer;
 use ringfort_resp::{Protocol, Reply};
 
+use crate::libraries::arguments::truncated;
 use crate::lua::{LuaError, LuaType, Stack};
 
 /// Converts the first RESP reply in `bytes` to a Lua value and pushes it. Returns the remaining
@@ -26,7 +27,7 @@ pub fn push<'r>(stack: &mut Stack, bytes: &'r [u8]) -> Result<&'r [u8], LuaError
             stack.push_bytes(text);
             return Ok(rest);
         }
-        b':' => stack.push_number(count_of(line) as f64),
+        b':' => stack.push_number(parse_integer(line).unwrap_or_default() as f64),
         b'+' => push_field(stack, "ok", |stack| stack.push_bytes(line)),
         b'-' => push_error(stack, line, true),
         b'*' | b'>' if count() >= 0 => return push_list(stack, count() as usize, rest),
@@ -60,10 +61,6 @@ pub fn push<'r>(stack: &mut Stack, bytes: &'r [u8]) -> Result<&'r [u8], LuaError
         _ => unreachable!("invalid RESP type byte {}", kind.escape_ascii()),
     }
     Ok(rest)
-}
-
-fn count_of(line: &[u8]) -> i64 {
-    parse_integer(line).unwrap_or_default()
 }
 
 fn double(line: &[u8]) -> f64 {
@@ -161,13 +158,6 @@ pub fn write(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) -> bool {
     }
     stack.pop(1);
     is_known_error
-}
-
-/// Truncates to an integer as C does on most machines: NaN and out-of-range values become
-/// `i64::MIN`.
-fn truncated(number: f64) -> i64 {
-    const END: f64 = 9_223_372_036_854_775_808.0;
-    if (-END..END).contains(&number) { number as i64 } else { i64::MIN }
 }
 
 /// Writes the table on top of the stack as a reply, without popping it. A field such as `err`, `ok`

@@ -47,10 +47,12 @@ use context::Cx;
 use ringfort_core::keyspace::keys::{EditOutcome, Keys};
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::args::Args;
-use ringfort_resp::error::CommandResult;
+use ringfort_resp::error::{CommandResult, Error};
 use ringfort_store::Key;
 
 use crate::table::{Command, Flags, OwnedCommand, WaitsFor};
+
+const MUST_BE_POSITIVE: Error = Error::new("ERR value is out of range, must be positive");
 
 impl Command<'_> {
     /// Returns whether the command can block on its keys, given these arguments.

@@ -124,14 +124,10 @@ fn parse_count_options<'a>(
     const COUNT: Error = Error::new("ERR numkeys should be greater than 0");
     const TOO_MANY: Error = Error::new("ERR Number of keys can't be greater than number of args");
     const LIMIT: Error = Error::new("ERR LIMIT can't be negative");
-    let count = match number::integer(args.at(1)) {
-        Ok(count @ 1..) => count as u64,
-        _ => return Err(COUNT),
-    };
-    if count > args.len() as u64 - 2 {
+    let count = number::parse_count(args.at(1)).filter(|count| *count > 0).ok_or(COUNT)?;
+    if count > args.len() - 2 {
         return Err(TOO_MANY);
     }
-    let count = count as usize;
     let mut limit = usize::MAX;
     let mut at = 2 + count;
     while at < args.len() {

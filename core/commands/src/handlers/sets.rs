@@ -19,9 +19,7 @@ use ringfort_store::values::set::{self, SetView};
 use ringfort_store::{Key, Type};
 
 use crate::handlers::context::Cx;
-use crate::handlers::finish_removal;
-
-const MUST_BE_POSITIVE: Error = Error::new("ERR value is out of range, must be positive");
+use crate::handlers::{MUST_BE_POSITIVE, finish_removal};
 
 /// Implements `SADD key member [member ...]`.
 pub fn sadd(cx: &mut Cx, args: &Args) -> CommandResult {
@@ -163,10 +161,7 @@ fn spop_one(cx: &mut Cx, args: &Args) -> CommandResult {
 }
 
 fn spop_many(cx: &mut Cx, args: &Args) -> CommandResult {
-    let count = match number::integer(args.at(2)) {
-        Ok(count @ 0..) => count as usize,
-        _ => return Err(MUST_BE_POSITIVE),
-    };
+    let count = number::parse_count(args.at(2)).ok_or(MUST_BE_POSITIVE)?;
     let key = cx.keys.key(args.at(1));
     let Some(value) = cx.keys.write_collection(&key, Type::Set)? else {
         cx.reply.set(0);

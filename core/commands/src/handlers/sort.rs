@@ -154,6 +154,7 @@ impl<'a> Pattern<'a> {
     }
 }
 
+#[derive(Default)]
 struct SortOptions<'a> {
     by: Option<Pattern<'a>>,
     /// Whether SORT was given a BY pattern without `*`, such as `BY nosort`, which disables
@@ -170,16 +171,7 @@ struct SortOptions<'a> {
 
 impl<'a> SortOptions<'a> {
     fn parse(args: &Args<'a>, may_store: bool) -> Result<SortOptions<'a>, Error> {
-        let mut options = SortOptions {
-            by: None,
-            is_unsorted: false,
-            gets: Vec::new(),
-            offset: 0,
-            count: -1,
-            descending: false,
-            alpha: false,
-            store: None,
-        };
+        let mut options = SortOptions { count: -1, ..SortOptions::default() };
         let mut at = 2;
         while at < args.len() {
             let value = args.get(at + 1);

@@ -96,6 +96,12 @@ fn parse_hex_double(text: &str) -> Option<f64> {
     Some(value * 2f64.powi(exponent.saturating_sub(4 * fraction.len() as i32)))
 }
 
+/// Parses a non-negative integer, in the form that [`parse_integer`] accepts.
+#[inline]
+pub fn parse_count(text: &[u8]) -> Option<usize> {
+    usize::try_from(parse_integer(text)?).ok()
+}
+
 /// Formats `bytes` as two lowercase hexadecimal digits each.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()

@@ -126,20 +126,17 @@ impl Packer {
     fn write_table(&mut self, stack: &mut Stack, depth: usize) -> Result<(), LuaError> {
         stack.reserve(4)?;
         let (count, is_list) = self.measure(stack)?;
+        let (short_code, long_code) = if is_list { (0x90, 0xDC) } else { (0x80, 0xDE) };
+        match count {
+            ..16 => self.packed.push(short_code | count as u8),
+            _ => self.write_length(count, long_code),
+        }
         if is_list {
-            match count {
-                ..16 => self.packed.push(0x90 | count as u8),
-                _ => self.write_length(count, 0xDC),
-            }
             for index in 1..=count {
                 stack.get_element(-1, index);
                 self.write(stack, depth + 1)?;
             }
             return Ok(());
-        }
-        match count {
-            ..16 => self.packed.push(0x80 | count as u8),
-            _ => self.write_length(count, 0xDE),
         }
         stack.push_nil();
         while stack.next(-2) {

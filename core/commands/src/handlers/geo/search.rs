@@ -53,6 +53,7 @@ struct Target<'a> {
 }
 
 /// The parsed arguments of a geospatial search.
+#[derive(Default)]
 struct GeoQuery<'a> {
     center: Option<Position>,
     /// Whether a geospatial search was given a center. This can be true while `center` is `None`,
@@ -124,18 +125,7 @@ impl<'a> GeoQuery<'a> {
         form: GeoCommand,
         position_of: Option<&PositionOf>,
     ) -> Result<GeoQuery<'a>, Error> {
-        let mut request = GeoQuery {
-            center: None,
-            has_center: false,
-            extent: None,
-            with_distance: false,
-            with_hash: false,
-            with_position: false,
-            sort: None,
-            count: 0,
-            any: false,
-            target: None,
-        };
+        let mut request = GeoQuery::default();
         let first_option = request.parse_base(args, form, position_of)?;
         request.parse_options(args, form, first_option, position_of)?;
         request.check(args, form)?;
@@ -182,8 +172,7 @@ impl<'a> GeoQuery<'a> {
         position_of: Option<&PositionOf>,
     ) -> Result<(), Error> {
         let is_search = form.is_search();
-        let stores = form == GeoCommand::Radius { by_member: false, stores: true }
-            || form == GeoCommand::Radius { by_member: true, stores: true };
+        let stores = matches!(form, GeoCommand::Radius { stores: true, .. });
         let (mut by_radius, mut by_box, mut from_member, mut from_position) =
             (false, false, false, false);
         let mut at = first;

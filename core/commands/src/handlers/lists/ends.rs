@@ -10,6 +10,7 @@ use ringfort_store::values::list::{self, End};
 use ringfort_store::{Key, OwnedEntry, Type};
 
 use super::{limit, pop_name, popped, push_event};
+use crate::handlers::MUST_BE_POSITIVE;
 use crate::handlers::context::Cx;
 use crate::handlers::multi_pop::MultiPop;
 
@@ -106,8 +107,7 @@ fn pop(cx: &mut Cx, args: &Args, end: End) -> CommandResult {
 }
 
 fn pop_count(cx: &mut Cx, args: &Args, end: End) -> CommandResult {
-    let count = number::parse_integer(args.at(2)).and_then(|count| usize::try_from(count).ok());
-    let count = count.ok_or(Error::new("ERR value is out of range, must be positive"))?;
+    let count = number::parse_count(args.at(2)).ok_or(MUST_BE_POSITIVE)?;
     let key = cx.keys.key(args.at(1));
     if count == 0 {
         match cx.keys.write_collection(&key, Type::List)? {

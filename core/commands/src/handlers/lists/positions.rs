@@ -42,10 +42,7 @@ struct LposOptions {
 impl LposOptions {
     fn parse(args: &Args) -> Result<LposOptions, Error> {
         let mut options = LposOptions { rank: 1, is_backwards: false, count: None, len_max: 0 };
-        let natural = |index: usize, error: &'static str| {
-            let number = number::parse_integer(args.at(index));
-            number.and_then(|number| usize::try_from(number).ok()).ok_or(Error::new(error))
-        };
+        let natural = |index, error| number::parse_count(args.at(index)).ok_or(Error::new(error));
         let mut at = 3;
         while at < args.len() {
             let has_value = at + 1 < args.len();

@@ -152,8 +152,7 @@ impl<'a> CombineRequest<'a> {
                 request.with_scores = true;
                 at += 1;
             } else if takes.limit && left >= 2 && options.is(at, "limit") {
-                request.limit = number::parse_integer(options.at(at + 1))
-                    .and_then(|limit| usize::try_from(limit).ok())
+                request.limit = number::parse_count(options.at(at + 1))
                     .ok_or(Error::new("ERR LIMIT can't be negative"))?;
                 at += 2;
             } else {
@@ -310,11 +309,8 @@ fn store_combined(
 ) -> CommandResult {
     let names = parse_keys(args, 2)?;
     let are_there = look_at(&mut cx.keys, names)?;
-    let takes = AcceptedOptions {
-        weights: operation != Operation::Difference,
-        scores: false,
-        limit: false,
-    };
+    let weights = operation != Operation::Difference;
+    let takes = AcceptedOptions { weights, scores: false, limit: false };
     let request = CombineRequest::parse(names, args.from(3 + names.len()), takes)?;
     let sources = sources(&cx.keys, &request, &are_there);
     let hasher = &cx.keys.keyspace.hasher;

@@ -11,6 +11,7 @@ use ringfort_store::values::sorted_set::{self, SortedSetView};
 use ringfort_store::{Key, Type};
 
 use super::read;
+use crate::handlers::MUST_BE_POSITIVE;
 use crate::handlers::blocking::deadline_in_seconds;
 use crate::handlers::context::{Cx, TimeoutReply};
 use crate::handlers::multi_pop::MultiPop;
@@ -99,14 +100,7 @@ fn pop_of_one(cx: &mut Cx, args: &Args, end: End) -> CommandResult {
     if args.len() > 3 {
         return Err(Error::SYNTAX);
     }
-    const NOT_POSITIVE: Error = Error::new("ERR value is out of range, must be positive");
-    let count = match args.get(2) {
-        None => 1,
-        Some(count) => {
-            let count = number::parse_integer(count).ok_or(NOT_POSITIVE)?;
-            usize::try_from(count).map_err(|_| NOT_POSITIVE)?
-        }
-    };
+    let count = args.get(2).map_or(Some(1), number::parse_count).ok_or(MUST_BE_POSITIVE)?;
     let key = cx.keys.key(args.at(1));
     // If a count is given, the RESP3 reply is an array of pairs.
     let nested = args.len() == 3 && cx.reply.is_resp3();

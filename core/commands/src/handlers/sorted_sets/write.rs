@@ -34,23 +34,17 @@ impl AddOptions {
         let mut at = 2;
         // Every option starts with a letter and few scores do, so most calls skip the loop.
         while args.get(at).is_some_and(|arg| arg.first().is_some_and(u8::is_ascii_alphabetic)) {
-            let word = args.at(at);
-            let is = |other: &str| word.eq_ignore_ascii_case(other.as_bytes());
-            if is("nx") {
-                options.only_absent = true;
-            } else if is("xx") {
-                options.only_present = true;
-            } else if is("gt") {
-                options.greater = true;
-            } else if is("lt") {
-                options.less = true;
-            } else if is("ch") {
-                options.count_changed = true;
-            } else if is("incr") {
-                options.increment = true;
-            } else {
-                break;
-            }
+            let is = |word: &str| args.at(at).eq_ignore_ascii_case(word.as_bytes());
+            let option = match () {
+                () if is("nx") => &mut options.only_absent,
+                () if is("xx") => &mut options.only_present,
+                () if is("gt") => &mut options.greater,
+                () if is("lt") => &mut options.less,
+                () if is("ch") => &mut options.count_changed,
+                () if is("incr") => &mut options.increment,
+                () => break,
+            };
+            *option = true;
             at += 1;
         }
         let rest = args.len() - at;

@@ -28,6 +28,7 @@ const COUNT_MAX: i64 = i64::MAX / 16;
 const ATTEMPTS_PER_CLAIM: usize = 10;
 
 /// The parsed arguments of XCLAIM.
+#[derive(Default)]
 struct XclaimOptions {
     ids: Vec<StreamId>,
     /// The `min-idle-time` of XCLAIM: the minimum time since a pending entry's last delivery, in
@@ -46,15 +47,7 @@ impl XclaimOptions {
         let min_idle = number::parse_integer(args.at(4)).ok_or(XCLAIM_MIN_IDLE)?.max(0);
         let ids: Vec<_> = args.from(5).iter().map_while(|text| ids::strict(text).ok()).collect();
         let mut at = 5 + ids.len();
-        let mut options = XclaimOptions {
-            ids,
-            min_idle,
-            delivered_at: now,
-            deliveries: None,
-            force: false,
-            just_id: false,
-            last_id: StreamId::MIN,
-        };
+        let mut options = XclaimOptions { ids, min_idle, delivered_at: now, ..Default::default() };
         while at < args.len() {
             match args.get(at + 1) {
                 _ if args.is(at, "force") => options.force = true,
