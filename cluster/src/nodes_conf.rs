@@ -26,20 +26,13 @@ use crate::state::{Announced, ClusterState, Node};
 use crate::view::node_line::{FLAG_WORDS, NodeLine};
 
 /// An error in a nodes.conf file.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: {wrong}")]
 pub struct Error {
     /// The number of the invalid line in nodes.conf, starting at 1.
     pub line: usize,
     pub wrong: String,
 }
-
-impl Display for Error {
-    fn fmt(&self, out: &mut Formatter) -> fmt::Result {
-        write!(out, "line {}: {}", self.line, self.wrong)
-    }
-}
-
-impl std::error::Error for Error {}
 
 /// Returns the contents of nodes.conf for `state`. Nodes still in their handshake are omitted.
 pub fn write(state: &ClusterState) -> String {

@@ -3,7 +3,6 @@
 //! Error messages and address formats match Redis, because users and test suites search for them.
 //! The caller chooses the addresses to listen on, and a worker's driver accepts the connections.
 
-use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::os::fd::{BorrowedFd, OwnedFd, RawFd};
@@ -14,7 +13,8 @@ use std::time::Duration;
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 
 /// A failure to create a listening socket. Its `Display` output is the log line.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
 pub struct ListenError {
     text: String,
     source: io::Error,
@@ -40,18 +40,6 @@ impl ListenError {
                     | libc::EADDRNOTAVAIL
             )
         )
-    }
-}
-
-impl fmt::Display for ListenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl std::error::Error for ListenError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(&self.source)
     }
 }
 

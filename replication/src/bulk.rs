@@ -18,8 +18,6 @@
 //!
 //! Source: captures of Redis 7.0 and Valkey 9.1 primaries, with and without `capa eof`.
 
-use std::fmt;
-
 use memchr::memmem::Finder;
 
 const MARK_BYTES: usize = 40;
@@ -39,48 +37,30 @@ pub enum PayloadProgress {
 }
 
 /// An error in the framing of a full sync. The cause is always the primary or the link.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BulkError {
     /// The primary sent this error instead of the full sync's RDB payload.
+    #[error("the primary refused the full sync: {0}")]
     Refused(String),
     /// The line before a full sync's RDB payload contains neither a length nor an EOF marker. Holds
     /// the line.
+    #[error("invalid full sync header '{0}': expected a length or an EOF marker")]
     WrongHeader(String),
     /// The line before a full sync's RDB payload exceeds the maximum length.
+    #[error("the first line of the full sync is longer than {HEADER_BYTES_MAX} bytes")]
     HeaderTooLong,
     /// The RDB ended after `ended` bytes, but the header announced `announced`.
+    #[error(
+        "full sync length mismatch: announced {announced} bytes, but the RDB ended after {ended}"
+    )]
     WrongLength { announced: u64, ended: u64 },
     /// The RDB is not followed by the announced end marker.
+    #[error("the RDB is not followed by the announced EOF marker")]
     WrongMark,
     /// The link to the primary was lost after `received` bytes of the full sync's RDB payload.
+    #[error("the link was lost after {received} bytes of the full sync")]
     Cut { received: u64 },
 }
-
-impl fmt::Display for BulkError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            BulkError::Refused(text) => write!(f, "the primary refused the full sync: {text}"),
-            BulkError::WrongHeader(line) => {
-                write!(f, "invalid full sync header '{line}': expected a length or an EOF marker")
-            }
-            BulkError::HeaderTooLong => {
-                write!(f, "the first line of the full sync is longer than {HEADER_BYTES_MAX} bytes")
-            }
-            BulkError::WrongLength { announced, ended } => write!(
-                f,
-                "full sync length mismatch: announced {announced} bytes, but the RDB ended after {ended}"
-            ),
-            BulkError::WrongMark => {
-                f.write_str("the RDB is not followed by the announced EOF marker")
-            }
-            BulkError::Cut { received } => {
-                write!(f, "the link was lost after {received} bytes of the full sync")
-            }
-        }
-    }
-}
-
-impl std::error::Error for BulkError {}
 
 enum BulkState {
     /// Reading the line that precedes a full sync's RDB payload. Holds the bytes received so far.

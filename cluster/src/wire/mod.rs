@@ -37,34 +37,18 @@ pub enum Received {
 
 /// A protocol error in a peer's input. The rest of the stream cannot be trusted, so the link must
 /// be closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The input does not start with the cluster bus signature.
+    #[error("not a cluster bus message")]
     Signature,
     /// A cluster bus message announces a length above this node's limit, `bytes_max`.
+    #[error("message of {announced} bytes exceeds the limit of {bytes_max}")]
     TooLong { announced: usize, bytes_max: usize },
     /// The length that a cluster bus message announces does not match its type and contents.
+    #[error("invalid length {announced} for a message of type {kind} with these contents")]
     Length { kind: u16, announced: usize },
     /// The message contains an invalid node ID.
+    #[error("invalid node ID in a message of type {kind}")]
     Name { kind: u16 },
 }
-
-impl std::fmt::Display for Error {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Error::Signature => out.write_str("not a cluster bus message"),
-            Error::TooLong { announced, bytes_max } => {
-                write!(out, "message of {announced} bytes exceeds the limit of {bytes_max}")
-            }
-            Error::Length { kind, announced } => {
-                write!(
-                    out,
-                    "invalid length {announced} for a message of type {kind} with these contents"
-                )
-            }
-            Error::Name { kind } => write!(out, "invalid node ID in a message of type {kind}"),
-        }
-    }
-}
-
-impl std::error::Error for Error {}

@@ -6,17 +6,24 @@ use rustls::{AlertDescription, CertificateError, Error};
 
 pub(crate) const UNTRUSTED: &str = "the peer's certificate is not issued by a trusted CA";
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// The peer closed the connection before sending any byte, as a health check does.
+    #[error("the peer closed the connection before starting the TLS handshake")]
     Silent,
     /// The peer closed the connection during the handshake.
+    #[error("the peer closed the connection during the handshake")]
     Closed,
+    #[error("the peer sends plain text where TLS is expected")]
     PlainText,
     /// The peer sent more handshake data than any certificate chain needs.
+    #[error("the peer's handshake is too long")]
     TooLong,
+    #[error("the peer did not finish the handshake in time")]
     TimedOut,
+    #[error("{0}")]
     Io(io::Error),
+    #[error(fmt = describe)]
     Protocol(Box<Error>),
 }
 
@@ -25,22 +32,6 @@ impl From<Error> for TlsError {
         TlsError::Protocol(Box::new(error))
     }
 }
-
-impl fmt::Display for TlsError {
-    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
-        out.write_str(match self {
-            TlsError::Silent => "the peer closed the connection before starting the TLS handshake",
-            TlsError::Closed => "the peer closed the connection during the handshake",
-            TlsError::PlainText => "the peer sends plain text where TLS is expected",
-            TlsError::TooLong => "the peer's handshake is too long",
-            TlsError::TimedOut => "the peer did not finish the handshake in time",
-            TlsError::Io(error) => return error.fmt(out),
-            TlsError::Protocol(error) => return describe(error, out),
-        })
-    }
-}
-
-impl std::error::Error for TlsError {}
 
 /// Writes a message for a rustls error. For the errors that operators commonly see, it says which
 /// side must be fixed.

@@ -1,6 +1,6 @@
 //! Loads certificates from files and directories, and detects changes to them. All functions block.
 
-use std::fmt::{self, Display};
+use std::fmt::Display;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,8 @@ use crate::certificate::Certificate;
 const TRUSTED_LABEL: &str = "TRUSTED CERTIFICATE";
 
 /// A failure to load the TLS configuration. Holds the message for the operator.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct LoadError(pub String);
 
 impl LoadError {
@@ -24,14 +25,6 @@ impl LoadError {
         LoadError(format!("Failed to load {what}: {}: {why}", path.display()))
     }
 }
-
-impl Display for LoadError {
-    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
-        out.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for LoadError {}
 
 pub(crate) fn read(path: &Path) -> Result<String, String> {
     /// The maximum size of a TLS certificate or key file: about fifty times that of a system's CA

@@ -5,8 +5,6 @@
 //! file system extended the file but lost its contents. Only such a tail may be truncated
 //! automatically.
 
-use std::fmt;
-
 use super::scan::{self, Scanner, Tail};
 
 /// The longest incomplete tail that a crash can leave in an AOF: twice the default limit on a
@@ -31,14 +29,26 @@ const FOREIGN_FORMATS: [(&[u8], &str); 13] = [
     (b"\xfe\xff\0*", "text that was converted to UTF-16"),
 ];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TailDamage {
     /// The AOF ends in a write that a crash interrupted.
+    #[error("the last command or transaction is incomplete")]
     Torn,
+    #[error(
+        "the line endings are not CRLF, so git, an editor or a text-mode transfer has \
+         probably converted them"
+    )]
     ConvertedLineEndings,
+    #[error("this looks like {0}")]
     ForeignFormat(&'static str),
+    #[error("a command is corrupted, and valid commands follow")]
     CommandsFollow,
+    #[error("more than 1 GiB cannot be parsed")]
     TooLong,
+    #[error(
+        "the bytes are not the beginning of a command, so the file was probably edited, \
+         overwritten or corrupted on disk"
+    )]
     Garbage,
 }
 
@@ -54,27 +64,6 @@ impl TailDamage {
                 Some("Decompress or decode the file, or restore the original")
             }
             _ => None,
-        }
-    }
-}
-
-impl fmt::Display for TailDamage {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            TailDamage::Torn => out.write_str("the last command or transaction is incomplete"),
-            TailDamage::ConvertedLineEndings => out.write_str(
-                "the line endings are not CRLF, so git, an editor or a text-mode transfer has \
-                 probably converted them",
-            ),
-            TailDamage::ForeignFormat(format) => write!(out, "this looks like {format}"),
-            TailDamage::CommandsFollow => {
-                out.write_str("a command is corrupted, and valid commands follow")
-            }
-            TailDamage::TooLong => out.write_str("more than 1 GiB cannot be parsed"),
-            TailDamage::Garbage => out.write_str(
-                "the bytes are not the beginning of a command, so the file was probably edited, \
-                 overwritten or corrupted on disk",
-            ),
         }
     }
 }

@@ -23,7 +23,6 @@
 //! for which replies are errors.
 
 use std::collections::VecDeque;
-use std::fmt;
 
 use ringfort_resp::RemoteError;
 use ringfort_resp::text::number::parse_integer;
@@ -101,54 +100,34 @@ pub enum HandshakeOutcome {
 }
 
 /// The reason why a replica's handshake with its primary failed. The link is unusable afterwards.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeError {
     /// The primary does not accept commands. Holds its reply to PING.
+    #[error("Error reply to PING from master: '{0}'")]
     Ping(String),
     /// The primary rejected the user or password, so this node's configuration must be fixed.
+    #[error("Unable to AUTH to MASTER: {0}")]
     Auth(String),
     /// The primary is temporarily unable to sync. Holds its reply to PSYNC.
+    #[error("Master is currently unable to PSYNC but should be in the future: {0}")]
     TryLater(String),
     /// The primary denied PSYNC for lack of permissions. Holds its reply.
+    #[error("Master refuses PSYNC: {0}")]
     Refused(String),
     /// The primary replicates synchronously, and wants this replica to join its shard first.
+    #[error("The master replicates synchronously")]
     Invited,
     /// The target refused to take over. Holds its reply to PSYNC FAILOVER.
+    #[error("Failover target rejected psync request: {0}")]
     FailoverRefused(String),
     /// The primary's reply to the replication handshake command `to` was not understood.
+    #[error("Unexpected reply to {to} from master: {answer}")]
     Unexpected { to: &'static str, answer: String },
     /// The primary's reply to the replication handshake command `to` exceeded the maximum line
     /// length.
+    #[error("Reply to {to} from master is longer than {LINE_BYTES_MAX} bytes")]
     LineTooLong { to: &'static str },
 }
-
-impl fmt::Display for HandshakeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            HandshakeError::Ping(answer) => {
-                write!(f, "Error reply to PING from master: '{answer}'")
-            }
-            HandshakeError::Auth(answer) => write!(f, "Unable to AUTH to MASTER: {answer}"),
-            HandshakeError::TryLater(answer) => write!(
-                f,
-                "Master is currently unable to PSYNC but should be in the future: {answer}"
-            ),
-            HandshakeError::Refused(answer) => write!(f, "Master refuses PSYNC: {answer}"),
-            HandshakeError::Invited => f.write_str("The master replicates synchronously"),
-            HandshakeError::FailoverRefused(answer) => {
-                write!(f, "Failover target rejected psync request: {answer}")
-            }
-            HandshakeError::Unexpected { to, answer } => {
-                write!(f, "Unexpected reply to {to} from master: {answer}")
-            }
-            HandshakeError::LineTooLong { to } => {
-                write!(f, "Reply to {to} from master is longer than {LINE_BYTES_MAX} bytes")
-            }
-        }
-    }
-}
-
-impl std::error::Error for HandshakeError {}
 
 /// A harmless error reply from the primary in the replication handshake, such as to an unknown
 /// REPLCONF option. It is only logged.

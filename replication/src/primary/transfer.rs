@@ -3,8 +3,6 @@
 //! Without a connection a transfer is *suspended*: the snapshot pauses for lack of credit, and the
 //! log grows. Inputs from a connection that the replica has left are ignored.
 
-use std::fmt;
-
 use crate::interleaved::{Outgoing, PositionError, Priority, Progress, Sender};
 use crate::log::Reader;
 use crate::snapshot::{PATIENCE_MS, SnapshotOutput};
@@ -17,21 +15,14 @@ pub struct OutputLimit {
     pub soft_ms: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CancelReason {
+    #[error("it has reached the output buffer limit")]
     OutputLimit,
+    #[error("the replica did not reconnect within repl-timeout")]
     Timeout,
+    #[error("another snapshot is due")]
     SnapshotDue,
-}
-
-impl fmt::Display for CancelReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            CancelReason::OutputLimit => "it has reached the output buffer limit",
-            CancelReason::Timeout => "the replica did not reconnect within repl-timeout",
-            CancelReason::SnapshotDue => "another snapshot is due",
-        })
-    }
 }
 
 /// `C` identifies a connection.

@@ -21,49 +21,37 @@ impl RdbError {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RdbErrorKind {
     /// The input does not start with the RDB magic. Holds its first bytes.
+    #[error("it starts with \"{}\", expected REDIS or VALKEY and a version", .0.escape_ascii())]
     Magic([u8; 9]),
     /// The RDB version is not supported.
+    #[error("version {0} is not supported")]
     Version(String),
     /// The RDB uses an unsupported feature or an obsolete format. Holds the message.
+    #[error("{0}")]
     Unsupported(&'static str),
     /// This byte is neither an RDB opcode nor a value type.
+    #[error("unknown opcode or value type {0}")]
     Opcode(u8),
     /// A part of the RDB could not be decoded.
+    #[error("{0}")]
     Decode(DecodeError),
     /// The computed checksum (`counted`) differs from the one stored at the end of the RDB.
+    #[error("checksum mismatch: computed {counted:016x}, stored {stored:016x}")]
     Checksum { counted: u64, stored: u64 },
     /// The input ended before the end of the RDB.
+    #[error("RDB truncated")]
     CutShort,
 }
 
 impl fmt::Display for RdbError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let offset = self.offset;
-        match &self.reason {
-            RdbErrorKind::CutShort => return write!(f, "RDB truncated at offset {offset}"),
-            _ => write!(f, "invalid RDB at offset {offset}: ")?,
-        }
-        match &self.reason {
-            RdbErrorKind::Magic(bytes) => {
-                write!(
-                    f,
-                    "it starts with \"{}\", expected REDIS or VALKEY and a version",
-                    bytes.escape_ascii()
-                )
-            }
-            RdbErrorKind::Version(version) => write!(f, "version {version} is not supported"),
-            RdbErrorKind::Unsupported(what) => f.write_str(what),
-            RdbErrorKind::Opcode(byte) => {
-                write!(f, "unknown opcode or value type {byte}")
-            }
-            RdbErrorKind::Decode(error) => error.fmt(f),
-            RdbErrorKind::Checksum { counted, stored } => {
-                write!(f, "checksum mismatch: computed {counted:016x}, stored {stored:016x}")
-            }
-            RdbErrorKind::CutShort => Ok(()),
+        let RdbError { offset, reason } = self;
+        match reason {
+            RdbErrorKind::CutShort => write!(f, "{reason} at offset {offset}"),
+            _ => write!(f, "invalid RDB at offset {offset}: {reason}"),
         }
     }
 }

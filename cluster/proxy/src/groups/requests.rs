@@ -4,7 +4,6 @@
 //! Once it is in the record, all proxies know of it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::ops::RangeInclusive;
 
 use ringfort_resp::Value;
@@ -21,28 +20,17 @@ pub(super) enum MoveRequest {
     Stay,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MoveError {
+    #[error("there is no group {0}")]
     NoSuchGroup(Group),
     /// The slots in a move request are not an ascending range within 0 to 1023.
+    #[error("slots are numbers from 0 to 1023, the lower one first")]
     NoSuchSlots,
     /// No backend group is known to own any of the slots in a move request.
+    #[error("no group is known to have these slots")]
     NotClaimed,
 }
-
-impl fmt::Display for MoveError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            MoveError::NoSuchGroup(group) => write!(out, "there is no group {group}"),
-            MoveError::NoSuchSlots => {
-                out.write_str("slots are numbers from 0 to 1023, the lower one first")
-            }
-            MoveError::NotClaimed => out.write_str("no group is known to have these slots"),
-        }
-    }
-}
-
-impl std::error::Error for MoveError {}
 
 impl MoveRequest {
     /// Returns the location that a slot now at `place` should get to satisfy this operator request,

@@ -9,30 +9,55 @@ use super::chain::Purpose;
 use crate::certificate::Certificate;
 use crate::error::UNTRUSTED;
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum RejectionReason {
+    #[error("is among the CA certificates, but its root CA is not")]
     NoRoot,
+    #[error("names itself as its issuer, but differs from the CA certificate with that name")]
     Shadowed,
+    #[error("has trust settings that exclude {0}")]
     TrustSettings(Purpose),
+    #[error("is not signed by the first CA certificate with its issuer's name")]
     BadSignature,
+    #[error("is used as an issuer, but lacks CA:TRUE")]
     NotCa,
+    #[error("is used as an issuer, but its key usage lacks keyCertSign")]
     NoKeyCertSign,
+    #[error("has more CAs below it than pathlen:{0} allows")]
     PathLength(usize),
+    #[error("has expired")]
     Expired,
+    #[error("is not valid yet")]
     NotValidYet,
+    #[error(
+        "has a weak or unsupported signature algorithm (use SHA-256, SHA-384, SHA-512 or \
+         Ed25519; for RSA-PSS, a salt as long as the hash)"
+    )]
     UnsupportedSignature,
+    #[error(
+        "has a weak or unsupported key (use RSA with 2048 to 8192 bits, ECDSA with P-256, \
+         P-384 or P-521, or Ed25519)"
+    )]
     UnsupportedKey,
     /// A certificate extension is malformed. Holds its object identifier, as `UnsupportedExtension`
     /// does.
+    #[error("has a malformed or repeated extension {0:.64}")]
     MalformedExtension(String),
+    #[error("has the unsupported critical extension {0:.64}")]
     UnsupportedExtension(String),
+    #[error("has RFC 3779 extensions, which are unsupported in a leaf")]
     Resources,
+    #[error("has an extended key usage that excludes {0}")]
     ExtendedKeyUsage(Purpose),
+    #[error("has a key usage that excludes {0}")]
     KeyUsage(Purpose),
+    #[error("has an nsCertType that excludes {0}")]
     NetscapeType(Purpose),
     /// A certificate has a name that a CA's name constraints forbid. Holds the CA's name, as
     /// `UncheckableName` does.
+    #[error("has a name outside the name constraints of {0}")]
     OutsideNameConstraints(String),
+    #[error("has a name that cannot be checked against the name constraints of {0}")]
     UncheckableName(String),
 }
 
@@ -58,54 +83,7 @@ impl fmt::Display for Rejection {
             NoRoot | Shadowed | BadSignature | NotCa | NoKeyCertSign => UNTRUSTED,
             _ => "the peer's certificate chain is rejected",
         };
-        write!(out, "{summary}: {} ", self.subject)?;
-        match &self.reason {
-            NoRoot => write!(out, "is among the CA certificates, but its root CA is not"),
-            Shadowed => write!(
-                out,
-                "names itself as its issuer, but differs from the CA certificate with that name"
-            ),
-            TrustSettings(side) => write!(out, "has trust settings that exclude {side}"),
-            BadSignature => {
-                write!(out, "is not signed by the first CA certificate with its issuer's name")
-            }
-            NotCa => write!(out, "is used as an issuer, but lacks CA:TRUE"),
-            NoKeyCertSign => {
-                write!(out, "is used as an issuer, but its key usage lacks keyCertSign")
-            }
-            PathLength(limit) => write!(out, "has more CAs below it than pathlen:{limit} allows"),
-            Expired => write!(out, "has expired"),
-            NotValidYet => write!(out, "is not valid yet"),
-            UnsupportedSignature => write!(
-                out,
-                "has a weak or unsupported signature algorithm (use SHA-256, SHA-384, SHA-512 or \
-                 Ed25519; for RSA-PSS, a salt as long as the hash)"
-            ),
-            UnsupportedKey => write!(
-                out,
-                "has a weak or unsupported key (use RSA with 2048 to 8192 bits, ECDSA with P-256, \
-                 P-384 or P-521, or Ed25519)"
-            ),
-            MalformedExtension(oid) => {
-                write!(out, "has a malformed or repeated extension {oid:.64}")
-            }
-            UnsupportedExtension(oid) => {
-                write!(out, "has the unsupported critical extension {oid:.64}")
-            }
-            Resources => write!(out, "has RFC 3779 extensions, which are unsupported in a leaf"),
-            ExtendedKeyUsage(side) => write!(out, "has an extended key usage that excludes {side}"),
-            KeyUsage(side) => write!(out, "has a key usage that excludes {side}"),
-            NetscapeType(side) => write!(out, "has an nsCertType that excludes {side}"),
-            OutsideNameConstraints(ca) => {
-                write!(out, "has a name outside the name constraints of {ca}")
-            }
-            UncheckableName(ca) => {
-                write!(
-                    out,
-                    "has a name that cannot be checked against the name constraints of {ca}"
-                )
-            }
-        }
+        write!(out, "{summary}: {} {}", self.subject, self.reason)
     }
 }
 
