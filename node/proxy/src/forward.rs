@@ -3,13 +3,13 @@
 use ringfort_commands::table::Command;
 use ringfort_proxy::gather::take_apart;
 use ringfort_resp::args::Args;
-use ringfort_resp::encode::write_command;
 use ringfort_resp::error::Error;
+use ringfort_server::outgoing::encoded;
 use ringfort_server::session::ReplyMode;
 use ringfort_server::{ConnectionId, Flow, OUTPUT_PAUSE_BYTES, Role, Wait};
 
 use super::routing::{KeyPartition, NOBODY, NodeNumber, RoutingTable};
-use super::upstream::{Exclusivity, Origin, PendingCommand, UpstreamKind};
+use super::upstream::{Origin, PendingCommand, UpstreamKind};
 use super::{Connection, Proxy};
 
 /// The maximum number of one proxy client's commands that may be waiting for replies from backend
@@ -79,9 +79,7 @@ impl Proxy {
         let Some(node) = self.node_of(place, is_read) else {
             let waiting = PendingCommand { is_read, ..self.owe(index, connection) };
             let kind = self.upstream_kind(index, connection, 0, false);
-            let mut bytes = Vec::new();
-            write_command(&mut bytes, command.args.iter());
-            self.retry_unroutable(kind, bytes, waiting, self.no_node_error(place));
+            self.retry_unroutable(kind, encoded(command.args.iter()), waiting, place);
             return Flow::Next;
         };
         self.forward_to_node(index, connection, command, node)
@@ -178,23 +176,11 @@ impl Proxy {
         connection: &mut Connection,
     ) -> PendingCommand {
         self.stats.forwarded += 1;
-        PendingCommand {
-            origin: Origin::Client {
-                index,
-                generation: self.server.generation(index),
-                sequence: {
-                    let is_silent = connection.session().reply_mode != ReplyMode::On;
-                    connection.pending_replies_mut().reserve(is_silent)
-                },
-            },
-            bytes: 0,
-            before: 0,
-            is_read: false,
-            alone: Exclusivity::No,
-            is_unblocked_for_move: false,
-            began_us: self.server.now().mono_us,
-            sent_us: 0,
-        }
+        let generation = self.server.generation(index);
+        let is_silent = connection.session().reply_mode != ReplyMode::On;
+        let sequence = connection.pending_replies_mut().reserve(is_silent);
+        let origin = Origin::Client { index, generation, sequence };
+        PendingCommand::new(origin, self.server.now().mono_us)
     }
 
     #[inline]
@@ -223,12 +209,27 @@ impl Proxy {
     pub(super) fn submit_args(&mut self, upstream: usize, args: &Args, waiting: PendingCommand) {
         match args.frame() {
             Some(frame) => self.submit(upstream, frame, waiting),
-            None => {
-                let mut command = Vec::new();
-                write_command(&mut command, args.iter());
-                self.submit(upstream, &command, waiting);
-            }
+            None => self.submit(upstream, &encoded(args.iter()), waiting),
         }
+    }
+
+    /// Queues an encoded command on the client's shared connection to the node that serves `place`,
+    /// or for a retry if there is no such node.
+    pub(super) fn submit_shared(
+        &mut self,
+        index: ConnectionId,
+        connection: &Connection,
+        place: KeyPartition,
+        command: Vec<u8>,
+        waiting: PendingCommand,
+    ) {
+        let Some(node) = self.node_of(place, waiting.is_read) else {
+            let kind = self.upstream_kind(index, connection, 0, false);
+            return self.retry_unroutable(kind, command, waiting, place);
+        };
+        let kind = self.upstream_kind(index, connection, node, waiting.is_read);
+        let upstream = self.shared_upstream(kind);
+        self.submit(upstream, &command, waiting);
     }
 
     pub(super) fn spread(&self, command: &Command) -> KeySpread {
@@ -311,22 +312,7 @@ impl Proxy {
         for (number, part) in parts.into_iter().enumerate() {
             let waiting =
                 PendingCommand { origin: Origin::Part { gather, part: number as u32 }, ..whole };
-            match self.node_of(part.place, is_read) {
-                Some(node) => {
-                    let kind = self.upstream_kind(index, connection, node, is_read);
-                    let upstream = self.shared_upstream(kind);
-                    self.submit(upstream, &part.command, waiting);
-                }
-                None => {
-                    let kind = self.upstream_kind(index, connection, 0, false);
-                    self.retry_unroutable(
-                        kind,
-                        part.command,
-                        waiting,
-                        self.no_node_error(part.place),
-                    );
-                }
-            }
+            self.submit_shared(index, connection, part.place, part.command, waiting);
         }
         self.count_command(command, connection.id(), false);
         Flow::Next

@@ -13,7 +13,7 @@ use ringfort_proxy::groups::{Action, Call, Group, GroupsConfig, Machine, Route, 
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
-use ringfort_resp::{Protocol, RemoteError, ReplyLimits, ReplyParser, Value};
+use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
 use ringfort_server::Scheduler;
 use ringfort_server::outgoing::{ask, encoded};
 use ringfort_server::tasks::{join_all, on_worker};
@@ -22,7 +22,7 @@ use super::backends::GroupLine;
 use super::retry::{PAUSE_US, PendingRetry, RetryTarget, RouteDecision, keys_in};
 use super::routing::{KeyPartition, NOBODY, NodeNumber, RoutingTable, group_slot};
 use super::source_reads::SourceRead;
-use super::upstream::{Exclusivity, Origin, PendingCommand, UpstreamKind};
+use super::upstream::{Origin, PendingCommand, UpstreamKind};
 use super::{Client, Handle, Proxy};
 
 /// How long the proxy waits for a backend node to answer a request of its resharding state machine,
@@ -207,8 +207,7 @@ impl Proxy {
         let is_new =
             !matches!(&self.places, RoutingTable::Groups(old, _) if old.serial == map.serial);
         let serial = map.serial;
-        let is_closed = |slot: &Slot| map.is_closed(*slot);
-        let has_closed = Slot::all().any(|slot| is_closed(&slot));
+        let has_closed = Slot::all().any(|slot| map.is_closed(slot));
         self.places = RoutingTable::Groups(map, self.moves.nodes.clone());
         if !is_new {
             return;
@@ -365,13 +364,7 @@ impl Proxy {
         words.push(b"KEYS");
         words.extend(keys.iter().map(Vec::as_slice));
         let command = encoded(words);
-        let kind = UpstreamKind {
-            node,
-            protocol: Protocol::Resp2,
-            database: 0,
-            reads_copies: false,
-            number: 0,
-        };
+        let kind = UpstreamKind { node, ..UpstreamKind::default() };
         self.submit_for_mover(number, kind, &command);
     }
 
@@ -388,16 +381,7 @@ impl Proxy {
     }
 
     pub(super) fn submit_for_mover(&mut self, number: u64, kind: UpstreamKind, command: &[u8]) {
-        let waiting = PendingCommand {
-            origin: Origin::Mover(number),
-            bytes: 0,
-            before: 0,
-            is_read: false,
-            alone: Exclusivity::No,
-            is_unblocked_for_move: false,
-            began_us: self.server.now().mono_us,
-            sent_us: 0,
-        };
+        let waiting = PendingCommand::new(Origin::Mover(number), self.server.now().mono_us);
         let upstream = self.shared_upstream(kind);
         self.submit(upstream, command, waiting);
     }
@@ -463,8 +447,7 @@ impl Proxy {
                 });
             }
             Some(Mover::Command(again, ..) | Mover::SourceRead(SourceRead { again, .. })) => {
-                let due_us = self.server.now().mono_us + PAUSE_US;
-                self.again.push(PendingRetry { due_us, to: RetryTarget::Reroute, reason, ..again });
+                self.retry_later(PendingRetry { reason, ..again });
             }
             None => {}
         }
@@ -505,16 +488,15 @@ pub async fn run(client: &Client, which: NodeCommand, args: &OwnedArgs) -> Resul
     let args = args.clone();
     let done = on_worker(&client.worker, 0, move |proxy| {
         let args = args.args();
+        let refused = |refusal| Error::text(format!("ERR {refusal}"));
         let done = proxy.with_machine(|machine, now_ms| match which {
             NodeCommand::ProxyMove => {
                 let group = u16::try_from(number::int32(args.at(4))?).ok().and_then(Group::new);
                 let group = group.ok_or(Error::new("ERR there is no such group"))?;
-                let moves = machine.move_slots(now_ms, slots(&args)?, group);
-                moves.map(|()| None).map_err(|refusal| Error::text(format!("ERR {refusal}")))
+                machine.move_slots(now_ms, slots(&args)?, group).map(|()| None).map_err(refused)
             }
             NodeCommand::ProxyKeep => {
-                let keeps = machine.keep_slots(now_ms, slots(&args)?);
-                keeps.map(|()| None).map_err(|refusal| Error::text(format!("ERR {refusal}")))
+                machine.keep_slots(now_ms, slots(&args)?).map(|()| None).map_err(refused)
             }
             _ => Ok(Some(machine.describe(now_ms).join("\n") + "\n")),
         });

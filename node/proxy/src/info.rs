@@ -66,7 +66,7 @@ impl WorkerInfo {
         WorkerInfo {
             clients: count,
             blocked_clients: blocked,
-            listening_clients: proxy.listening_clients(),
+            listening_clients: proxy.subscriptions.listeners.clients(),
             rate: proxy.server.meter().rates()[0],
             server: *proxy.server.stats(),
             error_replies: proxy.server.command_stats().error_replies,

@@ -71,16 +71,13 @@ impl Proxy {
         let fitting = spare.iter().position(|(number, _)| {
             self.upstreams[*number].as_ref().is_some_and(|upstream| upstream.kind == kind)
         });
-        let number = match (fitting, self.own_upstreams.closed.pop()) {
-            (Some(at), closed) => {
-                self.own_upstreams.closed.extend(closed);
-                self.own_upstreams.spare.swap_remove(at).0
-            }
-            (None, Some(closed)) => {
-                self.upstream(closed).kind = kind;
-                closed
-            }
-            (None, None) => self.add_upstream(kind),
+        let number = if let Some(at) = fitting {
+            self.own_upstreams.spare.swap_remove(at).0
+        } else if let Some(closed) = self.own_upstreams.closed.pop() {
+            self.upstream(closed).kind = kind;
+            closed
+        } else {
+            self.add_upstream(kind)
         };
         let own = OwnUpstream {
             number,
@@ -171,12 +168,7 @@ impl Proxy {
             let upstream = self.own_upstream(index, kind);
             self.submit_args(upstream, &command.args, waiting);
         } else {
-            self.retry_unroutable(
-                kind,
-                encoded(command.args.iter()),
-                waiting,
-                self.no_node_error(place),
-            );
+            self.retry_unroutable(kind, encoded(command.args.iter()), waiting, place);
         }
         self.count_command(command, connection.id(), false);
 
@@ -199,7 +191,7 @@ impl Proxy {
     }
 
     /// Returns the client that sent a command, if it is still waiting for the reply.
-    fn waiting_client(&mut self, waiting: &PendingCommand) -> Option<&mut Connection> {
+    pub(super) fn waiting_client(&mut self, waiting: &PendingCommand) -> Option<&mut Connection> {
         let Origin::Client { index, generation, sequence } = waiting.origin else { return None };
         self.server
             .connection_of(index, generation)
@@ -262,14 +254,10 @@ impl Proxy {
         self.drop_own_upstream(index);
         if let Some(own) = own.filter(|own| own.watched.is_some()) {
             let kind = self.upstream(own.number).kind;
-            self.own_upstreams
-                .clients
-                .insert(index, OwnUpstream { holds: false, is_broken: true, ..own });
             // Use a new upstream, because the old one is about to be closed.
             let number = self.add_upstream(kind);
-            if let Some(own) = self.own_upstreams.clients.get_mut(&index) {
-                own.number = number;
-            }
+            let own = OwnUpstream { number, holds: false, is_broken: true, ..own };
+            self.own_upstreams.clients.insert(index, own);
         }
         self.answer(waiting.origin, reply);
     }
@@ -316,16 +304,7 @@ impl Proxy {
     /// Returns the pending-command record for a command that the proxy sends to a backend and whose
     /// reply it discards.
     fn discarded_reply(&self) -> PendingCommand {
-        PendingCommand {
-            origin: Origin::Nobody,
-            bytes: 0,
-            before: 0,
-            is_read: false,
-            alone: Exclusivity::No,
-            is_unblocked_for_move: false,
-            began_us: self.server.now().mono_us,
-            sent_us: 0,
-        }
+        PendingCommand::new(Origin::Nobody, self.server.now().mono_us)
     }
 
     /// Ends a proxy client's WATCH, if any, and returns its exclusive backend connection to the

@@ -8,13 +8,12 @@
 use ringfort_commands::table::{Handler, NodeCommand};
 use ringfort_proxy::cluster_slots::redirection;
 use ringfort_proxy::groups::Group;
-use ringfort_resp::error::Error;
 use ringfort_resp::remote_error::{RemoteError, has_refusal_message};
 
 use super::Proxy;
 use super::answer::each_command;
 use super::backends::BackendTopology;
-use super::routing::{NodeNumber, RoutingTable};
+use super::routing::{KeyPartition, NodeNumber, RoutingTable};
 use super::upstream::{Exclusivity, Origin, PendingCommand, Upstream, UpstreamKind};
 
 /// The delay before the proxy retries sending a command to a backend, in microseconds.
@@ -189,16 +188,17 @@ impl Proxy {
         self.keep(PAUSE_US, kind, command, waiting, RetryTarget::Reroute, reason);
     }
 
-    /// Queues a retry of a command that currently has no backend node, and requests a topology
-    /// refresh. The client gets `error` if the retries time out.
+    /// Queues a retry of a command whose `place` has no backend node, and requests a topology
+    /// refresh. The client is told so if the retries time out.
     #[cold]
     pub(super) fn retry_unroutable(
         &mut self,
         kind: UpstreamKind,
         command: Vec<u8>,
         waiting: PendingCommand,
-        error: Error,
+        place: KeyPartition,
     ) {
+        let error = self.no_node_error(place);
         self.look_again();
         // Retry without delay, because keys in a moving slot can be migrated right away.
         self.keep(0, kind, command, waiting, RetryTarget::Reroute, error.0.into_owned());
@@ -212,7 +212,8 @@ impl Proxy {
         let (due, later): (Vec<PendingRetry>, _) = all.partition(|again| again.due_us <= now_us);
         self.again = later;
         for again in due {
-            if self.has_gone(again.waiting.origin) {
+            let is_clients = matches!(again.waiting.origin, Origin::Client { .. });
+            if is_clients && self.waiting_client(&again.waiting).is_none() {
                 continue;
             }
             if self.is_over(&again.waiting) {
@@ -282,17 +283,6 @@ impl Proxy {
         let keys = keys_in(commands);
         let place = keys.first().map_or_else(|| self.places.any(), |key| self.places.place_of(key));
         self.turn(place, moved)
-    }
-
-    /// Whether the client has disconnected or no longer waits for this reply.
-    fn has_gone(&mut self, origin: Origin) -> bool {
-        match origin {
-            Origin::Client { index, generation, sequence } => {
-                let client = self.server.connection_of(index, generation);
-                !client.is_some_and(|client| client.pending_replies().awaits(sequence))
-            }
-            Origin::Part { .. } | Origin::Mover(_) | Origin::Nobody => false,
-        }
     }
 
     fn fail_waiting(&mut self, waiting: &PendingCommand, text: &str) {

@@ -165,8 +165,7 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     Ok(client.reply(|reply| {
         reply.array(2);
         reply.text(&next.to_string());
-        let keys = keys.members().iter().filter(|key| is_clients(key));
-        let keys: Vec<&Value> = keys.collect();
+        let keys: Vec<&Value> = keys.members().iter().filter(|key| is_clients(key)).collect();
         reply.array(keys.len());
         keys.into_iter().for_each(|key| write(reply, key));
     }))

@@ -7,7 +7,7 @@ use ringfort_core::clients::pubsub::{Subscribers, SubscriptionKind};
 use ringfort_net::{Stream, Token};
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
-use ringfort_resp::{Protocol, ReplyLimits, ReplyParser, Value};
+use ringfort_resp::{ReplyLimits, ReplyParser, Value};
 use ringfort_server::outgoing::encoded;
 use ringfort_server::session::Session;
 use ringfort_server::subscribe::{self, Change};
@@ -92,15 +92,12 @@ impl Proxy {
         args: &Args,
     ) -> Flow {
         use NodeCommand::*;
-        let (kind, change) = match which {
-            Subscribe => (SubscriptionKind::Channel, Change::Join),
-            Psubscribe => (SubscriptionKind::Pattern, Change::Join),
-            Ssubscribe => (SubscriptionKind::ShardChannel, Change::Join),
-            Unsubscribe => (SubscriptionKind::Channel, Change::Leave),
-            Punsubscribe => (SubscriptionKind::Pattern, Change::Leave),
-            _ => (SubscriptionKind::ShardChannel, Change::Leave),
+        let kind = match which {
+            Subscribe | Unsubscribe => SubscriptionKind::Channel,
+            Psubscribe | Punsubscribe => SubscriptionKind::Pattern,
+            _ => SubscriptionKind::ShardChannel,
         };
-        if change == Change::Join {
+        if matches!(which, Subscribe | Psubscribe | Ssubscribe) {
             let args = OwnedArgs::from(*args);
             return start_task(self, index, connection, move |client| async move {
                 let joined = join(&client, kind, &args).await;
@@ -111,7 +108,7 @@ impl Proxy {
         let listeners = &mut self.subscriptions.listeners;
         let names = subscribe::names(listeners, subscriber, kind, given);
         let (confirmation, left) =
-            subscribe::register(listeners, connection, kind, change, &names, |_| homes());
+            subscribe::register(listeners, connection, kind, Change::Leave, &names, |_| homes());
         for name in left {
             self.subscriptions.listeners.ack_unsubscribe(subscriber, kind, &name, HOME, homes());
             self.release_name(kind, &name);
@@ -213,13 +210,7 @@ impl Proxy {
     }
 
     fn publisher_opened(&mut self, node: NodeNumber, socket: Stream) {
-        let kind = UpstreamKind {
-            node,
-            protocol: Protocol::Resp2,
-            database: 0,
-            reads_copies: false,
-            number: 0,
-        };
+        let kind = UpstreamKind { node, ..UpstreamKind::default() };
         let (greetings, mut output) = self.greeting(kind);
         let mut has_names = false;
         for ((kind, name), source) in &self.subscriptions.names {
@@ -315,14 +306,12 @@ impl Proxy {
         let parts: Vec<&[u8]> =
             value.members().iter().map(|it| it.bytes().unwrap_or_default()).collect();
         let by_name = |kind| match parts[..] {
-            [_, channel, message] => Some(Push::by_name(kind, channel, message)),
-            _ => None,
+            [_, channel, message] => (kind, Some(Push::by_name(kind, channel, message))),
+            _ => (kind, None),
         };
         let (kind, push) = match parts.first().copied().unwrap_or_default() {
-            b"message" => (SubscriptionKind::Channel, by_name(SubscriptionKind::Channel)),
-            b"smessage" => {
-                (SubscriptionKind::ShardChannel, by_name(SubscriptionKind::ShardChannel))
-            }
+            b"message" => by_name(SubscriptionKind::Channel),
+            b"smessage" => by_name(SubscriptionKind::ShardChannel),
             b"pmessage" => match parts[..] {
                 [_, pattern, channel, message] => {
                     (SubscriptionKind::Pattern, Some(Push::by_pattern(pattern, channel, message)))
@@ -366,10 +355,6 @@ impl Proxy {
         for (kind, names) in self.subscriptions.listeners.forget(connection.subscriber()) {
             names.iter().for_each(|name| self.release_name(kind, name));
         }
-    }
-
-    pub(super) fn listening_clients(&self) -> usize {
-        self.subscriptions.listeners.clients()
     }
 }
 

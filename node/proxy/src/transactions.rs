@@ -31,8 +31,7 @@ fn is_queued(spec: &Spec, is_alone: bool) -> bool {
         Handler::Node(
             Dbsize | Keys | Scan | Randomkey | Flushdb | Flushall | Swapdb | Script | Function,
         ) => is_alone,
-        Handler::Node(_) => false,
-        Handler::Container => false,
+        Handler::Node(_) | Handler::Container => false,
     }
 }
 
@@ -145,17 +144,9 @@ impl Proxy {
         let alone = if upstream.is_some() { Exclusivity::Exec } else { Exclusivity::No };
         let waiting = PendingCommand { before, alone, ..self.owe(index, connection) };
         let place = place.unwrap_or_else(|| self.places.any());
-        match (upstream, self.node_of(place, false)) {
-            (Some(upstream), _) => self.submit(upstream, &commands, waiting),
-            (None, Some(node)) => {
-                let kind = self.upstream_kind(index, connection, node, false);
-                let upstream = self.shared_upstream(kind);
-                self.submit(upstream, &commands, waiting);
-            }
-            (None, None) => {
-                let kind = self.upstream_kind(index, connection, 0, false);
-                self.retry_unroutable(kind, commands, waiting, self.no_node_error(place));
-            }
+        match upstream {
+            Some(upstream) => self.submit(upstream, &commands, waiting),
+            None => self.submit_shared(index, connection, place, commands, waiting),
         }
         self.server.feed_monitors(connection, command);
         self.count_command(command, connection.id(), false);
@@ -201,7 +192,7 @@ impl Proxy {
         if node.is_some() {
             self.submit_args(upstream, args, waiting);
         } else {
-            self.retry_unroutable(kind, encoded(args.iter()), waiting, self.no_node_error(place));
+            self.retry_unroutable(kind, encoded(args.iter()), waiting, place);
         }
         self.count_command(command, connection.id(), false);
         Flow::Taken(Wait::Remote)

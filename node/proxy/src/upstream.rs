@@ -19,7 +19,7 @@ use super::routing::NodeNumber;
 
 /// The settings of a proxy's backend connection (upstream). Clients share one only if all of these
 /// match, because the protocol, the database and READONLY are per-connection state at the node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UpstreamKind {
     pub node: NodeNumber,
     pub protocol: Protocol,
@@ -105,6 +105,7 @@ pub enum UpstreamState {
     },
 }
 
+#[derive(Default)]
 pub struct Upstream {
     pub kind: UpstreamKind,
     pub state: UpstreamState,
@@ -148,6 +149,21 @@ pub struct Upstream {
 }
 
 impl PendingCommand {
+    /// Creates the record of a command that begins now, may write, and can share a connection.
+    #[inline]
+    pub fn new(origin: Origin, now_us: u64) -> PendingCommand {
+        PendingCommand {
+            origin,
+            bytes: 0,
+            before: 0,
+            is_read: false,
+            alone: Exclusivity::No,
+            is_unblocked_for_move: false,
+            began_us: now_us,
+            sent_us: 0,
+        }
+    }
+
     /// Returns this proxied command's state for a retry. A blocking command's start time is moved
     /// forward by the time it waited at the node, which does not count against the proxy's retry
     /// timeout.
@@ -176,27 +192,7 @@ const BYTES_MAX: usize = 64 << 20;
 
 impl Upstream {
     pub fn new(kind: UpstreamKind) -> Upstream {
-        Upstream {
-            kind,
-            state: UpstreamState::Closed,
-            attempts: 0,
-            bytes: Vec::new(),
-            head: 0,
-            sent: 0,
-            waiting: VecDeque::new(),
-            pushed: 0,
-            client_id: None,
-            greetings: 0,
-            frame: ReplyFrame::default(),
-            partial: Vec::new(),
-            passed_over: 0,
-            first_error: None,
-            is_listed: false,
-            held_up: Vec::new(),
-            quiet_since_ms: 0,
-            fault: None,
-            is_dropped: false,
-        }
+        Upstream { kind, ..Upstream::default() }
     }
 
     #[inline]
