@@ -7,7 +7,7 @@
 
 use std::borrow::Cow;
 
-use super::Config;
+use super::{Config, quote};
 
 /// The reason a value was rejected, worded as in Redis.
 pub type Reason = Cow<'static, str>;
@@ -123,10 +123,14 @@ pub struct RewriteLine {
 
 impl RewriteLine {
     pub fn new(name: &str, value: &[u8], force: bool) -> RewriteLine {
-        let mut text = name.as_bytes().to_vec();
-        text.push(b' ');
-        text.extend(value);
-        RewriteLine { text, force }
+        RewriteLine { text: [name.as_bytes(), b" ", value].concat(), force }
+    }
+
+    /// Like [`RewriteLine::new`], with `value` in double quotes.
+    pub fn quoted(name: &str, value: &[u8], force: bool) -> RewriteLine {
+        let mut line = RewriteLine::new(name, b"", force);
+        quote::quote_into(&mut line.text, value);
+        line
     }
 }
 

@@ -125,9 +125,7 @@ impl Config {
             let failed = |reason: &'static str| {
                 Err(SetError::Failed { argument: name.to_vec(), reason: reason.into() })
             };
-            let Some(directive) = find(name) else {
-                return Err(SetError::Unknown { name: name.to_vec() });
-            };
+            let directive = find(name).ok_or_else(|| SetError::Unknown { name: name.to_vec() })?;
             if directive.is(IMMUTABLE) {
                 return failed("can't set immutable config");
             }

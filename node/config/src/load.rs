@@ -32,8 +32,11 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 const RETIRED: [&str; 3] =
     ["list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands"];
 /// Directives that abort startup because ignoring them would be unsafe, each with its minimum word
-/// count. Modules are unsupported, and `sentinel` is valid only in sentinel mode.
-const GUARDS: [(&str, usize); 2] = [("loadmodule", 2), ("sentinel", 1)];
+/// count and the error message.
+const GUARDS: [(&str, usize, &str); 2] = [
+    ("loadmodule", 2, "Cannot start with 'loadmodule': Ringfort does not support modules"),
+    ("sentinel", 1, "Cannot start with 'sentinel' lines unless --sentinel is given"),
+];
 
 /// A fully loaded configuration.
 #[derive(Debug)]
@@ -181,13 +184,7 @@ impl Loader {
     pub fn read_main_file(&mut self, path: &Path) -> Result<usize, ConfigError> {
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         self.config.file = Some(path.clone());
-        let text = read_file(&path).map_err(|error| ConfigError::Unreadable {
-            path: path.clone(),
-            error,
-            place: None,
-        })?;
-        self.read_text(&text, &ConfigSource::File(path), 1, 0)?;
-        Ok(line_count(&text))
+        self.read_path(path, None, 0)
     }
 
     /// Applies the directives in the configuration `text`. Error messages name `source`, and number
@@ -198,8 +195,7 @@ impl Loader {
         source: ConfigSource,
         first_line: usize,
     ) -> Result<usize, ConfigError> {
-        self.read_text(text, &source, first_line, 0)?;
-        Ok(line_count(text))
+        self.read_text(text, &source, first_line, 0)
     }
 
     /// Finishes loading the configuration: validates the directives against each other, builds the
@@ -238,7 +234,10 @@ impl Loader {
         }
         self.config.users = self.config.declared_users(&self.user_lines)?;
         self.config.settle();
-        check_log_file(&self.config, try_log)?;
+        // Check the log file now, while errors can still be reported on standard error.
+        if let Some(path) = self.config.path_of(&self.config.process.logfile) {
+            try_log(&path).map_err(|error| ConfigError::LogFile { path, error })?;
+        }
         let unused = self
             .given
             .iter()
@@ -249,13 +248,27 @@ impl Loader {
         Ok(LoadedConfig { config: self.config, unused, all_defaults: false, own_lines })
     }
 
+    /// Applies the file at `path`, which the `include` line at `place` names, if any. Returns its
+    /// number of lines.
+    fn read_path(
+        &mut self,
+        path: PathBuf,
+        place: Option<ConfigLine>,
+        depth: usize,
+    ) -> Result<usize, ConfigError> {
+        match read_file(&path) {
+            Ok(text) => self.read_text(&text, &ConfigSource::File(path), 1, depth),
+            Err(error) => Err(ConfigError::Unreadable { path, error, place }),
+        }
+    }
+
     fn read_text(
         &mut self,
         text: &[u8],
         source: &ConfigSource,
         first_line: usize,
         depth: usize,
-    ) -> Result<(), ConfigError> {
+    ) -> Result<usize, ConfigError> {
         let text = without_byte_order_mark(text);
         if let Err(reason) = check_line_endings(text) {
             // The line is not quoted, because it is the whole file with its passwords.
@@ -274,7 +287,7 @@ impl Loader {
             };
             self.read_line(line, &place, depth)?;
         }
-        Ok(())
+        Ok(text.iter().filter(|byte| **byte == b'\n').count())
     }
 
     fn read_line(
@@ -283,12 +296,13 @@ impl Loader {
         place: &dyn Fn() -> ConfigLine,
         depth: usize,
     ) -> Result<(), ConfigError> {
+        const UNBALANCED: &str = "Unbalanced quotes in configuration line";
         let wrong = |reason: Cow<'static, str>| Err(ConfigError::Line { place: place(), reason });
         if matches!(line, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
             return wrong("The text is encoded as UTF-16: save it as UTF-8".into());
         }
         let Some(mut words) = quote::split(line) else {
-            return wrong("Unbalanced quotes in configuration line".into());
+            return wrong(UNBALANCED.into());
         };
         if words.is_empty() {
             return Ok(());
@@ -298,12 +312,11 @@ impl Loader {
         if let Some(directive) = find(&name) {
             if directive.is(MULTI) {
                 // One argument may hold all words, as in `--save "900 1"`.
-                match &*words {
-                    [only] if !only.is_empty() => match quote::split(only) {
-                        Some(split) => words = split,
-                        None => return wrong("Unbalanced quotes in configuration line".into()),
-                    },
-                    _ => {}
+                if let [only] = &words[..]
+                    && !only.is_empty()
+                {
+                    let Some(split) = quote::split(only) else { return wrong(UNBALANCED.into()) };
+                    words = split;
                 }
             } else if words.len() != 1 {
                 return wrong("wrong number of arguments".into());
@@ -341,10 +354,10 @@ impl Loader {
             let renames = Arc::make_mut(self.config.renames.get_or_insert_default());
             return renames.rename(from, to).or_else(|reason| wrong(reason.into()));
         }
-        if let Some((guard, _)) =
-            GUARDS.iter().find(|(own, min)| is(own) && words.len() + 1 >= *min)
+        if let Some((.., reason)) =
+            GUARDS.into_iter().find(|(own, min, _)| is(own) && words.len() + 1 >= *min)
         {
-            return Err(guard_error(guard, place()));
+            return wrong(reason.into());
         }
         if name.contains(&b'.') {
             return wrong("Module directives are not supported: Ringfort has no modules".into());
@@ -385,12 +398,7 @@ impl Loader {
             vec![path]
         };
         for path in paths {
-            let text = read_file(&path).map_err(|error| ConfigError::Unreadable {
-                path: path.clone(),
-                error,
-                place: Some(place()),
-            })?;
-            self.read_text(&text, &ConfigSource::File(path), 1, depth + 1)?;
+            self.read_path(path, Some(place()), depth + 1)?;
         }
         Ok(())
     }
@@ -404,7 +412,7 @@ pub fn is_first_word(word: &[u8]) -> bool {
 
 fn first_words() -> impl Iterator<Item = &'static str> {
     let keywords = ["include", "user", "rename-command", "backend"].into_iter().chain(RETIRED);
-    directives().flat_map(Directive::names).chain(keywords).chain(GUARDS.map(|(name, _)| name))
+    directives().flat_map(Directive::names).chain(keywords).chain(GUARDS.map(|(name, ..)| name))
 }
 
 /// Returns the directive or keyword of which the lower-case `word` is probably a misspelling.
@@ -418,14 +426,6 @@ fn intended_word(word: &[u8]) -> Option<&'static str> {
     ranked.min().filter(|(edits, _)| *edits <= edits_max).map(|(_, name)| name)
 }
 
-fn guard_error(what: &str, place: ConfigLine) -> ConfigError {
-    let reason = match what {
-        "sentinel" => "Cannot start with 'sentinel' lines unless --sentinel is given",
-        _ => "Cannot start with 'loadmodule': Ringfort does not support modules",
-    };
-    ConfigError::Line { place, reason: reason.into() }
-}
-
 /// Reads a whole text file. Fails with EFBIG if it exceeds `FILE_BYTES_MAX`.
 pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     use std::io::Read;
@@ -436,23 +436,6 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
         return Err(io::Error::from_raw_os_error(libc::EFBIG));
     }
     Ok(text)
-}
-
-/// Checks with `try_log` that the configured log file, if any, is writable, while errors can still
-/// be reported on standard error.
-fn check_log_file(
-    config: &Config,
-    try_log: fn(&Path) -> io::Result<()>,
-) -> Result<(), ConfigError> {
-    if config.process.logfile.is_empty() {
-        return Ok(());
-    }
-    let path = config.persistence.dir.as_path().join(config.process.logfile.as_path());
-    try_log(&path).map_err(|error| ConfigError::LogFile { path, error })
-}
-
-fn line_count(text: &[u8]) -> usize {
-    text.iter().filter(|byte| **byte == b'\n').count()
 }
 
 #[cfg(test)]

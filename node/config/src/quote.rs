@@ -20,7 +20,6 @@ pub fn trim(line: &[u8]) -> &[u8] {
 
 /// Appends `word` in double quotes, escaped so that [`split`] returns exactly these bytes.
 pub fn quote_into(line: &mut Vec<u8>, word: &[u8]) {
-    const HEX: &[u8; 16] = b"0123456789abcdef";
     line.push(b'"');
     for &byte in word {
         match byte {
@@ -31,9 +30,7 @@ pub fn quote_into(line: &mut Vec<u8>, word: &[u8]) {
             0x07 => line.extend(b"\\a"),
             0x08 => line.extend(b"\\b"),
             b' '..=b'~' => line.push(byte),
-            _ => {
-                line.extend([b'\\', b'x', HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]])
-            }
+            _ => line.extend(format!("\\x{byte:02x}").bytes()),
         }
     }
     line.push(b'"');

@@ -84,7 +84,7 @@ impl Config {
     }
 
     /// Resolves a file name against `dir`, as Redis does. Returns `None` if the name is empty.
-    fn path_of(&self, name: &Text) -> Option<PathBuf> {
+    pub fn path_of(&self, name: &Text) -> Option<PathBuf> {
         (!name.is_empty()).then(|| self.persistence.dir.as_path().join(name.as_path()))
     }
 }

@@ -133,9 +133,7 @@ pub fn configure_log(config: &Config) {
         LogLevel::Warning => Some(Level::Warning),
         LogLevel::Nothing => None,
     });
-    let file = &config.process.logfile;
-    let dir = config.persistence.dir.as_path();
-    log::set_file((!file.is_empty()).then(|| dir.join(file.as_path())));
+    log::set_file(config.path_of(&config.process.logfile));
 }
 
 /// Changes the working directory to `dir`.

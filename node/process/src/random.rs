@@ -27,5 +27,5 @@ pub fn replid() -> Replid {
 
 /// Returns 40 random hexadecimal digits.
 pub fn hex() -> String {
-    bytes::<20>().iter().map(|byte| format!("{byte:02x}")).collect()
+    ringfort_resp::text::number::hex(&bytes::<20>())
 }

@@ -189,7 +189,7 @@ async fn load_tls<R: Role>(
 }
 
 fn refused(error: SetError) -> Error {
-    Error::text(String::from_utf8_lossy(&error.reply()).into_owned())
+    Error::text(error.to_string())
 }
 
 fn cannot_listen(change: &ConfigChange, name: &str) -> SetError {

@@ -26,12 +26,6 @@ impl ShutdownSignal {
     }
 }
 
-impl std::fmt::Debug for Signals {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("Signals").field("pending", &self.shared.pending).finish_non_exhaustive()
-    }
-}
-
 type Waker = Box<dyn Fn(ShutdownSignal) + Send>;
 
 /// A handle for receiving shutdown signals. Clones share the same state. A default one, as in

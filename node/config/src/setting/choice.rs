@@ -8,37 +8,31 @@ macro_rules! choices {
     ($(
         $(#[$doc:meta])*
         pub enum $name:ident {
-            $(#[$first_doc:meta])*
-            $first:ident = $first_word:literal $(| $first_more:literal)*
-            $(, $(#[$variant_doc:meta])* $variant:ident = $word:literal $(| $more:literal)*)* $(,)?
+            $($(#[$variant_doc:meta])* $variant:ident = $word:literal $(| $more:literal)*,)*
         }
     )*) => {$(
         $(#[$doc])*
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum $name {
-            #[default]
-            $(#[$first_doc])*
-            $first,
             $($(#[$variant_doc])* $variant,)*
         }
 
         impl $name {
-            const WORDS: &[(&str, $name)] = &[
-                ($first_word, $name::$first),
-                $(($first_more, $name::$first),)*
-                $(
-                    ($word, $name::$variant),
-                    $(($more, $name::$variant),)*
-                )*
-            ];
+            const WORDS: &[(&str, $name)] =
+                &[$(($word, $name::$variant), $(($more, $name::$variant),)*)*];
 
             /// Returns the canonical configuration file spelling of this enumerated directive
             /// value.
             pub fn word(self) -> &'static str {
                 match self {
-                    $name::$first => $first_word,
                     $($name::$variant => $word,)*
                 }
+            }
+        }
+
+        impl Default for $name {
+            fn default() -> Self {
+                $name::WORDS[0].1
             }
         }
 

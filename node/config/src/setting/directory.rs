@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use ringfort_server::os_error_text;
 
 use crate::directive::{Reason, RewriteLine, Setting, ValueSyntax};
-use crate::quote::quote_into;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Directory(PathBuf);
@@ -38,8 +37,6 @@ impl Setting for Directory {
     }
 
     fn lines(&self, kind: &ValueSyntax, name: &str, _: &Self) -> Vec<RewriteLine> {
-        let mut quoted = Vec::new();
-        quote_into(&mut quoted, &self.show(kind));
-        vec![RewriteLine::new(name, &quoted, true)]
+        vec![RewriteLine::quoted(name, &self.show(kind), true)]
     }
 }

@@ -3,7 +3,6 @@
 use ringfort_core::keyspace::notify::EventClasses;
 
 use crate::directive::{Reason, RewriteLine, Setting, ValueSyntax};
-use crate::quote::quote_into;
 
 impl Setting for EventClasses {
     fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
@@ -21,9 +20,7 @@ impl Setting for EventClasses {
     }
 
     fn lines(&self, _: &ValueSyntax, name: &str, default: &Self) -> Vec<RewriteLine> {
-        let mut quoted = Vec::new();
-        quote_into(&mut quoted, self.letters().as_bytes());
-        vec![RewriteLine::new(name, &quoted, self != default)]
+        vec![RewriteLine::quoted(name, self.letters().as_bytes(), self != default)]
     }
 }
 

@@ -62,16 +62,12 @@ impl Setting for OutputLimits {
     /// Formats `client-output-buffer-limit` for CONFIG GET. The replica class is called `slave`,
     /// which clients expect.
     fn show(&self, _: &ValueSyntax) -> Vec<u8> {
-        let class = |name, limit: &OutputLimit| {
-            let OutputLimit { hard_bytes, soft_bytes, soft_seconds } = limit;
-            format!("{name} {hard_bytes} {soft_bytes} {soft_seconds}")
-        };
-        let [normal, replica, pubsub] = [
-            class("normal", &self.normal),
-            class("slave", &self.replica),
-            class("pubsub", &self.pubsub),
-        ];
-        format!("{normal} {replica} {pubsub}").into_bytes()
+        let classes = [("normal", self.normal), ("slave", self.replica), ("pubsub", self.pubsub)];
+        let classes =
+            classes.map(|(name, OutputLimit { hard_bytes, soft_bytes, soft_seconds })| {
+                format!("{name} {hard_bytes} {soft_bytes} {soft_seconds}")
+            });
+        classes.join(" ").into_bytes()
     }
 
     fn lines(&self, _: &ValueSyntax, name: &str, default: &Self) -> Vec<RewriteLine> {

@@ -23,10 +23,7 @@ impl Setting for SavePoints {
         }
         let mut points = if append { current.0.clone() } else { Vec::new() };
         for pair in words.chunks(2) {
-            let [seconds, changes] = pair else {
-                return Err("Invalid save parameters".into());
-            };
-            match (loose_integer(seconds), loose_integer(changes)) {
+            match (loose_integer(&pair[0]), pair.get(1).and_then(|word| loose_integer(word))) {
                 (Some(seconds @ 1..), Some(changes @ 0..)) => {
                     points.push(SavePoint { seconds, changes });
                 }

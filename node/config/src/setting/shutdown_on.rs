@@ -24,21 +24,26 @@ pub struct ShutdownOn {
 pub const NO_SHUTDOWN: Error = Error::new("ERR No shutdown in progress.");
 
 impl ShutdownOn {
+    /// Returns each option with its name.
+    fn options(&mut self) -> [(&'static str, &mut bool); 6] {
+        let ShutdownOn { save, nosave, now, force, safe, failover } = self;
+        [
+            ("save", save),
+            ("nosave", nosave),
+            ("now", now),
+            ("force", force),
+            ("safe", safe),
+            ("failover", failover),
+        ]
+    }
+
     /// Parses `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]`. Returns `None`
     /// for ABORT.
     pub fn asked(args: &Args) -> Result<Option<ShutdownOn>, Error> {
         let (mut how, mut abort) = (ShutdownOn::default(), false);
         for at in 1..args.len() {
-            let options = [
-                ("save", &mut how.save),
-                ("nosave", &mut how.nosave),
-                ("now", &mut how.now),
-                ("force", &mut how.force),
-                ("safe", &mut how.safe),
-                ("failover", &mut how.failover),
-                ("abort", &mut abort),
-            ];
-            let named = options.into_iter().find(|(name, _)| args.is(at, name));
+            let mut options = how.options().into_iter().chain([("abort", &mut abort)]);
+            let named = options.find(|(name, _)| args.is(at, name));
             *named.ok_or(Error::SYNTAX)?.1 = true;
         }
         if how.save && how.nosave || abort && how != ShutdownOn::default() {
@@ -50,22 +55,16 @@ impl ShutdownOn {
 
 impl Setting for ShutdownOn {
     fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
-        const WORDS: [&str; 7] = ["default", "save", "nosave", "now", "force", "safe", "failover"];
+        let names = ShutdownOn::default().options().map(|(name, _)| name);
+        let invalid = || not_one_of(&mut ["default"].into_iter().chain(names));
         let mut flags = ShutdownOn::default();
-        for word in words {
-            match word.to_ascii_lowercase().as_slice() {
-                b"default" => {}
-                b"save" => flags.save = true,
-                b"nosave" => flags.nosave = true,
-                b"now" => flags.now = true,
-                b"force" => flags.force = true,
-                b"safe" => flags.safe = true,
-                b"failover" => flags.failover = true,
-                _ => return Err(not_one_of(&mut WORDS.into_iter())),
-            }
+        for word in words.iter().filter(|word| !word.eq_ignore_ascii_case(b"default")) {
+            let mut options = flags.options().into_iter();
+            let named = options.find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
+            *named.ok_or_else(invalid)?.1 = true;
         }
         if words.is_empty() {
-            return Err(not_one_of(&mut WORDS.into_iter()));
+            return Err(invalid());
         }
         if flags.save && flags.nosave {
             return Err("shutdown options SAVE and NOSAVE can't be used simultaneously".into());
@@ -74,15 +73,9 @@ impl Setting for ShutdownOn {
     }
 
     fn show(&self, _: &ValueSyntax) -> Vec<u8> {
-        let words = [
-            (self.save, "save"),
-            (self.nosave, "nosave"),
-            (self.now, "now"),
-            (self.force, "force"),
-            (self.safe, "safe"),
-            (self.failover, "failover"),
-        ];
-        let set: Vec<_> = words.iter().filter(|(set, _)| *set).map(|(_, word)| *word).collect();
+        let mut flags = *self;
+        let set = flags.options().into_iter().filter_map(|(name, is_set)| is_set.then_some(name));
+        let set: Vec<_> = set.collect();
         if set.is_empty() { b"default".to_vec() } else { set.join(" ").into_bytes() }
     }
 }

@@ -5,7 +5,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use crate::directive::{Reason, RewriteLine, Setting, ValueSyntax};
-use crate::quote::quote_into;
 
 /// The value of a text directive. It may hold any bytes, not only UTF-8.
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -64,9 +63,7 @@ impl Setting for Text {
         if self.is_empty() && matches!(kind, ValueSyntax::Text { unset_when_empty: true, .. }) {
             return Vec::new();
         }
-        let mut quoted = Vec::new();
-        quote_into(&mut quoted, &self.0);
-        vec![RewriteLine::new(name, &quoted, self != default)]
+        vec![RewriteLine::quoted(name, &self.0, self != default)]
     }
 }
 
@@ -113,31 +110,23 @@ pub mod check {
 
     use super::Reason;
 
+    /// Fails with `reason` unless `is_valid`.
+    fn require(is_valid: bool, reason: &'static str) -> Result<(), Reason> {
+        if is_valid { Ok(()) } else { Err(reason.into()) }
+    }
+
     pub fn db_filename(name: &[u8]) -> Result<(), Reason> {
-        if is_base_name(name) {
-            return Ok(());
-        }
-        Err("dbfilename can't be a path, just a filename".into())
+        require(is_base_name(name), "dbfilename can't be a path, just a filename")
     }
 
     pub fn append_filename(name: &[u8]) -> Result<(), Reason> {
-        if name.is_empty() {
-            return Err("appendfilename can't be empty".into());
-        }
-        if is_base_name(name) {
-            return Ok(());
-        }
-        Err("appendfilename can't be a path, just a filename".into())
+        require(!name.is_empty(), "appendfilename can't be empty")?;
+        require(is_base_name(name), "appendfilename can't be a path, just a filename")
     }
 
     pub fn append_dirname(name: &[u8]) -> Result<(), Reason> {
-        if name.is_empty() {
-            return Err("appenddirname can't be empty".into());
-        }
-        if is_base_name(name) {
-            return Ok(());
-        }
-        Err("appenddirname can't be a path, just a dirname".into())
+        require(!name.is_empty(), "appenddirname can't be empty")?;
+        require(is_base_name(name), "appenddirname can't be a path, just a dirname")
     }
 
     fn is_base_name(name: &[u8]) -> bool {
@@ -150,55 +139,36 @@ pub mod check {
     }
 
     pub fn hostname(name: &[u8]) -> Result<(), Reason> {
-        if name.len() > HOST_NAME_BYTES_MAX {
-            return Err("Hostnames must be less than 256 characters".into());
-        }
-        if passes(name, is_host_name) {
-            return Ok(());
-        }
-        Err("Hostnames may only contain alphanumeric characters, hyphens or dots".into())
+        require(name.len() <= HOST_NAME_BYTES_MAX, "Hostnames must be less than 256 characters")?;
+        require(
+            passes(name, is_host_name),
+            "Hostnames may only contain alphanumeric characters, hyphens or dots",
+        )
     }
 
     pub fn node_name(name: &[u8]) -> Result<(), Reason> {
-        if passes(name, is_name) {
-            return Ok(());
-        }
-        Err("Announced human node name contained invalid character".into())
+        require(passes(name, is_name), "Announced human node name contained invalid character")
     }
 
     /// Validates `cluster-announce-ip`, which may be an address or a host name.
     pub fn announced_ip(name: &[u8]) -> Result<(), Reason> {
-        if name.len() > IP_BYTES_MAX {
-            return Err("cluster-announce-ip is too long".into());
-        }
-        if passes(name, is_name) {
-            return Ok(());
-        }
-        Err("cluster-announce-ip contains invalid character".into())
+        require(name.len() <= IP_BYTES_MAX, "cluster-announce-ip is too long")?;
+        require(passes(name, is_name), "cluster-announce-ip contains invalid character")
     }
 
     /// Validates `availability-zone`: rejects characters that would end its field in `nodes.conf`.
     pub fn availability_zone(name: &[u8]) -> Result<(), Reason> {
-        if std::str::from_utf8(name).is_ok_and(ringfort_cluster::announce::is_name) {
-            return Ok(());
-        }
-        Err("Availability zone contained invalid character".into())
+        require(passes(name, is_name), "Availability zone contained invalid character")
     }
 
     pub fn ipv4(address: &[u8]) -> Result<(), Reason> {
-        let address = String::from_utf8_lossy(address);
-        if address.is_empty() || address.parse::<std::net::Ipv4Addr>().is_ok() {
-            return Ok(());
-        }
-        Err("Invalid IPv4 address".into())
+        let is_address = passes(address, |text| text.parse::<std::net::Ipv4Addr>().is_ok());
+        require(address.is_empty() || is_address, "Invalid IPv4 address")
     }
 
     pub fn ipv6(address: &[u8]) -> Result<(), Reason> {
-        let address = String::from_utf8_lossy(address);
-        if address.is_empty() || address.parse::<std::net::Ipv6Addr>().is_ok() {
-            return Ok(());
-        }
-        Err("Invalid IPv6 address".into())
+        let is_address = passes(address, |text| text.parse::<std::net::Ipv6Addr>().is_ok());
+        require(address.is_empty() || is_address, "Invalid IPv6 address")
     }
 
     /// Validates `proc-title-template`: braces must be balanced and enclose known variables.
