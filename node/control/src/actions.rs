@@ -3,7 +3,7 @@
 use std::net::{IpAddr, ToSocketAddrs};
 use std::sync::Arc;
 
-use ringfort_cluster::machine::{Action, Level};
+use ringfort_cluster::machine::{Action, Level, Machine};
 use ringfort_cluster::nodes_conf;
 use ringfort_server::tasks::{Handle, blocking, sleep_ms};
 
@@ -47,6 +47,15 @@ impl<D: Data> Control<D> {
         }
     }
 
+    /// Calls `input` with the cluster state machine and the current time, and then carries out the
+    /// resulting actions.
+    pub(super) fn with_machine<T>(&mut self, input: impl FnOnce(&mut Machine, u64) -> T) -> T {
+        let now_ms = self.now_ms();
+        let output = input(&mut self.machine, now_ms);
+        self.carry_out();
+        output
+    }
+
     fn do_one(&mut self, action: Action) {
         match action {
             Action::Persist { synced } => self.write_state(synced),
@@ -86,9 +95,8 @@ impl<D: Data> Control<D> {
                         return;
                     };
                     let mut control = control.borrow_mut();
-                    let now_ms = control.now_ms();
-                    control.machine.handle_resolved(now_ms, node, ip);
-                    control.carry_out();
+                    control
+                        .with_machine(|machine, now_ms| machine.handle_resolved(now_ms, node, ip));
                 });
             }
             Action::Deliver { channel, message, is_sharded } => {

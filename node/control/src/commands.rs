@@ -125,10 +125,7 @@ impl<D: Data> Control<D> {
     /// Applies a CLUSTER command from the primary's replication stream. See
     /// [`machine::Machine::handle_replicated_command`].
     pub fn handle_replicated_command(&mut self, args: &Args) -> Result<(), Error> {
-        let now_ms = self.now_ms();
-        let heard = self.machine.handle_replicated_command(now_ms, args);
-        self.carry_out();
-        heard
+        self.with_machine(|machine, now_ms| machine.handle_replicated_command(now_ms, args))
     }
 
     /// Forwards a message published by a local client to the other nodes.
@@ -142,9 +139,7 @@ impl<D: Data> Control<D> {
         } else {
             self.held_message_bytes += channel.len() + message.len() + size_of::<machine::Action>();
         }
-        let now_ms = self.now_ms();
-        self.machine.publish(now_ms, channel, message, is_sharded);
-        self.carry_out();
+        self.with_machine(|machine, now_ms| machine.publish(now_ms, channel, message, is_sharded));
     }
 
     /// Logs, at most once per minute, that a published message is dropped.
@@ -159,15 +154,11 @@ impl<D: Data> Control<D> {
 
     /// Reports which slots have keys on this node. See [`machine::Machine::keys_found`].
     pub fn keys_found(&mut self, slots: &SlotSet) {
-        let now_ms = self.now_ms();
-        self.machine.keys_found(now_ms, slots);
-        self.carry_out();
+        self.with_machine(|machine, now_ms| machine.keys_found(now_ms, slots));
     }
 
     pub fn slots_drained(&mut self, slots: &SlotSet) {
-        let now_ms = self.now_ms();
-        self.machine.slots_drained(now_ms, slots);
-        self.carry_out();
+        self.with_machine(|machine, now_ms| machine.slots_drained(now_ms, slots));
     }
 
     /// Returns a CLUSTER SETSLOT command for each migrating or importing slot, to send to replicas
@@ -204,9 +195,7 @@ impl<D: Data> Control<D> {
     /// Tells the cluster state machine that the data workers have paused writes for a manual
     /// failover, at this replication offset.
     pub fn writes_paused(&mut self, offset: u64) {
-        let now_ms = self.now_ms();
-        self.machine.writes_paused(now_ms, offset);
-        self.carry_out();
+        self.with_machine(|machine, now_ms| machine.writes_paused(now_ms, offset));
     }
 
     pub(super) fn wake_settled_waiters(&mut self) {

@@ -16,30 +16,24 @@ impl<D: Data> Control<D> {
         stage: MigrationStage,
         waiting_bytes: u64,
     ) {
-        let now_ms = self.now_ms();
-        self.machine.report_copy_progress(now_ms, name, stage, waiting_bytes);
+        self.machine.report_copy_progress(self.now_ms(), name, stage, waiting_bytes);
     }
 
     /// Asks the cluster state machine whether the source of slot migration `name` may pause writes
     /// now, which only one migration may at a time. See
     /// [`ringfort_cluster::machine::Machine::may_hold_writes`].
     pub fn may_hold_writes(&mut self, name: NodeId) -> bool {
-        let now_ms = self.now_ms();
-        self.machine.may_hold_writes(now_ms, name)
+        self.machine.may_hold_writes(self.now_ms(), name)
     }
 
     pub fn copy_failed(&mut self, name: NodeId, why: &str) {
-        let now_ms = self.now_ms();
-        self.machine.copy_failed(now_ms, name, why);
-        self.carry_out();
+        self.with_machine(|machine, now_ms| machine.copy_failed(now_ms, name, why));
     }
 
     /// Tells the cluster state machine that the target of slot migration `name` has all data and
     /// that writes are paused here, so that it hands the slots over.
     pub fn slots_copied(&mut self, name: NodeId) {
-        let now_ms = self.now_ms();
-        self.machine.slots_copied(now_ms, name);
-        self.carry_out();
+        self.with_machine(|machine, now_ms| machine.slots_copied(now_ms, name));
     }
 
     pub fn receive_slots(
@@ -48,10 +42,7 @@ impl<D: Data> Control<D> {
         source: NodeId,
         slots: SlotSet,
     ) -> Result<(), Error> {
-        let now_ms = self.now_ms();
-        let received = self.machine.receive_slots(now_ms, name, source, slots);
-        self.carry_out();
-        received
+        self.with_machine(|machine, now_ms| machine.receive_slots(now_ms, name, source, slots))
     }
 
     /// Whether the slot migration `name` is still in progress.
@@ -63,8 +54,7 @@ impl<D: Data> Control<D> {
     /// Tells the cluster state machine that all keys of the incoming slot migration `name` have
     /// arrived here and at this node's replicas.
     pub fn slots_received(&mut self, name: NodeId) {
-        let now_ms = self.now_ms();
-        self.machine.slots_received(now_ms, name);
+        self.machine.slots_received(self.now_ms(), name);
     }
 
     /// Fails the slot migrations in progress with the reason `why`, because this node is dropping

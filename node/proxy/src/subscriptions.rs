@@ -76,9 +76,7 @@ fn words(kind: SubscriptionKind) -> [&'static [u8]; 2] {
 }
 
 fn homes() -> NumberSet {
-    let mut homes = NumberSet::default();
-    homes.insert(HOME);
-    homes
+    NumberSet::from_iter([HOME])
 }
 
 impl Proxy {

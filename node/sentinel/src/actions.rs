@@ -195,8 +195,7 @@ impl Sentinel {
             self.saving.succeeded = version;
         }
         if version == self.saving.wanted {
-            let now_ms = self.now_ms();
-            self.machine.saved(now_ms);
+            self.machine.saved(self.now_ms());
         }
         self.carry_out();
     }

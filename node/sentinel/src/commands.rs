@@ -36,11 +36,7 @@ async fn run_on_clients(client: Client<Sentinel>, which: NodeCommand, args: Owne
         None => commands::run(&client, which, &args).await,
         answer => answer,
     };
-    match answer {
-        Some(Ok(reply)) => reply,
-        Some(Err(error)) => client.error(error),
-        None => unreachable!("not a sentinel command"),
-    }
+    answer.expect("a sentinel command").unwrap_or_else(|error| client.error(error))
 }
 
 /// Runs SENTINEL MONITOR after resolving its host name.
@@ -174,8 +170,7 @@ impl Sentinel {
                         "ERR Only HELLO messages are accepted by Sentinel instances.",
                     ));
                 }
-                let now_ms = self.now_ms();
-                self.machine.handle_hello(now_ms, &args[2]);
+                self.machine.handle_hello(self.now_ms(), &args[2]);
                 connection.reply().int(1);
             }
             Shutdown => {
@@ -205,11 +200,7 @@ impl Sentinel {
         const HOME: usize = 0;
         let (subscriber, given) = (connection.subscriber(), args.from(1).iter());
         let names = subscribe::names(&self.subscribers, subscriber, kind, given);
-        let homes = || {
-            let mut homes = NumberSet::default();
-            homes.insert(HOME);
-            homes
-        };
+        let homes = || NumberSet::from_iter([HOME]);
         let subscribers = &mut self.subscribers;
         let (confirmation, changed) =
             subscribe::register(subscribers, connection, kind, change, &names, |_| homes());

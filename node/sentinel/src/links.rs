@@ -58,17 +58,15 @@ impl Sentinel {
             self.server.attach_own(socket, session, ConnectionKind::Link(Box::new(stream)));
         self.server.insert_connection(index, connection);
         self.connections.insert(id, Some(index));
-        let now_ms = self.now_ms();
         let local_ip = local_ip.unwrap_or(IpAddr::from([127, 0, 0, 1]));
-        self.machine.connected(now_ms, id, local_ip);
+        self.machine.connected(self.now_ms(), id, local_ip);
         self.carry_out();
     }
 
     /// Tells the sentinel state machine that a connection was closed or could not be opened.
     pub(super) fn connection_ended(&mut self, id: ConnectionId) {
         if self.connections.remove(&id).is_some() {
-            let now_ms = self.now_ms();
-            self.machine.disconnected(now_ms, id);
+            self.machine.disconnected(self.now_ms(), id);
         }
     }
 
