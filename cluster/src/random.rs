@@ -6,7 +6,7 @@
 
 use crate::id::NodeId;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Random(u64);
 
 impl Random {

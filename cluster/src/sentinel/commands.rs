@@ -12,7 +12,7 @@ use ringfort_resp::text::utf8::readable;
 
 use super::action::{Action, Level};
 use super::address::{Address, is_ip};
-use super::conf::yes_or_no;
+use super::conf::{word_of, yes_or_no};
 use super::failover::FailoverKind;
 use super::own::{LocalSentinel, Periods};
 use super::primary::Primary;
@@ -279,10 +279,9 @@ impl Machine {
             ));
         }
         let options = &self.own.options;
-        let word = |value| if value { b"yes".to_vec() } else { b"no".to_vec() };
         let all = [
-            ("resolve-hostnames", word(options.resolve_hostnames)),
-            ("announce-hostnames", word(self.own.names.are_shown)),
+            ("resolve-hostnames", word_of(options.resolve_hostnames).to_vec()),
+            ("announce-hostnames", word_of(self.own.names.are_shown).to_vec()),
             ("announce-ip", options.announce_ip.clone().into_bytes()),
             ("announce-port", options.announce_port.to_string().into_bytes()),
             ("sentinel-user", options.sentinel_user.clone()),
@@ -488,11 +487,10 @@ impl LocalSentinel {
                 self.out.push(Action::SetLogLevel(options.log_level.clone()));
             }
             _ => {
-                let user_or_password = match name {
-                    "sentinel-user" => &mut options.sentinel_user,
-                    _ => &mut options.sentinel_pass,
-                };
-                *user_or_password = bytes.to_vec();
+                match name {
+                    "sentinel-user" => options.sentinel_user = bytes.to_vec(),
+                    _ => options.sentinel_pass = bytes.to_vec(),
+                }
                 // Reconnect to the other sentinels with the new credentials.
                 self.peer_sentinels
                     .values_mut()

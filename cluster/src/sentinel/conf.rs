@@ -9,10 +9,9 @@ use ringfort_resp::text::plain::is_plain;
 use ringfort_sort::ColdSort;
 
 use super::Machine;
-use super::address::{Address, NameCache, is_ip};
-use super::own::{LocalSentinel, Periods, SentinelOptions, SentinelOutput, Tilt};
+use super::address::{Address, is_ip};
+use super::own::{LocalSentinel, SentinelOptions, SentinelOutput};
 use super::primary::{PeerView, Primary};
-use super::scripts::Scripts;
 use crate::id::NodeId;
 use crate::random::Random;
 
@@ -103,7 +102,7 @@ pub(super) fn yes_or_no(word: &str) -> Option<bool> {
     }
 }
 
-fn word_of(value: bool) -> &'static [u8] {
+pub(super) fn word_of(value: bool) -> &'static [u8] {
     if value { b"yes" } else { b"no" }
 }
 
@@ -146,22 +145,8 @@ impl Machine {
         is_executable: &dyn Fn(&[u8]) -> bool,
     ) -> Result<Machine, BadLine> {
         let mut random = Random::new(seed);
-        let own = LocalSentinel {
-            id: random.id().to_string(),
-            current_epoch: 0,
-            options,
-            periods: Periods::default(),
-            names: NameCache::default(),
-            peer_sentinels: BTreeMap::new(),
-            tilt: Tilt::default(),
-            scripts: Scripts::default(),
-            crash_after_election: false,
-            crash_after_promotion: false,
-            random,
-            out: SentinelOutput::new(now_ms),
-            #[cfg(test)]
-            fault: None,
-        };
+        let (id, out) = (random.id().to_string(), SentinelOutput::new(now_ms));
+        let own = LocalSentinel { id, options, random, out, ..LocalSentinel::default() };
         let mut machine = Machine { own, primaries: BTreeMap::new() };
         let mut order: Vec<usize> = (0..lines.len()).collect();
         let name_of = |at: usize| {
@@ -195,7 +180,7 @@ impl Machine {
         if name == "monitor" {
             let [_, name, host, port, quorum] = *words else { return Err(unknown()) };
             let port = u16::try_from(number(port)).map_err(|_| "Invalid port number.")?;
-            return self.add_primary(name, text(host)?, port, number(quorum)).map(drop);
+            return self.add_primary(name, text(host)?, port, number(quorum));
         }
         let Some(primary) = words.get(1).filter(|_| NAMES.contains(&current_name(name))) else {
             return Err(unknown());
@@ -299,7 +284,7 @@ impl Machine {
         host: &str,
         port: u16,
         quorum: i64,
-    ) -> Result<&Primary, String> {
+    ) -> Result<(), String> {
         let quorum = u32::try_from(quorum).ok().filter(|quorum| *quorum > 0);
         let quorum = quorum.ok_or("Quorum must be 1 or greater.")?;
         if self.primaries.contains_key(name) {
@@ -311,7 +296,8 @@ impl Machine {
         }
         check_host(&self.own, host)?;
         let primary = Primary::new(&mut self.own, name, Address::new(host, port), quorum);
-        Ok(self.primaries.entry(name.to_owned()).or_insert(primary))
+        self.primaries.insert(name.to_owned(), primary);
+        Ok(())
     }
 
     /// Returns the `sentinel` lines to write to the configuration file.

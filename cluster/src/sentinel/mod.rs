@@ -55,7 +55,6 @@ pub use action::{Action, ConnectionId, Level};
 pub use address::is_ip;
 pub use commands::CommandEnv;
 pub use conf::{BadLine, Line, NAMES, current_name};
-use failover::FailoverStep;
 pub use hello::CHANNEL;
 use link::{Login, Request};
 pub use own::SentinelOptions;
@@ -107,7 +106,7 @@ impl Machine {
         if stood_ms > self.own.periods.tilt_trigger {
             self.own.tilt.since_ms = Some(now_ms);
             self.own.tilt.total += 1;
-            self.own.event(Level::Warning, "+tilt", None, b"#tilt mode entered".to_vec());
+            self.own.out.event(Level::Warning, "+tilt", "#tilt mode entered");
         }
     }
 
@@ -123,7 +122,7 @@ impl Machine {
         own.out.wake_ms = now_ms + pings.fold(TICK_MS, u64::min);
         if own.tilt.since_ms.is_some_and(|ms| now_ms >= ms + own.periods.tilt) {
             own.tilt.since_ms = None;
-            own.event(Level::Warning, "-tilt", None, b"#tilt mode exited".to_vec());
+            own.out.event(Level::Warning, "-tilt", "#tilt mode exited");
         }
         for primary in self.primaries.values_mut() {
             primary.watch(own);
@@ -141,9 +140,8 @@ impl Machine {
         match owner {
             ConnectionPeer::Fellow(id) => {
                 let login = self.own.login_for_peers();
-                let LocalSentinel { peer_sentinels, out, .. } = &mut self.own;
-                if let Some(fellow) = peer_sentinels.get_mut(&id) {
-                    fellow.link.connected(out, connection, local_ip, &login);
+                if let Some(fellow) = self.own.peer_sentinels.get_mut(&id) {
+                    fellow.link.connected(&mut self.own.out, connection, local_ip, &login);
                 }
             }
             ConnectionPeer::Data { primary, number } => {
@@ -171,9 +169,8 @@ impl Machine {
         self.begin(now_ms);
         match self.own.out.owners.remove(&connection) {
             Some(ConnectionPeer::Fellow(id)) => {
-                let LocalSentinel { peer_sentinels, out, .. } = &mut self.own;
-                if let Some(fellow) = peer_sentinels.get_mut(&id) {
-                    fellow.link.disconnected(out, connection);
+                if let Some(fellow) = self.own.peer_sentinels.get_mut(&id) {
+                    fellow.link.disconnected(&mut self.own.out, connection);
                 }
             }
             Some(ConnectionPeer::Data { primary, number }) => {
@@ -306,9 +303,7 @@ fn act(primary: &mut Primary, own: &mut LocalSentinel) {
     primary.start_failover_if_due(own);
     primary.advance_failover(own);
     primary.ask_peers(own, false);
-    if primary.failover.step == FailoverStep::Switch {
-        primary.finish_failover(own);
-    }
+    primary.finish_failover(own);
 }
 
 impl Primary {

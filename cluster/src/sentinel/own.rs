@@ -120,6 +120,11 @@ impl SentinelOutput {
         self.actions.push_back(action);
     }
 
+    /// Emits the sentinel event `kind`, such as `+sdown`, for the log and for Pub/Sub.
+    pub fn event(&mut self, level: Level, kind: &'static str, text: impl Into<Vec<u8>>) {
+        self.push(Action::Event { level, kind, text: text.into() });
+    }
+
     pub fn log(&mut self, level: Level, text: String) {
         self.push(Action::Log { level, text });
     }
@@ -171,7 +176,7 @@ pub(super) struct Tilt {
     pub total: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct LocalSentinel {
     pub id: String,
     pub current_epoch: u64,
@@ -199,22 +204,6 @@ impl LocalSentinel {
         if self.names.begin_look_up(host, self.out.now_ms, age_ms) {
             self.out.push(Action::LookUp { host: host.to_owned() });
         }
-    }
-
-    /// Emits the sentinel event `kind`, such as `+sdown`, for the log and for Pub/Sub. For a
-    /// warning, also queues the notification script at the path `script`, if one is given.
-    pub fn event(
-        &mut self,
-        level: Level,
-        kind: &'static str,
-        script: Option<&[u8]>,
-        text: Vec<u8>,
-    ) {
-        if let (Level::Warning, Some(script)) = (level, script) {
-            let command = vec![script.to_vec(), kind.as_bytes().to_vec(), text.clone()];
-            self.scripts.add(command, &mut self.out);
-        }
-        self.out.push(Action::Event { level, kind, text });
     }
 
     /// Returns the client name and credentials that this sentinel uses for connections to other

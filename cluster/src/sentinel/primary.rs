@@ -12,7 +12,7 @@ use super::own::{LocalSentinel, Periods};
 use super::process::Process;
 
 /// The settings of one monitored primary, named after their `sentinel …` directives.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PrimarySettings {
     /// The number of sentinels that must see the primary as down before a failover may start.
     pub quorum: u32,
@@ -37,12 +37,7 @@ impl PrimarySettings {
             down_after_ms: periods.default_down_after,
             failover_timeout_ms: periods.default_failover_timeout,
             parallel_syncs: 1,
-            notification_script: Vec::new(),
-            client_reconfig_script: Vec::new(),
-            auth_user: Vec::new(),
-            auth_pass: Vec::new(),
-            reboot_down_after_ms: 0,
-            renames: Renames::new(),
+            ..PrimarySettings::default()
         }
     }
 }
@@ -195,6 +190,7 @@ impl Primary {
         self.say(own, level, kind, text);
     }
 
+    /// Emits the sentinel event `kind`. For a warning, also queues the notification script, if any.
     pub fn say(
         &self,
         own: &mut LocalSentinel,
@@ -202,8 +198,11 @@ impl Primary {
         kind: &'static str,
         text: impl Into<Vec<u8>>,
     ) {
-        let script = self.settings.notification_script.as_slice();
-        own.event(level, kind, (!script.is_empty()).then_some(script), text.into());
+        let (script, text) = (&self.settings.notification_script, text.into());
+        if level == Level::Warning && !script.is_empty() {
+            own.scripts.add(vec![script.clone(), kind.into(), text.clone()], &mut own.out);
+        }
+        own.out.event(level, kind, text);
     }
 
     /// Queues the `client-reconfig-script`, if any, to announce that the primary has moved from
@@ -242,11 +241,15 @@ impl Primary {
         self.replicas.iter().position(is_there)
     }
 
+    /// Returns the index of the promoted replica, once it has become a primary.
+    pub fn promoted_replica(&self) -> Option<usize> {
+        self.replica(self.failover.promoted_in_force()?)
+    }
+
     /// Returns the node that clients are directed to: the primary, or the promoted replica once it
     /// has become one.
     pub fn current(&self) -> &Process {
-        let promoted = self.failover.promoted_in_force().and_then(|number| self.replica(number));
-        promoted.map_or(&self.process, |at| &self.replicas[at].process)
+        self.promoted_replica().map_or(&self.process, |at| &self.replicas[at].process)
     }
 
     /// Returns since when the node that clients are directed to has been objectively down, if it
@@ -261,12 +264,10 @@ impl Primary {
 
     /// Whether the primary is not down and has recently reported in INFO that it is a primary.
     pub fn looks_sane(&self, own: &LocalSentinel) -> bool {
-        let informed_ms = self.process.informed_ms.unwrap_or(0);
         self.process.role == Role::Primary
-            && self.process.informed_ms.is_some()
             && self.process.down_ms.is_none()
             && self.agreed_down_ms.is_none()
-            && own.now_ms() < informed_ms + own.periods.info * 2
+            && self.process.informed_ms.is_some_and(|ms| own.now_ms() < ms + own.periods.info * 2)
     }
 
     /// Starts monitoring the node at `address` as a replica of this primary, without emitting an
@@ -297,8 +298,7 @@ impl Primary {
         let old = self.process.address.clone();
         // This sentinel promoted that replica, but the others have since agreed on a different
         // primary.
-        if let Some(at) = self.failover.promoted_in_force().and_then(|number| self.replica(number))
-        {
+        if let Some(at) = self.promoted_replica() {
             self.replicas[at].succeeded = Some(BTreeSet::new());
         }
         self.process.link.close(&mut own.out);

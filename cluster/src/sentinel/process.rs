@@ -121,12 +121,9 @@ impl Process {
         renames: &Renames,
         primary: Option<(&str, u16)>,
     ) -> bool {
-        let port = primary.map(|(_, port)| port.to_string());
-        let (host, port) = match (primary, &port) {
-            (Some((host, _)), Some(port)) => (host, port.as_str()),
-            _ => ("NO", "ONE"),
-        };
-        let mut commands = vec![vec!["SLAVEOF", host, port]];
+        let (host, port) =
+            primary.map_or(("NO", "ONE".into()), |(host, port)| (host, port.to_string()));
+        let mut commands = vec![vec!["SLAVEOF", host, &port]];
         if self.info.fails_over == Some(true) {
             // SLAVEOF is refused while FAILOVER is running.
             commands.insert(0, vec!["FAILOVER", "ABORT"]);
@@ -136,7 +133,7 @@ impl Process {
             vec!["CLIENT", "KILL", "TYPE", "normal"],
             vec!["CLIENT", "KILL", "TYPE", "pubsub"],
         ]);
-        self.transaction(out, renames, &commands)
+        self.transaction(out, renames, &commands, Request::Order)
     }
 
     /// Starts a coordinated failover: tells this primary to hand over to the replica at `to`.
@@ -161,14 +158,14 @@ impl Process {
             vec!["CLIENT", "PAUSE", &pause, "WRITE"],
             vec!["FAILOVER", "TO", to.0, &port, "TIMEOUT", &timeout],
         ];
-        self.transaction_for(out, renames, &commands, Request::HandOver)
+        self.transaction(out, renames, &commands, Request::HandOver)
     }
 
     /// Rolls back a coordinated failover at any stage by sending this node FAILOVER ABORT and
     /// CLIENT UNPAUSE, so that it stays the primary.
     pub fn abort_hand_over(&mut self, out: &mut SentinelOutput, renames: &Renames) {
         let commands = [vec!["FAILOVER", "ABORT"], vec!["CLIENT", "UNPAUSE"]];
-        self.transaction_for(out, renames, &commands, Request::Release);
+        self.transaction(out, renames, &commands, Request::Release);
     }
 
     /// Tells this data node to rewrite its configuration, close its clients' connections so that
@@ -180,22 +177,13 @@ impl Process {
             vec!["CLIENT", "KILL", "TYPE", "pubsub"],
             vec!["CLIENT", "UNPAUSE"],
         ];
-        self.transaction_for(out, renames, &commands, Request::Release);
-    }
-
-    fn transaction(
-        &mut self,
-        out: &mut SentinelOutput,
-        renames: &Renames,
-        commands: &[Vec<&str>],
-    ) -> bool {
-        self.transaction_for(out, renames, commands, Request::Order)
+        self.transaction(out, renames, &commands, Request::Release);
     }
 
     /// Sends `commands` to this data node in MULTI/EXEC, followed by INFO, which shows the result.
     /// `end` tells the sentinel how to handle EXEC's reply. Returns `false` if there is no
     /// connection.
-    fn transaction_for(
+    fn transaction(
         &mut self,
         out: &mut SentinelOutput,
         renames: &Renames,

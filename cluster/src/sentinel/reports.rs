@@ -174,8 +174,7 @@ impl Primary {
 
     /// Updates the reconfiguration progress of the replica at index `at` from its latest INFO.
     fn follow_progress(&mut self, own: &mut LocalSentinel, at: usize) {
-        let promoted = self.failover.promoted_in_force().and_then(|number| self.replica(number));
-        let Some(promoted) = promoted else { return };
+        let Some(promoted) = self.promoted_replica() else { return };
         let replica = &self.replicas[at];
         let to = &self.replicas[promoted].process.address;
         if let ReconfProgress::Told(_) = replica.progress

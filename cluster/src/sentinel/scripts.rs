@@ -68,11 +68,7 @@ impl Scripts {
                 if script.pid > 0 && out.now_ms > script.since_ms + periods.script_max_runtime {
                     let mut text = script.command[0].clone();
                     text.extend(format!(" {}", script.pid).bytes());
-                    out.push(Action::Event {
-                        level: Level::Warning,
-                        kind: "-script-timeout",
-                        text,
-                    });
+                    out.event(Level::Warning, "-script-timeout", text);
                     out.push(Action::KillScript { pid: script.pid });
                 }
             } else if running < RUNNING_MAX && script.since_ms <= out.now_ms {
@@ -88,8 +84,7 @@ impl Scripts {
     pub fn started(&mut self, out: &mut SentinelOutput, job: u64, pid: u32) {
         if let Some(script) = self.0.iter_mut().find(|script| script.number == job) {
             script.pid = pid;
-            let text = pid.to_string().into_bytes();
-            out.push(Action::Event { level: Level::Debug, kind: "+script-child", text });
+            out.event(Level::Debug, "+script-child", pid.to_string());
         }
     }
 
@@ -108,8 +103,7 @@ impl Scripts {
             ScriptExit::NotStarted => (0, 99),
         };
         let script = &mut self.0[at];
-        let text = format!("{} {status} {signal}", script.pid).into_bytes();
-        out.push(Action::Event { level: Level::Debug, kind: "-script-child", text });
+        out.event(Level::Debug, "-script-child", format!("{} {status} {signal}", script.pid));
         let wants_more = signal > 0 || status == TRY_AGAIN;
         if wants_more && script.tries < TRIES_MAX {
             script.is_running = false;
@@ -121,7 +115,7 @@ impl Scripts {
         if signal > 0 || status != 0 {
             let mut text = script.command[0].clone();
             text.extend(format!(" {signal} {status}").bytes());
-            out.push(Action::Event { level: Level::Warning, kind: "-script-error", text });
+            out.event(Level::Warning, "-script-error", text);
         }
     }
 }

@@ -29,13 +29,9 @@ impl<'a, 'b> Fields<'a, 'b> {
         Fields { reply, place, pairs: 0, now_ms }
     }
 
-    fn text(&mut self, name: &str, value: &str) {
-        self.bytes(name, value.as_bytes());
-    }
-
-    fn bytes(&mut self, name: &str, value: &[u8]) {
+    fn text(&mut self, name: &str, value: impl AsRef<[u8]>) {
         self.reply.text(name);
-        self.reply.bulk(value);
+        self.reply.bulk(value.as_ref());
         self.pairs += 1;
     }
 
@@ -89,7 +85,7 @@ impl Machine {
         let failover = &primary.failover;
         let is_under_way = failover.is_under_way();
         let mut fields = Fields::new(reply, own.now_ms());
-        fields.bytes("name", &primary.name);
+        fields.text("name", &primary.name);
         write_process(&mut fields, own, process);
         let flags = flags(&[
             (process.down_ms.is_some(), "s_down"),
@@ -118,7 +114,7 @@ impl Machine {
             ("client-reconfig-script", &settings.client_reconfig_script),
         ] {
             if !path.is_empty() {
-                fields.bytes(name, path);
+                fields.text(name, path);
             }
         }
         fields.finish();
@@ -134,7 +130,7 @@ impl Machine {
         let (own, process) = (&self.own, &replica.process);
         let info = &process.info;
         let mut fields = Fields::new(reply, own.now_ms());
-        fields.text("name", &own.names.shown_with_port(&process.address));
+        fields.text("name", own.names.shown_with_port(&process.address));
         write_process(&mut fields, own, process);
         let flags = flags(&[
             (process.down_ms.is_some(), "s_down"),
