@@ -47,13 +47,11 @@ pub fn write(state: &ClusterState) -> String {
         };
         writeln!(text, "{line}").expect("writing to a String cannot fail");
     }
-    let epochs = (state.current_epoch, state.last_vote_epoch);
-    write!(text, "vars currentEpoch {} lastVoteEpoch {}", epochs.0, epochs.1)
-        .expect("writing to a String cannot fail");
+    let (current, voted) = (state.current_epoch, state.last_vote_epoch);
+    text += &format!("vars currentEpoch {current} lastVoteEpoch {voted}");
     let forgotten: Vec<&str> = state.forgotten.iter().map(NodeId::as_str).collect();
     if !forgotten.is_empty() {
-        text.push_str(" forgotten ");
-        text.push_str(&forgotten.join(","));
+        text += &format!(" forgotten {}", forgotten.join(","));
     }
     if state.gives_slots {
         text.push_str(" givesSlots 1");
@@ -189,14 +187,13 @@ impl ParsedFile {
                     self.take_open_slot(open.strip_suffix(']').ok_or_else(|| wrong(text, "slot"))?)?
                 }
                 None => {
-                    take_range(text, |slot| {
+                    for slot in slot_range(text)? {
                         if self.assigned.contains(slot) {
                             return Err(format!("slot {} already has an owner", slot.number()));
                         }
                         self.assigned.insert(slot);
                         own.insert(slot);
-                        Ok(())
-                    })?;
+                    }
                 }
             }
         }
@@ -259,10 +256,7 @@ fn vars(pairs: &[&str]) -> Parsed<Vars> {
                 let (from, ranges) = value.split_once(':').ok_or_else(|| wrong(value, "move"))?;
                 let mut slots = SlotSet::default();
                 for range in ranges.split(',') {
-                    take_range(range, |slot| {
-                        slots.insert(slot);
-                        Ok(())
-                    })?;
+                    slot_range(range)?.for_each(|slot| slots.insert(slot));
                 }
                 vars.taken = Some((node_id(from)?, slots));
             }
@@ -348,14 +342,14 @@ fn slot(text: &str) -> Parsed<Slot> {
     Slot::new(number(text, "slot")?).ok_or_else(|| wrong(text, "slot"))
 }
 
-/// Parses a slot range, `<first>[-<last>]`, and calls `take` for each slot in it.
-fn take_range(text: &str, take: impl FnMut(Slot) -> Parsed<()>) -> Parsed<()> {
+/// Parses a slot range, `<first>[-<last>]`, into its slots.
+fn slot_range(text: &str) -> Parsed<impl Iterator<Item = Slot>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let (first, last) = (slot(first)?, slot(last)?);
     if first > last {
         return Err(wrong(text, "slot range"));
     }
-    (first.number()..=last.number()).filter_map(Slot::new).try_for_each(take)
+    Ok((first.number()..=last.number()).filter_map(Slot::new))
 }
 
 fn number<T: FromStr>(text: &str, what: &str) -> Parsed<T> {

@@ -27,8 +27,7 @@ impl Address {
     pub fn parse(text: &str) -> Option<Address> {
         let (host, port) = text.rsplit_once(':')?;
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-        let port = port.parse().ok().filter(|port| *port > 0)?;
-        is_plain(host).then(|| Address { host: host.to_owned(), port })
+        named(host, port.parse::<u16>().ok()?.into())
     }
 }
 
@@ -69,15 +68,9 @@ fn range(range: &Value, asked: &Address) -> Option<SlotRange> {
 
 fn address(node: &Value, asked: &Address) -> Option<Address> {
     let [host, Value::Integer(port), ..] = node.members() else { return None };
-    let host = match host {
-        Value::Null => &asked.host,
-        // Nodes that do not know their own address report an empty host or `?`.
-        host => match std::str::from_utf8(host.bytes()?).ok()? {
-            "" | "?" => &asked.host,
-            host => return named(host, *port),
-        },
-    };
-    named(host, *port)
+    let host = if *host == Value::Null { "" } else { std::str::from_utf8(host.bytes()?).ok()? };
+    // Nodes that do not know their own address report an empty host or `?`.
+    named(if matches!(host, "" | "?") { &asked.host } else { host }, *port)
 }
 
 fn named(host: &str, port: i64) -> Option<Address> {

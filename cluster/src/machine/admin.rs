@@ -422,7 +422,7 @@ impl Machine {
         if self.myself().is_primary() {
             return error("You should send CLUSTER FAILOVER to a replica");
         }
-        let Some(primary) = self.myself().primary.and_then(|id| self.state.node(&id)) else {
+        let Some(primary) = self.my_primary() else {
             return error("I'm a replica but my master is unknown to me");
         };
         if !is_forced && (primary.has_failed() || !primary.is_connected) {

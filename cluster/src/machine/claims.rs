@@ -133,10 +133,7 @@ impl Machine {
                 None => self.state.assign_all(&slots, None),
             }
             let node = self.state.node_mut(&sender).expect("a member");
-            node.flags = node
-                .flags
-                .difference(NodeFlags::PRIMARY.union(NodeFlags::MIGRATE_TO))
-                .union(NodeFlags::REPLICA);
+            node.flags -= NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO;
             self.todo.persist = true;
             self.todo.health = true;
             self.todo.slots_changed = true;
@@ -163,10 +160,8 @@ impl Machine {
 
     /// If this node's primary has itself become a replica, follows that node's primary instead.
     fn leave_replica(&mut self) {
-        let mine = self.myself().primary.and_then(|id| self.state.node(&id));
-        if let Some(next) =
-            mine.and_then(|primary| primary.primary).filter(|next| *next != self.my_id())
-        {
+        let next = self.my_primary().and_then(|primary| primary.primary);
+        if let Some(next) = next.filter(|next| *next != self.my_id()) {
             self.follow(next);
         }
     }
@@ -328,9 +323,9 @@ impl Machine {
     /// outdated claim.
     fn correct_claims(&mut self, link: LinkId, sender: NodeId, header: &Header) {
         let owned = self.state.node(&sender).expect("a member").slots();
-        let owners = header.slots.without(owned).iter().collect::<Vec<Slot>>();
+        let foreign = header.slots.without(owned);
         let mut told: Vec<NodeId> = Vec::new();
-        for slot in owners {
+        for slot in foreign.iter() {
             let Some(owner) =
                 self.state.owner(slot).filter(|owner| owner.config_epoch > header.config_epoch)
             else {
@@ -446,10 +441,8 @@ impl Machine {
             self.strays = StrayKeys::default();
         }
         let myself = self.state.myself_mut();
-        myself.flags = myself
-            .flags
-            .difference(NodeFlags::PRIMARY.union(NodeFlags::MIGRATE_TO))
-            .union(NodeFlags::REPLICA);
+        myself.flags -= NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO;
+        myself.flags |= NodeFlags::REPLICA;
         (myself.primary, myself.shard_id) = (Some(primary), shard_id);
         self.end_election();
         self.strays.forget_found();

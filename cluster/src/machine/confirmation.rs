@@ -88,24 +88,23 @@ impl Machine {
             && self.myself().may_vote()
             && self.state.nodes_len() > 1
         {
-            let has_restarted = !self.feeds_replicas();
-            self.doubt = Some(PendingConfirmation {
-                has_restarted,
-                ..PendingConfirmation::begin(self.now_ms)
-            });
+            self.renew_doubt();
             self.todo.health = true;
         }
+    }
+
+    /// Requires a majority to confirm this primary from now on. A restart stays on record.
+    fn renew_doubt(&mut self) {
+        let has_restarted = !self.feeds_replicas();
+        let doubt = PendingConfirmation::begin(self.now_ms);
+        self.doubt = Some(PendingConfirmation { has_restarted, ..doubt });
     }
 
     pub(super) fn review_doubt(&mut self, has_majority: bool) {
         if !self.myself().may_vote() {
             self.doubt = None;
         } else if !has_majority {
-            let has_restarted = !self.feeds_replicas();
-            self.doubt = Some(PendingConfirmation {
-                has_restarted,
-                ..PendingConfirmation::begin(self.now_ms)
-            });
+            self.renew_doubt();
         } else if let Some(doubt) = self.doubt.filter(|doubt| self.is_confirmed(*doubt)) {
             let confirmed_ms = doubt.confirmed_ms.unwrap_or(self.now_ms);
             self.doubt = Some(PendingConfirmation { confirmed_ms: Some(confirmed_ms), ..doubt });

@@ -147,7 +147,7 @@ impl Machine {
     /// Returns why this replica should run a failover election now, or `None` if none is needed.
     /// Returns `Err` with an explanation if one is needed but not possible.
     fn cause(&self) -> Result<Option<ElectionCause>, String> {
-        let primary = self.myself().primary.and_then(|id| self.state.node(&id));
+        let primary = self.my_primary();
         let Some(primary) = primary.filter(|_| self.myself().is_replica()) else { return Ok(None) };
         let is_by_hand = self.is_taking_over();
         if !primary.is_suspect() && !self.primary_lost_data && !is_by_hand {
@@ -379,11 +379,9 @@ impl Machine {
 
     fn newer_owner(&self, header: &Header) -> Option<NodeId> {
         let is_newer = |slot: &Slot| !self.disclaimed.contains(*slot);
-        let owners = header.slots.iter().filter(is_newer).filter_map(|slot| self.state.owner(slot));
-        owners
-            .into_iter()
-            .find(|owner| owner.config_epoch > header.config_epoch)
-            .map(|owner| owner.id)
+        let mut owners =
+            header.slots.iter().filter(is_newer).filter_map(|slot| self.state.owner(slot));
+        owners.find(|owner| owner.config_epoch > header.config_epoch).map(|owner| owner.id)
     }
 
     fn vote(&mut self, link: LinkId, candidate: NodeId, epoch: u64) {
@@ -407,9 +405,7 @@ impl Machine {
     /// Whether this node recently voted for one of its own replicas, which may still win that
     /// election.
     pub(super) fn may_have_successor(&self) -> bool {
-        self.voted_for_own_replica_ms.is_some_and(|voted_for_own_replica_ms| {
-            self.now_ms < voted_for_own_replica_ms + self.open_ms()
-        })
+        self.voted_for_own_replica_ms.is_some_and(|ms| self.now_ms < ms + self.open_ms())
     }
 
     pub(super) fn handle_auth_ack(&mut self, voter: NodeId, epoch: u64) {
@@ -444,8 +440,7 @@ impl Machine {
     pub(super) fn end_election(&mut self) {
         self.ballots.clear();
         self.candidacy = Candidacy::None;
-        let primary = self.myself().primary.and_then(|id| self.state.node(&id));
-        let has_failed = primary.is_some_and(Node::has_failed);
+        let has_failed = self.my_primary().is_some_and(Node::has_failed);
         self.state.myself_mut().flags.set(NodeFlags::MY_PRIMARY_FAILED, has_failed);
     }
 

@@ -57,7 +57,7 @@ use confirmation::PendingConfirmation;
 pub use confirmation::missed_after_ms;
 use election::{Ballot, Candidacy};
 pub use health::Service;
-use heartbeat::HeartbeatKind;
+use heartbeat::HeartbeatKind::{Meet, Ping, Pong};
 use links::Link;
 pub use links::{LinkId, number_of};
 use manual_failover::ManualFailover;
@@ -299,10 +299,8 @@ impl Machine {
         for id in &ids {
             // Discard the liveness information from before the restart.
             let node = state.node_mut(id).expect("listed");
-            let stale = NodeFlags::MAYBE_FAILED
-                .union(NodeFlags::FAILED)
-                .union(NodeFlags::MY_PRIMARY_FAILED);
-            node.flags = node.flags.difference(stale);
+            node.flags -=
+                NodeFlags::MAYBE_FAILED | NodeFlags::FAILED | NodeFlags::MY_PRIMARY_FAILED;
             node.is_connected = false;
             (node.ping_sent_ms, node.pong_received_ms, node.failed_ms) = (None, None, None);
         }
@@ -435,15 +433,9 @@ impl Machine {
             self.update_from_header(sender, &header);
         }
         match (body, sender) {
-            (Body::Ping(gossip), _) => {
-                self.handle_heartbeat(link, HeartbeatKind::Ping, &header, gossip)
-            }
-            (Body::Pong(gossip), _) => {
-                self.handle_heartbeat(link, HeartbeatKind::Pong, &header, gossip)
-            }
-            (Body::Meet(gossip), _) => {
-                self.handle_heartbeat(link, HeartbeatKind::Meet, &header, gossip)
-            }
+            (Body::Ping(gossip), _) => self.handle_heartbeat(link, Ping, &header, gossip),
+            (Body::Pong(gossip), _) => self.handle_heartbeat(link, Pong, &header, gossip),
+            (Body::Meet(gossip), _) => self.handle_heartbeat(link, Meet, &header, gossip),
             // Only members may send other messages.
             (_, None) => {}
             (Body::Fail(failed), Some(sender)) => self.handle_fail(sender, failed),
@@ -527,8 +519,7 @@ impl Machine {
         }
         if std::mem::take(&mut self.todo.tell_all) {
             // An unconfirmed claim needs answers, so send pings instead of pongs.
-            let kind =
-                if self.is_unconfirmed() { HeartbeatKind::Ping } else { HeartbeatKind::Pong };
+            let kind = if self.is_unconfirmed() { Ping } else { Pong };
             let members = self.connected_members();
             members.into_iter().for_each(|id| self.send_heartbeat_to(id, kind));
         }
@@ -561,6 +552,11 @@ impl Machine {
 
     fn myself(&self) -> &Node {
         self.state.myself()
+    }
+
+    /// Returns this node's primary, if it has one and knows it.
+    fn my_primary(&self) -> Option<&Node> {
+        self.state.node(&self.myself().primary?)
     }
 
     fn my_id(&self) -> NodeId {

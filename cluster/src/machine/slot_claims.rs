@@ -28,11 +28,7 @@ impl Machine {
             Some((MigrationStage::Ready, ..))
                 if self.my_id() < sender && self.has_granted_to(sender) =>
             {
-                self.end_move(
-                    name,
-                    MigrationStage::Failed,
-                    "Slots were granted to the source as well",
-                );
+                self.fail_move(name, "Slots were granted to the source as well");
                 self.send(link, Body::EndMove { name, epoch });
             }
             // The claim's newer epoch would undo this node's own grant, or another claim must be
@@ -58,11 +54,7 @@ impl Machine {
                 }
             }
             _ => {
-                self.end_move(
-                    name,
-                    MigrationStage::Failed,
-                    "The source granted the slots too late",
-                );
+                self.fail_move(name, "The source granted the slots too late");
                 self.send(link, Body::EndMove { name, epoch });
             }
         }

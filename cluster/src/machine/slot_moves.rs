@@ -145,10 +145,8 @@ impl Machine {
     /// Returns this node's slots that a migration's target is overdue in claiming. It may already
     /// have claimed them, so they must not be served.
     pub fn withheld(&self) -> SlotSet {
-        let mut slots = SlotSet::default();
         let withheld = self.slot_moves.iter().filter(|each| each.is_withheld);
-        withheld.flat_map(|each| each.slots.iter()).for_each(|slot| slots.insert(slot));
-        slots
+        withheld.flat_map(|each| each.slots.iter()).collect()
     }
 
     /// Whether this node has allowed a migration's target to claim slots (a grant) and has no
@@ -238,14 +236,13 @@ impl Machine {
         let myself = self.my_id();
         // A migration cannot be cancelled after the grant, because the target may have claimed the
         // slots.
-        let can_end = |each: &SlotMove| {
+        let can_end = |each: &&SlotMove| {
             each.source == myself && !each.stage.has_ended() && !each.stage.is_given()
         };
-        if !self.slot_moves.iter().any(can_end) {
+        let names: Vec<NodeId> = self.slot_moves.iter().filter(can_end).map(|it| it.name).collect();
+        if names.is_empty() {
             return error("No migrations ongoing");
         }
-        let names: Vec<NodeId> =
-            self.slot_moves.iter().filter(|each| can_end(each)).map(|each| each.name).collect();
         names.into_iter().for_each(|name| self.end_move(name, MigrationStage::Cancelled, ""));
         Ok(Reply::Ok)
     }
@@ -372,9 +369,7 @@ impl Machine {
         let address = self.state.node(&target).and_then(|node| Some((node.ip?, node.ports)));
         match address {
             Some((ip, ports)) => self.push(Action::CopySlots { name, slots, ip, ports }),
-            None => {
-                self.end_move(name, MigrationStage::Failed, "The target's address is not known")
-            }
+            None => self.fail_move(name, "The target's address is not known"),
         }
     }
 
@@ -437,7 +432,7 @@ impl Machine {
     pub fn copy_failed(&mut self, now_ms: u64, name: NodeId, why: &str) {
         self.advance_to(now_ms);
         if self.move_mut(name).is_some_and(|each| !each.stage.is_given()) {
-            self.end_move(name, MigrationStage::Failed, why);
+            self.fail_move(name, why);
         }
         self.settle();
     }
@@ -452,7 +447,7 @@ impl Machine {
             let target = each.target;
             // Only a failure that happens after the grant would be noticed later.
             if self.state.node(&target).is_none_or(|node| node.has_failed()) {
-                self.end_move(name, MigrationStage::Failed, "The target is marked as failed");
+                self.fail_move(name, "The target is marked as failed");
             } else {
                 self.grant(name);
             }
@@ -523,7 +518,7 @@ impl Machine {
         // A source runs only one migration per slot, so it has abandoned the earlier ones, and that
         // message is still in flight.
         for (earlier, _) in in_the_way {
-            self.end_move(earlier, MigrationStage::Failed, "The source abandoned the migration");
+            self.fail_move(earlier, "The source abandoned the migration");
         }
         self.log(
             Level::Notice,
@@ -549,11 +544,7 @@ impl Machine {
     /// merely outdated, in which case a newer one is offered.
     pub(super) fn handle_end_of_move(&mut self, sender: NodeId, name: NodeId, epoch: u64) {
         if self.move_mut(name).is_some_and(|each| each.source == sender) {
-            return self.end_move(
-                name,
-                MigrationStage::Failed,
-                "The source abandoned the migration",
-            );
+            return self.fail_move(name, "The source abandoned the migration");
         }
         let current_epoch = self.state.current_epoch;
         let granted = self
@@ -564,7 +555,7 @@ impl Machine {
         if each.epoch < current_epoch {
             self.grant(name);
         } else {
-            self.end_move(name, MigrationStage::Failed, "The target declined the slots");
+            self.fail_move(name, "The target declined the slots");
         }
     }
 
@@ -573,7 +564,7 @@ impl Machine {
     fn keep_granted(&mut self, name: NodeId, why: &str) {
         // The new epoch supersedes any claim that the target has made.
         self.take_new_epoch();
-        self.end_move(name, MigrationStage::Failed, why);
+        self.fail_move(name, why);
     }
 
     pub(super) fn check_slot_moves(&mut self) {
@@ -588,11 +579,7 @@ impl Machine {
             ) && now_ms - each.heard_ms > self.config.node_timeout_ms
         };
         if let Some(name) = self.slot_moves.iter().find(has_gone_quiet).map(|each| each.name) {
-            self.end_move(
-                name,
-                MigrationStage::Failed,
-                "Timed out after too long with no interaction",
-            );
+            self.fail_move(name, "Timed out after too long with no interaction");
         }
         // Call it only if one is waiting: a restarted node must keep its `gives_slots` flag.
         if self.slot_moves.iter().any(|each| each.stage == MigrationStage::Waiting) {
@@ -605,7 +592,7 @@ impl Machine {
             #[cfg(test)]
             if self.has_fault(super::InjectedBug::GrantForgotten) && now_ms > each.updated_ms + 300
             {
-                self.end_move(name, MigrationStage::Failed, "");
+                self.fail_move(name, "");
                 continue;
             }
             // Resend the grant in case it was lost.
@@ -734,10 +721,12 @@ impl Machine {
         // End the newest first, so that no waiting migration starts when a running one ends.
         let under_way = self.slot_moves.iter().filter(|each| !each.stage.has_ended());
         let names: Vec<NodeId> = under_way.map(|each| each.name).collect();
-        names
-            .into_iter()
-            .for_each(|name| self.end_move(name, MigrationStage::Failed, "This node was reset"));
+        names.into_iter().for_each(|name| self.fail_move(name, "This node was reset"));
         self.claimed_ms = None;
+    }
+
+    pub(super) fn fail_move(&mut self, name: NodeId, why: &str) {
+        self.end_move(name, MigrationStage::Failed, why);
     }
 
     pub(super) fn end_move(&mut self, name: NodeId, stage: MigrationStage, message: &str) {

@@ -12,8 +12,8 @@ use crate::message::NodeFlags;
 use crate::slots::SlotSet;
 use crate::state::{ClusterState, FailReason, Health, Node, Traffic};
 
-/// The cluster bus counters for CLUSTER INFO: bytes sent and received, and links closed for
-/// exceeding their buffer limit. Message counts are in the cluster state.
+/// The cluster bus counters for CLUSTER INFO: bytes sent and received. Message counts are in the
+/// cluster state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BusStats {
     pub bytes_sent: u64,
@@ -22,8 +22,6 @@ pub struct BusStats {
     /// `bytes_sent`.
     pub published_bytes_sent: u64,
     pub published_bytes_received: u64,
-    /// The number of links closed because their send buffer exceeded its limit.
-    pub links_over_limit: u64,
 }
 
 /// The names that Redis and Valkey use for message types, indexed by type number.
@@ -86,7 +84,7 @@ pub fn info(state: &ClusterState, bus: &BusStats) -> String {
     field("cluster_stats_pubsub_bytes_received", &bus.published_bytes_received);
     field("cluster_stats_module_bytes_sent", &0);
     field("cluster_stats_module_bytes_received", &0);
-    field("total_cluster_links_buffer_limit_exceeded", &bus.links_over_limit);
+    field("total_cluster_links_buffer_limit_exceeded", &0);
 
     if let Health::Failed(reason) = state.health {
         field("ringfort_cluster_fail_reason", &reason_in_words(reason));

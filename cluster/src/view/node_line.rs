@@ -47,7 +47,9 @@ impl<Names: Display> Display for NodeLine<'_, Names> {
             write!(out, "{ip}")?;
         }
         write!(out, ":{port}@{}{names} ", node.ports.bus)?;
-        write_flags(out, node.flags)?;
+        let flags = FLAG_WORDS.iter().filter(|(flag, _)| node.flags.contains(*flag));
+        let flags = flags.map(|(_, word)| *word).collect::<Vec<_>>().join(",");
+        out.write_str(if flags.is_empty() { "noflags" } else { &flags })?;
         match node.primary {
             Some(primary) => write!(out, " {primary}")?,
             None => out.write_str(" -")?,
@@ -73,15 +75,6 @@ impl<Names: Display> Display for NodeLine<'_, Names> {
         }
         Ok(())
     }
-}
-
-fn write_flags(out: &mut Formatter, flags: NodeFlags) -> fmt::Result {
-    let mut is_first = true;
-    for (_, word) in FLAG_WORDS.iter().filter(|(flag, _)| flags.contains(*flag)) {
-        write!(out, "{}{word}", if is_first { "" } else { "," })?;
-        is_first = false;
-    }
-    if is_first { out.write_str("noflags") } else { Ok(()) }
 }
 
 /// Writes the slots that SETSLOT has marked as migrating or importing. A slot that is both is shown

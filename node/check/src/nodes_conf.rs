@@ -46,9 +46,7 @@ fn describe(state: &ClusterState, report: &mut Report) {
         format!("{}, replica of {primary}", named(node))
     });
     report.add_all("replicas", replicas);
-    let mut missing = SlotSet::default();
-    let slots = (0..).map_while(Slot::new);
-    slots.filter(|slot| state.owner(*slot).is_none()).for_each(|slot| missing.insert(slot));
+    let missing: SlotSet = Slot::all().filter(|slot| state.owner(*slot).is_none()).collect();
     let covered = state.slots_assigned();
     report.add("slots", format!("{covered} of {} covered", covered + missing.len()));
     if !missing.is_empty() {
