@@ -4,6 +4,8 @@
 use std::cmp::Ordering;
 use std::fmt;
 
+use ringfort_resp::text::number::hex;
+
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct NodeId([u8; 40]);
 
@@ -32,11 +34,7 @@ impl NodeId {
     }
 
     pub fn from_random(bytes: [u8; 20]) -> NodeId {
-        let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
-        NodeId(std::array::from_fn(|at| match at % 2 {
-            0 => digit(bytes[at / 2] >> 4),
-            _ => digit(bytes[at / 2] & 15),
-        }))
+        NodeId::parse(hex(&bytes).as_bytes()).expect("forty hexadecimal digits")
     }
 
     #[inline]

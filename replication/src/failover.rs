@@ -118,8 +118,9 @@ impl Replica {
 }
 
 /// The stage of a failover.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FailoverStage {
+    #[default]
     NoFailover,
     /// A FAILOVER is under way: writes are paused or being paused, and no replica is known to have
     /// caught up.
@@ -162,7 +163,7 @@ pub enum FailoverAction {
 }
 
 /// The primary's state machine for the FAILOVER command.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Failover {
     stage: FailoverStage,
     request: FailoverRequest,
@@ -175,13 +176,7 @@ pub struct Failover {
 
 impl Failover {
     pub fn new() -> Failover {
-        Failover {
-            stage: FailoverStage::NoFailover,
-            request: FailoverRequest::default(),
-            deadline_ms: None,
-            paused: false,
-            actions: VecDeque::new(),
-        }
+        Failover::default()
     }
 
     pub fn stage(&self) -> FailoverStage {
@@ -350,12 +345,6 @@ impl Failover {
 
     fn log(&mut self, line: String) {
         self.actions.push_back(FailoverAction::Log(line));
-    }
-}
-
-impl Default for Failover {
-    fn default() -> Failover {
-        Failover::new()
     }
 }
 

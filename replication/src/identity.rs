@@ -38,12 +38,7 @@ impl Replid {
 
     /// Creates a replication ID from random bytes.
     pub fn from_random(random: [u8; Replid::LEN / 2]) -> Replid {
-        let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
-        let mut text = [0; Replid::LEN];
-        for (pair, byte) in text.chunks_exact_mut(2).zip(random) {
-            pair.copy_from_slice(&[digit(byte >> 4), digit(byte & 15)]);
-        }
-        Replid(text)
+        Replid::parse(number::hex(&random).as_bytes()).expect("40 hexadecimal digits")
     }
 
     /// Parses a replication ID. Returns `None` unless `text` is exactly 40 ASCII letters and

@@ -106,9 +106,10 @@ const ANNOTATION_BYTES_MAX: usize = 1024;
 /// server's limit.
 const ARGUMENTS_MAX: i64 = i32::MAX as i64;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum ScannerState {
     /// The AOF scanner is between two commands.
+    #[default]
     Between,
     Annotation(Vec<u8>),
     /// The AOF scanner is in a line with the argument count (`*`) or the next argument's length
@@ -118,7 +119,7 @@ enum ScannerState {
     Argument(u64),
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Scanner {
     state: ScannerState,
     /// The AOF file offset of the next byte to scan.
@@ -142,17 +143,7 @@ pub struct Scanner {
 impl Scanner {
     /// Creates an AOF scanner whose first byte is at `offset` in the file.
     pub fn new(offset: u64) -> Scanner {
-        Scanner {
-            state: ScannerState::Between,
-            offset,
-            begin: offset,
-            whole: offset,
-            begun: Vec::new(),
-            arguments_left: 0,
-            only: None,
-            in_transaction: false,
-            seen: 0,
-        }
+        Scanner { offset, begin: offset, whole: offset, ..Scanner::default() }
     }
 
     /// Returns the AOF offset after the last complete command, transaction or annotation scanned so

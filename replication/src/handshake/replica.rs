@@ -312,25 +312,17 @@ impl Handshake {
     /// Queues the replication handshake's AUTH, if there is a password, and all its REPLCONF
     /// commands as one pipeline.
     fn introduce(&mut self) {
-        let ReplicaHandshakeConfig {
-            user,
-            password,
-            listening_port,
-            announce_ip,
-            version,
-            cluster_node_id,
-            ..
-        } = self.config.clone();
-        match (&user, &password) {
+        let config = self.config.clone();
+        match (&config.user, &config.password) {
             (Some(user), Some(password)) => {
                 self.command(Command::Auth, &[b"AUTH", user.as_slice(), password])
             }
             (None, Some(password)) => self.command(Command::Auth, &[b"AUTH", &password[..]]),
             (_, None) => {}
         }
-        let port = listening_port.to_string();
+        let port = config.listening_port.to_string();
         self.replconf("REPLCONF listening-port", &["listening-port", &port]);
-        if let Some(ip) = &announce_ip {
+        if let Some(ip) = &config.announce_ip {
             self.replconf("REPLCONF ip-address", &["ip-address", ip]);
         }
         let offers = ReplicaCapabilities { eof: true, psync2: true, ..self.config.offers };
@@ -338,8 +330,8 @@ impl Handshake {
         // A primary disconnects an unauthenticated client that sends more than ten arguments. The
         // replica would then never see the NOAUTH that explains the failure.
         words.chunks(8).for_each(|words| self.replconf("REPLCONF capa", words));
-        self.replconf("REPLCONF version", &["version", version]);
-        if let Some(id) = &cluster_node_id {
+        self.replconf("REPLCONF version", &["version", config.version]);
+        if let Some(id) = &config.cluster_node_id {
             self.replconf("REPLCONF set-cluster-node-id", &["set-cluster-node-id", id]);
         }
         if let Some(ticket) = self.config.ticket {
