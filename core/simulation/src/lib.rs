@@ -8,6 +8,6 @@ mod random;
 mod seeds;
 
 pub use clock::{Clock, Simulation};
-pub use network::{Partitions, Pipe};
+pub use network::{Faults, Partitions, Pipe};
 pub use random::{Generator, Random, Xorshift};
 pub use seeds::{check_found, env_number, panics, run_seeds, run_seeds_on};

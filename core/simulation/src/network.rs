@@ -1,8 +1,22 @@
-//! Partitions, and connections that delay messages.
+//! Faults of hosts, partitions, and connections that delay messages.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use crate::Random;
+use crate::{Random, Simulation};
+
+/// A simulation whose numbered hosts can fail.
+pub trait Faults: Simulation {
+    /// Kills the process on `host`, and restarts it after `ms`.
+    fn kill_for(&mut self, host: usize, ms: u64);
+
+    /// Freezes the process on `host`. After `ms` it handles the events that arrived meanwhile.
+    fn freeze_for(&mut self, host: usize, ms: u64);
+
+    fn partitions(&mut self) -> &mut Partitions;
+
+    /// Repairs the network, and starts all processes.
+    fn end_faults(&mut self);
+}
 
 /// One-way partitions between numbered hosts.
 #[derive(Default)]
@@ -12,6 +26,10 @@ pub struct Partitions {
 }
 
 impl Partitions {
+    pub fn block(&mut self, from: usize, to: usize) {
+        self.blocked.insert((from, to));
+    }
+
     pub fn blocks(&self, from: usize, to: usize) -> bool {
         self.blocked.contains(&(from, to))
     }
@@ -27,8 +45,13 @@ impl Partitions {
 
     /// Divides the hosts into two random sides.
     pub fn split(&mut self, hosts: usize, random: &mut Random) {
-        let (one, other): (Vec<_>, Vec<_>) = (0..hosts).partition(|_| random.below(2) == 0);
-        one.into_iter().for_each(|host| self.isolate(host, other.iter().copied()));
+        let (one, other): (Vec<_>, Vec<_>) = (0..hosts).partition(|_| random.one_in(2));
+        self.separate(&one, &other);
+    }
+
+    /// Blocks both directions between two groups of hosts.
+    pub fn separate(&mut self, one: &[usize], other: &[usize]) {
+        one.iter().for_each(|host| self.isolate(*host, other.iter().copied()));
     }
 
     pub fn heal(&mut self) {
@@ -57,6 +80,11 @@ impl<M> Pipe<M> {
         self.in_flight.push_back(message);
         self.last_ms = self.last_ms.max(earliest_ms);
         self.last_ms
+    }
+
+    /// Calls `schedule` once for each blocked arrival.
+    pub fn release(&mut self, mut schedule: impl FnMut()) {
+        (0..std::mem::take(&mut self.held)).for_each(|_| schedule());
     }
 
     pub fn arrive(&mut self, is_blocked: bool) -> Option<M> {

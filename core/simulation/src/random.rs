@@ -10,6 +10,12 @@ pub type Xorshift = Generator<true>;
 
 pub struct Generator<const IS_XORSHIFT: bool>(u64);
 
+impl Default for Random {
+    fn default() -> Random {
+        Random::new(0)
+    }
+}
+
 const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
 
 impl<const IS_XORSHIFT: bool> Generator<IS_XORSHIFT> {
@@ -41,6 +47,18 @@ impl<const IS_XORSHIFT: bool> Generator<IS_XORSHIFT> {
     pub fn below(&mut self, bound: u64) -> u64 {
         let bits = if IS_XORSHIFT { self.next() >> 32 } else { self.next() };
         bits.checked_rem(bound).unwrap_or(0)
+    }
+
+    pub fn up_to(&mut self, max: u64) -> u64 {
+        self.below(max + 1)
+    }
+
+    pub fn one_in(&mut self, cases: u64) -> bool {
+        self.below(cases) == 0
+    }
+
+    pub fn per_mille(&mut self, per_mille: u64) -> bool {
+        self.below(1000) < per_mille
     }
 
     pub fn index(&mut self, len: usize) -> usize {

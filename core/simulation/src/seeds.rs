@@ -37,6 +37,17 @@ pub fn check_found<B: Copy + Debug>(count: u64, bug: B, run: fn(u64, Option<B>, 
     }
 }
 
+/// Defines a test for each injected bug, which calls [`check_found`] with it.
+#[macro_export]
+macro_rules! test_bugs {
+    ($count:expr, $run:expr, $($test:ident: $bug:expr,)+) => {$(
+        #[test]
+        fn $test() {
+            $crate::check_found($count, $bug, $run);
+        }
+    )+};
+}
+
 pub fn panics(run: impl FnOnce()) -> bool {
     catch_unwind(AssertUnwindSafe(run)).is_err()
 }
