@@ -1,6 +1,8 @@
 //! Simulates nodes that randomly write, replicate from each other, lose links and get promoted.
 //! After a partial resynchronization, a replica's data must be a prefix of its primary's.
 
+use std::iter::successors;
+
 use ringfort_simulation::Random;
 
 use super::*;
@@ -11,22 +13,14 @@ struct Node {
     stream: Vec<u8>,
     /// The oldest offset that is still in the node's backlog.
     first: u64,
-    role: Role,
+    /// `None` if the node is a primary.
+    primary: Option<usize>,
+    is_linked: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
-    Primary,
-    /// A replica of node `of`. `linked` says whether its link is up.
-    Replica {
-        of: usize,
-        linked: bool,
-    },
-}
-
+#[derive(Default)]
 struct Simulation {
     random: Random,
-    seed: u64,
     nodes: Vec<Node>,
     replids: u8,
     continued: usize,
@@ -35,19 +29,12 @@ struct Simulation {
 
 impl Simulation {
     fn new(seed: u64, nodes: usize) -> Simulation {
-        let random = Random::new(seed);
-        let mut simulation =
-            Simulation { random, seed, nodes: Vec::new(), replids: 0, continued: 0, by_second: 0 };
+        let mut run = Simulation { random: Random::new(seed), ..Simulation::default() };
         for _ in 0..nodes {
-            let identity = Identity::new(simulation.new_replid());
-            simulation.nodes.push(Node {
-                identity,
-                stream: Vec::new(),
-                first: 0,
-                role: Role::Primary,
-            });
+            let (identity, stream) = (Identity::new(run.new_replid()), Vec::new());
+            run.nodes.push(Node { identity, stream, first: 0, primary: None, is_linked: false });
         }
-        simulation
+        run
     }
 
     fn new_replid(&mut self) -> Replid {
@@ -57,61 +44,39 @@ impl Simulation {
 
     fn step(&mut self) {
         let node = self.random.index(self.nodes.len());
-        match (self.random.index(12), self.nodes[node].role) {
-            (0..4, Role::Primary) => {
-                for _ in 0..=self.random.index(5) {
-                    let byte = self.random.index(256) as u8;
-                    self.nodes[node].stream.push(byte);
-                }
+        let data = &mut self.nodes[node];
+        match (self.random.index(12), data.primary) {
+            (0..4, None) => {
+                let count = 1 + self.random.index(5);
+                data.stream.extend((0..count).map(|_| self.random.index(256) as u8));
             }
-            (4, _) => {
-                let Node { stream, first, .. } = &self.nodes[node];
-                let (end, first) = (stream.len() as u64, *first);
-                self.nodes[node].first =
-                    first + self.random.index((end - first) as usize + 1) as u64 / 2;
-            }
+            (4, _) => data.first += self.random.up_to(data.stream.len() as u64 - data.first) / 2,
             (5, _) => {
                 let of = self.random.index(self.nodes.len());
-                if of != node && !self.follows(of, node) {
-                    self.nodes[node].role = Role::Replica { of, linked: false };
-                    self.disconnect_replicas(node);
+                // Replication must not form a cycle.
+                if successors(Some(of), |it| self.nodes[*it].primary).all(|it| it != node) {
+                    self.set_primary(node, Some(of));
                 }
             }
-            (6, Role::Replica { of, .. }) => {
-                self.nodes[node].role = Role::Replica { of, linked: false };
+            (6, Some(_)) => data.is_linked = false,
+            (7, Some(_)) => {
+                let (end, new) = (data.stream.len() as u64, self.new_replid());
+                self.nodes[node].identity.shift(new, end);
+                self.set_primary(node, None);
             }
-            (7, Role::Replica { .. }) => self.promote(node),
-            (_, Role::Replica { of, linked: true }) => self.transfer(node, of),
-            (_, Role::Replica { of, linked: false }) => self.link(node, of),
+            (_, Some(of)) if data.is_linked => self.transfer(node, of),
+            (_, Some(of)) => self.link(node, of),
             _ => {}
         }
     }
 
-    /// Whether `node` replicates from `from`, directly or indirectly.
-    fn follows(&self, mut node: usize, from: usize) -> bool {
-        while let Role::Replica { of, .. } = self.nodes[node].role {
-            if of == from {
-                return true;
-            }
-            node = of;
-        }
-        false
+    fn set_primary(&mut self, node: usize, primary: Option<usize>) {
+        (self.nodes[node].primary, self.nodes[node].is_linked) = (primary, false);
+        self.disconnect_replicas(node);
     }
 
     fn disconnect_replicas(&mut self, node: usize) {
-        for other in &mut self.nodes {
-            if matches!(other.role, Role::Replica { of, .. } if of == node) {
-                other.role = Role::Replica { of: node, linked: false };
-            }
-        }
-    }
-
-    fn promote(&mut self, node: usize) {
-        let new = self.new_replid();
-        let end = self.nodes[node].stream.len() as u64;
-        self.nodes[node].identity.shift(new, end);
-        self.nodes[node].role = Role::Primary;
-        self.disconnect_replicas(node);
+        self.nodes.iter_mut().for_each(|other| other.is_linked &= other.primary != Some(node));
     }
 
     fn transfer(&mut self, node: usize, of: usize) {
@@ -134,12 +99,8 @@ impl Simulation {
         let (replid, stream) = (primary.identity.replid(), primary.stream.clone());
         match primary.identity.decide(&asked, Some(log)) {
             PsyncDecision::Continue { from } => {
-                assert_eq!(from, offset, "seed {}", self.seed);
-                assert!(
-                    stream[..from as usize] == replica.stream[..],
-                    "seed {}: a replica continues from data that its primary never had",
-                    self.seed
-                );
+                assert_eq!(from, offset);
+                assert!(stream[..from as usize] == replica.stream[..], "the data has diverged");
                 self.continued += 1;
                 let changed = self.nodes[node].identity.adopt(replid, offset);
                 self.by_second += usize::from(changed);
@@ -155,16 +116,14 @@ impl Simulation {
                 self.disconnect_replicas(node);
             }
         }
-        self.nodes[node].role = Role::Replica { of, linked: true };
+        self.nodes[node].is_linked = true;
     }
 
     fn check(&self) {
-        for node in &self.nodes {
-            if let Role::Replica { of, linked: true } = node.role {
-                let primary = &self.nodes[of];
-                assert!(primary.stream.starts_with(&node.stream), "seed {}", self.seed);
-                assert_eq!(node.identity.replid(), primary.identity.replid(), "seed {}", self.seed);
-            }
+        for node in self.nodes.iter().filter(|node| node.is_linked) {
+            let primary = &self.nodes[node.primary.expect("only a replica has a link")];
+            assert!(primary.stream.starts_with(&node.stream));
+            assert_eq!(node.identity.replid(), primary.identity.replid());
         }
     }
 }
@@ -173,6 +132,7 @@ impl Simulation {
 fn partial_resync_never_continues_from_diverged_data() {
     let (mut continued, mut by_second) = (0, 0);
     for seed in 0..300 {
+        println!("seed {seed}");
         let mut simulation = Simulation::new(seed, 2 + seed as usize % 4);
         for _ in 0..600 {
             simulation.step();
