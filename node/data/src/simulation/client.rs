@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use ringfort_net::simulation::PipeId;
 
+use super::Random;
 use super::node::{Node, now_us};
-use super::random::Random;
 use super::resp::{Frame, encode};
 use super::workload::Operation;
 
@@ -83,7 +83,7 @@ impl Client {
         node.network.is_closed_by_node(self.pipe)
     }
 
-    /// Like [`Client::step`], but gives up the remaining operations if the node has disconnected.
+    /// Like [`Client::step`], but drops the remaining operations if the node has disconnected.
     pub fn step_if_open(&mut self, node: &Node) -> bool {
         if self.is_closed(node) {
             node.network.read(self.pipe, usize::MAX, &mut self.received);
@@ -96,6 +96,10 @@ impl Client {
 
     pub fn plan(&mut self, operations: impl IntoIterator<Item = Operation>) {
         self.planned.extend(operations);
+    }
+
+    pub fn administer(&mut self, line: &str) {
+        self.plan([Operation::administration(line)]);
     }
 
     pub fn start_caching(&mut self) {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 /// An empty current directory, which is removed on drop.
-pub struct Directory(pub PathBuf);
+pub struct Directory(PathBuf);
 
 impl Directory {
     pub fn enter() -> Directory {

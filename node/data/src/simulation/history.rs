@@ -88,7 +88,7 @@ pub fn units_from(stream: &[u8], offset: u64, database: &mut Option<usize>) -> V
             units.push(Unit { end, database, commands: std::mem::take(&mut commands) });
         }
     }
-    assert!(!is_in_transaction, "a transaction is cut off");
+    assert!(!is_in_transaction, "a transaction is truncated");
     units
 }
 
@@ -191,8 +191,8 @@ impl History {
         }
     }
 
-    /// Returns the writes of an operation, if it gives its reply in the state at position `at`, and
-    /// those writes are the next unit.
+    /// Returns the writes of an operation, if it returns its reply in the state at position `at`,
+    /// and those writes are the next unit.
     fn writes_if_it_fits(&self, database: usize, record: &Record, at: usize) -> Option<Vec<Words>> {
         let unit = self.units.get(at).filter(|unit| unit.database == database);
         let is_logged = unit.is_some_and(|unit| unit.end <= record.answered.log_end);
@@ -251,8 +251,8 @@ fn wall_clock_ms(moment: Moment) -> i64 {
     wall_clock_us(moment.time_us) / 1000
 }
 
-/// Runs an operation on `model`, and returns its writes if it gives the recorded reply and has read
-/// no key that had expired before its request.
+/// Runs an operation on `model`, and returns its writes if it returns the recorded reply and has
+/// read no key that had expired before its request.
 fn replay(mut model: Model, database: usize, record: &Record) -> Option<Vec<Words>> {
     let replies = match (&record.operation, record.replies.last()?) {
         (Operation::Command(_), reply) => std::slice::from_ref(reply),

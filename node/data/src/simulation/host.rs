@@ -14,8 +14,8 @@ use ringfort_net::simulation::{self, Devices, Network, PipeId};
 use ringfort_persistence::append_only::Appender;
 use rlimit::{INFINITY, Resource};
 
+use crate::simulation::Random;
 use crate::simulation::node::Node;
-use crate::simulation::random::Random;
 
 /// The port of host 0. The others follow.
 pub const FIRST_PORT: u16 = 7000;
@@ -23,8 +23,9 @@ pub const FIRST_PORT: u16 = 7000;
 /// The distance from a port to that of its cluster bus.
 const BUS_OFFSET: u16 = 10_000;
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum Disk {
+    #[default]
     Healthy,
     /// No background I/O finishes.
     Stalled,
@@ -43,6 +44,7 @@ pub struct Dial {
     pub is_bus: bool,
 }
 
+#[derive(Default)]
 struct HostDevices {
     listening: Listening,
     network: RefCell<Network>,
@@ -125,14 +127,6 @@ impl Host {
         .concat();
         let rewritten = rewritten_lines(random.percent(50), primary.map(port_of));
         eprintln!("host {number}: {}", format!("{chosen}{rewritten}").replace('\n', "; "));
-        let devices = HostDevices {
-            listening,
-            network: RefCell::default(),
-            dials: RefCell::default(),
-            jobs: RefCell::default(),
-            disk: Cell::new(Disk::Healthy),
-            synced_bytes: RefCell::default(),
-        };
         Host {
             number,
             workers: random.pick(&[1, 2, 3, 4]),
@@ -143,7 +137,7 @@ impl Host {
             ),
             rewritten,
             directory,
-            devices: Rc::new(devices),
+            devices: Rc::new(HostDevices { listening, ..HostDevices::default() }),
             disk_percent: random.pick(&[5, 30, 100]),
             appenders: Vec::new(),
             random,

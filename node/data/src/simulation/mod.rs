@@ -19,25 +19,24 @@
 mod client;
 mod cluster;
 mod directory;
+mod fleet;
 mod history;
 mod host;
+mod link;
 mod model;
 mod node;
 mod overload;
-mod random;
 mod replica;
 mod replica_set;
 mod resp;
 mod restarts;
 mod scenario;
 mod stored;
-mod trace;
-mod wire;
 mod workload;
 
 use std::process::Command;
 
-use ringfort_simulation::{env_number, run_seeds_on};
+use ringfort_simulation::{Xorshift as Random, env_number, run_seeds_on};
 use rlimit::Resource;
 
 /// The number of tests that share the seeds.
@@ -59,16 +58,15 @@ enum Kind {
     Cluster,
 }
 
-impl Kind {
-    const ALL: &[Kind] = &[
-        Kind::Node,
-        Kind::ReplicaSet,
-        Kind::Synchronous,
-        Kind::Restarts,
-        Kind::Overload,
-        Kind::Cluster,
-    ];
-}
+/// Each kind in the order of declaration, with its make target and its usual number of seeds.
+const KINDS: [(Kind, &str, u64); 6] = [
+    (Kind::Node, "sim-node", 320),
+    (Kind::ReplicaSet, "sim-replication", 240),
+    (Kind::Synchronous, "sim-replication", 40),
+    (Kind::Restarts, "sim-node", 100),
+    (Kind::Overload, "sim-node", 48),
+    (Kind::Cluster, "sim-cluster-nodes", 40),
+];
 
 /// Runs one seed in a child process, and returns its trace, as the error if it fails. A node needs
 /// a process to itself: it uses the current directory, and counts the memory of all threads.
@@ -94,14 +92,14 @@ fn child_process() {
     let text = std::env::var(CHILD_SEED).expect("the parent passes a seed");
     let numbers: Vec<u64> = text.split(' ').map(|word| word.parse().unwrap()).collect();
     let [seed, kind, is_traced] = numbers[..] else { panic!("{text} is not three numbers") };
-    let (directory, random) = (directory::Directory::enter(), random::Random::new(seed));
+    let (_directory, random) = (directory::Directory::enter(), Random::new(seed));
     // Killed nodes keep their files open.
     let (_, files_max) = Resource::NOFILE.get().unwrap();
     Resource::NOFILE.set(files_max, files_max).unwrap();
     ringfort_net::simulation::begin();
     eprintln!("seed {seed}");
-    match Kind::ALL[kind as usize] {
-        Kind::Node => scenario::run(seed, random, &directory.0, is_traced == 1),
+    match KINDS[kind as usize].0 {
+        Kind::Node => scenario::run(seed, random, is_traced == 1),
         Kind::ReplicaSet => replica_set::run(random, false),
         Kind::Synchronous => replica_set::run(random, true),
         Kind::Restarts => restarts::run(random),
@@ -112,14 +110,7 @@ fn child_process() {
 }
 
 fn run_part(kind: Kind, part: u64) {
-    let (target, count) = match kind {
-        Kind::Node => ("sim-node", 320),
-        Kind::Restarts => ("sim-node", 100),
-        Kind::Cluster => ("sim-cluster-nodes", 40),
-        Kind::Overload => ("sim-node", 48),
-        Kind::ReplicaSet => ("sim-replication", 240),
-        Kind::Synchronous => ("sim-replication", 40),
-    };
+    let (_, target, count) = KINDS[kind as usize];
     run_seeds_on(1, count, &|seed, is_traced| {
         if seed % PARTS == part {
             match run_in_child(kind, seed, is_traced) {

@@ -25,8 +25,8 @@ use ringfort_server::reactor::EventLoop;
 use ringfort_server::{Role, listeners};
 use ringfort_store::swap_thread_dataset_bytes;
 
+use super::Random;
 use super::model::Model;
-use super::random::Random;
 use super::stored;
 use crate::cluster::Control;
 use crate::shared::Shared;
@@ -140,6 +140,16 @@ impl Node {
             random: random.into(),
         });
         node.preempt_own_workers();
+        node
+    }
+
+    /// Like [`Node::start`], and runs until the node has loaded its files.
+    pub fn start_and_load(workers: usize, text: &str, random: Random) -> Rc<Node> {
+        let node = Node::start(workers, text, random);
+        while !node.has_loaded() {
+            node.step(true);
+            assert!(now_us() < 60_000_000, "the node does not start");
+        }
         node
     }
 

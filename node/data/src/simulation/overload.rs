@@ -3,18 +3,24 @@
 //! limit, and the node must recover afterwards. The memory is checked between iterations, so the
 //! integration tests cover the peaks within one command.
 
-use std::rc::Rc;
-
 use ringfort_net::simulation::PipeId;
 
+use super::Random;
 use super::client::Client;
 use super::node::Node;
-use super::random::Random;
 use super::resp::{Frame, encode, words};
 use super::workload::Operation;
 
 const MAXMEMORY: u64 = 24 << 20;
 const STEPS: usize = 1000;
+
+const CONFIGURATION: &str = "maxmemory-policy allkeys-lru
+client-output-buffer-limit normal 2mb 0 0 pubsub 0 0 0
+rdb-key-save-delay 100000000
+save ''
+io-spin-us 0
+connection-balancing no
+enable-debug-command yes";
 
 /// A way to make memory pile up. In its commands, `$` stands for 30 KB of text.
 #[derive(Debug)]
@@ -49,7 +55,8 @@ pub fn run(seed: u64, mut random: Random) {
     ringfort_server::log::set_level(None);
     let (load, workers) = (&LOADS[seed as usize % LOADS.len()], random.within(2..=4));
     eprintln!("{workers} workers, {load:?}");
-    let node = start(workers, &mut random);
+    let configuration = format!("maxmemory {MAXMEMORY}\n{CONFIGURATION}");
+    let node = Node::start_and_load(workers, &configuration, random.fork());
     let expand = |line: &str| words(&line.replace('$', &"x".repeat(30_000)));
     let mut administrator = Client::connect(&node, 0, random.fork());
     let setup = ["DEBUG POPULATE 5000"].iter().chain(load.setup);
@@ -77,26 +84,8 @@ pub fn run(seed: u64, mut random: Random) {
         node.step(false);
         node.check_total_memory(MAXMEMORY);
     }
-    administrator.plan([Operation::administration("SET recovered yes")]);
+    administrator.administer("SET recovered yes");
     finish(&node, &mut administrator);
-}
-
-fn start(workers: usize, random: &mut Random) -> Rc<Node> {
-    let configuration = format!(
-        "maxmemory {MAXMEMORY}
-        maxmemory-policy allkeys-lru
-        client-output-buffer-limit normal 2mb 0 0 pubsub 0 0 0
-        rdb-key-save-delay 100000000
-        save ''
-        io-spin-us 0
-        connection-balancing no
-        enable-debug-command yes"
-    );
-    let node = Node::start(workers, &configuration, random.fork());
-    while !node.has_loaded() {
-        node.step(true);
-    }
-    node
 }
 
 fn finish(node: &Node, client: &mut Client) {

@@ -8,8 +8,8 @@ use ringfort_replication::handshake::{
 };
 use ringfort_replication::interleaved::{Part, Receiver};
 
+use super::Random;
 use super::node::Node;
-use super::random::Random;
 use super::resp::{encode, words};
 
 pub struct Replica {
@@ -40,16 +40,9 @@ pub struct FullSync {
 }
 
 impl Replica {
-    /// Connects a replica that, like Redis 7, takes the RDB and then the stream.
-    pub fn plain(node: &Node) -> Replica {
-        Replica::connect(node, None)
-    }
-
-    pub fn interleaved(node: &Node, mut random: Random) -> Replica {
-        Replica::connect(node, Some((random.within(0..=6), random)))
-    }
-
-    fn connect(node: &Node, disconnects: Option<(usize, Random)>) -> Replica {
+    /// Connects an interleaved replica if `random` is given. Otherwise it takes the RDB and then
+    /// the stream, like Redis 7.
+    pub fn connect(node: &Node, random: Option<Random>) -> Replica {
         let mut replica = Replica {
             pipe: node.network.connect(),
             handshake: None,
@@ -58,7 +51,7 @@ impl Replica {
             sync: FullSync::default(),
             is_complete: false,
             log: Vec::new(),
-            disconnects,
+            disconnects: random.map(|mut random| (random.within(0..=6), random)),
         };
         replica.begin_handshake(node, SyncRequest::Fresh);
         replica
@@ -98,7 +91,7 @@ impl Replica {
             return true;
         }
         let mut input = std::mem::take(&mut self.unread);
-        let breaks = self.cut_short(&mut input);
+        let breaks = self.truncate_at_break(&mut input);
         let was_complete = self.is_complete;
         self.receive(node, &input);
         if let (true, Some(Framing::Interleaved(receiver))) = (breaks, &self.framing) {
@@ -118,14 +111,14 @@ impl Replica {
     }
 
     /// Drops the end of `input` if the link breaks now, and returns whether it does.
-    fn cut_short(&mut self, input: &mut Vec<u8>) -> bool {
+    fn truncate_at_break(&mut self, input: &mut Vec<u8>) -> bool {
         let Some((left @ 1.., random)) = &mut self.disconnects else { return false };
         if input.is_empty() || !random.percent(20) {
             return false;
         }
         *left -= 1;
         // The last byte is lost, so there is always something to read after the resume.
-        input.truncate(random.within(0..=input.len() - 1));
+        input.truncate(random.index(input.len()));
         true
     }
 

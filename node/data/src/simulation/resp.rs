@@ -16,12 +16,7 @@ pub fn number(word: &[u8]) -> i64 {
 }
 
 pub fn encode(command: &[Bytes], to: &mut Vec<u8>) {
-    to.extend_from_slice(format!("*{}\r\n", command.len()).as_bytes());
-    for word in command {
-        to.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        to.extend_from_slice(word);
-        to.extend_from_slice(b"\r\n");
-    }
+    ringfort_resp::encode::write_command(to, command.iter().map(|word| &word[..]));
 }
 
 /// A reply. RESP2 and RESP3 have the same form here, and so do simple and bulk strings.

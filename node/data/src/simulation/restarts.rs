@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use ringfort_net::simulation;
 
+use super::Random;
 use super::client::Client;
 use super::host::Host;
 use super::node::now_us;
-use super::random::Random;
 use super::resp::{Frame, words};
 use super::workload::Operation;
 
@@ -49,7 +49,7 @@ fn run_process(host: &mut Host, random: &mut Random, deadline_us: u64) -> Vec<Fr
     for step in (0..).take_while(|_| !node.has_stopped()) {
         assert!(now_us() < deadline_us, "the node does not serve, or does not shut down");
         if step >= shutdown_step && administrator.is_done() {
-            administrator.plan([Operation::administration("SHUTDOWN SAVE")]);
+            administrator.administer("SHUTDOWN SAVE");
         }
         if clients.len() < CLIENTS_MAX {
             let mut client = connect();

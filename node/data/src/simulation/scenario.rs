@@ -1,13 +1,13 @@
 //! One simulated run: picks its features, drives the clients and the node, and checks the result.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::rc::Rc;
 
+use super::Random;
 use super::client::{Client, Moment, Record};
 use super::history::{Evictable, History, units_in};
 use super::model::DATABASES;
 use super::node::{Node, now_us};
-use super::random::Random;
 use super::replica::{FullSync, Replica};
 use super::resp::{Frame, shown};
 use super::stored;
@@ -109,10 +109,10 @@ impl Scenario {
         }
     }
 
-    fn configuration(&self, directory: &Path) -> String {
+    fn configuration(&self) -> String {
         let appendonly = if self.appendfsync.is_some() { "yes" } else { "no" };
         let lines = [
-            &format!("dir {}", directory.display()),
+            &format!("dir {}", std::env::current_dir().unwrap().display()),
             &format!("databases {DATABASES}"),
             &format!("appendonly {appendonly}"),
             &format!("appendfsync {}", self.appendfsync.unwrap_or("no")),
@@ -148,18 +148,17 @@ impl Scenario {
     }
 }
 
-/// Runs and checks one seed on the current thread, whose current directory is the empty `directory`.
-pub fn run(seed: u64, mut random: Random, directory: &Path, is_traced: bool) {
+/// Runs and checks one seed on the current thread, in an empty current directory.
+pub fn run(seed: u64, mut random: Random, is_traced: bool) {
     ringfort_server::log::set_level(None);
     let scenario = Scenario::pick(seed, &mut random);
     eprintln!("{scenario:?}");
-    Run::new(scenario, random, directory.to_owned(), is_traced).finish();
+    Run::new(scenario, random, is_traced).finish();
 }
 
 struct Run {
     scenario: Scenario,
     random: Random,
-    directory: PathBuf,
     is_traced: bool,
     node: Rc<Node>,
     administrator: Client,
@@ -178,20 +177,14 @@ struct Run {
 }
 
 impl Run {
-    fn new(scenario: Scenario, mut random: Random, directory: PathBuf, is_traced: bool) -> Run {
-        let node =
-            Node::start(scenario.workers, &scenario.configuration(&directory), random.fork());
-        while !node.has_loaded() {
-            node.step(true);
-            assert!(now_us() < STANDSTILL_US_MAX, "the node does not start");
-        }
+    fn new(scenario: Scenario, mut random: Random, is_traced: bool) -> Run {
+        let node = Node::start_and_load(scenario.workers, &scenario.configuration(), random.fork());
         Run {
             administrator: Client::connect(&node, MAIN, random.fork()),
-            first_replica: Replica::plain(&node),
+            first_replica: Replica::connect(&node, None),
             node,
             scenario,
             random,
-            directory,
             is_traced,
             clients: Vec::new(),
             greedy: Vec::new(),
@@ -228,46 +221,42 @@ impl Run {
         self.check(snapshot_after);
     }
 
-    fn workload(&mut self) -> Workload {
+    fn connect(&mut self, database: usize) -> (Client, Workload) {
+        let client = Client::connect(&self.node, database, self.random.fork());
         let number = self.clients.len() + self.greedy.len();
-        Workload::new(number, self.scenario.features, self.random.fork())
+        (client, Workload::new(number, self.scenario.features, self.random.fork()))
     }
 
     fn add_clients(&mut self) {
         for number in 0..self.scenario.clients {
-            let mut client = Client::connect(&self.node, MAIN, self.random.fork());
+            let (mut client, mut workload) = self.connect(MAIN);
             match number {
-                0 => client.plan([Operation::administration("AUTH limited any")]),
+                0 => client.administer("AUTH limited any"),
                 1 if self.scenario.has_tracking => client.start_caching(),
                 _ => {}
             }
-            let mut workload = self.workload();
             (0..self.random.within(10..=50)).for_each(|_| client.plan(workload.next()));
             self.clients.push(client);
         }
         if self.scenario.policy.is_some() {
             let fitting = CACHE_BYTES as usize / FILLER_BYTES;
-            let mut client = Client::connect(&self.node, FILLED, self.random.fork());
-            let mut workload = self.workload();
+            let (mut client, mut workload) = self.connect(FILLED);
             client.plan((0..fitting * 3).map(|_| workload.filler(fitting * 4)));
             self.clients.push(client);
         }
         for _ in 0..self.scenario.greedy_clients {
-            let (client, workload) =
-                (Client::connect(&self.node, MAIN, self.random.fork()), self.workload());
-            self.greedy.push((client, workload));
+            let greedy = self.connect(MAIN);
+            self.greedy.push(greedy);
         }
     }
 
     fn begin_snapshot(&mut self) {
         match self.scenario.snapshot {
             Snapshot::None => {}
-            Snapshot::Command(line) => self.administrator.plan([Operation::administration(line)]),
+            Snapshot::Command(line) => self.administrator.administer(line),
             kind @ (Snapshot::StalledReplica | Snapshot::InterleavedReplica) => {
-                let replica = match kind {
-                    Snapshot::StalledReplica => Replica::plain(&self.node),
-                    _ => Replica::interleaved(&self.node, self.random.fork()),
-                };
+                let random = (kind == Snapshot::InterleavedReplica).then(|| self.random.fork());
+                let replica = Replica::connect(&self.node, random);
                 let until_us = now_us() + self.random.pick(&[0, 100_000, 1_000_000]);
                 self.stalled_replica = Some((replica, until_us));
             }
@@ -276,7 +265,7 @@ impl Run {
 
     /// Runs a command as the administrator, and returns its reply.
     fn administer(&mut self, line: &str) -> Frame {
-        self.administrator.plan([Operation::administration(line)]);
+        self.administrator.administer(line);
         self.run_until(line, |run| run.administrator.is_done());
         self.administrator.finished.last().expect("it has finished").replies[0].clone()
     }
@@ -319,15 +308,13 @@ impl Run {
         }
         if self.scenario.has_acl_changes && self.administrator.is_done() && self.random.percent(3) {
             let rule = self.random.pick(&["-@write", "+@write"]);
-            self.administrator
-                .plan([Operation::administration(&format!("ACL SETUSER limited {rule}"))]);
+            self.administrator.administer(&format!("ACL SETUSER limited {rule}"));
         }
         if self.scenario.has_disconnects && self.random.percent(5) {
             match self.impatient.take() {
                 Some(client) => client.disconnect(&self.node),
                 None => {
-                    let mut client = Client::connect(&self.node, UNCHECKED, self.random.fork());
-                    let mut workload = self.workload();
+                    let (mut client, mut workload) = self.connect(UNCHECKED);
                     (0..4).for_each(|_| client.plan(workload.next()));
                     self.impatient = Some(client);
                 }
@@ -433,12 +420,11 @@ impl Run {
             assert!(all.unwrap().ends_with(stream.unwrap()), "the replicas' streams differ");
         }
         if let Snapshot::Command("SAVE" | "BGSAVE") = self.scenario.snapshot {
-            let saved = stored::read_rdb(&std::fs::read(self.directory.join("dump.rdb")).unwrap());
+            let saved = stored::read_rdb(&std::fs::read("dump.rdb").unwrap());
             assert!(history.has_state_after(snapshot_after, &saved), "the RDB fits no state");
         }
         if self.scenario.appendfsync.is_some() {
-            let differences =
-                stored::read_aof(&self.directory.join("appendonlydir")).differences(last);
+            let differences = stored::read_aof(Path::new("appendonlydir")).differences(last);
             assert_eq!(differences, [""; 0], "the AOF differs from the data");
         }
         for (key, cached) in self.clients.iter().flat_map(|client| client.cache.iter().flatten()) {

@@ -7,7 +7,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::random::Random;
+use super::Random;
 use super::resp::{Words, shown_command, words};
 
 /// Runs the commands in ARGV, each preceded by its length. ARGV[1] is the number of empty loop
@@ -144,6 +144,11 @@ impl Workload {
         format!("v{}{}", self.unique(), ".".repeat(padding))
     }
 
+    /// Returns a key of a type, and a value.
+    fn pair(&mut self, letter: char) -> String {
+        format!("{} {}", self.key(letter), self.value())
+    }
+
     fn read(&mut self) -> String {
         match self.random.within(0..=9) {
             0..=2 => format!("GET {}", self.key('s')),
@@ -159,20 +164,14 @@ impl Workload {
     fn write(&mut self) -> String {
         match self.random.within(0..=11) {
             0 | 1 if self.features.expiry => {
-                format!("SET {} {} PX {}", self.key('s'), self.value(), self.random.within(1..=30))
+                format!("SET {} PX {}", self.pair('s'), self.random.within(1..=30))
             }
-            0..=2 => format!("SET {} {}", self.key('s'), self.value()),
-            3 => format!(
-                "MSET {} {} {} {}",
-                self.key('s'),
-                self.value(),
-                self.key('s'),
-                self.value()
-            ),
-            4 => format!("APPEND {} {}", self.key('s'), self.value()),
+            0..=2 => format!("SET {}", self.pair('s')),
+            3 => format!("MSET {} {}", self.pair('s'), self.pair('s')),
+            4 => format!("APPEND {}", self.pair('s')),
             5 => format!("INCRBY {} {}", self.key('n'), self.unique()),
             6 => format!("UNLINK {} {}", self.key('s'), self.key('h')),
-            7 => format!("RPUSH {} {}", self.key('l'), self.value()),
+            7 => format!("RPUSH {}", self.pair('l')),
             8 => format!("LPOP {}", self.key('l')),
             9 => format!("LMOVE {} {} LEFT RIGHT", self.key('l'), self.key('l')),
             10 => format!("COPY s:0 s:{} REPLACE", self.random.pick(&["1", "{tag}2"])),

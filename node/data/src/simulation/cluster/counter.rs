@@ -1,9 +1,11 @@
 //! A cluster client that increments a key of its own, and checks each result.
 
-use super::fleet::{Fleet, HOSTS, Request};
+use super::HOSTS;
+use super::request::Request;
+use crate::simulation::Random;
+use crate::simulation::fleet::Fleet;
 use crate::simulation::host::FIRST_PORT;
 use crate::simulation::node::now_us;
-use crate::simulation::random::Random;
 use crate::simulation::resp::Frame;
 
 const FILLER_BYTES: usize = 8000;
@@ -18,7 +20,7 @@ pub struct Counter {
     request: Option<Request>,
     next_us: u64,
     /// The last acknowledged value.
-    value: i64,
+    pub value: i64,
     /// The number of increments that may have taken effect.
     attempts: i64,
 }
@@ -26,10 +28,6 @@ pub struct Counter {
 impl Counter {
     pub fn new(key: String, fills_cache: bool) -> Counter {
         Counter { key, fills_cache, ..Counter::default() }
-    }
-
-    pub fn value(&self) -> i64 {
-        self.value
     }
 
     pub fn step(&mut self, fleet: &Fleet, random: &mut Random) {
@@ -46,7 +44,8 @@ impl Counter {
         });
         let increment = format!("INCR {}", self.key);
         let lines = [filler.as_deref(), self.is_asking.then_some("ASKING"), Some(&increment)];
-        self.request = fleet.send(self.host, &lines.into_iter().flatten().collect::<Vec<_>>());
+        let lines: Vec<_> = lines.into_iter().flatten().collect();
+        self.request = fleet.node(self.host).map(|node| Request::send(node, &lines));
         match self.request {
             Some(_) => self.attempts += 1,
             None => self.handle_reply(Frame::Error("connection refused".to_owned()), random),
@@ -56,7 +55,7 @@ impl Counter {
     fn handle_reply(&mut self, reply: Frame, random: &mut Random) {
         let Counter { key, host, value, attempts, .. } = self;
         (self.request, self.is_asking) = (None, false);
-        self.next_us = now_us() + random.within(0..=200_000) as u64;
+        self.next_us = now_us() + random.up_to(200_000);
         match reply {
             Frame::Integer(new) => {
                 assert!(new > *value, "lost write: host {host} counts {key} from {value} to {new}");
@@ -69,7 +68,7 @@ impl Counter {
                 *attempts -= 1;
                 self.next_us = now_us() + 10_000;
             }
-            Frame::Error(_) => *host = random.within(0..=HOSTS - 1),
+            Frame::Error(_) => *host = random.index(HOSTS),
             other => panic!("INCR replies {other:?}"),
         }
     }

@@ -1,9 +1,9 @@
 //! A simulation of seven real nodes in cluster mode.
 //!
 //! In each episode an operator migrates a slot, atomically or key by key, while nodes fail, restart,
-//! are cut off and fail over. Clients keep incrementing [counters](counter), in some runs beside keys
-//! that are evicted. No acknowledged increment may be lost, and after each episode the healed cluster
-//! must serve every key again.
+//! are partitioned and fail over. Clients keep incrementing [counters](counter), in some runs
+//! beside keys that are evicted. No acknowledged increment may be lost, and after each episode the
+//! healed cluster must serve every key again.
 //!
 //! Most runs replicate synchronously. The others have only faults that lose no write without that.
 //!
@@ -11,18 +11,37 @@
 //! key-by-key migration, and CLUSTER FAILOVER TAKEOVER.
 
 mod counter;
-mod fleet;
+mod request;
+
+use std::ops::Range;
 
 use counter::Counter;
-use fleet::{Fleet, HOSTS, SHARDS};
+use request::Request;
 use ringfort_engine::SlotMap;
+use ringfort_net::simulation;
 use ringfort_resp::slot::{Slot, slot_of};
+use ringfort_simulation::Partitions;
 
-use super::host::port_of;
+use super::Random;
+use super::fleet::{Fleet, run_for, trace};
+use super::host::{Host, Listening, port_of};
 use super::node::now_us;
-use super::random::Random;
 use super::resp::Frame;
-use super::trace::trace;
+
+/// The hosts of each shard. The last one has no keys, and completes the majority.
+const SHARDS: [Range<usize>; 3] = [0..3, 3..6, 6..7];
+const HOSTS: usize = 7;
+
+const CONFIGURATION: &str = "cluster-enabled yes
+bind 127.0.0.1
+cluster-node-timeout 1000
+cluster-allow-replica-migration no
+cluster-replica-validity-factor 0
+cluster-require-full-coverage no
+maxmemory-policy volatile-lru
+repl-backlog-size 16kb
+latency-tracking no
+slowlog-log-slower-than -1";
 
 /// The hash tags of the keys. The first two shards start with one each.
 const TAGS: [&str; 2] = ["{b}", "{c}"];
@@ -38,8 +57,16 @@ const GOAL_US_MAX: u64 = 90_000_000;
 pub fn run(mut random: Random) {
     let (is_synchronous, evicts) = (random.percent(80), random.percent(40));
     eprintln!("synchronous: {is_synchronous}, evicts: {evicts}");
+    let (listening, mut fleet_random) = (Listening::default(), random.fork());
+    let hosts = (0..HOSTS).map(|number| {
+        let mut host = Host::new(number, None, listening.clone(), fleet_random.fork());
+        host.configure(&format!("{CONFIGURATION}\ncluster-announce-port {}\n", port_of(number)));
+        if is_synchronous && number < HOSTS - 1 { host.synchronous() } else { host }
+    });
     let mut run = Run {
-        fleet: Fleet::new(is_synchronous, random.fork()),
+        fleet: Fleet::new(hosts.collect(), 0),
+        partitions: Partitions::default(),
+        fleet_random,
         random,
         is_synchronous,
         has_hazards: std::env::var("HAZARDS").is_ok_and(|it| !it.is_empty()),
@@ -60,6 +87,9 @@ pub fn run(mut random: Random) {
 
 struct Run {
     fleet: Fleet,
+    partitions: Partitions,
+    /// Decides the timing and the faults of links.
+    fleet_random: Random,
     random: Random,
     is_synchronous: bool,
     has_hazards: bool,
@@ -83,27 +113,44 @@ struct Episode {
 impl Run {
     fn step(&mut self) {
         self.counters.iter_mut().for_each(|it| it.step(&self.fleet, &mut self.random));
-        self.fleet.step();
+        let mut has_moved = false;
+        for link in &mut self.fleet.links {
+            let is_blocked = self.partitions.blocks(link.ends[0].host, link.ends[1].host);
+            link.stalled_until_us = if is_blocked { u64::MAX } else { 0 };
+            has_moved |= link.step();
+        }
+        self.fleet.links.retain(|link| !link.is_over());
+        for host in 0..HOSTS {
+            self.fleet.step_host(host, &mut self.fleet_random);
+            if self.fleet.node(host).is_some_and(|node| node.has_stopped()) {
+                self.fleet.stop(host, false);
+            }
+        }
+        simulation::advance_us(self.fleet_random.up_to(if has_moved { 1000 } else { 4000 }));
     }
 
-    fn run_for(&mut self, us: u64) {
-        let until_us = now_us() + us;
-        while now_us() < until_us {
-            self.step();
-        }
+    /// Returns the hosts of `shard` whose nodes consider themselves its primary.
+    fn primaries(&self, shard: usize) -> Vec<usize> {
+        let is_primary = |host| self.fleet.node(host).is_some_and(|it| it.slot_map().is_primary);
+        SHARDS[shard].clone().filter(|host| is_primary(*host)).collect()
+    }
+
+    fn partition(&mut self, host: usize, others: Range<usize>) {
+        trace(host, format_args!("is partitioned from {others:?}"));
+        self.partitions.isolate(host, others);
     }
 
     fn retry(&mut self, goal: &str, mut is_reached: impl FnMut(&mut Run) -> bool) {
         let deadline_us = now_us() + GOAL_US_MAX;
         while !is_reached(self) {
             assert!(now_us() < deadline_us, "timeout: {goal}");
-            self.run_for(100_000);
+            run_for(100_000, || self.step());
         }
     }
 
     /// Runs a command as the operator. Returns `None` if it fails.
     fn call(&mut self, host: usize, line: &str) -> Option<Frame> {
-        let mut request = self.fleet.send(host, &[line])?;
+        let mut request = Request::send(self.fleet.node(host)?, &[line]);
         loop {
             self.step();
             if let Some(reply) = request.poll() {
@@ -118,7 +165,7 @@ impl Run {
     }
 
     fn create_cluster(&mut self) {
-        self.fleet.heal();
+        (0..HOSTS).for_each(|host| self.fleet.start(host));
         for host in 0..HOSTS {
             self.insist(host, &format!("CLUSTER SET-CONFIG-EPOCH {}", host + 1));
             let Some(Frame::Text(id)) = self.call(host, "CLUSTER MYID") else { panic!("no ID") };
@@ -146,18 +193,19 @@ impl Run {
 
     /// Ends all faults, and waits until the cluster serves every key and can survive new faults.
     fn recover(&mut self) {
-        self.fleet.heal();
+        self.partitions.heal();
+        (0..HOSTS).for_each(|host| self.fleet.start(host));
         // Buffers alone can exceed such a tight limit, and would keep refusing writes.
         self.limit_memory(|_| 0);
-        let before: Vec<_> = self.counters.iter().map(Counter::value).collect();
+        let before: Vec<_> = self.counters.iter().map(|it| it.value).collect();
         self.retry("the cluster recovers", |run| {
-            run.counters.iter().zip(&before).all(|(counter, before)| counter.value() > *before)
+            run.counters.iter().zip(&before).all(|(counter, before)| counter.value > *before)
                 && (0..2).all(|shard| run.is_healthy(shard))
         });
     }
 
     fn is_healthy(&self, shard: usize) -> bool {
-        let [primary] = self.fleet.primaries(shard)[..] else { return false };
+        let [primary] = self.primaries(shard)[..] else { return false };
         SHARDS[shard].clone().all(|host| {
             let shared = &self.fleet.node(host).expect("the fleet is healed").shared;
             let (machine, follower) =
@@ -170,8 +218,7 @@ impl Run {
 
     /// Returns whether a primary of `shard` serves `slot` without redirections.
     fn serves(&self, shard: usize, slot: Slot) -> bool {
-        let mut primaries =
-            self.fleet.primaries(shard).into_iter().filter_map(|it| self.fleet.node(it));
+        let mut primaries = self.primaries(shard).into_iter().filter_map(|it| self.fleet.node(it));
         primaries.any(|node| node.slot_map().serves(slot))
     }
 
@@ -181,7 +228,7 @@ impl Run {
             run.serves(0, slot) != run.serves(1, slot) && (0..2).all(|it| run.is_healthy(it))
         });
         let (shard, is_atomic) = (self.random.within(0..=1), self.random.percent(50));
-        let primary = self.fleet.primaries(shard)[0];
+        let primary = self.primaries(shard)[0];
         let replicas: Vec<_> = SHARDS[shard].clone().filter(|host| *host != primary).collect();
         let episode = &mut Episode {
             slot,
@@ -198,8 +245,7 @@ impl Run {
             self.migrate_keys(episode, 2)
         };
         (0..3).for_each(|_| self.disturb(episode, 60));
-        let pause_us = self.random.pick(&[0, 500_000, 2_500_000]);
-        self.run_for(pause_us);
+        run_for(self.random.pick(&[0, 500_000, 2_500_000]), || self.step());
         self.recover();
         if !is_atomic {
             self.retry("the migration ends", |run| run.finish_key_migration(episode).is_some());
@@ -209,9 +255,7 @@ impl Run {
 
     /// Injects a fault with a chance of `percent`, and lets some time pass.
     fn disturb(&mut self, episode: &mut Episode, percent: usize) {
-        let pause_us_max = self.random.pick(&[0, 30_000, 300_000]);
-        let pause_us = self.random.within(0..=pause_us_max);
-        self.run_for(pause_us as u64);
+        run_for(self.random.below_one_of(&[1, 30_001, 300_001]), || self.step());
         if !self.random.percent(percent) {
             return;
         }
@@ -221,8 +265,8 @@ impl Run {
         // An asynchronous replica must not fail once it may have become the primary.
         let is_planned_only = may_fail_over && !self.is_synchronous;
         match self.random.within(0..=7) {
-            0 | 1 if !is_planned_only => self.fleet.partition(host, 0..HOSTS),
-            2 if !is_planned_only => self.fleet.partition(replica, primary..primary + 1),
+            0 | 1 if !is_planned_only => self.partition(host, 0..HOSTS),
+            2 if !is_planned_only => self.partition(replica, primary..primary + 1),
             3 if !is_planned_only && std::mem::take(&mut episode.may_crash) => {
                 self.fleet.stop(host, self.random.percent(50));
             }
@@ -231,13 +275,18 @@ impl Run {
                 self.call(replica, "CLUSTER FAILOVER TAKEOVER");
             }
             0..=6 if may_fail_over => drop(self.call(replica, "CLUSTER FAILOVER")),
-            _ => self.fleet.break_wire(),
+            _ => {
+                // One of the newest connections breaks soon.
+                let at = self.fleet.links.len() - self.fleet_random.within(1..=5);
+                trace(self.fleet.links[at].ends[0].host, format_args!("a connection breaks"));
+                self.fleet.links[at].bytes_left = self.fleet_random.within(0..=2000);
+            }
         }
     }
 
     /// Returns the hosts of the source's and the target's primary.
     fn ends(&self, episode: &Episode) -> Option<(usize, usize)> {
-        let primary = |shard| self.fleet.primaries(shard).pop();
+        let primary = |shard| self.primaries(shard).pop();
         primary(episode.source).zip(primary(1 - episode.source))
     }
 
@@ -262,10 +311,8 @@ impl Run {
         for keys in keys.into_words().chunks(20) {
             let keys = String::from_utf8(keys.join(&b' ')).unwrap();
             // The two spaces enclose the empty key argument.
-            self.call(
-                source,
-                &format!("MIGRATE host {}  0 1500 REPLACE KEYS {keys}", port_of(target)),
-            )?;
+            let line = format!("MIGRATE host {}  0 1500 REPLACE KEYS {keys}", port_of(target));
+            self.call(source, &line)?;
         }
         Some(())
     }

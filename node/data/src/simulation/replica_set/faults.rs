@@ -2,13 +2,13 @@
 
 use ringfort_engine::restriction;
 
-use super::{Run, Stop};
+use super::Run;
+use crate::simulation::fleet::{run_for, trace};
 use crate::simulation::host::{Disk, port_of};
 use crate::simulation::node::now_us;
-use crate::simulation::trace::trace;
 
-/// The longest that a host stays down, or its disk or a wire stays faulty.
-const FAULT_US_MAX: usize = 1_500_000;
+/// The longest that a host stays down, or its disk or a link stays faulty.
+const FAULT_US_MAX: u64 = 1_500_000;
 
 /// The time in which all replicas must have the primary's data after the last fault. It covers the
 /// longest pauses between reconnects and between AOF rewrites.
@@ -16,21 +16,21 @@ const REPAIR_US_MAX: u64 = 150_000_000;
 
 impl Run {
     pub(super) fn inject_fault(&mut self) {
-        let host = self.any_host();
-        let until_us = now_us() + self.random.within(0..=FAULT_US_MAX) as u64;
+        let host = self.random.index(self.members.len());
+        let until_us = now_us() + self.random.up_to(FAULT_US_MAX);
         match self.random.within(0..=19) {
-            0..=4 => self.disturb_wire(None),
-            5 => self.disturb_wire(Some(until_us)),
+            0..=4 => self.disturb_link(None),
+            5 => self.disturb_link(Some(until_us)),
             6 | 7 => self.promote(host),
             8 | 9 => {
                 let other =
-                    (host + self.random.within(1..=self.hosts.len() - 1)) % self.hosts.len();
+                    (host + self.random.within(1..=self.members.len() - 1)) % self.members.len();
                 self.follow(host, other);
             }
             10 => self.administer(self.primary, "FAILOVER TIMEOUT 500"),
-            11..=13 if self.hosts[host].node.is_some() && self.survives_crash() => {
-                let stop = self.random.pick(&[Stop::Kill, Stop::PowerLoss]);
-                self.stop(host, stop);
+            11..=13 if self.fleet.node(host).is_some() && self.survives_crash() => {
+                let loses_power = self.random.pick(&[false, true]);
+                self.stop(host, loses_power);
             }
             14 if self.survives_crash() => {
                 self.members[host].is_stopping = true;
@@ -39,10 +39,10 @@ impl Run {
             }
             15..=17 if self.members[host].has_loaded => {
                 let bytes_max = self.random.pick(&[1000, 100_000, 300_000]);
-                let full = Disk::Full(self.random.within(0..=bytes_max) as u64);
+                let full = Disk::Full(self.random.up_to(bytes_max));
                 let disk = self.random.pick(&[Disk::Stalled, full, full, Disk::FailsToSync]);
                 trace(host, format_args!("disk {disk:?}"));
-                self.hosts[host].set_disk(disk);
+                self.fleet.hosts[host].set_disk(disk);
                 self.members[host].repair_at_us = until_us;
                 // A fault shows only if there are writes.
                 (self.bursts, self.next_burst_us) = (self.bursts.saturating_sub(3), 0);
@@ -56,33 +56,29 @@ impl Run {
     }
 
     pub(super) fn downtime_us(&mut self) -> u64 {
-        let any = self.random.within(0..=FAULT_US_MAX) as u64;
+        let any = self.random.up_to(FAULT_US_MAX);
         self.random.pick(&[0, any])
     }
 
-    fn any_host(&mut self) -> usize {
-        self.random.within(0..=self.hosts.len() - 1)
-    }
-
-    /// Stalls one of the newest wires, or without `until_us` breaks it soon.
-    fn disturb_wire(&mut self, until_us: Option<u64>) {
+    /// Stalls one of the newest links, or without `until_us` breaks it soon.
+    fn disturb_link(&mut self, until_us: Option<u64>) {
         let bytes_max = self.random.pick(&[100, 5000, 200_000]);
         let (bytes, age) = (self.random.within(0..=bytes_max), self.random.within(0..=2));
-        let Some(at) = self.wires.len().checked_sub(1) else { return };
-        let wire = &mut self.wires[at.saturating_sub(age)];
+        let Some(at) = self.fleet.links.len().checked_sub(1) else { return };
+        let link = &mut self.fleet.links[at.saturating_sub(age)];
         match until_us {
-            Some(until_us) => wire.stalled_until_us = until_us,
-            None => wire.break_after(bytes),
+            Some(until_us) => link.stalled_until_us = until_us,
+            None => link.bytes_left = bytes,
         }
-        let host = wire.ends[0].host;
-        trace(host, format_args!("its wire breaks after {bytes} or stalls until {until_us:?}"));
+        let host = link.ends[0].host;
+        trace(host, format_args!("its link breaks after {bytes} or stalls until {until_us:?}"));
     }
 
     /// Promotes `host`. Some of the others follow it, and the rest keep their roles.
     fn promote(&mut self, host: usize) {
         self.administer(host, "REPLICAOF NO ONE");
         self.primary = host;
-        for other in (0..self.hosts.len()).filter(|other| *other != host) {
+        for other in (0..self.members.len()).filter(|other| *other != host) {
             if self.random.percent(50) {
                 self.follow(other, host);
             }
@@ -95,11 +91,11 @@ impl Run {
 
     /// Arranges the hosts in a random tree below the primary, until all have its data.
     pub(super) fn repair(&mut self) {
-        let count = self.hosts.len();
+        let count = self.members.len();
         let order: Vec<_> = (0..count).map(|at| (self.primary + at) % count).collect();
         // The members of a synchronous shard form no chains.
         let depth_max = if self.ledger.is_some() { 1 } else { count };
-        let mut parent_of = |at: usize| order[self.random.within(0..=at.min(depth_max) - 1)];
+        let mut parent_of = |at: usize| order[self.random.index(at.min(depth_max))];
         let parents: Vec<_> = (0..count).map(|at| (at > 0).then(|| parent_of(at))).collect();
         let deadline_us = now_us() + REPAIR_US_MAX;
         loop {
@@ -107,21 +103,17 @@ impl Run {
             for (host, parent) in order.iter().zip(&parents) {
                 is_done &= self.repair_host(*host, *parent);
             }
-            if is_done
-                && self.hosts[self.primary].node.as_ref().is_some_and(|it| it.data().is_some())
-            {
+            if is_done && self.fleet.node(self.primary).is_some_and(|it| it.data().is_some()) {
                 return;
             }
             assert!(now_us() < deadline_us, "the replicas do not catch up");
-            self.run_for(if self.is_busy() { 5_000 } else { 100_000 });
+            run_for(if self.is_busy() { 5_000 } else { 100_000 }, || self.step());
         }
     }
 
     /// Moves `host` towards following `parent`. Returns whether it has caught up.
     fn repair_host(&mut self, host: usize, parent: Option<usize>) -> bool {
-        let (Some(node), Some(primary)) =
-            (self.hosts[host].node.clone(), self.hosts[self.primary].node.clone())
-        else {
+        let Some((node, primary)) = self.fleet.node(host).zip(self.fleet.node(self.primary)) else {
             return false;
         };
         let member = &self.members[host];

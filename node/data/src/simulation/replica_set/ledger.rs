@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::simulation::Random;
 use crate::simulation::client::Client;
 use crate::simulation::model::Model;
 use crate::simulation::node::Node;
-use crate::simulation::random::Random;
 use crate::simulation::resp::{Frame, words};
 use crate::simulation::workload::Operation;
 

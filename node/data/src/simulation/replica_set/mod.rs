@@ -31,13 +31,12 @@ use ringfort_net::simulation;
 use ringfort_replication::identity::Replid;
 use writer::Writer;
 
+use super::Random;
 use super::client::Client;
+use super::fleet::{Fleet, trace};
 use super::host::{Disk, Host, Listening};
 use super::node::now_us;
-use super::random::Random;
-use super::trace::{SharedLog, trace};
-use super::wire::Wire;
-use super::workload::{Features, Operation};
+use super::workload::Features;
 
 /// The most bursts of writes in a run.
 const BURSTS_MAX: usize = 60;
@@ -50,8 +49,9 @@ pub fn run(mut random: Random, is_synchronous: bool) {
     // A write beyond the size limit of a full disk then fails, instead of ending the process.
     signal_hook::flag::register(libc::SIGXFSZ, Arc::default()).unwrap();
     let mut run = Run::new(random.fork(), is_synchronous);
+    let deadline_us = now_us() + FORMING_US_MAX;
     while run.ledger.as_ref().is_some_and(|it| !it.has_entries() || !run.survives_crash()) {
-        assert!(now_us() < run.began_us + FORMING_US_MAX, "the shard does not form");
+        assert!(now_us() < deadline_us, "the shard does not form");
         run.step();
     }
     for _ in 0..random.within(3..=12) {
@@ -62,23 +62,16 @@ pub fn run(mut random: Random, is_synchronous: bool) {
         }
         run.inject_fault();
     }
-    run.fragile_wires = 0;
+    run.fleet.fragile_links = 0;
     run.repair();
     if let Some(ledger) = run.ledger.take() {
-        let primary = run.hosts[run.primary].node.as_ref().expect("it was repaired");
+        let primary = run.fleet.node(run.primary).expect("it was repaired");
         ledger.check(&primary.data().expect("the repair has just read the data"));
     }
     assert!(run.checks > 0, "no node had a known history");
-    let nodes = run.hosts.iter().filter_map(|host| host.node.as_ref());
+    let nodes = run.fleet.nodes();
     let parallel = nodes.map(|it| it.shared.stream.parallel_commands.load(Relaxed));
     eprintln!("{} checks, {} commands applied in parallel", run.checks, parallel.sum::<u64>());
-}
-
-#[derive(Clone, Copy, Debug, PartialEq)]
-enum Stop {
-    Shutdown,
-    Kill,
-    PowerLoss,
 }
 
 /// The run's own state for one host.
@@ -100,24 +93,19 @@ struct Member {
 struct Run {
     random: Random,
     features: Features,
-    hosts: Vec<Host>,
+    fleet: Fleet,
     members: Vec<Member>,
-    wires: Vec<Wire>,
-    /// How many more new wires may break soon, which is mostly during a full sync.
-    fragile_wires: usize,
     /// The size of the largest values. Large ones make a replica buffer the log on disk.
     value_bytes_max: usize,
     histories: Histories,
     /// Set in a synchronous run.
     ledger: Option<Ledger>,
-    began_us: u64,
     /// The host that was promoted last. Others may be primaries too.
     primary: usize,
     writers_connected: usize,
     bursts: usize,
     next_burst_us: u64,
     checks: usize,
-    log: SharedLog,
 }
 
 impl Run {
@@ -125,7 +113,7 @@ impl Run {
         let listening = Listening::default();
         let hosts: Vec<_> = (0..if is_synchronous { 3 } else { random.within(2..=4) })
             .map(|number| {
-                let primary = (number > 0).then(|| random.within(0..=number - 1));
+                let primary = (number > 0).then(|| random.index(number));
                 let host = Host::new(number, primary, listening.clone(), random.fork());
                 if is_synchronous { host.synchronous() } else { host }
             })
@@ -142,71 +130,56 @@ impl Run {
                 blocking: random.percent(30),
                 flushes: random.percent(30) && !is_synchronous,
             },
-            fragile_wires: random.within(0..=8),
+            fleet: Fleet::new(hosts, random.within(0..=8)),
             value_bytes_max: if random.percent(5) { 200_000 } else { 10_000 },
             random,
-            hosts,
             members,
-            wires: Vec::new(),
             histories: Histories::new(expiry),
             ledger: is_synchronous.then(Ledger::default),
-            began_us: now_us(),
             primary: 0,
             writers_connected: 0,
             bursts: 0,
             next_burst_us: 0,
             checks: 0,
-            log: SharedLog::open(),
         }
     }
 
     fn is_syncing(&self) -> bool {
-        let mut nodes = self.hosts.iter().filter_map(|host| host.node.as_ref());
-        nodes.any(|node| node.shared.replication.is_syncing())
+        self.fleet.nodes().any(|node| node.shared.replication.is_syncing())
     }
 
     /// Returns whether any node may lose its data without stopping a synchronous shard for good.
     fn survives_crash(&self) -> bool {
-        let is_safe = |host: &Host| {
-            host.node.as_ref().is_some_and(|node| {
-                let machine = node.shared.replication.synchronous().machine();
-                machine.is_complete() && machine.members().len() == self.hosts.len()
-            })
-        };
+        let machines =
+            self.fleet.nodes().map(|node| node.shared.replication.synchronous().machine());
+        let hosts = self.members.len();
+        let safe = machines.filter(|it| it.is_complete() && it.members().len() == hosts);
         // A full sync will make its replica incomplete.
         let is_stopping = self.members.iter().any(|member| member.is_stopping);
-        self.ledger.is_none()
-            || self.hosts.iter().all(is_safe) && !self.is_syncing() && !is_stopping
+        self.ledger.is_none() || safe.count() == hosts && !self.is_syncing() && !is_stopping
     }
 
     fn is_busy(&self) -> bool {
         self.members.iter().flat_map(|it| &it.writers).any(|writer| !writer.client.is_done())
     }
 
-    fn run_for(&mut self, us: u64) {
-        let until_us = now_us() + us;
-        while now_us() < until_us {
-            self.step();
-        }
-    }
-
     fn step(&mut self) {
         self.plan_writes();
         let mut has_moved = false;
-        for at in 0..self.wires.len() {
-            has_moved |= self.wires[at].step();
-            if let Some(offset) = self.wires[at].acknowledged() {
-                self.check_acknowledgement(self.wires[at].ends[0].host, offset);
+        for at in 0..self.fleet.links.len() {
+            has_moved |= self.fleet.links[at].step();
+            if let Some(offset) = self.fleet.links[at].acknowledged() {
+                self.check_acknowledgement(self.fleet.links[at].ends[0].host, offset);
             }
         }
-        self.wires.retain(|wire| !wire.is_over());
-        for host in 0..self.hosts.len() {
+        self.fleet.links.retain(|link| !link.is_over());
+        for host in 0..self.members.len() {
             has_moved |= self.step_clients(host);
             self.step_host(host);
         }
-        let nodes = self.hosts.iter().filter_map(|host| host.node.as_ref());
+        let nodes = self.fleet.nodes();
         let sleep_us = nodes.map(|node| node.sleep_us()).min().filter(|_| !has_moved).unwrap_or(0);
-        simulation::advance_us(sleep_us.clamp(self.random.within(0..=400) as u64, 20_000));
+        simulation::advance_us(sleep_us.clamp(self.random.up_to(400), 20_000));
     }
 
     fn plan_writes(&mut self) {
@@ -214,35 +187,35 @@ impl Run {
             return;
         }
         let pause_us_max = if self.is_syncing() { 10_000 } else { 300_000 };
-        self.next_burst_us = now_us() + self.random.within(0..=pause_us_max) as u64;
+        self.next_burst_us = now_us() + self.random.up_to(pause_us_max);
         for (host, member) in self.members.iter_mut().enumerate() {
-            let node = self.hosts[host].node.as_ref().filter(|_| self.histories.is_recording(host));
+            let node = self.fleet.node(host).filter(|_| self.histories.is_recording(host));
             let Some(node) = node else { continue };
-            if member.writers.iter().filter(|it| !it.client.is_closed(node)).count() < 2 {
+            if member.writers.iter().filter(|it| !it.client.is_closed(&node)).count() < 2 {
                 self.writers_connected += 1;
                 let (number, random) = (self.writers_connected, self.random.fork());
-                member.writers.push(Writer::connect(node, number, self.features, random));
+                member.writers.push(Writer::connect(&node, number, self.features, random));
             }
-            let at = self.random.within(0..=member.writers.len() - 1);
+            let at = self.random.index(member.writers.len());
             member.writers[at].plan_burst(self.value_bytes_max, self.ledger.is_none());
             self.bursts += 1;
         }
     }
 
     fn administer(&mut self, host: usize, line: &str) {
-        let Some(node) = self.hosts[host].node.clone() else { return };
+        let Some(node) = self.fleet.node(host) else { return };
         let connect = || Client::connect(&node, 0, self.random.fork()).patient();
         let administrator = self.members[host].administrator.get_or_insert_with(connect);
         // One command per step at most, so that no history passes unobserved.
         if administrator.planned_len() == 0 && !administrator.is_done() {
             return;
         }
-        administrator.plan([Operation::administration(line)]);
+        administrator.administer(line);
         trace(host, format_args!("> {line}"));
     }
 
     fn step_clients(&mut self, host: usize) -> bool {
-        let Some(node) = &self.hosts[host].node else { return false };
+        let Some(node) = &self.fleet.node(host) else { return false };
         if let Some(ledger) = &mut self.ledger {
             let leads = node.shared.replication.synchronous().machine().commit_offset().is_some();
             ledger.step(host, node, leads, &mut self.random);
@@ -258,26 +231,15 @@ impl Run {
 
     fn step_host(&mut self, host: usize) {
         if now_us() >= self.members[host].repair_at_us {
-            self.hosts[host].set_disk(Disk::Healthy);
-            if self.hosts[host].node.is_none() {
-                trace(host, format_args!("starts"));
-                self.hosts[host].start();
-            }
+            self.fleet.hosts[host].set_disk(Disk::Healthy);
+            self.fleet.start(host);
         }
-        let dials = self.hosts[host].step();
-        self.log.trace(host);
-        let Some(node) = self.hosts[host].node.clone() else { return };
-        for dial in dials {
-            let mut wire = Wire::new(&self.hosts, host, dial, self.random.fork());
-            if self.fragile_wires > 0 && self.random.percent(50) {
-                self.fragile_wires -= 1;
-                wire.break_after(self.random.within(0..=150_000));
-            }
-            self.wires.push(wire);
-        }
+        self.fleet.step_host(host, &mut self.random);
+        let Some(node) = self.fleet.node(host) else { return };
         if node.has_stopped() {
             self.histories.record(host, &node);
-            return self.stop(host, Stop::Shutdown);
+            trace(host, format_args!("has shut down"));
+            return self.stop(host, false);
         }
         self.members[host].has_loaded |= node.has_loaded();
         if !self.members[host].has_loaded {
@@ -290,26 +252,23 @@ impl Run {
         }
     }
 
-    fn stop(&mut self, host: usize, stop: Stop) {
-        trace(host, format_args!("stops by {stop:?}"));
-        let promised = self.promised(host, stop);
-        self.hosts[host].stop(stop == Stop::PowerLoss);
-        self.wires.iter_mut().for_each(|wire| wire.kill(host, stop == Stop::PowerLoss));
+    fn stop(&mut self, host: usize, loses_power: bool) {
+        let promised = self.promised(host, loses_power);
+        self.fleet.stop(host, loses_power);
         self.histories.stop_recording(host);
         self.ledger.iter_mut().for_each(|ledger| ledger.forget_host(host));
         let repair_at_us = now_us() + self.downtime_us();
         self.members[host] = Member { promised, repair_at_us, ..Member::default() };
     }
 
-    /// Returns the position that the AOF on `host` must still have after `stop`.
-    fn promised(&self, host: usize, stop: Stop) -> Option<(Replid, u64)> {
-        let (node, member) = (self.hosts[host].node.as_ref()?, &self.members[host]);
+    /// Returns the position that the AOF on `host` must still have after its process ends.
+    fn promised(&self, host: usize, loses_power: bool) -> Option<(Replid, u64)> {
+        let (node, member) = (self.fleet.node(host)?, &self.members[host]);
         let (replid, config) = (node.position().0, node.shared.config.current());
         let synced = node.shared.persistence.aof().synced();
         let synced = synced.filter(|_| config.persistence.appendonly)?;
         let branch = self.histories.branch(replid)?;
-        let keeps_replies =
-            stop != Stop::PowerLoss || config.persistence.appendfsync == AppendFsync::Always;
+        let keeps_replies = !loses_power || config.persistence.appendfsync == AppendFsync::Always;
         let writers =
             member.writers.iter().filter(|_| keeps_replies && self.histories.is_recording(host));
         let acknowledged = writers.filter_map(|writer| writer.acknowledged_offset(branch));
@@ -318,7 +277,7 @@ impl Run {
 
     /// Checks the data that a node has loaded, before it can receive any other.
     fn check_restart(&mut self, host: usize) {
-        let node = self.hosts[host].node.as_ref().expect("it is running");
+        let node = self.fleet.node(host).expect("it is running");
         let promised = self.members[host].promised.take().filter(|_| !self.features.expiry);
         let Some(((replid, offset), data)) = promised.and_then(|it| Some((it, node.data()?)))
         else {
@@ -329,7 +288,7 @@ impl Run {
     }
 
     fn check_acknowledgement(&mut self, host: usize, offset: u64) {
-        let node = self.hosts[host].node.as_ref().expect("a dead node sends nothing");
+        let node = self.fleet.node(host).expect("a dead node sends nothing");
         assert!(!node.is_loading(), "host {host} acknowledges {offset} while it is loading");
         assert!(offset <= node.log_end(), "host {host} acknowledges {offset} too early");
         if self.members[host].checked != Some(node.position()) {
@@ -339,7 +298,7 @@ impl Run {
 
     /// Checks the data on `host`. Returns false if its clients cannot read it now.
     fn check_data(&mut self, host: usize) -> bool {
-        let node = self.hosts[host].node.as_ref().expect("it is running");
+        let node = self.fleet.node(host).expect("it is running");
         let Some(data) = (!node.is_loading()).then(|| node.data()).flatten() else { return false };
         let (replid, offset) = node.position();
         self.members[host].checked = Some((replid, offset));
@@ -348,13 +307,10 @@ impl Run {
             return true;
         };
         assert!(offset <= branch.end, "host {host} is at {offset} of {} in {replid}", branch.end);
-        if !branch.states_from(offset).any(|(_, state)| *state == data) {
-            let (_, expected) = branch.states_from(offset).next().expect("a branch has a state");
-            panic!(
-                "host {host} differs from {replid}:{offset} in {:?}",
-                data.differences(expected)
-            );
-        }
+        let states = || branch.states_from(offset).map(|(_, state)| state);
+        let keys = || data.differences(states().next().expect("a branch has a state"));
+        let fits = states().any(|state| *state == data);
+        assert!(fits, "host {host} differs from {replid}:{offset} in {:?}", keys());
         self.checks += 1;
         true
     }

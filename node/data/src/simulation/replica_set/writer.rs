@@ -1,8 +1,8 @@
 //! A client that writes to a primary in bursts, without checking the replies.
 
+use crate::simulation::Random;
 use crate::simulation::client::Client;
 use crate::simulation::node::Node;
-use crate::simulation::random::Random;
 use crate::simulation::replica_set::histories::Branch;
 use crate::simulation::resp::{Frame, words};
 use crate::simulation::workload::{Features, Operation, Workload};

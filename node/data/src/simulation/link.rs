@@ -2,9 +2,9 @@
 
 use ringfort_net::simulation::{Network, PipeId};
 
+use crate::simulation::Random;
 use crate::simulation::host::{Dial, Host};
 use crate::simulation::node::now_us;
-use crate::simulation::random::Random;
 use crate::simulation::resp::{Frame, number};
 
 pub struct End {
@@ -27,13 +27,13 @@ impl End {
     }
 }
 
-pub struct Wire {
+pub struct Link {
     /// The node that has connected, such as a replica, and the one that has accepted.
     pub ends: [End; 2],
     /// The size of the socket buffers towards the replica.
     buffer_bytes: usize,
-    /// The bytes that the replica still gets before the wire breaks.
-    bytes_left: usize,
+    /// The bytes that the replica still gets before the link breaks.
+    pub bytes_left: usize,
     /// Nothing arrives any more, not even the end of the connection.
     is_broken: bool,
     pub stalled_until_us: u64,
@@ -42,9 +42,9 @@ pub struct Wire {
     random: Random,
 }
 
-impl Wire {
+impl Link {
     /// Completes the connection that the node on host `from` has opened.
-    pub fn new(hosts: &[Host], from: usize, dial: Dial, mut random: Random) -> Wire {
+    pub fn new(hosts: &[Host], from: usize, dial: Dial, mut random: Random) -> Link {
         let [own, other] =
             [from, dial.host].map(|it| hosts[it].node.as_ref().expect("it is running"));
         let accepted = if dial.is_bus { other.connect_to_bus() } else { other.network.connect() };
@@ -52,7 +52,7 @@ impl Wire {
             End::new(from, &own.network, dial.pipe),
             End::new(dial.host, &other.network, accepted),
         ];
-        Wire {
+        Link {
             ends,
             buffer_bytes: random.pick(&[2 << 10, 16 << 10, 256 << 10]),
             bytes_left: usize::MAX,
@@ -61,10 +61,6 @@ impl Wire {
             last_sent: Vec::new(),
             random,
         }
-    }
-
-    pub fn break_after(&mut self, bytes: usize) {
-        self.bytes_left = bytes;
     }
 
     /// Handles the end of the process on `host`. After a power loss the other end is not told.
@@ -77,7 +73,12 @@ impl Wire {
 
     /// Returns the offset of the last REPLCONF ACK that the replica has sent in its last step.
     pub fn acknowledged(&self) -> Option<u64> {
-        last_acknowledgement(&self.last_sent)
+        const ACK: &[u8] = b"$3\r\nACK\r\n";
+        let at = self.last_sent.windows(ACK.len()).rposition(|window| window == ACK)?;
+        let Some(Frame::Text(offset)) = Frame::parse(&mut &self.last_sent[at + ACK.len()..]) else {
+            panic!("an acknowledgement has no offset");
+        };
+        Some(number(&offset) as u64)
     }
 
     pub fn is_over(&self) -> bool {
@@ -126,13 +127,4 @@ fn deliver(from: &mut End, to: &End, bytes_max: usize, random: &mut Random) -> u
         to.network.close(to.pipe);
     }
     bytes
-}
-
-fn last_acknowledgement(sent: &[u8]) -> Option<u64> {
-    const ACK: &[u8] = b"$3\r\nACK\r\n";
-    let at = sent.windows(ACK.len()).rposition(|window| window == ACK)?;
-    let Some(Frame::Text(offset)) = Frame::parse(&mut &sent[at + ACK.len()..]) else {
-        panic!("an acknowledgement has no offset");
-    };
-    Some(number(&offset) as u64)
 }
