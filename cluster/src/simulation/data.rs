@@ -5,17 +5,9 @@
 //! sync takes time, and usually drops the old data before the new data is loaded. For keys in
 //! migrating slots, see `slot_moves`.
 
-use std::collections::BTreeMap;
-
-use ringfort_resp::slot::Slot;
-
-use super::slot_moves::{Arriving, Giving};
+use super::slot_moves::{Arriving, Outgoing};
 use super::writes::{Keys, Write};
-use super::{Event, Host, Process, World};
-use crate::id::NodeId;
-use crate::ip_or_name::IpOrName;
-use crate::machine::{DataFacts, Machine};
-use crate::slots::SlotSet;
+use super::*;
 
 #[derive(Debug, Default)]
 pub(super) struct Data {
@@ -27,7 +19,7 @@ pub(super) struct Data {
     /// When this simulated replica last received stream data from its current primary.
     pub(super) in_step_ms: Option<u64>,
     pub(super) paused_until_ms: u64,
-    pub(super) giving: Giving,
+    pub(super) outgoing: Outgoing,
     /// Whether the simulated node keeps a replication log, without which writes do not advance its
     /// offset. It does once it has had a replica, has taken over, or has loaded a file with an
     /// offset.
@@ -50,8 +42,6 @@ pub(super) struct Image {
     /// For each incoming slot migration, the received keys that this simulated node does not own
     /// yet. They are replicated too.
     pub(super) arriving: BTreeMap<NodeId, Arriving>,
-    /// The slots of each outgoing slot migration of this simulated node. They are replicated too.
-    pub(super) leaving: BTreeMap<NodeId, SlotSet>,
     history: u64,
     pub(super) offset: u64,
     /// The ID of a simulated data set's previous replication history, and the offset at which the
@@ -107,7 +97,7 @@ impl Data {
     pub(super) fn save(&mut self) {
         self.file = self.now.clone();
         // A restart forgets migrations in progress.
-        (self.file.arriving, self.file.leaving) = Default::default();
+        self.file.arriving.clear();
     }
 
     /// Resets a simulated node's data after a crash, and starts loading its saved file, which
@@ -158,12 +148,8 @@ impl Data {
         matches!(self.link, Link::Up)
     }
 
-    /// Returns the simulated node's data set that is in memory or is being loaded.
-    fn image(&self) -> &Image {
-        match &self.link {
-            Link::Loading { image, .. } => image,
-            _ => &self.now,
-        }
+    fn streams_from(&self, ip: IpOrName) -> bool {
+        self.follows == Some(ip) && self.is_in_step()
     }
 }
 
@@ -179,7 +165,7 @@ impl World {
                     Some(ip) => self.replicate(host, ip),
                 }
             }
-            if self.random.below(1000) < self.saves_per_mille {
+            if self.random.per_mille(self.saves_per_mille) {
                 self.hosts[host].data.save();
             }
         }
@@ -192,17 +178,16 @@ impl World {
     /// Finishes a simulated host's loading of a file or full sync if it is due, and tells its
     /// cluster state machine which slots have keys. Returns whether the host is still loading.
     pub(super) fn finish_loading(&mut self, host: Host) -> bool {
-        let now_ms = self.clock.now_ms;
         let data = &mut self.hosts[host].data;
         let Link::Loading { until_ms, image } = &mut data.link else { return false };
-        if now_ms < *until_ms {
+        if self.clock.now_ms < *until_ms {
             return true;
         }
         data.now = std::mem::take(image);
         data.is_whole |= data.follows.is_some() && data.now.history != 0;
         data.link = Link::Down;
         let slots = data.now.keys.slots().collect();
-        self.with(host, |machine| machine.keys_found(now_ms, &slots));
+        self.with(host, |machine, now_ms| machine.keys_found(now_ms, &slots));
         false
     }
 
@@ -211,7 +196,7 @@ impl World {
         let now_ms = self.clock.now_ms;
         let data = &mut self.hosts[host].data;
         data.written.clear();
-        if data.served.is_empty() || data.paused_until_ms > now_ms || data.giving.holds_writes() {
+        if data.served.is_empty() || data.paused_until_ms > now_ms || data.outgoing.holds_writes() {
             return;
         }
         for slot in data.served.iter() {
@@ -232,7 +217,7 @@ impl World {
                 && !self.is_frozen(*primary)
                 && !matches!(self.hosts[*primary].data.link, Link::Loading { .. })
         });
-        let (now_ms, sync_ms) = (self.clock.now_ms, self.random.below(self.sync_ms_max + 1));
+        let (now_ms, sync_ms) = (self.clock.now_ms, self.random.up_to(self.sync_ms_max));
         let Some(primary) = primary else {
             self.hosts[host].data.link = Link::Down;
             return;
@@ -262,65 +247,45 @@ impl World {
     /// Copies a simulated host's data to all replicas that are streaming from it.
     pub(super) fn feed_replicas(&mut self, host: Host) {
         let (ip, image) = (self.hosts[host].announced_ip(), self.hosts[host].data.now.clone());
-        let is_fed =
-            |it: &&mut Process| it.data.follows == Some(ip) && matches!(it.data.link, Link::Up);
-        self.hosts.iter_mut().filter(is_fed).for_each(|it| it.data.now = image.clone());
+        let replicas = self.hosts.iter_mut().filter(|it| it.data.streams_from(ip));
+        replicas.for_each(|it| it.data.now = image.clone());
     }
 
     /// Marks each simulated primary's latest writes as confirmed if all its replicas have them, as
     /// WAIT would. In strict mode, asserts that they build on the earlier confirmed writes.
     fn confirm(&mut self) {
         for (host, process) in self.hosts.iter().enumerate() {
-            let written = &process.data.written;
+            let (Data { written, now, .. }, ip) = (&process.data, process.announced_ip());
             let machine = process.machine.as_ref().filter(|_| !written.is_empty());
-            let Some(myself) = machine.map(|it| it.state().myself()) else { continue };
-            let ours = &process.data.now.keys;
-            let group = || {
-                self.hosts.iter().enumerate().filter(|(other, it)| {
-                    *other != host && it.disk.myself().shard_id == myself.shard_id
-                })
-            };
-            let follows = |other: &Process| {
-                other.data.follows == Some(process.announced_ip())
-                    && matches!(other.data.link, Link::Up)
-                    && other.machine.is_some()
-            };
-            if !group().all(|(_, other)| follows(other)) {
+            let Some(shard) = machine.map(|it| it.state().myself().shard_id) else { continue };
+            let others = (0..self.hosts.len()).filter(|it| *it != host).map(|it| &self.hosts[it]);
+            let others: Vec<_> = others.filter(|it| it.disk.myself().shard_id == shard).collect();
+            if !others.iter().all(|it| it.data.streams_from(ip) && it.machine.is_some()) {
                 continue;
             }
-            for slot in written.iter().copied() {
-                let last = ours.last(slot);
-                if group().any(|(_, other)| other.data.now.keys.last(slot) != last) {
-                    continue;
+            for (slot, last) in written.iter().map(|slot| (*slot, now.keys.last(*slot))) {
+                if others.iter().all(|other| other.data.now.keys.last(slot) == last) {
+                    if self.is_strict {
+                        self.writes.check_confirmed(slot, last, format_args!("{host} serves"));
+                    }
+                    self.writes.confirmed.set(slot, last);
                 }
-                let before = self.writes.confirmed.last(slot);
-                assert!(
-                    !self.is_strict || self.writes.has(last, before),
-                    "{host} serves slot {} without {} confirmed writes",
-                    slot.number(),
-                    self.writes.len(before) - self.writes.len(self.writes.common(last, before))
-                );
-                self.writes.confirmed.set(slot, last);
             }
         }
     }
 
-    /// Returns the slot's last confirmed simulated write that survives on any host, in memory or in
-    /// the file of a dead process.
-    fn still_there(&self, slot: Slot) -> Write {
-        self.still_with(slot, self.hosts.iter())
-    }
-
-    fn still_with<'a>(&self, slot: Slot, hosts: impl Iterator<Item = &'a Process>) -> Write {
-        let confirmed = self.writes.confirmed.last(slot);
-        let images = hosts.map(|process| match process.machine {
-            Some(_) => process.data.image(),
-            None => &process.data.file,
-        });
-        let copies = images.flat_map(|image| image.copies(slot));
-        let common = copies
-            .filter(|last| *last != Write::default())
-            .map(|last| self.writes.common(last, confirmed));
+    /// Returns the slot's last confirmed simulated write that survives in memory or in the file of
+    /// a dead process, on a host of `shard`, or without one on any host.
+    fn surviving_write(&self, slot: Slot, shard: Option<NodeId>) -> Write {
+        let counts = |it: &&Process| shard.is_none_or(|id| it.disk.myself().shard_id == id);
+        let images =
+            self.hosts.iter().filter(counts).map(|it| match (&it.machine, &it.data.link) {
+                (None, _) => &it.data.file,
+                (_, Link::Loading { image, .. }) => image,
+                _ => &it.data.now,
+            });
+        let copies = images.flat_map(|it| it.copies(slot)).filter(|it| *it != Write::default());
+        let common = copies.map(|last| self.writes.common(last, self.writes.confirmed.last(slot)));
         common.max_by_key(|last| self.writes.len(*last)).unwrap_or_default()
     }
 
@@ -334,10 +299,8 @@ impl World {
     /// Stops the simulation from requiring the survival of confirmed writes of which no copy is
     /// left, in memory or in a dead process's file.
     pub(super) fn forgive_lost(&mut self) {
-        let slots: Vec<Slot> = self.writes.confirmed.slots().collect();
-        for slot in slots {
-            let left = self.still_there(slot);
-            self.writes.confirmed.set(slot, left);
+        for slot in self.writes.confirmed.slots().collect::<Vec<_>>() {
+            self.writes.confirmed.set(slot, self.surviving_write(slot, None));
         }
     }
 
@@ -345,15 +308,9 @@ impl World {
     /// dying host's shard, in the host's own slots, unless it has an unconfirmed claim. The
     /// previous owners may have deleted their copies, or be about to.
     pub(super) fn forgive_owned(&mut self, host: Host) {
-        let disk = &self.hosts[host].disk;
-        if disk.taken.is_some() {
-            return;
-        }
-        let (shard_id, owned) = (disk.myself().shard_id, disk.myself().slots().clone());
-        for slot in owned.iter() {
-            let group = self.hosts.iter().filter(|it| it.disk.myself().shard_id == shard_id);
-            let left = self.still_with(slot, group);
-            self.writes.confirmed.set(slot, left);
+        let (disk, myself) = (&self.hosts[host].disk, self.hosts[host].disk.myself());
+        for slot in myself.slots().iter().filter(|_| disk.taken.is_none()) {
+            self.writes.confirmed.set(slot, self.surviving_write(slot, Some(myself.shard_id)));
         }
     }
 
@@ -361,44 +318,24 @@ impl World {
     /// describes the preceding event, in which no process died, for the failure message.
     pub(super) fn check_copies(&self, what: &str) {
         for slot in self.writes.confirmed.slots().filter(|_| self.is_strict) {
-            let (confirmed, left) = (self.writes.confirmed.last(slot), self.still_there(slot));
-            assert!(
-                left == confirmed,
-                "{what}, and with it the last copy of {} confirmed writes to slot {}",
-                self.writes.len(confirmed) - self.writes.len(left),
-                slot.number()
-            );
+            let left = self.surviving_write(slot, None);
+            self.writes.check_confirmed(slot, left, format_args!("{what}, the last copy"));
         }
     }
 
     /// Asserts, after convergence, that each slot's owner has all confirmed writes and that no
     /// other primary has keys in the slot.
     pub(super) fn check_data(&self) {
+        let hosts = || self.machines().map(|(host, _)| host);
+        let owns = |host: Host, slot: Slot| self.myself(host).slots().contains(slot);
         for slot in self.writes.confirmed.slots() {
-            let owner = self
-                .machines()
-                .find(|(_, machine)| machine.state().myself().slots().contains(slot));
-            let (owner, _) = owner.expect("the slot has an owner");
-            let (found, confirmed) =
-                (self.hosts[owner].data.now.keys.last(slot), self.writes.confirmed.last(slot));
-            assert!(
-                self.writes.has(found, confirmed),
-                "{owner} owns slot {} without {} of {} confirmed writes",
-                slot.number(),
-                self.writes.len(confirmed) - self.writes.len(self.writes.common(found, confirmed)),
-                self.writes.len(confirmed)
-            );
+            let owner = hosts().find(|host| owns(*host, slot)).expect("the slot has an owner");
+            let found = self.hosts[owner].data.now.keys.last(slot);
+            self.writes.check_confirmed(slot, found, format_args!("{owner} is the owner"));
         }
-        for (host, machine) in
-            self.machines().filter(|(_, machine)| machine.state().myself().is_primary())
-        {
-            let others = self.hosts[host]
-                .data
-                .now
-                .keys
-                .slots()
-                .find(|slot| !machine.state().myself().slots().contains(*slot));
-            assert_eq!(others, None, "{host} has keys in slots that it does not own");
+        for host in hosts().filter(|host| self.myself(*host).is_primary()) {
+            let other = self.hosts[host].data.now.keys.slots().find(|slot| !owns(host, *slot));
+            assert_eq!(other, None, "{host} has keys in slots that it does not own");
         }
     }
 }

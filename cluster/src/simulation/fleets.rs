@@ -5,7 +5,9 @@
 //! `make sim-fleets SEED=n` shows the faults of one seed. Faults come one at a time, because two at
 //! once may hit the only nodes that have some write.
 
+use super::slot_moves::has_ended_moves;
 use super::*;
+use crate::machine::MigrationStage;
 
 struct Fleet {
     world: World,
@@ -18,27 +20,24 @@ struct Fleet {
 
 fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     let mut random = Random::new(seed ^ 0xf1ee7);
-    let (primaries, replicas) = (3, 1 + usize::from(random.below(4) == 0));
+    let (primaries, replicas) = (3, 1 + usize::from(random.one_in(4)));
     let node_timeout_ms = random.pick(&[500, 1000, 2000]);
     let config = Config {
-        node_timeout_ms,
-        require_full_coverage: false,
         allow_replica_migration: false,
         manual_failover_timeout_ms: 2000,
         replica_validity_factor: random.pick(&[10, 10, 0]),
-        ..Config::default()
+        ..config(node_timeout_ms)
     };
     let members = primaries * (replicas + 1);
     let mut world = World::new(seed, members + 1, &config);
     world.clock.is_loud = is_loud;
     world.network.delay_max_ms = random.below(10);
     world.plant(fault);
-    world.form_with(members, primaries);
+    world.form(members, primaries);
     world.sync_ms_max = random.below(1500);
     world.saves_per_mille = random.pick(&[0, 5, 50]);
-    if random.below(4) == 0 {
-        let sync_disk_ms = random.below(100);
-        world.hosts.iter_mut().for_each(|process| process.sync_disk_ms = sync_disk_ms);
+    if random.one_in(4) {
+        world.sync_disk_ms = random.below(100);
     }
     world.run_ms(2000);
     world.is_strict = true;
@@ -60,8 +59,7 @@ impl Fleet {
     }
 
     fn owners(&self) -> Vec<Host> {
-        let owns = |host: &Host| self.world.machine(*host).state().myself().may_vote();
-        self.members().into_iter().filter(owns).collect()
+        self.members().into_iter().filter(|host| self.world.myself(*host).may_vote()).collect()
     }
 
     /// Runs the simulation until all nodes agree, no migration is in progress, and all replicas are
@@ -69,18 +67,15 @@ impl Fleet {
     fn settle(&mut self) {
         let spare = self.spare;
         let is_settled = |world: &mut World| {
-            let moves =
-                |machine: &Machine| machine.slot_moves().iter().all(|it| it.stage.has_ended());
-            let follows =
-                |process: &Process| process.data.follows.is_none() || process.data.is_in_step();
-            world.disagreement_but(spare).is_none()
-                && world.machines().all(|(_, machine)| moves(machine) && !machine.is_unconfirmed())
+            let follows = |it: &Process| it.data.follows.is_none() || it.data.is_in_step();
+            world.convergence_without(spare).is_ok()
+                && world.machines().all(|(_, it)| has_ended_moves(it) && !it.is_unconfirmed())
                 && world.hosts.iter().all(follows)
         };
         self.world.run_until("all agree, and replicas follow", is_settled);
         // Allow time for any pending role changes.
         self.world.run_ms(2000);
-        self.world.run_until("all still agree", is_settled);
+        self.world.run_until("all agree again", is_settled);
         let owners = self.owners();
         assert_eq!(owners.len(), self.primaries, "{owners:?} own slots");
         for owner in owners {
@@ -90,7 +85,7 @@ impl Fleet {
     }
 
     fn trouble(&mut self) {
-        if self.spare.is_some() && self.random.below(4) == 0 {
+        if self.spare.is_some() && self.random.one_in(4) {
             return self.join();
         }
         let victims = self.victims();
@@ -100,7 +95,7 @@ impl Fleet {
         match self.random.below(8) {
             0 | 1 => self.kill(host),
             2 => {
-                self.world.freeze(host, for_ms);
+                self.world.freeze_for(host, for_ms);
                 self.world.run_ms(for_ms);
             }
             3 => {
@@ -111,18 +106,15 @@ impl Fleet {
             4 | 5 => {
                 // Partition the node before killing it, so that its last messages arrive late.
                 self.world.isolate(host);
-                let dies_ms = self.random.below(1000);
-                self.world.run_ms(dies_ms);
+                self.world.run_ms(self.random.below(1000));
                 self.kill(host);
                 self.world.network.partitions.heal();
             }
             _ => {
-                let follower = self.members().into_iter().find(|other| {
-                    self.world.machine(*other).state().myself().primary == Some(self.world.id(host))
-                });
+                let replica = self.members().into_iter().find(|it| self.world.follows(*it, host));
+                let host = replica.unwrap_or(host);
                 let how = self.random.pick(&["", "", " FORCE"]);
-                let _ =
-                    self.world.command(follower.unwrap_or(host), &format!("CLUSTER FAILOVER{how}"));
+                let _ = self.world.command(host, &format!("CLUSTER FAILOVER{how}"));
             }
         }
     }
@@ -138,22 +130,19 @@ impl Fleet {
         }
         self.world.move_a_slot(&mut self.random, source, target);
         let ids = [source, target].map(|host| self.world.id(host));
-        if self.random.below(2) == 0 {
+        if self.random.one_in(2) {
             // The last steps take only a few milliseconds, so advance one event at a time.
             let is_granted = |world: &World| {
                 let mut moves = world.machine(source).slot_moves().iter();
-                moves.all(|it| {
-                    it.stage.has_ended() || it.stage == crate::machine::MigrationStage::Granted
-                })
+                moves.all(|it| it.stage.has_ended() || it.stage == MigrationStage::Granted)
             };
             self.world.step_until(is_granted);
             (0..self.random.below(12)).for_each(|_| self.world.step());
         } else {
-            let passed_ms = self.random.below(700);
-            self.world.run_ms(passed_ms);
+            self.world.run_ms(self.random.below(700));
         }
         let is_concerned = |host: &Host| {
-            let myself = self.world.machine(*host).state().myself();
+            let myself = self.world.myself(*host);
             ids.contains(&myself.id) || myself.primary.is_some_and(|primary| ids.contains(&primary))
         };
         members.into_iter().filter(is_concerned).collect()
@@ -162,8 +151,7 @@ impl Fleet {
     /// Kills a simulated host as with `kill -9`, runs the simulation for a short while or until the
     /// host has been replaced, and restarts it.
     fn kill(&mut self, host: Host) {
-        let (id, had_slots) =
-            (self.world.id(host), self.world.machine(host).state().myself().may_vote());
+        let (id, had_slots) = (self.world.id(host), self.world.myself(host).may_vote());
         self.world.kill(host);
         let witness = self.members().into_iter().find(|other| *other != host).expect("others");
         if had_slots && self.random.below(3) > 0 {
@@ -171,8 +159,7 @@ impl Fleet {
                 world.machine(witness).state().node(&id).is_none_or(|node| !node.may_vote())
             });
         } else {
-            let away_ms = self.random.below(1500);
-            self.world.run_ms(away_ms);
+            self.world.run_ms(self.random.below(1500));
         }
         self.world.start(host);
     }
@@ -183,14 +170,10 @@ impl Fleet {
         let spare = self.spare.take().expect("checked by the caller");
         let owners = self.owners();
         let primary = self.random.pick(&owners);
-        let id = self.world.id(primary);
         self.world.meet(spare, primary);
         self.world.run_until_met(self.world.hosts.len());
-        self.world.run_until("it replicates", |world| {
-            world.command(spare, &format!("CLUSTER REPLICATE {id}")).is_ok()
-        });
-        let passed_ms = self.random.below(2) * self.random.below(1000);
-        self.world.run_ms(passed_ms);
+        self.world.make_replica(spare, primary);
+        self.world.run_ms(self.random.below(2) * self.random.below(1000));
         match self.random.below(4) {
             0 => drop(self.world.command(spare, "CLUSTER FAILOVER")),
             1 => drop(self.world.command(spare, "CLUSTER FAILOVER FORCE")),
@@ -205,12 +188,8 @@ fn confirmed_writes_survive_faults() {
     run_seeds(600, |seed, is_loud| run(seed, None, is_loud));
 }
 
-#[test]
-fn failover_to_an_empty_replica_is_detected() {
-    check_found(SEEDS, InjectedBug::EmptyReplicaStands, run);
-}
-
-#[test]
-fn deleting_keys_on_an_unconfirmed_claim_is_detected() {
-    check_found(SEEDS, InjectedBug::KeysRemovedAtClaim, run);
+test_bugs! {
+    SEEDS, run,
+    failover_to_an_empty_replica_is_detected: InjectedBug::EmptyReplicaStands,
+    deleting_keys_on_an_unconfirmed_claim_is_detected: InjectedBug::KeysRemovedAtClaim,
 }

@@ -2,8 +2,7 @@
 //! open and close.
 
 use super::*;
-use crate::message::{Body, Extension, Gossip, GossipNode, Header};
-use crate::slots::SlotSet;
+use crate::message::{Extension, Gossip, GossipNode, Header};
 
 struct InputGenerator {
     random: Random,
@@ -22,21 +21,16 @@ impl InputGenerator {
     }
 
     fn ports(&mut self) -> Ports {
-        Ports {
-            client: self.random.below(3) as u16,
-            client_tls: 0,
-            bus: self.random.below(3) as u16,
-        }
+        let [client, bus] = [(); 2].map(|()| self.random.below(3) as u16);
+        Ports { client, client_tls: 0, bus }
     }
 
     fn is_so(&mut self) -> bool {
-        self.random.below(2) == 0
+        self.random.one_in(2)
     }
 
     fn slots(&mut self) -> SlotSet {
-        let numbers =
-            (0..self.random.below(4)).map(|_| self.random.below(8) as u16).collect::<Vec<u16>>();
-        numbers.into_iter().filter_map(ringfort_resp::slot::Slot::new).collect()
+        (0..self.random.below(4)).filter_map(|_| Slot::new(self.random.below(8) as u16)).collect()
     }
 
     fn header(&mut self) -> Header {
@@ -125,37 +119,24 @@ fn random_inputs_never_panic() {
     for seed in 0..200 {
         let mut random = Random::new(seed);
         let ids: Vec<NodeId> = (0..5).map(|_| NodeId::from_random(random.bytes())).collect();
-        let mut machine = Machine::new(
-            ClusterState::new(new_node(0, ids[0])),
-            Config::default(),
-            DataFacts::default(),
-            !seed,
-            0,
-        );
-        let mut babble = InputGenerator { random, ids };
+        let state = ClusterState::new(new_node(0, ids[0]));
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), !seed, 0);
+        let mut input = InputGenerator { random, ids };
         let mut links: Vec<LinkId> = Vec::new();
         let mut now_ms = 0;
         for _ in 0..300 {
-            now_ms += babble.random.below(2000);
-            let ip = babble.ip();
-            let link = links.get(babble.random.below(links.len() as u64 + 1) as usize).copied();
-            match (babble.random.below(12), link) {
+            now_ms += input.random.below(2000);
+            let ip = input.ip();
+            let link = links.get(input.random.index(links.len() + 1)).copied();
+            match (input.random.below(12), link) {
                 (0, _) => links.push(machine.accept(now_ms, ip, address(0))),
                 (1, Some(link)) => machine.link_down(now_ms, link),
                 (2 | 3, Some(link)) => machine.link_up(now_ms, link, ip),
-                (4, _) => {
-                    let line = babble.command();
-                    let words = OwnedArgs::new(line.split(' ').map(str::as_bytes));
-                    let _ = machine.command(
-                        now_ms,
-                        &words.args(),
-                        &KeyspaceInfo { is_empty: true, has_keys_in: &|_| false },
-                    );
-                }
+                (4, _) => drop(run_command(&mut machine, now_ms, &input.command(), true)),
                 (5, _) => machine.tick(now_ms),
-                (6, _) => machine.keys_found(now_ms, &babble.slots()),
+                (6, _) => machine.keys_found(now_ms, &input.slots()),
                 (_, Some(link)) => {
-                    let message = Message { header: babble.header(), body: babble.body() };
+                    let message = Message { header: input.header(), body: input.body() };
                     machine.handle_message(now_ms, link, message);
                 }
                 (_, None) => machine.writes_paused(now_ms, 1),

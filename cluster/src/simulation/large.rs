@@ -6,7 +6,7 @@
 use std::time::Instant;
 
 use super::*;
-use crate::slots::SlotSet;
+use crate::state::Health;
 
 impl World {
     /// Starts an already formed simulated cluster of `primaries` primaries that share all slots, in
@@ -27,10 +27,7 @@ impl World {
         let disk = |myself: &Node| {
             let mut state = ClusterState::new(myself.clone());
             state.current_epoch = primaries as u64;
-            nodes
-                .iter()
-                .filter(|node| node.id != myself.id)
-                .for_each(|node| state.insert(node.clone()));
+            nodes.iter().filter(|it| it.id != myself.id).for_each(|it| state.insert(it.clone()));
             for (node, slots) in nodes.iter().zip(&slots) {
                 state.assign_all(slots, Some(node.id));
                 state.owns_exactly(node.id, slots);
@@ -44,34 +41,33 @@ impl World {
         world
     }
 
-    fn bytes_per_node_and_second(&mut self, seconds: u64) -> u64 {
-        let before = self.network.bytes;
-        self.run_ms(1000 * seconds);
-        (self.network.bytes - before) / seconds / self.machines().count() as u64
+    /// Lets the cluster settle, then prints its idle traffic.
+    fn measure_idle_traffic(&mut self, schedule: &str) {
+        self.run_ms(15_000);
+        let (before, nodes) = (self.network.bytes, self.hosts.len() as u64);
+        self.run_ms(15_000);
+        let bytes = (self.network.bytes - before) / 15 / nodes;
+        println!("{nodes} nodes, idle{schedule}: {bytes} bytes per node per second");
     }
 }
 
 fn slots_of(host: Host, primaries: usize) -> SlotSet {
     let slots = ringfort_resp::slot::SLOTS;
     let numbers = host * slots / primaries..(host + 1) * slots / primaries;
-    numbers.filter_map(|number| ringfort_resp::slot::Slot::new(number as u16)).collect()
+    numbers.filter_map(|number| Slot::new(number as u16)).collect()
 }
 
 fn lose_a_third(primaries: usize) -> u64 {
     let started = Instant::now();
     let mut world = World::ready(1, primaries, &Config::default());
-    world.run_ms(15_000);
-    let quiet = world.bytes_per_node_and_second(15);
-    println!("{} nodes, idle: {quiet} bytes per node per second", 2 * primaries);
+    world.measure_idle_traffic("");
     let lost = primaries / 3;
     (0..lost).for_each(|host| world.kill(host));
     let before = world.network.bytes;
     let successors = primaries..primaries + lost;
     let took_ms = world.run_until("all slots accept writes", |world| {
-        successors.clone().all(|host| world.machine(host).state().myself().may_vote())
-            && world
-                .machines()
-                .all(|(_, machine)| machine.state().health == crate::state::Health::Ok)
+        successors.clone().all(|host| world.myself(host).may_vote())
+            && world.machines().all(|(_, it)| it.state().health == Health::Ok)
     });
     let bytes = (world.network.bytes - before) * 1000 / took_ms / (2 * primaries - lost) as u64;
     println!(
@@ -101,10 +97,5 @@ fn a_thousand_nodes_with_redis_gossip() {
     let primaries = ringfort_simulation::env_number("PRIMARIES").unwrap_or(500) as usize;
     let mut world = World::ready(1, primaries, &Config::default());
     world.network.hides_family = true;
-    world.run_ms(15_000);
-    let quiet = world.bytes_per_node_and_second(15);
-    println!(
-        "{} nodes, idle, with Redis's gossip schedule: {quiet} bytes per node per second",
-        2 * primaries
-    );
+    world.measure_idle_traffic(", with Redis's gossip schedule");
 }

@@ -26,10 +26,11 @@ mod writes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use network::{Network, Wire};
-use ringfort_resp::args::{Args, OwnedArgs};
+use network::{Network, Packet, SocketId};
+use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
-use ringfort_simulation::{Clock, Random, Simulation, check_found, run_seeds};
+use ringfort_resp::slot::Slot;
+use ringfort_simulation::{Clock, Faults, Partitions, Random, Simulation, run_seeds, test_bugs};
 use rules::{GROUP_SLOTS, Rules};
 
 use crate::id::NodeId;
@@ -43,10 +44,12 @@ use crate::state::{ClusterState, Node};
 
 /// The index of a simulated cluster node's process, in order of creation.
 type Host = usize;
+type CommandResult = Result<Reply, Error>;
 
 const BUS_PORT: u16 = 16_379;
 const SEEDS: u64 = 1000;
 
+#[derive(Default)]
 struct World {
     clock: Clock<Event>,
     random: Random,
@@ -68,6 +71,8 @@ struct World {
     saves_per_mille: u64,
     /// The upper bound of the random time that a simulated full sync or file load takes.
     sync_ms_max: u64,
+    /// How long a simulated node's fsynced write of nodes.conf takes.
+    sync_disk_ms: u64,
     /// Whether losing a simulated write that all replicas had confirmed fails the test. It requires
     /// faults that leave the nodes time to recover.
     is_strict: bool,
@@ -82,15 +87,13 @@ struct Process {
     disk: ClusterState,
     config: Config,
     ip: IpAddr,
-    /// How long a simulated node's fsynced write of nodes.conf takes.
-    sync_disk_ms: u64,
     /// The cluster state that the simulated node is writing to disk, if any. No other action runs
     /// until that finishes.
     writing: Option<ClusterState>,
     /// The number of times the simulated process has started, used to drop events for an earlier
     /// incarnation.
     life: u32,
-    links: BTreeMap<LinkId, (Wire, usize)>,
+    links: BTreeMap<LinkId, (SocketId, usize)>,
     tick_ms: u64,
     /// The simulated time until which the process is frozen.
     frozen_until_ms: u64,
@@ -106,14 +109,9 @@ impl Process {
 #[derive(Debug)]
 enum Event {
     Tick(Host),
-    /// A simulated connection request reaches its destination.
-    Dial(Wire),
-    /// The simulated node that opened this connection learns whether it succeeded (`true`).
-    Dialled(Wire, bool),
-    /// A bus message arrives at one end of a simulated connection. The number is 0 for the client
-    /// and 1 for the server.
-    Arrive(Wire, usize, Box<Message>),
-    HangUp(Wire, usize),
+    /// A packet arrives at one end of a simulated connection. The number is 0 for the client and 1
+    /// for the server.
+    Arrive(SocketId, usize, Packet),
     /// A simulated DNS lookup completes: the first host learns the second host's IP address.
     LookedUp(Host, Host),
     Start(Host),
@@ -138,6 +136,17 @@ fn new_node(host: Host, id: NodeId) -> Node {
     node
 }
 
+/// Returns the configuration of a cluster with few slots. All slots of one owner behave alike.
+fn config(node_timeout_ms: u64) -> Config {
+    Config { node_timeout_ms, require_full_coverage: false, ..Config::default() }
+}
+
+fn run_command(machine: &mut Machine, now_ms: u64, line: &str, is_empty: bool) -> CommandResult {
+    let words = OwnedArgs::new(line.split(' ').map(str::as_bytes));
+    let data = KeyspaceInfo { is_empty, has_keys_in: &|_| false };
+    machine.command(now_ms, &words.args(), &data).expect("a command")
+}
+
 impl World {
     /// Creates a simulation of `hosts` running cluster nodes that do not know each other. `seed`
     /// determines all its randomness.
@@ -157,7 +166,6 @@ impl World {
             config: Config { ports: disk.myself().ports, ..config.clone() },
             disk,
             ip: address(host),
-            sync_disk_ms: 0,
             writing: None,
             life: 0,
             links: BTreeMap::new(),
@@ -165,22 +173,8 @@ impl World {
             frozen_until_ms: 0,
             data: data::Data::default(),
         };
-        World {
-            clock: Clock::new(false),
-            random: Random::new(!seed),
-            hosts: disks.into_iter().enumerate().map(make).collect(),
-            network: Network::default(),
-            rules: Rules::default(),
-            kills_per_mille: 0,
-            restart_ms_min: 0,
-            partitions_claims: false,
-            fault: None,
-            writes: writes::Writes::default(),
-            saves_per_mille: 0,
-            sync_ms_max: 0,
-            is_strict: false,
-            is_watched: true,
-        }
+        let hosts = disks.into_iter().enumerate().map(make).collect();
+        World { random: Random::new(!seed), hosts, is_watched: true, ..World::default() }
     }
 
     fn start_all(&mut self) {
@@ -189,11 +183,10 @@ impl World {
     }
 
     /// Creates a simulated cluster of `primaries` primaries with `replicas` replicas each, formed
-    /// as redis-cli does. It uses few slots, because all slots of one owner behave alike.
+    /// as redis-cli does.
     fn cluster(seed: u64, primaries: usize, replicas: usize, config: &Config) -> World {
-        let config = Config { require_full_coverage: false, ..config.clone() };
-        let mut world = World::new(seed, primaries * (replicas + 1), &config);
-        world.form(primaries);
+        let mut world = World::new(seed, primaries * (replicas + 1), config);
+        world.form(world.hosts.len(), primaries);
         world
     }
 
@@ -201,34 +194,31 @@ impl World {
     /// nodes. `None` removes it.
     fn plant(&mut self, fault: Option<InjectedBug>) {
         self.fault = fault;
-        self.hosts
-            .iter_mut()
-            .filter_map(|process| process.machine.as_mut())
-            .for_each(|machine| machine.plant(fault));
-    }
-
-    fn form(&mut self, primaries: usize) {
-        self.form_with(self.hosts.len(), primaries);
+        self.hosts.iter_mut().flat_map(|it| &mut it.machine).for_each(|it| it.plant(fault));
     }
 
     /// Forms a cluster from the first `hosts` simulated processes, of which the first `primaries`
     /// get slots and the rest become their replicas. Further processes stay standalone.
-    fn form_with(&mut self, hosts: usize, primaries: usize) {
-        for host in 0..primaries {
-            let first = host * usize::from(GROUP_SLOTS);
-            let last = first + usize::from(GROUP_SLOTS) - 1;
+    fn form(&mut self, hosts: usize, primaries: usize) {
+        self.begin_forming(hosts, 0..primaries);
+        self.run_until_met(hosts);
+        (primaries..hosts).for_each(|host| self.make_replica(host, host % primaries));
+        let others = (hosts < self.hosts.len()).then_some(hosts);
+        self.run_until("all agree", |world| world.convergence_without(others).is_ok());
+    }
+
+    /// Assigns slots to each of `primaries`, and tells the first `hosts` nodes to meet.
+    fn begin_forming(&mut self, hosts: usize, primaries: impl IntoIterator<Item = Host>) {
+        for (first, host) in (0..).step_by(GROUP_SLOTS.into()).zip(primaries) {
+            let last = first + GROUP_SLOTS - 1;
             self.command(host, &format!("CLUSTER ADDSLOTSRANGE {first} {last}")).unwrap();
         }
         (1..hosts).for_each(|host| self.meet(0, host));
-        self.run_until_met(hosts);
-        for host in primaries..hosts {
-            let primary = self.id(host % primaries);
-            self.run_until("the primary is known as a primary", |world| {
-                world.command(host, &format!("CLUSTER REPLICATE {primary}")).is_ok()
-            });
-        }
-        let others = (hosts < self.hosts.len()).then_some(hosts);
-        self.run_until("all agree", |world| world.disagreement_but(others).is_none());
+    }
+
+    fn make_replica(&mut self, host: Host, primary: Host) {
+        let line = format!("CLUSTER REPLICATE {}", self.id(primary));
+        self.run_until("it knows the primary", |world| world.command(host, &line).is_ok());
     }
 
     fn meet(&mut self, host: Host, other: Host) {
@@ -243,13 +233,6 @@ impl World {
         });
     }
 
-    /// Repairs the network, and starts all processes.
-    fn end_faults(&mut self) {
-        self.network.partitions.heal();
-        (self.network.is_rough, self.partitions_claims, self.kills_per_mille) = (false, false, 0);
-        (0..self.hosts.len()).for_each(|host| self.start(host));
-    }
-
     fn id(&self, host: Host) -> NodeId {
         self.hosts[host].disk.myself().id
     }
@@ -258,26 +241,32 @@ impl World {
         self.hosts[host].machine.as_ref().expect("it runs")
     }
 
-    fn machines(&self) -> impl Iterator<Item = (Host, &Machine)> {
-        self.hosts
-            .iter()
-            .enumerate()
-            .filter_map(|(host, process)| Some((host, process.machine.as_ref()?)))
+    fn myself(&self, host: Host) -> &Node {
+        self.machine(host).state().myself()
     }
 
-    fn command(&mut self, host: Host, line: &str) -> Result<Reply, Error> {
-        let words = OwnedArgs::new(line.split(' ').map(str::as_bytes));
-        let args: Args<'_> = words.args();
-        let now_ms = self.clock.now_ms;
-        let process = &mut self.hosts[host];
-        let data =
-            KeyspaceInfo { is_empty: process.data.now.keys.is_empty(), has_keys_in: &|_| false };
-        let reply = process.machine.as_mut().expect("it runs").command(now_ms, &args, &data);
+    fn follows(&self, host: Host, primary: Host) -> bool {
+        self.myself(host).primary == Some(self.id(primary))
+    }
+
+    /// Returns the owner of `slot` according to `host`.
+    fn owner(&self, host: Host, slot: u16) -> Option<NodeId> {
+        self.machine(host).state().owner(Slot::new(slot)?).map(|node| node.id)
+    }
+
+    fn machines(&self) -> impl Iterator<Item = (Host, &Machine)> {
+        self.hosts.iter().enumerate().filter_map(|(host, it)| Some((host, it.machine.as_ref()?)))
+    }
+
+    fn command(&mut self, host: Host, line: &str) -> CommandResult {
+        let Process { machine, data, .. } = &mut self.hosts[host];
+        let machine = machine.as_mut().expect("it runs");
+        let reply = run_command(machine, self.clock.now_ms, line, data.now.keys.is_empty());
         if line.starts_with("CLUSTER RESET") {
             self.rules.reset(host);
         }
         self.carry_out(host);
-        reply.expect("a command")
+        reply
     }
 
     /// Returns the simulated host that handles `event`, which must wait while that host is frozen.
@@ -285,11 +274,7 @@ impl World {
     fn concerned(&self, event: &Event) -> Option<Host> {
         match event {
             Event::Tick(host) | Event::LookedUp(host, _) | Event::Thawed(host) => Some(*host),
-            Event::Dial(wire) => self.network.host_at(*wire, 1),
-            Event::Dialled(wire, _) => self.network.host_at(*wire, 0),
-            Event::Arrive(wire, side, _) | Event::HangUp(wire, side) => {
-                self.network.host_at(*wire, *side)
-            }
+            Event::Arrive(socket, side, _) => self.network.host_at(*socket, *side),
             Event::Start(_) | Event::Written(..) | Event::Copy(_) | Event::Work => None,
         }
     }
@@ -298,32 +283,20 @@ impl World {
         self.hosts[host].frozen_until_ms > self.clock.now_ms
     }
 
-    /// Freezes a simulated node for `for_ms`. It then handles the events that arrived meanwhile.
-    fn freeze(&mut self, host: Host, for_ms: u64) {
-        self.clock.trace(|| format!("{host} is frozen for {for_ms} ms"));
-        self.hosts[host].frozen_until_ms = self.clock.now_ms + for_ms;
-        if for_ms >= missed_after_ms(self.hosts[host].config.node_timeout_ms) {
-            // The data side notices the long pause, and serves nothing until it gets a new slot
-            // map.
-            self.hosts[host].data.served = SlotSet::default();
-            self.clock.after(for_ms, Event::Thawed(host));
-        }
-    }
-
-    /// Applies `input` to a simulated host's cluster state machine and carries out its actions.
+    /// Calls `input` with a host's cluster state machine and the time, and carries out its actions.
     /// Returns `None` if the host is not running.
-    fn with<T>(&mut self, host: Host, input: impl FnOnce(&mut Machine) -> T) -> Option<T> {
+    fn with<T>(&mut self, host: Host, input: impl FnOnce(&mut Machine, u64) -> T) -> Option<T> {
         let process = &mut self.hosts[host];
         let machine = process.machine.as_mut()?;
         // The machine samples the facts only when it is woken, and may miss intermediate values.
         machine.set_facts(self.clock.now_ms, process.data.facts());
-        let output = input(machine);
+        let output = input(machine, self.clock.now_ms);
         self.carry_out(host);
         Some(output)
     }
 
     fn start(&mut self, host: Host) {
-        let load_ms = self.random.below(self.sync_ms_max + 1);
+        let load_ms = self.random.up_to(self.sync_ms_max);
         let process = &mut self.hosts[host];
         if process.machine.is_some() {
             return;
@@ -343,19 +316,13 @@ impl World {
         let mut machine =
             Machine::new(state, process.config.clone(), facts, seed, self.clock.now_ms);
         machine.plant(self.fault);
-        process.machine = Some(machine);
         if self.is_watched {
-            self.rules.started(host, self.hosts[host].machine.as_ref().expect("just made"));
+            self.rules.started(host, &machine);
         }
+        process.machine = Some(machine);
         self.carry_out(host);
         self.finish_loading(host);
-        let now_ms = self.clock.now_ms;
-        self.with(host, |machine| machine.tick(now_ms));
-    }
-
-    /// Saves a simulated host's data as the snapshot that a restart would load.
-    fn save(&mut self, host: Host) {
-        self.hosts[host].data.save();
+        self.with(host, Machine::tick);
     }
 
     /// Kills a simulated node and closes its connections. Confirmed writes that die with it are no
@@ -366,7 +333,7 @@ impl World {
         self.forgive_owned(host);
         self.forgive_lost();
         let links = std::mem::take(&mut self.hosts[host].links);
-        links.into_values().for_each(|(wire, side)| self.hang_up(wire, side));
+        links.into_values().for_each(|(socket, side)| self.hang_up(socket, side));
     }
 
     fn carry_out(&mut self, host: Host) {
@@ -377,57 +344,34 @@ impl World {
                 self.clock.trace(|| format!("{host} {action:?}"));
             }
             self.perform(host, action);
-            if self.random.below(1000) < self.kills_per_mille {
+            if self.random.per_mille(self.kills_per_mille) {
                 self.kill(host);
-                let pause_ms = self.restart_ms_min + self.random.below(3000);
-                self.clock.after(pause_ms, Event::Start(host));
+                self.clock.after(self.restart_ms_min + self.random.below(3000), Event::Start(host));
             }
         }
-        let Some(machine) = &self.hosts[host].machine else { return };
+        let Process { machine: Some(machine), tick_ms, .. } = &mut self.hosts[host] else { return };
         if self.is_watched {
             self.rules.check(host, machine);
         }
-        let tick_ms = machine.next_timeout_ms().max(self.clock.now_ms + 1);
-        if self.hosts[host].tick_ms != tick_ms {
-            self.hosts[host].tick_ms = tick_ms;
-            self.clock.at(tick_ms, Event::Tick(host));
-        }
+        self.clock.set_timer(tick_ms, machine.next_timeout_ms(), Event::Tick(host));
     }
 
     fn perform(&mut self, host: Host, action: Action) {
         let process = &mut self.hosts[host];
         let machine = process.machine.as_ref().expect("the machine is running");
         match action {
-            Action::Persist { synced: true } if process.sync_disk_ms > 0 => {
+            Action::Persist { synced: true } if self.sync_disk_ms > 0 => {
                 process.writing = Some(machine.state().clone());
-                let (life, sync_ms) = (process.life, process.sync_disk_ms);
-                self.clock.after(sync_ms, Event::Written(host, life));
+                self.clock.after(self.sync_disk_ms, Event::Written(host, process.life));
             }
             Action::Persist { .. } if self.is_watched => process.disk = machine.state().clone(),
             Action::Connect { link, ip, .. } => self.dial(host, link, ip),
             Action::Disconnect(link) => {
-                if let Some((wire, side)) = process.links.remove(&link) {
-                    self.hang_up(wire, side);
+                if let Some((socket, side)) = process.links.remove(&link) {
+                    self.hang_up(socket, side);
                 }
             }
-            Action::Send { link, message } => {
-                let Some((wire, side)) = process.links.get(&link).copied() else { return };
-                if self.network.hides_family && !self.is_sent_by_peers(host, wire, side, &message) {
-                    return;
-                }
-                if matches!(message.body, Body::Meet(_)) {
-                    assert!(self.rules.met.insert((wire, side)), "{host} sends MEET twice");
-                }
-                if self.is_watched {
-                    self.rules.sent(
-                        host,
-                        &self.hosts[host].disk,
-                        &message,
-                        self.network.host_at(wire, 1 - side).expect("the connection exists"),
-                    );
-                }
-                self.transmit(wire, 1 - side, message);
-            }
+            Action::Send { link, message } => self.send(host, link, message),
             Action::BecomePrimary => {
                 self.rules.promoted(host, machine);
                 process.data.become_primary(self.random.next());
@@ -444,20 +388,13 @@ impl World {
             }
             Action::ResumeWrites => process.data.paused_until_ms = 0,
             Action::DropAllKeys => self.lose_data(host),
-            Action::SlotsChanged
-            | Action::DropKeys(_)
-            | Action::CopySlots { .. }
-            | Action::EndCopy { .. }
-            | Action::DropReceived { .. } => self.move_keys(host, action),
+            Action::SlotsChanged => self.take_map(host),
+            Action::DropKeys(slots) => self.drop_keys(host, &slots),
+            Action::CopySlots { name, slots, ip, .. } => self.begin_copy(host, name, slots, ip),
+            Action::EndCopy { name } => process.data.outgoing.end(name),
+            Action::DropReceived { name } => drop(process.data.now.arriving.remove(&name)),
             Action::Persist { .. } | Action::Deliver { .. } | Action::Log { .. } => {}
         }
-    }
-
-    /// Describes the first way in which the running simulated nodes are unhealthy or disagree about
-    /// slot owners or roles, or returns `None`. Ignores the host `alone`, which is not in the
-    /// cluster.
-    fn disagreement_but(&self, alone: Option<Host>) -> Option<String> {
-        rules::disagreement(self, alone)
     }
 }
 
@@ -475,18 +412,15 @@ impl Simulation for World {
             return self.clock.at(self.hosts[host].frozen_until_ms, event);
         }
         match event {
-            Event::Tick(host) => {
-                if self.hosts[host].tick_ms == at_ms {
-                    self.with(host, |machine| machine.tick(at_ms));
-                }
-            }
+            Event::Tick(host) if self.hosts[host].tick_ms != at_ms => {}
+            Event::Tick(host) => _ = self.with(host, Machine::tick),
             Event::LookedUp(host, other) => {
                 let (id, ip) = (self.id(other), self.hosts[other].ip);
-                self.with(host, |machine| machine.handle_resolved(at_ms, id, ip));
+                self.with(host, |machine, now_ms| machine.handle_resolved(now_ms, id, ip));
             }
             Event::Start(host) => self.start(host),
             Event::Thawed(host) => {
-                if self.with(host, |machine| machine.tick(at_ms)).is_some() {
+                if self.with(host, Machine::tick).is_some() {
                     self.take_map(host);
                 }
             }
@@ -499,11 +433,39 @@ impl Simulation for World {
             Event::Written(..) => {}
             Event::Work => self.work(),
             Event::Copy(copy) => self.copy(copy),
-            _ => self.carry(event),
+            Event::Arrive(socket, side, packet) => self.arrive(socket, side, packet),
         }
     }
 
-    fn disagreement(&self) -> Option<String> {
-        self.disagreement_but(None)
+    fn convergence(&self) -> Result<(), String> {
+        self.convergence_without(None)
+    }
+}
+
+impl Faults for World {
+    fn kill_for(&mut self, host: Host, ms: u64) {
+        self.kill(host);
+        self.clock.after(ms, Event::Start(host));
+    }
+
+    fn freeze_for(&mut self, host: Host, ms: u64) {
+        self.clock.trace(|| format!("{host} is frozen for {ms} ms"));
+        self.hosts[host].frozen_until_ms = self.clock.now_ms + ms;
+        if ms >= missed_after_ms(self.hosts[host].config.node_timeout_ms) {
+            // The data side notices the long pause, and serves nothing until it gets a new slot
+            // map.
+            self.hosts[host].data.served = SlotSet::default();
+            self.clock.after(ms, Event::Thawed(host));
+        }
+    }
+
+    fn partitions(&mut self) -> &mut Partitions {
+        &mut self.network.partitions
+    }
+
+    fn end_faults(&mut self) {
+        self.network.partitions.heal();
+        (self.network.is_rough, self.partitions_claims, self.kills_per_mille) = (false, false, 0);
+        (0..self.hosts.len()).for_each(|host| self.start(host));
     }
 }

@@ -1,26 +1,15 @@
 //! Simulated connections between nodes, and their faults.
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
-
-use ringfort_simulation::Partitions;
-
-use crate::id::NodeId;
-use crate::ip_or_name::IpOrName;
-use crate::machine::LinkId;
-use crate::message::{Body, Message};
-
-use super::{Event, Host, World};
+use super::*;
 
 /// Identifies a simulated cluster bus connection. End 0 is the client and end 1 is the server.
-pub(super) type Wire = u64;
+pub(super) type SocketId = u64;
 
 const RETRY_MS: u64 = 100;
 
 #[derive(Default)]
 pub(super) struct Network {
-    wires: BTreeMap<Wire, [End; 2]>,
-    last: Wire,
+    sockets: BTreeMap<SocketId, [End; 2]>,
     pub(super) partitions: Partitions,
     /// Whether the simulated network reorders, loses and duplicates messages. TCP prevents that on
     /// one connection, but two nodes share two connections, which can break.
@@ -36,7 +25,17 @@ pub(super) struct Network {
     pub(super) bytes: u64,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Debug)]
+pub(super) enum Packet {
+    Connect,
+    /// The answer to a connection request that has succeeded.
+    Accepted,
+    Message(Box<Message>),
+    /// The other end has refused or closed the connection.
+    Closed,
+}
+
+#[derive(Clone, Copy, Default)]
 struct End {
     host: Host,
     life: u32,
@@ -50,7 +49,7 @@ struct End {
 
 /// Estimates the encoded size of a cluster bus message in bytes, for the simulation's traffic
 /// count.
-fn wire_bytes(message: &Message) -> u64 {
+fn encoded_bytes(message: &Message) -> u64 {
     let body = match &message.body {
         Body::Ping(gossip) | Body::Pong(gossip) | Body::Meet(gossip) => {
             104 * gossip.nodes.len() + 48 * gossip.extensions.len()
@@ -65,39 +64,26 @@ fn wire_bytes(message: &Message) -> u64 {
 impl Network {
     /// Returns the host at end `side` (0 is the client, 1 the server) of a simulated connection, or
     /// `None` if the connection is closed.
-    pub(super) fn host_at(&self, wire: Wire, side: usize) -> Option<Host> {
-        Some(self.wires.get(&wire)?[side].host)
+    pub(super) fn host_at(&self, socket: SocketId, side: usize) -> Option<Host> {
+        Some(self.sockets.get(&socket)?[side].host)
     }
 }
 
 impl World {
-    /// Whether a Redis node in place of `host` would send this message from end `side` of `wire`.
-    /// Redis nodes send no vote refusals, and vote for a shard only once in two node timeouts.
-    /// Records the time of a vote that it allows.
-    pub(super) fn is_sent_by_peers(
-        &mut self,
-        host: Host,
-        wire: Wire,
-        side: usize,
-        message: &Message,
-    ) -> bool {
-        match message.body {
-            Body::AuthNack { .. } => false,
-            Body::AuthAck => {
-                let candidate =
-                    self.network.host_at(wire, 1 - side).expect("the connection exists");
-                let group = self.hosts[candidate].disk.myself().shard_id;
-                let last_ms = self.network.voted_ms.get(&(host, group)).copied();
-                let pause_ms = 2 * self.hosts[host].config.node_timeout_ms;
-                let may_vote =
-                    last_ms.is_none_or(|last_ms| self.clock.now_ms >= last_ms + pause_ms);
-                if may_vote {
-                    self.network.voted_ms.insert((host, group), self.clock.now_ms);
-                }
-                may_vote
-            }
-            _ => true,
+    /// Whether a Redis node in place of `host` would send this message to `receiver`. Redis nodes
+    /// send no vote refusals, and vote for a shard only once in two node timeouts. Records the time
+    /// of a vote that it allows.
+    fn is_sent_by_peers(&mut self, host: Host, receiver: Host, message: &Message) -> bool {
+        if message.body != Body::AuthAck {
+            return !matches!(message.body, Body::AuthNack { .. });
         }
+        let vote = (host, self.hosts[receiver].disk.myself().shard_id);
+        let (now_ms, pause_ms) = (self.clock.now_ms, 2 * self.hosts[host].config.node_timeout_ms);
+        let may_vote = self.network.voted_ms.get(&vote).is_none_or(|ms| now_ms >= ms + pause_ms);
+        if may_vote {
+            self.network.voted_ms.insert(vote, now_ms);
+        }
+        may_vote
     }
 
     /// Partitions a simulated host from all others, in both directions.
@@ -109,19 +95,12 @@ impl World {
     /// to an unused address, or across a partition, gets no answer.
     pub(super) fn dial(&mut self, host: Host, link: LinkId, ip: IpOrName) {
         let Some(called) = self.host_of(ip) else { return };
-        let end = |host: Host, life: u32, link: Option<LinkId>| End {
-            host,
-            life,
-            link,
-            last_ms: 0,
-            held_until_ms: 0,
-        };
-        self.network.last += 1;
-        let wire = self.network.last;
-        let life = self.hosts[host].life;
-        self.network.wires.insert(wire, [end(host, life, Some(link)), end(called, 0, None)]);
-        self.hosts[host].links.insert(link, (wire, 0));
-        self.travel(wire, 1, Event::Dial(wire));
+        let end =
+            |host: Host, link| End { host, life: self.hosts[host].life, link, ..End::default() };
+        let socket = self.clock.next_serial();
+        self.network.sockets.insert(socket, [end(host, Some(link)), end(called, None)]);
+        self.hosts[host].links.insert(link, (socket, 0));
+        self.travel(socket, 1, Packet::Connect);
     }
 
     pub(super) fn host_of(&self, ip: IpOrName) -> Option<Host> {
@@ -137,103 +116,86 @@ impl World {
         Some(usual).filter(lives_there).or_else(|| (0..self.hosts.len()).find(lives_there))
     }
 
-    pub(super) fn transmit(&mut self, wire: Wire, side: usize, mut message: Message) {
-        message.header.is_ringfort &= !self.network.hides_family;
-        self.network.bytes += wire_bytes(&message);
-        let is_rough = self.network.is_rough;
-        if is_rough && self.random.below(50) == 0 {
+    pub(super) fn send(&mut self, host: Host, link: LinkId, mut message: Message) {
+        let Some((socket, side)) = self.hosts[host].links.get(&link).copied() else { return };
+        let receiver = self.network.host_at(socket, 1 - side).expect("the connection exists");
+        if self.network.hides_family && !self.is_sent_by_peers(host, receiver, &message) {
             return;
         }
-        if is_rough && self.random.below(50) == 0 {
-            self.travel(wire, side, Event::Arrive(wire, side, Box::new(message.clone())));
+        if matches!(message.body, Body::Meet(_)) {
+            assert!(self.rules.met.insert((socket, side)), "{host} sends MEET twice");
         }
-        self.travel(wire, side, Event::Arrive(wire, side, Box::new(message)));
+        if self.is_watched {
+            self.rules.sent(host, &self.hosts[host].disk, &message, receiver);
+        }
+        message.header.is_ringfort &= !self.network.hides_family;
+        self.network.bytes += encoded_bytes(&message);
+        if self.network.is_rough && self.random.one_in(50) {
+            return;
+        }
+        if self.network.is_rough && self.random.one_in(50) {
+            self.travel(socket, 1 - side, Packet::Message(message.clone().into()));
+        }
+        self.travel(socket, 1 - side, Packet::Message(message.into()));
     }
 
-    pub(super) fn hang_up(&mut self, wire: Wire, side: usize) {
-        self.travel(wire, 1 - side, Event::HangUp(wire, 1 - side));
+    pub(super) fn hang_up(&mut self, socket: SocketId, side: usize) {
+        self.travel(socket, 1 - side, Packet::Closed);
     }
 
-    /// Schedules `event` for end `side` of a simulated connection, after a random delay. A
-    /// partition drops events other than messages.
-    fn travel(&mut self, wire: Wire, side: usize, event: Event) {
-        let Some(ends) = self.network.wires.get(&wire) else { return };
-        let is_message = matches!(event, Event::Arrive(..));
+    /// Sends `packet` to end `side` of a simulated connection, with a random delay. A partition
+    /// drops packets other than messages.
+    fn travel(&mut self, socket: SocketId, side: usize, packet: Packet) {
+        let Some(ends) = self.network.sockets.get_mut(&socket) else { return };
+        let is_message = matches!(packet, Packet::Message(_));
         if !is_message && self.network.partitions.blocks(ends[1 - side].host, ends[side].host) {
             return;
         }
-        let delay_ms = self.random.below(self.network.delay_max_ms + 1);
-        let mut at_ms = self.clock.now_ms + delay_ms;
-        if !self.network.is_rough {
-            at_ms = at_ms.max(ends[side].last_ms);
-        }
-        self.network.wires.get_mut(&wire).expect("there")[side].last_ms = at_ms;
-        self.clock.at(at_ms, event);
+        let at_ms = self.clock.now_ms + self.random.up_to(self.network.delay_max_ms);
+        let last_ms = &mut ends[side].last_ms;
+        *last_ms = if self.network.is_rough { at_ms } else { at_ms.max(*last_ms) };
+        self.clock.at(*last_ms, Event::Arrive(socket, side, packet));
     }
 
-    pub(super) fn carry(&mut self, event: Event) {
-        let now_ms = self.clock.now_ms;
-        match event {
-            Event::Dial(wire) => {
-                let Some([caller, called]) = self.network.wires.get(&wire).copied() else { return };
-                let (from_ip, to_ip) = (self.hosts[caller.host].ip, self.hosts[called.host].ip);
-                let link = self.with(called.host, |machine| machine.accept(now_ms, from_ip, to_ip));
-                if let Some(link) = link {
-                    let life = self.hosts[called.host].life;
-                    self.hosts[called.host].links.insert(link, (wire, 1));
-                    self.network.wires.get_mut(&wire).expect("there")[1] =
-                        End { life, link: Some(link), ..called };
-                }
-                self.travel(wire, 0, Event::Dialled(wire, link.is_some()));
+    pub(super) fn arrive(&mut self, socket: SocketId, side: usize, packet: Packet) {
+        let Some(ends) = self.network.sockets.get_mut(&socket) else { return };
+        let (from, End { host, life, link, held_until_ms, .. }) = (ends[1 - side].host, ends[side]);
+        let (now_ms, ip) = (self.clock.now_ms, self.hosts[host].ip);
+        if let Packet::Message(_) = packet {
+            if self.network.partitions.blocks(from, host) {
+                // TCP retransmits the message, so it arrives late once the partition heals.
+                ends[side].held_until_ms = now_ms + RETRY_MS;
+                return self.clock.after(RETRY_MS, Event::Arrive(socket, side, packet));
+            } else if held_until_ms > now_ms && !self.network.is_rough {
+                return self.clock.at(held_until_ms, Event::Arrive(socket, side, packet));
             }
-            Event::Dialled(wire, is_open) => {
-                let Some((host, link)) = self.end_alive(wire, 0) else { return };
-                let ip = self.hosts[host].ip;
-                if is_open {
-                    self.with(host, |machine| machine.link_up(now_ms, link, ip));
-                } else {
-                    self.drop_end(wire, host, link);
-                }
+        }
+        // The process may have restarted, or closed the connection.
+        let process = &self.hosts[host];
+        let link = link.filter(|link| process.life == life && process.links.contains_key(link));
+        match (packet, link) {
+            (Packet::Connect, _) => self.accept(socket, from, host),
+            (_, None) => {}
+            (Packet::Accepted, Some(link)) => {
+                _ = self.with(host, |it, _| it.link_up(now_ms, link, ip))
             }
-            Event::Arrive(wire, side, message) => {
-                let Some(ends) = self.network.wires.get(&wire) else { return };
-                let held_until_ms = ends[side].held_until_ms;
-                if self.network.partitions.blocks(ends[1 - side].host, ends[side].host) {
-                    // TCP retransmits the message, so it arrives late once the partition heals.
-                    self.network.wires.get_mut(&wire).expect("there")[side].held_until_ms =
-                        now_ms + RETRY_MS;
-                    return self.clock.after(RETRY_MS, Event::Arrive(wire, side, message));
-                }
-                if held_until_ms > now_ms && !self.network.is_rough {
-                    return self.clock.at(held_until_ms, Event::Arrive(wire, side, message));
-                }
-                if let Some((host, link)) = self.end_alive(wire, side) {
-                    self.with(host, |machine| machine.handle_message(now_ms, link, *message));
-                }
+            (Packet::Message(message), Some(link)) => {
+                self.with(host, |machine, _| machine.handle_message(now_ms, link, *message));
             }
-            Event::HangUp(wire, side) => {
-                if let Some((host, link)) = self.end_alive(wire, side) {
-                    self.drop_end(wire, host, link);
-                }
+            (Packet::Closed, Some(link)) => {
+                self.network.sockets.remove(&socket);
+                self.hosts[host].links.remove(&link);
+                self.with(host, |machine, _| machine.link_down(now_ms, link));
             }
-            _ => unreachable!("not a network event"),
         }
     }
 
-    fn drop_end(&mut self, wire: Wire, host: Host, link: LinkId) {
-        self.network.wires.remove(&wire);
-        self.hosts[host].links.remove(&link);
-        let now_ms = self.clock.now_ms;
-        self.with(host, |machine| machine.link_down(now_ms, link));
-    }
-
-    /// Returns the host and link ID at end `side` of a simulated connection, or `None` if that
-    /// process has since restarted or closed it.
-    fn end_alive(&self, wire: Wire, side: usize) -> Option<(Host, LinkId)> {
-        let end = self.network.wires.get(&wire)?[side];
-        let process = &self.hosts[end.host];
-        let link =
-            end.link.filter(|link| process.life == end.life && process.links.contains_key(link))?;
-        Some((end.host, link))
+    fn accept(&mut self, socket: SocketId, caller: Host, host: Host) {
+        let (from, to) = (self.hosts[caller].ip, self.hosts[host].ip);
+        let link = self.with(host, |machine, now_ms| machine.accept(now_ms, from, to));
+        self.hosts[host].links.extend(link.map(|link| (link, (socket, 1))));
+        let end = &mut self.network.sockets.get_mut(&socket).expect("the connection exists")[1];
+        (end.life, end.link) = (self.hosts[host].life, link);
+        self.travel(socket, 0, if link.is_some() { Packet::Accepted } else { Packet::Closed });
     }
 }

@@ -1,17 +1,10 @@
 //! Invariants that are checked after every step, and the state on which all nodes must converge
 //! once the faults have ended.
 
-use std::collections::{BTreeMap, BTreeSet};
+use ringfort_simulation::ensure;
 
-use ringfort_resp::slot::Slot;
-
-use super::network::Wire;
-use super::{Host, World};
-use crate::id::NodeId;
-use crate::machine::Machine;
-use crate::message::{Body, Message};
-use crate::slots::SlotSet;
-use crate::state::{ClusterState, Health};
+use super::*;
+use crate::state::Health;
 
 #[derive(Default)]
 pub(super) struct Rules {
@@ -21,19 +14,18 @@ pub(super) struct Rules {
     votes: BTreeMap<(NodeId, u64), Host>,
     /// The simulated connection ends from which a MEET has been sent, to check that none sends two.
     /// Valkey 8.0 crashes on a second one.
-    pub(super) met: BTreeSet<(Wire, usize)>,
+    pub(super) met: BTreeSet<(SocketId, usize)>,
     pub(super) elected: BTreeMap<u64, NodeId>,
-    /// The epoch of each failover election won in the simulation, with the slots that its winner
-    /// took.
-    won: Vec<(u64, SlotSet)>,
+    /// Each slot that the winner of a failover election took, with the epoch of that election.
+    won: Vec<(u64, Slot)>,
     /// For each simulated host, the config epoch that it last knew for each node, to check that
     /// these never decrease.
     config_epochs: BTreeMap<Host, BTreeMap<NodeId, u64>>,
-    /// The simulated hosts with a slot claim that a majority has not confirmed.
-    unconfirmed: BTreeSet<Host>,
+    /// Whether each simulated host has a slot claim that a majority has not confirmed.
+    unconfirmed: BTreeMap<Host, bool>,
     /// For each simulated host, the owner that it last saw for each shard's first slot, to check
     /// that ownership moves only to higher epochs.
-    owners: BTreeMap<Host, Vec<Option<Owner>>>,
+    owners: BTreeMap<Host, [Option<Owner>; GROUPS_MAX]>,
 }
 
 /// A slot's owner, its config epoch, and whether it no longer claims the slot.
@@ -42,7 +34,7 @@ type Owner = (NodeId, u64, bool);
 /// The number of consecutive slots that each simulated shard starts with.
 pub(super) const GROUP_SLOTS: u16 = 4;
 /// The number of shards whose slot ownership the simulation checks at each step.
-const GROUPS_MAX: u16 = 5;
+const GROUPS_MAX: usize = 5;
 
 impl Rules {
     pub(super) fn started(&mut self, host: Host, machine: &Machine) {
@@ -69,39 +61,27 @@ impl Rules {
         if known.len() > machine.state().nodes_len() {
             known.retain(|id, _| machine.state().node(id).is_some());
         }
-        for node in machine.state().nodes() {
-            let before = known.insert(node.id, node.config_epoch).unwrap_or(0);
-            let now = node.config_epoch;
-            assert!(
-                now >= before,
-                "{host} went back from config epoch {before} of {:?} to {now}",
-                node.id
-            );
+        for (id, now) in machine.state().nodes().map(|node| (node.id, node.config_epoch)) {
+            let before = known.insert(id, now).unwrap_or(0);
+            assert!(now >= before, "{host} went back from config epoch {before} of {id} to {now}");
         }
         self.check_owners(host, machine);
     }
 
     fn check_owners(&mut self, host: Host, machine: &Machine) {
         let is_unconfirmed = machine.is_unconfirmed();
-        let was_unconfirmed = match is_unconfirmed {
-            true => !self.unconfirmed.insert(host),
-            false => self.unconfirmed.remove(&host),
-        };
-        let owners = self.owners.entry(host).or_default();
-        for group in 0..GROUPS_MAX {
+        let was_unconfirmed = self.unconfirmed.insert(host, is_unconfirmed) == Some(true);
+        for (group, seen) in (0..).zip(self.owners.entry(host).or_default()) {
             let slot = Slot::new(group * GROUP_SLOTS).expect("few");
             let owner = machine.state().owner(slot);
             let now = owner.map(|node| (node.id, node.config_epoch, machine.is_disclaimed(slot)));
-            if owners.len() == usize::from(group) {
-                owners.push(now);
-            }
-            let before = std::mem::replace(&mut owners[usize::from(group)], now);
+            let before = std::mem::replace(seen, now);
             if let (Some((before, old, false)), Some((now, new, _))) = (before, now) {
                 // A node may reclaim unclaimed slots under an older epoch while it waits for
                 // objections. It may also return slots that no majority has confirmed.
                 assert!(
                     before == now || new > old || is_unconfirmed || was_unconfirmed,
-                    "{host} gave {before:?}'s slots of epoch {old} to {now:?} of {new}"
+                    "{host} reassigned {before:?}'s slots of epoch {old} to {now:?} of {new}"
                 );
             }
         }
@@ -132,81 +112,51 @@ impl Rules {
 
     pub(super) fn promoted(&mut self, host: Host, machine: &Machine) {
         let myself = machine.state().myself();
-        let is_elected = self
-            .votes
-            .iter()
-            .any(|((_, epoch), winner)| (*epoch, *winner) == (myself.config_epoch, host));
+        let epoch = myself.config_epoch;
+        let is_elected = self.votes.iter().any(|((_, of), winner)| (*of, *winner) == (epoch, host));
         if is_elected && myself.slots_len() > 0 {
-            let first = *self.elected.entry(myself.config_epoch).or_insert(myself.id);
-            assert_eq!(
-                first, myself.id,
-                "{host} is the second winner of epoch {}",
-                myself.config_epoch
-            );
-            self.won.push((myself.config_epoch, myself.slots().clone()));
+            let first = *self.elected.entry(epoch).or_insert(myself.id);
+            assert_eq!(first, myself.id, "{host} is the second winner of epoch {epoch}");
+            self.won.extend(myself.slots().iter().map(|slot| (epoch, slot)));
         }
     }
 
     /// Asserts that in the simulation's final, agreed `state`, every slot won in a failover
     /// election has an owner whose config epoch is at least that election's.
     pub(super) fn check_outcome(&self, state: &ClusterState) {
-        for (epoch, slots) in &self.won {
-            for slot in slots.iter() {
-                let owner = state.owner(slot).expect("it had one");
-                assert!(
-                    owner.config_epoch >= *epoch,
-                    "slot {} was won in epoch {epoch}, then lost",
-                    slot.number()
-                );
-            }
+        for (epoch, slot) in &self.won {
+            let owner = state.owner(*slot).expect("it had one");
+            assert!(owner.config_epoch >= *epoch, "{slot:?} was won in epoch {epoch}, then lost");
         }
     }
 }
 
-pub(super) fn disagreement(world: &World, alone: Option<Host>) -> Option<String> {
-    let machines = || world.machines().filter(|(host, _)| Some(*host) != alone);
-    let (first, reference) = machines().next()?;
-    let owners = |machine: &Machine| -> Vec<Option<(NodeId, u64)>> {
-        let slots = (0..GROUP_SLOTS * world.hosts.len() as u16).filter_map(Slot::new);
-        slots
-            .map(|slot| machine.state().owner(slot).map(|node| (node.id, node.config_epoch)))
-            .collect()
-    };
-    let followed = |machine: &Machine| -> BTreeMap<NodeId, Option<NodeId>> {
-        machine.state().nodes().map(|node| (node.id, node.primary)).collect()
-    };
-    let (expected_owners, expected_roles) = (owners(reference), followed(reference));
-    for (host, machine) in machines() {
-        let state = machine.state();
-        if state.health != Health::Ok {
-            return Some(format!("{host} is not healthy: {:?}", state.health));
+impl World {
+    /// Fails with the first way in which the running simulated nodes are unhealthy or disagree
+    /// about slot owners or roles. Ignores the host `alone`, which is not in the cluster.
+    pub(super) fn convergence_without(&self, alone: Option<Host>) -> Result<(), String> {
+        let machines = self.machines().filter(|(host, _)| Some(*host) != alone);
+        let states: Vec<_> = machines.map(|(host, machine)| (host, machine.state())).collect();
+        let Some(&(first, reference)) = states.first() else { return Ok(()) };
+        let view = |state: &ClusterState| -> (Vec<_>, BTreeMap<_, _>) {
+            let slots = (0..GROUP_SLOTS * self.hosts.len() as u16).filter_map(Slot::new);
+            let owners = slots.map(|slot| state.owner(slot).map(|it| (it.id, it.config_epoch)));
+            (owners.collect(), state.nodes().map(|node| (node.id, node.primary)).collect())
+        };
+        let expected = view(reference);
+        for (host, state) in states {
+            ensure!(state.health == Health::Ok, "{host} is not healthy: {:?}", state.health);
+            for node in state.nodes() {
+                let is_trusted = !node.is_suspect() && !node.is_in_handshake();
+                ensure!(is_trusted, "{host} sees {:?} as {:?}", node.id, node.flags);
+            }
+            let seen = view(state);
+            ensure!(seen == expected, "{first} sees {expected:?}, but {host} sees {seen:?}");
         }
-        if let Some(suspect) =
-            state.nodes().find(|node| node.is_suspect() || node.is_in_handshake())
-        {
-            return Some(format!("{host} sees {:?} as {:?}", suspect.id, suspect.flags));
+        let mut epochs = BTreeSet::new();
+        for epoch in reference.nodes().filter(|node| node.may_vote()).map(|it| it.config_epoch) {
+            ensure!(epochs.insert(epoch), "two primaries share config epoch {epoch}");
         }
-        if owners(machine) != expected_owners {
-            return Some(format!(
-                "{first} and {host} see different owners: {expected_owners:?} {:?}",
-                owners(machine)
-            ));
-        }
-        if followed(machine) != expected_roles {
-            return Some(format!(
-                "{first} and {host} see different roles: {expected_roles:?} {:?}",
-                followed(machine)
-            ));
-        }
+        Ok(())
     }
-    let mut epochs = BTreeMap::new();
-    for node in reference.state().nodes().filter(|node| node.may_vote()) {
-        if let Some(other) = epochs.insert(node.config_epoch, node.id) {
-            return Some(format!(
-                "{other:?} and {:?} share config epoch {}",
-                node.id, node.config_epoch
-            ));
-        }
-    }
-    None
 }

@@ -1,33 +1,27 @@
 //! Tests of individual behaviours, each starting from a stable cluster. Nodes 0 to 2 are primaries,
 //! and 3 to 5 are their first replicas.
 
-use ringfort_resp::slot::Slot;
-
 use super::*;
 use crate::machine::Service;
 use crate::state::{FailReason, Health};
 
 const NODE_TIMEOUT_MS: u64 = 2000;
 
-fn config() -> Config {
-    Config { node_timeout_ms: NODE_TIMEOUT_MS, ..Config::default() }
-}
-
 fn cluster(replicas: usize) -> World {
-    let mut world = World::cluster(1, 3, replicas, &config());
+    let mut world = World::cluster(1, 3, replicas, &config(NODE_TIMEOUT_MS));
     world.network.delay_max_ms = 2;
     world.run_ms(5000);
     world
 }
 
 impl World {
-    fn owner(&self, host: Host, slot: u16) -> Option<NodeId> {
-        self.machine(host).state().owner(Slot::new(slot)?).map(|node| node.id)
-    }
-
     /// Whether all running simulated nodes see `host` as the owner of slot 0.
     fn all_see_owner(&self, host: Host) -> bool {
         self.machines().all(|(other, _)| self.owner(other, 0) == Some(self.id(host)))
+    }
+
+    fn all_see_address(&self, host: Host, ip: Option<IpOrName>) -> bool {
+        self.machines().all(|(_, it)| it.state().node(&self.id(host)).is_some_and(|it| it.ip == ip))
     }
 
     fn takes_writes(&self, host: Host) -> bool {
@@ -35,8 +29,28 @@ impl World {
         machine.service() == Service::Everything && machine.state().myself().may_vote()
     }
 
-    fn is_known_everywhere(&self, id: NodeId) -> bool {
-        self.machines().all(|(_, machine)| machine.state().node(&id).is_some())
+    fn restart(&mut self, host: Host) {
+        self.kill(host);
+        self.start(host);
+    }
+
+    fn reconfigure(&mut self, host: Host, change: impl FnOnce(&mut Config)) {
+        change(&mut self.hosts[host].config);
+        let config = self.hosts[host].config.clone();
+        self.with(host, |machine, _| machine.set_config(config));
+    }
+
+    /// Restarts six nodes at new addresses, some of which other nodes had before.
+    fn restart_at_new_addresses(&mut self) {
+        (0..6).for_each(|host| self.kill(host));
+        (0..6).for_each(|host| self.hosts[host].ip = address(host + 2));
+        (0..6).for_each(|host| self.start(host));
+    }
+
+    /// Returns the running nodes that know the node `id`.
+    fn knowing(&self, id: NodeId) -> Vec<Host> {
+        let knowing = self.machines().filter(|(_, machine)| machine.state().node(&id).is_some());
+        knowing.map(|(host, _)| host).collect()
     }
 }
 
@@ -56,10 +70,11 @@ fn votes_delayed_by_slow_disks_count() {
     for hides_family in [false, true] {
         let mut world = cluster(1);
         world.network.hides_family = hides_family;
-        world.hosts.iter_mut().for_each(|process| process.sync_disk_ms = 700);
+        world.sync_disk_ms = 700;
         world.kill(0);
-        let took_ms = world.run_until("the replica takes writes", |world| world.takes_writes(3));
-        assert!(took_ms < 3 * NODE_TIMEOUT_MS, "{took_ms} ms");
+        world.run_within(3 * NODE_TIMEOUT_MS, "the replica takes writes", |world| {
+            world.takes_writes(3)
+        });
     }
 }
 
@@ -75,12 +90,12 @@ fn the_replica_with_the_most_data_wins() {
 
 #[test]
 fn primaries_that_die_together_are_all_replaced_soon() {
-    let mut world = World::cluster(1, 7, 1, &config());
+    let mut world = World::cluster(1, 7, 1, &config(NODE_TIMEOUT_MS));
     world.run_ms(5000);
     (0..3).for_each(|host| world.kill(host));
-    let took_ms = world
-        .run_until("all have successors", |world| (7..10).all(|host| world.takes_writes(host)));
-    assert!(took_ms < NODE_TIMEOUT_MS + 500, "{took_ms} ms");
+    world.run_within(NODE_TIMEOUT_MS + 500, "all have successors", |world| {
+        (7..10).all(|host| world.takes_writes(host))
+    });
 }
 
 #[test]
@@ -95,9 +110,7 @@ fn manual_failover_loses_no_write() {
         world.takes_writes(3)
     });
     assert!(world.hosts[3].data.now.offset >= world.hosts[0].data.now.offset);
-    world.run_until("the old primary follows", |world| {
-        world.machine(0).state().myself().primary == Some(world.id(3))
-    });
+    world.run_until("the old primary follows", |world| world.follows(0, 3));
     assert_eq!(world.hosts[0].data.paused_until_ms, 0);
 }
 
@@ -121,7 +134,7 @@ fn replaced_primary_accepts_no_write_when_it_returns() {
     world.start(0);
     world.run_until("the old primary follows", |world| {
         assert!(!world.takes_writes(0));
-        world.machine(0).state().myself().primary == Some(world.id(3))
+        world.follows(0, 3)
     });
 }
 
@@ -129,7 +142,7 @@ fn replaced_primary_accepts_no_write_when_it_returns() {
 /// successor, even though it learns only later that the new owner is in its shard.
 #[test]
 fn primary_follows_a_successor_that_it_did_not_know() {
-    let config = Config { allow_replica_migration: false, ..config() };
+    let config = Config { allow_replica_migration: false, ..config(NODE_TIMEOUT_MS) };
     let mut world = World::cluster(1, 3, 1, &config);
     world.run_ms(5000);
     world.kill(0);
@@ -137,9 +150,7 @@ fn primary_follows_a_successor_that_it_did_not_know() {
     world.hosts[0].disk.remove(&successor);
     world.run_until("the replica owns the slots", |world| world.all_see_owner(3));
     world.start(0);
-    world.run_until("the old primary follows", |world| {
-        world.machine(0).state().myself().primary == Some(successor)
-    });
+    world.run_until("the old primary follows", |world| world.follows(0, 3));
 }
 
 /// A primary that restarts without its data, before its failure is detected, accepts no writes and
@@ -151,11 +162,10 @@ fn primary_that_lost_data_in_a_restart_is_replaced() {
     world.kill(0);
     world.run_ms(100);
     world.start(0);
-    let took_ms = world.run_until("a replica owns the slots", |world| {
+    world.run_within(NODE_TIMEOUT_MS, "a replica owns the slots", |world| {
         assert!(!world.takes_writes(0));
         world.all_see_owner(3) || world.all_see_owner(6)
     });
-    assert!(took_ms < NODE_TIMEOUT_MS, "{took_ms} ms");
     world.run_ms(1000);
     assert!(world.hosts.iter().step_by(3).all(|process| process.data.now.offset >= offset));
 }
@@ -164,9 +174,8 @@ fn primary_that_lost_data_in_a_restart_is_replaced() {
 /// just become a replica of host 0 and has no data yet. Losing a confirmed write in it fails the
 /// test.
 fn joined() -> World {
-    let config = Config { require_full_coverage: false, ..config() };
-    let mut world = World::new(1, 7, &config);
-    world.form_with(6, 3);
+    let mut world = World::new(1, 7, &config(NODE_TIMEOUT_MS));
+    world.form(6, 3);
     (world.network.delay_max_ms, world.sync_ms_max) = (2, 2000);
     world.run_ms(5000);
     world.is_strict = true;
@@ -190,7 +199,7 @@ fn new_replica_takes_over_only_after_its_first_sync() {
     // Clients are not paused during the sync.
     assert_eq!(world.hosts[0].data.paused_until_ms, 0);
     world.run_until("it owns the slots", |world| world.all_see_owner(6));
-    world.run_until("all agree", |world| world.disagreement().is_none());
+    world.run_until_converged();
     world.check_data();
 }
 
@@ -200,57 +209,46 @@ fn new_replica_takes_over_only_after_its_first_sync() {
 fn a_primary_is_not_replaced_by_a_replica_without_its_data() {
     let mut world = joined();
     world.kill(3);
-    world.save(0);
+    world.hosts[0].data.save();
     world.kill(0);
     world.run_ms(5 * NODE_TIMEOUT_MS);
     assert!(world.machine(6).state().why_no_failover.contains("has not finished a sync"));
     world.start(0);
     world.start(3);
     world.run_until("it takes writes", |world| world.takes_writes(0));
-    world.run_until("all agree", |world| world.disagreement().is_none());
+    world.run_until_converged();
     world.run_ms(world.sync_ms_max);
     world.check_data();
 }
 
 #[test]
 fn the_only_primary_votes_for_its_successor_when_it_lost_its_data() {
-    let mut world = World::cluster(1, 1, 2, &config());
+    let mut world = World::cluster(1, 1, 2, &config(NODE_TIMEOUT_MS));
     world.run_ms(5000);
-    world.kill(0);
-    world.start(0);
-    let took_ms = world.run_until("a replica takes writes", |world| {
+    world.restart(0);
+    world.run_within(1000, "a replica takes writes", |world| {
         world.takes_writes(1) || world.takes_writes(2)
     });
-    assert!(took_ms < 1000, "{took_ms} ms");
 }
 
 #[test]
 fn primary_that_kept_its_data_resumes_soon_after_a_restart() {
     let mut world = cluster(1);
-    world.save(0);
+    world.hosts[0].data.save();
     world.kill(0);
     world.run_ms(100);
     world.start(0);
-    let took_ms = world.run_until("it takes writes", |world| world.takes_writes(0));
-    assert!(took_ms < 500, "{took_ms} ms");
+    world.run_within(500, "it takes writes", |world| world.takes_writes(0));
     assert!(world.all_see_owner(0));
 }
 
 #[test]
 fn dead_replica_delays_a_restarted_primary_only_briefly() {
     let mut world = cluster(1);
-    world.save(0);
+    world.hosts[0].data.save();
     world.kill(3);
-    world.kill(0);
-    world.start(0);
-    let took_ms = world.run_until("it takes writes", |world| world.takes_writes(0));
-    assert!(took_ms < 2500, "{took_ms} ms");
-}
-
-fn forbid_failover(world: &mut World, host: Host) {
-    world.hosts[host].config.replica_no_failover = true;
-    let config = world.hosts[host].config.clone();
-    world.with(host, |machine| machine.set_config(config));
+    world.restart(0);
+    world.run_within(2500, "it takes writes", |world| world.takes_writes(0));
 }
 
 /// Regression: a primary that restarts with less data does not wait for a replica with
@@ -258,21 +256,18 @@ fn forbid_failover(world: &mut World, host: Host) {
 #[test]
 fn a_no_failover_replica_does_not_delay_a_restarted_primary() {
     let mut world = cluster(1);
-    forbid_failover(&mut world, 3);
-    world.kill(0);
-    world.start(0);
+    world.reconfigure(3, |config| config.replica_no_failover = true);
+    world.restart(0);
     assert!(world.hosts[3].data.now.offset > world.hosts[0].data.now.offset);
-    let took_ms = world.run_until("it takes writes", |world| world.takes_writes(0));
-    assert!(took_ms < 500, "{took_ms} ms");
+    world.run_within(500, "it takes writes", |world| world.takes_writes(0));
 }
 
 #[test]
 fn a_restarted_primary_still_waits_for_the_sibling_of_a_no_failover_replica() {
     for (forbidden, successor) in [(3, 6), (6, 3)] {
         let mut world = cluster(2);
-        forbid_failover(&mut world, forbidden);
-        world.kill(0);
-        world.start(0);
+        world.reconfigure(forbidden, |config| config.replica_no_failover = true);
+        world.restart(0);
         world.run_until("the sibling owns the slots", |world| {
             assert!(!world.takes_writes(0));
             world.all_see_owner(successor)
@@ -287,14 +282,12 @@ fn a_replica_that_dies_before_its_election_does_not_delay_a_restarted_primary() 
     let mut world = cluster(1);
     // The replica can answer its primary, but cannot collect a majority.
     world.network.partitions.blocked.extend([(3, 1), (3, 2)]);
-    world.kill(0);
-    world.start(0);
+    world.restart(0);
     world.run_ms(500);
     assert!(world.machine(0).state().node(&world.id(3)).unwrap().offset > 0);
     assert!(!world.takes_writes(0));
     world.kill(3);
-    let took_ms = world.run_until("it takes writes", |world| world.takes_writes(0));
-    assert!(took_ms < 2 * NODE_TIMEOUT_MS, "{took_ms} ms");
+    world.run_within(2 * NODE_TIMEOUT_MS, "it takes writes", |world| world.takes_writes(0));
 }
 
 /// Regression: primaries that all restart together without their data vote for each other's
@@ -304,11 +297,10 @@ fn primaries_that_all_lost_their_data_are_replaced() {
     let mut world = cluster(1);
     (0..3).for_each(|host| world.kill(host));
     (0..3).for_each(|host| world.start(host));
-    let took_ms = world.run_until("the replicas take writes", |world| {
+    world.run_within(NODE_TIMEOUT_MS, "the replicas take writes", |world| {
         assert!((0..3).all(|host| !world.takes_writes(host)));
         (3..6).all(|host| world.takes_writes(host))
     });
-    assert!(took_ms < NODE_TIMEOUT_MS, "{took_ms} ms");
 }
 
 #[test]
@@ -328,11 +320,8 @@ fn a_node_with_a_new_address_is_found() {
     world.kill(1);
     world.hosts[1].ip = "10.9.9.9".parse().unwrap();
     world.start(1);
-    world.run_until("all agree", |world| world.disagreement().is_none());
-    let ips = world
-        .machines()
-        .map(|(_, machine)| machine.state().node(&world.id(1)).and_then(|node| node.ip));
-    assert!(ips.into_iter().all(|ip| ip == Some(world.hosts[1].ip.into())));
+    world.run_until_converged();
+    assert!(world.all_see_address(1, Some(world.hosts[1].ip.into())));
 }
 
 /// Regression: a host name in `cluster-announce-ip` is propagated and used. Redis and Valkey
@@ -346,10 +335,7 @@ fn host_name_can_be_announced_as_the_address() {
         (world.hosts[1].ip, world.hosts[1].config.ip) = (ip.parse().unwrap(), name);
         world.start(1);
         world.run_until("all know it by its name", |world| {
-            let id = world.id(1);
-            let known =
-                |(_, it): (_, &Machine)| it.state().node(&id).is_some_and(|it| it.ip == name);
-            world.disagreement().is_none() && world.machines().all(known)
+            world.convergence().is_ok() && world.all_see_address(1, name)
         });
     }
     world.kill(1);
@@ -361,37 +347,25 @@ fn host_name_can_be_announced_as_the_address() {
 #[test]
 fn nodes_with_new_addresses_reconnect_through_a_seed() {
     let mut world = cluster(1);
-    (0..6).for_each(|host| world.kill(host));
-    for host in 0..6 {
-        // Some nodes get addresses that other nodes had before.
-        world.hosts[host].ip = format!("10.0.0.{}", host + 3).parse().unwrap();
-    }
-    (0..6).for_each(|host| world.start(host));
+    world.restart_at_new_addresses();
     world.run_ms(1000);
-    let (now_ms, ip, ports) = (world.clock.now_ms, world.hosts[0].ip, world.hosts[0].config.ports);
+    let (ip, ports) = (world.hosts[0].ip, world.hosts[0].config.ports);
     for host in 1..6 {
-        world.with(host, |machine| machine.search(now_ms, ip.into(), ports));
+        world.with(host, |machine, now_ms| machine.search(now_ms, ip.into(), ports));
     }
-    world.run_until("all agree", |world| world.disagreement().is_none());
+    world.run_until_converged();
 }
 
 #[test]
 fn nodes_that_all_have_new_addresses_find_each_other_by_name() {
-    let mut world = World::new(1, 6, &Config { require_full_coverage: false, ..config() });
+    let mut world = World::new(1, 6, &config(NODE_TIMEOUT_MS));
     for host in 0..6 {
-        let config = &mut world.hosts[host].config;
-        config.announced.host_name = host.to_string();
-        let config = config.clone();
-        world.with(host, |machine| machine.set_config(config));
+        world.reconfigure(host, |config| config.announced.host_name = host.to_string());
     }
-    world.form(3);
+    world.form(6, 3);
     world.run_ms(5000);
-    (0..6).for_each(|host| world.kill(host));
-    for host in 0..6 {
-        world.hosts[host].ip = format!("10.0.0.{}", host + 3).parse().unwrap();
-    }
-    (0..6).for_each(|host| world.start(host));
-    world.run_until("all agree", |world| world.disagreement().is_none());
+    world.restart_at_new_addresses();
+    world.run_until_converged();
 }
 
 #[test]
@@ -404,14 +378,10 @@ fn a_forgotten_node_stays_forgotten_until_it_is_met() {
     world.run_ms(90_000);
     world.start(1);
     world.run_ms(90_000);
-    for host in [0, 2, 3, 4] {
-        assert!(
-            world.machine(host).state().node(&forgotten).is_none(),
-            "{host} has readmitted the node"
-        );
-    }
+    let knowing = world.knowing(forgotten);
+    assert!([0, 2, 3, 4].iter().all(|it| !knowing.contains(it)), "{knowing:?} know the node");
     world.meet(0, 5);
-    world.run_until("all know it again", |world| world.is_known_everywhere(forgotten));
+    world.run_until("all know it again", |world| world.knowing(forgotten).len() == 6);
 }
 
 /// Regression: a node that is forgotten soon after CLUSTER MEET readmitted it stays forgotten.
@@ -419,26 +389,25 @@ fn a_forgotten_node_stays_forgotten_until_it_is_met() {
 #[test]
 fn a_node_that_is_forgotten_soon_after_it_was_met_stays_forgotten() {
     for seed in 1..6 {
-        let mut world = World::cluster(seed, 3, 1, &config());
+        let mut world = World::cluster(seed, 3, 1, &config(NODE_TIMEOUT_MS));
         world.network.delay_max_ms = 2;
         let id = world.id(5);
         world.command(0, &format!("CLUSTER FORGET {id}")).unwrap();
         world.run_ms(5000);
         world.meet(1, 5);
-        world.run_until("all know it again", |world| world.is_known_everywhere(id));
+        world.run_until("all know it again", |world| world.knowing(id).len() == 6);
         world.run_ms(5000);
         world.command(0, &format!("CLUSTER FORGET {id}")).unwrap();
         world.run_ms(90_000);
-        for host in [0, 1, 3, 4] {
-            let is_back = world.machine(host).state().node(&id).is_some();
-            assert!(!is_back, "seed {seed}: {host} has readmitted the node");
-        }
+        let knowing = world.knowing(id);
+        assert!([0, 1, 3, 4].iter().all(|it| !knowing.contains(it)), "seed {seed}: {knowing:?}");
     }
 }
 
 /// Returns two nodes, of which host 0 has just been told to meet host 1.
 fn meeting(seed: u64) -> World {
-    let mut world = World::new(seed, 2, &config());
+    let config = Config { node_timeout_ms: NODE_TIMEOUT_MS, ..Config::default() };
+    let mut world = World::new(seed, 2, &config);
     world.network.delay_max_ms = 2;
     world.meet(0, 1);
     world
@@ -457,9 +426,9 @@ fn a_one_sided_meet_is_retried() {
         world.network.hides_family = hides_family;
         while world.clock.now_ms < 5 * NODE_TIMEOUT_MS {
             match world.clock.pop().expect("an event is scheduled") {
-                Event::Arrive(wire, side, message)
+                Event::Arrive(socket, side, Packet::Message(message))
                     if matches!(message.body, Body::Pong(_))
-                        && world.network.host_at(wire, side) == Some(deaf) => {}
+                        && world.network.host_at(socket, side) == Some(deaf) => {}
                 event => world.dispatch(event),
             }
         }
@@ -511,7 +480,7 @@ fn hard_reset_clears_all_state() {
 /// would take them from their new owners, which would delete the keys.
 #[test]
 fn reset_primary_stops_claiming_its_slots() {
-    let mut world = World::new(1, 2, &Config { require_full_coverage: false, ..config() });
+    let mut world = World::new(1, 2, &config(NODE_TIMEOUT_MS));
     world.command(0, "CLUSTER SET-CONFIG-EPOCH 9").unwrap();
     for host in 0..2 {
         world.command(host, "CLUSTER ADDSLOTSRANGE 0 5460").unwrap();
@@ -522,6 +491,6 @@ fn reset_primary_stops_claiming_its_slots() {
     assert_eq!(world.hosts[0].disk.myself().slots_len(), 0);
     world.meet(1, 0);
     world.run_until_met(2);
-    world.run_until("all agree", |world| world.disagreement().is_none());
+    world.run_until_converged();
     assert!(world.all_see_owner(1));
 }

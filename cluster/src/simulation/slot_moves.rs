@@ -1,13 +1,10 @@
 //! Simulates slots that migrate with their keys while processes die and messages are lost. A write
 //! must survive as long as any process has it, and must end up at its slot's owner.
 
-use ringfort_resp::slot::Slot;
-
 use super::data::Image;
 use super::writes::{Keys, Write};
 use super::*;
 use crate::machine::{MigrationStage, Service};
-use crate::slots::SlotSet;
 
 /// The slots and keys that a simulated node has received in a slot migration, and does not own yet.
 #[derive(Clone, Debug, Default)]
@@ -18,16 +15,25 @@ pub(super) struct Arriving {
 
 /// A simulated node's state for sending the keys of outgoing slot migrations.
 #[derive(Debug, Default)]
-pub(super) struct Giving {
+pub(super) struct Outgoing {
     sent: BTreeSet<NodeId>,
     /// The name of the slot migration for which the simulated node has paused writes, if any.
     held_for: Option<NodeId>,
 }
 
-impl Giving {
+impl Outgoing {
     pub(super) fn holds_writes(&self) -> bool {
         self.held_for.is_some()
     }
+
+    pub(super) fn end(&mut self, name: NodeId) {
+        self.sent.remove(&name);
+        self.held_for.take_if(|held| *held == name);
+    }
+}
+
+pub(super) fn has_ended_moves(machine: &Machine) -> bool {
+    machine.slot_moves().iter().all(|each| each.stage.has_ended())
 }
 
 /// A simulated slot migration's transfer of keys in progress, from one incarnation of `host` to
@@ -52,34 +58,19 @@ enum Step {
 }
 
 impl World {
-    /// Carries out a cluster state machine action that affects a simulated host's keys, such as
-    /// copying or dropping slots.
-    pub(super) fn move_keys(&mut self, host: Host, action: Action) {
+    pub(super) fn begin_copy(&mut self, host: Host, name: NodeId, slots: SlotSet, ip: IpOrName) {
+        let (life, target) = (self.hosts[host].life, self.host_of(ip));
+        self.hosts[host].data.outgoing.sent.insert(name);
+        let copy = Copy { host, life, name, slots, target, step: Step::Begin };
+        self.clock.after(1, Event::Copy(copy));
+    }
+
+    pub(super) fn drop_keys(&mut self, host: Host, slots: &SlotSet) {
         let data = &mut self.hosts[host].data;
-        match action {
-            Action::CopySlots { name, slots, ip, .. } => {
-                data.giving.sent.insert(name);
-                data.now.leaving.insert(name, slots.clone());
-                let (life, target) = (self.hosts[host].life, self.host_of(ip));
-                let copy = Copy { host, life, name, slots, target, step: Step::Begin };
-                self.clock.after(1, Event::Copy(copy));
-            }
-            Action::EndCopy { name } => {
-                data.giving.sent.remove(&name);
-                data.giving.held_for.take_if(|held| *held == name);
-            }
-            Action::DropReceived { name } => {
-                data.now.arriving.remove(&name);
-            }
-            // A replica's keys are determined by its primary.
-            Action::DropKeys(slots) if data.follows.is_none() => {
-                slots.iter().for_each(|slot| data.now.keys.set(slot, Write::default()));
-                data.now.leaving.retain(|_, leaving| !leaving.without(&slots).is_empty());
-                self.check_copies(&format!("{host} has deleted keys of another node's slots"));
-            }
-            Action::DropKeys(_) => {}
-            Action::SlotsChanged => self.take_map(host),
-            _ => unreachable!("not an action on keys"),
+        // A replica's keys are determined by its primary.
+        if data.follows.is_none() {
+            slots.iter().for_each(|slot| data.now.keys.set(slot, Write::default()));
+            self.check_copies(&format!("{host} has deleted keys of another node's slots"));
         }
     }
 
@@ -97,7 +88,7 @@ impl World {
             return;
         }
         let has_taken_over = std::mem::take(&mut process.data.has_taken_over);
-        let Image { keys, arriving, leaving, .. } = &mut process.data.now;
+        let Image { keys, arriving, .. } = &mut process.data.now;
         arriving.retain(|_, each| {
             let is_over = has_taken_over || each.slots.without(owned).is_empty();
             for slot in each.slots.iter().filter(|_| is_over) {
@@ -106,71 +97,61 @@ impl World {
             !is_over
         });
         if has_taken_over {
-            leaving.clear();
-            let (now_ms, slots) = (self.clock.now_ms, keys.slots().collect());
-            self.with(host, |machine| machine.keys_found(now_ms, &slots));
+            let slots = keys.slots().collect();
+            self.with(host, |machine, now_ms| machine.keys_found(now_ms, &slots));
         }
     }
 
     pub(super) fn copy(&mut self, copy: Copy) {
-        let Copy { host, life, name, ref slots, target, step } = copy;
-        let (now_ms, source) = (self.clock.now_ms, self.id(host));
-        let process = &self.hosts[host];
-        if process.life != life || !process.data.giving.sent.contains(&name) {
+        let Copy { host, life, name, target, .. } = copy;
+        if self.hosts[host].life != life || !self.hosts[host].data.outgoing.sent.contains(&name) {
             return;
         }
         if self.is_frozen(host) || target.is_some_and(|target| self.is_frozen(target)) {
             return self.clock.after(50, Event::Copy(copy));
         }
-        let is_reachable = |target: &Host| {
-            !self.network.partitions.separates(host, *target)
-                && self.hosts[*target].machine.is_some()
-        };
-        let Some(target) = target.filter(is_reachable) else {
-            self.with(host, |machine| machine.copy_failed(now_ms, name, "cut"));
-            return;
-        };
-        let next = match step {
+        if let Err(reason) = self.advance_copy(copy) {
+            self.with(host, |machine, now_ms| machine.copy_failed(now_ms, name, reason));
+        }
+    }
+
+    fn advance_copy(&mut self, copy: Copy) -> Result<(), &'static str> {
+        let Copy { host, name, ref slots, target, step, .. } = copy;
+        let target = target.filter(|it| !self.network.partitions.separates(host, *it));
+        let target = target.filter(|it| self.hosts[*it].machine.is_some()).ok_or("unreachable")?;
+        let step = match step {
             Step::Begin => {
-                let slots = slots.clone();
-                let told = slots.clone();
-                let begin =
-                    |machine: &mut Machine| machine.receive_slots(now_ms, name, source, told);
-                if self.with(target, begin).is_some_and(|begun| begun.is_err()) {
-                    self.with(host, |machine| machine.copy_failed(now_ms, name, "refused"));
-                    return;
-                }
-                let arriving = Arriving { slots, keys: Keys::default() };
+                let (from, told) = (self.id(host), slots.clone());
+                let begun =
+                    self.with(target, |it, now_ms| it.receive_slots(now_ms, name, from, told));
+                begun.transpose().map_err(|_| "refused")?;
+                let arriving = Arriving { slots: slots.clone(), keys: Keys::default() };
                 self.hosts[target].data.now.arriving.insert(name, arriving);
                 Step::Hold
             }
             Step::Hold => {
-                self.with(target, |it| {
-                    it.report_copy_progress(now_ms, name, MigrationStage::Receiving, 0)
-                });
-                self.hosts[host].data.giving.held_for = Some(name);
+                let stage = MigrationStage::Receiving;
+                self.with(target, |it, now_ms| it.report_copy_progress(now_ms, name, stage, 0));
+                self.hosts[host].data.outgoing.held_for = Some(name);
                 Step::Finish
             }
             Step::Finish => {
                 let keys = self.hosts[host].data.now.keys.clone();
-                let Some(arriving) = self.hosts[target].data.now.arriving.get_mut(&name) else {
-                    self.with(host, |machine| machine.copy_failed(now_ms, name, "lost"));
-                    return;
-                };
+                let arriving = self.hosts[target].data.now.arriving.get_mut(&name).ok_or("lost")?;
                 slots.iter().for_each(|slot| arriving.keys.set(slot, keys.last(slot)));
                 self.hosts[target].data.now.offset += 1;
                 self.feed_replicas(target);
-                self.with(target, |machine| machine.slots_received(now_ms, name));
-                if self.partitions_claims && self.random.below(10) == 0 {
+                self.with(target, |machine, now_ms| machine.slots_received(now_ms, name));
+                if self.partitions_claims && self.random.one_in(10) {
                     // Keep the source from hearing the claim.
-                    self.network.partitions.blocked.insert((target, host));
+                    self.network.partitions.block(target, host);
                 }
-                self.with(host, |machine| machine.slots_copied(now_ms, name));
-                return;
+                self.with(host, |machine, now_ms| machine.slots_copied(now_ms, name));
+                return Ok(());
             }
         };
-        let pause_ms = self.random.below(300);
-        self.clock.after(pause_ms, Event::Copy(Copy { step: next, ..copy }));
+        self.clock.after(self.random.below(300), Event::Copy(Copy { step, ..copy }));
+        Ok(())
     }
 
     /// Starts migrating a random slot from the simulated `host` to `target`, if `host` is running
@@ -178,13 +159,18 @@ impl World {
     pub(super) fn move_a_slot(&mut self, random: &mut Random, host: Host, target: Host) {
         let Some(machine) = &self.hosts[host].machine else { return };
         let slots: Vec<Slot> = machine.state().myself().slots().iter().collect();
-        // Giving away its last slot would make this node a replica.
+        // Migrating its last slot would make this node a replica.
         if slots.len() > 1 {
             let _ = self.migrate(random.pick(&slots).number(), host, target);
         }
     }
 
-    fn migrate(&mut self, slot: u16, source: Host, target: Host) -> Result<Reply, Error> {
+    /// Returns the stage of the first slot migration that `host` knows.
+    fn stage(&self, host: Host) -> Option<MigrationStage> {
+        self.machine(host).slot_moves().first().map(|each| each.stage)
+    }
+
+    fn migrate(&mut self, slot: u16, source: Host, target: Host) -> CommandResult {
         let id = self.id(target);
         self.command(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {id}"))
     }
@@ -193,13 +179,13 @@ impl World {
 fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     let mut random = Random::new(seed ^ 0x0110_7e5d);
     let primaries = 3 + random.index(2);
-    let config = Config { node_timeout_ms: 1000, ..Config::default() };
+    let config = config(1000);
     let mut world = World::cluster(seed, primaries, 0, &config);
     world.clock.is_loud = is_loud;
     world.network.delay_max_ms = random.below(30);
     world.plant(fault);
     world.run_ms(3000);
-    let is_rough = random.below(4) == 0;
+    let is_rough = random.one_in(4);
     world.network.is_rough = is_rough;
     // Corrections precede the pong on the same connection, so the guarantee holds only if messages
     // stay in order.
@@ -212,10 +198,7 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
         let host = random.index(primaries);
         let other = random.index(primaries);
         match random.below(4 + calm) {
-            0 => {
-                world.kill(host);
-                world.clock.after(world.restart_ms_min + random.below(4000), Event::Start(host));
-            }
+            0 => world.kill_for(host, world.restart_ms_min + random.below(4000)),
             1 => world.network.partitions.isolate(host, [other]),
             2 => world.network.partitions.heal(),
             3 if world.hosts[host].machine.is_some() => {
@@ -226,11 +209,8 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
         world.run_ms(random.below(1500));
     }
     world.end_faults();
-    world.run_until("all agree after the faults", |world| world.disagreement().is_none());
-    world.run_until("all moves have ended", |world| {
-        let mut moves = world.machines().flat_map(|(_, machine)| machine.slot_moves());
-        moves.all(|each| each.stage.has_ended())
-    });
+    world.run_until_converged();
+    world.run_until("all moves end", |world| world.machines().all(|(_, it)| has_ended_moves(it)));
     // Allow time for the owners' heartbeats that let nodes delete stray keys.
     world.run_ms(2 * config.node_timeout_ms);
     if !is_rough {
@@ -240,42 +220,39 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
 
 /// Returns three primaries, of which host 0 has started to migrate slot 0 to host 1.
 fn migrating() -> World {
-    let mut world = World::cluster(1, 3, 0, &Config { node_timeout_ms: 1000, ..Config::default() });
+    let mut world = World::cluster(1, 3, 0, &config(1000));
     world.run_ms(3000);
     world.migrate(0, 0, 1).unwrap();
     world
 }
 
-/// A migration target that restarts right after claiming the slots gives them back. Only the source
+/// A migration target that restarts right after claiming the slots returns them. Only the source
 /// still has the keys, so the claim in the target's nodes.conf must not take effect.
 #[test]
 fn target_that_restarts_after_claiming_returns_the_slots() {
     let mut world = migrating();
-    let slot = Slot::new(0).unwrap();
-    world.step_until(|world| world.machine(0).slot_moves()[0].stage == MigrationStage::Granted);
+    world.step_until(|world| world.stage(0) == Some(MigrationStage::Granted));
     // Keep all other nodes from hearing the claim.
     world.network.partitions.blocked.extend([(1, 0), (1, 2)]);
-    world.step_until(|world| world.machine(1).state().myself().slots().contains(slot));
+    world.step_until(|world| world.owner(1, 0) == Some(world.id(1)));
     world.kill(1);
     world.run_ms(300);
     world.network.partitions.heal();
     world.start(1);
-    world.run_until("all agree", |world| world.disagreement().is_none());
-    assert!(world.machine(0).state().myself().slots().contains(slot));
+    world.run_until_converged();
+    assert_eq!(world.owner(0, 0), Some(world.id(0)));
     world.check_data();
 }
 
 /// Returns a simulated cluster in which host 1 has claimed a slot migrated from host 0, and is
 /// partitioned before any node hears of it. Host `i` has host `i + 3` as its replica.
 fn claimed_unheard() -> World {
-    let config =
-        Config { node_timeout_ms: 1000, allow_replica_migration: false, ..Config::default() };
+    let config = Config { allow_replica_migration: false, ..config(1000) };
     let mut world = World::cluster(1, 3, 1, &config);
     world.run_ms(3000);
     world.is_strict = true;
     world.migrate(0, 0, 1).unwrap();
-    let slot = Slot::new(0).unwrap();
-    world.step_until(|world| world.machine(1).state().myself().slots().contains(slot));
+    world.step_until(|world| world.owner(1, 0) == Some(world.id(1)));
     world.isolate(1);
     world
 }
@@ -283,16 +260,14 @@ fn claimed_unheard() -> World {
 /// Runs the simulation until all nodes agree. Asserts that each slot's owner has its keys, and that
 /// each of the three primaries has a replica.
 fn check_settled(mut world: World) {
-    world.run_until("all agree", |world| world.disagreement().is_none());
+    world.run_until_converged();
     world.run_ms(3000);
-    assert_eq!(world.disagreement(), None);
+    assert_eq!(world.convergence(), Ok(()));
     world.check_data();
     let state = world.machine(0).state();
     let primaries = state.nodes().filter(|node| node.is_primary());
-    assert_eq!(
-        primaries.map(|node| state.replicas_of(node.id).count()).collect::<Vec<_>>(),
-        [1; 3]
-    );
+    let replicas: Vec<_> = primaries.map(|node| state.replicas_of(node.id).count()).collect();
+    assert_eq!(replicas, [1; 3]);
 }
 
 /// Regression: a slot migration's target claims the slot and dies, and its successor does not know
@@ -302,10 +277,7 @@ fn late_claim_from_a_replaced_target_loses_no_keys() {
     let mut world = claimed_unheard();
     world.run_ms(600);
     world.kill(1);
-    world.run_until("its replica owns its slots", |world| {
-        world.machine(0).state().owner(Slot::new(4).unwrap()).map(|node| node.id)
-            == Some(world.id(4))
-    });
+    world.run_until("its replica owns its slots", |world| world.owner(0, 4) == Some(world.id(4)));
     world.network.partitions.heal();
     world.run_ms(200);
     world.start(1);
@@ -318,7 +290,7 @@ fn late_claim_from_a_replaced_target_loses_no_keys() {
 #[test]
 fn target_replaced_while_frozen_becomes_a_replica() {
     let mut world = claimed_unheard();
-    world.freeze(1, 4000);
+    world.freeze_for(1, 4000);
     world.network.partitions.heal();
     world.run_ms(4000);
     check_settled(world);
@@ -334,23 +306,18 @@ fn late_progress_report_does_not_revert_the_stage() {
         (1, MigrationStage::Ready, MigrationStage::Receiving),
         (0, MigrationStage::Granted, MigrationStage::Copying),
     ] {
-        while world.machine(host).slot_moves().first().is_none_or(|each| each.stage != reached) {
-            world.step();
-        }
-        let now_ms = world.clock.now_ms;
-        world.with(host, |machine| machine.report_copy_progress(now_ms, name, late, 0));
-        assert_eq!(world.machine(host).slot_moves()[0].stage, reached);
+        world.step_until(|world| world.stage(host) == Some(reached));
+        world.with(host, |machine, now_ms| machine.report_copy_progress(now_ms, name, late, 0));
+        assert_eq!(world.stage(host), Some(reached));
     }
-    world.run_until("the move ends", |world| {
-        world.machine(0).slot_moves()[0].stage == MigrationStage::Done
-    });
+    world.run_until("the move ends", |world| world.stage(0) == Some(MigrationStage::Done));
 }
 
 /// Regression: two nodes that migrate slots to each other at the same time do not wait for each
 /// other's claim, which would leave the slots unserved for a node timeout.
 #[test]
 fn mutual_slot_grants_do_not_deadlock() {
-    let config = Config { node_timeout_ms: 10_000, ..Config::default() };
+    let config = config(10_000);
     let mut crossed = 0;
     for seed in 0..30 {
         let mut world = World::cluster(seed, 3, 0, &config);
@@ -370,7 +337,7 @@ fn mutual_slot_grants_do_not_deadlock() {
         });
         assert!(took_ms < config.node_timeout_ms / 2, "{took_ms} ms with seed {seed}");
         crossed += usize::from(is_crossed);
-        world.run_until("all agree", |world| world.disagreement().is_none());
+        world.run_until_converged();
         world.check_data();
     }
     assert!(crossed > 0);
@@ -388,8 +355,8 @@ fn reset_target_drops_its_unconfirmed_claim() {
         world.command(host, "CLUSTER RESET").unwrap();
         let machine = world.machine(host);
         assert!(!machine.is_unconfirmed() && machine.state().taken.is_none());
-        assert!(machine.slot_moves().iter().all(|each| each.stage.has_ended()));
-        assert!(world.hosts[host].data.giving.sent.is_empty());
+        assert!(has_ended_moves(machine));
+        assert!(world.hosts[host].data.outgoing.sent.is_empty());
     }
 }
 
@@ -398,12 +365,8 @@ fn migrating_slots_keep_their_keys_when_nodes_die() {
     run_seeds(SEEDS / 3, |seed, is_loud| run(seed, None, is_loud));
 }
 
-#[test]
-fn claiming_slots_without_their_keys_is_detected() {
-    check_found(SEEDS, InjectedBug::SlotsTakenWithoutKeys, run);
-}
-
-#[test]
-fn forgotten_grant_is_detected() {
-    check_found(SEEDS, InjectedBug::GrantForgotten, run);
+test_bugs! {
+    SEEDS, run,
+    claiming_slots_without_their_keys_is_detected: InjectedBug::SlotsTakenWithoutKeys,
+    forgotten_grant_is_detected: InjectedBug::GrantForgotten,
 }

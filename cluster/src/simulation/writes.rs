@@ -7,6 +7,8 @@
 //! on it may be lost only together with the processes that have it: no node may drop the last copy
 //! because another node told it to.
 
+use std::fmt::Arguments;
+
 use ringfort_resp::slot::Slot;
 
 /// Identifies a client write in the cluster simulation. The default value means no write.
@@ -75,7 +77,11 @@ impl Writes {
         one
     }
 
-    pub(super) fn has(&self, last: Write, earlier: Write) -> bool {
-        self.common(last, earlier) == earlier
+    /// Asserts that the history that ends with `last` has all confirmed writes to `slot`. `event`
+    /// starts the failure message.
+    pub(super) fn check_confirmed(&self, slot: Slot, last: Write, event: Arguments) {
+        let (confirmed, slot) = (self.confirmed.last(slot), slot.number());
+        let (all, kept) = (self.len(confirmed), self.len(self.common(last, confirmed)));
+        assert!(kept == all, "{event}: slot {slot} has only {kept} of {all} confirmed writes");
     }
 }

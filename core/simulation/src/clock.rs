@@ -11,11 +11,13 @@ pub struct Clock<E> {
     serial: u64,
 }
 
-impl<E> Clock<E> {
-    pub fn new(is_loud: bool) -> Self {
-        Clock { now_ms: 0, is_loud, events: BTreeMap::new(), serial: 0 }
+impl<E> Default for Clock<E> {
+    fn default() -> Self {
+        Clock { now_ms: 0, is_loud: false, events: BTreeMap::new(), serial: 0 }
     }
+}
 
+impl<E> Clock<E> {
     /// Returns a new number for an event, a request or a connection.
     pub fn next_serial(&mut self) -> u64 {
         self.serial += 1;
@@ -30,6 +32,15 @@ impl<E> Clock<E> {
 
     pub fn after(&mut self, ms: u64, event: E) {
         self.at(self.now_ms + ms, event);
+    }
+
+    /// Schedules `event` for a state machine's next timeout, at least 1 ms ahead, unless `timer_ms`
+    /// shows that it is already scheduled. The caller ignores an event at any other time.
+    pub fn set_timer(&mut self, timer_ms: &mut u64, timeout_ms: u64, event: E) {
+        let at_ms = timeout_ms.max(self.now_ms + 1);
+        if std::mem::replace(timer_ms, at_ms) != at_ms {
+            self.at(at_ms, event);
+        }
     }
 
     pub fn cancel(&mut self, which: impl Fn(&E) -> bool) {
@@ -64,8 +75,8 @@ pub trait Simulation {
 
     fn dispatch(&mut self, event: Self::Event);
 
-    /// Describes the first way in which the processes have not converged.
-    fn disagreement(&self) -> Option<String>;
+    /// Fails with the first way in which the processes have not converged.
+    fn convergence(&self) -> Result<(), String>;
 
     fn step(&mut self) {
         let event = self.clock().pop().expect("an event is scheduled");
@@ -92,9 +103,30 @@ pub trait Simulation {
         let start_ms = self.clock().now_ms;
         while !is_so(self) {
             let has_time = self.clock().now_ms < start_ms + Self::PATIENCE_MS;
-            assert!(has_time, "timed out waiting until {what}. {:?}", self.disagreement());
+            assert!(has_time, "timed out waiting until {what}. {:?}", self.convergence());
             self.run_ms(10);
         }
         self.clock().now_ms - start_ms
     }
+
+    /// Like [`Simulation::run_until`], and asserts that this takes less than `limit_ms`.
+    #[track_caller]
+    fn run_within(&mut self, limit_ms: u64, what: &str, is_so: impl FnMut(&mut Self) -> bool) {
+        let took_ms = self.run_until(what, is_so);
+        assert!(took_ms < limit_ms, "it took {took_ms} ms until {what}");
+    }
+
+    fn run_until_converged(&mut self) -> u64 {
+        self.run_until("all agree", |it| it.convergence().is_ok())
+    }
+}
+
+/// Returns the formatted message as an error, unless the condition holds.
+#[macro_export]
+macro_rules! ensure {
+    ($condition:expr, $($message:tt)+) => {
+        if !$condition {
+            return Err(format!($($message)+));
+        }
+    };
 }

@@ -1,18 +1,13 @@
 //! A simulated data node, with only the behaviour that sentinels can observe: it answers their
 //! queries, obeys their commands, and relays their hellos.
 
-use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::net::IpAddr;
 
-use ringfort_resp::Value;
-
-use super::network::{Message, Wire};
-use super::{Event, PORT, World};
+use super::*;
 
 /// The simulated time after which a simulated replica considers the link to a silent primary down.
 const REPL_TIMEOUT_MS: u64 = 10_000;
-pub(super) const WORK_MS: u64 = 50;
+const WORK_MS: u64 = 50;
 
 type Command = Vec<Vec<u8>>;
 
@@ -29,9 +24,6 @@ pub(super) struct Node {
     pub(super) is_linked: bool,
     /// When the simulated replica last received data from its primary.
     pub(super) heard_ms: u64,
-    /// The time until which the simulated node is loading its data and answers some commands with
-    /// LOADING.
-    pub(super) loads_until_ms: u64,
     /// When the simulated node's CLIENT PAUSE ends. Writes and PUBLISH are blocked until then.
     paused_until_ms: u64,
     /// The target and catch-up deadline of the simulated node's running FAILOVER, which also blocks
@@ -40,11 +32,11 @@ pub(super) struct Node {
     pub(super) refuses_failover: bool,
     /// The number of SLAVEOF commands that have pointed the simulated node at a primary.
     pub(super) orders: u32,
-    clients: BTreeMap<Wire, Client>,
+    pub(super) clients: BTreeMap<SocketId, Client>,
 }
 
 #[derive(Debug, Default)]
-struct Client {
+pub(super) struct Client {
     listens: bool,
     transaction: Option<Vec<Command>>,
     /// A simulated client's command that a write pause has blocked, and the commands queued behind
@@ -61,6 +53,10 @@ impl Node {
         self.paused_until_ms > now_ms || self.fails_over.is_some()
     }
 
+    fn clients_where(&self, is_so: impl Fn(SocketId, &Client) -> bool) -> Vec<SocketId> {
+        self.clients.iter().filter(|(id, it)| is_so(**id, it)).map(|(id, _)| *id).collect()
+    }
+
     fn follow(&mut self, follows: Option<IpAddr>) {
         if self.follows != follows {
             (self.follows, self.is_linked) = (follows, false);
@@ -68,7 +64,7 @@ impl Node {
     }
 }
 
-fn ok() -> Value {
+pub(super) fn ok() -> Value {
     Value::Simple(b"OK".to_vec())
 }
 
@@ -76,34 +72,19 @@ fn error(text: &str) -> Value {
     Value::Error(text.as_bytes().to_vec())
 }
 
-fn strings(texts: &[&[u8]]) -> Value {
-    Value::Array(texts.iter().map(|text| Value::Bulk(text.to_vec())).collect())
-}
-
 impl World {
     pub(super) fn start_node(&mut self, node: usize) {
-        let (run, now_ms) = (self.random.next(), self.clock.now_ms);
-        let data = &mut self.nodes[node];
-        *data = Node {
-            run_id: format!("{run:040x}"),
-            offset: data.offset,
-            priority: data.priority,
-            loads_until_ms: data.loads_until_ms,
-            heard_ms: now_ms,
-            ..Node::new(data.disk)
-        };
+        let Node { disk, offset, priority, .. } = self.nodes[node];
+        let (run_id, heard_ms) = (format!("{:040x}", self.random.next()), self.clock.now_ms);
+        self.nodes[node] = Node { run_id, offset, priority, heard_ms, ..Node::new(disk) };
     }
 
-    pub(super) fn forget_client(&mut self, node: usize, wire: Wire) {
-        self.nodes[node].clients.remove(&wire);
-    }
-
-    /// Runs a command that has arrived on `wire` at a simulated data node, and sends the reply.
+    /// Runs a command that has arrived on `socket` at a simulated data node, and sends the reply.
     /// Queues it instead inside MULTI, or if a write pause blocks it.
-    pub(super) fn serve(&mut self, node: usize, wire: Wire, command: Command) {
+    pub(super) fn serve(&mut self, node: usize, socket: SocketId, command: Command) {
         let data = &mut self.nodes[node];
         let is_paused = data.is_paused(self.clock.now_ms);
-        let client = data.clients.entry(wire).or_default();
+        let client = data.clients.entry(socket).or_default();
         if !client.waiting.is_empty() || is_paused && command[0] == b"PUBLISH" {
             return client.waiting.push(command);
         }
@@ -114,104 +95,77 @@ impl World {
             }
             (b"EXEC", transaction) => {
                 let commands = transaction.take().unwrap_or_default();
-                Value::Array(commands.iter().map(|each| self.execute(node, wire, each)).collect())
+                Value::Array(commands.iter().map(|each| self.execute(node, socket, each)).collect())
             }
             (_, Some(commands)) => {
                 commands.push(command);
                 Value::Simple(b"QUEUED".to_vec())
             }
-            _ => self.execute(node, wire, &command),
+            _ => self.execute(node, socket, &command),
         };
-        self.send(wire, 0, Message::Reply(reply));
+        self.send(socket, 0, Message::Reply(reply));
     }
 
-    fn execute(&mut self, node: usize, wire: Wire, command: &Command) -> Value {
-        let now_ms = self.clock.now_ms;
-        let loads = self.nodes[node].loads_until_ms > now_ms;
+    fn execute(&mut self, node: usize, socket: SocketId, command: &Command) -> Value {
+        let (now_ms, own_ip) = (self.clock.now_ms, self.node_ip(node));
+        let deadline = |ms: &str| now_ms + ms.parse::<u64>().expect("a number");
+        let bulk = |bytes: &[u8]| Value::Bulk(bytes.to_vec());
         // Only a hello message may be invalid UTF-8, and it is taken from `command`.
         let words: Vec<&str> =
             command.iter().map(|word| str::from_utf8(word).unwrap_or_default()).collect();
+        let data = &mut self.nodes[node];
         match words[..] {
-            ["PING"] if loads => error("LOADING Redis is loading the dataset in memory"),
-            ["PING"] => Value::Simple(b"PONG".to_vec()),
-            ["INFO"] => Value::Bulk(self.info(node).into_bytes()),
-            ["PUBLISH", channel, _] => {
-                let message = [&b"message"[..], channel.as_bytes(), &command[2][..]];
-                let clients = self.nodes[node].clients.iter();
-                let listen = clients.filter(|(_, client)| client.listens).map(|(wire, _)| *wire);
-                let listeners: Vec<Wire> = listen.collect();
-                for wire in &listeners {
-                    self.send(*wire, 0, Message::Reply(strings(&message)));
+            ["PING"] => return Value::Simple(b"PONG".to_vec()),
+            ["INFO"] => return Value::Bulk(self.info(node).into_bytes()),
+            ["PUBLISH", _, _] => {
+                let message = vec![bulk(b"message"), bulk(&command[1]), bulk(&command[2])];
+                let listeners = data.clients_where(|_, client| client.listens);
+                for socket in &listeners {
+                    self.send(*socket, 0, Message::Reply(Value::Array(message.clone())));
                 }
-                Value::Integer(listeners.len() as i64)
+                return Value::Integer(listeners.len() as i64);
             }
-            ["SUBSCRIBE", channel] => {
-                self.nodes[node].clients.entry(wire).or_default().listens = true;
-                let channel = Value::Bulk(channel.as_bytes().to_vec());
-                Value::Array(vec![Value::Bulk(b"subscribe".to_vec()), channel, Value::Integer(1)])
+            ["SUBSCRIBE", _] => {
+                data.clients.entry(socket).or_default().listens = true;
+                return Value::Array(vec![
+                    bulk(b"subscribe"),
+                    bulk(&command[1]),
+                    Value::Integer(1),
+                ]);
             }
-            ["SLAVEOF", ..] if loads => error("LOADING Redis is loading the dataset in memory"),
-            ["SLAVEOF", ..] if self.nodes[node].fails_over.is_some() => {
-                error("ERR REPLICAOF not allowed while failing over.")
+            ["SLAVEOF", ..] if data.fails_over.is_some() => {
+                return error("ERR REPLICAOF not allowed while failing over.");
             }
-            ["SLAVEOF", "NO", "ONE"] => {
-                self.nodes[node].follow(None);
-                ok()
-            }
+            ["SLAVEOF", "NO", "ONE"] => data.follow(None),
             ["SLAVEOF", host, _] => {
-                let primary = host.parse().expect("an address");
-                let itself = self.processes[self.data_host(node)].ip;
-                assert_ne!(primary, itself, "told to follow itself");
-                self.nodes[node].follow(Some(primary));
-                self.nodes[node].orders += 1;
-                ok()
+                data.follow(Some(host.parse().expect("an address")));
+                assert_ne!(data.follows, Some(own_ip), "told to follow itself");
+                data.orders += 1;
             }
-            ["FAILOVER", "TO", ..] if self.nodes[node].refuses_failover => {
-                error("ERR FAILOVER target HOST and PORT is not a replica.")
+            ["FAILOVER", "TO", ..] if data.refuses_failover => {
+                return error("ERR FAILOVER target HOST and PORT is not a replica.");
             }
             ["FAILOVER", "TO", host, _, "TIMEOUT", ms] => {
-                let until_ms = now_ms + ms.parse::<u64>().expect("a number");
-                let successor = host.parse().expect("an address");
-                self.nodes[node].fails_over = Some((successor, until_ms));
-                ok()
+                data.fails_over = Some((host.parse().expect("an address"), deadline(ms)));
             }
-            ["FAILOVER", "ABORT"] => {
-                match self.nodes[node].fails_over {
-                    Some(_) => self.stay_primary(node),
-                    None => return error("ERR No failover in progress."),
-                }
-                ok()
+            ["FAILOVER", "ABORT"] if data.fails_over.is_some() => self.stay_primary(node),
+            ["FAILOVER", "ABORT"] => return error("ERR No failover in progress."),
+            ["CONFIG", "REWRITE"] => data.disk = data.follows,
+            // Disconnects all subscribers or all normal clients, except the requesting client.
+            ["CLIENT", "KILL", "TYPE", kind] => {
+                let listens = kind == "pubsub";
+                let killed =
+                    data.clients_where(|other, it| other != socket && it.listens == listens);
+                data.clients.retain(|other, _| !killed.contains(other));
+                killed.iter().for_each(|socket| self.hang_up(*socket, 1));
+                return Value::Integer(killed.len() as i64);
             }
-            ["CONFIG", "REWRITE"] => {
-                self.nodes[node].disk = self.nodes[node].follows;
-                ok()
-            }
-            ["CLIENT", "KILL", "TYPE", kind] => self.kill_clients(node, wire, kind == "pubsub"),
-            ["CLIENT", "PAUSE", ms, "WRITE"] => {
-                let until_ms = now_ms + ms.parse::<u64>().expect("a number");
-                self.nodes[node].paused_until_ms = until_ms;
-                ok()
-            }
-            ["CLIENT", "UNPAUSE"] => {
-                self.nodes[node].paused_until_ms = 0;
-                ok()
-            }
-            ["AUTH", ..] | ["CLIENT", "SETNAME", _] => ok(),
+            ["CLIENT", "PAUSE", ms, "WRITE"] => data.paused_until_ms = deadline(ms),
+            ["CLIENT", "UNPAUSE"] => data.paused_until_ms = 0,
+            ["AUTH", ..] | ["CLIENT", "SETNAME", _] => {}
             _ => unreachable!("no sentinel sends {words:?}"),
         }
-    }
-
-    /// Simulates CLIENT KILL: disconnects all subscribers if `listen` is set, otherwise all normal
-    /// clients, except the requesting client on `wire`.
-    fn kill_clients(&mut self, node: usize, wire: Wire, listen: bool) -> Value {
-        let clients = &mut self.nodes[node].clients;
-        let is_meant = |(it, client): &(&Wire, &Client)| **it != wire && client.listens == listen;
-        let killed: Vec<Wire> = clients.iter().filter(is_meant).map(|(wire, _)| *wire).collect();
-        for wire in &killed {
-            clients.remove(wire);
-        }
-        killed.iter().for_each(|wire| self.hang_up(*wire, 1));
-        Value::Integer(killed.len() as i64)
+        ok()
     }
 
     fn info(&self, node: usize) -> String {
@@ -234,13 +188,8 @@ impl World {
                 let _ = write!(text, "slave_priority:{}\r\n", data.priority);
             }
         }
-        let own_ip = self.processes[self.data_host(node)].ip;
-        let follow = |other: &usize| {
-            let other = &self.nodes[*other];
-            other.follows == Some(own_ip) && other.is_linked
-        };
-        for (at, other) in (0..self.nodes.len()).filter(follow).enumerate() {
-            let ip = self.processes[self.data_host(other)].ip;
+        let replicas = (0..self.nodes.len()).filter(|other| self.feeds(node, *other));
+        for (at, ip) in replicas.map(|other| self.node_ip(other)).enumerate() {
             let _ = write!(text, "slave{at}:ip={ip},port={PORT},state=online,offset=0,lag=0\r\n");
         }
         let state = if data.fails_over.is_some() { "waiting-for-sync" } else { "no-failover" };
@@ -249,16 +198,27 @@ impl World {
         text
     }
 
+    /// Whether `replica` has a working link to `node`.
+    fn feeds(&self, node: usize, replica: usize) -> bool {
+        self.nodes[replica].follows == Some(self.node_ip(node)) && self.nodes[replica].is_linked
+    }
+
+    /// Whether the process on `host` answers the data node `node`.
+    fn answers(&self, host: Host, node: usize) -> bool {
+        let is_separated = self.network.partitions.separates(self.data_host(node), host);
+        self.processes[host].is_active() && !is_separated
+    }
+
     /// Runs one step on all simulated data nodes: clients write, replicas replicate, FAILOVER
     /// advances, and commands blocked by an ended pause resume.
     pub(super) fn work(&mut self) {
         for node in 0..self.nodes.len() {
-            let process = &self.processes[self.data_host(node)];
-            if !process.is_running || process.is_stopped {
+            if !self.processes[self.data_host(node)].is_active() {
                 continue;
             }
             match (self.nodes[node].fails_over, self.nodes[node].follows) {
                 (Some((successor, until_ms)), _) => self.hand_over(node, successor, until_ms),
+                _ if self.has_shard => {}
                 (None, Some(primary)) => self.replicate(node, primary),
                 (None, None) => self.write(node),
             }
@@ -281,25 +241,20 @@ impl World {
     /// `until_ms`, or no longer follows this node.
     fn hand_over(&mut self, node: usize, successor: IpAddr, until_ms: u64) {
         let host = self.host_of(successor).expect("a data node");
-        let heir = host - self.settings.sentinels;
-        let own_ip = self.processes[self.data_host(node)].ip;
-        let process = &self.processes[host];
-        let answers = process.is_running
-            && !process.is_stopped
-            && !self.network.partitions.separates(self.data_host(node), host);
-        let is_heir = self.nodes[heir].follows == Some(own_ip);
-        if self.nodes[node].follows.is_none() {
-            let has_all = self.nodes[heir].offset == self.nodes[node].offset;
-            if is_heir && self.nodes[heir].is_linked && has_all {
-                self.nodes[node].follow(Some(successor));
-            } else if self.clock.now_ms > until_ms {
-                self.stay_primary(node);
+        let (heir, data) = (host - self.settings.sentinels, &self.nodes[node]);
+        let has_caught_up = self.feeds(node, heir) && self.nodes[heir].offset == data.offset;
+        match data.follows {
+            None if has_caught_up => self.nodes[node].follows = Some(successor),
+            None if self.clock.now_ms > until_ms => self.stay_primary(node),
+            None => {}
+            // In a shard, FAILOVER ends when the successor has accepted the node as a replica.
+            Some(_) if self.has_shard && data.is_linked => self.nodes[node].fails_over = None,
+            Some(_) if self.has_shard || !self.answers(host, node) => {}
+            Some(_) if self.nodes[heir].follows == Some(self.node_ip(node)) => {
+                self.nodes[node].fails_over = None;
+                self.nodes[heir].follow(None);
             }
-        } else if answers && is_heir {
-            self.nodes[node].fails_over = None;
-            self.nodes[heir].follow(None);
-        } else if answers {
-            self.stay_primary(node);
+            Some(_) => self.stay_primary(node),
         }
     }
 
@@ -310,15 +265,9 @@ impl World {
     }
 
     fn replicate(&mut self, node: usize, primary: IpAddr) {
-        let host = self.data_host(node);
         let Some(from) = self.host_of(primary) else { return };
-        let process = &self.processes[from];
-        let source = &self.nodes[from - self.settings.sentinels];
-        let (is_running, offset) = (process.is_running, source.offset);
-        let feeds = is_running
-            && !process.is_stopped
-            && source.loads_until_ms <= self.clock.now_ms
-            && !self.network.partitions.separates(host, from);
+        let (feeds, is_running) = (self.answers(from, node), self.processes[from].is_running);
+        let offset = self.nodes[from - self.settings.sentinels].offset;
         let data = &mut self.nodes[node];
         if feeds {
             (data.offset, data.heard_ms, data.is_linked) = (offset, self.clock.now_ms, true);
@@ -327,13 +276,11 @@ impl World {
         }
     }
 
-    pub(super) fn serve_waiting(&mut self, node: usize) {
-        let clients = &mut self.nodes[node].clients;
-        let waiting = clients.iter_mut().filter(|(_, client)| !client.waiting.is_empty());
-        let waiting: Vec<_> =
-            waiting.map(|(wire, client)| (*wire, std::mem::take(&mut client.waiting))).collect();
-        for (wire, commands) in waiting {
-            commands.into_iter().for_each(|command| self.serve(node, wire, command));
+    fn serve_waiting(&mut self, node: usize) {
+        let mut waiting = Vec::new();
+        for (socket, client) in &mut self.nodes[node].clients {
+            waiting.extend(client.waiting.drain(..).map(|command| (*socket, command)));
         }
+        waiting.into_iter().for_each(|(socket, command)| self.serve(node, socket, command));
     }
 }

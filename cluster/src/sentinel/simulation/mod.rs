@@ -19,11 +19,11 @@ mod synchronous;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{IpAddr, Ipv4Addr};
 
-use data::Node;
-use network::{Message, Network, Wire};
+use data::{Node, ok};
+use network::{Message, Network, SocketId};
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::{Protocol, Reply, ReplyLimits, ReplyParser, Value};
-use ringfort_simulation::{Clock, Random, Simulation};
+use ringfort_simulation::{Clock, Faults, Partitions, Random, Simulation};
 use rules::Rules;
 
 use super::election::Vote;
@@ -74,6 +74,7 @@ impl Default for Settings {
     }
 }
 
+#[derive(Default)]
 struct World {
     clock: Clock<Event>,
     random: Random,
@@ -90,6 +91,8 @@ struct World {
     /// configuration file.
     save_ms_max: u64,
     fault: Option<InjectedBug>,
+    /// Whether a synchronous shard takes the place of the simulation's own writes and replication.
+    has_shard: bool,
 }
 
 struct Process {
@@ -102,8 +105,15 @@ struct Process {
     life: u32,
 }
 
+impl Process {
+    fn is_active(&self) -> bool {
+        self.is_running && !self.is_stopped
+    }
+}
+
 type Lines = Vec<Vec<Vec<u8>>>;
 
+#[derive(Default)]
 struct Sentinel {
     machine: Option<Machine>,
     /// The simulated sentinel's configuration file, as it was last written.
@@ -114,47 +124,17 @@ struct Sentinel {
     wanted: u64,
     saved: u64,
     /// A simulated sentinel's pending actions and replies in order, each with the configuration
-    /// version that must be on disk before it may reveal state.
+    /// version that must be on disk first. That is 0 for a task that reveals no unsaved state.
     tasks: VecDeque<(u64, Task)>,
-    links: BTreeMap<ConnectionId, Wire>,
+    links: BTreeMap<ConnectionId, SocketId>,
     tick_ms: u64,
 }
 
 #[derive(Debug)]
 enum Task {
     Do(Action),
-    Answer {
-        wire: Wire,
-        reply: Value,
-        /// Whether a simulated sentinel's reply must wait until its configuration file is on disk.
-        waits: bool,
-        /// The failover vote that a simulated sentinel's reply contains, if any, with the primary's
-        /// name.
-        vote: Option<(Vec<u8>, Vote)>,
-    },
-}
-
-impl Task {
-    /// Whether a simulated sentinel's action or reply reveals no unsaved state, and so need not
-    /// wait for the disk.
-    fn tells_nothing(&self) -> bool {
-        use Action::*;
-        match self {
-            Task::Do(action) => {
-                matches!(action, Connect { .. } | Disconnect(_) | Send { .. } | LookUp { .. })
-            }
-            Task::Answer { waits, .. } => !waits,
-        }
-    }
-
-    /// Returns the simulated connection if this task is a reply, otherwise `None`. Replies on one
-    /// connection must stay in order.
-    fn wire(&self) -> Option<Wire> {
-        match self {
-            Task::Do(_) => None,
-            Task::Answer { wire, .. } => Some(*wire),
-        }
-    }
+    /// A reply, and the failover vote that it contains, if any, with the primary's name.
+    Answer(SocketId, Value, Option<(Vec<u8>, Vote)>),
 }
 
 #[derive(Debug)]
@@ -164,11 +144,11 @@ enum Event {
     /// configuration version and the lines written.
     Saved(Host, u32, u64, Lines),
     /// A simulated connection request reaches its destination.
-    Dial(Wire),
+    Dial(SocketId),
     /// A simulated connection attempt times out, unless it has succeeded.
-    GiveUp(Wire),
+    ConnectTimeout(SocketId),
     /// Delivers the next message on a simulated connection to its client (0) or server (1) end.
-    Arrive(Wire, usize),
+    Arrive(SocketId, usize),
     Start(Host),
     Continue(Host),
     /// A periodic simulation event at which data nodes write and replicate data.
@@ -198,33 +178,20 @@ impl World {
             ]
         };
         let disk: Lines = (0..settings.primaries).flat_map(lines).collect();
-        let sentinel = || Sentinel {
-            machine: None,
-            disk: disk.clone(),
-            is_saving: false,
-            wanted: 0,
-            saved: 0,
-            tasks: VecDeque::new(),
-            links: BTreeMap::new(),
-            tick_ms: 0,
-        };
+        let sentinel = || Sentinel { disk: disk.clone(), ..Sentinel::default() };
         let nodes = settings.primaries * settings.nodes;
         let node = |node: usize| {
             Node::new((!node.is_multiple_of(settings.nodes)).then(|| address(primary_of(node))))
         };
         let hosts = settings.sentinels + nodes;
         let mut world = World {
-            clock: Clock::new(false),
             random: Random::new(!seed),
             processes: (0..hosts).map(process).collect(),
             sentinels: std::iter::repeat_with(sentinel).take(settings.sentinels).collect(),
             nodes: (0..nodes).map(node).collect(),
-            network: Network::default(),
             rules: Rules::new(&settings),
-            kills_per_mille: 0,
-            save_ms_max: 0,
-            fault: None,
             settings,
+            ..World::default()
         };
         (0..hosts).rev().for_each(|host| world.start(host));
         world.clock.after(0, Event::Work);
@@ -234,13 +201,17 @@ impl World {
     /// Runs the simulation until all sentinels have discovered each other and the replicas, and
     /// have saved that.
     fn form(&mut self) {
-        self.run_until("all know each other", |world| world.disagreement().is_none());
+        self.run_until_converged();
         // Let the configurations reach the disk, so that a restarted sentinel remembers the others.
         self.run_ms(4 * self.save_ms_max);
     }
 
     fn data_host(&self, node: usize) -> Host {
         self.settings.sentinels + node
+    }
+
+    fn node_ip(&self, node: usize) -> IpAddr {
+        self.processes[self.data_host(node)].ip
     }
 
     /// Returns the data node index of `host`, or `None` if it is a sentinel.
@@ -267,25 +238,18 @@ impl World {
         if let Some(node) = self.node_at(host) {
             return self.start_node(node);
         }
-        let seed = self.random.next();
-        let sentinel = &mut self.sentinels[host];
-        let made = Machine::new(
-            &sentinel.disk,
-            SentinelOptions::default(),
-            seed,
-            self.clock.now_ms,
-            &|_| true,
-        );
+        let (sentinel, options) = (&mut self.sentinels[host], SentinelOptions::default());
+        let (seed, now_ms) = (self.random.next(), self.clock.now_ms);
+        let made = Machine::new(&sentinel.disk, options, seed, now_ms, &|_| true);
         let mut machine = made.expect("a saved configuration can be read");
         machine.own.fault = self.fault;
         self.rules.started(host, &machine);
         sentinel.machine = Some(machine);
         if !self.settings.periods.is_empty() {
             let line = format!("SENTINEL DEBUG {}", self.settings.periods);
-            assert_eq!(self.command(host, &line), Value::Simple(b"OK".to_vec()));
+            assert_eq!(self.command(host, &line), ok());
         }
-        let now_ms = self.clock.now_ms;
-        self.with(host, |machine| machine.tick(now_ms));
+        self.with(host, Machine::tick);
     }
 
     /// Kills a simulated sentinel or data node and closes its connections. A sentinel loses its
@@ -299,11 +263,8 @@ impl World {
         process.life += 1;
         self.clock.trace(|| format!("{host} dies"));
         if let Some(sentinel) = self.sentinels.get_mut(host) {
-            sentinel.machine = None;
-            sentinel.is_saving = false;
-            sentinel.saved = sentinel.wanted;
-            sentinel.tasks.clear();
-            sentinel.links.clear();
+            let (disk, tick_ms) = (std::mem::take(&mut sentinel.disk), sentinel.tick_ms);
+            *sentinel = Sentinel { disk, tick_ms, ..Sentinel::default() };
         }
         self.hang_up_all(host);
     }
@@ -311,15 +272,6 @@ impl World {
     fn heal(&mut self) {
         self.network.partitions.heal();
         self.release_held();
-    }
-
-    /// Repairs the network, and starts or resumes all processes.
-    fn end_faults(&mut self) {
-        self.heal();
-        for host in 0..self.processes.len() {
-            self.start(host);
-            self.resume(host);
-        }
     }
 
     fn stop(&mut self, host: Host) {
@@ -334,24 +286,22 @@ impl World {
         self.clock.trace(|| format!("{host} resumes"));
         self.release_held();
         if host < self.settings.sentinels {
-            let now_ms = self.clock.now_ms;
-            self.with(host, |machine| machine.tick(now_ms));
+            self.with(host, Machine::tick);
         }
     }
 
-    /// Applies `input` to a simulated sentinel's state machine and carries out its actions. Returns
-    /// `None` if the sentinel is not running.
-    fn with<T>(&mut self, host: Host, input: impl FnOnce(&mut Machine) -> T) -> Option<T> {
-        let output = input(self.sentinels[host].machine.as_mut()?);
+    /// Calls `input` with a sentinel's state machine and the time, and carries out its actions.
+    /// Does nothing if the sentinel is not running.
+    fn with(&mut self, host: Host, input: impl FnOnce(&mut Machine, u64)) {
+        let Some(machine) = &mut self.sentinels[host].machine else { return };
+        input(machine, self.clock.now_ms);
         self.collect(host);
         self.carry_out(host);
-        Some(output)
     }
 
     /// Runs the SENTINEL command in `line` on the simulated sentinel `host`, and returns the reply.
     fn command(&mut self, host: Host, line: &str) -> Value {
-        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let reply = self.ask_machine(host, &words);
+        let reply = self.ask_machine(host, OwnedArgs::new(line.split(' ').map(str::as_bytes)));
         self.carry_out(host);
         reply
     }
@@ -364,8 +314,11 @@ impl World {
         reply
     }
 
-    fn ask_machine(&mut self, host: Host, words: &[&[u8]]) -> Value {
-        let words = OwnedArgs::new(words.iter().copied());
+    fn retry_failover(&mut self, host: Host, kind: FailoverKind) {
+        self.run_until("the failover starts", |world| !world.fail_over(host, kind).is_error());
+    }
+
+    fn ask_machine(&mut self, host: Host, words: OwnedArgs) -> Value {
         let mut bytes = Vec::new();
         let mut reply = Reply::new(&mut bytes, Protocol::Resp2);
         let machine = self.sentinels[host].machine.as_mut().expect("it runs");
@@ -378,29 +331,26 @@ impl World {
         parsed.expect("the reply is valid").expect("the reply is complete")
     }
 
-    /// Runs a command that has arrived on `wire` at the simulated sentinel `host`, and queues the
+    /// Runs a command that has arrived on `socket` at the simulated sentinel `host`, and queues the
     /// reply, which may wait for the disk.
-    fn answer(&mut self, host: Host, wire: Wire, command: &[Vec<u8>]) {
-        let now_ms = self.clock.now_ms;
+    fn answer(&mut self, host: Host, socket: SocketId, command: &[Vec<u8>]) {
         let (reply, waits) = match &command[0][..] {
             b"PING" => (Value::Simple(b"PONG".to_vec()), false),
             b"PUBLISH" => {
-                self.with(host, |machine| machine.handle_hello(now_ms, &command[2]));
+                self.with(host, |machine, now_ms| machine.handle_hello(now_ms, &command[2]));
                 (Value::Integer(1), false)
             }
             b"SENTINEL" => {
-                let words: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
                 let waits = self.fault != Some(InjectedBug::VoteSentBeforePersisted);
-                (self.ask_machine(host, &words), waits)
+                (self.ask_machine(host, OwnedArgs::new(command.iter().map(Vec::as_slice))), waits)
             }
-            _ => (Value::Simple(b"OK".to_vec()), false),
+            _ => (ok(), false),
         };
         // The sentinel may have been killed while handling the hello.
         if self.processes[host].is_running {
             let vote = self.vote_in(command, &reply);
-            let sentinel = &mut self.sentinels[host];
-            let answer = Task::Answer { wire, reply, waits, vote };
-            sentinel.tasks.push_back((sentinel.wanted, answer));
+            let version = if waits { self.sentinels[host].wanted } else { 0 };
+            self.sentinels[host].tasks.push_back((version, Task::Answer(socket, reply, vote)));
             self.carry_out(host);
         }
     }
@@ -428,35 +378,33 @@ impl World {
             self.rules.decided(self.clock.now_ms, host, machine, &action);
             match action {
                 Action::Persist => sentinel.wanted += 1,
+                Action::Connect { .. } | Action::Disconnect(_) | Action::Send { .. } => {
+                    sentinel.tasks.push_back((0, Task::Do(action)))
+                }
                 action => sentinel.tasks.push_back((sentinel.wanted, Task::Do(action))),
             }
         }
-        let tick_ms = machine.next_timeout_ms().max(self.clock.now_ms + 1);
-        if sentinel.tick_ms != tick_ms {
-            sentinel.tick_ms = tick_ms;
-            self.clock.at(tick_ms, Event::Tick(host));
-        }
+        self.clock.set_timer(&mut sentinel.tick_ms, machine.next_timeout_ms(), Event::Tick(host));
     }
 
     /// Performs a simulated sentinel's queued actions and replies, except those that must wait for
     /// the disk, then starts any pending save. May kill it at random after each one.
     fn carry_out(&mut self, host: Host) {
         let mut held = VecDeque::new();
-        let mut held_wires = BTreeSet::new();
+        let mut held_sockets = BTreeSet::new();
         while let Some((version, task)) = self.sentinels[host].tasks.pop_front() {
-            let wire = task.wire();
-            let is_behind = wire.is_some_and(|wire| held_wires.contains(&wire));
-            let waits = version > self.sentinels[host].saved && !task.tells_nothing();
-            if waits || is_behind {
-                held_wires.extend(wire);
+            // Replies on one connection must stay in order.
+            let socket = if let Task::Answer(socket, ..) = task { Some(socket) } else { None };
+            let is_behind = socket.is_some_and(|socket| held_sockets.contains(&socket));
+            if version > self.sentinels[host].saved || is_behind {
+                held_sockets.extend(socket);
                 held.push_back((version, task));
                 continue;
             }
             self.perform(host, task);
-            if self.random.below(1000) < self.kills_per_mille {
+            if self.random.per_mille(self.kills_per_mille) {
                 self.kill(host);
-                let pause_ms = self.random.below(3000);
-                self.clock.after(pause_ms, Event::Start(host));
+                self.clock.after(self.random.below(3000), Event::Start(host));
             }
             if !self.processes[host].is_running {
                 return;
@@ -470,24 +418,24 @@ impl World {
         let sentinel = &mut self.sentinels[host];
         let action = match task {
             Task::Do(action) => action,
-            Task::Answer { wire, reply, vote, .. } => {
+            Task::Answer(socket, reply, vote) => {
                 if let Some((name, vote)) = vote {
                     self.rules.told_vote(host, &sentinel.disk, &name, &vote);
                 }
-                return self.send(wire, 0, Message::Reply(reply));
+                return self.send(socket, 0, Message::Reply(reply));
             }
         };
         match action {
             Action::Connect { connection, ip, .. } => self.dial(host, connection, &ip),
             Action::Disconnect(connection) => {
-                if let Some(wire) = sentinel.links.remove(&connection) {
-                    self.abandon(wire);
+                if let Some(socket) = sentinel.links.remove(&connection) {
+                    self.abandon(socket);
                 }
             }
             Action::Send { connection, command } => {
                 self.rules.sent(host, &command);
-                if let Some(wire) = sentinel.links.get(&connection).copied() {
-                    self.send(wire, 1, Message::Command(command));
+                if let Some(socket) = sentinel.links.get(&connection).copied() {
+                    self.send(socket, 1, Message::Command(command));
                 }
             }
             Action::Event { kind, text, .. } => {
@@ -495,13 +443,7 @@ impl World {
             }
             Action::Log { text, .. } => self.clock.trace(|| format!("{host} {text}")),
             Action::Crash => self.kill(host),
-            Action::Persist
-            | Action::LookUp { .. }
-            | Action::SetLogLevel(_)
-            | Action::RunScript { .. }
-            | Action::KillScript { .. } => {
-                unreachable!("the simulation never triggers this action")
-            }
+            action => unreachable!("the simulation never triggers {action:?}"),
         }
     }
 
@@ -513,7 +455,7 @@ impl World {
         if sentinel.is_saving || sentinel.saved == version {
             return;
         }
-        let save_ms = self.random.below(self.save_ms_max + 1);
+        let save_ms = self.random.up_to(self.save_ms_max);
         let lines = sentinel.machine.as_ref().expect("it runs").lines().into_iter();
         let lines: Lines = lines.map(Line::into_words).collect();
         sentinel.is_saving = true;
@@ -530,11 +472,10 @@ impl World {
         if self.processes[host].is_stopped {
             return self.clock.after(PAUSE_MS, Event::Saved(host, life, version, lines));
         }
-        let now_ms = self.clock.now_ms;
         let sentinel = &mut self.sentinels[host];
         (sentinel.disk, sentinel.saved, sentinel.is_saving) = (lines, version, false);
         if version == sentinel.wanted {
-            self.with(host, |machine| machine.saved(now_ms));
+            self.with(host, Machine::saved);
         } else {
             self.carry_out(host);
         }
@@ -550,22 +491,45 @@ impl Simulation for World {
     }
 
     fn dispatch(&mut self, event: Event) {
-        let at_ms = self.clock.now_ms;
         match event {
-            Event::Tick(host) => {
-                if self.sentinels[host].tick_ms == at_ms && !self.processes[host].is_stopped {
-                    self.with(host, |machine| machine.tick(at_ms));
-                }
-            }
+            Event::Tick(host) if self.sentinels[host].tick_ms != self.clock.now_ms => {}
+            Event::Tick(host) if self.processes[host].is_stopped => {}
+            Event::Tick(host) => self.with(host, Machine::tick),
             Event::Saved(host, life, version, lines) => self.saved(host, life, version, lines),
             Event::Start(host) => self.start(host),
             Event::Continue(host) => self.resume(host),
             Event::Work => self.work(),
-            Event::Dial(_) | Event::GiveUp(_) | Event::Arrive(..) => self.carry(event),
+            Event::Dial(socket) => self.accept(socket),
+            Event::ConnectTimeout(socket) => self.time_out(socket),
+            Event::Arrive(socket, side) => self.arrive(socket, side),
         }
     }
 
-    fn disagreement(&self) -> Option<String> {
-        rules::disagreement(self)
+    fn convergence(&self) -> Result<(), String> {
+        rules::convergence(self)
+    }
+}
+
+impl Faults for World {
+    fn kill_for(&mut self, host: Host, ms: u64) {
+        self.kill(host);
+        self.clock.after(ms, Event::Start(host));
+    }
+
+    fn freeze_for(&mut self, host: Host, ms: u64) {
+        self.stop(host);
+        self.clock.after(ms, Event::Continue(host));
+    }
+
+    fn partitions(&mut self) -> &mut Partitions {
+        &mut self.network.partitions
+    }
+
+    fn end_faults(&mut self) {
+        self.heal();
+        for host in 0..self.processes.len() {
+            self.start(host);
+            self.resume(host);
+        }
     }
 }

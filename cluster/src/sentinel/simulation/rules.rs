@@ -1,17 +1,13 @@
 //! Invariants that are checked after every step, and the state on which all sentinels must converge
 //! once the faults have ended.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use ringfort_simulation::ensure;
 
-use crate::sentinel::Action;
-use crate::sentinel::election::Vote;
-use crate::sentinel::failover::{FailoverKind, FailoverStep};
+use super::*;
 use crate::sentinel::hello::Hello;
 use crate::sentinel::primary::Primary;
 
-use super::{Host, Lines, Machine, Settings, World};
-
+#[derive(Default)]
 pub(super) struct Rules {
     quorum: usize,
     majority: usize,
@@ -66,14 +62,7 @@ impl Epochs {
 
 impl Rules {
     pub(super) fn new(settings: &Settings) -> Rules {
-        Rules {
-            quorum: settings.quorum,
-            majority: settings.sentinels / 2 + 1,
-            elections: BTreeMap::new(),
-            epochs: BTreeMap::new(),
-            shown: BTreeMap::new(),
-            asked: None,
-        }
+        Rules { quorum: settings.quorum, majority: settings.sentinels / 2 + 1, ..Rules::default() }
     }
 
     /// Returns the number of failover leader elections that simulated sentinels have won, for all
@@ -99,7 +88,7 @@ impl Rules {
             let (before, now) = (before.config.get_mut(name).expect("there"), primary.config_epoch);
             assert!(now >= *before, "{host} went back from config epoch {before} to {now}");
             *before = now;
-            self.elections.entry(name.clone()).or_default().look(now_ms, host, primary);
+            self.elections.entry(name.clone()).or_default().observe(now_ms, host, primary);
         }
     }
 
@@ -120,7 +109,11 @@ impl Rules {
             ("+try-failover", None) => {
                 // Another sentinel's report stays valid for five ask periods.
                 let since_ms = now_ms.saturating_sub(machine.own.periods.ask * 5 + 1000);
-                elections.check_reason(now_ms, since_ms, host, primary, self.quorum);
+                let down = elections.count_down(primary, since_ms);
+                assert!(down >= self.quorum, "{host} fails over, but only {down} see it as down");
+                let known_ms = now_ms - elections.since[&host].1;
+                let is_due = known_ms > primary.settings.down_after_ms;
+                assert!(is_due, "{host} fails over a primary that it has known for {known_ms} ms");
             }
             ("+try-failover", Some(FailoverKind::Forced)) => {
                 elections.forced.insert((host, epoch));
@@ -165,7 +158,7 @@ impl Rules {
 }
 
 impl Elections {
-    fn look(&mut self, now_ms: u64, host: Host, primary: &Primary) {
+    fn observe(&mut self, now_ms: u64, host: Host, primary: &Primary) {
         let address = &primary.process.address.host;
         let (before, since_ms) = self.since.entry(host).or_default();
         if before != address {
@@ -181,26 +174,10 @@ impl Elections {
         assert_eq!(first, leader, "{host} has voted twice in epoch {epoch}");
     }
 
-    fn check_reason(
-        &self,
-        now_ms: u64,
-        since_ms: u64,
-        host: Host,
-        primary: &Primary,
-        quorum: usize,
-    ) {
+    /// Returns the number of sentinels that have seen `primary` as down since `since_ms`.
+    fn count_down(&self, primary: &Primary, since_ms: u64) -> usize {
         let address = &primary.process.address.host;
-        let downs = self.downs.iter();
-        let agree = downs.filter(|((_, down), ms)| down == address && **ms >= since_ms).count();
-        assert!(
-            agree >= quorum,
-            "{host} fails over a primary that only {agree} sentinels see as down"
-        );
-        let known_ms = now_ms - self.since[&host].1;
-        assert!(
-            known_ms > primary.settings.down_after_ms,
-            "{host} fails over a primary that it has known for only {known_ms} ms"
-        );
+        self.downs.iter().filter(|((_, down), ms)| down == address && **ms >= since_ms).count()
     }
 
     fn check_leader(&mut self, host: Host, id: &str, epoch: u64, needed: usize) {
@@ -213,66 +190,44 @@ impl Elections {
     }
 }
 
-pub(super) fn disagreement(world: &World) -> Option<String> {
-    let (first, reference) = world.machines().next()?;
-    let current =
-        |primary: &Primary| (primary.current_address().host.clone(), primary.config_epoch);
+pub(super) fn convergence(world: &World) -> Result<(), String> {
+    let Some((first, reference)) = world.machines().next() else { return Ok(()) };
+    let current = |it: &Primary| (it.current_address().host.clone(), it.config_epoch);
     for (group, (name, primary)) in reference.primaries.iter().enumerate() {
         let expected = current(primary);
         for (host, machine) in world.machines() {
-            let primary = &machine.primaries[name];
-            let now = current(primary);
-            if now != expected {
-                return Some(format!(
-                    "{first} and {host} see different primaries: {expected:?} {now:?}"
-                ));
-            }
-            if let Some(trouble) = trouble(world.settings, primary) {
-                return Some(format!("{host} {trouble}"));
-            }
+            let now = current(&machine.primaries[name]);
+            ensure!(now == expected, "{first} sees the primary {expected:?}, and {host} {now:?}");
+            check_view(host, world.settings, &machine.primaries[name])?;
         }
-        let ip = expected.0.parse().expect("an address");
-        if let Some(stray) = stray(world, group, ip) {
-            return Some(stray);
+        // Each data node of the group is the primary, or replicates from it.
+        let primary: IpAddr = expected.0.parse().expect("an address");
+        for node in group * world.settings.nodes..(group + 1) * world.settings.nodes {
+            let (ip, data) = (world.node_ip(node), &world.nodes[node]);
+            let expected = (ip != primary).then_some(primary);
+            let is_right = data.follows == expected && (expected.is_none() || data.is_linked);
+            ensure!(is_right, "{ip} follows {:?} and not {expected:?}", data.follows);
         }
     }
-    None
+    Ok(())
 }
 
-/// Returns the address of a simulated data node whose clients are paused, if any.
-pub(super) fn paused(world: &World) -> Option<IpAddr> {
-    let mut nodes =
-        (0..world.nodes.len()).filter(|node| world.nodes[*node].is_paused(world.clock.now_ms));
-    nodes.next().map(|node| world.processes[world.data_host(node)].ip)
+/// Returns the index of a simulated data node whose clients are paused, if any.
+pub(super) fn paused(world: &World) -> Option<usize> {
+    world.nodes.iter().position(|node| node.is_paused(world.clock.now_ms))
 }
 
-/// Describes how a sentinel's view of `primary` differs from a healthy, idle system, if it does.
-fn trouble(settings: Settings, primary: &Primary) -> Option<String> {
+/// Fails if the view that the sentinel `host` has of `primary` differs from a healthy, idle system.
+fn check_view(host: Host, settings: Settings, primary: &Primary) -> Result<(), String> {
     let known = (primary.opinions.len() + 1, primary.replicas.len() + 1);
-    if known != (settings.sentinels, settings.nodes) {
-        return Some(format!("knows {known:?} sentinels and data nodes"));
+    ensure!(known == (settings.sentinels, settings.nodes), "{host} knows {known:?} processes");
+    let failover = &primary.failover;
+    ensure!(failover.step == FailoverStep::None, "{host} is in a failover: {failover:?}");
+    for process in primary.replicas.iter().map(|it| &it.process).chain([&primary.process]) {
+        ensure!(process.down_ms.is_none(), "{host} sees {:?} as down", process.address);
     }
-    if primary.failover.step != FailoverStep::None {
-        return Some(format!("is in a failover: {:?}", primary.failover));
+    for (id, opinion) in primary.opinions.iter() {
+        ensure!(opinion.down_ms.is_none(), "{host} sees sentinel {id} as down");
     }
-    let processes = primary.replicas.iter().map(|replica| &replica.process);
-    let mut processes = std::iter::once(&primary.process).chain(processes);
-    if let Some(down) = processes.find(|process| process.down_ms.is_some()) {
-        return Some(format!("sees {:?} as down", down.address));
-    }
-    let mut opinions = primary.opinions.iter();
-    let (down, _) = opinions.find(|(_, opinion)| opinion.down_ms.is_some())?;
-    Some(format!("sees sentinel {down} as down"))
-}
-
-/// Describes a simulated data node that neither is `primary` nor replicates from it, if there is
-/// one. `group` is the index of the monitored primary whose nodes are checked.
-fn stray(world: &World, group: usize, primary: IpAddr) -> Option<String> {
-    let nodes = world.settings.nodes;
-    (group * nodes..(group + 1) * nodes).find_map(|node| {
-        let (ip, data) = (world.processes[world.data_host(node)].ip, &world.nodes[node]);
-        let expected = (ip != primary).then_some(primary);
-        let is_right = data.follows == expected && (expected.is_none() || data.is_linked);
-        (!is_right).then(|| format!("{ip} follows {:?} and not {expected:?}", data.follows))
-    })
+    Ok(())
 }

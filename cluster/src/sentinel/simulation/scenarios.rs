@@ -2,18 +2,21 @@
 //! otherwise, sentinels 0 to 2 monitor primary 3 and its replicas 4 and 5.
 
 use super::*;
+use crate::sentinel::primary::Primary;
 
 const DOWN_AFTER_MS: u64 = 1000;
 
-fn quiet(settings: Settings) -> World {
-    let mut world = World::new(1, settings);
-    // The output is shown only if the test fails.
-    world.clock.is_loud = true;
-    world.network.delay_max_ms = 2;
-    world.save_ms_max = 5;
+fn formed(seed: u64, settings: Settings, is_loud: bool) -> World {
+    let mut world = World::new(seed, settings);
+    (world.clock.is_loud, world.network.delay_max_ms, world.save_ms_max) = (is_loud, 2, 5);
     world.form();
     world.run_ms(5000);
     world
+}
+
+fn quiet(settings: Settings) -> World {
+    // The output is shown only if the test fails.
+    formed(1, settings, true)
 }
 
 impl World {
@@ -28,6 +31,17 @@ impl World {
     fn is_replaced(&mut self, old: Host) -> bool {
         let sentinels: Vec<Host> = self.machines().map(|(host, _)| host).collect();
         sentinels.into_iter().all(|host| self.primary_at(host) != old)
+    }
+
+    /// Kills the primary on the host `old`, and runs until it is replaced.
+    fn replace(&mut self, old: Host) {
+        self.kill(old);
+        self.run_until("the primary is replaced", |world| world.is_replaced(old));
+    }
+
+    /// Returns the first primary as the sentinel `host` sees it.
+    fn view(&self, host: Host) -> &Primary {
+        &self.machine(host).primaries[NAME.as_bytes()]
     }
 
     /// Returns the running simulated sentinels sorted by ID, which is the order in which they start
@@ -50,11 +64,8 @@ impl World {
 #[test]
 fn failover_completes_soon_after_the_primary_dies() {
     for seed in 0..50 {
-        let mut world = World::new(seed, Settings::default());
-        world.network.delay_max_ms = 2;
-        world.save_ms_max = 5;
-        world.form();
-        world.run_ms(5000 + 37 * seed);
+        let mut world = formed(seed, Settings::default(), false);
+        world.run_ms(37 * seed);
         // The primary either closes its connections or goes silent.
         if seed % 2 == 0 {
             world.kill(3)
@@ -69,43 +80,35 @@ fn failover_completes_soon_after_the_primary_dies() {
 #[test]
 fn a_primary_that_returns_follows_its_successor_soon() {
     let mut world = quiet(Settings::default());
-    world.kill(3);
-    world.run_until("the primary is replaced", |world| world.is_replaced(3));
+    world.replace(3);
     world.run_ms(20_000);
     world.start(3);
-    let took_ms = world.run_until("it follows", |world| world.nodes[0].follows.is_some());
-    assert!(took_ms < 1500, "{took_ms} ms");
-    world.run_until("all agree", |world| world.disagreement().is_none());
+    world.run_within(1500, "it follows", |world| world.nodes[0].follows.is_some());
+    world.run_until_converged();
 }
 
 #[test]
 fn minority_cannot_fail_over() {
     let mut world = quiet(Settings { sentinels: 5, quorum: 2, ..Settings::default() });
     // Isolate a replica with two sentinels, which are enough for the quorum.
-    let apart = [0, 1, 6];
-    for host in apart {
-        world.network.partitions.isolate(host, (0..8).filter(|other| !apart.contains(other)));
-    }
+    world.network.partitions.separate(&[0, 1, 6], &[2, 3, 4, 5, 7]);
     world.run_ms(60_000);
     assert!((0..5).all(|host| world.primary_at(host) == 5));
     assert!(world.nodes[1].follows.is_some());
     // They have attempted a failover, but not excessively often.
     assert!((1..10).contains(&world.epoch()));
     world.heal();
-    world.run_until("all agree", |world| world.disagreement().is_none());
+    world.run_until_converged();
 }
 
 #[test]
 fn primary_in_a_minority_partition_is_replaced_and_becomes_a_replica() {
     let mut world = quiet(Settings { sentinels: 5, quorum: 2, ..Settings::default() });
-    for host in [0, 1, 5] {
-        world.network.partitions.isolate(host, [2, 3, 4, 6, 7]);
-    }
+    world.network.partitions.separate(&[0, 1, 5], &[2, 3, 4, 6, 7]);
     world.run_ms(20_000);
     assert!((0..5).all(|host| (world.primary_at(host) == 5) == (host < 2)));
     world.heal();
-    let took_ms = world.run_until("all agree", |world| world.disagreement().is_none());
-    assert!(took_ms < 5000, "{took_ms} ms");
+    world.run_within(5000, "all agree", |world| world.convergence().is_ok());
 }
 
 #[test]
@@ -125,31 +128,22 @@ fn split_vote_is_retried_soon() {
     world.network.partitions.isolate(one, [other]);
     world.run_ms(10);
     assert_eq!(world.rules.leaders(), 0);
-    let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(4));
-    assert!(took_ms < 1000, "{took_ms} ms");
-}
-
-/// Returns how many simulated milliseconds a failover takes if the first leader sentinel crashes at
-/// the failure point `point`.
-fn replace_leader(point: &str) -> u64 {
-    let mut world = quiet(Settings::default());
-    let leader = world.by_rank()[0];
-    world.command(leader, &format!("SENTINEL SIMULATE-FAILURE {point}"));
-    world.kill(3);
-    let took_ms = world.run_until("the others replace the primary", |world| {
-        world.sentinels[leader].machine.is_none() && world.is_replaced(3)
-    });
-    world.start(leader);
-    world.start(3);
-    world.run_until("all agree", |world| world.disagreement().is_none());
-    took_ms
+    world.run_within(1000, "the primary is replaced", |world| world.is_replaced(4));
 }
 
 #[test]
 fn a_leader_that_dies_is_replaced_by_another() {
     for point in ["crash-after-election", "crash-after-promotion"] {
-        let took_ms = replace_leader(point);
-        assert!(took_ms < 2 * DOWN_AFTER_MS + 500, "{took_ms} ms");
+        let mut world = quiet(Settings::default());
+        let leader = world.by_rank()[0];
+        world.command(leader, &format!("SENTINEL SIMULATE-FAILURE {point}"));
+        world.kill(3);
+        world.run_within(2 * DOWN_AFTER_MS + 500, "the others replace the primary", |world| {
+            world.sentinels[leader].machine.is_none() && world.is_replaced(3)
+        });
+        world.start(leader);
+        world.start(3);
+        world.run_until_converged();
     }
 }
 
@@ -157,23 +151,18 @@ fn a_leader_that_dies_is_replaced_by_another() {
 fn another_replica_is_promoted_if_the_chosen_one_dies() {
     let mut world = quiet(Settings::default());
     world.kill(3);
+    let leader = world.by_rank()[0];
     let chosen = |world: &World| {
-        let leader = world.by_rank()[0];
-        let primary = &world.machine(leader).primaries[NAME.as_bytes()];
-        let is_told = primary.failover.step == FailoverStep::Promotion;
-        let processes = primary.replicas.iter().map(|replica| &replica.process);
-        let mut chosen = processes.filter(|it| is_told && primary.failover.is_promoted(it.number));
-        chosen.next().and_then(|process| world.host_of(process.address.host.parse().unwrap()))
+        let Primary { failover, replicas, .. } = world.view(leader);
+        let is_told = failover.step == FailoverStep::Promotion;
+        let chosen =
+            replicas.iter().find(|it| is_told && failover.is_promoted(it.process.number))?;
+        world.host_of(chosen.process.address.host.parse().unwrap())
     };
-    let chosen = loop {
-        world.step();
-        if let Some(chosen) = chosen(&world) {
-            break chosen;
-        }
-    };
+    world.step_until(|world| chosen(world).is_some());
+    let chosen = chosen(&world).unwrap();
     world.kill(chosen);
-    let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(3));
-    assert!(took_ms < DOWN_AFTER_MS + 1000, "{took_ms} ms");
+    world.run_within(DOWN_AFTER_MS + 1000, "the primary is replaced", |world| world.is_replaced(3));
     assert_ne!(world.primary_at(0), chosen);
 }
 
@@ -184,18 +173,13 @@ fn new_primary_that_dies_during_reconfiguration_is_replaced() {
     let mut world = quiet(Settings::default());
     // Keep the replicas apart, so that reconfiguration takes a long time.
     world.network.partitions.isolate(4, [5]);
-    world.kill(3);
-    world.run_until("the primary is replaced", |world| world.is_replaced(3));
+    world.replace(3);
     let successor = world.primary_at(0);
-    let leads = |machine: &Machine| {
-        machine.primaries[NAME.as_bytes()].failover.step == FailoverStep::Reconfiguration
-    };
-    assert!(world.machines().any(|(_, machine)| leads(machine)));
+    assert!((0..3).any(|host| world.view(host).failover.step == FailoverStep::Reconfiguration));
     world.kill(successor);
-    let took_ms = world.run_until("both primaries are replaced", |world| {
+    world.run_within(2 * DOWN_AFTER_MS + 1000, "both primaries are replaced", |world| {
         world.is_replaced(3) && world.is_replaced(successor)
     });
-    assert!(took_ms < 2 * DOWN_AFTER_MS + 1000, "{took_ms} ms");
 }
 
 #[test]
@@ -203,8 +187,7 @@ fn replicas_are_reconfigured_once() {
     let mut world = quiet(Settings { nodes: 6, ..Settings::default() });
     // Let the replicas follow the old primary for longer than the failover timeout.
     world.run_ms(15_000);
-    world.kill(3);
-    world.run_until("the primary is replaced", |world| world.is_replaced(3));
+    world.replace(3);
     world.run_ms(5000);
     let orders = world.nodes[1..].iter().filter(|node| node.follows.is_some());
     assert_eq!(orders.map(|node| node.orders).collect::<Vec<_>>(), [1; 4]);
@@ -215,15 +198,13 @@ fn quickly_restarted_primary_is_not_marked_down() {
     let mut world = quiet(Settings { quorum: 1, ..Settings::default() });
     for host in 0..3 {
         let line = format!("SENTINEL SET {NAME} master-reboot-down-after-period 2000");
-        assert_eq!(world.command(host, &line), Value::Simple(b"OK".to_vec()));
+        assert_eq!(world.command(host, &line), ok());
     }
     world.kill(3);
     world.start(3);
     for _ in 0..2000 {
         world.run_ms(10);
-        let is_down =
-            |machine: &Machine| machine.primaries[NAME.as_bytes()].process.down_ms.is_some();
-        assert!(!world.machines().any(|(_, machine)| is_down(machine)));
+        assert!((0..3).all(|host| world.view(host).process.down_ms.is_none()));
     }
 }
 
@@ -231,10 +212,10 @@ fn quickly_restarted_primary_is_not_marked_down() {
 fn hung_disk_marks_no_process_down() {
     let mut world = quiet(Settings { quorum: 1, ..Settings::default() });
     world.save_ms_max = 1_000_000_000;
-    assert_eq!(world.command(0, "SENTINEL FLUSHCONFIG"), Value::Simple(b"OK".to_vec()));
+    assert_eq!(world.command(0, "SENTINEL FLUSHCONFIG"), ok());
     world.run_ms(20_000);
     assert!(world.sentinels[0].is_saving);
-    assert_eq!(world.disagreement(), None);
+    assert_eq!(world.convergence(), Ok(()));
     assert_eq!(world.epoch(), 0);
 }
 
@@ -245,8 +226,7 @@ fn replica_that_returns_late_is_promoted() {
     world.run_ms(15_000);
     assert!(!world.is_replaced(3));
     world.start(5);
-    let took_ms = world.run_until("it is the primary", |world| world.is_replaced(3));
-    assert!(took_ms < 3000, "{took_ms} ms");
+    world.run_within(3000, "it is the primary", |world| world.is_replaced(3));
 }
 
 /// Regression: a primary that dies while sentinels are in TILT mode is replaced when TILT ends.
@@ -261,8 +241,7 @@ fn a_primary_that_dies_during_tilt_is_replaced_afterwards() {
         world.run_ms(500);
         assert!(frozen.iter().all(|host| world.machine(*host).own.tilt.since_ms.is_some()));
         world.kill(3);
-        let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(3));
-        assert!(took_ms < 32_000, "{took_ms} ms");
+        world.run_within(32_000, "the primary is replaced", |world| world.is_replaced(3));
     }
 }
 
@@ -272,18 +251,13 @@ fn a_primary_that_dies_during_tilt_is_replaced_afterwards() {
 #[test]
 fn a_primary_that_dies_while_the_sentinels_are_frozen_is_replaced_afterwards() {
     let mut world = quiet(Settings { sentinels: 1, quorum: 1, ..Settings::default() });
-    let is_pinging = |world: &World| {
-        let link = &world.machine(0).primaries[NAME.as_bytes()].process.link;
-        link.unanswered_ms.is_some()
-    };
-    world.step_until(is_pinging);
+    world.step_until(|world| world.view(0).process.link.unanswered_ms.is_some());
     world.stop(0);
     world.run_ms(100);
     world.kill(1);
     world.run_ms(60_000);
     world.resume(0);
-    let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(1));
-    assert!(took_ms < 32_000, "{took_ms} ms");
+    world.run_within(32_000, "the primary is replaced", |world| world.is_replaced(1));
 }
 
 /// Regression: sentinels that start long after the primary died find every replica too stale. They
@@ -296,8 +270,7 @@ fn a_sentinel_that_has_a_replica_to_promote_gets_elected() {
     world.kill(3);
     world.run_ms(30_000);
     restarted.iter().for_each(|host| world.start(*host));
-    let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(3));
-    assert!(took_ms < 25_000, "{took_ms} ms");
+    world.run_within(25_000, "the primary is replaced", |world| world.is_replaced(3));
 }
 
 #[test]
@@ -314,10 +287,9 @@ fn a_replica_that_was_disconnected_long_before_the_primary_died_is_not_promoted(
 #[test]
 fn coordinated_failover_swaps_roles_and_unpauses_clients() {
     let mut world = quiet(Settings::default());
-    assert_eq!(world.fail_over(0, FailoverKind::Coordinated), Value::Simple(b"OK".to_vec()));
-    let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(3));
-    assert!(took_ms < 500, "{took_ms} ms");
-    world.run_until("all agree", |world| world.disagreement().is_none());
+    assert_eq!(world.fail_over(0, FailoverKind::Coordinated), ok());
+    world.run_within(500, "the primary is replaced", |world| world.is_replaced(3));
+    world.run_until_converged();
     assert_eq!(rules::paused(&world), None);
 }
 
@@ -328,11 +300,9 @@ fn coordinated_failover_swaps_roles_and_unpauses_clients() {
 fn repeated_coordinated_failovers_leave_no_client_paused() {
     let mut world = quiet(Settings { nodes: 2, ..Settings::default() });
     for old in [3, 4, 3] {
-        world.run_until("it can hand over", |world| {
-            !world.fail_over(0, FailoverKind::Coordinated).is_error()
-        });
+        world.retry_failover(0, FailoverKind::Coordinated);
         world.run_until("the primary is replaced", |world| world.is_replaced(old));
-        world.run_until("all agree", |world| world.disagreement().is_none());
+        world.run_until_converged();
         assert_eq!(rules::paused(&world), None);
     }
 }
@@ -345,74 +315,67 @@ fn new_sentinel_discovers_the_others_before_abandoning_an_election() {
     world.kill(1);
     world.kill(2);
     world.run_ms(3000);
-    assert_eq!(world.fail_over(0, FailoverKind::Coordinated), Value::Simple(b"OK".to_vec()));
+    assert_eq!(world.fail_over(0, FailoverKind::Coordinated), ok());
     world.run_ms(100);
     world.start(1);
     world.start(2);
-    let took_ms = world.run_until("the primary is replaced", |world| world.is_replaced(3));
-    assert!(took_ms < 3000, "{took_ms} ms");
+    world.run_within(3000, "the primary is replaced", |world| world.is_replaced(3));
 }
 
 /// Starts a coordinated failover from a primary to its only replica, which is frozen, and runs
-/// `meanwhile` during it. Returns how many simulated milliseconds the primary's clients stay paused
-/// after that.
-fn interrupt_hand_over(meanwhile: impl FnOnce(&mut World)) -> u64 {
+/// `meanwhile` during it. Asserts that the primary's clients then stay paused for less than
+/// `limit_ms`.
+fn interrupt_hand_over(limit_ms: u64, meanwhile: impl FnOnce(&mut World)) {
     let mut world = quiet(Settings { nodes: 2, ..Settings::default() });
     // Freeze the replica. No sentinel has noticed yet.
     world.stop(4);
-    assert_eq!(world.fail_over(0, FailoverKind::Coordinated), Value::Simple(b"OK".to_vec()));
+    assert_eq!(world.fail_over(0, FailoverKind::Coordinated), ok());
     world.run_until("it hands over", |world| rules::paused(world).is_some());
     world.run_ms(200);
     meanwhile(&mut world);
-    let took_ms = world.run_until("they go on", |world| rules::paused(world).is_none());
+    world.run_within(limit_ms, "the clients resume", |world| rules::paused(world).is_none());
     world.start(0);
     world.resume(4);
-    world.run_until("all agree", |world| world.disagreement().is_none());
-    took_ms
+    world.run_until_converged();
 }
 
 #[test]
 fn clients_resume_when_the_replica_fails_during_a_handover() {
-    let took_ms = interrupt_hand_over(|_| {});
-    assert!(took_ms < DOWN_AFTER_MS + 100, "{took_ms} ms");
+    interrupt_hand_over(DOWN_AFTER_MS + 100, |_| {});
 }
 
 /// Regression: if the primary itself aborts a coordinated failover to a frozen replica, its clients
 /// resume soon, not after the whole failover timeout.
 #[test]
 fn clients_resume_soon_after_the_primary_aborts_a_handover() {
-    let took_ms = interrupt_hand_over(|world| world.stay_primary(0));
-    assert!(took_ms < 1100, "{took_ms} ms");
+    interrupt_hand_over(1100, |world| world.stay_primary(0));
 }
 
 /// Regression: if the sentinel dies during its coordinated failover to a frozen replica, the
 /// primary's clients do not stay paused until the replica returns.
 #[test]
 fn clients_resume_when_both_sentinel_and_replica_fail() {
-    let took_ms = interrupt_hand_over(|world| world.kill(0));
-    assert!(took_ms < 25_000, "{took_ms} ms");
+    interrupt_hand_over(25_000, |world| world.kill(0));
 }
 
 /// Regression: if the sentinel dies during its coordinated failover and the primary aborts it, the
 /// clients' pause expires soon, not after the whole failover timeout.
 #[test]
 fn clients_resume_soon_after_the_pausing_sentinel_dies() {
-    let took_ms = interrupt_hand_over(|world| {
+    interrupt_hand_over(3000, |world| {
         world.kill(0);
         world.stay_primary(0);
     });
-    assert!(took_ms < 3000, "{took_ms} ms");
 }
 
 #[test]
 fn refused_handover_unpauses_clients_immediately() {
     let mut world = quiet(Settings::default());
     world.nodes[0].refuses_failover = true;
-    assert_eq!(world.fail_over(0, FailoverKind::Coordinated), Value::Simple(b"OK".to_vec()));
+    assert_eq!(world.fail_over(0, FailoverKind::Coordinated), ok());
     world.step_until(|world| rules::paused(world).is_some());
-    let took_ms = world.run_until("they go on", |world| rules::paused(world).is_none());
-    assert!(took_ms < 100, "{took_ms} ms");
-    world.run_until("all agree", |world| world.disagreement().is_none());
+    world.run_within(100, "the clients resume", |world| rules::paused(world).is_none());
+    world.run_until_converged();
     assert_eq!(world.primary_at(0), 3);
 }
 
@@ -422,8 +385,7 @@ fn refused_handover_unpauses_clients_immediately() {
 fn down_reports_do_not_carry_over_to_the_new_primary() {
     for lonely in 0..3 {
         let mut world = quiet(Settings { quorum: 3, ..Settings::default() });
-        world.kill(3);
-        world.run_until("the primary is replaced", |world| world.is_replaced(3));
+        world.replace(3);
         let successor = world.primary_at(0);
         world.network.partitions.isolate(lonely, [successor]);
         world.run_ms(4000);
@@ -437,11 +399,9 @@ fn down_reports_do_not_carry_over_to_the_new_primary() {
 fn new_primary_gets_a_fresh_timeout() {
     let mut world = quiet(Settings { quorum: 1, ..Settings::default() });
     let lonely = world.by_rank()[2];
-    world.network.partitions.isolate(lonely, [4]);
-    world.network.partitions.isolate(lonely, [5]);
+    world.network.partitions.isolate(lonely, [4, 5]);
     world.run_ms(5000);
-    world.kill(3);
-    world.run_until("the primary is replaced", |world| world.is_replaced(3));
+    world.replace(3);
     world.run_ms(DOWN_AFTER_MS - 200);
     assert_eq!(world.epoch(), 1);
 }
@@ -451,9 +411,7 @@ fn new_primary_gets_a_fresh_timeout() {
 #[test]
 fn two_forced_failovers_in_one_epoch_converge() {
     let mut world = quiet(Settings { sentinels: 5, nodes: 4, quorum: 3, ..Settings::default() });
-    for host in [0, 1, 6] {
-        world.network.partitions.isolate(host, [2, 3, 4, 5, 7, 8]);
-    }
+    world.network.partitions.separate(&[0, 1, 6], &[2, 3, 4, 5, 7, 8]);
     world.run_ms(2000);
     for sentinel in [0, 4] {
         world.fail_over(sentinel, FailoverKind::Forced);
@@ -462,8 +420,7 @@ fn two_forced_failovers_in_one_epoch_converge() {
     assert_ne!(world.primary_at(0), world.primary_at(4));
     assert_eq!(world.epoch(), 1);
     world.heal();
-    let took_ms = world.run_until("all agree", |world| world.disagreement().is_none());
-    assert!(took_ms < 5000, "{took_ms} ms");
+    world.run_within(5000, "all agree", |world| world.convergence().is_ok());
 }
 
 /// Regression: a leader that is still reconfiguring replicas accepts a newer failover back to the
@@ -477,18 +434,13 @@ fn leader_accepts_a_newer_failover_back_to_the_old_primary() {
     world.network.partitions.isolate(4, [5]);
     world.fail_over(0, FailoverKind::Forced);
     world.run_until("the old primary follows", |world| world.nodes[0].is_linked);
-    assert_eq!(
-        world.machine(0).primaries[NAME.as_bytes()].failover.step,
-        FailoverStep::Reconfiguration
-    );
-    world.run_until("the next failover can start", |world| {
-        !world.fail_over(1, FailoverKind::Forced).is_error()
-    });
+    assert_eq!(world.view(0).failover.step, FailoverStep::Reconfiguration);
+    world.retry_failover(1, FailoverKind::Forced);
     world.run_until("all report the old primary", |world| {
         (0..3).all(|host| world.primary_at(host) == 3)
     });
     world.heal();
-    world.run_until("all agree", |world| world.disagreement().is_none());
+    world.run_until_converged();
     assert_eq!(world.primary_at(0), 3);
 }
 
@@ -500,9 +452,8 @@ fn failover_is_aborted_by_a_newer_config_epoch() {
     world.fail_over(0, FailoverKind::Forced);
     let other = world.machine(1).id().to_owned();
     let hello = format!("10.0.0.2,26379,{other},5,{NAME},10.0.1.1,{PORT},5");
-    let now_ms = world.clock.now_ms;
-    world.with(0, |machine| machine.handle_hello(now_ms, hello.as_bytes()));
-    world.run_until("all agree", |world| world.disagreement().is_none());
+    world.with(0, |machine, now_ms| machine.handle_hello(now_ms, hello.as_bytes()));
+    world.run_until_converged();
     assert!((0..3).all(|host| world.primary_at(host) == 3));
 }
 
@@ -513,10 +464,7 @@ fn many_primaries_that_die_together_are_all_replaced_soon() {
     let primaries = 10;
     let mut world = quiet(Settings { primaries, nodes: 2, ..Settings::default() });
     (0..primaries).for_each(|primary| world.kill(3 + 2 * primary));
-    let took_ms = world.run_until("all primaries are replaced", |world| {
-        world
-            .machines()
-            .all(|(_, machine)| machine.primaries.values().all(|primary| primary.config_epoch > 0))
+    world.run_within(2000, "all primaries are replaced", |world| {
+        world.machines().flat_map(|(_, it)| it.primaries.values()).all(|it| it.config_epoch > 0)
     });
-    assert!(took_ms < 2000, "{took_ms} ms");
 }

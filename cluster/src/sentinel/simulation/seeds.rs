@@ -4,7 +4,7 @@
 //! `make sim-sentinels SEED=n` runs one seed and prints a trace. `make sim-sentinels SEEDS=n` runs
 //! the first `n` seeds.
 
-use ringfort_simulation::{check_found, run_seeds};
+use ringfort_simulation::{run_seeds, test_bugs};
 
 use super::*;
 
@@ -21,7 +21,7 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     let sentinels = 3 + 2 * random.index(2);
     let settings = Settings {
         sentinels,
-        primaries: 1 + usize::from(random.below(4) == 0),
+        primaries: 1 + usize::from(random.one_in(4)),
         nodes: 2 + random.index(3),
         quorum: 1 + random.index(sentinels),
         down_after_ms: random.pick(&[300, 600, 1000]),
@@ -34,10 +34,10 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     let save_ms_max = random.pick(&[0, 5, 50]);
     world.save_ms_max = save_ms_max;
     world.fault = fault;
-    let has_operator = random.below(3) == 0;
+    let has_operator = random.one_in(3);
     world.form();
     world.kills_per_mille = random.below(3);
-    if random.below(10) == 0 {
+    if random.one_in(10) {
         // Disks hang.
         world.save_ms_max = 2000;
     }
@@ -47,7 +47,7 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     }
     (world.kills_per_mille, world.save_ms_max) = (0, save_ms_max);
     world.end_faults();
-    world.run_until("all agree after the faults", |world| world.disagreement().is_none());
+    world.run_until_converged();
     world.check_clients();
 }
 
@@ -60,10 +60,8 @@ impl World {
         const PATIENCE_MS: u64 = 3000;
         let took_ms = self.run_until("no node is paused", |world| rules::paused(world).is_none());
         assert!(took_ms <= PATIENCE_MS, "paused for {took_ms} ms after the faults");
-        self.run_until("the primary can hand over", |world| {
-            !world.fail_over(0, FailoverKind::Coordinated).is_error()
-        });
-        self.run_until("all agree again", |world| world.disagreement().is_none());
+        self.retry_failover(0, FailoverKind::Coordinated);
+        self.run_until_converged();
         assert_eq!(rules::paused(self), None, "paused though the failover is over");
     }
 
@@ -76,8 +74,7 @@ impl World {
             8 | 9 => {
                 let sentinel = random.index(self.settings.sentinels);
                 let kind = random.pick(&[FailoverKind::Forced, FailoverKind::Coordinated]);
-                let process = &self.processes[sentinel];
-                if process.is_running && !process.is_stopped {
+                if self.processes[sentinel].is_active() {
                     self.fail_over(sentinel, kind);
                 }
             }
@@ -86,23 +83,15 @@ impl World {
                 let primary = self.nodes.iter().position(|node| node.follows.is_none());
                 let host =
                     primary.filter(|_| random.below(3) > 0).map_or(host, |it| self.data_host(it));
-                self.kill(host);
-                self.clock.after(random.below(8000), Event::Start(host));
+                self.kill_for(host, random.below(8000));
                 let ip = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 1 + random.below(5) as u8));
-                if host < self.settings.sentinels
-                    && random.below(3) == 0
-                    && self.host_of(ip).is_none()
+                if host < self.settings.sentinels && random.one_in(3) && self.host_of(ip).is_none()
                 {
                     self.processes[host].ip = ip;
                 }
             }
-            2 => {
-                self.stop(host);
-                self.clock.after(random.below(5000), Event::Continue(host));
-            }
-            3 => {
-                self.network.partitions.blocked.insert((host, random.index(hosts)));
-            }
+            2 => self.freeze_for(host, random.below(5000)),
+            3 => self.network.partitions.block(host, random.index(hosts)),
             4 => self.network.partitions.isolate(host, (0..hosts).filter(|other| *other != host)),
             5 => self.network.partitions.split(hosts, random),
             _ => self.heal(),
@@ -115,22 +104,10 @@ fn a_thousand_sentinels_keep_their_invariants() {
     run_seeds(SEEDS, |seed, is_loud| run(seed, None, is_loud));
 }
 
-#[test]
-fn second_vote_in_one_epoch_is_detected() {
-    check_found(SEEDS, InjectedBug::VotesTwice, run);
-}
-
-#[test]
-fn vote_sent_before_it_is_persisted_is_detected() {
-    check_found(SEEDS, InjectedBug::VoteSentBeforePersisted, run);
-}
-
-#[test]
-fn leader_without_a_majority_is_detected() {
-    check_found(SEEDS, InjectedBug::NeedsNoMajority, run);
-}
-
-#[test]
-fn failover_without_a_quorum_is_detected() {
-    check_found(SEEDS, InjectedBug::NeedsNoQuorum, run);
+test_bugs! {
+    SEEDS, run,
+    second_vote_in_one_epoch_is_detected: InjectedBug::VotesTwice,
+    vote_sent_before_it_is_persisted_is_detected: InjectedBug::VoteSentBeforePersisted,
+    leader_without_a_majority_is_detected: InjectedBug::NeedsNoMajority,
+    failover_without_a_quorum_is_detected: InjectedBug::NeedsNoQuorum,
 }

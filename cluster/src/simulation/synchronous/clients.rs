@@ -36,8 +36,7 @@ impl Shard {
             }
             self.release_replies(node);
         }
-        let pause_ms = self.random.below(PAUSE_MS_MAX);
-        self.clock.after(pause_ms, Event::Client);
+        self.clock.after(self.random.below(PAUSE_MS_MAX), Event::Client);
     }
 
     fn read(&mut self, node: NodeIndex) {

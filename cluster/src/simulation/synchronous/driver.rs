@@ -8,7 +8,7 @@ use ringfort_replication::synchronous::{
 };
 
 use super::network::Message;
-use super::{Entry, Event, NodeIndex, Shard, address};
+use super::{Entry, Event, Node, NodeIndex, Shard, address};
 
 const REQUEST_TIMEOUT_MS: u64 = 2000;
 
@@ -41,11 +41,9 @@ impl Shard {
             self.perform_actions(node) != Some(true)
         };
         assert!((0..TICKS_MAX).any(is_settled), "node {node} never runs out of actions");
-        let data = &mut self.nodes[node];
-        let Some(at_ms) = data.machine.as_ref().and_then(Machine::next_timeout_ms) else { return };
-        let at_ms = at_ms.max(self.clock.now_ms + 1);
-        if std::mem::replace(&mut data.timer_ms, at_ms) != at_ms {
-            self.clock.at(at_ms, Event::Timer(node));
+        let Node { machine, timer_ms, .. } = &mut self.nodes[node];
+        if let Some(timeout_ms) = machine.as_ref().and_then(Machine::next_timeout_ms) {
+            self.clock.set_timer(timer_ms, timeout_ms, Event::Timer(node));
         }
     }
 

@@ -31,10 +31,10 @@ use ringfort_replication::synchronous::{Address, Record};
 use ringfort_simulation::{Clock, Random};
 
 use network::{Envelope, Network};
-use node::Node;
+
 use rules::{Counts, Rules};
 
-pub(crate) use node::Orders;
+pub(crate) use node::{Node, Orders};
 pub(crate) use run::{Control, Plan, check_seeds, check_tolerated_faults, count_lost_writes};
 
 /// The index of a data node in its shard. Node 0 is the first primary.
@@ -44,6 +44,7 @@ pub(crate) type NodeIndex = usize;
 type EntryId = u32;
 
 const CRON_MS: u64 = 100;
+const HEARTBEAT_MS: u64 = 1000;
 
 #[derive(Debug)]
 enum Entry {
@@ -51,10 +52,11 @@ enum Entry {
     Record(Record),
 }
 
-pub(crate) struct Shard {
+#[derive(Default)]
+struct Shard {
     clock: Clock<Event>,
     random: Random,
-    pub(crate) nodes: Vec<Node>,
+    nodes: Vec<Node>,
     /// All entries that any node has ever appended.
     entries: Vec<Entry>,
     network: Network,
@@ -96,29 +98,20 @@ fn address(ip: IpAddr) -> Address {
 }
 
 impl Shard {
-    fn new(seed: u64, plan: &Plan, is_loud: bool) -> Shard {
-        let mut shard = Shard {
-            clock: Clock::new(is_loud),
-            random: Random::new(seed ^ 0x5ba2d),
-            nodes: (0..plan.nodes).map(|_| Node::new(plan.k)).collect(),
-            entries: Vec::new(),
-            network: Network::new(plan.delay_max_ms),
-            rules: Rules::default(),
-            counts: Counts::default(),
-            faults: FaultRates::default(),
-            losses_left: None,
-            crashed: BTreeSet::new(),
-        };
+    fn new(plan: &Plan) -> Shard {
+        let nodes = (0..plan.nodes).map(|_| Node::new(plan.k)).collect();
+        let random = Random::new(plan.seed ^ 0x5ba2d);
+        let mut shard = Shard { random, nodes, ..Shard::default() };
+        shard.network.delay_max_ms = plan.delay_max_ms;
         for node in 0..plan.nodes {
-            let phase_ms = shard.random.below(CRON_MS);
-            shard.clock.after(phase_ms, Event::Cron(node));
+            shard.clock.after(shard.random.below(CRON_MS), Event::Cron(node));
         }
         shard.clock.after(0, Event::Client);
         shard
     }
 
     fn chance(&mut self, per_mille: u64) -> bool {
-        per_mille > 0 && self.random.below(1000) < per_mille
+        per_mille > 0 && self.random.per_mille(per_mille)
     }
 
     fn trace(&self, node: NodeIndex, text: impl FnOnce() -> String) {
@@ -131,7 +124,10 @@ impl Shard {
             Event::Cron(node) => {
                 self.clock.after(CRON_MS, Event::Cron(node));
                 if self.nodes[node].is_active() {
-                    self.cron(node);
+                    if self.clock.now_ms >= self.nodes[node].acknowledged_ms + HEARTBEAT_MS {
+                        self.acknowledge(node);
+                    }
+                    self.tick(node);
                 }
             }
             Event::Timer(node) => {
@@ -149,13 +145,5 @@ impl Shard {
             Event::Timeout(node, call) => self.end_call(node, call, None),
             Event::Connect(node, attempt) => self.connect(node, attempt),
         }
-    }
-
-    fn cron(&mut self, node: NodeIndex) {
-        const HEARTBEAT_MS: u64 = 1000;
-        if self.clock.now_ms >= self.nodes[node].acknowledged_ms + HEARTBEAT_MS {
-            self.acknowledge(node);
-        }
-        self.tick(node);
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct Envelope {
 
 #[derive(Default)]
 pub(super) struct Network {
-    delay_max_ms: u64,
+    pub(super) delay_max_ms: u64,
     pub(super) partitions: Partitions,
     /// When the last ordered message from the first node to the second arrives.
     last_ms: BTreeMap<(NodeIndex, NodeIndex), u64>,
@@ -40,10 +40,6 @@ pub(super) struct Network {
 }
 
 impl Network {
-    pub(super) fn new(delay_max_ms: u64) -> Network {
-        Network { delay_max_ms, ..Network::default() }
-    }
-
     /// Delays the ordered messages from now on until `at_ms` or later, and returns that time.
     pub(super) fn delay(&mut self, from: NodeIndex, to: NodeIndex, at_ms: u64) -> u64 {
         let last_ms = self.last_ms.entry((from, to)).or_default();

@@ -145,7 +145,7 @@ impl Node {
 
 impl Shard {
     /// Applies the changes in a node's `orders`.
-    pub(crate) fn update(&mut self, node: NodeIndex, orders: Orders) {
+    pub(super) fn update(&mut self, node: NodeIndex, orders: Orders) {
         if orders == self.nodes[node].orders || self.crashed.contains(&node) {
             return;
         }

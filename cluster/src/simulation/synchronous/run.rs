@@ -5,10 +5,10 @@
 use std::sync::Mutex;
 
 use ringfort_replication::synchronous::Machine;
-use ringfort_simulation::{Partitions, Random, run_seeds};
+use ringfort_simulation::{Faults, Partitions, Random, run_seeds};
 
 use super::rules::Counts;
-use super::{FaultRates, NodeIndex, Shard};
+use super::{FaultRates, Node, NodeIndex, Orders, Shard};
 
 /// How long the shard may take to form or to recover.
 const PATIENCE_MS: u64 = 60_000;
@@ -19,6 +19,7 @@ const OPERATOR_MS: u64 = 2000;
 /// The parameters of a run that both simulations share.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
+    pub(crate) seed: u64,
     pub(crate) nodes: usize,
     /// Whether the last node is added to the shard only during the faults.
     pub(crate) has_spare: bool,
@@ -27,40 +28,28 @@ pub(crate) struct Plan {
 }
 
 /// The simulation whose machines choose the shard's primary.
-pub(crate) trait Control {
+pub(crate) trait Control: Faults {
     /// Whether a replica may follow another primary than the one it was given.
     const FOLLOWS_REDIRECTS: bool;
+    /// The host number of the first data node.
+    const FIRST_HOST: usize;
 
-    fn new(seed: u64, plan: &Plan, is_loud: bool) -> Self;
+    fn for_shard(plan: &Plan) -> Self;
 
-    fn next_event_ms(&self) -> u64;
+    /// Copies the state of a data node from the shard.
+    fn observe(&mut self, index: NodeIndex, node: &Node);
 
-    fn run_next_event(&mut self);
+    /// Returns `None` if the node's process is not running.
+    fn orders(&self, node: NodeIndex) -> Option<Orders>;
 
-    /// Sets the clock, and copies the state of the data nodes from `shard`.
-    fn observe(&mut self, now_ms: u64, shard: &Shard);
+    /// Tells a node to replicate. Returns false if that is not possible now.
+    fn add_replica(&mut self, node: NodeIndex) -> bool;
 
-    /// Passes each node's orders to [`Shard::update`].
-    fn apply_orders(&self, shard: &mut Shard);
-
-    /// Does the next step of the setup. Returns whether the setup is finished.
-    fn set_up(&mut self) -> bool;
-
-    /// Tells the spare node to replicate, unless that has been done or is not possible now.
-    fn add_spare(&mut self);
+    /// Returns whether the setup is finished, once all initial replicas have been added.
+    fn finish_setup(&mut self) -> bool;
 
     /// Injects one of the simulation's own faults: a kill, a partition or a manual failover.
-    fn inject_fault(&mut self, random: &mut Random);
-
-    fn kill(&mut self, node: NodeIndex, restart_ms: u64);
-
-    fn freeze(&mut self, node: NodeIndex, for_ms: u64);
-
-    /// Returns the partitions, and the host number of the first data node.
-    fn partitions(&mut self) -> (&mut Partitions, usize);
-
-    /// Ends all partitions, and starts all processes.
-    fn heal(&mut self);
+    fn inject_fault(&mut self, plan: &Plan, random: &mut Random);
 }
 
 struct Run<C> {
@@ -68,6 +57,8 @@ struct Run<C> {
     shard: Shard,
     random: Random,
     plan: Plan,
+    /// The spare node, until it has been made a replica.
+    spare: Option<NodeIndex>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -79,15 +70,16 @@ enum Kind {
 }
 
 impl Plan {
-    fn draw(random: &mut Random, kind: Kind) -> Plan {
+    fn draw(seed: u64, random: &mut Random, kind: Kind) -> Plan {
         let (k, members) =
             random.pick(&[(1, 2), (1, 3), (1, 3), (1, 3), (1, 4), (2, 3), (2, 4), (2, 5)]);
-        let has_spare = members < 5 && random.below(3) == 0;
+        let has_spare = members < 5 && random.one_in(3);
         let (nodes, delay_max_ms) = (members + usize::from(has_spare), random.below(30));
+        let plan = Plan { seed, nodes, has_spare, delay_max_ms, k };
         match kind {
-            Kind::Asynchronous => Plan { nodes, has_spare, delay_max_ms, k: 0 },
-            Kind::AnyFaults => Plan { nodes, has_spare, delay_max_ms, k },
-            Kind::ToleratedFaults => Plan { nodes: 2 * k + 1, has_spare: false, delay_max_ms, k },
+            Kind::Asynchronous => Plan { k: 0, ..plan },
+            Kind::AnyFaults => plan,
+            Kind::ToleratedFaults => Plan { nodes: 2 * k + 1, has_spare: false, ..plan },
         }
     }
 }
@@ -95,39 +87,51 @@ impl Plan {
 impl<C: Control> Run<C> {
     fn new(seed: u64, kind: Kind, is_loud: bool) -> Run<C> {
         let mut random = Random::new(seed ^ 0x5c40);
-        let plan = Plan::draw(&mut random, kind);
-        let mut shard = Shard::new(seed, &plan, is_loud);
+        let plan = Plan::draw(seed, &mut random, kind);
+        let (mut shard, mut control) = (Shard::new(&plan), C::for_shard(&plan));
+        (shard.clock.is_loud, control.clock().is_loud) = (is_loud, is_loud);
         shard.trace(0, || format!("{plan:?}"));
         shard.rules.allows_loss = kind == Kind::Asynchronous;
         shard.network.follows_redirects = C::FOLLOWS_REDIRECTS;
-        Run { control: C::new(seed, &plan, is_loud), shard, random, plan }
+        Run { control, shard, random, plan, spare: plan.has_spare.then_some(plan.nodes - 1) }
     }
 
     /// Calls `act` on the other simulation, and keeps the two consistent.
     fn with_control<T>(&mut self, act: impl FnOnce(&mut C, &mut Random) -> T) -> T {
-        self.control.observe(self.shard.clock.now_ms, &self.shard);
+        self.control.clock().now_ms = self.shard.clock.now_ms;
+        self.shard.nodes.iter().enumerate().for_each(|(at, node)| self.control.observe(at, node));
         let result = act(&mut self.control, &mut self.random);
-        self.control.apply_orders(&mut self.shard);
+        for node in 0..self.plan.nodes {
+            self.shard.update(node, self.control.orders(node).unwrap_or_default());
+        }
         result
+    }
+
+    /// Tells the spare node to replicate, unless that has been done or is not possible now.
+    fn add_spare(&mut self) {
+        let spare = self.spare;
+        self.spare = self.with_control(|control, _| spare.filter(|it| !control.add_replica(*it)));
     }
 
     fn run_ms(&mut self, ms: u64) {
         let end_ms = self.shard.clock.now_ms + ms;
         loop {
             while let Some(node) = self.shard.crashed.first().copied() {
-                self.with_control(|control, random| control.kill(node, random.below(2000)));
+                self.with_control(|it, random| {
+                    it.kill_for(C::FIRST_HOST + node, random.below(2000))
+                });
                 self.shard.crashed.remove(&node);
                 self.with_control(|_, _| {});
             }
             let (control_ms, shard_ms) =
-                (self.control.next_event_ms(), self.shard.clock.next_event_ms());
+                (self.control.clock().next_event_ms(), self.shard.clock.next_event_ms());
             if control_ms.min(shard_ms) > end_ms {
                 break;
             } else if shard_ms < control_ms {
                 self.shard.run_next_event();
             } else {
                 self.shard.clock.now_ms = control_ms;
-                self.with_control(|control, _| control.run_next_event());
+                self.with_control(|control, _| control.step());
             }
         }
         self.shard.clock.now_ms = end_ms;
@@ -136,11 +140,8 @@ impl<C: Control> Run<C> {
     fn run_until(&mut self, what: &str, mut is_so: impl FnMut(&mut Self) -> bool) {
         let end_ms = self.shard.clock.now_ms + PATIENCE_MS;
         while !is_so(self) {
-            assert!(
-                self.shard.clock.now_ms < end_ms,
-                "the shard does not {what}:{}",
-                self.shard.describe()
-            );
+            let has_time = self.shard.clock.now_ms < end_ms;
+            assert!(has_time, "the shard does not {what}:{}", self.shard.describe());
             self.run_ms(50);
         }
     }
@@ -173,9 +174,13 @@ impl<C: Control> Run<C> {
     }
 
     fn form(&mut self) {
-        self.run_until("form", |run| run.with_control(|control, _| control.set_up()));
-        let spare = self.plan.has_spare.then_some(self.plan.nodes - 1);
-        self.run_until("form", |run| run.shard.is_healthy(0, spare));
+        let mut replicas: Vec<_> = (1..self.spare.unwrap_or(self.plan.nodes)).collect();
+        let mut set_up = |control: &mut C, _: &mut Random| {
+            replicas.retain(|node| !control.add_replica(*node));
+            replicas.is_empty() && control.finish_setup()
+        };
+        self.run_until("form", |run| run.with_control(&mut set_up));
+        self.run_until("form", |run| run.shard.is_healthy(0, run.spare));
         self.shard.rules.is_formed = true;
     }
 
@@ -190,36 +195,37 @@ impl<C: Control> Run<C> {
     fn inject_fault(&mut self) {
         let any = self.random.index(self.plan.nodes);
         let primary = self.shard.nodes.iter().position(|it| it.is_leading && it.has_writes);
-        let node = primary.filter(|_| self.random.below(2) == 0).unwrap_or(any);
-        let for_ms = self.random.below(3000);
+        let node = primary.filter(|_| self.random.one_in(2)).unwrap_or(any);
+        let (host, for_ms, plan) = (C::FIRST_HOST + node, self.random.below(3000), self.plan);
+        let delegate = |control: &mut C, random: &mut Random| control.inject_fault(&plan, random);
         match self.random.below(16) {
             // A quick restart goes unnoticed, so the node returns in its old role.
             0 | 1 if self.shard.nodes[node].is_running() => {
-                self.with_control(|control, _| control.kill(node, for_ms / 10))
+                self.with_control(|control, _| control.kill_for(host, for_ms / 10))
             }
-            2 => self.with_control(|control, _| control.freeze(node, for_ms)),
+            2 => self.with_control(|control, _| control.freeze_for(host, for_ms)),
             // The logs of the replicas come to differ.
             3 | 4 => {
-                let (partitions, first) = self.control.partitions();
-                partitions.blocked.insert((first + primary.unwrap_or(0), first + any));
+                let from = primary.unwrap_or(0);
+                self.control.partitions().block(C::FIRST_HOST + from, C::FIRST_HOST + any);
             }
             5 if self.shard.nodes[any].is_active() => self.shard.reconnect(any, 0),
             // A run that must recover automatically skips the next three faults. Each can cost a
             // vote in addition to the data losses that the run allows.
-            6..=8 if self.shard.losses_left.is_some() => self.with_control(C::inject_fault),
+            6..=8 if self.shard.losses_left.is_some() => self.with_control(delegate),
             6 => self.shard.nodes[node].disk_fails_until_ms = self.shard.clock.now_ms + for_ms,
             7 => self.change_k(),
             8 => self.forget_member(node),
-            _ => self.with_control(C::inject_fault),
+            _ => self.with_control(delegate),
         }
-        if self.random.below(4) == 0 {
-            self.with_control(|control, _| control.add_spare());
+        if self.random.one_in(4) {
+            self.add_spare();
         }
         self.copy_partitions();
     }
 
     fn copy_partitions(&mut self) {
-        let (partitions, first) = self.control.partitions();
+        let (partitions, first) = (self.control.partitions(), C::FIRST_HOST);
         let of_nodes = |(from, to): &(usize, usize)| {
             Some((from.checked_sub(first)?, to.checked_sub(first)?)).filter(|_| from != to)
         };
@@ -258,7 +264,7 @@ impl<C: Control> Run<C> {
         self.shard.faults = FaultRates::default();
         self.shard.nodes.iter_mut().for_each(|node| node.disk_fails_until_ms = 0);
         self.run_ms(0);
-        self.with_control(|control, _| control.heal());
+        self.with_control(|control, _| control.end_faults());
         self.copy_partitions();
         self.shard.clock.now_ms
     }
@@ -269,7 +275,7 @@ impl<C: Control> Run<C> {
         let (healed_ms, mut is_forced) = (self.end_faults(), false);
         let mut had_quorum_ms = healed_ms;
         self.run_until("recover", |run| {
-            run.with_control(|control, _| control.add_spare());
+            run.add_spare();
             if run.plan.k == 0 || !run.shard.has_lost_quorum() {
                 had_quorum_ms = run.shard.clock.now_ms;
             } else if run.shard.clock.now_ms > had_quorum_ms + OPERATOR_MS {

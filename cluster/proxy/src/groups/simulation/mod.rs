@@ -1,34 +1,39 @@
 //! Simulates proxies, groups and clients in one thread, with real state machines and virtual time.
 //! Commands may arrive long after their sender has timed out. A run is determined by its seed.
 //!
-//! - `shell`: the parts of a proxy that the state machine leaves to its caller
+//! - `proxy`: the parts of a proxy that the state machine leaves to its caller
 //! - `node`: a group's primary
-//! - `wires`: connections
+//! - `network`: connections
 //! - `rules`: invariants that are checked whenever a command runs
 //! - `seeds`: many small systems with random faults
 //! - `scenarios`: tests of individual behaviours
 
+mod network;
 mod node;
+mod proxy;
 mod rules;
 mod scenarios;
 mod seeds;
-mod shell;
 mod tables;
-mod wires;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfort_resp::Value;
 use ringfort_simulation::{Clock, Random, Simulation};
 
-use super::{Group, GroupsConfig, InjectedBug, LEASE_MS, Location, Machine, Slot, SlotRecord};
+use super::{
+    Group, GroupsConfig, InjectedBug, LEASE_MS, Location, Machine, MoveStage, Slot, SlotRecord,
+};
 
+use network::{Connection, ConnectionId, NODE, PROXY};
 use node::Node;
-use shell::Proxy;
-use wires::{Wire, WireId};
+use proxy::{Proxy, ProxyEvent};
 
 /// The number of slots that contain test keys in the proxy simulation. Each has `KEYS_OF_TAG` keys.
 const TAGS: usize = 4;
 const KEYS_OF_TAG: usize = 3;
+
+type Command = Vec<Vec<u8>>;
 
 fn key(number: usize) -> Vec<u8> {
     format!("{{tag{}}}{}", number / KEYS_OF_TAG, number % KEYS_OF_TAG).into_bytes()
@@ -44,30 +49,27 @@ fn group(number: usize) -> Group {
 
 #[derive(Debug)]
 enum Event {
-    /// Delivers a simulated connection's next message to one of its ends. The number is 0 for the
-    /// backend node and 1 for the proxy.
-    Arrive(WireId, usize),
-    Proxy {
-        proxy: usize,
-        life: u32,
-        event: shell::Event,
-    },
+    /// Delivers a simulated connection's next message to its end [`NODE`] or [`PROXY`].
+    Arrive(ConnectionId, usize),
+    /// An event for one incarnation of a proxy.
+    Proxy(usize, u32, ProxyEvent),
     Continue(usize),
     Start(usize),
     /// A periodic simulation event that copies each backend primary's data to its replica.
     Replicate,
 }
 
+#[derive(Default)]
 struct World {
     clock: Clock<Event>,
     random: Random,
     proxies: Vec<Proxy>,
     nodes: Vec<Node>,
-    wires: BTreeMap<WireId, Wire>,
-    wires_len: u64,
+    connections: BTreeMap<ConnectionId, Connection>,
+    last_connection: ConnectionId,
     /// The simulated network partitions, as (proxy index, backend group index, flag). The flag says
     /// whether the resharding state machine's connections (`true`) or the workers' (`false`) are
-    /// cut.
+    /// blocked.
     partitions: BTreeSet<(usize, usize, bool)>,
     /// Whether the simulated backend groups are unable to reach each other, so that MIGRATE fails.
     is_migration_blocked: bool,
@@ -90,22 +92,12 @@ struct World {
 impl World {
     fn new(seed: u64, proxies: usize, groups: usize) -> World {
         let mut world = World {
-            clock: Clock::new(false),
             random: Random::new(!seed),
             proxies: (0..proxies).map(|_| Proxy::default()).collect(),
             nodes: (0..groups).map(|_| Node::default()).collect(),
-            wires: BTreeMap::new(),
-            wires_len: 0,
-            partitions: BTreeSet::new(),
-            is_migration_blocked: false,
             delay_ms_max: 1,
-            truth: BTreeMap::new(),
             is_strict: true,
-            fault: None,
-            answered: 0,
-            slowest_ms: 0,
-            source_reads: 0,
-            warnings: Vec::new(),
+            ..World::default()
         };
         world.clock.after(0, Event::Replicate);
         world
@@ -138,7 +130,7 @@ impl World {
         self.clock.trace(|| format!("proxy {proxy} resumes"));
         self.release_held();
         // Choose at random whether the received data or the missed events are handled first.
-        let ms = if self.random.below(2) == 0 { 0 } else { self.delay_ms_max + 1 };
+        let ms = if self.random.one_in(2) { 0 } else { self.delay_ms_max + 1 };
         for event in std::mem::take(&mut self.proxies[proxy].missed) {
             self.later(proxy, ms, event);
         }
@@ -149,12 +141,8 @@ impl World {
     fn fail_over(&mut self, at: usize, loses_all: bool) {
         self.clock.trace(|| format!("group {at} fails over, losing all data: {loses_all}"));
         self.is_strict = false;
-        if loses_all {
-            self.nodes[at].lose_all();
-        } else {
-            self.nodes[at].become_replica();
-        }
-        self.break_wires(|wire| wire.group == at);
+        self.nodes[at].fail_over(loses_all);
+        self.close_connections(NODE, |it| it.group == at);
     }
 }
 
@@ -168,28 +156,22 @@ impl Simulation for World {
 
     fn dispatch(&mut self, event: Event) {
         match event {
-            Event::Arrive(wire, side) => self.arrive(wire, side),
-            Event::Proxy { proxy, life, event } => {
-                if self.proxies[proxy].life != life {
-                    return;
-                }
-                if self.proxies[proxy].is_paused {
-                    self.proxies[proxy].missed.push(event);
-                } else {
-                    self.handle(proxy, event);
-                }
+            Event::Arrive(connection, side) => self.arrive(connection, side),
+            Event::Proxy(at, life, _) if self.proxies[at].life != life => {}
+            Event::Proxy(at, _, event) if self.proxies[at].is_paused => {
+                self.proxies[at].missed.push(event)
             }
+            Event::Proxy(at, _, event) => self.handle(at, event),
             Event::Continue(proxy) => self.resume(proxy),
             Event::Start(proxy) => self.start(proxy),
             Event::Replicate => {
-                self.nodes.iter_mut().for_each(Node::replicate);
-                let ms = 20 + self.random.below(200);
-                self.clock.after(ms, Event::Replicate);
+                self.nodes.iter_mut().for_each(|node| node.replicated = node.data.clone());
+                self.clock.after(20 + self.random.below(200), Event::Replicate);
             }
         }
     }
 
-    fn disagreement(&self) -> Option<String> {
-        self.find_disagreement()
+    fn convergence(&self) -> Result<(), String> {
+        (0..TAGS).try_for_each(|tag| self.slot_convergence(slot(tag)))
     }
 }

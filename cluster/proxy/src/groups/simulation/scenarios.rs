@@ -3,12 +3,11 @@
 use ringfort_simulation::panics;
 
 use super::*;
-use crate::groups::MoveStage;
 
 fn settled(proxies: usize) -> World {
     let mut world = World::new(1, proxies, 2);
     world.start_all();
-    world.run_until("all agree", |world| world.disagreement().is_none());
+    world.run_until_converged();
     // Let the groups' initial grace period for unknown leases expire.
     world.run_ms(2 * LEASE_MS);
     world
@@ -16,13 +15,12 @@ fn settled(proxies: usize) -> World {
 
 impl World {
     fn move_all(&mut self, proxy: usize, to: usize) {
-        let now_ms = self.clock.now_ms;
-        self.with(proxy, |machine| machine.move_slots(now_ms, 0..=1023, group(to)).unwrap());
+        self.with(proxy, |it, now_ms| it.move_slots(now_ms, 0..=1023, group(to)).unwrap());
     }
 
     fn run_until_moved(&mut self) {
         self.run_ms(10);
-        self.run_until("all slots have moved", |world| world.disagreement().is_none());
+        self.run_until_converged();
         self.check_outcome();
     }
 
@@ -42,7 +40,7 @@ fn slots_move_with_low_client_latency() {
     world.slowest_ms = 0;
     world.move_all(0, 1);
     world.run_until_moved();
-    assert!(world.nodes[0].keys().is_empty() && !world.nodes[1].keys().is_empty());
+    assert!(world.nodes[0].data.keys.is_empty() && !world.nodes[1].data.keys.is_empty());
     assert!(world.slowest_ms < 50, "a client has waited for {} ms", world.slowest_ms);
 }
 
@@ -64,14 +62,12 @@ fn slot_reopens_if_its_target_is_unreachable() {
     let mut world = settled(2);
     world.move_all(0, 1);
     world.run_until_closing();
-    let partitions = (0..2).flat_map(|proxy| [(proxy, 1, true), (proxy, 1, false)]);
-    world.partitions.extend(partitions);
+    world.partitions.extend((0..2).flat_map(|proxy| [(proxy, 1, true), (proxy, 1, false)]));
     world.run_ms(4 * LEASE_MS);
     for proxy in &world.proxies {
-        assert_eq!(proxy.workers[0].route(slot(0), world.clock.now_ms), Some(group(0)));
+        assert!(proxy.workers[0].routes_to(slot(0), world.clock.now_ms, group(0)));
     }
-    world.partitions.clear();
-    world.release_held();
+    world.heal();
     world.run_until_moved();
 }
 
@@ -89,20 +85,17 @@ fn another_proxy_resumes_the_moves_of_a_dead_proxy() {
 #[test]
 fn no_move_waits_for_a_proxy_that_has_left() {
     let mut world = settled(2);
-    let now_ms = world.clock.now_ms;
-    world.with(1, |machine| machine.leave(now_ms));
+    world.with(1, Machine::leave);
     world.run_ms(5);
     world.kill(1);
     world.move_all(0, 1);
-    let ms = world.run_until("the slot has moved", |world| world.has_moved());
-    assert!(ms < 500, "the move took {ms} ms");
+    world.run_within(500, "the slot has moved", |world| world.has_moved());
 }
 
 /// Asserts that the proxy's slot status (`describe`) reports `text` for the slots that started at
 /// backend group 0, and group 1 for the others.
 fn check_told(world: &World, text: &str) {
-    let machine = world.proxies[0].machine.as_ref().expect("it runs");
-    let told = machine.describe(world.clock.now_ms);
+    let told = world.machine(0).describe(world.clock.now_ms);
     for tag in 0..TAGS {
         let text = if tag % 2 == 0 { text } else { "at group 1" };
         let line = format!("slot {}: {text}", slot(tag));
@@ -127,10 +120,12 @@ fn describe_reports_slot_locations() {
 /// asserts that those keys do not reappear. `fault` is a bug to inject into the proxy.
 fn move_to_where_old_keys_are(fault: Option<InjectedBug>) {
     let mut world = settled(2);
-    if let Some(machine) = &mut world.proxies[0].machine {
-        machine.fault = fault;
+    world.proxies[0].machine.as_mut().expect("it runs").fault = fault;
+    for key in (0..TAGS * KEYS_OF_TAG).map(key) {
+        if world.nodes[1].record(Slot::of(&key)).unwrap().place == Location::At(group(0)) {
+            world.nodes[1].data.keys.insert(key, u64::MAX);
+        }
     }
-    (0..TAGS * KEYS_OF_TAG).for_each(|number| world.nodes[1].put_if_foreign(key(number)));
     world.move_all(0, 1);
     world.run_until_moved();
 }
@@ -141,20 +136,17 @@ fn stale_keys_at_the_target_do_not_reappear() {
     assert!(panics(|| move_to_where_old_keys_are(Some(InjectedBug::LeavesTargetsUnclean))));
 }
 
-/// Delays the reply that grants a lease, then cuts the proxy off while slots move away, and asserts
-/// that no command runs at the wrong group. The proxy cannot reach the other group either, so it
-/// cannot learn of the move there. `fault` is a bug to inject into it.
+/// Delays the reply that grants a lease, then partitions the proxy while slots move away, and
+/// asserts that no command runs at the wrong group. The proxy cannot reach the other group either,
+/// so it cannot learn of the move there. `fault` is a bug to inject into it.
 fn grant_a_lease_late(fault: Option<InjectedBug>) {
     let mut world = settled(2);
-    if let Some(machine) = &mut world.proxies[1].machine {
-        machine.fault = fault;
-    }
+    world.proxies[1].machine.as_mut().expect("it runs").fault = fault;
     world.partitions.insert((1, 1, true));
-    let until_ms =
-        |world: &World| world.proxies[1].machine.as_ref().map(|it| it.links[&group(0)].until_ms);
+    let until_ms = |world: &World| world.machine(1).links[&group(0)].until_ms;
     let is_asked = |world: &World| {
-        let mut wires = world.wires.values().filter(|it| (it.proxy, it.group) == (1, 0));
-        wires.any(|it| it.is_machines && !it.expected.is_empty())
+        let mut all = world.connections.values().filter(|it| (it.proxy, it.group) == (1, 0));
+        all.any(|it| it.is_machines && !it.expected.is_empty())
     };
     world.step_until(is_asked);
     let before_ms = until_ms(&world);
@@ -163,8 +155,7 @@ fn grant_a_lease_late(fault: Option<InjectedBug>) {
     world.partitions.insert((1, 0, true));
     world.move_all(0, 1);
     world.run_ms(2 * LEASE_MS);
-    world.partitions.clear();
-    world.release_held();
+    world.heal();
     world.run_until_moved();
 }
 
@@ -189,7 +180,7 @@ fn slots_move_between_distant_groups() {
 fn moved_to_group_1() -> World {
     let mut world = World::new(1, 1, 3);
     world.start_all();
-    world.run_until("all agree", |world| world.disagreement().is_none());
+    world.run_until_converged();
     world.move_all(0, 1);
     world.run_until_moved();
     world.run_ms(LEASE_MS);
@@ -200,7 +191,7 @@ fn moved_to_group_1() -> World {
 impl World {
     fn evict(&mut self, groups: &[usize], keys: &[&str]) {
         for at in groups {
-            keys.iter().for_each(|key| self.nodes[*at].evict(key));
+            keys.iter().for_each(|key| self.nodes[*at].data.tables.evict(key));
         }
     }
 
@@ -228,9 +219,8 @@ fn an_evicted_map_is_restored() {
     for leaves in [false, true] {
         let mut world = moved_to_group_1();
         world.evict(&[0, 1, 2], &all);
-        let now_ms = world.clock.now_ms;
         if leaves {
-            world.with(0, |machine| machine.leave(now_ms));
+            world.with(0, Machine::leave);
         }
         world.run_ms(if leaves { 5 } else { LEASE_MS });
         world.kill(0);
@@ -245,7 +235,7 @@ fn a_map_that_is_lost_everywhere_is_reported() {
     let mut world = moved_to_group_1();
     world.kill(0);
     world.run_ms(10);
-    world.nodes.iter_mut().for_each(Node::lose_all);
+    world.nodes.iter_mut().for_each(|node| node.fail_over(true));
     world.truth.clear();
     world.start(0);
     world.run_until_moved();
@@ -261,8 +251,7 @@ fn evicted_leases_are_waited_for() {
     world.evict(&[0, 1], &["leases"]);
     world.move_all(0, 1);
     world.run_until("the slot has moved", |world| world.has_moved());
-    world.partitions.clear();
-    world.release_held();
+    world.heal();
     world.run_until_moved();
 }
 
@@ -277,10 +266,10 @@ fn stuck_move(seed: u64) -> World {
         matches!(record.place, Location::Between { stage: MoveStage::Moving, .. })
     };
     world.step_until(|world| world.nodes[0].record(slot(0)).is_some_and(is_moving));
-    let arrived = world.nodes[0].keys().keys().next().expect("clients have written").clone();
+    let arrived = world.nodes[0].data.keys.keys().next().expect("clients have written").clone();
     world.run_command(0, &[b"MIGRATE".to_vec(), b"1".to_vec(), arrived]);
     world.nodes[1].is_full = true;
-    assert!(!world.nodes[0].keys().is_empty());
+    assert!(!world.nodes[0].data.keys.is_empty());
     world
 }
 
@@ -293,7 +282,7 @@ fn a_move_to_a_full_group_serves_reads_and_can_be_reversed() {
         world.run_until("the source answers reads", |world| world.source_reads > 0);
         world.move_all(1, 0);
         world.run_until_moved();
-        assert!(world.nodes[1].keys().is_empty());
+        assert!(world.nodes[1].data.keys.is_empty());
     }
 }
 
@@ -311,8 +300,8 @@ fn a_move_to_an_unreachable_group_serves_reads() {
 #[test]
 fn a_move_is_not_reversed_in_part() {
     let mut world = stuck_move(1);
-    let (now_ms, number) = (world.clock.now_ms, slot(0).number());
-    world.with(0, |machine| machine.move_slots(now_ms, number..=number, group(0)).unwrap());
+    let number = slot(0).number();
+    world.with(0, |it, now_ms| it.move_slots(now_ms, number..=number, group(0)).unwrap());
     world.run_ms(LEASE_MS);
     assert_eq!(world.nodes[1].record(slot(0)), world.nodes[1].record(slot(2)));
     world.nodes[1].is_full = false;

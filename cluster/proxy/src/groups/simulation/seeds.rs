@@ -2,7 +2,7 @@
 //!
 //! `SEED=n` runs one seed and prints a trace. `SEEDS=n` runs the first `n` seeds.
 
-use ringfort_simulation::run_seeds;
+use ringfort_simulation::{run_seeds, test_bugs};
 
 use super::*;
 use crate::groups::{MoveError, scripts};
@@ -19,7 +19,7 @@ fn run(seed: u64, fault: Option<InjectedBug>, has_failovers: bool, is_loud: bool
     // Often long enough for the groups' grace period for unknown leases to expire.
     world.run_ms(random.below(2 * LEASE_MS));
     for _ in 0..3 + random.below(8) {
-        if random.below(2) == 0 {
+        if random.one_in(2) {
             world.request_move(&mut random);
         }
         world.trouble(&mut random, has_failovers);
@@ -41,37 +41,35 @@ fn run(seed: u64, fault: Option<InjectedBug>, has_failovers: bool, is_loud: bool
 impl World {
     fn calm_down(&mut self) {
         self.clock.trace(|| "all faults are healed".to_owned());
+        self.repair_nodes();
         self.partitions.clear();
-        self.is_migration_blocked = false;
-        self.accept_writes();
         for proxy in 0..self.proxies.len() {
             self.start(proxy);
             self.resume(proxy);
         }
         self.release_held();
-        self.run_until("all agree after the faults", |world| world.disagreement().is_none());
+        self.run_until_converged();
     }
 
-    fn accept_writes(&mut self) {
+    fn repair_nodes(&mut self) {
+        self.is_migration_blocked = false;
         for node in &mut self.nodes {
-            node.set_shut(false);
-            node.is_full = false;
+            (node.data.tables.is_shut, node.is_full) = (false, false);
         }
     }
 
     fn request_move(&mut self, random: &mut Random) {
         let proxy = random.index(self.proxies.len());
         let slot = slot(random.index(TAGS)).number();
-        let slots = if random.below(2) == 0 { slot..=slot } else { 0..=1023 };
-        let (now_ms, to) = (self.clock.now_ms, random.index(self.nodes.len()));
-        let keeps = random.below(5) == 0;
+        let slots = if random.one_in(2) { slot..=slot } else { 0..=1023 };
+        let (to, keeps) = (random.index(self.nodes.len()), random.one_in(5));
         if self.proxies[proxy].is_paused || self.proxies[proxy].machine.is_none() {
             return;
         }
         self.clock.trace(|| {
             format!("proxy {proxy} is asked to move {slots:?} to {to} (keep instead: {keeps})")
         });
-        self.with(proxy, |machine| {
+        self.with(proxy, |machine, now_ms| {
             let done = if keeps {
                 machine.keep_slots(now_ms, slots)
             } else {
@@ -93,27 +91,22 @@ impl World {
             }
             7 | 8 => {
                 let which = [&[true][..], &[false], &[true, false]][random.index(3)];
-                self.clock
-                    .trace(|| format!("proxy {proxy} is cut off from group {group}: {which:?}"));
-                self.partitions
-                    .extend(which.iter().map(|is_machines| (proxy, group, *is_machines)));
+                self.clock.trace(|| format!("proxy {proxy} cannot reach group {group}: {which:?}"));
+                self.partitions.extend(which.iter().map(|it| (proxy, group, *it)));
             }
             9 => {
-                self.clock
-                    .trace(|| format!("connections of proxy {proxy} with group {group} break"));
-                self.break_wires(|wire| wire.proxy == proxy && wire.group == group);
+                self.clock.trace(|| format!("proxy {proxy} is disconnected from group {group}"));
+                self.close_connections(NODE, |it| it.proxy == proxy && it.group == group);
             }
             10 => self.is_migration_blocked = true,
             11 => {
                 self.clock.trace(|| "all partitions are healed".to_owned());
-                self.partitions.clear();
-                self.is_migration_blocked = false;
-                self.accept_writes();
-                self.release_held();
+                self.repair_nodes();
+                self.heal();
             }
             12 => {
                 self.clock.trace(|| format!("group {group} rejects writes"));
-                self.nodes[group].set_shut(true);
+                self.nodes[group].data.tables.is_shut = true;
             }
             13 | 14 => {
                 self.clock.trace(|| format!("group {group} is out of memory"));
@@ -122,11 +115,11 @@ impl World {
             15 => {
                 let key = random.pick(&["slots", "leases", "state"]);
                 self.clock.trace(|| format!("group {group} evicts its {key}"));
-                self.nodes[group].evict(key);
+                self.nodes[group].data.tables.evict(key);
                 // Let the group repair this loss before the next eviction.
                 self.run_command(group, &scripts::change(LEASE_MS, &[]));
             }
-            _ => self.fail_over(group, random.below(4) == 0),
+            _ => self.fail_over(group, random.one_in(4)),
         }
     }
 }
@@ -141,28 +134,10 @@ fn moves_complete_and_recover_after_failovers() {
     run_seeds(SEEDS, |seed, is_loud| run(seed, None, true, is_loud));
 }
 
-fn check_found(fault: InjectedBug) {
-    ringfort_simulation::check_found(10 * SEEDS, fault, |seed, bug, _| {
-        run(seed, bug, false, false)
-    });
-}
-
-#[test]
-fn acknowledging_before_draining_is_detected() {
-    check_found(InjectedBug::AcknowledgesUndrained);
-}
-
-#[test]
-fn moving_without_acknowledgements_is_detected() {
-    check_found(InjectedBug::WaitsForNobody);
-}
-
-#[test]
-fn connections_that_outlive_their_lease_are_detected() {
-    check_found(InjectedBug::EndsNoConnections);
-}
-
-#[test]
-fn forgetting_abandoned_connections_is_detected() {
-    check_found(InjectedBug::ForgetsGivenUp);
+test_bugs! {
+    10 * SEEDS, |seed, bug, _| run(seed, bug, false, false),
+    acknowledging_before_draining_is_detected: InjectedBug::AcknowledgesUndrained,
+    moving_without_acknowledgements_is_detected: InjectedBug::WaitsForNobody,
+    connections_that_outlive_their_lease_are_detected: InjectedBug::EndsNoConnections,
+    forgetting_abandoned_connections_is_detected: InjectedBug::ForgetsGivenUp,
 }

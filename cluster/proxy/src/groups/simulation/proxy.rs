@@ -2,13 +2,9 @@
 //! times, client commands in flight, and connections. It meets the requirements on the caller that
 //! `groups` documents.
 
-use std::collections::BTreeMap;
-
-use ringfort_resp::Value;
-
-use super::wires::{Message, WireId};
-use super::{KEYS_OF_TAG, Machine, Slot, TAGS, World, group, key};
-use crate::groups::{Action, Call, Group, Route, RouteMap};
+use super::network::Message;
+use super::*;
+use crate::groups::{Action, Call, Route, RouteMap};
 
 /// The number of workers per simulated proxy. Also the index of the backend connection that its
 /// resharding state machine uses.
@@ -22,22 +18,20 @@ const PATIENCE_MS: u64 = 3000;
 const BUSY: &[u8] = b"ERR Target instance replied with error: BUSYKEY";
 
 #[derive(Debug)]
-pub(super) enum Event {
+pub(super) enum ProxyEvent {
     Tick,
-    Map {
-        worker: usize,
-        map: RouteMap,
-    },
+    /// The worker with this index adopts a map.
+    Map(usize, RouteMap),
     /// A recurring simulation event at which a client sends a random command to the proxy.
     Client,
     /// A simulated proxy routes this client command by its current slot map and sends it.
     Try(Op),
     /// A simulated proxy writes a command, routed a moment earlier, to this backend connection.
-    Write(WireId, Vec<Vec<u8>>, Expected),
+    Write(ConnectionId, Command, Expected),
     /// A timer at which a simulated proxy abandons this backend connection, if the request with
     /// this number is still unanswered.
-    Late(WireId, u64),
-    Answered(Expected, Option<Value>),
+    Late(ConnectionId, u64),
+    Failed(Expected),
 }
 
 #[derive(Debug)]
@@ -60,7 +54,7 @@ pub(super) enum Sent {
 #[derive(Clone, Debug)]
 pub(super) struct Op {
     worker: usize,
-    command: Vec<Vec<u8>>,
+    command: Command,
     since_ms: u64,
     /// The source and target groups between which a simulated command's key has been migrated, or
     /// `None` if it has not been.
@@ -79,15 +73,12 @@ impl Op {
 #[derive(Default)]
 pub(super) struct Worker {
     map: Option<RouteMap>,
-    under_way: BTreeMap<Slot, u64>,
+    in_flight: BTreeMap<Slot, u64>,
 }
 
 impl Worker {
-    pub fn route(&self, slot: Slot, now_ms: u64) -> Option<Group> {
-        match self.map.as_ref()?.route(slot, now_ms) {
-            Route::To(group) => Some(group),
-            _ => None,
-        }
+    pub fn routes_to(&self, slot: Slot, now_ms: u64, group: Group) -> bool {
+        self.map.as_ref().is_some_and(|map| map.route(slot, now_ms) == Route::To(group))
     }
 }
 
@@ -98,18 +89,16 @@ pub(super) struct Proxy {
     pub is_paused: bool,
     /// The events that occurred while the simulated proxy was paused, to be handled when it
     /// resumes.
-    pub missed: Vec<Event>,
+    pub missed: Vec<ProxyEvent>,
     pub workers: [Worker; WORKERS],
-    /// A simulated proxy's backend connections by group and worker index, each with whether it is
-    /// ready for commands.
-    wires: BTreeMap<(usize, usize), (WireId, bool)>,
+    /// A simulated proxy's backend connections by group and worker index.
+    upstreams: BTreeMap<(usize, usize), ConnectionId>,
     tick_ms: u64,
     /// The simulated proxy's newest routing map, if any. `map_ms` is the time at which its workers
     /// adopt it.
     newest: Option<RouteMap>,
     map_ms: u64,
     drained: u64,
-    has_clients: bool,
 }
 
 impl World {
@@ -121,10 +110,9 @@ impl World {
         let life = self.proxies[at].life;
         let mut machine = Machine::new(self.clock.now_ms, self.config(format!("p{at}x{life}")));
         machine.fault = self.fault;
-        let proxy = &mut self.proxies[at];
-        *proxy = Proxy { machine: Some(machine), life, has_clients: true, ..Proxy::default() };
-        self.later(at, 0, Event::Client);
-        self.handle(at, Event::Tick);
+        self.proxies[at] = Proxy { machine: Some(machine), life, ..Proxy::default() };
+        self.later(at, 0, ProxyEvent::Client);
+        self.handle(at, ProxyEvent::Tick);
     }
 
     /// Kills simulated proxy `at` and closes its connections. Commands that it has sent may still
@@ -136,51 +124,44 @@ impl World {
         self.clock.trace(|| format!("proxy {at} dies"));
         let life = self.proxies[at].life + 1;
         self.proxies[at] = Proxy { life, ..Proxy::default() };
-        let dead = self.wires.iter_mut().filter(|(_, it)| it.proxy == at && it.is_open[1]);
-        let dead = dead.map(|(id, wire)| {
-            wire.is_open[1] = false;
-            wire.expected.clear();
-            *id
-        });
-        for id in dead.collect::<Vec<_>>() {
-            self.send(id, 0, Message::Closed);
-        }
+        self.close_connections(PROXY, |it| it.proxy == at);
         self.release_held();
     }
 
-    pub(super) fn later(&mut self, proxy: usize, ms: u64, event: Event) {
+    pub(super) fn later(&mut self, proxy: usize, ms: u64, event: ProxyEvent) {
         let life = self.proxies[proxy].life;
-        self.clock.after(ms, super::Event::Proxy { proxy, life, event });
+        self.clock.after(ms, Event::Proxy(proxy, life, event));
     }
 
-    /// Applies `input` to the state machine of simulated proxy `at`, if it is running, and carries
-    /// out the resulting actions.
-    pub(super) fn with(&mut self, at: usize, input: impl FnOnce(&mut Machine)) {
+    pub(super) fn machine(&self, at: usize) -> &Machine {
+        self.proxies[at].machine.as_ref().expect("it runs")
+    }
+
+    /// Calls `input` with the state machine of proxy `at` and the time, if the proxy is running,
+    /// and carries out the resulting actions.
+    pub(super) fn with(&mut self, at: usize, input: impl FnOnce(&mut Machine, u64)) {
         let Some(machine) = &mut self.proxies[at].machine else { return };
-        input(machine);
+        input(machine, self.clock.now_ms);
         while let Some(action) = self.proxies[at].machine.as_mut().and_then(Machine::poll_action) {
             self.carry_out(at, action);
         }
-        let Some(machine) = &self.proxies[at].machine else { return };
-        let tick_ms = machine.next_timeout_ms();
+        let tick_ms = self.machine(at).next_timeout_ms();
         if tick_ms != self.proxies[at].tick_ms && tick_ms < u64::MAX {
             self.proxies[at].tick_ms = tick_ms;
-            self.later(at, tick_ms - self.clock.now_ms, Event::Tick);
+            self.later(at, tick_ms - self.clock.now_ms, ProxyEvent::Tick);
         }
     }
 
     fn carry_out(&mut self, at: usize, action: Action) {
         match action {
             Action::InstallMap(map) => {
-                let proxy = &mut self.proxies[at];
-                proxy.newest = Some(map.clone());
+                self.proxies[at].newest = Some(map.clone());
                 for worker in 0..WORKERS {
                     // Each worker adopts maps in order, after a random delay.
-                    let ms = self.clock.now_ms + self.random.below(3);
-                    let proxy = &mut self.proxies[at];
-                    proxy.map_ms = proxy.map_ms.max(ms);
-                    let ms = proxy.map_ms - self.clock.now_ms;
-                    self.later(at, ms, Event::Map { worker, map: map.clone() });
+                    let map_ms = &mut self.proxies[at].map_ms;
+                    *map_ms = (self.clock.now_ms + self.random.below(3)).max(*map_ms);
+                    let ms = *map_ms - self.clock.now_ms;
+                    self.later(at, ms, ProxyEvent::Map(worker, map.clone()));
                 }
             }
             Action::Warn(text) => self.warnings.push(text),
@@ -200,7 +181,7 @@ impl World {
                 if self.proxies[at].newest.as_ref().is_some_and(holds) {
                     self.write(at, WORKERS, from, migration(to, &keys), expected);
                 } else {
-                    self.later(at, 0, Event::Answered(expected, None));
+                    self.later(at, 0, ProxyEvent::Failed(expected));
                 }
             }
         }
@@ -214,78 +195,71 @@ impl World {
         at: usize,
         upstream: usize,
         to: Group,
-        command: Vec<Vec<u8>>,
+        command: Command,
         expected: Expected,
     ) {
         let place = (to.index(), upstream);
-        match self.proxies[at].wires.get(&place).copied() {
-            Some((wire, true)) if self.wires.get(&wire).is_some_and(|it| it.is_open[1]) => {
+        let id = self.proxies[at].upstreams.get(&place);
+        match id.and_then(|id| self.connections.get(id)).filter(|it| !it.is_closed[PROXY]) {
+            Some(&Connection { id, is_ready: true, .. }) => {
                 let ms = self.random.below(2);
-                self.later(at, ms, Event::Write(wire, command, expected));
-                return;
+                return self.later(at, ms, ProxyEvent::Write(id, command, expected));
             }
-            Some((wire, false)) if self.wires.get(&wire).is_some_and(|it| it.is_open[1]) => {}
-            _ => {
-                let Some(machine) = &self.proxies[at].machine else { return };
-                let name = machine.connection_name();
-                let wire = self.dial(at, to.index(), upstream == WORKERS, name);
-                self.proxies[at].wires.insert(place, (wire, false));
-                self.write_now(at, wire, vec![b"HELLO".to_vec()], Expected::Ready);
+            Some(_) => {}
+            None => {
+                let id = self.dial(at, to.index(), upstream == WORKERS);
+                self.proxies[at].upstreams.insert(place, id);
+                self.write_now(at, id, vec![b"HELLO".to_vec()], Expected::Ready);
             }
         }
-        self.later(at, 2, Event::Answered(expected, None));
+        self.later(at, 2, ProxyEvent::Failed(expected));
     }
 
-    fn write_now(&mut self, at: usize, id: WireId, command: Vec<Vec<u8>>, expected: Expected) {
+    fn write_now(&mut self, at: usize, id: ConnectionId, command: Command, expected: Expected) {
         let number = self.clock.next_serial();
-        match self.wires.get_mut(&id).filter(|wire| wire.is_open[1]) {
-            Some(wire) => wire.expected.push_back((number, expected)),
-            None => return self.later(at, 0, Event::Answered(expected, None)),
+        match self.connections.get_mut(&id).filter(|it| !it.is_closed[PROXY]) {
+            Some(connection) => connection.expected.push_back((number, expected)),
+            None => return self.later(at, 0, ProxyEvent::Failed(expected)),
         }
-        self.send(id, 0, Message::Command(command));
-        self.later(at, ANSWER_MS_MAX, Event::Late(id, number));
+        self.send(id, NODE, Message::Command(command));
+        self.later(at, ANSWER_MS_MAX, ProxyEvent::Late(id, number));
     }
 
-    pub(super) fn handle(&mut self, at: usize, event: Event) {
+    pub(super) fn handle(&mut self, at: usize, event: ProxyEvent) {
         let now_ms = self.clock.now_ms;
         match event {
-            Event::Tick => self.with(at, |machine| machine.tick(now_ms)),
-            Event::Map { worker, map } => {
+            ProxyEvent::Tick => self.with(at, Machine::tick),
+            ProxyEvent::Map(worker, map) => {
                 self.proxies[at].workers[worker].map = Some(map);
-                self.look_if_drained(at);
+                self.report_if_drained(at);
             }
-            Event::Client => {
+            ProxyEvent::Client => {
                 let ms = 5 + self.random.below(40);
-                self.later(at, ms, Event::Client);
-                if self.proxies[at].has_clients {
-                    let command = self.clients_command();
-                    let worker = self.random.index(WORKERS);
-                    self.attempt(
-                        at,
-                        Op { worker, command, since_ms: now_ms, moved: None, is_stuck: false },
-                    );
-                }
+                self.later(at, ms, ProxyEvent::Client);
+                let (command, worker) = (self.clients_command(), self.random.index(WORKERS));
+                let op = Op { worker, command, since_ms: now_ms, moved: None, is_stuck: false };
+                self.attempt(at, op);
             }
-            Event::Try(op) => self.attempt(at, op),
-            Event::Write(wire, command, expected) => self.write_now(at, wire, command, expected),
-            Event::Late(wire, number) => {
-                let Some(it) = self.wires.get(&wire).filter(|wire| wire.is_open[1]) else { return };
+            ProxyEvent::Try(op) => self.attempt(at, op),
+            ProxyEvent::Write(id, command, expected) => self.write_now(at, id, command, expected),
+            ProxyEvent::Late(id, number) => {
+                let Some(it) = self.connections.get(&id) else { return };
                 if it.expected.iter().any(|(it, _)| *it == number) {
                     // The proxy closes the connection, but commands already sent may still arrive.
-                    let (client, to) = (it.client, group(it.group));
+                    let to = group(it.group);
                     self.clock
-                        .trace(|| format!("proxy {at} abandons connection {client} to group {to}"));
-                    self.send(wire, 0, Message::Closed);
-                    self.with(at, |machine| machine.given_up(now_ms, to, client));
-                    self.lose(wire);
+                        .trace(|| format!("proxy {at} abandons connection {id} to group {to}"));
+                    self.send(id, NODE, Message::Closed);
+                    self.with(at, |machine, now_ms| machine.given_up(now_ms, to, id));
+                    self.lose(id);
                 }
             }
-            Event::Answered(expected, reply) => self.answered(at, expected, reply),
+            ProxyEvent::Failed(expected) => self.answered(at, expected, None),
         }
     }
 
-    fn clients_command(&mut self) -> Vec<Vec<u8>> {
-        let key = key(self.random.below((TAGS * KEYS_OF_TAG) as u64) as usize);
+    fn clients_command(&mut self) -> Command {
+        let key = key(self.random.index(TAGS * KEYS_OF_TAG));
         match self.random.below(5) {
             0 | 1 => {
                 vec![b"SET".to_vec(), key, self.random.below(1 << 30).to_string().into_bytes()]
@@ -309,44 +283,36 @@ impl World {
             return self.begin(at, op, from, command, Sent::SourceRead(from, to));
         }
         let (to, command, sent) = match route {
-            Route::To(to) => (to, op.command.clone(), Sent::Command),
-            Route::Through { from, to } if op.moved == Some((from, to)) => {
-                (to, op.command.clone(), Sent::Command)
+            Route::Through { from, to } if op.moved != Some((from, to)) => {
+                (from, migration(to, &op.command[1..2]), Sent::Move(from, to))
             }
-            Route::Through { from, to } => {
-                (from, migration(to, &[op.command[1].clone()]), Sent::Move(from, to))
-            }
+            Route::To(to) | Route::Through { to, .. } => (to, op.command.clone(), Sent::Command),
             Route::Held | Route::Nowhere(_) => {
                 op.moved = None;
-                if now_ms < op.since_ms + PATIENCE_MS {
-                    self.later(at, 5, Event::Try(op));
-                }
-                return;
+                return self.retry(at, op);
             }
         };
         self.begin(at, op, to, command, sent);
     }
 
-    fn begin(&mut self, at: usize, op: Op, to: Group, command: Vec<Vec<u8>>, sent: Sent) {
+    fn retry(&mut self, at: usize, op: Op) {
+        if self.clock.now_ms < op.since_ms + PATIENCE_MS {
+            self.later(at, 5, ProxyEvent::Try(op));
+        }
+    }
+
+    fn begin(&mut self, at: usize, op: Op, to: Group, command: Command, sent: Sent) {
         let worker = op.worker;
-        *self.proxies[at].workers[worker].under_way.entry(op.slot()).or_default() += 1;
+        *self.proxies[at].workers[worker].in_flight.entry(op.slot()).or_default() += 1;
         self.write(at, worker, to, command, Expected::Op(op, sent));
     }
 
-    fn answered(&mut self, at: usize, expected: Expected, reply: Option<Value>) {
+    pub(super) fn answered(&mut self, at: usize, expected: Expected, reply: Option<Value>) {
         let now_ms = self.clock.now_ms;
         let (mut op, sent) = match expected {
-            Expected::Ready => {
-                let wires = &self.wires;
-                self.proxies[at].wires.retain(|_, (id, is_ready)| {
-                    let wire = wires.get(id).filter(|wire| wire.is_open[1]);
-                    *is_ready |= wire.is_some_and(|wire| wire.expected.is_empty());
-                    wire.is_some()
-                });
-                return;
-            }
+            Expected::Ready => return,
             Expected::Call(call) => {
-                return self.with(at, |machine| match reply {
+                return self.with(at, |machine, now_ms| match reply {
                     Some(reply) => machine.handle_reply(now_ms, call, &reply),
                     None => machine.handle_failure(now_ms, call),
                 });
@@ -354,9 +320,7 @@ impl World {
             Expected::Op(op, sent) => (op, sent),
         };
         let worker = &mut self.proxies[at].workers[op.worker];
-        let under_way =
-            worker.under_way.get_mut(&op.slot()).expect("the command is counted as in flight");
-        *under_way -= 1;
+        *worker.in_flight.get_mut(&op.slot()).expect("the command is counted") -= 1;
         match (sent, reply) {
             (Sent::SourceRead(from, to), Some(Value::Null)) => {
                 // Without a lease at the target, the read would be repeated without a pause.
@@ -365,7 +329,7 @@ impl World {
                     op.moved = Some((from, to));
                     self.attempt(at, op);
                 } else {
-                    self.later(at, 50, Event::Try(op));
+                    self.later(at, 50, ProxyEvent::Try(op));
                 }
             }
             (Sent::Command | Sent::SourceRead(..), Some(_)) => {
@@ -376,10 +340,9 @@ impl World {
             // It is unknown whether the command ran.
             (Sent::Command, None) => {}
             (Sent::Move(from, to), Some(Value::Error(text))) if text.starts_with(BUSY) => {
-                let machine = self.proxies[at].machine.as_ref();
-                match machine.and_then(|machine| machine.removal(&op.command[1], from, to)) {
+                match self.machine(at).removal(&op.command[1], from, to) {
                     Some(command) => self.begin(at, op, from, command, Sent::Removal),
-                    None => self.later(at, 1, Event::Try(op)),
+                    None => self.later(at, 1, ProxyEvent::Try(op)),
                 }
             }
             (Sent::Move(from, to), Some(reply)) if !reply.is_error() => {
@@ -388,32 +351,28 @@ impl World {
             }
             (Sent::Move(..) | Sent::Removal | Sent::SourceRead(..), reply) => {
                 op.is_stuck = matches!(sent, Sent::Move(..)) && reply.is_some();
-                if now_ms < op.since_ms + PATIENCE_MS {
-                    self.later(at, 5, Event::Try(op));
-                }
+                self.retry(at, op);
             }
         }
-        self.look_if_drained(at);
+        self.report_if_drained(at);
     }
 
-    fn look_if_drained(&mut self, at: usize) {
+    fn report_if_drained(&mut self, at: usize) {
         let proxy = &mut self.proxies[at];
-        let serial =
-            proxy.workers.iter().map(|worker| worker.map.as_ref().map_or(0, |map| map.serial));
+        let serial = proxy.workers.iter().map(|it| it.map.as_ref().map_or(0, |map| map.serial));
         let serial = serial.min().unwrap_or(0);
-        let is_free = |worker: &super::shell::Worker| {
-            let mut under_way = worker.under_way.iter().filter(|(_, count)| **count > 0);
-            under_way.all(|(slot, _)| worker.map.as_ref().is_none_or(|map| !map.is_closed(*slot)))
+        let is_free = |worker: &Worker| {
+            let mut in_flight = worker.in_flight.iter().filter(|(_, count)| **count > 0);
+            in_flight.all(|(slot, _)| worker.map.as_ref().is_none_or(|map| !map.is_closed(*slot)))
         };
         if serial > proxy.drained && proxy.workers.iter().all(is_free) {
             proxy.drained = serial;
-            let now_ms = self.clock.now_ms;
-            self.with(at, |machine| machine.drained(now_ms, serial));
+            self.with(at, |machine, now_ms| machine.drained(now_ms, serial));
         }
     }
 }
 
-fn migration(to: Group, keys: &[Vec<u8>]) -> Vec<Vec<u8>> {
+fn migration(to: Group, keys: &[Vec<u8>]) -> Command {
     let head = [b"MIGRATE".to_vec(), to.to_string().into_bytes()];
     head.into_iter().chain(keys.iter().cloned()).collect()
 }
