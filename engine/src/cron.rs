@@ -16,8 +16,8 @@ use crate::worker::Worker;
 pub struct CronState {
     /// Active expiry used up its time slice while expired keys remained.
     pub expiry_unfinished: bool,
-    /// The key tables of flushed databases, which are being freed incrementally.
-    pub detached: Vec<DetachedTables>,
+    /// For each flush, the key tables that are being freed incrementally.
+    pub detached: Vec<Vec<DetachedTables>>,
     /// The node may be over `maxmemory`: a command has allocated, the limit has changed, or this
     /// worker's last eviction slice was not enough.
     pub eviction_is_due: bool,
@@ -124,19 +124,19 @@ impl<N: Node> Worker<N> {
 
     /// Frees the tables of flushed databases in steps, over the next iterations.
     pub fn free_later(&mut self, tables: impl IntoIterator<Item = DetachedTables>) {
-        self.cron_mut().detached.extend(tables);
+        self.cron_mut().detached.push(tables.into_iter().collect());
     }
 
     /// Returns how many of the tables given to [`Worker::free_later`] are not freed yet.
     pub fn tables_to_free(&self) -> usize {
-        self.cron().detached.len()
+        self.cron().detached.iter().map(Vec::len).sum()
     }
 
+    /// Frees a part of each flush, so that freeing keeps pace with any number of them.
     fn free_detached(&mut self) {
-        if let Some(detached) = self.cron_mut().detached.last_mut()
-            && !detached.drop_some(FREED_PER_ITERATION)
-        {
-            self.cron_mut().detached.pop();
-        }
+        self.cron_mut().detached.retain_mut(|tables| {
+            while tables.pop_if(|last| !last.drop_some(FREED_PER_ITERATION)).is_some() {}
+            !tables.is_empty()
+        });
     }
 }

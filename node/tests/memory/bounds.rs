@@ -197,3 +197,14 @@ fn a_replica_frees_its_copies_of_a_long_value() {
     let is_freed = || (number(&replica, "used_memory") as u64) < 80 * MB;
     eventually("the copies are freed", || is_freed().then_some(()));
 }
+
+/// Regression: flushed keys are freed as fast as a script flushes them.
+#[test]
+fn lazy_freeing_keeps_up_with_flushes() {
+    let node = Node::ringfort(1);
+    let script = "local value = string.rep('x', 10000)
+        for _ = 1, 30000 do redis.call('SET', 'k', value) redis.call('FLUSHDB', 'ASYNC') end return 1";
+    assert_peak_grows_below(&node, 100, || {
+        assert_eq!(node.connect().call(&["EVAL", script, "0"]), Reply::Integer(1));
+    });
+}
