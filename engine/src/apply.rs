@@ -27,13 +27,19 @@ impl<N: Node> Worker<N> {
     ) {
         let Handler::Keys(handler) = command.spec.handler else { panic!("not a key command") };
         reply.clear();
-        if self.server().has_monitors() {
-            monitor::write_line(reply, context.database, MONITOR_LABEL, &command);
-            self.server_mut().tell_monitors(reply);
-        }
+        self.show_applied(context.database, &command);
         let mut admitted = Permit::OF_NODE.admit(command, handler, context);
         admitted.first = prepared.first_key_of(&command);
         self.run_admitted(&admitted, reply);
+    }
+
+    #[inline]
+    fn show_applied(&mut self, database: usize, command: &Command) {
+        if self.server().has_monitors() {
+            let mut line = Vec::new();
+            monitor::write_line(&mut line, database, MONITOR_LABEL, command);
+            self.server_mut().tell_monitors(&line);
+        }
     }
 }
 
@@ -47,6 +53,7 @@ pub async fn apply_unit<N: Node>(
     if let [only] = &commands[..]
         && let Handler::Node(which) = only.spec.handler
     {
+        worker.borrow_mut().show_applied(context.database, &only.get());
         return drop(run_for_node(&client, which, commands.remove(0)).await);
     }
     let label = worker.borrow().server().has_monitors().then(|| MONITOR_LABEL.into());

@@ -453,20 +453,28 @@ fn run_on_keys<N: Node>(
 }
 
 /// Runs a connection-level command, such as SELECT or PING, and returns its reply instead of
-/// writing it to the connection's output. The reply is empty if the client has disconnected.
+/// writing it to the connection's output. Without a connection, only a script gets a reply, because
+/// its writes may depend on that.
 pub fn run_session_command<N: Node>(
     client: &Client<N>,
     which: SessionCommand,
     command: &Command,
 ) -> Vec<u8> {
-    client
-        .with_connection(|worker, connection| {
-            let output = std::mem::take(connection.output_mut());
-            worker.server_mut().clock_mut().start_timing();
-            worker.session_command_timed(client.index, connection, which, command);
-            std::mem::replace(connection.output_mut(), output)
-        })
-        .unwrap_or_default()
+    let run = |worker: &mut Worker<N>, connection: &mut Connection<N>| {
+        let output = std::mem::take(connection.output_mut());
+        worker.server_mut().clock_mut().start_timing();
+        worker.session_command_timed(client.index, connection, which, command);
+        std::mem::replace(connection.output_mut(), output)
+    };
+    match client.with_connection(run) {
+        Some(reply) => reply,
+        None if client.caller.is_script => {
+            let mut connection = Connection::detached();
+            connection.session_mut().protocol = client.protocol;
+            run(&mut client.worker.borrow_mut(), &mut connection)
+        }
+        None => Vec::new(),
+    }
 }
 
 impl<N: Node> Worker<N> {

@@ -1,5 +1,5 @@
 //! Slot migration (CLUSTER MIGRATESLOTS): whole slots move atomically to another primary. This is
-//! the state machine for both ends. The data side, `node/data/src/slot_moves`, copies the keys.
+//! the state machine for both ends. The data side, `node/migration`, copies the keys.
 //!
 //! 1. The source sends the keys, and then the changes to them. Several migrations from one node run
 //!    in sequence.

@@ -320,6 +320,6 @@ async fn answer<N: Node>(
         }
     };
     client.propagated.borrow_mut().restrict_from(first, run.progress.targets);
-    // The client may have disconnected meanwhile.
+    // A node command has no reply if the client has disconnected meanwhile.
     if reply.is_empty() { client.reply(|reply| reply.null()) } else { reply }
 }

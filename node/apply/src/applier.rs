@@ -122,6 +122,9 @@ impl Applier {
     ) -> Result<(), FatalError> {
         loop {
             while self.run_plan(cx, input).await? {}
+            if self.parsed == input.len() {
+                return Ok(());
+            }
             let locked = lock_all(cx).await;
             let loan = locked.loan();
             let task =

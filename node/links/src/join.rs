@@ -43,7 +43,7 @@ pub async fn obtain_ticket(
             (follower.asks_takeover(), follower.report().clone())
         };
         let primary = Address::new(&link.host, link.port);
-        let own = members::own_address(&cx.borrow().config());
+        let own = members::own_address(cx.borrow().config());
         let request = synchronous.machine().join_request(own, asks_takeover);
         let reply = members::send(cx, &primary, &request.ok_or(NotJoined)?).await;
         let alone = shared.role_changes.lock().await;

@@ -3,7 +3,7 @@
 //!
 //! **Lifetime of the log.** It starts with the first full sync, the first slot migration to another
 //! node, or the loading of an RDB file with a replication offset. On a primary without replicas it
-//! ends after `repl-backlog-ttl` (`cron`).
+//! ends after `repl-backlog-ttl` (`maintenance`).
 
 use std::sync::atomic::Ordering::Relaxed;
 

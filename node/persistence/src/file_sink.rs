@@ -106,7 +106,7 @@ async fn write(
     let _ = notify.unbounded_send(WriterEvent::Done(result));
 }
 
-/// Writes the buffers from `taken` to the file `temporary`, reporting progress to `tell`, then
+/// Writes the buffers from `taken` to the file `temporary`, reporting progress to `notify`, then
 /// fsyncs it and renames it to `path`. Returns the number of bytes written. Fails if `taken` closes
 /// before the end is marked.
 async fn write_whole(

@@ -8,6 +8,7 @@ use crate::common::append_only::{
     LOAD_FUNCTION, aof_directory, assert_survives_a_kill, files, kill, rewrite, run_all,
     wait_for_rewrite,
 };
+use crate::common::client::frame;
 use crate::common::cluster::{Application, begin_move, join, member, outcome, wait_until_settled};
 use crate::common::disk::{cut_power, on_faulty_disk};
 use crate::common::proxy::proxy_for_servers;
@@ -57,6 +58,35 @@ fn redis_and_ringfort_can_alternate_on_one_aof_directory() {
             node = start(next).in_directory_of(&node).node();
             assert_eq!(digest(&node), before, "preamble {preamble}, turn {turn}");
         }
+    }
+}
+
+/// Redis 4 and earlier log scripts instead of their writes, and every release logs a renamed command
+/// under its new name.
+#[test]
+fn scripts_renamed_commands_and_mixed_transactions_are_replayed() {
+    let echo = "redis.call('SET', KEYS[1], redis.call('ECHO', 'x'))";
+    let commands: [&[&str]; 11] = [
+        &["SET", "flushed", "1"],
+        &["MULTI"],
+        &["FLUSHDB"],
+        &["SELECT", "1"],
+        &["EVAL", echo, "1", "in-transaction"],
+        &["EXEC"],
+        &["EVAL", echo, "1", "alone"],
+        &["MULTI"],
+        &["PLUS", "renamed"],
+        &["EXEC"],
+        &["PLUS", "renamed"],
+    ];
+    let file = commands.map(frame).concat();
+    for workers in [1, 4] {
+        let start = durable(Server::Ours(workers).start()).with_file("appendonly.aof", &file);
+        let node = start.words(&["--rename-command", "INCR", "PLUS"]).node();
+        let mut client = node.connect();
+        assert_eq!(client.run("DBSIZE").integer(), 0);
+        client.run("SELECT 1");
+        assert_eq!(client.run("MGET in-transaction alone renamed").texts(), ["x", "x", "2"]);
     }
 }
 

@@ -194,8 +194,8 @@ impl<R: Peers> Connection<R> {
         }
     }
 
-    /// Creates a connection without a socket, for tests.
-    pub fn for_test() -> Self {
+    /// Creates a connection without a socket.
+    pub fn detached() -> Self {
         Connection::new(
             1,
             Token(0),

@@ -1,5 +1,5 @@
 //! Passes inputs to a node's machine and performs its actions, as the server does in
-//! `node/data/src/replication/synchronous/driver.rs` and `role.rs`.
+//! `node/links/src/synchronous/driver.rs` and `role.rs`.
 
 use std::net::IpAddr;
 

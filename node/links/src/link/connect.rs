@@ -226,7 +226,7 @@ pub(super) fn advance_handshake<C: Context>(
             incoming(cx).filter(|sync| replid.is_none_or(|it| it == sync.replid()))?;
             LinkPhase::Buffering
         }
-        HandshakeOutcome::Continue { replid } if pending.is_at_joined_point(&cx.history()) => {
+        HandshakeOutcome::Continue { replid } if pending.is_at_joined_point(cx.history()) => {
             continue_history(cx, replid);
             become_streaming(cx, index, connection);
             return Some(used);

@@ -548,7 +548,7 @@ mod tests {
     /// send, and not be discarded with the replies.
     #[test]
     fn ack_queued_during_a_send_goes_out_with_the_next_send() {
-        let mut connection = Connection::<Node>::for_test();
+        let mut connection = Connection::<Node>::detached();
         let mut link = PrimaryLink::new(LinkPhase::Stream, 0);
         link.output = b"an ack".to_vec();
         *connection.kind_mut() = ConnectionKind::Link(Box::new(link));

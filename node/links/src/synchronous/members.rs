@@ -76,7 +76,7 @@ pub fn answer<C: Context>(
                 join.address = Address::new(host_of(connection), join.address.port());
             }
             // The replica may have used a name that always points at the current primary.
-            let own = own_address(&cx.config());
+            let own = own_address(cx.config());
             if own.is_known() {
                 join.primary = own;
             }

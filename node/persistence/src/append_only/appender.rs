@@ -173,7 +173,7 @@ impl HelperThread {
 /// The methods of the AOF appender that workers may call.
 impl Appender {
     /// Creates the AOF appender, which copies `log` to `output`, and starts its threads. `workers`
-    /// are woken when the AOF advances, and `tell` is called when it starts or stops failing. Fails
+    /// are woken when the AOF advances, and `notify` is called when it starts or stops failing. Fails
     /// if a thread cannot be spawned.
     pub(super) fn start(
         log: Arc<Log>,

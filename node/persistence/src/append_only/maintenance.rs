@@ -164,7 +164,7 @@ pub async fn wait_for_base<C: Context>(cx: &Handle<C>) {
         lacks_base(cx)
             && cx.persistence().shared.append_only.rewrite_report().failures_in_a_row == 0
     };
-    if is_coming(&*cx.borrow()) {
+    if is_coming(&cx.borrow()) {
         ringfort_server::notice!("The promotion waits until the AOF has the current data");
     }
     until(cx, move |cx| !is_coming(cx)).await;

@@ -68,7 +68,7 @@ pub fn rewrite_if_due(cx: &mut impl Context) {
 /// before the stream resumes. Returns false if the file was not used; an enabled AOF then gets a
 /// rewrite.
 pub async fn begin_with(cx: &Handle<impl Context>, received: &Path) -> bool {
-    let config = Arc::clone(&cx.borrow().config());
+    let config = Arc::clone(cx.borrow().config());
     if !config.persistence.appendonly || !config.persistence.aof_use_rdb_preamble {
         return false;
     }
@@ -186,7 +186,7 @@ impl Rewrite {
         cx: &Handle<C>,
         received: Option<&Path>,
     ) -> Result<u64, PersistenceError> {
-        let config = Arc::clone(&cx.borrow().config());
+        let config = Arc::clone(cx.borrow().config());
         let is_rdb = config.persistence.aof_use_rdb_preamble;
         let (directory, is_logged, appender) =
             (self.directory.clone(), self.is_logged, self.appender.clone());

@@ -42,7 +42,7 @@ pub async fn save_before_all(cx: &Handle<impl Context>) -> Result<(), Persistenc
 }
 
 /// Saves the RDB file. The caller must hold the exclusive right to take a snapshot, and passes
-/// `still` if it has also locked all stripes.
+/// `frozen` if it has also locked all stripes.
 pub async fn save_locked(
     cx: &Handle<impl Context>,
     frozen: Option<&FrozenDataset>,
