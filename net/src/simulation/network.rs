@@ -26,8 +26,7 @@ struct Pipe {
     /// The inode of the placeholder socket by which a driver recognises the connection, until it is
     /// attached.
     unattached: Option<u64>,
-    /// The worker and the connection's index in its driver. `None` again once it is closed there.
-    holder: Option<(usize, u32)>,
+    is_closed_by_node: bool,
     input: VecDeque<u8>,
     output: Option<Unsent>,
     sent_bytes: u64,
@@ -52,6 +51,8 @@ struct WorkerState {
     asleep_until_us: u64,
     /// New connections for the worker's listener.
     backlog: VecDeque<OwnedFd>,
+    /// The pipes that the worker holds.
+    attached: Vec<usize>,
 }
 
 #[derive(Default)]
@@ -62,11 +63,9 @@ struct State {
 
 impl State {
     fn has_events(&self, worker: usize) -> bool {
-        let is_ready = |pipe: &Pipe| {
-            pipe.holder.is_some_and(|(holder, _)| holder == worker)
-                && (pipe.is_readable() || pipe.has_finished_send())
-        };
-        !self.workers[worker].backlog.is_empty() || self.pipes.iter().any(is_ready)
+        let WorkerState { backlog, attached, .. } = &self.workers[worker];
+        let mut pipes = attached.iter().map(|number| &self.pipes[*number]);
+        !backlog.is_empty() || pipes.any(|pipe| pipe.is_readable() || pipe.has_finished_send())
     }
 }
 
@@ -125,8 +124,7 @@ impl Network {
     }
 
     pub fn is_closed_by_node(&self, pipe: PipeId) -> bool {
-        let pipe = &self.0.borrow().pipes[pipe.0];
-        pipe.unattached.is_none() && pipe.holder.is_none()
+        self.0.borrow().pipes[pipe.0].is_closed_by_node
     }
 
     /// Returns the number of written bytes that the node has not received yet.
@@ -169,6 +167,13 @@ impl SimulatedDriver {
         self.attached[index as usize].as_ref().expect("the connection is attached")
     }
 
+    fn release(&mut self, index: u32) -> OwnedFd {
+        let (number, socket) = self.attached[index as usize].take().expect("it is attached");
+        self.network.0.borrow_mut().workers[self.worker].attached.retain(|it| *it != number);
+        self.completions.push_back(Completion::Closed { index });
+        socket
+    }
+
     fn with_pipe<T>(&self, index: u32, work: impl FnOnce(&mut Pipe) -> T) -> T {
         work(&mut self.network.0.borrow_mut().pipes[self.attachment(index).0])
     }
@@ -176,14 +181,15 @@ impl SimulatedDriver {
 
 impl Driver for SimulatedDriver {
     fn attach(&mut self, index: u32, socket: OwnedFd, _allows_zero_copy: bool) {
-        let pipes = &mut self.network.0.borrow_mut().pipes;
+        let State { pipes, workers } = &mut *self.network.0.borrow_mut();
         let inode = Some(inode_of(&socket));
-        let number = pipes.iter().position(|pipe| pipe.unattached == inode).unwrap_or_else(|| {
+        let number = pipes.iter().rposition(|pipe| pipe.unattached == inode).unwrap_or_else(|| {
             // A socket that the node has created itself, and on which nothing arrives.
             pipes.push(Pipe::default());
             pipes.len() - 1
         });
-        (pipes[number].unattached, pipes[number].holder) = (None, Some((self.worker, index)));
+        pipes[number].unattached = None;
+        workers[self.worker].attached.push(number);
         if index as usize == self.attached.len() {
             self.attached.push(None);
         }
@@ -211,9 +217,8 @@ impl Driver for SimulatedDriver {
     }
 
     fn close(&mut self, index: u32) {
-        self.with_pipe(index, |pipe| (pipe.holder, pipe.output) = (None, None));
-        self.attached[index as usize] = None;
-        self.completions.push_back(Completion::Closed { index });
+        self.with_pipe(index, |pipe| (pipe.is_closed_by_node, pipe.output) = (true, None));
+        self.release(index);
     }
 
     fn detach(&mut self, index: u32) -> Option<OwnedFd> {
@@ -224,11 +229,8 @@ impl Driver for SimulatedDriver {
             return None;
         }
         let inode = Some(inode_of(&self.attachment(index).1));
-        self.with_pipe(index, |pipe| {
-            (pipe.holder, pipe.unattached, pipe.is_paused) = (None, inode, false)
-        });
-        self.completions.push_back(Completion::Closed { index });
-        self.attached[index as usize].take().map(|(_, socket)| socket)
+        self.with_pipe(index, |pipe| (pipe.unattached, pipe.is_paused) = (inode, false));
+        Some(self.release(index))
     }
 
     fn listen(&mut self, _listener: u32, _socket: OwnedFd) {}

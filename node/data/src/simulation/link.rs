@@ -119,10 +119,12 @@ impl Link {
 }
 
 fn deliver(from: &mut End, to: &End, bytes_max: usize, random: &mut Random) -> usize {
-    let piece_bytes = if random.percent(20) { random.within(1..=100) } else { usize::MAX };
-    let bytes = from.in_transit.len().min(bytes_max).min(piece_bytes);
-    to.network.write(to.pipe, &from.in_transit[..bytes]);
-    from.in_transit.drain(..bytes);
+    let mut bytes = from.in_transit.len().min(bytes_max);
+    if bytes > 0 {
+        bytes = if random.percent(20) { bytes.min(random.within(1..=100)) } else { bytes };
+        to.network.write(to.pipe, &from.in_transit[..bytes]);
+        from.in_transit.drain(..bytes);
+    }
     if from.is_closed() && from.in_transit.is_empty() {
         to.network.close(to.pipe);
     }

@@ -19,6 +19,7 @@ pub struct Counter {
     is_asking: bool,
     request: Option<Request>,
     next_us: u64,
+    pub is_paused: bool,
     /// The last acknowledged value.
     pub value: i64,
     /// The number of increments that may have taken effect.
@@ -33,9 +34,13 @@ impl Counter {
     pub fn step(&mut self, fleet: &Fleet, random: &mut Random) {
         match self.request.as_mut().map(Request::poll) {
             Some(Some(reply)) => self.handle_reply(reply, random),
-            None if now_us() >= self.next_us => self.send(fleet, random),
+            None if now_us() >= self.next_us && !self.is_paused => self.send(fleet, random),
             _ => {}
         }
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.request.is_none()
     }
 
     fn send(&mut self, fleet: &Fleet, random: &mut Random) {

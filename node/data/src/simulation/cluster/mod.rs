@@ -121,8 +121,12 @@ impl Run {
         }
         self.fleet.links.retain(|link| !link.is_over());
         for host in 0..HOSTS {
-            self.fleet.step_host(host, &mut self.fleet_random);
-            if self.fleet.node(host).is_some_and(|node| node.has_stopped()) {
+            let Some(node) = self.fleet.node(host) else { continue };
+            // Most nodes sleep in most steps. Only their disks could use the turn.
+            if node.sleep_us() == 0 || self.fleet_random.percent(20) {
+                self.fleet.step_host(host, &mut self.fleet_random);
+            }
+            if node.has_stopped() {
                 self.fleet.stop(host, false);
             }
         }
@@ -248,6 +252,9 @@ impl Run {
         run_for(self.random.pick(&[0, 500_000, 2_500_000]), || self.step());
         self.recover();
         if !is_atomic {
+            if self.random.percent(25) {
+                self.fix(episode);
+            }
             self.retry("the migration ends", |run| run.finish_key_migration(episode).is_some());
             self.recover();
         }
@@ -306,6 +313,11 @@ impl Run {
         let ((source, target), slot) = (self.ends(episode)?, episode.slot);
         self.set_slot(target, slot, "IMPORTING", source)?;
         self.set_slot(source, slot, "MIGRATING", target)?;
+        self.move_keys(episode, count)
+    }
+
+    fn move_keys(&mut self, episode: &Episode, count: usize) -> Option<()> {
+        let ((source, target), slot) = (self.ends(episode)?, episode.slot);
         let keys =
             self.call(source, &format!("CLUSTER GETKEYSINSLOT {} {count}", slot.number()))?;
         for keys in keys.into_words().chunks(20) {
@@ -315,6 +327,23 @@ impl Run {
             self.call(source, &line)?;
         }
         Some(())
+    }
+
+    /// Repairs a migration as `redis-cli --cluster fix` does: the target claims the slot before the
+    /// remaining keys move. Those are unreachable in between, so the clients pause.
+    fn fix(&mut self, episode: &Episode) {
+        self.retry("the slot is open", |run| run.migrate_keys(episode, 0).is_some());
+        self.counters.iter_mut().for_each(|it| it.is_paused = true);
+        self.retry("the clients pause", |run| run.counters.iter().all(Counter::is_idle));
+        let ((source, target), slot) = (self.ends(episode).expect("it is healed"), episode.slot);
+        self.insist(
+            target,
+            &format!("CLUSTER SETSLOT {} NODE {}", slot.number(), self.ids[target]),
+        );
+        let node = self.fleet.node(source).expect("it is healed");
+        self.retry("the source learns of the claim", |_| node.slot_map().has_left(slot));
+        self.retry("the keys move", |run| run.move_keys(episode, 1_000_000).is_some());
+        self.counters.iter_mut().for_each(|it| it.is_paused = false);
     }
 
     fn finish_key_migration(&mut self, episode: &Episode) -> Option<()> {
