@@ -605,7 +605,7 @@ fn aborted_snapshot_does_not_affect_the_next_one() {
     let mut stream = Some(cut(&mut node, 0, 1000, false));
     let some = Step::Snapshot { worker: 0, entries: 20 };
     take_step(&mut node, &some, &mut stream);
-    node.keyspaces.iter_mut().for_each(snapshot::give_up);
+    node.keyspaces.iter_mut().for_each(snapshot::abandon);
     for keyspace in &mut node.keyspaces {
         let keyspace = &mut *StripeGuard::new(keyspace);
         while let Some(rest) = snapshot::step(keyspace, 50) {

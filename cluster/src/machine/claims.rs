@@ -255,7 +255,7 @@ impl Machine {
         if won_without_slots || lost_the_last && is_same_group && !self.has_given_to(claimant) {
             return self.follow(claimant);
         }
-        self.strays.give(&lost);
+        self.strays.add_lost(&lost);
         if lost_the_last {
             self.heir = successor.or(Some(claimant));
         }

@@ -81,10 +81,10 @@ impl Machine {
     }
 
     /// Makes this primary refuse writes until a majority confirms its role, if the cluster state
-    /// machine did not run for `still_ms`, long enough to suggest that the process or its host was
+    /// machine did not run for `frozen_ms`, long enough to suggest that the process or its host was
     /// frozen.
-    pub(super) fn note_stand_still(&mut self, still_ms: u64) {
-        if still_ms >= missed_after_ms(self.config.node_timeout_ms)
+    pub(super) fn note_freeze(&mut self, frozen_ms: u64) {
+        if frozen_ms >= missed_after_ms(self.config.node_timeout_ms)
             && self.myself().may_vote()
             && self.state.nodes_len() > 1
         {

@@ -491,9 +491,9 @@ impl Machine {
     /// earlier ones are ignored. After a jump that suggests a freeze, a primary must have its role
     /// confirmed again.
     fn advance_to(&mut self, now_ms: u64) {
-        let still_ms = now_ms.saturating_sub(self.now_ms);
+        let frozen_ms = now_ms.saturating_sub(self.now_ms);
         self.now_ms = self.now_ms.max(now_ms);
-        self.note_stand_still(still_ms);
+        self.note_freeze(frozen_ms);
     }
 
     /// Performs the work that the cluster state machine deferred while handling an input: reviews

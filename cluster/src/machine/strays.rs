@@ -31,7 +31,7 @@ use crate::slots::SlotSet;
 pub(super) struct StrayKeys {
     /// Slots that this node's shard owned until another node claimed them. This node has all their
     /// keys, so it reclaims them without delay. A replica keeps this set in case it takes over.
-    given: SlotSet,
+    lost: SlotSet,
     /// The slots of other nodes in which this node has found keys, other than those it handed over.
     /// Each has the time since which no node claims it, or `None` while one does.
     found: BTreeMap<Slot, Option<u64>>,
@@ -43,17 +43,17 @@ const UNCLAIMED_MS: u64 = 5000;
 
 impl StrayKeys {
     fn is_empty(&self) -> bool {
-        self.given.is_empty() && self.found.is_empty()
+        self.lost.is_empty() && self.found.is_empty()
     }
 
     pub(super) fn remove(&mut self, slots: &SlotSet) {
-        self.given = self.given.without(slots);
+        self.lost = self.lost.without(slots);
         self.found.retain(|slot, _| !slots.contains(*slot));
     }
 
     /// Records that another node has claimed these slots from this node's shard.
-    pub(super) fn give(&mut self, slots: &SlotSet) {
-        self.given = self.given.with(slots);
+    pub(super) fn add_lost(&mut self, slots: &SlotSet) {
+        self.lost = self.lost.with(slots);
     }
 
     /// Forgets in which foreign slots this node has found keys, because it is becoming a replica
@@ -64,7 +64,7 @@ impl StrayKeys {
 
     /// Records that this node has keys in these slots, which other nodes own.
     pub(super) fn find(&mut self, slots: &SlotSet) {
-        for slot in slots.without(&self.given).iter() {
+        for slot in slots.without(&self.lost).iter() {
             self.found.entry(slot).or_default();
         }
     }
@@ -72,7 +72,7 @@ impl StrayKeys {
     /// Whether another node has taken any of `slots` from this node's shard, and its keys may not
     /// have been deleted here yet.
     pub(super) fn has_any_of(&self, slots: &SlotSet) -> bool {
-        slots.without(&self.given) != *slots
+        slots.without(&self.lost) != *slots
     }
 }
 
@@ -133,7 +133,7 @@ impl Machine {
         let may_be_lost = may_be_lost && !self.has_fault(super::InjectedBug::KeysRemovedAtClaim);
         let (mut settled, mut unclaimed) = (SlotSet::default(), SlotSet::default());
         let found = self.strays.found.keys().copied();
-        for slot in self.strays.given.iter().chain(found) {
+        for slot in self.strays.lost.iter().chain(found) {
             let owner = self.state.owner(slot);
             let claims = header.primary.is_none() && header.slots.contains(slot);
             // A replica owns no slots, so only its primary's claim counts.

@@ -53,7 +53,7 @@ pub fn pulse(stack: &Stack) -> Result<(), LuaError> {
     let inside = ScriptContext::of(stack);
     loop {
         match inside.stage.ask(|host| host.tick()) {
-            TickAction::GoOn => return Ok(()),
+            TickAction::Continue => return Ok(()),
             TickAction::Leave => inside.leave(stack),
             TickAction::End(reason) => return Err(LuaError::End(reason.into())),
         }

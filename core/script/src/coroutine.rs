@@ -1,7 +1,7 @@
 //! Runs a script as a stackful coroutine, so that it can yield in the middle of a call and be
 //! resumed later.
 //!
-//! The script borrows its [`Host`] only while it runs. Each call of [`ScriptCoroutine::go_on`]
+//! The script borrows its [`Host`] only while it runs. Each call of [`ScriptCoroutine::resume`]
 //! lends it the host again.
 
 use std::cell::Cell;
@@ -35,7 +35,7 @@ pub struct ScriptCoroutine {
 }
 
 impl ScriptCoroutine {
-    /// Creates a native coroutine for `work`, without starting it: [`ScriptCoroutine::go_on`] does
+    /// Creates a native coroutine for `work`, without starting it: [`ScriptCoroutine::resume`] does
     /// that. Panics if the previous one has not finished.
     pub fn begin(self: &Rc<Self>, work: impl FnOnce() + 'static) {
         let stack = self.stack.take();
@@ -61,7 +61,7 @@ impl ScriptCoroutine {
 
     /// Starts or resumes the script's coroutine, and lends it `host`, its interface to the server,
     /// while it runs. Returns `true` if it finished and `false` if it yielded.
-    pub fn go_on(&self, host: &mut dyn Host) -> bool {
+    pub fn resume(&self, host: &mut dyn Host) -> bool {
         let mut running = self.running.take().expect("a coroutine was started");
         // SAFETY: This only erases the lifetime. The pointer is used only by `ask`, and is cleared
         // before this function returns.
@@ -86,7 +86,7 @@ impl ScriptCoroutine {
     /// from the script's coroutine, and is not reentrant.
     pub fn ask<T>(&self, question: impl FnOnce(&mut dyn Host) -> T) -> T {
         let mut host = self.host.take().expect("called from the coroutine, and not reentrantly");
-        // SAFETY: `go_on` borrows the host mutably until it returns, and does not use it meanwhile.
+        // SAFETY: `resume` borrows the host mutably until it returns, and does not use it meanwhile.
         // It has not returned, because the pointer is set only during that call. The pointer was
         // taken out of its cell, so no second reference can be created.
         let answer = question(unsafe { host.as_mut() });
@@ -94,7 +94,7 @@ impl ScriptCoroutine {
         answer
     }
 
-    /// Yields until the next [`ScriptCoroutine::go_on`]. Must be called from the coroutine.
+    /// Yields until the next [`ScriptCoroutine::resume`]. Must be called from the coroutine.
     pub fn leave(&self) {
         assert!(self.host.take().is_some(), "must yield from the coroutine, outside a host call");
         let yielder = self.yielder.get().expect("the coroutine has set its yielder");

@@ -214,7 +214,7 @@ impl Interpreter {
                 *failed.borrow_mut() = Some(text);
             }
         });
-        let has_ended = self.inside.stage.go_on(host);
+        let has_ended = self.inside.stage.resume(host);
         assert!(has_ended, "a library must not yield while loading");
         let registered = self.inside.registered.take().expect("set above");
         // An aborted script leaves the hook firing at every instruction, so restore the interval.
@@ -229,7 +229,7 @@ impl Interpreter {
         }
     }
 
-    /// Prepares a call of a compiled script or function. [`Interpreter::go_on`] then runs it. Only
+    /// Prepares a call of a compiled script or function. [`Interpreter::resume`] then runs it. Only
     /// one call can be in progress at a time.
     pub fn begin(&mut self, function: &Reference, call: ScriptInvocation) {
         let is_function = matches!(call.name, ScriptName::Function(_));
@@ -279,8 +279,8 @@ impl Interpreter {
 
     /// Starts or resumes the prepared script call, and runs it until it finishes or yields. Returns
     /// its outcome, or `None` if it yielded at the request of `host`, the server.
-    pub fn go_on(&mut self, host: &mut dyn Host) -> Option<ScriptOutcome> {
-        let has_ended = self.inside.stage.go_on(host);
+    pub fn resume(&mut self, host: &mut dyn Host) -> Option<ScriptOutcome> {
+        let has_ended = self.inside.stage.resume(host);
         has_ended.then(|| {
             self.collect_garbage_if_grown();
             self.outcome.take()

@@ -67,7 +67,7 @@ pub enum HostCallStatus {
 /// The server's periodic instruction to a running script: continue, yield or abort.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TickAction {
-    GoOn,
+    Continue,
     /// The running script must yield, and continues when it is resumed.
     Leave,
     /// The running script must abort with this error. It cannot keep running by catching it.

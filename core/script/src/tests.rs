@@ -46,7 +46,7 @@ impl Host for Echo {
 
     fn tick(&mut self) -> TickAction {
         match &mut self.ticks_left {
-            None => TickAction::GoOn,
+            None => TickAction::Continue,
             Some(0) => TickAction::End("enough".to_owned()),
             Some(left) => {
                 *left -= 1;
@@ -111,7 +111,7 @@ impl Runner {
         };
         self.machine.begin(&function, call);
         let outcome = loop {
-            match self.machine.go_on(&mut self.host) {
+            match self.machine.resume(&mut self.host) {
                 Some(outcome) => break outcome,
                 None => self.host.left += 1,
             }

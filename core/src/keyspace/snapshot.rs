@@ -84,6 +84,6 @@ fn next_database(keyspace: &Keyspace) -> Option<usize> {
 
 /// Aborts the snapshot. The caller must still call [`step`], which then returns no data, until it
 /// returns `None`. Only then may it call [`begin`] again.
-pub fn give_up(keyspace: &mut Keyspace) {
+pub fn abandon(keyspace: &mut Keyspace) {
     keyspace.databases.iter_mut().for_each(|database| database.abort_capture());
 }

@@ -313,7 +313,7 @@ impl Capture {
     }
 
     /// Discards all buffered output, because the snapshot was aborted.
-    fn give_up(&mut self) {
+    fn abandon(&mut self) {
         self.parts.clear();
         self.full_bytes = 0;
         while !self.held.is_empty() {
@@ -366,7 +366,7 @@ impl StripeData {
         let mut capture = self.capture.take()?;
         let phase = self.phase;
         if capture.progress.is_aborted.load(Relaxed) {
-            capture.give_up();
+            capture.abandon();
         }
         if !capture.held.is_empty() {
             let part = capture.write_held();

@@ -297,7 +297,7 @@ impl<N: Node> Host for ScriptHost<'_, N> {
         }
         match Ticks::now().since_ns(progress.turn_began) > TURN_NS {
             true => TickAction::Leave,
-            false => TickAction::GoOn,
+            false => TickAction::Continue,
         }
     }
 

@@ -214,7 +214,7 @@ impl Host for LibraryLoadHost {
     fn tick(&mut self) -> TickAction {
         match self.until_us.is_some_and(|until_us| ringfort_net::clock::monotonic_us() > until_us) {
             true => TickAction::End("FUNCTION LOAD timeout".to_owned()),
-            false => TickAction::GoOn,
+            false => TickAction::Continue,
         }
     }
 

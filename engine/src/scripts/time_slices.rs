@@ -320,7 +320,7 @@ impl<N: Node> Worker<N> {
     fn run_slice(&mut self, run: &mut ScriptRun) -> Option<ScriptOutcome> {
         let (mut outcome, counters) = (None, self.key_counters());
         let events = self.collect_key_events(|worker| {
-            outcome = run.machine.go_on(&mut ScriptHost { worker, progress: &mut run.progress });
+            outcome = run.machine.resume(&mut ScriptHost { worker, progress: &mut run.progress });
         });
         self.count_interpreter(&run.machine, run.borrowed.as_mut());
         let progress = &mut run.progress;

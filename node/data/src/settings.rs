@@ -9,7 +9,7 @@ use ringfort_core::keyspace::view::{KeyspaceSettings, MaxmemoryPolicy};
 use ringfort_engine::{DefragSettings, Settings};
 use ringfort_links::role::update_restrictions;
 use ringfort_links::synchronous::driver::step;
-use ringfort_persistence::append_only::maintenance::configure_appender;
+use ringfort_persistence::configure_appender;
 use ringfort_persistence::{Loading, append_only};
 use ringfort_process::reconfigure::{Reconfigure, could_not_apply};
 use ringfort_replication::rdb::writer;

@@ -131,9 +131,9 @@ async fn wait_for_disks(client: &Client<impl Context>, args: &OwnedArgs) -> Resu
             shared.persistence.aof().hurry();
         }
         let count = replicas_synced_at(cx, offset);
-        let gives_up = local > 0 && !cx.config().persistence.appendonly;
+        let is_hopeless = local > 0 && !cx.config().persistence.appendonly;
         let is_enough = (is_synced || local == 0) && count as i64 >= wanted;
-        ((is_synced, count), is_enough || gives_up)
+        ((is_synced, count), is_enough || is_hopeless)
     })
     .await?;
     if local > 0 && !is_kept() {

@@ -35,11 +35,13 @@ pub use error::PersistenceError;
 use load::LoadTarget;
 pub use loading::Loading;
 use ringfort_apply::history::History;
+use ringfort_config::AppendFsync;
 use ringfort_config::Config;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_engine::KeyAccess;
 use ringfort_engine::scripts::Functions;
 use ringfort_net::files::FileExecutor;
+use ringfort_replication::append_only::writer::SyncPolicy;
 use ringfort_server::facts::Fact;
 use ringfort_store::DetachedTables;
 pub use snapshot::sinks::ReplicaAddress;
@@ -145,4 +147,22 @@ impl<C> Persistence<C> {
     pub fn aof_mut(&mut self) -> &mut AofProgress {
         &mut self.aof
     }
+}
+
+/// Passes the current fsync and timestamp settings, and whether a snapshot is running, to the
+/// AOF appender. Call this when the configuration changes and when a snapshot starts or ends.
+pub fn configure_appender(cx: &impl Context) {
+    let shared = &cx.persistence().shared;
+    let Some(appender) = shared.append_only.appender() else { return };
+    // Read the settings under the lock, so that the later of two workers wins.
+    let snapshot = lock(&shared.snapshot);
+    let persistence = &shared.config.current().persistence;
+    let is_busy = snapshot.schedule.is_busy();
+    let policy = match persistence.appendfsync {
+        _ if is_busy && persistence.no_appendfsync_on_rewrite => SyncPolicy::Never,
+        AppendFsync::Always => SyncPolicy::Always,
+        AppendFsync::EverySecond => SyncPolicy::EverySecond,
+        AppendFsync::No => SyncPolicy::Never,
+    };
+    appender.configure(policy, persistence.aof_timestamp_enabled, is_busy);
 }

@@ -135,7 +135,7 @@ impl Proxy {
 
     pub(super) fn tick_groups(&mut self) {
         for (number, reply) in std::mem::take(&mut self.moves.answers) {
-            self.go_on_with(number, &reply);
+            self.continue_with(number, &reply);
         }
         let now_ms = self.server.now().mono_ms();
         if self.groups.as_ref().is_some_and(|groups| now_ms >= groups.next_timeout_ms()) {
@@ -392,7 +392,7 @@ impl Proxy {
         self.moves.answers.push((number, reply.to_vec()));
     }
 
-    fn go_on_with(&mut self, number: u64, reply: &[u8]) {
+    fn continue_with(&mut self, number: u64, reply: &[u8]) {
         match self.moves.movers.remove(&number) {
             Some(Mover::Machine(call)) => {
                 let parsed = ReplyParser::new(ReplyLimits::default()).next(&mut &reply[..]);

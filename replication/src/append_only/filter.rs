@@ -24,16 +24,16 @@ pub struct AofFilter {
     /// The number of replication stream bytes before the next RESP argument or command starts.
     bytes_left: usize,
     /// Leftover bytes from earlier chunks of the replication stream that were too few to parse.
-    cut: Vec<u8>,
+    leftover: Vec<u8>,
 }
 
 impl AofFilter {
     /// Removes non-data commands from the next chunk of the replication stream. Calls `keep` with
     /// the parts that belong in the AOF, in order.
     pub fn sift(&mut self, mut piece: Bytes, keep: &mut impl FnMut(Bytes)) {
-        while !self.cut.is_empty() && !piece.is_empty() {
+        while !self.leftover.is_empty() && !piece.is_empty() {
             let line = memchr::memchr(b'\n', &piece).map_or(piece.len(), |end| end + 1);
-            let mut joined = std::mem::take(&mut self.cut);
+            let mut joined = std::mem::take(&mut self.leftover);
             joined.extend_from_slice(&piece.split_to(line));
             self.sift(joined.into(), keep);
         }
@@ -48,7 +48,7 @@ impl AofFilter {
             if self.bytes_left == 0 && self.begin_argument(rest).is_none() {
                 keep_some(piece.slice(from..at));
                 let Some(line) = self.other_line(rest) else {
-                    self.cut = rest.to_vec();
+                    self.leftover = rest.to_vec();
                     return;
                 };
                 keep_some(inline_command(line).into());

@@ -200,9 +200,9 @@ pub fn sent<R: Role>(role: &mut R, token: Token, buffer: Vec<u8>, result: std::i
     if connection.kind().is_client() {
         connection.note_active(now_ms);
     }
-    let goes_on = connection.wait() == Wait::Output
+    let continues = connection.wait() == Wait::Output
         && connection.waiting_output_bytes() <= OUTPUT_PAUSE_BYTES;
-    if goes_on {
+    if continues {
         connection.set_wait(Wait::None);
     }
     let has_more = !connection.output().is_empty()
@@ -215,7 +215,7 @@ pub fn sent<R: Role>(role: &mut R, token: Token, buffer: Vec<u8>, result: std::i
         let idle = std::mem::take(connection.output_mut());
         server.buffers_mut().reuse(idle);
     }
-    if goes_on {
+    if continues {
         server.connections_mut().resume(index);
     }
 }

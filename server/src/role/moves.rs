@@ -15,7 +15,7 @@ use crate::state::transit::{Arrival, Blocked};
 use crate::support::message::Message;
 
 /// A client that moves to worker `to` as soon as it is idle.
-pub(crate) struct Departure {
+pub(crate) struct PendingMove {
     index: ConnectionId,
     generation: u32,
     to: usize,
@@ -24,25 +24,25 @@ pub(crate) struct Departure {
 impl<R: Service> Server<R> {
     /// Starts to move a [movable](Connection::is_movable) client to worker `to`.
     pub(crate) fn begin_move(&mut self, index: ConnectionId, to: usize) {
-        let departure = Departure { index, generation: self.generation(index), to };
-        self.departures_mut().push(departure);
+        let pending = PendingMove { index, generation: self.generation(index), to };
+        self.pending_moves_mut().push(pending);
     }
 
     /// Passes on the departing clients that have become idle. Called at the end of an iteration.
     #[inline]
     pub(crate) fn continue_moves(&mut self) {
-        if !self.departures_mut().is_empty() {
-            let mut departures = std::mem::take(self.departures_mut());
-            departures.retain(|departure| self.continue_move(departure));
-            *self.departures_mut() = departures;
+        if !self.pending_moves_mut().is_empty() {
+            let mut pending_moves = std::mem::take(self.pending_moves_mut());
+            pending_moves.retain(|pending| self.continue_move(pending));
+            *self.pending_moves_mut() = pending_moves;
             self.mailbox_mut().flush();
         }
     }
 
     /// Gives up the unfinished moves, so that their clients are read again.
     pub(crate) fn cancel_moves(&mut self) {
-        for departure in std::mem::take(self.departures_mut()) {
-            self.cancel_move(&departure);
+        for pending in std::mem::take(self.pending_moves_mut()) {
+            self.cancel_move(&pending);
         }
     }
 
@@ -58,11 +58,11 @@ impl<R: Service> Server<R> {
 
     /// Returns whether the move is still unfinished.
     #[cold]
-    fn continue_move(&mut self, departure: &Departure) -> bool {
-        let &Departure { index, generation, to } = departure;
+    fn continue_move(&mut self, pending: &PendingMove) -> bool {
+        let &PendingMove { index, generation, to } = pending;
         let Some(connection) = self.connection_of(index, generation) else { return false };
         if !connection.is_movable() {
-            self.cancel_move(departure);
+            self.cancel_move(pending);
             return false;
         }
         let (slot, is_idle) = (connection.slot(), connection.is_idle());
@@ -79,7 +79,7 @@ impl<R: Service> Server<R> {
                 self.mailbox_mut().send(to, Message::Arrivals);
             }
             Ok(false) => return true,
-            Err(Blocked) => self.cancel_move(departure),
+            Err(Blocked) => self.cancel_move(pending),
         }
         false
     }
@@ -94,8 +94,8 @@ impl<R: Service> Server<R> {
         Some(Arrival { stream, client: connection.into_portable() })
     }
 
-    fn cancel_move(&mut self, departure: &Departure) {
-        let connection = self.connection_of(departure.index, departure.generation);
+    fn cancel_move(&mut self, pending: &PendingMove) {
+        let connection = self.connection_of(pending.index, pending.generation);
         if let Some(slot) = connection.filter(|it| !it.is_receiving_paused()).map(|it| it.slot()) {
             self.sockets_mut().resume(slot);
         }

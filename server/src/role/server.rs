@@ -20,7 +20,7 @@ use ringfort_tls::{PeerKind, TlsError};
 use crate::connection::id::ConnectionId;
 use crate::connection::state::{Connection, Wait};
 use crate::connection::table::Connections;
-use crate::role::moves::Departure;
+use crate::role::moves::PendingMove;
 use crate::role::service::Service;
 use crate::state::handshakes::Handshakes;
 use crate::state::monitors::Monitors;
@@ -87,7 +87,7 @@ pub struct Server<R: Service> {
     truncated_clients: Vec<u64>,
     /// The worker that gets the next connection if several have equally few.
     next_worker: usize,
-    departures: Vec<Departure>,
+    pending_moves: Vec<PendingMove>,
     /// DEBUG SHUFFLE-CLIENTS: every client keeps moving to the next worker.
     shuffles_clients: bool,
     is_maintenance_paused: bool,
@@ -138,7 +138,7 @@ impl<R: Service> Server<R> {
             over_soft_limit: Vec::new(),
             truncated_clients: Vec::new(),
             next_worker: 0,
-            departures: Vec::new(),
+            pending_moves: Vec::new(),
             shuffles_clients: false,
             is_maintenance_paused: false,
             is_stopped: false,
@@ -339,8 +339,8 @@ impl<R: Service> Server<R> {
     }
 
     #[inline]
-    pub(crate) fn departures_mut(&mut self) -> &mut Vec<Departure> {
-        &mut self.departures
+    pub(crate) fn pending_moves_mut(&mut self) -> &mut Vec<PendingMove> {
+        &mut self.pending_moves
     }
 
     pub(crate) fn targets_and_connections(&mut self) -> (&mut Targets, &mut Connections<R>) {

@@ -174,19 +174,19 @@ impl Pause {
         }
         let concerns =
             |test: &dyn Fn(&Command) -> bool| connection.session().runs_any(command, test);
-        let goes_on = |(until, _): &(u64, PauseMode)| now_ms < *until;
+        let continues = |(until, _): &(u64, PauseMode)| now_ms < *until;
         let loading = pauses[PauseBy::Loading as usize].take();
-        if loading.is_some_and(|pause| goes_on(&pause))
+        if loading.is_some_and(|pause| continues(&pause))
             && concerns(&|command| !command.spec.flags.contains(Flags::LOADING))
         {
             return true;
         }
-        if let Some((_, mode)) = pauses[PauseBy::Quorum as usize].take().filter(goes_on)
+        if let Some((_, mode)) = pauses[PauseBy::Quorum as usize].take().filter(continues)
             && concerns(&|it| it.spec.uses_data() && (mode == PauseMode::All || may_write(it)))
         {
             return true;
         }
-        let modes = pauses.into_iter().flatten().filter(goes_on).map(|(_, mode)| mode);
+        let modes = pauses.into_iter().flatten().filter(continues).map(|(_, mode)| mode);
         match modes.max() {
             None => false,
             Some(PauseMode::Write) => concerns(may_write),

@@ -42,7 +42,7 @@ pub(super) enum CallPurpose {
     /// flight.
     Kill { group: Group, client: i64 },
     /// A request that stores operators' slot move requests in a backend group's slot table.
-    Wish(Group),
+    MoveRequest(Group),
     /// A request for one step of moving slots away from this backend group.
     Step(Group),
     /// A MIGRATE that moves keys of these slots away from the backend group `from`.

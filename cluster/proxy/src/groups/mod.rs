@@ -112,7 +112,7 @@ pub struct Machine {
     links: BTreeMap<Group, GroupLink>,
     /// The slot moves that this proxy drives, keyed by source backend group.
     movers: BTreeMap<Group, Mover>,
-    wishes: BTreeMap<Slot, MoveRequest>,
+    move_requests: BTreeMap<Slot, MoveRequest>,
     /// The earliest time at which operators' pending slot move requests are written to the backend
     /// groups again.
     move_requests_due_ms: u64,
@@ -149,7 +149,7 @@ impl Machine {
             moves: BTreeSet::new(),
             links: links.collect(),
             movers: BTreeMap::new(),
-            wishes: BTreeMap::new(),
+            move_requests: BTreeMap::new(),
             move_requests_due_ms: 0,
             epoch: Epoch::default(),
             out: GroupsOutput::default(),
@@ -175,13 +175,14 @@ impl Machine {
     pub fn next_timeout_ms(&self) -> u64 {
         let links = self.links.values().map(GroupLink::due_ms);
         let movers = self.movers.values().map(Mover::due_ms);
-        let wishes = if self.wishes.is_empty() { u64::MAX } else { self.move_requests_due_ms };
-        links.chain(movers).fold(wishes, u64::min).max(self.now_ms + 1)
+        let move_requests =
+            if self.move_requests.is_empty() { u64::MAX } else { self.move_requests_due_ms };
+        links.chain(movers).fold(move_requests, u64::min).max(self.now_ms + 1)
     }
 
     pub fn tick(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
-        self.go_on();
+        self.proceed();
     }
 
     pub fn handle_reply(&mut self, now_ms: u64, call: Call, reply: &Value) {
@@ -201,7 +202,7 @@ impl Machine {
     pub fn drained(&mut self, now_ms: u64, serial: u64) {
         self.now_ms = now_ms;
         self.links.values_mut().for_each(|link| link.put_in_force(serial));
-        self.go_on();
+        self.proceed();
     }
 
     /// Reports that the proxy closed a connection to a backend group while commands were in flight,
@@ -209,7 +210,7 @@ impl Machine {
     pub fn given_up(&mut self, now_ms: u64, group: Group, client: i64) {
         self.now_ms = now_ms;
         self.note_given_up(group, client);
-        self.go_on();
+        self.proceed();
     }
 
     /// Builds the command that deletes the stale copy of `key` at the source of a
@@ -253,17 +254,17 @@ impl Machine {
             CallPurpose::Kill { group, client } => {
                 self.handle_killed(group, client, reply.is_some())
             }
-            CallPurpose::Wish(group) => self.handle_move_request_reply(group, reply),
+            CallPurpose::MoveRequest(group) => self.handle_move_request_reply(group, reply),
             CallPurpose::Step(from) | CallPurpose::Carry { from, .. } => {
                 self.handle_step(from, call, reply);
             }
         }
-        self.go_on();
+        self.proceed();
     }
 
     /// Advances the proxy's resharding state machine as far as possible: drives slot moves,
     /// publishes the routing map and renews leases.
-    fn go_on(&mut self) {
+    fn proceed(&mut self) {
         self.initialize_empty_groups();
         self.write_move_requests();
         self.advance_moves();

@@ -82,20 +82,20 @@ impl Machine {
         if !self.links.contains_key(&to) {
             return Err(MoveError::NoSuchGroup(to));
         }
-        self.wish(now_ms, slots, MoveRequest::Move(to))
+        self.request(now_ms, slots, MoveRequest::Move(to))
     }
 
     /// Requests that these slots stay at their backend groups, which cancels their moves unless
     /// keys are already moving. Fails if the range is invalid or no group owns any of it.
     pub fn keep_slots(&mut self, now_ms: u64, slots: RangeInclusive<u16>) -> Result<(), MoveError> {
-        self.wish(now_ms, slots, MoveRequest::Stay)
+        self.request(now_ms, slots, MoveRequest::Stay)
     }
 
-    fn wish(
+    fn request(
         &mut self,
         now_ms: u64,
         slots: RangeInclusive<u16>,
-        wish: MoveRequest,
+        request: MoveRequest,
     ) -> Result<(), MoveError> {
         if slots.is_empty() || Slot::new(*slots.end()).is_none() {
             return Err(MoveError::NoSuchSlots);
@@ -106,8 +106,8 @@ impl Machine {
         if claimed.is_empty() {
             return Err(MoveError::NotClaimed);
         }
-        self.wishes.extend(claimed.into_iter().map(|slot| (slot, wish)));
-        self.go_on();
+        self.move_requests.extend(claimed.into_iter().map(|slot| (slot, request)));
+        self.proceed();
         Ok(())
     }
 
@@ -123,32 +123,32 @@ impl Machine {
     /// those slots.
     pub(super) fn write_move_requests(&mut self) {
         let table = &self.table;
-        self.wishes.retain(|slot, wish| {
-            table.get(*slot).is_none_or(|record| !wish.is_settled(record.place))
+        self.move_requests.retain(|slot, request| {
+            table.get(*slot).is_none_or(|record| !request.is_settled(record.place))
         });
-        if self.wishes.is_empty() || self.now_ms < self.move_requests_due_ms {
+        if self.move_requests.is_empty() || self.now_ms < self.move_requests_due_ms {
             return;
         }
         self.move_requests_due_ms = self.now_ms + RETRY_MS;
         let asked = self.out.calls.values().filter_map(|purpose| match purpose {
-            CallPurpose::Wish(group) => Some(*group),
+            CallPurpose::MoveRequest(group) => Some(*group),
             _ => None,
         });
         let asked: BTreeSet<Group> = asked.collect();
         let mut wanted: BTreeMap<Group, Vec<(Slot, SlotRecord, Location)>> = BTreeMap::new();
         let continuing = self.continuing_moves();
-        for (slot, wish) in &self.wishes {
+        for (slot, request) in &self.move_requests {
             let Some(record) = self.table.get(*slot) else { continue };
             if continuing.contains(&record.place) {
                 continue;
             }
             let owner = record.arbiter();
-            if let Some(place) = wish.next(record.place).filter(|_| !asked.contains(&owner)) {
+            if let Some(place) = request.next(record.place).filter(|_| !asked.contains(&owner)) {
                 wanted.entry(owner).or_default().push((*slot, record, place));
             }
         }
         for (group, changes) in wanted {
-            self.change(group, &changes, CallPurpose::Wish(group));
+            self.change(group, &changes, CallPurpose::MoveRequest(group));
         }
     }
 
@@ -159,7 +159,7 @@ impl Machine {
         let mut places = Vec::new();
         for (slot, SlotRecord { place, .. }) in self.table.iter() {
             if let Location::Between { stage: MoveStage::Moving, from, .. } = place
-                && self.wishes.get(&slot) != Some(&MoveRequest::Move(from))
+                && self.move_requests.get(&slot) != Some(&MoveRequest::Move(from))
                 && !places.contains(&place)
             {
                 places.push(place);

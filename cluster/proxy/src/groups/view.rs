@@ -63,7 +63,7 @@ impl Machine {
                 }
             },
         };
-        match self.wishes.get(&slot) {
+        match self.move_requests.get(&slot) {
             None => {}
             Some(MoveRequest::Move(to)) => drop(write!(text, ", move to group {to} requested")),
             Some(MoveRequest::Stay) => text.push_str(", cancellation requested"),

@@ -90,8 +90,8 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let in_all: usize =
         on_all_workers(worker, |worker| worker.keyspace().len()).await.into_iter().sum();
     // This is the only subcommand that depends on whether a specific slot is empty.
-    let gives_slot = words.is(1, "setslot") && words.is(3, "node");
-    let in_slot = match gives_slot.then(|| parse_slot(words.at(2))) {
+    let assigns_slot = words.is(1, "setslot") && words.is(3, "node");
+    let in_slot = match assigns_slot.then(|| parse_slot(words.at(2))) {
         Some(Ok(slot)) => close_if_empty(&client, slot).await?,
         _ => 0,
     };
@@ -103,7 +103,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     if answer.is_ok() && words.is(1, "setslot") {
         replicate_set_slot(&mut *worker.borrow_mut(), &words);
     }
-    if gives_slot && in_slot == 0 && answer.is_err() {
+    if assigns_slot && in_slot == 0 && answer.is_err() {
         // The slot stays with this node, so resume serving it.
         tell_control(&mut worker.borrow_mut(), Control::confirm_map);
     }

@@ -254,7 +254,7 @@ impl Appender {
 
     /// Updates the AOF settings. `is_stamped` enables timestamp annotations. `is_disk_busy` means
     /// that a snapshot is being written, which may stall writes.
-    pub(super) fn configure(&self, policy: SyncPolicy, is_stamped: bool, is_disk_busy: bool) {
+    pub(crate) fn configure(&self, policy: SyncPolicy, is_stamped: bool, is_disk_busy: bool) {
         self.is_stamped.store(is_stamped, Relaxed);
         self.stats.is_in_snapshot.store(is_disk_busy, Relaxed);
         self.update(|machine| machine.configure(policy, is_disk_busy));

@@ -16,24 +16,6 @@ use crate::append_only::rewrite::{Rewrite, rewrite_if_due};
 use crate::load::is_data_partial;
 use crate::{Context, PersistenceError, snapshot};
 
-/// Passes the current fsync and timestamp settings, and whether a snapshot is running, to the
-/// AOF appender. Call this when the configuration changes and when a snapshot starts or ends.
-pub fn configure_appender(cx: &impl Context) {
-    let shared = &cx.persistence().shared;
-    let Some(appender) = shared.append_only.appender() else { return };
-    // Read the settings under the lock, so that the later of two workers wins.
-    let snapshot = lock(&shared.snapshot);
-    let persistence = &shared.config.current().persistence;
-    let is_busy = snapshot.schedule.is_busy();
-    let policy = match persistence.appendfsync {
-        _ if is_busy && persistence.no_appendfsync_on_rewrite => SyncPolicy::Never,
-        AppendFsync::Always => SyncPolicy::Always,
-        AppendFsync::EverySecond => SyncPolicy::EverySecond,
-        AppendFsync::No => SyncPolicy::Never,
-    };
-    appender.configure(policy, persistence.aof_timestamp_enabled, is_busy);
-}
-
 /// Records AOF latencies, and suspends applying the primary's stream while the AOF fails or
 /// lags. Runs periodically on worker 0.
 pub fn watch_append_only<C: Context>(cx: &mut C) {

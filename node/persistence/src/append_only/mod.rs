@@ -46,8 +46,7 @@ use ringfort_replication::append_only::rewrites::{RewriteReport, Rewrites};
 use ringfort_resp::error::Error;
 use ringfort_server::lock;
 
-use crate::append_only::maintenance::configure_appender;
-use crate::{Context, PersistenceError};
+use crate::{Context, PersistenceError, configure_appender};
 
 /// The AOF state that all workers share.
 pub struct AppendOnly {

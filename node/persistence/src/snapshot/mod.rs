@@ -52,7 +52,7 @@ use ringfort_store::SnapshotPart;
 use ringfort_store::rdb::{Format, NewerData, NewerVersions};
 pub use save::{AtSnapshotPoint, save, save_before_all, save_locked, write_base};
 
-use crate::append_only::maintenance::configure_appender;
+use crate::configure_appender;
 use crate::file_sink::{FileResult, FileSink};
 use crate::pace::Pace;
 use crate::snapshot::sinks::{Sink, Streamer, sink_failed, sink_sent, update_merger};
@@ -731,7 +731,7 @@ fn begin_arrivals_capture(
         let own = snapshot::begin(keyspace, options);
         if !is_for_replicas {
             lacks_keys |= own.iter().any(|size| size.keys > 0);
-            snapshot::give_up(keyspace);
+            snapshot::abandon(keyspace);
             continue;
         }
         for (size, own) in sizes.iter_mut().zip(own) {

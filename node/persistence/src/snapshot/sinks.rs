@@ -102,7 +102,7 @@ fn perform<C: Context>(cx: &mut C, action: MergerAction) {
             Sink::File(file) => *file = None,
         },
         MergerAction::StopOutput => cx.post_all(|cx| {
-            snapshot::give_up(cx.keyspace_mut());
+            snapshot::abandon(cx.keyspace_mut());
             cx.persistence_mut().snapshot.hurry();
         }),
         MergerAction::Done => {

@@ -66,7 +66,7 @@ impl World {
             let machine = proxy.machine.as_ref().ok_or_else(|| format!("proxy {at} is dead"))?;
             ensure!(machine.table.get(slot) == Some(record), "proxy {at} lacks {slot}: {record}");
             ensure!(
-                machine.wishes.is_empty(),
+                machine.move_requests.is_empty(),
                 "proxy {at} has requests: {:?}",
                 machine.describe(0)
             );
