@@ -98,6 +98,12 @@ impl<'a> Args<'a> {
         })
     }
 
+    /// Returns the value that `words` pairs with argument `index`, compared as in [`Args::is`].
+    #[inline]
+    pub fn choice<T: Copy>(&self, index: usize, words: &[(&str, T)]) -> Option<T> {
+        words.iter().find(|(word, _)| self.is(index, word)).map(|(_, value)| *value)
+    }
+
     /// Returns an upper bound of the command's length as a RESP array, in constant time.
     #[inline]
     pub fn frame_bytes_max(&self) -> usize {

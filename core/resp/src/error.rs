@@ -108,9 +108,6 @@ impl Error {
         "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to \
          start from the end of the list",
     );
-    pub const RANK_OUT_OF_RANGE: Error = Error::new(
-        "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
-    );
     pub const BUSY_KEY: Error = Error::new("BUSYKEY Target key name already exists.");
     pub const SAME_OBJECT: Error = Error::state("ERR source and destination objects are the same");
     pub const INVALID_CURSOR: Error = Error::new("ERR invalid cursor");

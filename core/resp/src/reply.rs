@@ -241,6 +241,17 @@ impl<'a> Reply<'a> {
         self.head(b'*', elements);
     }
 
+    /// Writes an array with one element per item, using `write`.
+    #[inline]
+    pub fn array_of<I>(&mut self, items: I, mut write: impl FnMut(&mut Self, I::Item))
+    where
+        I: IntoIterator<IntoIter: ExactSizeIterator>,
+    {
+        let items = items.into_iter();
+        self.array(items.len());
+        items.for_each(|item| write(self, item));
+    }
+
     /// Writes the header of a map with `pairs` key-value pairs. In RESP2 it is a flat array.
     pub fn map(&mut self, pairs: usize) {
         if self.is_resp3() { self.head(b'%', pairs) } else { self.head(b'*', pairs * 2) }

@@ -19,6 +19,11 @@ pub struct Limits {
     pub authenticated: bool,
 }
 
+impl Limits {
+    /// For input that was already accepted once, such as the replication log or an AOF.
+    pub const NONE: Limits = Limits { bulk_bytes_max: usize::MAX, authenticated: true };
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Limits { bulk_bytes_max: 512 << 20, authenticated: true }
@@ -481,14 +486,9 @@ pub fn split_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
         let mut word = Vec::new();
         loop {
             match rest {
-                [] | [0, ..] => break,
-                [b' ' | b'\t' | b'\n' | b'\r', ..] => break,
-                [b'"', tail @ ..] => {
-                    rest = double_quoted(tail, &mut word)?;
-                    break;
-                }
-                [b'\'', tail @ ..] => {
-                    rest = single_quoted(tail, &mut word)?;
+                [] | [0 | b' ' | b'\t' | b'\n' | b'\r', ..] => break,
+                [quote @ (b'"' | b'\''), tail @ ..] => {
+                    rest = quoted(tail, *quote, &mut word)?;
                     break;
                 }
                 [byte, tail @ ..] => {
@@ -501,58 +501,37 @@ pub fn split_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     }
 }
 
-fn double_quoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
+/// Appends to `word` the unescaped bytes of `rest` before the closing `quote`, and returns those
+/// after it.
+fn quoted<'a>(mut rest: &'a [u8], quote: u8, word: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
-        rest = match rest {
-            [] => return None,
-            [b'"', tail @ ..] => return after_quote(tail),
-            [b'\\', b'x', high, low, tail @ ..]
+        let (byte, tail) = match (quote, rest) {
+            (_, []) => return None,
+            (_, [byte, tail @ ..]) if *byte == quote => return after_quote(tail),
+            (b'"', [b'\\', b'x', high, low, tail @ ..])
                 if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() =>
             {
                 let digit = |hex: u8| char::from(hex).to_digit(16).expect("a hex digit") as u8;
-                word.push(digit(*high) << 4 | digit(*low));
-                tail
+                (digit(*high) << 4 | digit(*low), tail)
             }
-            [b'\\', escaped, tail @ ..] => {
-                word.push(match escaped {
-                    b'n' => b'\n',
-                    b'r' => b'\r',
-                    b't' => b'\t',
-                    b'b' => 0x08,
-                    b'a' => 0x07,
-                    other => *other,
-                });
-                tail
-            }
-            [byte, tail @ ..] => {
-                word.push(*byte);
-                tail
-            }
+            (b'"', [b'\\', escaped, tail @ ..]) => match escaped {
+                b'n' => (b'\n', tail),
+                b'r' => (b'\r', tail),
+                b't' => (b'\t', tail),
+                b'b' => (0x08, tail),
+                b'a' => (0x07, tail),
+                other => (*other, tail),
+            },
+            (_, [b'\\', byte @ b'\'', tail @ ..] | [byte, tail @ ..]) => (*byte, tail),
         };
-    }
-}
-
-fn single_quoted<'a>(mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [u8]> {
-    loop {
-        rest = match rest {
-            [] => return None,
-            [b'\'', tail @ ..] => return after_quote(tail),
-            [b'\\', b'\'', tail @ ..] => {
-                word.push(b'\'');
-                tail
-            }
-            [byte, tail @ ..] => {
-                word.push(*byte);
-                tail
-            }
-        };
+        word.push(byte);
+        rest = tail;
     }
 }
 
 fn after_quote(rest: &[u8]) -> Option<&[u8]> {
-    rest.first()
-        .is_none_or(|byte| byte.is_ascii_whitespace() || matches!(byte, 0 | 0x0b))
-        .then_some(rest)
+    let ends_word = |byte: &u8| byte.is_ascii_whitespace() || matches!(byte, 0 | 0x0b);
+    rest.first().is_none_or(ends_word).then_some(rest)
 }
 
 #[cfg(test)]

@@ -4,8 +4,6 @@
 //! lengths are checked against limits, and memory is allocated for the bytes received, not the
 //! lengths declared.
 
-use std::fmt;
-
 use memchr::memchr;
 
 use crate::text::number;
@@ -75,30 +73,19 @@ impl Default for ReplyLimits {
 
 /// Why the input is not a valid reply. The connection must be closed, because the start of the next
 /// reply is unknown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplyError {
+    #[error("unknown reply type '{}'", .0.escape_ascii())]
     UnknownType(u8),
+    #[error("invalid length in reply")]
     BadLength,
+    #[error("malformed value in reply")]
     BadValue,
+    #[error("reply exceeds the size limit")]
     TooLong,
+    #[error("reply exceeds the nesting limit")]
     TooDeep,
 }
-
-impl fmt::Display for ReplyError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ReplyError::UnknownType(byte) => {
-                write!(out, "unknown reply type '{}'", byte.escape_ascii())
-            }
-            ReplyError::BadLength => out.write_str("invalid length in reply"),
-            ReplyError::BadValue => out.write_str("malformed value in reply"),
-            ReplyError::TooLong => out.write_str("reply exceeds the size limit"),
-            ReplyError::TooDeep => out.write_str("reply exceeds the nesting limit"),
-        }
-    }
-}
-
-impl std::error::Error for ReplyError {}
 
 /// The maximum length in bytes of a RESP reply line that holds an integer, length or double.
 const NUMBER_BYTES_MAX: usize = 64;

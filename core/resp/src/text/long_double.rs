@@ -86,11 +86,7 @@ impl LongDouble {
         if text.len() > TEXT_BYTES_MAX {
             return None;
         }
-        let (negative, unsigned) = match text {
-            [b'-', rest @ ..] => (true, rest),
-            [b'+', rest @ ..] => (false, rest),
-            _ => (false, text),
-        };
+        let (negative, unsigned) = split_sign(text);
         let magnitude = if let Some(magnitude) = parse_short(unsigned) {
             magnitude
         } else if unsigned.eq_ignore_ascii_case(b"inf")
@@ -331,14 +327,18 @@ impl ParsedNumber {
     }
 }
 
+/// Returns whether `text` starts with a minus sign, and the text without any sign.
+fn split_sign(text: &[u8]) -> (bool, &[u8]) {
+    match text {
+        [sign @ (b'-' | b'+'), rest @ ..] => (*sign == b'-', rest),
+        _ => (false, text),
+    }
+}
+
 /// Parses the signed decimal exponent of a floating-point number's text, or returns `None` if it is
 /// invalid. A huge one is clamped to a value that is still out of range.
 fn read_exponent(text: &[u8]) -> Option<i64> {
-    let (negative, digits) = match text {
-        [b'-', rest @ ..] => (true, rest),
-        [b'+', rest @ ..] => (false, rest),
-        _ => (false, text),
-    };
+    let (negative, digits) = split_sign(text);
     if digits.is_empty() {
         return None;
     }

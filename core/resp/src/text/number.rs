@@ -44,11 +44,17 @@ pub fn integer(text: &[u8]) -> Result<i64, Error> {
 
 /// Parses a command's integer argument that must fit 32 bits, such as a database number.
 pub fn int32(text: &[u8]) -> Result<i32, Error> {
+    i32::try_from(integer(text)?).map_err(|_| out_of_range(i32::MIN.into(), i32::MAX.into()))
+}
+
+/// Parses a command's integer argument whose sign selects a mode, so that it must be negatable.
+pub fn negatable(text: &[u8]) -> Result<i64, Error> {
     let number = integer(text)?;
-    i32::try_from(number).map_err(|_| {
-        let (min, max) = (i32::MIN, i32::MAX);
-        Error::text(format!("ERR value is out of range, value must between {min} and {max}"))
-    })
+    if number == i64::MIN { Err(out_of_range(-i64::MAX, i64::MAX)) } else { Ok(number) }
+}
+
+fn out_of_range(min: i64, max: i64) -> Error {
+    Error::text(format!("ERR value is out of range, value must between {min} and {max}"))
 }
 
 /// Parses a floating-point number as `strtod` does: decimal, exponent, hexadecimal or `inf`.

@@ -152,16 +152,11 @@ fn format_digits(score: f64) -> ScoreText {
         text.push_zeros(scale as usize);
     } else if scale < 0 && (scale > -7 || exponent.abs() < 4) {
         let whole_digits = count + scale;
-        if whole_digits <= 0 {
-            text.push(b"0.");
-            text.push_zeros(-whole_digits as usize);
-            text.push(&digits);
-        } else {
-            let (whole, fraction) = digits.split_at(whole_digits as usize);
-            text.push(whole);
-            text.push(b".");
-            text.push(fraction);
-        }
+        let (whole, fraction) = digits.split_at(whole_digits.max(0) as usize);
+        text.push(if whole.is_empty() { b"0" } else { whole });
+        text.push(b".");
+        text.push_zeros((-whole_digits).max(0) as usize);
+        text.push(fraction);
     } else {
         text.push(&digits[..1]);
         if count > 1 {
