@@ -122,10 +122,6 @@ pub struct Arena {
 }
 
 impl Arena {
-    pub fn new() -> Arena {
-        Arena::default()
-    }
-
     /// Whether the arena has room for another record of any length. If not, [`Self::push`] may
     /// panic.
     pub fn has_room(&self) -> bool {
@@ -326,15 +322,9 @@ impl Arena {
     pub fn iter_from(&self, first: RecordId) -> impl Iterator<Item = (RecordId, &[u8])> {
         (first.page()..self.pages.len()).flat_map(move |number| {
             let at = if number == first.page() { first.at() } else { 0 };
-            let alive =
-                self.pages[number].records_from(at).filter(|(_, header, _)| !header.is_dead());
-            alive.map(move |(at, header, record)| {
-                let payload = match header.away(record) {
-                    Some(number) => &self.away[number],
-                    None => &record[header.payload()],
-                };
-                (RecordId::new(number, at), payload)
-            })
+            let records = self.pages[number].records_from(at);
+            let alive = records.filter(|(_, header, _)| !header.is_dead());
+            alive.map(move |(at, _, record)| (RecordId::new(number, at), self.get_long(record)))
         })
     }
 
@@ -349,7 +339,7 @@ impl Arena {
         }
         let is_left = !self.pages.is_empty() || self.away.len() > 0;
         if !is_left {
-            *self = Arena::new();
+            *self = Arena::default();
         }
         is_left
     }
@@ -426,7 +416,7 @@ mod tests {
 
     /// Applies the steps to an arena and to a plain map from ID to bytes, and compares them.
     fn check(steps: &[Step]) {
-        let mut arena = Arena::new();
+        let mut arena = Arena::default();
         let mut model: BTreeMap<RecordId, Vec<u8>> = BTreeMap::new();
         for step in steps {
             match *step {
@@ -505,7 +495,7 @@ mod tests {
 
     #[test]
     fn payloads_near_header_and_page_limits_round_trip() {
-        let mut arena = Arena::new();
+        let mut arena = Arena::default();
         let lengths = (0..200).chain(4_000..4_200).chain([65_535, 65_536, 70_000]);
         let payloads: Vec<Vec<u8>> =
             lengths.map(|length| (0..length).map(|index| index as u8 | 1).collect()).collect();
@@ -518,7 +508,7 @@ mod tests {
 
     #[test]
     fn small_arena_uses_little_memory() {
-        let mut arena = Arena::new();
+        let mut arena = Arena::default();
         for number in 0..200u32 {
             arena.push(&[b"member:", &number.to_le_bytes()]);
         }
@@ -528,7 +518,7 @@ mod tests {
     #[test]
     fn memory_stays_bounded_under_churn() {
         for count in [10, 200, 20_000] {
-            let mut arena = Arena::new();
+            let mut arena = Arena::default();
             let mut ids: Vec<RecordId> =
                 (0..count).map(|number: u32| arena.push(&[&number.to_le_bytes()[..]; 3])).collect();
             let mut random = 1u64;
@@ -556,7 +546,7 @@ mod tests {
 
     #[test]
     fn nearly_emptied_arena_releases_memory() {
-        let mut arena = Arena::new();
+        let mut arena = Arena::default();
         let mut ids: BTreeMap<u32, RecordId> = (0..50_000)
             .map(|number: u32| (number, arena.push(&[&number.to_le_bytes()[..]; 4])))
             .collect();
@@ -574,7 +564,7 @@ mod tests {
 
     #[test]
     fn incremental_drop_frees_everything() {
-        let mut arena = Arena::new();
+        let mut arena = Arena::default();
         for number in 0..30_000u32 {
             arena.push(&[&number.to_le_bytes()[..]; 4]);
         }

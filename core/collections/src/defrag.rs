@@ -22,6 +22,7 @@ pub trait Defragment {
 /// A large value takes several steps. Its *parts* (pages, nodes, chunks) are numbered in the order
 /// of [`Mover::parts`], and each step skips those that are done. If the value changes between
 /// steps, a part may be skipped or visited twice, which is harmless.
+#[derive(Default)]
 pub struct Mover {
     work_left: usize,
     /// The index of the next part (page, node or chunk) of the value being defragmented.
@@ -35,14 +36,7 @@ pub struct Mover {
 
 impl Mover {
     pub fn new(work: usize) -> Mover {
-        Mover {
-            work_left: work,
-            next_part: 0,
-            first_part: 0,
-            unfinished_at: None,
-            hits: 0,
-            misses: 0,
-        }
+        Mover { work_left: work, ..Mover::default() }
     }
 
     pub fn is_exhausted(&self) -> bool {

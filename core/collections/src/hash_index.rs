@@ -218,14 +218,9 @@ impl HashIndex {
     /// hash of a record number.
     fn resize(&mut self, index: usize, count_min: usize, hash_of: &impl Fn(u32) -> u64) -> bool {
         let segment = &self.segments[index];
-        let resized = Segment::of(
-            &segment.entries(),
-            segment.depth + segment.buckets.bits(),
-            segment.prefix,
-            segment.depth,
-            count_min,
-            hash_of,
-        );
+        let Segment { prefix, depth, .. } = *segment;
+        let known = depth + segment.buckets.bits();
+        let resized = Segment::of(&segment.entries(), known, prefix, depth, count_min, hash_of);
         resized.map(|resized| self.put(index, resized)).is_some()
     }
 
@@ -253,15 +248,9 @@ impl HashIndex {
         let (upper, lower): (Vec<_>, Vec<_>) =
             entries.partition(|(hash, _)| hash << depth >> (u64::BITS - 1) == 1);
         let half = |entries: Vec<(u64, u32)>, prefix| {
-            Segment::of(
-                &entries,
-                u64::BITS,
-                prefix,
-                depth + 1,
-                bucket_count_with_headroom(entries.len()),
-                hash_of,
-            )
-            .expect("too many hash collisions despite the secret seed")
+            let count_min = bucket_count_with_headroom(entries.len());
+            Segment::of(&entries, u64::BITS, prefix, depth + 1, count_min, hash_of)
+                .expect("too many hash collisions despite the secret seed")
         };
         self.put(index, half(lower, prefix << 1));
         let upper = half(upper, prefix << 1 | 1);
@@ -283,8 +272,7 @@ impl HashIndex {
 
     /// Shrinks the hash index's segment `index` after removals, by merging it with its siblings or
     /// reducing its bucket count. `hash_of` returns the hash of a record number.
-    fn tidy(&mut self, index: usize, hash_of: &impl Fn(u32) -> u64) {
-        let mut index = index;
+    fn tidy(&mut self, mut index: usize, hash_of: &impl Fn(u32) -> u64) {
         while let Some(merged) = self.merge(index, hash_of) {
             index = merged;
         }
@@ -312,14 +300,8 @@ impl HashIndex {
         let mut entries = segment.entries();
         entries.extend(other.entries());
         let known = depth + segment.buckets.bits().min(other.buckets.bits());
-        let merged = Segment::of(
-            &entries,
-            known,
-            prefix >> 1,
-            depth - 1,
-            bucket_count_with_headroom(len),
-            hash_of,
-        )?;
+        let count_min = bucket_count_with_headroom(len);
+        let merged = Segment::of(&entries, known, prefix >> 1, depth - 1, count_min, hash_of)?;
         self.put(index, merged);
         self.point_to(index);
         // The last segment moves to the freed index.

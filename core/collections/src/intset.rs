@@ -197,15 +197,7 @@ pub fn validate(bytes: &[u8]) -> Result<usize, Invalid> {
     if bytes.len() - HEADER_BYTES != len * intset.width() {
         return Err(Invalid);
     }
-    let mut integers = intset.iter();
-    let mut last = integers.next();
-    for integer in integers {
-        if last >= Some(integer) {
-            return Err(Invalid);
-        }
-        last = Some(integer);
-    }
-    Ok(len)
+    if intset.iter().is_sorted_by(|one, next| one < next) { Ok(len) } else { Err(Invalid) }
 }
 
 #[cfg(test)]

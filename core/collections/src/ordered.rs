@@ -72,23 +72,12 @@ struct LeafSlot {
 
 impl Default for RankTree {
     fn default() -> Self {
-        RankTree::new()
+        let (leaves, inners) = (Pool::default(), Pool::default());
+        RankTree { leaves, inners, root: NIL, height: 0, first: NIL, last: NIL, len: 0 }
     }
 }
 
 impl RankTree {
-    pub fn new() -> RankTree {
-        RankTree {
-            leaves: Pool::new(),
-            inners: Pool::new(),
-            root: NIL,
-            height: 0,
-            first: NIL,
-            last: NIL,
-            len: 0,
-        }
-    }
-
     #[inline]
     pub fn len(&self) -> usize {
         self.len
@@ -286,12 +275,16 @@ impl RankTree {
     /// Copies a B+tree leaf's changed first element into the ancestors that hold it as a separator
     /// key.
     fn first_changed(&mut self, leaf: u32) {
-        let child = self.leaves[leaf].as_child(leaf);
-        let (mut node, mut parent) = (leaf, self.leaves[leaf].parent);
+        let first = self.element(LeafSlot { leaf, at: 0 });
+        self.copy_first_up(leaf, self.leaves[leaf].parent, first);
+    }
+
+    /// Like [`Self::first_changed`], for any `node`, given its `parent` and its `first` element.
+    fn copy_first_up(&mut self, mut node: u32, mut parent: u32, first: Element) {
         while parent != NIL {
             let inner = &mut self.inners[parent];
             let at = inner.place_of(node);
-            inner.set_first(at, child.score, child.id);
+            inner.set_first(at, first.score, first.id);
             if at > 0 {
                 break;
             }

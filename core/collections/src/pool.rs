@@ -18,6 +18,7 @@ const CHUNK: usize = 1 << CHUNK_BITS;
 /// starts with one item.
 const CHUNK_FIRST: usize = CHUNK / 4;
 
+#[derive(Clone, Default)]
 pub struct Pool<T> {
     /// The array's items, in copy-on-write chunks. Each chunk's length is its capacity: positions
     /// after the last item hold placeholders.
@@ -38,10 +39,6 @@ impl<T> Pool<T> {
 }
 
 impl<T: Clone + Default> Pool<T> {
-    pub fn new() -> Pool<T> {
-        Pool { chunks: Vec::new(), len: 0, bytes: 0 }
-    }
-
     #[inline]
     pub fn len(&self) -> u32 {
         self.len
@@ -119,29 +116,14 @@ impl<T: Clone + Default> Pool<T> {
     pub fn pair(&mut self, one: u32, other: u32) -> (&mut T, &mut T) {
         let chunk = |index: u32| (index >> CHUNK_BITS) as usize;
         let place = |index: u32| index as usize % CHUNK;
-        assert_ne!(one, other, "the indexes must differ");
-        let (low, high) = (one.min(other), one.max(other));
-        let (low, high) = if chunk(low) == chunk(high) {
-            let (before, from) = self.chunks[chunk(low)].to_mut().split_at_mut(place(high));
-            (&mut before[place(low)], &mut from[0])
-        } else {
-            let (before, from) = self.chunks.split_at_mut(chunk(high));
-            let (low_chunk, high_chunk) = (before[chunk(low)].to_mut(), from[0].to_mut());
-            (&mut low_chunk[place(low)], &mut high_chunk[place(high)])
-        };
-        if one < other { (low, high) } else { (high, low) }
-    }
-}
-
-impl<T> Clone for Pool<T> {
-    fn clone(&self) -> Pool<T> {
-        Pool { chunks: self.chunks.clone(), len: self.len, bytes: self.bytes }
-    }
-}
-
-impl<T: Clone + Default> Default for Pool<T> {
-    fn default() -> Pool<T> {
-        Pool::new()
+        if chunk(one) == chunk(other) {
+            let items =
+                self.chunks[chunk(one)].to_mut().get_disjoint_mut([place(one), place(other)]);
+            return items.expect("the indexes must differ").into();
+        }
+        let chunks = self.chunks.get_disjoint_mut([chunk(one), chunk(other)]);
+        let [first, second] = chunks.expect("both items exist");
+        (&mut first.to_mut()[place(one)], &mut second.to_mut()[place(other)])
     }
 }
 
@@ -189,7 +171,7 @@ mod tests {
 
     #[test]
     fn memory_tracks_the_number_of_items() {
-        let mut pool = Pool::new();
+        let mut pool = Pool::default();
         for number in 0..10 * CHUNK as u64 {
             assert_eq!(u64::from(pool.push([number; 16])), number);
             assert_eq!(pool.memory_bytes(), allocated(&pool));
@@ -207,7 +189,7 @@ mod tests {
 
     #[test]
     fn pair_works_within_and_across_chunks() {
-        let mut pool = Pool::new();
+        let mut pool = Pool::default();
         (0..200).for_each(|number| {
             pool.push(number);
         });
@@ -218,7 +200,7 @@ mod tests {
 
     #[test]
     fn clone_is_unaffected_by_writes() {
-        let mut pool = Pool::new();
+        let mut pool = Pool::default();
         (0..300).for_each(|number| assert_eq!(pool.push(number), number));
         let clone = pool.clone();
         pool[70] = 0;

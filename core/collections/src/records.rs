@@ -36,13 +36,9 @@ pub struct Records<L> {
 }
 
 impl<L: Layout> Records<L> {
-    pub fn new() -> Records<L> {
-        Records { arena: Arena::new(), index: HashIndex::default(), layout: PhantomData }
-    }
-
     /// Creates an empty collection whose hash index expects `len` records.
     pub fn with_capacity(len: usize) -> Records<L> {
-        Records { index: HashIndex::with_capacity(len), ..Records::new() }
+        Records { index: HashIndex::with_capacity(len), ..Records::default() }
     }
 
     #[inline]
@@ -268,7 +264,7 @@ impl Records<Field> {
 
 impl<L: Layout> Default for Records<L> {
     fn default() -> Records<L> {
-        Records::new()
+        Records { arena: Arena::default(), index: HashIndex::default(), layout: PhantomData }
     }
 }
 
@@ -430,7 +426,7 @@ mod tests {
     fn twelve_byte_member_uses_under_24_bytes() {
         let hasher = hasher();
         for count in [100_000, 300_000, 500_000] {
-            let mut records: Records<Member> = Records::new();
+            let mut records: Records<Member> = Records::default();
             for number in 0..count {
                 let key = format!("member{number:06}");
                 records.insert(
@@ -448,7 +444,7 @@ mod tests {
     #[test]
     fn score_is_overwritten_in_place() {
         let hasher = hasher();
-        let mut records: Records<Scored> = Records::new();
+        let mut records: Records<Scored> = Records::default();
         let long = vec![b'x'; 10_000];
         for key in [&b"a"[..], b"", &long] {
             let hash = hasher.hash(key);
@@ -468,7 +464,7 @@ mod tests {
     #[test]
     fn value_is_overwritten_in_place() {
         let hasher = hasher();
-        let mut records: Records<Field> = Records::new();
+        let mut records: Records<Field> = Records::default();
         let hash = hasher.hash(b"key");
         let id = records.insert(
             &hasher,
@@ -486,7 +482,7 @@ mod tests {
     #[test]
     fn incremental_drop_frees_everything() {
         let hasher = hasher();
-        let mut records: Records<Member> = Records::new();
+        let mut records: Records<Member> = Records::default();
         for number in 0..100_000u32 {
             let key = number.to_le_bytes();
             records.insert(&hasher, hasher.hash(&key), &[&key], |_, _, _| {});

@@ -125,13 +125,8 @@ impl<K: Copy + Ord, V: Clone, const N: usize> SortedChunks<K, V, N> {
 
     /// Iterates over the pairs with keys in `range`, in order. An inverted range is empty.
     pub fn range(&self, range: impl RangeBounds<K>) -> Range<'_, K, V, N> {
-        Range {
-            root: self.root.as_deref(),
-            start: range.start_bound().cloned(),
-            end: range.end_bound().cloned(),
-            front: &[],
-            back: &[],
-        }
+        let (start, end) = (range.start_bound().cloned(), range.end_bound().cloned());
+        Range { root: self.root.as_deref(), start, end, front: &[], back: &[] }
     }
 
     /// Allocated memory in bytes, counting shared nodes in full. O(1).
@@ -371,21 +366,13 @@ fn child_of<K: Ord, C>(children: &[(K, C)], key: K) -> usize {
 /// Whether `key` satisfies the lower bound `start`.
 #[inline]
 fn after<K: Ord>(start: Bound<K>, key: K) -> bool {
-    match start {
-        Bound::Included(start) => start <= key,
-        Bound::Excluded(start) => start < key,
-        Bound::Unbounded => true,
-    }
+    (start, Bound::Unbounded).contains(&key)
 }
 
 /// Whether `key` satisfies the upper bound `end`.
 #[inline]
 fn before<K: Ord>(key: K, end: Bound<K>) -> bool {
-    match end {
-        Bound::Included(end) => key <= end,
-        Bound::Excluded(end) => key < end,
-        Bound::Unbounded => true,
-    }
+    (Bound::Unbounded, end).contains(&key)
 }
 
 /// Inserts `item` at index `at` of a B+tree node's `items`. If the node already has `len_max`,

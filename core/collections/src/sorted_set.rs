@@ -84,16 +84,11 @@ impl Moves {
         let mut index: HashMap<u32, usize> = HashMap::with_capacity(self.0.len());
         let mut joined: Vec<Moved> = Vec::with_capacity(self.0.len());
         for moved in self.0.drain(..) {
-            let at = match index.remove(&moved.old) {
-                Some(at) => {
-                    joined[at].new = moved.new;
-                    at
-                }
-                None => {
-                    joined.push(moved);
-                    joined.len() - 1
-                }
-            };
+            let at = index.remove(&moved.old).unwrap_or_else(|| {
+                joined.push(moved);
+                joined.len() - 1
+            });
+            joined[at].new = moved.new;
             index.insert(moved.new, at);
         }
         self.0 = joined;
@@ -179,7 +174,8 @@ impl SortedSet {
         let hash = hasher.hash(member);
         let Some(id) = self.records.find(hash, member) else {
             if let Some(score) = f(None) {
-                self.insert_new(hasher, hash, member, score);
+                let id = self.insert_record(hasher, hash, member, score);
+                self.order.insert(score, id.to_bits(), &self.records);
             }
             return None;
         };
@@ -194,11 +190,6 @@ impl SortedSet {
     /// Sets a member's score, adding the member if necessary. Returns the previous score.
     pub fn set(&mut self, hasher: &Hasher, member: &[u8], score: f64) -> Option<f64> {
         self.update(hasher, member, |_| Some(score))
-    }
-
-    fn insert_new(&mut self, hasher: &Hasher, hash: u64, member: &[u8], score: f64) {
-        let id = self.insert_record(hasher, hash, member, score);
-        self.order.insert(score, id.to_bits(), &self.records);
     }
 
     /// Stores a new sorted set member with its score and returns its record ID. The caller must add
@@ -256,8 +247,8 @@ impl SortedSet {
                 let hash = hasher.hash(member);
                 let mut moves = Moves::default();
                 self.records.remove(hasher, hash, id, |record, old, new| {
-                    let waiting = batch[index + 1..].iter_mut();
-                    match waiting.into_iter().find(|element| element.id == old.to_bits()) {
+                    match batch[index + 1..].iter_mut().find(|element| element.id == old.to_bits())
+                    {
                         Some(element) => element.id = new.to_bits(),
                         None => moves.push(record, old, new),
                     }

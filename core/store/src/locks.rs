@@ -44,16 +44,10 @@ pub struct StripeLocks {
     reservations: Arc<Reservations>,
 }
 
-impl StripeLocks {
-    pub fn new() -> StripeLocks {
-        let stripes = (0..STRIPES).map(|_| StripeLock::new()).collect();
-        StripeLocks { stripes, reservations: Arc::default() }
-    }
-}
-
 impl Default for StripeLocks {
     fn default() -> StripeLocks {
-        StripeLocks::new()
+        let stripes = (0..STRIPES).map(|_| StripeLock::new()).collect();
+        StripeLocks { stripes, reservations: Arc::default() }
     }
 }
 

@@ -20,7 +20,7 @@ use super::stripe_data::StripeContext;
 
 /// A cursor for scanning the key space: slot × 2³² + the key's hash position within the slot. It is
 /// valid only in the process that created it, because positions depend on the hash seed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cursor(u64);
 
 /// The number of low bits of a key's 32-bit hash position that SCAN cursors hide from clients. Each

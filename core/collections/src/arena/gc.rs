@@ -9,7 +9,7 @@
 //! freed byte therefore keeps up with any load. If record lengths vary widely, that can be many
 //! records, so each call is bounded and leaves the rest to later calls.
 
-use super::page::Header;
+use super::page::{Header, Page};
 use super::{Arena, RecordId};
 
 /// An arena's garbage collection starts when its freed records exceed a quarter of all record bytes
@@ -92,12 +92,9 @@ impl Arena {
     fn choose_page(&mut self) -> bool {
         let count = self.pages.len();
         let looked_at = (0..CHOICE.min(count)).map(|index| (self.tidying.from + index) % count);
-        let emptiest = looked_at
-            .filter(|&number| {
-                let page = &self.pages[number];
-                page.dead() > 0 && page.dead() * 4 >= page.len()
-            })
-            .min_by_key(|&number| self.pages[number].live());
+        let is_sparse = |page: &Page| page.dead() > 0 && page.dead() * 4 >= page.len();
+        let sparse = looked_at.filter(|&number| is_sparse(&self.pages[number]));
+        let emptiest = sparse.min_by_key(|&number| self.pages[number].live());
         self.tidying.from = (self.tidying.from + CHOICE.min(count)) % count;
         let Some(number) = emptiest else { return false };
         if number == self.head {

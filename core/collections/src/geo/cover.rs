@@ -67,14 +67,10 @@ impl Shape {
         let (width, height) = (self.unit * width, self.unit * height);
         let Position { longitude, latitude } = self.center;
         let latitude_delta = degrees(height / EARTH_RADIUS);
-        let longitude_delta =
-            |latitude: f64| degrees(width / EARTH_RADIUS / radians(latitude).cos());
         // The edge nearer to a pole spans more degrees of longitude.
-        let delta = if latitude < 0.0 {
-            longitude_delta(latitude - latitude_delta)
-        } else {
-            longitude_delta(latitude + latitude_delta)
-        };
+        let edge =
+            if latitude < 0.0 { latitude - latitude_delta } else { latitude + latitude_delta };
+        let delta = degrees(width / EARTH_RADIUS / radians(edge).cos());
         Edges {
             west: longitude - delta,
             east: longitude + delta,
@@ -115,13 +111,7 @@ fn steps_for(mut radius: f64, latitude: f64) -> u32 {
         steps += 1;
     }
     // Cells become narrower towards the poles.
-    steps -= 2;
-    if latitude.abs() > 66.0 {
-        steps -= 1;
-        if latitude.abs() > 80.0 {
-            steps -= 1;
-        }
-    }
+    steps -= 2 + i32::from(latitude.abs() > 66.0) + i32::from(latitude.abs() > 80.0);
     steps.clamp(1, STEPS_MAX as i32) as u32
 }
 

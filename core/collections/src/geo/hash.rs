@@ -137,21 +137,16 @@ impl Cell {
     /// around at the grid's edges.
     pub fn moved(&self, east: i32, north: i32) -> Cell {
         let mask = u64::MAX >> (64 - self.steps * 2);
-        let step = |bits: u64, by: i32, lane: u64| {
-            if by == 0 {
-                return bits & lane;
+        let step = |by: i32, lane: u64| {
+            let (bits, one) = (self.bits & lane, 1 << lane.trailing_zeros());
+            match by {
+                0 => bits,
+                // Setting the other coordinate's bits lets the carry propagate through them.
+                1.. => (bits | !lane).wrapping_add(one) & lane & mask,
+                _ => bits.wrapping_sub(one) & lane & mask,
             }
-            // Setting the other coordinate's bits lets the carry propagate through them.
-            let one = 1 << lane.trailing_zeros();
-            let moved = if by > 0 {
-                (bits & lane | !lane).wrapping_add(one)
-            } else {
-                (bits & lane).wrapping_sub(one)
-            };
-            moved & lane & mask
         };
-        let bits = step(self.bits, east, LONGITUDE_BITS) | step(self.bits, north, LATITUDE_BITS);
-        Cell { bits, ..*self }
+        Cell { bits: step(east, LONGITUDE_BITS) | step(north, LATITUDE_BITS), ..*self }
     }
 
     /// The half-open range of sorted set scores that this geohash cell covers.

@@ -6,12 +6,10 @@ const MULTIPLIER: u64 = 0xc6a4_a793_5bd1_e995;
 const SHIFT: u32 = 47;
 
 pub(super) fn murmur_hash_64a(bytes: &[u8]) -> u64 {
-    let words = bytes.chunks_exact(8);
-    let tail = words.remainder();
+    let (words, tail) = bytes.as_chunks();
     let mut hash = SEED ^ (bytes.len() as u64).wrapping_mul(MULTIPLIER);
-    for word in words.filter_map(|word| word.first_chunk()) {
-        let word = u64::from_le_bytes(*word);
-        hash = (hash ^ scrambled(word)).wrapping_mul(MULTIPLIER);
+    for word in words {
+        hash = (hash ^ scrambled(u64::from_le_bytes(*word))).wrapping_mul(MULTIPLIER);
     }
     if !tail.is_empty() {
         let mut word = [0; 8];

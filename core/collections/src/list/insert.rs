@@ -62,7 +62,7 @@ impl List {
                 node.packed_mut().set(place.index, element, limit);
             });
         } else {
-            self.remove_at(place);
+            self.remove_some(place, 1);
             self.insert(index, element, limit);
         }
     }

@@ -131,12 +131,6 @@ impl List {
         }
     }
 
-    /// Appends `text`, the element of a plain quicklist node in an RDB, to the list. It is stored
-    /// in a listpack if it fits within `limit`.
-    pub fn push_plain(&mut self, text: &[u8], limit: Limit) {
-        self.push_back(Element::of(text), limit);
-    }
-
     /// Returns the listpack if the list consists of exactly one packed node.
     pub fn only_listpack(&self) -> Option<Listpack<'_>> {
         let is_one = self.chunks.len() == 1 && self.chunks[0].nodes.len() == 1;

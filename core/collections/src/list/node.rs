@@ -49,9 +49,7 @@ impl Node {
 
     /// Creates an empty placeholder node, which the caller must remove from the list.
     pub fn empty() -> Node {
-        let mut packed = Packed::with_room(listpack::EMPTY_BYTES);
-        packed.buffer.extend_from_slice(&listpack::new_empty());
-        Node::Packed(packed)
+        Node::from_listpack(&listpack::new_empty())
     }
 
     /// Returns this list node's listpack for editing. Panics on a plain node (one large element),
@@ -285,8 +283,7 @@ impl Packed {
     pub fn split_off(&mut self, index: usize) -> Packed {
         let position = self.seek(index);
         let count = self.count as usize - index;
-        let bytes = self.bytes();
-        let moved = &bytes[position..];
+        let moved = &self.bytes()[position..];
         let mut other = Packed::with_room(listpack::EMPTY_BYTES + moved.len());
         other.buffer.extend_from_slice(&listpack::new_empty());
         other.append_raw(&moved[..moved.len() - 1], count);

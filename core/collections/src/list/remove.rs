@@ -38,12 +38,8 @@ impl List {
     /// Removes the element at `index`, if it exists.
     pub fn remove(&mut self, index: usize) {
         if let Some(place) = self.seek(index) {
-            self.remove_at(place);
+            self.remove_some(place, 1);
         }
-    }
-
-    pub(super) fn remove_at(&mut self, place: ElementLocation) {
-        self.remove_some(place, 1);
     }
 
     /// Removes up to `count` elements, starting at index `from`. Returns the nodes that were
@@ -70,7 +66,7 @@ impl List {
     }
 
     /// Removes up to `count` elements of one node, starting at `place`. Returns the number removed.
-    fn remove_some(&mut self, place: ElementLocation, count: usize) -> usize {
+    pub(super) fn remove_some(&mut self, place: ElementLocation, count: usize) -> usize {
         let len = self.chunks[place.chunk].nodes[place.node].len();
         let count = count.min(len - place.index);
         if count == len {

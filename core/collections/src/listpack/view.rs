@@ -78,11 +78,10 @@ impl<'a> Listpack<'a> {
     /// Returns the byte offset of the listpack element at `index`, scanning from the nearer end. A
     /// negative index counts from the end, where -1 is the last element.
     pub fn seek(self, index: i64) -> Option<usize> {
-        let (from_end, mut steps) = match index {
+        let (mut backwards, mut steps) = match index {
             0.. => (false, index as u64),
             _ => (true, (index + 1).unsigned_abs()),
         };
-        let mut backwards = from_end;
         if let Some(count) = self.known_len() {
             let count = count as u64;
             if steps >= count {

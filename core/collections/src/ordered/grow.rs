@@ -1,5 +1,7 @@
 //! B+tree insertion. A full leaf moves elements to a neighbour if possible, and is split otherwise.
 
+use std::ops::Range;
+
 use super::node::{Child, INNER, Inner, LEAF, Leaf, before_member};
 use super::{Element, Members, NIL, RankTree};
 
@@ -17,17 +19,17 @@ impl RankTree {
         }
         // The member is fetched only to break ties, and at most once.
         let mut member = None;
+        let mut count_through = |ties: Range<usize>, ids: &[u32]| {
+            if ties.is_empty() {
+                return ties.start;
+            }
+            let member = *member.get_or_insert_with(|| members.member(id));
+            ties.start + before_member(&ids[ties], member, true, members)
+        };
         let mut node = self.root;
         for _ in 0..self.height {
             let inner = &mut self.inners[node];
-            let ties = inner.ties(score);
-            let begun = if ties.is_empty() {
-                ties.start
-            } else {
-                let member = *member.get_or_insert_with(|| members.member(id));
-                ties.start + before_member(&inner.ids()[ties], member, true, members)
-            };
-            let at = match begun {
+            let at = match count_through(inner.ties(score), inner.ids()) {
                 0 => {
                     inner.set_first(0, score, id);
                     0
@@ -38,13 +40,7 @@ impl RankTree {
             node = inner.children()[at];
         }
         let leaf = &self.leaves[node];
-        let ties = leaf.ties(score);
-        let at = if ties.is_empty() {
-            ties.start
-        } else {
-            let member = *member.get_or_insert_with(|| members.member(id));
-            ties.start + before_member(&leaf.ids()[ties], member, true, members)
-        };
+        let at = count_through(leaf.ties(score), leaf.ids());
         self.len += 1;
         self.insert_into(node, at, score, id);
     }
@@ -188,16 +184,24 @@ impl RankTree {
 
     /// Stores the B+tree leaf `new`, links it after `leaf` in the list of leaves, and returns its
     /// index. The caller must add it to a parent.
-    fn link_after(&mut self, leaf: u32, mut new: Leaf) -> u32 {
+    fn link_after(&mut self, leaf: u32, new: Leaf) -> u32 {
         let next = self.leaves[leaf].next;
-        (new.previous, new.next) = (leaf, next);
         let index = self.leaves.push(new);
-        self.leaves[leaf].next = index;
-        match next {
-            NIL => self.last = index,
-            next => self.leaves[next].previous = index,
-        }
+        self.link(leaf, index);
+        self.link(index, next);
         index
+    }
+
+    /// Makes two B+tree leaves neighbours. [`NIL`] stands for the start or the end of the list.
+    pub(super) fn link(&mut self, previous: u32, next: u32) {
+        match previous {
+            NIL => self.first = next,
+            previous => self.leaves[previous].next = next,
+        }
+        match next {
+            NIL => self.last = previous,
+            next => self.leaves[next].previous = previous,
+        }
     }
 
     /// Adds the B+tree leaf `new`, already linked after `leaf`, to the parent of `leaf`, or to a

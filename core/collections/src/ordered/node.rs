@@ -108,6 +108,18 @@ fn insert<T: Copy>(array: &mut [T], len: usize, at: usize, value: T) {
     array[at] = value;
 }
 
+/// Moves items between one array of a B+tree node and the same array of its right neighbour, which
+/// hold `before` and `behind` items, until the first holds `len`.
+fn share<T: Copy>(own: &mut [T], next: &mut [T], (before, behind): (usize, usize), len: usize) {
+    if len < before {
+        next.copy_within(..behind, before - len);
+        next[..before - len].copy_from_slice(&own[len..before]);
+    } else {
+        own[before..len].copy_from_slice(&next[..len - before]);
+        next.copy_within(len - before..behind, 0);
+    }
+}
+
 impl Default for Leaf {
     fn default() -> Leaf {
         Leaf { scores: [0.0; LEAF], ids: [0; LEAF], len: 0, parent: NIL, previous: NIL, next: NIL }
@@ -175,22 +187,10 @@ impl Leaf {
     /// Moves elements between this B+tree leaf and its right neighbour `next`, keeping their order,
     /// until this one has `len` elements.
     pub(super) fn share(&mut self, next: &mut Leaf, len: usize) {
-        let before = self.len();
-        if len < before {
-            let moved = before - len;
-            let behind = next.len();
-            next.scores.copy_within(..behind, moved);
-            next.ids.copy_within(..behind, moved);
-            next.scores[..moved].copy_from_slice(&self.scores[len..before]);
-            next.ids[..moved].copy_from_slice(&self.ids[len..before]);
-            next.len += moved as u32;
-        } else {
-            let moved = len - before;
-            self.scores[before..len].copy_from_slice(&next.scores[..moved]);
-            self.ids[before..len].copy_from_slice(&next.ids[..moved]);
-            next.remove(0..moved);
-        }
-        self.len = len as u32;
+        let lens = (self.len(), next.len());
+        share(&mut self.scores, &mut next.scores, lens, len);
+        share(&mut self.ids, &mut next.ids, lens, len);
+        (self.len, next.len) = (len as u32, self.len + next.len - len as u32);
     }
 
     /// Builds the entry that a parent stores for this B+tree leaf: its index `node`, first element
@@ -258,10 +258,8 @@ impl Inner {
     /// If it is not a child of this node.
     #[inline]
     pub(super) fn place_of(&self, child: u32) -> usize {
-        self.children()
-            .iter()
-            .position(|&each| each == child)
-            .expect("a node is among its parent's children")
+        let place = self.children().iter().position(|&each| each == child);
+        place.expect("a node is among its parent's children")
     }
 
     /// The number of sorted set elements in the subtrees of this B+tree node's first `end`
@@ -320,28 +318,12 @@ impl Inner {
     /// Moves children between this B+tree inner node and its right neighbour `next` until this one
     /// has `len`. The caller must update the parent links of the moved children.
     pub(super) fn share(&mut self, next: &mut Inner, len: usize) {
-        let before = self.len();
-        if len < before {
-            let moved = before - len;
-            let behind = next.len();
-            next.scores.copy_within(..behind, moved);
-            next.ids.copy_within(..behind, moved);
-            next.children.copy_within(..behind, moved);
-            next.counts.copy_within(..behind, moved);
-            next.scores[..moved].copy_from_slice(&self.scores[len..before]);
-            next.ids[..moved].copy_from_slice(&self.ids[len..before]);
-            next.children[..moved].copy_from_slice(&self.children[len..before]);
-            next.counts[..moved].copy_from_slice(&self.counts[len..before]);
-            next.len += moved as u32;
-        } else {
-            let moved = len - before;
-            self.scores[before..len].copy_from_slice(&next.scores[..moved]);
-            self.ids[before..len].copy_from_slice(&next.ids[..moved]);
-            self.children[before..len].copy_from_slice(&next.children[..moved]);
-            self.counts[before..len].copy_from_slice(&next.counts[..moved]);
-            next.remove(0..moved);
-        }
-        self.len = len as u32;
+        let lens = (self.len(), next.len());
+        share(&mut self.scores, &mut next.scores, lens, len);
+        share(&mut self.ids, &mut next.ids, lens, len);
+        share(&mut self.children, &mut next.children, lens, len);
+        share(&mut self.counts, &mut next.counts, lens, len);
+        (self.len, next.len) = (len as u32, self.len + next.len - len as u32);
     }
 
     /// Builds the entry that a parent stores for this B+tree inner node: its index `node`, and its

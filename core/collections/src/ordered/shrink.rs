@@ -1,6 +1,6 @@
 //! B+tree removal. An underfull node is merged with a neighbour or borrows from it.
 
-use super::node::{INNER, LEAF};
+use super::node::{INNER, LEAF, Leaf};
 use super::{Element, LeafSlot, Members, NIL, RankTree};
 
 /// A B+tree leaf with fewer elements than this is merged or rebalanced with a neighbour.
@@ -87,18 +87,8 @@ impl RankTree {
     /// Unlinks and frees an empty B+tree leaf, and rebalances its parent.
     fn remove_leaf(&mut self, leaf: u32) {
         debug_assert_eq!(self.leaves[leaf].len(), 0);
-        let (parent, previous, next) = {
-            let leaf = &self.leaves[leaf];
-            (leaf.parent, leaf.previous, leaf.next)
-        };
-        match previous {
-            NIL => self.first = next,
-            previous => self.leaves[previous].next = next,
-        }
-        match next {
-            NIL => self.last = previous,
-            next => self.leaves[next].previous = previous,
-        }
+        let Leaf { parent, previous, next, .. } = self.leaves[leaf];
+        self.link(previous, next);
         if parent == NIL {
             self.root = NIL;
             self.free_leaf(leaf);
@@ -116,7 +106,8 @@ impl RankTree {
         let at = inner.place_of(child);
         inner.remove(at..at + 1);
         if at == 0 && inner.len() > 0 {
-            self.inner_first_changed(parent);
+            let (score, id, above) = (inner.scores()[0], inner.ids()[0], inner.parent);
+            self.copy_first_up(parent, above, Element { score, id });
         }
     }
 
@@ -182,22 +173,6 @@ impl RankTree {
         }
     }
 
-    /// Copies a B+tree inner node's changed first element into the ancestors that hold it as a
-    /// separator key.
-    fn inner_first_changed(&mut self, node: u32) {
-        let (score, id) = (self.inners[node].scores()[0], self.inners[node].ids()[0]);
-        let (mut node, mut parent) = (node, self.inners[node].parent);
-        while parent != NIL {
-            let inner = &mut self.inners[parent];
-            let at = inner.place_of(node);
-            inner.set_first(at, score, id);
-            if at > 0 {
-                break;
-            }
-            (node, parent) = (parent, inner.parent);
-        }
-    }
-
     /// Frees an unlinked B+tree leaf. To keep the array of leaves dense, moves its last leaf to the
     /// freed index and updates the links to it.
     fn free_leaf(&mut self, leaf: u32) {
@@ -206,22 +181,11 @@ impl RankTree {
         if moved == leaf {
             return;
         }
-        match last.previous {
-            NIL => self.first = leaf,
-            previous => self.leaves[previous].next = leaf,
-        }
-        match last.next {
-            NIL => self.last = leaf,
-            next => self.leaves[next].previous = leaf,
-        }
-        match last.parent {
-            NIL => self.root = leaf,
-            parent => {
-                let at = self.inners[parent].place_of(moved);
-                self.inners[parent].set_child(at, leaf);
-            }
-        }
+        let Leaf { parent, previous, next, .. } = last;
         self.leaves[leaf] = last;
+        self.link(previous, leaf);
+        self.link(leaf, next);
+        self.replace_child(parent, moved, leaf);
     }
 
     /// Frees an unlinked B+tree inner node. To keep the array of inner nodes dense, moves its last
@@ -232,15 +196,19 @@ impl RankTree {
         if moved == node {
             return moved;
         }
-        match last.parent {
-            NIL => self.root = node,
-            parent => {
-                let at = self.inners[parent].place_of(moved);
-                self.inners[parent].set_child(at, node);
-            }
-        }
+        self.replace_child(last.parent, moved, node);
         self.inners[node] = last;
         self.adopt(node, 0..self.inners[node].len());
         moved
+    }
+
+    /// Records in `parent`, or in the root link for [`NIL`], that node `old` has moved to `new`.
+    fn replace_child(&mut self, parent: u32, old: u32, new: u32) {
+        if parent == NIL {
+            self.root = new;
+        } else {
+            let at = self.inners[parent].place_of(old);
+            self.inners[parent].set_child(at, new);
+        }
     }
 }

@@ -147,7 +147,7 @@ proptest! {
         let mut names = Names::numbered(IDS as usize);
         // Each member's score and current ID.
         let mut scores: Vec<Option<(f64, u32)>> = vec![None; IDS as usize];
-        let (mut tree, mut model) = (RankTree::new(), Model::default());
+        let (mut tree, mut model) = (RankTree::default(), Model::default());
         for id in 0..filled {
             let score = f64::from(id / 3);
             tree.insert(score, id, &names);
@@ -224,7 +224,7 @@ proptest! {
         bounds in prop::collection::vec((score(), 0u32..1500), 20),
     ) {
         let names = Names::numbered(1500);
-        let (mut tree, mut equal) = (RankTree::new(), RankTree::new());
+        let (mut tree, mut equal) = (RankTree::default(), RankTree::default());
         let (mut model, mut members) = (Model::default(), Model::default());
         for (&id, &score) in &elements {
             tree.insert(score, id, &names);
@@ -271,7 +271,7 @@ fn element_costs_16_bytes_or_13_if_inserted_in_order() {
     const COUNT: u32 = 100_000;
     let names = Names::numbered(COUNT as usize);
     let check = |order: &mut dyn Iterator<Item = u32>, bytes: f64| {
-        let mut tree = RankTree::new();
+        let mut tree = RankTree::default();
         order.for_each(|number| tree.insert(f64::from(number), number, &names));
         tree.check(&names);
         assert!(tree.from(0).map(|element| element.id).eq(0..COUNT));
@@ -281,7 +281,7 @@ fn element_costs_16_bytes_or_13_if_inserted_in_order() {
     check(&mut shuffled(COUNT), 16.5);
     check(&mut (0..COUNT), 13.0);
     check(&mut (0..COUNT).rev(), 13.0);
-    let mut tree = RankTree::new();
+    let mut tree = RankTree::default();
     (0..COUNT).for_each(|number| tree.push_back(f64::from(number), number));
     tree.check(&names);
     assert!(tree.memory_bytes() < COUNT as usize * 13);
@@ -291,7 +291,7 @@ fn element_costs_16_bytes_or_13_if_inserted_in_order() {
 fn equal_scores_are_ordered_by_member_across_leaves() {
     const COUNT: u32 = 20_000;
     let names = Names::numbered(COUNT as usize);
-    let (mut tree, mut model) = (RankTree::new(), Model::default());
+    let (mut tree, mut model) = (RankTree::default(), Model::default());
     for id in shuffled(COUNT) {
         tree.insert(-0.0, id, &names);
     }
@@ -314,7 +314,7 @@ fn equal_scores_are_ordered_by_member_across_leaves() {
 fn removals_release_memory() {
     const COUNT: u32 = 50_000;
     let names = Names::numbered(COUNT as usize);
-    let mut tree = RankTree::new();
+    let mut tree = RankTree::default();
     (0..COUNT).for_each(|number| tree.insert(f64::from(number), number, &names));
     let full = tree.memory_bytes();
     for (removed, number) in shuffled(COUNT).enumerate() {
@@ -332,7 +332,7 @@ fn removals_release_memory() {
 #[test]
 fn elements_can_be_popped_from_both_ends() {
     let names = Names::numbered(10_000);
-    let mut tree = RankTree::new();
+    let mut tree = RankTree::default();
     shuffled(10_000).for_each(|number| tree.insert(f64::from(number), number, &names));
     for number in 0..5000 {
         let mut popped = None;
@@ -351,7 +351,7 @@ fn elements_can_be_popped_from_both_ends() {
 #[test]
 fn tree_is_freed_incrementally() {
     let names = Names::numbered(30_000);
-    let mut tree = RankTree::new();
+    let mut tree = RankTree::default();
     assert!(!tree.drop_some(1));
     shuffled(30_000).for_each(|number| tree.insert(f64::from(number), number, &names));
     let mut steps = 1;

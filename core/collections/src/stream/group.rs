@@ -207,12 +207,8 @@ impl Group {
         let id = ConsumerId(self.next_consumer);
         self.next_consumer += 1;
         let name: Arc<[u8]> = name.into();
-        let consumer = Consumer {
-            name: Arc::clone(&name),
-            seen_at: now,
-            active_at: None,
-            pending: Ids::default(),
-        };
+        let pending = Ids::default();
+        let consumer = Consumer { name: Arc::clone(&name), seen_at: now, active_at: None, pending };
         self.consumer_bytes += consumer.memory_bytes();
         self.names.insert(name, id);
         self.consumers.insert(id, Box::new(consumer));

@@ -28,18 +28,12 @@ impl StreamId {
 
     /// Returns the next greater ID, or `None` for [`StreamId::MAX`].
     pub fn next(self) -> Option<StreamId> {
-        match self.seq.checked_add(1) {
-            Some(seq) => Some(StreamId { ms: self.ms, seq }),
-            None => Some(StreamId { ms: self.ms.checked_add(1)?, seq: 0 }),
-        }
+        self.number().checked_add(1).map(StreamId::of_number)
     }
 
     /// Returns the next smaller ID, or `None` for [`StreamId::MIN`].
     pub fn previous(self) -> Option<StreamId> {
-        match self.seq.checked_sub(1) {
-            Some(seq) => Some(StreamId { ms: self.ms, seq }),
-            None => Some(StreamId { ms: self.ms.checked_sub(1)?, seq: u64::MAX }),
-        }
+        self.number().checked_sub(1).map(StreamId::of_number)
     }
 
     /// Encodes both numbers in big-endian order, as in an RDB.
@@ -49,8 +43,7 @@ impl StreamId {
 
     /// The inverse of [`StreamId::to_bytes`].
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
-        let number = u128::from_be_bytes(bytes);
-        StreamId { ms: (number >> 64) as u64, seq: number as u64 }
+        StreamId::of_number(u128::from_be_bytes(bytes))
     }
 
     /// Calls `f` with the ID formatted as `ms-seq`.
@@ -70,6 +63,10 @@ impl StreamId {
     #[inline]
     fn number(self) -> u128 {
         u128::from(self.ms) << 64 | u128::from(self.seq)
+    }
+
+    fn of_number(number: u128) -> StreamId {
+        StreamId { ms: (number >> 64) as u64, seq: number as u64 }
     }
 }
 

@@ -218,11 +218,9 @@ impl EntryLog {
     pub fn push_node(&mut self, key: StreamId, bytes: Vec<u8>) -> Result<(), Invalid> {
         let checked = node::validate(key, &bytes)?;
         let Some((first_id, _)) = checked.edges else { return Ok(()) };
-        let follows = match self.nodes.last() {
-            None => true,
-            Some(last) => last.key() < key && self.last_live_id().is_none_or(|id| id < key),
-        };
-        if !follows {
+        let overlaps =
+            |last: node::Node| last.key() >= key || self.last_live_id().is_some_and(|id| id >= key);
+        if self.nodes.last().is_some_and(overlaps) {
             return Err(Invalid);
         }
         if self.len == 0 {

@@ -45,7 +45,7 @@ pub(super) struct Master {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RawEntry {
     /// The byte offset in the node's listpack of a stream entry's first element, its flags.
-    at: usize,
+    pub at: usize,
     flags: i64,
     pub id: StreamId,
     field_count: usize,
@@ -56,11 +56,6 @@ impl RawEntry {
     #[inline]
     pub fn is_deleted(&self) -> bool {
         self.flags & DELETED != 0
-    }
-
-    #[inline]
-    pub fn at(&self) -> usize {
-        self.at
     }
 
     fn has_same_fields(&self) -> bool {
@@ -152,13 +147,8 @@ impl<'a> Node<'a> {
     #[inline]
     pub fn open(&self, master: &Master, raw: &RawEntry) -> Entry<'a> {
         let fields_at = raw.has_same_fields().then_some(master.fields_at);
-        Entry {
-            id: raw.id,
-            listpack: self.listpack,
-            field_count: raw.field_count,
-            fields_at,
-            data_at: raw.data_at,
-        }
+        let RawEntry { id, field_count, data_at, .. } = *raw;
+        Entry { id, listpack: self.listpack, field_count, fields_at, data_at }
     }
 
     /// The ID of this stream node's last entry, live or deleted. A node always has at least one.
@@ -220,12 +210,8 @@ impl<'a> Entry<'a> {
     /// Iterates over the field-value pairs.
     #[inline]
     pub fn fields(&self) -> Fields<'a> {
-        Fields {
-            listpack: self.listpack,
-            left: self.field_count,
-            field_at: self.fields_at,
-            at: self.data_at,
-        }
+        let Entry { listpack, field_count, fields_at, data_at, .. } = *self;
+        Fields { listpack, left: field_count, field_at: fields_at, at: data_at }
     }
 }
 
@@ -511,7 +497,7 @@ mod tests {
             let mut behind = node.end();
             while let Some(raw) = node.entry_before(&master, behind) {
                 show(&raw);
-                behind = raw.at();
+                behind = raw.at;
             }
             list.reverse();
         }

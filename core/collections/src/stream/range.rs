@@ -94,7 +94,7 @@ impl<'a> Iterator for RangeBack<'a> {
                 self.current = self.nodes.before(node.key()).map(enter_back);
                 continue;
             };
-            *behind = raw.at();
+            *behind = raw.at;
             if raw.is_deleted() || raw.id > self.end {
                 continue;
             }

@@ -35,7 +35,7 @@ struct Node {
 
 impl Node {
     fn new(workers: usize, clients: Vec<Client>) -> Node {
-        let locks = Arc::new(StripeLocks::new());
+        let locks = Arc::new(StripeLocks::default());
         let lock_set =
             || if workers == 1 { LockSet::of_all() } else { LockSet::new(locks.clone()) };
         Node {

@@ -196,13 +196,11 @@ impl HashDecoder {
                 let earliest = *once(earliest, input, |it| it.array().map(i64::from_le_bytes))?;
                 fields.reserve(builder, items.count(input)?);
                 items.run(input, |input| {
+                    let behind = length::parse_plain(input)?.checked_sub(1);
+                    let too_late = || fields.malformed("hash field expiry time is out of range");
                     let expire_at =
-                        match length::parse_plain(input)? {
-                            0 => None,
-                            behind => Some(earliest.checked_add_unsigned(behind - 1).ok_or_else(
-                                || fields.malformed("hash field expiry time is out of range"),
-                            )?),
-                        };
+                        behind.map(|it| earliest.checked_add_unsigned(it).ok_or_else(too_late));
+                    let expire_at = expire_at.transpose()?;
                     let (name, value) = (string::parse_bytes(input)?, string::parse_bytes(input)?);
                     fields.add(builder, &name, &value, expire_at)
                 })?;
@@ -255,9 +253,7 @@ fn parse_packed(
             fields.add_elements(builder, ziplist.iter(), false)?;
         }
         type_byte::HASH_LISTPACK => {
-            let blob = string::parse_bytes(input)?;
-            let elements = listpack::validate(&blob);
-            let elements = elements.map_err(|_| malformed("corrupt listpack"))?;
+            let (blob, elements) = template::parse_listpack(input)?;
             if elements % 2 != 0 {
                 return Err(malformed("hash field has no value"));
             }
@@ -372,12 +368,8 @@ impl Fields {
                     return Err(self.malformed("hash field expiry time is not an integer"));
                 }
             };
-            self.add(
-                builder,
-                name.text(&mut name_digits),
-                value.text(&mut value_digits),
-                expire_at,
-            )?;
+            let (name, value) = (name.text(&mut name_digits), value.text(&mut value_digits));
+            self.add(builder, name, value, expire_at)?;
         }
         Ok(())
     }

@@ -1,46 +1,32 @@
 //! A cursor over RDB input, and the decoding errors.
 
-use std::fmt;
-
 use super::module;
 
 /// Why RDB bytes could not be decoded. Positions are those of the [`Input`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The RDB input is incomplete. Decoding can continue once the input extends to the absolute
     /// byte position `needs`.
+    #[error("unexpected end of data")]
     CutShort { needs: usize },
     /// The bytes at position `at` violate the RDB format.
+    #[error("{reason}")]
     Malformed { at: usize, reason: &'static str },
     /// The RDB collection at position `at` has no elements, which is not a valid value. It has been
     /// consumed completely.
+    #[error("{reason}")]
     Empty { at: usize, reason: &'static str },
     /// A known RDB type or opcode that Ringfort does not support.
+    #[error("{name} (RDB type {type_byte}) is not supported yet")]
     NotSupported { at: usize, type_byte: u8, name: &'static str },
     /// The RDB value at position `at` has the module-defined type `module_type`, which Ringfort
     /// cannot load.
+    #[error(
+        "value of the module type '{}' (RDB type 7) is not supported yet",
+        module::type_name(*.module_type)
+    )]
     ModuleValue { at: usize, module_type: u64 },
 }
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self {
-            DecodeError::CutShort { .. } => f.write_str("unexpected end of data"),
-            DecodeError::Malformed { reason, .. } | DecodeError::Empty { reason, .. } => {
-                f.write_str(reason)
-            }
-            DecodeError::NotSupported { type_byte, name, .. } => {
-                write!(f, "{name} (RDB type {type_byte}) is not supported yet")
-            }
-            DecodeError::ModuleValue { module_type, .. } => {
-                let name = module::type_name(module_type);
-                write!(f, "value of the module type '{name}' (RDB type 7) is not supported yet")
-            }
-        }
-    }
-}
-
-impl std::error::Error for DecodeError {}
 
 /// A cursor over the bytes of an RDB file or DUMP payload. After an error, the position is
 /// unspecified.

@@ -159,7 +159,8 @@ fn push_node(
     let bytes = string::parse_bytes(input)?;
     match container {
         PLAIN if bytes.is_empty() => return Err(Input::malformed(at, "empty list node")),
-        PLAIN => list.push_plain(&bytes, limit),
+        // The element is stored in a listpack if it fits within `limit`.
+        PLAIN => list.push_back(Element::of(&bytes), limit),
         PACKED => {
             let len = listpack::validate(&bytes)
                 .map_err(|_| Input::malformed(at, "corrupt listpack in list node"))?;

@@ -5,14 +5,14 @@
 
 use ringfort_collections::listpack::{Element, Listpack};
 use ringfort_collections::records::{Member, RecordId, RecordsSnapshot};
-use ringfort_collections::{Set, intset, listpack};
+use ringfort_collections::{intset, listpack};
 
 use super::decoder::Repeat;
 use super::input::{DecodeError, Input};
 use super::slices::{Slices, write_items};
 use super::value::{DecodeContext, Format, type_byte as byte};
 use super::{length, string};
-use crate::values::set::{SetBuilder, SetView};
+use crate::values::set::{SetBuilder, SetView, large_set};
 use crate::{Collection, DropSome, Packing, Value};
 
 /// The first RDB version that allows a set as a listpack.
@@ -150,7 +150,8 @@ fn parse_listpack(input: &mut Input, builder: &DecodeContext) -> Result<Collecti
     let len =
         listpack::validate(&bytes).map_err(|_| Input::malformed(at, "corrupt listpack in set"))?;
     let view = SetView::Listpack(Listpack::new(&bytes));
-    if len <= builder.limits.set_max_listpack_entries && fits(view, builder) {
+    let fits = |member: Element| member.text_len() <= builder.limits.set_max_listpack_value;
+    if len <= builder.limits.set_max_listpack_entries && Listpack::new(&bytes).iter().all(fits) {
         refuse_duplicates(view, builder, at)?;
         Ok(Collection::Packed(Packing::Set, bytes.into_owned()))
     } else {
@@ -171,24 +172,7 @@ fn unpacked(view: SetView, builder: &DecodeContext, at: usize) -> Result<Collect
 }
 
 fn refuse_duplicates(view: SetView, builder: &DecodeContext, at: usize) -> Result<(), DecodeError> {
-    let mut seen = Set::new();
-    view.for_each(|member| {
-        member.with_bytes(|member| {
-            seen.insert(&builder.hasher, builder.hasher.hash(member), member);
-        });
-    });
-    if seen.len() == view.len() { Ok(()) } else { Err(twice(at)) }
-}
-
-/// Whether all members of a loaded set are within `set-max-listpack-value`. The member count is not
-/// checked.
-fn fits(view: SetView, builder: &DecodeContext) -> bool {
-    let mut fits = true;
-    view.each_while(|member| {
-        fits = member.text_len() <= builder.limits.set_max_listpack_value;
-        fits
-    });
-    fits
+    if large_set(view, &builder.hasher).len() == view.len() { Ok(()) } else { Err(twice(at)) }
 }
 
 fn twice(at: usize) -> DecodeError {

@@ -394,7 +394,7 @@ fn large(view: SetView, hasher: &Hasher) -> Collection {
     Collection::Large(LargeValue::Set(large_set(view, hasher)))
 }
 
-fn large_set(view: SetView, hasher: &Hasher) -> Box<Set> {
+pub(crate) fn large_set(view: SetView, hasher: &Hasher) -> Box<Set> {
     let mut set = Box::new(Set::with_capacity(view.len()));
     view.for_each(|member| {
         member.with_bytes(|member| {

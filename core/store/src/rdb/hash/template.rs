@@ -121,7 +121,9 @@ fn parse_names(input: &mut Input) -> Result<Names, DecodeError> {
 }
 
 /// Reads an RDB string and validates it as a listpack. Returns its bytes and its element count.
-fn parse_listpack<'a>(input: &mut Input<'a>) -> Result<(Cow<'a, [u8]>, usize), DecodeError> {
+pub(super) fn parse_listpack<'a>(
+    input: &mut Input<'a>,
+) -> Result<(Cow<'a, [u8]>, usize), DecodeError> {
     let at = input.position();
     let blob = string::parse_bytes(input)?;
     let elements = listpack::validate(&blob);
