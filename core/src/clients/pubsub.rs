@@ -192,10 +192,9 @@ impl Subscribers {
     /// subscription, so the client now receives its messages. Does nothing if the client has
     /// disconnected.
     pub fn hear(&mut self, client: Subscriber, kind: SubscriptionKind, name: &[u8], home: usize) {
-        let Some(deaf) = self.deaf(client, kind, name) else {
-            return;
-        };
-        if let Some(homes) = deaf {
+        if let Some(deaf) = self.deaf(client, kind, name)
+            && let Some(homes) = deaf
+        {
             homes.remove(home);
             if homes.is_empty() {
                 *deaf = None;
@@ -279,10 +278,8 @@ impl Subscribers {
         channel: &[u8],
         home: usize,
     ) -> impl Iterator<Item = Subscriber> {
-        self.names[kind as usize]
-            .get(channel)
-            .into_iter()
-            .flat_map(move |listeners| hearing(listeners, home))
+        let listeners = self.names[kind as usize].get(channel);
+        listeners.into_iter().flat_map(move |listeners| hearing(listeners, home))
     }
 
     /// Returns the Pub/Sub patterns that match `channel`, each with its subscribers that receive
@@ -324,10 +321,8 @@ fn hearing(
     listeners: &HashMap<Subscriber, MutedHomes>,
     home: usize,
 ) -> impl Iterator<Item = Subscriber> {
-    listeners
-        .iter()
-        .filter(move |(_, deaf)| deaf.as_ref().is_none_or(|homes| !homes.contains(home)))
-        .map(|(client, _)| *client)
+    let hears = move |deaf: &MutedHomes| deaf.as_ref().is_none_or(|homes| !homes.contains(home));
+    listeners.iter().filter(move |(_, deaf)| hears(deaf)).map(|(client, _)| *client)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use ringfort_store::access_clock::idle_seconds;
 use ringfort_store::rdb::{Format, dump, value};
 use ringfort_store::{EntryRef, Expiry};
 
-use crate::keyspace::keys::{Caller, Keys};
+use crate::keyspace::keys::Keys;
 use crate::keyspace::view::Keyspace;
 
 /// Returns the reply to DEBUG OBJECT, or `None` if the key does not exist. Includes expired keys
@@ -46,7 +46,7 @@ pub fn populate(
     value_bytes: usize,
     owns: impl Fn(Slot) -> bool,
 ) {
-    let mut keys = Keys { keyspace, database, now, caller: Caller::default(), first: None };
+    let mut keys = Keys::internal(keyspace, database, now);
     let mut name = Vec::new();
     for number in numbers {
         let mut digits = itoa::Buffer::new();

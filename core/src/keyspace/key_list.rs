@@ -54,13 +54,13 @@ mod tests {
     use ringfort_store::Hasher;
 
     use super::*;
-    use crate::keyspace::keys::Caller;
+
     use crate::keyspace::view::Keyspace;
 
     #[test]
     fn every_name_is_yielded_once_and_in_order() {
         let keyspace = &mut Keyspace::new(Hasher::new([1, 2, 3, 4]), 1, 1);
-        let keys = Keys { keyspace, database: 0, now: 0, caller: Caller::default(), first: None };
+        let keys = Keys::internal(keyspace, 0, 0);
         for count in 0..3 * GROUP_KEYS {
             let names: Vec<String> = (0..count).map(|number| number.to_string()).collect();
             let mut list = KeyList::new(names.iter().map(String::as_bytes));

@@ -98,6 +98,12 @@ pub struct Keys<'a> {
 }
 
 impl<'a> Keys<'a> {
+    /// Creates the handle for work that no client's command does, such as expiry and eviction.
+    #[inline]
+    pub(crate) fn internal(keyspace: &'a mut Keyspace, database: usize, now: i64) -> Keys<'a> {
+        Keys { keyspace, database, now, caller: Caller::default(), first: None }
+    }
+
     /// Computes the slot and hash of a key name, reusing those of the command's first key if
     /// possible.
     #[inline]
@@ -366,15 +372,11 @@ impl<'a> Keys<'a> {
             return result.map(|result| EditOutcome { result, removed });
         }
         limits.check_room(0, growth)?;
-        self.create(
-            key,
-            match new {
-                NewCollection::Packed(packing) => {
-                    Collection::Packed(packing, packing.empty().to_vec())
-                }
-                NewCollection::Stream => Collection::Large(LargeValue::Stream(Box::default())),
-            },
-        );
+        let empty = match new {
+            NewCollection::Packed(packing) => Collection::Packed(packing, packing.empty().to_vec()),
+            NewCollection::Stream => Collection::Large(LargeValue::Stream(Box::default())),
+        };
+        self.create(key, empty);
         let created =
             self.edit(key, value_type, &mut run)?.expect("the collection was just created");
         created.result.map(|result| EditOutcome { result, removed: created.removed })

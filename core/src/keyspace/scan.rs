@@ -17,7 +17,7 @@ use ringfort_resp::text::number;
 use ringfort_store::{Cursor, EntryRef};
 
 use crate::clients::watch::Presence;
-use crate::keyspace::keys::{Caller, Keys, presence};
+use crate::keyspace::keys::{Keys, presence};
 use crate::keyspace::view::Keyspace;
 
 /// The default COUNT of SCAN: the number of keys to examine.
@@ -45,12 +45,17 @@ pub struct ScanFilter {
 impl ScanOptions {
     /// Parses a SCAN command. `args` includes the command name.
     pub fn parse(args: &Args) -> Result<ScanOptions, Error> {
-        Ok(Self::parse_with(args, None)?.0)
+        Ok(Self::parse_with(args, None, true)?.0)
     }
 
     /// Parses a SCAN-style command like [`Self::parse`], but also accepts `lone`, a flag without a
     /// value such as NOVALUES. The returned bool says whether the flag was present.
-    pub fn parse_with(args: &Args, lone: Option<&str>) -> Result<(ScanOptions, bool), Error> {
+    /// TYPE is a syntax error unless `takes_type` is set.
+    pub fn parse_with(
+        args: &Args,
+        lone: Option<&str>,
+        takes_type: bool,
+    ) -> Result<(Self, bool), Error> {
         let mut has_lone = false;
         let cursor = parse_cursor(args.at(1))?;
         let mut options =
@@ -70,7 +75,7 @@ impl ScanOptions {
                 };
             } else if args.is(at, "match") {
                 options.filter.pattern = (value != b"*").then(|| value.to_vec());
-            } else if args.is(at, "type") {
+            } else if takes_type && args.is(at, "type") {
                 let name = String::from_utf8_lossy(value).to_ascii_lowercase();
                 options.filter.type_name = Some(name);
             } else {
@@ -100,12 +105,14 @@ pub fn parse_cursor(text: &[u8]) -> Result<u64, Error> {
 }
 
 impl ScanFilter {
+    /// Whether `name` matches the MATCH pattern.
+    pub fn matches(&self, name: &[u8]) -> bool {
+        self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name, Case::Sensitive))
+    }
+
     fn shows(&self, entry: &EntryRef) -> bool {
         self.type_name.as_ref().is_none_or(|name| name == entry.type_name())
-            && self
-                .pattern
-                .as_ref()
-                .is_none_or(|pattern| glob::matches(pattern, entry.key(), Case::Sensitive))
+            && self.matches(entry.key())
     }
 }
 
@@ -160,7 +167,7 @@ pub fn scan_part(
     });
     *budget = budget.saturating_sub(looked_at);
     // Delete expired keys only after the scan, because the tables must not change during it.
-    let mut keys = Keys { keyspace, database, now, caller: Caller::default(), first: None };
+    let mut keys = Keys::internal(keyspace, database, now);
     for name in expired.iter() {
         let key = keys.key(name);
         keys.peek(&key);
@@ -187,8 +194,8 @@ pub fn keys_part(
 
 /// Returns a uniformly random live key of this worker's part of `database`, for RANDOMKEY, or
 /// `None` if there is none. Deletes the expired keys that it draws. If it may not delete them, as
-/// on a replica, it may return one. The node first picks a worker, weighted by [`size_part`], and
-/// retries if that worker had only expired keys.
+/// on a replica, it may return one. The node first picks a worker, weighted by its number of keys,
+/// and retries if that worker had only expired keys.
 pub fn random_key_part(keyspace: &mut Keyspace, database: usize, now: i64) -> Option<Vec<u8>> {
     /// If expired keys cannot be deleted (on a replica) and all keys have a TTL, RANDOMKEY returns
     /// an expired key after this many attempts.
@@ -208,8 +215,7 @@ pub fn random_key_part(keyspace: &mut Keyspace, database: usize, now: i64) -> Op
                 return Some(key);
             }
         } else {
-            Keys { keyspace, database, now, caller: Caller::default(), first: None }
-                .expire(&hashed);
+            Keys::internal(keyspace, database, now).expire(&hashed);
         }
     }
 }
@@ -229,12 +235,6 @@ pub fn random_key_in(
     found
 }
 
-/// DBSIZE: returns this worker's number of keys. As in Redis, it includes expired keys that are
-/// still stored.
-pub fn size_part(keyspace: &Keyspace, database: usize) -> usize {
-    keyspace.databases[database].len()
-}
-
 /// Returns up to `count` keys of a slot, including expired keys that are still stored.
 pub fn keys_in_slot(
     keyspace: &Keyspace,
@@ -245,16 +245,12 @@ pub fn keys_in_slot(
     let number = usize::from(slot.number());
     let mut found = Vec::with_capacity(count.min(keyspace.databases[database].slot_len(slot)));
     // A scan visits whole buckets, so it may exceed the limit.
-    keyspace.databases[database].scan_slots(
-        number..number + 1,
-        Cursor::at_slot(number),
-        count,
-        |entry| {
-            if found.len() < count {
-                found.push(entry.key().into());
-            }
-        },
-    );
+    let (slots, cursor) = (number..number + 1, Cursor::at_slot(number));
+    keyspace.databases[database].scan_slots(slots, cursor, count, |entry| {
+        if found.len() < count {
+            found.push(entry.key().into());
+        }
+    });
     found
 }
 

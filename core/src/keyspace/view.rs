@@ -159,14 +159,8 @@ impl MaxmemoryPolicy {
 
     /// Whether the policy evicts only keys with a TTL.
     pub fn is_volatile(self) -> bool {
-        matches!(
-            self,
-            MaxmemoryPolicy::VolatileLru
-                | MaxmemoryPolicy::VolatileLfu
-                | MaxmemoryPolicy::VolatileLrm
-                | MaxmemoryPolicy::VolatileRandom
-                | MaxmemoryPolicy::VolatileTtl
-        )
+        use MaxmemoryPolicy::*;
+        matches!(self, VolatileLru | VolatileLfu | VolatileLrm | VolatileRandom | VolatileTtl)
     }
 }
 
@@ -277,15 +271,8 @@ impl Keyspace {
         let databases = (0..databases)
             .map(|_| Database::of_only_worker(hasher.clone(), Rc::clone(&lock_set)))
             .collect();
-        Keyspace::with(
-            hasher,
-            lock_set,
-            databases,
-            Arc::default(),
-            Arc::default(),
-            OwnedStripes::ALL,
-            seed,
-        )
+        let (followers, tracking) = (Arc::default(), Arc::default());
+        Keyspace::with(hasher, lock_set, databases, followers, tracking, OwnedStripes::ALL, seed)
     }
 
     /// Creates one worker's view of the databases that several workers share. `own` is the stripes

@@ -8,7 +8,7 @@
 use ringfort_store::Key;
 use ringfort_store::{Cursor, OwnedEntry, ValueMut};
 
-use crate::keyspace::keys::{Caller, Keys};
+use crate::keyspace::keys::Keys;
 use crate::keyspace::notify::EventClasses;
 use crate::keyspace::view::Keyspace;
 
@@ -35,12 +35,9 @@ pub struct ExpiryProgress {
 /// `active_expire` is off. A replica deletes only the keys whose TTL its own clients set.
 pub fn step(keyspace: &mut Keyspace, now: i64, entries_max: usize) -> ExpiryProgress {
     let mut step = ExpiryProgress::default();
-    if keyspace.settings.writes_held
-        || keyspace.settings.import_mode
-        || !keyspace.settings.active_expire
-    {
-        step.finished_pass = true;
-        return step;
+    let settings = &keyspace.settings;
+    if settings.writes_held || settings.import_mode || !settings.active_expire {
+        return ExpiryProgress { finished_pass: true, ..step };
     }
     if keyspace.settings.is_replica {
         step.finished_pass = expire_own(keyspace, now, entries_max, &mut step);
@@ -66,13 +63,7 @@ pub fn step(keyspace: &mut Keyspace, now: i64, entries_max: usize) -> ExpiryProg
             if cursor == Cursor::END { (database + 1, Cursor::START) } else { (database, cursor) };
         step.expired += due.len();
         for entry in due.drain(..) {
-            let mut keys = Keys {
-                keyspace: &mut *keyspace,
-                database,
-                now,
-                caller: Caller::default(),
-                first: None,
-            };
+            let mut keys = Keys::internal(keyspace, database, now);
             keys.expired(&keys.key(entry.get().key()));
         }
         if cursor == Cursor::END {
@@ -97,13 +88,7 @@ fn expire_own(
                 return false;
             }
             let key = key.to_vec();
-            let mut keys = Keys {
-                keyspace: &mut *keyspace,
-                database,
-                now,
-                caller: Caller::default(),
-                first: None,
-            };
+            let mut keys = Keys::internal(keyspace, database, now);
             let key = keys.key(&key);
             if keys.is_expired(&key) {
                 keys.expire(&key);
@@ -133,13 +118,7 @@ fn expire_fields(
         }
         let key = key.to_vec();
         let count = (entries_max - step.looked_at).min(FIELDS_PER_COMMAND);
-        let mut keys = Keys {
-            keyspace: &mut *keyspace,
-            database,
-            now,
-            caller: Caller::default(),
-            first: None,
-        };
+        let mut keys = Keys::internal(keyspace, database, now);
         let key = keys.key(&key);
         let mut names = Vec::new();
         let removed = keys.edit_untouched(&key, |entry, hasher| {
@@ -162,9 +141,8 @@ pub fn fields_expired(keys: &mut Keys, key: &Key, names: &[&[u8]], hash_removed:
     keys.touch_expired(key);
     keys.notify(key, EventClasses::HASH, "hexpired");
     if keys.keyspace.propagated.enabled {
-        keys.keyspace
-            .propagated
-            .expiry(keys.database, &[&[&b"HDEL"[..], key.bytes], names].concat());
+        let command = [&[&b"HDEL"[..], key.bytes], names].concat();
+        keys.keyspace.propagated.expiry(keys.database, &command);
     }
     keys.notify_if_emptied(key, hash_removed);
 }

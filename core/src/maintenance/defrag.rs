@@ -38,6 +38,7 @@ impl DefragStats {
 
 /// The progress of one worker's active defragmentation pass over its stripes of all databases. The
 /// pass runs in steps.
+#[derive(Default)]
 pub struct DefragPass {
     database: usize,
     cursor: Cursor,
@@ -46,12 +47,6 @@ pub struct DefragPass {
     /// The number of parts (pages, nodes, chunks) of the next key's value that earlier
     /// defragmentation steps have processed.
     parts_done: usize,
-}
-
-impl Default for DefragPass {
-    fn default() -> DefragPass {
-        DefragPass { database: 0, cursor: Cursor::START, pending: Vec::new(), parts_done: 0 }
-    }
 }
 
 impl DefragPass {

@@ -17,7 +17,7 @@ use ringfort_store::rdb::AccessHint;
 use ringfort_store::{EntryRef, Key};
 use sampler::Sampler;
 
-use crate::keyspace::keys::{Caller, Keys};
+use crate::keyspace::keys::Keys;
 use crate::keyspace::notify::EventClasses;
 use crate::keyspace::view::{Keyspace, KeyspaceSettings, MaxmemoryPolicy};
 
@@ -168,7 +168,7 @@ pub fn evict_some(
     let mut evictor = std::mem::take(&mut keyspace.evictor);
     while evicted.keys < entries_max && evicted.bytes < bytes_wanted {
         let Some(database) = evictor.choose_victim(keyspace, now) else { break };
-        let mut keys = Keys { keyspace, database, now, caller: Caller::default(), first: None };
+        let mut keys = Keys::internal(keyspace, database, now);
         let key = keys.key(&evictor.key);
         let omits = keys.keyspace.may_omit();
         let database = &mut keys.keyspace.databases[database];

@@ -259,14 +259,8 @@ impl PropagatedCommands {
     /// enabled.
     pub fn take(&mut self) -> PropagatedCommands {
         self.copy_reference();
-        PropagatedCommands {
-            reference: None,
-            enabled: self.enabled,
-            bytes: std::mem::take(&mut self.bytes),
-            ends: std::mem::take(&mut self.ends),
-            joined: std::mem::take(&mut self.joined),
-            optional: std::mem::take(&mut self.optional),
-        }
+        let empty = PropagatedCommands { enabled: self.enabled, ..PropagatedCommands::default() };
+        std::mem::replace(self, empty)
     }
 
     /// Appends the propagated commands of another buffer. Both buffers lose their record of which

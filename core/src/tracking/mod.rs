@@ -159,12 +159,8 @@ impl Tracking {
     pub fn figures(&self) -> TrackingStats {
         let SharedTracking { table, trackers } = &*self.shared;
         let (keys, items) = table.keys_and_items();
-        TrackingStats {
-            clients: trackers.count(),
-            keys,
-            items,
-            prefixes: trackers.read().prefixes.len(),
-        }
+        let (clients, prefixes) = (trackers.count(), trackers.read().prefixes.len());
+        TrackingStats { clients, keys, items, prefixes }
     }
 }
 

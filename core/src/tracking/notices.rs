@@ -196,8 +196,7 @@ fn write_by_prefix(reply: &mut Reply, keys: &mut Vec<BroadcastKey>) {
 
 fn write_names<'a>(reply: &mut Reply, names: impl ExactSizeIterator<Item = &'a [u8]>) {
     begin_invalidation(reply);
-    reply.array(names.len());
-    names.for_each(|name| reply.bulk(name));
+    reply.array_of(names, Reply::bulk);
 }
 
 fn begin_invalidation(reply: &mut Reply) {

@@ -63,7 +63,7 @@ pub struct TrackingRequest<'a> {
 impl<'a> TrackingRequest<'a> {
     pub fn parse(args: &Args<'a>) -> Result<TrackingRequest<'a>, Error> {
         let mut request = TrackingRequest::default();
-        let mut words = (3..args.len()).map(|at| args.at(at));
+        let mut words = args.iter().skip(3);
         while let Some(word) = words.next() {
             match &word.to_ascii_lowercase()[..] {
                 b"bcast" => request.broadcast = true,

@@ -228,10 +228,8 @@ impl TablePartition {
     #[cold]
     fn resize(&mut self) {
         let places = std::iter::repeat_with(|| None).take((self.len * 7).div_ceil(4)).collect();
-        std::mem::replace(&mut self.places, places)
-            .into_iter()
-            .flatten()
-            .for_each(|it| self.put(it));
+        let old = std::mem::replace(&mut self.places, places);
+        old.into_iter().flatten().for_each(|it| self.put(it));
     }
 }
 

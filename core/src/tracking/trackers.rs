@@ -161,15 +161,15 @@ impl NoticeSender {
         name: &[u8],
         spared: Option<TrackerId>,
     ) {
-        for (id, prefix_bytes) in
-            registry.prefixes.matching(name).filter(|(id, _)| Some(*id) != spared)
-        {
-            if let Some(tracker) =
-                registry.get(id).filter(|it| it.user.may_read(name, Some(database)))
+        let iteration = self.iteration;
+        for (id, prefix_bytes) in registry.prefixes.matching(name) {
+            if Some(id) != spared
+                && let Some(tracker) = registry.get(id)
+                && tracker.user.may_read(name, Some(database))
             {
                 self.send(
                     tracker,
-                    NoticeKind::Broadcast { iteration: self.iteration, database, prefix_bytes },
+                    NoticeKind::Broadcast { iteration, database, prefix_bytes },
                     name,
                 );
             }
