@@ -30,11 +30,7 @@ pub fn setbit(cx: &mut Cx, args: &Args) -> CommandResult {
     let len = old_len.unwrap_or(0).max(byte + 1);
     let target = &mut cx.keys.string_mut(&key, len)[byte];
     let was_on = *target & mask != 0;
-    if on {
-        *target |= mask;
-    } else {
-        *target &= !mask;
-    }
+    *target = if on { *target | mask } else { *target & !mask };
     if was_on != on || old_len != Some(len) {
         cx.keys.changed(&key, EventClasses::STRING, "setbit");
         cx.keys.propagate_verbatim(args);
@@ -48,9 +44,8 @@ pub fn getbit(cx: &mut Cx, args: &Args) -> CommandResult {
     let offset = parse_integer(args.at(2)).ok_or(BIT_OFFSET)?;
     let offset = bit_offset(offset, cx.keys.string_bytes_max())?;
     let key = cx.keys.key(args.at(1));
-    let byte = cx
-        .keys
-        .read_string(&key)?
+    let value = cx.keys.read_string(&key)?;
+    let byte = value
         .and_then(|value| value.with_bytes(|bytes| bytes.get((offset >> 3) as usize).copied()));
     cx.reply.int((byte.unwrap_or(0) >> (7 - (offset & 7)) & 1).into());
     Ok(())
@@ -89,7 +84,6 @@ pub fn bitcount(cx: &mut Cx, args: &Args) -> CommandResult {
     let count = cx.keys.read_string(&key)?.map_or(0, |value| {
         value.with_bytes(|bytes| match range {
             None => count_ones(bytes),
-            Some((start, end, _)) if start < 0 && end < 0 && start > end => 0,
             Some((start, end, true)) => {
                 count_ones_between(bytes, included(start, end, bytes.len() * 8))
             }

@@ -16,14 +16,12 @@ use crate::handlers::context::Cx;
 
 /// Implements `EXPIRE key seconds [NX | XX | GT | LT]`.
 pub fn expire(cx: &mut Cx, args: &Args) -> CommandResult {
-    let now = cx.keys.now;
-    set_expiry(cx, args, "expire", now, 1000)
+    set_expiry(cx, args, "expire", cx.keys.now, 1000)
 }
 
 /// Implements `PEXPIRE key milliseconds [NX | XX | GT | LT]`.
 pub fn pexpire(cx: &mut Cx, args: &Args) -> CommandResult {
-    let now = cx.keys.now;
-    set_expiry(cx, args, "pexpire", now, 1)
+    set_expiry(cx, args, "pexpire", cx.keys.now, 1)
 }
 
 /// Implements `EXPIREAT key unix-time-seconds [NX | XX | GT | LT]`.
@@ -96,12 +94,10 @@ fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> 
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
     let allowed = keys.write(&key).is_some_and(|entry| conditions.allow(entry.expire_at(), at));
-    if !allowed {
-        cx.reply.int(0);
-        return Ok(());
+    if allowed {
+        expire_at(keys, &key, at);
     }
-    expire_at(keys, &key, at);
-    cx.reply.int(1);
+    cx.reply.int(allowed.into());
     Ok(())
 }
 

@@ -18,19 +18,9 @@ use ringfort_store::{Key, OwnedEntry};
 
 use crate::handlers::context::Cx;
 
-/// Implements `DEL key [key …]`.
+/// Implements `DEL key [key …]` and `UNLINK key [key …]`. Both free memory in the same way, and
+/// differ only in the command name that is propagated.
 pub fn del(cx: &mut Cx, args: &Args) -> CommandResult {
-    remove_all(cx, args)
-}
-
-/// Implements `UNLINK key [key …]`.
-pub fn unlink(cx: &mut Cx, args: &Args) -> CommandResult {
-    remove_all(cx, args)
-}
-
-/// Implements DEL and UNLINK. Both free memory in the same way, and differ only in the command name
-/// that is propagated.
-fn remove_all(cx: &mut Cx, args: &Args) -> CommandResult {
     let mut removed = 0;
     let mut list = KeyList::new(args.from(1).iter());
     while let Some(key) = list.next(&cx.keys) {
@@ -97,13 +87,8 @@ pub fn renamenx(cx: &mut Cx, args: &Args) -> CommandResult {
 fn rename_key(cx: &mut Cx, args: &Args, overwrite: bool) -> Result<bool, Error> {
     let keys = &mut cx.keys;
     let (source, target) = (keys.key(args.at(1)), keys.key(args.at(2)));
-    if keys.write(&source).is_none() {
-        return Err(Error::NO_SUCH_KEY);
-    }
-    if source.bytes == target.bytes {
-        return Ok(false);
-    }
-    if keys.write(&target).is_some() && !overwrite {
+    keys.write(&source).ok_or(Error::NO_SUCH_KEY)?;
+    if source.bytes == target.bytes || keys.write(&target).is_some() && !overwrite {
         return Ok(false);
     }
     let Some(entry) = keys.take(&source) else { return Err(Error::NO_SUCH_KEY) };
@@ -212,11 +197,8 @@ fn put_new(keys: &mut Keys, key: &Key, entry: OwnedEntry) {
 
 /// Parses a database index and checks that the database exists.
 fn database_argument(keys: &Keys, text: &[u8]) -> Result<usize, Error> {
-    let number = number::int32(text)?;
-    usize::try_from(number)
-        .ok()
-        .filter(|&number| number < keys.keyspace.databases.len())
-        .ok_or(Error::DB_OUT_OF_RANGE)
+    let number = usize::try_from(number::int32(text)?).ok();
+    number.filter(|&number| number < keys.keyspace.databases.len()).ok_or(Error::DB_OUT_OF_RANGE)
 }
 
 #[cfg(test)]

@@ -62,10 +62,8 @@ pub fn lcs(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     // This cannot overflow, because both lengths are below 2³².
     let cells = (left.len() as u64 + 1) * (right.len() as u64 + 1);
-    if cells
-        .checked_mul(4)
-        .is_none_or(|bytes| bytes > cx.keys.keyspace.settings.string_bytes_max as u64)
-    {
+    let bytes_max = cx.keys.keyspace.settings.string_bytes_max as u64;
+    if cells.checked_mul(4).is_none_or(|bytes| bytes > bytes_max) {
         return Err(Error::new(
             "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
         ));
@@ -89,24 +87,22 @@ fn reply_matches(reply: &mut Reply, table: &Table, options: &LcsOptions) {
     reply.text("matches");
     let place = reply.deferred();
     let mut matches = 0;
-    table.walk(
-        |_, _| {},
-        |found| {
-            if i64::from(found.len) < options.min_match_len {
-                return;
-            }
-            matches += 1;
-            reply.array(2 + usize::from(options.with_match_len));
-            for start in [found.left, found.right] {
-                reply.array(2);
-                reply.int(start as i64);
-                reply.int(start as i64 + i64::from(found.len) - 1);
-            }
-            if options.with_match_len {
-                reply.int(found.len.into());
-            }
-        },
-    );
+    let reply_match = |found: Match| {
+        if i64::from(found.len) < options.min_match_len {
+            return;
+        }
+        matches += 1;
+        reply.array(2 + usize::from(options.with_match_len));
+        for start in [found.left, found.right] {
+            reply.array(2);
+            reply.int(start as i64);
+            reply.int(start as i64 + i64::from(found.len) - 1);
+        }
+        if options.with_match_len {
+            reply.int(found.len.into());
+        }
+    };
+    table.walk(|_, _| {}, reply_match);
     reply.finish_array(place, matches);
     reply.field("len").int(table.len().into());
 }

@@ -46,9 +46,10 @@ use std::ops::Range;
 use context::Cx;
 use ringfort_core::keyspace::keys::{EditOutcome, Keys};
 use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
-use ringfort_store::Key;
+use ringfort_store::{Collection, Key, OwnedEntry};
 
 use crate::table::{Command, Flags, OwnedCommand, WaitsFor};
 
@@ -137,6 +138,41 @@ fn finish_removal(
     }
     cx.reply.int(edited.map_or(0, |edited| edited.result) as i64);
     Ok(())
+}
+
+/// Stores the result of a command such as SUNIONSTORE: replaces the value at `key` with the one
+/// that `build` returns and emits `event`, or only deletes the key if it returns `None`. Returns
+/// whether anything changed.
+fn store_result(
+    keys: &mut Keys,
+    key: &Key,
+    class: EventClasses,
+    event: &'static str,
+    build: impl FnOnce(&Keys) -> Option<Collection>,
+) -> bool {
+    let access = keys.access_of_replacement(key);
+    let replaced = keys.before_replacement(key);
+    let was_there = keys.remove(key);
+    let Some(collection) = build(keys) else {
+        if was_there {
+            keys.changed(key, EventClasses::GENERIC, "del");
+        }
+        return was_there;
+    };
+    keys.put(key, OwnedEntry::collection(key.bytes, collection, None, access));
+    if !was_there {
+        keys.notify(key, EventClasses::NEW, "new");
+    }
+    keys.notify_replaced(key, replaced);
+    keys.changed(key, class, event);
+    true
+}
+
+/// Writes a reply of the SCAN family up to its `elements`.
+fn begin_scan_reply(reply: &mut Reply, cursor: u64, elements: usize) {
+    reply.array(2);
+    reply.text(itoa::Buffer::new().format(cursor));
+    reply.array(elements);
 }
 
 #[cfg(test)]

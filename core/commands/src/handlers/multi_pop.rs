@@ -33,15 +33,12 @@ impl<E> MultiPop<E> {
             return Err(Error::SYNTAX);
         }
         let end = end(keys.end)?;
-        let mut count = None;
-        let mut index = keys.end + 1;
-        while index < args.len() {
-            if count.is_some() || !args.is(index, "count") || index + 1 == args.len() {
-                return Err(Error::SYNTAX);
-            }
-            count = Some(positive(index + 1, "ERR count should be greater than 0")?);
-            index += 2;
-        }
-        Ok(MultiPop { keys, end, count: count.unwrap_or(1) })
+        let options = args.from(keys.end + 1);
+        let count = match options.len() >= 2 && options.is(0, "count") {
+            true => positive(keys.end + 2, "ERR count should be greater than 0")?,
+            false if options.is_empty() => 1,
+            false => return Err(Error::SYNTAX),
+        };
+        if options.len() > 2 { Err(Error::SYNTAX) } else { Ok(MultiPop { keys, end, count }) }
     }
 }

@@ -60,15 +60,11 @@ pub fn freq(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Implements `MEMORY USAGE key [SAMPLES count]`. SAMPLES is validated but has no effect.
 pub fn memory_usage(cx: &mut Cx, args: &Args) -> CommandResult {
-    let mut at = 3;
-    while at < args.len() {
-        if !args.is(at, "samples") || at + 1 == args.len() {
+    for at in (3..args.len()).step_by(2) {
+        let count = args.get(at + 1).filter(|_| args.is(at, "samples")).ok_or(Error::SYNTAX)?;
+        if number::integer(count)? < 0 {
             return Err(Error::SYNTAX);
         }
-        if number::integer(args.at(at + 1))? < 0 {
-            return Err(Error::SYNTAX);
-        }
-        at += 2;
     }
     let key = cx.keys.key(args.at(2));
     // Bypass the expiry check: an expired key uses memory until it is deleted.

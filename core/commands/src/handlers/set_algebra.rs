@@ -14,9 +14,9 @@ use ringfort_sort::ColdSort;
 use ringfort_store::values::algebra::{Operand, Probe, each_in_difference};
 use ringfort_store::values::member_map::MemberMap;
 use ringfort_store::values::set::{MemberLookup, SetBuilder, SetView};
-use ringfort_store::{Collection, Hasher, Key, OwnedEntry, Type};
+use ringfort_store::{Hasher, Type};
 
-use super::sets::write_member;
+use super::store_result;
 use crate::handlers::context::Cx;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,9 +135,7 @@ fn parse_count_options<'a>(
             at += 1;
             continue;
         }
-        let Some(value) = args.get(at + 1).filter(|_| args.is(at, "limit")) else {
-            return Err(Error::SYNTAX);
-        };
+        let value = args.get(at + 1).filter(|_| args.is(at, "limit")).ok_or(Error::SYNTAX)?;
         limit = match number::integer(value) {
             Ok(0) => usize::MAX,
             Ok(limit @ 1..) => limit as usize,
@@ -156,7 +154,7 @@ fn answer(cx: &mut Cx, names: &Args, operation: Operation) -> CommandResult {
     if operation == Operation::Intersection {
         let place = reply.deferred();
         each_in_all(&sets, &hasher, |member| {
-            write_member(reply, member);
+            reply.element(member);
             count += 1;
             true
         });
@@ -166,7 +164,7 @@ fn answer(cx: &mut Cx, names: &Args, operation: Operation) -> CommandResult {
     let mut found = SetBuilder::new(&hasher, limits);
     collect(&sets, operation, &hasher, &mut found)?;
     reply.set(found.view().len());
-    found.view().for_each(|member| write_member(reply, member));
+    found.view().for_each(|member| reply.element(member));
     Ok(())
 }
 
@@ -175,37 +173,14 @@ fn store(cx: &mut Cx, args: &Args, operation: Operation, event: &'static str) ->
     let hasher = cx.keys.keyspace.hasher.clone();
     let limits = cx.keys.keyspace.settings.limits;
     let mut found = SetBuilder::new(&hasher, limits);
-    {
-        let names = args.from(2);
-        let sets = read_all(&mut cx.keys, names.iter())?;
-        collect(&sets, operation, &hasher, &mut found)?;
-    }
+    collect(&read_all(&mut cx.keys, args.from(2).iter())?, operation, &hasher, &mut found)?;
     let count = found.view().len();
-    put(&mut cx.keys, &destination, found.finish(), args, event);
+    let set = (count > 0).then(|| found.finish());
+    if store_result(&mut cx.keys, &destination, EventClasses::SET, event, |_| set) {
+        cx.keys.propagate_verbatim(args);
+    }
     cx.reply.int(count as i64);
     Ok(())
-}
-
-/// Stores the result of SINTERSTORE, SUNIONSTORE or SDIFFSTORE: replaces the value at `key` with
-/// `set` and emits `event`, or only deletes the key if `set` is empty. Propagates the command
-/// `args` if anything changed.
-fn put(keys: &mut Keys, key: &Key, set: Collection, args: &Args, event: &'static str) {
-    let is_empty = SetView::of(set.get()).is_empty();
-    let access = keys.access_of_replacement(key);
-    let replaced = keys.before_replacement(key);
-    let was_there = keys.remove(key);
-    if !is_empty {
-        if !was_there {
-            keys.notify(key, EventClasses::NEW, "new");
-        }
-        keys.put(key, OwnedEntry::collection(key.bytes, set, None, access));
-        keys.notify_replaced(key, replaced);
-        keys.changed(key, EventClasses::SET, event);
-        keys.propagate_verbatim(args);
-    } else if was_there {
-        keys.changed(key, EventClasses::GENERIC, "del");
-        keys.propagate_verbatim(args);
-    }
 }
 
 /// Returns the set at each key in `names`, with `None` for a missing key. Fails if a key holds

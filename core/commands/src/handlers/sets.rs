@@ -12,14 +12,13 @@ use ringfort_core::keyspace::scan::{ScanOptions, parse_cursor};
 use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
-use ringfort_resp::text::glob::{self, Case};
 use ringfort_resp::text::number;
 use ringfort_store::random::next_random;
 use ringfort_store::values::set::{self, SetView};
 use ringfort_store::{Key, Type};
 
 use crate::handlers::context::Cx;
-use crate::handlers::{MUST_BE_POSITIVE, finish_removal};
+use crate::handlers::{MUST_BE_POSITIVE, begin_scan_reply, finish_removal};
 
 /// Implements `SADD key member [member ...]`.
 pub fn sadd(cx: &mut Cx, args: &Args) -> CommandResult {
@@ -110,12 +109,8 @@ pub fn smismember(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.keyspace.hasher.clone();
     let found = cx.keys.read_collection(&key, Type::Set)?.map(SetView::of);
-    let members = args.from(2);
-    cx.reply.array(members.len());
-    for member in members.iter() {
-        let is_there = found.is_some_and(|set| set.contains(&hasher, member));
-        cx.reply.int(is_there.into());
-    }
+    let is_there = |member| found.is_some_and(|set| set.contains(&hasher, member));
+    cx.reply.array_of(args.from(2).iter(), |reply, member| reply.int(is_there(member).into()));
     Ok(())
 }
 
@@ -125,7 +120,7 @@ pub fn smembers(cx: &mut Cx, args: &Args) -> CommandResult {
     let found = cx.keys.read_collection(&key, Type::Set)?.map(SetView::of);
     cx.reply.set(found.map_or(0, SetView::len));
     if let Some(set) = found {
-        set.for_each(|member| write_member(&mut cx.reply, member));
+        set.for_each(|member| cx.reply.element(member));
     }
     Ok(())
 }
@@ -163,18 +158,14 @@ fn spop_one(cx: &mut Cx, args: &Args) -> CommandResult {
 fn spop_many(cx: &mut Cx, args: &Args) -> CommandResult {
     let count = number::parse_count(args.at(2)).ok_or(MUST_BE_POSITIVE)?;
     let key = cx.keys.key(args.at(1));
-    let Some(value) = cx.keys.write_collection(&key, Type::Set)? else {
+    let Some(value) = cx.keys.write_collection(&key, Type::Set)?.filter(|_| count > 0) else {
         cx.reply.set(0);
         return Ok(());
     };
     let len = SetView::of(value).len();
-    if count == 0 {
-        cx.reply.set(0);
-        return Ok(());
-    }
     if count >= len {
         cx.reply.set(len);
-        SetView::of(value).for_each(|member| write_member(&mut cx.reply, member));
+        SetView::of(value).for_each(|member| cx.reply.element(member));
         cx.keys.remove(&key);
         cx.keys.changed_many(&key, EventClasses::SET, "spop", len as u64);
         cx.keys.notify(&key, EventClasses::GENERIC, "del");
@@ -185,15 +176,8 @@ fn spop_many(cx: &mut Cx, args: &Args) -> CommandResult {
     let mut chosen: Vec<Vec<u8>> = Vec::new();
     cx.keys.edit(&key, Type::Set, |entry, hasher| {
         let view = SetView::of(entry.get().value());
-        set::choose(
-            view,
-            count,
-            hasher,
-            || next_random(&mut state),
-            |member| {
-                chosen.push(member.to_vec());
-            },
-        );
+        let random = || next_random(&mut state);
+        set::choose(view, count, hasher, random, |member| chosen.push(member.to_vec()));
         for member in &chosen {
             set::remove(entry, hasher, member);
         }
@@ -226,20 +210,14 @@ pub fn srandmember(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let random = cx.keys.keyspace.next_random();
     let found = cx.keys.read_collection(&key, Type::Set)?;
-    cx.reply.or_null(found.and_then(|value| SetView::of(value).random(random)), write_member);
+    cx.reply.or_null(found.and_then(|value| SetView::of(value).random(random)), Reply::element);
     Ok(())
 }
 
 /// Implements SRANDMEMBER with a count. A positive count returns up to that many distinct members.
 /// A negative count returns exactly that many, possibly with repeats.
 fn srandmember_many(cx: &mut Cx, args: &Args) -> CommandResult {
-    let count = number::integer(args.at(2))?;
-    if count == i64::MIN {
-        let (min, max) = (-i64::MAX, i64::MAX);
-        return Err(Error::text(format!(
-            "ERR value is out of range, value must between {min} and {max}"
-        )));
-    }
+    let count = number::negatable(args.at(2))?;
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.keyspace.hasher.clone();
     let mut state = cx.keys.keyspace.next_random() | 1;
@@ -253,16 +231,15 @@ fn srandmember_many(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.array(count);
         cx.reply.repeat(count, |reply| {
             if let Some(member) = view.random(next_random(&mut state)) {
-                write_member(reply, member);
+                reply.element(member);
             }
         });
         return Ok(());
     }
     let count = view.len().min(count as usize);
     cx.reply.array(count);
-    let reply = &mut cx.reply;
     let random = || next_random(&mut state);
-    set::choose(view, count, &hasher, random, |member| write_member(reply, member));
+    set::choose(view, count, &hasher, random, |member| cx.reply.element(member));
     Ok(())
 }
 
@@ -272,22 +249,19 @@ pub fn sscan(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let Some(value) = cx.keys.read_collection(&key, Type::Set)? else {
         // For a missing key, invalid options are ignored.
-        cx.reply.array(2);
-        cx.reply.bulk_int(0);
-        cx.reply.array(0);
+        begin_scan_reply(&mut cx.reply, 0, 0);
         return Ok(());
     };
     let options = ScanOptions::parse(&args.from(1))?;
     if options.filter.type_name.is_some() {
         return Err(Error::SYNTAX);
     }
-    let pattern = options.filter.pattern.as_deref();
     let mut found = Vec::new();
     let mut count = 0;
     let mut reply = Reply::new(&mut found, cx.reply.protocol());
     let mut visit = |member: Element| {
         member.with_bytes(|member| {
-            if pattern.is_none_or(|pattern| glob::matches(pattern, member, Case::Sensitive)) {
+            if options.filter.matches(member) {
                 reply.bulk(member);
                 count += 1;
             }
@@ -308,9 +282,4 @@ pub fn sscan(cx: &mut Cx, args: &Args) -> CommandResult {
     cx.reply.array(count);
     cx.reply.raw(&found);
     Ok(())
-}
-
-#[inline]
-pub(super) fn write_member(reply: &mut Reply, member: Element) {
-    reply.bulk(member.text(&mut itoa::Buffer::new()));
 }

@@ -53,8 +53,7 @@ fn run(cx: &mut Cx, args: &Args, may_store: bool) -> CommandResult {
         return Ok(());
     }
     if options.gets.is_empty() {
-        cx.reply.array(sorted.len());
-        sorted.iter().for_each(|&element| cx.reply.element(element));
+        cx.reply.array_of(sorted, Reply::element);
         return Ok(());
     }
     cx.reply.array(sorted.len() * options.gets.len());

@@ -29,11 +29,8 @@ pub fn getrange(cx: &mut Cx, args: &Args) -> CommandResult {
 pub(super) fn included(start: i64, end: i64, len: usize) -> Range<usize> {
     // Check for reversed negative bounds first, because clamping both to 0 would select one
     // element.
-    if start < 0 && end < 0 && start > end {
-        0..0
-    } else {
-        inclusive_range_clamped(start, end, len)
-    }
+    let is_reversed = start < 0 && end < 0 && start > end;
+    if is_reversed { 0..0 } else { inclusive_range_clamped(start, end, len) }
 }
 
 /// Converts the inclusive `start` and `end` to an index range clamped to `len`, with negative

@@ -139,17 +139,16 @@ pub fn setnx(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Implements `SETEX key seconds value`.
 pub fn setex(cx: &mut Cx, args: &Args) -> CommandResult {
-    let expire_at = deadline(args.at(2), ExpiryFormat::InSeconds, cx.keys.now, "setex")?;
-    set_with_ttl(cx, args, expire_at)
+    set_with_ttl(cx, args, ExpiryFormat::InSeconds, "setex")
 }
 
 /// Implements `PSETEX key milliseconds value`.
 pub fn psetex(cx: &mut Cx, args: &Args) -> CommandResult {
-    let expire_at = deadline(args.at(2), ExpiryFormat::InMilliseconds, cx.keys.now, "psetex")?;
-    set_with_ttl(cx, args, expire_at)
+    set_with_ttl(cx, args, ExpiryFormat::InMilliseconds, "psetex")
 }
 
-fn set_with_ttl(cx: &mut Cx, args: &Args, expire_at: i64) -> CommandResult {
+fn set_with_ttl(cx: &mut Cx, args: &Args, format: ExpiryFormat, command: &str) -> CommandResult {
+    let expire_at = deadline(args.at(2), format, cx.keys.now, command)?;
     let key = cx.keys.key(args.at(1));
     set_expiring(cx, &key, args.at(3), expire_at);
     cx.reply.ok();

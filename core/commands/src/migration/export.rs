@@ -26,6 +26,7 @@ use ringfort_store::{EntryRef, Key, Value};
 use super::large_value::LargeValueExport;
 use crate::table::{Command, OtherDatabase};
 
+#[derive(Default)]
 pub struct SlotExporter {
     /// The slots to migrate, in ascending order.
     slots: Vec<Slot>,
@@ -105,18 +106,8 @@ impl SlotExporter {
     /// which get one output queue each. Values of at least `held_bytes_min` bytes are sent in
     /// parts.
     pub fn new(slots: Vec<Slot>, queues: usize, held_bytes_min: usize) -> SlotExporter {
-        SlotExporter {
-            slots,
-            at: 0,
-            database: 0,
-            position: 0,
-            early: BTreeMap::new(),
-            queues: (0..queues).map(|_| TargetQueue::default()).collect(),
-            held_bytes_min,
-            next_queue: 0,
-            sweep_after_bytes: 0,
-            parsed: Batch::default(),
-        }
+        let queues = (0..queues).map(|_| TargetQueue::default()).collect();
+        SlotExporter { slots, queues, held_bytes_min, ..SlotExporter::default() }
     }
 
     /// Ends a slot migration on the source: stops sending, and ignores later writes. Call it once
@@ -179,8 +170,7 @@ impl SlotExporter {
         let mut parsed = std::mem::take(&mut self.parsed);
         for (database, bytes) in propagated.iter() {
             parsed.clear();
-            let limits = Limits { bulk_bytes_max: usize::MAX, ..Limits::default() };
-            let _ = Parser::default().parse(bytes, &limits, 1, &mut parsed);
+            let _ = Parser::default().parse(bytes, &Limits::NONE, 1, &mut parsed);
             let Ok(command) = Command::of(parsed.args(0, bytes)) else { continue };
             let other = command.other_database().filter(|other| *other != database);
             let (args, own) = (command.args, command.key_positions());
@@ -246,11 +236,9 @@ impl SlotExporter {
             && keyspace.lock_set().try_lock_in_background(slot.stripe())
         {
             let (database, from) = (self.database, self.position);
-            let next = keyspace.databases[database].scan_slot(
-                slot,
-                from,
-                (entries_max - sent).min(SWEEP_STRIDE_ENTRIES),
-                |position, entry| {
+            let limit = (entries_max - sent).min(SWEEP_STRIDE_ENTRIES);
+            let next =
+                keyspace.databases[database].scan_slot(slot, from, limit, |position, entry| {
                     // If the table has shrunk, the scan repeats some entries before `from`.
                     let early = self.early.get_mut(&database);
                     let was_early = early.is_some_and(|early| early.remove(entry.key()));
@@ -258,8 +246,7 @@ impl SlotExporter {
                         self.send(slot, database, entry);
                     }
                     sent += 1;
-                },
-            );
+                });
             self.position = next.unwrap_or(0);
             if next.is_none() {
                 self.database = (database + 1) % keyspace.databases.len();

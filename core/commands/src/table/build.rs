@@ -177,11 +177,8 @@ impl KeySpec {
     /// Creates a key spec for the keys that follow a `numkeys` argument at `index`. `flags` are key
     /// flags separated by spaces.
     pub const fn counted(index: u8, flags: &str) -> KeySpec {
-        KeySpec::new(
-            flags,
-            BeginSearch::Index(index),
-            FindKeys::Count { count: 0, first: 1, step: 1 },
-        )
+        let find = FindKeys::Count { count: 0, first: 1, step: 1 };
+        KeySpec::new(flags, BeginSearch::Index(index), find)
     }
 
     /// Creates a key spec whose start position cannot be described by an index or a keyword.

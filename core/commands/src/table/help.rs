@@ -12,9 +12,7 @@ pub fn write_help(reply: &mut Reply, help: &Spec) {
     let name = help.name.split('|').next().unwrap_or_default();
     let container = commands().iter().find(|spec| spec.name == name);
     let container = container.expect("a subcommand's container is in the table");
-    let lines = lines(container);
-    reply.array(lines.len());
-    lines.iter().for_each(|line| reply.simple(line));
+    reply.array_of(lines(container), |reply, line| reply.simple(&line));
 }
 
 fn lines(container: &Spec) -> Vec<String> {
@@ -87,11 +85,7 @@ fn write_value(line: &mut String, argument: &Argument) {
             write_all(line, argument.children, "|", false);
             line.push_str(if enclosed { "" } else { ")" });
         }
-        _ => {
-            line.push('<');
-            line.push_str(argument.display.unwrap_or(argument.name));
-            line.push('>');
-        }
+        _ => *line += &format!("<{}>", argument.display.unwrap_or(argument.name)),
     }
 }
 

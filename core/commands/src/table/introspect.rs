@@ -51,10 +51,7 @@ fn command_info(whom: ProcessRole, reply: &mut Reply, names: &Args) {
         commands_for(whom).for_each(|spec| write_info(reply, spec));
         return;
     }
-    reply.array(names.len());
-    for name in names.iter() {
-        reply.or_null(lookup_full(whom, name), write_info);
-    }
+    reply.array_of(names.iter(), |reply, name| reply.or_null(lookup_full(whom, name), write_info));
 }
 
 /// Writes the COMMAND DOCS reply for `names`, or for all commands if `names` is empty. Names that
@@ -74,34 +71,18 @@ fn command_docs(whom: ProcessRole, reply: &mut Reply, names: &Args) {
 /// Runs COMMAND LIST over the commands and subcommands available in the process role `whom`.
 /// `options` are the arguments after `LIST`: none, or a FILTERBY clause.
 fn command_list(whom: ProcessRole, reply: &mut Reply, options: &Args) -> CommandResult {
-    enum Filter<'a> {
-        All,
-        Module,
-        Category(Acl),
-        Pattern(&'a [u8]),
-    }
-    let filter = match options.len() {
-        0 => Filter::All,
-        3 if options.is(0, "filterby") => {
-            let value = options.at(2);
-            if options.is(1, "module") {
-                Filter::Module
-            } else if options.is(1, "aclcat") {
-                Filter::Category(Acl::named(value).unwrap_or_default())
-            } else if options.is(1, "pattern") {
-                Filter::Pattern(value)
-            } else {
-                return Err(Error::SYNTAX);
-            }
+    let is_filter = |kind| options.len() == 3 && options.is(0, "filterby") && options.is(1, kind);
+    let is_wanted: &dyn Fn(&Spec) -> bool = match options.get(2) {
+        None if options.is_empty() => &|_| true,
+        // Modules are not supported.
+        Some(_) if is_filter("module") => &|_| false,
+        Some(name) if is_filter("aclcat") => {
+            &move |spec| Acl::named(name).is_some_and(|it| spec.acl.intersects(it))
+        }
+        Some(pattern) if is_filter("pattern") => {
+            &move |spec| glob::matches(pattern, spec.name.as_bytes(), Case::Insensitive)
         }
         _ => return Err(Error::SYNTAX),
-    };
-    let is_wanted = |spec: &Spec| match filter {
-        Filter::All => true,
-        // Modules are not supported.
-        Filter::Module => false,
-        Filter::Category(category) => spec.acl.intersects(category),
-        Filter::Pattern(pattern) => glob::matches(pattern, spec.name.as_bytes(), Case::Insensitive),
     };
     let listed = |spec: &&Spec| spec.is_for(whom) && is_wanted(spec);
     reply.array(ALL.iter().filter(listed).count());
@@ -158,8 +139,7 @@ fn write_info(reply: &mut Reply, spec: &Spec) {
     reply.set(spec.keys.len());
     spec.keys.iter().for_each(|key_spec| write_key_spec(reply, key_spec));
     if spec.is_container() {
-        reply.array(spec.subcommands().len());
-        spec.subcommands().iter().for_each(|sub| write_info(reply, sub));
+        reply.array_of(spec.subcommands(), write_info);
     } else {
         reply.set(0);
     }
@@ -207,38 +187,27 @@ fn write_key_spec(reply: &mut Reply, key_spec: &KeySpec) {
         reply.field("notes").text(notes);
     }
     write_words(reply.field("flags"), key_spec.flags.words());
-    reply.field("begin_search").map(2);
+    reply.field("begin_search");
     match key_spec.begin {
-        BeginSearch::Index(index) => {
-            reply.field("type").text("index");
-            write_numbers(reply, &[("index", index)]);
-        }
+        BeginSearch::Index(index) => write_numbers(reply, "index", &[("index", index)]),
         BeginSearch::Keyword { word, start_from } => {
-            reply.field("type").text("keyword");
-            reply.field("spec").map(2);
+            begin_search_step(reply, "keyword", 2);
             reply.field("keyword").text(word);
             reply.field("startfrom").int(start_from.into());
         }
-        BeginSearch::Unknown => {
-            reply.field("type").text("unknown");
-            reply.field("spec").map(0);
-        }
+        BeginSearch::Unknown => begin_search_step(reply, "unknown", 0),
     }
-    reply.field("find_keys").map(2);
+    reply.field("find_keys");
     match key_spec.find {
         FindKeys::Range { last, step, limit } => {
-            reply.field("type").text("range");
-            let (step, limit) = (step.into(), limit.into());
-            write_numbers(reply, &[("lastkey", last), ("keystep", step), ("limit", limit)]);
+            let numbers = [("lastkey", last), ("keystep", step.into()), ("limit", limit.into())];
+            write_numbers(reply, "range", &numbers);
         }
         FindKeys::Count { count, first, step } => {
-            reply.field("type").text("keynum");
-            write_numbers(reply, &[("keynumidx", count), ("firstkey", first), ("keystep", step)]);
+            let numbers = [("keynumidx", count), ("firstkey", first), ("keystep", step)];
+            write_numbers(reply, "keynum", &numbers);
         }
-        FindKeys::SortDestination | FindKeys::Unknown => {
-            reply.field("type").text("unknown");
-            reply.field("spec").map(0);
-        }
+        FindKeys::SortDestination | FindKeys::Unknown => begin_search_step(reply, "unknown", 0),
     }
 }
 
@@ -265,9 +234,7 @@ fn write_docs(reply: &mut Reply, spec: &Spec) {
         pairs += 1;
         reply.field("history").set(docs.history.len());
         for (version, change) in docs.history {
-            reply.array(2);
-            reply.text(version);
-            reply.text(change);
+            reply.array_of([*version, *change], Reply::text);
         }
     }
     if !docs.arguments.is_empty() {
@@ -356,10 +323,16 @@ fn write_optional_pair(reply: &mut Reply, name: &str, value: Option<&str>) -> us
     usize::from(value.is_some())
 }
 
-/// Writes the `spec` field of a key spec's `begin_search` or `find_keys` in a COMMAND INFO reply: a
-/// map of the named integers in `numbers`.
-fn write_numbers(reply: &mut Reply, numbers: &[(&str, impl Copy + Into<i64>)]) {
-    reply.field("spec").map(numbers.len());
+/// Writes a key spec's `begin_search` or `find_keys` of type `kind`, up to its `spec`'s `pairs`.
+fn begin_search_step(reply: &mut Reply, kind: &str, pairs: usize) {
+    reply.map(2);
+    reply.field("type").text(kind);
+    reply.field("spec").map(pairs);
+}
+
+/// Writes a key spec's `begin_search` or `find_keys` whose `spec` is the named integers `numbers`.
+fn write_numbers(reply: &mut Reply, kind: &str, numbers: &[(&str, impl Copy + Into<i64>)]) {
+    begin_search_step(reply, kind, numbers.len());
     for (name, number) in numbers {
         reply.field(name).int((*number).into());
     }

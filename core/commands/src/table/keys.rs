@@ -89,10 +89,8 @@ impl<'a> Command<'a> {
     /// Returns the destination database of MOVE or COPY, if one is given. The last `DB` option
     /// wins.
     pub fn other_database(&self) -> Option<usize> {
-        usize::try_from(number::parse_integer(
-            self.args.at(self.other_database_positions().last()?),
-        )?)
-        .ok()
+        let position = self.other_database_positions().last()?;
+        number::parse_count(self.args.at(position))
     }
 
     /// Returns the positions of the arguments that name a destination database (MOVE, COPY).
@@ -133,7 +131,7 @@ fn key_specs(spec: &Spec) -> impl Iterator<Item = &KeySpec> {
 
 /// Returns whether the command can take any keys.
 pub fn may_have_keys(spec: &Spec) -> bool {
-    spec.keys.iter().any(|key_spec| !key_spec.flags.contains(KeyFlags::NOT_KEY))
+    key_specs(spec).next().is_some()
 }
 
 impl KeyPositions {
@@ -232,10 +230,8 @@ fn options(
     first: usize,
     with_values: &[(&str, usize)],
 ) -> impl Iterator<Item = usize> {
-    let values =
-        move |at| with_values.iter().find(|(word, _)| args.is(at, word)).map_or(0, |it| it.1);
-    std::iter::successors(Some(first), move |at| Some(at + 1 + values(*at)))
-        .take_while(|at| *at < args.len())
+    let next = move |at: &usize| Some(at + 1 + args.choice(*at, with_values).unwrap_or(0));
+    std::iter::successors(Some(first), next).take_while(|at| *at < args.len())
 }
 
 /// Returns the argument positions of SORT's option keywords, such as BY or LIMIT. Omits a keyword
@@ -280,10 +276,8 @@ fn after_keyword(word: &str, start_from: i16, args: &Args) -> Option<i64> {
 
 /// Returns the key flags of a SET call, which reads the key only with the GET option.
 pub(super) fn flags_of_set(args: &Args) -> KeyFlags {
-    match (3..args.len()).any(|index| args.is(index, "get")) {
-        true => KeyFlags::of("RW access update"),
-        false => KeyFlags::of("OW update"),
-    }
+    let gets = (3..args.len()).any(|index| args.is(index, "get"));
+    KeyFlags::of(if gets { "RW access update" } else { "OW update" })
 }
 
 /// Returns the key flags of a DELEX call, which looks at the value only for a condition.
@@ -293,26 +287,14 @@ pub(super) fn flags_of_delex(args: &Args) -> KeyFlags {
 
 /// Returns the key flags of a BITFIELD call, which is read-only if it has only GET operations.
 pub(super) fn flags_of_bitfield(args: &Args) -> KeyFlags {
-    match only_reads_bits(args) {
-        true => KeyFlags::of("RO access"),
-        false => KeyFlags::of("RW access update"),
+    // After the last complete GET or OVERFLOW, nothing may be left.
+    let mut rest = args.from(2);
+    while let Some(len) = rest.choice(0, &[("get", 3), ("overflow", 2)])
+        && len <= rest.len()
+    {
+        rest = rest.from(len);
     }
-}
-
-/// Whether all operations of a BITFIELD are GETs.
-fn only_reads_bits(args: &Args) -> bool {
-    let mut index = 2;
-    while index < args.len() {
-        let behind = args.len() - index - 1;
-        if args.is(index, "get") && behind >= 2 {
-            index += 3;
-        } else if args.is(index, "overflow") && behind >= 1 {
-            index += 2;
-        } else {
-            return false;
-        }
-    }
-    true
+    KeyFlags::of(if rest.is_empty() { "RO access" } else { "RW access update" })
 }
 
 #[cfg(test)]

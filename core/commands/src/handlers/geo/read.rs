@@ -39,9 +39,8 @@ pub fn geopos(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Implements `GEOHASH key [member …]`.
 pub fn geohash(cx: &mut Cx, args: &Args) -> CommandResult {
-    each_position(cx, args, |reply, position| match position {
-        Some(position) => reply.bulk(&position.to_text()),
-        None => reply.null(),
+    each_position(cx, args, |reply, position| {
+        reply.or_null(position, |reply, position| reply.bulk(&position.to_text()));
     })
 }
 

@@ -173,8 +173,7 @@ impl<'a> GeoQuery<'a> {
     ) -> Result<(), Error> {
         let is_search = form.is_search();
         let stores = matches!(form, GeoCommand::Radius { stores: true, .. });
-        let (mut by_radius, mut by_box, mut from_member, mut from_position) =
-            (false, false, false, false);
+        let [mut by_radius, mut by_box, mut from_member, mut from_position] = [false; 4];
         let mut at = first;
         while at < args.len() {
             // The number of arguments after this one.
@@ -336,7 +335,11 @@ pub(super) fn search(cx: &mut Cx, args: &Args, form: GeoCommand) -> CommandResul
     match request.target {
         Some(target) => {
             let event = if form.is_search() { "geosearchstore" } else { "georadiusstore" };
-            let members = scored(found, target, unit);
+            let mut members = ScoredMembers::default();
+            for place in found {
+                let score = if target.distances { place.distance / unit } else { place.score };
+                members.push(place.member, score);
+            }
             let key = cx.keys.key(target.key);
             let count = members.len();
             if store(cx, &key, &members, event)? {
@@ -373,17 +376,6 @@ fn reply_found(reply: &mut Reply, request: &GeoQuery, found: &[GeoMatch], unit: 
             reply_position(reply, place.position);
         }
     }
-}
-
-/// Pairs each member that a geospatial search found with the score to store: its geohash, or for
-/// STOREDIST its distance in units of `unit` meters.
-fn scored(found: Vec<GeoMatch>, target: Target, unit: f64) -> ScoredMembers {
-    let mut members = ScoredMembers::default();
-    for place in found {
-        let score = if target.distances { place.distance / unit } else { place.score };
-        members.push(place.member, score);
-    }
-    members
 }
 
 /// Implements `GEOSEARCH key center shape [options]`.

@@ -28,24 +28,19 @@ pub fn hincrby(cx: &mut Cx, args: &Args) -> CommandResult {
     let name = args.at(2);
     delete_expired(keys, &key, [name].into_iter());
     let limits = keys.keyspace.settings.limits;
-    let new = keys
-        .edit_or_create(
-            &key,
-            NEW,
-            Growth::of(1, name.len() + INTEGER_BYTES_MAX),
-            |entry, hasher| {
-                let old = match hash::get(entry, hasher, name) {
-                    Some(found) => found.value.integer().ok_or(NOT_AN_INTEGER)?,
-                    None => 0,
-                };
-                let new = old.checked_add(increment).ok_or(Error::OVERFLOW)?;
-                let mut digits = itoa::Buffer::new();
-                let text = digits.format(new).as_bytes();
-                hash::set(entry, hasher, &limits, name, text, FieldExpiry::Keep);
-                Ok(new)
-            },
-        )?
-        .result?;
+    let growth = Growth::of(1, name.len() + INTEGER_BYTES_MAX);
+    let edited = keys.edit_or_create(&key, NEW, growth, |entry, hasher| {
+        let old = match hash::get(entry, hasher, name) {
+            Some(found) => found.value.integer().ok_or(NOT_AN_INTEGER)?,
+            None => 0,
+        };
+        let new = old.checked_add(increment).ok_or(Error::OVERFLOW)?;
+        let mut digits = itoa::Buffer::new();
+        let text = digits.format(new).as_bytes();
+        hash::set(entry, hasher, &limits, name, text, FieldExpiry::Keep);
+        Ok(new)
+    });
+    let new = edited?.result?;
     keys.changed(&key, EventClasses::HASH, "hincrby");
     keys.propagate_verbatim(args);
     cx.reply.int(new);
@@ -83,17 +78,10 @@ pub fn hincrbyfloat(cx: &mut Cx, args: &Args) -> CommandResult {
         })?
         .result?;
     keys.changed(&key, EventClasses::HASH, "hincrbyfloat");
+    let pair = [name, new.as_bytes()];
     match expire_at {
         None => keys.propagate(&[b"HSET", key.bytes, name, new.as_bytes()]),
-        Some(_) if super::must_avoid_hsetex(keys) => {
-            super::propagate_without_hsetex(keys, &key, &[name, new.as_bytes()]);
-        }
-        Some(at) => {
-            let mut digits = itoa::Buffer::new();
-            let at = digits.format(at).as_bytes();
-            let front = [b"HSETEX", key.bytes, b"PXAT", at];
-            keys.propagate(&[&front[..], &[b"FIELDS", b"1", name, new.as_bytes()]].concat());
-        }
+        Some(at) => super::propagate_fields(keys, &key, FieldExpiry::At(at), pair.into_iter()),
     }
     cx.reply.text(&new);
     Ok(())

@@ -4,8 +4,9 @@
 //! They are propagated with absolute times, and only for the fields that changed. Redis before 7.4
 //! has none of these commands, so it cannot be a replica of a node that uses them.
 
-use ringfort_core::keyspace::keys::{EditOutcome, Keys};
+use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number::integer;
@@ -29,14 +30,12 @@ pub(super) const WRONG_NUMBER_OF_FIELDS: Error =
 
 /// Implements `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field …]`.
 pub fn hexpire(cx: &mut Cx, args: &Args) -> CommandResult {
-    let now = cx.keys.now;
-    set_expiry(cx, args, "hexpire", now, 1000)
+    set_expiry(cx, args, "hexpire", cx.keys.now, 1000)
 }
 
 /// Implements `HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]`.
 pub fn hpexpire(cx: &mut Cx, args: &Args) -> CommandResult {
-    let now = cx.keys.now;
-    set_expiry(cx, args, "hpexpire", now, 1)
+    set_expiry(cx, args, "hpexpire", cx.keys.now, 1)
 }
 
 /// Implements `HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field
@@ -106,54 +105,66 @@ pub(super) fn options_and_fields<'a, T>(
     Ok((options, fields))
 }
 
+/// Parses a field's expiry as `base + text * unit_ms`, in Unix milliseconds. `name` is the command
+/// name for errors.
+pub(super) fn expiry_ms(text: &[u8], unit_ms: i64, base: i64, name: &str) -> Result<i64, Error> {
+    let ms = integer(text)?.checked_mul(unit_ms).filter(|ms| *ms >= 0);
+    ms.and_then(|ms| ms.checked_add(base)).ok_or_else(|| Error::invalid_expire(name))
+}
+
 /// Implements the HEXPIRE family. The expiry is `base + argument * unit_ms`, in Unix milliseconds.
 /// `name` is the command name for errors.
 fn set_expiry(cx: &mut Cx, args: &Args, name: &str, base: i64, unit_ms: i64) -> CommandResult {
     let (conditions, fields) = options_and_fields(args, 3, 1, |words| Conditions::parse(words))?;
-    let at = integer(args.at(2))?
-        .checked_mul(unit_ms)
-        .filter(|time| *time >= 0)
-        .and_then(|time| time.checked_add(base))
-        .ok_or_else(|| Error::invalid_expire(name))?;
+    let at = expiry_ms(args.at(2), unit_ms, base, name)?;
 
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
     delete_expired(keys, &key, fields.iter());
-    let is_past = keys.is_past(at);
-    if !is_past {
+    if !keys.is_past(at) {
         check_room_to_rewrite(keys, &key, fields.len())?;
     }
+    cx.reply.array_of(change_expiries(keys, &key, &fields, Some(at), &conditions)?, Reply::int);
+    Ok(())
+}
+
+/// Makes the hash `fields` expire at `at`, in Unix milliseconds, as far as `conditions` allow, or
+/// removes their TTLs if it is `None`. Records and propagates the changes, and returns each field's
+/// reply code.
+pub(super) fn change_expiries(
+    keys: &mut Keys,
+    key: &Key,
+    fields: &Args,
+    at: Option<i64>,
+    conditions: &Conditions,
+) -> Result<Vec<i64>, Error> {
+    let is_past = at.is_some_and(|at| keys.is_past(at));
     let mut done: Vec<&[u8]> = Vec::new();
-    let edited = keys.edit(&key, Type::Hash, |entry, hasher| {
+    let edited = keys.edit(key, Type::Hash, |entry, hasher| {
         let answer = |name| {
             let Some(found) = hash::get(entry, hasher, name) else { return NO_FIELD };
-            if !conditions.allow(found.expire_at, at) {
-                return REFUSED;
+            match at {
+                Some(at) if !conditions.allow(found.expire_at, at) => return REFUSED,
+                None if found.expire_at.is_none() => return NO_EXPIRY,
+                _ => done.push(name),
             }
-            done.push(name);
             if is_past {
                 hash::remove(entry, hasher, name);
                 return REMOVED;
             }
-            hash::set_expiry(entry, hasher, name, Some(at));
+            hash::set_expiry(entry, hasher, name, at);
             DONE
         };
         fields.iter().map(answer).collect::<Vec<i64>>()
     })?;
-    let (answers, removed) = match edited {
-        Some(EditOutcome { result, removed }) => (result, removed),
-        None => (vec![NO_FIELD; fields.len()], false),
-    };
-    if !done.is_empty() {
-        if is_past {
-            fields_removed_by_time(keys, &key, &done, done.len(), removed);
-        } else {
-            fields_expire_at(keys, &key, &done, at);
-        }
+    let Some(edited) = edited else { return Ok(vec![NO_FIELD; fields.len()]) };
+    match at {
+        _ if done.is_empty() => {}
+        Some(_) if is_past => fields_removed_by_time(keys, key, &done, done.len(), edited.removed),
+        Some(at) => fields_expire_at(keys, key, &done, at),
+        None => fields_persist(keys, key, &done),
     }
-    cx.reply.array(answers.len());
-    answers.into_iter().for_each(|answer| cx.reply.int(answer));
-    Ok(())
+    Ok(edited.result)
 }
 
 /// Records that `count` hash fields were given an expiry in the past: updates statistics, emits
@@ -176,7 +187,7 @@ pub(super) fn fields_removed_by_time(
 
 /// Records that the hash fields `names` were set to expire at `at`, in Unix milliseconds: counts
 /// the changes, emits `hexpire` and propagates HPEXPIREAT.
-pub(super) fn fields_expire_at(keys: &mut Keys, key: &Key, names: &[&[u8]], at: i64) {
+fn fields_expire_at(keys: &mut Keys, key: &Key, names: &[&[u8]], at: i64) {
     keys.changed_many(key, EventClasses::HASH, "hexpire", names.len() as u64);
     let (mut at_digits, mut count_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
     let at = at_digits.format(at).as_bytes();
@@ -186,7 +197,7 @@ pub(super) fn fields_expire_at(keys: &mut Keys, key: &Key, names: &[&[u8]], at: 
 
 /// Records that the TTLs of the hash fields `names` were removed: counts the changes, emits
 /// `hpersist` and propagates HPERSIST.
-pub(super) fn fields_persist(keys: &mut Keys, key: &Key, names: &[&[u8]]) {
+fn fields_persist(keys: &mut Keys, key: &Key, names: &[&[u8]]) {
     keys.changed_many(key, EventClasses::HASH, "hpersist", names.len() as u64);
     let mut count_digits = itoa::Buffer::new();
     let count = count_digits.format(names.len()).as_bytes();
@@ -200,25 +211,8 @@ pub fn hpersist(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = keys.key(args.at(1));
     delete_expired(keys, &key, fields.iter());
     check_room_to_rewrite(keys, &key, fields.len())?;
-    let mut done: Vec<&[u8]> = Vec::new();
-    let edited = keys.edit(&key, Type::Hash, |entry, hasher| {
-        let answer = |name| match hash::get(entry, hasher, name) {
-            None => NO_FIELD,
-            Some(found) if found.expire_at.is_none() => NO_EXPIRY,
-            Some(_) => {
-                hash::set_expiry(entry, hasher, name, None);
-                done.push(name);
-                DONE
-            }
-        };
-        fields.iter().map(answer).collect::<Vec<i64>>()
-    })?;
-    let answers = edited.map_or_else(|| vec![NO_FIELD; fields.len()], |edited| edited.result);
-    if !done.is_empty() {
-        fields_persist(keys, &key, &done);
-    }
-    cx.reply.array(answers.len());
-    answers.into_iter().for_each(|answer| cx.reply.int(answer));
+    let answers = change_expiries(keys, &key, &fields, None, &Conditions::default())?;
+    cx.reply.array_of(answers, Reply::int);
     Ok(())
 }
 

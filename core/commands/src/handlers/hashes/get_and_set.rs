@@ -5,19 +5,20 @@ use ringfort_collections::Growth;
 use ringfort_collections::hash::FieldExpiry;
 use ringfort_core::keyspace::keys::{EditOutcome, Keys};
 use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
-use ringfort_resp::text::number::integer;
 use ringfort_store::values::hash;
 use ringfort_store::{Key, Type};
 
 use super::expiry::{
-    WRONG_NUMBER_OF_FIELDS, fields_after_key, fields_expire_at, fields_persist,
-    fields_removed_by_time, options_and_fields,
+    WRONG_NUMBER_OF_FIELDS, change_expiries, expiry_ms, fields_after_key, fields_removed_by_time,
+    options_and_fields,
 };
 use super::read::reply_values;
-use super::{NEW, check_room_to_rewrite, delete_expired};
+use super::{NEW, check_room_to_rewrite, delete_expired, propagate_fields};
 use crate::handlers::context::Cx;
+use crate::handlers::expire::Conditions;
 
 /// An expiry option of HGETEX or HSETEX.
 #[derive(Clone, Copy, Debug)]
@@ -49,10 +50,8 @@ impl<'a> FieldOptions<'a> {
         while let Some(word) = words.next() {
             let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
             let mut at = |unit_ms, is_relative| {
-                words
-                    .next()
-                    .map(|text| FieldExpiryOption::At { text, unit_ms, is_relative })
-                    .ok_or(Error::SYNTAX)
+                let text = words.next().ok_or(Error::SYNTAX)?;
+                Ok(FieldExpiryOption::At { text, unit_ms, is_relative })
             };
             let time = match () {
                 () if is("ex") => Some(at(1000, true)?),
@@ -90,12 +89,7 @@ impl<'a> FieldOptions<'a> {
         let Some(FieldExpiryOption::At { text, unit_ms, is_relative }) = self.time else {
             return Ok(None);
         };
-        integer(text)?
-            .checked_mul(unit_ms)
-            .filter(|time| *time >= 0)
-            .and_then(|time| time.checked_add(if is_relative { now } else { 0 }))
-            .map(Some)
-            .ok_or_else(|| Error::invalid_expire(command))
+        expiry_ms(text, unit_ms, if is_relative { now } else { 0 }, command).map(Some)
     }
 }
 
@@ -110,33 +104,9 @@ pub fn hgetex(cx: &mut Cx, args: &Args) -> CommandResult {
         check_room_to_rewrite(&mut cx.keys, &key, fields.len())?;
     }
     reply_values(cx, &key, &fields)?;
-    if options.time.is_none() {
-        return Ok(());
-    }
-    let keys = &mut cx.keys;
-    delete_expired(keys, &key, fields.iter());
-    let is_past = at.is_some_and(|at| keys.is_past(at));
-    let mut done: Vec<&[u8]> = Vec::new();
-    let edited = keys.edit(&key, Type::Hash, |entry, hasher| {
-        for name in fields.iter() {
-            let Some(found) = hash::get(entry, hasher, name) else { continue };
-            if is_past {
-                hash::remove(entry, hasher, name);
-            } else if at.is_some() || found.expire_at.is_some() {
-                hash::set_expiry(entry, hasher, name, at);
-            } else {
-                continue;
-            }
-            done.push(name);
-        }
-    })?;
-    let Some(EditOutcome { removed, .. }) = edited.filter(|_| !done.is_empty()) else {
-        return Ok(());
-    };
-    match at {
-        Some(_) if is_past => fields_removed_by_time(keys, &key, &done, done.len(), removed),
-        Some(at) => fields_expire_at(keys, &key, &done, at),
-        None => fields_persist(keys, &key, &done),
+    if options.time.is_some() {
+        delete_expired(&mut cx.keys, &key, fields.iter());
+        change_expiries(&mut cx.keys, &key, &fields, at, &Conditions::default())?;
     }
     Ok(())
 }
@@ -153,15 +123,12 @@ pub fn hgetdel(cx: &mut Cx, args: &Args) -> CommandResult {
     reply.array(fields.len());
     let edited = keys.edit(&key, Type::Hash, |entry, hasher| {
         for name in fields.iter() {
-            match hash::get(entry, hasher, name) {
-                Some(found) => reply.element(found.value),
-                None => {
-                    reply.null();
-                    continue;
-                }
+            let found = hash::get(entry, hasher, name).map(|found| found.value);
+            reply.or_null(found, Reply::element);
+            if found.is_some() {
+                hash::remove(entry, hasher, name);
+                done.push(name);
             }
-            hash::remove(entry, hasher, name);
-            done.push(name);
         }
     })?;
     let Some(EditOutcome { removed, .. }) = edited else {
@@ -219,7 +186,7 @@ pub fn hsetex(cx: &mut Cx, args: &Args) -> CommandResult {
     if at.is_some() {
         keys.notify(&key, EventClasses::HASH, "hexpire");
     }
-    propagate(keys, &key, expiry, &pairs);
+    propagate_fields(keys, &key, expiry, pairs.iter());
     cx.reply.int(1);
     Ok(())
 }
@@ -256,29 +223,6 @@ fn set_in_the_past<'f>(
     keys.notify(key, EventClasses::HASH, "hexpire");
     fields_removed_by_time(keys, key, &removed, count, is_hash_gone);
     Ok(())
-}
-
-/// Propagates the field-value `pairs` that HSETEX set: as HSETEX with an absolute PXAT time or
-/// KEEPTTL, or without an expiry option as HSET, which older servers understand.
-fn propagate(keys: &mut Keys, key: &Key, expiry: FieldExpiry, pairs: &Args) {
-    if !keys.keyspace.propagated.enabled {
-        return;
-    }
-    if super::must_avoid_hsetex(keys) {
-        return super::propagate_without_hsetex(keys, key, &pairs.iter().collect::<Vec<_>>());
-    }
-    let (mut at_digits, mut count_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
-    let count = count_digits.format(pairs.len() / 2).as_bytes();
-    let mut parts: Vec<&[u8]> = match expiry {
-        FieldExpiry::Clear => vec![b"HSET", key.bytes],
-        FieldExpiry::Keep => vec![b"HSETEX", key.bytes, b"KEEPTTL", b"FIELDS", count],
-        FieldExpiry::At(at) => {
-            let at = at_digits.format(at).as_bytes();
-            vec![b"HSETEX", key.bytes, b"PXAT", at, b"FIELDS", count]
-        }
-    };
-    parts.extend(pairs.iter());
-    keys.propagate(&parts);
 }
 
 #[cfg(test)]

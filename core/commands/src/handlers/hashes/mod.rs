@@ -19,6 +19,7 @@ pub mod scan;
 pub mod write;
 
 use ringfort_collections::Growth;
+use ringfort_collections::hash::FieldExpiry;
 use ringfort_core::keyspace::keys::{EditOutcome, Keys, NewCollection};
 use ringfort_core::maintenance::active_expiry::fields_expired;
 use ringfort_resp::error::Error;
@@ -87,9 +88,32 @@ fn delete_expired_fields<'f>(keys: &mut Keys, key: &Key, names: impl Iterator<It
     }
 }
 
-/// Whether a replica may be Redis 7.4 (`rdb-compat 12`), which has field TTLs but no HSETEX.
-fn must_avoid_hsetex(keys: &Keys) -> bool {
-    keys.keyspace.settings.dump_newer_versions == NewerVersions::REDIS_12
+/// Propagates the fields and values `pairs` that were just set: as HSETEX with an absolute PXAT
+/// time or KEEPTTL, or without an expiry option as HSET, which older servers understand.
+fn propagate_fields<'p>(
+    keys: &mut Keys,
+    key: &Key,
+    expiry: FieldExpiry,
+    pairs: impl Iterator<Item = &'p [u8]>,
+) {
+    if !keys.keyspace.propagated.enabled {
+        return;
+    }
+    let pairs: Vec<&[u8]> = pairs.collect();
+    // With `rdb-compat 12`, a replica may be Redis 7.4, which has field TTLs but no HSETEX.
+    if keys.keyspace.settings.dump_newer_versions == NewerVersions::REDIS_12 {
+        return propagate_without_hsetex(keys, key, &pairs);
+    }
+    let (mut at_digits, mut count_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
+    let count = count_digits.format(pairs.len() / 2).as_bytes();
+    let front: &[&[u8]] = match expiry {
+        FieldExpiry::Clear => &[b"HSET", key.bytes],
+        FieldExpiry::Keep => &[b"HSETEX", key.bytes, b"KEEPTTL", b"FIELDS", count],
+        FieldExpiry::At(at) => {
+            &[b"HSETEX", key.bytes, b"PXAT", at_digits.format(at).as_bytes(), b"FIELDS", count]
+        }
+    };
+    keys.propagate_list(front, pairs.into_iter());
 }
 
 /// Propagates the fields and values `pairs` that were just set as HSET, and each field's TTL as

@@ -6,7 +6,7 @@ use ringfort_collections::listpack::Element;
 use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
-use ringfort_resp::text::number::integer;
+use ringfort_resp::text::number::negatable;
 use ringfort_store::random::next_random;
 use ringfort_store::values::hash::HashView;
 
@@ -22,12 +22,7 @@ pub fn hrandfield(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.or_null(pair.map(|(name, _)| name), Reply::element);
         return Ok(());
     }
-    let count = integer(args.at(2))?;
-    if count == i64::MIN {
-        return Err(Error::new(
-            "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
-        ));
-    }
+    let count = negatable(args.at(2))?;
     let with_values = args.is(3, "withvalues");
     if args.len() > 4 || args.len() == 4 && !with_values {
         return Err(Error::SYNTAX);

@@ -1,15 +1,13 @@
 //! HSCAN: iterates incrementally over the fields of a hash.
 
-use ringfort_collections::listpack::Element;
-use ringfort_core::keyspace::scan::{COUNT_DEFAULT, parse_cursor};
+use ringfort_core::keyspace::scan::{ScanOptions, parse_cursor};
 use ringfort_resp::args::Args;
-use ringfort_resp::error::{CommandResult, Error};
-use ringfort_resp::text::glob::{self, Case};
-use ringfort_resp::text::number::integer;
+use ringfort_resp::error::CommandResult;
 use ringfort_store::Type;
 use ringfort_store::values::hash::HashView;
 
 use super::seen_from;
+use crate::handlers::begin_scan_reply;
 use crate::handlers::context::Cx;
 
 /// Implements `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`. A hash in the compact
@@ -21,71 +19,28 @@ pub fn hscan(cx: &mut Cx, args: &Args) -> CommandResult {
     let seen_from = seen_from(&cx.keys);
     // For a missing key, the options are not validated.
     let Some(value) = cx.keys.read_collection(&key, Type::Hash)? else {
-        cx.reply.array(2);
-        cx.reply.text("0");
-        cx.reply.array(0);
+        begin_scan_reply(&mut cx.reply, 0, 0);
         return Ok(());
     };
-    let options = HscanOptions::parse(args)?;
+    let (options, no_values) = ScanOptions::parse_with(&args.from(1), Some("novalues"), false)?;
     let hash = HashView::new(value, seen_from).expect("the type was checked");
     let reply = &mut cx.reply;
     let mut found = Vec::new();
     let mut elements = 0;
     let mut page = ringfort_resp::Reply::new(&mut found, reply.protocol());
     let next = hash.scan(cursor, options.count, |name, value| {
-        if options.shows(name) {
+        if name.with_bytes(|name| options.filter.matches(name)) {
             page.element(name);
             elements += 1;
-            if options.values {
+            if !no_values {
                 page.element(value);
                 elements += 1;
             }
         }
     });
-    reply.array(2);
-    reply.text(itoa::Buffer::new().format(next));
-    reply.array(elements);
+    begin_scan_reply(reply, next, elements);
     reply.raw(&found);
     Ok(())
-}
-
-struct HscanOptions<'a> {
-    pattern: Option<&'a [u8]>,
-    count: usize,
-    values: bool,
-}
-
-impl<'a> HscanOptions<'a> {
-    fn parse(args: &Args<'a>) -> Result<HscanOptions<'a>, Error> {
-        let mut options = HscanOptions { pattern: None, count: COUNT_DEFAULT, values: true };
-        let mut at = 3;
-        while at < args.len() {
-            if args.is(at, "novalues") {
-                options.values = false;
-                at += 1;
-                continue;
-            }
-            let Some(value) = args.get(at + 1) else { return Err(Error::SYNTAX) };
-            if args.is(at, "count") {
-                options.count = match integer(value)? {
-                    count @ 1.. => count as usize,
-                    _ => return Err(Error::SYNTAX),
-                };
-            } else if args.is(at, "match") {
-                options.pattern = (value != b"*").then_some(value);
-            } else {
-                return Err(Error::SYNTAX);
-            }
-            at += 2;
-        }
-        Ok(options)
-    }
-
-    fn shows(&self, name: Element) -> bool {
-        self.pattern.is_none_or(|pattern| {
-            name.with_bytes(|name| glob::matches(pattern, name, Case::Sensitive))
-        })
-    }
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
 use ringfort_store::values::list::{self, End};
-use ringfort_store::{Key, OwnedEntry, Type};
+use ringfort_store::{Key, Type};
 
 use super::{limit, pop_name, popped, push_event};
 use crate::handlers::MUST_BE_POSITIVE;
@@ -136,7 +136,7 @@ fn pop_into(
 ) -> Result<Option<usize>, Error> {
     let limit = limit(keys);
     let edited = keys.edit(key, Type::List, |entry, _| {
-        let count = count.min(len(entry));
+        let count = count.min(list::ListRef::of(entry.get().value()).len());
         head(reply);
         reply.array(count);
         list::pop_many(entry, end, count, limit, |element| reply.element(element));
@@ -145,10 +145,6 @@ fn pop_into(
     let Some(edited) = edited else { return Ok(None) };
     popped(keys, key, end, edited.result, edited.removed);
     Ok(Some(edited.result))
-}
-
-fn len(entry: &OwnedEntry) -> usize {
-    list::ListRef::of(entry.get().value()).len()
 }
 
 /// Implements `LMPOP numkeys key [key …] LEFT | RIGHT [COUNT count]`.

@@ -30,13 +30,7 @@ pub(super) fn limit(keys: &Keys) -> Limit {
 
 /// Parses argument `index` as LEFT or RIGHT.
 fn end(args: &Args, index: usize) -> Result<End, Error> {
-    if args.is(index, "left") {
-        Ok(End::Left)
-    } else if args.is(index, "right") {
-        Ok(End::Right)
-    } else {
-        Err(Error::SYNTAX)
-    }
+    args.choice(index, &[("left", End::Left), ("right", End::Right)]).ok_or(Error::SYNTAX)
 }
 
 /// Returns the name of the keyspace event for a push at `end`.

@@ -117,8 +117,7 @@ fn move_elements(cx: &mut Cx, args: &Args, options: &MoveOptions) -> Result<bool
     if to == End::Left {
         elements.reverse();
     }
-    cx.reply.array(count);
-    elements.iter().for_each(|element| cx.reply.bulk(element));
+    cx.reply.array_of(&elements, |reply, element| reply.bulk(element));
     Ok(true)
 }
 

@@ -4,8 +4,8 @@ use ringfort_core::keyspace::keys::EditOutcome;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
-use ringfort_store::Type;
 use ringfort_store::values::list::{self, End};
+use ringfort_store::{OwnedEntry, Type};
 
 use super::ends::push_texts;
 use super::{limit, pop_event, push_event};
@@ -36,10 +36,12 @@ pub(super) fn moved(cx: &mut Cx, args: &Args, from: End, to: End) -> Result<bool
     let Cx { keys, reply, .. } = cx;
     let (source, target) = (keys.key(args.at(1)), keys.key(args.at(2)));
     let limit = limit(keys);
+    let pop = |entry: &mut OwnedEntry| {
+        list::pop(entry, from, limit, |it| it.to_vec()).expect("stored lists are never empty")
+    };
     if source.bytes == target.bytes {
         let edited = keys.edit(&source, Type::List, |entry, _| {
-            let element = list::pop(entry, from, limit, |element| element.to_vec());
-            let element = element.expect("stored lists are never empty");
+            let element = pop(entry);
             list::push_one(entry, to, &element, limit);
             reply.bulk(&element);
         })?;
@@ -53,14 +55,8 @@ pub(super) fn moved(cx: &mut Cx, args: &Args, from: End, to: End) -> Result<bool
         return Ok(false);
     }
     keys.write_collection(&target, Type::List)?;
-    let Some(EditOutcome { result: element, removed }) =
-        keys.edit(&source, Type::List, |entry, _| {
-            list::pop(entry, from, limit, |element| element.to_vec())
-                .expect("stored lists are never empty")
-        })?
-    else {
-        return Ok(false);
-    };
+    let edited = keys.edit(&source, Type::List, |entry, _| pop(entry))?;
+    let Some(EditOutcome { result: element, removed }) = edited else { return Ok(false) };
     push_texts(keys, &target, to, std::iter::once(&element[..]), true)?;
     // The push event precedes the pop event. The pop counts one change for the whole move.
     keys.changed_many(&target, EventClasses::LIST, push_event(to), 0);

@@ -14,15 +14,10 @@ pub fn lpos(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = LposOptions::parse(args)?;
     let key = cx.keys.key(args.at(1));
     let value = cx.keys.read_collection(&key, Type::List)?;
-    let found = match value {
-        Some(value) => options.find(ListRef::of(value), args.at(2)),
-        None => Vec::new(),
-    };
-    if options.count.is_some() {
-        cx.reply.array(found.len());
-        found.iter().for_each(|index| cx.reply.int(*index as i64));
-    } else {
-        cx.reply.or_null(found.first(), |reply, index| reply.int(*index as i64));
+    let found = value.map_or(Vec::new(), |value| options.find(ListRef::of(value), args.at(2)));
+    match options.count {
+        Some(_) => cx.reply.array_of(found, |reply, index| reply.int(index as i64)),
+        None => cx.reply.or_null(found.first(), |reply, index| reply.int(*index as i64)),
     }
     Ok(())
 }
@@ -42,25 +37,21 @@ struct LposOptions {
 impl LposOptions {
     fn parse(args: &Args) -> Result<LposOptions, Error> {
         let mut options = LposOptions { rank: 1, is_backwards: false, count: None, len_max: 0 };
-        let natural = |index, error| number::parse_count(args.at(index)).ok_or(Error::new(error));
-        let mut at = 3;
-        while at < args.len() {
-            let has_value = at + 1 < args.len();
-            if has_value && args.is(at, "rank") {
-                let rank = number::integer(args.at(at + 1))?;
-                match rank {
+        let natural = |text, error| number::parse_count(text).ok_or(Error::new(error));
+        for at in (3..args.len()).step_by(2) {
+            let value = args.get(at + 1).ok_or(Error::SYNTAX)?;
+            if args.is(at, "rank") {
+                match number::negatable(value)? {
                     0 => return Err(Error::RANK_ZERO),
-                    i64::MIN => return Err(Error::RANK_OUT_OF_RANGE),
-                    _ => (options.rank, options.is_backwards) = (rank.unsigned_abs(), rank < 0),
+                    rank => (options.rank, options.is_backwards) = (rank.unsigned_abs(), rank < 0),
                 }
-            } else if has_value && args.is(at, "count") {
-                options.count = Some(natural(at + 1, "ERR COUNT can't be negative")?);
-            } else if has_value && args.is(at, "maxlen") {
-                options.len_max = natural(at + 1, "ERR MAXLEN can't be negative")?;
+            } else if args.is(at, "count") {
+                options.count = Some(natural(value, "ERR COUNT can't be negative")?);
+            } else if args.is(at, "maxlen") {
+                options.len_max = natural(value, "ERR MAXLEN can't be negative")?;
             } else {
                 return Err(Error::SYNTAX);
             }
-            at += 2;
         }
         Ok(options)
     }

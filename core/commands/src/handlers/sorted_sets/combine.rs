@@ -80,6 +80,8 @@ impl Source<'_> {
 /// The input keys and parsed options of ZUNION, ZINTER, ZDIFF or one of their variants.
 struct CombineRequest<'a> {
     keys: Args<'a>,
+    /// Whether each of the `keys` exists.
+    are_there: Vec<bool>,
     /// The WEIGHTS of ZUNION or ZINTER: one score multiplier per input key, or empty if the option
     /// was not given.
     weights: Vec<f64>,
@@ -115,15 +117,20 @@ fn parse_keys<'a>(args: &Args<'a>, at: usize) -> Result<Args<'a>, Error> {
 }
 
 impl<'a> CombineRequest<'a> {
-    /// Parses the options of a sorted set union, intersection or difference command: the arguments
-    /// after its keys. `takes` says which options are allowed.
+    /// Parses the keys and options of a sorted set union, intersection or difference command, and
+    /// looks up the keys in between. `at` is the position of `numkeys`, and `takes` says which
+    /// options are allowed.
     fn parse(
-        keys: Args<'a>,
-        options: Args,
+        cx: &mut Cx,
+        args: &Args<'a>,
+        at: usize,
         takes: AcceptedOptions,
-    ) -> Result<CombineRequest<'a>, Error> {
+    ) -> Result<Self, Error> {
+        let keys = parse_keys(args, at)?;
+        let options = args.from(at + 1 + keys.len());
         let mut request = CombineRequest {
             keys,
+            are_there: look_at(&mut cx.keys, keys)?,
             weights: Vec::new(),
             aggregate: Aggregate::default(),
             with_scores: false,
@@ -179,16 +186,12 @@ fn look_at(keys: &mut Keys, names: Args) -> Result<Vec<bool>, Error> {
 }
 
 /// Borrows the values of the input keys of a sorted set union, intersection or difference.
-/// `are_there` says whether each key exists, as [`look_at`] found.
-fn sources<'a>(
-    keys: &'a Keys,
-    request: &CombineRequest<'a>,
-    are_there: &[bool],
-) -> Vec<Source<'a>> {
+fn sources<'a>(keys: &'a Keys, request: &CombineRequest<'a>) -> Vec<Source<'a>> {
     let database = &keys.keyspace.databases[keys.database];
     let source = |(index, name): (usize, &'a [u8])| {
-        let entry =
-            are_there[index].then(|| database.get(&keys.keyspace.hasher.key(name))).flatten();
+        let entry = request.are_there[index]
+            .then(|| database.get(&keys.keyspace.hasher.key(name)))
+            .flatten();
         let weight = request.weights.get(index).copied().unwrap_or(1.0);
         Source { value: entry.map(|entry| Operand::of(entry.value())), weight, key: name }
     };
@@ -279,12 +282,10 @@ fn combine(
 }
 
 fn reply_combined(cx: &mut Cx, args: &Args, operation: Operation) -> CommandResult {
-    let names = parse_keys(args, 1)?;
-    let are_there = look_at(&mut cx.keys, names)?;
-    let takes =
-        AcceptedOptions { weights: operation != Operation::Difference, scores: true, limit: false };
-    let request = CombineRequest::parse(names, args.from(2 + names.len()), takes)?;
-    let sources = sources(&cx.keys, &request, &are_there);
+    let weights = operation != Operation::Difference;
+    let takes = AcceptedOptions { weights, scores: true, limit: false };
+    let request = CombineRequest::parse(cx, args, 1, takes)?;
+    let sources = sources(&cx.keys, &request);
     let result = combine(operation, sources, request.aggregate, &cx.keys.keyspace.hasher);
     let mut members = result.pairs();
     sort(&mut members);
@@ -295,8 +296,7 @@ fn reply_combined(cx: &mut Cx, args: &Args, operation: Operation) -> CommandResu
             reply_pair(reply, Element::Bytes(member), score);
         }
     } else {
-        reply.array(members.len());
-        members.into_iter().for_each(|(member, _)| reply.bulk(member));
+        reply.array_of(members, |reply, (member, _)| reply.bulk(member));
     }
     Ok(())
 }
@@ -307,14 +307,11 @@ fn store_combined(
     operation: Operation,
     event: &'static str,
 ) -> CommandResult {
-    let names = parse_keys(args, 2)?;
-    let are_there = look_at(&mut cx.keys, names)?;
     let weights = operation != Operation::Difference;
     let takes = AcceptedOptions { weights, scores: false, limit: false };
-    let request = CombineRequest::parse(names, args.from(3 + names.len()), takes)?;
-    let sources = sources(&cx.keys, &request, &are_there);
-    let hasher = &cx.keys.keyspace.hasher;
-    let members = combine(operation, sources, request.aggregate, hasher);
+    let request = CombineRequest::parse(cx, args, 2, takes)?;
+    let sources = sources(&cx.keys, &request);
+    let members = combine(operation, sources, request.aggregate, &cx.keys.keyspace.hasher);
     let count = members.len();
     let to = cx.keys.key(args.at(1));
     if store(cx, &to, &members, event)? {
@@ -363,11 +360,9 @@ pub fn zdiffstore(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Implements `ZINTERCARD numkeys key [key …] [LIMIT limit]`.
 pub fn zintercard(cx: &mut Cx, args: &Args) -> CommandResult {
-    let names = parse_keys(args, 1)?;
-    let are_there = look_at(&mut cx.keys, names)?;
     let takes = AcceptedOptions { weights: false, scores: false, limit: true };
-    let request = CombineRequest::parse(names, args.from(2 + names.len()), takes)?;
-    let mut sources = sources(&cx.keys, &request, &are_there);
+    let request = CombineRequest::parse(cx, args, 1, takes)?;
+    let mut sources = sources(&cx.keys, &request);
     sources.cold_sort_by_key(Source::len);
     let mut count = 0;
     intersect(&sources, Aggregate::Sum, &cx.keys.keyspace.hasher, |_, _| {

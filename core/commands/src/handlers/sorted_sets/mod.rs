@@ -21,9 +21,10 @@ use ringfort_resp::Reply;
 use ringfort_resp::error::Error;
 use ringfort_resp::text::score;
 use ringfort_store::values::sorted_set::{ScoredMembers, SortedSetView, collect};
-use ringfort_store::{Key, OwnedEntry, Type};
+use ringfort_store::{Key, Type};
 
 use crate::handlers::context::Cx;
+use crate::handlers::store_result;
 
 /// Looks up the sorted set at `key` for reading. Fails if the key holds another type.
 #[inline]
@@ -60,24 +61,9 @@ pub(super) fn store(
     members: &ScoredMembers,
     event: &'static str,
 ) -> Result<bool, Error> {
-    let keys = &mut cx.keys;
-    let limits = keys.keyspace.settings.limits;
+    let limits = cx.keys.keyspace.settings.limits;
     limits.check_room(0, Growth::of(members.len(), members.text_bytes()))?;
-    let access = keys.access_of_replacement(key);
-    let replaced = keys.before_replacement(key);
-    let was_there = keys.remove(key);
-    if members.is_empty() {
-        if was_there {
-            keys.changed(key, EventClasses::GENERIC, "del");
-        }
-        return Ok(was_there);
-    }
-    let collection = collect(members.pairs(), &keys.keyspace.hasher, &limits);
-    keys.put(key, OwnedEntry::collection(key.bytes, collection, None, access));
-    if !was_there {
-        keys.notify(key, EventClasses::NEW, "new");
-    }
-    keys.notify_replaced(key, replaced);
-    keys.changed(key, EventClasses::ZSET, event);
-    Ok(true)
+    Ok(store_result(&mut cx.keys, key, EventClasses::ZSET, event, |keys| {
+        (!members.is_empty()).then(|| collect(members.pairs(), &keys.keyspace.hasher, &limits))
+    }))
 }

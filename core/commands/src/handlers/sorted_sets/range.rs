@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
@@ -164,31 +163,19 @@ pub fn zrevrangebylex(cx: &mut Cx, args: &Args) -> CommandResult {
 fn reply_range(cx: &mut Cx, args: &Args, fixed: ImpliedOptions) -> CommandResult {
     let request = RangeQuery::parse(args.from(1), fixed)?;
     let key = cx.keys.key(args.at(1));
-    match read(&mut cx.keys, &key)? {
-        Some(view) => {
-            let ranks = request.ranks(view);
-            reply_ranks(&mut cx.reply, view, ranks, request.reverse, request.with_scores);
-        }
-        None => cx.reply.array(0),
+    let Some(view) = read(&mut cx.keys, &key)? else {
+        cx.reply.array(0);
+        return Ok(());
+    };
+    let (reply, ranks) = (&mut cx.reply, request.ranks(view));
+    if request.with_scores {
+        start_pairs(reply, ranks.len());
+        view.walk(ranks, request.reverse, |member, score| reply_pair(reply, member, score));
+    } else {
+        reply.array(ranks.len());
+        view.walk_members(ranks, request.reverse, |member| reply.element(member));
     }
     Ok(())
-}
-
-/// Replies with the sorted set's members at `ranks`, highest first if `reverse`. With `scores`,
-/// each member is followed by its score, and RESP3 nests each pair in an array.
-fn reply_ranks(
-    reply: &mut Reply,
-    view: SortedSetView,
-    ranks: Range<usize>,
-    reverse: bool,
-    scores: bool,
-) {
-    if !scores {
-        reply.array(ranks.len());
-        return view.walk_members(ranks, reverse, |member| reply.element(member));
-    }
-    start_pairs(reply, ranks.len());
-    view.walk(ranks, reverse, |member, score| reply_pair(reply, member, score));
 }
 
 /// Implements `ZRANGESTORE dst src start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]`.

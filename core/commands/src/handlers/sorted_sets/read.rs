@@ -8,13 +8,13 @@ use ringfort_core::keyspace::scan::ScanOptions;
 use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
-use ringfort_resp::text::glob::{self, Case};
 use ringfort_resp::text::number;
 use ringfort_resp::text::score;
 use ringfort_store::random::next_random;
 use ringfort_store::values::sorted_set::{MemberRange, ScoreRange, SortedSetView};
 
 use super::read;
+use crate::handlers::begin_scan_reply;
 use crate::handlers::context::Cx;
 
 /// Implements `ZCARD key`.
@@ -114,7 +114,12 @@ fn count(
 /// Implements `ZRANDMEMBER key [count [WITHSCORES]]`.
 pub fn zrandmember(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let Some(count) = args.get(2) else { return random_member(cx, args) };
+    let Some(count) = args.get(2) else {
+        let random = cx.keys.keyspace.next_random();
+        let found = read(&mut cx.keys, &key)?.and_then(|view| view.nth(below(view.len(), random)));
+        cx.reply.or_null(found.map(|(member, _)| member), Reply::element);
+        return Ok(());
+    };
     let count = number::integer(count)?;
     let with_scores = args.len() == 4 && args.is(3, "withscores");
     if args.len() > 3 && !with_scores {
@@ -154,20 +159,6 @@ pub fn zrandmember(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-fn random_member(cx: &mut Cx, args: &Args) -> CommandResult {
-    let key = cx.keys.key(args.at(1));
-    let random = cx.keys.keyspace.next_random();
-    match read(&mut cx.keys, &key)? {
-        Some(view) => {
-            if let Some((member, _)) = view.nth(below(view.len(), random)) {
-                cx.reply.element(member);
-            }
-        }
-        None => cx.reply.null(),
-    }
-    Ok(())
-}
-
 /// Maps `random` to a uniformly distributed number below `end`.
 fn below(end: usize, random: u64) -> usize {
     ((u128::from(random) * end as u128) >> 64) as usize
@@ -196,7 +187,7 @@ fn different(end: usize, count: usize, mut random: impl FnMut() -> u64) -> Vec<u
 
 /// Implements `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`.
 pub fn zscan(cx: &mut Cx, args: &Args) -> CommandResult {
-    let (options, no_scores) = ScanOptions::parse_with(&args.from(1), Some("noscores"))?;
+    let (options, no_scores) = ScanOptions::parse_with(&args.from(1), Some("noscores"), true)?;
     if options.filter.type_name.is_some() {
         return Err(Error::SYNTAX);
     }
@@ -205,15 +196,12 @@ pub fn zscan(cx: &mut Cx, args: &Args) -> CommandResult {
     let cursor = match read(&mut cx.keys, &key)? {
         None => 0,
         Some(view) => view.scan(options.cursor, options.count, |member, score| {
-            let pattern = options.filter.pattern.as_ref();
-            if pattern.is_none_or(|pattern| glob::matches(pattern, member, Case::Sensitive)) {
+            if options.filter.matches(member) {
                 found.push((member.to_vec(), score));
             }
         }),
     };
-    cx.reply.array(2);
-    cx.reply.bulk(itoa::Buffer::new().format(cursor).as_bytes());
-    cx.reply.array(if no_scores { found.len() } else { found.len() * 2 });
+    begin_scan_reply(&mut cx.reply, cursor, if no_scores { found.len() } else { found.len() * 2 });
     for (member, score) in found {
         cx.reply.bulk(&member);
         if !no_scores {

@@ -140,8 +140,7 @@ pub fn zadd(cx: &mut Cx, args: &Args) -> CommandResult {
     let pairs = args.from(at);
     let score = |index: usize| number::parse_double(pairs.at(index * 2)).ok_or(Error::NOT_A_FLOAT);
     let outcome = if pairs.len() == 2 {
-        let score = score(0)?;
-        add_members(cx, &key, options, [(score, pairs.at(1))].into_iter())?
+        add_members(cx, &key, options, [(score(0)?, pairs.at(1))].into_iter())?
     } else {
         let scores = (0..pairs.len() / 2).map(score).collect::<Result<Vec<f64>, Error>>()?;
         let members = scores.iter().enumerate();

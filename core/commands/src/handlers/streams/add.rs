@@ -120,10 +120,10 @@ fn propagate_effects(
     keys.keyspace.propagated.join_from(first);
 }
 
-/// Propagates XADD in a deterministic form. `id` is the position of the ID argument and the
-/// generated ID to put there, or `None` if the client gave a full ID. `settled` is the exact
+/// Propagates XADD or XTRIM in a deterministic form. `id` is the position of the ID argument and
+/// the generated ID to put there, or `None` if the client gave a full ID. `settled` is the exact
 /// threshold that replaces an approximate (`~`) trim.
-fn propagate(
+pub(super) fn propagate(
     keys: &mut Keys,
     args: &Args,
     id: Option<(usize, StreamId)>,
@@ -133,13 +133,9 @@ fn propagate(
         return keys.propagate_verbatim(args);
     }
     let id = id.map(|(at, id)| (at, id.to_string()));
-    let parts: Vec<&[u8]> = args
-        .iter()
-        .enumerate()
-        .map(|(at, arg)| match &id {
-            Some((id_at, id)) if at == *id_at => id.as_bytes(),
-            _ => settled.as_ref().and_then(|settled| settled.part(at)).unwrap_or(arg),
-        })
-        .collect();
-    keys.propagate(&parts);
+    let part = |at| match &id {
+        Some((id_at, id)) if at == *id_at => id.as_bytes(),
+        _ => settled.as_ref().and_then(|settled| settled.part(at)).unwrap_or(args.at(at)),
+    };
+    keys.propagate(&(0..args.len()).map(part).collect::<Vec<_>>());
 }

@@ -240,15 +240,11 @@ fn write_scan(
 ) {
     reply.array(3);
     reply::id(reply, cursor);
-    reply.array(claimed.len());
-    for &id in claimed {
-        match stream.log.get(id) {
-            Some(entry) if !just_id => reply::entry(reply, &entry),
-            _ => reply::id(reply, id),
-        }
-    }
-    reply.array(deleted.len());
-    deleted.iter().for_each(|id| reply::id(reply, *id));
+    reply.array_of(claimed, |reply, &id| match stream.log.get(id) {
+        Some(entry) if !just_id => reply::entry(reply, &entry),
+        _ => reply::id(reply, id),
+    });
+    reply.array_of(deleted.iter().copied(), reply::id);
 }
 
 fn check_group(cx: &mut Cx, key: &Key, name: &[u8]) -> Result<(), Error> {

@@ -67,17 +67,15 @@ fn delete_listed(cx: &mut Cx, args: &Args, group: Option<&[u8]>) -> CommandResul
     let stream = look(&mut cx.keys, &key)?;
     let (references, texts) = parse_options(&args.from(2 + usize::from(group.is_some())))?;
     if stream.is_none_or(|stream| group.is_some_and(|name| stream.groups.get(name).is_none())) {
-        cx.reply.array(texts.len());
-        texts.iter().for_each(|_| cx.reply.int(DeleteOutcome::NotFound as i64));
+        cx.reply.array_of(texts.iter(), |reply, _| reply.int(DeleteOutcome::NotFound as i64));
         return Ok(());
     }
     let ids = texts.iter().map(ids::strict).collect::<Result<Vec<StreamId>, Error>>()?;
     let (reply, mut changes) = (&mut cx.reply, Deletions::default());
     edit(&mut cx.keys, &key, |stream| {
-        reply.array(ids.len());
-        for id in ids {
-            reply.int(changes.delete(stream, id, group, references) as i64);
-        }
+        reply.array_of(ids, |reply, id| {
+            reply.int(changes.delete(stream, id, group, references) as i64)
+        });
     })?;
     let (keys, Deletions { deleted, acknowledged }) = (&mut cx.keys, changes);
     let first = keys.keyspace.propagated.len();

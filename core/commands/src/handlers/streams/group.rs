@@ -1,15 +1,13 @@
 //! XGROUP CREATE, SETID and DESTROY.
 
 use ringfort_collections::Growth;
-use ringfort_collections::Stream;
-use ringfort_collections::stream::{Group, StreamId};
+use ringfort_collections::stream::Group;
 use ringfort_core::keyspace::keys::NewCollection;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
 
-use super::with_stream;
-use super::{NO_SUCH_KEY_FOR_GROUP, edit, group_changed, ids, look, no_group_of_key};
+use super::{NO_SUCH_KEY_FOR_GROUP, edit, group_changed, ids, look, no_group_of_key, with_stream};
 use crate::handlers::context::Cx;
 
 const BUSY: Error = Error::new("BUSYGROUP Consumer Group name already exists");
@@ -52,9 +50,7 @@ pub fn set_id(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = options(args)?;
     let key = cx.keys.key(args.at(2));
     let stream = look(&mut cx.keys, &key)?.ok_or(NO_SUCH_KEY_FOR_GROUP)?;
-    if stream.groups.get(args.at(3)).is_none() {
-        return Err(no_group_of_key(key.bytes, args.at(3)));
-    }
+    stream.groups.get(args.at(3)).ok_or_else(|| no_group_of_key(key.bytes, args.at(3)))?;
     if !matches!(args.len(), 5 | 7) {
         return Err(Error::subcommand_arity("XGROUP", args.at(1)));
     }
@@ -62,19 +58,16 @@ pub fn set_id(cx: &mut Cx, args: &Args) -> CommandResult {
         b"$" => stream.log.last_id,
         text => ids::any(text, 0)?,
     };
-    edit(&mut cx.keys, &key, |stream| set(stream, args.at(3), id, options.entries_read))?;
+    edit(&mut cx.keys, &key, |stream| {
+        if let Some(mut group) = stream.groups.get_mut(args.at(3)) {
+            (group.last_delivered_id, group.entries_read) = (id, options.entries_read);
+        }
+    })?;
     group_changed(&mut cx.keys, &key, "xgroup-setid");
     cx.keys.touch(&key);
     cx.keys.propagate_verbatim(args);
     cx.reply.ok();
     Ok(())
-}
-
-fn set(stream: &mut Stream, name: &[u8], id: StreamId, entries_read: Option<u64>) {
-    if let Some(mut group) = stream.groups.get_mut(name) {
-        group.last_delivered_id = id;
-        group.entries_read = entries_read;
-    }
 }
 
 /// Implements `XGROUP DESTROY key group`.

@@ -21,17 +21,14 @@ pub fn stream(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
     let now = cx.keys.now;
     let stream = read(&mut cx.keys, &key)?.ok_or(Error::NO_SUCH_KEY)?;
-    let count = match args.len() {
-        3 => None,
-        4 if args.is(3, "full") => Some(COUNT_DEFAULT),
+    match args.len() {
+        3 => short(&mut cx.reply, stream, now),
+        4 if args.is(3, "full") => full(&mut cx.reply, stream, COUNT_DEFAULT, now),
         6 if args.is(3, "full") && args.is(4, "count") => {
-            Some(usize::try_from(number::integer(args.at(5))?).unwrap_or(COUNT_DEFAULT))
+            let count = usize::try_from(number::integer(args.at(5))?).unwrap_or(COUNT_DEFAULT);
+            full(&mut cx.reply, stream, count, now);
         }
         _ => return Err(Error::subcommand_arity("XINFO", args.at(1))),
-    };
-    match count {
-        None => short(&mut cx.reply, stream, now),
-        Some(count) => full(&mut cx.reply, stream, count, now),
     }
     Ok(())
 }
@@ -75,13 +72,8 @@ fn short(reply: &mut Reply, stream: &Stream, now: i64) {
     begin_stream(reply, stream, 3, now);
     reply.field("groups").int(stream.groups.len() as i64);
     let all = StreamId::MIN..=StreamId::MAX;
-    let edges = [
-        ("first-entry", stream.log.range(all.clone()).next()),
-        ("last-entry", stream.log.range_back(all).next()),
-    ];
-    for (name, entry) in edges {
-        reply.field(name).or_null(entry.as_ref(), reply::entry);
-    }
+    reply.field("first-entry").or_null(stream.log.range(all.clone()).next().as_ref(), reply::entry);
+    reply.field("last-entry").or_null(stream.log.range_back(all).next().as_ref(), reply::entry);
 }
 
 fn full(reply: &mut Reply, stream: &Stream, count: usize, now: i64) {

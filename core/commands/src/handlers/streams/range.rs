@@ -29,11 +29,9 @@ fn range(cx: &mut Cx, args: &Args, backwards: bool) -> CommandResult {
     let (start_at, end_at) = if backwards { (3, 2) } else { (2, 3) };
     let range = ids::start(args.at(start_at))?..=ids::end(args.at(end_at))?;
     let mut count = None;
-    let mut at = 4;
-    while at < args.len() {
+    for at in (4..args.len()).step_by(2) {
         let value = args.get(at + 1).filter(|_| args.is(at, "count")).ok_or(Error::SYNTAX)?;
         count = Some(usize::try_from(number::integer(value)?).unwrap_or(0));
-        at += 2;
     }
     let key = cx.keys.key(args.at(1));
     let Some(stream) = read(&mut cx.keys, &key)? else {
@@ -43,8 +41,7 @@ fn range(cx: &mut Cx, args: &Args, backwards: bool) -> CommandResult {
     match count {
         Some(0) => cx.reply.null_array(),
         _ if backwards => {
-            let entries = stream.log.range_back(range);
-            reply::entries(&mut cx.reply, entries, count.unwrap_or(0));
+            reply::entries(&mut cx.reply, stream.log.range_back(range), count.unwrap_or(0))
         }
         _ => reply::entries(&mut cx.reply, stream.log.range(range), count.unwrap_or(0)),
     }

@@ -9,7 +9,7 @@ use ringfort_core::keyspace::keys::Keys;
 use ringfort_resp::Reply;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::{CommandResult, Error, ErrorKind};
-use ringfort_store::{Key, Type};
+use ringfort_store::Key;
 
 use super::propagation::{self, Claim};
 use super::read_options::{self, GroupReadStart, XreadOptions};
@@ -347,17 +347,12 @@ pub fn is_ready(command: &Command, keys: &mut Keys, key: &Key) -> bool {
     {
         return true;
     }
-    let entry = keys.peek(key);
-    let has_other_type = entry.is_some_and(|entry| entry.value_type() != Type::Stream);
-    let stream = entry.and_then(|entry| stream_of(entry.value()));
+    let stream = keys.peek(key).and_then(|entry| stream_of(entry.value()));
     ids.any(|text| match options.group {
-        None => {
-            !has_other_type
-                && stream.is_some_and(|stream| {
-                    let after = read_options::of_xread(text, Some(&stream.log));
-                    after.is_ok_and(|after| has_after(&stream.log, after))
-                })
-        }
+        None => stream.is_some_and(|stream| {
+            let after = read_options::of_xread(text, Some(&stream.log));
+            after.is_ok_and(|after| has_after(&stream.log, after))
+        }),
         Some((group, _)) => {
             let found = stream.and_then(|stream| Some((&stream.log, stream.groups.get(group)?)));
             found.is_none_or(|(log, group)| {

@@ -8,12 +8,6 @@ use ringfort_resp::text::number;
 use super::ids;
 use crate::handlers::blocking;
 
-const GROUP_IN_XREAD: Error =
-    Error::new("ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.");
-const NOACK_IN_XREAD: Error =
-    Error::new("ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.");
-const CLAIM_IN_XREAD: Error =
-    Error::new("ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.");
 const IDLE_INVALID: Error = Error::new("ERR min-idle-time is not an integer or out of range");
 const IDLE_NEGATIVE: Error = Error::new("ERR min-idle-time must be a positive integer");
 const GROUP_MISSING: Error = Error::new("ERR Missing GROUP option for XREADGROUP");
@@ -43,6 +37,12 @@ impl<'a> XreadOptions<'a> {
     pub fn parse(args: &Args<'a>, is_group: bool, now: i64) -> Result<XreadOptions<'a>, Error> {
         let (mut count, mut block, mut group, mut no_ack) = (0, None, None, false);
         let (mut claim, mut at) = (None, 1);
+        let check_is_group = |option: &str| match is_group {
+            true => Ok(()),
+            false => Err(Error::text(format!(
+                "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
+            ))),
+        };
         loop {
             let follow = args.len().saturating_sub(at + 1);
             if follow > 0 && args.is(at, "block") {
@@ -52,24 +52,18 @@ impl<'a> XreadOptions<'a> {
                 count = usize::try_from(number::integer(args.at(at + 1))?).unwrap_or(0);
                 at += 2;
             } else if follow > 0 && args.is(at, "claim") {
-                if !is_group {
-                    return Err(CLAIM_IN_XREAD);
-                }
+                check_is_group("CLAIM")?;
                 let min_idle = number::parse_integer(args.at(at + 1)).ok_or(IDLE_INVALID)?;
                 claim = Some(Some(min_idle).filter(|ms| *ms >= 0).ok_or(IDLE_NEGATIVE)?);
                 at += 2;
             } else if follow > 0 && args.is(at, "streams") {
                 break;
             } else if follow > 1 && args.is(at, "group") {
-                if !is_group {
-                    return Err(GROUP_IN_XREAD);
-                }
+                check_is_group("GROUP")?;
                 group = Some((args.at(at + 1), args.at(at + 2)));
                 at += 3;
             } else if args.is(at, "noack") {
-                if !is_group {
-                    return Err(NOACK_IN_XREAD);
-                }
+                check_is_group("NOACK")?;
                 no_ack = true;
                 at += 1;
             } else {

@@ -42,9 +42,8 @@ impl ReleaseOptions {
             ("fail", Deliveries::Keep),
             ("fatal", Deliveries::Set(Pending::DELIVERIES_MAX)),
         ];
-        let mode = modes.into_iter().find(|(word, _)| args.is(3, word));
-        let (_, mut deliveries) =
-            mode.ok_or(Error::new("ERR mode must be SILENT, FAIL, or FATAL"))?;
+        let mode = args.choice(3, &modes);
+        let mut deliveries = mode.ok_or(Error::new("ERR mode must be SILENT, FAIL, or FATAL"))?;
         let (mut texts, mut force, mut at) = (None, false, 4);
         while at < args.len() {
             match args.get(at + 1) {

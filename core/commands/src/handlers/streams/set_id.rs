@@ -24,8 +24,7 @@ const BELOW_LENGTH: Error = Error::new(
 pub fn xsetid(cx: &mut Cx, args: &Args) -> CommandResult {
     let last_id = ids::strict(args.at(2))?;
     let (mut entries_added, mut max_deleted_id) = (None, StreamId::MIN);
-    let mut at = 3;
-    while at < args.len() {
+    for at in (3..args.len()).step_by(2) {
         let value = args.get(at + 1).ok_or(Error::SYNTAX)?;
         if args.is(at, "entriesadded") {
             let count = number::integer(value)?;
@@ -38,7 +37,6 @@ pub fn xsetid(cx: &mut Cx, args: &Args) -> CommandResult {
         } else {
             return Err(Error::SYNTAX);
         }
-        at += 2;
     }
     let key = cx.keys.key(args.at(1));
     // Skip this check for commands from the primary, which may be a redis-server 7.0 that does not

@@ -5,7 +5,7 @@ use ringfort_resp::args::Args;
 use ringfort_resp::error::CommandResult;
 
 use super::trim_options::TrimOptions;
-use super::{edit, look, propagation};
+use super::{add, edit, look, propagation};
 use crate::handlers::context::Cx;
 
 /// Implements `XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT n] [KEEPREF | DELREF | ACKED]`.
@@ -25,21 +25,12 @@ pub fn xtrim(cx: &mut Cx, args: &Args) -> CommandResult {
     let removed = plan.removed();
     if removed > 0 {
         cx.keys.changed_many(&key, EventClasses::STREAM, "xtrim", removed);
-        match settled {
-            _ if options.has_newer_option() => {
-                let first = cx.keys.keyspace.propagated.len();
-                propagation::trim(&mut cx.keys, &key, &plan);
-                cx.keys.keyspace.propagated.join_from(first);
-            }
-            None => cx.keys.propagate_verbatim(args),
-            Some(settled) => {
-                let parts: Vec<&[u8]> = args
-                    .iter()
-                    .enumerate()
-                    .map(|(at, arg)| settled.part(at).unwrap_or(arg))
-                    .collect();
-                cx.keys.propagate(&parts);
-            }
+        if options.has_newer_option() {
+            let first = cx.keys.keyspace.propagated.len();
+            propagation::trim(&mut cx.keys, &key, &plan);
+            cx.keys.keyspace.propagated.join_from(first);
+        } else {
+            add::propagate(&mut cx.keys, args, None, settled);
         }
     }
     cx.reply.int(removed as i64);

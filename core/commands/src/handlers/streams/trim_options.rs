@@ -50,10 +50,7 @@ impl<'a> TrimOptions<'a> {
         let mut options = TrimOptions::default();
         let mut at = 2;
         let mut id = NewId::Auto { now_ms: now_ms.max(0) as u64 };
-        while at < args.len() {
-            if args.at(at) == b"*" {
-                break;
-            }
+        while args.get(at).is_some_and(|arg| arg != b"*") {
             if let Some(next) = options.option(args, at)? {
                 at = next;
             } else if args.is(at, "nomkstream") {
@@ -171,12 +168,8 @@ impl<'a> TrimOptions<'a> {
 
 /// Parses the argument at `at` as KEEPREF, DELREF or ACKED.
 pub(super) fn references_of(args: &Args, at: usize) -> Option<References> {
-    const WORDS: [(&str, References); 3] = [
-        ("keepref", References::Keep),
-        ("delref", References::Delete),
-        ("acked", References::Acknowledged),
-    ];
-    WORDS.into_iter().find(|(word, _)| args.is(at, word)).map(|(_, references)| references)
+    use References::{Acknowledged, Delete, Keep};
+    args.choice(at, &[("keepref", Keep), ("delref", Delete), ("acked", Acknowledged)])
 }
 
 /// The exact MAXLEN or MINID threshold that reproduces an approximate (`~`) stream trim on

@@ -75,7 +75,7 @@ pub const COMMANDS: &[Spec] = &[
         "O(N) for N keys, plus the number of elements of each collection",
         "Removes keys.",
     ),
-    each_key("unlink", keys::unlink)
+    each_key("unlink", keys::del)
         .flags("write fast")
         .keys(&[KeySpec::all_from(1, "RM delete")])
         .docs(
