@@ -368,19 +368,11 @@ impl<N: Node> Worker<N> {
     pub(crate) fn refuse_forbidden_waiters(&mut self) {
         self.refuse_waiters(|worker, command, context| {
             let server = worker.server_mut();
-            let user = server
-                .connections_mut()
-                .client(context.client)
-                .and_then(|it| it.session().restricted_user().cloned());
+            let connection = server.connections_mut().client(context.client);
+            let user = connection.and_then(|it| it.session().restricted_user().cloned());
             let Some(user) = user else { return Ok(()) };
-            let sender = Sender::Client(context.client);
-            let allowed = server.enforce(
-                sender,
-                &user,
-                &command,
-                context.database,
-                access::Context::TopLevel,
-            );
+            let (sender, place) = (Sender::Client(context.client), access::Context::TopLevel);
+            let allowed = server.enforce(sender, &user, &command, context.database, place);
             allowed.inspect_err(|error| {
                 server.command_stats_mut().rejected(command.spec);
                 server.command_stats_mut().error(error.0.as_bytes());

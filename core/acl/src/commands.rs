@@ -23,10 +23,8 @@ pub(super) struct Commands {
 
 /// The sorted IDs of the commands that read keys, whose replies a client may cache.
 static READS: LazyLock<Vec<usize>> = LazyLock::new(|| {
-    ALL.iter()
-        .filter(|spec| spec.acl.contains(Acl::READ) && !spec.keys.is_empty())
-        .map(Spec::id)
-        .collect()
+    let reads_keys = |spec: &&Spec| spec.acl.contains(Acl::READ) && !spec.keys.is_empty();
+    ALL.iter().filter(reads_keys).map(Spec::id).collect()
 });
 
 impl Commands {

@@ -160,12 +160,12 @@ impl Selector {
 fn parse_database(digits: &[u8]) -> Result<usize, RuleErrorKind> {
     match String::from_utf8_lossy(digits).parse::<i32>() {
         Ok(number) => usize::try_from(number).map_err(|_| RuleErrorKind::DatabaseOutOfRange),
-        Err(error)
-            if matches!(error.kind(), IntErrorKind::PosOverflow | IntErrorKind::NegOverflow) =>
-        {
-            Err(RuleErrorKind::DatabaseOutOfRange)
-        }
-        Err(_) => Err(RuleErrorKind::Syntax),
+        Err(error) => Err(match error.kind() {
+            IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => {
+                RuleErrorKind::DatabaseOutOfRange
+            }
+            _ => RuleErrorKind::Syntax,
+        }),
     }
 }
 

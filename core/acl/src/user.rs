@@ -169,12 +169,10 @@ impl User {
         let with_databases = !self.selectors().all(Selector::has_all_databases);
         let selector_pairs = 3 + usize::from(with_databases);
         reply.map(3 + selector_pairs);
-        reply.text("flags");
         let flags = self.flags();
-        reply.set(flags.len());
+        reply.field("flags").set(flags.len());
         flags.into_iter().for_each(|flag| reply.text(flag));
-        reply.field("passwords").array(self.hashes().len());
-        self.hashes().iter().for_each(|hash| reply.text(&hash.to_hex()));
+        reply.field("passwords").array_of(self.hashes(), |reply, hash| reply.text(&hash.to_hex()));
         self.root.write(reply, with_databases);
         reply.field("selectors").array(self.others.len());
         for selector in &self.others {

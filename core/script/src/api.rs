@@ -2,7 +2,9 @@
 //! other API functions.
 
 use ringfort_resp::Protocol;
+use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::text::number::hex;
+use ringfort_resp::text::score;
 use sha1::{Digest, Sha1};
 
 use crate::context::ScriptContext;
@@ -121,10 +123,7 @@ fn command(stack: &mut Stack, raises: bool) -> Results {
 /// Copies the arguments of the running Lua function, such as `redis.call`, into the command `args`.
 /// Fails if there are none, if one is neither a string nor a number, or if they exceed the size
 /// limit.
-fn read_command(
-    stack: &mut Stack,
-    args: &mut ringfort_resp::args::OwnedArgs,
-) -> Result<(), &'static str> {
+fn read_command(stack: &mut Stack, args: &mut OwnedArgs) -> Result<(), &'static str> {
     /// The maximum total size of the arguments of one `redis.call`, the same as for a client's
     /// request. Lua's memory limit is not enough, because a script can pass the same string many
     /// times.
@@ -141,11 +140,7 @@ fn read_command(
         }
         match stack.kind(at) {
             LuaType::String => args.push(stack.bytes(at).unwrap_or_default()),
-            LuaType::Number => {
-                args.push(&ringfort_resp::text::score::format(
-                    stack.number(at).unwrap_or_default(),
-                ));
-            }
+            LuaType::Number => args.push(&score::format(stack.number(at).unwrap_or_default())),
             _ => return Err("Lua redis lib command arguments must be strings or integers"),
         }
     }
@@ -222,10 +217,8 @@ fn set_repl(stack: &mut Stack) -> Results {
 }
 
 fn acl_check_cmd(stack: &mut Stack) -> Results {
-    let mut args = ringfort_resp::args::OwnedArgs::default();
-    if let Err(text) = read_command(stack, &mut args) {
-        return Err(refuse(stack, text));
-    }
+    let mut args = OwnedArgs::default();
+    read_command(stack, &mut args).map_err(|text| refuse(stack, text))?;
     match ScriptContext::of(stack).stage.ask(|host| host.allows(&args.args())) {
         Some(is_allowed) => answer_boolean(stack, is_allowed),
         None => Err(refuse(stack, "Invalid command passed to redis.acl_check_cmd()")),
@@ -275,14 +268,9 @@ fn register_function(stack: &mut Stack) -> Results {
         2 => read_positional(stack),
         _ => Err("wrong number of arguments to redis.register_function"),
     };
-    match result {
-        Ok(function) => {
-            let mut registered = inside.registered.borrow_mut();
-            registered.as_mut().expect("a library is being loaded").push(function);
-            Ok(0)
-        }
-        Err(text) => Err(refuse(stack, text)),
-    }
+    let function = result.map_err(|text| refuse(stack, text))?;
+    inside.registered.borrow_mut().as_mut().expect("a library is being loaded").push(function);
+    Ok(0)
 }
 
 fn text_at(stack: &Stack, at: i32) -> Option<String> {

@@ -204,14 +204,13 @@ impl Interpreter {
             let mut state = state.borrow_mut();
             let mut stack = state.stack();
             if stack.call(0, 0).is_err() {
-                let text = match stack.kind(-1) {
-                    LuaType::Table => {
-                        stack.get_field(-1, "err");
-                        text_on_top(&stack)
-                    }
-                    _ => format!("ERR {}", text_on_top(&stack)),
+                let code = if stack.kind(-1) == LuaType::Table {
+                    stack.get_field(-1, "err");
+                    ""
+                } else {
+                    "ERR "
                 };
-                *failed.borrow_mut() = Some(text);
+                *failed.borrow_mut() = Some(format!("{code}{}", text_on_top(&stack)));
             }
         });
         let has_ended = self.inside.stage.resume(host);
@@ -219,14 +218,9 @@ impl Interpreter {
         let registered = self.inside.registered.take().expect("set above");
         // An aborted script leaves the hook firing at every instruction, so restore the interval.
         self.state.borrow_mut().watch(HOOK_INSTRUCTIONS);
-        let failure = failure.take();
-        match failure {
-            None => Ok(registered),
-            Some(text) => {
-                registered.into_iter().for_each(|one| self.forget(one.function));
-                Err(format!("Error registering functions: {text}"))
-            }
-        }
+        let Some(text) = failure.take() else { return Ok(registered) };
+        registered.into_iter().for_each(|one| self.forget(one.function));
+        Err(format!("Error registering functions: {text}"))
     }
 
     /// Prepares a call of a compiled script or function. [`Interpreter::resume`] then runs it. Only

@@ -205,16 +205,13 @@ fn write_table(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) -> bool
 
 /// Writes the table on top of the stack as an array, up to its first nil element.
 fn write_list(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) {
-    let mut count = 0;
-    loop {
-        stack.get_element(-1, count + 1);
-        let is_end = stack.kind(-1) == LuaType::Nil;
+    let is_present = |index: &usize| {
+        stack.get_element(-1, *index);
+        let is_present = stack.kind(-1) != LuaType::Nil;
         stack.pop(1);
-        if is_end {
-            break;
-        }
-        count += 1;
-    }
+        is_present
+    };
+    let count = (1..).take_while(is_present).count();
     reply.array(count);
     for index in 1..=count {
         stack.get_element(-1, index);

@@ -68,25 +68,13 @@ impl Sandbox {
             stack.set_field(names, name);
         }
         api(stack);
-        lock(stack);
-        for name in ["redis", "server"] {
-            stack.push_copy(-1);
-            stack.set_field(names, name);
-        }
-        stack.pop(1);
-        refuse_unknown(stack, names);
+        add_api(stack, names);
 
         stack.push_table(0, 2);
         let of_loading = stack.top();
         loading_api(stack);
         refuse_unknown(stack, -1);
-        lock(stack);
-        for name in ["redis", "server"] {
-            stack.push_copy(-1);
-            stack.set_field(of_loading, name);
-        }
-        stack.pop(1);
-        refuse_unknown(stack, of_loading);
+        add_api(stack, of_loading);
         let loading_globals = stack.refer();
 
         stack.push_copy(names);
@@ -140,9 +128,7 @@ fn libraries() -> [(&'static str, Push); 9] {
         // Modify the table in place, because the string metatable also refers to it:
         // `("x"):rep(3)`.
         ("string", text::set),
-        ("table", |stack| {
-            stack.set_function(-1, "insert", insert);
-        }),
+        ("table", |stack| stack.set_function(-1, "insert", insert)),
         ("os", |stack| {
             stack.get_field(-1, "clock");
             stack.push_table(0, 1);
@@ -151,6 +137,15 @@ fn libraries() -> [(&'static str, Push); 9] {
             stack.replace(-2);
         }),
     ]
+}
+
+/// Pops the `redis` table, and makes it the last addition to the globals at stack index `names`.
+fn add_api(stack: &mut Stack, names: i32) {
+    lock(stack);
+    stack.push_copy(-1);
+    stack.set_field(names, "redis");
+    stack.set_field(names, "server");
+    refuse_unknown(stack, names);
 }
 
 /// Replaces the table on top of the stack with a read-only proxy for it.
@@ -261,13 +256,9 @@ fn no_next(stack: &mut Stack) -> i32 {
 fn pairs(stack: &mut Stack) -> Results {
     table_argument(stack, 1, "pairs")?;
     stack.set_top(1);
-    let is_locked = stack.get_metatable(1) && {
-        stack.pop(1);
-        stack.push_copy(1);
-        let is_locked = unwrap_proxy(stack, 2);
-        stack.pop(1);
-        is_locked
-    };
+    stack.push_copy(1);
+    let is_locked = unwrap_proxy(stack, 2);
+    stack.pop(1);
     // The built-in `next` is faster, but a proxy needs our version, which iterates without exposing
     // the real table.
     if is_locked {

@@ -314,12 +314,8 @@ impl<N: Node> Host for ScriptHost<'_, N> {
         let meant = server.settings().resolve_rename(args);
         let command =
             meant.command(ProcessRole::OfData, *args).filter(|it| it.spec.takes(args.len()))?;
-        Some(
-            self.progress
-                .user
-                .as_ref()
-                .is_none_or(|user| server.check_permissions(user, &command, database).is_ok()),
-        )
+        let user = self.progress.user.as_ref();
+        Some(user.is_none_or(|user| server.check_permissions(user, &command, database).is_ok()))
     }
 
     fn log(&mut self, level: LogLevel, text: &str) {

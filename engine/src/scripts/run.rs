@@ -67,7 +67,7 @@ pub fn start<N: Node>(
     let mut run = match locked.begin_script(&request) {
         Ok(Some(run)) => run,
         Ok(None) => {
-            let before = Restart::before_first_attempt(out_of_memory);
+            let before = Restart { out_of_memory, published: EffectCounts::default() };
             return restart(locked, index, connection, which, command, before);
         }
         Err(error) => return locked.fail(connection, command, error),
@@ -115,12 +115,6 @@ struct Restart {
     out_of_memory: bool,
     /// The effects that its first attempt has published.
     published: EffectCounts,
-}
-
-impl Restart {
-    fn before_first_attempt(out_of_memory: bool) -> Restart {
-        Restart { out_of_memory, published: EffectCounts::default() }
-    }
 }
 
 /// Unlocks a script's stripes, and starts a task that runs it with all stripes locked.
@@ -199,7 +193,8 @@ pub async fn run_inside<N: Node>(
     command: &Command<'_>,
     out_of_memory: bool,
 ) -> Vec<u8> {
-    run_locked(client, locked, which, command, Restart::before_first_attempt(out_of_memory)).await
+    let before = Restart { out_of_memory, published: EffectCounts::default() };
+    run_locked(client, locked, which, command, before).await
 }
 
 async fn run_locked<N: Node>(

@@ -289,10 +289,7 @@ impl<N: Node> Worker<N> {
                 "ERR Can not execute a script with write flag using *_ro command.",
             ));
         }
-        if flags.contains(FunctionFlags::ALLOW_OOM) {
-            return Ok(false);
-        }
-        if out_of_memory {
+        if out_of_memory && !flags.contains(FunctionFlags::ALLOW_OOM) {
             return Err(Error::new(
                 "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
             ));

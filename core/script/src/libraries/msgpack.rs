@@ -189,17 +189,15 @@ fn unpack_some(stack: &mut Stack, limit: i64, offset: i64) -> Results {
     stack.set_top(stack.top().min(1));
     text(stack, 1)?;
     let length = stack.len(1);
+    let shown = offset as i32;
     if limit < 0 || offset < 0 {
-        let offset = offset as i32;
         let what =
-            format!("Invalid request to unpack with offset of {offset} and limit of {length}.");
+            format!("Invalid request to unpack with offset of {shown} and limit of {length}.");
         return Err(LuaError::new(what));
     }
     if offset as usize > length {
-        let offset = offset as i32;
-        return Err(LuaError::new(format!(
-            "Start offset {offset} greater than input length {length}."
-        )));
+        let what = format!("Start offset {shown} greater than input length {length}.");
+        return Err(LuaError::new(what));
     }
     let is_all = limit == 0 && offset == 0;
     let limit = if is_all { i64::MAX } else { limit };
@@ -311,33 +309,24 @@ impl Unpacker {
                 let [length] = self.take(stack)?;
                 self.push_string(stack, length.into())?;
             }
-            0xDA | 0xDC | 0xDE => {
-                let length = u16::from_be_bytes(self.take(stack)?).into();
-                return self.read_long(stack, code, length);
+            0xDA | 0xDB => {
+                let length = self.take_length(stack, code)?;
+                self.push_string(stack, length)?;
             }
-            0xDB | 0xDD | 0xDF => {
-                let length = u32::from_be_bytes(self.take(stack)?) as usize;
-                return self.read_long(stack, code - 1, length);
-            }
+            0xDC | 0xDD => return self.take_length(stack, code).map(MsgpackItem::List),
+            0xDE | 0xDF => return self.take_length(stack, code).map(MsgpackItem::Map),
             _ => return Err(LuaError::new("Bad data format in input.")),
         }
         Ok(MsgpackItem::Plain)
     }
 
-    /// Handles a MessagePack string, array or map whose 16- or 32-bit `length` was just read.
-    /// Pushes a string on the Lua stack; for an array or map, only returns its header. `code` is
-    /// the type byte of the 16-bit variant.
-    fn read_long(
-        &mut self,
-        stack: &mut Stack,
-        code: u8,
-        length: usize,
-    ) -> Result<MsgpackItem, LuaError> {
-        match code {
-            0xDA => self.push_string(stack, length).map(|()| MsgpackItem::Plain),
-            0xDC => Ok(MsgpackItem::List(length)),
-            _ => Ok(MsgpackItem::Map(length)),
-        }
+    /// Reads the length of a MessagePack string, array or map: 16 bits if its type byte `code` is
+    /// even, and otherwise 32.
+    fn take_length(&mut self, stack: &Stack, code: u8) -> Result<usize, LuaError> {
+        Ok(match code % 2 {
+            0 => u16::from_be_bytes(self.take(stack)?).into(),
+            _ => u32::from_be_bytes(self.take(stack)?) as usize,
+        })
     }
 
     fn push_string(&mut self, stack: &mut Stack, length: usize) -> Result<(), LuaError> {
@@ -367,20 +356,18 @@ impl UnpackFrame {
     /// stack until its value is read.
     fn put(&mut self, stack: &mut Stack) -> Result<(), LuaError> {
         self.left -= 1;
-        if self.is_map {
-            if self.left % 2 == 1 {
-                // This is a key. Its value comes next.
-                return Ok(());
-            }
-            let what = match stack.kind(-2) {
-                LuaType::Nil => "nil",
-                LuaType::Number if stack.number(-2).is_some_and(f64::is_nan) => "NaN",
-                _ => "",
-            };
-            if !what.is_empty() {
-                stack.push_bytes(format!("table index is {what}").as_bytes());
-                return Err(LuaError::Value);
-            }
+        if self.is_map && self.left % 2 == 1 {
+            // This is a key. Its value comes next.
+            return Ok(());
+        }
+        let what = match stack.kind(-2) {
+            LuaType::Nil => "nil",
+            LuaType::Number if stack.number(-2).is_some_and(f64::is_nan) => "NaN",
+            _ => "",
+        };
+        if !what.is_empty() {
+            stack.push_bytes(format!("table index is {what}").as_bytes());
+            return Err(LuaError::Value);
         }
         stack.set(-3);
         Ok(())

@@ -99,31 +99,26 @@ impl Format {
     fn next(&mut self, stack: &Stack) -> Result<Option<FormatItem>, LuaError> {
         let Some(letter) = self.byte(stack) else { return Ok(None) };
         self.advance(stack)?;
-        let size = match letter.to_ascii_lowercase() {
-            b'b' => 1,
-            b'h' => 2,
-            b'l' => 8,
-            b'i' => {
+        let integer = |size| FormatItem::Integer { size, is_signed: letter.is_ascii_lowercase() };
+        Ok(Some(match letter {
+            b'b' | b'B' => integer(1),
+            b'h' | b'H' => integer(2),
+            b'l' | b'L' | b'T' => integer(8),
+            b'i' | b'I' => {
                 let size = self.number(stack, 4)?;
                 if size > SIZE_MAX {
                     let what = format!("integral size {size} is larger than limit of {SIZE_MAX}");
                     return Err(LuaError::new(what));
                 }
-                size
+                integer(size)
             }
-            _ => {
-                return Ok(Some(match letter {
-                    b'T' => FormatItem::Integer { size: 8, is_signed: false },
-                    b'f' => FormatItem::Float,
-                    b'd' => FormatItem::Double,
-                    b'x' => FormatItem::Blank,
-                    b'c' => FormatItem::Bytes(self.number(stack, 1)?),
-                    b's' => FormatItem::Text,
-                    _ => FormatItem::Other(letter),
-                }));
-            }
-        };
-        Ok(Some(FormatItem::Integer { size, is_signed: letter.is_ascii_lowercase() }))
+            b'f' => FormatItem::Float,
+            b'd' => FormatItem::Double,
+            b'x' => FormatItem::Blank,
+            b'c' => FormatItem::Bytes(self.number(stack, 1)?),
+            b's' => FormatItem::Text,
+            _ => FormatItem::Other(letter),
+        }))
     }
 
     /// Returns the number of padding bytes that align the `struct.pack` format `item` at offset
@@ -146,18 +141,14 @@ impl Format {
             b'!' => {
                 let alignment = self.number(stack, 8)?;
                 if !alignment.is_power_of_two() {
-                    return Err(LuaError::new(format!(
-                        "alignment {alignment} is not a power of 2"
-                    )));
+                    let what = format!("alignment {alignment} is not a power of 2");
+                    return Err(LuaError::new(what));
                 }
                 self.alignment = alignment;
             }
             _ => {
-                return Err(refused(
-                    stack,
-                    1,
-                    [b"invalid format option '", &[letter][..], b"'"].concat(),
-                ));
+                let what = [b"invalid format option '", &[letter][..], b"'"].concat();
+                return Err(refused(stack, 1, what));
             }
         }
         Ok(())
@@ -263,20 +254,15 @@ fn unpack(stack: &mut Stack) -> Results {
         let mut part = check(stack, position, item.size())?;
         stack.reserve(2).map_err(|_| LuaError::new("stack overflow (too many results)"))?;
         let data = stack.bytes(2).unwrap_or_default();
+        let bytes = &data[part.clone()];
         match item {
             FormatItem::Integer { size, is_signed } => {
-                let value =
-                    integer(&format.ordered::<SIZE_MAX>(&data[part.clone()]), size, is_signed);
-                stack.push_number(value);
+                stack.push_number(integer(&format.ordered(bytes), size, is_signed));
             }
             FormatItem::Float => {
-                let value = f32::from_le_bytes(format.ordered(&data[part.clone()]));
-                stack.push_number(value.into());
+                stack.push_number(f32::from_le_bytes(format.ordered(bytes)).into())
             }
-            FormatItem::Double => {
-                let value = f64::from_le_bytes(format.ordered(&data[part.clone()]));
-                stack.push_number(value);
-            }
+            FormatItem::Double => stack.push_number(f64::from_le_bytes(format.ordered(bytes))),
             FormatItem::Bytes(size) => {
                 if size == 0 {
                     let Some(size) = stack.number(-1).filter(|_| results > 0) else {

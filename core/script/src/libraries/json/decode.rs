@@ -26,13 +26,7 @@ pub fn decode(stack: &mut Stack) -> Results {
     };
     let depth_max = Setting::DecodeDepthMax.get(stack) as usize;
     decoder.push_value(stack, depth_max)?;
-    match decoder.token() {
-        Token::End => Ok(1),
-        token => {
-            let found = token.name();
-            Err(decoder.unexpected("the end", found))
-        }
-    }
+    decoder.expect(Token::End, "the end").map(|()| 1)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -120,15 +114,11 @@ impl Decoder<'_> {
                     }
                     stack.push_table(0, 0);
                     is_whole = self.skip(if is_list { b']' } else { b'}' });
-                    if !is_whole {
-                        open.push(if is_list {
-                            DecodeFrame::List { length: 0 }
-                        } else {
-                            DecodeFrame::Object
-                        });
-                        if !is_list {
-                            self.push_key(stack)?;
-                        }
+                    if !is_whole && is_list {
+                        open.push(DecodeFrame::List { length: 0 });
+                    } else if !is_whole {
+                        open.push(DecodeFrame::Object);
+                        self.push_key(stack)?;
                     }
                 }
                 token => {
@@ -181,13 +171,14 @@ impl Decoder<'_> {
                 return Err(self.unexpected("object key string", found));
             }
         }
-        match self.token() {
-            Token::Colon => Ok(()),
-            token => {
-                let found = token.name();
-                Err(self.unexpected("colon", found))
-            }
-        }
+        self.expect(Token::Colon, "colon")
+    }
+
+    /// Consumes the next token. Fails unless it is `wanted`, which the error calls `name`.
+    fn expect(&mut self, wanted: Token, name: &str) -> Result<(), LuaError> {
+        let token = self.token();
+        let (is_wanted, found) = (token == wanted, token.name());
+        if is_wanted { Ok(()) } else { Err(self.unexpected(name, found)) }
     }
 
     fn unexpected(&self, expected: &str, found: &str) -> LuaError {

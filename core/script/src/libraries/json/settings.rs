@@ -155,12 +155,8 @@ fn choose(stack: &mut Stack, at: i32, setting: Setting, options: &[&str]) -> Res
         LuaType::Boolean => setting.set(stack, stack.truth(at).into()),
         _ => {
             text(stack, at)?;
-            let name = stack
-                .bytes(at)
-                .unwrap_or_default()
-                .split(|byte| *byte == 0)
-                .next()
-                .unwrap_or_default();
+            let bytes = stack.bytes(at).unwrap_or_default();
+            let name = bytes.split(|byte| *byte == 0).next().unwrap_or_default();
             let Some(index) = options.iter().position(|option| option.as_bytes() == name) else {
                 return Err(refused(stack, at, [b"invalid option '", name, b"'"].concat()));
             };
