@@ -34,9 +34,8 @@ pub(crate) fn versions(list: &str) -> Result<Vec<&'static SupportedProtocolVersi
             "tlsv1.2" => versions.push(&TLS12),
             "tlsv1.3" => versions.push(&TLS13),
             _ => {
-                return Err(format!(
-                    "Invalid tls-protocols: '{word}'. Use TLSv1.2, TLSv1.3 or both"
-                ));
+                let advice = "Use TLSv1.2, TLSv1.3 or both";
+                return Err(format!("Invalid tls-protocols: '{word}'. {advice}"));
             }
         }
     }
@@ -66,10 +65,8 @@ pub(crate) fn suites(
     let found = names.iter().filter_map(|name| known.iter().find(|(own, _)| own == name));
     let found: Vec<_> = found.map(|(_, suite)| **suite).collect();
     if found.is_empty() {
-        return Err(format!(
-            "{directive} '{list}' selects none of the supported {}",
-            all.join(", ")
-        ));
+        let all = all.join(", ");
+        return Err(format!("{directive} '{list}' selects none of the supported {all}"));
     }
     Ok(found)
 }

@@ -218,6 +218,8 @@ impl Identity {
     }
 }
 
+const HAS_SUITES: &str = "every version has a cipher suite";
+
 /// The TLS settings shared by the rustls server and client configurations.
 struct CommonConfig {
     provider: Arc<CryptoProvider>,
@@ -228,14 +230,11 @@ struct CommonConfig {
 
 impl CommonConfig {
     fn new(options: &TlsOptions, store: Store) -> Result<CommonConfig, String> {
-        let versions = cipher_list::versions(&options.protocols)?;
+        let TlsOptions { protocols, ciphers, ciphersuites, prefers_own_ciphers, .. } = options;
+        let versions = cipher_list::versions(protocols)?;
         let mut cipher_suites = Vec::new();
         for version in &versions {
-            cipher_suites.extend(cipher_list::suites(
-                version,
-                &options.ciphers,
-                &options.ciphersuites,
-            )?);
+            cipher_suites.extend(cipher_list::suites(version, ciphers, ciphersuites)?);
         }
         // Use OpenSSL's order. rustls puts P-384 second, which stalls a Redis on OpenSSL 3.0 for
         // milliseconds.
@@ -243,12 +242,7 @@ impl CommonConfig {
         let provider =
             Arc::new(CryptoProvider { cipher_suites, kx_groups, ..aws_lc_rs::default_provider() });
         let trust = Arc::new(Trust::new(store, provider.signature_verification_algorithms));
-        Ok(CommonConfig {
-            provider,
-            versions,
-            trust,
-            prefers_own_ciphers: options.prefers_own_ciphers,
-        })
+        Ok(CommonConfig { provider, versions, trust, prefers_own_ciphers: *prefers_own_ciphers })
     }
 
     /// Builds a rustls server configuration that presents `identity` and requests client
@@ -257,9 +251,7 @@ impl CommonConfig {
         let mut provider = CryptoProvider::clone(&self.provider);
         provider.cipher_suites.iter_mut().for_each(|suite| *suite = sni::unmasking(*suite));
         let builder = ServerConfig::builder_with_provider(Arc::new(provider));
-        let builder = builder
-            .with_protocol_versions(&self.versions)
-            .expect("every version has a cipher suite");
+        let builder = builder.with_protocol_versions(&self.versions).expect(HAS_SUITES);
         let builder = if auth == ClientAuth::NotAsked {
             builder.with_no_client_auth()
         } else {
@@ -279,9 +271,7 @@ impl CommonConfig {
         let mut provider = CryptoProvider::clone(&self.provider);
         provider.kx_groups.push(&P521);
         let builder = ClientConfig::builder_with_provider(Arc::new(provider));
-        let builder = builder
-            .with_protocol_versions(&self.versions)
-            .expect("every version has a cipher suite");
+        let builder = builder.with_protocol_versions(&self.versions).expect(HAS_SUITES);
         let builder = builder.dangerous().with_custom_certificate_verifier(self.trust.clone());
         let mut config = match identity {
             Some(identity) => builder.with_client_cert_resolver(identity),

@@ -26,10 +26,8 @@ impl Registers {
     pub fn of(context: &libc::mcontext_t) -> Registers {
         let read = |register: libc::c_int| context.gregs[register as usize] as u64;
         let instruction = read(libc::REG_RIP);
-        Registers {
-            instruction,
-            frame: Frame::new(instruction, read(libc::REG_RSP), read(libc::REG_RBP)),
-        }
+        let frame = Frame::new(instruction, read(libc::REG_RSP), read(libc::REG_RBP));
+        Registers { instruction, frame }
     }
 
     #[cfg(target_arch = "aarch64")]

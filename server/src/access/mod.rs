@@ -60,13 +60,8 @@ impl<R: Role> Server<R> {
         context: Context,
     ) -> CommandResult {
         let Some(user) = connection.session().restricted_user() else { return Ok(()) };
-        self.enforce(
-            Sender::Here(connection),
-            user,
-            command,
-            connection.session().database,
-            context,
-        )
+        let database = connection.session().database;
+        self.enforce(Sender::Here(connection), user, command, database, context)
     }
 
     /// Checks whether `user` may run `command` in `database`. A denial is counted, logged for

@@ -25,12 +25,8 @@ impl<R: Role> Server<R> {
             Sender::Client(id) => (id, self.connections().client_in_place(id)),
         };
         let line = connection.map(|it| it.describe(self.now(), 0)).unwrap_or_default();
-        lock(&self.shared().refusals).add(
-            &refusal,
-            (id, &line),
-            self.now().wall_ms,
-            self.settings().acl_log_max,
-        );
+        let (now_ms, entries_max) = (self.now().wall_ms, self.settings().acl_log_max);
+        lock(&self.shared().refusals).add(&refusal, (id, &line), now_ms, entries_max);
     }
 
     /// Fills in the client description of ACL LOG entries recorded while this connection was

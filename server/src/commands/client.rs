@@ -28,13 +28,7 @@ fn printable(text: &[u8]) -> Option<String> {
 /// Parses argument 2 of a CLIENT subcommand as ON (true) or OFF (false). Anything else is a syntax
 /// error.
 fn switch(args: &Args) -> Result<bool, Error> {
-    if args.is(2, "on") {
-        Ok(true)
-    } else if args.is(2, "off") {
-        Ok(false)
-    } else {
-        Err(Error::SYNTAX)
-    }
+    args.choice(2, &[("on", true), ("off", false)]).ok_or(Error::SYNTAX)
 }
 
 /// Runs a CLIENT subcommand that reads or changes the calling client's own state.
@@ -59,12 +53,7 @@ pub fn run<R: Role>(
         }
         ClientGetname => {
             let name = std::mem::take(&mut connection.session_mut().name);
-            let mut reply = connection.reply();
-            if name.is_empty() {
-                reply.null()
-            } else {
-                reply.text(&name)
-            }
+            connection.reply().or_null(Some(&*name).filter(|name| !name.is_empty()), Reply::text);
             connection.session_mut().name = name;
         }
         ClientSetname => {
@@ -159,12 +148,9 @@ fn write_tracking_info(session: &Session, reply: &mut Reply) {
     ];
     let flags = flags.iter().filter(|(is_set, _)| *is_set);
     reply.map(3);
-    reply.text("flags");
-    reply.set(flags.clone().count());
+    reply.field("flags").set(flags.clone().count());
     flags.for_each(|(_, name)| reply.text(name));
-    reply.text("redirect");
-    reply.int(session.redirect());
-    reply.text("prefixes");
-    reply.array(options.map_or(0, |it| it.prefixes.len()));
+    reply.field("redirect").int(session.redirect());
+    reply.field("prefixes").array(options.map_or(0, |it| it.prefixes.len()));
     options.iter().flat_map(|it| &it.prefixes).for_each(|prefix| reply.bulk(prefix));
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ringfort_commands::handlers::blocking::deadline_in_ms;
 use ringfort_commands::table::NodeCommand;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
@@ -49,18 +50,14 @@ async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, E
     let (asking, argument_bytes) = (client.id, args.bytes());
     let on_workers = Arc::clone(&wanted);
     let parts = on_all_workers(&client.worker, move |worker| {
-        let now_ms = worker.server().now().mono_ms();
-        let shown = worker
-            .server()
-            .connections()
-            .iter()
-            .filter(|(_, connection)| on_workers.matches(connection, asking, now_ms));
-        shown
-            .map(|(_, connection)| {
-                let bytes = if connection.id() == asking { argument_bytes } else { 0 };
-                (connection.id(), connection.list_line(worker.server().now(), bytes))
-            })
-            .collect::<Vec<_>>()
+        let (now, connections) = (worker.server().now(), worker.server().connections());
+        let shown =
+            connections.iter().filter(|(_, it)| on_workers.matches(it, asking, now.mono_ms()));
+        let lines = shown.map(|(_, connection)| {
+            let bytes = if connection.id() == asking { argument_bytes } else { 0 };
+            (connection.id(), connection.list_line(now, bytes))
+        });
+        lines.collect::<Vec<_>>()
     })
     .await;
     let mut lines: Vec<(u64, Vec<u8>)> = parts.into_iter().flatten().collect();
@@ -89,11 +86,8 @@ async fn kill<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, E
     let killer = client.id;
     let killed: usize = on_all_workers(&client.worker, move |worker| {
         let now_ms = worker.server().now().mono_ms();
-        let found = worker
-            .server()
-            .connections()
-            .iter()
-            .filter(|(_, connection)| filter.matches(connection, killer, now_ms));
+        let connections = worker.server().connections().iter();
+        let found = connections.filter(|(_, it)| filter.matches(it, killer, now_ms));
         let found: Vec<ConnectionId> = found.map(|(index, _)| index).collect();
         found.iter().for_each(|index| close::kill(worker, *index, killer));
         found.len()
@@ -117,14 +111,7 @@ async fn pause<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, 
         4 => return Err(Error::new("ERR CLIENT PAUSE mode must be WRITE or ALL")),
         _ => return Err(wrong_arguments(args)),
     };
-    let timeout_ms = number::parse_integer(&args[2])
-        .ok_or(Error::new("ERR timeout is not an integer or out of range"))?;
-    if timeout_ms < 0 {
-        return Err(Error::new("ERR timeout is negative"));
-    }
-    if timeout_ms > i64::MAX - client.now {
-        return Err(Error::new("ERR timeout is out of range"));
-    }
+    let timeout_ms = deadline_in_ms(&args[2], client.now)?.map_or(0, |end_ms| end_ms - client.now);
     let until_ms = ringfort_net::clock::monotonic_us() / 1000 + timeout_ms as u64;
     let start = move |role: &mut R| pause::start(role, PauseBy::Client, until_ms, mode);
     on_all_workers(&client.worker, start).await;

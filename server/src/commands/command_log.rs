@@ -48,15 +48,10 @@ fn parse_count(text: &[u8]) -> Result<usize, Error> {
 }
 
 fn parse_kind(args: &Args, at: usize) -> Result<CommandLogKind, Error> {
-    if args.is(at, "slow") {
-        Ok(CommandLogKind::Slow)
-    } else if args.is(at, "large-request") {
-        Ok(CommandLogKind::LargeRequest)
-    } else if args.is(at, "large-reply") {
-        Ok(CommandLogKind::LargeReply)
-    } else {
-        Err(Error::new("ERR type should be one of the following: slow, large-request, large-reply"))
-    }
+    use CommandLogKind::{LargeReply, LargeRequest, Slow};
+    let kinds = [("slow", Slow), ("large-request", LargeRequest), ("large-reply", LargeReply)];
+    let error = "ERR type should be one of the following: slow, large-request, large-reply";
+    args.choice(at, &kinds).ok_or(Error::new(error))
 }
 
 async fn len<R: Role>(client: &Client<R>, kind: CommandLogKind) -> Vec<u8> {
@@ -80,8 +75,7 @@ async fn get<R: Role>(client: &Client<R>, count: usize, kind: CommandLogKind) ->
             reply.int(entry.id as i64);
             reply.int(entry.at_us / 1_000_000);
             reply.int(entry.value as i64);
-            reply.array(entry.args.len());
-            entry.args.iter().for_each(|arg| reply.bulk(arg));
+            reply.array_of(&entry.args, |reply, arg| reply.bulk(arg));
             reply.text(&entry.peer);
             reply.text(&entry.name);
         }

@@ -4,6 +4,7 @@
 use std::fmt::Write;
 
 use ringfort_commands::table::{self, NodeCommand, rows};
+use ringfort_resp::Reply;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_sort::ColdSort;
@@ -61,9 +62,7 @@ async fn history<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
     client.reply(|reply| {
         reply.array(samples.map_or(0, |samples| samples.len()));
         for (at_s, ms) in samples.into_iter().flatten() {
-            reply.array(2);
-            reply.int(*at_s);
-            reply.int(*ms as i64);
+            reply.array_of([*at_s, *ms as i64], Reply::int);
         }
     })
 }
@@ -73,12 +72,9 @@ async fn reset<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
         args.args().from(2).iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect();
     let gone = on_all_workers(&client.worker, move |worker: &mut R| {
         let events = &mut worker.server_mut().latency_mut().events;
-        let chosen: Vec<&'static str> = events
-            .keys()
-            .copied()
-            .filter(|name| names.is_empty() || names.iter().any(|asked| asked == name))
-            .collect();
-        chosen.iter().for_each(|name| drop(events.remove(name)));
+        let is_chosen = |name: &str| names.is_empty() || names.iter().any(|asked| asked == name);
+        let chosen: Vec<&'static str> = events.keys().copied().filter(|it| is_chosen(it)).collect();
+        events.retain(|name, _| !is_chosen(name));
         chosen
     })
     .await;
@@ -93,30 +89,25 @@ async fn graph<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec<u8>,
     const ROWS: usize = 4;
     let monitor = monitor(client).await;
     let name = String::from_utf8_lossy(args.args().at(2)).into_owned();
-    let event = monitor
-        .events
-        .get(name.as_str())
-        .ok_or_else(|| Error::text(format!("ERR No samples available for event '{name}'")))?;
+    let Some(event) = monitor.events.get(name.as_str()) else {
+        return Err(Error::text(format!("ERR No samples available for event '{name}'")));
+    };
     let samples: Vec<(i64, u64)> = event.samples.iter().copied().collect();
     let high = samples.iter().map(|(_, ms)| *ms).max().unwrap_or(0);
     let low = samples.iter().map(|(_, ms)| *ms).min().unwrap_or(0);
-    let mut text = format!(
-        "{name} - high {high} ms, low {low} ms (all time high {} ms)\n{}\n",
-        event.worst_ms,
-        "-".repeat(80)
-    );
+    let (worst, rule) = (event.worst_ms, "-".repeat(80));
+    let mut text =
+        format!("{name} - high {high} ms, low {low} ms (all time high {worst} ms)\n{rule}\n");
     let height = |ms: u64| {
         if high == low { 1 } else { 1 + ((ms - low) * (ROWS as u64 - 1) / (high - low)) as usize }
     };
     for row in (1..=ROWS).rev() {
-        let line: String = samples
-            .iter()
-            .map(|(_, ms)| match height(*ms) {
-                top if top == row => '_',
-                top if top > row => '|',
-                _ => ' ',
-            })
-            .collect();
+        let symbol = |&(_, ms): &(i64, u64)| match height(ms) {
+            top if top == row => '_',
+            top if top > row => '|',
+            _ => ' ',
+        };
+        let line: String = samples.iter().map(symbol).collect();
         let _ = writeln!(text, "{line}");
     }
     let now = ringfort_net::clock::wall_clock_ms() / 1000;
@@ -192,13 +183,10 @@ async fn histogram<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
         reply.map(specs.len());
         for spec in &specs {
             let counter = &stats.commands[spec.id()];
-            reply.text(spec.name);
-            reply.map(2);
-            reply.text("calls");
-            reply.int(counter.calls as i64);
-            reply.text("histogram_usec");
             let buckets = counter.histogram_us();
-            reply.map(buckets.len());
+            reply.field(spec.name).map(2);
+            reply.field("calls").int(counter.calls as i64);
+            reply.field("histogram_usec").map(buckets.len());
             for (us, calls) in buckets {
                 reply.int(us as i64);
                 reply.int(calls as i64);

@@ -5,6 +5,8 @@ use ringfort_resp::args::Args;
 use ringfort_resp::error::CommandResult;
 use ringfort_resp::text::number;
 
+use crate::{REDIS_VERSION, RINGFORT_VERSION};
+
 const FORT: [&str; 5] = [
     "      _   _   _     ",
     "     |_|_|_|_|_|    ",
@@ -32,11 +34,7 @@ pub fn lolwut(reply: &mut Reply, args: &Args) -> CommandResult {
             text.push('\n');
         }
     }
-    text.push_str(&format!(
-        "\nRedis ver. {} (Ringfort {})\n",
-        crate::REDIS_VERSION,
-        crate::RINGFORT_VERSION
-    ));
+    text.push_str(&format!("\nRedis ver. {REDIS_VERSION} (Ringfort {RINGFORT_VERSION})\n"));
     reply.verbatim("txt", &text);
     Ok(())
 }

@@ -92,19 +92,9 @@ fn reset<R: Role>(role: &mut R, connection: &mut Connection<R>) {
 }
 
 fn set_reply_mode<R: Role>(connection: &mut Connection<R>, args: &Args) -> CommandResult {
-    let mode = if args.is(2, "on") {
-        ReplyMode::On
-    } else if args.is(2, "off") {
-        ReplyMode::Off
-    } else if args.is(2, "skip") {
-        if connection.session().reply_mode == ReplyMode::Off {
-            ReplyMode::Off
-        } else {
-            ReplyMode::Skip
-        }
-    } else {
-        return Err(Error::SYNTAX);
-    };
+    use ReplyMode::{Off, On, Skip};
+    let skip = if connection.session().reply_mode == Off { Off } else { Skip };
+    let mode = args.choice(2, &[("on", On), ("off", Off), ("skip", skip)]).ok_or(Error::SYNTAX)?;
     connection.session_mut().reply_mode = mode;
     if mode == ReplyMode::On {
         connection.reply().ok();
@@ -177,25 +167,17 @@ fn hello<R: Role>(role: &mut R, connection: &mut Connection<R>, args: &Args) -> 
     let mut reply = connection.reply();
     let zone = &role.server().settings().availability_zone;
     reply.map(6 + usize::from(part.is_some()) + usize::from(!zone.is_empty()));
-    reply.text("server");
-    reply.text("redis");
-    reply.text("version");
-    reply.text(crate::REDIS_VERSION);
-    reply.text("proto");
-    reply.int(if protocol == Protocol::Resp3 { 3 } else { 2 });
-    reply.text("id");
-    reply.int(id);
-    reply.text("mode");
-    reply.text(mode);
+    reply.field("server").text("redis");
+    reply.field("version").text(crate::REDIS_VERSION);
+    reply.field("proto").int(if protocol == Protocol::Resp3 { 3 } else { 2 });
+    reply.field("id").int(id);
+    reply.field("mode").text(mode);
     if let Some(part) = part {
-        reply.text("role");
-        reply.text(part);
+        reply.field("role").text(part);
     }
-    reply.text("modules");
-    reply.array(0);
+    reply.field("modules").array(0);
     if !zone.is_empty() {
-        reply.text("availability_zone");
-        reply.text(zone);
+        reply.field("availability_zone").text(zone);
     }
     Ok(())
 }
@@ -206,15 +188,10 @@ fn ping<R: Role>(connection: &mut Connection<R>, args: &Args) -> CommandResult {
     }
     let subscriber = connection.session().is_subscriber_only();
     let mut reply = connection.reply();
-    if subscriber {
-        reply.array(2);
-        reply.text("pong");
-        reply.bulk(args.get(1).unwrap_or_default());
-    } else {
-        match args.get(1) {
-            None => reply.simple("PONG"),
-            Some(text) => reply.bulk(text),
-        }
+    match args.get(1) {
+        text if subscriber => reply.array_of([b"pong", text.unwrap_or_default()], Reply::bulk),
+        None => reply.simple("PONG"),
+        Some(text) => reply.bulk(text),
     }
     Ok(())
 }
@@ -222,7 +199,5 @@ fn ping<R: Role>(connection: &mut Connection<R>, args: &Args) -> CommandResult {
 /// Writes the reply to TIME: Unix seconds and microseconds.
 pub fn write_time(reply: &mut Reply) {
     let us = ringfort_net::clock::wall_clock_us();
-    reply.array(2);
-    reply.bulk_int(us / 1_000_000);
-    reply.bulk_int(us % 1_000_000);
+    reply.array_of([us / 1_000_000, us % 1_000_000], Reply::bulk_int);
 }

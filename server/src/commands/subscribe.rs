@@ -31,10 +31,7 @@ pub fn register<R: Role>(
         let session = connection.session();
         reply.push(3);
         reply.text(word(kind, change));
-        match name {
-            Some(name) => reply.bulk(name),
-            None => reply.null(),
-        }
+        reply.or_null(name, Reply::bulk);
         reply.int(match kind {
             SubscriptionKind::ShardChannel => session.shard_subscriptions,
             SubscriptionKind::Channel | SubscriptionKind::Pattern => session.subscriptions,

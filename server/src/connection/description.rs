@@ -27,20 +27,19 @@ impl ClientType {
             b"pubsub" => Ok(ClientType::PubSub),
             b"master" => Ok(ClientType::Primary),
             b"replica" | b"slave" => Ok(ClientType::Replica),
-            _ => Err(Error::text(format!(
-                "ERR Unknown client type '{}'",
-                String::from_utf8_lossy(name)
-            ))),
+            _ => {
+                let name = String::from_utf8_lossy(name);
+                Err(Error::text(format!("ERR Unknown client type '{name}'")))
+            }
         }
     }
 
     pub fn of<R: Peers>(connection: &Connection<R>) -> Self {
-        let session = connection.session();
         match connection.kind() {
             ConnectionKind::Replica(_) => ClientType::Replica,
             ConnectionKind::Link(_) => ClientType::Primary,
             ConnectionKind::Peer(_) => ClientType::Normal,
-            _ if session.subscriptions + session.shard_subscriptions > 0 => ClientType::PubSub,
+            _ if connection.is_subscriber() => ClientType::PubSub,
             _ => ClientType::Normal,
         }
     }
@@ -55,7 +54,7 @@ impl<R: Peers> Connection<R> {
         let seconds_since = |ms: u64| now.saturating_sub(ms) / 1000;
         let queued = session.transaction.as_ref();
         let queued_count = queued.map_or(-1, |transaction| transaction.queued.len() as i64);
-        let queued_bytes = queued.map_or(0, |transaction| transaction.memory_bytes());
+        let queued_bytes = session.queued_bytes();
         // As in Redis, the parsed part of an incomplete command counts as argv-mem, not as qbuf.
         let parsed_bytes = self.parser().parsed_bytes(self.input());
         let input_free = self.input().capacity() - self.input().len();
@@ -66,13 +65,17 @@ impl<R: Peers> Connection<R> {
         let buffer_bytes = self.output_capacity().min(REPLY_BUFFER_BYTES);
         let unsent_bytes = self.unsent_output_bytes();
         let is_beyond = unsent_bytes > REPLY_BUFFER_BYTES;
+        let list_len = self.pending_replies().count()
+            + usize::from(self.is_sending())
+            + usize::from(is_beyond);
         let waiting_bytes = output_bytes - buffer_bytes;
         let total_bytes = self.memory_bytes() + argument_bytes;
         let is_running = argument_bytes > 0 || self.wait() == Wait::Task;
         let before = format!(
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={} sub={} psub={} ssub={} \
-             multi={} watch={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={} rbp={} obl={} oll={} omem={} \
-             tot-mem={} events={} cmd={} user=",
+             multi={queued_count} watch={} qbuf={} qbuf-free={input_free} argv-mem={} \
+             multi-mem={queued_bytes} rbs={buffer_bytes} rbp={buffer_bytes} obl={} oll={list_len} \
+             omem={waiting_bytes} tot-mem={total_bytes} events={} cmd={} user=",
             self.id(),
             self.peer(),
             self.local(),
@@ -85,20 +88,10 @@ impl<R: Peers> Connection<R> {
             session.subscriptions - session.patterns,
             session.patterns,
             session.shard_subscriptions,
-            queued_count,
             session.watched.len(),
             self.input().len() - parsed_bytes,
-            input_free,
             argument_bytes + parsed_bytes,
-            queued_bytes,
-            buffer_bytes,
-            buffer_bytes,
             unsent_bytes.min(REPLY_BUFFER_BYTES),
-            self.pending_replies().count()
-                + usize::from(self.is_sending())
-                + usize::from(is_beyond),
-            waiting_bytes,
-            total_bytes,
             events(self),
             self.last_command(),
         );

@@ -100,11 +100,8 @@ impl<R: Peers> Connection<R> {
         let mut messages = Vec::new();
         let session = self.session();
         let user = session.restricted_user().map(Arc::as_ref);
-        notices.write(
-            &mut Reply::new(&mut messages, session.protocol),
-            user,
-            session.is_subscriber_only(),
-        );
+        let mut reply = Reply::new(&mut messages, session.protocol);
+        notices.write(&mut reply, user, session.is_subscriber_only());
         match self.session().protocol {
             // In RESP2 they are channel messages, which must not precede the confirmation of
             // SUBSCRIBE.

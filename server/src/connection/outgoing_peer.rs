@@ -4,7 +4,6 @@
 //! A request is an encoded command with the number of the one-shot wait that its reply completes.
 
 use std::collections::VecDeque;
-use std::fmt;
 
 use ringfort_resp::encode::write_command;
 use ringfort_resp::{Protocol, ReplyLimits, ReplyParser, Value};
@@ -31,33 +30,24 @@ pub struct Target {
 }
 
 /// The reason why an outgoing command got no reply.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OutgoingError {
     /// No connection could be made. The command was not sent.
+    #[error("not reachable: {0}")]
     Unreachable(String),
     /// Too many commands are already waiting for this target. The command was not sent.
+    #[error("busy: too many commands are waiting for replies")]
     Busy,
     /// The target answered AUTH or SELECT with this error. The command has not run.
+    #[error("{0}")]
     Refused(String),
     /// The timeout expired. The command may have run.
+    #[error("timed out waiting for a reply")]
     TimedOut,
     /// The connection closed before the reply arrived. The command may have run.
+    #[error("connection lost: {0}")]
     Lost(String),
 }
-
-impl fmt::Display for OutgoingError {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            OutgoingError::Unreachable(reason) => write!(out, "not reachable: {reason}"),
-            OutgoingError::Busy => out.write_str("busy: too many commands are waiting for replies"),
-            OutgoingError::Refused(error) => out.write_str(error),
-            OutgoingError::TimedOut => out.write_str("timed out waiting for a reply"),
-            OutgoingError::Lost(reason) => write!(out, "connection lost: {reason}"),
-        }
-    }
-}
-
-impl std::error::Error for OutgoingError {}
 
 /// The maximum number of outgoing commands from one worker that may wait to be sent to one server
 /// or answered by it. Further ones fail as busy.

@@ -196,16 +196,8 @@ impl<R: Peers> Connection<R> {
 
     /// Creates a connection without a socket.
     pub fn detached() -> Self {
-        Connection::new(
-            1,
-            Token(0),
-            ConnectionSlot::NONE,
-            Session::default(),
-            -1,
-            String::new(),
-            String::new(),
-            0,
-        )
+        let (slot, session) = (ConnectionSlot::NONE, Session::default());
+        Connection::new(1, Token(0), slot, session, -1, String::new(), String::new(), 0)
     }
 
     /// Returns the connection's index in the worker's connection table.
@@ -226,9 +218,7 @@ impl<R: Peers> Connection<R> {
 
     /// Returns whether the peer is on this machine, over loopback or a Unix socket.
     pub fn is_local(&self) -> bool {
-        self.peer.starts_with("127.")
-            || self.peer.starts_with("[::1]")
-            || self.peer.starts_with('/')
+        self.peer.starts_with("127.") || self.peer.starts_with("[::1]") || self.is_unix()
     }
 
     /// Whether newly received commands can run at once, without being buffered.

@@ -168,12 +168,9 @@ impl<R: Peers> Connections<R> {
     pub fn push(&mut self, token: Token, push: &mut Push) {
         let Some(index) = self.index_of(token) else { return };
         let Some(connection) = self.get_mut(index) else {
-            self.late.push(DeferredPush {
-                connection: index,
-                resp2: push.encoded(Protocol::Resp2).to_vec(),
-                resp3: push.encoded(Protocol::Resp3).to_vec(),
-            });
-            return;
+            let [resp2, resp3] =
+                [Protocol::Resp2, Protocol::Resp3].map(|it| push.encoded(it).to_vec());
+            return self.late.push(DeferredPush { connection: index, resp2, resp3 });
         };
         if connection.is_closing() {
             return;
@@ -195,15 +192,11 @@ impl<R: Peers> Connections<R> {
     pub fn deliver_deferred_pushes(&mut self, index: ConnectionId, connection: &mut Connection<R>) {
         let protocol = connection.session().protocol;
         let mut taken = false;
-        self.late.retain(|late| {
-            if late.connection != index {
-                return true;
-            }
+        for late in self.late.extract_if(.., |late| late.connection == index) {
             let bytes = if protocol == Protocol::Resp3 { &late.resp3 } else { &late.resp2 };
             connection.push_buffer().extend_from_slice(bytes);
             taken = true;
-            false
-        });
+        }
         if taken {
             self.mark_dirty(index, connection);
         }

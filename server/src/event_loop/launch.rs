@@ -99,13 +99,9 @@ impl Running {
 
     /// Waits for all workers to stop. Returns the number and error of each one that failed.
     pub fn join(self) -> Vec<(usize, WorkerError)> {
-        let results = self.workers.join().into_iter().enumerate();
-        results
-            .filter_map(|(worker, result)| match result {
-                Some(Ok(())) => None,
-                Some(Err(error)) => Some((worker, error)),
-                None => Some((worker, WorkerError::Panicked)),
-            })
-            .collect()
+        let failure = |(worker, result): (usize, Option<Result<(), WorkerError>>)| {
+            Some((worker, result.map_or(Some(WorkerError::Panicked), Result::err)?))
+        };
+        self.workers.join().into_iter().enumerate().filter_map(failure).collect()
     }
 }

@@ -146,14 +146,8 @@ impl<R: Role> Server<R> {
     /// them if the limit's time has run out. Called periodically.
     pub(crate) fn watch_soft_limits(&mut self) {
         let mut over = std::mem::take(self.over_soft_limit_mut());
-        over.retain(|index| {
-            let is_over =
-                self.connection(*index).is_some_and(|connection| connection.is_over_soft_limit());
-            if is_over {
-                self.list_dirty(*index);
-            }
-            is_over
-        });
+        over.retain(|index| self.connection(*index).is_some_and(|it| it.is_over_soft_limit()));
+        over.iter().for_each(|index| self.list_dirty(*index));
         *self.over_soft_limit_mut() = over;
     }
 
@@ -161,10 +155,9 @@ impl<R: Role> Server<R> {
     fn note_output_limit(&mut self, index: ConnectionId) {
         self.stats_mut().output_limit_disconnections += 1;
         if let Some(connection) = self.connection(index) {
+            let (id, peer) = (connection.id(), connection.peer());
             crate::warning!(
-                "Client id={} addr={} closed for overcoming of output buffer limits.",
-                connection.id(),
-                connection.peer()
+                "Client id={id} addr={peer} closed for overcoming of output buffer limits."
             );
         }
     }

@@ -57,21 +57,14 @@ pub struct EventLoop<R: Role> {
 
 impl<R: Role> EventLoop<R> {
     pub fn new(handle: Handle<R>) -> std::io::Result<EventLoop<R>> {
-        let (waker, spin_us) = {
-            let mut role = handle.borrow_mut();
-            let server = role.server_mut();
-            server.set_handle(&handle);
-            let waker = server.mailbox().waker().clone();
-            server.sockets_mut().set_waker(&waker)?;
-            (waker, server.settings().spin_us)
-        };
-        Ok(EventLoop {
-            handle,
-            tasks: Tasks::new(waker),
-            maintenance: Maintenance::default(),
-            spin: Spin::new(spin_us),
-            spin_us,
-        })
+        let mut role = handle.borrow_mut();
+        let server = role.server_mut();
+        server.set_handle(&handle);
+        let (waker, spin_us) = (server.mailbox().waker().clone(), server.settings().spin_us);
+        server.sockets_mut().set_waker(&waker)?;
+        drop(role);
+        let (tasks, maintenance) = (Tasks::new(waker), Maintenance::default());
+        Ok(EventLoop { handle, tasks, maintenance, spin: Spin::new(spin_us), spin_us })
     }
 
     /// Runs one iteration, and then sleeps if there is no more work. Breaks at shutdown, and fails

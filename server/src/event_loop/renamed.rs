@@ -50,11 +50,8 @@ fn dispatch_as<R: Role, S: CommandSource<R>>(
     args: &Args,
 ) -> Flow {
     let (frame, mut batch, mut prepared) = (encoded(args.iter()), Batch::default(), Vec::new());
-    let limits = Limits { bulk_bytes_max: usize::MAX, authenticated: true };
-    Parser::default()
-        .parse(&frame, &limits, 1, &mut batch)
-        .1
-        .expect("the arguments were just encoded as valid RESP");
+    let (_, parsed) = Parser::default().parse(&frame, &Limits::NONE, 1, &mut batch);
+    parsed.expect("the arguments were just encoded as valid RESP");
     role.prepare(connection.session(), &batch, &frame, &mut prepared);
     let (args, prepared) = (batch.args(0, &frame), &prepared[0]);
     if let Some(flow) = S::intercept(role, index, connection, &args, prepared) {

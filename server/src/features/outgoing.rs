@@ -73,18 +73,15 @@ pub async fn ask<'a, R: Role>(
         let (handle, target) = (worker.clone(), target.clone());
         worker.borrow_mut().server_mut().spawn(connect_target(handle, target, timeout_ms));
     }
-    match answer.await {
-        Some(answered) => answered,
-        None => {
-            let mut role = worker.borrow_mut();
-            let (targets, connections) = role.server_mut().targets_and_connections();
-            let (error, hung) = targets.time_out(connections, target, number);
-            if let Some(index) = hung {
-                role.close_connection(index);
-            }
-            Err(error)
+    answer.await.unwrap_or_else(|| {
+        let mut role = worker.borrow_mut();
+        let (targets, connections) = role.server_mut().targets_and_connections();
+        let (error, hung) = targets.time_out(connections, target, number);
+        if let Some(index) = hung {
+            role.close_connection(index);
         }
-    }
+        Err(error)
+    })
 }
 
 /// Connects and authenticates to `target`, then sends the queued commands.

@@ -36,13 +36,8 @@ pub(crate) async fn switch<R: Role>(client: &Client<R>, args: &Args<'_>) -> Resu
 
 async fn inbox_of<R: Role>(worker: &Handle<R>, client: u64) -> Result<Arc<Inbox>, Error> {
     let open = move |role: &mut R| {
-        let here = role.server().id();
-        let connection = role
-            .server_mut()
-            .connections_mut()
-            .client(client)
-            .filter(|it| it.kind().is_client())?;
-        Some(connection.open_inbox(here))
+        let (here, connections) = (role.server().id(), role.server_mut().connections_mut());
+        Some(connections.client(client).filter(|it| it.kind().is_client())?.open_inbox(here))
     };
     let found = on_all_workers(worker, open).await.into_iter().flatten().next();
     found.ok_or(Error::new("ERR The client ID you want redirect to does not exist"))

@@ -59,22 +59,13 @@ fn add_worker(out: &mut Exposition, number: usize, load: &WorkerLoad) {
 }
 
 fn add_command(out: &mut Exposition, command: &str, counter: &CommandCounter) {
-    for (name, help, value) in [
-        ("redis_commands_total", "Calls.", counter.calls as f64),
-        (
-            "redis_commands_duration_seconds_total",
-            "Total time spent in calls.",
-            counter.ns as f64 / 1e9,
-        ),
-        (
-            "redis_commands_rejected_calls_total",
-            "Calls rejected before execution.",
-            counter.rejected as f64,
-        ),
-        ("redis_commands_failed_calls_total", "Calls that failed.", counter.failed as f64),
-    ] {
-        out.metric(name, Counter, help).add(&[("cmd", command)], value);
-    }
+    let mut add =
+        |name, help, value| out.metric(name, Counter, help).add(&[("cmd", command)], value);
+    let (seconds, rejected) = (counter.ns as f64 / 1e9, counter.rejected as f64);
+    add("redis_commands_total", "Calls.", counter.calls as f64);
+    add("redis_commands_duration_seconds_total", "Total time spent in calls.", seconds);
+    add("redis_commands_rejected_calls_total", "Calls rejected before execution.", rejected);
+    add("redis_commands_failed_calls_total", "Calls that failed.", counter.failed as f64);
 }
 
 fn add_latencies(
@@ -114,27 +105,13 @@ fn add_slow(out: &mut Exposition, figures: &MonitoringData) {
     if let Some(slow) = &figures.slow {
         let (id, seconds) = slow.first().map_or((0, 0.0), |it| (it.id, it.value as f64 / 1e6));
         add("redis_slowlog_last_id", "ID of the newest slow log entry.", &[], id as f64);
-        add(
-            "redis_last_slow_execution_duration_seconds",
-            "Duration of the newest slow command.",
-            &[],
-            seconds,
-        );
+        let help = "Duration of the newest slow command.";
+        add("redis_last_slow_execution_duration_seconds", help, &[], seconds);
     }
     for (name, event) in &figures.latency.events {
         let (at_s, ms) = event.samples.back().copied().unwrap_or_default();
-        let labels = [("event_name", *name)];
-        add(
-            "redis_latency_spike_last",
-            "Time of the last spike, in Unix seconds.",
-            &labels,
-            at_s as f64,
-        );
-        add(
-            "redis_latency_spike_duration_seconds",
-            "Duration of the last spike.",
-            &labels,
-            ms as f64 / 1e3,
-        );
+        let (labels, at_s, seconds) = (&[("event_name", *name)], at_s as f64, ms as f64 / 1e3);
+        add("redis_latency_spike_last", "Time of the last spike, in Unix seconds.", labels, at_s);
+        add("redis_latency_spike_duration_seconds", "Duration of the last spike.", labels, seconds);
     }
 }

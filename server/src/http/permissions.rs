@@ -81,10 +81,8 @@ pub(super) fn log_in<R: Role>(
         return Ok(());
     }
     // A 401 response makes browsers prompt for credentials.
-    Err(lacks(
-        if credentials.is_none() { Status::Unauthorized } else { Status::Forbidden },
-        command,
-    ))
+    let status = if credentials.is_none() { Status::Unauthorized } else { Status::Forbidden };
+    Err(lacks(status, command))
 }
 
 fn command_behind(resource: Resource) -> &'static str {

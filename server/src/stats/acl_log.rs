@@ -98,26 +98,16 @@ impl Log {
         reply.array(self.entries.len().min(count));
         for entry in self.entries.iter().take(count) {
             reply.map(10);
-            reply.text("count");
-            reply.int(entry.count);
-            for (name, value) in
-                ["reason", "context", "object", "username"].into_iter().zip(&entry.what)
-            {
-                reply.text(name);
-                reply.bulk(value);
+            reply.field("count").int(entry.count);
+            let names = ["reason", "context", "object", "username"];
+            for (name, value) in names.into_iter().zip(&entry.what) {
+                reply.field(name).bulk(value);
             }
-            reply.text("age-seconds");
-            reply.double((now_ms - entry.updated_ms).max(0) as f64 / 1000.0);
-            reply.text("client-info");
-            reply.text(&entry.client.1);
-            for (name, number) in [
-                ("entry-id", entry.id),
-                ("timestamp-created", entry.created_ms),
-                ("timestamp-last-updated", entry.updated_ms),
-            ] {
-                reply.text(name);
-                reply.int(number);
-            }
+            reply.field("age-seconds").double((now_ms - entry.updated_ms).max(0) as f64 / 1000.0);
+            reply.field("client-info").text(&entry.client.1);
+            reply.field("entry-id").int(entry.id);
+            reply.field("timestamp-created").int(entry.created_ms);
+            reply.field("timestamp-last-updated").int(entry.updated_ms);
         }
     }
 
@@ -136,27 +126,17 @@ impl Log {
         entries_max: usize,
     ) {
         let client = (id, line.chars().take(NAME_BYTES_MAX).collect());
-        let what = [
-            refusal.denied.word().as_bytes(),
-            refusal.context.word().as_bytes(),
-            refusal.object,
-            refusal.user,
-        ];
+        let Refusal { denied, context, object, user } = *refusal;
+        let what = [denied.word().as_bytes(), context.word().as_bytes(), object, user];
         let what = what.map(|text| text[..text.len().min(NAME_BYTES_MAX)].to_vec());
         let is_same = |entry: &Entry| entry.what == what && now_ms - entry.updated_ms <= RECENT_MS;
         let known = self.entries.iter().take(RECENT_ENTRIES).position(is_same);
         let entry = match known.and_then(|at| self.entries.remove(at)) {
             Some(known) => Entry { count: known.count + 1, updated_ms: now_ms, client, ..known },
             None => {
+                let id = self.next_id;
                 self.next_id += 1;
-                Entry {
-                    what,
-                    id: self.next_id - 1,
-                    count: 1,
-                    created_ms: now_ms,
-                    updated_ms: now_ms,
-                    client,
-                }
+                Entry { what, id, count: 1, created_ms: now_ms, updated_ms: now_ms, client }
             }
         };
         self.entries.push_front(entry);

@@ -121,18 +121,13 @@ impl LoggedArgumentLimits {
     pub(crate) fn trim<'a>(self, args: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec<Vec<u8>> {
         let count = args.len();
         let kept = if count > self.count_max { self.count_max - 1 } else { count };
-        let mut trimmed: Vec<Vec<u8>> = args
-            .take(kept)
-            .map(|arg| {
-                if arg.len() <= self.bytes_max {
-                    return arg.to_vec();
-                }
-                let mut cut = arg[..self.bytes_max].to_vec();
-                let more = arg.len() - self.bytes_max;
-                cut.extend_from_slice(format!("... ({more} more bytes)").as_bytes());
-                cut
-            })
-            .collect();
+        let cut = |arg: &[u8]| match arg.len().saturating_sub(self.bytes_max) {
+            0 => arg.to_vec(),
+            more => {
+                [&arg[..self.bytes_max], format!("... ({more} more bytes)").as_bytes()].concat()
+            }
+        };
+        let mut trimmed: Vec<Vec<u8>> = args.take(kept).map(cut).collect();
         if kept < count {
             trimmed.push(format!("... ({} more arguments)", count - kept).into_bytes());
         }

@@ -50,12 +50,8 @@ pub struct CommandStats {
 
 impl CommandStats {
     pub fn new() -> Self {
-        CommandStats {
-            commands: vec![CommandCounter::default(); rows::COUNT],
-            errors: BTreeMap::new(),
-            error_replies: 0,
-            track_latency: true,
-        }
+        let commands = vec![CommandCounter::default(); rows::COUNT];
+        CommandStats { commands, track_latency: true, ..CommandStats::default() }
     }
 
     /// Records a call of the command `spec` that took `ns` nanoseconds in its counters and latency
@@ -105,13 +101,8 @@ impl CommandStats {
             own.ns += other.ns;
             own.rejected += other.rejected;
             own.failed += other.failed;
-            if own.histogram.is_empty() {
-                own.histogram = other.histogram.clone();
-            } else {
-                for (own, other) in own.histogram.iter_mut().zip(&other.histogram) {
-                    *own += other;
-                }
-            }
+            own.histogram.resize(own.histogram.len().max(other.histogram.len()), 0);
+            own.histogram.iter_mut().zip(&other.histogram).for_each(|(own, other)| *own += other);
         }
         self.merge_errors(other);
     }
@@ -152,10 +143,7 @@ impl CommandCounter {
     pub fn histogram_us(&self) -> Vec<(u64, u64)> {
         let mut result: Vec<(u64, u64)> = Vec::new();
         let mut seen = 0;
-        for (bucket, count) in self.histogram.iter().enumerate() {
-            if *count == 0 {
-                continue;
-            }
+        for (bucket, count) in self.histogram.iter().enumerate().filter(|(_, count)| **count > 0) {
             seen += count;
             let us = (bucket_end_ns(bucket).div_ceil(1000)).max(1).next_power_of_two();
             match result.last_mut() {

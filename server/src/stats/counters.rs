@@ -53,13 +53,8 @@ impl Meter {
         let spun_us = stats.spin_us.saturating_sub(self.spin_us);
         stats.busy_us += cpu_us.saturating_sub(self.cpu_us).saturating_sub(spun_us);
         (self.cpu_us, self.spin_us) = (cpu_us, stats.spin_us);
-        let totals = [
-            stats.commands,
-            stats.input_bytes,
-            stats.output_bytes,
-            stats.iterations,
-            stats.busy_us,
-        ];
+        let ServerStats { commands, input_bytes, output_bytes, iterations, busy_us, .. } = *stats;
+        let totals = [commands, input_bytes, output_bytes, iterations, busy_us];
         if self.last_us > 0 && now_us > self.last_us {
             let seconds = (now_us - self.last_us) as f64 / 1e6;
             for (meter, (total, last)) in totals.iter().zip(self.last).enumerate() {

@@ -7,9 +7,9 @@
 //! ignored, because there is nowhere to report them.
 
 use std::fmt;
-use std::fs::OpenOptions;
+use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::RwLock;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -82,14 +82,8 @@ pub fn log(level: Level, text: fmt::Arguments<'_>) {
         return;
     }
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let line = format_line(
-        std::process::id(),
-        role(),
-        LocalTime::at(now.as_secs() as i64),
-        now.subsec_millis(),
-        level,
-        text,
-    );
+    let time = LocalTime::at(now.as_secs() as i64);
+    let line = format_line(std::process::id(), role(), time, now.subsec_millis(), level, text);
     write(line.as_bytes());
 }
 
@@ -105,25 +99,21 @@ pub fn raw(text: &str) {
 /// lock. It neither allocates nor waits for a lock; if that is impossible, the text is dropped.
 pub fn raw_in_crash(text: &[u8]) {
     let Ok(file) = FILE.try_read() else { return };
-    let opened = match &*file {
-        Some(path) => OpenOptions::new().append(true).create(true).open(path).ok(),
-        None => None,
-    };
-    match opened {
+    match file.as_deref().and_then(|path| open_for_append(path).ok()) {
         Some(mut file) => drop(file.write_all(text)),
         // SAFETY: the pointer and the length are those of a slice.
         None => drop(unsafe { libc::write(libc::STDOUT_FILENO, text.as_ptr().cast(), text.len()) }),
     }
 }
 
+fn open_for_append(path: &Path) -> io::Result<File> {
+    OpenOptions::new().append(true).create(true).open(path)
+}
+
 fn write(line: &[u8]) {
     let file = FILE.read().unwrap_or_else(|poisoned| poisoned.into_inner());
     let _ = match &*file {
-        Some(path) => OpenOptions::new()
-            .append(true)
-            .create(true)
-            .open(path)
-            .and_then(|mut file| file.write_all(line)),
+        Some(path) => open_for_append(path).and_then(|mut file| file.write_all(line)),
         None => {
             let mut out = io::stdout().lock();
             out.write_all(line).and_then(|()| out.flush())
@@ -168,18 +158,10 @@ impl fmt::Display for LocalTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const MONTHS: [&str; 12] =
             ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-        let time = &self.0;
-        let month = usize::try_from(time.tm_mon).ok().and_then(|month| MONTHS.get(month));
-        write!(
-            f,
-            "{:02} {} {} {:02}:{:02}:{:02}",
-            time.tm_mday,
-            month.unwrap_or(&"???"),
-            i64::from(time.tm_year) + 1900,
-            time.tm_hour,
-            time.tm_min,
-            time.tm_sec
-        )
+        let libc::tm { tm_year, tm_mon, tm_mday, tm_hour, tm_min, tm_sec, .. } = self.0;
+        let month = usize::try_from(tm_mon).ok().and_then(|month| MONTHS.get(month));
+        let (month, year) = (month.unwrap_or(&"???"), i64::from(tm_year) + 1900);
+        write!(f, "{tm_mday:02} {month} {year} {tm_hour:02}:{tm_min:02}:{tm_sec:02}")
     }
 }
 

@@ -78,12 +78,8 @@ impl<'t> InfoConverter<'t> {
             let Some(value) = value_in(text, name) else { continue };
             // Any state other than `ok` becomes 0.
             let value = number(value).unwrap_or(0.0);
-            out.metric(
-                metric,
-                *kind,
-                &format!("The value {name} of each INFO record {}.", record.field),
-            )
-            .add(&labels, value / divisor);
+            let help = format!("The value {name} of each INFO record {}.", record.field);
+            out.metric(metric, *kind, &help).add(&labels, value / divisor);
         }
     }
 
@@ -93,26 +89,14 @@ impl<'t> InfoConverter<'t> {
     pub fn finish(self, databases: usize, out: &mut Exposition) {
         let mut describe =
             |name, help, labels: &[_]| out.metric(name, Gauge, help).add(labels, 1.0);
-        describe(
-            "redis_up",
-            "Always 1. Use the Prometheus metric up to detect an unreachable node.",
-            &[],
-        );
-        describe(
-            "redis_instance_info",
-            "Information about this instance.",
-            &OF_INSTANCE.map(|it| (it, self.field(it))),
-        );
-        describe(
-            "ringfort_build_info",
-            "The Ringfort version.",
-            &[("version", self.field("ringfort_version"))],
-        );
-        describe(
-            "ringfort_io_backend_info",
-            "The I/O driver in use: io_uring or epoll.",
-            &[("backend", self.field("multiplexing_api"))],
-        );
+        let help = "Always 1. Use the Prometheus metric up to detect an unreachable node.";
+        describe("redis_up", help, &[]);
+        let labels = OF_INSTANCE.map(|it| (it, self.field(it)));
+        describe("redis_instance_info", "Information about this instance.", &labels);
+        let labels = [("version", self.field("ringfort_version"))];
+        describe("ringfort_build_info", "The Ringfort version.", &labels);
+        let labels = [("backend", self.field("multiplexing_api"))];
+        describe("ringfort_io_backend_info", "The I/O driver in use: io_uring or epoll.", &labels);
         if self.field("role") == "slave" {
             let [host, port] = self.primary();
             let labels = [host, port, ("read_only", self.field("slave_read_only"))];
