@@ -19,6 +19,7 @@
 //! Source: captures of Redis 7.0 and Valkey 9.1 primaries, with and without `capa eof`.
 
 use memchr::memmem::Finder;
+use ringfort_resp::text::number::parse_integer;
 
 const MARK_BYTES: usize = 40;
 
@@ -117,14 +118,10 @@ impl BulkReader {
     ) -> Result<PayloadProgress, BulkError> {
         let mut rest = bytes;
         if let BulkState::Header(line) = &mut self.state {
-            match take_line(line, &mut rest)? {
-                None => return Ok(PayloadProgress::More),
-                Some(line) => {
-                    self.state = parse_header(&line)?;
-                    if let BulkState::Length { announced, .. } = self.state {
-                        self.announced = Some(announced);
-                    }
-                }
+            let Some(line) = take_line(line, &mut rest)? else { return Ok(PayloadProgress::More) };
+            self.state = parse_header(&line)?;
+            if let BulkState::Length { announced, .. } = self.state {
+                self.announced = Some(announced);
             }
         }
         let passed = &mut self.passed;
@@ -155,13 +152,9 @@ impl BulkReader {
                 return Err(BulkError::WrongMark);
             }
         }
-        match consumed {
-            None => Ok(PayloadProgress::More),
-            Some(consumed) => {
-                self.state = BulkState::Done;
-                Ok(PayloadProgress::Done { consumed: bytes.len() - rest.len() + consumed })
-            }
-        }
+        let Some(consumed) = consumed else { return Ok(PayloadProgress::More) };
+        self.state = BulkState::Done;
+        Ok(PayloadProgress::Done { consumed: bytes.len() - rest.len() + consumed })
     }
 
     /// Records that the RDB parser found the end, including the checksum, after `ended` bytes of
@@ -225,21 +218,16 @@ fn take_line(line: &mut Vec<u8>, rest: &mut &[u8]) -> Result<Option<Vec<u8>>, Bu
 
 fn parse_header(line: &[u8]) -> Result<BulkState, BulkError> {
     let text = || String::from_utf8_lossy(line).escape_debug().to_string();
-    match line {
-        [b'-', ..] => Err(BulkError::Refused(text())),
-        [b'$', b'E', b'O', b'F', b':', mark @ ..] => match mark.try_into() {
-            Ok(mark) => Ok(BulkState::Mark(Box::new(EofMarker::new(mark)))),
-            Err(_) => Err(BulkError::WrongHeader(text())),
-        },
-        [b'$', digits @ ..] => match ringfort_resp::text::number::parse_integer(digits) {
-            Some(announced @ 0..) => {
-                let announced = announced as u64;
-                Ok(BulkState::Length { announced, missing: announced })
-            }
-            _ => Err(BulkError::WrongHeader(text())),
-        },
-        _ => Err(BulkError::WrongHeader(text())),
+    if line.starts_with(b"-") {
+        return Err(BulkError::Refused(text()));
     }
+    if let Some(Ok(mark)) = line.strip_prefix(b"$EOF:").map(TryInto::try_into) {
+        return Ok(BulkState::Mark(Box::new(EofMarker::new(mark))));
+    }
+    let length = line.strip_prefix(b"$").and_then(parse_integer);
+    let announced = length.and_then(|length| u64::try_from(length).ok());
+    let announced = announced.ok_or_else(|| BulkError::WrongHeader(text()))?;
+    Ok(BulkState::Length { announced, missing: announced })
 }
 
 /// Searches for the marker that ends a diskless full sync's RDB, even if it is split between input

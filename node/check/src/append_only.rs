@@ -76,17 +76,13 @@ impl AofReport {
         until_s: Option<i64>,
     ) -> io::Result<AofReport> {
         let from = preamble.as_ref().map_or(0, |rdb| rdb.end);
+        let file_name = input.path.file_name().unwrap_or_default().to_string_lossy();
         let mut file = AofReport {
             path: input.path.clone(),
             name: input.path.display().to_string(),
             bytes: input.bytes,
             is_last: true,
-            is_base: !input
-                .path
-                .file_name()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .contains(".incr."),
+            is_base: !file_name.contains(".incr."),
             preamble,
             commands: Commands::default(),
             annotations: 0,
@@ -167,19 +163,11 @@ impl AofReport {
     pub fn harm(&self, judged: DamageCriteria) -> Option<AofDamage> {
         if self.is_base && self.has_invalid_start && self.head_damage.is_none() {
             let what = "the file starts with neither an RDB nor a command".to_owned();
-            return Some(AofDamage {
-                what,
-                whole_bytes: 0,
-                cause: DamageCause::Broken(TailDamage::Garbage),
-            });
+            let cause = DamageCause::Broken(TailDamage::Garbage);
+            return Some(AofDamage { what, whole_bytes: 0, cause });
         }
         let refused = self.commands.refused.as_ref().filter(|_| judged == DamageCriteria::Startup);
-        let refused = refused.map(|refused| AofDamage {
-            what: refused.what.clone(),
-            whole_bytes: refused.whole_bytes,
-            cause: DamageCause::Refused,
-        });
-        refused.or_else(|| self.end.clone())
+        refused.or(self.end.as_ref()).cloned()
     }
 
     pub fn report(&self) -> Report {

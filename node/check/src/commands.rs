@@ -13,6 +13,7 @@ use ringfort_resp::{Batch, Limits, Parser};
 use ringfort_sort::ColdSort;
 use ringfort_store::garbage;
 
+use super::append_only::{AofDamage, DamageCause};
 use super::report::{Report, listed, quoted};
 
 /// Buffers AOF bytes and parses them into complete commands.
@@ -32,7 +33,8 @@ pub struct Commands {
     /// The number of AOF lines read so far, as `redis-check-aof` counts them: one per length header
     /// and one per argument.
     pub lines: u64,
-    pub refused: Option<RejectedCommand>,
+    /// The first well-formed command that a node would reject, which makes its startup fail.
+    pub refused: Option<AofDamage>,
     by_name: BTreeMap<&'static str, u64>,
     highest_database: u32,
     dry_run: DryRun,
@@ -41,13 +43,6 @@ pub struct Commands {
     /// The name and offset of the last AOF command that remains if the file is truncated at its
     /// first error.
     last_good: Option<(&'static str, u64)>,
-}
-
-/// A well-formed AOF command that a node would reject, which makes its startup fail.
-pub struct RejectedCommand {
-    pub what: String,
-    /// The AOF offset of the rejected command, or of the transaction that contains it.
-    pub whole_bytes: u64,
 }
 
 impl Gatherer {
@@ -63,9 +58,8 @@ impl Gatherer {
         }
         self.begun.extend_from_slice(bytes);
         self.batch.clear();
-        let limits = Limits { bulk_bytes_max: usize::MAX, authenticated: true };
         // Ignore parse errors: the scanner is stricter than this parser and reports them.
-        let (used, _) = self.parser.parse(&self.begun, &limits, usize::MAX, &mut self.batch);
+        let (used, _) = self.parser.parse(&self.begun, &Limits::NONE, usize::MAX, &mut self.batch);
         let mut at = begin;
         for index in 0..self.batch.len() {
             commands.note(&self.batch.args(index, &self.begun), at);
@@ -85,7 +79,8 @@ impl Commands {
                 let reason = reason.split(", with args").next().unwrap_or_default();
                 let name = quoted(args.at(0));
                 let what = format!("invalid command {name} at offset {at}: {reason}");
-                RejectedCommand { what, whole_bytes: self.transaction_at.unwrap_or(at) }
+                let whole_bytes = self.transaction_at.unwrap_or(at);
+                AofDamage { what, whole_bytes, cause: DamageCause::Refused }
             });
             "invalid"
         });

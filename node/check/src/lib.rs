@@ -110,14 +110,12 @@ fn check_log(files: &AofFiles, action: CheckAction) -> bool {
     if files.damage.is_some() {
         return false;
     }
+    let mut files = files.files.iter();
     match action {
         CheckAction::Look => is_sound,
-        CheckAction::Fix => {
-            files.files.iter().all(|file| repair::fix(file, DamageCriteria::Startup))
+        CheckAction::Fix => files.all(|file| repair::fix(file, DamageCriteria::Startup)),
+        CheckAction::TruncateToTimestamp(_) => {
+            files.all(|file| repair::truncate_to_timestamp(file, DamageCriteria::Startup).is_some())
         }
-        CheckAction::TruncateToTimestamp(_) => files
-            .files
-            .iter()
-            .all(|file| repair::truncate_to_timestamp(file, DamageCriteria::Startup).is_some()),
     }
 }

@@ -95,10 +95,8 @@ impl AofFiles {
                 };
                 report.warnings.extend(self.unlisted.iter().map(unlisted));
             } else if self.damage.is_none() {
-                report.warnings.push(
-                    "The manifest lists no files: a node loads its RDB snapshot instead."
-                        .to_owned(),
-                );
+                let empty = "The manifest lists no files: a node loads its RDB snapshot instead.";
+                report.warnings.push(empty.to_owned());
             }
             report
         });

@@ -172,17 +172,15 @@ impl Rdb {
                 }
                 RdbItem::Function { source } => {
                     let library = check_library(&source, false);
-                    self.libraries
-                        .push(library.map_err(|error| self.bad_functions(&error.to_string()))?);
+                    self.libraries.push(library.map_err(|error| self.bad_functions(error))?);
                 }
                 RdbItem::Entry(entry) => self.note_key(&entry, reading)?,
                 RdbItem::Empty { .. } => self.empty_keys += 1,
                 RdbItem::Resize { .. } => {}
                 RdbItem::End => {
-                    let all = self
-                        .functions
-                        .with(std::mem::take(&mut self.libraries), LibraryPolicy::Flush);
-                    self.functions = all.map_err(|error| self.bad_functions(&error.to_string()))?;
+                    let libraries = std::mem::take(&mut self.libraries);
+                    let all = self.functions.with(libraries, LibraryPolicy::Flush);
+                    self.functions = all.map_err(|error| self.bad_functions(error))?;
                 }
             }
             if is_key {
@@ -196,9 +194,9 @@ impl Rdb {
         Ok(false)
     }
 
-    fn bad_functions(&self, error: &str) -> Damage {
+    fn bad_functions(&self, error: impl ToString) -> Damage {
         let what = format!("the function library at offset {} cannot be loaded", self.end);
-        Damage::new(format!("{what}: {error:.200}"), CONVERT)
+        Damage::new(format!("{what}: {:.200}", error.to_string()), CONVERT)
     }
 
     fn note_aux(&mut self, name: &[u8], value: &[u8]) {

@@ -34,10 +34,9 @@ pub fn fix(file: &AofReport, judged: DamageCriteria) -> bool {
         DamageCause::Unfinished => {}
         DamageCause::Broken(damage) => {
             say("A crash does not cause this damage: the bytes to be removed may hold data.");
-            damage
-                .remedy()
-                .iter()
-                .for_each(|remedy| say(format!("To keep that data, answer no. {remedy}.")));
+            if let Some(remedy) = damage.remedy() {
+                say(format!("To keep that data, answer no. {remedy}."));
+            }
         }
         DamageCause::Refused => say(
             "A crash does not cause this damage: complete commands would be lost. Keep a copy first.",

@@ -108,10 +108,10 @@ fn from_args_and_input(
     }
     let CommandLine { file, stdin, options } = parse(&args);
 
-    let mut loader = match () {
-        () if is_sentinel => Loader::for_sentinel(),
-        () if is_proxy => Loader::for_proxy(),
-        () => Loader::new(),
+    let (mut loader, invocation): (_, fn(_) -> _) = match () {
+        () if is_sentinel => (Loader::for_sentinel(), Invocation::Watch),
+        () if is_proxy => (Loader::for_proxy(), Invocation::Forward),
+        () => (Loader::new(), Invocation::Serve),
     };
     let mut lines = 0;
     if let Some(file) = file {
@@ -119,23 +119,13 @@ fn from_args_and_input(
     }
     if stdin {
         let mut text = Vec::new();
-        input.read_to_end(&mut text).map_err(|error| ConfigError::Unreadable {
-            path: PathBuf::from("-"),
-            error,
-            place: None,
-        })?;
+        let unreadable = |error| ConfigError::Unreadable { path: "-".into(), error, place: None };
+        input.read_to_end(&mut text).map_err(unreadable)?;
         lines += loader.read_source(&text, ConfigSource::StandardInput, 1)?;
     }
     // In error messages, Redis numbers options as if they followed the file after one blank line.
     loader.read_source(&options, ConfigSource::CommandLine, lines + 2)?;
-    let mut loaded = loader.finish()?;
-    loaded.all_defaults = all_defaults;
-    let loaded = Box::new(loaded);
-    Ok(match () {
-        () if is_sentinel => Invocation::Watch(loaded),
-        () if is_proxy => Invocation::Forward(loaded),
-        () => Invocation::Serve(loaded),
-    })
+    Ok(invocation(Box::new(LoadedConfig { all_defaults, ..loader.finish()? })))
 }
 
 #[derive(Debug, PartialEq, Eq)]

@@ -3,9 +3,6 @@
 //! A CONFIG SET with several pairs is atomic: it modifies a copy of the configuration, which the
 //! caller installs only after it has applied the change successfully.
 
-use std::borrow::Cow;
-use std::fmt;
-
 use ringfort_resp::text::glob::{Case, matches};
 
 use super::directive::{DENY_LOADING, HIDDEN, IMMUTABLE, MULTI, PROTECTED, Reason};
@@ -38,7 +35,8 @@ impl ConfigChange {
 }
 
 /// The reason a CONFIG SET is rejected. Displays as the error reply without its leading `-`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", String::from_utf8_lossy(&self.reply()))]
 pub enum SetError {
     Unknown { name: Vec<u8> },
     Failed { argument: Vec<u8>, reason: Reason },
@@ -47,37 +45,23 @@ pub enum SetError {
 
 impl SetError {
     /// Builds the CONFIG SET error for a valid value of `directive` that the node failed to apply.
-    pub fn could_not_apply(
-        directive: &Directive,
-        reason: impl Into<Cow<'static, str>>,
-    ) -> SetError {
+    pub fn could_not_apply(directive: &Directive, reason: impl Into<Reason>) -> SetError {
         SetError::Failed { argument: directive.name.into(), reason: reason.into() }
     }
 
     /// The error reply without its leading `-`.
     pub fn reply(&self) -> Vec<u8> {
         match self {
-            SetError::Unknown { name } => [
-                b"ERR Unknown option or number of arguments for CONFIG SET - '".as_slice(),
-                name,
-                b"'",
-            ]
-            .concat(),
-            SetError::Failed { argument, reason } => [
-                b"ERR CONFIG SET failed (possibly related to argument '".as_slice(),
-                argument,
-                b"') - ",
-                reason.as_bytes(),
-            ]
-            .concat(),
+            SetError::Unknown { name } => {
+                let text = b"ERR Unknown option or number of arguments for CONFIG SET - '";
+                [text, &name[..], b"'"].concat()
+            }
+            SetError::Failed { argument, reason } => {
+                let text = b"ERR CONFIG SET failed (possibly related to argument '";
+                [text, &argument[..], b"') - ", reason.as_bytes()].concat()
+            }
             SetError::Loading => b"LOADING Redis is loading the dataset in memory".to_vec(),
         }
-    }
-}
-
-impl fmt::Display for SetError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&String::from_utf8_lossy(&self.reply()))
     }
 }
 
@@ -99,13 +83,9 @@ impl Config {
                 }
                 continue;
             }
+            let is_match = |name: &&str| matches(pattern, name.as_bytes(), Case::Insensitive);
             for directive in directives().filter(|directive| !directive.is(HIDDEN)) {
-                for name in directive
-                    .names()
-                    .filter(|name| matches(pattern, name.as_bytes(), Case::Insensitive))
-                {
-                    add(name.as_bytes(), directive);
-                }
+                directive.names().filter(is_match).for_each(|name| add(name.as_bytes(), directive));
             }
         }
         found
@@ -137,10 +117,8 @@ impl Config {
             if directive.is(DENY_LOADING) && context.loading {
                 return Err(SetError::Loading);
             }
-            let own_name = directive
-                .names()
-                .find(|own| own.as_bytes().eq_ignore_ascii_case(name))
-                .unwrap_or(directive.name);
+            let own_name = directive.names().find(|own| own.as_bytes().eq_ignore_ascii_case(name));
+            let own_name = own_name.unwrap_or(directive.name);
             if chosen.iter().any(|(_, known)| *known == own_name) {
                 return failed("duplicate parameter");
             }

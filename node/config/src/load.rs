@@ -60,13 +60,12 @@ pub struct OwnLine {
 impl LoadedConfig {
     /// Returns the startup warning that lists the directives without effect, if any were set.
     pub fn unused_warning(&self) -> Option<String> {
-        if self.unused.is_empty() {
-            return None;
-        }
-        Some(format!(
-            "Directives accepted but without effect in Ringfort {RINGFORT_VERSION}: {}",
-            self.unused.join(", ")
-        ))
+        let names = self.unused.join(", ");
+        (!names.is_empty()).then(|| {
+            format!(
+                "Directives accepted but without effect in Ringfort {RINGFORT_VERSION}: {names}"
+            )
+        })
     }
 }
 
@@ -77,6 +76,12 @@ pub struct ConfigLine {
     /// The line number, starting at 1.
     pub line: usize,
     pub text: Vec<u8>,
+}
+
+impl ConfigLine {
+    pub(super) fn error(self, reason: impl Into<Cow<'static, str>>) -> ConfigError {
+        ConfigError::Line { place: self, reason: reason.into() }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -124,12 +129,10 @@ impl fmt::Display for ConfigError {
         }
         match self {
             ConfigError::Line { reason, .. } => writeln!(f, "{reason}")?,
-            ConfigError::Unreadable { path, error, .. } => writeln!(
-                f,
-                "Fatal error, can't open config file '{}': {}",
-                path.display(),
-                os_error_text(error)
-            )?,
+            ConfigError::Unreadable { path, error, .. } => {
+                let (path, error) = (path.display(), os_error_text(error));
+                writeln!(f, "Fatal error, can't open config file '{path}': {error}")?
+            }
             ConfigError::AclFile(faults) => {
                 writeln!(f, "Aborting startup because of ACL errors: {faults}")?
             }
@@ -223,14 +226,12 @@ impl Loader {
         mut self,
         try_log: fn(&Path) -> io::Result<()>,
     ) -> Result<LoadedConfig, ConfigError> {
-        let defaults = Config::default();
-        for (directive, place) in &self.given {
-            let differs = directive.show(&self.config) != directive.show(&defaults);
-            // A cluster node stores its primary in `nodes.conf`, which failovers update.
-            if directive.name == "replicaof" && differs && self.config.cluster.cluster_enabled {
-                let reason = "replicaof directive not allowed in cluster mode".into();
-                return Err(ConfigError::Line { place: place.clone(), reason });
-            }
+        // A cluster node stores its primary in `nodes.conf`, which failovers update.
+        if let Some((directive, place)) = self.given.iter().find(|(it, _)| it.name == "replicaof")
+            && directive.show(&self.config) != directive.show(&Config::default())
+            && self.config.cluster.cluster_enabled
+        {
+            return Err(place.clone().error("replicaof directive not allowed in cluster mode"));
         }
         self.config.users = self.config.declared_users(&self.user_lines)?;
         self.config.settle();
@@ -238,12 +239,8 @@ impl Loader {
         if let Some(path) = self.config.path_of(&self.config.process.logfile) {
             try_log(&path).map_err(|error| ConfigError::LogFile { path, error })?;
         }
-        let unused = self
-            .given
-            .iter()
-            .filter(|(directive, _)| directive.is(INERT))
-            .map(|(directive, _)| directive.name)
-            .collect();
+        let inert = self.given.iter().filter(|(directive, _)| directive.is(INERT));
+        let unused = inert.map(|(directive, _)| directive.name).collect();
         let own_lines = self.own.map(|(_, lines)| lines).unwrap_or_default();
         Ok(LoadedConfig { config: self.config, unused, all_defaults: false, own_lines })
     }
@@ -273,7 +270,7 @@ impl Loader {
         if let Err(reason) = check_line_endings(text) {
             // The line is not quoted, because it is the whole file with its passwords.
             let place = ConfigLine { source: source.clone(), line: first_line, text: Vec::new() };
-            return Err(ConfigError::Line { place, reason: reason.into() });
+            return Err(place.error(reason));
         }
         for (number, line) in text.split(|byte| *byte == b'\n').enumerate() {
             let line = quote::trim(line);
@@ -297,7 +294,7 @@ impl Loader {
         depth: usize,
     ) -> Result<(), ConfigError> {
         const UNBALANCED: &str = "Unbalanced quotes in configuration line";
-        let wrong = |reason: Cow<'static, str>| Err(ConfigError::Line { place: place(), reason });
+        let wrong = |reason: Cow<'static, str>| Err(place().error(reason));
         if matches!(line, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
             return wrong("The text is encoded as UTF-16: save it as UTF-8".into());
         }
@@ -376,23 +373,18 @@ impl Loader {
         depth: usize,
     ) -> Result<(), ConfigError> {
         if depth == INCLUDE_DEPTH_MAX {
-            return Err(ConfigError::Line {
-                place: place(),
-                reason: "Includes are nested too deeply; check for an include cycle".into(),
-            });
+            return Err(place().error("Includes are nested too deeply; check for an include cycle"));
         }
         let dir = self.config.persistence.dir.as_path();
         let path = dir.join(OsStr::from_bytes(pattern));
         // A pattern may match nothing (an empty conf.d); a plain name must exist.
         let paths = if is_pattern(pattern) {
-            let found = path.to_str().and_then(|path| {
-                let options = glob::MatchOptions {
-                    case_sensitive: true,
-                    require_literal_separator: true,
-                    require_literal_leading_dot: true,
-                };
-                glob::glob_with(path, options).ok()
-            });
+            let options = glob::MatchOptions {
+                case_sensitive: true,
+                require_literal_separator: true,
+                require_literal_leading_dot: true,
+            };
+            let found = path.to_str().and_then(|path| glob::glob_with(path, options).ok());
             found.into_iter().flatten().flatten().collect()
         } else {
             vec![path]

@@ -212,17 +212,9 @@ impl Draft {
 
     /// Returns the file text, with runs of empty lines collapsed into one.
     fn finish(self) -> Vec<u8> {
-        let mut text = Vec::new();
-        let mut was_empty = false;
-        for line in self.lines {
-            if line.text.is_empty() && was_empty {
-                continue;
-            }
-            was_empty = line.text.is_empty();
-            text.extend(&line.text);
-            text.push(b'\n');
-        }
-        text
+        let mut lines: Vec<_> = self.lines.into_iter().map(|line| line.text).collect();
+        lines.dedup_by(|line, previous| line.is_empty() && previous.is_empty());
+        lines.iter().flat_map(|line| line.iter().chain(b"\n")).copied().collect()
     }
 }
 

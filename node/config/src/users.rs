@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use ringfort_acl::{BadRule, DEFAULT_NAME, DefaultChannels, PasswordHash, User, Users};
 use ringfort_server::os_error_text;
 
-use super::directive::RewriteLine;
+use super::directive::{Reason, RewriteLine};
 use super::load::{ConfigError, ConfigLine, read_file};
 use super::{AclPubsubDefault, Config, quote, rewrite};
 
@@ -25,7 +25,7 @@ pub(super) struct UserLine {
 impl UserLine {
     fn user(&self, channels: DefaultChannels) -> Result<User, ConfigError> {
         if !User::is_name(&self.name) {
-            return Err(self.error("Spaces not allowed in ACL usernames".to_owned()));
+            return Err(self.error("Spaces not allowed in ACL usernames"));
         }
         let with = |first| {
             User::new(&self.name, first).with(self.rules.iter().map(Vec::as_slice), channels)
@@ -42,14 +42,11 @@ impl UserLine {
 
     /// Builds a configuration error for this `user` line with its passwords redacted, because the
     /// error may be logged.
-    fn error(&self, reason: String) -> ConfigError {
+    fn error(&self, reason: impl Into<Reason>) -> ConfigError {
         let rules =
             self.rules.iter().map(|rule| if rule.starts_with(b">") { b">..." } else { &rule[..] });
         let text = quote::join([b"user", &self.name[..]].into_iter().chain(rules));
-        ConfigError::Line {
-            place: ConfigLine { text, ..self.place.clone() },
-            reason: reason.into(),
-        }
+        ConfigLine { text, ..self.place.clone() }.error(reason)
     }
 }
 
@@ -99,7 +96,7 @@ impl Config {
     pub(super) fn declared_users(&self, lines: &[UserLine]) -> Result<Users, ConfigError> {
         if self.has_acl_file() {
             return match lines.first() {
-                Some(line) => Err(line.error("Users cannot be defined in both the configuration and the aclfile: move this line to the aclfile".to_owned())),
+                Some(line) => Err(line.error("Users cannot be defined in both the configuration and the aclfile: move this line to the aclfile")),
                 None => self.read_acl_file().map_err(ConfigError::AclFile),
             };
         }
@@ -107,20 +104,16 @@ impl Config {
         for line in lines {
             // A user from a different source is overridden without an error, because CONFIG REWRITE
             // also writes the users of included files and options.
-            if latest
-                .insert(&line.name[..], line)
-                .is_some_and(|before| before.place.source == line.place.source)
-            {
-                return Err(line.error(
-                    "Duplicate user found. A user can only be defined once in config files"
-                        .to_owned(),
-                ));
+            let before = latest.insert(&line.name[..], line);
+            if before.is_some_and(|before| before.place.source == line.place.source) {
+                let text = "Duplicate user found. A user can only be defined once in config files";
+                return Err(line.error(text));
             }
             users.put(line.user(self.new_channels())?);
         }
         match latest.get(DEFAULT_NAME) {
             Some(line) if users.default_user().is_open() && self.access.requirepass.as_option().is_some() => Err(line.error(
-                "This line allows login without a password, but requirepass is set: remove one of the two".to_owned(),
+                "This line allows login without a password, but requirepass is set: remove one of the two",
             )),
             _ => Ok(users),
         }
@@ -131,10 +124,8 @@ impl Config {
     /// could overlook the second line.
     pub(super) fn user_lines(&self) -> Vec<RewriteLine> {
         let undeclared = self.undeclared_users();
-        let declared = self
-            .users
-            .iter()
-            .filter(|user| !self.has_acl_file() && **user != **undeclared.default_user());
+        let users = self.users.iter().filter(|_| !self.has_acl_file());
+        let declared = users.filter(|user| **user != **undeclared.default_user());
         let text = |user: &User| quote::join(user.line().split(|byte| *byte == b' ').skip(1));
         declared.map(|user| RewriteLine::new("user", &text(user), true)).collect()
     }

@@ -193,11 +193,8 @@ impl Manifest {
 
     fn next_increment(&self, file: &str) -> ManifestEntry {
         let sequence = self.last_increment + 1;
-        ManifestEntry {
-            name: format!("{file}.{sequence}.incr.aof"),
-            sequence,
-            kind: AofFileKind::Increment,
-        }
+        let name = format!("{file}.{sequence}.incr.aof");
+        ManifestEntry { name, sequence, kind: AofFileKind::Increment }
     }
 
     /// Returns the entry for the next AOF base file, without adding it to the manifest. `file` is

@@ -179,7 +179,7 @@ impl RdbParser {
             }
             ParserState::SlotRanges(left) => {
                 pass_lengths::<2>(input)?;
-                self.place = after_range(left);
+                self.place = before_ranges(left - 1);
                 Ok(ParsedStep::Passed)
             }
             ParserState::TemplateNames { template, left } => {
@@ -204,10 +204,8 @@ impl RdbParser {
                 (RdbFlavor::Valkey, &digits[..], VALKEY_VERSIONS)
             }
             [b'V', b'C', b'S', ..] => {
-                let reason = RdbErrorKind::Unsupported(
-                    "whole-file compression (rdbcompression in Valkey 9.2 and later) is supported only in files",
-                );
-                return Err(ParseStop::Wrong { at: 0, reason });
+                let text = "whole-file compression (rdbcompression in Valkey 9.2 and later) is supported only in files";
+                return Err(ParseStop::Wrong { at: 0, reason: RdbErrorKind::Unsupported(text) });
             }
             _ => return Err(ParseStop::Wrong { at: 0, reason: RdbErrorKind::Magic(header) }),
         };
@@ -331,6 +329,8 @@ impl RdbParser {
         builder: &DecodeContext,
     ) -> Result<ParsedStep<'a>, ParseStop> {
         let at = input.position() - 1;
+        let unsupported =
+            |text| Err(ParseStop::Wrong { at, reason: RdbErrorKind::Unsupported(text) });
         match first {
             opcode::AUX => {
                 let name = string::parse_bytes(input)?;
@@ -362,10 +362,9 @@ impl RdbParser {
                 return Ok(ParsedStep::Item(RdbItem::Function { source }));
             }
             opcode::FUNCTION_PRE_GA => {
-                let reason = RdbErrorKind::Unsupported(
-                    "functions in the format of a release candidate of Redis 7.0 are not supported",
-                );
-                return Err(ParseStop::Wrong { at, reason });
+                let text =
+                    "functions in the format of a release candidate of Redis 7.0 are not supported";
+                return unsupported(text);
             }
             opcode::MODULE_AUX => {
                 module::skip_aux_header(input)?;
@@ -387,18 +386,14 @@ impl RdbParser {
             }
             opcode::SLOT_IMPORT if self.family == RdbFlavor::Valkey => {
                 string::skip(input)?;
-                self.place = match length::parse_plain(input)? {
-                    0 => ParserState::Items,
-                    ranges => ParserState::SlotRanges(ranges),
-                };
+                self.place = before_ranges(length::parse_plain(input)?);
             }
             // These types cannot be decoded incrementally, so they are accepted only in DUMP
             // payloads.
             type_byte::HASH_TEMPLATE_LISTPACK | type_byte::HASH_TEMPLATE_ARRAY => {
-                let reason = RdbErrorKind::Unsupported(
+                return unsupported(
                     "a hash uses an encoding that is supported only in DUMP payloads",
                 );
-                return Err(ParseStop::Wrong { at, reason });
             }
             type_byte if value::type_name(self.family, type_byte).is_some() => {
                 value::check_type(self.family, type_byte, at)?;
@@ -426,8 +421,8 @@ fn plain_string(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(length)
 }
 
-fn after_range(left: u64) -> ParserState {
-    if left <= 1 { ParserState::Items } else { ParserState::SlotRanges(left - 1) }
+fn before_ranges(count: u64) -> ParserState {
+    if count == 0 { ParserState::Items } else { ParserState::SlotRanges(count) }
 }
 
 fn before_module_data(count: u64) -> ParserState {

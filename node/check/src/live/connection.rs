@@ -1,7 +1,6 @@
 //! Sends commands to the checked server in RESP2, and reads its replies.
 
 use std::borrow::Cow;
-use std::fmt;
 
 use ringfort_resp::encode::write_command;
 use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
@@ -9,18 +8,14 @@ use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
 use super::target::Target;
 use super::transport::Transport;
 
+#[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The server replied with an error, or with something unexpected. The connection still works.
+    #[error("{0}")]
     Refused(String),
     /// The check cannot continue.
+    #[error("{0}")]
     Fatal(String),
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Failure::Refused(reason) | Failure::Fatal(reason)) = self;
-        out.write_str(reason)
-    }
 }
 
 pub struct Connection {
@@ -52,10 +47,8 @@ impl Connection {
         let reply = replies.map_err(|it| Failure::Fatal(format!("{it}; {hint}")))?.remove(0);
         match reply {
             Value::Error(error) if RemoteError::of(&error) == RemoteError::NoAuth => {
-                Err(Failure::Fatal(
-                    "the server requires a password; put it in the URL or in REDISCLI_AUTH"
-                        .to_owned(),
-                ))
+                let text = "the server requires a password; put it in the URL or in REDISCLI_AUTH";
+                Err(Failure::Fatal(text.to_owned()))
             }
             Value::Error(error) => Err(Failure::Fatal(error_text(&error))),
             _ => Ok(server),

@@ -1,8 +1,6 @@
 //! `maxmemory-clients`: bytes, or a percentage of `maxmemory`.
 
-use ringfort_resp::text::number::parse_integer;
-
-use super::number::{memory_in_file, parse_memory};
+use super::number::{memory_in_file, parse_memory, parse_percent};
 use crate::directive::{Reason, RewriteLine, Setting, ValueSyntax};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,19 +35,14 @@ impl Default for ClientMemory {
 impl Setting for ClientMemory {
     fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
         let word = &words[0];
-        if let Some(bytes) = parse_memory(word) {
-            return match i64::try_from(bytes) {
-                Ok(bytes) => Ok(ClientMemory::Bytes(bytes as u64)),
-                Err(_) => {
-                    Err(format!("argument must be between -100 and {} inclusive", i64::MAX).into())
-                }
-            };
+        let Some(bytes) = parse_memory(word) else {
+            let digits = word.strip_suffix(b"%").unwrap_or_default();
+            return parse_percent(digits).map(ClientMemory::PercentOfMaxmemory);
+        };
+        if bytes > i64::MAX.into() {
+            return Err(format!("argument must be between -100 and {} inclusive", i64::MAX).into());
         }
-        match word.strip_suffix(b"%").and_then(parse_integer) {
-            Some(percent @ 0..=100) => Ok(ClientMemory::PercentOfMaxmemory(percent as u8)),
-            Some(101..) => Err("percentage argument must be less or equal to 100".into()),
-            _ => Err("argument must be a memory or percent value".into()),
-        }
+        Ok(ClientMemory::Bytes(bytes as u64))
     }
 
     fn show(&self, _: &ValueSyntax) -> Vec<u8> {

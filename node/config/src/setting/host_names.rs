@@ -14,10 +14,9 @@ impl Setting for HostNames {
             !name.is_empty() && !name.starts_with('.') && name.chars().all(is_letter)
         };
         if !text.split_whitespace().all(is_name) {
-            return Err(
-                "must be host names without a port, such as cache.example.org or *.example.org"
-                    .into(),
-            );
+            let reason =
+                "must be host names without a port, such as cache.example.org or *.example.org";
+            return Err(reason.into());
         }
         Ok(HostNames(text.split_whitespace().map(str::to_owned).collect()))
     }

@@ -1,8 +1,6 @@
 //! `maxmemory`: bytes, or a percentage of the memory that is available to the process.
 
-use ringfort_resp::text::number::parse_integer;
-
-use super::number::memory_in_file;
+use super::number::{memory_in_file, parse_percent};
 use crate::cgroup;
 use crate::directive::{Reason, RewriteLine, Setting, ValueSyntax};
 
@@ -24,15 +22,9 @@ impl MaxMemory {
     }
 
     fn from_percent(digits: &[u8], available_bytes: u64) -> Result<MaxMemory, Reason> {
-        match parse_integer(digits) {
-            Some(0) => Ok(MaxMemory::default()),
-            Some(percent @ 1..=100) => Ok(MaxMemory {
-                bytes: (u128::from(available_bytes) * percent as u128 / 100) as u64,
-                percent: Some(percent as u8),
-            }),
-            Some(101..) => Err("percentage argument must be less or equal to 100".into()),
-            _ => Err("argument must be a memory or percent value".into()),
-        }
+        let percent = parse_percent(digits)?;
+        let bytes = (u128::from(available_bytes) * u128::from(percent) / 100) as u64;
+        Ok(MaxMemory { bytes, percent: (percent > 0).then_some(percent) })
     }
 }
 

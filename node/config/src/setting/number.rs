@@ -102,6 +102,15 @@ pub(super) fn parse_memory(word: &[u8]) -> Option<i128> {
     Some(i128::from(value) * factor)
 }
 
+/// Parses the number of a percentage that stands for a memory size.
+pub(super) fn parse_percent(digits: &[u8]) -> Result<u8, Reason> {
+    match parse_integer(digits) {
+        Some(percent @ 0..=100) => Ok(percent as u8),
+        Some(101..) => Err("percentage argument must be less or equal to 100".into()),
+        _ => Err("argument must be a memory or percent value".into()),
+    }
+}
+
 /// Formats `bytes` for a configuration file, in the largest of `gb`, `mb` and `kb` that represents
 /// it exactly, or else as a plain number.
 pub(super) fn memory_in_file(bytes: i128) -> String {

@@ -8,21 +8,16 @@ pub struct OomScoreAdjValues(pub [i32; 3]);
 
 impl Setting for OomScoreAdjValues {
     fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
-        let [_, _, _] = words else {
-            return Err("wrong number of arguments".into());
-        };
-        let mut values = [0; 3];
-        for (value, word) in values.iter_mut().zip(words) {
-            *value = match loose_integer(word) {
-                Some(score @ -2000..=2000) => score as i32,
-                _ => {
-                    return Err("Invalid oom-score-adj-values, elements must be between -2000 \
-                                and 2000."
-                        .into());
-                }
-            };
+        let words: &[_; 3] = words.try_into().map_err(|_| "wrong number of arguments")?;
+        let score = |word: &Vec<u8>| loose_integer(word).filter(|it| (-2000..=2000).contains(it));
+        match words.each_ref().map(score) {
+            [Some(primary), Some(replica), Some(child)] => {
+                Ok(OomScoreAdjValues([primary, replica, child].map(|score| score as i32)))
+            }
+            _ => {
+                Err("Invalid oom-score-adj-values, elements must be between -2000 and 2000.".into())
+            }
         }
-        Ok(OomScoreAdjValues(values))
     }
 
     fn show(&self, _: &ValueSyntax) -> Vec<u8> {

@@ -72,12 +72,9 @@ impl Setting for OutputLimits {
 
     fn lines(&self, _: &ValueSyntax, name: &str, default: &Self) -> Vec<RewriteLine> {
         let line = |class: &str, limit: &OutputLimit, default: &OutputLimit| {
-            let value = format!(
-                "{class} {} {} {}",
-                memory_in_file(limit.hard_bytes.into()),
-                memory_in_file(limit.soft_bytes.into()),
-                limit.soft_seconds
-            );
+            let [hard, soft] =
+                [limit.hard_bytes, limit.soft_bytes].map(i128::from).map(memory_in_file);
+            let value = format!("{class} {hard} {soft} {}", limit.soft_seconds);
             RewriteLine::new(name, value.as_bytes(), limit != default)
         };
         vec![

@@ -25,19 +25,12 @@ impl Setting for ReplicaOf {
     }
 
     fn show(&self, _: &ValueSyntax) -> Vec<u8> {
-        match &self.0 {
-            Some((host, port)) => format!("{host} {port}").into_bytes(),
-            None => Vec::new(),
-        }
+        self.0.as_ref().map_or(Vec::new(), |(host, port)| format!("{host} {port}").into_bytes())
     }
 
     fn lines(&self, _: &ValueSyntax, name: &str, _: &Self) -> Vec<RewriteLine> {
-        match &self.0 {
-            Some((host, port)) => {
-                let value = quote::join([host.as_bytes(), port.to_string().as_bytes()]);
-                vec![RewriteLine::new(name, &value, true)]
-            }
-            None => Vec::new(),
-        }
+        let Some((host, port)) = &self.0 else { return Vec::new() };
+        let value = quote::join([host.as_bytes(), port.to_string().as_bytes()]);
+        vec![RewriteLine::new(name, &value, true)]
     }
 }
