@@ -56,11 +56,10 @@ impl Gathers {
 /// Parses `bytes`, RESP commands that the proxy itself encoded, and calls `work` for each known
 /// command.
 pub fn each_command(bytes: &[u8], mut work: impl FnMut(Command)) {
-    let limits = Limits { bulk_bytes_max: usize::MAX, authenticated: true };
     let (mut parser, mut batch, mut at) = (Parser::default(), Batch::default(), 0);
     while at < bytes.len() {
         batch.clear();
-        let (used, _) = parser.parse(&bytes[at..], &limits, 64, &mut batch);
+        let (used, _) = parser.parse(&bytes[at..], &Limits::NONE, 64, &mut batch);
         if used == 0 {
             return;
         }

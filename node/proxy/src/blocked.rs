@@ -25,21 +25,13 @@ pub struct Blocked {
     pub waiting: PendingCommand,
     /// The backend node that owned a blocking command's keys when the proxy last sent it, if any.
     /// After ASK, the command waits at another node.
-    owner: Option<NodeNumber>,
+    pub owner: Option<NodeNumber>,
     /// Whether the proxy's last periodic check found that a blocked command's keys have moved to
     /// another backend node.
-    is_displaced: bool,
+    pub is_displaced: bool,
 }
 
 impl Blocked {
-    pub fn new(
-        command: OwnedCommand,
-        waiting: PendingCommand,
-        owner: Option<NodeNumber>,
-    ) -> Blocked {
-        Blocked { command, waiting, owner, is_displaced: false }
-    }
-
     /// Returns when the command's own timeout expires, on the monotonic clock, or `None` if it
     /// blocks forever.
     fn deadline_ms(&self) -> Option<u64> {

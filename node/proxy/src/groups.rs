@@ -236,10 +236,8 @@ impl Proxy {
             let Some(upstream) = self.upstreams[number].as_deref_mut() else { continue };
             let Some((command, _)) = upstream.blocked_command() else { continue };
             let slot = keys_in(command).first().map(|key| Slot::of(key));
-            let is_closed = match &self.places {
-                RoutingTable::Groups(map, _) => slot.is_some_and(|slot| map.is_closed(slot)),
-                _ => false,
-            };
+            let RoutingTable::Groups(map, _) = &self.places else { return };
+            let is_closed = slot.is_some_and(|slot| map.is_closed(slot));
             let Some(id) = upstream.client_id.filter(|_| is_closed) else { continue };
             upstream.call_back();
             let address = self.nodes[usize::from(upstream.kind.node)].address.clone();

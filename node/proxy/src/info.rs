@@ -54,9 +54,8 @@ impl WorkerInfo {
         for number in proxy.places.nodes() {
             let address = &proxy.nodes[usize::from(number)].address;
             let state = nodes.entry(address.to_string()).or_default();
-            for upstream in
-                proxy.upstreams.iter().flatten().filter(|upstream| upstream.kind.node == number)
-            {
+            let upstreams = proxy.upstreams.iter().flatten();
+            for upstream in upstreams.filter(|upstream| upstream.kind.node == number) {
                 state.connections += usize::from(upstream.is_open());
                 state.waiting += upstream.waiting_len();
                 state.trouble =
@@ -86,11 +85,8 @@ pub async fn for_http_client(client: &Client) -> String {
 
 pub async fn text(client: &Client, args: &OwnedArgs) -> String {
     let parts = tasks_on_all_workers(&client.worker, WorkerInfo::of).await;
-    let keyspace = if info::is_wanted("keyspace", &args.args()) {
-        keyspace(client).await
-    } else {
-        BTreeMap::new()
-    };
+    let is_wanted = info::is_wanted("keyspace", &args.args());
+    let keyspace = if is_wanted { keyspace(client).await } else { BTreeMap::new() };
     let proxy = client.worker.borrow();
     info::sections(&SECTIONS, &args.args(), |section, text| match section {
         "server" => server(&proxy, text),
@@ -151,18 +147,16 @@ fn sum(parts: &[WorkerInfo], of: impl Fn(&WorkerInfo) -> u64) -> u64 {
 
 fn server(proxy: &Proxy, text: &mut String) {
     let config = &proxy.config;
-    info::write_process(
-        text,
-        &ProcessInfo {
-            shared: proxy.server.shared(),
-            mode: proxy.mode().0,
-            supervised: config.process.supervisor(),
-            port: config.port_or_other(false),
-            hz: config.process.hz,
-            file: config.file.as_deref(),
-            has_several_workers: proxy.server.workers() > 1,
-        },
-    );
+    let process = ProcessInfo {
+        shared: proxy.server.shared(),
+        mode: proxy.mode().0,
+        supervised: config.process.supervisor(),
+        port: config.port_or_other(false),
+        hz: config.process.hz,
+        file: config.file.as_deref(),
+        has_several_workers: proxy.server.workers() > 1,
+    };
+    info::write_process(text, &process);
     fields!(text,
         "availability_zone": config.valkey.availability_zone,
         "ringfort_version": RINGFORT_VERSION,

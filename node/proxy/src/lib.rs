@@ -137,10 +137,7 @@ impl Proxy {
     fn forget_connection(&mut self, index: ConnectionId, connection: &mut Connection) {
         match connection.kind().link() {
             Some(upstreams::Link::Upstream(number)) => self.upstream_ended(*number, None),
-            Some(upstreams::Link::Publisher(publisher)) => {
-                let node = publisher.node;
-                self.publisher_ended(node);
-            }
+            Some(upstreams::Link::Publisher(publisher)) => self.publisher_ended(publisher.node),
             None => self.forget_client(index),
         }
     }

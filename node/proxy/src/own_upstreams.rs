@@ -174,7 +174,9 @@ impl Proxy {
 
         let (call, ended) = self.server.calls_mut().expect();
         connection.block_on(call);
-        self.own_upstreams.blocked.insert(call, Blocked::new((*command).into(), waiting, node));
+        let blocked =
+            Blocked { command: (*command).into(), waiting, owner: node, is_displaced: false };
+        self.own_upstreams.blocked.insert(call, blocked);
         let handle = self.server.handle();
         self.server.spawn(async move {
             ended.await;

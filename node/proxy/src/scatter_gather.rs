@@ -64,13 +64,10 @@ pub async fn run(
         PubsubNumsub | PubsubShardnumsub => sum_by_name(&values),
         // A script counts as existing only if all nodes have it, because it may run on any of them.
         _ if split == Split::All => {
-            let count = args.args().len() - 2;
-            let has = |at| {
-                values
-                    .iter()
-                    .all(|value| value.members().get(at).is_some_and(|it| integer(it) == 1))
-            };
-            Value::Array((0..count).map(|at| Value::Integer(has(at).into())).collect())
+            let has =
+                |at: usize, value: &Value| value.members().get(at) == Some(&Value::Integer(1));
+            let exists = |at| Value::Integer(values.iter().all(|value| has(at, value)).into());
+            Value::Array((0..args.args().len() - 2).map(exists).collect())
         }
         _ => values.swap_remove(0),
     };
@@ -135,9 +132,8 @@ pub async fn ask_within(
 /// Hides the proxies' internal keys.
 async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let nodes = nodes(client)?;
-    let cursor =
-        std::str::from_utf8(args.args().at(1)).ok().and_then(|text| text.parse::<u64>().ok());
-    let cursor = cursor.ok_or(Error::INVALID_CURSOR)?;
+    let parse_cursor = |text: &[u8]| str::from_utf8(text).ok()?.parse::<u64>().ok();
+    let cursor = parse_cursor(args.args().at(1)).ok_or(Error::INVALID_CURSOR)?;
     let (at, of_node) = ((cursor % NODES_MAX) as usize, (cursor / NODES_MAX).to_string());
     // A node has been removed since the previous call.
     let Some(node) = nodes.get(at) else {
@@ -154,8 +150,7 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let [next, keys] = answer.members() else {
         return Err(Error::text(format!("ERR the node {node} sent an invalid SCAN reply")));
     };
-    let next = next.bytes().and_then(|text| std::str::from_utf8(text).ok()?.parse::<u64>().ok());
-    let next = match next.ok_or(Error::INVALID_CURSOR)? {
+    let next = match next.bytes().and_then(parse_cursor).ok_or(Error::INVALID_CURSOR)? {
         0 if at + 1 == nodes.len() => 0,
         0 => at as u64 + 1,
         next => next.checked_mul(NODES_MAX).map(|next| next + at as u64).ok_or_else(|| {
@@ -166,8 +161,7 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         reply.array(2);
         reply.text(&next.to_string());
         let keys: Vec<&Value> = keys.members().iter().filter(|key| is_clients(key)).collect();
-        reply.array(keys.len());
-        keys.into_iter().for_each(|key| write(reply, key));
+        reply.array_of(keys, write);
     }))
 }
 
@@ -235,10 +229,7 @@ fn write(reply: &mut Reply, value: &Value) {
         Value::Double(value) => reply.double(*value),
         Value::Boolean(value) => reply.boolean(*value),
         Value::Null => reply.null(),
-        Value::Array(members) | Value::Push(members) => {
-            reply.array(members.len());
-            members.iter().for_each(|member| write(reply, member));
-        }
+        Value::Array(members) | Value::Push(members) => reply.array_of(members, write),
         Value::Set(members) => {
             reply.set(members.len());
             members.iter().for_each(|member| write(reply, member));

@@ -64,17 +64,11 @@ impl Proxy {
                 let awaited = Awaited::ExistsAtSource(reply.to_vec());
                 self.keep_mover(number, Mover::SourceRead(SourceRead { again, from, to, awaited }));
             }
-            (Awaited::ExistsAtSource(_), Some(0)) => {
-                if self.is_moving(&again, from, to) {
-                    self.again.push(PendingRetry {
-                        due_us: 0,
-                        to: RetryTarget::Moved(from, to),
-                        ..again
-                    });
-                } else {
-                    self.retry_later(again);
-                }
+            (Awaited::ExistsAtSource(_), Some(0)) if self.is_moving(&again, from, to) => {
+                let to = RetryTarget::Moved(from, to);
+                self.again.push(PendingRetry { due_us: 0, to, ..again });
             }
+            (Awaited::ExistsAtSource(_), Some(0)) => self.retry_later(again),
             (Awaited::ExistsAtSource(result), Some(count)) => {
                 if count == keys_in(&again.command).len() as i64 {
                     self.answer(again.waiting.origin, &result);
@@ -106,14 +100,8 @@ impl Proxy {
         let gather = self.gathers.add(gather, again.waiting.origin);
         for (part, piece) in (0..).zip(parts) {
             let waiting = PendingCommand { origin: Origin::Part { gather, part }, ..again.waiting };
-            self.keep(
-                0,
-                again.kind,
-                piece.command,
-                waiting,
-                RetryTarget::Source,
-                again.reason.clone(),
-            );
+            let reason = again.reason.clone();
+            self.keep(0, again.kind, piece.command, waiting, RetryTarget::Source, reason);
         }
         true
     }

@@ -9,7 +9,6 @@ use std::sync::{Arc, mpsc};
 use ringfort_config::{ConfigError, LoadedConfig};
 use ringfort_process::layout;
 use ringfort_process::random;
-use ringfort_proxy::cluster_slots::Address;
 use ringfort_server::facts::Fact;
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::listeners::Listeners;
@@ -146,7 +145,7 @@ fn start(
         if let BackendTopology::Ring { servers, .. } = &proxy.shared.clone().backends.kind {
             // Add the servers in order, so that their node numbers equal their ring indexes.
             for server in servers {
-                proxy.add_node(Address { host: server.host.clone(), port: server.port });
+                proxy.add_node(topology::server_address(server));
             }
         }
         let proxy = Rc::new(RefCell::new(proxy));

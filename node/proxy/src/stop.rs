@@ -9,7 +9,6 @@ use ringfort_server::conditions::until_or_deadline;
 use ringfort_server::tasks::{on_all_workers, tasks_on_all_workers};
 use ringfort_server::{ConnectionId, Role, Scheduler};
 
-use super::upstream::Upstream;
 use super::{Handle, Proxy, groups};
 
 /// How long a proxy that is shutting down waits for the replies to in-flight commands.
@@ -29,8 +28,7 @@ impl Proxy {
     }
 
     fn is_idle(&self) -> bool {
-        self.again.is_empty()
-            && self.upstreams.iter().flatten().all(|upstream| Upstream::is_idle(upstream))
+        self.again.is_empty() && self.upstreams.iter().flatten().all(|upstream| upstream.is_idle())
     }
 }
 

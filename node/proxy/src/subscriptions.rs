@@ -141,12 +141,8 @@ impl Proxy {
         let key: Name = (kind as u8, name.into());
         if !self.subscriptions.names.contains_key(&key) {
             let nodes = self.publishers_of(kind, name);
-            let source = NodeSubscription {
-                missing: nodes.clone(),
-                nodes: nodes.clone(),
-                ..NodeSubscription::default()
-            };
-            self.subscriptions.names.insert(key.clone(), source);
+            let source = self.subscriptions.names.entry(key.clone()).or_default();
+            (source.missing, source.nodes) = (nodes.clone(), nodes.clone());
             nodes.into_iter().for_each(|node| self.ask_publisher(node, words(kind)[0], name));
         }
         let timeout_us = self.shared.backends.timeout_ms * 1000;
@@ -301,41 +297,32 @@ impl Proxy {
     }
 
     fn published(&mut self, node: NodeNumber, value: &Value) {
+        use SubscriptionKind::{Channel, Pattern, ShardChannel};
         let parts: Vec<&[u8]> =
             value.members().iter().map(|it| it.bytes().unwrap_or_default()).collect();
-        let by_name = |kind| match parts[..] {
-            [_, channel, message] => (kind, Some(Push::by_name(kind, channel, message))),
-            _ => (kind, None),
-        };
-        let (kind, push) = match parts.first().copied().unwrap_or_default() {
-            b"message" => by_name(SubscriptionKind::Channel),
-            b"smessage" => by_name(SubscriptionKind::ShardChannel),
-            b"pmessage" => match parts[..] {
-                [_, pattern, channel, message] => {
-                    (SubscriptionKind::Pattern, Some(Push::by_pattern(pattern, channel, message)))
-                }
-                _ => return,
-            },
-            b"subscribe" => return self.confirmed(node, SubscriptionKind::Channel, &parts),
-            b"psubscribe" => return self.confirmed(node, SubscriptionKind::Pattern, &parts),
-            b"ssubscribe" => return self.confirmed(node, SubscriptionKind::ShardChannel, &parts),
-            // If the slot has moved or the node returned an error, the topology is outdated.
-            _ => {
-                if value.is_error() || parts.first() == Some(&&b"sunsubscribe"[..]) {
-                    self.look_again();
-                }
-                return;
+        let (kind, name, mut push) = match parts[..] {
+            [b"message", name, message] => (Channel, name, Push::by_name(Channel, name, message)),
+            [b"smessage", name, message] => {
+                (ShardChannel, name, Push::by_name(ShardChannel, name, message))
             }
+            [b"pmessage", pattern, channel, message] => {
+                (Pattern, pattern, Push::by_pattern(pattern, channel, message))
+            }
+            [b"subscribe", name, ..] => return self.confirmed(node, Channel, name),
+            [b"psubscribe", name, ..] => return self.confirmed(node, Pattern, name),
+            [b"ssubscribe", name, ..] => return self.confirmed(node, ShardChannel, name),
+            // If the slot has moved or the node returned an error, the topology is outdated.
+            [b"sunsubscribe", ..] => return self.look_again(),
+            _ if value.is_error() => return self.look_again(),
+            _ => return,
         };
-        let (Some(mut push), Some(name)) = (push, parts.get(1)) else { return };
         for subscriber in self.subscriptions.listeners.receivers(kind, name, HOME) {
             self.server.connections_mut().push(Token(subscriber.0), &mut push);
         }
     }
 
-    fn confirmed(&mut self, node: NodeNumber, kind: SubscriptionKind, parts: &[&[u8]]) {
-        let Some(name) = parts.get(1) else { return };
-        let Some(source) = self.subscriptions.names.get_mut(&(kind as u8, (*name).into())) else {
+    fn confirmed(&mut self, node: NodeNumber, kind: SubscriptionKind, name: &[u8]) {
+        let Some(source) = self.subscriptions.names.get_mut(&(kind as u8, name.into())) else {
             return;
         };
         source.missing.retain(|missing| *missing != node);

@@ -5,13 +5,13 @@
 use std::sync::Arc;
 
 use ringfort_proxy::cluster_slots::{self, Address, SlotRange};
-use ringfort_proxy::ring::Ring;
+use ringfort_proxy::ring::{Ring, Server};
 use ringfort_resp::Value;
-use ringfort_server::Scheduler;
 use ringfort_server::conditions::until_or_deadline;
 use ringfort_server::facts::{self, Version};
 use ringfort_server::outgoing::{Target, ask};
 use ringfort_server::tasks::{join_all, sleep_ms};
+use ringfort_server::{Scheduler, notice, warning};
 use ringfort_sort::ColdSort;
 
 use super::backends::{BackendTopology, Backends, Primary, Reads};
@@ -157,36 +157,29 @@ impl Watcher {
             BackendTopology::Ring { servers, ejects, .. } => {
                 self.missed.resize(servers.len(), 0);
                 if *ejects {
-                    let nodes = servers
-                        .iter()
-                        .map(|server| Address { host: server.host.clone(), port: server.port });
-                    let nodes: Vec<Address> = nodes.collect();
-                    let times = join_all(nodes.iter().map(|node| time(worker, node))).await;
-                    for ((missed, time), node) in self.missed.iter_mut().zip(times).zip(&nodes) {
-                        let was_out = *missed >= MISSED_MAX;
-                        *missed = if time.is_some() { 0 } else { *missed + 1 };
-                        match (was_out, *missed >= MISSED_MAX) {
-                            (false, true) => {
-                                ringfort_server::warning!(
-                                    "{node} is not responding; ejecting it from the ring"
-                                )
-                            }
-                            (true, false) => {
-                                ringfort_server::notice!(
-                                    "{node} is responding again; returning it to the ring"
-                                )
-                            }
-                            _ => {}
-                        }
-                    }
-                    if self.missed.iter().any(|missed| (1..MISSED_MAX).contains(missed)) {
-                        worker.borrow_mut().look.is_wanted = true;
-                    }
+                    self.probe_ring(worker, servers).await;
                 }
-                Some(TopologyView::Ring(
-                    self.missed.iter().map(|missed| *missed < MISSED_MAX).collect(),
-                ))
+                let alive = self.missed.iter().map(|missed| *missed < MISSED_MAX);
+                Some(TopologyView::Ring(alive.collect()))
             }
+        }
+    }
+
+    /// Pings the ring's servers, and counts the consecutive failures of each.
+    async fn probe_ring(&mut self, worker: &Handle, servers: &[Server]) {
+        let nodes: Vec<Address> = servers.iter().map(server_address).collect();
+        let times = join_all(nodes.iter().map(|node| time(worker, node))).await;
+        for ((missed, time), node) in self.missed.iter_mut().zip(times).zip(&nodes) {
+            let was_out = *missed >= MISSED_MAX;
+            *missed = if time.is_some() { 0 } else { *missed + 1 };
+            match (was_out, *missed >= MISSED_MAX) {
+                (false, true) => warning!("{node} is not responding; ejecting it from the ring"),
+                (true, false) => notice!("{node} is responding again; returning it to the ring"),
+                _ => {}
+            }
+        }
+        if self.missed.iter().any(|missed| (1..MISSED_MAX).contains(missed)) {
+            worker.borrow_mut().look.is_wanted = true;
         }
     }
 
@@ -211,7 +204,7 @@ impl Watcher {
             let ranges = match &reply {
                 Ok(Value::Error(error)) => {
                     let error = String::from_utf8_lossy(error);
-                    ringfort_server::warning!("CLUSTER SLOTS failed on {node}: {error}");
+                    warning!("CLUSTER SLOTS failed on {node}: {error}");
                     None
                 }
                 Ok(reply) => cluster_slots::read(reply, node).filter(|ranges| !ranges.is_empty()),
@@ -222,11 +215,8 @@ impl Watcher {
             if backends.reads != Reads::Primary {
                 let nodes = addresses(&ranges);
                 let times = join_all(nodes.iter().map(|node| time(worker, node))).await;
-                round_trips_us = nodes
-                    .into_iter()
-                    .zip(times)
-                    .filter_map(|(node, time)| Some((node, time?)))
-                    .collect();
+                let timed = nodes.into_iter().zip(times);
+                round_trips_us.extend(timed.filter_map(|(node, time)| Some((node, time?))));
             }
             return Some(TopologyView::Cluster { ranges, round_trips_us });
         }
@@ -248,6 +238,10 @@ async fn ask_sentinels(worker: &Handle, sentinels: &[Address], name: &[u8]) -> O
         }
     }
     None
+}
+
+pub fn server_address(server: &Server) -> Address {
+    Address { host: server.host.clone(), port: server.port }
 }
 
 fn addresses(ranges: &[SlotRange]) -> Vec<Address> {

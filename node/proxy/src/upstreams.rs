@@ -89,16 +89,12 @@ impl Proxy {
         if let UpstreamState::Resting { until_ms, reason } = &upstream.state
             && now_us / 1000 < *until_ms
         {
-            let (kind, reason) = (upstream.kind, reason.clone());
+            let (kind, command) = (upstream.kind, command.to_vec());
+            let lost = UnsentCommand { kind, command, waiting, reason: reason.clone() };
             self.hold_client(waiting.origin);
             // Defer the failure, because the client's connection may be the one whose commands are
             // running.
-            return self.lost.push(UnsentCommand {
-                kind,
-                command: command.to_vec(),
-                waiting,
-                reason,
-            });
+            return self.lost.push(lost);
         }
         if is_grouped && !upstream.is_ready() {
             return self.submit_later(number, command, waiting);

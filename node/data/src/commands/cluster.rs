@@ -15,7 +15,7 @@ use ringfort_server::tasks::{call_on, on_all_workers, task_at};
 use ringfort_store::number_set::NumberSet;
 
 use crate::cluster::{Control, close_slot, flush_slot, tell_control};
-use crate::commands::slot_stats;
+use crate::commands::{control_thread, slot_stats, with_stripes};
 use crate::worker::{Client, Worker};
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -25,7 +25,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         let slot = slot_of(words.at(2)).number();
         return Ok(client.reply(|reply| reply.int(slot.into())));
     }
-    let control = client.worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control);
+    let control = control_thread(&client.worker);
     let worker = &client.worker;
     if client.caller.is_primary && (control.is_none() || !words.is(1, "syncslots")) {
         // A replica need not be in its primary's cluster. Do not wait for a new map either: it may
@@ -47,10 +47,8 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         let slot = u16::try_from(number::integer(words.at(2))?).ok().and_then(Slot::new);
         let slot = slot.ok_or(Error::new("ERR Invalid slot"))?;
         let database = client.database;
-        let count = |keyspace: &Keyspace| keyspace.databases[database].slot_len(slot);
-        let locked = client.enter(NumberSet::of(slot.stripe())).await?;
-        let keys = locked.with(worker, |worker| count(worker.keyspace()));
-        client.leave(locked);
+        let count = |worker: &mut Worker| worker.keyspace().databases[database].slot_len(slot);
+        let keys = with_stripes(&client, NumberSet::of(slot.stripe()), count).await?;
         let arriving =
             on_all_workers(worker, move |worker| keys_arriving(worker, slot, Some(database)));
         let keys = keys + arriving.await.into_iter().sum::<usize>();
@@ -61,15 +59,10 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         let slot = u16::try_from(slot).ok().and_then(Slot::new).zip(usize::try_from(count).ok());
         let (slot, count) = slot.ok_or(Error::new("ERR Invalid slot or number of keys"))?;
         let database = client.database;
-        let locked = client.enter(NumberSet::of(slot.stripe())).await?;
         let list =
             |worker: &mut Worker| scan::keys_in_slot(worker.keyspace(), database, slot, count);
-        let keys = locked.with(worker, list);
-        client.leave(locked);
-        return Ok(client.reply(|reply| {
-            reply.array(keys.len());
-            keys.iter().for_each(|key| reply.bulk(key));
-        }));
+        let keys = with_stripes(&client, NumberSet::of(slot.stripe()), list).await?;
+        return Ok(client.reply(|reply| reply.array_of(keys, |reply, key| reply.bulk(&key))));
     }
     if words.is(1, "slot-stats") {
         return slot_stats::run(&client, &words).await;
@@ -116,10 +109,8 @@ async fn close_if_empty(client: &Client, slot: Slot) -> Result<usize, Error> {
     let worker = &client.worker;
     let locked = client.enter(NumberSet::of(slot.stripe())).await?;
     let mut keys = locked.with(worker, |worker| worker.keyspace().slot_len(slot));
-    keys += on_all_workers(worker, move |worker| keys_arriving(worker, slot, None))
-        .await
-        .iter()
-        .sum::<usize>();
+    let arriving = on_all_workers(worker, move |worker| keys_arriving(worker, slot, None));
+    keys += arriving.await.iter().sum::<usize>();
     if keys == 0 {
         on_all_workers(worker, move |worker| close_slot(worker, slot)).await;
     }

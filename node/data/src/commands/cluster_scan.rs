@@ -10,6 +10,7 @@ use ringfort_cluster::slots::parse_slot;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::scan::{KeyNames, ScanOptions, ScanProgress};
 use ringfort_engine::SlotMap;
+use ringfort_resp::Reply;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::{SLOTS, STRIPE_SLOTS, Slot, hash_tag, slot_of};
@@ -59,8 +60,7 @@ pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
             Some(slot) => reply.text(&format_cursor(slot, progress.cursor, &fingerprint)),
             None => reply.text("0"),
         }
-        reply.array(progress.found.iter().len());
-        progress.found.iter().for_each(|key| reply.bulk(key));
+        reply.array_of(progress.found.iter(), Reply::bulk);
     }))
 }
 

@@ -1,20 +1,31 @@
 //! DEBUG: subcommands for tests and introspection.
 
 use ringfort_core::keyspace::{debug, digest};
-use ringfort_engine::locks::all_stripes;
 use ringfort_links::publish::replicate_keyless;
 use ringfort_persistence::{append_only, stored};
-use ringfort_resp::Protocol;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::{Slot, slot_of};
+use ringfort_resp::text::glob::{self, Case};
 use ringfort_resp::text::number;
 use ringfort_resp::text::number::hex;
+use ringfort_resp::{Protocol, Reply};
 use ringfort_server::tasks::{call_on, on_all_workers, on_worker};
 use ringfort_store::number_set::NumberSet;
 
 use crate::cluster::is_gone;
+use crate::commands::{control_thread, with_all_workers, with_stripes};
 use crate::worker::{Client, Worker};
+
+type Switch = fn(&mut Worker, bool);
+
+/// The subcommands that take `0` or `1` and set a flag on every worker.
+const SWITCHES: [(&str, Switch); 4] = [
+    ("set-active-expire", |worker, on| worker.keyspace_mut().settings.active_expire = on),
+    ("pause-cron", |worker, on| worker.server_mut().pause_maintenance(on)),
+    ("shuffle-clients", |worker, on| worker.server_mut().shuffle_clients(on)),
+    ("set-disable-deny-scripts", |worker, on| worker.scripts_mut().may_debug = on),
+];
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let words = args.args();
@@ -46,31 +57,14 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     if words.is(1, "populate") && (3..=5).contains(&count) {
         return populate(&client, &words).await;
     }
-    if words.is(1, "set-active-expire") && count == 3 {
+    if let Some(set) = words.choice(1, &SWITCHES)
+        && count == 3
+    {
         let on = &words[2] != b"0";
-        on_all_workers(&client.worker, move |worker| {
-            worker.keyspace_mut().settings.active_expire = on
-        })
-        .await;
-        return ok();
-    }
-    if words.is(1, "pause-cron") && count == 3 {
-        let on = &words[2] != b"0";
-        on_all_workers(&client.worker, move |worker| worker.server_mut().pause_maintenance(on))
-            .await;
-        return ok();
-    }
-    if words.is(1, "shuffle-clients") && count == 3 {
-        let on = &words[2] != b"0";
-        on_all_workers(&client.worker, move |worker| worker.server_mut().shuffle_clients(on)).await;
+        on_all_workers(&client.worker, move |worker| set(worker, on)).await;
         return ok();
     }
     if words.is(1, "replybuffer") && count == 4 && words.is(2, "resizing") {
-        return ok();
-    }
-    if words.is(1, "set-disable-deny-scripts") && count == 3 {
-        let on = &words[2] != b"0";
-        on_all_workers(&client.worker, move |worker| worker.scripts_mut().may_debug = on).await;
         return ok();
     }
     if words.is(1, "log") && count == 3 {
@@ -99,8 +93,8 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         return ok();
     }
     if count >= 3 && ringfort_control::FAULTS.iter().any(|name| words.is(1, name)) {
-        let cluster = client.worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control);
-        let (control, args) = (cluster.ok_or(Error::NO_CLUSTER)?, args.clone());
+        let control = control_thread(&client.worker).ok_or(Error::NO_CLUSTER)?;
+        let args = args.clone();
         call_on(&client.worker, control, move |control| control.take_fault(&args.args())).await?;
         return ok();
     }
@@ -111,15 +105,11 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         if client.inside {
             return Err(Error::new("ERR DEBUG LOADAOF inside MULTI is not supported by this node"));
         }
-        let loaded = append_only::reload(&client.worker).await;
-        return match loaded {
-            Ok(()) => ok(),
-            Err(error) => {
-                ringfort_server::warning!("DEBUG LOADAOF: {error}");
-                let text = "ERR Error trying to load the AOF files, check server logs.";
-                Err(Error::new(text))
-            }
-        };
+        if let Err(error) = append_only::reload(&client.worker).await {
+            ringfort_server::warning!("DEBUG LOADAOF: {error}");
+            return Err(Error::new("ERR Error trying to load the AOF files, check server logs."));
+        }
+        return ok();
     }
     if words.is(1, "help") && count == 2 {
         return Ok(help(&client));
@@ -133,15 +123,10 @@ async fn reload(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     if client.inside {
         return Err(Error::new("ERR DEBUG RELOAD inside MULTI is not supported by this node"));
     }
-    let mut saves = true;
-    for at in 2..words.len() {
-        if words.is(at, "nosave") {
-            saves = false;
-        } else {
-            return Err(Error::new("ERR DEBUG RELOAD only supports the NOSAVE option."));
-        }
+    if !(2..words.len()).all(|at| words.is(at, "nosave")) {
+        return Err(Error::new("ERR DEBUG RELOAD only supports the NOSAVE option."));
     }
-    stored::reload(&client.worker, saves).await?;
+    stored::reload(&client.worker, words.len() == 2).await?;
     Ok(client.reply(|reply| reply.ok()))
 }
 
@@ -199,11 +184,9 @@ async fn sleep(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
 }
 
 async fn whole_digest(client: &Client) -> Result<Vec<u8>, Error> {
-    let locked = client.enter(all_stripes()).await?;
     let digest =
         |worker: &mut Worker| digest::partial(worker.keyspace(), |key| !is_gone(worker, key));
-    let parts = locked.on_all_workers(&client.worker, digest).await;
-    client.leave(locked);
+    let parts = with_all_workers(client, digest).await?;
     let mut whole = digest::PartialDigest::default();
     parts.iter().for_each(|part| whole.combine(part));
     Ok(client.reply(|reply| reply.simple(&hex(&whole.finish()))))
@@ -212,26 +195,20 @@ async fn whole_digest(client: &Client) -> Result<Vec<u8>, Error> {
 async fn value_digests(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let (args, database) = (args.args().from(2), client.database);
     let stripes = args.iter().map(|key| slot_of(key).stripe()).collect();
-    let locked = client.enter(stripes).await?;
-    let digests: Vec<String> = locked.with(&client.worker, |worker| {
-        let entry =
-            |key| worker.keyspace().databases[database].get(&worker.keyspace().hasher.key(key));
-        args.iter().map(|key| hex(&digest::of_value(entry(key)))).collect()
-    });
-    client.leave(locked);
-    Ok(client.reply(|reply| {
-        reply.array(digests.len());
-        digests.iter().for_each(|digest| reply.simple(digest));
-    }))
+    let digests = |worker: &mut Worker| {
+        let keyspace = worker.keyspace();
+        let entry = |key| keyspace.databases[database].get(&keyspace.hasher.key(key));
+        args.iter().map(|key| hex(&digest::of_value(entry(key)))).collect::<Vec<_>>()
+    };
+    let digests = with_stripes(client, stripes, digests).await?;
+    Ok(client.reply(|reply| reply.array_of(digests, |reply, digest| reply.simple(&digest))))
 }
 
 async fn object(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.args();
     let (key, database, now) = (args.at(2), client.database, client.now);
-    let locked = client.enter(NumberSet::of(slot_of(key).stripe())).await?;
-    let line = locked
-        .with(&client.worker, |worker| debug::object_line(worker.keyspace(), database, now, key));
-    client.leave(locked);
+    let line = |worker: &mut Worker| debug::object_line(worker.keyspace(), database, now, key);
+    let line = with_stripes(client, NumberSet::of(slot_of(key).stripe()), line).await?;
     let line = line.ok_or(Error::NO_SUCH_KEY)?;
     Ok(client.reply(|reply| reply.simple(&line)))
 }
@@ -246,25 +223,19 @@ async fn populate(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     let prefix: Box<[u8]> = words.get(3).unwrap_or(b"key").into();
     let size = words.get(4).map_or(Ok(0), positive)? as usize;
     let (database, now) = (client.database, client.now);
-    let locked = client.enter(all_stripes()).await?;
     let populate = move |worker: &mut Worker| {
         let own = worker.keyspace().own;
         let owns = |slot: Slot| own.has(slot.stripe());
         debug::populate(worker.keyspace_mut(), database, now, 0..count, &prefix, size, owns);
     };
-    locked.on_all_workers(&client.worker, populate).await;
-    client.leave(locked);
+    with_all_workers(client, populate).await?;
     Ok(client.reply(|reply| reply.ok()))
 }
 
 fn string_match(client: &Client, words: &Args) -> Result<Vec<u8>, Error> {
     let len = usize::try_from(number::integer(&words[2])?).map_err(|_| Error::NOT_AN_INTEGER)?;
     let text = vec![b'a'; len.min(1 << 20)];
-    let matched = ringfort_resp::text::glob::matches(
-        &words[3],
-        &text,
-        ringfort_resp::text::glob::Case::Sensitive,
-    );
+    let matched = glob::matches(&words[3], &text, Case::Sensitive);
     Ok(client.reply(|reply| reply.int(matched.into())))
 }
 
@@ -292,10 +263,7 @@ fn protocol(client: &Client, words: &Args) -> Result<Vec<u8>, Error> {
         "double" => reply.double(3.141),
         "null" => reply.null(),
         "bignum" => reply.big_number("1234567999999999999999999999999999999"),
-        "array" => {
-            reply.array(3);
-            (0..3).for_each(|n| reply.int(n));
-        }
+        "array" => reply.array_of([0, 1, 2], Reply::int),
         "set" => {
             reply.set(3);
             (0..3).for_each(|n| reply.int(n));
@@ -310,8 +278,7 @@ fn protocol(client: &Client, words: &Args) -> Result<Vec<u8>, Error> {
         "attrib" => {
             if reply.is_resp3() {
                 reply.raw(b"|1\r\n");
-                reply.text("key-popularity");
-                reply.array(2);
+                reply.field("key-popularity").array(2);
                 reply.text("key:123");
                 reply.int(90);
             }
@@ -388,8 +355,5 @@ fn help(client: &Client) -> Vec<u8> {
         "HELP",
         "    Print this help.",
     ];
-    client.reply(|reply| {
-        reply.array(lines.len());
-        lines.iter().for_each(|line| reply.simple(line));
-    })
+    client.reply(|reply| reply.array_of(lines, Reply::simple))
 }

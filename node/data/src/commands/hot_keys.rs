@@ -176,20 +176,16 @@ fn write_report(reply: &mut Reply, report: &HotKeyReport, worker: &Worker) {
     let lists = lists.iter().filter(|(is_shown, ..)| *is_shown);
     reply.array(1);
     reply.map(3 + numbers.clone().count() + lists.clone().count());
-    reply.text("tracking-active");
-    reply.int(is_active.into());
-    reply.text("sample-ratio");
-    reply.int(sample_ratio as i64);
+    reply.field("tracking-active").int(is_active.into());
+    reply.field("sample-ratio").int(sample_ratio as i64);
     reply.text("selected-slots");
     let is_held = |slot: &Slot| worker.node().cluster.is_none() || holds(worker, *slot);
     write_ranges(reply, &slots.clone().unwrap_or_else(|| Slot::all().filter(is_held).collect()));
     for (_, name, number) in numbers {
-        reply.text(name);
-        reply.int(*number as i64);
+        reply.field(name).int(*number as i64);
     }
     for (_, name, keys) in lists {
-        reply.text(name);
-        reply.array(2 * keys.len());
+        reply.field(name).array(2 * keys.len());
         for (key, amount) in *keys {
             reply.bulk(key);
             reply.int(*amount as i64);
@@ -202,8 +198,7 @@ fn write_ranges(reply: &mut Reply, slots: &SlotSet) {
     reply.array(slots.ranges().count());
     for (first, last) in slots.ranges() {
         let bounds = if first == last { &[first][..] } else { &[first, last] };
-        reply.array(bounds.len());
-        bounds.iter().for_each(|slot| reply.int(slot.number().into()));
+        reply.array_of(bounds, |reply, slot| reply.int(slot.number().into()));
     }
 }
 

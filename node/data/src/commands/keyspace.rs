@@ -6,6 +6,7 @@ use ringfort_commands::table::NodeCommand;
 use ringfort_core::keyspace::flush;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::scan::{self, KeyNames, ScanFilter, ScanProgress};
+use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_engine::locks::{TaskGuard, all_stripes};
 use ringfort_links::publish::publish_apart;
 use ringfort_persistence::load::is_data_partial;
@@ -21,6 +22,7 @@ use ringfort_store::number_set::NumberSet;
 use ringfort_store::{Cursor, DetachedTables};
 
 use crate::cluster::{count_keys, count_keys_unlocked, is_gone};
+use crate::commands::{control_thread, with_all_workers, with_stripes};
 use crate::worker::{Client, Connection, Worker};
 
 pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -67,16 +69,14 @@ async fn dbsize(client: &Client) -> Result<Vec<u8>, Error> {
     if let Some(keys) = count_keys_unlocked(&client.worker.borrow(), client.database) {
         return Ok(client.reply(|reply| reply.int(keys as i64)));
     }
-    let locked = client.enter(all_stripes()).await?;
-    let keys = locked.with(&client.worker, |worker| count_keys(worker, client.database));
-    client.leave(locked);
+    let count = |worker: &mut Worker| count_keys(worker, client.database);
+    let keys = with_stripes(client, all_stripes(), count).await?;
     Ok(client.reply(|reply| reply.int(keys as i64)))
 }
 
 async fn keys(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let (database, now) = (client.database, expiry_clock(client.caller, client.now));
     let pattern: Box<[u8]> = args.args().at(1).into();
-    let locked = client.enter(all_stripes()).await?;
     let find = move |worker: &mut Worker| {
         let mut found: Vec<Box<[u8]>> = Vec::new();
         scan::keys_part(worker.keyspace(), database, now, &pattern, |key| {
@@ -86,8 +86,7 @@ async fn keys(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         });
         found
     };
-    let parts = locked.on_all_workers(&client.worker, find).await;
-    client.leave(locked);
+    let parts = with_all_workers(client, find).await?;
     Ok(client.reply(|reply| {
         reply.array(parts.iter().map(Vec::len).sum());
         parts.iter().flatten().for_each(|key| reply.bulk(key));
@@ -147,10 +146,15 @@ pub(super) fn scan_locked(
         scan::scan_part(keyspace, client.database, now, slots, filter, progress);
         worker.take_propagated()
     });
+    propagate_expiries(client, propagated);
+}
+
+/// Propagates the deletions of the expired keys that a read has found.
+fn propagate_expiries(client: &Client, propagated: PropagatedCommands) {
     if client.inside {
         client.add_all_propagated(propagated);
     } else {
-        // Deletions of expired keys need not be propagated as a transaction.
+        // They need not be propagated as a transaction.
         publish_apart(&mut *client.worker.borrow_mut(), &propagated);
     }
 }
@@ -183,55 +187,38 @@ async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
     }
     client.leave(locked);
     let found = found.filter(|key| !is_gone(key));
-    Ok(client.reply(|reply| match &found {
-        Some(key) => reply.bulk(key),
-        None => reply.null(),
-    }))
+    Ok(client.reply(|reply| reply.or_null(found.as_deref(), Reply::bulk)))
 }
 
 /// Returns a random key of the client's database, or `None` if it is empty. Expired keys that it
 /// finds are deleted. All stripes must be locked.
 async fn draw_key(client: &Client, locked: &TaskGuard) -> Option<Vec<u8>> {
     let (database, now) = (client.database, expiry_clock(client.caller, client.now));
-    let sizes =
-        on_all_workers(&client.worker, move |worker| scan::size_part(worker.keyspace(), database))
-            .await;
+    let size = move |worker: &mut Worker| worker.keyspace().databases[database].len();
+    let sizes = on_all_workers(&client.worker, size).await;
     let total: usize = sizes.iter().sum();
-    let mut found = None;
-    if total > 0 {
-        let drawn = client.worker.borrow_mut().keyspace_mut().next_random() as usize % total;
-        let mut behind = drawn;
-        let first = sizes
-            .iter()
-            .position(|size| match behind.checked_sub(*size) {
-                Some(rest) => {
-                    behind = rest;
-                    false
-                }
-                None => true,
-            })
-            .unwrap_or(0);
-        // If all keys of the chosen worker have expired, try the next worker.
-        for step in 0..sizes.len() {
-            let owner = (first + step) % sizes.len();
-            let draw = move |worker: &mut Worker| {
-                let key = scan::random_key_part(worker.keyspace_mut(), database, now);
-                (key, worker.take_propagated())
-            };
-            let (key, propagated) = locked.on_worker(&client.worker, owner, draw).await;
-            if client.inside {
-                client.add_all_propagated(propagated);
-            } else {
-                // Deletions of expired keys need not be propagated as a transaction.
-                publish_apart(&mut *client.worker.borrow_mut(), &propagated);
-            }
-            found = key;
-            if found.is_some() {
-                break;
-            }
+    if total == 0 {
+        return None;
+    }
+    let drawn = client.worker.borrow_mut().keyspace_mut().next_random() as usize % total;
+    let mut keys_so_far = 0;
+    let first = sizes.iter().position(|size| {
+        keys_so_far += size;
+        drawn < keys_so_far
+    })?;
+    // If all keys of the chosen worker have expired, try the next worker.
+    for owner in (first..sizes.len()).chain(0..first) {
+        let draw = move |worker: &mut Worker| {
+            let key = scan::random_key_part(worker.keyspace_mut(), database, now);
+            (key, worker.take_propagated())
+        };
+        let (key, propagated) = locked.on_worker(&client.worker, owner, draw).await;
+        propagate_expiries(client, propagated);
+        if key.is_some() {
+            return key;
         }
     }
-    found
+    None
 }
 
 /// Parses the option of FLUSHDB and FLUSHALL: true for ASYNC, false for SYNC, `None` if absent.
@@ -257,8 +244,7 @@ async fn flush(
     let lazy = is_async_flush(&args)?;
     let lazy = lazy.unwrap_or(client.worker.borrow().node().config.memory.lazyfree_lazy_user_flush);
     let now = client.now;
-    let control = client.worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control);
-    if let Some(control) = control.filter(|_| !client.caller.is_primary) {
+    if let Some(control) = control_thread(&client.worker).filter(|_| !client.caller.is_primary) {
         call_on(&client.worker, control, |control| control.end_moves("Data was flushed")).await;
     }
     let locked = client.enter_late(all_stripes()).await?;

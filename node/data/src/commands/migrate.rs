@@ -28,6 +28,7 @@ const KEYS_TOGETHER: usize = 256;
 /// all stripes locked meanwhile.
 const TRANSACTION_TIMEOUT_MS_MAX: u64 = 1_000;
 
+#[derive(Default)]
 struct MigrateRequest {
     target: Target,
     timeout_ms: u64,
@@ -41,13 +42,7 @@ impl MigrateRequest {
     /// Parses `MIGRATE host port key|"" destination-db timeout [COPY] [REPLACE] [AUTH password |
     /// AUTH2 user password] [KEYS key ...]`.
     fn parse(args: &Args) -> Result<MigrateRequest, Error> {
-        let mut order = MigrateRequest {
-            target: Target::default(),
-            timeout_ms: 0,
-            keeps: false,
-            replaces: false,
-            keys: vec![args.at(3).into()],
-        };
+        let mut order = MigrateRequest { keys: vec![args.at(3).into()], ..Default::default() };
         let mut at = 6;
         while at < args.len() {
             let word = |offset: usize| args.get(at + offset).map(<[u8]>::to_vec);

@@ -26,8 +26,40 @@ use ringfort_resp::error::Error;
 use ringfort_server::access::changes_users;
 use ringfort_server::commands::run as run_on_clients;
 
+use ringfort_server::WorkerId;
+use ringfort_store::number_set::NumberSet;
+
+use crate::cluster::Control;
 use crate::shutdown;
-use crate::worker::Client;
+use crate::worker::{Client, Worker, WorkerHandle};
+
+/// Returns the address of the control thread, which only a cluster node has.
+fn control_thread(worker: &WorkerHandle) -> Option<WorkerId<Control>> {
+    worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control)
+}
+
+/// Runs `work` on the client's worker while `stripes` are locked.
+async fn with_stripes<T>(
+    client: &Client,
+    stripes: NumberSet,
+    work: impl FnOnce(&mut Worker) -> T,
+) -> Result<T, Error> {
+    let locked = client.enter(stripes).await?;
+    let result = locked.with(&client.worker, work);
+    client.leave(locked);
+    Ok(result)
+}
+
+/// Runs `work` on every worker while all stripes are locked.
+async fn with_all_workers<T: Send + 'static>(
+    client: &Client,
+    work: impl Fn(&mut Worker) -> T + Send + Clone + 'static,
+) -> Result<Vec<T>, Error> {
+    let locked = client.enter(all_stripes()).await?;
+    let parts = locked.on_all_workers(&client.worker, work).await;
+    client.leave(locked);
+    Ok(parts)
+}
 
 /// Checks, without a running node, whether a stored command would make an AOF load fail; see
 /// [`ringfort_apply::errors`].

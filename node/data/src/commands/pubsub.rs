@@ -248,7 +248,7 @@ async fn channels(
     args: &OwnedArgs,
 ) -> Result<Vec<u8>, Error> {
     if args.args().len() > 3 {
-        return Err(wrong_subcommand(args));
+        return Err(Error::subcommand_arity("PUBSUB", args.args().at(1)));
     }
     let pattern: Option<Box<[u8]>> = args.args().get(2).map(Into::into);
     let parts = on_all_workers(&client.worker, move |worker| {
@@ -264,10 +264,6 @@ async fn channels(
         reply.array(parts.iter().map(Vec::len).sum());
         parts.iter().flatten().for_each(|name| reply.bulk(name));
     }))
-}
-
-fn wrong_subcommand(args: &OwnedArgs) -> Error {
-    Error::subcommand_arity("PUBSUB", args.args().at(1))
 }
 
 /// Handles PUBSUB NUMSUB and SHARDNUMSUB: replies with each given channel and its number of

@@ -24,12 +24,10 @@ pub async fn script(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
     let args = args.args();
     let cache = |digest| client.worker.borrow().shared().scripts.get(&digest);
     match &args[1].to_ascii_lowercase()[..] {
-        b"exists" => Ok(client.reply(|reply| {
-            reply.array(args.len() - 2);
-            for name in args.from(2).iter() {
-                reply.int(read_digest(name).and_then(cache).is_some().into());
-            }
-        })),
+        b"exists" => {
+            let exists = |name| read_digest(name).and_then(cache).is_some().into();
+            Ok(client.reply(|reply| reply.array_of(args.from(2).iter().map(exists), Reply::int)))
+        }
         b"load" => {
             let source =
                 Source::new(&args[2]).map_err(|text| Error::text(format!("ERR {text}")))?;
@@ -164,11 +162,6 @@ async fn run_subcommand(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Er
     }
 }
 
-fn libraries_of_dump(dump: &[u8], is_new: bool) -> Result<Vec<Library>, Error> {
-    let (payload, _) = dump::unsealed(dump).map_err(|_| Error::BAD_PAYLOAD)?;
-    read_libraries(payload, is_new)
-}
-
 /// Checks that the library code in a FUNCTION LOAD or FUNCTION RESTORE read from an AOF would load,
 /// without installing it. Other subcommands pass.
 pub(super) fn check_stored_libraries(args: &Args) -> Result<(), Error> {
@@ -198,7 +191,8 @@ async fn change(
     Ok(())
 }
 
-fn read_libraries(payload: &[u8], is_new: bool) -> Result<Vec<Library>, Error> {
+fn libraries_of_dump(dump: &[u8], is_new: bool) -> Result<Vec<Library>, Error> {
+    let (payload, _) = dump::unsealed(dump).map_err(|_| Error::BAD_PAYLOAD)?;
     let mut input = Input::new(payload);
     let mut libraries = Vec::new();
     while input.position() < payload.len() {
@@ -239,72 +233,44 @@ fn list(client: &Client, args: &Args, all: &Functions) -> Result<Vec<u8>, Error>
         })
     };
     let listed: Vec<_> = all.libraries.values().filter(matches).collect();
-    Ok(client.reply(|reply| {
-        reply.array(listed.len());
-        listed.iter().for_each(|library| write_listed(reply, library, with_code));
-    }))
+    Ok(client.reply(|reply| reply.array_of(listed, |reply, it| write_listed(reply, it, with_code))))
 }
 
 fn write_listed(reply: &mut Reply, library: &Library, with_code: bool) {
     reply.map(if with_code { 4 } else { 3 });
-    reply.text("library_name");
-    reply.text(&library.name);
-    reply.text("engine");
-    reply.text("LUA");
-    reply.text("functions");
-    reply.array(library.functions.len());
+    reply.field("library_name").text(&library.name);
+    reply.field("engine").text("LUA");
+    reply.field("functions").array(library.functions.len());
     for function in &library.functions {
         reply.map(3);
-        reply.text("name");
-        reply.text(&function.name);
-        reply.text("description");
-        match &function.description {
-            Some(text) => reply.text(text),
-            None => reply.null(),
-        }
-        reply.text("flags");
-        reply.set(function.flags.words().count());
+        reply.field("name").text(&function.name);
+        reply.field("description").or_null(function.description.as_deref(), Reply::text);
+        reply.field("flags").set(function.flags.words().count());
         function.flags.words().for_each(|word| reply.simple(word));
     }
     if with_code {
-        reply.text("library_code");
-        reply.bulk(&library.source);
+        reply.field("library_code").bulk(&library.source);
     }
 }
 
 fn stats(client: &Client, all: &Functions) -> Result<Vec<u8>, Error> {
-    let (shared, now_ms) = {
-        let worker = client.worker.borrow();
-        (Arc::clone(&worker.node().shared), worker.server().now().mono_us / 1000)
-    };
-    let running = lock(&shared.engine.running).first().map(Arc::clone);
+    let worker = client.worker.borrow();
+    let running = lock(&worker.shared().running).first().map(Arc::clone);
     if running.as_ref().is_some_and(|running| !running.is_function) {
         return Err(BUSY_EVAL);
     }
     Ok(client.reply(|reply| {
         reply.map(2);
-        reply.text("running_script");
-        match running {
-            None => reply.null(),
-            Some(running) => {
-                reply.map(3);
-                reply.text("name");
-                reply.text(&running.name);
-                reply.text("command");
-                let command = running.command.args();
-                reply.array(command.len());
-                command.iter().for_each(|part| reply.bulk(part));
-                reply.text("duration_ms");
-                reply.int(now_ms.saturating_sub(running.started_ms) as i64);
-            }
-        }
-        reply.text("engines");
-        reply.map(1);
-        reply.text("LUA");
-        reply.map(2);
-        reply.text("libraries_count");
-        reply.int(all.libraries.size() as i64);
-        reply.text("functions_count");
-        reply.int(all.function_count() as i64);
+        reply.field("running_script").or_null(running, |reply, running| {
+            let duration_ms = worker.server().now().mono_ms().saturating_sub(running.started_ms);
+            reply.map(3);
+            reply.field("name").text(&running.name);
+            reply.field("command").array_of(running.command.args().iter(), Reply::bulk);
+            reply.field("duration_ms").int(duration_ms as i64);
+        });
+        reply.field("engines").map(1);
+        reply.field("LUA").map(2);
+        reply.field("libraries_count").int(all.libraries.size() as i64);
+        reply.field("functions_count").int(all.function_count() as i64);
     }))
 }

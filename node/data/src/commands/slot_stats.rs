@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 
 use ringfort_cluster::slots::parse_slot;
 use ringfort_config::SlotMetrics;
-use ringfort_engine::locks::all_stripes;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::{SLOTS, Slot};
@@ -14,6 +13,7 @@ use ringfort_server::tasks::on_all_workers;
 use ringfort_sort::ColdSort;
 
 use crate::cluster::holds;
+use crate::commands::with_all_workers;
 use crate::usage::slots::{SlotCounters, SlotUsage};
 use crate::worker::{Client, Worker};
 
@@ -60,8 +60,7 @@ pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
             reply.int(stats.slot.number().into());
             reply.map(metrics.len());
             for metric in &metrics {
-                reply.text(metric.name());
-                reply.int(metric.of(stats) as i64);
+                reply.field(metric.name()).int(metric.of(stats) as i64);
             }
         }
     }))
@@ -69,7 +68,6 @@ pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
 
 /// Returns the statistics of the shard's slots, in slot order.
 async fn gather(client: &Client) -> Result<Vec<SlotStats>, Error> {
-    let locked = client.enter(all_stripes()).await?;
     let count = |worker: &mut Worker| {
         let own = worker.keyspace().own;
         let own = Slot::all().filter(|slot| own.has(slot.stripe()) && holds(worker, *slot));
@@ -79,8 +77,7 @@ async fn gather(client: &Client) -> Result<Vec<SlotStats>, Error> {
         };
         own.map(stats).collect::<Vec<_>>()
     };
-    let parts = locked.on_all_workers(&client.worker, count).await;
-    client.leave(locked);
+    let parts = with_all_workers(client, count).await?;
     let mut slots: Vec<SlotStats> = parts.into_iter().flatten().collect();
     slots.cold_sort_by_key(|stats| stats.slot);
     let copy = |worker: &mut Worker| {

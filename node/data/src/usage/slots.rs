@@ -56,10 +56,9 @@ impl SlotUsage {
         if self.replicas == 0 {
             return;
         }
-        let limits = Limits { bulk_bytes_max: usize::MAX, authenticated: true };
         for (_, frame) in propagated.iter() {
             self.batch.clear();
-            let (_, parsed) = Parser::default().parse(frame, &limits, 1, &mut self.batch);
+            let (_, parsed) = Parser::default().parse(frame, &Limits::NONE, 1, &mut self.batch);
             if parsed.is_ok()
                 && !self.batch.is_empty()
                 && let Ok(command) = Command::of(self.batch.args(0, frame))

@@ -1,5 +1,6 @@
 //! Collects a summary from each worker for INFO and adds them up.
 
+use ringfort_core::keyspace::snapshot::handed_over_bytes;
 use ringfort_core::keyspace::view::KeyspaceStats;
 use ringfort_core::tracking;
 use ringfort_engine::WorkerStats;
@@ -10,6 +11,7 @@ use ringfort_server::tasks::{Steps, call_on, tasks_on_all_workers};
 use ringfort_server::{METERS, ServerStats};
 use ringfort_store::Database;
 
+use crate::commands::control_thread;
 use crate::worker::{Connection, Worker, WorkerHandle};
 
 /// Key counts of one database, for one worker or for the whole node.
@@ -145,8 +147,7 @@ impl Summary {
 
     /// Asks a cluster node's control thread for the bytes queued on its links.
     pub async fn add_cluster_links(&mut self, worker: &WorkerHandle) {
-        let control = worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control);
-        if let Some(control) = control {
+        if let Some(control) = control_thread(worker) {
             self.cluster_links_bytes = call_on(worker, control, |it| it.queued_bytes()).await;
         }
     }
@@ -197,9 +198,7 @@ impl Summary {
             detached_tables: worker.tables_to_free(),
             scripts_bytes: worker.scripts().memory_bytes(),
             clients_bytes: worker.server().shared_buffer_bytes(),
-            handed_over_bytes: ringfort_core::keyspace::snapshot::handed_over_bytes(
-                worker.keyspace(),
-            ),
+            handed_over_bytes: handed_over_bytes(worker.keyspace()),
             defrag_cpu_percent: worker.defrag().cpu_percent(),
             defrag_running_ms: worker.defrag().running_ms(worker.server().now().mono_ms()),
             pubsub: worker.pubsub().figures(),

@@ -60,10 +60,7 @@ pub async fn stats(client: &Client) -> Vec<u8> {
     let percent = |part: u64, whole: u64| part as f64 / whole.max(1) as f64 * 100.0;
     let ratio = resident as f64 / used.max(1) as f64;
     client.reply(|reply| {
-        let int = |reply: &mut Reply, name: &str, value: u64| {
-            reply.text(name);
-            reply.int(value as i64);
-        };
+        let int = |reply: &mut Reply, name: &str, value: u64| reply.field(name).int(value as i64);
         reply.map(27 + filled.len());
         int(reply, "peak.allocated", peak);
         int(reply, "total.allocated", used);
@@ -76,8 +73,7 @@ pub async fn stats(client: &Client) -> Vec<u8> {
         int(reply, "lua.caches", shared.engine.scripts.figures().text_bytes as u64);
         int(reply, "functions.caches", shared.engine.functions.current().source_bytes() as u64);
         for (at, database) in &filled {
-            reply.text(&format!("db.{at}"));
-            reply.map(3);
+            reply.field(&format!("db.{at}")).map(3);
             int(reply, "overhead.hashtable.main", database.table_bytes as u64);
             // Expiry times are stored in the entries, and the main tables are divided by slot.
             int(reply, "overhead.hashtable.expires", 0);
@@ -87,26 +83,18 @@ pub async fn stats(client: &Client) -> Vec<u8> {
         int(reply, "keys.count", keys);
         int(reply, "keys.bytes-per-key", bytes_per_key);
         int(reply, "dataset.bytes", dataset);
-        reply.text("dataset.percentage");
-        reply.double(percent(dataset, used.saturating_sub(startup)));
-        reply.text("peak.percentage");
-        reply.double(percent(used, peak));
+        reply.field("dataset.percentage").double(percent(dataset, used.saturating_sub(startup)));
+        reply.field("peak.percentage").double(percent(used, peak));
         int(reply, "allocator.allocated", used);
         int(reply, "allocator.active", active);
         int(reply, "allocator.resident", active);
-        reply.text("allocator-fragmentation.ratio");
-        reply.double(active as f64 / used.max(1) as f64);
+        reply.field("allocator-fragmentation.ratio").double(active as f64 / used.max(1) as f64);
         int(reply, "allocator-fragmentation.bytes", active - used);
-        reply.text("allocator-rss.ratio");
-        reply.double(1.0);
+        reply.field("allocator-rss.ratio").double(1.0);
         int(reply, "allocator-rss.bytes", 0);
-        reply.text("rss-overhead.ratio");
-        reply.double(resident as f64 / active.max(1) as f64);
-        reply.text("rss-overhead.bytes");
-        reply.int(resident as i64 - active as i64);
-        reply.text("fragmentation");
-        reply.double(ratio);
-        reply.text("fragmentation.bytes");
-        reply.int(resident as i64 - used as i64);
+        reply.field("rss-overhead.ratio").double(resident as f64 / active.max(1) as f64);
+        reply.field("rss-overhead.bytes").int(resident as i64 - active as i64);
+        reply.field("fragmentation").double(ratio);
+        reply.field("fragmentation.bytes").int(resident as i64 - used as i64);
     })
 }

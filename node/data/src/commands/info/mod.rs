@@ -21,24 +21,10 @@ use ringfort_server::info::{self, ProcessInfo};
 use ringfort_server::tasks::{Steps, call_on};
 use ringfort_server::{RINGFORT_VERSION, Service, fields, lock, process};
 
-use crate::commands::hot_keys;
+use crate::commands::{control_thread, hot_keys};
 use crate::worker::{Client, Worker, WorkerHandle};
 
-/// The sections of a plain INFO, in output order.
-const DEFAULT: [&str; 12] = [
-    "server",
-    "tls",
-    "clients",
-    "memory",
-    "persistence",
-    "stats",
-    "replication",
-    "cpu",
-    "modules",
-    "errorstats",
-    "cluster",
-    "keyspace",
-];
+/// The sections of INFO, in output order.
 const ALL: [&str; 15] = [
     "server",
     "tls",
@@ -56,27 +42,18 @@ const ALL: [&str; 15] = [
     "keyspace",
     "ringfort",
 ];
+/// The sections that a plain INFO omits.
+const NOT_DEFAULT: [&str; 3] = ["commandstats", "latencystats", "ringfort"];
 const BY_COMMAND: [&str; 3] = ["commandstats", "errorstats", "latencystats"];
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let used_bytes = used_memory::before_task(&client).await;
-    let mut wanted: Vec<&str> = Vec::new();
-    let asked: Vec<String> = args
-        .args()
-        .from(1)
-        .iter()
-        .map(|name| String::from_utf8_lossy(name).to_ascii_lowercase())
-        .collect();
-    if asked.is_empty() {
-        wanted.extend(DEFAULT);
-    }
-    for name in &asked {
-        match name.as_str() {
-            "default" => wanted.extend(DEFAULT),
-            "all" | "everything" => wanted.extend(ALL),
-            name => wanted.extend(ALL.iter().filter(|known| **known == name)),
-        }
-    }
+    let asked = args.args().from(1);
+    let is_asked = |name: &str| asked.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+    let wants_all = is_asked("all") || is_asked("everything");
+    let wants_default = asked.is_empty() || is_asked("default");
+    let mut wanted = ALL.to_vec();
+    wanted.retain(|it| wants_all || is_asked(it) || wants_default && !NOT_DEFAULT.contains(it));
     let text = text(&client.worker, &wanted, used_bytes, Steps::at_once).await;
     Ok(client.reply(|reply| reply.verbatim("txt", &text)))
 }
@@ -95,10 +72,7 @@ pub async fn describe(observer: &impl Observer<Worker>) -> Description {
     if observer.is_page() && observer.may_run("HOTKEYS GET") {
         description.hot_keys = Some(hot_keys::rankings(worker).await);
     }
-    let Some(control) = worker.borrow().node().cluster.as_ref().map(|cluster| cluster.control)
-    else {
-        return description;
-    };
+    let Some(control) = control_thread(worker) else { return description };
     if observer.may_run("CLUSTER INFO") {
         description.info += &call_on(worker, control, |control| control.info()).await;
     }
@@ -180,18 +154,16 @@ impl Info<'_> {
     }
 
     fn server(&self, text: &mut String) {
-        info::write_process(
-            text,
-            &ProcessInfo {
-                shared: &self.worker.shared().server,
-                mode: self.worker.mode().0,
-                supervised: self.config.process.supervisor(),
-                port: self.config.port_or_other(false),
-                hz: self.config.process.hz,
-                file: self.config.file.as_deref(),
-                has_several_workers: self.worker.server().workers() > 1,
-            },
-        );
+        let process = ProcessInfo {
+            shared: &self.worker.shared().server,
+            mode: self.worker.mode().0,
+            supervised: self.config.process.supervisor(),
+            port: self.config.port_or_other(false),
+            hz: self.config.process.hz,
+            file: self.config.file.as_deref(),
+            has_several_workers: self.worker.server().workers() > 1,
+        };
+        info::write_process(text, &process);
         fields!(text, "availability_zone": self.config.valkey.availability_zone);
         if let Some(deadline_ms) = lock(&self.worker.node().shared.shutdown).deadline_ms {
             let left_ms = deadline_ms.saturating_sub(self.worker.server().now().mono_ms());
@@ -367,7 +339,7 @@ impl Info<'_> {
             "unexpected_error_replies": self.worker.node().shared.stream.unexpected_errors.load(Relaxed),
             "total_error_replies": summary.total(|worker| worker.error_replies),
             "dump_payload_sanitizations": 0,
-            "total_reads_processed": summary.workers.iter().map(|worker| worker.enters).sum::<u64>(),
+            "total_reads_processed": summary.total(|worker| worker.enters),
             "total_writes_processed": summary.total(|worker| worker.server.iterations),
             "io_threaded_reads_processed": 0,
             "io_threaded_writes_processed": 0,
@@ -384,10 +356,7 @@ impl Info<'_> {
             "client_output_buffer_limit_disconnections":
                 summary.total(|worker| worker.server.output_limit_disconnections),
         );
-        ringfort_server::info::write_denied(
-            text,
-            summary.workers.iter().map(|worker| &worker.server),
-        );
+        info::write_denied(text, summary.workers.iter().map(|worker| &worker.server));
     }
 
     fn command_stats(&self, text: &mut String) {
@@ -436,13 +405,9 @@ impl Info<'_> {
     fn keyspace(&self, text: &mut String) {
         for (at, database) in self.summary.databases.iter().enumerate() {
             if database.keys > 0 {
-                let _ = write!(
-                    text,
-                    "db{at}:keys={},expires={},avg_ttl={}",
-                    database.keys,
-                    database.expires,
-                    database.average_ttl_ms()
-                );
+                let (keys, expires, ttl) =
+                    (database.keys, database.expires, database.average_ttl_ms());
+                let _ = write!(text, "db{at}:keys={keys},expires={expires},avg_ttl={ttl}");
                 // This field is from Valkey 9. Omit it when zero, so that the line matches Redis 7.
                 if database.with_field_expiries > 0 {
                     let hashes = database.with_field_expiries;
@@ -466,7 +431,7 @@ impl Info<'_> {
             "claim_waits": summary.total(|worker| worker.stats.lock_waits),
             "multi_shard_commands": summary.total(|worker| worker.stats.transactions),
             "ring_rounds": summary.total(|worker| worker.server.iterations),
-            "ring_enters": summary.workers.iter().map(|worker| worker.enters).sum::<u64>(),
+            "ring_enters": summary.total(|worker| worker.enters),
             "sleeps": summary.total(|worker| worker.server.sleeps),
             // Deprecated: the former name of `sleeps`.
             "parks": summary.total(|worker| worker.server.sleeps),
