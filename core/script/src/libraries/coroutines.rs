@@ -47,7 +47,7 @@ fn status(stack: &mut Stack) -> Results {
 /// Resumes the Lua coroutine at stack index `at` with the top `arguments` values. Fails unless
 /// `status`, its current status, is "suspended". On [`LuaError::Value`], the error is on top of the
 /// stack.
-fn resume(stack: &mut Stack, at: i32, status: &str, arguments: i32) -> Results {
+fn resume_at(stack: &mut Stack, at: i32, status: &str, arguments: i32) -> Results {
     stack.pulse()?;
     if status != "suspended" {
         stack.push_bytes(format!("cannot resume {status} coroutine").as_bytes());
@@ -59,7 +59,7 @@ fn resume(stack: &mut Stack, at: i32, status: &str, arguments: i32) -> Results {
 fn resume(stack: &mut Stack) -> Results {
     let status = status_of(stack, 1)?;
     let arguments = stack.top() - 1;
-    let (is_well, results) = match resume(stack, 1, status, arguments) {
+    let (is_well, results) = match resume_at(stack, 1, status, arguments) {
         Ok(results) => (true, results),
         Err(LuaError::Value) => (false, 1),
         Err(message) => return Err(message),
@@ -75,7 +75,7 @@ fn resume_wrapped(stack: &mut Stack) -> Results {
     const COROUTINE: i32 = captured(1);
     let status = status_of(stack, COROUTINE)?;
     let arguments = stack.top();
-    resume(stack, COROUTINE, status, arguments).map_err(|raise| match raise {
+    resume_at(stack, COROUTINE, status, arguments).map_err(|raise| match raise {
         // As in Lua, a string error is prefixed with the source location a second time.
         LuaError::Value => stack.text(-1).map_or(LuaError::Value, LuaError::Message),
         message => message,
