@@ -9,7 +9,7 @@
 use ringfort_net::Token;
 use ringfort_persistence::append_only::AofProgress;
 use ringfort_replication::barrier::Until;
-use ringfort_server::{Connection, Role};
+use ringfort_server::Connection;
 
 use crate::ack::wake_ack_waiters;
 use crate::link::acknowledge_sync;

@@ -11,7 +11,7 @@ use ringfort_persistence::snapshot::sinks::{sink_failed, sink_sent};
 use ringfort_persistence::{ReplicaAddress, snapshot};
 use ringfort_replication::primary::{Activity, FeedAction, ReplicaStage, TimerAction};
 use ringfort_replication::throttle::Limits;
-use ringfort_server::{Connection, ConnectionId, ConnectionKind, Role, lock};
+use ringfort_server::{Connection, ConnectionId, ConnectionKind, lock};
 use ringfort_store::garbage;
 
 use crate::ack::wake_ack_waiters;

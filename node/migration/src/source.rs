@@ -20,10 +20,10 @@ use ringfort_engine::background::{self, BackgroundWork};
 use ringfort_engine::locks::writes_settled;
 use ringfort_net::clock::monotonic_us;
 use ringfort_resp::Value;
+use ringfort_server::Handle;
 use ringfort_server::conditions::{until_or_deadline, wake_all};
 use ringfort_server::outgoing::OutgoingError;
 use ringfort_server::tasks::{call_on, join_all, next_iteration, on_all_workers, task_on_worker};
-use ringfort_server::{Handle, Role};
 
 use super::export::ExportError;
 use crate::backlog::is_export_behind;

@@ -43,6 +43,7 @@ use ringfort_engine::scripts::Functions;
 use ringfort_net::files::FileExecutor;
 use ringfort_replication::append_only::writer::SyncPolicy;
 use ringfort_server::facts::Fact;
+use ringfort_server::lock;
 use ringfort_store::DetachedTables;
 pub use snapshot::sinks::ReplicaAddress;
 use snapshot::{SnapshotState, WorkerSnapshot};

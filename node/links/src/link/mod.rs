@@ -41,7 +41,7 @@ use ringfort_replication::synchronous::{Record, Words};
 use ringfort_resp::args::Args;
 use ringfort_resp::encode::write_command;
 use ringfort_server::conditions::until;
-use ringfort_server::{Connection, ConnectionId, ConnectionKind, Peers, Role, Wait};
+use ringfort_server::{Connection, ConnectionId, ConnectionKind, Peers, Wait};
 
 use crate::publish::log_grew;
 use crate::{Context, Shared};

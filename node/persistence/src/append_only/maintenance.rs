@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use ringfort_apply::hold;
-use ringfort_config::{AppendFsync, Config};
+use ringfort_config::Config;
 use ringfort_net::clock::monotonic_us;
 use ringfort_replication::append_only::AofPosition;
-use ringfort_replication::append_only::writer::SyncPolicy;
 use ringfort_server::conditions::{until, until_or_deadline};
 use ringfort_server::facts::Change;
 use ringfort_server::tasks::{blocking_io, on_worker};
