@@ -57,7 +57,7 @@ impl<N: Node> Worker<N> {
         if let Handler::Keys(_) = spec.handler
             && let Some(at) = spec.only_key().or_else(|| first_key_position(spec, args))
         {
-            let key = self.keyspace().hasher.key(args.at(at));
+            let key = self.keyspace().hasher.key_inlined(args.at(at));
             prepared.first_key = at as u8;
             prepared.slot = key.slot;
             prepared.hash = key.hash;

@@ -58,6 +58,12 @@ impl Hasher {
     // Inlined into an unoptimised crate, hashing would dominate the time of the tests.
     #[cfg_attr(not(debug_assertions), inline)]
     pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
+        self.key_inlined(bytes)
+    }
+
+    /// Like [`Hasher::key`], for the loop over a pipeline, where a call is a tenth of the cost.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub fn key_inlined<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
         #[cfg(debug_assertions)]
         LOOKED_UP.with_borrow_mut(|all| all.iter_mut().for_each(|all| all.push(bytes.to_vec())));
         Key { bytes, slot: slot_of(bytes), hash: self.hash(bytes) }

@@ -121,8 +121,8 @@ fn propagate_long(cx: &mut Cx, key: &Key, value: &[u8], options: &[&[u8]]) -> bo
         keyspace.propagated.set_by_reference(database, key.bytes, stored, options);
         Some(())
     }
-    cx.keys.keyspace.propagated.enabled
-        && value.len() >= LONG_BYTES_MIN
+    value.len() >= LONG_BYTES_MIN
+        && cx.keys.keyspace.propagated.enabled
         && refer(cx, key, options).is_some()
 }
 
