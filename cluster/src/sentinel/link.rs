@@ -177,8 +177,9 @@ impl Link {
         is_open(&self.commands) && self.hellos.as_ref().is_none_or(is_open)
     }
 
-    pub fn takes_commands(&self) -> bool {
-        matches!(self.commands, LinkState::Open { .. })
+    /// Whether the connection is open, and has room for `count` more pending commands.
+    pub fn takes_commands(&self, count: usize) -> bool {
+        matches!(self.commands, LinkState::Open { .. }) && self.waiting.len() + count <= WAITING_MAX
     }
 
     /// Whether the sentinel has sent a command for `request` on this link and is still waiting for

@@ -181,8 +181,8 @@ impl Process {
     }
 
     /// Sends `commands` to this data node in MULTI/EXEC, followed by INFO, which shows the result.
-    /// `end` tells the sentinel how to handle EXEC's reply. Returns `false` if there is no
-    /// connection.
+    /// `end` tells the sentinel how to handle EXEC's reply. Returns `false` if the connection
+    /// cannot take them.
     fn transaction(
         &mut self,
         out: &mut SentinelOutput,
@@ -190,7 +190,8 @@ impl Process {
         commands: &[Vec<&str>],
         end: Request,
     ) -> bool {
-        if !self.link.takes_commands() {
+        // Without its EXEC, the node would queue every later PING and look failed for good.
+        if !self.link.takes_commands(commands.len() + 2) {
             return false;
         }
         let commands = commands.iter().map(Vec::as_slice);
@@ -200,5 +201,32 @@ impl Process {
         self.link.ask(out, renames, &["EXEC"], end);
         self.ask_info(out, renames);
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sentinel::Action;
+    use crate::sentinel::link::Login;
+
+    /// Regression: a node that answers nothing is sent each transaction completely or not at all.
+    #[test]
+    fn the_limit_on_pending_commands_does_not_cut_a_transaction() {
+        let (mut out, renames) = (SentinelOutput::default(), Renames::new());
+        let address = Address { host: "::1".into(), port: 1 };
+        let mut process = Process::new(&mut out, b"m", address, Role::Primary);
+        process.link.connect(&mut out, Some("::1"), 1);
+        let Some(Action::Connect { connection, .. }) = out.actions.pop_front() else { panic!() };
+        let login = Login::new("id", b"", b"", Renames::new());
+        process.link.connected(&mut out, connection, "::1".into(), &login);
+        (0..100).for_each(|_| process.abort_hand_over(&mut out, &renames));
+        let count = |name: &[u8]| {
+            let is_it =
+                |it: &&Action| matches!(it, Action::Send { command, .. } if command[0] == name);
+            out.actions.iter().filter(is_it).count()
+        };
+        assert!((1..100).contains(&count(b"MULTI")));
+        assert_eq!(count(b"MULTI"), count(b"EXEC"));
     }
 }
