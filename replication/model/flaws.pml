@@ -38,6 +38,10 @@ mtype:flaw = {
   count_incomplete,           /* The promise of a node that lost its log's tail counts. */
   unmarked_discard,           /* A full sync discards the log without marking the node. */
   complete_at_commit_offset,  /* A returning node only has to reach the commit offset. */
+  ack_unsynced,               /* A replica acknowledges unsynced data, and stays complete. */
+  count_unsynced_primary,     /* The primary counts its unsynced log, and stays complete. */
+  keep_unsynced_log_term,     /* A crash loses unsynced data, but not its log term. */
+  fetch_after_crash,          /* A node serves a fetch although it has crashed since its promise. */
   resume_after_restart,       /* A restarted primary continues its term. */
   resume_after_wipe,          /* A wiped primary continues as the primary of an empty log. */
   commit_before_members_load, /* A restarted node commits against an empty member list. */
@@ -51,7 +55,16 @@ mtype:flaw = {
   commit_new_only,            /* A joint membership commits with the new quorum alone. */
   elect_old_only,             /* A joint membership elects with the old quorum alone. */
   elect_new_only,             /* A joint membership elects with the new quorum alone. */
-  elect_by_own_members        /* The candidate counts promises by its own log's membership. */
+  elect_by_own_members,       /* The candidate counts promises by its own log's membership. */
+
+  /* Read leases */
+  read_without_lease,         /* A primary answers reads without a lease. */
+  lease_to_non_member,        /* A primary outside its membership relies on leases. */
+  grant_after_promise,        /* A member grants a lease below its stored term. */
+  win_during_lease,           /* The candidate does not wait for reported leases. */
+  ignore_own_lease,           /* The candidate does not wait for the lease that it granted. */
+  forget_lease,               /* A restarted member reports no lease. */
+  overwrite_holder            /* A member reports only the holder of its latest lease. */
 };
 
 #ifndef FLAW

@@ -11,11 +11,11 @@
  * - Log entries wait in the replica's `stream`, even after the primary has stepped down or crashed.
  * - A promise or an acknowledgement is recorded at its receiver at once, but takes effect only in a
  *   separate step (`win`, `commit_next`). That step can be arbitrarily late, or never run.
+ * - A heartbeat can arrive at any time after its sender's election, and more than once.
  */
 
 #include "flaws.pml"
 #include "state.pml"
-#include "properties.pml"
 
 /* `check trace` defines TRACE when it replays a counterexample. */
 #ifdef TRACE
@@ -37,7 +37,38 @@
   ((test(ids, node[n].members) || (flawed(old_only) && node[n].old_members != 0)) && \
    (node[n].old_members == 0 || test(ids, node[n].old_members) || flawed(new_only)))
 
+/* Rule 19. A primary needs no lease from itself, because it steps down before it promises. */
+#define belongs_to_each_set(n) \
+  (has(node[n].members, node[n].id) && \
+   (node[n].old_members == 0 || has(node[n].old_members, node[n].id)))
+#define has_lease(n) \
+  ((belongs_to_each_set(n) || flawed(lease_to_non_member)) && \
+   is_quorum(commits_in, node[n].leases | only(node[n].id), n, commit_old_only, commit_new_only))
+
+#include "properties.pml"
+
 /* ---- Parts of steps ---- */
+
+#ifdef LEASES
+hidden byte grantor, other, relied;
+
+/*
+ * Time is abstract. A lease ends for its grantor, and for the candidates that wait for it, as soon
+ * as no primary relies on it. Real clocks end it later, which only delays elections.
+ */
+inline end_unused_leases() {
+  relied = 0;
+  for (other : 0 .. NODES - 1) { relied = relied | node[other].leases }
+  for (grantor : 0 .. IDS - 1) {
+    if
+    :: !has(relied, grantor) ->
+      lease_holder[grantor] = 0;
+      for (other : 0 .. NODES - 1) { node[other].awaited[grantor] = 0 }
+    :: else
+    fi
+  }
+}
+#endif
 
 /* Ends the node's role and closes its link. Held replies become -UNCOMMITTED (rule 6). */
 inline step_down(n) {
@@ -60,6 +91,15 @@ inline step_down(n) {
   node[n].commit = 0;
   node[n].link = 0;
   node[n].catch_up = 0;
+#ifdef SYNCED
+  node[n].donor_crashed = false;
+#endif
+#ifdef LEASES
+  node[n].leases = 0;
+  node[n].answered = 0;
+  for (i : 0 .. IDS - 1) { node[n].awaited[i] = 0 }
+  end_unused_leases();
+#endif
   truncate_log(node[n].stream, 0)
 }
 
@@ -67,6 +107,9 @@ inline become_primary(n) {
   node[n].role = ELECTED;
   node[n].log_term = node[n].term;
   node[n].inherited = node[n].log.length;
+#ifdef LEASES
+  leader_of[node[n].term] = only(node[n].id);
+#endif
   node[n].complete = true
 }
 
@@ -111,8 +154,13 @@ inline serve_reads(n) {
   }
 }
 
-/* Candidate c receives node n's promise and log position (rules 8 and 9). */
+/* Candidate c receives node n's promise, log position and lease (rules 8, 9 and 20). */
 inline record_promise(c, n) {
+#ifdef LEASES
+  node[c].answered = node[c].answered | only(node[n].id);
+  node[c].awaited[node[n].id] =
+    (c == n && flawed(ignore_own_lease) -> 0 : lease_holder[node[n].id]);
+#endif
   if
   :: node[n].complete ->
     node[c].promises = node[c].promises | only(node[n].id);
@@ -121,6 +169,9 @@ inline record_promise(c, n) {
        ((node[n].log_term == node[c].best_term || flawed(longest_log_wins)) &&
         node[n].log.length > node[c].best_length) ->
       node[c].donor = n;
+#ifdef SYNCED
+      node[c].donor_crashed = false;
+#endif
       node[c].best_term = node[n].log_term;
       node[c].best_length = node[n].log.length
     :: else
@@ -157,6 +208,18 @@ inline acknowledge(n) {
   fi
 }
 
+/* Replica n's log or link has changed. With SYNCED, the acknowledgement waits for `sync_log`. */
+inline handle_progress(n) {
+#ifdef SYNCED
+  if
+  :: flawed(ack_unsynced) -> acknowledge(n)
+  :: else -> read_membership(n)
+  fi
+#else
+  acknowledge(n)
+#endif
+}
+
 /* Node n keeps only `remaining` entries. An incomplete node's log term is never used. */
 inline lose_log(n, remaining, is_marked) {
   for (i : remaining .. MAX_LOG - 1) {
@@ -166,7 +229,8 @@ inline lose_log(n, remaining, is_marked) {
   truncate_log(node[n].log, remaining);
   read_membership(n);
   node[n].complete = node[n].complete && !(is_marked);
-  node[n].log_term = ((is_marked) || remaining == 0 -> 0 : node[n].log_term)
+  node[n].log_term = ((is_marked) || remaining == 0 -> 0 : node[n].log_term);
+  save_log(n)
 }
 
 /* ---- Steps: clients and commits ---- */
@@ -194,11 +258,16 @@ inline client_write(n) {
 
 /* Does nothing without a commit quorum. */
 inline commit_next(n) {
+#ifdef SYNCED
+  set = (flawed(count_unsynced_primary) -> only(node[n].id) : 0);
+#else
   set = only(node[n].id);
+#endif
   for (i : 0 .. IDS - 1) { set = set | if_acked(n, i) }
   if
   :: is_quorum(commits_in, set, n, commit_old_only, commit_new_only) ||
      flawed(commit_alone) || node[n].members_missing ->
+    reach(commit_before_own_sync, !has(set, node[n].id));
     node[n].commit = next_commit(n);
     node[n].role = SERVING;
     trace("node %d commits offset %d in term %d\n", n, node[n].commit, node[n].log_term);
@@ -226,6 +295,9 @@ inline reach_acknowledgement_goals(n) {
   reach(ack_in_three_terms,
         w >= 3 && write[1].acked_in == 1 && write[2].acked_in == 2 && write[w].acked_in == 3);
   reach(ack_after_crash, n != 0 && crashes > 0);
+#if OUTAGES > 0
+  reach(ack_after_outage, outages > 0);
+#endif
   reach(ack_after_wipe, n != 0 && wipes > 0);
   reach(ack_after_change,
         n != 0 && node[n].old_members == 0 && node[n].members != only(MEMBERS) - 1);
@@ -267,6 +339,9 @@ inline promise(n, t, is_delivered) {
   fi;
   node[n].term = (t < node[n].term && flawed(answer_older_term) -> node[n].term : t);
   for (j : 0 .. NODES - 1) {
+#ifdef SYNCED
+    node[j].donor_crashed = node[j].donor_crashed && !(node[j].donor == n && node[j].term == t);
+#endif
     if
     :: is_delivered && node[j].role == CANDIDATE && node[j].term == t -> record_promise(j, n)
     :: else
@@ -274,12 +349,19 @@ inline promise(n, t, is_delivered) {
   }
 }
 
+/* A node that has crashed since its last promise serves no fetch (rule 15). */
+#ifdef SYNCED
+#define donor_serves(n) (!node[n].donor_crashed || flawed(fetch_after_crash))
+#else
+#define donor_serves(n) true
+#endif
+
 /* Whether the candidate has the best log, or the node that reported it still does (rule 10). */
 #define donor_of(n) node[node[n].donor]
 #define can_fetch(n) \
   (node[n].role == CANDIDATE && node[n].promises != 0 && \
    (node[n].donor == n || flawed(unchecked_fetch) || \
-    ((donor_of(n).term == node[n].term || flawed(answer_older_term)) && \
+    ((donor_of(n).term == node[n].term || flawed(answer_older_term)) && donor_serves(n) && \
      donor_of(n).log_term == node[n].best_term && donor_of(n).log.length == node[n].best_length)))
 
 /*
@@ -301,11 +383,35 @@ inline fetch_part(n) {
   read_membership(n)
 }
 
+hidden byte may_win;
+
+#ifdef LEASES
+/* Clears `may_win` while candidate n waits for a lease (rule 20). Node `best` has the best log. */
+inline await_leases(n, best) {
+  for (i : 0 .. IDS - 1) {
+    /* The nodes whose promises make the lease void. */
+    set = node[n].awaited[i];
+    set = (set == UNKNOWN -> node[best].members | node[best].old_members : set);
+    if
+    :: may_win && (set & ~node[n].answered) != 0 && !flawed(win_during_lease) ->
+      reach(wait_for_lease, true);
+      reach(wait_for_unknown_holder, node[n].awaited[i] == UNKNOWN);
+      may_win = false
+    :: else
+    fi
+  }
+}
+#endif
+
 /* Fetches the rest and becomes the primary (rules 9 and 10). Does nothing without a quorum. */
 inline win(n) {
   j = (flawed(elect_by_own_members) -> n : node[n].donor);
+  may_win = is_quorum(elects_in, node[n].promises, j, elect_old_only, elect_new_only);
+#ifdef LEASES
+  await_leases(n, j);
+#endif
   if
-  :: is_quorum(elects_in, node[n].promises, j, elect_old_only, elect_new_only) ->
+  :: may_win ->
     j = (flawed(keep_own_log) && node[n].log.length > 0 -> n : node[n].donor);
     trace("node %d wins term %d with the log of node %d\n", n, node[n].term, j);
     reach(fetch_from_other, node[j].log.length > node[n].log.length);
@@ -373,7 +479,7 @@ inline follow(n, p, sync) {
       truncate_log(node[n].log, j)
     fi;
     node[n].log_term = (flawed(early_log_term) -> node[n].link : node[n].log_term);
-    acknowledge(n)
+    handle_progress(n)
   fi
 }
 
@@ -404,7 +510,7 @@ inline install(n, p) {
 inline adopt_log_term(n) {
   trace("node %d adopts log term %d\n", n, node[n].link);
   node[n].log_term = node[n].link;
-  acknowledge(n)
+  handle_progress(n)
 }
 
 #define can_receive(n) (node[n].stream.length > node[n].log.length)
@@ -415,8 +521,54 @@ inline receive(n) {
   reach(late_entry, set == 0);
   push(node[n].log, node[n].stream.entry[node[n].log.length]);
   trace("node %d receives offset %d in term %d\n", n, node[n].log.length, node[n].link);
-  acknowledge(n)
+  handle_progress(n)
 }
+
+/* ---- Steps: syncing the log ---- */
+
+#ifdef SYNCED
+/* Node n syncs its log with its log term, and acknowledges it, even as a primary (rule 15). */
+inline sync_log(n) {
+  trace("node %d syncs offset %d with log term %d\n", n, node[n].log.length, node[n].log_term);
+  if
+  :: is_primary(n) && node[n].log.length > node[n].commit ->
+    node[n].acked[node[n].id] = node[n].log.length
+  :: else -> acknowledge(n)
+  fi;
+  save_log(n)
+}
+#endif
+
+/* ---- Steps: read leases ---- */
+
+#ifdef LEASES
+#define can_grant(n, t) \
+  (t <= TERMS && leader_of[t] != 0 && leader_of[t] != only(node[n].id) && \
+   (t >= node[n].term || flawed(grant_after_promise)))
+
+/* Node n receives a heartbeat of term t, whose sender may have stepped down (rules 19 and 20). */
+inline grant(n, t) {
+  trace("node %d grants a lease to the primary of term %d\n", n, t);
+  i = node[n].id;
+  lease_holder[i] =
+    (lease_holder[i] == 0 || lease_holder[i] == leader_of[t] || flawed(overwrite_holder)
+       -> leader_of[t] : UNKNOWN);
+  for (j : 0 .. NODES - 1) {
+    node[j].leases = node[j].leases | (is_primary_of(j, t) -> only(i) : 0)
+  }
+  end_unused_leases()
+}
+
+/* The IDs are divided among the processes. It does not matter which process takes this step. */
+#define can_expire(n, the_id) ((the_id) < IDS && (the_id) % NODES == n)
+
+/* Time passes until no primary relies on a lease from `the_id`. */
+inline expire(the_id) {
+  trace("node ID %d: its leases end\n", the_id);
+  for (j : 0 .. NODES - 1) { node[j].leases = node[j].leases & ~only(the_id) }
+  end_unused_leases()
+}
+#endif
 
 /* ---- Steps: restarts ---- */
 
@@ -432,10 +584,21 @@ inline stop_process(n) {
   for (i : 0 .. IDS - 1) { node[n].acked[i] = 0 }
 }
 
+/* A restarted node assumes that it has just granted a lease (rule 20). */
+inline assume_lease(n) {
+#ifdef LEASES
+  lease_holder[node[n].id] = (flawed(forget_lease) -> 0 : UNKNOWN);
+  end_unused_leases()
+#else
+  skip
+#endif
+}
+
 /*
  * Node n restarts from disk with `kept` entries (rules 14 and 15). A node that `is_synced` has kept
  * everything that others rely on, and stays complete. A primary may still lose entries that it has
- * sent but not committed. Any other node is incomplete, even if it has kept every entry.
+ * sent but not committed. Any other node is incomplete, even if it has kept every entry. With
+ * SYNCED, `recover` replaces the case of `is_synced`.
  */
 #define relied_on(n) \
   (is_primary(n) -> (node[n].commit == 0 -> node[n].inherited : node[n].commit) \
@@ -448,6 +611,7 @@ inline restart(n, kept, is_synced) {
   crashes++;
   old_role = node[n].role;
   stop_process(n);
+  assume_lease(n);
   node[n].term = (flawed(forget_promise) -> node[n].log_term : node[n].term);
   node[n].members_missing = flawed(commit_before_members_load);
   lose_log(n, kept, !is_synced && !flawed(count_incomplete));
@@ -464,6 +628,45 @@ inline restart(n, kept, is_synced) {
   :: else
   fi
 }
+
+#ifdef SYNCED
+/*
+ * Node n restarts with exactly what it has synced, and is complete if it was then (rule 15). It may
+ * lose entries that it has reported, inherited or committed, and a full sync may be undone. A crash
+ * that keeps more is a `sync_log` whose acknowledgement is not used, followed by this step.
+ */
+inline recover(n) {
+  trace("node %d restarts from its synced log, at offset %d\n", n, node[n].synced_log.length);
+  reach(lost_inherited_entry, is_primary(n) && node[n].synced_complete &&
+                              node[n].synced_log.length < node[n].inherited);
+  stop_process(n);
+  assume_lease(n);
+  for (j : 0 .. NODES - 1) {
+    if
+    :: node[j].promises != 0 && node[j].donor == n ->
+      reach(lost_reported_entry,
+            node[n].synced_complete && node[n].synced_log.length < node[j].best_length);
+      node[j].donor_crashed = true
+    :: else
+    fi
+  }
+  copy_log(node[n].log, node[n].synced_log);
+  read_membership(n);
+  if
+  :: flawed(keep_unsynced_log_term)
+  :: else -> node[n].log_term = node[n].synced_log_term
+  fi;
+  node[n].complete = node[n].synced_complete;
+  save_log(n)
+}
+
+hidden byte crashing;
+
+inline outage() {
+  outages++;
+  for (crashing : 0 .. NODES - 1) { recover(crashing) }
+}
+#endif
 
 /* Node n restarts with an empty disk, as a new node that is not a member (rule 16). */
 inline wipe(n) {
@@ -487,6 +690,7 @@ inline wipe(n) {
     become_primary(n)
   :: else
   fi;
+  save_log(n);
   read_membership(n)
 }
 
@@ -554,6 +758,10 @@ inline finish_change(n) {
 #define choose_node(test) if option(test, 0) option(test, 1) option(test, 2) fi
 #endif
 #define choose_term(test) if option(test, 2) option(test, 3) option(test, 4) option(test, 5) fi
+#define choose_up_to_5(test) \
+  if \
+  option(test, 0) option(test, 1) option(test, 2) option(test, 3) option(test, 4) option(test, 5) \
+  fi
 
 /*
  * `choice` and `variant` are a step's arguments. They are 0 between steps. Spin does not allow a
@@ -588,11 +796,27 @@ proctype run_node(byte me) {
       d_step { install(me, choice); choice = 0 }
     }
 #endif
+#ifdef LEASES
+  :: atomic {
+      choose_up_to_5(can_grant);
+      d_step { grant(me, choice); choice = 0 }
+    }
+  :: atomic {
+      choose_up_to_5(can_expire);
+      d_step { expire(choice); choice = 0 }
+    }
+#endif
+#ifdef SYNCED
+  :: d_step { sync_log(me); skip }
+  :: d_step { crashes < CRASHES -> crashes++; recover(me); skip }
+#endif
 #if CRASHES > 0
   :: atomic {
       crashes < CRASHES;
       select(choice : 0 .. node[me].log.length);
+#ifndef SYNCED
       if :: variant = false :: choice >= relied_on(me) -> variant = true fi;
+#endif
       d_step { restart(me, choice, variant); choice = 0; variant = 0 }
     }
 #endif
@@ -626,6 +850,7 @@ init {
       node[j].log_term = 1;
       node[j].complete = true;
       push(node[j].log, FINAL | (only(MEMBERS) - 1));
+      save_log(j);
       read_membership(j)
     }
     used_terms = only(1);
@@ -642,6 +867,9 @@ init {
     run run_node(2)
   }
   do
+#if OUTAGES > 0
+  :: d_step { outages < OUTAGES -> outage(); skip }
+#endif
   :: d_step {
       check_properties();
       candidates = 0;

@@ -18,11 +18,25 @@
 #ifndef CRASHES
 #define CRASHES 0 /* Restarts from disk, and full syncs that fail after discarding the log. */
 #endif
+#ifndef OUTAGES
+#define OUTAGES 0 /* Crashes of all nodes at once. Needs SYNCED. */
+#endif
 #ifndef WIPES
 #define WIPES 0
 #endif
 #ifndef CHANGES
 #define CHANGES 0
+#endif
+
+/*
+ * Options. Their state and steps exist only in the searches that define them.
+ *
+ * INSTALLS  Complete nodes install each other's snapshots (rule 12).
+ * SYNCED    Nodes sync their logs in a separate step, and acknowledge only then (rule 15).
+ * LEASES    Primaries answer reads under leases (rules 19 and 20).
+ */
+#if OUTAGES > 0 && !defined(SYNCED)
+#error "OUTAGES needs SYNCED"
 #endif
 
 /* Each wipe creates a member ID. A set of IDs is a bit mask. */
@@ -86,6 +100,21 @@ typedef Node {
   Log stream;        /* That primary's log as sent. Entries beyond the own log are in flight. */
   byte catch_up;     /* The offset at which an incomplete replica becomes complete. */
 
+#ifdef SYNCED
+  /* What a crash leaves of `log`, `log_term` and `complete`, which are then only in memory */
+  Log synced_log;
+  byte synced_log_term;
+  bool synced_complete;
+
+  bool donor_crashed; /* A candidate's donor has crashed since its promise. */
+#endif
+
+#ifdef LEASES
+  byte leases;       /* A primary: the IDs of the nodes whose leases it relies on. */
+  byte answered;     /* A candidate: the IDs of all nodes that have promised, complete or not. */
+  byte awaited[IDS]; /* A candidate, by ID: the holder of the reported lease, until that ends. */
+#endif
+
   /* Used only by flaws */
   bool members_missing;
   byte to_ask;       /* How many more nodes must report their term. */
@@ -105,6 +134,16 @@ typedef Write {
 Node node[NODES];
 Write write[WRITES + 1];
 byte used_terms, writes, crashes, wipes, changes;
+#if OUTAGES > 0
+byte outages;
+#endif
+
+#ifdef LEASES
+/* A holder is a set of one ID, or UNKNOWN. 0 stands for no lease. */
+#define UNKNOWN 128
+byte lease_holder[IDS];    /* By ID: the holder that the node would report. */
+byte leader_of[TERMS + 1]; /* By term: its primary as a holder, once it has one. */
+#endif
 
 /* Scratch variables. They are not part of the state, so a step sets them before it reads them. */
 hidden byte i, j, w, set, entry_now;
@@ -125,6 +164,17 @@ inline truncate_log(the_log, new_length) {
 inline push(the_log, new_entry) {
   the_log.entry[the_log.length] = new_entry;
   the_log.length++
+}
+
+/* Puts node n's whole log on disk. Without SYNCED, `restart` chooses what the disk has. */
+inline save_log(n) {
+#ifdef SYNCED
+  copy_log(node[n].synced_log, node[n].log);
+  node[n].synced_log_term = node[n].log_term;
+  node[n].synced_complete = node[n].complete
+#else
+  skip
+#endif
 }
 
 /* A membership entry takes effect as soon as it is in the log, whether committed or not. */
