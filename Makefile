@@ -34,7 +34,8 @@ export NEXTEST_TEST_THREADS ?= $(shell echo $$((2 * $$(nproc))))
 # The extent of `make unit` without FULL. The environment can override both numbers.
 SHORT = RINGFORT_SHORT=1 SEEDS=$${SEEDS:-16} PROPTEST_CASES=$${PROPTEST_CASES:-24}
 # The searches of `make test`: the protocol with each kind of fault, and a flaw for each property.
-SHORT_SEARCHES = crash_and_wipe grow_and_crash installs commit_alone read_uncommitted keep_own_log_order
+SHORT_SEARCHES = crash_and_wipe grow_and_crash installs commit_alone read_uncommitted keep_own_log_order \
+	leases_and_outage overwrite_holder
 
 # Cargo unifies features over the selected packages. Selecting them all lets targets share their builds.
 INTEGRATION = --workspace --test node
@@ -47,7 +48,7 @@ AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
 .PHONY: help run cluster build dist package test test-full tools lint unit debug-binary audit test-shipping test-valkey loom model sim sim-fleets \
-	sim-sentinels sim-large sim-node sim-replication sim-cluster-nodes sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare \
+	sim-sentinels sim-large sim-node sim-replication sim-cluster-nodes sim-sentinel-nodes sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare \
 	instructions flamegraph clean
 
 help: ## list the targets
@@ -80,7 +81,7 @@ tools: ## install the tests' dependencies: Redis, client libraries, other projec
 	scripts/install-test-tools
 	scripts/fetch-test-suites
 
-lint: LINTED_PYTHON = node/tests/valkey packaging/tests/test_kubernetes.py packaging/tests/test_version.py
+lint: LINTED_PYTHON = node/tests/valkey node/tests/python/sentinel_client.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py
 lint: ## check the formatting, and run clippy, ShellCheck, Ruff and mypy with warnings denied
 	$(CARGO) fmt --all --check
 	shellcheck replication/model/check perf/durability-instructions.sh
@@ -144,8 +145,11 @@ sim-node: ## run SEEDS simulations of a whole node, or trace one with SEED=…
 sim-replication: ## the same for real primaries and replicas, with broken links, restarts and failing disks
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-data-role --lib every_replica_set_passes -- --nocapture
 
-sim-cluster-nodes: ## the same for real nodes in cluster mode, with slot migrations and failovers; HAZARDS=1
+sim-cluster-nodes: ## the same for real nodes in cluster mode, with slot migrations and failovers
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-data-role --lib every_cluster_passes -- --nocapture
+
+sim-sentinel-nodes: ## the same for real synchronous members under a sentinel
+	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-data-role --lib every_watched_shard_passes -- --nocapture
 
 sim-synchronous: ## the same for synchronous replication, in a cluster and under sentinels
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib ::synchronous_shard -- --nocapture --test-threads 1

@@ -28,7 +28,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
         format!("report 2 {term} idle true 1-1 {} {offset} {MEMBERS}", Replid::NONE)
     };
     let conversations = [
-        format!("2 f status\n2 f promise 5-2\n3 f join 5-2 c:3 a:1 true {MEMBERS}"),
+        format!(
+            "2 f status\n2 f status 1-1 b:2 true\n2 f promise 5-2\n3 f join 5-2 c:3 a:1 true {MEMBERS}"
+        ),
         format!(
             "joined f 5-2 1\nf 5-2 {MEMBERS}\n5-2 2 {MEMBERS}\nredirect c:3\nstranger\ndissolved"
         ),
@@ -60,18 +62,7 @@ impl Member {
              seal {} 0\ndissolved 0\nend\n",
             Replid::NONE
         );
-        let facts = Facts {
-            now_ms: 0,
-            k: 1,
-            timeout_ms: 5000,
-            replid: Replid::NONE,
-            offset: 0,
-            is_exact: true,
-            is_empty: false,
-            is_linked: false,
-            is_stream_held: false,
-            may_lead: true,
-        };
+        let facts = Facts::default();
         let machine = Machine::new(Some(State::from_file(&file).unwrap()), primary, 1, 0);
         let mut member = Member { machine, facts, round: 0 };
         member.machine.handle_loaded(&facts);
@@ -84,6 +75,7 @@ impl Member {
         if let Some(request) = decode::<Request>(line) {
             self.machine.handle_request(&request, &self.facts);
             self.perform_actions();
+            std::hint::black_box(self.machine.should_follow(&request, &self.facts));
             let reply = self.machine.reply(&request, &self.facts);
             assert_eq!(decode(reply.encode().as_bytes()), Some(reply));
         }

@@ -440,6 +440,7 @@ impl Machine {
         if takes_over {
             self.raise_epoch();
             self.replace_primary();
+            self.has_taken_over = true;
         } else {
             self.start_taking_over(is_forced);
         }

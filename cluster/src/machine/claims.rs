@@ -129,6 +129,10 @@ impl Machine {
                         self.end_moves(&slots, primary);
                         self.state.assign_all(&slots, Some(primary));
                     }
+                    // An operator may have named the sender after it had lost its slots.
+                    let ClusterState { migrating, importing, .. } = &mut self.state;
+                    let ends = migrating.values_mut().chain(importing.values_mut());
+                    ends.filter(|id| **id == sender).for_each(|id| *id = primary);
                 }
                 None => self.state.assign_all(&slots, None),
             }
@@ -278,7 +282,10 @@ impl Machine {
         let shard_id = self.state.node(&sender).expect("a member").shard_id;
         if ours.slots_len() > 0 || ours.id == sender {
             self.heir = None;
-        } else if self.may_leave_shard() || shard_id == myself.shard_id {
+        } else if shard_id == myself.shard_id
+            // The node may have returned the slots, and following it would delete their keys.
+            || self.may_leave_shard() && self.strays.lost().without(&header.slots).is_empty()
+        {
             self.follow(sender);
         }
     }
@@ -447,7 +454,7 @@ impl Machine {
         self.end_election();
         self.strays.forget_found();
         self.heir = None;
-        self.doubt = None;
+        (self.doubt, self.needs_primary_ms, self.has_taken_over) = (None, None, false);
         self.primary_lost_data = false;
         self.todo.persist = true;
         self.todo.health = true;
@@ -458,6 +465,10 @@ impl Machine {
             Level::Notice,
             format!("Configuration change detected. Reconfiguring myself as a replica of {named}"),
         );
+        // The waiting reads of a synchronous member resume as soon as it follows.
+        if self.facts.period.is_some() {
+            self.push(Action::SlotsChanged);
+        }
         self.follow_at_its_address(primary, keeps_history);
         // When paused writes resume, they must already see this node as a replica.
         self.push(Action::SlotsChanged);
@@ -520,13 +531,23 @@ mod tests {
     /// former primary reports it first. ASK would otherwise keep sending clients to a replica.
     #[test]
     fn open_slots_follow_a_failover_that_the_former_primary_reports() {
+        [false, true].into_iter().for_each(check_open_slots_follow);
+    }
+
+    fn check_open_slots_follow(is_successor_known: bool) {
         let [myself, old, new] = [1, 2, 3].map(|number| NodeId::from_random([number; 20]));
         let mut state = ClusterState::new(node(myself, NodeFlags::PRIMARY, myself, None));
         state.insert(node(old, NodeFlags::PRIMARY, old, None));
-        state.insert(node(new, NodeFlags::REPLICA, old, Some(old)));
+        state.insert(match is_successor_known {
+            true => node(new, NodeFlags::PRIMARY, old, None),
+            false => node(new, NodeFlags::REPLICA, old, Some(old)),
+        });
         let [ours, theirs] = [0, 1].map(|number| Slot::new(number).unwrap());
         state.assign_all(&SlotSet::from_iter([ours]), Some(myself));
-        state.assign_all(&SlotSet::from_iter([theirs]), Some(old));
+        state.assign_all(
+            &SlotSet::from_iter([theirs]),
+            Some(if is_successor_known { new } else { old }),
+        );
         let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
         machine.state.migrating.insert(ours, old);
         machine.state.importing.insert(theirs, old);

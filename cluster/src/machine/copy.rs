@@ -47,7 +47,9 @@ impl Machine {
         // Add one node timeout, the time it takes to detect the primary's failure.
         let allowed_ms = timeout_ms * (self.config.replica_validity_factor + 1)
             + self.config.ping_replica_period_ms;
+        // A synchronous member fetches the committed writes that it lacks.
         self.config.replica_validity_factor > 0
+            && self.facts.period.is_none()
             && self.in_step_ms.is_none_or(|in_step_ms| self.now_ms > in_step_ms + allowed_ms)
     }
 }
@@ -79,7 +81,10 @@ mod tests {
         machine.link_up(1, link.expect("the node connects"), [127, 0, 0, 1].into());
         let mut is_told = |offset: u64| {
             while machine.poll_action().is_some() {}
-            machine.set_facts(2, DataFacts { offset, in_step_ms: Some(2), is_whole: true });
+            machine.set_facts(
+                2,
+                DataFacts { offset, in_step_ms: Some(2), is_whole: true, ..DataFacts::default() },
+            );
             let mut actions = std::iter::from_fn(|| machine.poll_action());
             actions.any(|action| {
                 matches!(action, Action::Send { message, .. }

@@ -12,6 +12,7 @@ use ringfort_resp::slot::Slot;
 use super::Machine;
 use crate::id::NodeId;
 use crate::slots::SlotSet;
+use crate::state::ClusterState;
 
 impl Machine {
     /// Tells the state machine that this node has no keys in `slots`. Those that were draining are
@@ -50,15 +51,29 @@ impl Machine {
         }
     }
 
-    /// Opens those of `slots` that `claimant` takes back after this node has imported keys from it.
-    /// A second repair does that if the claimant still has most of the keys.
+    /// Opens those of `slots` that `claimant` takes back after this node has imported keys from its
+    /// shard, so that they are kept. A second repair does that if the source still has most of the
+    /// keys, and so does a successor of the source that has missed the end of the migration.
     pub(super) fn reopen_imported(&mut self, slots: &SlotSet, claimant: NodeId) {
+        let shard_of = |state: &ClusterState, id| state.node(&id).map(|node| node.shard_id);
         for slot in slots.iter() {
-            if self.myself().slots().contains(slot)
-                && self.import_sources.remove(&slot) == Some(claimant)
-                && !self.slot_moves.iter().any(|it| it.stage.is_given() && it.slots.contains(slot))
-            {
+            if !self.myself().slots().contains(slot) {
+                continue;
+            }
+            let by_keys = self.import_sources.remove(&slot);
+            let mut sources = self.migrated_from.iter_mut();
+            let source = sources.find(|(_, slots)| slots.contains(slot)).map(|(source, slots)| {
+                slots.remove(slot);
+                *source
+            });
+            let is_predecessor =
+                |id| id != claimant && shard_of(&self.state, id) == shard_of(&self.state, claimant);
+            if self.slot_moves.iter().any(|it| it.stage.is_given() && it.slots.contains(slot)) {
+                continue;
+            } else if by_keys == Some(claimant) {
                 self.state.migrating.insert(slot, claimant);
+            } else if by_keys.into_iter().chain(source).any(is_predecessor) && !self.is_open(slot) {
+                self.begin_key_import(slot, claimant);
             }
         }
     }

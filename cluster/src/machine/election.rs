@@ -54,6 +54,8 @@ enum ElectionCause {
     PrimaryFailed,
     /// The primary restarted with less data than this replica has, and asks for a successor.
     PrimaryLostData,
+    /// The primary has not failed, but it cannot commit writes in its synchronous shard.
+    NoQuorum,
     ByHand,
 }
 
@@ -103,7 +105,7 @@ impl Machine {
         if self.candidacy == Candidacy::None {
             let random_ms = self.random.below(self.step_ms());
             self.candidacy = Candidacy::Waiting { since_ms: self.now_ms, random_ms };
-            if cause != ElectionCause::ByHand {
+            if !matches!(cause, ElectionCause::ByHand | ElectionCause::NoQuorum) {
                 self.announce_primary_failure();
             }
             let (delay_ms, rank) = (self.delay_ms(cause, random_ms), self.rank());
@@ -150,7 +152,9 @@ impl Machine {
         let primary = self.my_primary();
         let Some(primary) = primary.filter(|_| self.myself().is_replica()) else { return Ok(None) };
         let is_by_hand = self.is_taking_over();
-        if !primary.is_suspect() && !self.primary_lost_data && !is_by_hand {
+        let is_overdue = |since_ms| self.now_ms >= since_ms + self.config.node_timeout_ms;
+        let lacks_quorum = !primary.has_failed() && self.needs_primary_ms.is_some_and(is_overdue);
+        if !primary.is_suspect() && !self.primary_lost_data && !is_by_hand && !lacks_quorum {
             return Ok(None);
         }
         if !self.has_copy() {
@@ -176,6 +180,9 @@ impl Machine {
                 self.voters_len,
                 self.quorum()
             ));
+        }
+        if lacks_quorum {
+            return Ok(Some(ElectionCause::NoQuorum));
         }
         if !primary.has_failed() {
             return Err(
@@ -297,6 +304,7 @@ impl Machine {
         let why = match cause {
             ElectionCause::PrimaryFailed => "Our master has failed.",
             ElectionCause::PrimaryLostData => "Our master has lost data that we have.",
+            ElectionCause::NoQuorum => "Our master has no quorum.",
             ElectionCause::ByHand => "Requested by an operator.",
         };
         self.log(Level::Notice, format!("Starting a failover election for epoch {epoch}. {why}"));

@@ -5,12 +5,11 @@
 
 use std::net::IpAddr;
 
+use super::heartbeat::HeartbeatKind;
+use super::{Action, Level, Machine};
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
 use crate::message::{Body, Header, Message, NodeFlags};
-
-use super::heartbeat::HeartbeatKind;
-use super::{Action, Level, Machine};
 
 /// The maximum number of inbound links whose sender is not known to be a member. All nodes of a
 /// cluster may connect at once to one that has just started, but they soon identify themselves.
@@ -261,7 +260,7 @@ impl Machine {
             reads_extensions: true,
             is_ringfort: true,
             is_returning: !self.feeds_replicas(),
-            is_unconfirmed: self.is_unconfirmed(),
+            is_unconfirmed: self.is_unconfirmed() || self.is_unelected(),
             outvotes: false,
         }
     }

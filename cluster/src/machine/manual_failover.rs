@@ -95,7 +95,7 @@ impl Machine {
         if self.state.node(&replica).is_none_or(|node| node.primary != Some(self.my_id())) {
             return;
         }
-        self.end_manual_failover();
+        // A repeated request does not resume writes: the replica may still get the earlier offset.
         let named = self.named(replica);
         self.log(Level::Notice, format!("Manual failover requested by replica {named}."));
         let timeout_ms = self.config.manual_failover_timeout_ms;
@@ -173,7 +173,13 @@ mod tests {
     use crate::state::{ClusterState, Node};
 
     const END_MS: u64 = 5000;
-    const FACTS: DataFacts = DataFacts { offset: 0, in_step_ms: Some(0), is_whole: true };
+    const FACTS: DataFacts = DataFacts {
+        offset: 0,
+        in_step_ms: Some(0),
+        is_whole: true,
+        period: None,
+        needs_primary: false,
+    };
 
     fn primary() -> Node {
         Node::new(NodeId::from_random([2; 20]), NodeFlags::PRIMARY)
@@ -228,8 +234,10 @@ mod tests {
             state.insert(replica);
             let config = Config { manual_failover_timeout_ms: timeout_ms, ..Config::default() };
             let mut machine = Machine::new(state, config, FACTS, 1, 0);
-            machine.handle_manual_failover_start(id);
+            // Regression: a repeated request resumed writes for a moment.
+            (0..2).for_each(|_| machine.handle_manual_failover_start(id));
             let actions: Vec<Action> = std::iter::from_fn(|| machine.poll_action()).collect();
+            assert!(!actions.contains(&Action::ResumeWrites));
             assert!(actions.contains(&Action::PauseWrites { until_ms: paused_ms }), "{actions:?}");
             machine.tick(timeout_ms + MARGIN_MS + 1);
             let mut actions = std::iter::from_fn(|| machine.poll_action());
@@ -246,7 +254,10 @@ mod tests {
                 panic!("the manual failover has just started");
             };
             *stage = TakeoverStage::Behind(7);
-            machine.set_facts(now_ms, DataFacts { offset: 7, in_step_ms: Some(1), is_whole: true });
+            machine.set_facts(
+                now_ms,
+                DataFacts { offset: 7, in_step_ms: Some(1), is_whole: true, ..FACTS },
+            );
             assert_eq!(machine.stands(), stands, "{now_ms}");
         }
     }

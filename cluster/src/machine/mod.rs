@@ -19,6 +19,7 @@
 //! | `migration` | replica migration |
 //! | `slot_moves`, `slot_claims` | CLUSTER MIGRATESLOTS, at the source and at the target |
 //! | `strays` | keys on this node whose slots another node owns |
+//! | `logged_slots` | the slots in the log of a synchronous shard, which its elected primary adopts |
 //! | `streamed` | cluster commands in the primary's replication stream |
 //! | `admin` | CLUSTER subcommands that change state |
 //!
@@ -41,6 +42,7 @@ mod gossip;
 mod health;
 mod heartbeat;
 mod links;
+mod logged_slots;
 mod manual_failover;
 mod migration;
 mod slot_claims;
@@ -105,6 +107,8 @@ pub struct Machine {
     strays: StrayKeys,
     /// The node from which each slot was last imported key by key.
     import_sources: BTreeMap<Slot, NodeId>,
+    /// The slots that were last imported atomically, by source.
+    migrated_from: BTreeMap<NodeId, SlotSet>,
     /// The node that took the last slots of this node's shard, and whose replica this node may
     /// become. `None` if there is none.
     heir: Option<NodeId>,
@@ -127,6 +131,12 @@ pub struct Machine {
     /// Whether this node's primary has announced that it restarted with less data than this node
     /// has.
     primary_lost_data: bool,
+    /// Since when [`DataFacts::needs_primary`] has been true.
+    needs_primary_ms: Option<u64>,
+    /// The [`DataFacts::period`] of the last synchronous election that this node has won.
+    elected_in: Option<u64>,
+    /// This node has claimed its primary's slots without a vote, so its view may have been outdated.
+    has_taken_over: bool,
     /// Nodes that were recently removed by CLUSTER FORGET (`true`) or readmitted by CLUSTER MEET
     /// (`false`), and when. Heartbeats gossip these events for a while.
     membership_events: BTreeMap<NodeId, (bool, i64)>,
@@ -207,6 +217,10 @@ pub struct DataFacts {
     /// Whether the data is a complete copy of a primary's at some point in time, from a finished
     /// sync or from a file. It is false while the data is being replaced.
     pub is_whole: bool,
+    /// In a synchronous shard, a number that changes whenever this node starts or stops leading it.
+    pub period: Option<u64>,
+    /// This replica's synchronous shard has no available primary, and could elect this node.
+    pub needs_primary: bool,
 }
 
 /// State about another node that is local to this one and is not gossiped or persisted.
@@ -338,6 +352,7 @@ impl Machine {
             disclaimed: SlotSet::default(),
             strays: StrayKeys::default(),
             import_sources,
+            migrated_from: BTreeMap::new(),
             heir: None,
             candidacy: Candidacy::None,
             voted_for_own_replica_ms: None,
@@ -348,6 +363,9 @@ impl Machine {
             claimed_ms: None,
             has_learnt_ip: false,
             primary_lost_data: false,
+            needs_primary_ms: None,
+            elected_in: None,
+            has_taken_over: false,
             membership_events: BTreeMap::new(),
             last_link: 0,
             crowd_told_ms: None,
@@ -409,13 +427,17 @@ impl Machine {
     /// manual failover is waiting for.
     pub fn set_facts(&mut self, now_ms: u64, facts: DataFacts) {
         self.advance_to(now_ms);
-        let had_data = self.offset() > 0;
+        let (had_data, was_elected) = (self.offset() > 0, self.is_elected());
         self.facts = facts;
+        self.needs_primary_ms =
+            facts.needs_primary.then(|| self.needs_primary_ms.unwrap_or(now_ms));
         self.note_copy();
         // Nodes hide a replica without data from clients, so tell them as soon as it has some.
         let has_come_by_data = !had_data && self.myself().is_replica() && self.offset() > 0;
         self.todo.tell_all |= has_come_by_data;
-        if self.pursue_manual_failover() || has_come_by_data {
+        let is_newly_elected = self.is_elected() && !was_elected;
+        self.todo.slots_changed |= is_newly_elected;
+        if self.pursue_manual_failover() || has_come_by_data || is_newly_elected {
             self.settle();
         }
     }
@@ -557,6 +579,10 @@ impl Machine {
     /// Returns this node's primary, if it has one and knows it.
     fn my_primary(&self) -> Option<&Node> {
         self.state.node(&self.myself().primary?)
+    }
+
+    fn is_in_own_shard(&self, id: NodeId) -> bool {
+        self.state.node(&id).is_some_and(|node| node.shard_id == self.myself().shard_id)
     }
 
     fn my_id(&self) -> NodeId {

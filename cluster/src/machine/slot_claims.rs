@@ -6,13 +6,12 @@
 //! own the slots. So the target pauses its writes until the claim is confirmed. If it restarts
 //! before that, it returns the slots.
 
-use crate::id::NodeId;
-use crate::message::Body;
-use crate::slots::SlotSet;
-
 use super::heartbeat::HeartbeatKind;
 use super::slot_moves::MigrationStage;
 use super::{Level, LinkId, Machine, Peer};
+use crate::id::NodeId;
+use crate::message::Body;
+use crate::slots::SlotSet;
 
 impl Machine {
     /// At the target of slot migration `name`: handles the source's permission to claim the slots
@@ -128,7 +127,12 @@ impl Machine {
             self.todo.slots_changed = true;
             match self.state.taken.take() {
                 // The source keeps the keys until it learns of the confirmation.
-                Some((source, _)) => self.send_heartbeat_to(source, HeartbeatKind::Pong),
+                Some((source, slots)) => {
+                    self.migrated_from.values_mut().for_each(|it| *it = it.without(&slots));
+                    let from_source = self.migrated_from.entry(source).or_default();
+                    *from_source = from_source.with(&slots);
+                    self.send_heartbeat_to(source, HeartbeatKind::Pong);
+                }
                 // The slots were reclaimed (see `strays`). Supersede any claims of former owners
                 // that are still in flight.
                 None if !self.has_granted() => self.take_new_epoch(),

@@ -328,6 +328,7 @@ impl Machine {
             is_withheld: false,
         };
         self.slot_moves.insert(0, new);
+        self.log_slots();
         self.forget_old_moves();
     }
 
@@ -496,6 +497,10 @@ impl Machine {
         if source == self.my_id() {
             return error("Source node is target node itself");
         }
+        // An earlier primary's keys are older than those in the log, which they would replace.
+        if self.facts.period.is_some() && self.is_in_own_shard(source) {
+            return error("The source is in the target's synchronous shard");
+        }
         if !self.peers[&source].is_ringfort {
             return error("The source is not a Ringfort node; its slots must be moved key by key");
         }
@@ -633,7 +638,9 @@ impl Machine {
                 && self.peers[&node.id].is_ringfort
         };
         let is_busy = || self.slot_moves.iter().any(|each| !each.stage.has_ended());
-        if !myself.may_vote() || self.is_unconfirmed() || self.doubt.is_some() {
+        // In a synchronous shard, the successor finds the slots and their keys in its log.
+        let is_synchronous = self.facts.period.is_some();
+        if !myself.may_vote() || self.is_unconfirmed() || self.doubt.is_some() || is_synchronous {
             return;
         }
         let Some(successor) = self.state.nodes().find(is_successor).map(|node| node.id) else {
@@ -742,6 +749,7 @@ impl Machine {
         if was_withheld {
             self.push(Action::SlotsChanged);
         }
+        self.log_slots();
         if is_source {
             if stage != MigrationStage::Done {
                 self.send_to(target, Body::EndMove { name, epoch: 0 });

@@ -35,6 +35,9 @@ pub(super) struct StrayKeys {
     /// The slots of other nodes in which this node has found keys, other than those it handed over.
     /// Each has the time since which no node claims it, or `None` while one does.
     found: BTreeMap<Slot, Option<u64>>,
+    /// The slots that the log of this node's synchronous shard does not mention. Keys there are
+    /// leftovers, and no reason to claim them.
+    foreign: SlotSet,
 }
 
 /// How long this node waits before claiming a slot for which it may have only some of the keys, so
@@ -54,12 +57,28 @@ impl StrayKeys {
     /// Records that another node has claimed these slots from this node's shard.
     pub(super) fn add_lost(&mut self, slots: &SlotSet) {
         self.lost = self.lost.with(slots);
+        self.foreign = self.foreign.without(slots);
     }
 
     /// Forgets in which foreign slots this node has found keys, because it is becoming a replica
     /// and its primary now determines its keys.
     pub(super) fn forget_found(&mut self) {
         self.found.clear();
+        self.foreign = SlotSet::default();
+    }
+
+    pub(super) fn set_foreign(&mut self, slots: SlotSet) {
+        self.remove(&slots);
+        self.foreign = slots;
+    }
+
+    pub(super) fn lost(&self) -> &SlotSet {
+        &self.lost
+    }
+
+    /// Returns the slots that this node claims if their owners do not.
+    pub(super) fn claimable(&self) -> SlotSet {
+        self.lost.with(&self.found.keys().copied().collect::<SlotSet>().without(&self.foreign))
     }
 
     /// Records that this node has keys in these slots, which other nodes own.
@@ -87,7 +106,8 @@ impl Machine {
             // See `Machine::new`.
             self.todo.write = true;
         }
-        if self.myself().is_replica() {
+        // An election reports the keys again.
+        if self.myself().is_replica() || self.is_unelected() {
             return self.settle();
         }
         let strange = slots.without(self.myself().slots());
@@ -95,7 +115,9 @@ impl Machine {
             .iter()
             .filter(|slot| !self.state.importing.contains_key(slot))
             .filter(|slot| !self.is_open(*slot) || self.state.owner(*slot).is_none())
-            .partition(|slot| self.state.owner(*slot).is_none());
+            .partition(|slot| {
+                self.state.owner(*slot).is_none() && !self.strays.foreign.contains(*slot)
+            });
         if !unowned.is_empty() {
             self.log(
                 Level::Notice,
@@ -121,7 +143,7 @@ impl Machine {
     /// For slots in which this node has keys but which it does not own, deletes the keys or
     /// reclaims the slots, based on what a member claims in `header`.
     pub(super) fn settle_strays(&mut self, sender: NodeId, header: &Header) {
-        if self.strays.is_empty() {
+        if self.strays.is_empty() || self.is_unelected() {
             return;
         }
         let myself = self.my_id();
@@ -132,6 +154,8 @@ impl Machine {
         #[cfg(test)]
         let may_be_lost = may_be_lost && !self.has_fault(super::InjectedBug::KeysRemovedAtClaim);
         let (mut settled, mut unclaimed) = (SlotSet::default(), SlotSet::default());
+        // Its keys would be replaced with this node's.
+        let is_deposed = self.is_elected() && self.is_in_own_shard(sender);
         let found = self.strays.found.keys().copied();
         for slot in self.strays.lost.iter().chain(found) {
             let owner = self.state.owner(slot);
@@ -139,7 +163,9 @@ impl Machine {
             // A replica owns no slots, so only its primary's claim counts.
             let head = owner.map(|owner| owner.primary.unwrap_or(owner.id));
             if claims && head == Some(sender) {
-                if !may_be_lost {
+                if is_deposed && self.strays.found.contains_key(&slot) {
+                    unclaimed.insert(slot);
+                } else if !may_be_lost {
                     settled.insert(slot);
                 }
             } else if is_latest && head.is_none_or(|head| head == sender || head == myself) {
@@ -152,6 +178,9 @@ impl Machine {
         }
         self.todo.moves |= !settled.is_empty();
         let obsolete: SlotSet = settled.iter().filter(|slot| !self.is_open(*slot)).collect();
+        if !settled.is_empty() {
+            self.log_slots();
+        }
         if !obsolete.is_empty() {
             self.push(Action::DropKeys(obsolete));
         }
@@ -167,7 +196,7 @@ impl Machine {
             let since_ms = *since_ms.get_or_insert(now_ms);
             (now_ms < since_ms + UNCLAIMED_MS).then_some(*slot)
         });
-        let due = unclaimed.without(&early.collect());
+        let due = unclaimed.without(&early.collect()).without(&self.strays.foreign);
         if !due.is_empty() {
             self.reclaim(&due);
         }
@@ -182,6 +211,7 @@ impl Machine {
             ),
         );
         self.take_slots(slots);
+        self.state.importing.retain(|slot, _| !slots.contains(*slot));
         self.claimed_ms = Some(self.now_ms);
         self.todo.tell_all = true;
     }

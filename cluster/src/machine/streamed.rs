@@ -19,24 +19,23 @@ use crate::id::NodeId;
 
 impl Machine {
     /// Applies a CLUSTER SETSLOT or CLUSTER FAILOVER received in the primary's replication stream.
-    /// `args` starts with CLUSTER. Does nothing if this node has become a primary.
+    /// `args` starts with CLUSTER. A node that has just become a primary still applies SETSLOT,
+    /// because it also applies the keys that follow.
     pub fn handle_replicated_command(&mut self, now_ms: u64, args: &Args<'_>) -> Result<(), Error> {
         self.advance_to(now_ms);
-        let heard = match self.myself().primary {
-            // This node has become a primary in the meantime.
-            None => Ok(()),
-            Some(_) if args.is(1, "failover") => {
+        let heard = match args.is(1, "failover") {
+            true => {
                 self.handle_replicated_failover(args);
                 Ok(())
             }
-            Some(primary) => self.apply_replicated_setslot(primary, args),
+            false => self.apply_replicated_setslot(args),
         };
         self.settle();
         heard
     }
 
     /// Applies a replicated CLUSTER SETSLOT without repeating the checks that the primary has made.
-    fn apply_replicated_setslot(&mut self, primary: NodeId, args: &Args<'_>) -> Result<(), Error> {
+    fn apply_replicated_setslot(&mut self, args: &Args<'_>) -> Result<(), Error> {
         let slot = parse_slot(args.at(2))?;
         if args.is(3, "stable") {
             self.state.migrating.remove(&slot);
@@ -53,11 +52,14 @@ impl Machine {
                 self.begin_key_import(slot, other);
             } else {
                 // A slot that goes to another shard stays open until it is drained.
-                if other == primary {
+                let primary = self.myself().primary.unwrap_or(self.my_id());
+                let is_ours =
+                    other == primary || self.myself().is_primary() && self.is_in_own_shard(other);
+                if is_ours {
                     self.state.migrating.remove(&slot);
                     self.state.importing.remove(&slot);
                 }
-                self.give_slot(slot, Some(other));
+                self.give_slot(slot, Some(if is_ours { primary } else { other }));
             }
         }
         self.todo.write = true;
@@ -70,7 +72,7 @@ impl Machine {
     fn handle_replicated_failover(&mut self, args: &Args<'_>) {
         let named = (2..args.len()).find(|at| args.is(*at, "replicaid"));
         let named = named.and_then(|at| NodeId::parse(args.get(at + 1)?));
-        if named != Some(self.my_id()) {
+        if named != Some(self.my_id()) || self.myself().is_primary() {
             return;
         }
         // Like any requested failover, this ignores `cluster-replica-no-failover`.

@@ -141,7 +141,12 @@ impl Data {
     }
 
     pub(super) fn facts(&self) -> DataFacts {
-        DataFacts { offset: self.now.offset, in_step_ms: self.in_step_ms, is_whole: self.is_whole }
+        DataFacts {
+            offset: self.now.offset,
+            in_step_ms: self.in_step_ms,
+            is_whole: self.is_whole,
+            ..DataFacts::default()
+        }
     }
 
     pub(super) fn is_in_step(&self) -> bool {

@@ -23,6 +23,8 @@ pub enum ErrorKind {
     Loading,
     /// A replica without a link to its primary is configured not to serve stale data.
     PrimaryDown,
+    /// The client should look for another primary, so its connection is closed.
+    Unavailable,
     Other,
 }
 

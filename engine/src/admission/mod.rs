@@ -175,6 +175,14 @@ impl<N: Node> Worker<N> {
         let queued = connection.session().queued_for(spec);
         let busy = self.busy_with_script(command).filter(|_| !caller.is_primary);
         let refused = || {
+            if matches!(spec.handler, Handler::Session(SessionCommand::Ping))
+                && self
+                    .shared()
+                    .restrictions
+                    .looks_failed_to(connection.session(), connection.created_ms())
+            {
+                return Err(Error::new("NOREPLICAS This node is not a primary with a quorum"));
+            }
             N::check_restrictions(self, caller, spec, queued.clone().map(|it| it.spec))?;
             self.check_restrictions_of_scripts(queued.clone(), caller)
         };
@@ -188,13 +196,16 @@ impl<N: Node> Worker<N> {
         }
         // A cluster redirection takes precedence over a local restriction.
         let elsewhere = self.check_slots(std::iter::once(*command).chain(queued), caller).err();
-        if spec.is_exec() && elsewhere.is_none() {
-            return Some(abort_exec(self, connection, &error));
-        }
-        if spec.is_exec() {
-            discard_transaction(self, connection);
-        }
-        Some(self.reject(connection, spec, elsewhere.unwrap_or(error)))
+        let closes = error.kind() == ErrorKind::Unavailable;
+        let flow = if spec.is_exec() && elsewhere.is_none() {
+            abort_exec(self, connection, &error)
+        } else {
+            if spec.is_exec() {
+                discard_transaction(self, connection);
+            }
+            self.reject(connection, spec, elsewhere.unwrap_or(error))
+        };
+        Some(if closes { Flow::Close } else { flow })
     }
 }
 

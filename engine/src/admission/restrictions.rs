@@ -1,8 +1,8 @@
 //! Node states that reject commands: writes on a replica, most commands during a load, and so on.
 //! Each is a bit, so the common case costs one comparison with zero.
 
-use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use ringfort_commands::table::{Flags, Spec};
 use ringfort_server::session::Session;
@@ -37,6 +37,8 @@ pub mod restriction {
     pub const UNELECTED: u32 = 1024;
     /// The node is a replica in a synchronous shard, so its data must not differ from its log.
     pub const MEMBER: u32 = 2048;
+    /// The node answers some sentinels' PING with an error, so that they promote another member.
+    pub const LOOKS_FAILED: u32 = 4096;
 
     /// The mask of the node's restriction flags that affect only write commands.
     pub const OF_WRITES: u32 = READ_ONLY | FEW_REPLICAS | REPLICA | NO_QUORUM | MEMBER;
@@ -44,12 +46,16 @@ pub mod restriction {
 
 /// The node's current [`restriction`] flags, which all workers share.
 #[derive(Debug, Default)]
-pub struct Restrictions(AtomicU32);
+pub struct Restrictions {
+    bits: AtomicU32,
+    /// [`restriction::LOOKS_FAILED`] applies to the connections that were opened until this time.
+    failed_until_ms: AtomicU64,
+}
 
 impl Restrictions {
     #[inline]
     pub fn bits(&self) -> u32 {
-        self.0.load(Relaxed)
+        self.bits.load(Relaxed)
     }
 
     pub fn has(&self, bit: u32) -> bool {
@@ -63,10 +69,22 @@ impl Restrictions {
 
     pub fn set(&self, bit: u32, is_on: bool) {
         if is_on {
-            self.0.fetch_or(bit, Relaxed);
+            self.bits.fetch_or(bit, Relaxed);
         } else {
-            self.0.fetch_and(!bit, Relaxed);
+            self.bits.fetch_and(!bit, Relaxed);
         }
+    }
+
+    /// Makes the node look failed to the sentinels that connect up to `until_ms`, or to none.
+    pub fn look_failed(&self, until_ms: Option<u64>) {
+        self.failed_until_ms.store(until_ms.unwrap_or(0), Relaxed);
+        self.set(restriction::LOOKS_FAILED, until_ms.is_some());
+    }
+
+    pub(crate) fn looks_failed_to(&self, session: &Session, connected_ms: u64) -> bool {
+        self.has(restriction::LOOKS_FAILED)
+            && session.is_sentinel()
+            && connected_ms <= self.failed_until_ms.load(Relaxed)
     }
 
     /// Returns whether the command needs further checks. Reads on a healthy replica do not, unless

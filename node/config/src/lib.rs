@@ -124,6 +124,17 @@ impl Config {
     }
 }
 
+impl Config {
+    /// Returns the `rdb-compat` for this node's files and DUMP. A synchronous member ignores the
+    /// directive there, because older formats would drop committed data.
+    pub fn own_rdb_compat(&self) -> RdbCompat {
+        match self.replication.min_sync_replicas {
+            0 => self.persistence.rdb_compat,
+            _ => RdbCompat::Auto,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -157,6 +157,11 @@ impl<D: Data> Control<D> {
         self.with_machine(|machine, now_ms| machine.keys_found(now_ms, slots));
     }
 
+    /// See [`machine::Machine::handle_elected`].
+    pub fn elected(&mut self, period: u64, slots: Option<&str>) {
+        self.with_machine(|machine, now_ms| machine.handle_elected(now_ms, period, slots));
+    }
+
     pub fn slots_drained(&mut self, slots: &SlotSet) {
         self.with_machine(|machine, now_ms| machine.slots_drained(now_ms, slots));
     }

@@ -6,6 +6,7 @@
 //! [`SlotMap::withhold`].
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use ringfort_cluster::machine::{Machine, Service};
 use ringfort_cluster::slots::SlotSet;
@@ -42,6 +43,8 @@ pub struct SlotMap {
     /// have less data than they do.
     pub feeds_replicas: bool,
     pub is_primary: bool,
+    /// See [`Machine::logged_slots`].
+    pub logged_slots: Option<(u64, Arc<str>)>,
     service: Service,
     /// For each slot, the index of its owner in `nodes`.
     owners: Box<[u16; SLOTS]>,
@@ -71,6 +74,7 @@ impl SlotMap {
             holds_writes: machine.is_unconfirmed() && service == Service::Everything,
             feeds_replicas: machine.feeds_replicas(),
             is_primary: !myself.is_replica(),
+            logged_slots: machine.logged_slots().map(|(period, text)| (period, text.into())),
             service,
             owners: Box::new([NOBODY; SLOTS]),
             nodes: Vec::new(),

@@ -21,11 +21,13 @@ use ringfort_engine::pubsub::{MESSAGE_OVERHEAD_BYTES, home_of};
 use ringfort_engine::{Context, Permit, SlotMap as _, restriction};
 use ringfort_links::publish::replicate_set_slot;
 use ringfort_links::synchronous::driver::step;
+use ringfort_links::synchronous::slots;
 use ringfort_links::{Follow, become_primary, follow, forget_data};
 use ringfort_migration::source::{begin_export, end_export};
 use ringfort_migration::stops_key_removal;
 use ringfort_migration::target::{announce_slots_left, complete_imports, drop_received};
 use ringfort_persistence::load::is_data_partial;
+use ringfort_replication::synchronous::Slots;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::{Slot, slot_of};
@@ -81,8 +83,10 @@ impl NodeData {
 
 impl Data for NodeData {
     fn facts(&self) -> DataFacts {
-        let shared = &self.shared;
+        let (shared, synchronous) = (&self.shared, self.shared.replication.synchronous());
         DataFacts {
+            period: synchronous.is_member().then(|| synchronous.period()),
+            needs_primary: synchronous.needs_primary(),
             offset: shared.history.log.end(),
             in_step_ms: shared.replication.in_step_ms(),
             is_whole: shared.history.is_whole(),
@@ -341,10 +345,17 @@ async fn execute_orders(worker: WorkerHandle) {
                 let number = map.number;
                 let new = Arc::clone(&map);
                 until(&worker, move |worker| !removes_from(worker, &new)).await;
+                let logged = map.logged_slots.clone();
+                if let Some((period, text)) = logged.clone() {
+                    slots::log(&worker, period, Slots(text)).await;
+                }
                 complete_imports(&worker, Arc::clone(&map)).await;
                 let unseen =
                     worker.borrow().node().cluster.as_ref().map(|it| it.map.unseen_in(&map));
                 on_all_workers(&worker, move |worker| take_map(worker, Arc::clone(&map))).await;
+                if let Some((period, _)) = logged {
+                    slots::note_in_force(&worker, period).await;
+                }
                 let tracks = worker.borrow().keyspace().tracking.is_on();
                 if let Some(slots) = unseen.filter(|slots| tracks && !slots.is_empty()) {
                     worker

@@ -16,6 +16,7 @@ use ringfort_links::synchronous::commit;
 use ringfort_links::{Replication, ack, full_sync, link, publish};
 use ringfort_migration::Migrations;
 use ringfort_persistence::{Persistence, append_only, snapshot};
+use ringfort_replication::synchronous::Slots;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::{Batch, Value};
@@ -208,6 +209,11 @@ impl ringfort_links::Host<DataNode> for Worker {
 
     fn on_replica_online(&mut self) {
         cluster::repeat_open_slots(self);
+    }
+
+    fn adopt_slots(&mut self, slots: Option<Slots>) {
+        let (period, slots) = (commit::period(self), slots.map(|it| it.0));
+        cluster::tell_control(self, move |control| control.elected(period, slots.as_deref()));
     }
 
     async fn on_promoted(worker: &WorkerHandle) {

@@ -9,8 +9,7 @@ use ringfort_core::keyspace::view::{KeyspaceSettings, MaxmemoryPolicy};
 use ringfort_engine::{DefragSettings, Settings};
 use ringfort_links::role::update_restrictions;
 use ringfort_links::synchronous::driver::step;
-use ringfort_persistence::configure_appender;
-use ringfort_persistence::{Loading, append_only};
+use ringfort_persistence::{Loading, append_only, configure_appender};
 use ringfort_process::reconfigure::{Reconfigure, could_not_apply};
 use ringfort_replication::rdb::writer;
 use ringfort_server::facts::{Change, Fact, Version};
@@ -200,8 +199,8 @@ fn keyspace_settings(config: &Config) -> KeyspaceSettings {
             duration_seconds: config.redis.stream_idmp_duration_seconds.into(),
             records_max: config.redis.stream_idmp_maxsize.into(),
         },
-        dump_version: writer::version(persistence.rdb_compat == RdbCompat::Nine),
-        dump_newer_versions: match persistence.rdb_compat {
+        dump_version: writer::version(config.own_rdb_compat() == RdbCompat::Nine),
+        dump_newer_versions: match config.own_rdb_compat() {
             // An old server then rejects the payload, instead of losing a part of it.
             RdbCompat::Nine => NewerVersions::all(),
             other => other.newer_versions(),

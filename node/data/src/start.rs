@@ -10,7 +10,7 @@ use std::sync::{Arc, mpsc};
 use ringfort_config::{Config, LoadedConfig};
 use ringfort_control::SlotMap;
 use ringfort_links::role::{begin_as_replica, follow_configured_primary, update_restrictions};
-use ringfort_links::synchronous::driver::step;
+use ringfort_links::synchronous::driver;
 use ringfort_links::synchronous::service::restrict_at_start;
 use ringfort_net::files::FileExecutor;
 use ringfort_net::{Mailbox, Sockets};
@@ -230,7 +230,7 @@ async fn begin(worker: WorkerHandle, loaded: mpsc::Sender<Result<(), Persistence
         worker.borrow_mut().post_all(|worker| worker.server_mut().stop());
     } else {
         report_slots_with_keys(&worker).await;
-        step(&worker, |machine, facts| machine.handle_loaded(facts)).await;
+        driver::loaded(&worker).await;
         follow_configured_primary(&worker).await;
         maxmemory_warnings::warn_at_startup(&worker).await;
     }

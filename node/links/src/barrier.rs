@@ -14,6 +14,7 @@ use ringfort_server::Connection;
 use crate::ack::wake_ack_waiters;
 use crate::link::acknowledge_sync;
 use crate::serve::has_log_to_send;
+use crate::synchronous::commit;
 use crate::synchronous::gate::{self, Failure, Verdict};
 use crate::{Context, Replication};
 
@@ -77,6 +78,7 @@ pub fn advance(cx: &mut impl Context) {
     if has_aof_news(cx) {
         release_written(cx);
         if cx.persistence_mut().aof_mut().poll_synced() {
+            commit::synced(cx);
             wake_ack_waiters(cx);
             acknowledge_sync(cx);
         }

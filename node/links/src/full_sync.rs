@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_persistence::load::{self, is_data_partial};
 use ringfort_persistence::snapshot::sinks::Sink;
 use ringfort_persistence::snapshot::{
-    SnapshotOptions, file_sink, forget_sink, release, stream, take_point, try_reserve,
+    SnapshotOptions, file_sink, forget_sink, rdb_version, release, stream, take_point, try_reserve,
 };
 use ringfort_process::temporary_files;
 use ringfort_replication::primary::{Framing, SyncSettings};
@@ -79,7 +79,9 @@ async fn sync(cx: Handle<impl Context>, mut waiters: Vec<WaitingReplica>, diskle
     let mut point = take_point(&cx, options).await;
     let shared = Arc::clone(&cx.borrow().replication().shared);
     // The version that different servers have in common may lack data that each could read.
-    let best_of = |versions: NewerVersions| versions.best_for(point.newer_data);
+    let best_of = |versions: NewerVersions| {
+        versions.best_for(point.newer_data).unwrap_or_else(|| rdb_version(&*cx.borrow(), versions))
+    };
     for later in waiters.extract_if(.., |it| best_of(it.newer_versions) != best_of(versions)) {
         forget_sink(&mut *cx.borrow_mut(), later.replica.id);
         cx.borrow_mut().post(later.address.worker, move |cx| {

@@ -9,7 +9,7 @@ use ringfort_server::{fields, lock};
 
 use crate::{Context, ReplicaStage, progress};
 
-pub fn write_section(cx: &impl Context, text: &mut String) {
+pub fn write_section(cx: &impl Context, is_for_sentinel: bool, text: &mut String) {
     let shared = &cx.replication().shared;
     let config = &cx.config().replication;
     let now_ms = cx.now().mono_ms();
@@ -44,11 +44,16 @@ pub fn write_section(cx: &impl Context, text: &mut String) {
             );
         }
         if !is_up {
-            fields!(text, "master_link_down_since_seconds": seconds_since(link.down_since_ms));
+            // Sentinels take the time for the age of the data. A member fetches what it lacks.
+            let is_current = is_for_sentinel && shared.synchronous.is_member();
+            let seconds = if is_current { 0 } else { seconds_since(link.down_since_ms) };
+            fields!(text, "master_link_down_since_seconds": seconds);
         }
+        let is_unfit = shared.history.is_inconsistent()
+            || shared.synchronous.machine().store_error().is_some();
         fields!(text,
             // Sentinels never promote a replica with priority 0.
-            "slave_priority": if shared.history.is_inconsistent() { 0 } else { config.replica_priority },
+            "slave_priority": if is_unfit { 0 } else { config.replica_priority },
             "slave_read_only": u8::from(config.replica_read_only),
             "replica_announced": u8::from(config.replica_announced),
         );
@@ -101,6 +106,7 @@ pub fn write_section(cx: &impl Context, text: &mut String) {
 /// Writes the fields of synchronous replication, unless it is off.
 fn write_quorum(cx: &impl Context, text: &mut String) {
     let shared = &cx.replication().shared;
+    let has_aof = shared.persistence.aof().synced().is_some();
     let machine = shared.synchronous.machine();
     let (state, members) = (machine.state(), machine.members());
     if machine.status() == Status::Off {
@@ -114,6 +120,7 @@ fn write_quorum(cx: &impl Context, text: &mut String) {
         "quorum_term": state.term.counter,
         "quorum_log_term": state.log_term.counter,
         "quorum_log_complete": u8::from(machine.is_complete()),
+        "quorum_log_durable": u8::from(machine.survives_crash() && has_aof),
         "quorum_uncommitted_replies": shared.synchronous.uncommitted_replies.load(Relaxed),
         "quorum_members": members.len(),
     );

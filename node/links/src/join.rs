@@ -1,5 +1,5 @@
 //! A replica's request to join its primary's term, which precedes each handshake in a synchronous
-//! shard, and the primary's check of the resulting ticket.
+//! shard, the primary's check of the resulting ticket, and the records that the replica then gets.
 //!
 //! A replica with neither a shard nor `min-sync-replicas` sends an ordinary PSYNC. A synchronous
 //! primary answers that with an invitation, so other primaries see nothing new.
@@ -13,7 +13,7 @@ use ringfort_server::Handle;
 use ringfort_server::tasks::sleep_ms;
 
 use crate::link::update_follower;
-use crate::synchronous::driver::step_locked;
+use crate::synchronous::driver::{request_tick, step_locked};
 use crate::synchronous::members;
 use crate::{Context, ReplicaSession, failover, role};
 
@@ -118,4 +118,15 @@ pub fn check_ticket(machine: &Machine, session: &ReplicaSession) -> Requester {
             Requester::Asynchronous
         }
     }
+}
+
+/// Appends applied `bytes` to a replica's log, and passes the records among them to the machine in
+/// the same step.
+pub fn log_with_records(cx: &mut impl Context, bytes: &[u8]) {
+    let records = std::mem::take(&mut cx.replication_mut().records);
+    let mut machine = cx.replication().shared.synchronous.machine();
+    cx.history().log.append_raw(bytes);
+    records.into_iter().for_each(|record| machine.handle_record(record));
+    drop(machine);
+    request_tick(cx);
 }

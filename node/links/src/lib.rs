@@ -56,11 +56,12 @@ use ringfort_apply::history::History;
 use ringfort_cluster::id::NodeId;
 use ringfort_config::Config;
 use ringfort_engine::{KeyAccess, Prepared};
+use ringfort_replication::append_only::marks::Mark;
 use ringfort_replication::barrier::OutputBarrier;
 use ringfort_replication::failover::Failover;
 pub use ringfort_replication::primary::ReplicaStage;
 use ringfort_replication::replica::Follower;
-use ringfort_replication::synchronous::Ticket;
+use ringfort_replication::synchronous::{Record, Slots, Ticket};
 use ringfort_replication::throttle::Throttle;
 use ringfort_server::facts::Fact;
 use ringfort_server::tasks::AsyncMutex;
@@ -119,7 +120,10 @@ pub trait Host<N>: Service {
     /// Called when a replica has finished a full sync.
     fn on_replica_online(&mut self);
 
-    /// Called when this node has won the election of its synchronous shard.
+    /// Has the cluster adopt the `slots` of the log with which this node has won an election.
+    fn adopt_slots(&mut self, slots: Option<Slots>);
+
+    /// Called when such an election has made this replica a primary.
     fn on_promoted(cx: &Handle<Self>) -> impl Future<Output = ()>;
 }
 
@@ -128,7 +132,7 @@ pub struct Shared {
     history: Arc<History>,
     config: Arc<Fact<Config>>,
     persistence: Arc<ringfort_persistence::Shared>,
-    synchronous: Synchronous,
+    synchronous: Arc<Synchronous>,
     /// A lock that serializes changes between the primary and replica roles.
     role_changes: AsyncMutex,
     /// A lock that serializes the actions of the FAILOVER command across workers.
@@ -201,6 +205,8 @@ pub struct Replication {
     /// The second connection to the primary, which receives only a snapshot.
     channel_index: Option<ConnectionId>,
     incoming: Option<Box<link::IncomingSync>>,
+    /// The records in the commands that have been applied, but are not in the log yet.
+    records: Vec<Record>,
     /// Whether a task will resume the link when the stream is no longer held.
     awaits_release: bool,
 }
@@ -222,6 +228,7 @@ impl Replication {
             link_index: None,
             channel_index: None,
             incoming: None,
+            records: Vec::new(),
             awaits_release: false,
         }
     }
@@ -327,8 +334,14 @@ impl Shared {
         workers: usize,
         seed: u64,
     ) -> Result<Shared, String> {
+        let synchronous = Arc::new(Synchronous::open(&config.current(), workers, seed)?);
+        let (member, own_history) = (Arc::clone(&synchronous), Arc::clone(&history));
+        persistence.aof().set_mark_source(Arc::new(move || {
+            let (offset, summary) = member.is_member().then(|| member.log_end(&own_history))?;
+            Some(Mark { offset, summary: summary? })
+        }));
         Ok(Shared {
-            synchronous: Synchronous::open(&config.current(), workers, seed)?,
+            synchronous,
             history,
             config,
             persistence,

@@ -263,7 +263,9 @@ fn newer_versions_of(cx: &impl Context, session: &ReplicaSession, host: &str) ->
         return versions;
     }
     let compat = cx.config().persistence.rdb_compat;
-    let configured = (!matches!(compat, RdbCompat::Auto)).then(|| compat.newer_versions());
+    // A member must get all committed data.
+    let is_limited = compat != RdbCompat::Auto && session.ticket.is_none();
+    let configured = is_limited.then(|| compat.newer_versions());
     readable_versions(session.version, session.capabilities, configured)
 }
 
@@ -428,8 +430,9 @@ fn resume_transfer<C: Context>(
 /// `redis-cli --functions-rdb`.
 fn send_functions<C: Context>(cx: &C, connection: &mut Connection<C>, is_psync: bool) {
     let mut payload = Vec::new();
-    writer::write_header(&mut payload, rdb_version(cx));
-    cx.functions().current().write_rdb(&mut payload, rdb_version(cx));
+    let version = rdb_version(cx, NewerVersions::empty());
+    writer::write_header(&mut payload, version);
+    cx.functions().current().write_rdb(&mut payload, version);
     let checksum = crc64::checksum(0, &payload);
     writer::write_end(&mut payload, Some(checksum));
     let output = connection.reply_buffer();

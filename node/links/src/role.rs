@@ -227,6 +227,10 @@ pub(super) async fn follow_locked<C: Context>(
         close_link(cx).await;
         shared.follower().set_primary(host.clone(), port, monotonic_us() / 1000);
     }
+    // A member's waiting reads must be redirected as soon as it is a replica.
+    if shared.synchronous.is_member() {
+        remember_primary(cx, Some((host.clone(), port))).await;
+    }
     let (primary, may_leave) = (Address::new(&host, port), how == Follow::IntoOtherShard);
     step_locked(cx, |machine, _| machine.handle_follow(primary, may_leave)).await;
     // A replica keeps its sub-replicas until its data or replid changes: the new primary may never

@@ -1,8 +1,8 @@
 //! Checks a history against the final content of its keys.
 //!
-//! The writes must be linearizable. A read may be stale, but it must return a prefix of the final
-//! content that could have existed when the read completed. The final content fixes the order of
-//! the writes to each key, so the check is exact and needs no search.
+//! The writes must be linearizable. A read must return a prefix of the final content that could have
+//! existed when the read completed, and that has everything which a client had seen when it began.
+//! The final content fixes the order of the writes to each key, so the check needs no search.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -30,6 +30,8 @@ pub enum Anomaly {
     RevokedRead,
     /// A read returned a write that cannot have run yet.
     FutureRead,
+    /// A read lacks a write that was acknowledged or read before it was invoked.
+    StaleRead,
 }
 
 #[derive(Debug)]
@@ -69,7 +71,28 @@ pub fn check(history: &History, contents: &[Vec<Value>]) -> Result<(), Violation
         check_outcome(write, copies, contents)?;
     }
     let times = linearize(&writes, contents)?;
-    history.reads.iter().try_for_each(|read| check_read(read, &contents[read.key], &times))
+    history.reads.iter().try_for_each(|read| check_read(read, &contents[read.key], &times))?;
+    (0..contents.len()).try_for_each(|key| check_freshness(history, key))
+}
+
+fn check_freshness(history: &History, key: usize) -> Result<(), Violation> {
+    let reads = || history.reads.iter().filter(|read| read.key == key);
+    let written = history.writes.iter().filter_map(|write| {
+        let Outcome::Acknowledged(lengths) = &write.outcome else { return None };
+        Some((write.call.completed, lengths[write.keys.iter().position(|it| *it == key)?]))
+    });
+    let seen: Vec<_> = written.chain(reads().map(|it| (it.call.completed, it.length))).collect();
+    for read in reads() {
+        let newer =
+            |(at, length): &&(Duration, usize)| *at < read.call.invoked && *length > read.length;
+        if let Some((at, length)) = seen.iter().find(newer) {
+            return violation(
+                Anomaly::StaleRead,
+                format!("{read:?}, but it had {length} at {at:?}"),
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Checks that each value was sent to its key, and occurs once. Returns the values of each key.
@@ -186,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_writes_late_indeterminate_writes_and_stale_reads_are_valid() {
+    fn concurrent_operations_and_late_indeterminate_writes_are_valid() {
         let writes = [
             write(1, &[0], [0, 9], at(&[2])),
             write(2, &[0, 1], [1, 2], at(&[1, 1])),
@@ -195,7 +218,7 @@ mod tests {
             write(5, &[0], [5, 6], Refused),
             write(6, &[0], [10, 11], at(&[3])),
         ];
-        let reads = [read(0, None, [20, 21]), read(1, Some(2), [20, 21]), read(4, None, [9, 12])];
+        let reads = [read(0, None, [1, 21]), read(1, Some(2), [8, 21]), read(4, None, [9, 12])];
         assert_eq!(anomaly(&writes, &reads, &[&[2, 1, 6, 3], &[2]]), None);
     }
 
@@ -245,5 +268,6 @@ mod tests {
         assert_eq!(found(read(1, Some(1), [2, 3])), Some(Anomaly::RevokedRead));
         assert_eq!(found(read(2, None, [6, 7])), Some(Anomaly::RevokedRead));
         assert_eq!(found(read(1, None, [2, 3])), Some(Anomaly::FutureRead));
+        assert_eq!(found(read(0, None, [6, 7])), Some(Anomaly::StaleRead));
     }
 }

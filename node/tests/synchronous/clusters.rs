@@ -147,6 +147,8 @@ fn a_shard_without_a_quorum_answers_clusterdown() {
     wait_for_status(&nodes[0], "no-quorum");
     let refusal = nodes[0].connect().run("SET key value");
     assert_error(&refusal, "CLUSTERDOWN Synchronous replication has no quorum: too few members");
+    assert_error(&nodes[0].connect().run("GET key"), "CLUSTERDOWN");
+    config_set(&nodes[0], "quorum-allow-stale-reads", "yes");
     assert_keys(&nodes[0], "kept");
 }
 

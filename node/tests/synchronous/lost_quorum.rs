@@ -12,7 +12,7 @@ use crate::common::append_only::{kill, run_all};
 use crate::common::replication::{
     Server, Stopped, assert_same_data, config_set, follow, promote, wait_until_caught_up,
 };
-use crate::common::{Node, Reply, transcript};
+use crate::common::{Node, Reply};
 
 const NO_QUORUM: &str = "NOREPLICAS Synchronous replication has no quorum: ";
 
@@ -31,8 +31,9 @@ fn a_new_primary_refuses_writes_until_a_replica_has_caught_up() {
 }
 
 #[test]
-fn a_primary_without_its_replica_serves_only_reads_and_says_why() {
+fn a_primary_without_its_replica_serves_only_stale_reads_and_says_why() {
     let [mut primary, mut replica] = pair();
+    config_set(&primary, "quorum-allow-stale-reads", "yes");
     write_keys(&primary, "kept");
     kill(&mut replica);
     wait_for_status(&primary, "no-quorum");
@@ -41,25 +42,15 @@ fn a_primary_without_its_replica_serves_only_reads_and_says_why() {
     assert!(primary.wait_for_log(&format!("no-quorum, because {reason}")));
     let info = primary.connect().run("INFO replication").text();
     assert!(info.contains(&format!("port={},state=disconnected", replica.port())), "{info}");
+    assert_eq!(primary.connect().run("SET key value").error(), format!("{NO_QUORUM}{reason}"));
+    for line in [r#"EVAL "return redis.call('SET', 'key', 'value')" 0"#, "FLUSHALL"] {
+        assert_error(&primary.connect().run(line), "NOREPLICAS");
+    }
     let mut client = primary.connect();
-    assert_eq!(client.run("SET key value").error(), format!("{NO_QUORUM}{reason}"));
-    transcript(
-        &mut client,
-        r#"
-        > EVAL "return redis.call('SET', 'key', 'value')" 0
-        -NOREPLICAS ...
-        > FLUSHALL
-        -NOREPLICAS ...
-        > MULTI
-        +OK
-        > SET key value
-        -NOREPLICAS ...
-        > EXEC
-        -EXECABORT ...
-        > GET key
-        $-1
-        "#,
-    );
+    run_all(&mut client, &["MULTI"]);
+    assert_error(&client.run("SET key value"), "NOREPLICAS");
+    assert!(client.try_call(&["EXEC"]).is_err(), "the connection is closed");
+    assert_eq!(primary.connect().run("GET key"), Reply::NullBulk);
     assert_keys(&primary, "kept");
     replica.start_again();
     assert_eq!(run_when_served(&primary, "SET key value"), Reply::ok());
@@ -79,10 +70,13 @@ fn a_full_cache_serves_read_only_transactions_while_paused_or_without_a_quorum()
         assert_eq!(reader.run("EXEC").texts(), ["value"]);
     };
     assert_readable();
-    run_all(&mut client, &["CONFIG SET maxmemory 0", "CLIENT UNPAUSE"]);
+    run_all(
+        &mut client,
+        &["CONFIG SET maxmemory 0 quorum-allow-stale-reads yes", "CLIENT UNPAUSE"],
+    );
     kill(&mut replica);
     wait_for_status(&primary, "no-quorum");
-    assert_error(&client.run("SET key other"), "NOREPLICAS");
+    assert_error(&primary.connect().run("SET key other"), "NOREPLICAS");
     run_all(&mut client, &[overfill]);
     assert_readable();
     let script = "return redis.call('SET', KEYS[1], 'other')";

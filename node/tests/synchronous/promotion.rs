@@ -2,7 +2,7 @@
 
 use super::shard::{
     assert_error, assert_keys, crash_ahead_of, field, member, pair, run_when_served, shard_of,
-    trio, wait_for_field, wait_for_members, wait_for_reason, wait_for_status, write_keys,
+    trio, wait_for_field, wait_for_members, wait_for_status, write_keys,
 };
 use crate::common::append_only::{kill, run_all};
 use crate::common::replication::{
@@ -85,11 +85,8 @@ fn promoting_a_replica_deposes_a_running_primary() {
     promote(&new);
     follow(&other, &new);
     assert_keys(&new, "kept");
-    wait_for_reason(&old, "another node has been elected");
-    for line in ["GET key", "SET key value"] {
-        assert_error(&old.connect().run(line), "NOREPLICAS");
-    }
-    follow(&old, &new);
+    wait_for_status(&old, "replica");
+    assert_error(&old.connect().run("SET key value"), "READONLY");
     wait_for_members(&[&new, &old, &other]);
     assert_same_data(&[&new, &old, &other]);
 }

@@ -4,16 +4,11 @@ use std::fs;
 
 use super::shard::{
     assert_error, assert_keys, field, member, pair, run_when_served, shard_of, state_file, trio,
-    wait_for_field, wait_for_members, wait_for_reason, write_keys,
+    wait_for_field, wait_for_members, wait_for_reason, wipe, write_keys,
 };
 use crate::common::append_only::{kill, run_all};
 use crate::common::replication::{Stopped, assert_same_data, config_set, follow, promote};
 use crate::common::{Node, Reply, Start, eventually};
-
-fn wipe(node: &mut Node) {
-    kill(node);
-    fs::remove_file(state_file(node)).unwrap();
-}
 
 fn shut_down(node: &mut Node) {
     node.signal(15);
@@ -160,10 +155,9 @@ fn a_replica_whose_final_save_fails_continues_to_confirm_writes() {
 }
 
 #[test]
-fn a_shard_needs_force_after_all_members_crash() {
-    let mut nodes = shard_of([4, 1, 1].map(|workers| {
-        member(workers).option("--appendonly", "yes").option("--appendfsync", "always")
-    }));
+fn a_shard_that_syncs_each_second_needs_force_after_all_members_crash() {
+    let mut nodes =
+        shard_of([4, 1, 1].map(|workers| member(workers).option("--appendonly", "yes")));
     write_keys(&nodes[0], "kept");
     nodes.iter_mut().for_each(kill);
     nodes.iter_mut().for_each(Node::start_again);

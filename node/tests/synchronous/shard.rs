@@ -192,3 +192,29 @@ pub fn assert_keys(node: &Node, value: &str) {
     let values = run_when_served(node, &format!("MGET{keys}"));
     assert_eq!(values, Reply::Array(vec![Reply::bulk(value); KEYS]));
 }
+
+/// Kills a node without persistence, and deletes its state file.
+pub fn wipe(node: &mut Node) {
+    kill(node);
+    fs::remove_file(state_file(node)).unwrap();
+}
+
+/// Makes a node connect to the others as the user `member`, which [`lock_out_members`] can disable.
+pub fn with_member_user(start: Start) -> Start {
+    let start = start.words(&["--user", "member", "on", ">secret", "+@all", "~*", "&*"]);
+    start.option("--masteruser", "member").option("--masterauth", "secret")
+}
+
+/// Closes and refuses the connections that the other members open to `node`.
+pub fn lock_out_members(node: &Node) {
+    let mut client = node.connect();
+    assert_eq!(client.run("ACL SETUSER member off"), Reply::ok());
+    client.run("CLIENT KILL USER member");
+}
+
+/// Waits until one of `nodes` is a primary with a quorum, and returns it.
+pub fn wait_for_leader<'a>(nodes: &[&'a Node]) -> &'a Node {
+    eventually("a member leads", || {
+        nodes.iter().copied().find(|node| field(node, "quorum_status") == "ok")
+    })
+}

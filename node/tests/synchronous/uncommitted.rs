@@ -43,7 +43,8 @@ fn a_timeout_fails_each_reply_from_the_first_write_on() {
     wait_for_info(&primary, "errorstat_UNCOMMITTED", "count=5");
 
     // The write stays invisible, and takes effect when the replica returns.
-    assert_error(&primary.connect().run("GET a"), TIMED_OUT);
+    config_set(&primary, "quorum-allow-stale-reads", "yes");
+    assert_error(&run_when_served(&primary, "GET a"), TIMED_OUT);
     config_set(&primary, "min-sync-replicas-timeout", "60000");
     drop(frozen);
     assert_eq!(run_when_served(&primary, "INCR a"), Reply::Integer(2));

@@ -184,6 +184,8 @@ impl Scanner {
                         || line.strip_prefix(name).is_some_and(|rest| rest.iter().all(is_valid))
                 };
                 continues(b"#TS:", u8::is_ascii_digit)
+                    || continues(b"#OFFSET:", u8::is_ascii_digit)
+                    || continues(b"#QUORUM:", |byte| !byte.is_ascii_control())
                     || continues(b"#PLACE:", |byte| byte.is_ascii_alphanumeric() || *byte == b':')
             }
         }

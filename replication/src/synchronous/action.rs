@@ -25,6 +25,44 @@ pub struct Facts {
     pub is_stream_held: bool,
     /// False while the cluster has not confirmed that this node is a primary.
     pub may_lead: bool,
+    pub is_in_cluster: bool,
+    /// False while a failing disk makes the node refuse writes.
+    pub can_write: bool,
+    /// Whether a member is waiting for a full sync from this node, or is loading it.
+    pub is_sending_snapshot: bool,
+    /// Whether the node is configured to sync each write to its AOF.
+    pub syncs_each_write: bool,
+    /// The offset up to which the AOF is synced, if a restart would load it.
+    pub synced: Option<u64>,
+    /// `quorum-allow-stale-reads`.
+    pub allows_stale_reads: bool,
+    /// `quorum-allow-new-shard`.
+    pub allows_new_shard: bool,
+}
+
+/// A node with data but no AOF, `min-sync-replicas 1`, and otherwise the default configuration.
+impl Default for Facts {
+    fn default() -> Facts {
+        Facts {
+            now_ms: 0,
+            k: 1,
+            timeout_ms: 5000,
+            replid: Replid::NONE,
+            offset: 0,
+            is_exact: true,
+            is_empty: false,
+            is_linked: false,
+            is_stream_held: false,
+            may_lead: true,
+            is_in_cluster: false,
+            can_write: true,
+            is_sending_snapshot: false,
+            syncs_each_write: false,
+            synced: None,
+            allows_stale_reads: false,
+            allows_new_shard: true,
+        }
+    }
 }
 
 /// The node performs each action to its end before the next, and before any further input with
@@ -34,6 +72,8 @@ pub enum Action {
     /// Stop changing the data: end the role of primary, fail the replies that are not committed, and
     /// disconnect the replicas; or else close the link and wait for its running commands.
     Freeze,
+    /// Write and sync the AOF. The result does not matter.
+    SyncLog,
     /// Write and sync the state file. Then call `handle_stored` or `handle_store_failed`.
     Store(State),
     /// Send a request, and pass its reply or failure to `handle_reply`. Do not wait for that.
@@ -46,7 +86,7 @@ pub enum Action {
     /// being promoted.
     Configure(usize),
     /// Become a primary whose replies wait for `commit_offset`. Disconnect all replicas that could
-    /// join.
+    /// join. In a cluster, adopt `slots`, and then call `handle_slots` and `handle_slots_in_force`.
     Lead,
     /// Call `handle_appending`, publish `commit_offset`, append the record to the log, and then call
     /// `handle_appended`.

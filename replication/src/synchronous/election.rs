@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::lease::lease_in;
 use super::membership::{Address, Membership};
 use super::message::{Activity, Report};
 use super::term::{MemberId, Term};
@@ -110,6 +111,8 @@ pub(super) struct Round {
     asked: BTreeSet<Address>,
     outstanding: usize,
     reports: BTreeMap<MemberId, (Address, Report)>,
+    /// The holder and the end of each reported read lease.
+    leases: Vec<(Option<MemberId>, u64)>,
     deadline_ms: u64,
 }
 
@@ -126,8 +129,8 @@ pub(super) enum Outcome {
 impl Round {
     pub fn new(number: u64, term: Option<Term>, now_ms: u64) -> Round {
         let deadline_ms = now_ms + if term.is_some() { PROMISE_MS } else { PROBE_MS };
-        let (asked, reports) = Default::default();
-        Round { number, term, asked, outstanding: 0, reports, deadline_ms }
+        let (asked, reports, leases) = Default::default();
+        Round { number, term, asked, outstanding: 0, reports, leases, deadline_ms }
     }
 
     /// Records a request to `address`. Returns false if none is to be sent.
@@ -142,11 +145,28 @@ impl Round {
     }
 
     /// Records the end of a request, with the report if there was one.
-    pub fn handle_reply(&mut self, from: Address, report: Option<Report>) {
+    pub fn handle_reply(&mut self, from: Address, report: Option<Report>, now_ms: u64) {
         self.outstanding = self.outstanding.saturating_sub(1);
         if let Some(report) = report.filter(|it| self.term.is_none_or(|term| it.term == term)) {
+            self.leases.push(lease_in(&report, now_ms));
             self.reports.insert(report.id, (from, report));
         }
+    }
+
+    /// Returns whether a member is an available primary, or has heard from one.
+    pub fn has_primary(&self) -> bool {
+        self.reports.values().any(|(_, report)| report.has_primary())
+    }
+
+    /// Returns when no former primary can serve reads any more. One that has promised has stepped
+    /// down (rule 20).
+    fn leases_end_ms(&self, own: &Report, membership: &Membership, now_ms: u64) -> u64 {
+        let has_promised = |id| id == own.id || self.reports.contains_key(&id);
+        let is_void = |holder: Option<MemberId>| {
+            holder.map_or_else(|| membership.members().all(|it| has_promised(it.id)), has_promised)
+        };
+        let leases = self.leases.iter().copied().chain([lease_in(own, now_ms)]);
+        leases.filter(|(holder, _)| !is_void(*holder)).map(|(_, end_ms)| end_ms).max().unwrap_or(0)
     }
 
     /// Applies rule 9 to the replies so far and the candidate's `own` report. With `hurries`, a
@@ -159,7 +179,12 @@ impl Round {
         let has_promised = |id| complete.iter().any(|(report, _)| report.id == id);
         let membership = best.map_or(&own.membership, |(best, _)| &best.membership).as_ref();
         let has_quorum = membership.is_some_and(|it| it.missing_promises(has_promised) == 0);
-        if has_quorum {
+        if let Some(membership) = membership.filter(|_| has_quorum) {
+            let leases_end_ms = self.leases_end_ms(own, membership, now_ms);
+            if self.term.is_some() && now_ms < leases_end_ms {
+                self.deadline_ms = leases_end_ms;
+                return Outcome::Undecided;
+            }
             self.deadline_ms = self.deadline_ms.min(now_ms + if hurries { 0 } else { GRACE_MS });
         }
         match best.filter(|_| has_quorum) {
@@ -187,7 +212,10 @@ impl Round {
         });
         let absent = absent.collect::<Vec<_>>().join(" and ");
         let missing = membership.missing_promises(&has_promised);
-        format!("an election needs {missing} more of the members but {absent}")
+        format!(
+            "an election needs {missing} more of the members but {absent}; if they cannot return \
+             with their data then run QUORUM FORCE on the member with the most recent data"
+        )
     }
 }
 
@@ -210,7 +238,8 @@ impl Fetch {
 
     /// Handles the source's status. It must still have the promised term and log (rule 10).
     pub fn handle_report(&mut self, report: &Report, now_ms: u64) {
-        if (Report { activity: self.best.activity, ..report.clone() }) == self.best {
+        let Report { activity, contact, .. } = self.best;
+        if (Report { activity, contact, ..report.clone() }) == self.best {
             self.confirmed_ms = now_ms;
         }
     }
@@ -233,6 +262,7 @@ impl Fetch {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::synchronous::Contact;
     use crate::synchronous::testing::{address, membership, report, term};
 
     /// Returns member 1's round for term 9, in which members 2 and 3 have been asked.
@@ -240,7 +270,7 @@ mod tests {
         let mut round = Round::new(1, Some(term(9)), 0);
         assert!(round.ask(&address(2)) && round.ask(&address(3)) && !round.ask(&address(2)));
         for reply in replies {
-            round.handle_reply(address(reply.id.0), Some(reply.clone()));
+            round.handle_reply(address(reply.id.0), Some(reply.clone()), 0);
         }
         round
     }
@@ -265,7 +295,8 @@ mod tests {
     fn incomplete_members_and_other_terms_do_not_count() {
         let crashed = Report { is_complete: false, ..report(2, 5, 10) };
         let reason = "an election needs 1 more of the members but host:2 may have lost writes and \
-                      host:3 is unreachable";
+                      host:3 is unreachable; if they cannot return with their data then run \
+                      QUORUM FORCE on the member with the most recent data";
         assert_eq!(outcome(report(1, 5, 10), &[crashed]), Err(reason.to_owned()));
         let refusal = Report { term: term(10), ..report(2, 5, 10) };
         assert!(outcome(report(1, 5, 10), &[refusal]).is_err());
@@ -286,10 +317,25 @@ mod tests {
     }
 
     #[test]
+    fn a_candidate_waits_for_a_lease_unless_its_holder_has_promised() {
+        let granted = |holder| Some(Contact { has_primary: true, lease_ms: 300, holder });
+        let (own, third) = (report(1, 5, 10), report(3, 5, 10));
+        for (contact, end_ms) in [(granted(Some(third.id)), 300), (granted(None), 300), (None, 500)]
+        {
+            let second = Report { contact, ..report(2, 5, 10) };
+            let mut round = round_with(std::slice::from_ref(&second));
+            assert!(matches!(round.decide(&own, true, end_ms - 1), Outcome::Undecided));
+            assert!(matches!(round.decide(&own, true, end_ms), Outcome::Quorum { .. }));
+            let mut round = round_with(&[second, third.clone()]);
+            assert!(matches!(round.decide(&own, true, 0), Outcome::Quorum { .. }));
+        }
+    }
+
+    #[test]
     fn only_a_fresh_nomination_ignores_a_successor() {
         let mut probe = Round::new(1, None, 0);
         let leader = Report { activity: Activity::Leading, ..report(2, 9, 10) };
-        probe.handle_reply(address(2), Some(leader));
+        probe.handle_reply(address(2), Some(leader), 0);
         let mut election = Election::new(term(5), 0);
         election.nominate(0);
         election.phase = Phase::Asking(probe);

@@ -10,11 +10,12 @@ use std::collections::BTreeMap;
 use ringfort_sort::ColdSort;
 
 use super::action::Facts;
+use super::lease::Heartbeats;
 use super::membership::{Address, Member, MemberSet, Membership};
-use super::message::Record;
+use super::message::{Record, Report, Slots};
 use super::term::{MemberId, Term};
 
-/// How long a surplus member is absent before it is removed.
+/// How long a surplus member that answers heartbeats is without a link before it is removed.
 const ABSENT_MS: u64 = 5000;
 
 /// A replica has caught up if it reaches, within this time, an offset that was the log's end.
@@ -38,6 +39,8 @@ pub(super) struct Leadership {
     /// Whether the record that is being appended changes the membership.
     is_changing: bool,
     commit: u64,
+    /// This node's own acknowledgement (rule 15).
+    synced: u64,
     peers: BTreeMap<MemberId, Peer>,
 }
 
@@ -51,6 +54,7 @@ struct Peer {
     seen_ms: u64,
     has_joined: bool,
     is_forgotten: bool,
+    heartbeats: Heartbeats,
 }
 
 #[derive(Debug)]
@@ -97,8 +101,13 @@ pub enum ForgetError {
 
 impl Peer {
     fn new(address: Address, now_ms: u64) -> Peer {
-        let (has_joined, is_forgotten) = (false, false);
-        Peer { address, acknowledged: 0, link: None, seen_ms: now_ms, has_joined, is_forgotten }
+        let (acknowledged, link, has_joined, is_forgotten, heartbeats) = Default::default();
+        Peer { address, acknowledged, link, seen_ms: now_ms, has_joined, is_forgotten, heartbeats }
+    }
+
+    fn is_absent(&self, now_ms: u64) -> bool {
+        let is_silent = self.link.as_ref().is_none_or(|link| now_ms > link.heard_ms + SILENT_MS);
+        is_silent && self.heartbeats.has_failed() || now_ms > self.seen_ms + ABSENT_MS
     }
 
     fn is_responsive(&self) -> bool {
@@ -125,6 +134,7 @@ impl Leadership {
             changed_at: 0,
             is_changing: false,
             commit: 0,
+            synced: u64::MAX,
         }
     }
 
@@ -170,6 +180,10 @@ impl Leadership {
         }
     }
 
+    pub fn address(&self) -> &Address {
+        &self.address
+    }
+
     pub fn solitary(&self) -> MemberSet {
         MemberSet::solitary(Member { id: self.id, address: self.address.clone() })
     }
@@ -191,7 +205,7 @@ impl Leadership {
     pub fn handle_ack(&mut self, id: MemberId, link: u64, offset: u64, now_ms: u64) -> bool {
         let Some(peer) = self.peers.get_mut(&id) else { return false };
         peer.acknowledged = peer.acknowledged.max(offset);
-        let mut has_news = match &mut peer.link {
+        let has_news = match &mut peer.link {
             Some(current) if current.id > link => false,
             Some(current) if current.id == link => {
                 if offset > current.offset {
@@ -214,10 +228,7 @@ impl Leadership {
                 true
             }
         };
-        let before = self.commit;
-        self.advance_commit();
-        has_news |= before < self.changed_at && self.commit >= self.changed_at;
-        has_news
+        self.advance_commit() || has_news
     }
 
     pub fn handle_link_closed(&mut self, id: MemberId, link: u64) {
@@ -226,9 +237,50 @@ impl Leadership {
         }
     }
 
-    fn advance_commit(&mut self) {
-        let acknowledged = |id| match id == self.id {
+    /// Sets the offset that this node acknowledges itself. Returns whether [`Leadership::tick`] may
+    /// have new work.
+    pub fn handle_synced(&mut self, offset: u64) -> bool {
+        std::mem::replace(&mut self.synced, offset) != offset && self.advance_commit()
+    }
+
+    /// Returns the members that are due for a heartbeat, each with a new number from `rounds`.
+    pub fn poll_heartbeats(&mut self, rounds: &mut u64, now_ms: u64) -> Vec<(Address, u64)> {
+        let members = self.peers.iter_mut().filter(|(id, _)| self.membership.contains(**id));
+        let due = members.filter_map(|(_, peer)| {
+            *rounds += 1;
+            let is_due = peer.address.is_known() && peer.heartbeats.poll(*rounds, now_ms);
+            is_due.then(|| (peer.address.clone(), *rounds))
+        });
+        due.collect()
+    }
+
+    pub fn handle_heartbeat_reply(&mut self, round: u64, report: Option<&Report>) {
+        for (id, peer) in &mut self.peers {
+            let is_granted = report.is_some_and(|it| it.id == *id && it.term <= self.term);
+            peer.heartbeats.handle_reply(round, is_granted);
+        }
+    }
+
+    /// Returns the time until which no other primary can be elected (rule 19).
+    pub fn lease_until_ms(&self) -> u64 {
+        // A candidate takes a lease of an unknown holder to be void once all members have promised.
+        if self.membership.is_in_each_set(self.id) { self.answered_until_ms() } else { 0 }
+    }
+
+    /// Returns the time until which the answers of a commit quorum to heartbeats count as recent.
+    pub fn answered_until_ms(&self) -> u64 {
+        self.membership.committed(|id| match id == self.id {
             true => u64::MAX,
+            false => self.peers.get(&id).map_or(0, |peer| peer.heartbeats.lease_until_ms()),
+        })
+    }
+
+    /// Returns whether this commits the latest change of the membership.
+    fn advance_commit(&mut self) -> bool {
+        let before = self.commit;
+        let acknowledged = |id| match id == self.id {
+            true if self.membership.is_only(id) => u64::MAX,
+            true => self.synced,
             false => self.peers.get(&id).map_or(0, |peer| peer.acknowledged),
         };
         let committed = self.membership.committed(acknowledged);
@@ -236,10 +288,11 @@ impl Leadership {
         if self.begun_at.is_some_and(|begun_at| committed >= begun_at) {
             self.commit = self.commit.max(committed);
         }
+        before < self.changed_at && self.commit >= self.changed_at
     }
 
-    pub fn record(&self, membership: Membership) -> Record {
-        Record { term: self.term, serial: self.serial + 1, membership }
+    pub fn record(&self, membership: Membership, slots: Option<Slots>) -> Record {
+        Record { term: self.term, serial: self.serial + 1, membership, slots }
     }
 
     /// Adopts the membership of a record that is about to be appended at `offset`.
@@ -342,10 +395,9 @@ impl Leadership {
             false => peer.has(Progress::CaughtUp),
         };
         let mut peers: Vec<_> = self.peers.iter().filter(is_wanted).collect();
-        peers.cold_sort_by_key(|(_, peer)| std::cmp::Reverse(peer.seen_ms));
-        while peers.len() > 2 * facts.k
-            && peers.last().is_some_and(|(_, peer)| facts.now_ms > peer.seen_ms + ABSENT_MS)
-        {
+        let is_absent = |peer: &Peer| peer.is_absent(facts.now_ms);
+        peers.cold_sort_by_key(|(_, peer)| (is_absent(peer), std::cmp::Reverse(peer.seen_ms)));
+        while peers.len() > 2 * facts.k && peers.last().is_some_and(|(_, peer)| is_absent(peer)) {
             peers.pop();
         }
         let members = peers.iter().map(|(id, peer)| (**id, &peer.address));
@@ -358,7 +410,7 @@ impl Leadership {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::synchronous::testing::{address, facts, member, membership, set, term};
+    use crate::synchronous::testing::{address, facts, member, membership, report, set, term};
 
     const RECORD_BYTES: u64 = 10;
 
@@ -377,7 +429,7 @@ mod tests {
         }
 
         fn append(&mut self, members: Membership, now_ms: u64) {
-            self.leadership.handle_appending(&self.leadership.record(members), self.end);
+            self.leadership.handle_appending(&self.leadership.record(members, None), self.end);
             self.end += RECORD_BYTES;
             self.leadership.handle_appended(self.end, now_ms);
         }
@@ -448,6 +500,39 @@ mod tests {
         assert_eq!(leader.settle(&[2, 3], ABSENT_MS + 1), change(&[1, 2, 3, 4], &[1, 2, 3]));
         leader.leadership.handle_link_closed(MemberId(3), 3);
         assert_eq!(leader.settle(&[2], 100 * ABSENT_MS), []);
+    }
+
+    /// Regression: the former ID stayed for five seconds, in which an election needed three of four.
+    #[test]
+    fn a_new_member_replaces_an_unreachable_one_in_a_single_change() {
+        let mut leader = Leader::new(membership(1, &[1, 2, 3]));
+        leader.settle(&[2], 0);
+        for (to, round) in leader.leadership.poll_heartbeats(&mut 0, 100) {
+            let reply = (to == address(2)).then(|| Report { term: term(2), ..report(2, 2, 0) });
+            leader.leadership.handle_heartbeat_reply(round, reply.as_ref());
+        }
+        leader.leadership.handle_join(member(4), address(1), 100);
+        assert_eq!(leader.settle(&[2, 4], 100), change(&[1, 2, 3], &[1, 2, 4]));
+    }
+
+    #[test]
+    fn a_lease_counts_from_the_heartbeat_and_needs_a_member_in_this_term() {
+        for (id, promised, until_ms) in [(2, 2, 550), (2, 3, 0), (4, 2, 0)] {
+            let mut leader = Leader::new(membership(1, &[1, 2]));
+            let [(_, round)] = leader.leadership.poll_heartbeats(&mut 0, 100)[..] else { panic!() };
+            let reply = Report { term: term(promised), ..report(id, 2, 0) };
+            leader.leadership.handle_heartbeat_reply(round, Some(&reply));
+            assert_eq!(leader.leadership.lease_until_ms(), until_ms);
+        }
+    }
+
+    #[test]
+    fn a_primary_that_acknowledges_only_synced_data_counts_like_a_replica() {
+        let mut leader = Leader::new(membership(1, &[1, 2, 3]));
+        leader.leadership.handle_synced(115);
+        assert_eq!([leader.ack(2, 130), leader.ack(3, 120)], [115, 120]);
+        leader.leadership.handle_synced(130);
+        assert_eq!(leader.leadership.commit_offset(), 130);
     }
 
     #[test]

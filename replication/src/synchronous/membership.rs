@@ -154,6 +154,10 @@ impl Membership {
         self.members().any(|member| member.id == id)
     }
 
+    pub fn is_in_each_set(&self, id: MemberId) -> bool {
+        self.sets().all(|set| set.count(|it| it == id) > 0)
+    }
+
     /// Returns the number of replicas that must have a write.
     pub fn k(&self) -> usize {
         self.sets().map(MemberSet::k).max().unwrap_or(0)

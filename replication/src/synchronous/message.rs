@@ -1,11 +1,13 @@
 //! What members tell each other: requests and replies, the ticket in a replica's handshake, records
 //! in the replication log, and their summary in a snapshot.
 
+use std::sync::Arc;
+
 use ringfort_resp::encode::write_command;
 
 use super::membership::{Address, Membership};
 use super::term::{MemberId, ShardId, Term};
-use super::words::{Input, Words, fields_in_order, write_word};
+use super::words::{Input, Words, fields_in_order, read_added, write_word};
 use crate::identity::Replid;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,11 +24,25 @@ fields_in_order!(Request: from, shard, ask);
 pub enum Ask {
     /// Asks for a [`Report`], without any effect.
     Status,
+    /// An elected primary asks for a read lease, and then for the [`Report`] (rule 19). Earlier
+    /// releases take it for [`Ask::Status`].
+    Heartbeat(Heartbeat),
     /// Asks the member to reject all older terms, and then for its [`Report`] (rule 8).
     Promise(Term),
     /// Asks a primary for its term, before a replica's handshake (rule 11).
     Join(JoinRequest),
 }
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Heartbeat {
+    pub term: Term,
+    /// The primary's own address. The receiver fills in an unknown host.
+    pub address: Address,
+    /// False if another member should replace the primary.
+    pub is_available: bool,
+}
+
+fields_in_order!(Heartbeat: term, address, is_available);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinRequest {
@@ -47,6 +63,7 @@ impl Words for Ask {
     fn write(&self, text: &mut String) {
         match self {
             Ask::Status => write_word("status", text),
+            Ask::Heartbeat(heartbeat) => write_tagged("status", heartbeat, text),
             Ask::Promise(term) => write_tagged("promise", term, text),
             Ask::Join(join) => write_tagged("join", join, text),
         }
@@ -54,7 +71,7 @@ impl Words for Ask {
 
     fn read(input: &mut Input) -> Option<Self> {
         match input.next()? {
-            "status" => Some(Ask::Status),
+            "status" => Some(read_added(input).map_or(Ask::Status, Ask::Heartbeat)),
             "promise" => Words::read(input).map(Ask::Promise),
             "join" => Words::read(input).map(Ask::Join),
             _ => None,
@@ -133,13 +150,50 @@ pub struct Report {
     pub replid: Replid,
     pub offset: u64,
     pub membership: Option<Membership>,
+    pub slots: Option<Slots>,
+    /// `None` from a release without heartbeats.
+    pub contact: Option<Contact>,
 }
 
-fields_in_order!(Report: id, term, activity, is_complete, log_term, replid, offset, membership);
+fields_in_order!(
+    Report: id, term, activity, is_complete, log_term, replid, offset, membership; slots, contact
+);
+
+/// What a member knows of the primary from its heartbeats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Contact {
+    /// Whether the member is an available primary, or has just heard from one.
+    pub has_primary: bool,
+    /// How much longer the last read lease that the member has granted lasts.
+    pub lease_ms: u64,
+    /// The holder of that lease. It is unknown after a restart, and if there may be several.
+    pub holder: Option<MemberId>,
+}
+
+fields_in_order!(Contact: has_primary, lease_ms, holder);
+
+/// The cluster slots of a shard and their migrations, as one word that only the cluster interprets.
+/// They are part of the log, so the winner of an election has those that match its data (rule 21).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Slots(pub Arc<str>);
+
+impl Words for Slots {
+    fn write(&self, text: &mut String) {
+        write_word(&self.0, text);
+    }
+
+    fn read(input: &mut Input) -> Option<Self> {
+        input.next().filter(|word| word.starts_with("slots")).map(|word| Slots(word.into()))
+    }
+}
 
 impl Report {
     pub(super) fn position(&self) -> (Term, u64) {
         (self.log_term, self.offset)
+    }
+
+    pub(super) fn has_primary(&self) -> bool {
+        self.contact.map_or(self.activity != Activity::Idle, |it| it.has_primary)
     }
 }
 
@@ -186,17 +240,18 @@ fields_in_order!(Ticket: id, term, is_fetch);
 
 /// A log entry that sets the log term and the membership of each node that applies it.
 ///
-/// A primary appends one at the start of its term, for each membership change, and for each replica
-/// that connects. It is the argument of a `REPLCONF GETACK`, which other servers ignore.
+/// A primary appends one at the start of its term, for each change of the membership or the slots,
+/// and for each replica that connects. It is the argument of a `REPLCONF GETACK`, which other servers ignore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub term: Term,
     /// Counts the term's records from 1.
     pub serial: u64,
     pub membership: Membership,
+    pub slots: Option<Slots>,
 }
 
-fields_in_order!(Record: term, serial, membership);
+fields_in_order!(Record: term, serial, membership; slots);
 
 impl Record {
     /// Returns the record as a command of the replication stream.
@@ -207,15 +262,16 @@ impl Record {
     }
 }
 
-/// A snapshot's summary of the records up to its offset.
+/// The summary of the records up to the offset of a snapshot or an AOF.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSummary {
     pub shard: ShardId,
     pub log_term: Term,
     pub membership: Membership,
+    pub slots: Option<Slots>,
 }
 
-fields_in_order!(LogSummary: shard, log_term, membership);
+fields_in_order!(LogSummary: shard, log_term, membership; slots);
 
 impl LogSummary {
     /// The name of the RDB auxiliary field. Other servers ignore it.
@@ -230,11 +286,18 @@ mod tests {
     /// Members of different releases must understand each other, so the text is fixed too.
     #[track_caller]
     fn check<T: Words + PartialEq + std::fmt::Debug>(value: T, text: &str) {
-        assert_eq!(value.encode().replace("000000000000000", ""), text);
+        check_with_added(value, text, "");
+    }
+
+    /// Like [`check`], for a value with `added` fields that the first release did not have.
+    #[track_caller]
+    fn check_with_added<T: Words + PartialEq + std::fmt::Debug>(value: T, text: &str, added: &str) {
+        assert_eq!(value.encode().replace("000000000000000", ""), format!("{text}{added}"));
+        assert!(T::decode(text.as_bytes()).is_some());
         let with_new_field = format!("{} later", value.encode());
         assert_eq!(T::decode(with_new_field.as_bytes()), Some(value));
-        let (cut, _) = text.rsplit_once(' ').unwrap_or_default();
-        assert_eq!(T::decode(cut.as_bytes()), None);
+        let (shortened, _) = text.rsplit_once(' ').unwrap_or_default();
+        assert_eq!(T::decode(shortened.as_bytes()), None);
     }
 
     #[test]
@@ -242,6 +305,9 @@ mod tests {
         let request = |shard, ask| Request { from: MemberId(1), shard, ask };
         check(request(Some(ShardId(5)), Ask::Status), "1 5 status");
         check(request(Some(ShardId(5)), Ask::Promise(term(7))), "1 5 promise 7-0");
+        let heartbeat = Heartbeat { term: term(7), address: address(1), is_available: true };
+        let heartbeat = request(Some(ShardId(5)), Ask::Heartbeat(heartbeat));
+        check_with_added(heartbeat, "1 5 status", " 7-0 host:1 true");
         let (term, address, primary) = (term(7), address(1), address(2));
         let join = JoinRequest { term, address, primary, asks_takeover: true, membership: None };
         check(request(None, Ask::Join(join)), "1 none join 7-0 host:1 host:2 true none");
@@ -252,7 +318,7 @@ mod tests {
         let report = Report { replid: Replid::parse(&[b'a'; 40]).unwrap(), ..report(2, 8, 100) };
         let members = "1 3 1 host:1 2 host:2 3 host:3 none";
         let text = format!("report 2 9-0 idle true 8-0 {} 100 {members}", report.replid);
-        check(Reply::Report(report), &text);
+        check_with_added(Reply::Report(report), &text, " none false 0 none");
         check(Reply::Joined { shard: ShardId(5), term: term(7), serial: 3 }, "joined 5 7-0 3");
         check(Reply::Redirect(address(2)), "redirect host:2");
         check(Reply::Electing, "electing");
@@ -265,17 +331,16 @@ mod tests {
     #[test]
     fn tickets_and_records_keep_their_encoding() {
         check(Ticket { id: MemberId(1), term: term(7), is_fetch: false }, "1 7-0 false");
-        let record = Record { term: term(7), serial: 2, membership: membership(1, &[1, 2]) };
-        check(record, "7-0 2 1 2 1 host:1 2 host:2 none");
+        let (membership, slots) = (membership(1, &[1, 2]), Some(Slots("slots,0-5".into())));
+        let record = Record { term: term(7), serial: 2, membership, slots };
+        check_with_added(record, "7-0 2 1 2 1 host:1 2 host:2 none", " slots,0-5");
         assert_eq!(Record::decode(b"*"), None, "an ordinary GETACK is not a record");
     }
 
     #[test]
     fn summaries_keep_their_encoding() {
         let (shard, membership) = (ShardId(5), membership(1, &[1, 2]));
-        check(
-            LogSummary { shard, log_term: term(7), membership },
-            "5 7-0 1 2 1 host:1 2 host:2 none",
-        );
+        let summary = LogSummary { shard, log_term: term(7), membership, slots: None };
+        check_with_added(summary, "5 7-0 1 2 1 host:1 2 host:2 none", " none");
     }
 }

@@ -10,6 +10,7 @@
 //! | --- | --- |
 //! | `machine` | a node's role, and the inputs and actions of all roles |
 //! | `election`, `leadership` | the state of a candidate and of an elected primary |
+//! | `lease` | heartbeats, and the read lease that they renew |
 //! | `membership` | the member sets and their quorums |
 //! | `term`, `state` | IDs and terms; a node's stored state |
 //! | `message`, `words` | requests, replies and log records; their encoding |
@@ -18,6 +19,7 @@
 mod action;
 mod election;
 mod leadership;
+mod lease;
 mod machine;
 mod membership;
 mod message;
@@ -32,7 +34,10 @@ pub use action::{Action, Facts, Join, Service, Status};
 pub use leadership::{ForgetError, MemberReport};
 pub use machine::Machine;
 pub use membership::{Address, Member, MemberSet, Membership};
-pub use message::{Activity, Ask, JoinRequest, LogSummary, Record, Reply, Report, Request, Ticket};
+pub use message::{
+    Activity, Ask, Contact, Heartbeat, JoinRequest, LogSummary, Record, Reply, Report, Request,
+    Slots, Ticket,
+};
 pub use pending::{INDEXED_BYTES_MAX, PendingWrites};
 pub use state::{State, StateError};
 pub use term::{MemberId, ShardId, Term};

@@ -4,8 +4,9 @@
 //! file is not mistaken for a shorter one.
 
 use super::membership::Membership;
+use super::message::Slots;
 use super::term::{MemberId, ShardId, Term};
-use super::words::Words;
+use super::words::{Words, fields_in_order};
 use crate::identity::Replid;
 
 const HEADER: &str = "ringfort-quorum 1";
@@ -26,10 +27,28 @@ pub struct State {
     /// The replication ID and offset at which a complete node shut down. The node is still complete
     /// if it loads exactly that data (rule 15).
     pub seal: Option<(Replid, u64)>,
+    /// The slots at that shutdown.
+    pub sealed_slots: Option<Slots>,
+    /// Since this position, the node has acknowledged only what its AOF had synced. It is complete
+    /// after a crash if the AOF has reached the position.
+    pub synced_from: Option<(Term, u64)>,
     /// The shards in which synchronous replication was turned off, so that members which were
     /// absent then can be told.
     pub dissolved: Vec<ShardId>,
 }
+
+/// The line with the proofs of a complete log. A release that knows only its first field clears the
+/// whole line when it starts, unless that field is `none`. It would not keep `synced_from` true.
+struct SealLine {
+    seal: (Replid, u64),
+    synced_from: Option<(Term, u64)>,
+    slots: Option<Slots>,
+}
+
+fields_in_order!(SealLine: seal; synced_from, slots);
+
+/// Stands in for a missing seal, and matches no data.
+const NO_SEAL: (Replid, u64) = (Replid::NONE, u64::MAX);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
@@ -49,6 +68,8 @@ impl State {
             log_term: Term::default(),
             membership: None,
             seal: None,
+            sealed_slots: None,
+            synced_from: None,
             dissolved: Vec::new(),
         }
     }
@@ -76,6 +97,11 @@ impl State {
     }
 
     pub fn to_file(&self) -> String {
+        let (synced_from, slots) = (self.synced_from, self.sealed_slots.clone());
+        let seal = match synced_from.is_some() || slots.is_some() {
+            true => SealLine { seal: self.seal.unwrap_or(NO_SEAL), synced_from, slots }.encode(),
+            false => self.seal.encode(),
+        };
         format!(
             "{HEADER}\nid {}\nshard {}\nterm {}\nlog-term {}\nmembership {}\nseal {}\ndissolved {}\nend\n",
             self.id,
@@ -83,7 +109,7 @@ impl State {
             self.term,
             self.log_term,
             self.membership.encode(),
-            self.seal.encode(),
+            seal,
             self.dissolved.encode()
         )
     }
@@ -97,15 +123,19 @@ impl State {
         if lines.next() != Some(HEADER) {
             return Err(StateError::Header);
         }
-        let state = State {
+        let mut state = State {
             id: field(lines.next(), "id")?,
             shard: field(lines.next(), "shard")?,
             term: field(lines.next(), "term")?,
             log_term: field(lines.next(), "log-term")?,
             membership: field(lines.next(), "membership")?,
-            seal: field(lines.next(), "seal")?,
-            dissolved: field(lines.next(), "dissolved")?,
+            ..State::new(MemberId(0))
         };
+        if let Some(SealLine { seal, synced_from, slots }) = field(lines.next(), "seal")? {
+            state.seal = Some(seal).filter(|it| *it != NO_SEAL);
+            (state.synced_from, state.sealed_slots) = (synced_from, slots);
+        }
+        state.dissolved = field(lines.next(), "dissolved")?;
         (lines.next() == Some("end")).then_some(state).ok_or(StateError::Line("end"))
     }
 }
@@ -127,6 +157,16 @@ mod tests {
         let hosts: Vec<_> = members.map(|member| member.address.host()).collect();
         assert_eq!(hosts, ["10.0.0.1", "fd00::2", "node3.example"]);
         assert_eq!(state.to_file(), VERSION_1);
+    }
+
+    #[test]
+    fn the_first_release_finds_a_seal_to_clear_in_a_file_with_a_synced_position() {
+        let mut state = State::from_file(VERSION_1).unwrap();
+        (state.seal, state.synced_from) = (None, Some((state.log_term, 9)));
+        let file = state.to_file();
+        let seal = file.lines().find_map(|line| line.strip_prefix("seal ")).unwrap();
+        assert_eq!(Option::decode(seal.as_bytes()), Some(Some(NO_SEAL)));
+        assert_eq!(State::from_file(&file), Ok(state));
     }
 
     #[test]

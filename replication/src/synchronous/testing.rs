@@ -1,6 +1,8 @@
 //! Short constructors for the unit tests. Member `n` has the ID `n`, and listens on port `n`.
 
-use super::{Activity, Address, Facts, Member, MemberId, MemberSet, Membership, Report, Term};
+use super::{
+    Activity, Address, Contact, Facts, Member, MemberId, MemberSet, Membership, Report, Term,
+};
 use crate::identity::Replid;
 
 pub fn address(n: u64) -> Address {
@@ -34,21 +36,12 @@ pub fn report(n: u64, log_term: u64, offset: u64) -> Report {
         replid: Replid::NONE,
         offset,
         membership: Some(membership(1, &[1, 2, 3])),
+        slots: None,
+        contact: Some(Contact { has_primary: false, lease_ms: 0, holder: None }),
     }
 }
 
 /// Returns the state of a node with data and `min-sync-replicas 1`.
 pub fn facts(now_ms: u64, offset: u64) -> Facts {
-    Facts {
-        now_ms,
-        k: 1,
-        timeout_ms: 5000,
-        replid: Replid::NONE,
-        offset,
-        is_exact: true,
-        is_empty: false,
-        is_linked: false,
-        is_stream_held: false,
-        may_lead: true,
-    }
+    Facts { now_ms, offset, ..Facts::default() }
 }

@@ -48,16 +48,21 @@ macro_rules! one_word {
     )*};
 }
 
-/// Implements [`Words`] for a struct, as its fields in the given order.
+/// Implements [`Words`] for a struct, as its fields in the given order. Those after a semicolon are
+/// options that earlier releases do not write.
 macro_rules! fields_in_order {
-    ($name:ident: $($field:ident),*) => {
+    ($name:ident: $($field:ident),* $(; $($added:ident),*)?) => {
         impl $crate::synchronous::words::Words for $name {
             fn write(&self, text: &mut String) {
                 $($crate::synchronous::words::Words::write(&self.$field, text);)*
+                $($($crate::synchronous::words::Words::write(&self.$added, text);)*)?
             }
 
             fn read(input: &mut $crate::synchronous::words::Input) -> Option<Self> {
-                Some($name { $($field: $crate::synchronous::words::Words::read(input)?),* })
+                Some($name {
+                    $($field: $crate::synchronous::words::Words::read(input)?,)*
+                    $($($added: $crate::synchronous::words::read_added(input),)*)?
+                })
             }
         }
     };
@@ -113,4 +118,9 @@ impl<A: Words, B: Words> Words for (A, B) {
     fn read(input: &mut Input) -> Option<Self> {
         Some((A::read(input)?, B::read(input)?))
     }
+}
+
+/// Reads a field that earlier releases do not write.
+pub fn read_added<T: Words>(input: &mut Input) -> Option<T> {
+    Option::read(input).flatten()
 }

@@ -169,6 +169,12 @@ impl Session {
         self.protocol == Protocol::Resp2 && self.subscriptions + self.shard_subscriptions > 0
     }
 
+    /// Returns whether the connection has the name that the sentinels of Redis, Valkey and Ringfort
+    /// give theirs.
+    pub fn is_sentinel(&self) -> bool {
+        self.name.starts_with("sentinel-")
+    }
+
     /// Returns the approximate bytes used by queued commands, watched keys, subscriptions and
     /// tracking prefixes.
     pub fn memory_bytes(&self) -> usize {

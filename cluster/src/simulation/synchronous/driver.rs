@@ -61,8 +61,7 @@ impl Shard {
         let mut has_acted = false;
         while let Some(action) = self.nodes[node].machine.as_mut()?.poll_action() {
             // Probes are frequent and change nothing, so crashes concentrate on the other actions.
-            let is_probe =
-                matches!(&action, Action::Send { request: it, .. } if it.ask == Ask::Status);
+            let is_probe = matches!(&action, Action::Send { request, .. } if matches!(request.ask, Ask::Status | Ask::Heartbeat(_)));
             if !is_probe {
                 self.trace(node, || describe(&action));
                 if self.maybe_crash(node) {
@@ -103,7 +102,7 @@ impl Shard {
                 self.stop_leading(node);
                 self.promote(node);
             }
-            Action::Log(_) => {}
+            Action::SyncLog | Action::Log(_) => {}
         }
     }
 
@@ -205,7 +204,17 @@ impl Shard {
 
     /// Returns the node's reply, or `None` if it is not running.
     pub(super) fn answer(&mut self, node: NodeIndex, request: &Request) -> Option<Reply> {
-        if request.ask != Ask::Status {
+        if let Ask::Heartbeat(heartbeat) = &request.ask {
+            let follows = self.with_facts(node, |machine, facts| {
+                machine.handle_request(request, facts);
+                machine.should_follow(request, facts)
+            })?;
+            let may_follow =
+                self.network.follows_redirects && !self.nodes[node].orders.asks_takeover;
+            if let (true, Ok(primary)) = (follows && may_follow, heartbeat.address.host().parse()) {
+                self.follow(node, primary);
+            }
+        } else if request.ask != Ask::Status {
             let before = self.nodes[node].machine.as_ref()?;
             let (was_leader, shard) = (before.commit_offset().is_some(), before.state().shard);
             let was_replica = before.status() == Status::Replica;

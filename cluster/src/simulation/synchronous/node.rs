@@ -128,11 +128,11 @@ impl Node {
             timeout_ms: TIMEOUT_MS,
             replid: self.identity.replid(),
             offset: self.offset(),
-            is_exact: true,
             is_empty: !self.has_writes,
             is_linked: self.link.is_up,
             is_stream_held: self.orders.is_paused,
             may_lead: self.orders.may_lead,
+            ..Facts::default()
         }
     }
 

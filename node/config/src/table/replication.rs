@@ -30,6 +30,12 @@ directives! {
         /// Ringfort only. The milliseconds that a reply waits for those replicas before it becomes
         /// an UNCOMMITTED error.
         min_sync_replicas_timeout_ms: u32 = "min-sync-replicas-timeout", number(100, INT_MAX), 0, "5000";
+        /// Ringfort only. Whether a synchronous primary that may have been replaced still serves
+        /// reads, which can be stale.
+        quorum_allow_stale_reads: bool = "quorum-allow-stale-reads", ValueSyntax::Own, 0, "no";
+        /// Ringfort only. Whether a synchronous primary without data and without a state file
+        /// begins a new shard.
+        quorum_allow_new_shard: bool = "quorum-allow-new-shard", ValueSyntax::Own, 0, "yes";
         /// Ringfort only. The file with the term and the members of synchronous replication.
         quorum_state_file: Text = "quorum-state-file", TEXT, IMMUTABLE, "quorum.conf";
         repl_backlog_size_bytes: i64 = "repl-backlog-size", memory(1, LONG_MAX), 0, "1mb";

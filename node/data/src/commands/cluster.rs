@@ -6,6 +6,7 @@ use ringfort_core::keyspace::scan;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_links::commands::INCONSISTENT;
 use ringfort_links::publish::replicate_set_slot;
+use ringfort_links::synchronous::{commit, slots};
 use ringfort_migration::sync_slots;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
@@ -92,6 +93,10 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let (copy, protocol) = (args.clone(), client.protocol);
     let asker = ringfort_control::client_of(client.caller);
     let answer = move |control| ringfort_control::answer(control, copy, protocol, asker, keys);
+    let (period, leads) = (
+        commit::period(&*worker.borrow()),
+        worker.borrow().node().replication.is_synchronous_primary(),
+    );
     let answer = task_at(worker, control, answer).await;
     if answer.is_ok() && words.is(1, "setslot") {
         replicate_set_slot(&mut *worker.borrow_mut(), &words);
@@ -99,6 +104,11 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     if assigns_slot && in_slot == 0 && answer.is_err() {
         // The slot stays with this node, so resume serving it.
         tell_control(&mut worker.borrow_mut(), Control::confirm_map);
+    }
+    let changes =
+        ["setslot", "addslots", "addslotsrange", "delslots", "delslotsrange", "flushslots"];
+    if answer.is_ok() && leads && changes.iter().any(|name| words.is(1, name)) {
+        slots::confirm(worker, period).await?;
     }
     answer
 }

@@ -8,7 +8,6 @@ use ringfort_engine::scripts::{
     BUSY_EVAL, Functions, Library, LibraryPolicy, Source, SourceError, check_library, digest,
     read_digest, write_digest,
 };
-use ringfort_persistence::snapshot::rdb_version;
 use ringfort_resp::Reply;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
@@ -95,7 +94,7 @@ async fn run_subcommand(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Er
         b"stats" => stats(client, &all),
         b"kill" => kill(client, true),
         b"dump" => {
-            let version = rdb_version(&*client.worker.borrow());
+            let version = client.worker.borrow().keyspace().settings.dump_version;
             let mut payload = Vec::new();
             all.write_rdb(&mut payload, dump::VERSION);
             Ok(client.reply(|reply| reply.bulk(&dump::sealed(payload, version))))

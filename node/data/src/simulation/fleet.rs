@@ -10,7 +10,9 @@ use super::link::Link;
 use super::node::{Node, now_us};
 
 pub fn trace(host: usize, text: std::fmt::Arguments) {
-    eprintln!("{:9} host {host}: {text}", now_us());
+    // In one piece, because each would be a system call.
+    let line = format!("{:9} host {host}: {text}\n", now_us());
+    eprint!("{line}");
 }
 
 /// Calls `step` until `us` microseconds have passed.
@@ -63,7 +65,8 @@ impl Fleet {
 
     /// Runs one step of `host`, and completes the connections that its node opens.
     pub fn step_host(&mut self, host: usize, random: &mut Random) {
-        for dial in self.hosts[host].step() {
+        let Some(dials) = self.hosts[host].step() else { return };
+        for dial in dials {
             let mut link = Link::new(&self.hosts, host, dial, random.fork());
             if self.fragile_links > 0 && random.percent(50) {
                 self.fragile_links -= 1;

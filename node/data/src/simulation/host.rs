@@ -150,6 +150,12 @@ impl Host {
         self
     }
 
+    pub fn durable(mut self) -> Host {
+        self.fixed += "appendfsync always\n";
+        self.rewritten = rewritten_lines(true, None);
+        self
+    }
+
     pub fn configure(&mut self, lines: &str) {
         self.fixed += lines;
     }
@@ -172,12 +178,22 @@ impl Host {
         self.node = Some(node);
     }
 
-    /// Gives the node and its disk a turn. Returns the node's new connections.
-    pub fn step(&mut self) -> Vec<Dial> {
-        let Some(node) = self.node.clone() else { return Vec::new() };
+    /// Gives the node and its disk a turn. Returns the node's new connections, or `None` if it has
+    /// been idle.
+    pub fn step(&mut self) -> Option<Vec<Dial>> {
+        let (node, disk) = (self.node.clone()?, self.devices.disk.get());
+        // That is so in most steps, which then need no system calls.
+        if disk == Disk::Healthy
+            && node.sleep_us() > 0
+            && !node.has_file_jobs()
+            && self.devices.jobs.borrow().is_empty()
+        {
+            simulation::set_devices(self.devices.clone());
+            node.on_background_thread(|| self.run_appenders(&node));
+            return None;
+        }
         self.enter();
         node.preempt_own_workers();
-        let disk = self.devices.disk.get();
         if let Disk::Full(bytes) = disk {
             Resource::FSIZE.set(bytes, INFINITY).unwrap();
         }
@@ -188,10 +204,10 @@ impl Host {
         if let Disk::Full(_) = disk {
             Resource::FSIZE.set(INFINITY, INFINITY).unwrap();
         }
-        self.devices.dials.take()
+        Some(self.devices.dials.take())
     }
 
-    fn run_disk(&mut self, node: &Node) {
+    fn run_appenders(&mut self, node: &Node) {
         if let Some(current) = node.shared.persistence.aof().appender()
             && !self.appenders.iter().any(|it| Arc::ptr_eq(it, &current))
         {
@@ -199,6 +215,11 @@ impl Host {
         }
         let mut has_turn = || self.random.percent(self.disk_percent);
         self.appenders.retain(|appender| !has_turn() || appender.step_threads());
+    }
+
+    fn run_disk(&mut self, node: &Node) {
+        self.run_appenders(node);
+        let mut has_turn = || self.random.percent(self.disk_percent);
         if has_turn() {
             node.run_file_jobs();
         }
@@ -270,6 +291,6 @@ pub fn port_of(host: usize) -> u16 {
 }
 
 fn rewritten_lines(has_aof: bool, primary_port: Option<u16>) -> String {
-    let role = primary_port.map(|port| format!("replicaof host {port}\n")).unwrap_or_default();
+    let role = primary_port.map(|port| format!("replicaof 127.0.0.1 {port}\n")).unwrap_or_default();
     format!("appendonly {}\n{role}", if has_aof { "yes" } else { "no" })
 }

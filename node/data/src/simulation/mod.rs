@@ -11,13 +11,13 @@
 //!
 //! During the run, memory must stay within its limit, a full cache must stay full, and every
 //! command must finish. [`replica_set`] simulates several nodes with faults, [`restarts`] startup
-//! and shutdown, and [`overload`] queues that fill up. Only [`cluster`] has cluster mode.
+//! and shutdown, and [`overload`] queues that fill up. [`deployment`] has cluster mode and Sentinel.
 //!
 //! `make sim-node` and `make sim-replication` take `SEEDS=…` to run more seeds, and `SEED=…` to trace
 //! one.
 
 mod client;
-mod cluster;
+mod deployment;
 mod directory;
 mod fleet;
 mod history;
@@ -56,16 +56,18 @@ enum Kind {
     Restarts,
     Overload,
     Cluster,
+    Sentinel,
 }
 
 /// Each kind in the order of declaration, with its make target and its usual number of seeds.
-const KINDS: [(Kind, &str, u64); 6] = [
+const KINDS: [(Kind, &str, u64); 7] = [
     (Kind::Node, "sim-node", 320),
     (Kind::ReplicaSet, "sim-replication", 240),
     (Kind::Synchronous, "sim-replication", 40),
     (Kind::Restarts, "sim-node", 100),
     (Kind::Overload, "sim-node", 48),
     (Kind::Cluster, "sim-cluster-nodes", 40),
+    (Kind::Sentinel, "sim-sentinel-nodes", 40),
 ];
 
 /// Runs one seed in a child process, and returns its trace, as the error if it fails. A node needs
@@ -96,6 +98,8 @@ fn child_process() {
     // Killed nodes keep their files open.
     let (_, files_max) = Resource::NOFILE.get().unwrap();
     Resource::NOFILE.set(files_max, files_max).unwrap();
+    // A full disk is a limit on the size of files.
+    signal_hook::flag::register(libc::SIGXFSZ, std::sync::Arc::default()).unwrap();
     ringfort_net::simulation::begin();
     eprintln!("seed {seed}");
     match KINDS[kind as usize].0 {
@@ -103,7 +107,8 @@ fn child_process() {
         Kind::ReplicaSet => replica_set::run(random, false),
         Kind::Synchronous => replica_set::run(random, true),
         Kind::Restarts => restarts::run(random),
-        Kind::Cluster => cluster::run(random),
+        Kind::Cluster => deployment::cluster::run(random),
+        Kind::Sentinel => deployment::sentinel::run(random),
         Kind::Overload => overload::run(seed, random),
     }
     eprintln!("{PASSED}");
@@ -139,6 +144,7 @@ macro_rules! test_in_parts {
 
 test_in_parts!(every_seed_passes, Node);
 test_in_parts!(every_cluster_passes, Cluster);
+test_in_parts!(every_watched_shard_passes, Sentinel);
 test_in_parts!(every_replica_set_passes, ReplicaSet);
 test_in_parts!(every_replica_set_passes_synchronously, Synchronous);
 

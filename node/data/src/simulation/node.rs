@@ -6,9 +6,10 @@
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
-use std::task::{Context, Waker};
+use std::task::{Context, Wake, Waker};
 
 use ringfort_config::{ConfigSource, Loader};
 use ringfort_control::{Member, SlotMap};
@@ -25,9 +26,8 @@ use ringfort_server::reactor::EventLoop;
 use ringfort_server::{Role, listeners};
 use ringfort_store::swap_thread_dataset_bytes;
 
-use super::Random;
 use super::model::Model;
-use super::stored;
+use super::{Random, stored};
 use crate::cluster::Control;
 use crate::shared::Shared;
 use crate::start::{create_control, create_worker, set_initial_role};
@@ -84,6 +84,15 @@ impl<R: Role> SimulatedThread<R> {
     }
 }
 
+/// Whether a future has been woken since it was last polled.
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Relaxed);
+    }
+}
+
 pub struct Node {
     pub network: Network,
     pub shared: Arc<Shared>,
@@ -92,6 +101,7 @@ pub struct Node {
     control: Option<SimulatedThread<Control>>,
     /// The work of the thread that writes files.
     files: RefCell<Pin<Box<dyn Future<Output = ()>>>>,
+    files_woken: Arc<Woken>,
     loaded: mpsc::Receiver<Result<(), PersistenceError>>,
     random: RefCell<Random>,
     preemption_percent: usize,
@@ -134,6 +144,7 @@ impl Node {
             network,
             shared,
             files: RefCell::new(Box::pin(files)),
+            files_woken: Arc::new(Woken(true.into())),
             loaded,
             preemption_percent: random.pick(&[0, 5, 30]),
             frozen_worker: Cell::default(),
@@ -261,8 +272,14 @@ impl Node {
         on_thread(&self.workers[0].counters, work);
     }
 
+    pub fn has_file_jobs(&self) -> bool {
+        self.files_woken.0.load(Relaxed)
+    }
+
     pub fn run_file_jobs(&self) {
-        let _ = self.files.borrow_mut().as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        self.files_woken.0.store(false, Relaxed);
+        let waker = Waker::from(Arc::clone(&self.files_woken));
+        let _ = self.files.borrow_mut().as_mut().poll(&mut Context::from_waker(&waker));
     }
 
     fn run_disk(&self) {

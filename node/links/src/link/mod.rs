@@ -13,7 +13,8 @@
 //! including PING and GETACK, which is all that sub-replicas need.
 //!
 //! An acknowledgement is sent every second, when the primary requests one (GETACK), and when the
-//! stream begins. A synchronous replica also sends one whenever it has applied something.
+//! stream begins. A synchronous replica also sends one whenever it has applied something, or with
+//! `appendfsync always` whenever it has synced something.
 //!
 //! **Closing.** A link ends only after every command it has started has been applied. Until then
 //! its connection remains, without a socket. Input that was received but not started, including a
@@ -43,6 +44,7 @@ use ringfort_resp::encode::write_command;
 use ringfort_server::conditions::until;
 use ringfort_server::{Connection, ConnectionId, ConnectionKind, Peers, Wait};
 
+use crate::join::log_with_records;
 use crate::publish::log_grew;
 use crate::{Context, Shared};
 
@@ -248,8 +250,12 @@ pub fn settle_link<C: Context>(cx: &mut C, connection: &mut Connection<C>) -> bo
         update_follower(cx, |follower, _| follower.handle_applied());
         // The primary's clients wait for a synchronous replica, so it does not wait to be asked.
         if link.is_synchronous {
-            link.timer.handle_ack_sent(cx.now().mono_ms());
-            push_ack(&mut link.output, &cx.replication().shared);
+            if cx.replication().shared.synchronous.machine().acknowledges_only_synced() {
+                await_sync(cx);
+            } else {
+                link.timer.handle_ack_sent(cx.now().mono_ms());
+                push_ack(&mut link.output, &cx.replication().shared);
+            }
         }
     }
     if is_settled && link.is_streaming() {
@@ -270,7 +276,11 @@ fn log_applied(cx: &mut impl Context, bytes: &[u8], database: usize) {
     if bytes.len() >= LONG_BYTES_MIN {
         ringfort_heap::purge_now(bytes.len());
     }
-    cx.history().log.append_raw(bytes);
+    if cx.replication().records.is_empty() {
+        cx.history().log.append_raw(bytes);
+    } else {
+        log_with_records(cx, bytes);
+    }
     cx.stream_mut().database = database;
     log_grew(cx);
 }
@@ -335,11 +345,10 @@ pub fn resume_after_hold<C: Context>(cx: &mut C) {
     });
 }
 
-/// Passes on the record of synchronous replication that a REPLCONF GETACK may carry.
+/// Keeps the record of synchronous replication that a REPLCONF GETACK may carry, until it is logged.
 pub fn take_record(cx: &mut impl Context, args: &Args) {
-    if let Some(record) = args.get(2).filter(|_| args.is(1, "getack")).and_then(Record::decode) {
-        cx.replication().shared.synchronous.machine().handle_record(record);
-    }
+    let record = args.get(2).filter(|_| args.is(1, "getack")).and_then(Record::decode);
+    cx.replication_mut().records.extend(record);
 }
 
 /// Records a REPLCONF GETACK from the primary. It is answered once the preceding commands have
@@ -410,10 +419,11 @@ pub fn may_close_link<C: Context>(
 /// the follower.
 pub fn forget_link<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
     settle_link(cx, connection);
-    if connection.kind_mut().take_link().is_none() {
-        return;
-    }
+    let Some(link) = connection.kind_mut().take_link() else { return };
     connection.session_mut().transaction = None;
+    if link.is_streaming() {
+        cx.replication_mut().records.clear();
+    }
     if cx.replication().link_index != Some(connection.index()) {
         return forget_channel(cx, connection.index());
     }
@@ -525,8 +535,11 @@ fn watch_connection<C: Context>(
 
 /// Appends a REPLCONF ACK to `output`, with the synced offset (FACK) if there is an AOF.
 fn push_ack(output: &mut Vec<u8>, shared: &Shared) {
-    let applied = shared.history.log.end().to_string();
-    let synced = shared.persistence.aof().synced().map(|synced| synced.to_string());
+    let (mut applied, synced) = (shared.history.log.end(), shared.persistence.aof().synced());
+    if shared.synchronous.is_member() && shared.synchronous.machine().acknowledges_only_synced() {
+        applied = applied.min(synced.unwrap_or(0));
+    }
+    let (applied, synced) = (applied.to_string(), synced.map(|synced| synced.to_string()));
     let mut words = vec!["REPLCONF", "ACK", &applied];
     words.extend(synced.iter().flat_map(|synced| ["FACK", synced]));
     write_command(output, words.into_iter().map(str::as_bytes));

@@ -4,6 +4,8 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
+use ringfort_net::clock::monotonic_us;
+use ringfort_persistence::append_only::progress::await_sync;
 use ringfort_replication::log::Log;
 use ringfort_replication::synchronous::{
     INDEXED_BYTES_MAX, LogSummary, Machine, PendingWrites, Record, Ticket,
@@ -24,6 +26,10 @@ pub struct Commit {
     pending: Mutex<PendingWrites>,
     /// Changes whenever this node starts or stops leading. It is odd while the node leads.
     period: AtomicU64,
+    /// The end of the read lease, in monotonic milliseconds.
+    lease_until_ms: AtomicU64,
+    /// The end of the last record that has changed the cluster slots.
+    slots_end: AtomicU64,
 }
 
 impl Commit {
@@ -33,6 +39,8 @@ impl Commit {
             awaited: (0..workers).map(|_| AtomicU64::new(u64::MAX)).collect(),
             pending: Mutex::default(),
             period: AtomicU64::new(0),
+            lease_until_ms: AtomicU64::new(0),
+            slots_end: AtomicU64::new(0),
         }
     }
 
@@ -45,13 +53,31 @@ impl Commit {
         self.period.load(Relaxed) % 2 == 1
     }
 
+    pub(super) fn period(&self) -> u64 {
+        self.period.load(SeqCst)
+    }
+
+    /// Returns whether no other primary has been elected so far. It reads the clock, because the
+    /// process may have been frozen since this iteration began.
+    #[inline]
+    pub(super) fn has_lease(&self) -> bool {
+        monotonic_us() / 1000 < self.lease_until_ms.load(SeqCst)
+    }
+
+    /// Returns the offset that any read waits for, because its slot may be migrating.
+    pub(super) fn slots_end(&self) -> u64 {
+        self.slots_end.load(SeqCst)
+    }
+
     pub(super) fn begin_leading(&self) {
+        self.lease_until_ms.store(0, SeqCst);
         self.offset.store(0, SeqCst);
         self.period.fetch_add(1, SeqCst);
     }
 
     pub(super) fn end_leading(&self) {
         self.period.fetch_add(1, SeqCst);
+        self.slots_end.store(0, SeqCst);
         *lock(&self.pending) = PendingWrites::default();
     }
 
@@ -79,6 +105,14 @@ fn commit(cx: &impl Context) -> &Commit {
     &cx.replication().shared.synchronous.commit
 }
 
+/// Publishes the commit offset and the lease of the locked `machine`.
+pub(super) fn publish_all(cx: &impl Context, machine: &Machine) {
+    if let Some(until_ms) = machine.lease_until_ms() {
+        commit(cx).lease_until_ms.store(until_ms, SeqCst);
+    }
+    publish(cx, machine);
+}
+
 /// Publishes the commit offset of the locked `machine`, and wakes the workers that wait for it.
 fn publish(cx: &impl Context, machine: &Machine) {
     let (commit, server) = (commit(cx), cx.server());
@@ -94,13 +128,35 @@ fn publish(cx: &impl Context, machine: &Machine) {
 
 /// Handles a member's acknowledgement on the connection with client ID `link`.
 pub fn acknowledged(cx: &mut impl Context, ticket: &Ticket, link: u64, offset: u64) {
+    let (synced, now_ms) = (cx.persistence().aof().synced(), cx.now().mono_ms());
+    let is_behind = advance(cx, |machine| {
+        let is_due =
+            machine.handle_synced(synced) | machine.handle_ack(ticket, link, offset, now_ms);
+        (is_due, machine.acknowledges_only_synced() && synced < Some(offset))
+    });
+    if is_behind {
+        await_sync(cx);
+    }
+}
+
+/// Handles an awaited sync of this node's AOF.
+pub fn synced(cx: &mut impl Context) {
+    if commit(cx).is_leading() {
+        let synced = cx.persistence().aof().synced();
+        advance(cx, |machine| (machine.handle_synced(synced), ()));
+    }
+}
+
+/// Passes an input that may advance the commit offset. It returns whether a tick is due.
+fn advance<T>(cx: &mut impl Context, input: impl FnOnce(&mut Machine) -> (bool, T)) -> T {
     let mut machine = cx.replication().shared.synchronous.machine();
-    let is_tick_due = machine.handle_ack(ticket, link, offset, cx.now().mono_ms());
+    let (is_tick_due, result) = input(&mut machine);
     publish(cx, &machine);
     drop(machine);
     if is_tick_due {
         request_tick(cx);
     }
+    result
 }
 
 pub fn link_closed(cx: &mut impl Context, ticket: &Ticket, link: u64) {
@@ -114,20 +170,22 @@ pub(super) fn append(cx: &mut impl Context, record: &Record) {
     cx.publish_propagated();
     let shared = &cx.replication().shared;
     let (mut machine, log) = (shared.synchronous.machine(), &shared.history.log);
+    let changes_slots = machine.slots() != record.slots.as_ref();
     machine.handle_appending(record, log.end());
-    publish(cx, &machine);
-    machine.handle_appended(log.append_keyless(&record.command()), cx.now().mono_ms());
+    publish_all(cx, &machine);
+    let end = log.append_keyless(&record.command());
+    if changes_slots {
+        commit(cx).slots_end.store(end, SeqCst);
+    }
+    machine.handle_appended(end, cx.now().mono_ms());
     publish(cx, &machine);
     drop(machine);
     log_grew(cx);
 }
 
-/// Returns the log's end and its summary. The machine's lock keeps [`append`] from separating them.
+/// Returns the log's end and its summary, for a snapshot.
 pub fn log_end(cx: &impl Context) -> (u64, Option<LogSummary>) {
-    let history = &cx.history();
-    let is_exact = history.data_matches_log();
-    let machine = cx.replication().shared.synchronous.machine();
-    (history.log.end(), machine.log_summary().filter(|_| is_exact))
+    cx.replication().shared.synchronous.log_end(cx.history())
 }
 
 /// Returns the offset from which the backlog must be kept for the index of uncommitted writes.
@@ -138,7 +196,7 @@ pub fn retained_offset(cx: &impl Context) -> Option<u64> {
 
 /// Identifies a time during which this node has led one term, or has not led at all.
 pub fn period(cx: &impl Context) -> u64 {
-    commit(cx).period.load(SeqCst)
+    commit(cx).period()
 }
 
 /// Waits until the log so far is committed, which also shows that this node is still the primary.

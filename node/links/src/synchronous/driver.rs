@@ -6,6 +6,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_config::AppendFsync;
+use ringfort_engine::restriction;
+use ringfort_persistence::append_only;
 use ringfort_persistence::load::is_data_partial;
 use ringfort_persistence::snapshot::begin_log;
 use ringfort_replication::synchronous::{Action, Facts, Machine, State};
@@ -15,7 +18,7 @@ use ringfort_server::tasks::{blocking_io, on_all_workers, on_worker, sleep_ms};
 use crate::link::update_follower;
 use crate::serve::drop_replicas_where;
 use crate::synchronous::{commit, gate, members, service};
-use crate::{Context, ReplicaSession, failover, role};
+use crate::{Context, Replica, ReplicaSession, ReplicaStage, failover, role};
 
 /// Runs a step, and returns the result of its input.
 pub async fn step<T>(
@@ -25,6 +28,16 @@ pub async fn step<T>(
     let shared = Arc::clone(&cx.borrow().replication().shared);
     let _alone = shared.role_changes.lock().await;
     step_locked(cx, input).await
+}
+
+/// Tells the machine that the stored data has been loaded.
+pub async fn loaded(cx: &Handle<impl Context>) {
+    let mark = cx.borrow().replication().shared.persistence.aof().loaded_mark().cloned();
+    step(cx, |machine, facts| {
+        mark.into_iter().for_each(|mark| machine.handle_recovered(mark.summary, facts));
+        machine.handle_loaded(facts);
+    })
+    .await
 }
 
 /// Like [`step`], for a caller that holds the lock on role changes.
@@ -40,7 +53,9 @@ pub async fn step_locked<T>(
             break;
         }
     }
-    set_timer(&mut *cx.borrow_mut());
+    let cx = &mut *cx.borrow_mut();
+    commit::publish_all(cx, &cx.replication().shared.synchronous.machine());
+    set_timer(cx);
     result
 }
 
@@ -53,19 +68,36 @@ pub fn with_facts<T>(cx: &impl Context, look: impl FnOnce(&mut Machine, &Facts) 
     let replid = history.identity().replid();
     let mut databases = cx.keyspace().databases.iter();
     let may_be_alone = config.min_sync_replicas > 0 && !shared.synchronous.commit.is_leading();
+    let persistence = &cx.config().persistence;
+    let is_syncing = |it: &Replica| it.stage() != ReplicaStage::Online || it.ack.load(Relaxed) == 0;
+    let is_sending_snapshot =
+        shared.replicas().iter().any(|it| it.ticket.is_some() && is_syncing(it));
+    let (is_exact, synced) = (history.data_matches_log(), cx.persistence().aof().synced());
+    // Locked before the offset is read, so that no record separates the two.
+    let mut machine = shared.synchronous.machine();
     let facts = Facts {
         now_ms: ringfort_net::clock::monotonic_us() / 1000,
         k: config.min_sync_replicas as usize,
         timeout_ms: config.min_sync_replicas_timeout_ms.into(),
         replid,
         offset: history.log.end(),
-        is_exact: history.data_matches_log() && !is_data_partial(cx),
+        is_exact: is_exact && !is_data_partial(cx),
         is_empty: may_be_alone && databases.all(|it| it.total_len() == 0),
         is_linked,
         is_stream_held: cx.pause().holds_stream(),
         may_lead: cx.is_confirmed_primary(),
+        is_in_cluster: cx.config().cluster.cluster_enabled,
+        can_write: !history.restrictions.has(restriction::UNSAVED | restriction::UNWRITTEN),
+        is_sending_snapshot,
+        syncs_each_write: persistence.appendonly
+            && persistence.appendfsync == AppendFsync::Always
+            && !persistence.no_appendfsync_on_rewrite
+            && persistence.dir.as_path() == shared.synchronous.directory,
+        synced,
+        allows_stale_reads: config.quorum_allow_stale_reads,
+        allows_new_shard: config.quorum_allow_new_shard,
     };
-    look(&mut shared.synchronous.machine(), &facts)
+    look(&mut machine, &facts)
 }
 
 /// Schedules a step without an input, unless one is waiting already.
@@ -122,6 +154,8 @@ async fn perform_actions(cx: &Handle<impl Context>) -> bool {
 async fn perform<C: Context>(cx: &Handle<C>, action: Action) {
     match action {
         Action::Freeze => freeze(cx).await,
+        // A failure is logged, and keeps the synced offset from advancing.
+        Action::SyncLog => drop(append_only::sync(cx).await),
         Action::Store(state) => store(cx, state).await,
         Action::Send { to, round, request } => {
             let handle = cx.clone();
@@ -194,6 +228,8 @@ async fn lead(cx: &Handle<impl Context>) {
     let shared = Arc::clone(&cx.borrow().replication().shared);
     shared.synchronous.commit.begin_leading();
     on_all_workers(cx, gate::open).await;
+    let slots = shared.synchronous.machine().slots().cloned();
+    cx.borrow_mut().adopt_slots(slots);
     promote(cx, |session| session.capabilities.quorum).await;
     begin_log(cx).await;
     shared.history.update(|it| it.mark_whole());
@@ -218,7 +254,8 @@ async fn stop_leading(cx: &Handle<impl Context>) {
         return;
     }
     let last_write = commit.with_pending(&shared.history.log, true, |it| it.of_any_slot());
-    let is_clean = last_write <= Some(commit.offset());
+    let is_clean = last_write.max(Some(commit.slots_end())) <= Some(commit.offset())
+        && gate::may_read_alone(&*cx.borrow());
     on_all_workers(cx, move |cx| gate::close(cx, is_clean)).await;
     commit.end_leading();
 }

@@ -2,7 +2,7 @@
 //!
 //! Commands run at once. The gate notes what each connection has read, and decides when its output
 //! is about to be sent: a write waits for the end of the log, and a read for the last write to its
-//! slots.
+//! slots. Without a lease, a read waits like a write.
 //!
 //! If the wait times out or the node is deposed, the outcome is unknown. Every reply from the first
 //! one that depends on the data is replaced with an error. The connection is then closed, because
@@ -205,6 +205,11 @@ pub fn decide<C: Context>(cx: &mut C, connection: &Connection<C>, writes: bool) 
     let offset = match scope {
         Scope::Failed(reason) => return Some(Verdict::Fail { start, reason }),
         _ if writes => offset_for_write(cx),
+        // A later acknowledgement shows that this node was still the primary (rule 19).
+        _ if !may_read_alone(cx) => {
+            request_acks(cx);
+            cx.history().log.end() + cx.replication().held.len() as u64
+        }
         _ => offset_for_read(cx, at, scope),
     };
     (offset > commit_offset(cx)).then(|| {
@@ -228,6 +233,12 @@ fn offset_for_write(cx: &mut impl Context) -> u64 {
     cx.history().log.end()
 }
 
+#[inline]
+pub(super) fn may_read_alone(cx: &impl Context) -> bool {
+    cx.replication().shared.synchronous.commit.has_lease()
+        || cx.config().replication.quorum_allow_stale_reads
+}
+
 fn offset_for_read(cx: &impl Context, at: usize, scope: Scope) -> u64 {
     let (shared, slots) = (&cx.replication().shared, &cx.replication().gate.marks[at].slots);
     let (commit, log) = (&shared.synchronous.commit, &shared.history.log);
@@ -241,7 +252,7 @@ fn offset_for_read(cx: &impl Context, at: usize, scope: Scope) -> u64 {
         Scope::Slots => slots.iter().map(|slot| pending.of_slot(*slot)).max().unwrap_or(0),
         _ => pending.of_any_slot(),
     });
-    offset.unwrap_or(end)
+    offset.unwrap_or(end).max(commit.slots_end())
 }
 
 /// Replaces the replies in `bytes` from `start` on with errors, as well as all later ones, and has
@@ -296,7 +307,7 @@ fn last_command_uses_data(connection: &Connection<impl Context>) -> bool {
 }
 
 /// Stops holding back replies, and fails those that are not committed. `is_clean` says whether all
-/// writes in the log are committed.
+/// writes in the log are committed, and no other primary has served so far.
 pub(super) fn close(cx: &mut impl Context, is_clean: bool) {
     barrier::fail_uncommitted(cx, u64::MAX, Failure::Deposed);
     let is_solitary = commit_offset(cx) == u64::MAX;

@@ -4,15 +4,20 @@
 use std::sync::Arc;
 
 use ringfort_config::Config;
-use ringfort_replication::synchronous::{Address, Ask, Reply, Request, Words};
+use ringfort_replication::synchronous::{
+    Address, Ask, Heartbeat, JoinRequest, Reply, Request, Words,
+};
 use ringfort_resp::error::Error;
 use ringfort_resp::{RemoteError, Value};
 use ringfort_server::outgoing::{Target, ask};
+use ringfort_server::tasks::on_all_workers;
 use ringfort_server::{Connection, ConnectionId, Flow, Handle, start_task};
 
 use crate::Context;
+use crate::failover::is_failing_over;
 use crate::link::target_of;
 use crate::requests::host_of;
+use crate::role::{Follow, follow_locked};
 use crate::synchronous::driver::{step_locked, with_facts};
 
 pub const OPTION: &str = "ringfort-member";
@@ -41,6 +46,11 @@ pub async fn send(
     to: &Address,
     request: &Request,
 ) -> Result<Reply, String> {
+    let mut request = request.clone();
+    if let Ask::Heartbeat(heartbeat) = &mut request.ask {
+        // The membership may have the address from before a restart.
+        heartbeat.address = own_address(cx.borrow().config());
+    }
     let target = target_of(&*cx.borrow(), to.host().to_owned(), to.port());
     let (target, text) = (Target { skips_backoff: true, ..target }, request.encode());
     let command = [&b"REPLCONF"[..], OPTION.as_bytes(), text.as_bytes()];
@@ -65,16 +75,26 @@ pub fn answer<C: Context>(
     if connection.last_command() == "exec" || !connection.kind().is_client() {
         return Err(Error::new("ERR Command not allowed inside a transaction"));
     }
+    if let Ask::Join(JoinRequest { address, .. }) | Ask::Heartbeat(Heartbeat { address, .. }) =
+        &mut request.ask
+        && !address.is_known()
+    {
+        *address = Address::new(host_of(connection), address.port());
+    }
     match &mut request.ask {
-        Ask::Status => {
-            let reply = with_facts(cx, |machine, facts| machine.reply(&request, facts));
+        Ask::Status | Ask::Heartbeat(_) => {
+            let (reply, follows) = with_facts(cx, |machine, facts| {
+                machine.handle_request(&request, facts);
+                (machine.reply(&request, facts), machine.should_follow(&request, facts))
+            });
             connection.reply().bulk(reply.encode().as_bytes());
+            if follows {
+                let handle = cx.task_handle();
+                cx.spawn(async move { follow_elected(&handle, request).await });
+            }
             return Ok(Flow::Next);
         }
         Ask::Join(join) => {
-            if !join.address.is_known() {
-                join.address = Address::new(host_of(connection), join.address.port());
-            }
             // The replica may have used a name that always points at the current primary.
             let own = own_address(cx.config());
             if own.is_known() {
@@ -90,4 +110,39 @@ pub fn answer<C: Context>(
         let answer = with_facts(&*client.worker.borrow(), |it, facts| it.reply(&request, facts));
         client.reply(|reply| reply.bulk(answer.encode().as_bytes()))
     }))
+}
+
+/// Follows the sender of a heartbeat. A former primary disconnects its clients, as a sentinel would.
+async fn follow_elected(cx: &Handle<impl Context>, request: Request) {
+    let shared = Arc::clone(&cx.borrow().replication().shared);
+    let _alone = shared.role_changes.lock().await;
+    let Ask::Heartbeat(Heartbeat { address, .. }) = &request.ask else { return };
+    if is_failing_over(&*cx.borrow())
+        || !with_facts(&*cx.borrow(), |machine, facts| machine.should_follow(&request, facts))
+    {
+        return;
+    }
+    ringfort_server::notice!("Following {address}, which the shard has elected as its primary");
+    let was_primary = !shared.history.restrictions.shows_replica();
+    // Their waiting reads must not run on a replica.
+    if was_primary {
+        on_all_workers(cx, close_clients).await;
+    }
+    follow_locked(cx, address.host().to_owned(), address.port(), Follow::Plain).await;
+    if was_primary {
+        step_locked(cx, |machine, facts| machine.handle_replaced_as_primary(facts.now_ms)).await;
+    }
+}
+
+/// Closes each client after its pending replies. Sentinels and members stay connected.
+fn close_clients<C: Context>(cx: &mut C) {
+    let is_closed = |it: &Connection<C>| {
+        it.kind().is_client() && !it.session().is_sentinel() && it.last_command() != "replconf"
+    };
+    let connections = cx.server().connections().iter();
+    let closed: Vec<_> = connections.filter(|(_, it)| is_closed(it)).map(|it| it.0).collect();
+    for index in closed {
+        cx.server_mut().connection(index).into_iter().for_each(|it| it.close_after_reply());
+        cx.server_mut().list_dirty(index);
+    }
 }

@@ -12,7 +12,8 @@
 //! | `service` | pausing or refusing commands without a quorum |
 //! | `seal` | marking the stored data as complete at shutdown |
 //! | `commands` | QUORUM |
-//! | `members` | requests between members |
+//! | `members` | requests between members, and following an elected primary |
+//! | `slots` | logging the cluster slots of the shard |
 //! | `state_file` | the file with the term and the membership |
 
 pub mod commands;
@@ -22,18 +23,21 @@ pub mod gate;
 pub(crate) mod members;
 pub mod seal;
 pub mod service;
+pub mod slots;
 mod state_file;
 
+use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use commit::Commit;
+use ringfort_apply::history::History;
 use ringfort_config::Config;
 
 #[cfg(doc)]
 use ringfort_engine::restriction;
-use ringfort_replication::synchronous::{Address, Machine};
+use ringfort_replication::synchronous::{Address, LogSummary, Machine};
 use ringfort_server::lock;
 use service::Announced;
 use state_file::QuorumFile;
@@ -44,9 +48,13 @@ pub struct Synchronous {
     machine: Mutex<Machine>,
     file: Arc<QuorumFile>,
     pub(crate) commit: Commit,
+    /// `dir` at startup. A restart would not find an AOF in another directory.
+    directory: PathBuf,
     announced: Mutex<Announced>,
     /// Whether the machine has a shard, for readers that must not lock.
     is_member: AtomicBool,
+    /// A copy of [`Machine::needs_primary`].
+    needs_primary: AtomicBool,
     /// The primary has asked this replica to join its shard.
     pub(super) is_invited: AtomicBool,
     is_tick_queued: AtomicBool,
@@ -69,6 +77,8 @@ impl Synchronous {
             machine: Mutex::new(machine),
             file: Arc::new(file),
             commit: Commit::new(workers),
+            directory: config.persistence.dir.as_path().to_owned(),
+            needs_primary: AtomicBool::new(false),
             announced: Mutex::default(),
             is_invited: AtomicBool::new(false),
             is_tick_queued: AtomicBool::new(false),
@@ -85,5 +95,23 @@ impl Synchronous {
     #[inline]
     pub fn is_member(&self) -> bool {
         self.is_member.load(Relaxed)
+    }
+
+    /// Returns whether the cluster should promote this replica, although its primary has not failed.
+    pub fn needs_primary(&self) -> bool {
+        self.needs_primary.load(Relaxed)
+    }
+
+    /// Identifies a time during which this node has led one term, or has not led at all.
+    pub fn period(&self) -> u64 {
+        self.commit.period()
+    }
+
+    /// Returns the log's end and its summary. Records are logged under the machine's lock, so none
+    /// can separate them.
+    pub fn log_end(&self, history: &History) -> (u64, Option<LogSummary>) {
+        let is_exact = history.data_matches_log();
+        let machine = self.machine();
+        (history.log.end(), machine.log_summary().filter(|_| is_exact))
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_engine::restriction;
 use ringfort_replication::synchronous::{Service, Status};
-use ringfort_resp::error::Error;
+use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::on_all_workers;
 use ringfort_server::{Handle, lock};
@@ -46,9 +46,13 @@ fn restrict(shared: &Shared, service: Service) {
 /// Returns the error for a command that the current status forbids.
 pub fn refusal(cx: &impl Context) -> Error {
     // Cluster clients retry after CLUSTERDOWN, with a new slot map.
-    let code = if cx.config().cluster.cluster_enabled { "CLUSTERDOWN" } else { "NOREPLICAS" };
-    let reason = cx.replication().shared.synchronous.machine().reason();
-    Error::text(format!("{code} Synchronous replication has no quorum: {reason}"))
+    let is_in_cluster = cx.config().cluster.cluster_enabled;
+    let code = if is_in_cluster { "CLUSTERDOWN" } else { "NOREPLICAS" };
+    let machine = cx.replication().shared.synchronous.machine();
+    let text = format!("{code} Synchronous replication has no quorum: {}", machine.reason());
+    // Other clients look for a new primary only when they have to connect again.
+    let closes = !is_in_cluster && machine.should_be_replaced();
+    Error::text(text).with_kind(if closes { ErrorKind::Unavailable } else { ErrorKind::Other })
 }
 
 /// Like [`announce`], but only if that restricts clients further.
@@ -66,6 +70,8 @@ pub(super) async fn announce(cx: &Handle<impl Context>) {
     let shared = Arc::clone(&cx.borrow().replication().shared);
     let (service, status, is_member) = {
         let machine = shared.synchronous.machine();
+        shared.synchronous.needs_primary.store(machine.needs_primary(), Relaxed);
+        shared.history.restrictions.look_failed(machine.looks_failed_until_ms());
         (machine.service(), (machine.status(), machine.reason()), machine.has_shard())
     };
     if shared.synchronous.is_member.swap(is_member, Relaxed) != is_member {

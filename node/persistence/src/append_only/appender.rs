@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use ringfort_net::clock::{monotonic_us, wall_clock_ms};
 use ringfort_net::{Waker, blocking};
+use ringfort_replication::append_only::marks::Mark;
 use ringfort_replication::append_only::writer::{
     AofWriter, Route, SyncPolicy, SyncerStep, WriterAction, WriterStatus, WriterStep,
 };
@@ -30,7 +31,11 @@ const DELAYED_US: u64 = 2_000_000;
 /// own write to the writer thread and holds back its replies.
 const SPIN_US: u64 = 20;
 
+/// Returns the position at the end of the log, if this node is a complete synchronous member.
+pub type MarkSource = Arc<dyn Fn() -> Option<Mark> + Send + Sync>;
+
 pub struct Appender {
+    marks: MarkSource,
     log: Arc<Log>,
     substitutes: Arc<Substitutes>,
     /// The open incremental AOF file, locked during a write. `None` once the appender has finished.
@@ -177,6 +182,7 @@ impl Appender {
     /// if a thread cannot be spawned.
     pub(super) fn start(
         log: Arc<Log>,
+        marks: MarkSource,
         output: IncrementWriter,
         workers: Vec<Waker>,
         notify: Box<dyn Fn() + Send + Sync>,
@@ -184,6 +190,7 @@ impl Appender {
         let appender = Arc::new(Appender {
             substitutes: log.record_substitutes(),
             log,
+            marks,
             machine: Mutex::new(AofWriter::new(output.offset(), now_ms())),
             status: PublishedStatus::default(),
             stats: AppenderStats {
@@ -386,9 +393,17 @@ impl Appender {
     fn write(&self, output: &mut Option<IncrementWriter>) -> io::Result<()> {
         let Some(output) = output else { return Ok(()) };
         let (began_us, slowest_us) = (monotonic_us(), self.stats.slowest_write_us());
-        let end = self.log.end().min(self.status.closed_at.load(SeqCst));
-        let mut reached = 0;
-        let written = self.write_increments(output, end, &mut reached);
+        let mark = (self.marks)();
+        let end = mark.as_ref().map_or_else(|| self.log.end(), |mark| mark.offset);
+        // After the AOF is closed, the log may continue with other data.
+        let closed_at = self.status.closed_at.load(SeqCst);
+        let (mark, mut reached) = (mark.filter(|_| closed_at == u64::MAX), 0);
+        let written =
+            self.write_increments(output, end.min(closed_at), mark.as_ref(), &mut reached);
+        // A member acknowledges nothing beyond its last mark.
+        if mark.is_some() {
+            reached = if written.is_ok() { end } else { 0 };
+        }
         self.update(|machine| machine.handle_written(reached, described(&written)));
         let reserved = output.keep_room();
         self.update(|machine| machine.handle_reserved(described(&reserved)));
@@ -401,6 +416,7 @@ impl Appender {
         &self,
         output: &mut IncrementWriter,
         end: u64,
+        mark: Option<&Mark>,
         reached: &mut u64,
     ) -> io::Result<()> {
         let now_s = self.is_stamped.load(Relaxed).then(|| wall_clock_ms() / 1000);
@@ -410,8 +426,8 @@ impl Appender {
             // next file repeats them.
             let snapshot_point = lock(&self.next).front().map(IncrementWriter::offset);
             let bytes_before = output.file_bytes;
-            let written =
-                output.write(&self.log, &self.substitutes, snapshot_point.unwrap_or(end), now_s);
+            let (end, mark) = snapshot_point.map_or((end, mark), |point| (point, None));
+            let written = output.write(&self.log, &self.substitutes, end, now_s, mark);
             self.stats.open_bytes.store(output.file_bytes, Relaxed);
             let mut unsynced = lock(&self.unsynced);
             let is_known = unsynced.last().is_some_and(|last| Arc::ptr_eq(last, &output.file));

@@ -18,6 +18,7 @@ use ringfort_apply::history::{log_own_writes, resume_replication_at};
 use ringfort_apply::hold;
 use ringfort_engine::locks::lock_all;
 use ringfort_replication::append_only::damage::{self, TailDamage};
+use ringfort_replication::append_only::marks::{Mark, MarkReader};
 use ringfort_replication::append_only::{
     AofFileKind, AofPosition, Manifest, ScannedBytes, Scanner, scan,
 };
@@ -52,12 +53,12 @@ pub async fn begin<C: Context>(
         return written.map_err(unwritable);
     }
     let started = Instant::now();
-    let loaded = load_all(cx, load_guard, &directory, &manifest).await?;
+    let (loaded, mark) = load_all(cx, load_guard, &directory, &manifest).await?;
     let took_s = started.elapsed().as_secs_f64();
     ringfort_server::notice!("DB loaded from append only file: {took_s:.3} seconds");
     // Replayed commands do not count in the statistics.
     on_all_workers(cx, C::reset_statistics).await;
-    resume_appending(cx, directory, manifest, loaded).await
+    resume_appending(cx, directory, manifest, loaded, mark).await
 }
 
 async fn read_manifest(
@@ -118,7 +119,7 @@ async fn load_all(
     load_guard: &load::LoadGuard,
     directory: &AofDirectory,
     manifest: &Manifest,
-) -> Result<LoadedFiles, PersistenceError> {
+) -> Result<(LoadedFiles, Option<Mark>), PersistenceError> {
     let files = {
         let (layout, manifest) = (directory.layout.clone(), manifest.clone());
         blocking_io(cx, move || Ok(layout.listed_files(&manifest))).await?
@@ -128,17 +129,17 @@ async fn load_all(
         PersistenceError::Layout(format!("cannot read a file listed in the manifest: {error}"))
     })?;
     cx.borrow().persistence().shared.loading.total_bytes.store(total_bytes, Relaxed);
-    let mut loaded = LoadedFiles::default();
+    let (mut loaded, mut marks) = (LoadedFiles::default(), MarkReader::default());
     for file in &files {
         let (started, entry) = (Instant::now(), &file.entry);
-        let one = load_one(cx, load_guard, file, loaded.checksum).await;
+        let one = load_one(cx, load_guard, file, loaded.checksum, &mut marks).await;
         loaded = one.map_err(|error| PersistenceError::in_file(&file.path, error))?;
         let took_s = started.elapsed().as_secs_f64();
         let kind = if entry.kind == AofFileKind::Base { "base" } else { "incr" };
         ringfort_server::notice!("DB loaded from {kind} file {}: {took_s:.3} seconds", entry.name);
     }
     manifest.files().for_each(|entry| directory.mark_known(entry));
-    Ok(loaded)
+    Ok((loaded, marks.last))
 }
 
 /// Loads one AOF file: its RDB preamble, if any, then its commands. An incomplete write at the end
@@ -149,6 +150,7 @@ async fn load_one(
     load_guard: &load::LoadGuard,
     listed: &ListedFile,
     checksum_before: u64,
+    marks: &mut MarkReader,
 ) -> Result<LoadedFiles, PersistenceError> {
     let file = load::open(cx, &listed.path).await?;
     let head = {
@@ -172,7 +174,7 @@ async fn load_one(
         from = end.offset;
         load::commit(cx, load_guard, Duplicates::Refuse, |_| ()).await?;
     }
-    let run = run_commands(cx, &file, from).await?;
+    let run = run_commands(cx, &file, from, marks).await?;
     let bytes = file.metadata().map_or(0, |metadata| metadata.len());
     if run.whole_bytes < bytes {
         let (file, range) = (Arc::clone(&file), run.broken_at..bytes);
@@ -237,6 +239,7 @@ async fn run_commands<C: Context>(
     cx: &Handle<C>,
     file: &Arc<File>,
     from: u64,
+    marks: &mut MarkReader,
 ) -> Result<ReplayResult, PersistenceError> {
     /// The number of AOF bytes replayed per event loop iteration.
     const FED_BYTES: usize = 128 << 10;
@@ -271,6 +274,7 @@ async fn run_commands<C: Context>(
                 }
                 Ok(ScannedBytes::Annotation(bytes, line)) => {
                     place = line.and_then(|line| {
+                        marks.handle_annotation(&line);
                         Some((AofPosition::parse(&line)?, scanner.offset() - line.len() as u64))
                     });
                     annotation_bytes += bytes as u64;
@@ -342,12 +346,13 @@ async fn truncate_tail(
 
 /// Resumes writing the AOF after it was loaded at startup: deletes obsolete files, opens or creates
 /// the last incremental file, and starts the replication log and the appender. Replication resumes
-/// from the position in `loaded`, if any.
+/// from the position in `loaded`, if any, and otherwise from a member's `mark`.
 async fn resume_appending(
     cx: &Handle<impl Context>,
     directory: AofDirectory,
     mut manifest: Manifest,
     loaded: LoadedFiles,
+    mark: Option<Mark>,
 ) -> Result<(), PersistenceError> {
     let keeps_history = cx.borrow().config().persistence.aof_disable_auto_gc;
     let open = move || {
@@ -383,11 +388,20 @@ async fn resume_appending(
     lock(&shared.append_only.rewrites).handle_base(base_bytes);
     // Locking all stripes also excludes a concurrent role change.
     let locked = lock_all(cx).await;
-    match loaded.place {
-        Some(place) => {
+    let mark = mark.filter(|_| cx.borrow().is_member());
+    match (loaded.place, &mark) {
+        (Some(place), _) => {
             resume_replication_at(&mut *cx.borrow_mut(), place.replid, place.offset, place.database)
         }
-        None => shared.history.start_log(),
+        // The data may go beyond the mark, so no other node shares this history.
+        (None, Some(mark)) => {
+            let replid = ringfort_process::random::replid();
+            resume_replication_at(&mut *cx.borrow_mut(), replid, mark.offset, 0)
+        }
+        (None, None) => shared.history.start_log(),
+    }
+    if let Some(mark) = mark.filter(|it| it.offset == shared.history.log.end()) {
+        shared.append_only.loaded_mark.get_or_init(|| mark);
     }
     let reader = shared
         .history

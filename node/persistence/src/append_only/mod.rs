@@ -30,9 +30,9 @@ use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Release};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
-pub use appender::Appender;
+pub use appender::{Appender, MarkSource};
 pub use directory::AofDirectory;
 pub use load::{begin, reload};
 pub use maintenance::{
@@ -42,6 +42,7 @@ use output::IncrementWriter;
 pub use progress::AofProgress;
 pub use rewrite::begin_with;
 use ringfort_engine::{Restrictions, restriction};
+use ringfort_replication::append_only::marks::Mark;
 use ringfort_replication::append_only::rewrites::{RewriteReport, Rewrites};
 use ringfort_resp::error::Error;
 use ringfort_server::lock;
@@ -62,6 +63,9 @@ pub struct AppendOnly {
     /// only these obsolete: the data of any other file was never in memory.
     known_files: Arc<Mutex<HashSet<PathBuf>>>,
     locked: Arc<directory::LockedDirectories>,
+    marks: OnceLock<MarkSource>,
+    /// The last mark of the AOF that was loaded at startup, if the log continues from there.
+    loaded_mark: OnceLock<Mark>,
 }
 
 impl AppendOnly {
@@ -74,7 +78,18 @@ impl AppendOnly {
             rewrites: Mutex::default(),
             known_files: Arc::default(),
             locked: Arc::default(),
+            marks: OnceLock::new(),
+            loaded_mark: OnceLock::new(),
         }
+    }
+
+    /// Must be called once, before the workers start.
+    pub fn set_mark_source(&self, source: MarkSource) {
+        assert!(self.marks.set(source).is_ok(), "the AOF has one source of marks");
+    }
+
+    pub fn loaded_mark(&self) -> Option<&Mark> {
+        self.loaded_mark.get()
     }
 
     /// Returns the current appender, or `None` if no AOF is being written.
@@ -158,7 +173,8 @@ fn open_append_only(
     let workers = (0..cx.workers()).map(|to| cx.waker_of(to).clone()).collect();
     let log = Arc::clone(&shared.history.log);
     let notify = move || shared.append_only.update_restriction();
-    let appender = Appender::start(log, output, workers, Box::new(notify))?;
+    let marks = Arc::clone(file.marks.get().expect("it is set at startup"));
+    let appender = Appender::start(log, marks, output, workers, Box::new(notify))?;
     *current = Some(Arc::clone(&appender));
     file.generation.fetch_add(1, Release);
     drop(current);

@@ -7,6 +7,7 @@ use std::io::{self, IoSlice, Write};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
+use ringfort_replication::append_only::marks::Mark;
 use ringfort_replication::append_only::{AofFilter, scan};
 use ringfort_replication::log::{Log, Reader, Substitutes};
 use ringfort_store::rdb::crc64;
@@ -51,6 +52,7 @@ pub struct IncrementWriter {
     /// Whether the data read so far for the AOF ends with a complete command, outside a
     /// transaction.
     is_whole: bool,
+    last_mark: Option<Mark>,
 }
 
 impl IncrementWriter {
@@ -72,6 +74,7 @@ impl IncrementWriter {
             rest: VecDeque::new(),
             stamped_s: None,
             is_whole: true,
+            last_mark: None,
         }
     }
 
@@ -92,17 +95,25 @@ impl IncrementWriter {
     }
 
     /// Writes the replication log to the AOF up to offset `end`, which must be a record boundary.
-    /// `now_s` is the timestamp to annotate, if any. After an error, the next call continues with
-    /// the unwritten data.
+    /// `now_s` is the timestamp to annotate, and `mark` follows the data. After an error, the next
+    /// call continues with the unwritten data.
     pub fn write(
         &mut self,
         log: &Log,
         substitutes: &Substitutes,
         end: u64,
         now_s: Option<i64>,
+        mark: Option<&Mark>,
     ) -> io::Result<()> {
         loop {
             self.read(log, substitutes, end, now_s);
+            if let Some(mark) = mark
+                && self.offset() >= end
+                && self.last_mark.as_ref() != Some(mark)
+            {
+                let previous = self.last_mark.replace(mark.clone());
+                self.add(mark.lines(previous.as_ref()).into_bytes());
+            }
             if self.rest.is_empty() {
                 self.is_whole = true;
                 return Ok(());
@@ -246,10 +257,10 @@ mod tests {
                 }
                 log.set_database(0);
                 if writes_now {
-                    writer.write(&log, &substitutes, before, None).unwrap();
+                    writer.write(&log, &substitutes, before, None, None).unwrap();
                 }
             }
-            writer.write(&log, &substitutes, log.end(), None).unwrap();
+            writer.write(&log, &substitutes, log.end(), None, None).unwrap();
             let mut written = vec![0; writer.file_bytes as usize];
             writer.file.read_exact_at(&mut written, 0).unwrap();
             prop_assert!(written == expected);

@@ -53,6 +53,15 @@ impl AofProgress {
         self.appender.as_ref().map_or(u64::MAX, |it| it.stored())
     }
 
+    /// Returns the offset that is synced, unless there is no AOF that a restart would load.
+    pub fn synced(&self) -> Option<u64> {
+        let file = &self.shared.append_only;
+        match self.generation == file.generation() {
+            true => self.appender.as_ref()?.synced(),
+            false => file.synced(),
+        }
+    }
+
     /// Returns the offset that this iteration's replies to writes must wait for, if any.
     #[inline]
     pub fn unstored_end(&self) -> Option<u64> {

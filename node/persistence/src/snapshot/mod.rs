@@ -34,6 +34,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_apply::history::log_own_writes;
 use ringfort_apply::hold;
+use ringfort_config::RdbCompat;
 use ringfort_core::keyspace::guards::Loan;
 use ringfort_core::keyspace::snapshot::{self, DatabaseSize};
 use ringfort_core::keyspace::view::Keyspace;
@@ -52,12 +53,11 @@ use ringfort_store::SnapshotPart;
 use ringfort_store::rdb::{Format, NewerData, NewerVersions};
 pub use save::{AtSnapshotPoint, save, save_before_all, save_locked, write_base};
 
-use crate::configure_appender;
 use crate::file_sink::{FileResult, FileSink};
 use crate::pace::Pace;
 use crate::snapshot::sinks::{Sink, Streamer, sink_failed, sink_sent, update_merger};
 use crate::snapshot::timeline::{SnapshotPurpose, Timeline};
-use crate::{Context, Shared};
+use crate::{Context, Shared, configure_appender};
 
 /// The size of a snapshot chunk in bytes; `CHUNK_ENTRIES` limits the entries examined for one. A
 /// chunk is a worker's snapshot work per iteration, about 10 µs, and clients wait for it and for
@@ -314,7 +314,7 @@ impl<C: Context> SnapshotOptions<C> {
     ) -> Self {
         SnapshotOptions {
             purpose: SnapshotPurpose::Sync,
-            options: capture_options(cx, false),
+            options: capture_options(cx, false, newer_versions),
             newer_versions,
             log_it: true,
             readers: replicas,
@@ -324,9 +324,9 @@ impl<C: Context> SnapshotOptions<C> {
     }
 }
 
-fn capture_options(cx: &impl Context, compress: bool) -> snapshot::Options {
+fn capture_options(cx: &impl Context, compress: bool, newer: NewerVersions) -> snapshot::Options {
     snapshot::Options {
-        format: Format { version: rdb_version(cx), compress },
+        format: Format { version: rdb_version(cx, newer), compress },
         reference_bytes_min: REFERENCE_BYTES_MIN,
         held_bytes_min: HELD_BYTES_MIN,
         part_bytes: CHUNK_BYTES,
@@ -689,10 +689,10 @@ fn take_end(cx: &mut impl Context) {
     update_merger(cx, |merger| merger.handle_worker_ended(log_end));
 }
 
-/// Returns the RDB version to write unless the data needs a newer one ([`NewerData`]), whatever
-/// the reader announces.
-pub fn rdb_version(cx: &impl Context) -> u16 {
-    cx.settings().keyspace.dump_version
+/// Returns the RDB version for a reader of the `newer` versions, unless the data needs one of those
+/// ([`NewerData`]).
+pub fn rdb_version(cx: &impl Context, newer: NewerVersions) -> u16 {
+    writer::version(cx.config().persistence.rdb_compat == RdbCompat::Nine && newer.is_empty())
 }
 
 /// Creates a file sink for a snapshot. Also returns a future for the result of writing the file.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_config::RdbCompat;
 use ringfort_engine::restriction;
 use ringfort_replication::log::Reader;
 use ringfort_replication::snapshot::Owner;
@@ -132,11 +133,13 @@ fn snapshot_options_for_file<C: Context>(
     purpose: SnapshotPurpose,
     is_logged: bool,
 ) -> SnapshotOptions<C> {
-    let options = capture_options(cx, cx.config().persistence.rdbcompression);
+    let compat = if cx.is_member() { RdbCompat::Auto } else { cx.config().own_rdb_compat() };
+    let options =
+        capture_options(cx, cx.config().persistence.rdbcompression, compat.newer_versions());
     SnapshotOptions {
         purpose,
         options,
-        newer_versions: cx.config().persistence.rdb_compat.newer_versions(),
+        newer_versions: compat.newer_versions(),
         log_it: is_logged,
         readers: usize::from(is_logged),
         omits: false,

@@ -13,7 +13,20 @@ const REST_MS: u64 = 100;
 impl Machine {
     /// Handles the reply to an [`Action::Send`], or `None` if the request failed.
     pub fn handle_reply(&mut self, from: Address, round: u64, reply: Option<Reply>, facts: &Facts) {
-        let Role::Candidate(election) = &mut self.role else { return };
+        let is_dissolved = reply == Some(Reply::Dissolved);
+        let report = match reply {
+            Some(Reply::Report(report)) => Some(report),
+            _ => None,
+        };
+        let election = match &mut self.role {
+            Role::Asynchronous => return,
+            Role::Leader(it) => return it.handle_heartbeat_reply(round, report.as_ref()),
+            Role::Replica(following) => {
+                let Some(probe) = following.watch.probe(round) else { return };
+                return probe.handle_reply(from, report, facts.now_ms);
+            }
+            Role::Candidate(election) => election,
+        };
         let is_current = match &election.phase {
             Phase::Asking(current) => current.number == round,
             Phase::Fetching(fetch) => fetch.round == round,
@@ -22,17 +35,15 @@ impl Machine {
         if !is_current || self.stage != Stage::Running {
             return;
         }
-        let report = match reply {
-            Some(Reply::Dissolved) => return self.dissolve_as_primary(),
-            Some(Reply::Report(report)) => Some(report),
-            _ => None,
-        };
+        if is_dissolved {
+            return self.dissolve_as_primary();
+        }
         self.highest_term = report.iter().map(|it| it.term).fold(self.highest_term, Term::max);
         match &mut election.phase {
             Phase::Asking(round) => {
                 // The member may know of others that this node does not.
                 let named = addresses(report.as_ref().map(|it| &it.membership), self.state.id);
-                round.handle_reply(from, report);
+                round.handle_reply(from, report, facts.now_ms);
                 self.ask(named);
             }
             Phase::Fetching(fetch) => {
@@ -149,6 +160,7 @@ impl Machine {
     fn win(&mut self, best: Report, facts: &Facts) {
         let membership = best.membership.expect("a log with a quorum has a membership");
         (self.state.log_term, self.state.membership) = (best.log_term, Some(membership.clone()));
+        self.slots = best.slots;
         self.lead(membership, facts);
     }
 

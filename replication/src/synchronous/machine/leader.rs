@@ -6,7 +6,7 @@ use crate::synchronous::action::{Action, Facts, Status};
 use crate::synchronous::election::Election;
 use crate::synchronous::leadership::{ForgetError, Leadership};
 use crate::synchronous::membership::{Address, Member, MemberSet, Membership};
-use crate::synchronous::message::{Record, Ticket};
+use crate::synchronous::message::{Record, Slots, Ticket};
 use crate::synchronous::state::State;
 use crate::synchronous::term::{MemberId, ShardId};
 
@@ -24,7 +24,7 @@ impl Machine {
             Role::Leader(leadership) => !ticket.is_fetch && leadership.has_begun(),
             // After a crash, this node no longer has the log that it reported. The candidate would
             // replace its own complete log with it, so one failure would cost two votes.
-            _ => ticket.is_fetch && self.is_complete,
+            _ => ticket.is_fetch && self.is_complete && !self.has_crashed_since_promise,
         };
         has_role
             && self.stage == Stage::Running
@@ -58,7 +58,7 @@ impl Machine {
         leadership.handle_appending(record, offset);
         (self.state.log_term, self.state.membership) =
             (record.term, Some(record.membership.clone()));
-        self.is_complete = true;
+        (self.is_complete, self.slots) = (true, record.slots.clone());
         if record.membership.k() > 0 {
             (self.is_blank, self.is_forced) = (false, false);
         }
@@ -69,6 +69,31 @@ impl Machine {
         if let Role::Leader(leadership) = &mut self.role {
             leadership.handle_appended(end, now_ms);
         }
+    }
+
+    /// Returns the slots of the last record in the log.
+    pub fn slots(&self) -> Option<&Slots> {
+        self.slots.as_ref()
+    }
+
+    /// Returns whether the node is elected, and serves nothing until the cluster has its slots.
+    pub fn awaits_slots(&self) -> bool {
+        self.awaits_slots
+    }
+
+    /// Logs the slots of this primary, before any client is served under them (rule 21).
+    pub fn handle_slots(&mut self, slots: Slots) {
+        if let Role::Leader(leadership) = &self.role
+            && leadership.has_begun()
+        {
+            let record = leadership.record(leadership.membership().clone(), Some(slots));
+            self.actions.push_back(Action::Append(record));
+        }
+    }
+
+    /// Handles the workers' use of slots that the cluster has reported since this node was elected.
+    pub fn handle_slots_in_force(&mut self) {
+        self.awaits_slots = false;
     }
 
     /// Makes this node the only member, and lets it serve with the data that it has. Returns false
@@ -85,6 +110,7 @@ impl Machine {
         } else {
             self.actions.push_back(Action::Freeze);
             self.begin_term();
+            self.slots.take_if(|_| !self.is_complete);
             self.lead(self.solitary(), facts);
         }
         true
@@ -93,7 +119,7 @@ impl Machine {
     /// Removes a disconnected member, with the next tick.
     pub fn handle_forget(&mut self, id: MemberId) -> Result<(), ForgetError> {
         let Role::Leader(leadership) = &mut self.role else { return Err(ForgetError::NoQuorum) };
-        leadership.forget(id, self.k)
+        leadership.forget(id, self.facts.k)
     }
 
     fn solitary(&self) -> Membership {
@@ -119,12 +145,13 @@ impl Machine {
     pub(super) fn lead(&mut self, membership: Membership, facts: &Facts) {
         let (id, term) = (self.state.id, self.state.term);
         self.role = Role::Leader(Leadership::new(id, term, membership, facts.now_ms));
+        (self.has_joined, self.awaits_slots) = (true, facts.is_in_cluster);
         self.append_first_record(facts);
     }
 
     fn append_first_record(&mut self, facts: &Facts) {
         let Role::Leader(leadership) = &self.role else { return };
-        let record = leadership.record(leadership.membership().clone());
+        let record = leadership.record(leadership.membership().clone(), self.slots.clone());
         self.store_for(&record);
         if facts.k == 0 && record.membership.k() > 0 {
             self.actions.push_back(Action::Configure(record.membership.k()));
@@ -136,7 +163,7 @@ impl Machine {
     fn append(&mut self, membership: Membership) {
         let Role::Leader(leadership) = &self.role else { return };
         let is_change = membership != *leadership.membership();
-        let record = leadership.record(membership);
+        let record = leadership.record(membership, self.slots.clone());
         if is_change {
             self.store_for(&record);
             self.log(format!("The members are now {}", record.membership));

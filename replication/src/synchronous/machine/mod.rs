@@ -8,21 +8,26 @@
 //! actions before it passes the next such input. The other inputs may come at any time.
 
 mod candidate;
+mod heartbeats;
 mod leader;
 mod replica;
 mod requests;
+mod restarts;
 mod snapshots;
 mod status;
 
 use std::collections::VecDeque;
 
+use replica::Following;
+
 use super::action::{Action, Facts, Status};
 use super::election::Election;
 use super::leadership::Leadership;
+use super::lease::Received;
 use super::membership::Address;
+use super::message::Slots;
 use super::state::State;
 use super::term::{MemberId, Random, Term};
-use replica::Following;
 
 /// The pause after the state file could not be written.
 const STORE_RETRY_MS: u64 = 1000;
@@ -45,8 +50,17 @@ pub struct Machine {
     is_blank: bool,
     /// An operator allows writes until the membership has enough replicas.
     is_forced: bool,
-    /// The last value of [`Facts::k`].
-    k: usize,
+    /// The log may be shorter than the one that this node has reported with its last promise.
+    has_crashed_since_promise: bool,
+    /// Whether this process has followed or led a term.
+    has_joined: bool,
+    /// The slots of the last record in the log.
+    slots: Option<Slots>,
+    /// The node is elected, but the cluster has not adopted those slots yet.
+    awaits_slots: bool,
+    heartbeats: Received,
+    /// The facts of the last tick.
+    facts: Facts,
     /// The highest term that another member has reported.
     highest_term: Term,
     rounds: u64,
@@ -79,7 +93,7 @@ impl Machine {
         let mut random = Random(seed);
         let state = stored.unwrap_or_else(|| State::new(MemberId(random.next())));
         let role = match primary {
-            Some(primary) => Role::Replica(Following::new(primary, false)),
+            Some(primary) => Role::Replica(Following::new(primary, false, None)),
             // Rule 14.
             None if state.shard.is_some() => Role::Candidate(Election::new(state.log_term, 0)),
             None => Role::Asynchronous,
@@ -94,7 +108,12 @@ impl Machine {
             replaced: None,
             is_blank: false,
             is_forced: false,
-            k,
+            has_crashed_since_promise: false,
+            has_joined: false,
+            slots: None,
+            awaits_slots: false,
+            heartbeats: Received::default(),
+            facts: Facts { k, ..Facts::default() },
             highest_term: Term::default(),
             rounds: 0,
             random,
@@ -114,32 +133,10 @@ impl Machine {
         self.actions.pop_front()
     }
 
-    /// Handles the end of loading the stored data at startup.
-    pub fn handle_loaded(&mut self, facts: &Facts) {
-        self.stage = Stage::Running;
-        let is_sealed = self.state.seal.take() == Some((facts.replid, facts.offset));
-        // No other node depends on a solitary primary's acknowledgements. A replica does not
-        // store a membership before it acknowledges it, so its stored one may be out of date.
-        let State { id, term, log_term, .. } = self.state;
-        let is_alone = self.state.is_solitary() && log_term == term && term.was_begun_by(id);
-        self.is_complete = is_sealed || is_alone;
-        self.is_blank = is_alone && facts.is_empty;
-        self.tick(facts);
-    }
-
-    /// Handles a shutdown whose data is saved, and can no longer change. Further inputs are ignored.
-    pub fn handle_shutdown(&mut self, facts: &Facts) {
-        if self.stage == Stage::Running && self.has_shard() && self.is_complete && facts.is_exact {
-            self.state.seal = Some((facts.replid, facts.offset));
-            self.store();
-        }
-        self.stage = Stage::Sealed;
-    }
-
     /// Handles an order to be the primary. Returns false if the node replicates asynchronously, so
     /// that the caller must promote it.
     pub fn handle_nomination(&mut self, facts: &Facts) -> bool {
-        self.k = facts.k;
+        self.facts = *facts;
         match &mut self.role {
             Role::Leader(_) => {}
             Role::Candidate(election) => election.nominate(facts.now_ms),
@@ -164,7 +161,8 @@ impl Machine {
         if !matches!(self.status(), Status::Off | Status::Replica) {
             self.actions.push_back(Action::Freeze);
         }
-        self.role = Role::Replica(Following::new(primary, may_leave));
+        let ordered_in = self.has_joined.then_some(self.state.term);
+        self.role = Role::Replica(Following::new(primary, may_leave, ordered_in));
         self.is_forced = false;
     }
 
@@ -172,22 +170,25 @@ impl Machine {
     /// [`Machine::next_timeout_ms`], after the actions of any other input, and when an input asks
     /// for it.
     pub fn tick(&mut self, facts: &Facts) {
-        self.k = facts.k;
+        self.facts = *facts;
         let may_store = self.store_failure.as_ref().is_none_or(|(_, at_ms)| facts.now_ms >= *at_ms);
         if self.stage != Stage::Running {
             return;
         }
+        self.review_syncing(facts);
         match self.role {
             Role::Leader(_) => self.tick_leader(facts, may_store),
             _ if !may_store => {}
             Role::Asynchronous if facts.k > 0 && facts.may_lead => self.found_shard(facts),
             Role::Candidate(_) => self.tick_candidate(facts),
-            Role::Asynchronous | Role::Replica(_) => {}
+            Role::Replica(_) => self.watch_primary(facts),
+            Role::Asynchronous => {}
         }
         if may_store && self.actions.is_empty() {
             self.store();
             self.store_failure.take_if(|_| self.actions.is_empty());
         }
+        self.send_heartbeats(facts);
     }
 
     /// Returns when an election needs a tick.
@@ -199,7 +200,11 @@ impl Machine {
 
     /// Returns whether periodic ticks have nothing to do while `min-sync-replicas` is 0.
     pub fn is_idle(&self) -> bool {
-        !self.has_shard() && self.k == 0 && self.state == self.stored
+        !self.has_shard() && self.facts.k == 0 && self.is_stored()
+    }
+
+    pub fn is_stored(&self) -> bool {
+        self.state == self.stored
     }
 
     pub fn handle_stored(&mut self, state: State) {
@@ -212,13 +217,18 @@ impl Machine {
         self.actions.retain(|action| matches!(action, Action::Resume | Action::Release));
         if matches!(self.role, Role::Candidate(_)) {
             self.rest(reason.clone(), now_ms);
+            // No other node has heard of the new term. Joining a primary with it would depose that.
+            if self.state.shard == self.stored.shard && self.state.term.was_begun_by(self.state.id)
+            {
+                self.state.term = self.stored.term;
+            }
         }
         self.store_failure = Some((reason, now_ms + STORE_RETRY_MS));
     }
 
-    /// Queues a write of the state, if it has changed.
+    /// Queues a write of the state, if it has changed or a member's last write has failed.
     fn store(&mut self) {
-        if self.state != self.stored {
+        if self.state != self.stored || self.store_failure.is_some() && self.has_shard() {
             self.actions.push_back(Action::Store(self.state.clone()));
         }
     }
@@ -227,6 +237,7 @@ impl Machine {
     fn is_durable(&self) -> bool {
         let relied_on = |state: &State| (state.id, state.shard, state.term, state.seal);
         relied_on(&self.state) == relied_on(&self.stored)
+            && (self.state.synced_from.is_some() || self.stored.synced_from.is_none())
     }
 
     fn log(&mut self, text: String) {
@@ -243,7 +254,7 @@ impl Machine {
         }
         self.handle_data_lost();
         (self.is_blank, self.is_forced) = (false, false);
-        self.highest_term = Term::default();
+        (self.highest_term, self.slots) = (Term::default(), None);
     }
 
     /// Turns a candidate or a leader into an asynchronous primary.

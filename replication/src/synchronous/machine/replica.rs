@@ -1,6 +1,7 @@
 //! The machine's inputs as a replica: joining a primary's term, and applying its records (rules 11
 //! to 15).
 
+use super::heartbeats::Watch;
 use super::{Machine, Role, Stage};
 use crate::synchronous::action::{Action, Join};
 use crate::synchronous::membership::{Address, Membership};
@@ -19,11 +20,28 @@ pub(super) struct Following {
     pub joined: Option<(Term, u64)>,
     /// Why this node does not follow its primary.
     pub obstacle: Option<String>,
+    /// The node's term when it was told to follow `primary`. `None` if it had not joined any since
+    /// it started.
+    pub ordered_in: Option<Term>,
+    pub first_heartbeat_ms: Option<u64>,
+    /// When this former primary has followed its successor without an order.
+    pub replaced_ms: Option<u64>,
+    pub watch: Watch,
 }
 
 impl Following {
-    pub fn new(primary: Address, may_leave: bool) -> Following {
-        Following { primary, may_leave, joined: None, obstacle: None }
+    pub fn new(primary: Address, may_leave: bool, ordered_in: Option<Term>) -> Following {
+        let (joined, obstacle, first_heartbeat_ms, replaced_ms, watch) = Default::default();
+        Following {
+            primary,
+            may_leave,
+            joined,
+            obstacle,
+            ordered_in,
+            first_heartbeat_ms,
+            replaced_ms,
+            watch,
+        }
     }
 }
 
@@ -58,7 +76,9 @@ impl Machine {
             {
                 (following.joined, following.may_leave) = (Some((term, serial)), false);
                 (self.state.shard, self.state.term) = (Some(shard), term);
-                self.is_blank = false;
+                (self.is_blank, self.has_joined) = (false, true);
+                // The AOF does not record the position of an incomplete log.
+                self.state.synced_from.take_if(|_| !self.is_complete);
                 (Join::Proceed(Some(Ticket { id: self.state.id, term, is_fetch: false })), None)
             }
             Reply::Dissolved => {
@@ -102,7 +122,7 @@ impl Machine {
         }
     }
 
-    /// Handles a record in the stream that this node applies.
+    /// Handles a record in the stream, once it is in this node's log.
     pub fn handle_record(&mut self, record: Record) {
         if !self.has_shard() || self.stage != Stage::Running {
             return;
@@ -119,6 +139,7 @@ impl Machine {
             self.is_complete = record.serial > serial;
         }
         (self.state.log_term, self.state.membership) = (record.term, Some(record.membership));
+        self.slots = record.slots;
     }
 
     /// Handles data that no longer matches the log.

@@ -10,9 +10,10 @@ use crate::synchronous::message::{Activity, Ask, JoinRequest, Reply, Report, Req
 use crate::synchronous::term::Term;
 
 impl Machine {
-    /// Handles a request. One for the status needs only [`Machine::reply`].
+    /// Handles a request. One for the status and a heartbeat cause no actions.
     pub fn handle_request(&mut self, request: &Request, facts: &Facts) {
         match (&request.ask, self.refusal(request)) {
+            (Ask::Heartbeat(it), None) => self.handle_heartbeat(request.from, it, facts.now_ms),
             (Ask::Promise(term), None) => self.promise(*term, facts.now_ms),
             (Ask::Join(join), None) => self.handle_join(request, join, facts),
             (Ask::Join(join), Some(Reply::Stranger)) => self.adopt_shard(request, join, facts),
@@ -26,7 +27,10 @@ impl Machine {
         }
         match (&request.ask, &self.role, self.state.shard) {
             (Ask::Promise(_), ..) if !self.is_durable() => Reply::Waiting,
-            (Ask::Status | Ask::Promise(_), ..) => Reply::Report(self.report(facts)),
+            (Ask::Status | Ask::Heartbeat(_) | Ask::Promise(_), ..) => {
+                Reply::Report(self.report(facts))
+            }
+            (_, Role::Leader(_), _) if self.refuses_new_shard() => Reply::Waiting,
             (_, Role::Leader(leadership), Some(shard)) if leadership.has_begun() => {
                 // The election may have ended after the request was handled.
                 if !leadership.has_joined(request.from) {
@@ -47,14 +51,14 @@ impl Machine {
     }
 
     /// Returns the reply if the request does not come from this node's shard, or comes too early.
-    fn refusal(&self, request: &Request) -> Option<Reply> {
+    pub(super) fn refusal(&self, request: &Request) -> Option<Reply> {
         let is_join = matches!(request.ask, Ask::Join(_));
         if self.stage != Stage::Running || request.from == self.state.id {
             return Some(Reply::Waiting);
         }
         match (self.state.shard, request.shard) {
             (_, Some(shard)) if self.state.dissolved.contains(&shard) => Some(Reply::Dissolved),
-            (None, _) if self.k > 0 && matches!(self.role, Role::Asynchronous) => {
+            (None, _) if self.facts.k > 0 && matches!(self.role, Role::Asynchronous) => {
                 Some(Reply::Waiting)
             }
             (None, _) => Some(Reply::Asynchronous),
@@ -74,6 +78,8 @@ impl Machine {
             Role::Replica(_) if facts.is_linked => Activity::Following,
             _ => Activity::Idle,
         };
+        let mut contact = self.heartbeats.contact(facts.now_ms);
+        contact.has_primary |= activity == Activity::Leading && !self.should_be_replaced();
         Report {
             id: self.state.id,
             term: self.state.term,
@@ -83,11 +89,14 @@ impl Machine {
             replid: facts.replid,
             offset: facts.offset,
             membership: self.state.membership.clone(),
+            slots: self.slots.clone(),
+            contact: Some(contact),
         }
     }
 
     /// Stops taking part in any term before `term` (rule 8).
     fn promise(&mut self, term: Term, now_ms: u64) {
+        self.has_crashed_since_promise &= term < self.state.term;
         if term <= self.state.term {
             // The last attempt to store this term may have failed.
             return self.store();
@@ -109,7 +118,9 @@ impl Machine {
     fn handle_join(&mut self, request: &Request, join: &JoinRequest, facts: &Facts) {
         let replica = Member { id: request.from, address: join.address.clone() };
         self.highest_term = self.highest_term.max(join.term);
+        let refuses_new_shard = self.refuses_new_shard();
         match &mut self.role {
+            Role::Leader(_) if refuses_new_shard => {}
             // The replica cannot follow this term. A new election has a higher one.
             Role::Leader(_) if join.term > self.state.term => {
                 self.step_down(format!("a replica has promised term {}", join.term), facts.now_ms)
@@ -124,6 +135,11 @@ impl Machine {
             }
             Role::Replica(_) | Role::Asynchronous => {}
         }
+    }
+
+    /// Returns whether this empty primary takes no replicas, because an absent node may have the data.
+    pub(super) fn refuses_new_shard(&self) -> bool {
+        self.is_blank && !self.facts.allows_new_shard
     }
 
     /// Lets a primary that has lost its data and state stand for election in the shard of a replica

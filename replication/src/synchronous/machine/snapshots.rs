@@ -12,7 +12,12 @@ impl Machine {
     pub fn log_summary(&self) -> Option<LogSummary> {
         let shard = self.state.shard.filter(|_| self.is_complete)?;
         let membership = self.state.membership.clone()?;
-        Some(LogSummary { shard, log_term: self.state.log_term, membership })
+        Some(LogSummary {
+            shard,
+            log_term: self.state.log_term,
+            membership,
+            slots: self.slots.clone(),
+        })
     }
 
     /// Handles a snapshot that is about to replace the log, which ends at `offset`.
@@ -33,7 +38,7 @@ impl Machine {
             && Some(summary.shard) == self.state.shard
             && (summary.log_term, offset) >= old_position
         {
-            self.state.log_term = summary.log_term;
+            (self.state.log_term, self.slots) = (summary.log_term, summary.slots);
             (self.state.membership, self.is_complete) = (Some(summary.membership), true);
         }
     }
@@ -66,7 +71,12 @@ mod tests {
 
     fn summary(shard: u64, log_term: u64) -> Option<LogSummary> {
         let membership = membership(1, &[1, 2, 4]);
-        Some(LogSummary { shard: ShardId(shard), log_term: term(log_term), membership })
+        Some(LogSummary {
+            shard: ShardId(shard),
+            log_term: term(log_term),
+            membership,
+            slots: None,
+        })
     }
 
     #[test]

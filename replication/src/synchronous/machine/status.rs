@@ -9,14 +9,16 @@ use crate::synchronous::membership::Membership;
 impl Machine {
     pub fn status(&self) -> Status {
         match &self.role {
-            Role::Asynchronous if self.k > 0 => Status::Waiting,
+            Role::Asynchronous if self.facts.k > 0 => Status::Waiting,
             Role::Replica(_) if self.has_shard() => Status::Replica,
             Role::Asynchronous | Role::Replica(_) => Status::Off,
             Role::Candidate(it) if it.is_under_way() || it.obstacle.is_none() => Status::Candidate,
             Role::Candidate(_) => Status::Waiting,
-            Role::Leader(leadership) if !leadership.has_begun() => Status::Candidate,
+            Role::Leader(leadership) if !leadership.has_begun() || self.awaits_slots => {
+                Status::Candidate
+            }
             Role::Leader(leadership) if !leadership.is_established() => Status::NoQuorum,
-            Role::Leader(leadership) if leadership.has_quorum(self.k) => Status::Ok,
+            Role::Leader(leadership) if leadership.has_quorum(self.facts.k) => Status::Ok,
             Role::Leader(leadership) if self.is_forced && leadership.has_quorum(0) => {
                 Status::Forced
             }
@@ -27,7 +29,13 @@ impl Machine {
     pub fn service(&self) -> Service {
         match (self.status(), &self.role) {
             (Status::Off | Status::Replica | Status::Ok | Status::Forced, _) => Service::Everything,
-            (_, Role::Leader(it)) if it.is_established() && !self.is_blank => Service::Reads,
+            (Status::NoQuorum, Role::Leader(it))
+                if it.is_established()
+                    && !self.is_blank
+                    && (it.has_quorum(0) || self.facts.allows_stale_reads) =>
+            {
+                Service::Reads
+            }
             _ => Service::Nothing,
         }
     }
@@ -71,10 +79,15 @@ impl Machine {
             (_, Role::Asynchronous) => "this node is starting".to_owned(),
             (_, Role::Replica(following)) => following.obstacle.clone().unwrap_or_default(),
             (_, Role::Candidate(election)) => election.obstacle.clone().unwrap_or_default(),
-            (_, Role::Leader(leadership)) if leadership.has_quorum(self.k) => {
+            (_, Role::Leader(_)) if self.refuses_new_shard() => {
+                "this node is empty and quorum-allow-new-shard is off; start a member that has the \
+                 data or run QUORUM FORCE to begin without any"
+                    .to_owned()
+            }
+            (_, Role::Leader(leadership)) if leadership.has_quorum(self.facts.k) => {
                 "the members are catching up with the new primary".to_owned()
             }
-            (_, Role::Leader(leadership)) => leadership.describe_shortage(self.k),
+            (_, Role::Leader(leadership)) => leadership.describe_shortage(self.facts.k),
         }
     }
 

@@ -51,7 +51,8 @@ const REGULAR: &[(&str, MetricKind, &[&str])] = &[
     ("redis_*_usec_total", Counter, &["eventloop_duration_cmd_sum", "eventloop_duration_sum"]),
     ("ringfort_*", Gauge, &[
         "full_sync_buffered_bytes", "full_sync_bytes_per_second", "full_sync_percent", "full_syncs_in_progress",
-        "full_syncs_suspended", "quorum_connected_members", "quorum_log_complete", "quorum_log_term", "quorum_members",
+        "full_syncs_suspended", "quorum_connected_members", "quorum_log_complete", "quorum_log_durable",
+        "quorum_log_term", "quorum_members",
         "quorum_sync_replicas", "quorum_term",
         "replication_log_bytes", "shards", "snapshot_handed_over_bytes", "tls_ca_cert_expires_in_seconds",
         "tls_client_cert_expires_in_seconds", "tls_server_cert_expires_in_seconds",

@@ -54,7 +54,11 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let wants_default = asked.is_empty() || is_asked("default");
     let mut wanted = ALL.to_vec();
     wanted.retain(|it| wants_all || is_asked(it) || wants_default && !NOT_DEFAULT.contains(it));
-    let text = text(&client.worker, &wanted, used_bytes, Steps::at_once).await;
+    let is_for_sentinel = {
+        let mut worker = client.worker.borrow_mut();
+        worker.server_mut().connection(client.index).is_some_and(|it| it.session().is_sentinel())
+    };
+    let text = text(&client.worker, &wanted, used_bytes, is_for_sentinel, Steps::at_once).await;
     Ok(client.reply(|reply| reply.verbatim("txt", &text)))
 }
 
@@ -66,7 +70,7 @@ pub async fn describe(observer: &impl Observer<Worker>) -> Description {
     let wanted: Vec<&str> =
         ALL.into_iter().filter(|section| !BY_COMMAND.contains(section)).collect();
     let mut description = Description {
-        info: text(worker, &wanted, used_bytes, Steps::begin).await,
+        info: text(worker, &wanted, used_bytes, false, Steps::begin).await,
         ..Description::default()
     };
     if observer.is_page() && observer.may_run("HOTKEYS GET") {
@@ -88,6 +92,7 @@ async fn text(
     worker: &WorkerHandle,
     wanted: &[&str],
     used_bytes: u64,
+    is_for_sentinel: bool,
     steps: fn() -> Steps,
 ) -> String {
     let is_by_command = wanted.contains(&"commandstats") || wanted.contains(&"latencystats");
@@ -102,8 +107,14 @@ async fn text(
         }
         steps.next().await;
         let worker = worker.borrow();
-        Info { worker: &worker, config: &worker.node().config, summary: &summary, used_bytes }
-            .section(section, &mut text);
+        Info {
+            worker: &worker,
+            config: &worker.node().config,
+            summary: &summary,
+            used_bytes,
+            is_for_sentinel,
+        }
+        .section(section, &mut text);
     }
     text
 }
@@ -113,6 +124,7 @@ struct Info<'a> {
     config: &'a Config,
     summary: &'a Summary,
     used_bytes: u64,
+    is_for_sentinel: bool,
 }
 
 /// Formats a byte count in human-readable form, such as `1.50M`.
@@ -139,7 +151,9 @@ impl Info<'_> {
                 text,
             ),
             "stats" => self.stats(text),
-            "replication" => ringfort_links::info::write_section(self.worker, text),
+            "replication" => {
+                ringfort_links::info::write_section(self.worker, self.is_for_sentinel, text)
+            }
             "cpu" => info::write_cpu(text),
             "commandstats" => self.command_stats(text),
             "errorstats" => self.error_stats(text),

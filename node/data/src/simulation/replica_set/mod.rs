@@ -21,7 +21,6 @@ mod histories;
 mod ledger;
 mod writer;
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use histories::Histories;
@@ -46,8 +45,6 @@ const FORMING_US_MAX: u64 = 100_000_000;
 
 /// Runs and checks one seed on the current thread, in an empty current directory.
 pub fn run(mut random: Random, is_synchronous: bool) {
-    // A write beyond the size limit of a full disk then fails, instead of ending the process.
-    signal_hook::flag::register(libc::SIGXFSZ, Arc::default()).unwrap();
     let mut run = Run::new(random.fork(), is_synchronous);
     let deadline_us = now_us() + FORMING_US_MAX;
     while run.ledger.as_ref().is_some_and(|it| !it.has_entries() || !run.survives_crash()) {

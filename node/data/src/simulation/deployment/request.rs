@@ -1,4 +1,4 @@
-//! Requests to the nodes of a simulated cluster, each on a new connection.
+//! Requests to the simulated nodes, each on a new connection.
 
 use std::rc::Rc;
 

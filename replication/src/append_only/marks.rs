@@ -1,0 +1,98 @@
+//! The annotations with which a synchronous member records its position in its AOF.
+//!
+//! Each write ends with `#OFFSET:n`. If the [`LogSummary`] has changed, and in a new file, lines of
+//! the form `#QUORUM:index:text` precede it, because Redis limits an annotation's length.
+//!
+//! After a crash, commands may follow the last mark. The member has not acknowledged them, so the
+//! mark is a lower bound of its data that covers every acknowledgement.
+
+use std::fmt::Write;
+
+use crate::synchronous::{LogSummary, Words};
+
+/// Keeps a line below 1,024 bytes, whatever the host names consist of.
+const CHARACTERS_MAX: usize = 250;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mark {
+    pub offset: u64,
+    pub summary: LogSummary,
+}
+
+impl Mark {
+    /// Returns the lines that record this mark in a file whose last one is `previous`.
+    pub fn lines(&self, previous: Option<&Mark>) -> String {
+        let mut lines = String::new();
+        if previous.is_none_or(|it| it.summary != self.summary) {
+            let text = self.summary.encode();
+            let characters: Vec<char> = text.chars().collect();
+            for (index, part) in characters.chunks(CHARACTERS_MAX).enumerate() {
+                let _ = write!(lines, "#QUORUM:{index}:{}\r\n", String::from_iter(part));
+            }
+        }
+        let _ = write!(lines, "#OFFSET:{}\r\n", self.offset);
+        lines
+    }
+}
+
+/// Finds the last mark among the annotations of an AOF's files.
+#[derive(Debug, Default)]
+pub struct MarkReader {
+    /// The summary that the next offset will take effect with, if it is a new one.
+    text: Option<String>,
+    pub last: Option<Mark>,
+}
+
+impl MarkReader {
+    pub fn handle_annotation(&mut self, line: &[u8]) {
+        let line = std::str::from_utf8(line).unwrap_or_default().trim_end_matches(['\r', '\n']);
+        if let Some((index, part)) = line.strip_prefix("#QUORUM:").and_then(|it| it.split_once(':'))
+        {
+            self.text.take_if(|_| index == "0");
+            self.text.get_or_insert_default().push_str(part);
+        } else if let Some(offset) = line.strip_prefix("#OFFSET:") {
+            let summary = match self.text.take() {
+                Some(text) => LogSummary::decode(text.as_bytes()),
+                None => self.last.take().map(|it| it.summary),
+            };
+            self.last =
+                offset.parse().ok().zip(summary).map(|(offset, summary)| Mark { offset, summary });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn mark(offset: u64, term: u64, slots: &str) -> Mark {
+        let text = format!("5 {term}-0 1 2 1 host:1 2 host:2 none slots{slots}");
+        Mark { offset, summary: LogSummary::decode(text.as_bytes()).unwrap() }
+    }
+
+    fn last_in(text: &str) -> Option<Mark> {
+        let mut reader = MarkReader::default();
+        text.split_inclusive('\n').for_each(|line| reader.handle_annotation(line.as_bytes()));
+        reader.last
+    }
+
+    #[test]
+    fn a_file_that_ends_after_any_line_has_its_last_whole_mark() {
+        let marks = [mark(10, 1, ""), mark(20, 1, ""), mark(30, 2, &",7-9".repeat(600))];
+        let (mut file, mut previous) = (String::new(), None);
+        for mark in &marks {
+            for line in mark.lines(previous).split_inclusive('\n') {
+                assert!(line.len() < 1024);
+                assert_eq!(last_in(&file).as_ref(), previous);
+                // The next process continues the file.
+                assert_eq!(
+                    last_in(&(file.clone() + &marks[0].lines(None))).as_ref(),
+                    marks.first()
+                );
+                file += line;
+            }
+            previous = Some(mark);
+        }
+        assert_eq!(last_in(&file).as_ref(), marks.last());
+    }
+}

@@ -1,0 +1,168 @@
+//! Heartbeats, and what members conclude from them: whom to follow, and whether to ask for a
+//! failover.
+
+use super::{Machine, Role};
+use crate::synchronous::action::{Action, Facts};
+use crate::synchronous::election::{Election, Outcome, Phase, Round};
+use crate::synchronous::membership::Membership;
+use crate::synchronous::message::{Ask, Heartbeat, Report, Request};
+use crate::synchronous::term::MemberId;
+
+/// The pause between the probes of a replica that has no primary.
+const PROBE_PAUSE_MS: u64 = 500;
+
+/// How long a node that has just started tries its configured primary, which may be another name of
+/// the elected one.
+const STARTUP_PATIENCE_MS: u64 = 1000;
+
+/// How long a former primary that has followed its successor by itself looks failed to the sentinels
+/// that were connected before. They reconnect when they learn of a new primary.
+const REPLACED_MS: u64 = 60_000;
+
+/// A replica's search for an available primary, while it gets no heartbeats from one.
+#[derive(Debug, Default)]
+pub(super) struct Watch {
+    probe: Option<Round>,
+    next_probe_ms: u64,
+    /// The last probe has found members that could elect this node, and none that has a primary.
+    needs_primary: bool,
+}
+
+impl Watch {
+    pub fn probe(&mut self, round: u64) -> Option<&mut Round> {
+        self.probe.as_mut().filter(|it| it.number == round)
+    }
+}
+
+impl Machine {
+    pub(super) fn send_heartbeats(&mut self, facts: &Facts) {
+        let is_available = !self.should_be_replaced();
+        let (from, shard, term) = (self.state.id, self.state.shard, self.state.term);
+        let Role::Leader(leadership) = &mut self.role else { return };
+        if !leadership.has_begun() {
+            return;
+        }
+        for (to, round) in leadership.poll_heartbeats(&mut self.rounds, facts.now_ms) {
+            let address = leadership.address().clone();
+            let ask = Ask::Heartbeat(Heartbeat { term, address, is_available });
+            self.actions.push_back(Action::Send {
+                to,
+                round,
+                request: Request { from, shard, ask },
+            });
+        }
+    }
+
+    /// Returns the time until which this primary may answer reads without asking its replicas.
+    pub fn lease_until_ms(&self) -> Option<u64> {
+        let Role::Leader(leadership) = &self.role else { return None };
+        Some(leadership.lease_until_ms())
+    }
+
+    pub(super) fn handle_heartbeat(&mut self, from: MemberId, heartbeat: &Heartbeat, now_ms: u64) {
+        if heartbeat.term >= self.state.term {
+            self.heartbeats.grant(Some(from), heartbeat.is_available, now_ms);
+        }
+        if let Role::Replica(following) = &mut self.role {
+            following.first_heartbeat_ms.get_or_insert(now_ms);
+        }
+    }
+
+    /// Returns whether this node should replicate from the sender of `request` without an order. In
+    /// a cluster, the order always comes. One that was given in the sender's term stands.
+    pub fn should_follow(&self, request: &Request, facts: &Facts) -> bool {
+        let Ask::Heartbeat(Heartbeat { term, address, is_available }) = &request.ask else {
+            return false;
+        };
+        let is_current = *term >= self.state.term;
+        if facts.is_in_cluster || self.refusal(request).is_some() || !(is_current || *is_available)
+        {
+            return false;
+        }
+        match &self.role {
+            Role::Asynchronous => false,
+            Role::Leader(_) => *term > self.state.term,
+            Role::Candidate(it) => !it.is_fresh(facts.now_ms) && !it.is_under_way(),
+            Role::Replica(it) => {
+                let is_overdue = |since_ms| facts.now_ms >= since_ms + STARTUP_PATIENCE_MS;
+                it.primary != *address
+                    && it.joined.is_none_or(|(joined, _)| joined < *term)
+                    && match it.ordered_in {
+                        Some(ordered_in) => ordered_in < *term,
+                        None => it.first_heartbeat_ms.is_some_and(is_overdue),
+                    }
+            }
+        }
+    }
+
+    /// Records that this former primary or nominee has followed the elected primary by itself.
+    pub fn handle_replaced_as_primary(&mut self, now_ms: u64) {
+        if let Role::Replica(following) = &mut self.role {
+            following.replaced_ms = Some(now_ms);
+        }
+    }
+
+    /// Returns whether this node was told to be the primary, cannot commit writes, and is not making
+    /// progress towards that. A full sync may take any time, and another primary would repeat it.
+    pub fn should_be_replaced(&self) -> bool {
+        let Facts { now_ms, can_write, is_sending_snapshot, .. } = self.facts;
+        if !self.state.membership.as_ref().is_some_and(Membership::needs_replicas) {
+            return false;
+        }
+        match &self.role {
+            Role::Asynchronous | Role::Replica(_) => false,
+            Role::Candidate(Election { obstacle, phase, .. }) => {
+                obstacle.is_some() && !matches!(phase, Phase::Fetching(_))
+            }
+            Role::Leader(it) => {
+                let is_syncing = is_sending_snapshot && now_ms < it.answered_until_ms();
+                !can_write || !(it.is_established() && it.has_quorum(0) || is_syncing)
+            }
+        }
+    }
+
+    /// If this node must look failed to sentinels, returns the time up to which their connections
+    /// were opened.
+    pub fn looks_failed_until_ms(&self) -> Option<u64> {
+        match &self.role {
+            Role::Replica(it) => it.replaced_ms.filter(|ms| self.facts.now_ms < ms + REPLACED_MS),
+            _ => self.should_be_replaced().then_some(u64::MAX),
+        }
+    }
+
+    /// Returns whether this replica could be elected, and no member has an available primary.
+    pub fn needs_primary(&self) -> bool {
+        matches!(&self.role, Role::Replica(following) if following.watch.needs_primary)
+    }
+
+    /// Probes the other members while a cluster's replica gets no heartbeats. The other shards may
+    /// still hear from its primary, and would not report it as failed.
+    pub(super) fn watch_primary(&mut self, facts: &Facts) {
+        if !facts.is_in_cluster {
+            return;
+        }
+        let (own, request, now_ms) = (self.report(facts), self.request(Ask::Status), facts.now_ms);
+        let Role::Replica(following) = &mut self.role else { return };
+        let watch = &mut following.watch;
+        let Report { membership: Some(membership), .. } = &own else { return };
+        if own.has_primary() || !membership.needs_replicas() || !facts.can_write {
+            *watch = Watch::default();
+        } else if let Some(probe) = &mut watch.probe {
+            let needs_primary = match probe.decide(&own, false, now_ms) {
+                Outcome::Undecided => return,
+                Outcome::Quorum { .. } => !probe.has_primary(),
+                Outcome::Failed(_) => false,
+            };
+            *watch = Watch { probe: None, next_probe_ms: now_ms + PROBE_PAUSE_MS, needs_primary };
+        } else if now_ms >= watch.next_probe_ms {
+            self.rounds += 1;
+            let probe = watch.probe.insert(Round::new(self.rounds, None, now_ms));
+            for member in membership.members().filter(|it| it.id != own.id) {
+                if probe.ask(&member.address) {
+                    let (to, request) = (member.address.clone(), request.clone());
+                    self.actions.push_back(Action::Send { to, round: self.rounds, request });
+                }
+            }
+        }
+    }
+}
