@@ -1,0 +1,135 @@
+//! Members with an AOF that crash together. The simulations of real nodes also drop unsynced data.
+
+use std::fs;
+
+use super::shard::{
+    assert_keys, field, leave_behind, member, shard_of, wait_for_field, wait_for_members,
+    wait_for_reason, write_keys,
+};
+use crate::common::append_only::{
+    LOAD_FUNCTION, aof_directory, kill, rewrite, run_all, wait_for_rewrite,
+};
+use crate::common::replication::{assert_same_data, config_set, follow, offset, promote};
+use crate::common::{Node, Start};
+
+fn with_aof(appendfsync: &str, more: fn(Start) -> Start) -> [Node; 3] {
+    let start = |workers| member(workers).option("--appendonly", "yes");
+    shard_of([4, 4, 1].map(|workers| more(start(workers).option("--appendfsync", appendfsync))))
+}
+
+fn wait_until_durable(nodes: &[Node]) {
+    nodes.iter().for_each(|node| wait_for_field(node, "quorum_log_durable", "1"));
+}
+
+fn durable_trio() -> [Node; 3] {
+    let nodes = with_aof("always", |start| start);
+    wait_until_durable(&nodes);
+    nodes
+}
+
+fn crash_and_restart(nodes: &mut [Node]) {
+    nodes.iter_mut().for_each(|node| node.signal(libc::SIGSTOP));
+    nodes.iter_mut().for_each(kill);
+    nodes.iter_mut().for_each(Node::start_again);
+}
+
+#[test]
+fn a_shard_recovers_by_itself_each_time_all_members_crash() {
+    let mut nodes = durable_trio();
+    for value in ["first", "after a full sync", "after a rewrite"].map(|it| it.replace(' ', "-")) {
+        write_keys(&nodes[0], &value);
+        for mut client in nodes.iter().map(Node::connect).filter(|_| value.ends_with("rewrite")) {
+            wait_for_rewrite(&mut client);
+            assert_eq!(rewrite(&mut client), "ok");
+        }
+        crash_and_restart(&mut nodes);
+        assert_keys(&nodes[0], &value);
+        wait_for_members(&nodes.each_ref());
+        wait_until_durable(&nodes);
+    }
+    assert_same_data(&nodes.each_ref());
+}
+
+#[test]
+fn a_primary_that_crashes_while_a_replica_is_down_recovers() {
+    let [mut primary, _replica, mut stopped] = durable_trio();
+    kill(&mut stopped);
+    write_keys(&primary, "kept");
+    kill(&mut primary);
+    primary.start_again();
+    assert_keys(&primary, "kept");
+}
+
+/// Kills all members after writes that the second has missed, and restarts the replicas.
+fn lose_primary_ahead_of_second([mut primary, mut lagging, mut current]: [Node; 3]) -> [Node; 2] {
+    let frozen = leave_behind(&primary, &lagging, |primary| {
+        // WAITAOF counts the writes of its own connection.
+        let mut client = primary.connect();
+        write_keys(primary, "kept");
+        run_all(&mut client, &["SET last 1", "WAITAOF 0 1 0"]);
+    });
+    [&mut primary, &mut current].into_iter().for_each(kill);
+    lagging.signal(libc::SIGKILL);
+    drop(frozen);
+    lagging.wait();
+    [&mut lagging, &mut current].into_iter().for_each(Node::start_again);
+    [lagging, current]
+}
+
+/// Regression: both reported offset 0, so the operator could not tell which one to force.
+#[test]
+fn members_that_restart_from_an_aof_show_how_much_they_have() {
+    let nodes = with_aof("everysec", |start| start);
+    run_all(&mut nodes[0].connect(), &["SET first 1", "WAITAOF 0 2 0"]);
+    let [lagging, current] = lose_primary_ahead_of_second(nodes);
+    assert_eq!(field(&lagging, "quorum_log_term"), field(&current, "quorum_log_term"));
+    assert!(offset(&current) > offset(&lagging) + 3000);
+    promote(&current);
+    wait_for_reason(&current, "run QUORUM FORCE on the member with the most recent data");
+    run_all(&mut current.connect(), &["QUORUM FORCE"]);
+    follow(&lagging, &current);
+    assert_keys(&current, "kept");
+}
+
+#[test]
+fn a_lagging_replica_fetches_from_the_aof_of_another_after_a_power_failure() {
+    let [lagging, _current] = lose_primary_ahead_of_second(durable_trio());
+    promote(&lagging);
+    assert_keys(&lagging, "kept");
+}
+
+#[test]
+fn a_member_that_has_stopped_syncing_or_lost_its_aof_does_not_vote_after_a_crash() {
+    let [mut primary, mut unsynced, mut emptied] = durable_trio();
+    config_set(&unsynced, "appendfsync", "everysec");
+    wait_for_field(&unsynced, "quorum_log_durable", "0");
+    write_keys(&primary, "kept");
+    [&mut primary, &mut unsynced, &mut emptied].into_iter().for_each(kill);
+    fs::remove_dir_all(aof_directory(&emptied)).unwrap();
+    for node in [&mut unsynced, &mut emptied, &mut primary] {
+        node.start_again();
+    }
+    for node in [&unsynced, &emptied] {
+        wait_for_reason(&primary, &format!("{} may have lost writes", node.address()));
+    }
+}
+
+/// Regression: these formats dropped field TTLs or functions from full syncs and AOF rewrites.
+#[test]
+fn rdb_compat_drops_no_data_from_members() {
+    let mut nodes = with_aof("always", |start| start.option("--rdb-compat", "9"));
+    wait_until_durable(&nodes);
+    let mut client = nodes[0].connect();
+    run_all(
+        &mut client,
+        &["HSET hash field 1", "HEXPIRE hash 10000 FIELDS 1 field", LOAD_FUNCTION],
+    );
+    wait_for_rewrite(&mut client);
+    assert_eq!(rewrite(&mut client), "ok");
+    crash_and_restart(&mut nodes);
+    wait_for_members(&nodes.each_ref());
+    for mut client in nodes.iter().map(Node::connect) {
+        assert!(client.run("HTTL hash FIELDS 1 field").members()[0].integer() > 0);
+        assert_eq!(client.run("FUNCTION LIST").members().len(), 1);
+    }
+}
