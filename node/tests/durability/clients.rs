@@ -13,6 +13,7 @@ use super::cache::CacheClient;
 use super::deployment::{COMMIT_TIMEOUT_MS, Deployment, MEMBERS};
 use super::history::{Call, History, Outcome, Read, Write};
 use super::keys::{self, Intent, Keys, Request};
+use super::migrator::Migrator;
 use crate::common::client::frame;
 use crate::common::{Client, Random, Reply, eventually};
 
@@ -23,8 +24,17 @@ const REPLY_TIMEOUT: Duration = Duration::from_millis(2 * COMMIT_TIMEOUT_MS);
 const PAUSE_MS: i64 = 50;
 
 /// The error codes which promise that a command did not run.
-const REFUSALS: [&str; 7] =
-    ["NOREPLICAS", "CLUSTERDOWN", "READONLY", "MOVED", "LOADING", "MASTERDOWN", "EXECABORT"];
+const REFUSALS: [&str; 9] = [
+    "NOREPLICAS",
+    "CLUSTERDOWN",
+    "READONLY",
+    "MOVED",
+    "LOADING",
+    "MASTERDOWN",
+    "EXECABORT",
+    "ASK",
+    "TRYAGAIN",
+];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Habit {
@@ -50,6 +60,7 @@ pub type Tally = BTreeMap<String, u64>;
 pub struct Progress {
     acknowledged: [AtomicU64; MEMBERS],
     last_to_acknowledge: AtomicUsize,
+    is_healed: AtomicBool,
     is_over: AtomicBool,
 }
 
@@ -75,15 +86,22 @@ impl Progress {
 pub struct Workload {
     pub progress: Arc<Progress>,
     threads: Vec<JoinHandle<(History, Tally)>>,
+    migrator: Option<JoinHandle<u64>>,
 }
 
 impl Workload {
-    pub fn start(deployment: &Deployment, keys: Keys, random: &mut Random) -> Workload {
+    /// Starts clients of the first `hosts` hosts.
+    pub fn start(
+        deployment: &Deployment,
+        hosts: usize,
+        keys: Keys,
+        random: &mut Random,
+    ) -> Workload {
         let (progress, start) = (Arc::<Progress>::default(), Instant::now());
         let spawn = |(number, habit): (usize, Habit)| {
             let client = RecordingClient {
                 habit,
-                members: deployment.member_addresses(),
+                nodes: deployment.hosts[..hosts].iter().map(|it| it.node.address()).collect(),
                 node: number % MEMBERS,
                 connection: None,
                 keys,
@@ -97,7 +115,7 @@ impl Workload {
             thread::spawn(|| client.run())
         };
         let threads = CLIENTS.into_iter().enumerate().map(spawn).collect();
-        Workload { progress, threads }
+        Workload { progress, threads, migrator: None }
     }
 
     /// Also runs `cache` until the round ends.
@@ -107,6 +125,22 @@ impl Workload {
             let writes = cache.run(|| progress.is_over.load(Relaxed));
             (History::default(), Tally::from([("writes to the full cache".to_owned(), writes)]))
         }));
+    }
+
+    /// Also runs `migrator`, until [`Workload::finish_migrations`].
+    pub fn add_migrator(&mut self, migrator: Migrator) {
+        let progress = Arc::clone(&self.progress);
+        self.migrator =
+            Some(thread::spawn(move || migrator.run(|| progress.is_healed.load(Relaxed))));
+    }
+
+    /// Waits until the slots are back in the shard, and adds their migrations to `total`.
+    pub fn finish_migrations(&mut self, total: &mut Tally) {
+        self.progress.is_healed.store(true, Relaxed);
+        if let Some(migrator) = self.migrator.take() {
+            let count = migrator.join().expect("a migration is stuck");
+            *total.entry("slot migrations".to_owned()).or_default() += count;
+        }
     }
 
     /// Stops the clients, adds their outcomes to `total`, and returns their history.
@@ -128,13 +162,14 @@ impl Workload {
 
 impl Drop for Workload {
     fn drop(&mut self) {
+        self.progress.is_healed.store(true, Relaxed);
         self.progress.is_over.store(true, Relaxed);
     }
 }
 
 struct RecordingClient {
     habit: Habit,
-    members: [SocketAddr; MEMBERS],
+    nodes: Vec<SocketAddr>,
     node: usize,
     connection: Option<Client>,
     keys: Keys,
@@ -154,7 +189,7 @@ impl RecordingClient {
             } else if self.habit == Habit::Pinned {
                 2 * PAUSE_MS
             } else {
-                (self.node, self.connection) = ((self.node + 1) % MEMBERS, None);
+                (self.node, self.connection) = ((self.node + 1) % self.nodes.len(), None);
                 PAUSE_MS
             };
             thread::sleep(Duration::from_millis(pause_ms as u64));
@@ -164,7 +199,7 @@ impl RecordingClient {
 
     /// Returns whether the node has answered all requests as a primary.
     fn send_pipeline(&mut self) -> bool {
-        let connect = || Client::try_connect(self.members[self.node]).ok();
+        let connect = || Client::try_connect(self.nodes[self.node]).ok();
         let Some(client) = self.connection.take().or_else(connect) else { return false };
         client.set_read_timeout(REPLY_TIMEOUT);
         let depth = if self.random.one_in(4) { 3 } else { 1 };
@@ -211,8 +246,10 @@ impl RecordingClient {
             Intent::Write { value, keys } => {
                 let (label, outcome) = match result {
                     Ok(reply) => {
-                        self.progress.acknowledged[call.node].fetch_add(1, Relaxed);
-                        self.progress.last_to_acknowledge.store(call.node, Relaxed);
+                        if let Some(count) = self.progress.acknowledged.get(call.node) {
+                            count.fetch_add(1, Relaxed);
+                            self.progress.last_to_acknowledge.store(call.node, Relaxed);
+                        }
                         let lengths = keys::lengths(&keys, reply);
                         ("writes acknowledged".to_owned(), Outcome::Acknowledged(lengths))
                     }

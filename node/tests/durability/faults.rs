@@ -9,6 +9,7 @@ use super::deployment::{Deployment, MEMBERS, Topology};
 use super::health::wait_until;
 use super::network::Cut;
 use super::schedule::{Fault, FaultKind, Round};
+use crate::common::Reply;
 use crate::common::sentinel::GROUP;
 
 /// With this delay per key, saving or loading the full cache takes about a second.
@@ -51,7 +52,8 @@ impl Injector {
                 progress.wait_for_write("another member takes over", |host| host != primary);
                 self.end(damage, deployment);
             }
-            Round::Timed(faults) => {
+            Round::ShardCrash => self.crash_shard(deployment, progress),
+            Round::Timed(faults) | Round::Migrating(_, faults) => {
                 // Each fault has two events: its start, and then its end.
                 let mut events: Vec<(u64, usize)> = (faults.iter().enumerate())
                     .flat_map(|(at, it)| [(it.start_ms, at), (it.start_ms + it.duration_ms, at)])
@@ -71,6 +73,33 @@ impl Injector {
                 }
             }
         }
+    }
+
+    fn crash_shard(&mut self, deployment: &mut Deployment, progress: &Progress) {
+        let configure = |deployment: &Deployment, member, settings: &str| {
+            wait_until("the persistence is set", || {
+                let set = deployment.ask(member, &format!("CONFIG SET {settings}"));
+                set.and(deployment.ask(member, "CONFIG REWRITE")).ok_or(format!("host {member}"))
+            });
+        };
+        let usual = std::array::from_fn::<_, MEMBERS, _>(|member| {
+            let settings = deployment.ask(member, "CONFIG GET appendonly appendfsync").unwrap();
+            configure(deployment, member, "appendonly yes appendfsync always");
+            settings.members().iter().map(Reply::text).collect::<Vec<_>>().join(" ")
+        });
+        wait_until("all members are durable", || {
+            let is_durable = |info: String| info.contains("quorum_log_durable:1");
+            let other = (0..MEMBERS).find(|it| !deployment.info(*it).is_some_and(is_durable));
+            other.map_or(Ok(()), |member| Err(format!("host {member} is not")))
+        });
+        progress.wait_for_write("the durable shard serves", |_| true);
+        self.note("all members crash");
+        for signal in [libc::SIGSTOP, libc::SIGKILL] {
+            deployment.hosts[..MEMBERS].iter_mut().for_each(|host| host.node.signal(signal));
+        }
+        (0..MEMBERS).for_each(|member| deployment.restart(member));
+        progress.wait_for_write("the shard serves after its crash", |_| true);
+        usual.iter().enumerate().for_each(|(member, it)| configure(deployment, member, it));
     }
 
     fn begin(&mut self, fault: &Fault, primary: usize, deployment: &mut Deployment) -> Damage {

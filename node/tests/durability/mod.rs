@@ -14,6 +14,7 @@
 //! | `schedule`, `faults` | choosing faults, and injecting them |
 //! | `clients`, `keys`, `history` | the workload, its commands, and its record |
 //! | `cache` | further writes, which cause evictions and full syncs |
+//! | `migrator` | slot migrations of the keys under test |
 //! | `checker` | the linearizability check |
 //! | `run` | the rounds, and the summary |
 
@@ -25,6 +26,7 @@ mod faults;
 mod health;
 mod history;
 mod keys;
+mod migrator;
 mod network;
 mod run;
 mod schedule;

@@ -7,11 +7,12 @@ use std::{env, fs, process, thread};
 use super::cache::CacheClient;
 use super::checker::{Anomaly, Violation, check};
 use super::clients::{Tally, Workload};
-use super::deployment::{Deployment, Topology};
+use super::deployment::{Deployment, MEMBERS, Topology};
 use super::faults::Injector;
 use super::health::{HealthyShard, compare_data, inspect, wait_until};
 use super::history::{History, Value};
 use super::keys::Keys;
+use super::migrator::Migrator;
 use super::schedule::Round;
 use crate::common::Random;
 
@@ -85,13 +86,24 @@ impl Run {
         self.rounds += 1;
         self.injector.note(&format!("round {}: {round:?}", self.rounds));
         let keys = Keys { topology: self.deployment.topology, round: self.rounds };
-        let mut workload = Workload::start(&self.deployment, keys, &mut self.random);
+        let migrator = match round {
+            Round::Migrating(kind, _) if keys.topology == Topology::Cluster => {
+                Some(Migrator::new(&self.deployment, *kind))
+            }
+            _ => None,
+        };
+        let hosts = MEMBERS + usize::from(migrator.is_some());
+        let mut workload = Workload::start(&self.deployment, hosts, keys, &mut self.random);
         // In the other rounds, the backlog is large enough for partial syncs.
         if self.rounds % 2 == 1 {
             workload.add_cache_client(self.cache_client());
         }
         workload.progress.wait_for_write("the shard serves", |_| true);
+        if let Some(migrator) = migrator {
+            workload.add_migrator(migrator);
+        }
         self.injector.inject(round, &mut self.deployment, &workload.progress);
+        workload.finish_migrations(&mut self.tally);
 
         self.wait_for_recovery(round);
         workload.progress.wait_for_write("the shard serves again", |_| true);

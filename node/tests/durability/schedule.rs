@@ -3,6 +3,7 @@
 //! A round has at most one fault that loses a member's data. With K = 1, a shard that has two
 //! incomplete members rightly refuses to elect a primary.
 
+use super::migrator::Migration;
 use crate::common::Random;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,6 +89,10 @@ pub enum Round {
     Failover(Fault),
     /// Faults that start and end at fixed times.
     Timed(Vec<Fault>),
+    /// The same, while a cluster migrates the keys under test.
+    Migrating(Migration, Vec<Fault>),
+    /// All members are switched to `appendfsync always`, and then killed at once.
+    ShardCrash,
 }
 
 impl Round {
@@ -96,7 +101,7 @@ impl Round {
     }
 }
 
-/// An endless sequence of rounds. The first three are the same for every seed, so that even a short
+/// An endless sequence of rounds. The first four are the same for every seed, so that even a short
 /// run has a failover, and a primary that returns without its data before any failover.
 pub struct Schedule {
     random: Random,
@@ -152,6 +157,12 @@ impl Iterator for Schedule {
             1 => Round::failover(Isolation),
             2 => Round::Timed(vec![Fault::on_primary(Crash, 0)]),
             3 => Round::Timed(vec![Fault::on_primary(Wipe, 0)]),
+            4 => Round::ShardCrash,
+            _ if self.random.one_in(10) => Round::ShardCrash,
+            _ if self.random.one_in(3) => {
+                let kind = *self.random.pick(&[Migration::Atomic, Migration::KeyByKey]);
+                Round::Migrating(kind, self.overlapping_faults())
+            }
             _ if self.random.one_in(5) => {
                 Round::failover(*self.random.pick(&[Crash, Wipe, CleanRestart, Freeze, Isolation]))
             }
