@@ -4,7 +4,7 @@
 //! cluster has promoted may have missed any of that. So its claim counts as unconfirmed, and no node
 //! deletes keys because of it, until the shard has elected it and it has adopted the logged slots.
 //!
-//! The text is `slots` and a list of entries, each after a comma:
+//! The text is `slots@`, the primary's config epoch, and a list of entries, each after a comma:
 //!
 //! | Entry | Meaning |
 //! | --- | --- |
@@ -23,6 +23,7 @@ use crate::slots::{SlotSet, parse_slot};
 
 #[derive(Debug, Default, PartialEq)]
 struct LoggedSlots {
+    config_epoch: u64,
     owned: SlotSet,
     migrating: BTreeMap<Slot, NodeId>,
     importing: BTreeMap<Slot, NodeId>,
@@ -39,7 +40,7 @@ impl LoggedSlots {
     }
 
     fn encode(&self) -> String {
-        let mut text = String::from("slots");
+        let mut text = format!("slots@{}", self.config_epoch);
         let undecided = self.undecided.iter().map(|(other, slots)| (slots, format!("?{other}")));
         for (slots, suffix) in [(&self.owned, String::new())].into_iter().chain(undecided) {
             for (first, last) in slots.ranges() {
@@ -59,8 +60,10 @@ impl LoggedSlots {
             let (first, last) = text.split_once('-')?;
             Some((slot(first)?.number()..=slot(last)?.number()).filter_map(Slot::new).collect())
         };
-        let mut logged = LoggedSlots::default();
-        for entry in text.split(',').skip(1) {
+        let mut entries = text.strip_prefix("slots@")?.split_terminator(',');
+        let config_epoch = entries.next()?.parse().ok()?;
+        let mut logged = LoggedSlots { config_epoch, ..LoggedSlots::default() };
+        for entry in entries {
             if let Some((number, other)) = entry.split_once('>') {
                 logged.migrating.insert(slot(number)?, id(other)?);
             } else if let Some((number, other)) = entry.split_once('<') {
@@ -92,6 +95,7 @@ impl Machine {
     pub fn logged_slots(&self) -> Option<(u64, String)> {
         let period = self.elected_in.filter(|_| self.is_elected())?;
         let mut logged = LoggedSlots {
+            config_epoch: self.myself().config_epoch,
             owned: self.myself().slots().clone(),
             migrating: self.state.migrating.clone(),
             importing: self.state.importing.clone(),
@@ -132,7 +136,7 @@ impl Machine {
     /// Makes this node's slots those of its log. `is_verified` says that a majority has had no
     /// objection to its claim, which settles the slots whose migration may have ended.
     fn adopt(&mut self, logged: LoggedSlots, is_verified: bool) {
-        let LoggedSlots { owned, migrating, importing, undecided } = logged;
+        let LoggedSlots { config_epoch, owned, migrating, importing, undecided } = logged;
         let current = |(slot, id): (Slot, NodeId)| Some((slot, self.primary_of_shard(id)?));
         let migrating: BTreeMap<_, _> = migrating.into_iter().filter_map(current).collect();
         let mut importing: BTreeMap<_, _> = importing.into_iter().filter_map(current).collect();
@@ -153,11 +157,20 @@ impl Machine {
                 returned.insert(slot);
             }
         }
-        // The target of a migrating slot may have claimed it since.
-        let has_left =
-            |slot: &Slot| self.state.owner(*slot).is_some_and(|it| !self.is_in_own_shard(it.id));
-        let missing =
-            owned.without(&claimed).without(&migrating.keys().copied().filter(has_left).collect());
+        let (mut missing, mut outranked) = (SlotSet::default(), SlotSet::default());
+        for slot in owned.without(&claimed).iter() {
+            match self.state.owner(slot).filter(|it| !self.is_in_own_shard(it.id)) {
+                // The target of a migrating slot may have claimed it since.
+                Some(_) if migrating.contains_key(&slot) => {}
+                // The owner may have accepted writes since, so neither shard's keys are deleted.
+                Some(owner) if owner.config_epoch > config_epoch => {
+                    importing.insert(slot, owner.primary.unwrap_or(owner.id));
+                    outranked.insert(slot);
+                }
+                _ => missing.insert(slot),
+            }
+        }
+        self.strays.add_lost(&outranked);
         self.import_sources.extend(&importing);
         (self.state.migrating, self.state.importing) = (migrating, importing);
         self.strays.set_foreign(foreign);
@@ -195,10 +208,14 @@ mod tests {
     }
 
     /// Elects node 1, which claims slots 0 and 1, with `logged` slots. `B` stands for node 2, which
-    /// owns slot 2. Returns the slots that node 1 then logs.
+    /// owns slot 2 under config epoch 5. Returns the slots that node 1 then logs. A text without a
+    /// config epoch has the same.
     fn elect(has_taken_over: bool, logged: &str) -> String {
+        let logged = logged.replace("slots,", "slots@5,").replace('B', id(2).as_str());
         let mut state = ClusterState::new(Node::new(id(1), NodeFlags::PRIMARY));
-        state.insert(Node::new(id(2), NodeFlags::PRIMARY));
+        let mut other = Node::new(id(2), NodeFlags::PRIMARY);
+        other.config_epoch = 5;
+        state.insert(other);
         for (slot, owner) in [(0, 1), (1, 1), (2, 2)] {
             state.assign(Slot::new(slot).unwrap(), Some(id(owner)));
         }
@@ -206,14 +223,15 @@ mod tests {
         let mut machine = Machine::new(state, Config::default(), facts, 1, 0);
         machine.has_taken_over = has_taken_over;
         assert!(machine.header().is_unconfirmed && machine.logged_slots().is_none());
-        machine.handle_elected(1, 3, Some(&logged.replace('B', id(2).as_str())));
+        machine.handle_elected(1, 3, Some(&logged));
         assert!(!machine.header().is_unconfirmed);
-        machine.logged_slots().unwrap().1.replace(id(2).as_str(), "B")
+        let text = machine.logged_slots().unwrap().1.replace(id(2).as_str(), "B");
+        format!("slots,{}", text.split_once(',').unwrap_or_default().1)
     }
 
     #[test]
     fn the_log_decides_which_slots_are_owned_and_open() {
-        for logged in ["slots,0-0", "slots,0-2", "slots,0-1,1>B,2<B", "slots,0-1,2-2?B", "slots"] {
+        for logged in ["slots,0-0", "slots,0-2", "slots,0-1,1>B,2<B", "slots,0-1,2-2?B", "slots,"] {
             assert_eq!([elect(false, logged), elect(true, logged)], [logged; 2]);
         }
     }
@@ -229,5 +247,11 @@ mod tests {
     #[test]
     fn a_migrating_slot_is_not_taken_back_from_its_target() {
         assert_eq!(elect(false, "slots,0-2,2>B"), "slots,0-1,2>B");
+    }
+
+    /// An operator may have reassigned the slot while the shard was down.
+    #[test]
+    fn a_slot_is_not_taken_back_from_a_later_owner() {
+        assert_eq!(elect(false, "slots@4,0-2"), "slots,0-1,2-2?B,2<B");
     }
 }

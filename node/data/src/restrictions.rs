@@ -36,7 +36,15 @@ pub fn check_restrictions<'s>(
         }
         // SETSLOT gives a slot away only if it is empty, which an unelected node cannot know.
         let needs_data = |spec: &Spec| spec.uses_data() || spec.name == "cluster|setslot";
-        return if all().any(needs_data) { Err(refusal(worker)) } else { Ok(()) };
+        // The election restores the logged slots. A new node, which is alone, has none.
+        let changes_slots = |spec: &Spec| {
+            ["cluster|addslots", "cluster|delslots", "cluster|flushslots"]
+                .iter()
+                .any(|name| spec.name.starts_with(name))
+                && worker.node().shared.replication.synchronous().machine().members().len() > 1
+        };
+        let is_refused = all().any(|spec| needs_data(spec) || changes_slots(spec));
+        return if is_refused { Err(refusal(worker)) } else { Ok(()) };
     }
     if has(restriction::UNSAVED) && !follows && (writes || is_ping) {
         return Err(Error::UNSAVED);

@@ -109,3 +109,14 @@ fn a_cluster_replaces_a_primary_that_only_its_replicas_cannot_reach() {
     assert_keys(new, "kept");
     wait_until_replica_of(&old, new);
 }
+
+#[test]
+fn a_nominee_refuses_changes_of_its_slots_that_its_election_would_undo() {
+    let [mut primary, _one, _other, nominee, mut last] = cluster(0);
+    [&mut last, &mut primary].into_iter().for_each(kill);
+    run_all(&mut nominee.connect(), &["CLUSTER FAILOVER TAKEOVER"]);
+    wait_for_status(&nominee, "waiting");
+    for command in ["CLUSTER DELSLOTS 0", "CLUSTER ADDSLOTSRANGE 0 1", "CLUSTER FLUSHSLOTS"] {
+        assert!(nominee.connect().run(command).error().starts_with("CLUSTERDOWN"), "{command}");
+    }
+}
