@@ -130,9 +130,13 @@ impl Reconfigure<super::worker::DataNode> for Worker {
         } else {
             drop(turn);
         }
+        if has_changed("dir") {
+            let shared = Arc::clone(&worker.borrow().node().shared);
+            shared.replication.synchronous().has_changed_directory.store(true, Relaxed);
+        }
         // A step may need the configuration's lock and all stripes, so a transaction leaves the
         // change to the next periodic one.
-        if has_changed("min-sync-replicas") && !client.inside {
+        if (has_changed("min-sync-replicas") || has_changed("dir")) && !client.inside {
             step(worker, |_, _| ()).await;
         }
     }

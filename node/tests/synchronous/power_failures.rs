@@ -114,6 +114,20 @@ fn a_member_that_has_stopped_syncing_or_lost_its_aof_does_not_vote_after_a_crash
     }
 }
 
+/// A rewrite in between would have moved the AOF.
+#[test]
+fn a_member_whose_directory_was_changed_and_restored_is_not_durable() {
+    let nodes = with_aof("always", |start| start.option("--enable-protected-configs", "yes"));
+    wait_until_durable(&nodes);
+    let moved = &nodes[2];
+    let elsewhere = moved.directory().join("elsewhere");
+    fs::create_dir(&elsewhere).unwrap();
+    for directory in [&elsewhere, moved.directory()] {
+        config_set(moved, "dir", directory.to_str().unwrap());
+    }
+    assert_eq!(field(moved, "quorum_log_durable"), "0");
+}
+
 /// Regression: these formats dropped field TTLs or functions from full syncs and AOF rewrites.
 #[test]
 fn rdb_compat_drops_no_data_from_members() {

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use super::shard::{
     assert_keys, field, following, lock_out_members, member, run_when_served, shard_of, state_file,
-    trio, wait_for_field, wait_for_leader, wait_for_members, wait_for_reason, wait_for_status,
-    wipe, with_member_user, write_keys,
+    trio, wait_for_field, wait_for_members, wait_for_reason, wait_for_status, wipe,
+    with_member_user, write_keys,
 };
 use crate::common::append_only::{kill, run_all};
 use crate::common::node::Process;
@@ -150,7 +150,10 @@ fn wiped_members_found_no_new_shard_if_that_is_not_allowed() {
     wait_for_reason(&primary, "run QUORUM FORCE on the member with the most recent data");
     promote(&survivor);
     run_all(&mut survivor.connect(), &["QUORUM FORCE"]);
-    assert_keys(wait_for_leader(&[&survivor]), "kept");
+    wait_for_status(&survivor, "forced");
+    [&primary, &wiped].into_iter().for_each(|node| follow(node, &survivor));
+    wait_for_members(&[&survivor, &primary, &wiped]);
+    assert_keys(&survivor, "kept");
 }
 
 /// Runs a client `script` that increments a key through the sentinel, while that replaces a primary

@@ -55,8 +55,8 @@ impl MarkReader {
                 Some(text) => LogSummary::decode(text.as_bytes()),
                 None => self.last.take().map(|it| it.summary),
             };
-            self.last =
-                offset.parse().ok().zip(summary).map(|(offset, summary)| Mark { offset, summary });
+            let offset = offset.parse::<i64>().ok().and_then(|it| it.try_into().ok());
+            self.last = offset.zip(summary).map(|(offset, summary)| Mark { offset, summary });
         }
     }
 }

@@ -120,7 +120,7 @@ pub(super) enum Outcome {
     Undecided,
     /// The replies are a promise quorum of the best log. `source` has it, or else the candidate.
     Quorum {
-        best: Report,
+        best: Box<Report>,
         source: Option<Address>,
     },
     Failed(String),
@@ -190,7 +190,7 @@ impl Round {
         match best.filter(|_| has_quorum) {
             _ if self.outstanding > 0 && now_ms < self.deadline_ms => Outcome::Undecided,
             Some((best, source)) => {
-                Outcome::Quorum { best: (*best).clone(), source: source.cloned() }
+                Outcome::Quorum { best: Box::new((*best).clone()), source: source.cloned() }
             }
             None => Outcome::Failed(self.describe_failure(own, membership, has_promised)),
         }

@@ -86,7 +86,7 @@ enum Event {
     /// The time that the node's machine has asked for.
     Timer(NodeIndex),
     Client,
-    Arrive(Envelope),
+    Arrive(Box<Envelope>),
     /// The request with this number times out, unless it has been answered.
     Timeout(NodeIndex, u64),
     /// The node connects to its primary, unless it has left this attempt.
@@ -136,7 +136,7 @@ impl Shard {
                 }
             }
             Event::Client => self.run_clients(),
-            Event::Arrive(envelope) => self.arrive(envelope),
+            Event::Arrive(envelope) => self.arrive(*envelope),
             Event::Timeout(node, _) | Event::Connect(node, _)
                 if self.nodes[node].orders.is_frozen =>
             {

@@ -62,7 +62,7 @@ impl Shard {
         } else if self.chance(self.faults.loss) {
             at_ms += self.random.below(3000);
         }
-        self.clock.at(at_ms, Event::Arrive(Envelope { from, to, message }));
+        self.clock.at(at_ms, Event::Arrive(Box::new(Envelope { from, to, message })));
     }
 
     pub(super) fn arrive(&mut self, envelope: Envelope) {

@@ -92,7 +92,7 @@ pub fn with_facts<T>(cx: &impl Context, look: impl FnOnce(&mut Machine, &Facts) 
         syncs_each_write: persistence.appendonly
             && persistence.appendfsync == AppendFsync::Always
             && !persistence.no_appendfsync_on_rewrite
-            && persistence.dir.as_path() == shared.synchronous.directory,
+            && !shared.synchronous.has_changed_directory.load(Relaxed),
         synced,
         allows_stale_reads: config.quorum_allow_stale_reads,
         allows_new_shard: config.quorum_allow_new_shard,

@@ -207,6 +207,10 @@ pub fn decide<C: Context>(cx: &mut C, connection: &Connection<C>, writes: bool) 
         _ if writes => offset_for_write(cx),
         // A later acknowledgement shows that this node was still the primary (rule 19).
         _ if !may_read_alone(cx) => {
+            // A primary that is being demoted can no longer ask for one.
+            if cx.keyspace().settings.is_replica {
+                return Some(Verdict::Fail { start, reason: Failure::Deposed });
+            }
             request_acks(cx);
             cx.history().log.end() + cx.replication().held.len() as u64
         }

@@ -26,7 +26,6 @@ pub mod service;
 pub mod slots;
 mod state_file;
 
-use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -48,8 +47,8 @@ pub struct Synchronous {
     machine: Mutex<Machine>,
     file: Arc<QuorumFile>,
     pub(crate) commit: Commit,
-    /// `dir` at startup. A restart would not find an AOF in another directory.
-    directory: PathBuf,
+    /// Whether `dir` was ever changed, so that a restart may not find the latest AOF.
+    pub has_changed_directory: AtomicBool,
     announced: Mutex<Announced>,
     /// Whether the machine has a shard, for readers that must not lock.
     is_member: AtomicBool,
@@ -77,7 +76,7 @@ impl Synchronous {
             machine: Mutex::new(machine),
             file: Arc::new(file),
             commit: Commit::new(workers),
-            directory: config.persistence.dir.as_path().to_owned(),
+            has_changed_directory: AtomicBool::new(false),
             needs_primary: AtomicBool::new(false),
             announced: Mutex::default(),
             is_invited: AtomicBool::new(false),

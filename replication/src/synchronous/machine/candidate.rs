@@ -91,7 +91,7 @@ impl Machine {
                         if round.term.is_none() && self.state.is_solitary() =>
                     {
                         self.begin_term();
-                        self.win(best, facts);
+                        self.win(*best, facts);
                     }
                     Outcome::Quorum { .. } if round.term.is_none() => {
                         let members = round.asked().cloned().collect();
@@ -99,9 +99,9 @@ impl Machine {
                         self.store();
                         self.begin_round(Some(term), members, now_ms);
                     }
-                    Outcome::Quorum { best, source: None } => self.win(best, facts),
+                    Outcome::Quorum { best, source: None } => self.win(*best, facts),
                     Outcome::Quorum { best, source: Some(source) } => {
-                        let fetch = Fetch::new(round.number, source.clone(), best, now_ms);
+                        let fetch = Fetch::new(round.number, source.clone(), *best, now_ms);
                         election.phase = Phase::Fetching(fetch);
                         self.log(format!("Fetching the most recent log from {source}"));
                         self.actions.push_back(Action::Fetch(source));

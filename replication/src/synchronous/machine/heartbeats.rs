@@ -145,7 +145,10 @@ impl Machine {
         let Role::Replica(following) = &mut self.role else { return };
         let watch = &mut following.watch;
         let Report { membership: Some(membership), .. } = &own else { return };
-        if own.has_primary() || !membership.needs_replicas() || !facts.can_write {
+        // A primary that runs an earlier release sends no heartbeats.
+        let has_primary =
+            own.has_primary() || facts.is_linked && following.first_heartbeat_ms.is_none();
+        if has_primary || !membership.needs_replicas() || !facts.can_write {
             *watch = Watch::default();
         } else if let Some(probe) = &mut watch.probe {
             let needs_primary = match probe.decide(&own, false, now_ms) {
