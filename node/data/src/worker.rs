@@ -85,7 +85,10 @@ impl ringfort_engine::Node for DataNode {
         match worker.node().cluster {
             // The cluster bus also delivers the message to replicas.
             Some(_) => publish_on_bus(worker, kind, &args[1], &args[2]),
-            None => publish::replicate_keyless(worker, args),
+            None => {
+                ringfort_links::synchronous::service::note_published(worker, &args[1], &args[2]);
+                publish::replicate_keyless(worker, args);
+            }
         }
     }
 

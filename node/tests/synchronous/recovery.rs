@@ -83,6 +83,20 @@ fn members_follow_a_replica_that_was_promoted_by_mistake() {
     assert!(client.try_read().is_err(), "the former primary keeps its clients");
 }
 
+/// Regression: a sentinel that had switched first regarded it as down for a minute.
+#[test]
+fn a_former_primary_looks_failed_until_a_sentinel_announces_its_successor() {
+    let [old, new, other] = trio();
+    let mut sentinel = old.connect();
+    run_all(&mut sentinel, &["CLIENT SETNAME sentinel-0123abcd-cmd"]);
+    promote(&new);
+    wait_for_members(&[&new, &old, &other]);
+    eventually("it looks failed", || sentinel.run("PING").is_error().then_some(()));
+    let hello = format!("127.0.0.1,26379,id,1,{GROUP},127.0.0.1,{},1", new.port());
+    run_all(&mut sentinel, &[&format!("PUBLISH __sentinel__:hello {hello}")]);
+    assert_eq!(sentinel.run("PING").text(), "PONG");
+}
+
 #[test]
 fn sentinels_find_a_primary_that_they_have_not_promoted() {
     for kind in [Server::Ours(1), Server::Redis] {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_engine::restriction;
-use ringfort_replication::synchronous::{Service, Status};
+use ringfort_replication::synchronous::{Address, Service, Status};
 use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::on_all_workers;
@@ -53,6 +53,21 @@ pub fn refusal(cx: &impl Context) -> Error {
     // Other clients look for a new primary only when they have to connect again.
     let closes = !is_in_cluster && machine.should_be_replaced();
     Error::text(text).with_kind(if closes { ErrorKind::Unavailable } else { ErrorKind::Other })
+}
+
+/// Learns from a sentinel's hello message which node it regards as the primary.
+pub fn note_published(cx: &impl Context, channel: &[u8], message: &[u8]) {
+    if channel != b"__sentinel__:hello" || !cx.history().restrictions.has(restriction::LOOKS_FAILED)
+    {
+        return;
+    }
+    // The message ends with the primary's host, port and config epoch.
+    let mut fields = std::str::from_utf8(message).unwrap_or_default().rsplit(',').skip(1);
+    if let (Some(Ok(port)), Some(host)) = (fields.next().map(str::parse), fields.next()) {
+        let mut machine = cx.replication().shared.synchronous.machine();
+        machine.handle_hello(&Address::new(host, port));
+        cx.history().restrictions.look_failed(machine.looks_failed_until_ms());
+    }
 }
 
 /// Like [`announce`], but only if that restricts clients further.

@@ -4,7 +4,7 @@
 use super::{Machine, Role};
 use crate::synchronous::action::{Action, Facts};
 use crate::synchronous::election::{Election, Outcome, Phase, Round};
-use crate::synchronous::membership::Membership;
+use crate::synchronous::membership::{Address, Membership};
 use crate::synchronous::message::{Ask, Heartbeat, Report, Request};
 use crate::synchronous::term::MemberId;
 
@@ -16,7 +16,7 @@ const PROBE_PAUSE_MS: u64 = 500;
 const STARTUP_PATIENCE_MS: u64 = 1000;
 
 /// How long a former primary that has followed its successor by itself looks failed to the sentinels
-/// that were connected before. They reconnect when they learn of a new primary.
+/// that were connected before, unless one of them announces the successor.
 const REPLACED_MS: u64 = 60_000;
 
 /// A replica's search for an available primary, while it gets no heartbeats from one.
@@ -99,6 +99,13 @@ impl Machine {
     pub fn handle_replaced_as_primary(&mut self, now_ms: u64) {
         if let Role::Replica(following) = &mut self.role {
             following.replaced_ms = Some(now_ms);
+        }
+    }
+
+    /// Handles a sentinel's announcement of `primary`, which the other sentinels will adopt.
+    pub fn handle_hello(&mut self, primary: &Address) {
+        if let Role::Replica(following) = &mut self.role {
+            following.replaced_ms.take_if(|_| following.primary == *primary);
         }
     }
 
