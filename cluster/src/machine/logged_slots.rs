@@ -223,6 +223,9 @@ mod tests {
         let mut machine = Machine::new(state, Config::default(), facts, 1, 0);
         machine.has_taken_over = has_taken_over;
         assert!(machine.header().is_unconfirmed && machine.logged_slots().is_none());
+        // Regression: the keys of such an import did not reach the replicas.
+        let import = machine.receive_slots(1, id(9), id(2), Slot::new(2).into_iter().collect());
+        assert!(format!("{import:?}").contains("has not elected it"), "{import:?}");
         machine.handle_elected(1, 3, Some(&logged));
         assert!(!machine.header().is_unconfirmed);
         let text = machine.logged_slots().unwrap().1.replace(id(2).as_str(), "B");

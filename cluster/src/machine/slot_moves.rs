@@ -251,6 +251,10 @@ impl Machine {
         if !self.myself().is_primary() {
             return error("Slot migration can only be used on primary nodes.");
         }
+        // Such a node may lack committed writes, and does not log those that it makes.
+        if self.is_unelected() {
+            return error("This node's synchronous shard has not elected it yet");
+        }
         if !self.state.importing.is_empty() {
             return error("Slots are being manually imported");
         }
