@@ -138,6 +138,15 @@ fn blocked_client_is_redirected_when_its_slot_moves() {
 #[test]
 fn messages_reach_subscribers_at_other_nodes() {
     let nodes = small_cluster();
+    // A message is not sent to a node whose link is still connecting.
+    for (from, to) in [(2, 0), (2, 1), (0, 2)] {
+        let [mut sender, mut receiver] = [from, to].map(|at| nodes[at].connect());
+        eventually("the link is up", || {
+            sender.run("PUBLISH probe x");
+            (cluster_field(&mut receiver, "cluster_stats_pubsub_bytes_received") != "0")
+                .then_some(())
+        });
+    }
     let mut everywhere: Vec<Client> = nodes.iter().map(Node::connect).collect();
     for client in &mut everywhere {
         client.run("SUBSCRIBE news");
