@@ -34,8 +34,10 @@ pub fn check_restrictions<'s>(
         if has(restriction::LOADING) {
             all().try_for_each(|spec| check_loading(worker, spec))?;
         }
-        // SETSLOT gives a slot away only if it is empty, which an unelected node cannot know.
-        let needs_data = |spec: &Spec| spec.uses_data() || spec.name == "cluster|setslot";
+        // SETSLOT gives a slot away only if it is empty, which an unelected node cannot know. The
+        // cluster learns of an election before the node logs its writes, such as imported keys.
+        let moves_slots = ["cluster|setslot", "cluster|migrateslots", "cluster|syncslots"];
+        let needs_data = |spec: &Spec| spec.uses_data() || moves_slots.contains(&spec.name);
         // The election restores the logged slots. A new node, which is alone, has none.
         let changes_slots = |spec: &Spec| {
             ["cluster|addslots", "cluster|delslots", "cluster|flushslots"]
