@@ -400,6 +400,8 @@ fn slot_has_one_owner_with_all_keys_after_source_or_target_dies() {
     let (mut giver, mut counted) = (0, 0);
     for death in 0..deaths() {
         let (from, to) = (groups[giver].0, groups[1 - giver].0);
+        // Replication is asynchronous, and the source may die before the first WAIT.
+        wait_until_caught_up(&nodes[from], &nodes[groups[giver].1]);
         begin_move(&nodes[from], &nodes[to], 3300, 3300);
         let dies = death / 2 % 2;
         // The delay ranges from before the first key is sent to after the last.
