@@ -46,6 +46,7 @@ pub enum RewriteOutcome {
 pub struct Rewrites {
     report: RewriteReport,
     retry_at_ms: u64,
+    repair_at_ms: u64,
 }
 
 impl Rewrites {
@@ -79,6 +80,12 @@ impl Rewrites {
         }
     }
 
+    /// Returns whether a failed sync may cause a rewrite now. A disk may accept each base, and still
+    /// fail each sync of the next incremental file.
+    pub fn may_repair(&self, now_ms: u64) -> bool {
+        now_ms >= self.repair_at_ms
+    }
+
     pub fn handle_started(&mut self, now_ms: u64) {
         (self.report.since_ms, self.report.is_scheduled) = (Some(now_ms), false);
         self.report.rewrites += 1;
@@ -88,7 +95,10 @@ impl Rewrites {
         let report = &mut self.report;
         report.last_took_s = report.since_ms.take().map(|since_ms| (now_ms - since_ms) / 1000);
         match outcome {
-            RewriteOutcome::Written { bytes } => self.handle_base(bytes),
+            RewriteOutcome::Written { bytes } => {
+                self.handle_base(bytes);
+                self.repair_at_ms = now_ms + RETRY_MS;
+            }
             RewriteOutcome::Cancelled => {}
             RewriteOutcome::Failed { has_snapshot_point } => {
                 report.failures_in_a_row += 1;
@@ -126,6 +136,13 @@ mod tests {
         let growth = RewriteReason::Growth { percent: 100 };
         assert_eq!(rewrites.due(false, 4000, LIMIT, 0), Some(growth));
         assert_eq!(rewrites.due(false, 4000, GrowthLimit { percent: 0, ..LIMIT }, 0), None);
+    }
+
+    #[test]
+    fn an_aof_that_stays_unusable_is_not_rewritten_in_a_loop() {
+        let mut rewrites = Rewrites::default();
+        rewrites.handle_ended(RewriteOutcome::Written { bytes: 10 }, 0);
+        assert_eq!([999, 1000].map(|now_ms| rewrites.may_repair(now_ms)), [false, true]);
     }
 
     #[test]

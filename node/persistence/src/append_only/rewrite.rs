@@ -48,7 +48,9 @@ pub fn rewrite_if_due(cx: &mut impl Context) {
     let file = &cx.persistence().shared.append_only;
     let persistence = &cx.config().persistence;
     let appender = file.appender();
-    let is_unusable = appender.as_ref().map_or(persistence.appendonly, |it| it.needs_rewrite());
+    let may_repair = lock(&file.rewrites).may_repair(cx.now().mono_ms());
+    let is_unusable =
+        appender.as_ref().map_or(persistence.appendonly, |it| may_repair && it.needs_rewrite());
     let bytes = appender.map_or(0, |appender| appender.bytes());
     let limit = GrowthLimit {
         bytes_min: persistence.auto_aof_rewrite_min_size_bytes as u64,
