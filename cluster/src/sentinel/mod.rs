@@ -55,7 +55,7 @@ pub use action::{Action, ConnectionId, Level};
 pub use address::is_ip;
 pub use commands::CommandEnv;
 pub use conf::{BadLine, Line, NAMES, current_name};
-pub use hello::CHANNEL;
+pub use hello::{CHANNEL, Hello};
 use link::{Login, Request};
 pub use own::SentinelOptions;
 use own::{ConnectionPeer, LocalSentinel};

@@ -11,6 +11,10 @@ use ringfort_script::FunctionFlags;
 
 use crate::worker::Worker;
 
+/// The subcommands of CLUSTER that change a shard's slots, which a synchronous shard logs.
+pub const SLOT_CHANGES: [&str; 6] =
+    ["setslot", "addslots", "addslotsrange", "delslots", "delslotsrange", "flushslots"];
+
 /// Fails if the node's state, such as loading or read-only, forbids the command. The checks run
 /// in the same order as in Redis, and commands from the primary always pass. `others` are the
 /// commands that it would run (the queue of an EXEC). Also records that a writable replica has
@@ -40,9 +44,7 @@ pub fn check_restrictions<'s>(
         let needs_data = |spec: &Spec| spec.uses_data() || moves_slots.contains(&spec.name);
         // The election restores the logged slots. A new node, which is alone, has none.
         let changes_slots = |spec: &Spec| {
-            ["cluster|addslots", "cluster|delslots", "cluster|flushslots"]
-                .iter()
-                .any(|name| spec.name.starts_with(name))
+            spec.name.strip_prefix("cluster|").is_some_and(|name| SLOT_CHANGES.contains(&name))
                 && worker.node().shared.replication.synchronous().machine().members().len() > 1
         };
         let is_refused = all().any(|spec| needs_data(spec) || changes_slots(spec));

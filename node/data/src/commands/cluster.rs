@@ -17,6 +17,7 @@ use ringfort_store::number_set::NumberSet;
 
 use crate::cluster::{Control, close_slot, flush_slot, tell_control};
 use crate::commands::{control_thread, slot_stats, with_stripes};
+use crate::restrictions::SLOT_CHANGES;
 use crate::worker::{Client, Worker};
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -105,9 +106,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         // The slot stays with this node, so resume serving it.
         tell_control(&mut worker.borrow_mut(), Control::confirm_map);
     }
-    let changes =
-        ["setslot", "addslots", "addslotsrange", "delslots", "delslotsrange", "flushslots"];
-    if answer.is_ok() && leads && changes.iter().any(|name| words.is(1, name)) {
+    if answer.is_ok() && leads && SLOT_CHANGES.iter().any(|name| words.is(1, name)) {
         slots::confirm(worker, period).await?;
     }
     answer

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_cluster::sentinel::{CHANNEL, Hello};
 use ringfort_engine::restriction;
 use ringfort_replication::synchronous::{Address, Service, Status};
 use ringfort_resp::error::{Error, ErrorKind};
@@ -57,15 +58,12 @@ pub fn refusal(cx: &impl Context) -> Error {
 
 /// Learns from a sentinel's hello message which node it regards as the primary.
 pub fn note_published(cx: &impl Context, channel: &[u8], message: &[u8]) {
-    if channel != b"__sentinel__:hello" || !cx.history().restrictions.has(restriction::LOOKS_FAILED)
+    if channel == CHANNEL.as_bytes()
+        && cx.history().restrictions.has(restriction::LOOKS_FAILED)
+        && let Some(hello) = Hello::read(message)
     {
-        return;
-    }
-    // The message ends with the primary's host, port and config epoch.
-    let mut fields = std::str::from_utf8(message).unwrap_or_default().rsplit(',').skip(1);
-    if let (Some(Ok(port)), Some(host)) = (fields.next().map(str::parse), fields.next()) {
         let mut machine = cx.replication().shared.synchronous.machine();
-        machine.handle_hello(&Address::new(host, port));
+        machine.handle_hello(&Address::new(&hello.primary_host, hello.primary_port));
         cx.history().restrictions.look_failed(machine.looks_failed_until_ms());
     }
 }
