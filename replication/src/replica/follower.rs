@@ -397,6 +397,11 @@ impl Follower {
         self.state() == LinkState::Connected
     }
 
+    /// Returns whether a handshake or a full sync is under way.
+    pub fn awaits_data(&self) -> bool {
+        self.sync.is_some() || self.is_linked() && !self.is_up()
+    }
+
     /// Returns whether `attempt` is still wanted, and has no connection yet.
     pub fn is_connecting(&self, attempt: u64) -> bool {
         self.is_at(Stage::Connecting, attempt)

@@ -30,6 +30,10 @@ pub struct Facts {
     pub can_write: bool,
     /// Whether a member is waiting for a full sync from this node, or is loading it.
     pub is_sending_snapshot: bool,
+    /// Whether this node has asked another for its data, and has not installed it yet.
+    pub is_receiving_snapshot: bool,
+    /// Whether the last attempt to replicate from another node has failed.
+    pub has_link_failed: bool,
     /// Whether the node is configured to sync each write to its AOF.
     pub syncs_each_write: bool,
     /// The offset up to which the AOF is synced, if a restart would load it.
@@ -57,6 +61,8 @@ impl Default for Facts {
             is_in_cluster: false,
             can_write: true,
             is_sending_snapshot: false,
+            is_receiving_snapshot: false,
+            has_link_failed: false,
             syncs_each_write: false,
             synced: None,
             allows_stale_reads: false,

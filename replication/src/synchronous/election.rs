@@ -225,6 +225,8 @@ pub(super) struct Fetch {
     pub round: u64,
     pub source: Address,
     pub best: Report,
+    /// An attempt has failed. The next may fail too, such as on a disk too small for the snapshot.
+    pub has_failed: bool,
     check_ms: u64,
     asked_ms: u64,
     confirmed_ms: u64,
@@ -233,7 +235,8 @@ pub(super) struct Fetch {
 impl Fetch {
     pub fn new(round: u64, source: Address, best: Report, now_ms: u64) -> Fetch {
         let check_ms = now_ms + FETCH_CHECK_MS;
-        Fetch { round, source, best, check_ms, asked_ms: now_ms, confirmed_ms: now_ms }
+        let (asked_ms, confirmed_ms) = (now_ms, now_ms);
+        Fetch { round, source, best, has_failed: false, check_ms, asked_ms, confirmed_ms }
     }
 
     /// Handles the source's status. It must still have the promised term and log (rule 10).
@@ -318,7 +321,7 @@ mod tests {
 
     #[test]
     fn a_candidate_waits_for_a_lease_unless_its_holder_has_promised() {
-        let granted = |holder| Some(Contact { has_primary: true, lease_ms: 300, holder });
+        let granted = |holder| Some(Contact { lease_ms: 300, holder, ..Contact::default() });
         let (own, third) = (report(1, 5, 10), report(3, 5, 10));
         for (contact, end_ms) in [(granted(Some(third.id)), 300), (granted(None), 300), (None, 500)]
         {

@@ -256,9 +256,16 @@ impl Leadership {
 
     pub fn handle_heartbeat_reply(&mut self, round: u64, report: Option<&Report>) {
         for (id, peer) in &mut self.peers {
-            let is_granted = report.is_some_and(|it| it.id == *id && it.term <= self.term);
-            peer.heartbeats.handle_reply(round, is_granted);
+            let granted = report.filter(|it| it.id == *id && it.term <= self.term);
+            peer.heartbeats.handle_reply(round, granted);
         }
+    }
+
+    /// Returns whether a quorum answers heartbeats, and a member confirms that it is in a full sync.
+    /// This node cannot tell by itself, because the member's link may be cut.
+    pub fn awaits_full_sync(&self, now_ms: u64) -> bool {
+        now_ms < self.answered_until_ms()
+            && self.peers.values().any(|it| it.heartbeats.is_syncing())
     }
 
     /// Returns the time until which no other primary can be elected (rule 19).
@@ -268,7 +275,7 @@ impl Leadership {
     }
 
     /// Returns the time until which the answers of a commit quorum to heartbeats count as recent.
-    pub fn answered_until_ms(&self) -> u64 {
+    fn answered_until_ms(&self) -> u64 {
         self.membership.committed(|id| match id == self.id {
             true => u64::MAX,
             false => self.peers.get(&id).map_or(0, |peer| peer.heartbeats.lease_until_ms()),

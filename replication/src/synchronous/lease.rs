@@ -30,6 +30,7 @@ pub(super) struct Heartbeats {
     round: Option<u64>,
     sent_ms: u64,
     has_failed: bool,
+    is_syncing: bool,
     lease_until_ms: u64,
 }
 
@@ -44,13 +45,19 @@ impl Heartbeats {
         is_due
     }
 
-    pub fn handle_reply(&mut self, round: u64, is_granted: bool) {
+    /// `granted` is the member's report, if it has granted the lease.
+    pub fn handle_reply(&mut self, round: u64, granted: Option<&Report>) {
         if self.round.take_if(|it| *it == round).is_some() {
-            self.has_failed = !is_granted;
-            if is_granted {
+            self.has_failed = granted.is_none();
+            self.is_syncing = granted.is_some_and(|it| it.contact.is_none_or(|it| it.is_syncing));
+            if granted.is_some() {
                 self.lease_until_ms = self.sent_ms + USED_MS;
             }
         }
+    }
+
+    pub fn is_syncing(&self) -> bool {
+        self.is_syncing
     }
 
     pub fn has_failed(&self) -> bool {
@@ -90,6 +97,7 @@ impl Received {
             has_primary: now_ms < self.has_primary_until_ms,
             lease_ms: self.lease_until_ms.saturating_sub(now_ms),
             holder: self.holder.filter(|_| now_ms >= self.shared_until_ms),
+            is_syncing: false,
         }
     }
 }

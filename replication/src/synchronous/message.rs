@@ -160,7 +160,7 @@ fields_in_order!(
 );
 
 /// What a member knows of the primary from its heartbeats.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Contact {
     /// Whether the member is an available primary, or has just heard from one.
     pub has_primary: bool,
@@ -168,9 +168,11 @@ pub struct Contact {
     pub lease_ms: u64,
     /// The holder of that lease. It is unknown after a restart, and if there may be several.
     pub holder: Option<MemberId>,
+    /// Whether the member cannot acknowledge yet, because it is receiving or storing a full sync.
+    pub is_syncing: bool,
 }
 
-fields_in_order!(Contact: has_primary, lease_ms, holder);
+fields_in_order!(Contact: has_primary, lease_ms, holder, is_syncing);
 
 /// The cluster slots of a shard and their migrations, as one word that only the cluster interprets.
 /// They are part of the log, so the winner of an election has those that match its data (rule 21).

@@ -37,7 +37,7 @@ pub fn report(n: u64, log_term: u64, offset: u64) -> Report {
         offset,
         membership: Some(membership(1, &[1, 2, 3])),
         slots: None,
-        contact: Some(Contact { has_primary: false, lease_ms: 0, holder: None }),
+        contact: Some(Contact::default()),
     }
 }
 

@@ -64,7 +64,10 @@ pub fn with_facts<T>(cx: &impl Context, look: impl FnOnce(&mut Machine, &Facts) 
     let (shared, config) = (&cx.replication().shared, &cx.config().replication);
     let history = &shared.history;
     // Read first: a link that is up has installed the history that is read below.
-    let is_linked = shared.follower().is_up();
+    let follower = shared.follower();
+    let (is_linked, has_link_failed) = (follower.is_up(), follower.next_timeout_ms().is_some());
+    let is_receiving_snapshot = follower.awaits_data();
+    drop(follower);
     let replid = history.identity().replid();
     let mut databases = cx.keyspace().databases.iter();
     let may_be_alone = config.min_sync_replicas > 0 && !shared.synchronous.commit.is_leading();
@@ -89,6 +92,8 @@ pub fn with_facts<T>(cx: &impl Context, look: impl FnOnce(&mut Machine, &Facts) 
         is_in_cluster: cx.config().cluster.cluster_enabled,
         can_write: !history.restrictions.has(restriction::UNSAVED | restriction::UNWRITTEN),
         is_sending_snapshot,
+        is_receiving_snapshot,
+        has_link_failed,
         syncs_each_write: persistence.appendonly
             && persistence.appendfsync == AppendFsync::Always
             && !persistence.no_appendfsync_on_rewrite

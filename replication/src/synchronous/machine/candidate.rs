@@ -117,6 +117,7 @@ impl Machine {
         let Role::Candidate(Election { phase: Phase::Fetching(fetch), .. }) = &mut self.role else {
             return;
         };
+        fetch.has_failed |= facts.has_link_failed;
         let is_done = facts.is_linked
             && facts.is_exact
             && (facts.replid, facts.offset) == (fetch.best.replid, fetch.best.offset);

@@ -118,11 +118,12 @@ impl Machine {
         }
         match &self.role {
             Role::Asynchronous | Role::Replica(_) => false,
-            Role::Candidate(Election { obstacle, phase, .. }) => {
-                obstacle.is_some() && !matches!(phase, Phase::Fetching(_))
+            Role::Candidate(Election { phase: Phase::Fetching(fetch), .. }) => {
+                fetch.has_failed || !can_write
             }
+            Role::Candidate(election) => election.obstacle.is_some(),
             Role::Leader(it) => {
-                let is_syncing = is_sending_snapshot && now_ms < it.answered_until_ms();
+                let is_syncing = is_sending_snapshot && it.awaits_full_sync(now_ms);
                 !can_write || !(it.is_established() && it.has_quorum(0) || is_syncing)
             }
         }
@@ -173,6 +174,76 @@ impl Machine {
                     self.actions.push_back(Action::Send { to, round: self.rounds, request });
                 }
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::synchronous::election::Fetch;
+    use crate::synchronous::leadership::Leadership;
+    use crate::synchronous::message::{Contact, Reply};
+    use crate::synchronous::state::State;
+    use crate::synchronous::term::ShardId;
+    use crate::synchronous::testing::{address, facts, membership, report, term};
+
+    /// Returns member 1 of three, in term 9.
+    fn member(primary: Option<Address>) -> Machine {
+        let (shard, membership) = (Some(ShardId(1)), Some(membership(1, &[1, 2, 3])));
+        let state = State { shard, term: term(9), membership, ..State::new(MemberId(1)) };
+        let mut machine = Machine::new(Some(state), primary, 1, 0);
+        machine.handle_loaded(&Facts::default());
+        sent(&mut machine);
+        machine
+    }
+
+    fn sent(machine: &mut Machine) -> Vec<(Address, u64)> {
+        let actions = std::iter::from_fn(|| machine.poll_action());
+        let sends = actions.filter_map(|action| match action {
+            Action::Send { to, round, .. } => Some((to, round)),
+            _ => None,
+        });
+        sends.collect()
+    }
+
+    #[test]
+    fn a_primary_waits_for_a_full_sync_only_while_the_member_confirms_it() {
+        let (mut machine, members) = (member(None), membership(1, &[1, 2, 3]));
+        let mut leadership = Leadership::new(MemberId(1), term(9), members, 0);
+        leadership.handle_appended(10, 0);
+        machine.role = Role::Leader(leadership);
+        for (now_ms, is_syncing) in [(1000, true), (2000, false)] {
+            let facts = Facts { is_sending_snapshot: true, ..facts(now_ms, 10) };
+            machine.tick(&facts);
+            let (to, round) = sent(&mut machine).remove(0);
+            let contact = Some(Contact { is_syncing, ..Contact::default() });
+            let reply = Reply::Report(Report { contact, ..report(2, 9, 0) });
+            machine.handle_reply(to, round, Some(reply), &facts);
+            assert_eq!(machine.should_be_replaced(), !is_syncing);
+        }
+    }
+
+    #[test]
+    fn a_nominee_whose_fetch_cannot_finish_is_replaced() {
+        let (mut machine, well) = (member(None), facts(0, 0));
+        let Role::Candidate(election) = &mut machine.role else { unreachable!() };
+        election.phase = Phase::Fetching(Fetch::new(1, address(2), report(2, 8, 100), 0));
+        let (unwritable, cut) =
+            (Facts { can_write: false, ..well }, Facts { has_link_failed: true, ..well });
+        let verdicts = [well, unwritable, well, cut, well].map(|facts| {
+            machine.tick(&facts);
+            machine.should_be_replaced()
+        });
+        assert_eq!(verdicts, [false, true, false, true, true]);
+    }
+
+    #[test]
+    fn the_link_stands_in_for_the_heartbeats_of_an_earlier_release() {
+        let mut machine = member(Some(address(2)));
+        for (is_linked, probes) in [(true, 0), (false, 2)] {
+            machine.tick(&Facts { is_linked, is_in_cluster: true, ..facts(5000, 0) });
+            assert_eq!(sent(&mut machine).len(), probes);
         }
     }
 }

@@ -80,6 +80,8 @@ impl Machine {
         };
         let mut contact = self.heartbeats.contact(facts.now_ms);
         contact.has_primary |= activity == Activity::Leading && !self.should_be_replaced();
+        contact.is_syncing = facts.is_receiving_snapshot
+            || facts.is_linked && facts.syncs_each_write && facts.synced.is_none();
         Report {
             id: self.state.id,
             term: self.state.term,
