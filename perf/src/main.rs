@@ -9,6 +9,7 @@ mod background;
 mod client;
 mod compare;
 mod error;
+mod etcd;
 mod flamegraph;
 mod generator;
 mod inlined;

@@ -309,7 +309,7 @@ fn descends_from(mut pid: u32, ancestor: u32) -> bool {
 
 /// Picks a free port and creates an empty directory, so that the server cannot load a stray
 /// dump.rdb.
-fn allocate_port_and_directory() -> Result<(u16, PathBuf), Failure> {
+pub fn allocate_port_and_directory() -> Result<(u16, PathBuf), Failure> {
     let port = free_port()?;
     let directory = env::temp_dir().join(format!("ringfort-perf-{}-{port}", std::process::id()));
     fs::create_dir_all(&directory).map_err(Failure::path("creating", &directory))?;

@@ -22,7 +22,7 @@ const WARM_UP: Duration = Duration::from_secs(7);
 /// ping the primary dies.
 const PING_PERIOD: Duration = Duration::from_secs(1);
 /// How long the failover benchmark's client waits before it retries a failed write.
-const RETRY_DELAY: Duration = Duration::from_millis(5);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Sentinel: failover time, and CPU usage while monitoring 100 primaries.
 #[derive(clap::Args)]
