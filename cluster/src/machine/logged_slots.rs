@@ -257,4 +257,28 @@ mod tests {
     fn a_slot_is_not_taken_back_from_a_later_owner() {
         assert_eq!(elect(false, "slots@4,0-2"), "slots,0-1,2-2?B,2<B");
     }
+
+    /// Regression: both nodes stayed primaries, and neither could serve the slot.
+    #[test]
+    fn a_slot_is_taken_back_from_a_former_primary_that_stays_unelected() {
+        let mut state = ClusterState::new(Node::new(id(1), NodeFlags::PRIMARY));
+        let mut former = Node::new(id(2), NodeFlags::PRIMARY);
+        (former.config_epoch, former.shard_id, state.current_epoch) =
+            (5, state.myself().shard_id, 5);
+        state.insert(former);
+        let slot = Slot::new(1).unwrap();
+        state.assign(slot, Some(id(2)));
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
+        machine.handle_elected(1, 3, None);
+        let mut header = machine.header();
+        (header.config_epoch, header.is_unconfirmed) = (5, true);
+        header.slots.insert(slot);
+        machine.strays.add_lost(&header.slots);
+        for (now_ms, owner) in [(1000, 2), (5999, 2), (6000, 1)] {
+            machine.advance_to(now_ms);
+            machine.settle_strays(id(2), &header);
+            assert_eq!(machine.state.owner(slot).unwrap().id, id(owner));
+        }
+        assert_eq!(machine.myself().config_epoch, 6);
+    }
 }

@@ -156,6 +156,12 @@ impl Machine {
         let (mut settled, mut unclaimed) = (SlotSet::default(), SlotSet::default());
         // Its keys would be replaced with this node's.
         let is_deposed = self.is_elected() && self.is_in_own_shard(sender);
+        if is_deposed && header.primary.is_none() && header.is_unconfirmed {
+            // The sender gets some time to be elected. It may never be, if it is a former primary.
+            let kept = self.strays.lost.without(&header.slots);
+            let taken = std::mem::replace(&mut self.strays.lost, kept);
+            self.strays.find(&taken);
+        }
         let found = self.strays.found.keys().copied();
         for slot in self.strays.lost.iter().chain(found) {
             let owner = self.state.owner(slot);
@@ -197,8 +203,13 @@ impl Machine {
             (now_ms < since_ms + UNCLAIMED_MS).then_some(*slot)
         });
         let due = unclaimed.without(&early.collect()).without(&self.strays.foreign);
-        if !due.is_empty() {
-            self.reclaim(&due);
+        let must_outrank = is_deposed && known_epoch >= self.myself().config_epoch;
+        if due.is_empty() || must_outrank && self.has_granted() {
+            return;
+        }
+        self.reclaim(&due);
+        if must_outrank {
+            self.take_new_epoch();
         }
     }
 
