@@ -66,14 +66,17 @@ impl Machine {
                 slots.remove(slot);
                 *source
             });
-            let is_predecessor =
-                |id| id != claimant && shard_of(&self.state, id) == shard_of(&self.state, claimant);
+            let predecessor = by_keys.into_iter().chain(source).find(|id| {
+                *id != claimant && shard_of(&self.state, *id) == shard_of(&self.state, claimant)
+            });
             if self.slot_moves.iter().any(|it| it.stage.is_given() && it.slots.contains(slot)) {
                 continue;
             } else if by_keys == Some(claimant) {
                 self.state.migrating.insert(slot, claimant);
-            } else if by_keys.into_iter().chain(source).any(is_predecessor) && !self.is_open(slot) {
-                self.begin_key_import(slot, claimant);
+            } else if let Some(predecessor) = predecessor.filter(|_| !self.is_open(slot)) {
+                self.state.importing.insert(slot, claimant);
+                // The slot may return, and a late copy of the claim may take it once more.
+                self.import_sources.insert(slot, predecessor);
             }
         }
     }
@@ -155,6 +158,24 @@ mod tests {
                 steps.get(at).into_iter().for_each(|line| run(&mut machine, line));
             }
             assert!(keeps_keys(&mut machine), "claimed at {claimed}, confirmed at {confirmed}");
+        }
+    }
+
+    /// Regression: after the second claim, the slot stayed MIGRATING to a node that did not import it.
+    #[test]
+    fn a_repeated_claim_of_the_sources_successor_starts_no_migration() {
+        let mut state = ClusterState::new(node(1));
+        let mut successor = node(3);
+        successor.shard_id = node(2).shard_id;
+        [node(2), successor].into_iter().for_each(|it| _ = state.insert(it));
+        state.assign_all(&slot_0(), Some(node(1).id));
+        let mut machine = start(state);
+        machine.import_sources.insert(Slot::new(0).unwrap(), node(2).id);
+        for _ in 0..2 {
+            machine.reopen_imported(&slot_0(), node(3).id);
+            // This node reclaims the slot.
+            assert!(machine.state.importing.pop_first().is_some());
+            assert!(machine.state.migrating.is_empty());
         }
     }
 
