@@ -19,10 +19,13 @@ pub enum RemoteError {
     NoAuth,
     NoPermission,
     NoPrimaryLink,
+    NoScript,
     /// An old server's request for AUTH, which has no code of its own.
     NotPermitted,
     PrimaryDown,
     ReadOnly,
+    /// A blocking command has ended without effect, because its server has become a replica.
+    RoleChanged,
     TryAgain,
     UnknownReplconfOption,
     Other,
@@ -42,8 +45,10 @@ impl RemoteError {
             b"NOAUTH" => Self::NoAuth,
             b"NOMASTERLINK" => Self::NoPrimaryLink,
             b"NOPERM" => Self::NoPermission,
+            b"NOSCRIPT" => Self::NoScript,
             b"READONLY" => Self::ReadOnly,
             b"TRYAGAIN" => Self::TryAgain,
+            _ if text.starts_with(b"UNBLOCKED force unblock") => Self::RoleChanged,
             _ if text.starts_with(b"ERR operation not permitted") => Self::NotPermitted,
             _ if text.starts_with(b"ERR Unrecognized REPLCONF option") => {
                 Self::UnknownReplconfOption

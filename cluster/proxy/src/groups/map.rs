@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::record::{Group, Location, MoveStage, RecordTable, SlotRecord};
 use super::slot::{SLOTS, Slot};
+use crate::scan::Layout;
 
 /// The backend group to which the proxy sends a command for a slot, or why it cannot send it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +58,8 @@ pub struct RouteMap {
     /// changed. Maps that differ only in their leases have the same serial.
     pub serial: u64,
     routes: Arc<[Route]>,
+    /// The sum of the slots' epochs, which is the same in all proxies that know the same table.
+    version: u64,
     /// When the proxy's lease at each backend group expires, on the resharding state machine's
     /// clock, indexed by group number.
     leases_until_ms: Vec<u64>,
@@ -97,9 +100,21 @@ impl RouteMap {
         self.leases_until_ms.get(group.index()).is_some_and(|until_ms| now_ms < *until_ms)
     }
 
+    /// Returns the layout for SCAN, or `None` if keys may have moved without this proxy's knowledge.
+    pub fn layout(&self, now_ms: u64) -> Option<Layout> {
+        let is_known = |slot| match self.route(slot, now_ms) {
+            Route::Nowhere(reason) => reason == UnroutableReason::Unclaimed,
+            route => route != Route::Held,
+        };
+        let has_open_slots = self.routes.iter().any(|it| matches!(it, Route::Through { .. }));
+        Slot::all()
+            .all(is_known)
+            .then(|| Layout { version: self.version.to_string(), has_open_slots })
+    }
+
     pub(super) fn new() -> RouteMap {
         let routes = vec![Route::Nowhere(UnroutableReason::NotYetKnown); usize::from(SLOTS)].into();
-        RouteMap { serial: 0, routes, leases_until_ms: Vec::new() }
+        RouteMap { serial: 0, routes, version: 0, leases_until_ms: Vec::new() }
     }
 
     pub(super) fn set_lease(&mut self, group: Group, until_ms: u64) {
@@ -119,7 +134,9 @@ impl RouteMap {
         is_known: impl Fn(Group) -> bool,
     ) {
         let mut routes = vec![Route::Nowhere(unclaimed); usize::from(SLOTS)];
+        self.version = 0;
         for (slot, record) in table.iter() {
+            self.version = self.version.wrapping_add(record.epoch.number());
             routes[slot.index()] = route_of(record, &is_known);
         }
         self.serial += 1;

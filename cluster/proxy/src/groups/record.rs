@@ -43,6 +43,10 @@ const WRITER_BITS: u32 = 16;
 const EPOCH_MAX: u64 = 1 << 53;
 
 impl Epoch {
+    pub(super) fn number(self) -> u64 {
+        self.0
+    }
+
     /// Returns a version number (epoch) for a slot ownership record that is greater than both
     /// `self` and `other`. Its low bits come from `writer`, which identifies the proxy.
     pub fn after(self, other: Epoch, writer: u64) -> Epoch {
