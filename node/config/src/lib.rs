@@ -39,6 +39,7 @@ pub use rewrite::{RewriteError, rewrite_sentinel};
 use ringfort_acl::Users;
 use ringfort_commands::table::Renames;
 pub use setting::*;
+pub use table::is_for_data_nodes;
 
 /// The values of all directives, grouped by topic.
 #[derive(Debug, Clone, PartialEq)]

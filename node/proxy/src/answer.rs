@@ -2,13 +2,14 @@
 
 use ringfort_commands::table::Command;
 use ringfort_proxy::gather::Gather;
-use ringfort_resp::{Batch, Limits, Parser};
+use ringfort_resp::text::number;
+use ringfort_resp::{Batch, Limits, Parser, RemoteError};
 use ringfort_server::note_slow_command;
 
 use super::Proxy;
 use super::reply_order::end_wait_if_over;
 use super::retry::RetryTarget;
-use super::upstream::{Exclusivity, Origin, PendingCommand, Upstream};
+use super::upstream::{Exclusivity, Extra, Origin, PendingCommand, Upstream};
 
 /// The multi-key commands that this proxy worker has split across backends and that are waiting for
 /// replies, by number.
@@ -34,10 +35,11 @@ impl Gathers {
         }
     }
 
-    /// Returns the recipient of the merged reply to the split multi-key command `number`, if that
-    /// command is still pending.
-    pub fn origin(&self, number: u32) -> Option<Origin> {
-        self.places[number as usize].as_ref().map(|(_, origin)| *origin)
+    /// Returns the recipient of the whole command, if `origin` is that of a part.
+    #[inline]
+    pub fn whole(&self, origin: Origin) -> Option<Origin> {
+        let Origin::Part { gather, .. } = origin else { return Some(origin) };
+        self.places[gather as usize].as_ref().map(|(_, origin)| *origin)
     }
 
     /// Records a backend's reply to one part of the split multi-key command `number`. If it was the
@@ -100,7 +102,22 @@ impl Proxy {
         if waiting.alone != Exclusivity::No {
             self.own_upstream_answered(&waiting, reply[0] == b'-');
         }
-        self.answer(waiting.origin, reply);
+        if !waiting.is_read {
+            self.note_write(waiting.origin, upstream.kind.node);
+        }
+        match (waiting.extra, reply) {
+            (Extra::CountReceivers(correction), [b':', count @ ..]) => {
+                let count = number::parse_integer(count.trim_ascii_end()).unwrap_or(0);
+                self.answer(waiting.origin, format!(":{}\r\n", correction.apply(count)).as_bytes());
+            }
+            (Extra::LoadScripts, [b'-', error @ ..])
+                if RemoteError::of(error) == RemoteError::NoScript =>
+            {
+                upstream.scripts.clear();
+                self.answer(waiting.origin, reply);
+            }
+            _ => self.answer(waiting.origin, reply),
+        }
         Ok(())
     }
 
@@ -135,6 +152,7 @@ impl Proxy {
                 }
             }
             Origin::Mover(number) => self.mover_answered(number, reply),
+            Origin::Task(call) => self.across.requests.finish(call, reply.to_vec()),
             Origin::Nobody => {}
         }
     }

@@ -28,6 +28,22 @@ pub struct Backends {
     pub reads: Reads,
 }
 
+impl Backends {
+    /// Whether a replica can take over from a primary.
+    pub fn has_failovers(&self) -> bool {
+        match &self.kind {
+            BackendTopology::Cluster(_) => true,
+            BackendTopology::Ring { .. } => false,
+            BackendTopology::Groups { sentinels, .. } => !sentinels.is_empty(),
+        }
+    }
+
+    /// Whether a command whose node has failed is worth retrying.
+    pub fn replaces_nodes(&self) -> bool {
+        !matches!(self.kind, BackendTopology::Ring { ejects: false, .. })
+    }
+}
+
 #[derive(Clone, Debug)]
 pub enum BackendTopology {
     /// A Redis Cluster, given by its seed nodes.

@@ -3,13 +3,18 @@
 use ringfort_commands::table::{Command, Handler, NodeCommand, OwnedCommand, SessionCommand};
 use ringfort_config::{NO_SHUTDOWN, ShutdownOn};
 use ringfort_process::{acl, reconfigure};
+use ringfort_proxy::support::{self, Support};
+use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
 use ringfort_server::session::Transaction;
 use ringfort_server::{ConnectionId, Flow, Role, commands, start_task};
 
-use super::{Client, Connection, Proxy, groups, info, scatter_gather};
+use super::{
+    Client, Connection, Proxy, audience, config, groups, info, scan, scatter_gather, scripts,
+    tracking, wait,
+};
 
 impl Proxy {
     #[inline]
@@ -44,6 +49,9 @@ impl Proxy {
             Select | Hello | Reset if connection.pending_replies().outstanding() > 0 => {
                 return Flow::Wait(ringfort_server::Wait::Remote);
             }
+            Ping if connection.inbox().is_some() && command.args.len() <= 2 => {
+                return self.ping_after_invalidations(index, connection, command);
+            }
             _ => {}
         }
         self.server.clock_mut().start_timing();
@@ -59,6 +67,31 @@ impl Proxy {
             }
             Err(error) => self.fail(connection, command, error),
         }
+    }
+
+    fn ping_after_invalidations(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection,
+        command: &Command,
+    ) -> Flow {
+        if connection.pending_replies().outstanding() > 0 {
+            return Flow::Wait(ringfort_server::Wait::Remote);
+        }
+        self.server.feed_monitors(connection, command);
+        self.count_command(command, connection.id(), false);
+        let (text, is_subscriber) =
+            (command.args.get(1).map(<[u8]>::to_vec), connection.session().is_subscriber_only());
+        start_task(self, index, connection, move |client| async move {
+            tracking::catch_up(&client).await;
+            client.reply(|reply| match &text {
+                _ if is_subscriber => {
+                    reply.array_of([b"pong", text.as_deref().unwrap_or_default()], Reply::bulk)
+                }
+                Some(text) => reply.bulk(text),
+                None => reply.simple("PONG"),
+            })
+        })
     }
 
     fn own_session_command(
@@ -166,23 +199,28 @@ async fn run_as_task(
     if let Some(answer) = acl::run(client, which, args).await {
         return answer;
     }
-    match which {
-        ConfigGet | ConfigSet | ConfigResetstat | ConfigRewrite => {
-            reconfigure::run(client, which, args).await
-        }
-        Dbsize | Keys | Scan | Randomkey | Flushdb | Flushall | Script | Function | Swapdb
-        | PubsubChannels | PubsubNumsub | PubsubNumpat | PubsubShardchannels
-        | PubsubShardnumsub => scatter_gather::run(client, which, command).await,
-        Info => {
+    if which == ClientTracking && args.args().is(2, "on") {
+        tracking::prepare(client).await?;
+    }
+    match (which, support::of(command.spec)) {
+        (_, Support::Refused) => Err(not_offered(command.spec.name)),
+        (ConfigGet, _) => config::get(client, args).await,
+        (ConfigSet, _) => config::set(client, args).await,
+        (ConfigResetstat | ConfigRewrite, _) => reconfigure::run(client, which, args).await,
+        (Scan, _) => scan::run(client, &args.args()).await,
+        (Script, _) => scripts::run(client, command).await,
+        (Wait, _) => wait::run(client, &args.args()).await,
+        (PubsubNumsub | PubsubShardnumsub, _) => audience::count(client, which, &args.args()).await,
+        (_, Support::AllBackends) => scatter_gather::run(client, which, command).await,
+        (Info, _) => {
             let text = info::text(client, args).await;
             Ok(client.reply(|reply| reply.verbatim("txt", &text)))
         }
-        Cluster | Clusterscan => Err(Error::NO_CLUSTER),
-        ProxyKeep | ProxyMove | ProxySlots => groups::run(client, which, args).await,
-        _ => match commands::run(client, which, args).await {
-            Some(result) => result,
-            None => Err(not_offered(command.spec.name)),
-        },
+        (Cluster | Clusterscan, _) => Err(Error::NO_CLUSTER),
+        (ProxyKeep | ProxyMove | ProxySlots, _) => groups::run(client, which, args).await,
+        _ => commands::run(client, which, args)
+            .await
+            .unwrap_or_else(|| Err(not_offered(command.spec.name))),
     }
 }
 

@@ -1,15 +1,17 @@
 //! Forwards commands on keys to the node that has the keys, or splits them across several nodes.
 
-use ringfort_commands::table::Command;
+use ringfort_commands::table::{Command, Handler, NodeCommand};
+use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_proxy::gather::take_apart;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_server::outgoing::encoded;
 use ringfort_server::session::ReplyMode;
-use ringfort_server::{ConnectionId, Flow, OUTPUT_PAUSE_BYTES, Role, Wait};
+use ringfort_server::{ConnectionId, Flow, OUTPUT_PAUSE_BYTES, Role, Wait, lock};
 
+use super::audience::Correction;
 use super::routing::{KeyPartition, NOBODY, NodeNumber, RoutingTable};
-use super::upstream::{Origin, PendingCommand, UpstreamKind};
+use super::upstream::{Extra, Origin, PendingCommand, UpstreamKind};
 use super::{Connection, Proxy};
 
 /// The maximum number of one proxy client's commands that may be waiting for replies from backend
@@ -26,7 +28,7 @@ const REMOTE_LARGE_MAX: u32 = 32;
 /// flight, until the first reply has shown what size to expect.
 const REMOTE_LARGE_FIRST_MAX: u32 = 4;
 
-/// Whether a command's keys map to one slot or server, or to several.
+/// Whether one node can serve all of a command's keys.
 pub enum KeySpread {
     One(KeyPartition),
     /// The argument positions of the first two keys that map to different slots or servers.
@@ -47,6 +49,9 @@ impl Proxy {
     ) -> Flow {
         if self.must_wait(index, connection, command) {
             return Flow::Wait(Wait::Remote);
+        }
+        if connection.session().caller.tracker.is_some() {
+            self.track(connection, command);
         }
         let place = match command.spec.only_key() {
             Some(position) => self.places.place_of(command.args.at(position)),
@@ -75,14 +80,14 @@ impl Proxy {
         command: &Command,
         place: KeyPartition,
     ) -> Flow {
-        let is_read = Self::only_reads(command.spec);
-        let Some(node) = self.node_of(place, is_read) else {
-            let waiting = PendingCommand { is_read, ..self.owe(index, connection) };
+        let (is_read, extra) = (Self::only_reads(command.spec), extra_of(command));
+        let Some(node) = self.node_of(place, is_read && may_read_copies(connection)) else {
+            let waiting = PendingCommand { is_read, extra, ..self.owe(index, connection) };
             let kind = self.upstream_kind(index, connection, 0, false);
             self.retry_unroutable(kind, encoded(command.args.iter()), waiting, place);
             return Flow::Next;
         };
-        self.forward_to_node(index, connection, command, node)
+        self.forward_to_node(index, connection, command, node, extra)
     }
 
     #[inline]
@@ -92,6 +97,7 @@ impl Proxy {
         connection: &mut Connection,
         command: &Command,
         node: NodeNumber,
+        extra: Extra,
     ) -> Flow {
         let is_read = Self::only_reads(command.spec);
         let kind = self.upstream_kind(index, connection, node, is_read);
@@ -101,7 +107,7 @@ impl Proxy {
             return Flow::Wait(Wait::Backlog);
         }
         self.server.feed_monitors(connection, command);
-        let waiting = PendingCommand { is_read, ..self.owe(index, connection) };
+        let waiting = PendingCommand { is_read, extra, ..self.owe(index, connection) };
         self.submit_args(upstream, &command.args, waiting);
         self.count_command(command, connection.id(), false);
         Flow::Next
@@ -123,7 +129,16 @@ impl Proxy {
             let error = self.no_node_error(self.places.place_of(channel));
             return self.reject(connection, command.spec, error);
         };
-        self.forward_to_node(index, connection, command, node)
+        let kind = match command.spec.handler {
+            Handler::Node(NodeCommand::Publish) => SubscriptionKind::Channel,
+            _ => SubscriptionKind::ShardChannel,
+        };
+        let address = &self.nodes[usize::from(node)].address;
+        let correction = lock(&self.shared.audience)
+            .correction(address, |it| it.audience(kind, channel).receivers);
+        let has_none = correction == Correction::default();
+        let extra = if has_none { Extra::Nothing } else { Extra::CountReceivers(correction) };
+        self.forward_to_node(index, connection, command, node, extra)
     }
 
     /// Returns the backend node at which this proxy publishes and subscribes to a channel, chosen
@@ -195,7 +210,7 @@ impl Proxy {
             node,
             protocol: connection.session().protocol,
             database: connection.session().database as u16,
-            reads_copies: is_read && self.reads_copies(),
+            reads_copies: is_read && self.reads_copies() && may_read_copies(connection),
             number: match self.shared.backends.connections {
                 1 => 0,
                 several => (index.number() % several) as u8,
@@ -213,34 +228,35 @@ impl Proxy {
         }
     }
 
-    /// Queues an encoded command on the client's shared connection to the node that serves `place`,
-    /// or for a retry if there is no such node.
+    /// Queues an encoded command on the shared connection of this `kind` to the node that serves
+    /// `place`, or for a retry if there is no such node.
     pub(super) fn submit_shared(
         &mut self,
-        index: ConnectionId,
-        connection: &Connection,
+        kind: UpstreamKind,
         place: KeyPartition,
         command: Vec<u8>,
         waiting: PendingCommand,
     ) {
-        let Some(node) = self.node_of(place, waiting.is_read) else {
-            let kind = self.upstream_kind(index, connection, 0, false);
+        let Some(node) = self.node_of(place, kind.reads_copies) else {
             return self.retry_unroutable(kind, command, waiting, place);
         };
-        let kind = self.upstream_kind(index, connection, node, waiting.is_read);
-        let upstream = self.shared_upstream(kind);
+        let upstream = self.shared_upstream(UpstreamKind { node, ..kind });
         self.submit(upstream, &command, waiting);
+    }
+
+    pub(super) fn join(&self, one: KeyPartition, other: KeyPartition) -> Option<KeyPartition> {
+        self.places.join(one, other, self.server.now().mono_ms())
     }
 
     pub(super) fn spread(&self, command: &Command) -> KeySpread {
         let mut first = None;
         for position in command.key_positions() {
             let place = self.places.place_of(command.args.at(position));
-            match first {
-                None => first = Some((position, place)),
-                Some((_, known)) if known == place => {}
-                Some((one, _)) => return KeySpread::Several(one, position),
-            }
+            let (one, known) = first.unwrap_or((position, place));
+            let Some(place) = self.join(known, place) else {
+                return KeySpread::Several(one, position);
+            };
+            first = Some((one, place));
         }
         match first {
             None => KeySpread::NoKeys,
@@ -255,7 +271,10 @@ impl Proxy {
     /// or ring server `place`. Cluster backends are skipped, because their nodes reject such
     /// patterns themselves.
     fn pattern_apart(&self, command: &Command, place: KeyPartition) -> Option<usize> {
-        if !command.has_pattern_keys() || self.places.has_slots() {
+        if !command.has_pattern_keys()
+            || self.places.has_slots()
+            || self.places.has_one_group(self.server.now().mono_ms())
+        {
             return None;
         }
         /// The number of sample keys with which the proxy tests a SORT BY or GET pattern. If all
@@ -279,6 +298,13 @@ impl Proxy {
             let text = String::from_utf8_lossy(&key[..key.len().min(64)]);
             text.replace(['\r', '\n'], " ")
         });
+        self.keys_apart(&format!(
+            "Keys in request don't hash to the same slot: '{one}' and '{other}'"
+        ))
+    }
+
+    /// Builds a CROSSSLOT error from the `problem` and its remedy.
+    pub(super) fn keys_apart(&self, problem: &str) -> Error {
         let advice = match &self.places {
             RoutingTable::Ring(ring, _) if !ring.has_tags() => {
                 "This ring has no hash tag to keep keys together. Configure one in 'backend ring', as in \
@@ -286,14 +312,11 @@ impl Proxy {
             }
             _ => "Use a hash tag to keep related keys together: {user1}:a, {user1}:b",
         };
-        Error::text(format!(
-            "CROSSSLOT Keys in request don't hash to the same slot: '{one}' and '{other}'. {advice}"
-        ))
+        Error::text(format!("CROSSSLOT {problem}. {advice}"))
     }
 
-    /// Splits a command whose keys span several slots or servers, and forwards each part. If it
-    /// cannot be split, rejects it with a CROSSSLOT error that names the keys at the argument
-    /// indexes `apart`.
+    /// Runs a command whose keys no single node can serve. If it must be atomic, rejects it with a
+    /// CROSSSLOT error that names the keys at the argument indexes `apart`.
     fn forward_parts(
         &mut self,
         index: ConnectionId,
@@ -301,18 +324,28 @@ impl Proxy {
         command: &Command,
         apart: [usize; 2],
     ) -> Flow {
-        let places = &self.places;
+        let is_read = Self::only_reads(command.spec);
+        let (kind, places) = (self.upstream_kind(index, connection, 0, is_read), &self.places);
+        if Self::runs_across(command) {
+            if connection.pending_replies().outstanding() > 0 {
+                return Flow::Wait(Wait::Remote);
+            }
+            self.server.feed_monitors(connection, command);
+            let origin = self.owe(index, connection).origin;
+            self.run_across((*command).into(), kind, origin);
+            self.count_command(command, connection.id(), false);
+            return Flow::Taken(Wait::Remote);
+        }
         let Some((parts, gather)) = take_apart(command, |key| places.place_of(key)) else {
             return self.reject(connection, command.spec, self.cross_slot(&command.args, apart));
         };
-        let is_read = Self::only_reads(command.spec);
         self.server.feed_monitors(connection, command);
         let whole = PendingCommand { is_read, ..self.owe(index, connection) };
         let gather = self.gathers.add(gather, whole.origin);
         for (number, part) in parts.into_iter().enumerate() {
             let waiting =
                 PendingCommand { origin: Origin::Part { gather, part: number as u32 }, ..whole };
-            self.submit_shared(index, connection, part.place, part.command, waiting);
+            self.submit_shared(kind, part.place, part.command, waiting);
         }
         self.count_command(command, connection.id(), false);
         Flow::Next
@@ -330,6 +363,21 @@ impl Proxy {
         }
         Error::new("ERR none of the nodes behind this proxy can be reached")
     }
+}
+
+#[inline]
+pub fn extra_of(command: &Command) -> Extra {
+    if matches!(command.spec.handler, Handler::Script(_)) {
+        Extra::LoadScripts
+    } else {
+        Extra::Nothing
+    }
+}
+
+/// A tracking client's invalidations come from the primary, and a replica may be behind those.
+#[inline]
+fn may_read_copies(connection: &Connection) -> bool {
+    connection.session().caller.tracker.is_none()
 }
 
 /// Whether the command's reply is known to be short, such as a status or a number, whatever the

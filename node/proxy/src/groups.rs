@@ -23,7 +23,7 @@ use super::retry::{PAUSE_US, PendingRetry, RetryTarget, RouteDecision, keys_in};
 use super::routing::{KeyPartition, NOBODY, NodeNumber, RoutingTable, group_slot};
 use super::source_reads::SourceRead;
 use super::upstream::{Origin, PendingCommand, UpstreamKind};
-use super::{Client, Handle, Proxy};
+use super::{Client, Handle, Proxy, info};
 
 /// How long the proxy waits for a backend node to answer a request of its resharding state machine,
 /// such as a lease renewal.
@@ -197,8 +197,7 @@ impl Proxy {
         if let RoutingTable::Groups(_, nodes) = &mut self.places {
             nodes.clone_from(&self.moves.nodes);
         }
-        self.hold_all();
-        self.move_subscriptions();
+        self.follow_topology();
     }
 
     /// Makes this proxy worker route by `map`, and begins draining the in-flight commands of slots
@@ -212,16 +211,19 @@ impl Proxy {
         if !is_new {
             return;
         }
-        self.hold_all();
-        self.move_subscriptions();
+        self.follow_topology();
         // Retry the commands that were waiting for a new map.
         self.again.iter_mut().for_each(|again| again.due_us = 0);
         let mut upstreams = Vec::new();
         if has_closed {
+            self.break_all_watches();
             self.end_waits_for_keys();
             let busy = self.upstreams.iter().enumerate().filter_map(|(number, upstream)| {
                 let upstream = upstream.as_ref().filter(|upstream| !upstream.is_idle())?;
-                Some((number, upstream.pushed()))
+                // A command that is blocked on other slots may never end.
+                let stays =
+                    upstream.blocked_command().is_some_and(|it| !it.1.is_unblocked_for_move);
+                (!stays).then(|| (number, upstream.pushed()))
             });
             upstreams.extend(busy);
         }
@@ -235,9 +237,8 @@ impl Proxy {
         for number in 0..self.upstreams.len() {
             let Some(upstream) = self.upstreams[number].as_deref_mut() else { continue };
             let Some((command, _)) = upstream.blocked_command() else { continue };
-            let slot = keys_in(command).first().map(|key| Slot::of(key));
             let RoutingTable::Groups(map, _) = &self.places else { return };
-            let is_closed = slot.is_some_and(|slot| map.is_closed(slot));
+            let is_closed = keys_in(command).iter().any(|key| map.is_closed(Slot::of(key)));
             let Some(id) = upstream.client_id.filter(|_| is_closed) else { continue };
             upstream.call_back();
             let address = self.nodes[usize::from(upstream.kind.node)].address.clone();
@@ -328,11 +329,19 @@ impl Proxy {
         }
     }
 
-    pub(super) fn migrate_keys_first(&mut self, again: PendingRetry, from: Group, to: Group) {
+    /// Migrates those keys of a command whose slots are moving. The others are at `to` already.
+    pub(super) fn migrate_keys_first(&mut self, mut again: PendingRetry, from: Group, to: Group) {
         let mut keys = keys_in(&again.command);
-        if let RetryTarget::MoveKey(position) = again.to {
-            keys = vec![keys.swap_remove(position)];
+        let moves = |key: &Vec<u8>| {
+            self.turn(self.places.place_of(key), None) == RouteDecision::Move(from, to)
+        };
+        if let RetryTarget::MoveKey(first) = again.to {
+            let Some(position) = (first..keys.len()).find(|at| moves(&keys[*at])) else {
+                return self.retry_later(again);
+            };
+            (again.to, keys) = (RetryTarget::MoveKey(position), vec![keys.swap_remove(position)]);
         }
+        keys.retain(moves);
         if keys.is_empty() {
             return self.again.push(PendingRetry { to: RetryTarget::Moved(from, to), ..again });
         }
@@ -483,6 +492,9 @@ impl Proxy {
 /// Runs PROXY SLOTS, PROXY MOVE or PROXY KEEP, which show and change the assignment of slots to
 /// groups.
 pub async fn run(client: &Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+    if which == NodeCommand::ProxyMove && client.worker.borrow().shared.connection_name.is_some() {
+        check_databases(client).await?;
+    }
     let args = args.clone();
     let done = on_worker(&client.worker, 0, move |proxy| {
         let args = args.args();
@@ -510,4 +522,15 @@ pub async fn run(client: &Client, which: NodeCommand, args: &OwnedArgs) -> Resul
 fn slots(args: &Args) -> Result<std::ops::RangeInclusive<u16>, Error> {
     let slot = |at| u16::try_from(number::int32(args.at(at))?).map_err(|_| Error::OUT_OF_RANGE);
     Ok(slot(2)?..=slot(3)?)
+}
+
+/// Fails if a group has keys outside database 0, which a move would leave behind.
+async fn check_databases(client: &Client) -> Result<(), Error> {
+    let counts = info::key_counts(&info::of_backends(client).await);
+    match counts.keys().find(|database| **database > 0) {
+        Some(database) => Err(Error::text(format!(
+            "ERR a move takes only the keys of database 0, but database {database} has keys too"
+        ))),
+        None => Ok(()),
+    }
 }

@@ -9,12 +9,27 @@ use ringfort_server::tasks::join_all;
 use ringfort_server::tasks::{Handle, Steps, tasks_on_all_workers};
 use ringfort_server::{RINGFORT_VERSION, ServerStats, Service, fields};
 
+use super::queries::{self, info_field};
 use super::{Client, Connection, Proxy, Stats, scatter_gather};
 
-const SECTIONS: [&str; 9] =
-    ["server", "tls", "clients", "memory", "stats", "replication", "cpu", "keyspace", "proxy"];
+const SECTIONS: [&str; 11] = [
+    "server",
+    "tls",
+    "clients",
+    "memory",
+    "persistence",
+    "stats",
+    "replication",
+    "cpu",
+    "cluster",
+    "keyspace",
+    "proxy",
+];
 
-/// How long the proxy waits for a backend node's key counts for INFO. It is short because clients
+/// The sections that describe the data, and so need the backends' INFO.
+const OF_DATA: [&str; 4] = ["memory", "persistence", "stats", "keyspace"];
+
+/// How long the proxy waits for a backend node's INFO. It is short because clients
 /// send INFO when they connect.
 const PATIENCE_MS: u64 = 300;
 
@@ -75,18 +90,41 @@ impl WorkerInfo {
     }
 }
 
-/// Returns the INFO text for an HTTP client (see [`ringfort_server::Service::describe`]. It omits
-/// the keyspace section, because the nodes export their own metrics and sums would count keys
-/// twice.
+/// Returns the INFO text for an HTTP client (see [`ringfort_server::Service::describe`]). It
+/// describes only the proxy, because the nodes export their own metrics.
 pub async fn for_http_client(client: &Client) -> String {
-    let words = ["INFO"].into_iter().chain(SECTIONS).filter(|word| *word != "keyspace");
-    text(client, &OwnedArgs::new(words.map(str::as_bytes))).await
+    let is_own = |word: &&str| !["persistence", "cluster", "keyspace"].contains(word);
+    let words = ["INFO"].into_iter().chain(SECTIONS).filter(is_own);
+    describe(client, &OwnedArgs::new(words.map(str::as_bytes)), None).await
 }
 
 pub async fn text(client: &Client, args: &OwnedArgs) -> String {
+    let needs_backends = OF_DATA.iter().any(|section| info::is_wanted(section, &args.args()));
+    let backends = if needs_backends { of_backends(client).await } else { Vec::new() };
+    describe(client, args, Some(&backends)).await
+}
+
+/// A backend's reply to INFO, and how many of its keys hold the proxies' own state.
+pub struct BackendInfo {
+    text: String,
+    own_keys: u64,
+}
+
+/// Returns the INFO of the backends that answer.
+pub async fn of_backends(client: &Client) -> Vec<BackendInfo> {
+    let client = &Client { database: 0, ..client.clone() };
+    let ask = async |node| {
+        let reply = queries::ask_within(client, &node, &[b"INFO"], PATIENCE_MS).await;
+        let text = queries::text(&reply.and_then(queries::checked).ok()?);
+        Some(BackendInfo { text, own_keys: scatter_gather::own_keys(client, &[node]).await as u64 })
+    };
+    let nodes = queries::primaries(client).unwrap_or_default();
+    join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
+}
+
+async fn describe(client: &Client, args: &OwnedArgs, backends: Option<&[BackendInfo]>) -> String {
     let parts = tasks_on_all_workers(&client.worker, WorkerInfo::of).await;
-    let is_wanted = info::is_wanted("keyspace", &args.args());
-    let keyspace = if is_wanted { keyspace(client).await } else { BTreeMap::new() };
+    let all = backends.unwrap_or_default();
     let proxy = client.worker.borrow();
     info::sections(&SECTIONS, &args.args(), |section, text| match section {
         "server" => server(&proxy, text),
@@ -97,16 +135,28 @@ pub async fn text(client: &Client, args: &OwnedArgs) -> String {
             "blocked_clients": sum(&parts, |part| part.blocked_clients as u64),
             "pubsub_clients": sum(&parts, |part| part.listening_clients as u64),
         ),
+        "memory" if backends.is_some() => memory(&proxy, all, text),
         "memory" => fields!(text,
             "used_memory": proxy.server.memory_bytes(),
             "maxmemory": 0,
             "maxmemory_policy": "noeviction",
         ),
-        "stats" => stats(&parts, text),
+        // Clients wait while this is 1, although the other backends could serve them.
+        "persistence" => fields!(text,
+            "loading": u8::from(!all.is_empty() && total(all, "loading") == all.len() as u64),
+        ),
+        "stats" => {
+            stats(&parts, text);
+            let names = ["expired_keys", "evicted_keys", "keyspace_hits", "keyspace_misses"];
+            for name in names.into_iter().filter(|_| backends.is_some()) {
+                info::write_field(text, name, &total(all, name));
+            }
+        }
+        "cluster" => fields!(text, "cluster_enabled": 0),
         "cpu" => info::write_cpu(text),
         "keyspace" => {
-            for (database, [keys, expires]) in &keyspace {
-                let _ = write!(text, "{database}:keys={keys},expires={expires},avg_ttl=0\r\n");
+            for (database, [keys, expires]) in key_counts(all) {
+                let _ = write!(text, "db{database}:keys={keys},expires={expires},avg_ttl=0\r\n");
             }
         }
         // Clients that look for a replica find none.
@@ -115,30 +165,45 @@ pub async fn text(client: &Client, args: &OwnedArgs) -> String {
     })
 }
 
-/// Returns, by database name such as `db0`, the number of keys and the number of keys with a TTL,
-/// summed over the backend nodes that answer.
-async fn keyspace(client: &Client) -> BTreeMap<String, [u64; 2]> {
-    let nodes = scatter_gather::nodes(client).unwrap_or_default();
-    let ask = OwnedArgs::new([&b"INFO"[..], b"keyspace"]);
-    let answers =
-        nodes.iter().map(|node| scatter_gather::ask_within(client, node, &ask, PATIENCE_MS));
-    let mut databases: BTreeMap<String, [u64; 2]> = BTreeMap::new();
-    for answer in join_all(answers).await.into_iter().flatten() {
-        let text = String::from_utf8_lossy(answer.bytes().unwrap_or_default()).into_owned();
-        for (database, counts) in text.lines().filter_map(|line| line.split_once(':')) {
-            let counts = counts.split(',').filter_map(|count| count.split_once('='));
-            let sums = databases.entry(database.to_owned()).or_default();
-            for (name, count) in counts {
-                let count = count.parse().unwrap_or(0);
-                match name {
-                    "keys" => sums[0] += count,
-                    "expires" => sums[1] += count,
-                    _ => {}
-                }
-            }
+/// Returns the number of keys and the number of keys with a TTL, in each database that has any.
+pub fn key_counts(backends: &[BackendInfo]) -> BTreeMap<u32, [u64; 2]> {
+    let mut databases: BTreeMap<u32, [u64; 2]> = BTreeMap::new();
+    for BackendInfo { text, own_keys } in backends {
+        for (number, counts) in
+            text.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':'))
+        {
+            let count = |name| counts.split(',').find_map(|it| it.strip_prefix(name)?.parse().ok());
+            let (Ok(number), Some(keys)) = (number.parse(), count("keys=")) else { continue };
+            let sums = databases.entry(number).or_default();
+            sums[0] += u64::saturating_sub(keys, if number == 0 { *own_keys } else { 0 });
+            sums[1] += count("expires=").unwrap_or(0);
         }
     }
+    databases.retain(|_, [keys, _]| *keys > 0);
     databases
+}
+
+fn values<'b>(backends: &'b [BackendInfo], name: &'b str) -> impl Iterator<Item = &'b str> {
+    backends.iter().filter_map(move |backend| info_field(&backend.text, name))
+}
+
+fn total(backends: &[BackendInfo], name: &str) -> u64 {
+    values(backends, name).filter_map(|value| value.parse::<u64>().ok()).sum()
+}
+
+fn memory(proxy: &Proxy, backends: &[BackendInfo], text: &mut String) {
+    let is_unlimited = values(backends, "maxmemory").any(|bytes| bytes == "0");
+    for name in ["used_memory", "used_memory_rss", "maxmemory"] {
+        let bytes = if name == "maxmemory" && is_unlimited { 0 } else { total(backends, name) };
+        info::write_field(text, name, &bytes);
+        info::write_field(text, &format!("{name}_human"), &info::human(bytes));
+    }
+    // Job queues check that no key can be evicted.
+    let evicting = values(backends, "maxmemory_policy").find(|policy| *policy != "noeviction");
+    fields!(text,
+        "maxmemory_policy": evicting.unwrap_or("noeviction"),
+        "proxy_used_memory": proxy.server.memory_bytes(),
+    );
 }
 
 fn sum(parts: &[WorkerInfo], of: impl Fn(&WorkerInfo) -> u64) -> u64 {

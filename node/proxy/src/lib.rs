@@ -7,31 +7,39 @@
 //! A proxy stores no data and does not replicate, so any number of proxies can serve the same
 //! nodes. The logic that needs no sockets is in the crate `ringfort-proxy`.
 
+mod across;
 mod answer;
+mod audience;
 mod backends;
 mod blocked;
 mod commands;
+mod config;
 mod connect;
 mod forward;
 mod groups;
 mod info;
 mod own_upstreams;
+mod queries;
 mod reply_order;
 mod retry;
 mod routing;
+mod scan;
 mod scatter_gather;
+mod scripts;
 mod source_reads;
 mod start;
 mod stop;
 mod subscriptions;
 mod topology;
+mod tracking;
 mod transactions;
 mod upstream;
 mod upstreams;
+mod wait;
 
 use std::collections::HashSet;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use backends::Backends;
 pub use backends::{BackendTopology as BackendKind, read as read_backends};
@@ -39,6 +47,7 @@ use reply_order::{DelayedOutput, ReplyOrder};
 use ringfort_commands::table::{self, Command, Flags, ProcessRole, Spec};
 use ringfort_config::Config;
 use ringfort_core::clients::pubsub::Subscribers;
+use ringfort_core::tracking::{SharedTracking, Tracking};
 use ringfort_process::Signals;
 use ringfort_process::reconfigure::Reconfigure;
 use ringfort_resp::Batch;
@@ -47,6 +56,7 @@ use ringfort_server::http::{Description, Observer};
 use ringfort_server::session::Session;
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{ConnectionId, Flow, PeerHandler, Peers, Server, Service, ServiceEvent};
+use ringfort_store::Hasher;
 use routing::{RoutingTable, TopologyView};
 pub use start::serve;
 use upstream::Upstream;
@@ -64,6 +74,10 @@ struct Shared {
     /// The CLIENT SETNAME name of this proxy's backend connections, by which slot moves recognize
     /// them. `None` unless the backends are groups with movable slots.
     connection_name: Option<String>,
+    scripts: Mutex<scripts::Scripts>,
+    audience: Mutex<audience::Audience>,
+    tracking: Arc<SharedTracking>,
+    hasher: Hasher,
 }
 
 struct Proxy {
@@ -94,6 +108,9 @@ struct Proxy {
     held: HashSet<ConnectionId>,
     own_upstreams: own_upstreams::OwnUpstreams,
     subscriptions: subscriptions::Subscriptions,
+    across: across::Across,
+    tracking: Tracking,
+    feeds: tracking::Feeds,
     look: topology::RefreshState,
     /// The proxy's state machine for backend groups and slot moves. Set only on worker 0, and only
     /// if the backends are groups.
@@ -131,6 +148,7 @@ impl Proxy {
         }
         self.time_out_silent_nodes();
         self.check_blocked();
+        self.check_feeds();
         self.close_unused_upstreams();
     }
 
@@ -138,6 +156,7 @@ impl Proxy {
         match connection.kind().link() {
             Some(upstreams::Link::Upstream(number)) => self.upstream_ended(*number, None),
             Some(upstreams::Link::Publisher(publisher)) => self.publisher_ended(publisher.node),
+            Some(upstreams::Link::Feed(feed)) => self.feed_ended(index, feed),
             None => self.forget_client(index),
         }
     }
@@ -208,6 +227,11 @@ impl Service for Proxy {
         self.server.sleep(until_us.min(delayed_us), tasks, || false)
     }
 
+    #[inline]
+    fn tracking(&mut self) -> Option<&mut Tracking> {
+        Some(&mut self.tracking)
+    }
+
     fn subscribers(&self) -> Option<&Subscribers> {
         Some(&self.subscriptions.listeners)
     }
@@ -237,8 +261,6 @@ impl Service for Proxy {
 
 impl Peers for Proxy {
     type Replica = ();
-    /// The purpose of the proxy's connection to a backend node: forwarded commands, or Pub/Sub
-    /// messages.
     type Link = upstreams::Link;
     type PendingReplies = ReplyOrder;
 }
@@ -248,6 +270,7 @@ impl PeerHandler<Self> for Proxy {
         match connection.kind().link() {
             Some(upstreams::Link::Upstream(number)) => proxy.upstream_received(*number, data),
             Some(upstreams::Link::Publisher(_)) => proxy.publisher_received(connection, data),
+            Some(upstreams::Link::Feed(_)) => proxy.feed_received(connection, data),
             None => {}
         }
     }
@@ -274,6 +297,7 @@ impl Reconfigure for Proxy {
 
     fn configure(&mut self, config: Arc<Version<Config>>) {
         self.server.configure(settings(&config));
+        self.tracking.set_limit(config.clients.tracking_table_max_keys as usize);
         self.config = config;
     }
 

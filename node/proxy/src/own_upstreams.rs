@@ -148,6 +148,15 @@ impl Proxy {
         }
     }
 
+    /// Marks every WATCH as lost, because slots are about to move. A watched key that does not
+    /// exist could be created at its new group unnoticed.
+    pub(super) fn break_all_watches(&mut self) {
+        self.own_upstreams
+            .clients
+            .values_mut()
+            .for_each(|own| own.is_broken |= own.watched.is_some());
+    }
+
     /// Forwards a blocking command, such as BLPOP, on a backend connection that the client has to
     /// itself, once its earlier commands are answered. Registers the client as blocked.
     pub(super) fn forward_blocking(

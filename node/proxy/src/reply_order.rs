@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 
 use ringfort_server::{ConnectionId, PendingReplies, Server, Wait};
 
+use super::wait::Writes;
 use super::{Connection, Proxy};
 
 /// The longest that output waits for outstanding replies: a few round trips to a node on the same
@@ -43,6 +44,7 @@ pub struct ReplyOrder {
     outstanding: u32,
     last_reply_bytes: usize,
     delay: Option<OutputDelay>,
+    pub writes: Writes,
 }
 
 impl ReplyOrder {

@@ -5,14 +5,14 @@
 //!   and another node has taken over its keys (see `blocked`).
 //! - All attempts together take no longer than `backend timeout`.
 
-use ringfort_commands::table::{Handler, NodeCommand};
+use ringfort_commands::table::{Handler, NodeCommand, OwnedCommand};
 use ringfort_proxy::cluster_slots::redirection;
 use ringfort_proxy::groups::Group;
+use ringfort_resp::error::Error;
 use ringfort_resp::remote_error::{RemoteError, has_refusal_message};
 
 use super::Proxy;
 use super::answer::each_command;
-use super::backends::BackendTopology;
 use super::routing::{KeyPartition, NodeNumber, RoutingTable};
 use super::upstream::{Exclusivity, Origin, PendingCommand, Upstream, UpstreamKind};
 
@@ -44,10 +44,12 @@ pub enum RetryTarget {
     /// Route the retried read by its keys, but if its slot is moving, serve it from the move's
     /// source group (see `source_reads`).
     Source,
+    /// Route the blocking command by its keys, once they are no longer at this node.
+    Successor(NodeNumber),
 }
 
 /// The routing decision for a command that is due for a retry.
-#[derive(PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum RouteDecision {
     Send(NodeNumber),
     /// The command's keys must first be migrated from the first group to the second.
@@ -55,6 +57,8 @@ pub enum RouteDecision {
     /// The command's slot is moving from the first backend group to the second, which is
     /// unreachable. Only reads can be served, by the first.
     SourceOnly(Group, Group),
+    /// No single node has the command's keys any more.
+    Apart,
     Wait,
 }
 
@@ -69,17 +73,19 @@ impl Proxy {
         waiting: &PendingCommand,
         error: &[u8],
     ) -> bool {
-        use RemoteError::{ClusterDown, Loading, PrimaryDown, ReadOnly, TryAgain};
+        use RemoteError::{ClusterDown, Loading, PrimaryDown, ReadOnly, RoleChanged, TryAgain};
         if matches!(waiting.origin, Origin::Nobody | Origin::Mover(_)) {
             return false;
         }
         let code = RemoteError::of(&error[1..]);
         let is_refusal = match self.places {
             RoutingTable::Cluster { .. } => {
-                matches!(code, TryAgain | ClusterDown | Loading | PrimaryDown)
+                matches!(code, TryAgain | ClusterDown | Loading | PrimaryDown | RoleChanged)
             }
             // READONLY means that the group has a new primary.
-            RoutingTable::Groups(..) => matches!(code, ReadOnly | Loading | PrimaryDown),
+            RoutingTable::Groups(..) => {
+                matches!(code, ReadOnly | Loading | PrimaryDown | RoleChanged)
+            }
             RoutingTable::Unknown | RoutingTable::Ring(..) => return false,
         };
         let asked = self.nodes[usize::from(upstream.kind.node)].address.clone();
@@ -146,11 +152,7 @@ impl Proxy {
     /// Makes the next command of the proxy client behind `origin` wait until its outstanding
     /// commands have been answered.
     pub(super) fn hold_client(&mut self, origin: Origin) {
-        let whole = match origin {
-            Origin::Part { gather, .. } => self.gathers.origin(gather),
-            origin => Some(origin),
-        };
-        if let Some(Origin::Client { index, .. }) = whole {
+        if let Some(Origin::Client { index, .. }) = self.gathers.whole(origin) {
             self.held.insert(index);
         }
     }
@@ -172,17 +174,26 @@ impl Proxy {
         match waiting.origin {
             Origin::Nobody => return,
             Origin::Mover(number) => return self.mover_failed(number, reason),
-            Origin::Client { .. } | Origin::Part { .. } => {}
+            Origin::Client { .. } | Origin::Part { .. } | Origin::Task(_) => {}
         }
         let waiting = waiting.for_retry(self.server.now().mono_us);
         let may_have_run = was_sent && !waiting.is_read;
         if may_have_run {
             let text = format!("{reason}; the command may or may not have run");
+            // A sentinel disconnects the clients of a primary that it demotes.
+            if waiting.alone == Exclusivity::Blocked && self.shared.backends.has_failovers() {
+                return self.keep(
+                    0,
+                    kind,
+                    command,
+                    waiting,
+                    RetryTarget::Successor(kind.node),
+                    text,
+                );
+            }
             return self.fail_waiting(&waiting, &text);
         }
-        let another_may_come =
-            !matches!(self.shared.backends.kind, BackendTopology::Ring { ejects: false, .. });
-        if !another_may_come || self.is_over(&waiting) {
+        if !self.shared.backends.replaces_nodes() || self.is_over(&waiting) {
             return self.fail_waiting(&waiting, &reason);
         }
         self.keep(PAUSE_US, kind, command, waiting, RetryTarget::Reroute, reason);
@@ -225,12 +236,18 @@ impl Proxy {
             }
             let turn = match again.to {
                 RetryTarget::Asked(node) => RouteDecision::Send(node),
-                RetryTarget::Reroute | RetryTarget::MoveKey(_) | RetryTarget::Source => {
-                    self.turn_of(&again.command, None)
-                }
                 RetryTarget::Moved(from, to) => self.turn_of(&again.command, Some((from, to))),
+                _ => self.turn_of(&again.command, None),
             };
+            if let RetryTarget::Successor(lost) = again.to
+                && [RouteDecision::Send(lost), RouteDecision::Wait].contains(&turn)
+            {
+                self.look_again();
+                self.again.push(PendingRetry { due_us: now_us + PAUSE_US, ..again });
+                continue;
+            }
             match turn {
+                RouteDecision::Apart => self.retry_apart(again),
                 RouteDecision::Send(node) => self.send_to(node, again),
                 RouteDecision::Move(from, to) if again.to == RetryTarget::Source => {
                     self.read_at_source(again, from, to);
@@ -250,6 +267,29 @@ impl Proxy {
         self.again.push(PendingRetry { due_us, to: RetryTarget::Reroute, ..again });
     }
 
+    /// Retries a command whose keys have turned out to be on several nodes.
+    fn retry_apart(&mut self, again: PendingRetry) {
+        let PendingRetry { waiting, kind, .. } = again;
+        if self.retry_each_key(&again, RetryTarget::Reroute) {
+            return;
+        }
+        let (resent, mut commands) = (self.resend_blocked(waiting.origin), Vec::new());
+        each_command(resent.as_ref().unwrap_or(&again.command), |it| {
+            commands.push(OwnedCommand::from(it))
+        });
+        let error = self.keys_apart("Keys in request don't hash to the same slot");
+        match <[_; 1]>::try_from(commands) {
+            Ok([command]) if Self::runs_across(&command.get()) => {
+                if waiting.alone != Exclusivity::No {
+                    self.own_upstream_answered(&waiting, false);
+                }
+                self.run_across(command, kind, waiting.origin);
+            }
+            Ok(_) => self.fail_waiting(&waiting, &error.0),
+            Err(_) => self.fail_waiting(&waiting, &Error::exec_abort(&error.0).0),
+        }
+    }
+
     fn send_to(&mut self, node: NodeNumber, again: PendingRetry) {
         let PendingRetry { kind, mut command, waiting, to, .. } = again;
         if waiting.alone == Exclusivity::Blocked {
@@ -267,6 +307,8 @@ impl Proxy {
             _ => self.shared_upstream(kind),
         };
         if let RetryTarget::Asked(_) = to {
+            // ASKING applies only to the next command.
+            self.load_scripts(upstream, &command);
             let asking = PendingCommand { origin: Origin::Nobody, before: 0, ..waiting };
             self.submit(upstream, b"*1\r\n$6\r\nASKING\r\n", asking);
         }
@@ -274,15 +316,31 @@ impl Proxy {
     }
 
     /// Decides to which backend node the proxy sends the RESP-encoded `commands`, based on their
-    /// Pub/Sub channel or their first key. `moved` gives the source and target groups between which
+    /// Pub/Sub channel or their keys. `moved` gives the source and target groups between which
     /// the keys were just migrated, if any.
     pub(super) fn turn_of(&self, commands: &[u8], moved: Option<(Group, Group)>) -> RouteDecision {
         if let Some(channel) = channel_in(commands) {
             return self.channel_node(&channel).map_or(RouteDecision::Wait, RouteDecision::Send);
         }
         let keys = keys_in(commands);
-        let place = keys.first().map_or_else(|| self.places.any(), |key| self.places.place_of(key));
-        self.turn(place, moved)
+        let turns = keys.iter().map(|key| self.turn(self.places.place_of(key), moved));
+        let turn = turns.reduce(|one, other| self.combine(one, other));
+        turn.unwrap_or_else(|| self.turn(self.places.any(), moved))
+    }
+
+    /// Returns the decision for a command with two keys, given the decision for each.
+    fn combine(&self, one: RouteDecision, other: RouteDecision) -> RouteDecision {
+        use RouteDecision::{Apart, Move, Send, Wait};
+        match (one, other) {
+            _ if one == other => one,
+            (Wait, _) | (_, Wait) => Wait,
+            (Move(from, to), Send(node)) | (Send(node), Move(from, to))
+                if self.primary_of(to) == Some(node) =>
+            {
+                Move(from, to)
+            }
+            _ => Apart,
+        }
     }
 
     fn fail_waiting(&mut self, waiting: &PendingCommand, text: &str) {

@@ -89,6 +89,33 @@ impl RoutingTable {
         }
     }
 
+    /// Returns the place by which to route a command with keys in `one` and `other`, or `None` if
+    /// no node can run it. If a slot is not at one group now, the result is that slot, so that the
+    /// command takes the path of a retry, which considers all its keys.
+    #[inline]
+    pub fn join(
+        &self,
+        one: KeyPartition,
+        other: KeyPartition,
+        now_ms: u64,
+    ) -> Option<KeyPartition> {
+        let RoutingTable::Groups(map, _) = self else { return (one == other).then_some(one) };
+        match [group_slot(one)?, group_slot(other)?].map(|slot| map.route(slot, now_ms)) {
+            [Route::To(first), Route::To(second)] => (first == second).then_some(one),
+            [Route::To(_), _] => Some(other),
+            _ => Some(one),
+        }
+    }
+
+    /// Whether one group has all slots.
+    pub fn has_one_group(&self, now_ms: u64) -> bool {
+        let RoutingTable::Groups(map, _) = self else { return false };
+        let mut routes = groups::Slot::all().map(|slot| map.route(slot, now_ms));
+        routes
+            .next()
+            .is_some_and(|first| matches!(first, Route::To(_)) && routes.all(|it| it == first))
+    }
+
     /// Returns a slot or server for a keyless command that any node can run.
     pub fn any(&self) -> KeyPartition {
         match self {
@@ -133,6 +160,7 @@ impl RoutingTable {
             RoutingTable::Ring(_, alive) => alive.clone(),
             RoutingTable::Groups(_, nodes) => nodes.clone(),
         };
+        nodes.dedup();
         nodes.retain(|node| *node != NOBODY);
         nodes.cold_sort();
         nodes.dedup();

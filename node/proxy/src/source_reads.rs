@@ -72,7 +72,7 @@ impl Proxy {
             (Awaited::ExistsAtSource(result), Some(count)) => {
                 if count == keys_in(&again.command).len() as i64 {
                     self.answer(again.waiting.origin, &result);
-                } else if !self.retry_each_key(&again) {
+                } else if !self.retry_each_key(&again, RetryTarget::Source) {
                     self.check_target(again, from, to, result);
                 }
             }
@@ -89,9 +89,8 @@ impl Proxy {
         self.turn_of(&again.command, None) == RouteDecision::Move(from, to)
     }
 
-    /// Splits a read such as MGET into one retry per key, each to be served by the source of the
-    /// slot move. Returns `false` if it cannot be split.
-    fn retry_each_key(&mut self, again: &PendingRetry) -> bool {
+    /// Splits a command such as MGET into one retry per key. Returns `false` if it cannot be split.
+    pub(super) fn retry_each_key(&mut self, again: &PendingRetry, to: RetryTarget) -> bool {
         let (mut split, position) = (None, Cell::new(0));
         each_command(&again.command, |command| {
             split = take_apart(&command, |_| position.replace(position.get() + 1));
@@ -101,7 +100,7 @@ impl Proxy {
         for (part, piece) in (0..).zip(parts) {
             let waiting = PendingCommand { origin: Origin::Part { gather, part }, ..again.waiting };
             let reason = again.reason.clone();
-            self.keep(0, again.kind, piece.command, waiting, RetryTarget::Source, reason);
+            self.keep(0, again.kind, piece.command, waiting, to, reason);
         }
         true
     }

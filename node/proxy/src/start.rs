@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::{Arc, mpsc};
 
 use ringfort_config::{ConfigError, LoadedConfig};
+use ringfort_core::tracking::Tracking;
 use ringfort_process::layout;
 use ringfort_process::random;
 use ringfort_server::facts::Fact;
@@ -75,6 +76,10 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
         config: Arc::new(Fact::new(config.clone())),
         view: Arc::new(Fact::new(TopologyView::Unknown)),
         signals: process.signals.clone(),
+        scripts: Default::default(),
+        audience: Default::default(),
+        tracking: Arc::default(),
+        hasher: ringfort_store::Hasher::new(random::seeds()),
     });
     let (looked, began) = mpsc::channel();
     // Worker 0 accepts connections and distributes them.
@@ -121,7 +126,12 @@ fn start(
         let config = shared.config.current();
         let workers = server.workers.len();
         let server = Server::new(workers, server, super::settings(&config), sockets, mailbox);
+        let mut tracking = Tracking::new(Arc::clone(&shared.tracking), server.id());
+        tracking.set_limit(config.clients.tracking_table_max_keys as usize);
         let mut proxy = Proxy {
+            across: Default::default(),
+            tracking,
+            feeds: Default::default(),
             delayed: Default::default(),
             server,
             config,

@@ -1,18 +1,22 @@
 //! Pub/Sub: each worker subscribes at the nodes once per channel, on behalf of all its clients.
+//!
+//! A script can publish on any node, and each node has its own keyspace events, so a worker
+//! subscribes at all of them. The nodes of a cluster forward messages to each other. There, one is
+//! enough for everything but those events.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use ringfort_commands::table::NodeCommand;
-use ringfort_core::clients::pubsub::{Subscribers, SubscriptionKind};
+use ringfort_core::clients::pubsub::{ChannelDirectory, Subscribers, SubscriptionKind};
 use ringfort_net::{Stream, Token};
+use ringfort_proxy::groups::scripts::KEYS;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::{ReplyLimits, ReplyParser, Value};
 use ringfort_server::outgoing::encoded;
-use ringfort_server::session::Session;
 use ringfort_server::subscribe::{self, Change};
 use ringfort_server::tasks::sleep_ms;
-use ringfort_server::{ConnectionId, ConnectionKind, Flow, Push, start_task};
+use ringfort_server::{ConnectionId, Flow, Push, lock, start_task};
 use ringfort_store::number_set::NumberSet;
 
 use super::routing::NodeNumber;
@@ -35,6 +39,8 @@ pub struct Subscriptions {
     /// The channels and patterns that this worker subscribes to, by kind and name.
     names: HashMap<Name, NodeSubscription>,
     publishers: HashMap<NodeNumber, PublisherState>,
+    /// The nodes that have failed to confirm a subscription, and have confirmed none since.
+    silent: HashSet<NodeNumber>,
 }
 
 /// A worker's subscription to one channel or pattern at the nodes.
@@ -44,11 +50,36 @@ struct NodeSubscription {
     /// awaiting confirmation.
     users: usize,
     nodes: Vec<NodeNumber>,
+    /// The one of `nodes` that gets the messages from PUBLISH. Outside a cluster, a pattern has none.
+    main: Option<NodeNumber>,
     /// The nodes that have not confirmed the subscription yet.
     missing: Vec<NodeNumber>,
     /// The call IDs of clients' subscribe commands that are waiting for all backend nodes to
     /// confirm the subscription.
     waiters: Vec<u64>,
+}
+
+impl NodeSubscription {
+    /// Whether the main node has confirmed, and all others that are not `silent`.
+    fn is_confirmed(&self, silent: &HashSet<NodeNumber>) -> bool {
+        self.missing.len() < self.nodes.len()
+            && self.missing.iter().all(|node| silent.contains(node) && Some(*node) != self.main)
+    }
+}
+
+fn is_event_channel(name: &[u8]) -> bool {
+    name.starts_with(b"__key")
+}
+
+/// Whether a message is a keyspace event for one of the proxies' own keys.
+fn is_internal(channel: &[u8], message: &[u8]) -> bool {
+    is_event_channel(channel)
+        && KEYS.iter().any(|key| channel.ends_with(key.as_bytes()) || message == key.as_bytes())
+}
+
+fn may_match_event_channel(pattern: &[u8]) -> bool {
+    let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default();
+    is_event_channel(literal) || b"__key".starts_with(literal)
 }
 
 enum PublisherState {
@@ -115,19 +146,40 @@ impl Proxy {
         Flow::Next
     }
 
-    /// Returns the backend nodes at which the proxy subscribes: one for a channel, and all for a
-    /// pattern, except in a cluster, where one is enough.
-    fn publishers_of(&self, kind: SubscriptionKind, name: &[u8]) -> Vec<NodeNumber> {
-        // A pattern needs every node, except in a cluster, whose nodes forward messages to each
-        // other.
-        if kind == SubscriptionKind::Pattern && !self.places.has_slots() {
-            return self.places.nodes();
-        }
-        let node = match kind {
-            SubscriptionKind::Pattern => self.node_of(self.places.any(), false),
-            SubscriptionKind::Channel | SubscriptionKind::ShardChannel => self.channel_node(name),
+    /// Moves the subscription `key` to the nodes that it needs now.
+    fn place_subscription(&mut self, key: &Name, all: &[NodeNumber]) {
+        use SubscriptionKind::{Channel, Pattern, ShardChannel};
+        let (kind, name, is_cluster) =
+            (KINDS[usize::from(key.0)], &*key.1, self.places.has_slots());
+        let source = &self.subscriptions.names[key];
+        let main = match (kind, source.main) {
+            (Channel | Pattern, Some(main)) if is_cluster && all.contains(&main) => Some(main),
+            (Pattern, _) => self.node_of(self.places.any(), false).filter(|_| is_cluster),
+            (Channel | ShardChannel, _) => self.channel_node(name),
         };
-        node.into_iter().collect()
+        let needs_all = match kind {
+            _ if !is_cluster => true,
+            Channel => is_event_channel(name),
+            Pattern => may_match_event_channel(name),
+            ShardChannel => false,
+        };
+        let nodes = if needs_all { all.to_vec() } else { main.into_iter().collect() };
+        let source = self.subscriptions.names.get_mut(key).expect("it exists");
+        let old = std::mem::replace(&mut source.nodes, nodes.clone());
+        let new: Vec<NodeNumber> =
+            nodes.iter().copied().filter(|node| !old.contains(node)).collect();
+        source.missing.retain(|node| nodes.contains(node));
+        source.missing.extend(&new);
+        source.main = main;
+        let gone = old.into_iter().filter(|node| !nodes.contains(node));
+        gone.for_each(|node| self.ask_publisher(node, kind, Change::Leave, name));
+        new.into_iter().for_each(|node| self.ask_publisher(node, kind, Change::Join, name));
+    }
+
+    /// Changes the record of this worker's subscriptions at `node`.
+    fn change_link(&self, node: NodeNumber, change: impl FnOnce(&mut ChannelDirectory)) {
+        let address = &self.nodes[usize::from(node)].address;
+        change(lock(&self.shared.audience).of_link(address, self.server.id()));
     }
 
     /// Counts one more client of the channel or pattern `name`, subscribing at the nodes if it is
@@ -140,15 +192,14 @@ impl Proxy {
     ) -> Option<ringfort_server::calls::Answer> {
         let key: Name = (kind as u8, name.into());
         if !self.subscriptions.names.contains_key(&key) {
-            let nodes = self.publishers_of(kind, name);
-            let source = self.subscriptions.names.entry(key.clone()).or_default();
-            (source.missing, source.nodes) = (nodes.clone(), nodes.clone());
-            nodes.into_iter().for_each(|node| self.ask_publisher(node, words(kind)[0], name));
+            self.subscriptions.names.insert(key.clone(), NodeSubscription::default());
+            self.place_subscription(&key, &self.places.nodes());
         }
+        lock(&self.shared.audience).clients.add(kind, name, HOME);
         let timeout_us = self.shared.backends.timeout_ms * 1000;
         let source = self.subscriptions.names.get_mut(&key).expect("made above");
         source.users += 1;
-        if source.missing.is_empty() && !source.nodes.is_empty() {
+        if source.is_confirmed(&self.subscriptions.silent) {
             return None;
         }
         let (call, answer) = self.server.calls_mut().expect();
@@ -162,23 +213,35 @@ impl Proxy {
     fn release_name(&mut self, kind: SubscriptionKind, name: &[u8]) {
         let key: Name = (kind as u8, name.into());
         let Some(source) = self.subscriptions.names.get_mut(&key) else { return };
+        lock(&self.shared.audience).clients.remove(kind, name, HOME);
         source.users -= 1;
         if source.users == 0 {
             let nodes = std::mem::take(&mut source.nodes);
             self.subscriptions.names.remove(&key);
-            nodes.into_iter().for_each(|node| self.ask_publisher(node, words(kind)[1], name));
+            nodes.into_iter().for_each(|node| self.ask_publisher(node, kind, Change::Leave, name));
         }
     }
 
-    /// Sends the command `word`, such as SUBSCRIBE, for the channel or pattern `name` on a node's
-    /// Pub/Sub connection. If there is none, opens one, which then subscribes to all current names.
-    fn ask_publisher(&mut self, node: NodeNumber, word: &[u8], name: &[u8]) {
+    /// Subscribes or unsubscribes on a node's Pub/Sub connection. If there is none, opens one, which
+    /// then subscribes to all current names.
+    fn ask_publisher(
+        &mut self,
+        node: NodeNumber,
+        kind: SubscriptionKind,
+        change: Change,
+        name: &[u8],
+    ) {
+        let leaves = matches!(change, Change::Leave);
         match self.subscriptions.publishers.get(&node) {
             Some(PublisherState::Connecting) => {}
-            Some(PublisherState::Open { index }) => {
-                let index = *index;
+            Some(&PublisherState::Open { index }) => {
+                if !leaves {
+                    self.change_link(node, |link| link.add(kind, name, HOME));
+                }
                 if let Some(connection) = self.server.connection(index) {
-                    connection.output_mut().extend(encoded([word, name]));
+                    connection
+                        .output_mut()
+                        .extend(encoded([words(kind)[usize::from(leaves)], name]));
                     self.server.list_dirty(index);
                 }
             }
@@ -198,7 +261,10 @@ impl Proxy {
             let mut proxy = handle.borrow_mut();
             match opened {
                 Ok(socket) => proxy.publisher_opened(node, socket),
-                Err(_) => proxy.publisher_ended(node),
+                Err(_) => {
+                    proxy.publisher_ended(node);
+                    proxy.note_silent(&[node]);
+                }
             }
         });
     }
@@ -209,7 +275,9 @@ impl Proxy {
         let mut has_names = false;
         for ((kind, name), source) in &self.subscriptions.names {
             if source.nodes.contains(&node) {
-                output.extend(encoded([words(KINDS[usize::from(*kind)])[0], name]));
+                let kind = KINDS[usize::from(*kind)];
+                output.extend(encoded([words(kind)[0], name]));
+                self.change_link(node, |link| link.add(kind, name, HOME));
                 has_names = true;
             }
         }
@@ -219,12 +287,7 @@ impl Proxy {
         }
         let parser = ReplyParser::new(ReplyLimits::default());
         let publisher = Box::new(Publisher { node, greetings, parser });
-        let session = Session::own();
-        let purpose = ConnectionKind::Link(Box::new(Link::Publisher(publisher)));
-        let (index, mut connection) = self.server.attach_own(socket, session, purpose);
-        *connection.output_mut() = output;
-        self.server.insert_connection(index, connection);
-        self.server.list_dirty(index);
+        let index = self.attach_link(socket, Link::Publisher(publisher), output);
         self.subscriptions.publishers.insert(node, PublisherState::Open { index });
     }
 
@@ -232,6 +295,7 @@ impl Proxy {
     /// any subscription still needs the node.
     pub(super) fn publisher_ended(&mut self, node: NodeNumber) {
         self.subscriptions.publishers.remove(&node);
+        self.change_link(node, |link| *link = ChannelDirectory::default());
         let mut is_wanted = false;
         for source in self.subscriptions.names.values_mut() {
             if source.nodes.contains(&node) {
@@ -249,29 +313,26 @@ impl Proxy {
 
     /// Moves subscriptions to their current nodes after a topology change.
     pub(super) fn move_subscriptions(&mut self) {
-        let names: Vec<Name> = self.subscriptions.names.keys().cloned().collect();
-        for key in names {
-            let (kind, name) = (KINDS[usize::from(key.0)], &*key.1);
-            let nodes = self.publishers_of(kind, name);
-            let source = self.subscriptions.names.get_mut(&key).expect("listed above");
-            // A cluster forwards messages to all its nodes, so only shard channel subscriptions
-            // need to move.
-            let stays = kind != SubscriptionKind::ShardChannel
-                && self.places.has_slots()
-                && source.nodes.iter().all(|node| self.places.nodes().contains(node))
-                && !source.nodes.is_empty();
-            if stays || source.nodes == nodes {
-                continue;
-            }
-            let old = std::mem::replace(&mut source.nodes, nodes.clone());
-            let new: Vec<NodeNumber> =
-                nodes.iter().copied().filter(|node| !old.contains(node)).collect();
-            source.missing.retain(|node| nodes.contains(node));
-            source.missing.extend(&new);
-            let gone = old.into_iter().filter(|node| !nodes.contains(node));
-            gone.for_each(|node| self.ask_publisher(node, words(kind)[1], name));
-            new.into_iter().for_each(|node| self.ask_publisher(node, words(kind)[0], name));
+        let (names, all): (Vec<Name>, _) =
+            (self.subscriptions.names.keys().cloned().collect(), self.places.nodes());
+        names.iter().for_each(|key| self.place_subscription(key, &all));
+        self.note_silent(&[]);
+    }
+
+    /// Stops waiting for the confirmations of `nodes`, and ends the waits that are over now.
+    fn note_silent(&mut self, nodes: &[NodeNumber]) {
+        let Subscriptions { names, silent, .. } = &mut self.subscriptions;
+        silent.extend(nodes);
+        for source in names.values_mut().filter(|it| it.is_confirmed(silent)) {
+            source.waiters.drain(..).for_each(|call| self.server.calls_mut().finish(call, ()));
         }
+    }
+
+    /// Handles the end of a wait for confirmations. Returns whether enough nodes have confirmed.
+    fn give_up_on_missing(&mut self, kind: SubscriptionKind, name: &[u8]) -> bool {
+        let key: Name = (kind as u8, name.into());
+        self.note_silent(&self.subscriptions.names[&key].missing.clone());
+        self.subscriptions.names[&key].is_confirmed(&self.subscriptions.silent)
     }
 
     /// Parses bytes received on the proxy's Pub/Sub connection to a backend node: delivers messages
@@ -301,9 +362,17 @@ impl Proxy {
         let parts: Vec<&[u8]> =
             value.members().iter().map(|it| it.bytes().unwrap_or_default()).collect();
         let (kind, name, mut push) = match parts[..] {
+            [b"message" | b"pmessage", .., channel, message] if is_internal(channel, message) => {
+                return;
+            }
             [b"message", name, message] => (Channel, name, Push::by_name(Channel, name, message)),
             [b"smessage", name, message] => {
                 (ShardChannel, name, Push::by_name(ShardChannel, name, message))
+            }
+            [b"pmessage", pattern, channel, _]
+                if self.is_forwarded_copy(node, pattern, channel) =>
+            {
+                return;
             }
             [b"pmessage", pattern, channel, message] => {
                 (Pattern, pattern, Push::by_pattern(pattern, channel, message))
@@ -311,8 +380,17 @@ impl Proxy {
             [b"subscribe", name, ..] => return self.confirmed(node, Channel, name),
             [b"psubscribe", name, ..] => return self.confirmed(node, Pattern, name),
             [b"ssubscribe", name, ..] => return self.confirmed(node, ShardChannel, name),
+            [b"unsubscribe", name, ..] => {
+                return self.change_link(node, |it| it.remove(Channel, name, HOME));
+            }
+            [b"punsubscribe", name, ..] => {
+                return self.change_link(node, |it| it.remove(Pattern, name, HOME));
+            }
             // If the slot has moved or the node returned an error, the topology is outdated.
-            [b"sunsubscribe", ..] => return self.look_again(),
+            [b"sunsubscribe", name, ..] => {
+                self.change_link(node, |it| it.remove(ShardChannel, name, HOME));
+                return self.look_again();
+            }
             _ if value.is_error() => return self.look_again(),
             _ => return,
         };
@@ -321,12 +399,23 @@ impl Proxy {
         }
     }
 
+    /// Whether the main node of `pattern` also delivers this message from `node`.
+    fn is_forwarded_copy(&self, node: NodeNumber, pattern: &[u8], channel: &[u8]) -> bool {
+        let source =
+            || self.subscriptions.names.get(&(SubscriptionKind::Pattern as u8, pattern.into()));
+        self.places.has_slots()
+            && may_match_event_channel(pattern)
+            && !is_event_channel(channel)
+            && source().is_some_and(|it| it.main != Some(node))
+    }
+
     fn confirmed(&mut self, node: NodeNumber, kind: SubscriptionKind, name: &[u8]) {
+        self.subscriptions.silent.remove(&node);
         let Some(source) = self.subscriptions.names.get_mut(&(kind as u8, name.into())) else {
             return;
         };
         source.missing.retain(|missing| *missing != node);
-        if source.missing.is_empty() {
+        if source.is_confirmed(&self.subscriptions.silent) {
             let waiters = std::mem::take(&mut source.waiters);
             waiters.into_iter().for_each(|call| self.server.calls_mut().finish(call, ()));
         }
@@ -350,10 +439,11 @@ async fn join(client: &Client, kind: SubscriptionKind, args: &OwnedArgs) -> Resu
     let mut is_confirmed = true;
     let answers: Vec<_> = {
         let mut proxy = client.worker.borrow_mut();
-        names.iter().filter_map(|name| proxy.use_name(kind, name)).collect()
+        names.iter().filter_map(|name| Some((name, proxy.use_name(kind, name)?))).collect()
     };
-    for answer in answers {
-        is_confirmed &= answer.await.is_some();
+    for (name, answer) in answers {
+        is_confirmed &=
+            answer.await.is_some() || client.worker.borrow_mut().give_up_on_missing(kind, name);
     }
     let joined = client.with_connection(|proxy, connection| {
         if !is_confirmed {

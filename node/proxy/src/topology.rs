@@ -80,8 +80,13 @@ impl Proxy {
             (TopologyView::Groups(primaries), _) => return self.place_groups(primaries),
             _ => RoutingTable::Unknown,
         };
+        self.follow_topology();
+    }
+
+    pub(super) fn follow_topology(&mut self) {
         self.hold_all();
         self.move_subscriptions();
+        self.place_feeds();
     }
 
     pub(super) fn reads_copies(&self) -> bool {

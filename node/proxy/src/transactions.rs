@@ -13,15 +13,15 @@ use ringfort_server::outgoing::encoded;
 use ringfort_server::session::{ReplyMode, Transaction};
 use ringfort_server::{ConnectionId, Flow, Role, Wait};
 
-use super::forward::KeySpread;
+use super::forward::{KeySpread, extra_of};
 use super::own_upstreams::null_array;
 use super::routing::KeyPartition;
-use super::upstream::{Exclusivity, PendingCommand};
+use super::upstream::{Exclusivity, Extra, PendingCommand};
 use super::{Connection, Proxy};
 
 /// Whether a command is allowed in a proxied transaction, because running it on one node gives the
 /// right result. `is_alone` says whether there is only one node.
-fn is_queued(spec: &Spec, is_alone: bool) -> bool {
+fn is_queued(spec: &Spec, is_alone: impl Fn() -> bool) -> bool {
     use NodeCommand::*;
     use SessionCommand::{Echo, Ping, Time, Unwatch};
     match spec.handler {
@@ -30,7 +30,7 @@ fn is_queued(spec: &Spec, is_alone: bool) -> bool {
         Handler::Node(Publish | Spublish) => true,
         Handler::Node(
             Dbsize | Keys | Scan | Randomkey | Flushdb | Flushall | Swapdb | Script | Function,
-        ) => is_alone,
+        ) => is_alone(),
         Handler::Node(_) | Handler::Container => false,
     }
 }
@@ -39,7 +39,7 @@ impl Proxy {
     /// Queues a command for EXEC, or rejects it if it cannot be part of a proxied transaction.
     pub(super) fn queue_command(&mut self, connection: &mut Connection, command: &Command) -> Flow {
         let spec = command.spec;
-        if !is_queued(spec, self.places.nodes().len() == 1) {
+        if !is_queued(spec, || self.places.nodes().len() == 1) {
             let name = spec.name.replace('|', " ");
             let text = format!("ERR '{name}' cannot be part of a transaction through a proxy");
             return self.reject(connection, spec, Error::text(text));
@@ -67,15 +67,18 @@ impl Proxy {
                     return Err(self.cross_slot(&args, [one, other]));
                 }
                 (KeySpread::One(place), None) => common = Some((place, args)),
-                (KeySpread::One(place), Some((known, first))) if place != known => {
-                    let name = |args: Args| String::from_utf8_lossy(args.at(0)).into_owned();
-                    return Err(Error::text(format!(
-                        "CROSSSLOT The keys of '{}' and of '{}' in this transaction don't hash to the same slot",
-                        name(first),
-                        name(args)
-                    )));
+                (KeySpread::One(place), Some((known, first))) => {
+                    let Some(place) = self.join(known, place) else {
+                        let name = |args: Args| String::from_utf8_lossy(args.at(0)).into_owned();
+                        return Err(self.keys_apart(&format!(
+                            "The keys of '{}' and of '{}' in this transaction don't hash to the same slot",
+                            name(first),
+                            name(args)
+                        )));
+                    };
+                    common = Some((place, first));
                 }
-                _ => {}
+                (KeySpread::NoKeys, _) => {}
             }
         }
         Ok(common.map(|(place, _)| place))
@@ -118,10 +121,14 @@ impl Proxy {
         let upstream = match watching {
             Some((upstream, holds, watched)) => {
                 let is_there = place.is_none() || node == Some(self.upstream(upstream).kind.node);
-                if holds && place.is_some_and(|place| place != watched) && !is_there {
+                if holds
+                    && place.is_some_and(|place| self.join(place, watched).is_none())
+                    && !is_there
+                {
                     self.end_watching(connection);
-                    let text = "CROSSSLOT The watched keys and the transaction's keys don't hash to the same slot";
-                    return self.abort(connection, spec, Error::new(text));
+                    let text =
+                        "The watched keys and the transaction's keys don't hash to the same slot";
+                    return self.abort(connection, spec, self.keys_apart(text));
                 }
                 if !holds || !is_there {
                     // The node that now has the keys was not watching them.
@@ -135,18 +142,28 @@ impl Proxy {
             None => None,
         };
         let mut commands = b"*1\r\n$5\r\nMULTI\r\n".to_vec();
+        let mut extra = Extra::Nothing;
         for queued in transaction.queued.iter().map(OwnedCommand::get) {
+            if extra == Extra::Nothing {
+                extra = extra_of(&queued);
+            }
+            if connection.session().caller.tracker.is_some() {
+                self.track(connection, &queued);
+            }
             write_command(&mut commands, queued.args.iter());
             self.server.feed_monitors(connection, &queued);
         }
         commands.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
         let before = transaction.queued.len() as u32 + 1;
         let alone = if upstream.is_some() { Exclusivity::Exec } else { Exclusivity::No };
-        let waiting = PendingCommand { before, alone, ..self.owe(index, connection) };
+        let waiting = PendingCommand { before, alone, extra, ..self.owe(index, connection) };
         let place = place.unwrap_or_else(|| self.places.any());
         match upstream {
             Some(upstream) => self.submit(upstream, &commands, waiting),
-            None => self.submit_shared(index, connection, place, commands, waiting),
+            None => {
+                let kind = self.upstream_kind(index, connection, 0, false);
+                self.submit_shared(kind, place, commands, waiting)
+            }
         }
         self.server.feed_monitors(connection, command);
         self.count_command(command, connection.id(), false);
@@ -180,9 +197,12 @@ impl Proxy {
                 return self.reject(connection, spec, self.cross_slot(args, [one, other]));
             }
         };
-        if self.watching_upstream(index).is_some_and(|(.., watched)| watched != place) {
-            let text = "CROSSSLOT The client already watches keys in a different slot";
-            return self.reject(connection, spec, Error::new(text));
+        if self
+            .watching_upstream(index)
+            .is_some_and(|(.., watched)| self.join(watched, place).is_none())
+        {
+            let text = "The client already watches keys in a different slot";
+            return self.reject(connection, spec, self.keys_apart(text));
         }
         let node = self.node_of(place, false);
         let kind = self.upstream_kind(index, connection, node.unwrap_or(0), false);

@@ -9,13 +9,15 @@
 //!
 //! This module does no routing and has no sockets.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 
 use ringfort_resp::text::number;
 use ringfort_resp::{Protocol, ReplyError, ReplyFrame};
 use ringfort_server::ConnectionId;
 
+use super::audience::Correction;
 use super::routing::NodeNumber;
+use super::scripts::ScriptId;
 
 /// The settings of a proxy's backend connection (upstream). Clients share one only if all of these
 /// match, because the protocol, the database and READONLY are per-connection state at the node.
@@ -50,7 +52,19 @@ pub enum Origin {
     /// The reply belongs to the MIGRATE, or the read at the source of a moving slot, that has this
     /// number.
     Mover(u64),
+    /// The reply belongs to the request with this number, of a task in `across`.
+    Task(u64),
     Nobody,
+}
+
+/// What the proxy does for a command besides forwarding it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extra {
+    Nothing,
+    /// It has a script, which may have to be loaded first.
+    LoadScripts,
+    /// It publishes a message, and its reply counts this proxy's connections.
+    CountReceivers(Correction),
 }
 
 /// Whether, and why, a proxied command needs a backend connection that no other client shares.
@@ -79,6 +93,7 @@ pub struct PendingCommand {
     /// Whether the command is read-only, and so safe to send twice.
     pub is_read: bool,
     pub alone: Exclusivity,
+    pub extra: Extra,
     /// Whether this blocking command has been unblocked by the proxy because its keys are about to
     /// move.
     pub is_unblocked_for_move: bool,
@@ -146,6 +161,8 @@ pub struct Upstream {
     pub fault: Option<String>,
     /// Whether the connection is being closed because no client uses it.
     pub is_dropped: bool,
+    /// The scripts that need not be loaded on this connection.
+    pub scripts: HashSet<ScriptId>,
 }
 
 impl PendingCommand {
@@ -158,6 +175,7 @@ impl PendingCommand {
             before: 0,
             is_read: false,
             alone: Exclusivity::No,
+            extra: Extra::Nothing,
             is_unblocked_for_move: false,
             began_us: now_us,
             sent_us: 0,
@@ -249,6 +267,7 @@ impl Upstream {
             unsent.push((command, waiting));
         }
         unsent.reverse();
+        self.scripts.clear();
         unsent
     }
 
@@ -436,16 +455,7 @@ mod tests {
 
     fn waiting(part: u32, before: u32) -> PendingCommand {
         let origin = Origin::Part { gather: 0, part };
-        PendingCommand {
-            origin,
-            bytes: 0,
-            before,
-            is_read: false,
-            alone: Exclusivity::No,
-            is_unblocked_for_move: false,
-            began_us: 0,
-            sent_us: 0,
-        }
+        PendingCommand { before, ..PendingCommand::new(origin, 0) }
     }
 
     /// Feeds the backend replies in `data` to the upstream in pieces of `step` bytes. For each

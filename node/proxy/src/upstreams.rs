@@ -5,21 +5,23 @@ use ringfort_proxy::cluster_slots::Address;
 use ringfort_resp::Protocol;
 use ringfort_server::outgoing::{self, Backoff};
 use ringfort_server::session::Session;
-use ringfort_server::{ConnectionKind, Role, Wait, os_error_text};
+use ringfort_server::{ConnectionId, ConnectionKind, Role, Wait, os_error_text};
 
 use super::Proxy;
 use super::retry::RetryTarget;
 use super::routing::NodeNumber;
 use super::subscriptions::Publisher;
-use super::upstream::{Origin, PendingCommand, Upstream, UpstreamKind, UpstreamState};
+use super::tracking::Feed;
+use super::upstream::{Extra, Origin, PendingCommand, Upstream, UpstreamKind, UpstreamState};
 
-/// The purpose of the proxy's connection to a backend node: forwarded commands, or Pub/Sub
-/// messages.
+/// The purpose of the proxy's connection to a backend node.
 pub enum Link {
     /// The connection carries replies for the upstream with this number.
     Upstream(usize),
     /// The proxy's connection to a backend node on which it receives Pub/Sub messages.
     Publisher(Box<Publisher>),
+    /// The connection receives the names of modified keys, for CLIENT TRACKING.
+    Feed(Box<Feed>),
 }
 
 /// A client's command that the proxy could not send to a backend node.
@@ -37,6 +39,10 @@ pub struct Node {
     /// settings and its number.
     upstreams: Vec<(UpstreamKind, usize)>,
     backoff: Backoff,
+    /// How many connections to the node have ended against the proxy's will.
+    pub losses: u32,
+    /// How many WAIT commands need the node to ask its replicas for their offsets.
+    pub acknowledgement_requests: u32,
 }
 
 impl Proxy {
@@ -50,7 +56,14 @@ impl Proxy {
     }
 
     pub(super) fn add_node(&mut self, address: Address) {
-        self.nodes.push(Node { address, upstreams: Vec::new(), backoff: Backoff::new(10, 1000) });
+        let (upstreams, backoff) = (Vec::new(), Backoff::new(10, 1000));
+        self.nodes.push(Node {
+            address,
+            upstreams,
+            backoff,
+            losses: 0,
+            acknowledgement_requests: 0,
+        });
     }
 
     #[inline]
@@ -99,6 +112,10 @@ impl Proxy {
         if is_grouped && !upstream.is_ready() {
             return self.submit_later(number, command, waiting);
         }
+        if waiting.extra == Extra::LoadScripts {
+            self.load_scripts(number, command);
+        }
+        let upstream = self.upstream(number);
         let (origin, is_full) = (waiting.origin, upstream.is_full());
         upstream.push(command, waiting, now_us);
         if !std::mem::replace(&mut upstream.is_listed, true) {
@@ -201,21 +218,30 @@ impl Proxy {
     fn opened(&mut self, number: usize, socket: Stream) {
         let kind = self.upstream(number).kind;
         let (greetings, hello) = self.greeting(kind);
-        let session = Session::own();
-        let purpose = ConnectionKind::Link(Box::new(Link::Upstream(number)));
-        let (index, mut connection) = self.server.attach_own(socket, session, purpose);
-        *connection.output_mut() = hello;
-        self.server.insert_connection(index, connection);
+        let index = self.attach_link(socket, Link::Upstream(number), hello);
         let generation = self.server.generation(index);
         let now_ms = self.server.now().mono_ms();
         let upstream = self.upstream(number);
         upstream.state = UpstreamState::Open { index, generation };
         (upstream.greetings, upstream.quiet_since_ms) = (greetings, now_ms);
-        self.server.list_dirty(index);
-        let upstream = self.upstream(number);
         if !std::mem::replace(&mut upstream.is_listed, true) {
             self.listed.push(number);
         }
+    }
+
+    /// Adds a new connection to a node, which starts by sending `output`.
+    pub(super) fn attach_link(
+        &mut self,
+        socket: Stream,
+        link: Link,
+        output: Vec<u8>,
+    ) -> ConnectionId {
+        let purpose = ConnectionKind::Link(Box::new(link));
+        let (index, mut connection) = self.server.attach_own(socket, Session::own(), purpose);
+        *connection.output_mut() = output;
+        self.server.insert_connection(index, connection);
+        self.server.list_dirty(index);
+        index
     }
 
     /// Returns the number of setup commands (AUTH, HELLO, SELECT and so on) for a new backend
@@ -305,6 +331,7 @@ impl Proxy {
             return self.upstream_closed(number);
         }
         self.break_watches(number);
+        self.nodes[usize::from(kind.node)].losses += 1;
         let upstream = self.upstream(number);
         let held_up = std::mem::take(&mut upstream.held_up);
         held_up.into_iter().for_each(|client| self.server.end_wait(client, Wait::Backlog));

@@ -155,32 +155,38 @@ impl Side {
     fn execute(&mut self, connection: usize, words: &[Word]) -> io::Result<Reply> {
         // Encoding settings must reach the node that stores the data, not a proxy.
         let is_about_data = words[0].eq_ignore_ascii_case(b"CONFIG");
-        let client =
-            if is_about_data { &mut self.observer } else { &mut self.connections[connection] };
-        if words[0] != SCAN_ALL.as_bytes() {
-            return client.try_call(words);
-        }
-        let mut found = Vec::new();
-        let mut cursor = b"0".to_vec();
-        loop {
-            let mut call = words![b"SCAN".as_slice(), cursor.as_slice()];
-            call.extend_from_slice(&words[1..]);
-            let reply = client.try_call(&call)?;
-            let Reply::Array(parts) = &reply else {
-                return Ok(reply);
-            };
-            found.extend_from_slice(parts[1].members());
-            cursor = parts[0].text().into_bytes();
-            if cursor == b"0" {
-                found.sort();
-                found.dedup();
-                return Ok(Reply::Array(found));
-            }
-        }
+        execute(
+            if is_about_data { &mut self.observer } else { &mut self.connections[connection] },
+            words,
+        )
     }
 
     fn digest(&mut self) -> Reply {
         self.observer.run("DEBUG DIGEST")
+    }
+}
+
+/// Sends one step's command, or performs a [`SCAN_ALL`].
+pub fn execute(client: &mut Client, words: &[Word]) -> io::Result<Reply> {
+    if words[0] != SCAN_ALL.as_bytes() {
+        return client.try_call(words);
+    }
+    let mut found = Vec::new();
+    let mut cursor = b"0".to_vec();
+    loop {
+        let mut call = words![b"SCAN".as_slice(), cursor.as_slice()];
+        call.extend_from_slice(&words[1..]);
+        let reply = client.try_call(&call)?;
+        let Reply::Array(parts) = &reply else {
+            return Ok(reply);
+        };
+        found.extend_from_slice(parts[1].members());
+        cursor = parts[0].text().into_bytes();
+        if cursor == b"0" {
+            found.sort();
+            found.dedup();
+            return Ok(Reply::Array(found));
+        }
     }
 }
 
@@ -214,7 +220,7 @@ fn differing_keys(theirs: &mut Client, ours: &mut Client) -> Vec<String> {
     found
 }
 
-fn same(words: &[Word], expected: &Reply, got: &Reply) -> bool {
+pub fn same(words: &[Word], expected: &Reply, got: &Reply) -> bool {
     let name = words[0].to_ascii_uppercase();
     match (name.as_slice(), expected, got) {
         (b"KEYS", Reply::Array(expected), Reply::Array(got)) => sorted(expected) == sorted(got),

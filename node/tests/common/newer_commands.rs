@@ -106,7 +106,7 @@ fn last_entries(random: &mut Random, steps: usize, templates: &[&str]) -> Vec<Se
     sequence(random, steps, &["CONFIG SET stream-node-max-entries 2", "XADD full 1 f v"], templates)
 }
 
-fn sequence(
+pub fn sequence(
     random: &mut Random,
     steps: usize,
     setup: &[&str],

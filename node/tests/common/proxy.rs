@@ -1,6 +1,9 @@
 //! Helpers to start proxies in front of nodes.
 
 use super::node::{Node, Start, eventually};
+use super::replication::{Server, follow, wait_for_link, wait_until_caught_up};
+use super::reply::Reply;
+use super::sentinel::{self, GROUP, Settings};
 
 /// Starts a proxy for the cluster of `nodes`, with `lines` as extra backend options.
 pub fn proxy_for_cluster(nodes: &[Node], lines: &[&str]) -> Node {
@@ -35,4 +38,39 @@ pub fn wait_until_backend_down(proxy: &Node, node: &Node) {
         let connections = info.split(&address).nth(1).map(|rest| !rest.starts_with('0'));
         (connections != Some(true)).then_some(())
     });
+}
+
+/// Two groups. The second has a replica and a sentinel.
+pub struct Groups {
+    /// The second group's primary and its replica, and the first group's node.
+    pub nodes: [Node; 3],
+    sentinel: Node,
+}
+
+impl Groups {
+    pub fn start(kind: Server) -> Groups {
+        let nodes = [0; 3].map(|_| kind.start().configuration("").node());
+        follow(&nodes[1], &nodes[0]);
+        wait_for_link(&nodes[1]);
+        let settings = Settings { down_after_ms: 60_000, ..Settings::with_quorum(1) };
+        Groups { sentinel: sentinel::watch(Server::Ours(1), nodes[0].port(), &settings), nodes }
+    }
+
+    pub fn proxy(&self) -> Node {
+        let sentinels = format!("sentinels {}", self.sentinel.address());
+        let groups = [format!("group 0 {}", self.nodes[2].address()), format!("group 1 {GROUP}")];
+        proxy(groups.into_iter(), &[&sentinels, "timeout 60000"])
+    }
+
+    /// Promotes the replica, and waits until `proxy` uses it. No client may write meanwhile.
+    pub fn fail_over(&self, proxy: &Node) {
+        let [old, new, _] = &self.nodes;
+        wait_until_caught_up(old, new);
+        let start = || self.sentinel.connect().call(&["SENTINEL", "FAILOVER", GROUP]);
+        eventually("the failover starts", || (start() == Reply::ok()).then_some(()));
+        let address = format!("address={},", new.address());
+        eventually("the proxy uses the new primary", || {
+            proxy.connect().run("INFO proxy").text().contains(&address).then_some(())
+        });
+    }
 }

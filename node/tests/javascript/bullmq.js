@@ -5,6 +5,7 @@ import assert from 'node:assert/strict';
 import { FlowProducer, Queue, QueueEvents, Worker } from 'bullmq';
 
 const connection = { host: '127.0.0.1', port: Number(process.argv[2]) };
+const prefix = process.env.QUEUE_PREFIX ?? 'bull';
 const open = [];
 let current;
 
@@ -20,7 +21,7 @@ function track(closable) {
   return closable;
 }
 
-const openQueue = (name) => track(new Queue(name, { connection }));
+const openQueue = (name) => track(new Queue(name, { connection, prefix }));
 
 // Does the jobs of a queue until `count` have come to an end, and gives their names in the order in which they began.
 async function work(name, count, options, run = () => null) {
@@ -33,7 +34,7 @@ async function work(name, count, options, run = () => null) {
         order.push(job.name);
         return run(job);
       };
-      const worker = track(new Worker(name, begin, { connection, ...options }));
+      const worker = track(new Worker(name, begin, { connection, prefix, ...options }));
       worker.on('completed', end);
       worker.on('failed', (job) => job.finishedOn && end());
     }
@@ -49,7 +50,7 @@ async function assertCounts(queue, expected) {
 // Three hundred jobs between three workers, each done once and told of once.
 async function many() {
   const queue = openQueue('many');
-  const events = track(new QueueEvents('many', { connection, lastEventId: '0' }));
+  const events = track(new QueueEvents('many', { connection, prefix, lastEventId: '0' }));
   const told = new Map();
   const allTold = new Promise((resolve) => {
     events.on('completed', ({ jobId, returnvalue }) => {
@@ -116,7 +117,7 @@ async function flow() {
   const branch = { name: 'branch', queueName: 'trees', children: [leaf(100), leaf(200)] };
   const children = [branch, ...Array.from({ length: 20 }, (_, n) => leaf(n))];
   const trees = openQueue('trees');
-  const producer = track(new FlowProducer({ connection }));
+  const producer = track(new FlowProducer({ connection, prefix }));
   const { job: root } = await producer.add({ name: 'root', queueName: 'trees', children });
   assert.equal(await root.getState(), 'waiting-children');
   const sum = async (job) => Object.values(await job.getChildrenValues()).reduce((one, other) => one + other, 0);

@@ -1,5 +1,5 @@
 // The cache of node-redis, and one on ioredis, which has none of its own and takes invalidations on a second connection.
-// Run with the port of a node; prints "all held" if all held.
+// Run with the port of a node, or with those of a proxy and its node; prints "all held" if all held.
 
 import assert from 'node:assert/strict';
 import { createClient } from '@redis/client';
@@ -28,7 +28,8 @@ async function onIoredis(...options) {
 }
 
 const writers = [0, 1, 2, 3].map(connect);
-const gets = async () => Number(/cmdstat_get:calls=(\d+)/.exec(await writers[0].info('commandstats'))[1]);
+const node = new Redis({ ...address, port: Number(process.argv.at(-1)) });
+const gets = async () => Number(/cmdstat_get:calls=(\d+)/.exec(await node.info('commandstats'))[1]);
 
 for (const open of [onNodeRedis, onIoredis, () => onIoredis('BCAST', 'PREFIX', 'key')]) {
   const cache = await open();
@@ -46,5 +47,5 @@ for (const open of [onNodeRedis, onIoredis, () => onIoredis('BCAST', 'PREFIX', '
   assert.equal(await cache.get('key0'), null);
   cache.end();
 }
-writers.forEach((writer) => writer.disconnect());
+[...writers, node].forEach((client) => client.disconnect());
 console.log('all held');

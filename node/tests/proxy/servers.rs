@@ -68,8 +68,8 @@ fn cross_server_errors_name_the_keys() {
     client.run("INCR {x}b");
     client.run("INCR {x}c");
     assert_eq!(client.run("EXEC"), Reply::Array(vec![Reply::Integer(2), Reply::Integer(1)]));
-    let refused = client.run("WAIT 0 0").to_string();
-    assert!(refused.contains("'wait' is not available through a proxy"), "{refused}");
+    let refused = client.run("WAITAOF 0 0 0").to_string();
+    assert!(refused.contains("'waitaof' is not available through a proxy"), "{refused}");
     // SORT can only read pattern keys on the server that has the list.
     client.run("RPUSH {x}list 1 2 3");
     client.run("MSET {x}w1 3 {x}w2 2 {x}w3 1");

@@ -1,4 +1,5 @@
-"""The cache of redis-py while other clients write: run with the port of a node; prints "all held" if all held."""
+"""The cache of redis-py while other clients write: run with the port of a node, or with those of a proxy and its
+node; prints "all held" if all held."""
 
 import pathlib
 import sys
@@ -13,10 +14,11 @@ from redis.cache import CacheConfig
 address = {"host": "127.0.0.1", "port": int(sys.argv[1]), "socket_timeout": 60}
 cached = redis.Redis(**address, protocol=3, cache_config=CacheConfig())
 writers = [redis.Redis(**address) for _ in range(4)]
+node = redis.Redis(**{**address, "port": int(sys.argv[-1])})
 
 
 def gets():
-    return writers[0].info("commandstats")["cmdstat_get"]["calls"]
+    return node.info("commandstats")["cmdstat_get"]["calls"]
 
 
 with ThreadPoolExecutor(len(writers)) as threads:

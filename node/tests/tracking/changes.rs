@@ -3,12 +3,11 @@
 
 use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::cluster::{self, begin_move, cluster};
-use crate::common::proxy::proxy_for_servers;
 use crate::common::replication::{Server, follow, number, wait_for_link};
 use crate::common::sentinel::{Settings, watch};
 use crate::common::tracking::{caching, listen, next_invalidation, told, tracking};
 use crate::common::users::{logged_in, set_ann};
-use crate::common::{Node, Reply, eventually, transcript};
+use crate::common::{Node, Reply, eventually};
 
 #[test]
 fn every_kind_of_change_wakes_idle_clients_in_every_mode() {
@@ -237,18 +236,6 @@ fn redirect_to_a_replica_link_is_rejected() {
             .call(&["CLIENT", "TRACKING", "ON", "REDIRECT", id])
             .error()
             .contains("does not exist")
-    );
-}
-
-#[test]
-fn proxy_rejects_client_tracking() {
-    let node = Node::ringfort(1);
-    transcript(
-        &mut proxy_for_servers(&[&node], &[]).connect(),
-        "> CLIENT TRACKING ON
-         -ERR 'client tracking' is not available through a proxy: send it to the node directly
-         > CLIENT CACHING YES
-         -ERR CLIENT CACHING can be called only when the client is in tracking mode...",
     );
 }
 

@@ -8,7 +8,7 @@ use crate::stats::acl_log::Denied;
 use crate::stats::counters::ServerStats;
 use crate::support::process;
 
-pub use crate::support::info_text::{is_wanted, sections, write_field, write_title};
+pub use crate::support::info_text::{human, is_wanted, sections, write_field, write_title};
 
 /// Appends the INFO fields that count ACL denials, summed over all workers.
 pub fn write_denied<'s>(text: &mut String, workers: impl Iterator<Item = &'s ServerStats> + Clone) {

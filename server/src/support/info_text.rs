@@ -60,3 +60,13 @@ pub fn write_title(text: &mut String, section: &str) {
     };
     let _ = write!(text, "# {title}\r\n");
 }
+
+/// Formats a byte count in human-readable form, such as `1.50M`.
+pub fn human(bytes: u64) -> String {
+    let value = bytes as f64;
+    let units = [(1u64 << 40, 'T'), (1 << 30, 'G'), (1 << 20, 'M'), (1 << 10, 'K')];
+    match units.iter().find(|(unit, _)| bytes >= *unit) {
+        Some((unit, letter)) => format!("{:.2}{letter}", value / *unit as f64),
+        None => format!("{bytes}B"),
+    }
+}

@@ -54,7 +54,7 @@ fn generated() -> String {
 }
 
 /// Formats a command with its subcommands, such as `CLIENT (ID, INFO)`.
-fn shown(command: &str, subcommands: &[&str]) -> String {
+pub(super) fn shown(command: &str, subcommands: &[&str]) -> String {
     let command = command.to_uppercase();
     if subcommands.is_empty() {
         return command;

@@ -4,6 +4,7 @@
 
 mod commands;
 mod directives;
+mod proxy;
 
 use std::path::Path;
 

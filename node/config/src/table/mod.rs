@@ -47,6 +47,36 @@ pub fn find(name: &[u8]) -> Option<&'static Directive> {
     directives().find(|directive| directive.is_named(name))
 }
 
+/// Returns whether `name` is a directive that has no effect on a proxy, but on the nodes behind it.
+pub fn is_for_data_nodes(name: &[u8]) -> bool {
+    const TOPICS: [&[Directive]; 6] = [
+        memory::DIRECTIVES,
+        encoding::DIRECTIVES,
+        persistence::DIRECTIVES,
+        replication::DIRECTIVES,
+        cluster::DIRECTIVES,
+        redis::DIRECTIVES,
+    ];
+    const OWN: [&str; 2] = ["dir", "slowlog-"];
+    const OTHERS: [&str; 11] = [
+        "notify-keyspace-events",
+        "busy-reply-threshold",
+        "pipeline-order",
+        "import-mode",
+        "active-defrag-",
+        "cluster-",
+        "dual-channel-",
+        "lua-",
+        "rdb-",
+        "repl-",
+        "slot-migration-",
+    ];
+    let Some(directive) = find(name) else { return false };
+    let has_prefix = |prefixes: &[&str]| prefixes.iter().any(|it| directive.name.starts_with(it));
+    let is_in_topic = TOPICS.into_iter().flatten().any(|it| it.name == directive.name);
+    is_in_topic && !has_prefix(&OWN) || has_prefix(&OTHERS)
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::HashSet;

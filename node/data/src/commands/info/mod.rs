@@ -17,6 +17,7 @@ use ringfort_config::{Config, Percentiles};
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_server::http::{Description, Observer};
+use ringfort_server::info::human;
 use ringfort_server::info::{self, ProcessInfo};
 use ringfort_server::tasks::{Steps, call_on};
 use ringfort_server::{RINGFORT_VERSION, Service, fields, lock, process};
@@ -125,16 +126,6 @@ struct Info<'a> {
     summary: &'a Summary,
     used_bytes: u64,
     is_for_sentinel: bool,
-}
-
-/// Formats a byte count in human-readable form, such as `1.50M`.
-fn human(bytes: u64) -> String {
-    let value = bytes as f64;
-    let units = [(1u64 << 40, 'T'), (1 << 30, 'G'), (1 << 20, 'M'), (1 << 10, 'K')];
-    match units.iter().find(|(unit, _)| bytes >= *unit) {
-        Some((unit, letter)) => format!("{:.2}{letter}", value / *unit as f64),
-        None => format!("{bytes}B"),
-    }
 }
 
 impl Info<'_> {

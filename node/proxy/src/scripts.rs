@@ -1,0 +1,140 @@
+//! The script cache. One server knows a script once any client has sent it. So the proxy keeps the
+//! scripts, and loads each one on a connection before the first EVALSHA that needs it there.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use ringfort_commands::table::{Handler, NodeCommand, OwnedCommand, ScriptCommand};
+use ringfort_resp::Value;
+use ringfort_resp::error::Error;
+use ringfort_resp::text::number::hex;
+use ringfort_server::lock;
+use ringfort_server::outgoing::encoded;
+use ringfort_server::tasks::on_all_workers;
+use sha1::{Digest, Sha1};
+
+use super::answer::each_command;
+use super::queries::{any_of, ask_each, primaries, primaries_and_replicas, write};
+use super::upstream::{Origin, PendingCommand};
+use super::{Client, Proxy, scatter_gather};
+
+/// The limits of the cache. The oldest scripts are dropped first.
+const SCRIPTS_MAX: usize = 10_000;
+const BYTES_MAX: usize = 32 << 20;
+
+/// The SHA-1 digest of a script, in lowercase hexadecimal digits.
+pub type ScriptId = [u8; 40];
+
+#[derive(Default)]
+pub struct Scripts {
+    bodies: HashMap<ScriptId, Arc<[u8]>>,
+    order: VecDeque<ScriptId>,
+    bytes: usize,
+}
+
+fn id_of(body: &[u8]) -> ScriptId {
+    hex(&Sha1::digest(body)).as_bytes().try_into().expect("a digest has 20 bytes")
+}
+
+fn parse_id(text: &[u8]) -> Option<ScriptId> {
+    Some(ScriptId::try_from(text).ok()?.map(|digit| digit.to_ascii_lowercase()))
+}
+
+impl Scripts {
+    fn add(&mut self, id: ScriptId, body: &[u8]) {
+        if body.len() > BYTES_MAX || self.bodies.contains_key(&id) {
+            return;
+        }
+        self.bodies.insert(id, body.into());
+        self.order.push_back(id);
+        self.bytes += body.len();
+        while self.bytes > BYTES_MAX || self.order.len() > SCRIPTS_MAX {
+            let oldest = self.order.pop_front().and_then(|id| self.bodies.remove(&id));
+            self.bytes -= oldest.expect("each script is listed once").len();
+        }
+    }
+}
+
+impl Proxy {
+    /// Keeps the scripts in the encoded `commands`, and loads those that they name on the upstream
+    /// `number`. Loading only after NOSCRIPT would let the rest of a pipeline overtake the script.
+    #[cold]
+    pub(super) fn load_scripts(&mut self, number: usize, commands: &[u8]) {
+        each_command(commands, |command| {
+            let (id, body) = match command.spec.handler {
+                Handler::Script(ScriptCommand::Eval) => {
+                    (Some(id_of(command.args.at(1))), Some(command.args.at(1)))
+                }
+                Handler::Script(ScriptCommand::Evalsha) => (parse_id(command.args.at(1)), None),
+                _ => return,
+            };
+            let known = &mut self.upstream(number).scripts;
+            if known.len() > SCRIPTS_MAX {
+                known.clear();
+            }
+            let Some(id) = id.filter(|id| known.insert(*id)) else { return };
+            // The only node's own cache is exact, also if a transaction aborts or flushes it.
+            if self.places.nodes().len() == 1 && !self.reads_copies() {
+                return;
+            }
+            let mut scripts = lock(&self.shared.scripts);
+            if let Some(body) = body {
+                return scripts.add(id, body);
+            }
+            let Some(body) = scripts.bodies.get(&id).cloned() else { return };
+            drop(scripts);
+            let waiting = PendingCommand::new(Origin::Nobody, self.server.now().mono_us);
+            self.submit(number, &encoded([&b"SCRIPT"[..], b"LOAD", &body]), waiting);
+        });
+    }
+
+    fn forget_loaded_scripts(&mut self) {
+        self.upstreams.iter_mut().flatten().for_each(|upstream| upstream.scripts.clear());
+    }
+}
+
+/// Runs a subcommand of SCRIPT.
+pub async fn run(client: &Client, command: &OwnedCommand) -> Result<Vec<u8>, Error> {
+    let (shared, name) = (Arc::clone(&client.worker.borrow().shared), command.spec.last_name());
+    if !matches!(name, "load" | "exists" | "flush") {
+        return scatter_gather::run(client, NodeCommand::Script, command).await;
+    }
+    // Other proxies send scripts to replicas too, without having a copy.
+    let reads_copies = client.worker.borrow().reads_copies();
+    let nodes =
+        if reads_copies { primaries_and_replicas(client).await } else { primaries(client) }?;
+    let words: Vec<&[u8]> = command.args.args().iter().collect();
+    let answers = ask_each(client, &nodes, &words).await;
+    let whole = match name {
+        "load" => {
+            let id = any_of(answers)?.swap_remove(0);
+            lock(&shared.scripts).add(id_of(words[2]), words[2]);
+            on_all_workers(&client.worker, Proxy::forget_loaded_scripts).await;
+            id
+        }
+        "exists" => {
+            let (values, scripts) = (any_of(answers)?, lock(&shared.scripts));
+            let exists = |(at, word): (usize, &&[u8])| {
+                let has = |value: &Value| value.members().get(at) == Some(&Value::Integer(1));
+                let is_kept = parse_id(word).is_some_and(|id| scripts.bodies.contains_key(&id));
+                let exists = if is_kept { values.iter().any(has) } else { values.iter().all(has) };
+                Value::Integer(exists.into())
+            };
+            Value::Array(words[2..].iter().enumerate().map(exists).collect())
+        }
+        _ => {
+            let ok = answers.into_iter().collect::<Result<Vec<_>, _>>()?.swap_remove(0);
+            *lock(&shared.scripts) = Scripts::default();
+            on_all_workers(&client.worker, Proxy::forget_loaded_scripts).await;
+            ok
+        }
+    };
+    Ok(client.reply(|reply| write(reply, &whole)))
+}
+
+#[test]
+fn the_oldest_scripts_are_dropped_at_the_limit() {
+    let (mut scripts, body) = (Scripts::default(), vec![b' '; BYTES_MAX / 2]);
+    [1, 2, 2, 3].into_iter().for_each(|number| scripts.add([number; 40], &body));
+    assert_eq!((scripts.order, scripts.bytes), ([[2; 40], [3; 40]].into(), BYTES_MAX));
+}
