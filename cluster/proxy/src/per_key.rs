@@ -64,16 +64,15 @@ pub fn read(command: &Command, key: &[u8], id: &[u8]) -> Vec<u8> {
     encoded([before[0]].into_iter().chain(options.flatten().copied()).chain([key, id]))
 }
 
-/// Merges the replies to the parts of an XREAD. Returns `None` if none has found anything.
+/// Merges the replies to the parts of an XREAD that have found something, if there are any.
 pub fn merge_reads(replies: &[Vec<u8>], protocol: Protocol) -> Option<Vec<u8>> {
-    let found = || replies.iter().filter(|reply| !is_nothing(reply));
-    if let Some(error) = found().find(|reply| reply.starts_with(b"-")) {
+    if let Some(error) = replies.iter().find(|reply| reply.starts_with(b"-")) {
         return Some(error.clone());
     }
     let mut whole = Vec::new();
-    push_line(&mut whole, if protocol == Protocol::Resp2 { b'*' } else { b'%' }, found().count());
-    found().for_each(|reply| whole.extend_from_slice(&reply[b"*1\r\n".len()..]));
-    found().next().map(|_| whole)
+    push_line(&mut whole, if protocol == Protocol::Resp2 { b'*' } else { b'%' }, replies.len());
+    replies.iter().for_each(|reply| whole.extend_from_slice(&reply[b"*1\r\n".len()..]));
+    replies.first().map(|_| whole)
 }
 
 #[cfg(test)]
@@ -110,8 +109,8 @@ mod tests {
             read(&command, key, id),
             encoded(args("XREAD COUNT 2 STREAMS b 2").args().iter())
         );
-        let replies = ["%1\r\nA", "_\r\n", "%1\r\nB"].map(Vec::from);
+        let replies = ["%1\r\nA", "%1\r\nB"].map(Vec::from);
         assert_eq!(merge_reads(&replies, Protocol::Resp3).unwrap(), b"%2\r\nAB");
-        assert_eq!(merge_reads(&replies[1..2], Protocol::Resp3), None);
+        assert_eq!(merge_reads(&[], Protocol::Resp3), None);
     }
 }

@@ -28,6 +28,7 @@ pub enum RemoteError {
     RoleChanged,
     TryAgain,
     UnknownReplconfOption,
+    WrongType,
     Other,
 }
 
@@ -48,6 +49,7 @@ impl RemoteError {
             b"NOSCRIPT" => Self::NoScript,
             b"READONLY" => Self::ReadOnly,
             b"TRYAGAIN" => Self::TryAgain,
+            b"WRONGTYPE" => Self::WrongType,
             _ if text.starts_with(b"UNBLOCKED force unblock") => Self::RoleChanged,
             _ if text.starts_with(b"ERR operation not permitted") => Self::NotPermitted,
             _ if text.starts_with(b"ERR Unrecognized REPLCONF option") => {

@@ -25,8 +25,8 @@ pub struct Cursor(u64);
 
 /// The number of low bits of a key's 32-bit hash position that SCAN cursors hide from clients. Each
 /// value of the remaining 22 bits is a *cell* of the slot. With the slot's 14 bits, a client cursor
-/// has 36 bits, and a proxy adds 10 for the node. JavaScript numbers hold 53 bits, and Lua prints
-/// 46 exactly.
+/// has 36 bits, and a proxy adds 17 of its own. JavaScript numbers hold 53 bits, and a Lua script
+/// prints 46 exactly.
 const CELL_BITS: u32 = 10;
 
 impl Cursor {

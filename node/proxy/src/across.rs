@@ -8,7 +8,7 @@ use ringfort_proxy::compute::Copies;
 use ringfort_proxy::per_key;
 use ringfort_proxy::support::{self, Support};
 use ringfort_resp::error::Error;
-use ringfort_resp::{ReplyLimits, ReplyParser, Value};
+use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
 use ringfort_server::access::{Context, Sender};
 use ringfort_server::calls::{Answer, Calls};
 use ringfort_server::outgoing::encoded;
@@ -21,6 +21,10 @@ use super::{Handle, Proxy};
 
 /// The pause between two probes of a key on which clients are blocked.
 const PROBE_MS: u64 = 10;
+
+/// How long a command goes on after its client's input has ended. The client may still be reading,
+/// but if it has left, an element that is popped for it is lost.
+const AFTER_END_US: u64 = 100_000;
 
 /// Larger values are processed on a background thread, so that other clients do not wait.
 const INLINE_BYTES_MAX: usize = 16 << 10;
@@ -42,6 +46,7 @@ struct Task {
     command: OwnedCommand,
     kind: UpstreamKind,
     origin: Origin,
+    began_us: u64,
 }
 
 impl Proxy {
@@ -54,7 +59,8 @@ impl Proxy {
     pub(super) fn run_across(&mut self, command: OwnedCommand, kind: UpstreamKind, origin: Origin) {
         let is_computed = support::of(command.spec) == Support::Computed;
         let kind = UpstreamKind { reads_copies: kind.reads_copies && is_computed, ..kind };
-        let task = Task { worker: self.server.handle(), command, kind, origin };
+        let (worker, began_us) = (self.server.handle(), self.server.now().mono_us);
+        let task = Task { worker, command, kind, origin, began_us };
         self.server.spawn(async move {
             let reply = if is_computed { task.compute().await } else { task.try_keys().await };
             let mut proxy = task.worker.borrow_mut();
@@ -65,20 +71,33 @@ impl Proxy {
         });
     }
 
-    /// Sends a command on `key` like a client's, with redirections and retries.
+    /// Sends a command on `key` like a client's, with redirections and retries. It is a pop for the
+    /// client `taker`, or else a read.
     fn request(
         &mut self,
         kind: UpstreamKind,
         key: &[u8],
         command: Vec<u8>,
-        is_read: bool,
+        taker: Option<(ConnectionId, u32)>,
     ) -> Answer<Vec<u8>> {
         let (call, answer) = self.across.requests.expect();
-        let waiting = PendingCommand::new(Origin::Task(call), self.server.now().mono_us);
+        let waiting = PendingCommand::new(Origin::Task { call, taker }, self.server.now().mono_us);
         let place = self.places.place_of(key);
-        self.submit_shared(kind, place, command, PendingCommand { is_read, ..waiting });
+        self.submit_shared(
+            kind,
+            place,
+            command,
+            PendingCommand { is_read: taker.is_none(), is_write: taker.is_some(), ..waiting },
+        );
         answer
     }
+}
+
+/// Whether `reply` ends the command. A blocked client ignores keys of other types.
+fn has_found(reply: &[u8], has_blocked: bool) -> bool {
+    let is_wrong_type =
+        reply.strip_prefix(b"-").map(RemoteError::of) == Some(RemoteError::WrongType);
+    !(per_key::is_nothing(reply) || has_blocked && is_wrong_type)
 }
 
 async fn reply_of(answer: Answer<Vec<u8>>) -> Vec<u8> {
@@ -98,7 +117,7 @@ async fn value_of(answer: Answer<Vec<u8>>) -> Result<Value, Error> {
 
 impl Task {
     fn read(&self, key: &[u8], command: Vec<u8>) -> Answer<Vec<u8>> {
-        self.worker.borrow_mut().request(self.kind, key, command, true)
+        self.worker.borrow_mut().request(self.kind, key, command, None)
     }
 
     async fn compute(&self) -> Result<Vec<u8>, Error> {
@@ -144,9 +163,13 @@ impl Task {
             true => self.stream_reads().await?,
             false => command.keys().map(|key| (key, encoded([&b"EXISTS"[..], key]))).collect(),
         };
+        let mut has_blocked = false;
         loop {
-            let found =
-                if is_read { self.read_streams(&probes).await? } else { self.pop().await? };
+            let found = match is_read {
+                true => self.read_streams(&probes, has_blocked).await?,
+                false => self.pop(has_blocked).await?,
+            };
+            has_blocked = true;
             if let Some(reply) = found {
                 return Ok(reply);
             }
@@ -170,7 +193,12 @@ impl Task {
             unreachable!("no client")
         };
         let proxy = &mut *self.worker.borrow_mut();
+        let is_late = proxy.server.now().mono_us > self.began_us + AFTER_END_US;
         let client = proxy.server.connection_of(index, generation).ok_or(Error::UNBLOCKED)?;
+        if is_late && client.has_ended() {
+            proxy.close_connection(index);
+            return Err(Error::UNBLOCKED);
+        }
         let (sender, database) = (Sender::Client(client.id()), client.session().database);
         if let Some(user) = client.session().restricted_user().cloned() {
             proxy.server.enforce(
@@ -184,17 +212,13 @@ impl Task {
         Ok((index, generation))
     }
 
-    async fn pop(&self) -> Result<Option<Vec<u8>>, Error> {
+    async fn pop(&self, has_blocked: bool) -> Result<Option<Vec<u8>>, Error> {
         let command = self.command.get();
         for key in command.keys() {
-            self.check_client()?;
-            let pop = per_key::pop(&command, key);
-            let answer = self.worker.borrow_mut().request(self.kind, key, pop, false);
+            let (taker, pop) = (self.check_client()?, per_key::pop(&command, key));
+            let answer = self.worker.borrow_mut().request(self.kind, key, pop, Some(taker));
             let reply = reply_of(answer).await;
-            if !per_key::is_nothing(&reply) {
-                let proxy = &mut *self.worker.borrow_mut();
-                let node = proxy.node_of(proxy.places.place_of(key), false);
-                node.into_iter().for_each(|node| proxy.note_write(self.origin, node));
+            if has_found(&reply, has_blocked) {
                 return Ok(Some(per_key::popped(&command, key, &reply)));
             }
         }
@@ -217,12 +241,16 @@ impl Task {
         Ok(reads)
     }
 
-    async fn read_streams(&self, reads: &[(&[u8], Vec<u8>)]) -> Result<Option<Vec<u8>>, Error> {
+    async fn read_streams(
+        &self,
+        reads: &[(&[u8], Vec<u8>)],
+        has_blocked: bool,
+    ) -> Result<Option<Vec<u8>>, Error> {
         let answers: Vec<_> =
             reads.iter().map(|(key, read)| self.read(key, read.clone())).collect();
         let mut replies = Vec::new();
         for answer in answers {
-            replies.push(reply_of(answer).await);
+            replies.extend(Some(reply_of(answer).await).filter(|it| has_found(it, has_blocked)));
         }
         self.check_client()?;
         Ok(per_key::merge_reads(&replies, self.kind.protocol))
@@ -258,7 +286,7 @@ impl Task {
 async fn run_probe(worker: Handle, kind: UpstreamKind, key: Vec<u8>, probe: Probe) {
     loop {
         sleep_ms(&worker, PROBE_MS).await;
-        let answer = worker.borrow_mut().request(kind, &key, probe.1.clone(), true);
+        let answer = worker.borrow_mut().request(kind, &key, probe.1.clone(), None);
         let has_data = !per_key::is_nothing(&reply_of(answer).await);
         let proxy = &mut *worker.borrow_mut();
         if has_data || proxy.across.probes[&probe].is_empty() {

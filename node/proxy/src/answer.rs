@@ -2,6 +2,7 @@
 
 use ringfort_commands::table::Command;
 use ringfort_proxy::gather::Gather;
+use ringfort_proxy::per_key;
 use ringfort_resp::text::number;
 use ringfort_resp::{Batch, Limits, Parser, RemoteError};
 use ringfort_server::note_slow_command;
@@ -102,7 +103,9 @@ impl Proxy {
         if waiting.alone != Exclusivity::No {
             self.own_upstream_answered(&waiting, reply[0] == b'-');
         }
-        if !waiting.is_read {
+        let is_pop =
+            waiting.alone == Exclusivity::Blocked || matches!(waiting.origin, Origin::Task { .. });
+        if waiting.is_write && !(is_pop && per_key::is_nothing(reply)) {
             self.note_write(waiting.origin, upstream.kind.node);
         }
         match (waiting.extra, reply) {
@@ -152,7 +155,7 @@ impl Proxy {
                 }
             }
             Origin::Mover(number) => self.mover_answered(number, reply),
-            Origin::Task(call) => self.across.requests.finish(call, reply.to_vec()),
+            Origin::Task { call, .. } => self.across.requests.finish(call, reply.to_vec()),
             Origin::Nobody => {}
         }
     }

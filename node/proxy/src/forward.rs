@@ -1,6 +1,6 @@
 //! Forwards commands on keys to the node that has the keys, or splits them across several nodes.
 
-use ringfort_commands::table::{Command, Handler, NodeCommand};
+use ringfort_commands::table::{Command, Flags, Handler, NodeCommand};
 use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_proxy::gather::take_apart;
 use ringfort_resp::args::Args;
@@ -82,7 +82,12 @@ impl Proxy {
     ) -> Flow {
         let (is_read, extra) = (Self::only_reads(command.spec), extra_of(command));
         let Some(node) = self.node_of(place, is_read && may_read_copies(connection)) else {
-            let waiting = PendingCommand { is_read, extra, ..self.owe(index, connection) };
+            let waiting = PendingCommand {
+                is_read,
+                is_write: writes(command),
+                extra,
+                ..self.owe(index, connection)
+            };
             let kind = self.upstream_kind(index, connection, 0, false);
             self.retry_unroutable(kind, encoded(command.args.iter()), waiting, place);
             return Flow::Next;
@@ -107,7 +112,12 @@ impl Proxy {
             return Flow::Wait(Wait::Backlog);
         }
         self.server.feed_monitors(connection, command);
-        let waiting = PendingCommand { is_read, extra, ..self.owe(index, connection) };
+        let waiting = PendingCommand {
+            is_read,
+            is_write: writes(command),
+            extra,
+            ..self.owe(index, connection)
+        };
         self.submit_args(upstream, &command.args, waiting);
         self.count_command(command, connection.id(), false);
         Flow::Next
@@ -340,7 +350,7 @@ impl Proxy {
             return self.reject(connection, command.spec, self.cross_slot(&command.args, apart));
         };
         self.server.feed_monitors(connection, command);
-        let whole = PendingCommand { is_read, ..self.owe(index, connection) };
+        let whole = PendingCommand { is_read, is_write: !is_read, ..self.owe(index, connection) };
         let gather = self.gathers.add(gather, whole.origin);
         for (number, part) in parts.into_iter().enumerate() {
             let waiting =
@@ -363,6 +373,13 @@ impl Proxy {
         }
         Error::new("ERR none of the nodes behind this proxy can be reached")
     }
+}
+
+/// Whether the command may change keys.
+#[inline]
+pub fn writes(Command { spec, .. }: &Command) -> bool {
+    spec.flags.contains(Flags::WRITE)
+        || matches!(spec.handler, Handler::Script(_)) && !Proxy::only_reads(spec)
 }
 
 #[inline]

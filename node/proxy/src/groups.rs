@@ -19,11 +19,12 @@ use ringfort_server::outgoing::{ask, encoded};
 use ringfort_server::tasks::{join_all, on_worker};
 
 use super::backends::GroupLine;
+use super::queries::{ask_each, primaries, text};
 use super::retry::{PAUSE_US, PendingRetry, RetryTarget, RouteDecision, keys_in};
 use super::routing::{KeyPartition, NOBODY, NodeNumber, RoutingTable, group_slot};
 use super::source_reads::SourceRead;
 use super::upstream::{Origin, PendingCommand, UpstreamKind};
-use super::{Client, Handle, Proxy, info};
+use super::{Client, Handle, Proxy};
 
 /// How long the proxy waits for a backend node to answer a request of its resharding state machine,
 /// such as a lease renewal.
@@ -526,11 +527,15 @@ fn slots(args: &Args) -> Result<std::ops::RangeInclusive<u16>, Error> {
 
 /// Fails if a group has keys outside database 0, which a move would leave behind.
 async fn check_databases(client: &Client) -> Result<(), Error> {
-    let counts = info::key_counts(&info::of_backends(client).await);
-    match counts.keys().find(|database| **database > 0) {
-        Some(database) => Err(Error::text(format!(
-            "ERR a move takes only the keys of database 0, but database {database} has keys too"
-        ))),
-        None => Ok(()),
+    for answer in ask_each(client, &primaries(client)?, &[b"INFO", b"keyspace"]).await {
+        let info = text(&answer?);
+        let mut databases =
+            info.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':'));
+        if let Some((database, _)) = databases.find(|(database, _)| *database != "0") {
+            return Err(Error::text(format!(
+                "ERR a move takes only the keys of database 0, but database {database} has keys too"
+            )));
+        }
     }
+    Ok(())
 }

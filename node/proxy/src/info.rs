@@ -105,13 +105,13 @@ pub async fn text(client: &Client, args: &OwnedArgs) -> String {
 }
 
 /// A backend's reply to INFO, and how many of its keys hold the proxies' own state.
-pub struct BackendInfo {
+struct BackendInfo {
     text: String,
     own_keys: u64,
 }
 
 /// Returns the INFO of the backends that answer.
-pub async fn of_backends(client: &Client) -> Vec<BackendInfo> {
+async fn of_backends(client: &Client) -> Vec<BackendInfo> {
     let client = &Client { database: 0, ..client.clone() };
     let ask = async |node| {
         let reply = queries::ask_within(client, &node, &[b"INFO"], PATIENCE_MS).await;
@@ -166,7 +166,7 @@ async fn describe(client: &Client, args: &OwnedArgs, backends: Option<&[BackendI
 }
 
 /// Returns the number of keys and the number of keys with a TTL, in each database that has any.
-pub fn key_counts(backends: &[BackendInfo]) -> BTreeMap<u32, [u64; 2]> {
+fn key_counts(backends: &[BackendInfo]) -> BTreeMap<u32, [u64; 2]> {
     let mut databases: BTreeMap<u32, [u64; 2]> = BTreeMap::new();
     for BackendInfo { text, own_keys } in backends {
         for (number, counts) in

@@ -16,6 +16,7 @@ use ringfort_server::outgoing::encoded;
 use ringfort_server::{ConnectionId, Flow, Role, Unblock, Wait};
 
 use super::blocked::Blocked;
+use super::forward::writes;
 use super::routing::KeyPartition;
 use super::upstream::{Exclusivity, Origin, PendingCommand, UpstreamKind, UpstreamState};
 use super::{Connection, Proxy};
@@ -172,7 +173,11 @@ impl Proxy {
         self.server.feed_monitors(connection, command);
         let node = self.node_of(place, false);
         let kind = self.upstream_kind(index, connection, node.unwrap_or(0), false);
-        let waiting = PendingCommand { alone: Exclusivity::Blocked, ..self.owe(index, connection) };
+        let waiting = PendingCommand {
+            alone: Exclusivity::Blocked,
+            is_write: writes(command),
+            ..self.owe(index, connection)
+        };
         if node.is_some() {
             let upstream = self.own_upstream(index, kind);
             self.submit_args(upstream, &command.args, waiting);

@@ -174,7 +174,7 @@ impl Proxy {
         match waiting.origin {
             Origin::Nobody => return,
             Origin::Mover(number) => return self.mover_failed(number, reason),
-            Origin::Client { .. } | Origin::Part { .. } | Origin::Task(_) => {}
+            Origin::Client { .. } | Origin::Part { .. } | Origin::Task { .. } => {}
         }
         let waiting = waiting.for_retry(self.server.now().mono_us);
         let may_have_run = was_sent && !waiting.is_read;
@@ -227,7 +227,13 @@ impl Proxy {
             if is_clients && self.waiting_client(&again.waiting).is_none() {
                 continue;
             }
-            if self.is_over(&again.waiting) {
+            let has_lost_taker = match again.waiting.origin {
+                Origin::Task { taker: Some((index, generation)), .. } => {
+                    self.server.connection_of(index, generation).is_none_or(|it| it.has_ended())
+                }
+                _ => false,
+            };
+            if has_lost_taker || self.is_over(&again.waiting) {
                 match again.waiting.origin {
                     Origin::Mover(number) => self.mover_failed(number, again.reason),
                     _ => self.fail_waiting(&again.waiting, &again.reason),
@@ -375,8 +381,8 @@ pub fn keys_in(commands: &[u8]) -> Vec<Vec<u8>> {
     keys
 }
 
-/// Returns the channel of a PUBLISH or SPUBLISH in the encoded `commands`, unless they are a
-/// transaction.
+/// Returns the channel of a PUBLISH or SPUBLISH in the encoded `commands`, unless they also
+/// have keys.
 fn channel_in(commands: &[u8]) -> Option<Vec<u8>> {
     use NodeCommand::{Publish, Spublish};
     let mut channel = None;
@@ -385,6 +391,5 @@ fn channel_in(commands: &[u8]) -> Option<Vec<u8>> {
             channel = Some(command.args.at(1).to_vec());
         }
     });
-    // A transaction is routed by its keys.
-    channel.filter(|_| !commands.starts_with(b"*1\r\n$5\r\nMULTI"))
+    channel.filter(|_| keys_in(commands).is_empty())
 }

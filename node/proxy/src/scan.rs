@@ -105,7 +105,6 @@ async fn survey(client: &Client, nodes: &[Address]) -> Result<(Layout, Vec<Strin
             _ => Some(Layout::default()),
         }
     };
-    let unknown =
-        "ERR SCAN cannot continue, because the proxy cannot reach all nodes that may have keys";
+    let unknown = "ERR SCAN cannot continue: a node that may have keys is unreachable, or is importing its first slot";
     Ok((layout.ok_or(Error::new(unknown))?, processes))
 }

@@ -68,23 +68,24 @@ impl Proxy {
                 Handler::Script(ScriptCommand::Evalsha) => (parse_id(command.args.at(1)), None),
                 _ => return,
             };
+            let Some(id) = id.filter(|id| !self.upstream(number).scripts.contains(id)) else {
+                return;
+            };
+            let kept = lock(&self.shared.scripts).bodies.get(&id).cloned();
+            let Some(text) = body.or(kept.as_deref()) else { return };
             let known = &mut self.upstream(number).scripts;
             if known.len() > SCRIPTS_MAX {
                 known.clear();
             }
-            let Some(id) = id.filter(|id| known.insert(*id)) else { return };
+            known.insert(id);
             // The only node's own cache is exact, also if a transaction aborts or flushes it.
             if self.places.nodes().len() == 1 && !self.reads_copies() {
                 return;
+            } else if body.is_some() {
+                return lock(&self.shared.scripts).add(id, text);
             }
-            let mut scripts = lock(&self.shared.scripts);
-            if let Some(body) = body {
-                return scripts.add(id, body);
-            }
-            let Some(body) = scripts.bodies.get(&id).cloned() else { return };
-            drop(scripts);
             let waiting = PendingCommand::new(Origin::Nobody, self.server.now().mono_us);
-            self.submit(number, &encoded([&b"SCRIPT"[..], b"LOAD", &body]), waiting);
+            self.submit(number, &encoded([&b"SCRIPT"[..], b"LOAD", text]), waiting);
         });
     }
 

@@ -127,6 +127,8 @@ impl Proxy {
             !nodes.contains(node) && !matches!(state, FeedState::Connecting)
         };
         for (_, state) in self.feeds.states.extract_if(is_obsolete) {
+            // The node's keys now have other values, or none.
+            self.tracking.invalidate_all();
             if let FeedState::Open { index, .. } = state {
                 self.faulty.push((index, self.server.generation(index)));
             }

@@ -13,33 +13,34 @@ use ringfort_server::outgoing::encoded;
 use ringfort_server::session::{ReplyMode, Transaction};
 use ringfort_server::{ConnectionId, Flow, Role, Wait};
 
-use super::forward::{KeySpread, extra_of};
+use super::forward::{KeySpread, extra_of, writes};
 use super::own_upstreams::null_array;
 use super::routing::KeyPartition;
 use super::upstream::{Exclusivity, Extra, PendingCommand};
 use super::{Connection, Proxy};
 
-/// Whether a command is allowed in a proxied transaction, because running it on one node gives the
-/// right result. `is_alone` says whether there is only one node.
-fn is_queued(spec: &Spec, is_alone: impl Fn() -> bool) -> bool {
-    use NodeCommand::*;
-    use SessionCommand::{Echo, Ping, Time, Unwatch};
-    match spec.handler {
-        Handler::Keys(_) | Handler::Script(_) => true,
-        Handler::Session(which) => matches!(which, Ping | Echo | Time | Unwatch),
-        Handler::Node(Publish | Spublish) => true,
-        Handler::Node(
-            Dbsize | Keys | Scan | Randomkey | Flushdb | Flushall | Swapdb | Script | Function,
-        ) => is_alone(),
-        Handler::Node(_) | Handler::Container => false,
-    }
-}
-
 impl Proxy {
+    /// Whether a command is allowed in a transaction, because one node's own reply is the right one.
+    fn is_queued(&self, spec: &Spec) -> bool {
+        use NodeCommand::*;
+        use SessionCommand::{Echo, Ping, Time, Unwatch};
+        let is_alone = || self.places.nodes().len() == 1;
+        match spec.handler {
+            Handler::Keys(_) | Handler::Script(_) | Handler::Node(Publish | Spublish) => true,
+            Handler::Session(which) => matches!(which, Ping | Echo | Time | Unwatch),
+            Handler::Node(Flushdb | Flushall | Script | Function) => is_alone(),
+            // A group also has the proxies' own keys.
+            Handler::Node(Dbsize | Keys | Randomkey | Swapdb) => {
+                self.shared.connection_name.is_none() && is_alone()
+            }
+            Handler::Node(_) | Handler::Container => false,
+        }
+    }
+
     /// Queues a command for EXEC, or rejects it if it cannot be part of a proxied transaction.
     pub(super) fn queue_command(&mut self, connection: &mut Connection, command: &Command) -> Flow {
         let spec = command.spec;
-        if !is_queued(spec, || self.places.nodes().len() == 1) {
+        if !self.is_queued(spec) {
             let name = spec.name.replace('|', " ");
             let text = format!("ERR '{name}' cannot be part of a transaction through a proxy");
             return self.reject(connection, spec, Error::text(text));
@@ -62,7 +63,13 @@ impl Proxy {
         let mut common: Option<(KeyPartition, Args)> = None;
         for command in transaction.queued.iter().map(OwnedCommand::get) {
             let args = command.args;
-            match (self.spread(&command), common) {
+            let spread = match command.spec.handler {
+                Handler::Node(NodeCommand::Spublish) if self.places.has_slots() => {
+                    KeySpread::One(self.places.place_of(args.at(1)))
+                }
+                _ => self.spread(&command),
+            };
+            match (spread, common) {
                 (KeySpread::Several(one, other), _) => {
                     return Err(self.cross_slot(&args, [one, other]));
                 }
@@ -156,7 +163,9 @@ impl Proxy {
         commands.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
         let before = transaction.queued.len() as u32 + 1;
         let alone = if upstream.is_some() { Exclusivity::Exec } else { Exclusivity::No };
-        let waiting = PendingCommand { before, alone, extra, ..self.owe(index, connection) };
+        let is_write = transaction.queued.iter().any(|it| writes(&it.get()));
+        let waiting =
+            PendingCommand { before, alone, extra, is_write, ..self.owe(index, connection) };
         let place = place.unwrap_or_else(|| self.places.any());
         match upstream {
             Some(upstream) => self.submit(upstream, &commands, waiting),

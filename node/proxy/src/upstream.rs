@@ -52,8 +52,12 @@ pub enum Origin {
     /// The reply belongs to the MIGRATE, or the read at the source of a moving slot, that has this
     /// number.
     Mover(u64),
-    /// The reply belongs to the request with this number, of a task in `across`.
-    Task(u64),
+    /// The reply belongs to request `call` of a task in `across`. A pop has the connection index and
+    /// generation of the client that gets the element.
+    Task {
+        call: u64,
+        taker: Option<(ConnectionId, u32)>,
+    },
     Nobody,
 }
 
@@ -92,6 +96,8 @@ pub struct PendingCommand {
     pub before: u32,
     /// Whether the command is read-only, and so safe to send twice.
     pub is_read: bool,
+    /// Whether a later WAIT must cover the command.
+    pub is_write: bool,
     pub alone: Exclusivity,
     pub extra: Extra,
     /// Whether this blocking command has been unblocked by the proxy because its keys are about to
@@ -166,7 +172,7 @@ pub struct Upstream {
 }
 
 impl PendingCommand {
-    /// Creates the record of a command that begins now, may write, and can share a connection.
+    /// Creates the record of a command that begins now, is unsafe to repeat, and can share a connection.
     #[inline]
     pub fn new(origin: Origin, now_us: u64) -> PendingCommand {
         PendingCommand {
@@ -174,6 +180,7 @@ impl PendingCommand {
             bytes: 0,
             before: 0,
             is_read: false,
+            is_write: false,
             alone: Exclusivity::No,
             extra: Extra::Nothing,
             is_unblocked_for_move: false,

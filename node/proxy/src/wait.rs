@@ -13,7 +13,7 @@ use ringfort_server::outgoing::{Target, ask};
 use ringfort_server::tasks::join_all;
 
 use super::across::{Block, BlockEnd};
-use super::queries::{primaries, replication, timeout_ms};
+use super::queries::{Replication, replication, timeout_ms};
 use super::routing::NodeNumber;
 use super::upstream::Origin;
 use super::{Client, Connection, Proxy};
@@ -31,18 +31,30 @@ struct Written {
     /// The node's count of lost connections at the first write that no replica has confirmed. If
     /// the count has changed, the node may have restarted without that write.
     losses: u32,
+    /// An offset after the last write, once a WAIT has asked for one.
+    goal: Option<i64>,
     is_confirmed: bool,
 }
 
 impl Writes {
     #[inline]
     fn note(&mut self, node: NodeNumber, losses: u32) {
-        let new = Written { node, losses, is_confirmed: false };
+        let new = Written { node, losses, goal: None, is_confirmed: false };
         match self.0.iter_mut().find(|it| it.node == node) {
             Some(known) if known.is_confirmed => *known = new,
-            Some(_) => {}
+            Some(known) => known.goal = None,
             None => self.0.push(new),
         }
+    }
+
+    /// Returns how many replicas of `node` have the writes. A failure is reported only once.
+    fn count(&mut self, node: NodeNumber, role: Result<Replication, Error>) -> Result<i64, Error> {
+        let role = role.inspect_err(|_| self.0.retain(|it| it.node != node))?;
+        let mut written = self.0.iter_mut().find(|it| it.node == node);
+        let goal = written.as_mut().map_or(0, |it| *it.goal.get_or_insert(role.offset));
+        let count = role.replicas.iter().filter(|(_, offset)| *offset >= goal).count();
+        written.into_iter().for_each(|it| it.is_confirmed |= count > 0);
+        Ok(count as i64)
     }
 }
 
@@ -50,7 +62,10 @@ impl Proxy {
     /// Records that `node` has answered a command from `origin` that may have written.
     #[inline]
     pub(super) fn note_write(&mut self, origin: Origin, node: NodeNumber) {
-        if let Some(Origin::Client { index, generation, .. }) = self.gathers.whole(origin)
+        if let Some(
+            Origin::Client { index, generation, .. }
+            | Origin::Task { taker: Some((index, generation)), .. },
+        ) = self.gathers.whole(origin)
             && let Some(client) = self.server.connection_of(index, generation)
         {
             client.pending_replies_mut().writes.note(node, self.nodes[usize::from(node)].losses);
@@ -63,46 +78,51 @@ impl Proxy {
         }
     }
 
-    /// Returns the nodes that have the client's writes. Fails once for writes that may be lost.
-    fn written_nodes(&mut self, client: &mut Connection) -> Result<Vec<Address>, Error> {
-        let (current, node) =
-            (self.places.nodes(), |it: &Written| &self.nodes[usize::from(it.node)]);
-        let is_stale =
-            |it: &mut Written| !current.contains(&it.node) || node(it).losses != it.losses;
+    /// Returns the nodes that have the client's writes, or all if it has made none. Fails once for
+    /// writes that may be lost.
+    fn nodes_to_wait_for(
+        &mut self,
+        client: &mut Connection,
+    ) -> Result<Vec<(NodeNumber, Address)>, Error> {
+        let (current, node) = (self.places.nodes(), |number| &self.nodes[usize::from(number)]);
+        let is_stale = |it: &mut Written| {
+            node(it.node).losses != it.losses || it.is_confirmed && !current.contains(&it.node)
+        };
         let writes = &mut client.pending_replies_mut().writes.0;
-        match writes.extract_if(.., is_stale).filter(|it| !it.is_confirmed).last() {
-            Some(lost) => Err(Error::text(format!(
-                "ERR WAIT cannot confirm the writes to {}, which has since been disconnected or replaced",
-                node(&lost).address
-            ))),
-            None => Ok(writes.iter().map(|it| node(it).address.clone()).collect()),
+        if let Some(lost) = writes.extract_if(.., is_stale).filter(|it| !it.is_confirmed).last() {
+            return Err(Error::text(format!(
+                "ERR WAIT cannot confirm the writes to {}, because a connection to it was lost since",
+                node(lost.node).address
+            )));
         }
+        let numbers =
+            if writes.is_empty() { current } else { writes.iter().map(|it| it.node).collect() };
+        Ok(numbers.into_iter().map(|number| (number, node(number).address.clone())).collect())
     }
 }
 
 pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let wanted = number::integer(args.at(1))?;
-    let timeout_ms =
-        deadline_in_ms(args.at(2), client.now)?.map(|at_ms| (at_ms - client.now) as u64);
-    let deadline_us =
-        monotonic_us().saturating_add(timeout_ms.map_or(u64::MAX, |ms| ms.saturating_mul(1000)));
-    let written = || client.with_connection(Proxy::written_nodes).ok_or(Error::UNBLOCKED)?;
-    let nodes =
-        Some(written()?).filter(|it| !it.is_empty()).map_or_else(|| primaries(client), Ok)?;
-    let (mut goals, mut pause_us) = (vec![None; nodes.len()], PAUSE_US_MIN);
+    let deadline_us = deadline_in_ms(args.at(2), client.now)?.map_or(u64::MAX, |at_ms| {
+        monotonic_us().saturating_add(((at_ms - client.now) as u64).saturating_mul(1000))
+    });
+    let mut pause_us = PAUSE_US_MIN;
     let count = loop {
-        let roles = join_all(nodes.iter().map(|node| replication(client, node))).await;
-        written()?;
-        let mut fewest = i64::MAX;
-        for ((role, goal), node) in roles.into_iter().zip(&mut goals).zip(&nodes) {
-            let (role, is_first) = (role?, goal.is_none());
-            let goal = *goal.get_or_insert(role.offset);
-            let count = role.replicas.iter().filter(|(_, offset)| *offset >= goal).count() as i64;
-            if is_first && count < wanted {
-                request_acknowledgements(client, node);
+        let nodes = client.with_connection(Proxy::nodes_to_wait_for).ok_or(Error::UNBLOCKED)??;
+        let roles = join_all(nodes.iter().map(|(_, address)| replication(client, address))).await;
+        // A node may have restarted before it has answered.
+        client.with_connection(Proxy::nodes_to_wait_for).ok_or(Error::UNBLOCKED)??;
+        let mut counts = Vec::new();
+        for ((node, _), role) in nodes.into_iter().zip(roles) {
+            let count =
+                client.with_connection(|_, it| it.pending_replies_mut().writes.count(node, role));
+            let count = count.ok_or(Error::UNBLOCKED)??;
+            if pause_us == PAUSE_US_MIN && count < wanted {
+                request_acknowledgements(client, node.into());
             }
-            fewest = fewest.min(count);
+            counts.push(count);
         }
+        let fewest = counts.into_iter().min().unwrap_or(0);
         if fewest >= wanted || monotonic_us() >= deadline_us {
             break fewest;
         }
@@ -113,25 +133,17 @@ pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
         }
         pause_us = PAUSE_US_MAX.min(2 * pause_us);
     };
-    client.with_connection(|_, connection| {
-        connection
-            .pending_replies_mut()
-            .writes
-            .0
-            .iter_mut()
-            .for_each(|it| it.is_confirmed |= count > 0)
-    });
     Ok(client.reply(|reply| reply.int(count)))
 }
 
 /// Makes `node` ask its replicas for their offsets, which they would send only once per second. It
 /// does so for a WAIT that blocks. Concurrent requests for one node are combined.
-fn request_acknowledgements(client: &Client, node: &Address) {
+fn request_acknowledgements(client: &Client, node: usize) {
     let (worker, timeout_ms) = (client.worker.clone(), timeout_ms(client));
     let mut proxy = client.worker.borrow_mut();
     // This option gives the target a connection of its own.
-    let target = Target { skips_backoff: true, ..proxy.shared.target(node, 0) };
-    let node = usize::from(proxy.node_at(node));
+    let target =
+        Target { skips_backoff: true, ..proxy.shared.target(&proxy.nodes[node].address, 0) };
     proxy.nodes[node].acknowledgement_requests += 1;
     if proxy.nodes[node].acknowledgement_requests > 1 {
         return;

@@ -216,6 +216,11 @@ fn a_cursor_survives_growth_and_shrinking_between_two_calls() {
 /// cursors lose precision in clients: node-redis 4 stores them as JavaScript numbers (53 bits), and
 /// Lua scripts format only 46 bits exactly.
 fn check_cursors(client: &mut Client, command: &[&str], expected: usize) {
+    check_cursors_of(46, client, command, expected);
+}
+
+/// A proxy's cursors also have a checksum. Scripts never get them, because they run on a backend.
+fn check_cursors_of(bits: u32, client: &mut Client, command: &[&str], expected: usize) {
     let mut found = HashSet::new();
     let (mut cursor, mut calls) = ("0".to_owned(), 0);
     loop {
@@ -226,7 +231,7 @@ fn check_cursors(client: &mut Client, command: &[&str], expected: usize) {
         if cursor == "0" {
             break;
         }
-        assert!(cursor.parse::<u64>().unwrap() < 1 << 46, "{command:?}: {cursor}");
+        assert!(cursor.parse::<u64>().unwrap() < 1 << bits, "{command:?}: {cursor}");
         calls += 1;
     }
     assert_eq!(found.len(), expected, "{command:?}");
@@ -278,12 +283,12 @@ fn cursors_fit_in_46_bits_in_cluster_mode() {
 }
 
 #[test]
-fn cursors_fit_in_46_bits_through_a_proxy() {
+fn cursors_fit_in_53_bits_through_a_proxy() {
     let nodes: Vec<Node> = (0..7).map(|number| Node::ringfort(1 + number % 2)).collect();
     let proxy = proxy_for_servers(&nodes.iter().collect::<Vec<_>>(), &["ring {}"]);
     let mut client = proxy.connect();
     let keys = set_many(&mut client);
-    check_cursors(&mut client, &["SCAN"], keys);
+    check_cursors_of(53, &mut client, &["SCAN"], keys);
 }
 
 #[test]

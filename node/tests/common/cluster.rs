@@ -2,6 +2,7 @@
 //! application that writes through redis-py's cluster client during a test.
 
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use super::client::Client;
 use super::node::{Node, Process, Start, eventually, field_in};
@@ -151,6 +152,18 @@ pub fn is_primary(node: &Node) -> bool {
 
 pub fn wait_until_primary(node: &Node) {
     eventually("the replica takes over", || is_primary(node).then_some(()));
+}
+
+/// Promotes `replica` with CLUSTER FAILOVER, which is repeated if it times out.
+pub fn fail_over_to(replica: &Node) {
+    let mut asked_at = None::<Instant>;
+    eventually("the replica takes over", || {
+        if asked_at.is_none_or(|at| at.elapsed() > Duration::from_secs(6)) {
+            replica.connect().run("CLUSTER FAILOVER");
+            asked_at = Some(Instant::now());
+        }
+        is_primary(replica).then_some(())
+    });
 }
 
 /// Returns true if `replica` replicates `primary` and the link is up.

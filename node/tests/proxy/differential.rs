@@ -4,7 +4,7 @@
 use std::mem::discriminant;
 use std::sync::LazyLock;
 
-use crate::common::cluster::{OURS, begin_move, cluster, outcome, wait_until_primary};
+use crate::common::cluster::{OURS, begin_move, cluster, fail_over_to, outcome};
 use crate::common::differential::{CONNECTIONS, Generator, SequenceStep, execute, same};
 use crate::common::newer_commands::sequence;
 use crate::common::proxy::{Groups, proxy_for_cluster, proxy_for_servers};
@@ -337,21 +337,23 @@ fn a_cluster_matches_one_redis_during_migrations_and_failovers() {
     let mut pair = Pair::new(&proxy, true);
     pair.check_generators(&nodes[..3]);
     pair.check_table();
-    let mut moves = [(1, 2, 6000, 10000), (2, 0, 6000, 16000)].into_iter();
-    pair.check_until(1, || {
-        let next = moves.next();
-        next.into_iter().for_each(|(from, to, first, last)| {
-            begin_move(&nodes[from], &nodes[to], first, last);
-            assert_eq!(outcome(&nodes[from]).0, "success");
+    for (seed, (from, to, first, last)) in (3..).zip([(1, 2, 6000, 10000), (2, 0, 11000, 16000)]) {
+        let mut has_begun = false;
+        pair.check_until(seed, || match std::mem::replace(&mut has_begun, true) {
+            false => {
+                begin_move(&nodes[from], &nodes[to], first, last);
+                false
+            }
+            true => outcome(&nodes[from]).0 == "success",
         });
-        next.is_none()
-    });
-    pair.check_data(&nodes[..3]);
+        pair.check_data(&nodes[..3]);
+    }
     wait_until_caught_up(&nodes[0], &nodes[3]);
     let mut order = Some("CLUSTER FAILOVER");
     pair.check_until(2, || {
         order.take().into_iter().for_each(|it| assert_eq!(nodes[3].connect().run(it), Reply::ok()));
         true
     });
-    wait_until_primary(&nodes[3]);
+    fail_over_to(&nodes[3]);
+    pair.check_until(5, || true);
 }

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::thread;
 
-use crate::common::cluster::{OURS, begin_move, cluster, id, outcome, wait_until_primary};
-use crate::common::proxy::{Groups, proxy_for_cluster, proxy_for_groups, wait_until_backend_down};
+use crate::common::cluster::{OURS, begin_move, cluster, fail_over_to, id, outcome};
+use crate::common::proxy::{
+    Groups, proxy_for_cluster, proxy_for_groups, proxy_for_servers, wait_until_backend_down,
+};
 use crate::common::replication::{Server, config_set, follow, wait_for_link, wait_until_caught_up};
-use crate::common::tracking::{caching, told};
+use crate::common::tracking::{read_reply, told, tracking};
 use crate::common::{Client, Node, Reply, Start, eventually, transcript};
 
 const KEYS: usize = 600;
@@ -42,8 +44,7 @@ fn scan_finds_all_keys_of_a_cluster_across_failovers_and_migrations() {
     fill(&proxies[0]);
     wait_until_caught_up(&nodes[0], &nodes[3]);
     check_scan(&proxies, KEYS / 2, || {
-        assert_eq!(nodes[3].connect().run("CLUSTER FAILOVER"), Reply::ok());
-        wait_until_primary(&nodes[3]);
+        fail_over_to(&nodes[3]);
     });
     // In one of the two directions, the keys move to a node that has been scanned already.
     for (from, to) in [(1, 2), (2, 1)] {
@@ -101,7 +102,9 @@ fn one_group_takes_commands_on_any_keys() {
     config_set(&node, "maxmemory-policy", "allkeys-lru");
     let proxy = proxy_for_groups(&[&node], &[]);
     let mut client = proxy.connect();
-    let info = client.run("INFO").text();
+    let info = eventually("the node answers in time", || {
+        Some(client.run("INFO").text()).filter(|it| !it.contains("\nused_memory:0"))
+    });
     assert!(!info.contains("db0:"), "{info}");
     for field in [
         "maxmemory_policy:allkeys-lru",
@@ -128,6 +131,12 @@ fn one_group_takes_commands_on_any_keys() {
            +QUEUED
            > EXEC
            [:1, :1]
+           > MULTI
+           +OK
+           > SCAN 0
+           -ERR 'scan' cannot be part of a transaction through a proxy
+           > DISCARD
+           +OK
            > SWAPDB 0 1
            +OK
            > SELECT 1
@@ -216,10 +225,11 @@ fn scripts_are_loaded_where_they_are_missing() {
     let [proxy, other] = [0; 2].map(|_| proxy_for_cluster(&nodes, &["reads replica"]));
     let mut client = proxy.connect();
     // The keys `b`, `c` and `a` are on the first, the second and the third node.
-    assert_eq!(client.call(&["EVAL", "return 1", "1", "b"]), Reply::Integer(1));
     let sha = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
-    let replies = client.pipeline(&[vec!["MULTI"], vec!["EVALSHA", sha, "1", "c"], vec!["EXEC"]]);
-    assert_eq!(replies[2].to_string(), "[:1]");
+    let transaction = [vec!["MULTI"], vec!["EVALSHA", sha, "1", "c"], vec!["EXEC"]];
+    assert!(client.pipeline(&transaction)[2].to_string().contains("NOSCRIPT"));
+    assert_eq!(client.call(&["EVAL", "return 1", "1", "b"]), Reply::Integer(1));
+    assert_eq!(client.pipeline(&transaction)[2].to_string(), "[:1]");
     assert_eq!(client.call(&["EVALSHA_RO", sha, "1", "b"]), Reply::Integer(1));
     assert_eq!(client.run("SCRIPT FLUSH"), Reply::ok());
     assert!(client.call(&["EVALSHA", sha, "1", "a"]).error().starts_with("NOSCRIPT"));
@@ -249,8 +259,7 @@ fn blocked_clients_follow_an_orderly_failover() {
     let nodes = cluster(&[OURS; 3], &[(OURS, 0)]);
     wait_until_caught_up(&nodes[0], &nodes[3]);
     check_blocked_clients_follow(&proxy_for_cluster(&nodes, &["timeout 60000"]), &nodes[0], || {
-        assert_eq!(nodes[3].connect().run("CLUSTER FAILOVER"), Reply::ok());
-        wait_until_primary(&nodes[3]);
+        fail_over_to(&nodes[3]);
     });
     let groups = Groups::start(OURS);
     let proxy = groups.proxy();
@@ -296,11 +305,45 @@ fn pops_on_several_backends_deliver_each_element_once() {
     all.sort();
     assert_eq!(all, (0..400).collect::<Vec<_>>());
 
+    unblocked.send(b"BLPOP a b 0\r\n");
+    eventually("it blocks", || (proxies[0].info("blocked_clients") == "1").then_some(()));
+    transcript(&mut client, "> SET a text\n+OK\n> RPUSH b job\n:1");
+    assert_eq!(unblocked.read().texts(), ["b", "job"]);
+
+    client.run("DEL a");
     client.run("XADD a 1-1 old 1");
     unblocked.send(b"XREAD BLOCK 0 STREAMS a b $ $\r\n");
     eventually("it blocks", || (proxies[0].info("blocked_clients") == "1").then_some(()));
     client.run("XADD a 2-1 new 1");
     assert_eq!(unblocked.read().to_string(), r#"[["a", [["2-1", ["new", "1"]]]]]"#);
+}
+
+/// Regression: the proxy went on to the second key, and popped its element for nobody.
+#[test]
+fn a_pop_ends_if_its_client_leaves_during_an_attempt() {
+    let mut nodes = [0; 2].map(|_| OURS.node());
+    let proxy = proxy_for_servers(&nodes.each_ref(), &["timeout 60000"]);
+    fill(&proxy);
+    let [first, second] = nodes.each_ref().map(|node| node.connect().run("RANDOMKEY").text());
+    let (mut client, mut leaving) = (proxy.connect(), proxy.connect());
+    client.call(&["DEL", &first, &second]);
+    nodes[0].signal(19);
+    leaving.send_command(&["BLPOP", &first, &second, "0"]);
+    leaving.shutdown_write();
+    assert_eq!(client.call(&["BLPOP", &second, "0.3"]), Reply::NullArray);
+    client.call(&["RPUSH", &second, "job"]);
+    nodes[0].signal(18);
+    assert_eq!(leaving.read_to_close(), b"");
+    assert_eq!(client.call(&["LLEN", &second]), Reply::Integer(1));
+}
+
+#[test]
+fn caches_are_flushed_when_a_server_is_ejected() {
+    let mut nodes = [0; 2].map(|_| OURS.node());
+    let proxy = proxy_for_servers(&nodes.each_ref(), &["eject yes", "timeout 600000"]);
+    let mut client = tracking(proxy.connect_resp3(), "");
+    nodes[0].signal(19);
+    assert!(client.read().members()[1].is_nothing());
 }
 
 #[test]
@@ -319,6 +362,11 @@ fn wait_counts_the_replicas_of_the_backends_that_were_written_to() {
             "> MSET c 1 near 1\n+OK\n> WAIT 1 10\n:0\n> WAIT 1 -1\n-ERR timeout is negative",
         );
         replica.signal(19);
+        primary.connect().run("SET other writer");
+        transcript(
+            &mut client,
+            "> WATCH near\n+OK\n> UNWATCH\n+OK\n> BLPOP {near}list 0.001\n*-1\n> WAIT 1 0\n:1",
+        );
         transcript(&mut client, "> SET c 2\n+OK\n> WAIT 1 50\n:0");
         primary.signal(9);
         primary.wait();
@@ -334,10 +382,16 @@ fn tracking_covers_writes_that_bypass_the_proxy_and_failures_of_backends() {
     let proxy = Start::proxy(&lines).option("--shards", "4").node();
     fill(&proxy);
     let keys = nodes.each_ref().map(|node| node.connect().run("RANDOMKEY").text());
-    let mut client = caching(&proxy, "", &[&keys[0], &keys[1]]);
+    let mut client = tracking(proxy.connect_resp3(), "");
     for (node, key) in nodes.iter().zip(&keys) {
-        node.connect().call(&["MSET", key, "2", "unread", "2"]);
-        assert_eq!(told(&mut client), *key);
+        // The proxy flushes the cache instead if a node is slow.
+        let names = eventually("a key is invalidated", || {
+            client.send_command(&["GET", key]);
+            read_reply(&mut client);
+            node.connect().call(&["MSET", key, "2", "unread", "2"]);
+            Some(told(&mut client)).filter(|names| !names.contains('*'))
+        });
+        assert_eq!(names, *key);
     }
     nodes[0].signal(9);
     nodes[0].wait();
