@@ -104,10 +104,10 @@ pub async fn text(client: &Client, args: &OwnedArgs) -> String {
     describe(client, args, Some(&backends)).await
 }
 
-/// A backend's reply to INFO, and how many of its keys hold the proxies' own state.
+/// A backend's reply to INFO, and for a group the number of clients' keys in database 0.
 struct BackendInfo {
     text: String,
-    own_keys: u64,
+    keys: Option<u64>,
 }
 
 /// Returns the INFO of the backends that answer.
@@ -116,7 +116,10 @@ async fn of_backends(client: &Client) -> Vec<BackendInfo> {
     let ask = async |node| {
         let reply = queries::ask_within(client, &node, &[b"INFO"], PATIENCE_MS).await;
         let text = queries::text(&reply.and_then(queries::checked).ok()?);
-        Some(BackendInfo { text, own_keys: scatter_gather::own_keys(client, &[node]).await as u64 })
+        let is_group = client.worker.borrow().shared.connection_name.is_some();
+        let keys =
+            if is_group { scatter_gather::count_keys(client, &[node]).await.ok() } else { None };
+        Some(BackendInfo { text, keys: keys.map(|keys| keys[0] as u64) })
     };
     let nodes = queries::primaries(client).unwrap_or_default();
     join_all(nodes.into_iter().map(ask)).await.into_iter().flatten().collect()
@@ -168,14 +171,14 @@ async fn describe(client: &Client, args: &OwnedArgs, backends: Option<&[BackendI
 /// Returns the number of keys and the number of keys with a TTL, in each database that has any.
 fn key_counts(backends: &[BackendInfo]) -> BTreeMap<u32, [u64; 2]> {
     let mut databases: BTreeMap<u32, [u64; 2]> = BTreeMap::new();
-    for BackendInfo { text, own_keys } in backends {
+    for BackendInfo { text, keys: of_clients } in backends {
         for (number, counts) in
             text.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':'))
         {
             let count = |name| counts.split(',').find_map(|it| it.strip_prefix(name)?.parse().ok());
             let (Ok(number), Some(keys)) = (number.parse(), count("keys=")) else { continue };
             let sums = databases.entry(number).or_default();
-            sums[0] += u64::saturating_sub(keys, if number == 0 { *own_keys } else { 0 });
+            sums[0] += of_clients.filter(|_| number == 0).unwrap_or(keys);
             sums[1] += count("expires=").unwrap_or(0);
         }
     }

@@ -22,6 +22,9 @@ pub async fn run(
     let words: Vec<&[u8]> = command.args.args().iter().collect();
     if which == Randomkey {
         return random_key(client, &nodes).await;
+    } else if which == Dbsize {
+        let keys = count_keys(client, &nodes).await?.iter().sum();
+        return Ok(client.reply(|reply| reply.int(keys)));
     }
     let asked = if split == Split::Same { &nodes[..1] } else { &nodes[..] };
     let answers = ask_each(client, asked, &words).await;
@@ -36,15 +39,11 @@ pub async fn run(
         // The proxies' own keys have left database 0, where they will be written again.
         let numbers = words[1..].iter().filter_map(|word| number::parse_integer(word));
         for database in numbers.filter(|number| *number > 0).map(|number| number as usize) {
-            ask_each(&Client { database, ..client.clone() }, &nodes, &on_own_keys("DEL")).await;
+            ask_each(&Client { database, ..client.clone() }, &nodes, &on_own_keys(&["DEL"])).await;
         }
     }
     let members = || values.iter().flat_map(Value::members);
     let whole = match which {
-        Dbsize => {
-            let own = own_keys(client, &nodes).await;
-            Value::Integer(values.iter().map(integer).sum::<i64>() - own)
-        }
         // Proxies subscribe to a pattern at every node, or all at the same one.
         PubsubNumpat => Value::Integer(values.iter().map(integer).max().unwrap_or(0)),
         Keys => {
@@ -67,16 +66,18 @@ pub fn is_clients(key: &Value) -> bool {
     !key.bytes().is_some_and(|key| key.starts_with(groups::scripts::PREFIX))
 }
 
-/// Counts the keys in the client's database on `nodes` in which the proxies store their own state.
-pub async fn own_keys(client: &Client, nodes: &[Address]) -> i64 {
-    if client.worker.borrow().shared.connection_name.is_none() || client.database > 0 {
-        return 0;
-    }
-    ask_each(client, nodes, &on_own_keys("EXISTS")).await.iter().flatten().map(integer).sum()
+/// Returns the number of clients' keys on each of `nodes`.
+pub async fn count_keys(client: &Client, nodes: &[Address]) -> Result<Vec<i64>, Error> {
+    // One step, because the proxies' own keys come back at any moment after a flush.
+    const SCRIPT: &str = "return redis.call('DBSIZE') - redis.call('EXISTS', unpack(KEYS))";
+    let has_own_keys = client.worker.borrow().shared.connection_name.is_some();
+    let words =
+        if has_own_keys { on_own_keys(&["EVAL", SCRIPT, "3"]) } else { vec![&b"DBSIZE"[..]] };
+    ask_each(client, nodes, &words).await.into_iter().map(|count| Ok(integer(&count?))).collect()
 }
 
-fn on_own_keys(command: &str) -> Vec<&[u8]> {
-    [command].into_iter().chain(groups::scripts::KEYS).map(str::as_bytes).collect()
+fn on_own_keys(start: &[&'static str]) -> Vec<&'static [u8]> {
+    start.iter().copied().chain(groups::scripts::KEYS).map(str::as_bytes).collect()
 }
 
 /// Implements RANDOMKEY, choosing each node with a probability proportional to its key count.
@@ -84,10 +85,7 @@ async fn random_key(client: &Client, nodes: &[Address]) -> Result<Vec<u8>, Error
     /// How many times to draw before returning nil. At most three of a node's keys are internal, so
     /// all draws miss a client's only key there with a probability below 10^-12.
     const ATTEMPTS: usize = 100;
-    let mut sizes = Vec::new();
-    for (node, size) in nodes.iter().zip(ask_each(client, nodes, &[b"DBSIZE"]).await) {
-        sizes.push((integer(&size?) - own_keys(client, std::slice::from_ref(node)).await).max(0));
-    }
+    let sizes = count_keys(client, nodes).await?;
     let all = sizes.iter().sum::<i64>() as u64;
     for _ in 0..ATTEMPTS {
         let drawn = u64::from_ne_bytes(ringfort_process::random::bytes()).checked_rem(all);
