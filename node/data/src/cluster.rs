@@ -272,10 +272,11 @@ where
 }
 
 /// Returns whether keys are still being deleted from slots that `map` assigns to this node.
-/// Applying the map now would let new keys be deleted too.
+/// Applying the map now would let new keys be deleted too. A replica deletes none. Its map must not
+/// wait, because the deletion may be waiting for a failover's pause, which a later order ends.
 fn removes_from(worker: &Worker, map: &SlotMap) -> bool {
     let mut removals = worker.node().cluster.iter().flat_map(|cluster| &cluster.removals);
-    removals.any(|slots| map.has_any(slots))
+    map.is_primary && removals.any(|slots| map.has_any(slots))
 }
 
 /// Handles a freeze of this worker for `frozen_ms` (a stopped process or a paused virtual
@@ -374,6 +375,13 @@ async fn execute_orders(worker: WorkerHandle) {
                 tell_control(&mut worker.borrow_mut(), Control::follows);
             }
             Order::BecomePrimary => {
+                // A deletion from before this node was a replica must not resume.
+                let is_removing = |it: &WorkerCluster| !it.removals.is_empty();
+                until(&worker, move |worker| {
+                    !worker.node().shared.history.is_replica()
+                        || !worker.node().cluster.as_ref().is_some_and(is_removing)
+                })
+                .await;
                 if become_primary(&worker).await {
                     after_promotion(&worker).await;
                 }
