@@ -167,7 +167,7 @@ mod tests {
         let mut state = ClusterState::new(node(1));
         let mut successor = node(3);
         successor.shard_id = node(2).shard_id;
-        [node(2), successor].into_iter().for_each(|it| _ = state.insert(it));
+        [node(2), successor].into_iter().for_each(|it| state.insert(it));
         state.assign_all(&slot_0(), Some(node(1).id));
         let mut machine = start(state);
         machine.import_sources.insert(Slot::new(0).unwrap(), node(2).id);
