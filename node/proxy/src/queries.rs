@@ -1,10 +1,11 @@
 //! Commands that the proxy's tasks send to particular nodes, rather than by key.
 
+use ringfort_net::clock::monotonic_us;
 use ringfort_proxy::cluster_slots::Address;
 use ringfort_resp::error::Error;
-use ringfort_resp::{Reply, Value};
+use ringfort_resp::{RemoteError, Reply, Value};
 use ringfort_server::outgoing::{Target, ask};
-use ringfort_server::tasks::join_all;
+use ringfort_server::tasks::{join_all, sleep_ms};
 use ringfort_sort::ColdSort;
 
 use super::Client;
@@ -60,6 +61,47 @@ pub async fn ask_each(
     words: &[&[u8]],
 ) -> Vec<Result<Value, Error>> {
     join_all(nodes.iter().map(|node| ask_node(client, node, words))).await
+}
+
+/// Sends a command to each primary once. Waits for the successor of one that has become a replica.
+pub async fn ask_primaries(
+    client: &Client,
+    words: &[&[u8]],
+) -> Result<Vec<Result<Value, Error>>, Error> {
+    let deadline_us = monotonic_us() + timeout_ms(client) * 1000;
+    let (mut done, mut answers) = (Vec::new(), Vec::new());
+    loop {
+        let mut nodes = primaries(client)?;
+        nodes.retain(|node| !done.contains(node));
+        let may_retry =
+            client.worker.borrow().shared.backends.has_failovers() && monotonic_us() < deadline_us;
+        let mut is_complete = true;
+        for (answer, node) in ask_each(client, &nodes, words).await.into_iter().zip(nodes) {
+            match &answer {
+                Err(error)
+                    if may_retry
+                        && RemoteError::of(error.0.as_bytes()) == RemoteError::ReadOnly =>
+                {
+                    is_complete = false
+                }
+                _ => {
+                    done.push(node);
+                    answers.push(answer);
+                }
+            }
+        }
+        if is_complete {
+            return Ok(answers);
+        }
+        await_refresh(client).await;
+    }
+}
+
+/// Pauses before another attempt, while the topology is refreshed.
+pub async fn await_refresh(client: &Client) {
+    const PAUSE_MS: u64 = 50;
+    client.worker.borrow_mut().look_again();
+    sleep_ms(&client.worker, PAUSE_MS).await;
 }
 
 /// Returns the values of the nodes that have answered, or the first error if none has.

@@ -7,17 +7,14 @@ use ringfort_proxy::scan::{Cursor, Layout, cluster_layout};
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_resp::{RemoteError, Value};
-use ringfort_server::tasks::{join_all, sleep_ms};
+use ringfort_server::tasks::join_all;
 
 use super::Client;
 use super::queries::{
-    ask_each, ask_within, checked, info_field, primaries, text, timeout_ms, write,
+    ask_each, ask_within, await_refresh, checked, info_field, primaries, text, timeout_ms, write,
 };
 use super::routing::RoutingTable;
 use super::scatter_gather::is_clients;
-
-/// The pause before another attempt, in which the topology is refreshed.
-const PAUSE_MS: u64 = 50;
 
 const INFO: &[&[u8]] = &[b"INFO", b"server"];
 
@@ -30,8 +27,7 @@ pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
             Err(_) if may_recover && monotonic_us() < deadline_us => {}
             result => return result?,
         }
-        client.worker.borrow_mut().look_again();
-        sleep_ms(&client.worker, PAUSE_MS).await;
+        await_refresh(client).await;
     }
 }
 

@@ -10,7 +10,7 @@ use ringfort_resp::text::number;
 use ringfort_sort::ColdSort;
 
 use super::Client;
-use super::queries::{any_of, ask_each, ask_node, integer, primaries, write};
+use super::queries::{any_of, ask_each, ask_node, ask_primaries, integer, primaries, write};
 
 pub async fn run(
     client: &Client,
@@ -26,8 +26,10 @@ pub async fn run(
         let keys = count_keys(client, &nodes).await?.iter().sum();
         return Ok(client.reply(|reply| reply.int(keys)));
     }
-    let asked = if split == Split::Same { &nodes[..1] } else { &nodes[..] };
-    let answers = ask_each(client, asked, &words).await;
+    let answers = match split {
+        Split::Same => ask_each(client, &nodes[..1], &words).await,
+        _ => ask_primaries(client, &words).await?,
+    };
     if command.spec.may_write() {
         client.with_connection(|proxy, connection| proxy.note_write_everywhere(connection));
     }

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::thread;
 
-use crate::common::cluster::{OURS, begin_move, cluster, fail_over_to, id, outcome};
+use crate::common::cluster::{
+    OURS, begin_move, cluster, fail_over_to, id, outcome, wait_until_replica_of,
+};
 use crate::common::proxy::{
     Groups, proxy_for_cluster, proxy_for_groups, proxy_for_servers, wait_until_backend_down,
 };
@@ -238,6 +240,18 @@ fn scripts_are_loaded_where_they_are_missing() {
     let sha = client.call(&["SCRIPT", "LOAD", "return 2"]).text();
     assert_eq!(client.call(&["SCRIPT", "EXISTS", &sha]).to_string(), "[:1]");
     assert_eq!(other.connect().call(&["EVALSHA_RO", &sha, "1", "b"]), Reply::Integer(2));
+}
+
+/// Regression: the proxy passed on the former primary's READONLY error.
+#[test]
+fn flushall_follows_a_failover() {
+    let nodes = cluster(&[OURS; 3], &[(OURS, 0)]);
+    let proxy = proxy_for_cluster(&nodes, &["timeout 60000"]);
+    fill(&proxy);
+    wait_until_caught_up(&nodes[0], &nodes[3]);
+    fail_over_to(&nodes[3]);
+    wait_until_replica_of(&nodes[0], &nodes[3]);
+    transcript(&mut proxy.connect(), "> FLUSHALL\n+OK\n> DBSIZE\n:0");
 }
 
 fn check_blocked_clients_follow(proxy: &Node, old: &Node, fail_over: impl FnOnce()) {

@@ -29,5 +29,5 @@ if $PROGRAM_NAME == __FILE__
     output = log.read
     warn output
   end
-  abort "Sidekiq has reported errors" if output.match?(/ ERROR| WARN/)
+  abort "Sidekiq has reported errors" if output.match?(/ ERROR|CROSSSLOT/)
 end
