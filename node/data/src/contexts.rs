@@ -25,7 +25,7 @@ use ringfort_server::outgoing::{self, OutgoingError};
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::call_on;
 use ringfort_server::{OutputLimit, Server, WorkerId};
-use ringfort_store::{DetachedTables, SnapshotPart};
+use ringfort_store::DetachedTables;
 
 use crate::cluster::{self, Control, NodeData};
 use crate::worker::{DataNode, Worker, WorkerHandle};
@@ -253,8 +253,8 @@ impl ringfort_migration::Host<DataNode> for Worker {
         self.check_memory(table::lookup(b"set").expect("SET is in the command table"))
     }
 
-    fn submit_chunk(&mut self, part: SnapshotPart) {
-        snapshot::submit_chunk(self, part);
+    fn capture_imports(&mut self) {
+        snapshot::capture_imports(self);
     }
 
     fn output_limit(&self) -> OutputLimit {

@@ -60,16 +60,16 @@ impl Imports {
         }
     }
 
-    /// Deletes a batch of a failed import's keys, and returns the commands to log for that. Forgets
-    /// the import if it has no keys left.
+    /// Deletes a batch of a failed import's keys, and returns the commands to log for that, or `None`
+    /// if it has no keys left.
     pub fn drop_some(&mut self, name: NodeId) -> Option<PropagatedCommands> {
         const KEYS_MAX: usize = 500;
         let importer = &mut self.find(name)?.importer;
-        if importer.drop_some(KEYS_MAX) {
-            return Some(importer.propagated().take());
-        }
+        importer.drop_some(KEYS_MAX).then(|| importer.propagated().take())
+    }
+
+    pub fn forget(&mut self, name: NodeId) {
         self.0.retain(|import| import.name != name);
-        None
     }
 
     /// Returns the imports that `map` completes by assigning their slots to this node.

@@ -52,7 +52,6 @@ use ringfort_resp::error::Error;
 use ringfort_server::outgoing::OutgoingError;
 use ringfort_server::pause::{Pause, PauseBy};
 use ringfort_server::{Handle, Message, OutputLimit, WorkerId};
-use ringfort_store::SnapshotPart;
 pub use target::sync_slots;
 
 /// A slot migration sends values of at least this many bytes in parts.
@@ -85,8 +84,8 @@ pub trait Host<N>: Sized {
     /// Evicts keys if necessary. Fails if the node remains over `maxmemory`.
     fn make_room_for_import(&mut self) -> Result<(), Error>;
 
-    /// Adds imported keys to the running snapshot.
-    fn submit_chunk(&mut self, part: SnapshotPart);
+    /// Gives the running snapshot the rest of the imported keys, before an import ends.
+    fn capture_imports(&mut self);
 
     /// Returns `client-output-buffer-limit replica`.
     fn output_limit(&self) -> OutputLimit;

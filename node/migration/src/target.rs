@@ -10,7 +10,6 @@ use ringfort_cluster::machine::MigrationStage;
 use ringfort_cluster::slots::{SlotSet, parse_slot};
 use ringfort_commands::migration::SlotImporter;
 use ringfort_control::SlotMap;
-use ringfort_core::keyspace::snapshot;
 use ringfort_engine::locks::{lock, lock_all, write_importing_slots};
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
@@ -203,7 +202,11 @@ pub async fn drop_received<C: Context>(cx: Handle<C>, name: NodeId) {
     let workers = cx.borrow().workers();
     for owner in 0..workers {
         let drop_some = move |cx: &mut C| {
-            let Some(deletions) = cx.migrations_mut().imports.drop_some(name) else { return false };
+            let Some(deletions) = cx.migrations_mut().imports.drop_some(name) else {
+                cx.capture_imports();
+                cx.migrations_mut().imports.forget(name);
+                return false;
+            };
             cx.log_writes(&deletions);
             true
         };
@@ -240,11 +243,8 @@ pub async fn complete_imports<C: Context>(cx: &Handle<C>, map: Arc<SlotMap>) {
         tell_replicas_of_end(&mut *cx.borrow_mut(), *name, true);
     }
     let merge = move |cx: &mut C| {
-        for mut importer in cx.migrations_mut().imports.take_completed(&map) {
-            // A running snapshot needs the remaining keys before their key space disappears.
-            while let Some(captured) = snapshot::step(importer.keyspace(), usize::MAX) {
-                cx.submit_chunk(captured);
-            }
+        cx.capture_imports();
+        for importer in cx.migrations_mut().imports.take_completed(&map) {
             importer.settle(cx.keyspace_mut());
         }
     };

@@ -302,6 +302,69 @@ fn a_replica_that_syncs_during_a_migration_gets_the_ttls_of_fields() {
     assert!(times.members()[0].integer() > 0, "{times:?}");
 }
 
+/// Takes a snapshot of a node with two imports, and calls `meanwhile` with the two sources and the
+/// target while it is stalled in the middle of the first import's value.
+fn check_snapshot_of_two_imports(meanwhile: impl FnOnce(&Node, &Node, &Node)) {
+    // Each list is larger than the socket buffers.
+    const LENGTH: i64 = 16_000;
+    let nodes = cluster(&[OURS; 3], &[]);
+    let (first, to, second) = (&nodes[0], &nodes[1], &nodes[2]);
+    for (node, key) in nodes.iter().zip(["b", "c", "a"]) {
+        let mut push = vec!["RPUSH".to_owned(), key.to_owned()];
+        push.extend((0..LENGTH).map(|number| format!("{key}{number:01000}")));
+        assert_eq!(node.connect().call(&push), Reply::Integer(LENGTH));
+    }
+    for (from, slot) in [(first, 3300), (second, 15495)] {
+        from.connect().run("DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+        begin_move(from, to, slot, slot);
+        eventually("the list has arrived", || {
+            let moves = to.connect().run("CLUSTER GETSLOTMIGRATIONS");
+            let is_copied = |it: &Reply| it.field("state").text() == "waiting-for-paused";
+            moves.members().iter().all(is_copied).then_some(())?;
+            let keys = to.connect().run(&format!("CLUSTER COUNTKEYSINSLOT {slot}"));
+            (keys == Reply::Integer(1)).then_some(())
+        });
+    }
+    let mut channel = to.connect();
+    channel.run("REPLCONF capa eof rdb-only 1");
+    channel.send_command(&["SYNC"]);
+    let mut payload = channel.read_bytes(100_000);
+    meanwhile(first, second, to);
+    payload.extend(channel.read_to_close());
+    let start = payload.windows(5).position(|it| it == b"REDIS").unwrap();
+    let loaded = OURS.start().with_file("dump.rdb", &payload[start..payload.len() - 40]).node();
+    for key in ["a", "b", "c"] {
+        let list = loaded.connect().call(&["LRANGE", key, "0", "-1"]).texts();
+        assert_eq!(list.len() as i64, LENGTH, "{key}");
+        assert!(list.iter().all(|element| element.starts_with(key)), "{key}");
+    }
+}
+
+#[test]
+fn snapshot_has_the_keys_of_concurrent_imports() {
+    check_snapshot_of_two_imports(|_, _, _| {});
+}
+
+#[test]
+fn snapshot_survives_the_completion_of_an_import() {
+    check_snapshot_of_two_imports(|_, second, to| {
+        second.connect().run("DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
+        eventually("the target serves the slot", || {
+            (!to.connect().run("LLEN a").is_error()).then_some(())
+        });
+    });
+}
+
+#[test]
+fn snapshot_survives_the_cancellation_of_an_import() {
+    check_snapshot_of_two_imports(|first, _, to| {
+        first.connect().run("CLUSTER CANCELSLOTMIGRATIONS");
+        eventually("the target has deleted the list", || {
+            (to.connect().run("CLUSTER COUNTKEYSINSLOT 3300") == Reply::Integer(0)).then_some(())
+        });
+    });
+}
+
 #[test]
 fn imported_keys_are_hidden_until_the_handover() {
     let nodes = cluster(&[OURS, OURS], &[(OURS, 1)]);

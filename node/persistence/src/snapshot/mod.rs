@@ -157,8 +157,8 @@ pub struct WorkerSnapshot<C> {
     /// A task has locked all stripes, and lets this worker read the ones it owns for the running
     /// snapshot.
     loan: Option<Loan>,
-    /// The worker has passed the snapshot point, but has not yet been set up to serialize its keys.
-    is_starting: bool,
+    /// Set from the snapshot point until there is a producer, which then sends these parts.
+    early_parts: Option<Vec<SnapshotPart>>,
     /// The number of snapshot files that are being written for this worker.
     open_files: usize,
 }
@@ -213,14 +213,14 @@ impl<C> WorkerSnapshot<C> {
             producer: None,
             streamer: None,
             loan: None,
-            is_starting: false,
+            early_parts: None,
             open_files: 0,
         }
     }
 
     /// Whether this worker takes part in a snapshot.
     pub fn is_running(&self) -> bool {
-        self.is_starting || self.producer.is_some() || self.streamer.is_some()
+        self.early_parts.is_some() || self.producer.is_some() || self.streamer.is_some()
     }
 
     /// Whether this worker takes part in a snapshot, or has yet to write the end of one.
@@ -376,7 +376,7 @@ async fn snapshot_frozen<C: Context>(
         // Only a role change disables propagation.
         cx.keyspace_mut().propagated.enabled |= primary && logged;
         cx.keyspace_mut().snapshot_omits = omits;
-        cx.persistence_mut().snapshot.is_starting = true;
+        cx.persistence_mut().snapshot.early_parts = Some(Vec::new());
         cx.publish_memory_use();
         let mut sizes = snapshot::begin(cx.keyspace_mut(), options);
         let lacks_imports =
@@ -570,7 +570,6 @@ pub async fn stream<C: Context>(cx: &Handle<C>, point: SnapshotPoint, sinks: Vec
         let (streamer, credit) = (cx.id(), CREDIT_BYTES / workers as i64);
         cx.post_all(move |cx| {
             let (pace, last_use) = (Pace::begin(), (0, cx.now().mono_ms()));
-            cx.persistence_mut().snapshot.is_starting = false;
             cx.persistence_mut().snapshot.producer = Some(Producer {
                 streamer,
                 credit,
@@ -579,6 +578,9 @@ pub async fn stream<C: Context>(cx: &Handle<C>, point: SnapshotPoint, sinks: Vec
                 is_discarded: false,
                 last_use,
             });
+            for part in cx.persistence_mut().snapshot.early_parts.take().unwrap_or_default() {
+                submit_chunk(cx, part);
+            }
         });
         // Only now: if every sink fails at once, the workers must already have their producers.
         update_merger(&mut *cx, |merger| merger.write(header));
@@ -616,9 +618,7 @@ fn produce_chunk_with(cx: &mut impl Context, loan: Option<&Loan>) {
     let is_paced = cx.config().persistence.rdb_key_save_delay != 0;
     let producer = cx.persistence_mut().snapshot.producer.as_mut().filter(|_| !is_paced);
     let scale = producer.map_or(1, |producer| producer.scale(uses, now_ms));
-    let arriving = captured_arrival(cx);
-    let arriving = arriving.and_then(|it| snapshot::step(it, CHUNK_ENTRIES));
-    let captured = arriving.or_else(|| {
+    let captured = next_imported_part(cx).or_else(|| {
         background::step(cx, loan, |cx| {
             snapshot::step_scaled(cx.keyspace_mut(), CHUNK_ENTRIES, scale)
         })
@@ -655,9 +655,13 @@ pub fn publish_handed_over_bytes(cx: &impl Context) {
 }
 
 /// Sends a chunk of the running snapshot to the worker that merges the chunks into one RDB.
-pub fn submit_chunk(cx: &mut impl Context, captured: SnapshotPart) {
+fn submit_chunk(cx: &mut impl Context, captured: SnapshotPart) {
     let (worker_id, workers) = (cx.id(), cx.workers());
-    let Some(producer) = &mut cx.persistence_mut().snapshot.producer else { return };
+    let state = &mut cx.persistence_mut().snapshot;
+    if let Some(parts) = &mut state.early_parts {
+        return parts.push(captured);
+    }
+    let producer = state.producer.as_mut().expect("a producer ends after its last part");
     if captured.bytes.is_empty() && captured.entries + captured.omitted == 0 {
         return;
     }
@@ -742,8 +746,16 @@ fn begin_arrivals_capture(
     lacks_keys
 }
 
-/// Returns the keys imported by a slot migration that the running snapshot has not finished
-/// writing, if any. Imported keys come first in a snapshot.
-fn captured_arrival(cx: &mut impl Context) -> Option<&mut Keyspace> {
-    cx.imported_keys().find(|keyspace| snapshot::is_under_way(keyspace))
+/// Returns the running snapshot's next part from the imports of slot migrations. They come first,
+/// and one after the other, because a part may end in the middle of an entry.
+fn next_imported_part(cx: &mut impl Context) -> Option<SnapshotPart> {
+    cx.imported_keys().find_map(|keyspace| snapshot::step(keyspace, CHUNK_ENTRIES))
+}
+
+/// Gives the running snapshot, if any, the rest of the imported keys. Call it before the key space
+/// of an import disappears.
+pub fn capture_imports(cx: &mut impl Context) {
+    while let Some(part) = next_imported_part(cx) {
+        submit_chunk(cx, part);
+    }
 }
