@@ -157,7 +157,7 @@ pub struct WorkerSnapshot<C> {
     /// A task has locked all stripes, and lets this worker read the ones it owns for the running
     /// snapshot.
     loan: Option<Loan>,
-    /// Set from the snapshot point until there is a producer, which then sends these parts.
+    /// Set from the snapshot point until the producer's first turn, in which it sends these parts.
     early_parts: Option<Vec<SnapshotPart>>,
     /// The number of snapshot files that are being written for this worker.
     open_files: usize,
@@ -578,9 +578,6 @@ pub async fn stream<C: Context>(cx: &Handle<C>, point: SnapshotPoint, sinks: Vec
                 is_discarded: false,
                 last_use,
             });
-            for part in cx.persistence_mut().snapshot.early_parts.take().unwrap_or_default() {
-                submit_chunk(cx, part);
-            }
         });
         // Only now: if every sink fails at once, the workers must already have their producers.
         update_merger(&mut *cx, |merger| merger.write(header));
@@ -601,6 +598,9 @@ pub async fn stream<C: Context>(cx: &Handle<C>, point: SnapshotPoint, sinks: Vec
 pub fn produce_chunk(cx: &mut impl Context) {
     /// The chunks per turn in the lock queue. They take about a millisecond.
     const CHUNKS_PER_TURN: usize = 64;
+    for part in cx.persistence_mut().snapshot.early_parts.take().unwrap_or_default() {
+        submit_chunk(cx, part);
+    }
     produce_chunk_with(cx, cx.persistence().snapshot.loan.clone().as_ref());
     background::queue_for_missed_stripes(cx, BackgroundWork::Snapshot, |cx, loan| {
         for _ in 0..CHUNKS_PER_TURN {
