@@ -66,6 +66,11 @@ pub enum Action {
     EndCopy {
         name: NodeId,
     },
+    /// Treat the keys received for this slot migration like all others, if no slot map has done so.
+    /// The claim may be withdrawn while it is being saved, so that no map ever has the slots.
+    KeepReceived {
+        name: NodeId,
+    },
     /// Delete the keys received for this slot migration.
     DropReceived {
         name: NodeId,

@@ -760,7 +760,10 @@ impl Machine {
             }
             self.push(Action::EndCopy { name });
             self.start_next_move();
-        } else if stage != MigrationStage::Done {
+        } else if stage == MigrationStage::Done {
+            self.push(Action::SlotsChanged);
+            self.push(Action::KeepReceived { name });
+        } else {
             self.push(Action::DropReceived { name });
         }
     }

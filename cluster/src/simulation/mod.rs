@@ -392,6 +392,12 @@ impl World {
             Action::DropKeys(slots) => self.drop_keys(host, &slots),
             Action::CopySlots { name, slots, ip, .. } => self.begin_copy(host, name, slots, ip),
             Action::EndCopy { name } => process.data.outgoing.end(name),
+            Action::KeepReceived { name } => {
+                let image = &mut process.data.now;
+                if let Some(it) = image.arriving.remove(&name) {
+                    it.slots.iter().for_each(|slot| image.keys.set(slot, it.keys.last(slot)));
+                }
+            }
             Action::DropReceived { name } => drop(process.data.now.arriving.remove(&name)),
             Action::Persist { .. } | Action::Deliver { .. } | Action::Log { .. } => {}
         }

@@ -84,6 +84,7 @@ impl<D: Data> Control<D> {
                 D::order(self, Order::CopySlots { name, slots, host: ip.to_string(), port });
             }
             Action::EndCopy { name } => D::order(self, Order::EndCopy(name)),
+            Action::KeepReceived { name } => D::order(self, Order::KeepReceived(name)),
             Action::DropReceived { name } => D::order(self, Order::DropReceived(name)),
             Action::Resolve { node, host_name } => {
                 let control = self.server.handle();

@@ -81,6 +81,7 @@ pub enum Order {
         port: u16,
     },
     EndCopy(NodeId),
+    KeepReceived(NodeId),
     DropReceived(NodeId),
 }
 

@@ -350,7 +350,7 @@ async fn execute_orders(worker: WorkerHandle) {
                 if let Some((period, text)) = logged.clone() {
                     slots::log(&worker, period, Slots(text)).await;
                 }
-                complete_imports(&worker, Arc::clone(&map)).await;
+                complete_imports(&worker, |_, slots| map.owns(slots)).await;
                 let unseen =
                     worker.borrow().node().cluster.as_ref().map(|it| it.map.unseen_in(&map));
                 on_all_workers(&worker, move |worker| take_map(worker, Arc::clone(&map))).await;
@@ -412,6 +412,7 @@ async fn execute_orders(worker: WorkerHandle) {
                 begin_export(&worker, name, slots, host, port).await;
             }
             Order::EndCopy(name) => end_export(&worker, name).await,
+            Order::KeepReceived(name) => complete_imports(&worker, |it, _| it == name).await,
             Order::DropReceived(name) => {
                 let slots = worker.borrow().node().migrations.imported_slots(name);
                 start_removal(&mut worker.borrow_mut(), &slots, |worker| {

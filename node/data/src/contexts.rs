@@ -15,6 +15,7 @@ use ringfort_engine::{Context, Prepared};
 use ringfort_links::synchronous::commit;
 use ringfort_links::{Replication, ack, full_sync, link, publish};
 use ringfort_migration::Migrations;
+use ringfort_migration::target::merge_all_imports;
 use ringfort_persistence::{Persistence, append_only, snapshot};
 use ringfort_replication::synchronous::Slots;
 use ringfort_resp::args::{Args, OwnedArgs};
@@ -182,8 +183,9 @@ impl ringfort_links::Host<DataNode> for Worker {
         Worker::hold_deletions(self, holds);
     }
 
-    fn unblock_key_waits(&mut self) {
-        Worker::unblock_key_waits(self);
+    fn note_demoted(&mut self) {
+        self.unblock_key_waits();
+        merge_all_imports(self);
     }
 
     async fn reconfigure(worker: &WorkerHandle, change: impl FnOnce(&mut Config)) {

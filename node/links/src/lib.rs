@@ -101,8 +101,9 @@ pub trait Host<N>: Service {
     /// Stops or resumes expiry and eviction.
     fn hold_deletions(&mut self, holds: bool);
 
-    /// Fails the commands that are blocked on keys, because the node has become a replica.
-    fn unblock_key_waits(&mut self);
+    /// Fails the commands that are blocked on keys and ends the imports of slots, because the node
+    /// has become a replica. All stripes are locked.
+    fn note_demoted(&mut self);
 
     /// Changes the configuration on all workers.
     fn reconfigure(cx: &Handle<Self>, change: impl FnOnce(&mut Config))

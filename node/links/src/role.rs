@@ -268,7 +268,7 @@ pub(super) async fn demote<C: Context>(cx: &Handle<C>) {
     let locked = lock_all(cx).await;
     let end = |cx: &mut C| {
         adopt_role(cx);
-        cx.unblock_key_waits();
+        cx.note_demoted();
     };
     locked.on_all_workers(cx, end).await;
     locked.release(cx);

@@ -3,7 +3,6 @@
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::slots::SlotSet;
 use ringfort_commands::migration::SlotImporter;
-use ringfort_control::SlotMap;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::propagation::commands::PropagatedCommands;
 
@@ -68,18 +67,14 @@ impl Imports {
         importer.drop_some(KEYS_MAX).then(|| importer.propagated().take())
     }
 
-    pub fn forget(&mut self, name: NodeId) {
-        self.0.retain(|import| import.name != name);
+    pub fn remove(&mut self, name: NodeId) -> Option<SlotImporter> {
+        self.0.extract_if(.., |it| it.name == name).last().map(|import| import.importer)
     }
 
-    /// Returns the imports that `map` completes by assigning their slots to this node.
-    pub fn completed(&self, map: &SlotMap) -> Vec<(NodeId, SlotSet)> {
-        let completed = self.0.iter().filter(|import| map.owns(&import.slots));
-        completed.map(|import| (import.name, import.slots.clone())).collect()
-    }
-
-    pub fn take_completed(&mut self, map: &SlotMap) -> Vec<SlotImporter> {
-        self.0.extract_if(.., |it| map.owns(&it.slots)).map(|import| import.importer).collect()
+    /// Returns the imports that have not failed and that `is_chosen` accepts by name and slots.
+    pub fn matching(&self, is_chosen: impl Fn(NodeId, &SlotSet) -> bool) -> Vec<(NodeId, SlotSet)> {
+        let chosen = self.0.iter().filter(|it| !it.has_failed && is_chosen(it.name, &it.slots));
+        chosen.map(|import| (import.name, import.slots.clone())).collect()
     }
 
     fn find(&mut self, name: NodeId) -> Option<&mut Import> {

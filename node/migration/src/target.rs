@@ -3,13 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::machine::MigrationStage;
 use ringfort_cluster::slots::{SlotSet, parse_slot};
 use ringfort_commands::migration::SlotImporter;
-use ringfort_control::SlotMap;
 use ringfort_engine::locks::{lock, lock_all, write_importing_slots};
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
@@ -204,7 +202,7 @@ pub async fn drop_received<C: Context>(cx: Handle<C>, name: NodeId) {
         let drop_some = move |cx: &mut C| {
             let Some(deletions) = cx.migrations_mut().imports.drop_some(name) else {
                 cx.capture_imports();
-                cx.migrations_mut().imports.forget(name);
+                cx.migrations_mut().imports.remove(name);
                 return false;
             };
             cx.log_writes(&deletions);
@@ -232,26 +230,41 @@ fn import_batch(cx: &mut impl Context, name: NodeId, commands: &[u8]) -> Result<
     result
 }
 
-/// Ends the imports whose slots `map` assigns to this node: announces that to the replicas, and
-/// merges the keys into the key space. Call this before any worker serves those slots.
-pub async fn complete_imports<C: Context>(cx: &Handle<C>, map: Arc<SlotMap>) {
-    let completed = cx.borrow_mut().migrations_mut().imports.completed(&map);
+/// Ends the imports that `is_complete` accepts by their name and slots: announces that to the
+/// replicas, and merges the keys into the key space. Call this before any worker serves the slots.
+pub async fn complete_imports<C: Context>(
+    cx: &Handle<C>,
+    is_complete: impl Fn(NodeId, &SlotSet) -> bool,
+) {
+    let completed = cx.borrow_mut().migrations_mut().imports.matching(is_complete);
     if completed.is_empty() {
         return;
     }
     for (name, _) in &completed {
         tell_replicas_of_end(&mut *cx.borrow_mut(), *name, true);
     }
-    let merge = move |cx: &mut C| {
-        cx.capture_imports();
-        for importer in cx.migrations_mut().imports.take_completed(&map) {
-            importer.settle(cx.keyspace_mut());
-        }
-    };
     let slots = completed.iter().flat_map(|(_, slots)| slots.iter());
     let locked = lock(cx, slots.map(Slot::stripe).collect::<NumberSet>()).await;
-    locked.on_all_workers(cx, merge).await;
+    locked.on_all_workers(cx, move |cx| merge(cx, &completed)).await;
     locked.release(cx);
+}
+
+/// Merges this worker's running imports, because the node becomes a replica. Their keys are in the
+/// log, so the new primary decides what happens to them. All stripes must be locked.
+pub fn merge_all_imports(cx: &mut impl Context) {
+    let all = cx.migrations_mut().imports.matching(|_, _| true);
+    merge(cx, &all);
+}
+
+/// Moves the keys of `imports` into the key space. They are hidden until the shard owns their slots.
+fn merge(cx: &mut impl Context, imports: &[(NodeId, SlotSet)]) {
+    cx.capture_imports();
+    for (name, slots) in imports {
+        if let Some(importer) = cx.migrations_mut().imports.remove(*name) {
+            cx.set_hidden(slots, true);
+            importer.settle(cx.keyspace_mut());
+        }
+    }
 }
 
 /// Announces to the replicas that the outgoing migration `name` of `slots` is starting, and
