@@ -382,6 +382,7 @@ fn imported_keys_are_hidden_until_the_handover() {
         assert_eq!(client.run("DBSIZE"), Reply::Integer(0));
         assert_eq!(client.run("KEYS *").members(), []);
     }
+    assert!(to.connect().run("DEBUG RELOAD").error().ends_with("while slots are being imported"));
     from.connect().run("DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
     assert_eq!(outcome(from).0, "success");
     eventually("the keys are counted on the new owner", || {

@@ -98,6 +98,12 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         call_on(&client.worker, control, move |control| control.take_fault(&args.args())).await?;
         return ok();
     }
+    // Imported keys could not be merged into the new key space.
+    if (words.is(1, "reload") || words.is(1, "loadaof"))
+        && client.worker.borrow_mut().node_mut().migrations.imported_keys().next().is_some()
+    {
+        return Err(Error::new("ERR The data cannot be reloaded while slots are being imported"));
+    }
     if words.is(1, "reload") {
         return reload(&client, &words).await;
     }
