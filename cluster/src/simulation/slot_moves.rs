@@ -9,7 +9,7 @@ use crate::machine::{MigrationStage, Service};
 /// The slots and keys that a simulated node has received in a slot migration, and does not own yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Arriving {
-    slots: SlotSet,
+    pub(super) slots: SlotSet,
     pub(super) keys: Keys,
 }
 
