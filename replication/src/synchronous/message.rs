@@ -320,7 +320,7 @@ mod tests {
         let report = Report { replid: Replid::parse(&[b'a'; 40]).unwrap(), ..report(2, 8, 100) };
         let members = "1 3 1 host:1 2 host:2 3 host:3 none";
         let text = format!("report 2 9-0 idle true 8-0 {} 100 {members}", report.replid);
-        check_with_added(Reply::Report(report), &text, " none false 0 none");
+        check_with_added(Reply::Report(report), &text, " none false 0 none false");
         check(Reply::Joined { shard: ShardId(5), term: term(7), serial: 3 }, "joined 5 7-0 3");
         check(Reply::Redirect(address(2)), "redirect host:2");
         check(Reply::Electing, "electing");
