@@ -53,13 +53,16 @@ impl Machine {
             } else {
                 // A slot that goes to another shard stays open until it is drained.
                 let primary = self.myself().primary.unwrap_or(self.my_id());
-                let is_ours =
-                    other == primary || self.myself().is_primary() && self.is_in_own_shard(other);
+                let is_ours = other == primary || self.is_in_own_shard(other);
                 if is_ours {
                     self.state.migrating.remove(&slot);
                     self.state.importing.remove(&slot);
                 }
-                self.give_slot(slot, Some(if is_ours { primary } else { other }));
+                // A replica that replays a former primary's log, possibly its own, learns from
+                // gossip where the slot is now.
+                if !is_ours || other == primary || self.myself().is_primary() {
+                    self.give_slot(slot, Some(if is_ours { primary } else { other }));
+                }
             }
         }
         self.todo.write = true;
@@ -156,6 +159,9 @@ mod tests {
         check(&with(&["CLUSTER SETSLOT 0 STABLE TIMEOUT 5"]), &[(2, false, 3)], [2, 2, 3]);
         check(&with(&[&given]), &[(2, false, 3)], [3, 2, 3]);
         check(&with(&[&given, &taken]), &[], [3, 2, 2]);
+        // Regression: a former primary that replayed its own command served the slot as a replica.
+        let own = format!("CLUSTER SETSLOT 2 NODE {}", id(1));
+        check(&with(&[&given, &own]), &[], [3, 2, 3]);
     }
 
     #[test]
