@@ -16,6 +16,7 @@ use ringfort_server::tasks::{blocking, sleep_ms};
 use ringfort_server::{ConnectionId, Role, Unblock};
 
 use super::own_upstreams::null_array;
+use super::queries::checked;
 use super::upstream::{Origin, PendingCommand, UpstreamKind};
 use super::{Handle, Proxy};
 
@@ -107,10 +108,7 @@ async fn reply_of(answer: Answer<Vec<u8>>) -> Vec<u8> {
 async fn value_of(answer: Answer<Vec<u8>>) -> Result<Value, Error> {
     let reply = reply_of(answer).await;
     match ReplyParser::new(ReplyLimits::default()).next(&mut &reply[..]) {
-        Ok(Some(Value::Error(text))) => {
-            Err(Error::text(String::from_utf8_lossy(&text).into_owned()))
-        }
-        Ok(Some(value)) => Ok(value),
+        Ok(Some(value)) => checked(value),
         _ => Err(Error::new("ERR a value is too large to be combined by the proxy")),
     }
 }
