@@ -1,10 +1,14 @@
 //! Runs key commands whose stripes are locked.
 
+use ringfort_commands::cost;
 use ringfort_commands::handlers::context::{Cx, Wait};
+use ringfort_commands::job::Job;
 use ringfort_commands::omission;
+use ringfort_commands::table::Command;
 use ringfort_core::keyspace::keys::{Caller, Keys};
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_heap::Scope;
+use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_resp::{Protocol, Reply};
 use ringfort_server::Role;
 use ringfort_store::Key;
@@ -24,6 +28,14 @@ pub struct Context {
     pub client: u64,
     /// The time that the command runs with, in milliseconds since the Unix epoch.
     pub now: i64,
+}
+
+/// How the attempt to run a command has ended. Unless it is done, it has no reply and is not counted.
+pub(crate) enum Attempted {
+    Done,
+    Blocked(Wait),
+    /// It has changed nothing, and is left to [`long_commands`](crate::long_commands).
+    Long,
 }
 
 impl Context {
@@ -61,53 +73,72 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Runs a command and appends its reply to `out`. A command that would block replies as if it
-    /// had timed out.
+    /// Runs a command, however long it takes, and appends its reply to `out`. A command that would
+    /// block replies as if it had timed out.
     #[inline(always)]
     pub fn run_admitted(&mut self, admitted: &Admitted, out: &mut Vec<u8>) {
-        if let Some(wait) = self.attempt_recording(admitted, out, None) {
-            let context = &admitted.context;
-            wait.timeout_reply.write(&mut Reply::new(out, context.protocol));
-            self.count_command(&admitted.command, context.client, false);
-        }
+        let _ = cost::unlimited(|| self.run_if_short(admitted, out));
     }
 
-    /// Runs a command like [`Worker::run_admitted`], and appends its reply to the output of
-    /// `connection`. Long strings are sent from the store, without a copy.
+    /// Like [`Worker::run_admitted`], but returns `false` instead of running a long command.
     #[inline(always)]
+    #[must_use]
+    pub(crate) fn run_if_short(&mut self, admitted: &Admitted, out: &mut Vec<u8>) -> bool {
+        match self.attempt_recording(admitted, out, None) {
+            Attempted::Done => {}
+            Attempted::Long => return false,
+            Attempted::Blocked(wait) => {
+                let context = &admitted.context;
+                wait.timeout_reply.write(&mut Reply::new(out, context.protocol));
+                self.count_command(&admitted.command, context.client, false);
+            }
+        }
+        true
+    }
+
+    /// Like [`Worker::run_if_short`], but appends the reply to the output of `connection`. Long
+    /// strings are sent from the store, without a copy.
+    #[inline(always)]
+    #[must_use]
     pub(crate) fn run_for_connection(
         &mut self,
         admitted: &Admitted,
         connection: &mut Connection<N>,
-    ) {
+    ) -> bool {
         self.keyspace_mut().allows_insertions = true;
-        self.run_admitted(admitted, connection.reply_buffer());
+        let has_run = self.run_if_short(admitted, connection.reply_buffer());
         let keyspace = self.keyspace_mut();
         keyspace.allows_insertions = false;
         if !keyspace.insertions.is_empty() {
             connection.take_insertions(&mut keyspace.insertions);
         }
+        has_run
     }
 
-    /// Runs a script's command like [`Worker::run_admitted`], but records it in `effects` instead
-    /// of the statistics.
+    /// Like [`Worker::run_if_short`], but records a script's command in `effects` instead of the
+    /// statistics.
+    #[must_use]
     pub(crate) fn run_for_script(
         &mut self,
         admitted: &Admitted,
         out: &mut Vec<u8>,
         effects: &mut Effects,
-    ) {
-        if let Some(wait) = self.attempt_recording(admitted, out, Some(effects)) {
-            wait.timeout_reply.write(&mut Reply::new(out, admitted.context.protocol));
-            effects.ran(self, &admitted.command, false);
+    ) -> bool {
+        match self.attempt_recording(admitted, out, Some(effects)) {
+            Attempted::Done => {}
+            Attempted::Long => return false,
+            Attempted::Blocked(wait) => {
+                wait.timeout_reply.write(&mut Reply::new(out, admitted.context.protocol));
+                effects.ran(self, &admitted.command, false);
+            }
         }
+        true
     }
 
     /// Runs a key command and appends its reply to `out`. Also updates the statistics and client
-    /// tracking, and publishes its keyspace events. If it would block, returns what it waits for,
-    /// without replying or counting the command.
+    /// tracking, and publishes its keyspace events.
     #[inline]
-    pub fn attempt(&mut self, admitted: &Admitted, out: &mut Vec<u8>) -> Option<Wait> {
+    pub(crate) fn attempt(&mut self, admitted: &Admitted, out: &mut Vec<u8>) -> Attempted {
         self.attempt_recording(admitted, out, None)
     }
 
@@ -118,9 +149,9 @@ impl<N: Node> Worker<N> {
         admitted: &Admitted,
         out: &mut Vec<u8>,
         mut effects: Option<&mut Effects>,
-    ) -> Option<Wait> {
+    ) -> Attempted {
         let Admitted { command, handler, context, first, .. } = admitted;
-        let (_, server, keyspace) = self.parts();
+        let keyspace = self.keyspace_mut();
         let writes = command.spec.may_write();
         let may_omit = writes && keyspace.snapshot_omits;
         if may_omit {
@@ -135,45 +166,90 @@ impl<N: Node> Worker<N> {
         if may_omit {
             omission::end_write(cx.keys.keyspace, context.database, command);
         }
-        if cx.wait.is_some() {
-            return cx.wait;
+        if let Some(wait) = cx.wait {
+            return Attempted::Blocked(wait);
         }
         let is_cut = cx.reply.is_cut();
         let failed = match result {
             Ok(()) => false,
+            Err(error) if error.kind() == ErrorKind::Long => {
+                out.truncate(reply_start);
+                return self.give_up(admitted, out, effects);
+            }
             Err(error) => {
                 cx.reply.error(&error);
-                let text = error.0.as_bytes();
-                match &mut effects {
-                    Some(effects) => effects.error(text),
-                    None => server.command_stats_mut().error(text),
-                }
-                // A script may expect the error, which also occurred on the primary.
-                if context.caller.is_primary && !context.caller.is_script {
-                    N::on_primary_key_error(self, command, context, &error);
-                }
+                self.count_error(command, context, &error, effects.as_deref_mut());
                 true
             }
         };
         // Testing `caches` here makes the compiler unpack the flags bit by bit, which costs 160
         // instructions per command.
         if context.caller.tracker.is_some() {
-            self.remember_keys(admitted);
+            self.remember_keys(command, context, *first);
         }
         if is_cut {
             self.close_on_output_limit(*context);
         }
+        let reply_bytes = out.len() - reply_start + self.keyspace().insertions.bytes();
+        self.conclude(command, context, failed, reply_bytes, effects);
+        Attempted::Done
+    }
+
+    /// Ends the attempt of a long command, or runs it after all if it cannot become a job.
+    #[cold]
+    fn give_up(
+        &mut self,
+        admitted: &Admitted,
+        out: &mut Vec<u8>,
+        effects: Option<&mut Effects>,
+    ) -> Attempted {
+        let Admitted { command, context, .. } = admitted;
+        // The attempt may have found expired or missing keys.
+        self.publish_key_events();
+        if !command.spec.may_write()
+            || Job::may_write(&context.keys(self.keyspace_mut(), None), command)
+        {
+            return Attempted::Long;
+        }
+        cost::unlimited(|| self.attempt_recording(admitted, out, effects))
+    }
+
+    #[cold]
+    pub(crate) fn count_error(
+        &mut self,
+        command: &Command,
+        context: &Context,
+        error: &Error,
+        effects: Option<&mut Effects>,
+    ) {
+        let text = error.0.as_bytes();
+        match effects {
+            Some(effects) => effects.error(text),
+            None => self.server_mut().command_stats_mut().error(text),
+        }
+        // A script may expect the error, which also occurred on the primary.
+        if context.caller.is_primary && !context.caller.is_script {
+            N::on_primary_key_error(self, command, context, error);
+        }
+    }
+
+    /// Counts a command that has run, and publishes its keyspace events.
+    #[inline(always)]
+    pub(crate) fn conclude(
+        &mut self,
+        command: &Command,
+        context: &Context,
+        failed: bool,
+        reply_bytes: usize,
+        effects: Option<&mut Effects>,
+    ) {
         match effects {
             Some(effects) => effects.ran(self, command, failed),
-            None => {
-                let reply_bytes = out.len() - reply_start + self.keyspace().insertions.bytes();
-                self.count_answered(command, context.client, failed, reply_bytes);
-            }
+            None => self.count_answered(command, context.client, failed, reply_bytes),
         }
         if !self.keyspace().events.list.is_empty() {
             self.publish_key_events();
         }
-        None
     }
 
     /// Disconnects the client whose reply was truncated at the output buffer limit. Does nothing if

@@ -29,6 +29,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::{Either, select};
+use ringfort_commands::cost;
 use ringfort_commands::handlers::context::Wait as KeyWait;
 use ringfort_commands::table::spec::KeysHandler;
 use ringfort_commands::table::{Command, OwnedCommand, WaitsFor};
@@ -48,7 +49,9 @@ use ringfort_store::number_set::NumberSet;
 
 use crate::admission::{Admitted, Permit};
 use crate::client::Client;
+use crate::execute::Attempted;
 use crate::execute::Context;
+use crate::long_commands;
 use crate::node::Node;
 use crate::worker::{Connection, Worker};
 
@@ -140,12 +143,14 @@ pub fn start<N: Node>(
         Err(error) => return worker.reject(connection, command.spec, error),
     };
     worker.server_mut().feed_monitors(connection, command);
-    let Some(wait_for) = worker.attempt(&admitted, connection.reply_buffer()) else {
-        return Flow::Next;
+    let wait_for = match worker.attempt(&admitted, connection.reply_buffer()) {
+        Attempted::Done => return Flow::Next,
+        Attempted::Long => return long_commands::start(worker, index, connection, &admitted),
+        Attempted::Blocked(wait_for) => wait_for,
     };
     let parked = worker.park_client(&admitted, wait_for, connection.inbox().cloned());
     // A timeout reply reflects the keys' current state, so track them for client-side caching.
-    worker.remember_keys(&admitted);
+    worker.remember_keys(command, &context, None);
     // XREADGROUP may have created its consumer.
     let events = std::mem::take(&mut worker.keyspace_mut().events.list);
     worker.publish_events(events);
@@ -322,6 +327,9 @@ impl<N: Node> Worker<N> {
     fn serve(&mut self, blocked: &Arc<Blocked>, name: &[u8]) -> Result<(), NumberSet> {
         let context = Context { now: self.server().now().wall_ms, ..blocked.context };
         let command = blocked.command.get();
+        if self.is_forbidden_to_guest(&command) {
+            return Err(self.stripes_of(&command));
+        }
         let key: Key = self.keyspace().hasher.key(name);
         let mut keys = context.keys(self.keyspace_mut(), None);
         // An expired key cannot serve the client. Do not delete it, since no command has accessed
@@ -345,9 +353,8 @@ impl<N: Node> Worker<N> {
         let mut reply = Vec::new();
         self.server_mut().clock_mut().start_timing();
         let admitted = blocked.permit.admit(command, blocked.handler, context);
-        let wait = self.attempt(&admitted, &mut reply);
-        debug_assert!(wait.is_none(), "{} blocked although its key was ready", command.spec.name);
-        if let Some(wait) = wait {
+        if let Attempted::Blocked(wait) = cost::unlimited(|| self.attempt(&admitted, &mut reply)) {
+            debug_assert!(false, "{} blocked although its key was ready", command.spec.name);
             wait.timeout_reply.write(&mut Reply::new(&mut reply, context.protocol));
         }
         reply_to.send(self, reply);

@@ -430,6 +430,28 @@ impl TaskGuard {
         self.loan.clone()
     }
 
+    /// Whether the locks are the guard's own, and not those of an enclosing transaction.
+    pub(crate) fn is_owner(&self) -> bool {
+        self.parked.is_some()
+    }
+
+    /// Unlocks all but the `kept` stripes. Earlier loans end.
+    pub(crate) fn keep_only<N: Node>(&mut self, worker: &mut Worker<N>, kept: NumberSet) {
+        let parked = self.parked.take().expect("the guard owns its locks");
+        let [kept, rest] = parked.split(worker.keyspace(), kept);
+        *self = TaskGuard { loan: kept.loan(), parked: Some(kept) };
+        if rest.unlock(worker.keyspace_mut()) {
+            worker.post_all(Worker::wake_lock_queue);
+        }
+    }
+
+    /// Takes over the stripes of `other`. Earlier loans end.
+    pub(crate) fn extend<N: Node>(&mut self, worker: &Worker<N>, other: TaskGuard) {
+        let (own, added) = self.parked.take().zip(other.parked).expect("both own their locks");
+        let parked = own.join(worker.keyspace(), added);
+        *self = TaskGuard { loan: parked.loan(), parked: Some(parked) };
+    }
+
     /// Runs `work` on the task's worker with access to the locked stripes.
     pub fn with<W: KeyAccess, T>(&self, worker: &Handle<W>, work: impl FnOnce(&mut W) -> T) -> T {
         worker.borrow_mut().inside(&self.loan, work)

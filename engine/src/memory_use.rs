@@ -4,7 +4,7 @@
 //! (everything else, such as client buffers). Normally both count, as in Redis.
 //!
 //! At times the overhead holds values that have left the dataset: a snapshot or a slot migration
-//! has yet to send them, or they are being freed in steps. Evicting a key then frees nothing at
+//! has yet to send them, a long command is using them, or they are being freed in steps. Evicting a key then frees nothing at
 //! first, so eviction would continue until the cache is empty. While any worker *retains* values
 //! like this, the overhead counts only up to its previous size. This rule covers every buffer
 //! without listing them.
@@ -63,8 +63,6 @@ struct Sample {
 /// A worker's private memory accounting state.
 #[derive(Debug, Default)]
 pub struct MemoryUse {
-    /// The memory of the worker's Lua interpreter.
-    pub scripts_bytes: usize,
     /// The net growth of the stateful libraries' interpreter while it ran on this worker.
     pub stateful_libraries_bytes: isize,
     /// The baseline of the node's memory outside the dataset, sampled while no removed values were
@@ -74,6 +72,10 @@ pub struct MemoryUse {
     /// For `maxmemory` accounting, a snapshot or slot migration counts as running until this time
     /// on the monotonic clock.
     transfers_until_ms: Cell<u64>,
+    /// The number of long commands that are computing. Like a snapshot, they retain values.
+    pub jobs: usize,
+    /// The size of the entries that long writes have taken out of the databases.
+    pub job_entry_bytes: isize,
 }
 
 /// The node's memory in bytes, split by whether it counts against `maxmemory`.
@@ -118,13 +120,13 @@ impl<N: Node> Worker<N> {
     #[inline]
     pub fn publish_memory_use(&self) {
         let (state, now_ms) = (self.memory_use(), self.server().now().mono_ms());
-        if N::holds_snapshot_data(self) || N::is_exporting(self) {
+        if N::holds_snapshot_data(self) || N::is_exporting(self) || state.jobs > 0 {
             state.transfers_until_ms.set(now_ms + LINGER_MS);
         }
-        let dataset_bytes = thread_dataset_bytes();
+        let dataset_bytes = thread_dataset_bytes() + state.job_entry_bytes;
         let uncounted_bytes = InFlightBytes::thread_bytes()
             + self.server().connections().deferred_input_bytes() as isize
-            + state.scripts_bytes as isize
+            + self.scripts().memory_bytes() as isize
             + state.stateful_libraries_bytes;
         self.shared().workers[self.server().id()].memory.store(Sample {
             dataset_bytes: dataset_bytes as i64,

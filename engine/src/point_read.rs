@@ -86,9 +86,9 @@ impl<N: Node> Worker<N> {
         connection.invalidate_before_reply();
         let mut admitted = Permit::OF_POINT_READ.admit(*command, handler, context);
         admitted.first = Some(first);
-        self.run_admitted(&admitted, connection.reply_buffer());
+        let has_run = self.run_if_short(&admitted, connection.reply_buffer());
         self.keyspace_mut().databases[context.database].end_point_read();
-        true
+        has_run
     }
 
     /// Whether a read has an effect that its lock must order against the writes of its key: client

@@ -12,7 +12,7 @@ use crate::node::Node;
 use crate::point_read::Attempt;
 use crate::prepare::Prepared;
 use crate::worker::{Connection, Worker};
-use crate::{key_wait, node_commands, scripts, transaction};
+use crate::{key_wait, long_commands, node_commands, scripts, transaction};
 
 impl<N: Node> Worker<N> {
     #[inline(always)]
@@ -115,7 +115,7 @@ impl<N: Node> Worker<N> {
             return Flow::Next;
         } else {
             let Some(worker) = self.lock_keys(command, prepared) else {
-                return self.run_unlocked_or_wait(index, connection, command, prepared);
+                return self.run_unlocked_or_wait(index, connection, command, prepared, handler);
             };
             worker
         };
@@ -124,7 +124,9 @@ impl<N: Node> Worker<N> {
         match worker.admit(*command, handler, context, prepared.first_key_of(command)) {
             Ok(admitted) => {
                 worker.server_mut().feed_monitors(connection, command);
-                worker.run_for_connection(&admitted, connection);
+                if !worker.run_for_connection(&admitted, connection) {
+                    return long_commands::start(worker, index, connection, &admitted);
+                }
                 end_command(worker);
                 Flow::Next
             }
@@ -152,11 +154,29 @@ impl<N: Node> Worker<N> {
         connection: &mut Connection<N>,
         command: &Command,
         prepared: &Prepared,
+        handler: KeysHandler,
     ) -> Flow {
-        match self.run_unlocked(connection, command, prepared, Attempt::InsteadOfWaiting) {
-            true => Flow::Next,
-            false => self.wait_for_stripes(index, &self.stripes_of(command)),
+        if self.run_unlocked(connection, command, prepared, Attempt::InsteadOfWaiting) {
+            return Flow::Next;
         }
+        let stripes = self.stripes_of(command);
+        let flow = self.as_guest(command, &stripes, |worker| {
+            connection.invalidate_before_reply();
+            let admitted =
+                match worker.admit(*command, handler, worker.context_of(connection), None) {
+                    Ok(admitted) => admitted,
+                    Err(error) => return Some(worker.reject(connection, command.spec, error)),
+                };
+            let flow = match worker.run_for_connection(&admitted, connection) {
+                true => Flow::Next,
+                // A long write needs the stripes for itself.
+                false if command.spec.may_write() => return None,
+                false => long_commands::start_read(worker, index, connection, &admitted),
+            };
+            worker.server_mut().feed_monitors(connection, command);
+            Some(flow)
+        });
+        flow.flatten().unwrap_or_else(|| self.wait_for_stripes(index, &stripes))
     }
 
     /// Queues a command for EXEC and replies QUEUED. Rejects it if it is not allowed, the node is

@@ -183,6 +183,7 @@ impl<N: Node> Worker<N> {
         self.keyspace_mut().propagated.shrink_to_fit();
         self.keyspace_mut().events.list.shrink_to_fit();
         self.pubsub_mut().trim_buffers();
+        self.scripts_mut().trim();
     }
 
     fn forget_session(&mut self, connection: &mut Connection<N>) {

@@ -4,7 +4,10 @@
 
 use ringfort_commands::table::Flags;
 
-use crate::admission::Admitted;
+use ringfort_commands::table::Command;
+use ringfort_store::Key;
+
+use crate::execute::Context;
 use crate::node::Node;
 use crate::worker::Worker;
 
@@ -13,7 +16,12 @@ impl<N: Node> Worker<N> {
     /// cache them. Call this after the command, because a read may delete an expired key, which
     /// clears its trackers.
     #[inline(never)]
-    pub(crate) fn remember_keys(&mut self, Admitted { command, context, first, .. }: &Admitted) {
+    pub(crate) fn remember_keys(
+        &mut self,
+        command: &Command,
+        context: &Context,
+        first: Option<Key>,
+    ) {
         let caches = context.caller.caches && command.spec.flags.contains(Flags::READONLY);
         let Some(id) = context.caller.tracker.filter(|_| caches) else { return };
         match first.filter(|_| command.spec.only_key().is_some()) {

@@ -1,10 +1,13 @@
 //! EXEC: locks all stripes that the transaction needs, then runs its commands in order.
 //!
-//! Key and session commands run synchronously. If a command involves other workers or may take
-//! long, the transaction becomes a task that locks all stripes.
+//! Key and session commands run synchronously. When they have taken long, or one of them would, the
+//! rest runs as a task. A transaction with a script or a command that involves other workers is a
+//! task from the start, and locks all stripes. Either task is a [`Unit`].
 //!
 //! Permissions are checked again for each command. They may have changed since it was queued, even
 //! through an earlier command of the same transaction.
+
+use std::rc::Rc;
 
 use ringfort_commands::table::spec::KeysHandler;
 use ringfort_commands::table::{
@@ -12,6 +15,7 @@ use ringfort_commands::table::{
 };
 use ringfort_core::clients::watch::Watcher;
 use ringfort_core::keyspace::notify::KeyEvent;
+use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_net::Ticks;
 use ringfort_resp::Reply;
 use ringfort_resp::args::OwnedArgs;
@@ -20,13 +24,16 @@ use ringfort_resp::slot::slot_of;
 use ringfort_resp::text::number;
 use ringfort_server::access::{Context, Sender, changes_users};
 use ringfort_server::session::Transaction;
+use ringfort_server::tasks::next_iteration;
 use ringfort_server::{ConnectionId, Flow, Role, Service, monitor};
 use ringfort_store::number_set::NumberSet;
 
 use crate::admission::{Permit, restriction};
 use crate::client::Client;
 use crate::locks::{TaskGuard, all_stripes, lock_all};
+use crate::long_commands::run_in_unit;
 use crate::node::Node;
+use crate::unit::Unit;
 use crate::worker::{Connection, Worker};
 use crate::{execute, node_commands, scripts};
 
@@ -94,7 +101,25 @@ pub fn exec<N: Node>(
     locked.server_mut().clock_mut().start_timing();
     let started = locked.server().clock().timed_since();
     connection.note_writes(true, writes(&transaction.queued));
-    locked.run_whole(|worker| run(worker, index, connection, transaction.queued, permit, &watched));
+    // The transaction may become a task.
+    connection.hold_invalidations();
+    locked.publish_propagated();
+    let mut rest = None;
+    // Otherwise a message to another worker would log the first half of the transaction.
+    let events = locked.as_part_of_unit(|worker| {
+        worker.collect_key_events(|worker| {
+            rest = run(worker, index, connection, &transaction.queued, permit, &watched);
+        })
+    });
+    let mut propagated = locked.take_propagated();
+    if let Some(progress) = rest {
+        let begun = Begun { queue: transaction.queued, progress, propagated, events, started };
+        let guard = TaskGuard::park(locked, stripes);
+        return continue_as_task(worker, index, connection, command, guard, begun);
+    }
+    connection.session_mut().watched.clear();
+    locked.publish_transaction(&mut propagated);
+    locked.publish_events(events);
     drop(locked);
     worker.server_mut().clock_mut().time_since(started);
     worker.count_command(command, connection.id(), false);
@@ -115,30 +140,83 @@ fn watched_stripes<N: Node>(connection: &Connection<N>) -> NumberSet {
     connection.session().watched.keys().map(|key| slot_of(key).stripe()).collect()
 }
 
+/// Returns the keys that a connection watches, and makes its session forget them.
+fn take_watched<N: Node>(connection: &mut Connection<N>) -> Vec<Box<[u8]>> {
+    let keys = connection.session().watched.keys().map(Box::from).collect();
+    connection.session_mut().watched.clear();
+    keys
+}
+
+/// How far a transaction has come.
+struct Progress {
+    /// The index of the next command, and whether an attempt has found it long.
+    next: usize,
+    is_long: bool,
+    now: i64,
+    /// `None` if the cluster checks must be repeated for each command.
+    permit: Option<Permit>,
+    /// The reply so far: any long parts, followed by `reply`.
+    parts: Vec<Vec<u8>>,
+    reply: Vec<u8>,
+    limit: ReplyLimit,
+}
+
+impl Progress {
+    fn add_reply<N: Node>(&mut self, client: &Client<N>, answer: Vec<u8>) {
+        let mut worker = client.worker.borrow_mut();
+        let part_bytes = worker.server().settings().reply_part_bytes();
+        if self.reply.len() + answer.len() <= part_bytes {
+            self.reply.extend_from_slice(&answer);
+        } else {
+            self.limit.bytes_max = self.limit.bytes_max.saturating_sub(self.reply.len());
+            self.parts.push(std::mem::replace(&mut self.reply, answer));
+        }
+        self.limit.enforce(&mut worker, client.context(), &mut self.reply);
+        if self.limit.is_exceeded {
+            self.parts.clear();
+        }
+    }
+
+    async fn into_reply<N: Node>(self, client: &Client<N>) -> Vec<u8> {
+        let long_reply = client.long_reply();
+        for part in self.parts {
+            long_reply.send(&part).await;
+        }
+        long_reply.end(self.reply).await
+    }
+}
+
 /// Runs the commands of a transaction synchronously, or replies with null if a watched key has
 /// changed. `watched` holds the stripes of the watched keys. They and the commands' stripes must be
-/// locked.
+/// locked. Returns its progress if it must continue as a task.
 fn run<N: Node>(
     worker: &mut Worker<N>,
     index: ConnectionId,
     connection: &mut Connection<N>,
-    queue: Vec<OwnedCommand>,
+    queue: &[OwnedCommand],
     permit: Permit,
     watched: &NumberSet,
-) {
-    connection.session_mut().watched.clear();
+) -> Option<Progress> {
     let protocol = connection.session().protocol;
-    let now = worker.server().now().wall_ms;
+    let (now, started) = (worker.server().now().wall_ms, worker.server().clock().timed_since());
     if !watched.is_empty() && !worker.end_watch(Watcher(connection.id()), watched, now) {
         Reply::new(connection.reply_buffer(), protocol).null_array();
-        return;
+        return None;
     }
     let mut limit = ReplyLimit::new(
         worker.server().settings().reply_bytes_max(connection),
         connection.reply_buffer(),
     );
     Reply::new(connection.reply_buffer(), protocol).array(queue.len());
-    for command in &queue {
+    for (next, command) in queue.iter().enumerate() {
+        let suspend = |connection: &mut Connection<N>, limit: ReplyLimit, is_long| {
+            let reply = connection.reply_buffer().split_off(limit.start);
+            let (permit, limit) = (Some(permit), ReplyLimit { start: 0, ..limit });
+            Some(Progress { next, is_long, now, permit, parts: Vec::new(), reply, limit })
+        };
+        if next % COMMANDS_PER_CHECK == COMMANDS_PER_CHECK - 1 && is_time_up(worker, started) {
+            return suspend(connection, limit, false);
+        }
         let command = command.get();
         if let Err(error) =
             worker.server_mut().enforce_permissions(connection, &command, Context::Exec)
@@ -151,7 +229,9 @@ fn run<N: Node>(
             Handler::Keys(handler) => {
                 let context = execute::Context { now, ..worker.context_of(connection) };
                 let admitted = permit.admit(command, handler, context);
-                worker.run_admitted(&admitted, connection.reply_buffer());
+                if !worker.run_if_short(&admitted, connection.reply_buffer()) {
+                    return suspend(connection, limit, true);
+                }
             }
             Handler::Session(which) => {
                 worker.session_command_timed(index, connection, which, &command);
@@ -163,6 +243,16 @@ fn run<N: Node>(
         limit.enforce(worker, worker.context_of(connection), connection.reply_buffer());
         worker.server_mut().feed_monitors(connection, &command);
     }
+    None
+}
+
+/// How often a transaction checks the time. Each command is shorter than a time slice.
+const COMMANDS_PER_CHECK: usize = 4;
+
+/// Whether the time slice that began at `since` was over when the last command ended.
+fn is_time_up<N: Node>(worker: &Worker<N>, since: Ticks) -> bool {
+    let server = worker.server();
+    server.clock().timed_since().since_ns(since) > server.settings().long_command_ns as u64
 }
 
 /// Applies the output limit to the reply of EXEC as a whole. When the reply exceeds it, the
@@ -197,6 +287,35 @@ impl ReplyLimit {
     }
 }
 
+/// A transaction whose first commands have run synchronously.
+struct Begun {
+    queue: Vec<OwnedCommand>,
+    progress: Progress,
+    propagated: PropagatedCommands,
+    events: Vec<KeyEvent>,
+    started: Ticks,
+}
+
+#[cold]
+fn continue_as_task<N: Node>(
+    worker: &mut Worker<N>,
+    index: ConnectionId,
+    connection: &mut Connection<N>,
+    exec: &Command,
+    guard: TaskGuard,
+    Begun { queue, progress, propagated, events, started }: Begun,
+) -> Flow {
+    let watched = take_watched(connection);
+    spawn(worker, index, connection, exec, started, async move |client, feed| {
+        client.add_all_propagated(propagated);
+        client.worker.borrow_mut().as_part_of_unit(|worker| worker.publish_events(events));
+        let queue: Rc<[_]> = queue.into();
+        let mut unit = Unit::new(&client.worker, guard, Rc::clone(&queue)).watching(watched);
+        unit.narrow();
+        run_rest(client, &queue, unit, progress, feed, false).await
+    })
+}
+
 /// Starts a task for a transaction whose commands may take long or involve other workers.
 /// `out_of_memory` tells its scripts that the node is over `maxmemory`.
 fn start<N: Node>(
@@ -207,28 +326,43 @@ fn start<N: Node>(
     transaction: Transaction,
     out_of_memory: bool,
 ) -> Flow {
-    let watched = watched_stripes(connection);
+    let watched = take_watched(connection);
     connection.note_writes(true, writes(&transaction.queued));
-    connection.session_mut().watched.clear();
+    spawn(worker, index, connection, exec, Ticks::now(), async move |client, feed| {
+        let queue = transaction.queued;
+        let may_write = |worker: &Worker<N>| queue.iter().any(|it| worker.may_write(&it.get()));
+        match client.enter_late_if(all_stripes(), may_write).await {
+            Ok(locked) => run_task(client, queue, locked, watched, feed, out_of_memory).await,
+            Err(error) => {
+                let (watcher, stripes) = (Watcher(client.id), stripes_of(&watched));
+                client.worker.borrow().keyspace().followers.unwatch(watcher, &stripes);
+                client.error(Error::exec_abort(&error.0))
+            }
+        }
+    })
+}
+
+fn stripes_of(keys: &[Box<[u8]>]) -> NumberSet {
+    keys.iter().map(|key| slot_of(key).stripe()).collect()
+}
+
+/// Runs `work` as the task of an EXEC that began at `started`, and counts that.
+fn spawn<N: Node>(
+    worker: &mut Worker<N>,
+    index: ConnectionId,
+    connection: &mut Connection<N>,
+    exec: &Command,
+    started: Ticks,
+    work: impl AsyncFnOnce(Client<N>, MonitorFeed) -> Vec<u8> + 'static,
+) -> Flow {
     // Messages that the transaction publishes to its own client follow its reply.
     connection.hold_pushes();
     let exec = OwnedCommand::from(*exec);
-    let label = worker.server().monitor_label(connection);
-    let feed = MonitorFeed::new(label, Some(exec.clone()));
+    let feed = MonitorFeed::new(worker.server().monitor_label(connection), Some(exec.clone()));
     worker.stats_mut().transactions += 1;
     worker.start_task(index, connection, move |client| async move {
-        let (worker, id, started) = (client.worker.clone(), client.id, Ticks::now());
-        let queue = transaction.queued;
-        let may_write = |worker: &Worker<N>| queue.iter().any(|it| worker.may_write(&it.get()));
-        let reply = match client.enter_late_if(all_stripes(), may_write).await {
-            Ok(locked) => {
-                run_task(client.clone(), queue, locked, watched, feed, out_of_memory).await
-            }
-            Err(error) => {
-                worker.borrow().keyspace().followers.unwatch(Watcher(id), &watched);
-                client.error(Error::exec_abort(&error.0))
-            }
-        };
+        let (worker, id) = (client.worker.clone(), client.id);
+        let reply = work(client, feed).await;
         let mut worker = worker.borrow_mut();
         worker.server_mut().clock_mut().time_since(started);
         worker.count_command(&exec.get(), id, false);
@@ -269,24 +403,22 @@ impl MonitorFeed {
     }
 }
 
+/// Runs a whole transaction, for which all stripes are `locked`.
 pub(crate) async fn run_task<N: Node>(
     mut client: Client<N>,
     queue: Vec<OwnedCommand>,
-    mut locked: TaskGuard,
-    watched: NumberSet,
-    mut feed: MonitorFeed,
+    locked: TaskGuard,
+    watched: Vec<Box<[u8]>>,
+    feed: MonitorFeed,
     out_of_memory: bool,
 ) -> Vec<u8> {
     let worker = client.worker.clone();
-    client.run_inside(&locked);
-    client.propagated = Default::default();
     // Other commands ran while the transaction waited, and its time must not be earlier than
     // theirs.
-    client.now = worker.borrow().server().now().wall_ms;
+    let (watcher, now) = (Watcher(client.id), worker.borrow().server().now().wall_ms);
     client.renew_user();
     client.hold_invalidations();
-    let (watcher, now) = (Watcher(client.id), client.now);
-    if !locked.with(&worker, |worker| worker.end_watch(watcher, &watched, now)) {
+    if !locked.with(&worker, |worker| worker.end_watch(watcher, &stripes_of(&watched), now)) {
         feed.tell(&client).await;
         locked.release(&worker);
         return client.reply(|reply| reply.null_array());
@@ -296,7 +428,7 @@ pub(crate) async fn run_task<N: Node>(
     let admitted = client.check_role(writes(&queue)).and_then(|()| {
         locked.with(&worker, |worker| worker.admit_all(commands(), database, caller))
     });
-    let mut permit = match admitted {
+    let permit = match admitted {
         Ok(permit) => Some(permit),
         Err(error) => {
             locked.release(&worker);
@@ -306,11 +438,36 @@ pub(crate) async fn run_task<N: Node>(
     // A client that has disconnected needs no reply.
     let bytes_max =
         client.with_connection(|worker, it| worker.server().settings().reply_bytes_max(it));
-    let mut limit = ReplyLimit::new(bytes_max.unwrap_or(0), &[]);
-    let mut reply = client.reply(|reply| reply.array(queue.len()));
-    for command in queue {
+    let limit = ReplyLimit::new(bytes_max.unwrap_or(0), &[]);
+    let reply = client.reply(|reply| reply.array(queue.len()));
+    let progress =
+        Progress { next: 0, is_long: false, now, permit, parts: Vec::new(), reply, limit };
+    let queue: Rc<[_]> = queue.into();
+    let unit = Unit::new(&worker, locked, Rc::clone(&queue)).watching(watched);
+    run_rest(client, &queue, unit, progress, feed, out_of_memory).await
+}
+
+/// Runs the remaining commands of a transaction, logs all its writes, and unlocks.
+async fn run_rest<N: Node>(
+    mut client: Client<N>,
+    queue: &Rc<[OwnedCommand]>,
+    mut unit: Unit<N>,
+    mut progress: Progress,
+    mut feed: MonitorFeed,
+    out_of_memory: bool,
+) -> Vec<u8> {
+    let (worker, mut since) = (client.worker.clone(), Ticks::now());
+    client.now = progress.now;
+    for command in &queue[progress.next..] {
+        if is_time_up(&worker.borrow(), since) {
+            unit.narrow();
+            next_iteration().await;
+            since = Ticks::now();
+        }
+        client.run_inside(unit.guard());
+        let is_long = std::mem::take(&mut progress.is_long);
         if let Err(error) = enforce_permissions(&client, &command.get()) {
-            reply.extend(client.error(error));
+            progress.add_reply(&client, client.error(error));
             continue;
         }
         let spec = command.spec;
@@ -318,7 +475,14 @@ pub(crate) async fn run_task<N: Node>(
             feed.add(client.database, &command.get());
         }
         let answer = match command.spec.handler {
-            Handler::Keys(handler) => run_on_keys(&client, &locked, command.get(), handler, permit),
+            Handler::Keys(handler) => {
+                let attempt =
+                    || run_on_keys(&client, &unit, command.get(), handler, progress.permit);
+                match if is_long { None } else { attempt() } {
+                    Some(answer) => answer,
+                    None => run_long(&client, &mut unit, command.get()).await,
+                }
+            }
             Handler::Session(which) => {
                 let answer = run_session_command(&client, which, &command.get());
                 client.database = database_after(&client, which, &command.args);
@@ -332,24 +496,22 @@ pub(crate) async fn run_task<N: Node>(
                 // needs the locks; cluster orders may too. So split the transaction in two, before
                 // and after the change. As in Redis, later writes still run even if the node is now
                 // a replica.
-                locked.release_with(&worker, &mut client.propagated.borrow_mut());
+                client.leave(unit.into_guard());
                 client.run_outside();
-                let answer = run_for_node(&client, which, command).await;
-                locked = lock_all(&worker).await;
-                client.run_inside(&locked);
+                let answer = run_for_node(&client, which, command.clone()).await;
+                unit = Unit::new(&worker, lock_all(&worker).await, Rc::clone(queue));
                 // The slots may belong to another node by now.
-                permit = None;
+                progress.permit = None;
                 client.now = worker.borrow().server().now().wall_ms;
                 answer
             }
-            Handler::Node(which) => run_for_node(&client, which, command).await,
+            Handler::Node(which) => run_for_node(&client, which, command.clone()).await,
             Handler::Script(which) => {
-                scripts::run_inside(&client, &locked, which, &command.get(), out_of_memory).await
+                scripts::run_inside(&client, &mut unit, which, &command.get(), out_of_memory).await
             }
             Handler::Container => unreachable!("a container command is never queued"),
         };
-        reply.extend_from_slice(&answer);
-        limit.enforce(&mut worker.borrow_mut(), client.context(), &mut reply);
+        progress.add_reply(&client, answer);
         // Reload the user only after such a command: concurrent ACL changes must not abort the
         // transaction halfway.
         if may_change_permissions(spec) {
@@ -363,9 +525,25 @@ pub(crate) async fn run_task<N: Node>(
             renew_tracking(&mut client);
         }
     }
-    feed.tell(&client).await;
-    locked.release_with(&worker, &mut client.propagated.borrow_mut());
-    reply
+    if feed.label.is_some() {
+        unit.narrow();
+        feed.tell(&client).await;
+    }
+    client.leave(unit.into_guard());
+    progress.into_reply(&client).await
+}
+
+async fn run_long<N: Node>(
+    client: &Client<N>,
+    unit: &mut Unit<N>,
+    command: Command<'_>,
+) -> Vec<u8> {
+    let finished = run_in_unit(&client.worker, unit, command, client.context()).await;
+    unit.with(|worker| {
+        let reply = worker.finish_job(&command, client.context(), finished, None);
+        client.add_all_propagated(worker.take_propagated());
+        reply
+    })
 }
 
 fn enforce_permissions<N: Node>(client: &Client<N>, command: &Command) -> Result<(), Error> {
@@ -418,17 +596,17 @@ fn database_after<N: Node>(client: &Client<N>, which: SessionCommand, args: &Own
 }
 
 /// Runs one key command of a transaction that runs as a task and holds its locks, and returns the
-/// encoded reply. Without the transaction's `permit`, the cluster checks are repeated first.
+/// encoded reply, or `None` if the command is long. Without the transaction's `permit`, the cluster checks are repeated first.
 fn run_on_keys<N: Node>(
     client: &Client<N>,
-    locked: &TaskGuard,
+    unit: &Unit<N>,
     command: Command,
     handler: KeysHandler,
     permit: Option<Permit>,
-) -> Vec<u8> {
+) -> Option<Vec<u8>> {
     let context = client.context();
-    let mut reply = Vec::new();
-    let propagated = locked.with(&client.worker, |worker| {
+    let (mut reply, mut has_run) = (Vec::new(), true);
+    let propagated = unit.with(|worker| {
         worker.server_mut().clock_mut().start_timing();
         let admitted = match permit {
             Some(permit) => Ok(permit.admit(command, handler, context)),
@@ -440,7 +618,7 @@ fn run_on_keys<N: Node>(
             None => worker.admit(command, handler, context, None),
         };
         match admitted {
-            Ok(admitted) => worker.run_admitted(&admitted, &mut reply),
+            Ok(admitted) => has_run = worker.run_if_short(&admitted, &mut reply),
             Err(error) => {
                 worker.server_mut().command_stats_mut().error(error.0.as_bytes());
                 reply = client.reply(|reply| reply.error(&error));
@@ -449,7 +627,7 @@ fn run_on_keys<N: Node>(
         worker.take_propagated()
     });
     client.add_all_propagated(propagated);
-    reply
+    has_run.then_some(reply)
 }
 
 /// Runs a connection-level command, such as SELECT or PING, and returns its reply instead of
@@ -478,17 +656,6 @@ pub fn run_session_command<N: Node>(
 }
 
 impl<N: Node> Worker<N> {
-    /// Calls `run`, which executes a transaction whose stripes are locked. Its writes are logged
-    /// atomically, and its keyspace events are published afterwards.
-    fn run_whole(&mut self, run: impl FnOnce(&mut Worker<N>)) {
-        self.publish_propagated();
-        // Otherwise a message to another worker would log the first half of the transaction.
-        let events = self.as_part_of_unit(|worker| worker.collect_key_events(run));
-        let mut propagated = self.take_propagated();
-        self.publish_transaction(&mut propagated);
-        self.publish_events(events);
-    }
-
     /// Publishes the keyspace notifications of a finished transaction or script, as returned by
     /// [`Worker::collect_key_events`].
     pub(crate) fn publish_events(&mut self, events: Vec<KeyEvent>) {

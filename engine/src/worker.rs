@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use ringfort_commands::cost;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_server::{Server, tasks};
 use ringfort_store::{Hasher, LockSet, OwnedStripes};
@@ -14,6 +15,7 @@ use crate::admission::restriction;
 use crate::background::QueuedWork;
 use crate::cron::CronState;
 use crate::defrag::DefragSchedule;
+use crate::key_locks::KeyLock;
 use crate::locks::StripeWaits;
 use crate::memory_use::MemoryUse;
 use crate::node::Node;
@@ -35,6 +37,8 @@ pub struct WorkerStats {
     /// The number of transactions and scripts that held their locks as a task.
     pub transactions: u64,
     pub pubsub_messages: u64,
+    /// The number of commands that ran on a thread of their own.
+    pub long_commands: u64,
 }
 
 pub struct Worker<N: Node> {
@@ -48,6 +52,8 @@ pub struct Worker<N: Node> {
     /// Whether commands have appended to the replication log in this event loop iteration.
     has_appended: bool,
     stripe_waits: StripeWaits,
+    /// The key locks whose stripes the running command is visiting.
+    hosts: Vec<Arc<KeyLock>>,
     queued_work: QueuedWork,
     pubsub: PubSub,
     cron: CronState,
@@ -59,6 +65,7 @@ pub struct Worker<N: Node> {
 impl<N: Node> Worker<N> {
     pub fn new(server: Server<Self>, shared: Arc<Shared>, settings: Settings, node: N) -> Self {
         let (id, workers) = (server.id(), server.workers());
+        cost::set_limit_ns(server.settings().long_command_ns);
         let hasher = Hasher::new(shared.hash_seeds);
         let seed = shared.hash_seeds[0] ^ (id as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         let mut keyspace = match workers {
@@ -83,6 +90,7 @@ impl<N: Node> Worker<N> {
             is_inside: false,
             has_appended: false,
             stripe_waits: StripeWaits::default(),
+            hosts: Vec::new(),
             queued_work: QueuedWork::default(),
             pubsub: PubSub::default(),
             cron: CronState::default(),
@@ -94,6 +102,7 @@ impl<N: Node> Worker<N> {
 
     /// Applies a changed configuration.
     pub fn apply_settings(&mut self, of_server: ringfort_server::Settings, settings: Settings) {
+        cost::set_limit_ns(of_server.long_command_ns);
         self.server.configure(of_server);
         self.settings = settings;
         let old = std::mem::replace(&mut self.keyspace.settings, self.settings.keyspace.clone());
@@ -262,6 +271,11 @@ impl<N: Node> Worker<N> {
     #[inline]
     pub(crate) fn queued_work_mut(&mut self) -> &mut QueuedWork {
         &mut self.queued_work
+    }
+
+    #[inline]
+    pub(crate) fn hosts_mut(&mut self) -> &mut Vec<Arc<KeyLock>> {
+        &mut self.hosts
     }
 
     /// Returns the parts that the node's code needs at the same time.

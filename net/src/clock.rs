@@ -81,6 +81,12 @@ impl Ticks {
         Ticks(self.0 + (u64::from(ns) << 32) / scale().ns_per_tick_32.max(1))
     }
 
+    /// Returns the tick counter reading `ns` nanoseconds before this one.
+    pub fn minus_ns(self, ns: u64) -> Ticks {
+        let ticks = (u128::from(ns) << 32) / u128::from(scale().ns_per_tick_32.max(1));
+        Ticks(self.0.saturating_sub(ticks as u64))
+    }
+
     /// Microseconds from `earlier` to `self`; 0 if that is negative.
     pub fn since_us(self, earlier: Ticks) -> u64 {
         self.since_ns(earlier) / 1000

@@ -49,6 +49,7 @@ pub use features::eviction::enforce_client_limit;
 pub use features::{info, memory, monitor, outgoing, pause};
 pub use role::client::{Client, start_task};
 pub use role::errors::{abort_exec, discard_transaction, lookup_error};
+pub use role::long_reply::LongReply;
 pub use role::notable_commands::note_slow_command;
 pub use role::operations::Role;
 pub use role::scheduler::Scheduler;

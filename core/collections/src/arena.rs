@@ -13,7 +13,9 @@
 //! is a separate allocation (an *external* payload) that the page refers to.
 //!
 //! **Clones** share all pages and external payloads with the original, copy-on-write. Cloning costs
-//! one step per page and per 64 external payloads. A later write copies one page or one payload.
+//! one step per page and per 64 external payloads. Random writes would soon copy every page, so a
+//! large shared page is *frozen*: freeing a record sets a bit beside the page, and a replacement is
+//! appended. Only the page that is appended to is copied, and those that [`Arena::get_mut`] changes.
 //!
 //! A record consists of a header of one or two bytes, the payload, and zero padding to a multiple
 //! of four bytes:
@@ -163,6 +165,12 @@ impl Arena {
         }
     }
 
+    /// Whether modifying the record in place would copy a large page.
+    #[inline]
+    pub fn is_frozen(&self, id: RecordId) -> bool {
+        self.pages[id.page()].is_frozen()
+    }
+
     /// Returns the payload of a record for modification in place.
     #[inline]
     pub fn get_mut(&mut self, id: RecordId) -> &mut [u8] {
@@ -209,11 +217,16 @@ impl Arena {
     }
 
     /// Replaces an arena record's payload in place with the concatenation of `parts`. Returns
-    /// `false`, leaving it unchanged, if the new payload needs a record of another size.
+    /// `false`, leaving it unchanged, if its page is frozen or the new payload needs a record of
+    /// another size.
     #[inline]
     pub fn overwrite(&mut self, id: RecordId, parts: &[&[u8]]) -> bool {
         let length: usize = parts.iter().map(|part| part.len()).sum();
-        let record = self.pages[id.page()].record_mut(id.at());
+        let page = &mut self.pages[id.page()];
+        if page.is_frozen() {
+            return false;
+        }
+        let record = page.record_mut(id.at());
         let header = Header::read(record);
         if let Some(number) = header.away(record) {
             if length <= PAYLOAD_MAX {
@@ -234,10 +247,11 @@ impl Arena {
     /// Marks an arena record as dead, for later garbage collection. A long payload that is stored
     /// outside the page is freed at once.
     pub fn free(&mut self, id: RecordId) {
-        let record = self.pages[id.page()].record_mut(id.at());
+        let page = &mut self.pages[id.page()];
+        debug_assert!(!page.header(id.at()).is_dead(), "a record was freed twice");
+        page.mark_dead(id.at());
+        let record = page.record(id.at());
         let header = Header::read(record);
-        debug_assert!(!header.is_dead(), "a record was freed twice");
-        Header::mark_dead(record);
         if let Some(number) = header.away(record) {
             self.allocated -= external_bytes(&std::mem::take(&mut self.away[number]));
             self.free_external.push(number);

@@ -15,6 +15,7 @@
 //! so that home and tag together determine them. The bucket count can therefore change between two
 //! powers of two without reading the records.
 
+use crate::cow::CopyOnWrite;
 use crate::defrag::{Defragment, Mover};
 
 /// The number of entries per bucket of a collection's hash index.
@@ -73,7 +74,7 @@ struct SlotAddress {
 
 #[derive(Clone, Default)]
 pub(super) struct Buckets {
-    buckets: Box<[Bucket]>,
+    buckets: CopyOnWrite<[Bucket]>,
     /// The number of leading bits of an entry's hash (its position) that this table uses for the
     /// bucket and the tag.
     bits: u32,
@@ -178,7 +179,7 @@ impl Buckets {
     /// If `count` is 0.
     pub(super) fn new(count: usize) -> Buckets {
         let bits = TAG_BITS + if count > 1 { (count - 1).ilog2() } else { 0 };
-        Buckets { buckets: vec![Bucket::EMPTY; count].into_boxed_slice(), bits }
+        Buckets { buckets: CopyOnWrite::filled(Bucket::EMPTY, count), bits }
     }
 
     /// The number of buckets in the hash table.
@@ -195,7 +196,8 @@ impl Buckets {
 
     #[inline]
     pub(super) fn memory_bytes(&self) -> usize {
-        size_of_val(&*self.buckets)
+        // The reference counts are padded to a bucket's alignment.
+        if self.buckets.is_empty() { 0 } else { size_of_val(&*self.buckets) + align_of::<Bucket>() }
     }
 
     #[inline]
@@ -253,8 +255,9 @@ impl Buckets {
     #[inline]
     pub(super) fn insert(&mut self, position: u64, number: u32) -> bool {
         let (home, tag) = self.home_and_tag(position);
-        if self.buckets[home].count() < SLOTS {
-            self.buckets[home].push(number, tag, 0);
+        let bucket = &mut self.buckets.to_mut()[home];
+        if bucket.count() < SLOTS {
+            bucket.push(number, tag, 0);
             return true;
         }
         self.insert_overflow(home, tag, number)
@@ -277,7 +280,7 @@ impl Buckets {
             steps -= nearer;
         }
         let bucket = self.ahead(home, steps);
-        self.buckets[bucket].push(number, tag, steps);
+        self.buckets.to_mut()[bucket].push(number, tag, steps);
         self.count_passed(home, steps);
         true
     }
@@ -287,13 +290,13 @@ impl Buckets {
     /// `false` if no entry can move that far.
     fn make_hole(&mut self, home: usize, steps: usize, back: usize) -> bool {
         let (to, from) = (self.ahead(home, steps), self.ahead(home, steps - back));
-        let bucket = &mut self.buckets[from];
+        let bucket = &mut self.buckets.to_mut()[from];
         let movable = (0..bucket.count()).find(|&slot| bucket.displacement(slot) + back < REACH);
         let Some(slot) = movable else { return false };
         let (number, tag) = (bucket.numbers[slot], bucket.tags_and_info[slot]);
         let displacement = bucket.displacement(slot) + back;
         bucket.take(slot);
-        self.buckets[to].push(number, tag, displacement);
+        self.buckets.to_mut()[to].push(number, tag, displacement);
         self.count_passed(from, back);
         true
     }
@@ -302,7 +305,7 @@ impl Buckets {
     fn count_passed(&mut self, bucket: usize, steps: usize) {
         for passed in 0..steps {
             let passed = self.ahead(bucket, passed);
-            self.buckets[passed].count_passed();
+            self.buckets.to_mut()[passed].count_passed();
         }
     }
 
@@ -311,7 +314,7 @@ impl Buckets {
     #[inline]
     pub(super) fn replace(&mut self, position: u64, old: u32, new: u32) -> bool {
         let Some(place) = self.find_place(position, |number| number == old) else { return false };
-        self.buckets[place.bucket].numbers[place.slot] = new;
+        self.buckets.to_mut()[place.bucket].numbers[place.slot] = new;
         true
     }
 
@@ -322,9 +325,9 @@ impl Buckets {
         let home = self.home(position);
         for steps in 0..self.buckets[place.bucket].displacement(place.slot) {
             let passed = self.ahead(home, steps);
-            self.buckets[passed].uncount_passed();
+            self.buckets.to_mut()[passed].uncount_passed();
         }
-        self.buckets[place.bucket].take(place.slot);
+        self.buckets.to_mut()[place.bucket].take(place.slot);
         true
     }
 
@@ -413,9 +416,7 @@ pub(super) const fn capacity(buckets: usize) -> usize {
 
 impl Defragment for Buckets {
     fn defragment(&mut self, mover: &mut Mover) {
-        if mover.wants_value(&*self.buckets) {
-            self.buckets = self.buckets.clone();
-        }
+        self.buckets.defragment(mover);
     }
 }
 

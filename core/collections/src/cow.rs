@@ -31,6 +31,12 @@ impl<T: ?Sized> CopyOnWrite<T> {
         CopyOnWrite { value, may_be_shared: AtomicBool::new(false) }
     }
 
+    /// Whether a write would copy the value.
+    #[inline]
+    pub fn is_shared(&self) -> bool {
+        self.may_be_shared.load(Ordering::Relaxed) && Arc::strong_count(&self.value) != 1
+    }
+
     /// Returns the value for writing. If it is shared, first replaces it with the result of `copy`.
     #[inline]
     fn unique(&mut self, copy: impl FnOnce(&T) -> Arc<T>) -> &mut T {

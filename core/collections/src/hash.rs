@@ -10,22 +10,19 @@
 //! Deliberately absent: small hashes, which are listpacks, and the conversion to this encoding
 //! (`ringfort_store::values::hash`).
 
-use std::collections::BTreeSet;
-
 use super::records::{Field, RecordId, Records, RecordsSnapshot};
 use crate::defrag::{Defragment, Mover};
 use crate::key::Hasher;
+use crate::sorted_chunks::SortedChunks;
 
-/// Estimated memory per entry of a hash's index of field expiry times: 16 bytes, in B-tree nodes
-/// that are two thirds full.
-const EXPIRY_BYTES: usize = 32;
+/// The fields that have an expiry time, ordered by it.
+type Expiries = SortedChunks<(i64, RecordId), (), 64>;
 
 #[derive(Clone, Default)]
 pub struct Hash {
     fields: Records<Field>,
-    /// The expiry index: the expiry time and record ID of each expiring field. Cloning the hash
-    /// copies it.
-    expiries: BTreeSet<(i64, RecordId)>,
+    /// The expiry index: the expiry time and record ID of each expiring field.
+    expiries: Expiries,
 }
 
 /// A borrowed view of one field of a [`struct@Hash`].
@@ -60,7 +57,7 @@ impl Hash {
 
     /// Creates an empty hash that expects `len` fields.
     pub fn with_capacity(len: usize) -> Hash {
-        Hash { fields: Records::with_capacity(len), expiries: BTreeSet::new() }
+        Hash { fields: Records::with_capacity(len), expiries: Expiries::default() }
     }
 
     /// The number of fields, including expired ones that have not been removed yet.
@@ -74,10 +71,10 @@ impl Hash {
         self.fields.is_empty()
     }
 
-    /// Allocated memory in bytes. The share of the expiry index is an estimate.
+    /// Allocated memory in bytes.
     #[inline]
     pub fn memory_bytes(&self) -> usize {
-        self.fields.memory_bytes() + self.expiries.len() * EXPIRY_BYTES
+        self.fields.memory_bytes() + self.expiries.memory_bytes()
     }
 
     /// Bytes that the hash uses of the 16 GiB address space for its fields, which limits its size.
@@ -129,7 +126,10 @@ impl Hash {
             FieldExpiry::Clear => None,
             FieldExpiry::At(at) => Some(at),
         };
-        if before == after && self.fields.value(id).len() == value.len() {
+        if before == after
+            && self.fields.value(id).len() == value.len()
+            && !self.fields.is_frozen(id)
+        {
             self.fields.value_mut(id).copy_from_slice(value);
         } else {
             self.replace(hasher, hash, id, (name, value), before, after);
@@ -147,10 +147,12 @@ impl Hash {
     ) -> bool {
         let Some(id) = self.fields.find(hash, name) else { return false };
         let before = self.fields.expire_at(id);
-        if let (Some(old), Some(new)) = (before, expire_at) {
+        if let (Some(old), Some(new)) = (before, expire_at)
+            && !self.fields.is_frozen(id)
+        {
             self.fields.set_expire_at(id, new);
-            self.expiries.remove(&(old, id));
-            self.expiries.insert((new, id));
+            self.expiries.remove((old, id));
+            self.expiries.insert((new, id), ());
         } else if before != expire_at {
             let value = self.fields.value(id).to_vec();
             self.replace(hasher, hash, id, (name, &value), before, expire_at);
@@ -169,7 +171,7 @@ impl Hash {
     /// The earliest expiry time of any field.
     #[inline]
     pub fn next_expiry(&self) -> Option<i64> {
-        self.expiries.first().map(|(at, _)| *at)
+        self.expiries.first_key().map(|(at, _)| at)
     }
 
     /// The number of fields that have an expiry time.
@@ -180,13 +182,18 @@ impl Hash {
     /// The number of fields that expire before `time`. The cost is linear in that number.
     #[inline]
     pub fn due_len(&self, time: i64) -> usize {
-        self.expiries.iter().take_while(|(at, _)| *at < time).count()
+        match self.next_expiry() {
+            Some(first) if first < time => {
+                self.expiries.range(..(time, RecordId::from_bits(0))).count()
+            }
+            _ => 0,
+        }
     }
 
     /// Removes the field with the earliest expiry time, if that is before `time`, and returns its
     /// name.
     pub fn take_due(&mut self, hasher: &Hasher, time: i64) -> Option<Vec<u8>> {
-        let &(at, id) = self.expiries.first()?;
+        let (at, id) = self.expiries.first_key()?;
         if at >= time {
             return None;
         }
@@ -221,12 +228,7 @@ impl Hash {
     /// Frees about `budget` of the hash's allocations, to drop it incrementally. Returns whether
     /// more remain. See [`Records::drop_some`].
     pub fn drop_some(&mut self, budget: usize) -> bool {
-        for _ in 0..budget {
-            if self.expiries.pop_first().is_none() {
-                break;
-            }
-        }
-        self.fields.drop_some(budget) | !self.expiries.is_empty()
+        self.fields.drop_some(budget) | self.expiries.drop_some(&mut { budget })
     }
 
     fn insert(
@@ -243,7 +245,7 @@ impl Hash {
             follow(expiries, record, old, new);
         });
         if let Some(at) = expire_at {
-            expiries.insert((at, id));
+            expiries.insert((at, id), ());
         }
     }
 
@@ -261,21 +263,21 @@ impl Hash {
         let Hash { fields, expiries } = self;
         // Remove the index entry first, because another record may take over this ID.
         if let Some(at) = before {
-            expiries.remove(&(at, id));
+            expiries.remove((at, id));
         }
         let parts = Field::parts(name, value, after);
         let id = fields.replace(hasher, hash, id, &parts.slices(), |record, old, new| {
             follow(expiries, record, old, new);
         });
         if let Some(at) = after {
-            expiries.insert((at, id));
+            expiries.insert((at, id), ());
         }
     }
 
     fn take_out(&mut self, hasher: &Hasher, hash: u64, id: RecordId) {
         let Hash { fields, expiries } = self;
         if let Some(at) = fields.expire_at(id) {
-            expiries.remove(&(at, id));
+            expiries.remove((at, id));
         }
         fields.remove(hasher, hash, id, |record, old, new| follow(expiries, record, old, new));
     }
@@ -284,18 +286,19 @@ impl Hash {
     fn check_invariants(&self, hasher: &Hasher) {
         self.fields.check_invariants(hasher);
         let expiring = |(id, record)| Some((Field::expire_at(record)?, id));
-        let wanted: BTreeSet<_> = self.fields.iter().filter_map(expiring).collect();
-        assert_eq!(self.expiries, wanted);
+        let mut wanted: Vec<_> = self.fields.iter().filter_map(expiring).collect();
+        wanted.sort();
+        assert_eq!(self.expiries.range(..).map(|(key, ())| key).collect::<Vec<_>>(), wanted);
     }
 }
 
 /// Updates a hash's index of field expiry times after garbage collection moved the field `record`
 /// from ID `old` to `new`. Does nothing if the field has no expiry time.
 #[inline]
-fn follow(expiries: &mut BTreeSet<(i64, RecordId)>, record: &[u8], old: RecordId, new: RecordId) {
+fn follow(expiries: &mut Expiries, record: &[u8], old: RecordId, new: RecordId) {
     if let Some(at) = Field::expire_at(record) {
-        expiries.remove(&(at, old));
-        expiries.insert((at, new));
+        expiries.remove((at, old));
+        expiries.insert((at, new), ());
     }
 }
 
@@ -312,6 +315,7 @@ impl std::fmt::Debug for Hash {
 impl Defragment for Hash {
     fn defragment(&mut self, mover: &mut Mover) {
         self.fields.defragment(mover);
+        self.expiries.defragment(mover, &mut |_, ()| {});
     }
 }
 
@@ -456,7 +460,7 @@ mod tests {
             let expiry = FieldExpiry::At(number.into());
             hash.set(&hasher, hasher.hash(&name), &name, b"value", expiry);
         }
-        assert!(hash.memory_bytes() > 20_000 * (11 + 5 + 8 + EXPIRY_BYTES));
+        assert!(hash.memory_bytes() > 20_000 * (11 + 5 + 8 + size_of::<(i64, RecordId)>()));
         let mut seen = HashSet::new();
         for random in 0..500 {
             seen.insert(hash.random(random).expect("the hash is not empty").name);
@@ -468,5 +472,33 @@ mod tests {
         }
         assert!(rounds > 10 && rounds <= 200, "{rounds} rounds");
         assert_eq!(hash.memory_bytes(), 0);
+    }
+
+    /// Regression: a few random writes do not copy the pages that a snapshot shares.
+    #[test]
+    fn writes_during_a_snapshot_take_memory_in_proportion_to_their_size() {
+        const FIELDS: usize = 100_000;
+        ringfort_heap::register_worker();
+        let (hasher, mut hash) = (hasher(), Hash::new());
+        let set = |hash: &mut Hash, number: usize, value: u8| {
+            let name = number.to_string().into_bytes();
+            hash.set(&hasher, hasher.hash(&name), &name, &[value; 100], FieldExpiry::Clear);
+        };
+        (0..FIELDS).for_each(|number| set(&mut hash, number, 0));
+        let before = ringfort_heap::thread_bytes();
+        let snapshot = hash.hold();
+        (0..FIELDS).step_by(50).for_each(|number| set(&mut hash, number, 1));
+        let grown = (ringfort_heap::thread_bytes() - before) as usize;
+        assert!(grown < hash.memory_bytes() / 10, "{grown} of {} bytes", hash.memory_bytes());
+        let held = snapshot.iter_from(None).map(|(_, record)| FieldRef::of(record).value[0]);
+        assert_eq!(held.collect::<Vec<_>>(), [0; FIELDS]);
+        let changed = |hash: &Hash| hash.iter().filter(|field| field.value[0] == 1).count();
+        assert_eq!((hash.iter().count(), changed(&hash)), (FIELDS, FIELDS / 50));
+        drop(snapshot);
+        for name in (1..FIELDS).step_by(2).map(|number| number.to_string().into_bytes()) {
+            assert!(hash.remove(&hasher, hasher.hash(&name), &name));
+        }
+        hash.check_invariants(&hasher);
+        assert_eq!((hash.iter().count(), changed(&hash)), (FIELDS / 2, FIELDS / 50));
     }
 }

@@ -249,6 +249,12 @@ impl Records<Field> {
         Field::value_mut(self.arena.get_mut(id))
     }
 
+    /// See [`Arena::is_frozen`].
+    #[inline]
+    pub fn is_frozen(&self, id: RecordId) -> bool {
+        self.arena.is_frozen(id)
+    }
+
     /// Overwrites the expiry time of a field that has one.
     #[inline]
     pub fn set_expire_at(&mut self, id: RecordId, at: i64) {
@@ -269,9 +275,8 @@ impl<L: Layout> Default for Records<L> {
 }
 
 impl<L> Clone for Records<L> {
-    /// Clones a large collection's records, preserving their IDs. The arena's pages are shared,
-    /// copy-on-write, but the hash index is copied. Snapshots need no index and use [`Self::hold`]
-    /// instead.
+    /// Clones a large collection's records, preserving their IDs. The arena's pages and the
+    /// index's segments are shared, copy-on-write. Snapshots need no index and use [`Self::hold`].
     fn clone(&self) -> Records<L> {
         Records { arena: self.arena.clone(), index: self.index.clone(), layout: PhantomData }
     }

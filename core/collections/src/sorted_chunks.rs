@@ -63,6 +63,17 @@ impl<K: Copy + Ord, V: Clone, const N: usize> SortedChunks<K, V, N> {
         self.len
     }
 
+    #[inline]
+    pub fn first_key(&self) -> Option<K> {
+        let mut node = &**self.root.as_ref()?;
+        loop {
+            match node {
+                Node::Chunk(pairs) => return Some(pairs.first()?.0),
+                Node::Inner(children) => node = &children[0].1,
+            }
+        }
+    }
+
     pub fn get(&self, key: K) -> Option<&V> {
         let mut node = &**self.root.as_ref()?;
         loop {

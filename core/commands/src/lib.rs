@@ -3,7 +3,9 @@
 
 #![forbid(unsafe_code)]
 
+pub mod cost;
 pub mod handlers;
+pub mod job;
 #[cfg(test)]
 mod keyspace_tests;
 pub mod migration;

@@ -30,7 +30,11 @@ pub struct Reply<'a> {
     /// are dropped.
     end_max: usize,
     is_cut: bool,
+    sink: Option<Sink<'a>>,
 }
+
+/// Takes a part of a reply out of the buffer. Returns `false` if no more is wanted.
+pub type Sink<'a> = &'a dyn Fn(&mut Vec<u8>) -> bool;
 
 /// The position in a reply at which an array, map or set header is inserted once its length is
 /// known. See [`Reply::deferred`].
@@ -41,13 +45,24 @@ pub struct Deferred {
 
 impl<'a> Reply<'a> {
     pub fn new(out: &'a mut Vec<u8>, protocol: Protocol) -> Self {
-        Reply { out, protocol, end_max: usize::MAX, is_cut: false }
+        Reply { out, protocol, end_max: usize::MAX, is_cut: false, sink: None }
     }
 
     /// Limits the reply to `bytes_max` bytes. Only bulk strings are checked against the limit
     /// automatically.
     pub fn limited(self, bytes_max: usize) -> Self {
         Reply { end_max: self.out.len().saturating_add(bytes_max), ..self }
+    }
+
+    /// Passes the buffer to `sink` whenever a bulk string does not fit its capacity, until the
+    /// first [deferred](Reply::deferred) header.
+    pub fn streamed(self, sink: Sink<'a>) -> Self {
+        Reply { sink: Some(sink), ..self }
+    }
+
+    #[inline]
+    pub fn is_streamed(&self) -> bool {
+        self.sink.is_some()
     }
 
     /// Whether output was dropped because the reply reached its limit.
@@ -160,8 +175,12 @@ impl<'a> Reply<'a> {
     /// it.
     #[cold]
     fn grow(&mut self, needed: usize) -> bool {
-        let len = self.out.len();
+        let mut len = self.out.len();
         self.is_cut |= len.saturating_add(needed) > self.end_max;
+        if let Some(sink) = self.sink.filter(|_| !self.is_cut && len > 0) {
+            self.end_max -= std::mem::take(&mut len);
+            self.is_cut = !sink(self.out);
+        }
         if !self.is_cut {
             self.out.reserve_exact(needed.max(len).min(self.end_max - len));
         }
@@ -314,6 +333,7 @@ impl<'a> Reply<'a> {
     /// Starts an array, map or set reply of unknown length. Writes nothing, and returns the current
     /// position, where [`Reply::finish_array`] or a similar method later inserts the header.
     pub fn deferred(&mut self) -> Deferred {
+        self.sink = None;
         Deferred { at: self.out.len() }
     }
 
@@ -441,5 +461,26 @@ mod tests {
         assert_eq!([(); 3].map(|()| reply.bulk_gap(100)), [Some(6), Some(14), None]);
         assert!(reply.is_cut());
         assert_eq!(out, b"$100\r\n\r\n$100\r\n\r\n");
+    }
+
+    #[test]
+    fn streamed_reply_leaves_in_parts_until_a_header_is_deferred() {
+        let write = |reply: &mut Reply| {
+            (0..100).for_each(|_| reply.text("before"));
+            let place = reply.deferred();
+            (0..100).for_each(|_| reply.text("inside"));
+            reply.finish_array(place, 100);
+        };
+        let (mut whole, mut rest) = (Vec::new(), Vec::with_capacity(64));
+        write(&mut Reply::new(&mut whole, Protocol::Resp2));
+        let sent = std::cell::RefCell::new(Vec::new());
+        let sink = |part: &mut Vec<u8>| {
+            assert!(part.len() <= 64);
+            sent.borrow_mut().append(part);
+            true
+        };
+        write(&mut Reply::new(&mut rest, Protocol::Resp2).streamed(&sink));
+        assert!(sent.borrow().len() > 1000);
+        assert_eq!([sent.take(), rest].concat(), whole);
     }
 }

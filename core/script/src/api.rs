@@ -94,15 +94,18 @@ fn command(stack: &mut Stack, raises: bool) -> Results {
         Ok(()) => {
             let args = talk.args.args();
             let protocol = inside.protocol.get();
-            match inside.stage.ask(|host| host.call(&args, protocol, &mut talk.reply)) {
-                HostCallStatus::Done => {}
-                HostCallStatus::Later => {
-                    inside.leave(stack);
-                    inside.stage.ask(|host| host.take_reply(&mut talk.reply));
-                }
-                HostCallStatus::Never => {
-                    stack.run_hook_next_instruction();
-                    return Err(refuse(stack, "The script ends here"));
+            loop {
+                match inside.stage.ask(|host| host.call(&args, protocol, &mut talk.reply)) {
+                    HostCallStatus::Done => break,
+                    HostCallStatus::Again => inside.leave(stack),
+                    HostCallStatus::Later => {
+                        inside.leave(stack);
+                        break inside.stage.ask(|host| host.take_reply(&mut talk.reply));
+                    }
+                    HostCallStatus::Never => {
+                        stack.run_hook_next_instruction();
+                        return Err(refuse(stack, "The script ends here"));
+                    }
                 }
             }
             stack.set_top(0);

@@ -14,7 +14,7 @@ use crate::api::{self, RegisteredFunction};
 use crate::context::{ScriptContext, pulse};
 use crate::coroutine::ScriptCoroutine;
 use crate::libraries;
-use crate::lua::{LuaState, LuaType, Reference, Results, Stack};
+use crate::lua::{LuaError, LuaState, LuaType, Reference, Results, Stack};
 use crate::reply;
 use crate::sandbox::Sandbox;
 use crate::state_analysis;
@@ -262,11 +262,16 @@ impl Interpreter {
             let mut outcome = outcome.borrow_mut();
             let mut bytes = std::mem::take(&mut outcome.reply);
             let mut reply = Reply::new(&mut bytes, protocol).limited(bytes_max);
-            outcome.is_counted = match result {
+            let written = match result {
                 Ok(()) => reply::write(&mut stack, &mut reply, inside.protocol.get()),
-                Err(_) => write_failure(&mut stack, &mut reply, &name),
+                Err(_) => Ok(write_failure(&mut stack, &mut reply, &name)),
             };
             outcome.is_cut = !reply.has_room();
+            outcome.is_counted = matches!(written, Ok(true));
+            if let Err(LuaError::End(reason)) = written {
+                bytes.clear();
+                Reply::new(&mut bytes, protocol).error_line(&[b"ERR ", &reason[..]].concat());
+            }
             outcome.reply = bytes;
         });
     }

@@ -59,6 +59,8 @@ pub enum HostCallStatus {
     /// The reply to a command that a script called is not ready yet. The script must yield until it
     /// is.
     Later,
+    /// The command has not started. The script must yield, and then call it again.
+    Again,
     /// A command that a script called gets no reply, and the script must abort. [`Host::tick`]
     /// returns the reason.
     Never,

@@ -137,8 +137,34 @@ pub fn is_counted(stack: &mut Stack) -> bool {
 
 /// Pops the top Lua value and writes it as a RESP reply. `protocol` is the RESP version selected by
 /// the script, which determines how booleans are converted. Returns whether the value is an error
-/// that the error statistics have already counted.
-pub fn write(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) -> bool {
+/// that the error statistics have already counted. Fails if the script is aborted meanwhile.
+pub fn write(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) -> Result<bool, LuaError> {
+    let mut conversion = Conversion { protocol, values: 0, abort: None };
+    let is_counted = write_value(stack, reply, &mut conversion);
+    conversion.abort.map_or(Ok(is_counted), Err)
+}
+
+/// The state of [`write`]. An abort is kept here, because results would enlarge the frames of a
+/// recursion that is thousands of levels deep.
+struct Conversion {
+    protocol: Protocol,
+    /// The number of values so far.
+    values: usize,
+    abort: Option<LuaError>,
+}
+
+impl Conversion {
+    /// Counts an element, lets the script yield now and then, and returns whether to continue.
+    fn continues(&mut self, stack: &Stack, reply: &mut Reply) -> bool {
+        self.values += 1;
+        if self.values.is_multiple_of(10_000) && self.abort.is_none() {
+            self.abort = stack.pulse().err();
+        }
+        self.abort.is_none() && reply.has_room()
+    }
+}
+
+fn write_value(stack: &mut Stack, reply: &mut Reply, conversion: &mut Conversion) -> bool {
     let mut is_known_error = false;
     if stack.reserve(6).is_err() || !reply.has_room() {
         reply.error(&Error::new("ERR reached lua stack limit"));
@@ -148,12 +174,12 @@ pub fn write(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) -> bool {
     match stack.kind(-1) {
         LuaType::String => reply.bulk(stack.bytes(-1).unwrap_or_default()),
         LuaType::Number => reply.int(truncated(stack.number(-1).unwrap_or_default())),
-        LuaType::Boolean => match (protocol, stack.truth(-1)) {
+        LuaType::Boolean => match (conversion.protocol, stack.truth(-1)) {
             (Protocol::Resp3, value) => reply.boolean(value),
             (Protocol::Resp2, true) => reply.int(1),
             (Protocol::Resp2, false) => reply.null(),
         },
-        LuaType::Table => is_known_error = write_table(stack, reply, protocol),
+        LuaType::Table => is_known_error = write_table(stack, reply, conversion),
         _ => reply.null(),
     }
     stack.pop(1);
@@ -163,7 +189,7 @@ pub fn write(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) -> bool {
 /// Writes the table on top of the stack as a reply, without popping it. A field such as `err`, `ok`
 /// or `map` selects the reply type. The default is an array. Returns whether it is an error that
 /// has already been counted.
-fn write_table(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) -> bool {
+fn write_table(stack: &mut Stack, reply: &mut Reply, conversion: &mut Conversion) -> bool {
     let mut has = |name, kind| {
         stack.get_field(-1, name);
         let has = stack.kind(-1) == kind;
@@ -192,11 +218,11 @@ fn write_table(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) -> bool
         reply.verbatim(format, stack.bytes(-1).unwrap_or_default());
         stack.pop(2);
     } else if has("map", LuaType::Table) {
-        write_keyed(stack, reply, protocol, true);
+        write_keyed(stack, reply, conversion, true);
     } else if has("set", LuaType::Table) {
-        write_keyed(stack, reply, protocol, false);
+        write_keyed(stack, reply, conversion, false);
     } else {
-        write_list(stack, reply, protocol);
+        write_list(stack, reply, conversion);
         return false;
     }
     stack.pop(1);
@@ -204,7 +230,7 @@ fn write_table(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) -> bool
 }
 
 /// Writes the table on top of the stack as an array, up to its first nil element.
-fn write_list(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) {
+fn write_list(stack: &mut Stack, reply: &mut Reply, conversion: &mut Conversion) {
     let is_present = |index: &usize| {
         stack.get_element(-1, *index);
         let is_present = stack.kind(-1) != LuaType::Nil;
@@ -215,15 +241,15 @@ fn write_list(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) {
     reply.array(count);
     for index in 1..=count {
         stack.get_element(-1, index);
-        write(stack, reply, protocol);
-        if !reply.has_room() {
+        write_value(stack, reply, conversion);
+        if !conversion.continues(stack, reply) {
             return;
         }
     }
 }
 
 /// Writes the table on top of the stack as a map, or writes its keys as a set.
-fn write_keyed(stack: &mut Stack, reply: &mut Reply, protocol: Protocol, is_map: bool) {
+fn write_keyed(stack: &mut Stack, reply: &mut Reply, conversion: &mut Conversion, is_map: bool) {
     let mut count = 0;
     stack.push_nil();
     while stack.next(-2) {
@@ -238,13 +264,13 @@ fn write_keyed(stack: &mut Stack, reply: &mut Reply, protocol: Protocol, is_map:
     stack.push_nil();
     while stack.next(-2) {
         stack.push_copy(-2);
-        write(stack, reply, protocol);
+        write_value(stack, reply, conversion);
         if is_map {
-            write(stack, reply, protocol);
+            write_value(stack, reply, conversion);
         } else {
             stack.pop(1)
         }
-        if !reply.has_room() {
+        if !conversion.continues(stack, reply) {
             stack.pop(1);
             return;
         }

@@ -299,6 +299,16 @@ fn infinite_loop_yields_periodically_and_can_be_aborted() {
     }
 }
 
+#[test]
+fn writing_a_long_result_yields_and_can_be_aborted() {
+    let mut runner = Runner::new();
+    runner.host.ticks_left = Some(3);
+    let script = "local row, all = {}, {} for i = 1, 300 do row[i], all[i] = 1, row end return all";
+    assert_eq!(runner.run(script), "-ERR enough");
+    assert_eq!(runner.host.left, 3);
+    assert_eq!(runner.run("return 1"), ":1");
+}
+
 /// Regression: calling a saved reference to `redis.register_function` after loading must return an
 /// error, not crash the process.
 #[test]

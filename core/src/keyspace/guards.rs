@@ -146,6 +146,25 @@ impl ParkedStripes {
         Loan { parked: Arc::downgrade(&self.0), stripes: self.0.stripes }
     }
 
+    /// Splits off the `kept` stripes, and returns them and the rest. Existing loans end.
+    ///
+    /// # Panics
+    /// If a loan is in use.
+    pub fn split(self, keyspace: &Keyspace, kept: NumberSet) -> [ParkedStripes; 2] {
+        let all = self.into_stripes();
+        assert!(all.has_all(&kept), "only parked stripes can be kept");
+        [kept, all.without(&kept)].map(|stripes| ParkedStripes::new(keyspace, stripes))
+    }
+
+    /// Joins the stripes of two guards of one worker, with the same effects on loans.
+    pub fn join(self, keyspace: &Keyspace, other: ParkedStripes) -> ParkedStripes {
+        ParkedStripes::new(keyspace, self.into_stripes().union(other.into_stripes()))
+    }
+
+    fn into_stripes(self) -> NumberSet {
+        std::mem::take(&mut Arc::into_inner(self.0).expect("no loan is in use").stripes)
+    }
+
     /// Unlocks the stripes, on the worker that parked them. Returns whether a worker may be waiting
     /// for one. If a loan is in use, they count as abandoned once that ends.
     pub fn unlock(self, keyspace: &mut Keyspace) -> bool {

@@ -334,6 +334,20 @@ impl<'a> Keys<'a> {
         Ok(edited)
     }
 
+    /// Like [`Keys::edit`], for an `f` that may fail before it changes anything.
+    #[inline]
+    pub fn try_edit<R>(
+        &mut self,
+        key: &Key,
+        value_type: Type,
+        f: impl FnOnce(&mut OwnedEntry, &Hasher) -> Result<R, Error>,
+    ) -> Result<Option<EditOutcome<R>>, Error> {
+        let Some(EditOutcome { result, removed }) = self.edit(key, value_type, f)? else {
+            return Ok(None);
+        };
+        Ok(Some(EditOutcome { result: result?, removed }))
+    }
+
     /// Calls `f` to modify the collection at `key`, ignoring its type and expiry, and without
     /// updating its access time. Returns `true` if that left the collection empty and the key was
     /// removed.

@@ -135,7 +135,7 @@ pub struct KeyNames {
 }
 
 impl KeyNames {
-    fn push(&mut self, name: &[u8]) {
+    pub fn push(&mut self, name: &[u8]) {
         self.ranges.push(self.bytes.len()..self.bytes.len() + name.len());
         self.bytes.extend_from_slice(name);
     }

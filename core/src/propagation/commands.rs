@@ -48,7 +48,7 @@ pub struct PropagatedCommands {
     ends: Vec<(u32, Targets, usize)>,
     /// The index ranges of buffered propagated commands that a replica must apply atomically,
     /// because one client command produced them. A transaction is atomic as a whole, so its ranges
-    /// are not needed and are dropped.
+    /// are ignored.
     joined: Vec<Range<usize>>,
     /// The indexes of the [optional](PropagatedCommands::optional) commands, in ascending order.
     optional: Vec<usize>,
@@ -263,11 +263,11 @@ impl PropagatedCommands {
         std::mem::replace(self, empty)
     }
 
-    /// Appends the propagated commands of another buffer. Both buffers lose their record of which
-    /// commands a replica must apply atomically.
+    /// Appends the propagated commands of another buffer.
     pub fn append_all(&mut self, later: PropagatedCommands) {
-        self.joined.clear();
-        self.optional.extend(later.optional.iter().map(|index| self.ends.len() + index));
+        let first = self.ends.len();
+        self.joined.extend(later.joined.iter().map(|it| first + it.start..first + it.end));
+        self.optional.extend(later.optional.iter().map(|index| first + index));
         if self.is_empty() {
             (self.bytes, self.ends) = (later.bytes, later.ends);
             return;

@@ -279,6 +279,11 @@ impl Database {
         self.stripes.sums(key.slot.stripe()).is_some_and(|sums| sums.field_expiries.get() > 0)
     }
 
+    /// Whether the key's stripe has any key that this replica must expire itself.
+    pub fn has_own_expiries(&self, key: &Key<'_>) -> bool {
+        self.stripes.sums(key.slot.stripe()).is_some_and(|sums| sums.own_expiries.get() > 0)
+    }
+
     /// Returns the database's number of keys in a hash slot.
     pub fn slot_len(&self, slot: Slot) -> usize {
         self.stripes.filled(slot.stripe()).map_or(0, |stripe| stripe.slot_len(slot))
@@ -551,6 +556,7 @@ impl Database {
         for stripe in used.iter().filter(|stripe| own.has(*stripe)) {
             let (data, sums) = self.stripes.get_or_create(stripe);
             let (theirs, their_sums) = other.stripes.get_or_create(stripe);
+            (data.journals, theirs.journals) = (None, None);
             std::mem::swap(data, theirs);
             sums.exchange(their_sums);
             self.stripes.publish_stripe_buckets(stripe);
@@ -576,6 +582,7 @@ impl Database {
                 continue;
             }
             all += len;
+            data.journals = None;
             let mut stripe = std::mem::take(&mut data.stripe);
             if let Some(capture) = &mut data.capture {
                 capture.handle_flush(omits, || detached.share(&mut stripe, data.phase));

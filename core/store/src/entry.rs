@@ -32,6 +32,9 @@ use super::value::{
     Collection, EMBSTR_BYTES_MAX, Encoding, LargeValue, Packing, StringValue, Type, Value,
 };
 
+/// A copy of an entry shares a string of at least this many bytes.
+const SHARED_BYTES_MIN: usize = 256 << 10;
+
 /// The size of an entry's value field when the value is stored out of line.
 const POINTER_BYTES: usize = size_of::<*const ()>();
 
@@ -233,6 +236,20 @@ impl<'a> EntryRef<'a> {
                 &self.0
             }
         }
+        self.share_from(bytes_min).map(|large| Bytes::from_owner(Shared(large)))
+    }
+
+    /// Returns how many bytes changing the string in place would copy or clear, if its length
+    /// becomes `len`.
+    #[inline]
+    pub fn bytes_to_resize(&self, len: usize) -> usize {
+        let Some(large) = self.share_from(SHARED_BYTES_MIN) else { return len };
+        let is_moved = Arc::strong_count(&large) > 2 || len > large.capacity();
+        if is_moved { len } else { len.saturating_sub(large.len()) }
+    }
+
+    #[inline]
+    fn share_from(&self, bytes_min: usize) -> Option<Arc<Large>> {
         let shape = self.shape();
         if shape.kind != StorageKind::Large {
             return None;
@@ -245,7 +262,7 @@ impl<'a> EntryRef<'a> {
                 return None;
             }
             Arc::increment_strong_count(large);
-            Some(Bytes::from_owner(Shared(Arc::from_raw(large))))
+            Some(Arc::from_raw(large))
         }
     }
 
@@ -370,14 +387,17 @@ impl<'a> EntryRef<'a> {
             || ringfort_heap::is_worth_moving(self.start.addr().get(), shape.layout())
     }
 
-    /// Copies the entry under another key, with the same expiry and access clock. Strings are
-    /// copied. Large collections share their parts copy-on-write, even across workers, and both
+    /// Copies the entry under another key, with the same expiry and access clock. Large strings and
+    /// collections are shared copy-on-write, even across workers, and both
     /// entries count a shared part in [`Self::memory_bytes`].
     pub fn copy_as(&self, key: &[u8]) -> OwnedEntry {
         let shape = self.shape();
         let content = match self.value() {
             Value::String(StringValue::Integer(number)) => Content::Integer(number),
-            Value::String(StringValue::Bytes(bytes)) => Content::string(key.len(), bytes),
+            Value::String(StringValue::Bytes(bytes)) => match self.share_from(SHARED_BYTES_MIN) {
+                Some(large) => Content::Large(large),
+                None => Content::string(key.len(), bytes),
+            },
             Value::Packed(packing, packed) => Content::Packed(packing, packed),
             Value::List(list) => Content::Boxed(LargeValue::List(Box::new(list.clone()))),
             Value::Set(set) => Content::Boxed(LargeValue::Set(Box::new(set.clone()))),

@@ -32,6 +32,7 @@ mod expiry_queue;
 #[cfg(test)]
 mod expiry_tests;
 pub mod garbage;
+mod journal;
 mod large_string;
 mod layout;
 pub mod lock_queue;
@@ -63,6 +64,7 @@ pub use detached::DetachedTables;
 pub use entry::{EntryRef, OwnedEntry, PackedMut, ValueMut};
 pub use expiry_index::ExpiryIndex;
 pub use garbage::DropSome;
+pub use journal::KeyJournal;
 pub use layout::ACCESS_MAX;
 pub use locks::SavedLockSet;
 pub use locks::{LockSet, StripeLocks};

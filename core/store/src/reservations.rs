@@ -66,7 +66,7 @@ impl Reservations {
     /// Whether `stripe` is reserved for serving blocked clients. Its keys may then hold data that
     /// belongs to those clients, which no read may see.
     #[inline]
-    pub(super) fn is_for_blocked_clients(&self, stripe: usize) -> bool {
+    pub fn is_for_blocked_clients(&self, stripe: usize) -> bool {
         !self.allow(stripe, Priority((TicketKind::Request as u64) << 62))
     }
 
@@ -74,6 +74,11 @@ impl Reservations {
     #[cold]
     pub fn ahead_of(&self, stripes: &NumberSet, priority: Priority) -> NumberSet {
         stripes.iter().filter(|stripe| !self.allow(*stripe, priority)).collect()
+    }
+
+    /// Issues a ticket that ranks before all requests, for a unit that waits while it holds locks.
+    pub fn urgent_ticket(self: &Arc<Self>) -> Ticket {
+        self.ticket(TicketKind::BlockedClients)
     }
 
     /// Issues a ticket that ranks after all others of its kind, and reserves nothing yet.
@@ -85,7 +90,7 @@ impl Reservations {
 }
 
 /// A place in the order of requests, with the stripes that it reserves until it is dropped.
-pub(super) struct Ticket {
+pub struct Ticket {
     reservations: Arc<Reservations>,
     priority: Priority,
     stripes: NumberSet,
@@ -98,7 +103,7 @@ impl Ticket {
 
     /// Reserves exactly `stripes` from now on. Returns whether that released any, in which case the
     /// caller must wake the requests that may be waiting for them.
-    pub(super) fn reserve(&mut self, stripes: NumberSet) -> bool {
+    pub fn reserve(&mut self, stripes: NumberSet) -> bool {
         let (added, released) = (stripes.without(&self.stripes), self.stripes.without(&stripes));
         if stripes == self.stripes {
             return false;

@@ -16,11 +16,13 @@ use super::table::TableLocation;
 use super::table::{SlotTable, TableCounts};
 use crate::Hasher;
 use crate::Key;
+use crate::journal::Journals;
 
 #[derive(Default)]
 pub(super) struct StripeData {
     pub(super) stripe: StripeTables,
     pub(super) capture: Option<Box<Capture>>,
+    pub(super) journals: Option<Box<Journals>>,
     /// The stripe's snapshot phase bit, which flips when a snapshot starts. An entry with the same
     /// bit has already been serialized or is newer than the snapshot.
     pub(super) phase: bool,
@@ -142,6 +144,9 @@ impl StripeData {
         if let Some(count) = self.stripe.tables_to_grow() {
             self.rebuild(beside, count);
         }
+        if let Some(journals) = &mut self.journals {
+            journals.record(entry.get(), false);
+        }
         let (stripe, sums) = (&mut self.stripe, beside.sums);
         let positions = stripe.positions(beside.hasher);
         let (number, position) = (stripe.table_number(key.slot), positions.of_key(key));
@@ -193,6 +198,9 @@ impl StripeData {
         {
             capture.take(entry, self.phase);
         }
+        if let Some(journals) = &mut self.journals {
+            journals.record(entry, true);
+        }
         sums.entry_bytes.change(entry.memory_bytes(), 0);
         sums.extended_streams.change(entry.is_extended_stream().into(), 0);
         if let Some(due) = &mut self.stripe.due_keys {
@@ -225,6 +233,7 @@ impl StripeData {
         assert!(other.capture.is_none(), "cannot merge a stripe during its snapshot");
         assert_eq!(self.phase, other.phase, "the snapshot phases of the two stripes differ");
         self.may_expire |= other.may_expire;
+        self.journals = None;
         let sums = beside.sums;
         if self.stripe.tables.is_empty() {
             self.stripe = other.stripe;

@@ -67,10 +67,14 @@ impl<N: Node> Worker<N> {
 
     /// Publishes the keyspace events that have waited for a task's writes to be logged. They
     /// belong to the task that is unlocking, because a task that writes and then awaits must hold
-    /// all stripes, or collect its events.
+    /// all stripes, or keep its events meanwhile.
     pub(crate) fn publish_logged_events(&mut self) {
         let events = std::mem::take(&mut self.pubsub_mut().unlogged_events);
         self.publish_events(events);
+    }
+
+    pub(crate) fn unlogged_events_mut(&mut self) -> &mut Vec<KeyEvent> {
+        &mut self.pubsub_mut().unlogged_events
     }
 
     /// Tells the node which of this worker's clients have received an event on `channel`.

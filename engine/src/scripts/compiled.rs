@@ -1,4 +1,5 @@
-//! One worker's Lua interpreter, with the scripts and functions it has compiled on their first use.
+//! One worker's Lua interpreters, with the scripts and functions that each has compiled on their
+//! first use. A worker has more than one only while long scripts are suspended.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,9 +16,63 @@ use super::loaded::{LoadedLibraries, check_library_in};
 use crate::node::Node;
 use crate::worker::Worker;
 
+/// The number of suspended scripts on a worker from which another script waits for them.
+const SUSPENDED_MAX: usize = 4;
+
 #[derive(Default)]
 pub struct Scripts {
-    /// The worker's Lua interpreter. `None` while a running script owns it, and until the first
+    all: Vec<Compiled>,
+    /// Set by DEBUG SET-DISABLE-DENY-SCRIPTS: scripts may call DEBUG and CLIENT LIST.
+    pub may_debug: bool,
+}
+
+impl Scripts {
+    /// Returns the index of an interpreter that no script is using.
+    #[inline]
+    pub(super) fn free_index(&mut self) -> usize {
+        self.all.iter().position(|it| !it.is_taken()).unwrap_or_else(|| {
+            self.all.push(Compiled::default());
+            self.all.len() - 1
+        })
+    }
+
+    #[inline]
+    pub(super) fn at(&mut self, index: usize) -> &mut Compiled {
+        &mut self.all[index]
+    }
+
+    #[inline]
+    pub(super) fn is_full(&self) -> bool {
+        self.all.len() >= SUSPENDED_MAX
+            && self.all.iter().filter(|it| it.is_taken()).count() >= SUSPENDED_MAX
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.all.iter().map(|it| it.bytes).sum()
+    }
+
+    /// Frees this worker's compiled copies of a script that the node's script cache has evicted.
+    pub fn forget(&mut self, digest: &Digest) {
+        self.all.iter_mut().for_each(|it| it.forget(digest));
+    }
+
+    pub fn forget_all(&mut self) {
+        self.all.iter_mut().for_each(Compiled::forget_all);
+    }
+
+    /// Frees an interpreter that was added for a concurrent script.
+    pub(crate) fn trim(&mut self) {
+        if self.all.len() > 1 {
+            self.all.pop_if(|it| !it.is_taken());
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Compiled {
+    /// The interpreter's size when it last ran.
+    pub(super) bytes: usize,
+    /// The Lua interpreter. `None` while a running script owns it, and until the first
     /// script is compiled.
     machine: Option<Interpreter>,
     has_machine: bool,
@@ -28,8 +83,6 @@ pub struct Scripts {
     libraries: LoadedLibraries,
     /// Compiled Lua functions to free once the running script returns the interpreter.
     gone: Vec<Reference>,
-    /// Set by DEBUG SET-DISABLE-DENY-SCRIPTS: scripts may call DEBUG and CLIENT LIST.
-    pub may_debug: bool,
 }
 
 /// The maximum total source size of the scripts that one worker keeps compiled. Beyond it, all are
@@ -37,8 +90,8 @@ pub struct Scripts {
 /// memory that running scripts also need.
 const TEXT_BYTES_MAX: usize = 32 << 20;
 
-impl Scripts {
-    /// Takes the worker's Lua interpreter for a script that starts running. Panics if another
+impl Compiled {
+    /// Takes the Lua interpreter for a script that starts running. Panics if another
     /// script has it.
     pub fn take_machine(&mut self) -> Interpreter {
         self.machine
@@ -69,10 +122,6 @@ impl Scripts {
         }
     }
 
-    pub fn memory_bytes(&self) -> usize {
-        self.machine.as_ref().map_or(0, Interpreter::used_bytes)
-    }
-
     pub fn script(&self, digest: &Digest) -> Option<&(Arc<Source>, Reference)> {
         self.scripts.get(digest)
     }
@@ -91,8 +140,7 @@ impl Scripts {
         Ok(())
     }
 
-    /// Frees this worker's compiled copy of a script that the node's script cache has evicted.
-    pub fn forget(&mut self, digest: &Digest) {
+    fn forget(&mut self, digest: &Digest) {
         if let Some((source, function)) = self.scripts.remove(digest) {
             self.text_bytes -= source.text.len();
             self.forget_function(function);
@@ -135,17 +183,15 @@ impl<N: Node> Worker<N> {
         self.with_any_machine(|machine| check_library_in(machine, source, true))
     }
 
-    /// Calls `work` with the worker's interpreter, or with a fresh one while a script has that.
-    /// Creating one takes far longer than compiling a short script.
+    /// Calls `work` with an interpreter that no script is using.
     fn with_any_machine<T>(&mut self, work: impl FnOnce(&mut Interpreter) -> T) -> T {
-        if self.scripts().is_taken() {
-            return work(&mut Interpreter::new(REDIS_VERSION));
-        }
-        let machine = self.scripts_mut().machine();
+        let index = self.scripts_mut().free_index();
+        let compiled = self.scripts_mut().at(index);
+        let machine = compiled.machine();
         let result = work(machine);
         machine.collect_garbage_if_grown();
         // The remaining garbage must not count against `maxmemory`.
-        self.memory_use_mut().scripts_bytes = self.scripts().memory_bytes();
+        compiled.bytes = machine.used_bytes();
         result
     }
 }
@@ -162,12 +208,12 @@ mod tests {
     /// so that they do not use up the memory of later scripts.
     #[test]
     fn compiled_scripts_are_dropped_at_the_size_limit() {
-        let mut scripts = Scripts::default();
+        let mut scripts = Compiled::default();
         let mut compile = |number: u8, bytes: usize| {
             let text = format!("return '{}'", "x".repeat(bytes));
             let source = Source::new(text.as_bytes()).unwrap();
             scripts.compile([number; 20], Arc::new(source)).expect("valid Lua");
-            (scripts.scripts.len(), scripts.memory_bytes())
+            (scripts.scripts.len(), scripts.machine().used_bytes())
         };
         let mut most_bytes = 0;
         for number in 0..10 {

@@ -15,6 +15,7 @@ use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_resp::slot::{Slot, slot_of};
 use ringfort_resp::{Protocol, Reply};
 use ringfort_script::{FunctionFlags, Host, HostCallStatus, LogLevel, TickAction};
+use ringfort_store::number_set::NumberSet;
 
 use super::effects::Effects;
 use super::running::RunningScript;
@@ -23,11 +24,13 @@ use crate::admission::Permit;
 use crate::execute::Context;
 use crate::node::Node;
 use crate::pubsub::{home_of, published_kind};
+use crate::unit::Unit;
 use crate::worker::Worker;
 
-/// A script's time slice, in nanoseconds. After each one, its worker runs an event loop iteration,
-/// if only to reply BUSY to other clients.
-pub const TURN_NS: u64 = 10_000_000;
+/// A script's first time slice, in nanoseconds. It is long enough that few scripts become tasks.
+const FIRST_TURN_NS: u64 = 1_000_000;
+/// Each later time slice. Another client's command waits for up to two of them.
+pub const TURN_NS: u64 = 200_000;
 
 /// The state of a running script, kept across time slices.
 pub struct ScriptState {
@@ -56,8 +59,14 @@ pub struct ScriptState {
     /// Whether the script needs more stripe locks than it holds. It is then aborted, rolled back,
     /// and restarted with all stripes locked.
     pub needs_all_stripes: bool,
-    /// The command that the script's task must run while the script is suspended.
-    pub asked: Option<DeferredCommand>,
+    /// The stripes that the script has locked, if it has an undo log.
+    pub stripes: NumberSet,
+    /// Whether it has called a command that may use keys which it has not declared.
+    pub uses_other_keys: bool,
+    /// The index of the declared key that it has used last.
+    pub last_key: usize,
+    /// What the script's task must do while the script is suspended.
+    pub asked: Option<Asked>,
     /// The encoded reply to the command that was run for the script while it was suspended.
     pub answer: Vec<u8>,
     /// The script's shared state for SCRIPT KILL and BUSY errors. `None` until it has run for
@@ -67,6 +76,12 @@ pub struct ScriptState {
     pub propagated: PropagatedCommands,
     pub events: Vec<KeyEvent>,
     pub effects: Effects,
+}
+
+pub enum Asked {
+    Command(DeferredCommand),
+    /// See [`Unit::widen`].
+    AllStripes,
 }
 
 /// A command that a script cannot run synchronously, and hands to its task.
@@ -79,9 +94,39 @@ pub struct DeferredCommand {
 pub struct ScriptHost<'t, N: Node> {
     pub worker: &'t mut Worker<N>,
     pub progress: &'t mut ScriptState,
+    /// The script's declared keys.
+    pub keys: Args<'t>,
+    /// The script's unit, if it is narrowed. It then has its stripes only during each command.
+    pub narrowed: Option<&'t Unit<N>>,
+}
+
+/// Why a script's command has not run.
+enum NotRun {
+    /// It needs more stripes or other workers, or could not be rolled back.
+    NeedsMore,
+    Long,
 }
 
 impl<N: Node> ScriptHost<'_, N> {
+    /// Whether `command` needs nothing but the script's declared keys.
+    fn stays_within_keys(&mut self, command: &Command) -> bool {
+        let (keys, last) = (self.keys, &mut self.progress.last_key);
+        // Scripts with many keys mostly use them in order.
+        let mut is_declared = |name: &[u8]| {
+            let found = (*last..keys.len()).chain(0..*last).find(|at| keys.at(*at) == name);
+            found.inspect(|at| *last = *at).is_some()
+        };
+        match (command.spec.handler, command.spec.only_key()) {
+            _ if !command.spec.takes(command.args.len()) => true,
+            (Handler::Keys(_), Some(at)) => is_declared(command.args.at(at)),
+            (Handler::Keys(_), None) => {
+                !command.has_pattern_keys() && command.keys().all(is_declared)
+            }
+            (Handler::Node(_), _) => false,
+            (Handler::Session(_) | Handler::Script(_) | Handler::Container, _) => true,
+        }
+    }
+
     /// Checks that a script may run the command `found`, which is `None` if unknown: its arity and
     /// flags, ACL permissions, memory, the node's state and cluster slots. Returns it with a
     /// permit.
@@ -169,14 +214,14 @@ impl<N: Node> ScriptHost<'_, N> {
     }
 
     /// Runs a script's command, appending to `reply`, if it needs only this worker and the script's
-    /// locks. Returns false, without running it, if it needs more or could not be rolled back.
+    /// locks, and is short.
     fn run(
         &mut self,
         command: &Command,
         permit: Permit,
         protocol: Protocol,
         reply: &mut Vec<u8>,
-    ) -> bool {
+    ) -> Result<(), NotRun> {
         let args = &command.args;
         let (worker, progress) = (&mut *self.worker, &mut *self.progress);
         let context = Context { protocol, ..progress.context }.for_script();
@@ -184,23 +229,24 @@ impl<N: Node> ScriptHost<'_, N> {
         match command.spec.handler {
             Handler::Keys(handler) => {
                 if progress.undo.is_some()
-                    && !worker.keyspace().lock_set().has_all(&worker.stripes_of(command))
+                    && progress.uses_other_keys
+                    && !progress.stripes.has_all(&worker.stripes_of(command))
                 {
-                    return false;
+                    return Err(NotRun::NeedsMore);
                 }
                 if let Some(undo) = &mut progress.undo {
                     let so_far =
                         (&progress.propagated, &progress.events[..], context.database, context.now);
                     if !undo.prepare(worker, so_far, command) {
-                        return false;
+                        return Err(NotRun::NeedsMore);
                     }
                 }
                 worker.server_mut().clock_mut().start_timing();
                 let propagated = worker.keyspace().propagated.len();
                 let admitted = permit.admit(*command, handler, context);
-                worker.run_for_script(&admitted, reply, &mut progress.effects);
+                let has_run = worker.run_for_script(&admitted, reply, &mut progress.effects);
                 worker.keyspace_mut().propagated.restrict_from(propagated, progress.targets);
-                return true;
+                return if has_run { Ok(()) } else { Err(NotRun::Long) };
             }
             Handler::Session(SessionCommand::Select) => {
                 let mut reply = Reply::new(reply, protocol);
@@ -232,19 +278,26 @@ impl<N: Node> ScriptHost<'_, N> {
                 }
                 Reply::new(reply, protocol).int(receivers as i64);
             }
-            _ => return false,
+            _ => return Err(NotRun::NeedsMore),
         }
         worker.server_mut().clock_mut().start_timing();
         progress.effects.ran(worker, command, failed);
-        true
+        Ok(())
     }
-}
 
-impl<N: Node> Host for ScriptHost<'_, N> {
-    fn call(&mut self, args: &Args, protocol: Protocol, reply: &mut Vec<u8>) -> HostCallStatus {
-        self.limit_effects();
-        let meant = self.worker.server().settings().resolve_rename(args);
-        let found = meant.command(ProcessRole::OfData, *args);
+    fn restart(&mut self) -> HostCallStatus {
+        self.progress.needs_all_stripes = true;
+        HostCallStatus::Never
+    }
+
+    /// Checks and runs a command, or hands it to the script's task. The stripes are accessible.
+    #[inline(always)]
+    fn admit_and_run(
+        &mut self,
+        found: Option<Command>,
+        protocol: Protocol,
+        reply: &mut Vec<u8>,
+    ) -> HostCallStatus {
         let (command, permit) = match self.admit(found) {
             Ok(admitted) => admitted,
             Err(error) => {
@@ -266,25 +319,63 @@ impl<N: Node> Host for ScriptHost<'_, N> {
         if let Some(line) = self.worker.server().monitor_line_of_script(database, &command) {
             self.progress.effects.monitor(line);
         }
-        if self.run(&command, permit, protocol, reply) {
-            return HostCallStatus::Done;
+        match self.run(&command, permit, protocol, reply) {
+            Ok(()) => HostCallStatus::Done,
+            Err(NotRun::NeedsMore) if self.progress.undo.is_some() => self.restart(),
+            Err(NotRun::NeedsMore | NotRun::Long) => {
+                let command = DeferredCommand { command: command.into(), protocol };
+                self.progress.asked = Some(Asked::Command(command));
+                HostCallStatus::Later
+            }
+        }
+    }
+
+    #[cold]
+    fn call_narrowed(
+        &mut self,
+        unit: &Unit<N>,
+        found: Option<Command>,
+        protocol: Protocol,
+        reply: &mut Vec<u8>,
+    ) -> HostCallStatus {
+        if !self.progress.uses_other_keys {
+            let (progress, keys) = (&mut *self.progress, self.keys);
+            return unit.enter(self.worker, |worker| {
+                ScriptHost { worker, progress, keys, narrowed: None }
+                    .admit_and_run(found, protocol, reply)
+            });
         }
         if self.progress.undo.is_some() {
-            self.progress.needs_all_stripes = true;
-            return HostCallStatus::Never;
+            return self.restart();
         }
-        self.progress.asked = Some(DeferredCommand { command: command.into(), protocol });
-        HostCallStatus::Later
+        self.progress.asked = Some(Asked::AllStripes);
+        HostCallStatus::Again
+    }
+}
+
+impl<N: Node> Host for ScriptHost<'_, N> {
+    fn call(&mut self, args: &Args, protocol: Protocol, reply: &mut Vec<u8>) -> HostCallStatus {
+        self.limit_effects();
+        let meant = self.worker.server().settings().resolve_rename(args);
+        let found = meant.command(ProcessRole::OfData, *args);
+        if let Some(command) = found.as_ref().filter(|_| !self.progress.uses_other_keys) {
+            self.progress.uses_other_keys = !self.stays_within_keys(command);
+        }
+        match self.narrowed {
+            None => self.admit_and_run(found, protocol, reply),
+            Some(unit) => self.call_narrowed(unit, found, protocol, reply),
+        }
     }
 
     fn take_reply(&mut self, reply: &mut Vec<u8>) {
-        reply.append(&mut self.progress.answer);
+        *reply = std::mem::take(&mut self.progress.answer);
     }
 
     fn tick(&mut self) -> TickAction {
+        let turn_ns = if self.progress.running.is_none() { FIRST_TURN_NS } else { TURN_NS };
         // In a simulation, a short loop is enough for a script to outlast its time slice.
         #[cfg(feature = "simulation")]
-        ringfort_net::simulation::advance_us(TURN_NS / 2000);
+        ringfort_net::simulation::advance_us(turn_ns / 2000);
         let progress = &self.progress;
         if progress.needs_all_stripes {
             return TickAction::End("Script is restarting with all stripes locked".to_owned());
@@ -295,7 +386,7 @@ impl<N: Node> Host for ScriptHost<'_, N> {
             let name = if running.is_function { "FUNCTION KILL" } else { "SCRIPT KILL" };
             return TickAction::End(format!("Script killed by user with {name}."));
         }
-        match Ticks::now().since_ns(progress.turn_began) > TURN_NS {
+        match Ticks::now().since_ns(progress.turn_began) > turn_ns {
             true => TickAction::Leave,
             false => TickAction::Continue,
         }

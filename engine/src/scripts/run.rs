@@ -6,9 +6,11 @@
 //!    workers, it is rolled back ([`undo`](super::undo)) and restarted with all stripes locked.
 //!    A function of a stateful library locks all stripes before it starts.
 //! 3. A script that runs for longer than a time slice becomes a task. It yields after each slice,
-//!    so that its worker can serve other connections, and keeps its locks until it ends.
-//! 4. That task also runs the commands that involve other workers or need the client's connection,
-//!    while the script is suspended.
+//!    so that its worker can serve other connections, and keeps its keys locked ([`Unit`]).
+//! 4. That task also runs the commands that are long, involve other workers or need the client's
+//!    connection, while the script is suspended.
+
+use std::rc::Rc;
 
 use ringfort_commands::table::{Command, Handler, OwnedCommand, ScriptCommand};
 use ringfort_net::Ticks;
@@ -17,26 +19,32 @@ use ringfort_server::{ConnectionId, Flow, Role, Service};
 use ringfort_store::number_set::NumberSet;
 
 use super::effects::EffectCounts;
-use super::host::{DeferredCommand, ScriptState, TURN_NS};
+use super::host::{Asked, DeferredCommand, ScriptState, TURN_NS};
 use super::time_slices::{Request, ScriptRun, SliceOutcome};
 use crate::client::Client;
+use crate::execute::Context;
 use crate::locks::{Locked, TaskGuard, all_stripes};
+use crate::long_commands::run_in_unit;
 use crate::node::Node;
 use crate::transaction::{run_for_node, run_session_command};
+use crate::unit::Unit;
+use crate::worker::WorkerHandle;
 use crate::worker::{Connection, Worker};
 
 impl<N: Node> Worker<N> {
-    /// Returns the stripes that a script locks initially: those of its declared keys, plus this
-    /// worker's first stripe. The latter guards the worker's only Lua interpreter, so that no other
-    /// script can start while one is suspended. With a single worker, returns all stripes.
+    /// Returns the stripes that a script locks initially: those of its declared keys, and at least
+    /// one, so that whoever locks all stripes waits for it.
     fn stripes_of_script(&self, command: &Command) -> NumberSet {
-        // With a single worker this blocks nobody, and a script with all stripes needs no rollback.
-        if self.server().workers() == 1 {
+        let (locks, own) = (self.keyspace().lock_set(), self.keyspace().own);
+        // On a single worker all stripes are free of charge, and spare the script its undo log.
+        // Without a free interpreter, they make it wait for the suspended scripts.
+        if locks.has_everything() || self.scripts().is_full() {
             return all_stripes();
         }
-        let mut stripes = self.stripes_of(command);
-        stripes.insert(self.keyspace().own.at(0));
-        stripes
+        match self.stripes_of(command) {
+            stripes if !stripes.is_empty() => stripes,
+            _ => NumberSet::of(own.iter().find(|it| !locks.is_parked(*it)).unwrap_or(own.at(0))),
+        }
     }
 }
 
@@ -63,7 +71,9 @@ pub fn start<N: Node>(
     locked.server_mut().feed_monitors(connection, command);
     let context = locked.context_of(connection);
     let user = connection.session().restricted_user();
-    let request = Request { which, command: *command, context, user, stripes, out_of_memory };
+    let is_exclusive = stripes == all_stripes();
+    let request =
+        Request { which, command: *command, context, user, stripes, is_exclusive, out_of_memory };
     let mut run = match locked.begin_script(&request) {
         Ok(Some(run)) => run,
         Ok(None) => {
@@ -72,7 +82,7 @@ pub fn start<N: Node>(
         }
         Err(error) => return locked.fail(connection, command, error),
     };
-    let step = locked.step(&mut run);
+    let step = locked.step(&mut run, command, None);
     if run.progress.was_denied {
         locked.server().complete_acl_log_entries(connection);
     }
@@ -93,19 +103,23 @@ pub fn start<N: Node>(
             restart(locked, index, connection, which, command, before)
         }
         SliceOutcome::Yielded => {
-            let (command, locked) =
-                (OwnedCommand::from(*command), TaskGuard::park(locked, stripes));
+            let (command, locked) = (owned(command), TaskGuard::park(locked, stripes));
             worker.start_task(index, connection, move |client| async move {
-                match resume_as_task(&client, locked, run, &command.get()).await {
+                let unit = Unit::new(&client.worker, locked, Rc::clone(&command));
+                match resume_as_task(&client, unit, run, &command[0].get()).await {
                     Ok(reply) => reply,
                     Err(published) => {
                         let before = Restart { out_of_memory, published };
-                        run_with_all(client, which, &command.get(), before).await
+                        run_with_all(client, which, command, before).await
                     }
                 }
             })
         }
     }
+}
+
+fn owned(command: &Command) -> Rc<[OwnedCommand]> {
+    Rc::new([OwnedCommand::from(*command)])
 }
 
 /// The state that a script keeps when it restarts with all stripes locked.
@@ -126,9 +140,9 @@ fn restart<N: Node>(
     command: &Command,
     before: Restart,
 ) -> Flow {
-    let command = OwnedCommand::from(*command);
+    let command = owned(command);
     worker.start_task(index, connection, move |client| async move {
-        run_with_all(client, which, &command.get(), before).await
+        run_with_all(client, which, command, before).await
     })
 }
 
@@ -136,11 +150,12 @@ fn restart<N: Node>(
 /// back and must restart, returns the effects that it has published.
 async fn resume_as_task<N: Node>(
     client: &Client<N>,
-    locked: TaskGuard,
+    mut unit: Unit<N>,
     mut run: ScriptRun,
     command: &Command<'_>,
 ) -> Result<Vec<u8>, EffectCounts> {
-    let reply = resume(client, &locked, &mut run, command).await;
+    let reply = resume(client, &mut unit, &mut run, command).await;
+    let locked = unit.into_guard();
     let reply = reply.ok_or(run.progress.effects.published());
     let mut progress = client.worker.borrow_mut().finish_script(run);
     // The writes of commands that the task ran come first, in order.
@@ -164,9 +179,10 @@ fn end_propagated<N: Node>(client: &Client<N>, progress: &mut ScriptState) {
 async fn run_with_all<N: Node>(
     mut client: Client<N>,
     which: ScriptCommand,
-    command: &Command<'_>,
+    commands: Rc<[OwnedCommand]>,
     before: Restart,
 ) -> Vec<u8> {
+    let command = &commands[0].get();
     client.worker.borrow_mut().stats_mut().transactions += 1;
     // Writes may have been paused during the script's first attempt.
     let entered = client.enter_late_if(all_stripes(), |worker| worker.may_write(command)).await;
@@ -179,40 +195,42 @@ async fn run_with_all<N: Node>(
     client.now = now;
     client.renew_user();
     client.hold_invalidations();
-    let reply = run_locked(&client, &locked, which, command, before).await;
-    client.leave(locked);
+    let mut unit = Unit::new(&client.worker, locked, Rc::clone(&commands));
+    let reply = run_locked(&client, &mut unit, which, command, before).await;
+    client.leave(unit.into_guard());
     reply
 }
 
-/// Runs a script inside a task that has locked all stripes, such as a transaction, and returns its
+/// Runs a script inside an exclusive unit, such as a transaction, and returns its
 /// reply. `out_of_memory` says whether the node stayed over `maxmemory` after evicting.
 pub async fn run_inside<N: Node>(
     client: &Client<N>,
-    locked: &TaskGuard,
+    unit: &mut Unit<N>,
     which: ScriptCommand,
     command: &Command<'_>,
     out_of_memory: bool,
 ) -> Vec<u8> {
     let before = Restart { out_of_memory, published: EffectCounts::default() };
-    run_locked(client, locked, which, command, before).await
+    run_locked(client, unit, which, command, before).await
 }
 
 async fn run_locked<N: Node>(
     client: &Client<N>,
-    locked: &TaskGuard,
+    unit: &mut Unit<N>,
     which: ScriptCommand,
     command: &Command<'_>,
     Restart { out_of_memory, published }: Restart,
 ) -> Vec<u8> {
     let worker = &client.worker;
-    let (context, stripes) = (client.context(), locked.stripes());
-    let user = client.restricted_user();
-    let request = Request { which, command: *command, context, user, stripes, out_of_memory };
+    let (context, stripes) = (client.context(), unit.guard().stripes());
+    let (user, is_exclusive) = (client.restricted_user(), unit.is_exclusive());
+    let request =
+        Request { which, command: *command, context, user, stripes, is_exclusive, out_of_memory };
     // The wait for the locks is not part of a refused script's duration.
     worker.borrow_mut().server_mut().clock_mut().start_timing();
-    let begun = locked.with(worker, |worker| worker.begin_script(&request));
+    let begun = unit.with(|worker| worker.begin_script(&request));
     let mut run = match begun {
-        Ok(run) => run.expect("all stripes are locked"),
+        Ok(run) => run.expect("the unit is exclusive"),
         Err(error) => {
             if client.caller.is_primary {
                 worker.borrow_mut().note_primary_error(command.spec, &error);
@@ -222,13 +240,12 @@ async fn run_locked<N: Node>(
         }
     };
     run.progress.effects.skip(published);
-    let step = locked.with(worker, |worker| worker.step(&mut run));
-    let reply = match step {
+    let reply = match step(worker, unit, &mut run, command) {
         SliceOutcome::Ended(outcome) => {
             worker.borrow_mut().count_script(&run, command, &outcome);
             outcome.reply
         }
-        _ => resume(client, locked, &mut run, command)
+        _ => resume(client, unit, &mut run, command)
             .await
             .expect("a script with all stripes locked never restarts"),
     };
@@ -239,42 +256,99 @@ async fn run_locked<N: Node>(
     reply
 }
 
+/// Runs one time slice of a script in `unit`.
+fn step<N: Node>(
+    worker: &WorkerHandle<N>,
+    unit: &mut Unit<N>,
+    run: &mut ScriptRun,
+    command: &Command,
+) -> SliceOutcome {
+    if unit.is_narrowed() {
+        let worker = &mut *worker.borrow_mut();
+        worker.publish_propagated();
+        return worker.step(run, command, Some(unit));
+    }
+    let outcome = unit.with(|worker| worker.step(run, command, None));
+    if run.progress.uses_other_keys {
+        unit.note_undeclared_key();
+    }
+    outcome
+}
+
 /// Resumes a script until it ends, and returns its reply. Yields to the event loop after each time
 /// slice, and runs the commands that the script hands over. Returns `None` if the script was rolled
 /// back and must restart.
 async fn resume<N: Node>(
     client: &Client<N>,
-    locked: &TaskGuard,
+    unit: &mut Unit<N>,
     run: &mut ScriptRun,
     command: &Command<'_>,
 ) -> Option<Vec<u8>> {
     let worker = &client.worker;
+    let narrow = |unit: &mut Unit<N>, run: &mut ScriptRun| {
+        unit.narrow();
+        worker.borrow_mut().announce(run, &command.args, unit.guard().stripes());
+    };
+    if run.progress.uses_other_keys && !unit.is_narrowed() {
+        unit.note_undeclared_key();
+    }
     let mut iteration_began = Ticks::now();
     loop {
         let asked = run.progress.asked.take();
-        let mut is_time_up = asked.is_none();
-        if let Some(asked) = asked {
-            client.add_all_propagated(run.progress.propagated.take());
-            run.progress.answer = answer(client, locked, run, asked).await;
-            // The reply may be immediate, so a script that calls only such commands would otherwise
-            // never yield.
-            is_time_up = Ticks::now().since_ns(iteration_began) > TURN_NS;
+        let is_slice_over = asked.is_none();
+        match asked {
+            None => {}
+            Some(Asked::AllStripes) => unit.widen().await,
+            Some(Asked::Command(asked))
+                if matches!(asked.command.spec.handler, Handler::Keys(_)) =>
+            {
+                narrow(unit, run);
+                run_long(worker, unit, &mut run.progress, asked).await;
+            }
+            Some(Asked::Command(asked)) => {
+                client.add_all_propagated(run.progress.propagated.take());
+                run.progress.answer = answer(client, unit.guard(), run, asked).await;
+            }
         }
-        if is_time_up {
-            worker.borrow_mut().announce(run, &command.args);
+        // A reply may be immediate, so a script that calls only such commands would otherwise never
+        // yield.
+        if is_slice_over || Ticks::now().since_ns(iteration_began) > TURN_NS {
+            narrow(unit, run);
             next_iteration().await;
             iteration_began = Ticks::now();
         }
-        let step = locked.with(worker, |worker| worker.step(run));
-        match step {
+        match step(worker, unit, run, command) {
             SliceOutcome::Yielded => {}
             SliceOutcome::NeedsAllStripes => return None,
             SliceOutcome::Ended(outcome) => {
-                worker.borrow_mut().count_script(run, command, &outcome);
+                let mut worker = worker.borrow_mut();
+                worker.count_script(run, command, &outcome);
+                if unit.has_stopped_node() {
+                    worker.note_stopped_node(run);
+                }
                 return Some(outcome.reply);
             }
         }
     }
+}
+
+/// Runs a long key command for a suspended script.
+async fn run_long<N: Node>(
+    worker: &WorkerHandle<N>,
+    unit: &mut Unit<N>,
+    progress: &mut ScriptState,
+    DeferredCommand { command, protocol }: DeferredCommand,
+) {
+    let (command, context) = (command.get(), Context { protocol, ..progress.context }.for_script());
+    let finished = run_in_unit(worker, unit, command, context).await;
+    unit.with(|worker| {
+        worker.as_part_of_script(progress, |worker, progress| {
+            progress.answer =
+                worker.finish_job(&command, context, finished, Some(&mut progress.effects));
+            worker.keyspace_mut().propagated.restrict_from(0, progress.targets);
+            progress.propagated.append_all(worker.take_propagated());
+        });
+    });
 }
 
 /// Runs a command for a suspended script and returns the reply. Such a command involves other

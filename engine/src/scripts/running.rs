@@ -1,6 +1,7 @@
 //! The registry of long-running scripts, used for BUSY errors, SCRIPT KILL and FUNCTION KILL.
 
 use std::sync::Arc;
+use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8};
 
@@ -31,7 +32,7 @@ pub struct RunningScript {
     pub command: OwnedArgs,
     pub started_ms: u64,
     /// The stripes that the script has locked.
-    pub stripes: NumberSet,
+    pub stripes: Mutex<NumberSet>,
     /// The script came from this node's primary and cannot be killed.
     pub by_primary: bool,
     /// The script has run for `busy-reply-threshold`, so clients that need its stripes get BUSY.
@@ -61,7 +62,7 @@ impl KillState {
     }
 }
 
-/// The long-running scripts, at most one per worker.
+/// The long-running scripts.
 pub type Running = Vec<Arc<RunningScript>>;
 
 impl RunningScript {
@@ -126,7 +127,11 @@ impl<N: Node> Worker<N> {
             return None;
         }
         let needs = match command.spec.handler {
-            Handler::Keys(_) => self.stripes_of(command),
+            Handler::Keys(_) if command.waits_for_keys() => self.stripes_of(command),
+            Handler::Keys(_) => match self.without_hosted(command, self.stripes_of(command)) {
+                needs if needs.is_empty() && command.keys().len() > 0 => return None,
+                needs => needs,
+            },
             _ => all_stripes(),
         };
         self.busy_error_for(&needs)
@@ -140,7 +145,9 @@ impl<N: Node> Worker<N> {
         }
         let all = lock(&self.shared().running);
         let mut busy = all.iter().filter(|running| running.is_busy.load(Relaxed));
-        let has = |running: &&Arc<RunningScript>| needs.is_empty() || needs.meets(&running.stripes);
+        let has = |running: &&Arc<RunningScript>| {
+            needs.is_empty() || needs.meets(&lock(&running.stripes))
+        };
         busy.find(has).map(|running| running.busy())
     }
 
@@ -172,7 +179,7 @@ mod tests {
             is_function: false,
             command: OwnedArgs::default(),
             started_ms: 0,
-            stripes: NumberSet::default(),
+            stripes: Mutex::default(),
             by_primary: false,
             is_busy: false.into(),
             fate: KillState::new(has_written),

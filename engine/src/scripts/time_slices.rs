@@ -27,8 +27,8 @@ use super::loaded::LoadedLibraries;
 use super::running::{KillState, RunningScript};
 use super::undo::Undo;
 use crate::execute::Context;
-use crate::locks::all_stripes;
 use crate::node::Node;
+use crate::unit::Unit;
 use crate::worker::Worker;
 
 /// A client's request to run a script or function.
@@ -41,6 +41,8 @@ pub struct Request<'a> {
     pub user: Option<&'a Arc<User>>,
     /// The stripes that are locked for the script.
     pub stripes: NumberSet,
+    /// Whether it has begun with all stripes, or its transaction has; see [`Unit`].
+    pub is_exclusive: bool,
     /// Whether the node stayed over `maxmemory` after evicting for the script
     /// ([`Worker::make_room_for`]), which happens before the stripes are locked.
     pub out_of_memory: bool,
@@ -49,12 +51,17 @@ pub struct Request<'a> {
 /// A running script. It owns a Lua interpreter until it ends.
 pub struct ScriptRun {
     machine: Interpreter,
-    /// Set if the interpreter is that of the stateful libraries, and not the worker's.
-    borrowed: Option<Borrowed>,
+    home: Home,
     pub progress: ScriptState,
     name: ScriptName,
     started: Ticks,
-    stripes: NumberSet,
+}
+
+/// Where a running script's interpreter belongs.
+enum Home {
+    /// The index among the worker's interpreters.
+    Worker(usize),
+    StatefulLibraries(Borrowed),
 }
 
 /// The stateful libraries and their memory accounting, while a worker has their interpreter.
@@ -110,7 +117,9 @@ impl<N: Node> Worker<N> {
     /// run. Fails if it is missing or invalid, or if its flags, its keys or the node's state forbid
     /// running it. Returns `None` if it can run only with all stripes locked.
     pub(crate) fn begin_script(&mut self, request: &Request) -> Result<Option<ScriptRun>, Error> {
-        let Request { which, command, context, user, stripes, out_of_memory } = request;
+        let Request { which, command, context, user, stripes, is_exclusive, out_of_memory } =
+            request;
+        let index = self.scripts_mut().free_index();
         let args = &command.args;
         let started = Ticks::now();
         if *which == ScriptCommand::Evalsha && args[1].len() != 40 {
@@ -130,7 +139,7 @@ impl<N: Node> Worker<N> {
         let (name, flags) = match (found, &functions) {
             (Some(digest), _) => {
                 let text = (*which == ScriptCommand::Eval).then(|| &args[1]);
-                let source = self.known_script(digest, text)?;
+                let source = self.known_script(index, digest, text)?;
                 (ScriptName::Script(digest), source.flags)
             }
             (None, functions) => {
@@ -150,7 +159,7 @@ impl<N: Node> Worker<N> {
             self.check_keys(std::iter::once(*command), context.database, caller)?;
         }
         let out_of_memory = self.admit_script(flags, reads_only, *context, *out_of_memory)?;
-        if is_stateful && *stripes != all_stripes() {
+        if is_stateful && !is_exclusive {
             return Ok(None);
         }
         let call = ScriptInvocation {
@@ -160,18 +169,20 @@ impl<N: Node> Worker<N> {
             protocol: context.protocol,
             reply_bytes_max: self.keyspace().settings.reply_limit(context.caller.is_subscriber),
         };
-        let (machine, borrowed) = match (&name, functions) {
+        let (machine, home) = match (&name, functions) {
             (ScriptName::Function(name), Some(all)) if is_stateful => {
                 self.begin_stateful_function(name, &all, call)?
             }
             (ScriptName::Function(name), Some(all)) => {
-                (self.scripts_mut().begin_function(name, &all, call).ok_or(NO_FUNCTION)?, None)
+                let machine = self.scripts_mut().at(index).begin_function(name, &all, call);
+                (machine.ok_or(NO_FUNCTION)?, Home::Worker(index))
             }
             _ => {
-                let mut machine = self.scripts_mut().take_machine();
-                let compiled = found.and_then(|digest| self.scripts().script(&digest));
-                machine.begin(&compiled.expect("the script was compiled above").1, call);
-                (machine, None)
+                let compiled = self.scripts_mut().at(index);
+                let mut machine = compiled.take_machine();
+                let script = found.and_then(|digest| compiled.script(&digest));
+                machine.begin(&script.expect("the script was compiled above").1, call);
+                (machine, Home::Worker(index))
             }
         };
         let has = |flag| flags.is_some_and(|flags| flags.intersects(flag));
@@ -186,7 +197,10 @@ impl<N: Node> Worker<N> {
             out_of_memory,
             slot,
             turn_began: started,
-            undo: (*stripes != all_stripes()).then(Undo::default),
+            undo: (!is_exclusive).then(Undo::default),
+            stripes: *stripes,
+            uses_other_keys: false,
+            last_key: 0,
             needs_all_stripes: false,
             asked: None,
             answer: Vec::new(),
@@ -197,7 +211,7 @@ impl<N: Node> Worker<N> {
         };
         // This worker's earlier writes are not part of the script's transaction.
         self.publish_propagated();
-        Ok(Some(ScriptRun { machine, borrowed, progress, name, started, stripes: *stripes }))
+        Ok(Some(ScriptRun { machine, home, progress, name, started }))
     }
 
     /// Borrows the interpreter of the stateful libraries, and prepares the call in it.
@@ -206,17 +220,26 @@ impl<N: Node> Worker<N> {
         name: &str,
         all: &Version<Functions>,
         call: ScriptInvocation,
-    ) -> Result<(Interpreter, Option<Borrowed>), Error> {
+    ) -> Result<(Interpreter, Home), Error> {
         let (mut machine, mut libraries, counted_bytes) = self.shared().stateful_libraries.take();
         let function = libraries.function(&mut machine, all.number, all, name);
         let begun = function.map(|function| machine.begin(function, call));
-        let mut borrowed = Borrowed { libraries, counted_bytes };
+        let mut home = Home::StatefulLibraries(Borrowed { libraries, counted_bytes });
         if begun.is_none() {
-            self.count_interpreter(&machine, Some(&mut borrowed));
-            self.shared().stateful_libraries.give_back(machine, borrowed.libraries);
+            self.count_interpreter(&machine, &mut home);
+            self.give_back(machine, home);
             return Err(NO_FUNCTION);
         }
-        Ok((machine, Some(borrowed)))
+        Ok((machine, home))
+    }
+
+    fn give_back(&mut self, machine: Interpreter, home: Home) {
+        match home {
+            Home::Worker(index) => self.scripts_mut().at(index).give_back(machine),
+            Home::StatefulLibraries(it) => {
+                self.shared().stateful_libraries.give_back(machine, it.libraries)
+            }
+        }
     }
 
     /// Frees the interpreter of the stateful libraries once they have all been deleted. Called
@@ -228,21 +251,26 @@ impl<N: Node> Worker<N> {
 
     /// Updates the memory of Lua, which does not count against `maxmemory`, after `machine` has
     /// run.
-    fn count_interpreter(&mut self, machine: &Interpreter, borrowed: Option<&mut Borrowed>) {
+    fn count_interpreter(&mut self, machine: &Interpreter, home: &mut Home) {
         let bytes = machine.used_bytes();
-        match borrowed {
-            None => self.memory_use_mut().scripts_bytes = bytes,
-            Some(Borrowed { counted_bytes, .. }) => {
+        match home {
+            Home::Worker(index) => self.scripts_mut().at(*index).bytes = bytes,
+            Home::StatefulLibraries(Borrowed { counted_bytes, .. }) => {
                 let before = std::mem::replace(counted_bytes, bytes);
                 self.memory_use_mut().stateful_libraries_bytes += bytes as isize - before as isize;
             }
         }
     }
 
-    /// Looks up the script with this digest and compiles it if necessary. `text` is the source from
-    /// EVAL, which is added to the cache if new.
-    fn known_script(&mut self, digest: Digest, text: Option<&[u8]>) -> Result<Arc<Source>, Error> {
-        if let Some((source, _)) = self.scripts().script(&digest) {
+    /// Looks up the script with this digest, and has interpreter `index` compile it if necessary.
+    /// `text` is the source from EVAL, which is added to the cache if new.
+    fn known_script(
+        &mut self,
+        index: usize,
+        digest: Digest,
+        text: Option<&[u8]>,
+    ) -> Result<Arc<Source>, Error> {
+        if let Some((source, _)) = self.scripts_mut().at(index).script(&digest) {
             let source = Arc::clone(source);
             self.shared().scripts.use_again(&source);
             return Ok(source);
@@ -253,7 +281,7 @@ impl<N: Node> Worker<N> {
             (None, Some(text)) => Arc::new(Source::new(text)?),
             (None, None) => return Err(NO_SCRIPT),
         };
-        self.scripts_mut().compile(digest, Arc::clone(&source))?;
+        self.scripts_mut().at(index).compile(digest, Arc::clone(&source))?;
         if text.is_some() {
             for evicted in self.shared().scripts.add(digest, Arc::clone(&source), false) {
                 self.post_all(move |worker| worker.scripts_mut().forget(&evicted));
@@ -297,44 +325,63 @@ impl<N: Node> Worker<N> {
         Ok(false)
     }
 
-    /// Runs a script until it ends or yields. Rolls it back if it needs more locks.
-    pub fn step(&mut self, run: &mut ScriptRun) -> SliceOutcome {
-        run.progress.turn_began = Ticks::now();
-        let outcome = self.as_part_of_unit(|worker| worker.run_slice(run));
-        let progress = &mut run.progress;
+    /// Runs a script until it ends or yields. Rolls it back if it needs more locks. Its stripes must
+    /// be accessible, unless its unit is `narrowed`.
+    pub(crate) fn step(
+        &mut self,
+        run: &mut ScriptRun,
+        command: &Command,
+        narrowed: Option<&Unit<N>>,
+    ) -> SliceOutcome {
+        let ScriptRun { machine, home, progress, .. } = run;
+        let count = number::parse_count(command.args.at(2)).expect("the script has begun");
+        let (keys, mut outcome) = (command.args.from(3).first(count), None);
+        progress.turn_began = Ticks::now();
+        self.as_part_of_script(progress, |worker, progress| {
+            outcome = machine.resume(&mut ScriptHost { worker, progress, keys, narrowed });
+        });
+        self.count_interpreter(machine, home);
+        let is_restarted = outcome.is_some() && progress.needs_all_stripes;
+        let mut settle = |worker: &mut Worker<N>| {
+            if !worker.keyspace().propagated.is_empty() {
+                progress.propagated.append_all(worker.take_propagated());
+            }
+            if is_restarted {
+                worker.take_back(progress);
+            }
+        };
+        match narrowed {
+            Some(unit) => unit.enter(self, settle),
+            None => settle(self),
+        }
         match outcome {
             None => SliceOutcome::Yielded,
-            Some(_) if progress.needs_all_stripes => {
-                self.take_back(progress);
-                SliceOutcome::NeedsAllStripes
-            }
+            Some(_) if is_restarted => SliceOutcome::NeedsAllStripes,
             Some(outcome) => SliceOutcome::Ended(outcome),
         }
     }
 
-    /// Resumes a script, and collects what it has written and published. Returns `None` if it
-    /// yields.
-    fn run_slice(&mut self, run: &mut ScriptRun) -> Option<ScriptOutcome> {
-        let (mut outcome, counters) = (None, self.key_counters());
-        let events = self.collect_key_events(|worker| {
-            outcome = run.machine.resume(&mut ScriptHost { worker, progress: &mut run.progress });
+    /// Runs `work` for a script, and collects the events and effects that it causes.
+    #[inline]
+    pub(super) fn as_part_of_script(
+        &mut self,
+        progress: &mut ScriptState,
+        work: impl FnOnce(&mut Self, &mut ScriptState),
+    ) {
+        self.as_part_of_unit(|worker| {
+            let counters = worker.key_counters();
+            let events = worker.collect_key_events(|worker| work(worker, progress));
+            worker.hold_key_counters(counters, &mut progress.effects);
+            if !progress.needs_all_stripes {
+                worker.publish_effects(progress);
+            }
+            progress.events.extend(events);
         });
-        self.count_interpreter(&run.machine, run.borrowed.as_mut());
-        let progress = &mut run.progress;
-        self.hold_key_counters(counters, &mut progress.effects);
-        if !progress.needs_all_stripes {
-            self.publish_effects(progress);
-        }
-        progress.events.extend(events);
-        if !self.keyspace().propagated.is_empty() {
-            progress.propagated.append_all(self.take_propagated());
-        }
-        outcome
     }
 
     /// Registers a script that has run for longer than a time slice, so that SCRIPT KILL finds it.
     /// Once it has run for `busy-reply-threshold`, clients that wait for its stripes get BUSY.
-    pub fn announce(&mut self, run: &mut ScriptRun, args: &Args) {
+    pub fn announce(&mut self, run: &mut ScriptRun, args: &Args, stripes: NumberSet) {
         let elapsed_ms = Ticks::now().since_ns(run.started) / 1_000_000;
         let running = run.progress.running.get_or_insert_with(|| {
             let running = Arc::new(RunningScript {
@@ -342,7 +389,7 @@ impl<N: Node> Worker<N> {
                 is_function: matches!(run.name, ScriptName::Function(_)),
                 command: OwnedArgs::from(*args),
                 started_ms: (self.server().now().mono_us / 1000).saturating_sub(elapsed_ms),
-                stripes: run.stripes,
+                stripes: stripes.into(),
                 by_primary: run.progress.context.caller.is_primary,
                 is_busy: false.into(),
                 fate: KillState::new(run.progress.has_written),
@@ -351,16 +398,14 @@ impl<N: Node> Worker<N> {
             running
         });
         let running = Arc::clone(running);
+        *ringfort_server::lock(&running.stripes) = stripes;
         self.refuse_waiters_of(&running, elapsed_ms);
     }
 
     /// Ends a script and gives its interpreter back. The result holds the writes and
     /// events that are yet to be published.
     pub(crate) fn finish_script(&mut self, run: ScriptRun) -> ScriptState {
-        match run.borrowed {
-            None => self.scripts_mut().give_back(run.machine),
-            Some(it) => self.shared().stateful_libraries.give_back(run.machine, it.libraries),
-        }
+        self.give_back(run.machine, run.home);
         let mut progress = run.progress;
         self.end_running(progress.running.take());
         progress
@@ -388,6 +433,12 @@ impl<N: Node> Worker<N> {
         }
         self.server_mut().clock_mut().time_since(run.started);
         self.count_answered(command, context.client, error.is_some(), outcome.reply.len());
+    }
+
+    /// Tells the reader of the slow log that the script just counted has delayed all clients.
+    pub(crate) fn note_stopped_node(&mut self, run: &ScriptRun) {
+        let ns = self.server().clock().timed_since().since_ns(run.started);
+        self.server_mut().annotate_slow_command(ns, "locked all keys");
     }
 
     /// Logs a script's writes as one transaction, then publishes its keyspace events.

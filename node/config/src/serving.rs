@@ -73,6 +73,8 @@ impl Config {
             latency_percentiles,
             http: self.http_settings(),
             spin_us: self.threading.io_spin_us.into(),
+            long_command_ns: usize::try_from(self.threading.long_command_threshold_us)
+                .map_or(usize::MAX, |us| us * 1000),
             balances_connections: self.threading.connection_balancing,
             hz: self.process.hz as u64,
             ..Settings::default()

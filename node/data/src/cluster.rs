@@ -167,6 +167,11 @@ pub fn is_gone(worker: &Worker, key: &[u8]) -> bool {
     gone.is_some_and(|gone| !gone.is_empty() && gone.contains(slot_of(key)))
 }
 
+/// Returns the slots whose keys [`is_gone`] hides.
+pub fn gone_slots(worker: &Worker) -> SlotSet {
+    worker.node().cluster.as_ref().map(|cluster| cluster.gone.clone()).unwrap_or_default()
+}
+
 /// Counts the keys of a database, excluding those in slots that belong to other nodes. All
 /// stripes must be locked.
 pub fn count_keys(worker: &Worker, database: usize) -> usize {

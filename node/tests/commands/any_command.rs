@@ -193,6 +193,15 @@ fn no_command_crashes_a_node() {
 }
 
 #[test]
+fn no_command_crashes_a_node_or_its_replica_when_it_is_long() {
+    let primary = Server::Ours(2).node();
+    let replica = replica_of(&primary, Server::Ours(1));
+    [&primary, &replica].iter().for_each(|node| config_set(node, "long-command-threshold", "0"));
+    try_commands(&[&primary]);
+    assert_same_data(&[&primary, &replica]);
+}
+
+#[test]
 fn no_command_crashes_a_cluster_node() {
     let nodes = cluster(&[Server::Ours(2), Server::Ours(2)], &[]);
     let (from, to) = (&nodes[0], &nodes[1]);

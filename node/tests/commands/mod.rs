@@ -6,6 +6,7 @@ mod command_time;
 mod fairness;
 mod hash_field_expiry;
 mod introspection;
+mod long_commands;
 mod migrate;
 mod newer_commands;
 mod point_reads;

@@ -41,7 +41,11 @@ const DIGEST_EVERY: usize = 500;
 pub fn compare(name: &str, workers: usize, seeds: u64, steps: usize, generator: Generator) {
     let ours = Start::ringfort(workers).node();
     let name = format!("{name}, {workers} shards");
-    compare_nodes(&name, &SystemUnderTest { front: &ours, data: &ours }, seeds, steps, generator);
+    let system = SystemUnderTest { front: &ours, data: &ours };
+    compare_nodes(&name, &system, seeds, steps, generator);
+    // A handler must change nothing before it finds its command long.
+    super::replication::config_set(&ours, "long-command-threshold", "0");
+    compare_nodes(&format!("{name}, long commands"), &system, 1, steps, generator);
 }
 
 /// The system under test: `front` receives the commands and `data` stores the keys. They differ

@@ -79,7 +79,10 @@ impl<R: Peers> Connection<R> {
     fn take_notices(&mut self) {
         // Leave a closing connection's invalidations in its inbox, so that clients that redirect to
         // it learn of their loss.
-        let Some(inbox) = self.inbox().filter(|_| !self.is_closing()) else { return };
+        let Some(inbox) = self.inbox().filter(|_| !self.is_closing() && !self.is_mid_reply())
+        else {
+            return;
+        };
         let mut notices =
             if self.wait() == Wait::Task { inbox.take_due() } else { inbox.take_all() };
         // A replica would mistake invalidations for part of its stream.

@@ -79,6 +79,8 @@ pub struct Connection<R: Peers> {
     wait: Wait,
     /// Whether a task has ended while further input was waiting.
     follows_task: bool,
+    /// Whether a task's reply is being sent in parts, between which nothing else may come.
+    is_mid_reply: bool,
     /// The number of bytes in the send in flight, or 0 if there is none.
     sending_bytes: usize,
     is_sending: bool,
@@ -163,6 +165,7 @@ impl<R: Peers> Connection<R> {
             invalidations: None,
             wait: Wait::None,
             follows_task: false,
+            is_mid_reply: false,
             sending_bytes: 0,
             is_sending: false,
             is_dirty: false,
@@ -500,6 +503,12 @@ impl<R: Peers> Connection<R> {
         self.wait = wait;
     }
 
+    /// Whether the connection can make progress as soon as its client sends or reads.
+    #[inline]
+    pub(crate) fn waits_only_for_client(&self) -> bool {
+        matches!(self.wait, Wait::None | Wait::Output) || self.is_mid_reply
+    }
+
     /// Ends the wait for a task.
     pub(crate) fn end_task(&mut self) {
         (self.wait, self.follows_task) = (Wait::None, !self.input.is_empty());
@@ -638,6 +647,15 @@ impl<R: Peers> Connection<R> {
     #[inline]
     pub fn is_sending(&self) -> bool {
         self.is_sending
+    }
+
+    /// Whether the output may begin or end in the middle of a reply.
+    pub fn is_mid_reply(&self) -> bool {
+        self.is_mid_reply
+    }
+
+    pub(crate) fn set_mid_reply(&mut self, is_mid_reply: bool) {
+        self.is_mid_reply = is_mid_reply;
     }
 
     #[inline]

@@ -230,7 +230,10 @@ impl<R: Peers> Connections<R> {
     /// schedules its flush.
     pub(crate) fn deliver(&mut self, index: ConnectionId, bytes: &[u8]) {
         if let Some(connection) = self.get_mut(index) {
-            connection.reply_buffer().extend_from_slice(bytes);
+            match connection.is_mid_reply() {
+                true => connection.push_buffer().extend_from_slice(bytes),
+                false => connection.reply_buffer().extend_from_slice(bytes),
+            }
             self.list_dirty(index);
         }
     }

@@ -200,8 +200,7 @@ fn settle_client<R: Role>(role: &mut R, index: ConnectionId, mut connection: Box
     // A connection that is out of time already sends faster than the worker runs its commands. More
     // input is better left in the kernel.
     let bytes_max = if connection.wait() == Wait::NextIteration { 0 } else { INPUT_PAUSE_BYTES };
-    let pauses =
-        !matches!(connection.wait(), Wait::None | Wait::Output) && waiting_bytes > bytes_max;
+    let pauses = waiting_bytes > bytes_max && !connection.waits_only_for_client();
     let is_deferred = matches!(connection.wait(), Wait::NextIteration | Wait::Stripes);
     let deferred_bytes = if is_deferred { connection.input().capacity() } else { 0 };
     let server = role.server_mut();

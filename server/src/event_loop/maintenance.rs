@@ -7,7 +7,6 @@ use ringfort_net::Trim;
 
 use crate::connection::id::ConnectionId;
 use crate::connection::peer_handler::PendingReplies;
-use crate::connection::state::Wait;
 use crate::event_loop::balancing::Balancing;
 use crate::features::memory::{HeapMaintenance, trim_buffers};
 use crate::features::{eviction, outgoing, pause, tracking};
@@ -125,8 +124,7 @@ fn idle_ms<R: Role>(server: &mut Server<R>, index: ConnectionId) -> u64 {
     let listens = connection.is_subscriber()
         || connection.session().monitor
         || !connection.kind().is_client();
-    let waits = !matches!(connection.wait(), Wait::None | Wait::Output)
-        || connection.pending_replies().count() > 0;
+    let waits = !connection.waits_only_for_client() || connection.pending_replies().count() > 0;
     let (slot, is_sending) = (connection.slot(), connection.is_sending());
     let waits_for_disk = is_sending && !server.sockets().is_sending(slot);
     if listens || waits || waits_for_disk {

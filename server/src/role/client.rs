@@ -10,6 +10,7 @@ use ringfort_core::keyspace::keys::Caller;
 use ringfort_resp::error::Error;
 use ringfort_resp::{Protocol, Reply};
 
+use super::long_reply::{LongReply, is_long};
 use crate::connection::id::ConnectionId;
 use crate::connection::state::{Connection, Wait};
 use crate::role::operations::Role;
@@ -64,6 +65,16 @@ impl<R: Role> Client<R> {
         let mut bytes = Vec::new();
         write(&mut Reply::new(&mut bytes, self.protocol));
         bytes
+    }
+
+    /// Returns the means to send the reply in parts. Not for a command inside a transaction or
+    /// script.
+    pub fn long_reply(&self) -> LongReply<R> {
+        LongReply {
+            worker: Rc::clone(&self.worker),
+            index: self.index,
+            generation: self.generation,
+        }
     }
 
     pub fn error(&self, error: Error) -> Vec<u8> {
@@ -122,9 +133,13 @@ where
         inside: false,
     });
     // An async block would hold the future twice: as a capture, and while it awaits it.
-    server.spawn(
-        future.map(move |reply| finish(&mut *worker.borrow_mut(), index, generation, &reply)),
-    );
+    server.spawn(future.map(move |reply| {
+        let role = &mut *worker.borrow_mut();
+        match is_long(role, &reply) {
+            true => finish_in_parts(role, index, generation, reply),
+            false => finish(role, index, generation, &reply),
+        }
+    }));
     Flow::Taken(Wait::Task)
 }
 
@@ -143,4 +158,13 @@ fn finish<R: Role>(role: &mut R, index: ConnectionId, generation: u32, reply: &[
     connection.release_pushes();
     connection.write_invalidations();
     server.connections_mut().resume(index);
+}
+
+#[cold]
+fn finish_in_parts<R: Role>(role: &mut R, index: ConnectionId, generation: u32, reply: Vec<u8>) {
+    let worker = role.server().handle();
+    role.server_mut().spawn(async move {
+        let rest = LongReply { worker: Rc::clone(&worker), index, generation }.end(reply).await;
+        finish(&mut *worker.borrow_mut(), index, generation, &rest);
+    });
 }

@@ -7,6 +7,7 @@ pub mod conditions;
 pub mod connections;
 pub mod errors;
 pub mod facts;
+pub(crate) mod long_reply;
 pub mod moves;
 pub mod notable_commands;
 pub mod operations;

@@ -104,6 +104,14 @@ impl<R: Role> Server<R> {
         }
     }
 
+    /// Appends `note` to the arguments in the slow log of a command that has just been counted with
+    /// a duration of at least `ns`.
+    pub fn annotate_slow_command(&mut self, ns: u64, note: &str) {
+        if ns >= self.settings().command_log(CommandLogKind::Slow).threshold {
+            self.command_logs_mut().annotate_newest(CommandLogKind::Slow, note);
+        }
+    }
+
     fn name_of(&mut self, client: u64) -> Option<(String, String)> {
         let connection = self.connections_mut().client(client)?;
         Some((connection.peer().to_owned(), connection.session().name.clone()))

@@ -104,6 +104,8 @@ pub struct Settings {
     pub http: HttpSettings,
     /// How many microseconds a worker spins for work before it sleeps.
     pub spin_us: u64,
+    /// `long-command-threshold`, or `usize::MAX` if it is off.
+    pub long_command_ns: usize,
     /// Whether clients move between workers according to the load.
     pub balances_connections: bool,
     /// The configured `hz`: the number of periodic maintenance ticks per second. Workers run at
@@ -172,6 +174,12 @@ impl Settings {
         }
     }
 
+    /// Returns the size of the parts in which a long reply is sent. It is small with a small
+    /// threshold, so that tests reach that path with little data.
+    pub fn reply_part_bytes(&self) -> usize {
+        (self.long_command_ns / 4).clamp(1 << 10, 256 << 10)
+    }
+
     #[inline]
     pub fn resolve_rename(&self, args: &Args) -> RenameOutcome {
         self.renames.as_ref().map_or(RenameOutcome::Itself, |renames| renames.resolve_rename(args))
@@ -219,6 +227,7 @@ impl Default for Settings {
             latency_percentiles: vec![50.0, 99.0, 99.9],
             http: Default::default(),
             spin_us: 0,
+            long_command_ns: 1_000_000,
             balances_connections: false,
             hz: 10,
         }

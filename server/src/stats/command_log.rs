@@ -90,6 +90,12 @@ impl CommandLogs {
         self.logs[kind as usize].truncate(entries_max);
     }
 
+    pub(crate) fn annotate_newest(&mut self, kind: CommandLogKind, note: &str) {
+        if let Some(entry) = self.logs[kind as usize].front_mut() {
+            entry.args.push(format!("... ({note})").into_bytes());
+        }
+    }
+
     pub(crate) fn clear(&mut self, kind: CommandLogKind) {
         self.logs[kind as usize].clear();
     }

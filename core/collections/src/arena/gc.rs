@@ -9,7 +9,7 @@
 //! freed byte therefore keeps up with any load. If record lengths vary widely, that can be many
 //! records, so each call is bounded and leaves the rest to later calls.
 
-use super::page::{Header, Page};
+use super::page::Page;
 use super::{Arena, RecordId};
 
 /// An arena's garbage collection starts when its freed records exceed a quarter of all record bytes
@@ -122,7 +122,7 @@ impl Arena {
             && records < records_max
             && (records < records_min || at - begin < self.tidying.owed)
         {
-            let header = Header::read(page.record(at));
+            let header = page.header(at);
             let size = header.size();
             if !header.is_dead() {
                 let place = self.page_for(size).push_record(&page.record(at)[..size]);
@@ -130,7 +130,7 @@ impl Arena {
                 self.live += size;
                 self.used += size;
                 moved(self.get(new), RecordId::new(number, at), new);
-                Header::mark_dead(page.record_mut(at));
+                page.mark_dead(at);
                 moved_bytes += size;
             }
             at += size;

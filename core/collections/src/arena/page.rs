@@ -67,11 +67,6 @@ impl Header {
     }
 
     #[inline]
-    pub(super) fn mark_dead(record: &mut [u8]) {
-        record[0] |= DEAD;
-    }
-
-    #[inline]
     pub(super) fn is_dead(self) -> bool {
         self.is_dead
     }
@@ -149,6 +144,9 @@ pub(super) struct Page {
     len: u32,
     /// Bytes of this arena page's records that have not been freed.
     live: u32,
+    /// The records that were freed while the page was [frozen](Page::is_frozen): one bit per unit,
+    /// set for the first of each.
+    freed: Option<Box<[u64; PAGE_BYTES / UNIT_BYTES / 64]>>,
 }
 
 impl Page {
@@ -173,6 +171,48 @@ impl Page {
     #[inline]
     pub(super) fn record_mut(&mut self, at: usize) -> &mut [u8] {
         &mut self.memory.to_mut()[at..]
+    }
+
+    /// Whether a clone shares the page, and it is too large to be copied for one write.
+    #[inline]
+    pub(super) fn is_frozen(&self) -> bool {
+        self.memory.is_shared() && self.capacity() > PAGE_BYTES / 4
+    }
+
+    /// Returns the header of the record at offset `at`.
+    #[inline]
+    pub(super) fn header(&self, at: usize) -> Header {
+        let mut header = Header::read(self.record(at));
+        if let Some(freed) = &self.freed {
+            let unit = at / UNIT_BYTES;
+            header.is_dead |= freed[unit / 64] >> (unit % 64) & 1 == 1;
+        }
+        header
+    }
+
+    /// Marks the record at offset `at` as dead.
+    #[inline]
+    pub(super) fn mark_dead(&mut self, at: usize) {
+        if self.is_frozen() {
+            let unit = at / UNIT_BYTES;
+            self.freed.get_or_insert_with(|| Box::new([0; _]))[unit / 64] |= 1 << (unit % 64);
+        } else {
+            self.record_mut(at)[0] |= DEAD;
+            if self.freed.is_some() {
+                self.move_marks_to_headers();
+            }
+        }
+    }
+
+    #[cold]
+    fn move_marks_to_headers(&mut self) {
+        for (word, mut bits) in self.freed.take().into_iter().flat_map(|it| *it).enumerate() {
+            while bits != 0 {
+                let unit = word * 64 + bits.trailing_zeros() as usize;
+                self.record_mut(unit * UNIT_BYTES)[0] |= DEAD;
+                bits &= bits - 1;
+            }
+        }
     }
 
     #[inline]
@@ -248,7 +288,7 @@ impl Page {
     /// Empties a page whose records are all dead, keeping its memory.
     pub(super) fn clear(&mut self) {
         debug_assert_eq!(self.live, 0);
-        self.len = 0;
+        (self.len, self.freed) = (0, None);
     }
 
     /// Iterates over live and dead records from offset `at`. Yields each record's offset, its
@@ -261,7 +301,7 @@ impl Page {
                 return None;
             }
             let begin = at;
-            let header = Header::read(record);
+            let header = self.header(at);
             at += header.size();
             Some((begin, header, record))
         })

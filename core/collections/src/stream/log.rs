@@ -7,6 +7,7 @@
 use std::ops::{Bound, RangeInclusive};
 
 use super::id::StreamId;
+use super::node::Node;
 use super::node::{self, Entry};
 use super::nodes::Nodes;
 use super::range::{Range, RangeBack};
@@ -96,6 +97,21 @@ impl EntryLog {
     /// Iterates over the live entries in `range`, in descending order.
     pub fn range_back(&self, range: RangeInclusive<StreamId>) -> RangeBack<'_> {
         RangeBack::new(&self.nodes, range)
+    }
+
+    /// Returns an upper bound for the entries in `range`, without reading any. It is capped at
+    /// `max`, and so is the cost.
+    pub fn len_bound(&self, range: RangeInclusive<StreamId>, max: usize) -> usize {
+        let first = self.nodes.at_or_before(*range.start()).map_or(StreamId::MIN, |it| it.key());
+        let nodes = self.nodes_from(Bound::Included(first));
+        let mut len = 0;
+        for (key, bytes) in nodes.take_while(|(key, _)| key <= range.end()) {
+            len += Node::new(key, bytes).counts().0 as usize;
+            if len >= max {
+                return max;
+            }
+        }
+        len
     }
 
     /// Returns the entry `id`, unless it is absent or deleted.

@@ -7,6 +7,7 @@ use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_store::{Expiry, Key};
 
+use crate::cost;
 use crate::handlers::context::Cx;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,17 +54,22 @@ pub fn bitop(cx: &mut Cx, args: &Args) -> CommandResult {
         let text = format!("ERR BITOP {name} must be called with at least two source keys.");
         return Err(Error::text(text));
     }
-    let (mut result, mut mask) = (Vec::new(), Vec::new());
+    let (mut result, mut mask, mut bytes) = (Vec::new(), Vec::new(), 0);
     for (index, name) in args.from(3).iter().enumerate() {
         let key = cx.keys.key(name);
         let mut fold = |source: &[u8]| combine(&mut result, &mut mask, operation, source);
-        match cx.keys.read_string(&key)? {
+        let value = cx.keys.read_string(&key)?;
+        bytes += value.map_or(0, |value| value.len());
+        match value {
+            // The remaining keys are only looked up.
+            _ if cost::check_bytes(bytes).is_err() => {}
             None if index == 0 => {}
             None => fold(b""),
             Some(value) if index == 0 => result = value.to_vec(),
             Some(value) => value.with_bytes(fold),
         }
     }
+    cost::check_bytes(bytes)?;
     finish(&mut result, &mut mask, operation);
     let target = cx.keys.key(args.at(2));
     let len = result.len();

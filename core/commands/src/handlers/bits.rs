@@ -8,9 +8,14 @@ use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number::{integer, parse_integer};
+use ringfort_store::StringValue;
 
 use super::string_ranges::{included, inclusive_range_clamped};
+use crate::cost;
 use crate::handlers::context::Cx;
+
+/// How many times faster scanning a string is than copying it.
+const SCANS_PER_COPY: usize = 4;
 
 const BIT_OFFSET: Error = Error::state("ERR bit offset is not an integer or out of range");
 const BIT_VALUE: Error = Error::new("ERR bit is not an integer or out of range");
@@ -28,6 +33,7 @@ pub fn setbit(cx: &mut Cx, args: &Args) -> CommandResult {
     let (byte, mask) = ((offset >> 3) as usize, 0x80u8 >> (offset & 7));
     let old_len = cx.keys.write_string(&key)?.map(|old| old.len());
     let len = old_len.unwrap_or(0).max(byte + 1);
+    super::check_resize(&mut cx.keys, &key, len)?;
     let target = &mut cx.keys.string_mut(&key, len)[byte];
     let was_on = *target & mask != 0;
     *target = if on { *target | mask } else { *target & !mask };
@@ -81,14 +87,13 @@ pub fn bitcount(cx: &mut Cx, args: &Args) -> CommandResult {
         _ => return Err(Error::SYNTAX),
     };
     let key = cx.keys.key(args.at(1));
-    let count = cx.keys.read_string(&key)?.map_or(0, |value| {
-        value.with_bytes(|bytes| match range {
-            None => count_ones(bytes),
-            Some((start, end, true)) => {
-                count_ones_between(bytes, included(start, end, bytes.len() * 8))
-            }
-            Some((start, end, false)) => count_ones(&bytes[included(start, end, bytes.len())]),
-        })
+    let value = cx.keys.read_string(&key)?.unwrap_or(StringValue::Bytes(b""));
+    let (start, end, by_bits) = range.unwrap_or((0, -1, false));
+    let range = included(start, end, value.len() * if by_bits { 8 } else { 1 });
+    cost::check_bytes(range.len() / if by_bits { 8 * SCANS_PER_COPY } else { SCANS_PER_COPY })?;
+    let count = value.with_bytes(|bytes| match by_bits {
+        true => count_ones_between(bytes, range),
+        false => count_ones(&bytes[range]),
     });
     cx.reply.int(count as i64);
     Ok(())
@@ -123,13 +128,14 @@ pub fn bitpos(cx: &mut Cx, args: &Args) -> CommandResult {
         };
         if range.is_empty() {
             // This also covers an empty string without an explicit range.
-            return None;
+            return Ok(None);
         }
+        cost::check_bytes(range.len() / 8 / SCANS_PER_COPY)?;
         let found = find_bit(bytes, range, wanted);
         // Without an explicit end, the string is treated as padded with zero bits.
         let endless = !wanted && args.len() < 5;
-        found.or(endless.then_some(bits))
-    });
+        Ok(found.or(endless.then_some(bits)))
+    })?;
     cx.reply.int(position.map_or(-1, |position| position as i64));
     Ok(())
 }

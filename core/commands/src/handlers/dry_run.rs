@@ -63,7 +63,8 @@ impl DryRun {
         let (keyspace, caller) = (&mut self.keyspace, Caller::default());
         let keys = Keys { keyspace, database: 0, now: 0, caller, first: None };
         self.reply.clear();
-        handler(&mut Cx::new(keys, Reply::new(&mut self.reply, Protocol::Resp2)), &command.args)
+        let mut cx = Cx::new(keys, Reply::new(&mut self.reply, Protocol::Resp2));
+        crate::cost::unlimited(|| handler(&mut cx, &command.args))
     }
 }
 

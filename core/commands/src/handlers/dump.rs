@@ -10,18 +10,30 @@ use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
+use ringfort_store::EntryRef;
 use ringfort_store::rdb::dump::{self, LoadError, LoadedPayload};
 use ringfort_store::rdb::{AccessHint, DecodeError, StoredValue};
 use ringfort_store::{Key, OwnedEntry};
 
+use crate::cost;
 use crate::handlers::context::Cx;
+
+/// The rough time to encode and compress one byte of a value, in nanoseconds.
+const NS_PER_BYTE: usize = 4;
+
+/// Checks the [`cost`] of serializing an entry's value.
+pub fn check_cost(entry: &EntryRef) -> CommandResult {
+    cost::check(entry.memory_bytes(), NS_PER_BYTE)
+}
 
 /// Implements `DUMP key`.
 pub fn dump(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let settings = &cx.keys.keyspace.settings;
     let (format, newer) = (settings.dump_format(), settings.dump_newer_versions);
-    let payload = cx.keys.read(&key).map(|entry| dump::dump_for(&entry, format, newer));
+    let entry = cx.keys.read(&key);
+    entry.iter().try_for_each(check_cost)?;
+    let payload = entry.map(|entry| dump::dump_for(&entry, format, newer));
     cx.reply.or_null(payload.as_deref(), Reply::bulk);
     Ok(())
 }
@@ -43,6 +55,8 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
         ttl => Some(keys.now.saturating_add(ttl)),
     };
     let payload = args.at(3);
+    // A short payload can expand to many elements.
+    cost::check(payload.len(), 8 * NS_PER_BYTE)?;
     let LoadedPayload { value, version } =
         dump::load(payload, &keys.keyspace.builder()).map_err(refusal)?;
 

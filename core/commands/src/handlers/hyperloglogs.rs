@@ -14,6 +14,7 @@ use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_store::{Key, StringValue};
 
+use crate::cost;
 use crate::handlers::context::Cx;
 
 const NOT_ONE: Error = Error::new("WRONGTYPE Key is not a valid HyperLogLog string value.");
@@ -27,6 +28,7 @@ fn corrupt(_: Corrupt) -> Error {
 
 /// Implements `PFADD key [element ...]`.
 pub fn pfadd(cx: &mut Cx, args: &Args) -> CommandResult {
+    cost::check(args.len(), cost::LOOKUP)?;
     let key = cx.keys.key(args.at(1));
     let sparse_max = cx.keys.keyspace.settings.limits.hll_sparse_max_bytes;
     let mut elements = args.from(2);
@@ -222,6 +224,7 @@ fn to_dense(cx: &mut Cx, key: &Key, args: &Args) -> Result<bool, Error> {
 
 /// Implements `PFSELFTEST`.
 pub fn pfselftest(cx: &mut Cx, _args: &Args) -> CommandResult {
+    cost::check(usize::MAX, 1)?;
     if !hyperloglog::self_test() {
         return Err(Error::new("ERR HyperLogLog self-test failed: inaccurate estimates"));
     }

@@ -9,6 +9,7 @@ use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number::integer;
 
+use crate::cost;
 use crate::handlers::context::Cx;
 
 #[derive(Default)]
@@ -49,12 +50,16 @@ impl LcsOptions {
 pub fn lcs(cx: &mut Cx, args: &Args) -> CommandResult {
     let mut read = |index: usize| {
         let key = cx.keys.key(args.at(index));
-        cx.keys.read_string(&key).map(|value| value.map_or(Vec::new(), |value| value.to_vec()))
+        cx.keys.read_string(&key).map(|value| match value {
+            Some(value) => cost::check_bytes(value.len()).map(|()| value.to_vec()),
+            None => Ok(Vec::new()),
+        })
     };
     let (left, right) = (read(1), read(2));
     let (Ok(left), Ok(right)) = (left, right) else {
         return Err(Error::new("ERR The specified keys must contain string values"));
     };
+    let (left, right) = (left?, right?);
     let options = LcsOptions::parse(args)?;
     let too_long = u32::MAX as usize - 1;
     if left.len() >= too_long || right.len() >= too_long {
@@ -68,6 +73,7 @@ pub fn lcs(cx: &mut Cx, args: &Args) -> CommandResult {
             "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
         ));
     }
+    cost::check(left.len() * right.len().div_ceil(WORD_BITS) + right.len(), 4)?;
     let table = Table::new(&left, &right);
     if options.len {
         cx.reply.int(table.len().into());

@@ -49,8 +49,10 @@ use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
+use ringfort_store::values::algebra::Operand;
 use ringfort_store::{Collection, Key, OwnedEntry};
 
+use crate::cost;
 use crate::table::{Command, Flags, OwnedCommand, WaitsFor};
 
 const MUST_BE_POSITIVE: Error = Error::new("ERR value is out of range, must be positive");
@@ -118,6 +120,35 @@ fn index_range(start: i64, stop: i64, len: usize) -> Range<usize> {
     let start = from_front(start).max(0);
     let stop = from_front(stop).min(len - 1);
     if start > stop { 0..0 } else { start as usize..stop as usize + 1 }
+}
+
+/// Returns how many of `len` elements a command such as SRANDMEMBER returns for its `count`.
+fn draws(count: i64, len: usize) -> usize {
+    if count < 0 { count.unsigned_abs() as usize } else { len.min(count as usize) }
+}
+
+/// Checks the [`cost`] of combining sets or sorted sets. An intersection visits only the members of
+/// the smallest, and a missing key makes it empty.
+fn check_algebra<'a>(
+    operands: impl ExactSizeIterator<Item = Option<Operand<'a>>>,
+    intersects: bool,
+) -> CommandResult {
+    let count = operands.len();
+    let each_ns = |it: Operand| cost::EDIT + cost::copying_ns(it.element_bytes());
+    let all_ns = operands.map(|operand| operand.map_or(0, |it| it.len() * each_ns(it)));
+    match intersects {
+        true => cost::check(all_ns.min().unwrap_or(0), count.div_ceil(2)),
+        false => cost::check(all_ns.fold(0, usize::saturating_add), 1),
+    }
+}
+
+/// Checks the [`cost`] of [`Keys::string_mut`].
+#[inline]
+fn check_resize(keys: &mut Keys, key: &Key, len: usize) -> CommandResult {
+    if !cost::exceeds(cost::copying_ns(len), 1) {
+        return Ok(());
+    }
+    cost::check_bytes(keys.peek(key).map_or(len, |entry| entry.bytes_to_resize(len)))
 }
 
 /// Ends a command such as HDEL, whose edit has returned the number of elements that it removed:

@@ -76,7 +76,7 @@ pub fn sdiffcard(cx: &mut Cx, args: &Args) -> CommandResult {
 fn count(cx: &mut Cx, args: &Args, operation: Operation) -> CommandResult {
     let (names, limit) = parse_count_options(args, operation)?;
     let hasher = cx.keys.keyspace.hasher.clone();
-    let sets = read_all(&mut cx.keys, names.iter())?;
+    let sets = read_all(&mut cx.keys, names.iter(), operation)?;
     let mut found = 0;
     let mut count_if = |is_in_result: bool| {
         found += usize::from(is_in_result);
@@ -149,7 +149,7 @@ fn parse_count_options<'a>(
 fn answer(cx: &mut Cx, names: &Args, operation: Operation) -> CommandResult {
     let hasher = cx.keys.keyspace.hasher.clone();
     let limits = cx.keys.keyspace.settings.limits;
-    let sets = read_all(&mut cx.keys, names.iter())?;
+    let sets = read_all(&mut cx.keys, names.iter(), operation)?;
     let (reply, mut count) = (&mut cx.reply, 0);
     if operation == Operation::Intersection {
         let place = reply.deferred();
@@ -173,7 +173,8 @@ fn store(cx: &mut Cx, args: &Args, operation: Operation, event: &'static str) ->
     let hasher = cx.keys.keyspace.hasher.clone();
     let limits = cx.keys.keyspace.settings.limits;
     let mut found = SetBuilder::new(&hasher, limits);
-    collect(&read_all(&mut cx.keys, args.from(2).iter())?, operation, &hasher, &mut found)?;
+    let sets = read_all(&mut cx.keys, args.from(2).iter(), operation)?;
+    collect(&sets, operation, &hasher, &mut found)?;
     let count = found.view().len();
     let set = (count > 0).then(|| found.finish());
     if store_result(&mut cx.keys, &destination, EventClasses::SET, event, |_| set) {
@@ -188,6 +189,7 @@ fn store(cx: &mut Cx, args: &Args, operation: Operation, event: &'static str) ->
 fn read_all<'k, 'n>(
     keys: &'k mut Keys,
     names: impl Iterator<Item = &'n [u8]> + Clone,
+    operation: Operation,
 ) -> Result<Vec<Option<SetView<'k>>>, Error> {
     // Two passes: first do the regular read lookups, which need mutable access, then borrow all the
     // sets at once.
@@ -201,7 +203,10 @@ fn read_all<'k, 'n>(
         let entry = is_there.then(|| database.get(&database.hasher().key(name)))??;
         Some(SetView::of(entry.value()))
     });
-    Ok(views.collect())
+    let views: Vec<_> = views.collect();
+    let operands = views.iter().map(|view| view.map(Operand::Set));
+    super::check_algebra(operands, operation == Operation::Intersection)?;
+    Ok(views)
 }
 
 /// Adds the union, intersection or difference of `sets` to `found`. Fails if the result exceeds the

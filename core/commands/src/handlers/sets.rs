@@ -17,11 +17,14 @@ use ringfort_store::random::next_random;
 use ringfort_store::values::set::{self, SetView};
 use ringfort_store::{Key, Type};
 
+use super::draws;
+use crate::cost;
 use crate::handlers::context::Cx;
 use crate::handlers::{MUST_BE_POSITIVE, begin_scan_reply, finish_removal};
 
 /// Implements `SADD key member [member ...]`.
 pub fn sadd(cx: &mut Cx, args: &Args) -> CommandResult {
+    cost::check(args.len(), cost::EDIT)?;
     let key = cx.keys.key(args.at(1));
     let added = add_all(&mut cx.keys, &key, &args.from(2))?;
     if added > 0 {
@@ -48,6 +51,7 @@ fn add_all(keys: &mut Keys, key: &Key, members: &Args) -> Result<u64, Error> {
 
 /// Implements `SREM key member [member ...]`.
 pub fn srem(cx: &mut Cx, args: &Args) -> CommandResult {
+    cost::check(args.len(), cost::EDIT)?;
     let key = cx.keys.key(args.at(1));
     let members = args.from(2);
     let edited = cx.keys.edit(&key, Type::Set, |entry, hasher| {
@@ -109,6 +113,7 @@ pub fn smismember(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.keyspace.hasher.clone();
     let found = cx.keys.read_collection(&key, Type::Set)?.map(SetView::of);
+    cost::check(args.len(), cost::LOOKUP)?;
     let is_there = |member| found.is_some_and(|set| set.contains(&hasher, member));
     cx.reply.array_of(args.from(2).iter(), |reply, member| reply.int(is_there(member).into()));
     Ok(())
@@ -118,7 +123,9 @@ pub fn smismember(cx: &mut Cx, args: &Args) -> CommandResult {
 pub fn smembers(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let found = cx.keys.read_collection(&key, Type::Set)?.map(SetView::of);
-    cx.reply.set(found.map_or(0, SetView::len));
+    let len = found.map_or(0, SetView::len);
+    cost::check_elements(len, cost::READ, found.map_or(0, SetView::element_bytes))?;
+    cx.reply.set(len);
     if let Some(set) = found {
         set.for_each(|member| cx.reply.element(member));
     }
@@ -163,6 +170,7 @@ fn spop_many(cx: &mut Cx, args: &Args) -> CommandResult {
         return Ok(());
     };
     let len = SetView::of(value).len();
+    cost::check_elements(count.min(len), cost::EDIT, SetView::of(value).element_bytes())?;
     if count >= len {
         cx.reply.set(len);
         SetView::of(value).for_each(|member| cx.reply.element(member));
@@ -226,6 +234,7 @@ fn srandmember_many(cx: &mut Cx, args: &Args) -> CommandResult {
         return Ok(());
     };
     let view = SetView::of(value);
+    cost::check_elements(draws(count, view.len()), cost::LOOKUP, view.element_bytes())?;
     if count < 0 {
         let count = count.unsigned_abs() as usize;
         cx.reply.array(count);
@@ -256,6 +265,8 @@ pub fn sscan(cx: &mut Cx, args: &Args) -> CommandResult {
     if options.filter.type_name.is_some() {
         return Err(Error::SYNTAX);
     }
+    let view = SetView::of(value);
+    cost::check_elements(options.count.min(view.len()), cost::LOOKUP, view.element_bytes())?;
     let mut found = Vec::new();
     let mut count = 0;
     let mut reply = Reply::new(&mut found, cx.reply.protocol());
@@ -267,7 +278,7 @@ pub fn sscan(cx: &mut Cx, args: &Args) -> CommandResult {
             }
         });
     };
-    let cursor = match SetView::of(value) {
+    let cursor = match view {
         SetView::Large(set) => {
             set.scan(options.cursor, options.count, |member| visit(Element::Bytes(member)))
         }

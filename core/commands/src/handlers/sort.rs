@@ -19,12 +19,14 @@ use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::slot::{hash_tag, slot_of};
 use ringfort_resp::text::number::{integer, parse_double};
+use ringfort_store::values::algebra::Operand;
 use ringfort_store::values::hash::HashView;
 use ringfort_store::values::list::{self, End, ListRef};
 use ringfort_store::values::set::SetView;
 use ringfort_store::values::sorted_set::SortedSetView;
 use ringfort_store::{Key, OwnedEntry, StringValue, Type, Value};
 
+use crate::cost;
 use crate::handlers::context::Cx;
 
 /// The maximum number of elements per RPUSH when the result of SORT with STORE is propagated.
@@ -228,6 +230,17 @@ fn sorted<'t>(
 ) -> Result<Vec<Element<'t>>, Error> {
     let Some(entry) = keys.read(key) else { return Ok(Vec::new()) };
     let value = entry.value();
+    // A job would not have the keys that patterns name.
+    if options.patterns().next().is_none() {
+        let (len, element_bytes) = match value.value_type() {
+            Type::List => (ListRef::of(value).len(), ListRef::of(value).element_bytes()),
+            Type::Set | Type::SortedSet => {
+                (Operand::of(value).len(), Operand::of(value).element_bytes())
+            }
+            Type::String | Type::Hash | Type::Stream => (0, 0),
+        };
+        cost::check_elements(len * options.gets.len().max(1), cost::EDIT, element_bytes)?;
+    }
     if options.is_unsorted && matches!(value.value_type(), Type::List | Type::SortedSet) {
         return Ok(copied(&unsorted(value, options), text));
     }

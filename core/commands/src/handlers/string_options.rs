@@ -6,6 +6,8 @@ use ringfort_resp::text::number::integer;
 use ringfort_store::StringValue;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::cost;
+
 /// Which expiry option a command was given: EX, PX, EXAT or PXAT. It determines the unit, and
 /// whether the time is relative or absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,15 +120,16 @@ impl Comparison {
             (Some(_), _) if operand.len() != 16 => {
                 return Err(Error::new("ERR must be exactly 16 hexadecimal characters"));
             }
-            (Some(value), _) => operand.eq_ignore_ascii_case(digest_of(value).as_bytes()),
+            (Some(value), _) => operand.eq_ignore_ascii_case(digest_of(value)?.as_bytes()),
         };
         Ok(is_equal == matches!(self, Equal | DigestEqual))
     }
 }
 
 /// Returns a string's digest: its 64-bit XXH3 in hexadecimal.
-pub fn digest_of(value: StringValue) -> String {
-    format!("{:016x}", value.with_bytes(xxh3_64))
+pub fn digest_of(value: StringValue) -> Result<String, Error> {
+    cost::check_bytes(value.len())?;
+    Ok(format!("{:016x}", value.with_bytes(xxh3_64)))
 }
 
 #[derive(Debug, Default)]

@@ -8,6 +8,8 @@ use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number::integer;
 use ringfort_store::Expiry;
 
+use super::check_resize;
+use crate::cost;
 use crate::handlers::context::Cx;
 
 /// Implements `GETRANGE key start end` and its old name, SUBSTR. Both offsets are inclusive, and
@@ -17,9 +19,11 @@ pub fn getrange(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     match cx.keys.read_string(&key)? {
         None => cx.reply.bulk(b""),
-        Some(value) => value.with_bytes(|bytes| {
-            cx.reply.bulk(&bytes[included(start, end, bytes.len())]);
-        }),
+        Some(value) => {
+            let range = included(start, end, value.len());
+            cost::check_bytes(range.len())?;
+            value.with_bytes(|bytes| cx.reply.bulk(&bytes[range]));
+        }
     }
     Ok(())
 }
@@ -59,6 +63,7 @@ pub fn setrange(cx: &mut Cx, args: &Args) -> CommandResult {
     check_length(cx, offset, value.len())?;
     let end = offset + value.len();
     let len = old_len.max(end);
+    check_resize(&mut cx.keys, &key, len)?;
     cx.keys.string_mut(&key, len)[offset..end].copy_from_slice(value);
     cx.keys.changed(&key, EventClasses::STRING, "setrange");
     cx.keys.propagate_verbatim(args);
@@ -78,6 +83,7 @@ pub fn append(cx: &mut Cx, args: &Args) -> CommandResult {
         Some(old_len) => {
             check_length(cx, old_len, value.len())?;
             let len = old_len + value.len();
+            check_resize(&mut cx.keys, &key, len)?;
             cx.keys.string_mut(&key, len)[old_len..].copy_from_slice(value);
             len
         }

@@ -7,6 +7,7 @@ use ringfort_core::keyspace::key_list::KeyList;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::propagation::commands::LONG_BYTES_MIN;
 use ringfort_resp::args::Args;
+use ringfort_resp::error::ErrorKind;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number::parse_integer;
 use ringfort_resp::{INSERTED_BYTES_MIN, Reply};
@@ -15,6 +16,7 @@ use ringfort_store::{Expiry, Key, StringValue};
 use super::string_options::{
     Comparison, ExpiryFormat, GetexOptions, SetOptions, deadline, digest_of,
 };
+use crate::cost;
 use crate::handlers::context::Cx;
 
 /// Implements `GET key`.
@@ -185,6 +187,7 @@ pub fn getex(cx: &mut Cx, args: &Args) -> CommandResult {
         return Ok(());
     };
     let expire_at = options.time.map(|time| time.deadline(now, "getex")).transpose()?;
+    cost::check_bytes(value.len())?;
     reply_value(&mut cx.reply, value);
     match expire_at {
         Some(at) => super::expire::expire_at(&mut cx.keys, &key, at),
@@ -214,8 +217,10 @@ pub fn mget(cx: &mut Cx, args: &Args) -> CommandResult {
     cx.reply.array(args.len() - 1);
     let mut list = KeyList::new(args.from(1).iter());
     while let Some(key) = list.next(&cx.keys) {
-        if reply_current(cx, &key).is_err() {
-            cx.reply.null();
+        match reply_current(cx, &key) {
+            Ok(_) => {}
+            Err(error) if error.kind() == ErrorKind::Long => return Err(error),
+            Err(_) => cx.reply.null(),
         }
     }
     Ok(())
@@ -328,7 +333,8 @@ fn delete_if(cx: &mut Cx, key: &Key, holds: bool) {
 /// Implements `DIGEST key`.
 pub fn digest(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    cx.reply.or_null(cx.keys.read_string(&key)?.map(digest_of).as_deref(), Reply::text);
+    let digest = cx.keys.read_string(&key)?.map(digest_of).transpose()?;
+    cx.reply.or_null(digest.as_deref(), Reply::text);
     Ok(())
 }
 
@@ -353,6 +359,9 @@ fn reply_current(cx: &mut Cx, key: &Key) -> Result<bool, Error> {
     if matches!(value, StringValue::Bytes(bytes) if bytes.len() >= INSERTED_BYTES_MIN)
         && let Some(string) = entry.share_large_from(INSERTED_BYTES_MIN)
     {
+        if !cx.keys.keyspace.allows_insertions {
+            cost::check_bytes(string.len())?;
+        }
         cx.reply_shared(string);
     } else {
         reply_value(&mut cx.reply, value);

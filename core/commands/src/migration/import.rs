@@ -76,7 +76,7 @@ impl SlotImporter {
                     Keys { keyspace: &mut self.keyspace, database, now, caller, first: None };
                 let mut cx = Cx::new(keys, Reply::new(&mut out, Protocol::Resp2));
                 let _scope = ringfort_heap::Scope::data();
-                handler(&mut cx, &args)?;
+                crate::cost::unlimited(|| handler(&mut cx, &args))?;
             }
             at += parsed;
         }

@@ -43,6 +43,13 @@ impl<'a> Operand<'a> {
         }
     }
 
+    pub fn element_bytes(self) -> usize {
+        match self {
+            Operand::Set(set) => set.element_bytes(),
+            Operand::Sorted(set) => set.element_bytes(),
+        }
+    }
+
     pub fn is_empty(self) -> bool {
         self.len() == 0
     }

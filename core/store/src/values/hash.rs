@@ -71,6 +71,24 @@ impl<'a> HashView<'a> {
         }
     }
 
+    /// Returns the average memory per element, or 0 for a packed collection.
+    #[inline]
+    pub fn element_bytes(&self) -> usize {
+        match self.form {
+            Form::Large(large) => large.memory_bytes() / large.len().max(1),
+            _ => 0,
+        }
+    }
+
+    /// Returns the number of fields, including expired ones, in constant time.
+    #[inline]
+    pub fn stored_len(&self) -> usize {
+        match self.form {
+            Form::Packed(listpack) => listpack.len() / 2,
+            Form::Large(hash) => hash.len(),
+        }
+    }
+
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

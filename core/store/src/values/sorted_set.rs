@@ -126,6 +126,15 @@ impl<'a> SortedSetView<'a> {
         }
     }
 
+    /// Returns the average memory per element, or 0 for a packed collection.
+    #[inline]
+    pub fn element_bytes(self) -> usize {
+        match self {
+            SortedSetView::Large(large) => large.memory_bytes() / large.len().max(1),
+            _ => 0,
+        }
+    }
+
     pub fn is_empty(self) -> bool {
         self.len() == 0
     }

@@ -1,4 +1,4 @@
-//! Commands on whole databases: DBSIZE, KEYS, SCAN, RANDOMKEY, FLUSHDB, FLUSHALL, SWAPDB.
+//! Commands on whole databases: DBSIZE, SCAN, RANDOMKEY, FLUSHDB, FLUSHALL, SWAPDB.
 
 use std::ops::Range;
 
@@ -17,18 +17,23 @@ use ringfort_resp::error::Error;
 use ringfort_resp::slot::STRIPE_SLOTS;
 use ringfort_resp::text::number;
 use ringfort_server::conditions::{until, until_or_deadline};
+use ringfort_server::tasks::Steps;
 use ringfort_server::tasks::{call_on, on_all_workers, tasks_on_all_workers};
 use ringfort_store::number_set::NumberSet;
 use ringfort_store::{Cursor, DetachedTables};
 
+use super::keys;
 use crate::cluster::{count_keys, count_keys_unlocked, is_gone};
-use crate::commands::{control_thread, with_all_workers, with_stripes};
+use crate::commands::{control_thread, with_stripes};
 use crate::worker::{Client, Connection, Worker};
 
 pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     match which {
         NodeCommand::Dbsize => dbsize(&client).await,
-        NodeCommand::Keys => keys(&client, args).await,
+        NodeCommand::Keys => {
+            let now = expiry_clock(client.caller, client.now);
+            keys::run(&client, args.args().at(1), now).await
+        }
         NodeCommand::Scan => scan(&client, args).await,
         NodeCommand::Randomkey => random_key(&client).await,
         NodeCommand::Flushdb => flush(&client, args, Some(client.database)).await,
@@ -74,56 +79,42 @@ async fn dbsize(client: &Client) -> Result<Vec<u8>, Error> {
     Ok(client.reply(|reply| reply.int(keys as i64)))
 }
 
-async fn keys(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
-    let (database, now) = (client.database, expiry_clock(client.caller, client.now));
-    let pattern: Box<[u8]> = args.args().at(1).into();
-    let find = move |worker: &mut Worker| {
-        let mut found: Vec<Box<[u8]>> = Vec::new();
-        scan::keys_part(worker.keyspace(), database, now, &pattern, |key| {
-            if !is_gone(worker, key) {
-                found.push(key.into());
-            }
-        });
-        found
-    };
-    let parts = with_all_workers(client, find).await?;
-    Ok(client.reply(|reply| {
-        reply.array(parts.iter().map(Vec::len).sum());
-        parts.iter().flatten().for_each(|key| reply.bulk(key));
-    }))
-}
-
 /// Handles SCAN and returns the encoded reply. Continues from the cursor through the stripes,
-/// locking one at a time, until COUNT is used up.
+/// locking one at a time and only briefly, until COUNT is used up.
 async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let options = scan::ScanOptions::parse(&args.args())?;
-    let mut progress = ScanProgress {
-        cursor: Cursor::from_number(options.cursor),
-        budget: options.count,
-        found: KeyNames::default(),
-    };
-    while let Some(slot) = progress.cursor.slot()
-        && progress.budget > 0
+    let (mut cursor, mut left) = (Cursor::from_number(options.cursor), options.count);
+    let (mut found, mut parts) = (keys::Part::default(), Vec::new());
+    let is_short = client.inside || left <= keys::keys_per_step();
+    let mut steps = if is_short { Steps::at_once() } else { Steps::begin() };
+    while let Some(slot) = cursor.slot()
+        && left > 0
     {
         let stripe = slot.stripe();
         let slots = stripe * STRIPE_SLOTS..(stripe + 1) * STRIPE_SLOTS;
         if may_skip_stripe(client, stripe) {
-            progress.cursor = Cursor::at_slot(slots.end);
+            cursor = Cursor::at_slot(slots.end);
             continue;
         }
+        let budget = left.min(keys::keys_per_step());
+        let mut progress = ScanProgress { cursor, budget, found: KeyNames::default() };
         let locked = client.enter(NumberSet::of(stripe)).await?;
         scan_locked(client, &locked, slots, &options.filter, &mut progress);
         client.leave(locked);
+        (cursor, left) = (progress.cursor, left - (budget - progress.budget));
+        let is_shown = |key: &&[u8]| !is_gone(&client.worker.borrow(), key);
+        progress.found.iter().filter(is_shown).for_each(|key| found.add(key));
+        if !is_short {
+            parts.push(std::mem::take(&mut found));
+            steps.next().await;
+        }
     }
-    let worker = client.worker.borrow();
-    let found = progress.found.iter().filter(|key| !is_gone(&worker, key));
-    let mut bytes = Vec::with_capacity(64 + found.clone().map(|key| key.len() + 16).sum::<usize>());
-    let mut reply = Reply::new(&mut bytes, client.protocol);
-    reply.array(2);
-    reply.text(&progress.cursor.number().to_string());
-    reply.array(found.clone().count());
-    found.for_each(|key| reply.bulk(key));
-    Ok(bytes)
+    parts.push(found);
+    let front = client.reply(|reply| {
+        reply.array(2);
+        reply.text(&cursor.number().to_string());
+    });
+    Ok(keys::send(client, front, parts).await)
 }
 
 /// Returns whether a scan can skip a stripe without locking it, because it is empty, as most are in

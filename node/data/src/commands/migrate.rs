@@ -1,13 +1,14 @@
 //! MIGRATE: sends keys to another server, and deletes them here once the server has them.
 //!
-//! The command is atomic, as in Redis: it locks the stripes of its keys until the target has
+//! The command is atomic, as in Redis: it locks its keys until the target has
 //! replied and the keys are deleted. No command, expiry or eviction can change a key whose copy is
-//! in transit, so a copy is sent once and never revoked. Other stripes stay available. CLIENT PAUSE
+//! in transit, so a copy is sent once and never revoked. Other keys stay available. CLIENT PAUSE
 //! and failovers wait for the locks, so the deletion cannot fall into a pause.
 
+use ringfort_commands::handlers::dump;
 use ringfort_commands::table::Command;
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_engine::locks::TaskGuard;
+use ringfort_engine::Unit;
 use ringfort_links::synchronous::commit;
 use ringfort_resp::Value;
 use ringfort_resp::args::{Args, OwnedArgs};
@@ -15,10 +16,11 @@ use ringfort_resp::error::Error;
 use ringfort_resp::slot::slot_of;
 use ringfort_resp::text::number;
 use ringfort_server::outgoing::{OutgoingError, Target, ask};
+use ringfort_server::tasks::blocking;
 use ringfort_server::tasks::join_all;
 
 use crate::cluster::delete;
-use crate::worker::{Client, Worker};
+use crate::worker::{Client, DataNode};
 
 /// The number of keys that MIGRATE sends per batch. This limits the memory for their serialized
 /// copies.
@@ -97,8 +99,10 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let command = Command::of(args.args())?;
     let stripes = order.keys.iter().map(|key| slot_of(key).stripe()).collect();
     let locks = client.enter_late(stripes).await?;
-    let found = migrate(&client, &locks, command, &order).await;
-    client.leave(locks);
+    let mut unit = Unit::new(&client.worker, locks, [command.into()].into());
+    unit.narrow();
+    let found = migrate(&client, &unit, command, &order).await;
+    client.leave(unit.into_guard());
     let found = found?;
     Ok(client.reply(|reply| if found { reply.ok() } else { reply.simple("NOKEY") }))
 }
@@ -108,7 +112,7 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
 /// here; the remaining keys are still sent, and then the first error is returned.
 async fn migrate(
     client: &Client,
-    locks: &TaskGuard,
+    unit: &Unit<DataNode>,
     command: Command<'_>,
     order: &MigrateRequest,
 ) -> Result<bool, Error> {
@@ -122,9 +126,10 @@ async fn migrate(
     commit::confirm(&client.worker, period).await?;
     let (mut found, mut restored, mut refused, mut lost) = (false, Vec::new(), None, None);
     for keys in order.keys.chunks(KEYS_TOGETHER) {
-        let dumps: Vec<KeyDump> = locks.with(&client.worker, |worker| {
-            keys.iter().filter_map(|key| KeyDump::read(worker, client.database, key)).collect()
-        });
+        let mut dumps = Vec::new();
+        for key in keys {
+            dumps.extend(KeyDump::read(client, unit, key).await?);
+        }
         found |= !dumps.is_empty();
         let replies = join_all(dumps.iter().map(|dump| dump.restore(client, order))).await;
         for (dump, reply) in dumps.iter().zip(replies) {
@@ -141,7 +146,7 @@ async fn migrate(
     // No await follows, so the deletion is logged before its keyspace events are published.
     if !order.keeps && !restored.is_empty() {
         client.check_role(true)?;
-        client.add_all_propagated(locks.with(&client.worker, |worker| {
+        client.add_all_propagated(unit.with(|worker| {
             restored.chunks(KEYS_TOGETHER).for_each(|keys| delete(worker, client.database, keys));
             worker.take_propagated()
         }));
@@ -161,17 +166,31 @@ struct KeyDump<'a> {
 }
 
 impl<'a> KeyDump<'a> {
-    fn read(worker: &Worker, database: usize, key: &'a [u8]) -> Option<Self> {
-        let now = worker.server().now().wall_ms;
-        let entry =
-            worker.keyspace().databases[database].get(&worker.keyspace().hasher.key(key))?;
-        let ttl_ms = match entry.expire_at() {
-            None => 0,
-            Some(at) if at < now => return None,
-            Some(at) => (at - now).max(1),
+    async fn read(
+        client: &Client,
+        unit: &Unit<DataNode>,
+        key: &'a [u8],
+    ) -> Result<Option<Self>, Error> {
+        let found = unit.with(|worker| {
+            let (keyspace, now) = (worker.keyspace(), worker.server().now().wall_ms);
+            let entry = keyspace.databases[client.database].get(&keyspace.hasher.key(key))?;
+            let ttl_ms = match entry.expire_at() {
+                None => 0,
+                Some(at) if at < now => return None,
+                Some(at) => (at - now).max(1),
+            };
+            Some((entry.copy_as(key), ttl_ms, keyspace.settings.clone()))
+        });
+        let Some((entry, ttl_ms, settings)) = found else { return Ok(None) };
+        let is_long = dump::check_cost(&entry.get()).is_err();
+        let dump = move || settings.dump(&entry.get());
+        let payload = match is_long {
+            true => blocking(&client.worker, dump)
+                .await
+                .map_err(|it| Error::text(format!("ERR {it}")))?,
+            false => dump(),
         };
-        let payload = worker.keyspace().settings.dump(&entry);
-        Some(KeyDump { key, ttl_ms, payload })
+        Ok(Some(KeyDump { key, ttl_ms, payload }))
     }
 
     async fn restore(

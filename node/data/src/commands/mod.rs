@@ -6,6 +6,7 @@ mod cluster_scan;
 mod debug;
 mod hot_keys;
 pub mod info;
+mod keys;
 mod keyspace;
 mod memory;
 mod migrate;

@@ -273,7 +273,13 @@ fn replay(mut model: Model, database: usize, record: &Record) -> Option<Vec<Word
     let mut writes = Vec::new();
     for (command, reply) in ran {
         let (expected, propagated) = model.apply(database, command);
-        if expected != *reply {
+        let mut reply = reply.clone();
+        if let (Frame::Array(keys), true) = (&mut reply, command[0] == "KEYS") {
+            let mut sorted = Frame::Array(std::mem::take(keys)).into_words();
+            sorted.sort();
+            keys.extend(sorted.into_iter().map(Frame::Text));
+        }
+        if expected != reply {
             return None;
         }
         writes.extend(propagated.map(|it| without_time(&it)));

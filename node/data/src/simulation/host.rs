@@ -122,6 +122,7 @@ impl Host {
             choose("replica-full-sync-buffer-limit", &["0", "1"]),
             choose("client-output-buffer-limit replica", &["0 0 0", "0 0 0", "512kb 0 0"]),
             choose("rdb-key-save-delay", &["0", "500", "3000"]),
+            choose("long-command-threshold", &["0", "1000"]),
             choose("key-load-delay", &["0", "0", "0", "500"]),
         ]
         .concat();

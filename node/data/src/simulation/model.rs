@@ -130,6 +130,11 @@ impl Database {
         let count = |count: usize| Frame::Integer(count as i64);
         Some(match (name, args) {
             (b"DBSIZE", []) => count(self.0.size()),
+            (b"KEYS", [pattern]) => {
+                let letters = &pattern[1..pattern.len() - "]:*".len()];
+                let keys = self.0.keys().filter(|key| letters.contains(&key[0]));
+                Frame::Array(keys.cloned().map(Frame::Text).collect())
+            }
             (b"EXISTS", keys) => count(keys.iter().filter(|key| self.has(key)).count()),
             (b"PEXPIRETIME", [key]) if !self.has(key) => Frame::Integer(-2),
             (b"PEXPIRETIME", [key]) => Frame::Integer(self.expire_at(key).unwrap_or(-1)),
@@ -205,6 +210,27 @@ impl Database {
             (b"LPOP", [key]) => {
                 let Some(element) = self.pop(key) else { return (Frame::Null, None) };
                 Frame::Text(element)
+            }
+            (b"LPOP", [key, count]) => {
+                let popped = (0..number(count)).map_while(|_| self.pop(key)).map(Frame::Text);
+                match popped.collect::<Vec<_>>() {
+                    popped if popped.is_empty() => return (Frame::Null, None),
+                    popped => Frame::Array(popped),
+                }
+            }
+            (b"BITOP", [_or, to, sources @ ..]) => {
+                let mut result = Vec::new();
+                for source in sources.iter().filter_map(|key| self.string(key)) {
+                    result.resize(result.len().max(source.len()), 0);
+                    result.iter_mut().zip(source).for_each(|(byte, other)| *byte |= other);
+                }
+                let len = result.len();
+                if len > 0 {
+                    self.put(to, Value::String(result.into()), None);
+                } else if !self.0.remove_mut(to) {
+                    return (Frame::Integer(0), None);
+                }
+                Frame::Integer(len as i64)
             }
             (b"BLPOP", [keys @ .., _]) => {
                 let popped = keys.iter().find_map(|key| Some((key.clone(), self.pop(key)?)));

@@ -97,6 +97,7 @@ impl Scenario {
                 transactions: random.percent(60),
                 blocking: random.percent(50),
                 flushes: random.percent(30),
+                long_commands: seed % 5 >= 3,
             },
             policy: random.percent(40).then(|| with_lrm(random.pick(&POLICIES))),
             appendfsync,
@@ -111,12 +112,13 @@ impl Scenario {
 
     fn configuration(&self) -> String {
         let appendonly = if self.appendfsync.is_some() { "yes" } else { "no" };
-        let lines = [
+        let lines: &[&str] = &[
             &format!("dir {}", std::env::current_dir().unwrap().display()),
             &format!("databases {DATABASES}"),
             &format!("appendonly {appendonly}"),
             &format!("appendfsync {}", self.appendfsync.unwrap_or("no")),
             &format!("maxmemory-policy {}", self.policy.unwrap_or("noeviction")),
+            if self.features.long_commands { "long-command-threshold 0" } else { "" },
             "save \"\"",
             "io-spin-us 0",
             // Balancing depends on the thread's real CPU time.
@@ -135,6 +137,7 @@ impl Scenario {
             "latency-tracking no",
             "slowlog-log-slower-than -1",
             "user limited on nopass ~* +@all",
+            "user impatient on nopass ~* +@all",
         ];
         lines.join("\n")
     }
@@ -168,6 +171,8 @@ struct Run {
     greedy: Vec<(Client, Workload)>,
     /// A client that disconnects at a random time.
     impatient: Option<Client>,
+    /// Such clients that have stopped reading, and that CLIENT KILL is to disconnect instead.
+    killed: Vec<Client>,
     /// The replica that receives the whole log, and the one that syncs during the run.
     first_replica: Replica,
     stalled_replica: Option<(Replica, u64)>,
@@ -189,6 +194,7 @@ impl Run {
             clients: Vec::new(),
             greedy: Vec::new(),
             impatient: None,
+            killed: Vec::new(),
             stalled_replica: None,
             moments: Vec::new(),
             maxmemory: None,
@@ -287,11 +293,12 @@ impl Run {
             self.disturb();
         }
         let greedy = self.greedy.iter_mut().map(|(client, _)| client);
-        let others = self.impatient.iter_mut().chain([&mut self.administrator]);
         let mut has_moved = self.first_replica.step(&self.node);
-        for client in self.clients.iter_mut().chain(greedy).chain(others) {
+        for client in self.clients.iter_mut().chain(greedy) {
             has_moved |= client.step(&self.node);
         }
+        has_moved |= self.impatient.as_mut().is_some_and(|it| it.step_if_open(&self.node));
+        has_moved |= self.administrator.step(&self.node);
         if let Some((replica, until_us)) = &mut self.stalled_replica {
             has_moved |=
                 (now_us() >= *until_us || replica.is_connecting()) && replica.step(&self.node);
@@ -312,9 +319,18 @@ impl Run {
         }
         if self.scenario.has_disconnects && self.random.percent(5) {
             match self.impatient.take() {
+                Some(client)
+                    if self.scenario.features.long_commands && self.administrator.is_done() =>
+                {
+                    self.administrator.administer("CLIENT KILL USER impatient");
+                    self.killed.push(client);
+                }
                 Some(client) => client.disconnect(&self.node),
                 None => {
                     let (mut client, mut workload) = self.connect(UNCHECKED);
+                    if self.scenario.features.long_commands {
+                        client.administer("AUTH impatient any");
+                    }
                     (0..4).for_each(|_| client.plan(workload.next()));
                     self.impatient = Some(client);
                 }
@@ -337,7 +353,10 @@ impl Run {
 
     /// Waits until all commands, snapshots and invalidations are finished, and no key changes.
     fn settle(&mut self) {
-        self.impatient.take().into_iter().for_each(|client| client.disconnect(&self.node));
+        self.killed
+            .drain(..)
+            .chain(self.impatient.take())
+            .for_each(|client| client.disconnect(&self.node));
         self.run_until("the slow scripts", |run| run.greedy.iter().all(|it| it.0.is_done()));
         let is_synced = |it: &(Replica, u64)| it.0.full_sync().is_some();
         self.run_until("the second sync", |run| run.stalled_replica.iter().all(is_synced));

@@ -113,6 +113,8 @@ pub struct Features {
     pub transactions: bool,
     pub blocking: bool,
     pub flushes: bool,
+    /// Commands that are interesting only if they are long.
+    pub long_commands: bool,
 }
 
 /// The generator of one client's operations.
@@ -179,7 +181,19 @@ impl Workload {
         }
     }
 
+    fn long_command(&mut self) -> String {
+        match self.random.within(0..=3) {
+            // Only strings expire, and KEYS hides an expired key before the log deletes it.
+            0 | 1 => "KEYS [lhn]:*".to_owned(),
+            2 => format!("LPOP {} 2", self.key('l')),
+            _ => format!("BITOP OR {} {} {}", self.key('b'), self.key('s'), self.key('b')),
+        }
+    }
+
     fn command(&mut self) -> Words {
+        if self.features.long_commands && self.random.percent(15) {
+            return words(&self.long_command());
+        }
         words(&if self.random.percent(45) { self.read() } else { self.write() })
     }
 
@@ -189,7 +203,7 @@ impl Workload {
 
     /// Returns the next operation, or a WATCH and its transaction.
     pub fn next(&mut self) -> Vec<Operation> {
-        let Features { expiry, scripts, transactions, blocking, flushes } = self.features;
+        let Features { expiry, scripts, transactions, blocking, flushes, .. } = self.features;
         let command = |line: String| Operation::Command(words(&line));
         vec![match self.random.within(0..=99) {
             0..=9 if transactions => {

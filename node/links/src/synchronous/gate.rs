@@ -269,7 +269,9 @@ pub fn fail<C: Context>(
     start: usize,
     reason: Failure,
 ) -> Vec<u8> {
-    let (mut replies, mut rest) = (0, &bytes[start..]);
+    let mut replies = 0;
+    // Nothing can follow a part of a reply.
+    let mut rest = if connection.is_mid_reply() { &[] } else { &bytes[start..] };
     while let Ok(Some(length)) = ReplyFrame::default().length(rest) {
         replies += usize::from(rest[0] != b'>' && !connection.is_subscriber());
         rest = &rest[length..];

@@ -8,6 +8,7 @@ use ringfort_store::Type;
 use ringfort_store::values::sorted_set::SortedSetView;
 
 use super::{parse_unit, reply_distance, reply_position};
+use crate::cost;
 use crate::handlers::context::Cx;
 
 /// Runs GEOPOS or GEOHASH: replies with an array that has one element per member argument. `f`
@@ -21,6 +22,7 @@ fn each_position(
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.keyspace.hasher.clone();
     let view = cx.keys.read_collection(&key, Type::SortedSet)?.map(SortedSetView::of);
+    cost::check(args.len(), cost::EDIT)?;
     cx.reply.array(args.len() - 2);
     for member in args.from(2).iter() {
         let score = view.and_then(|view| view.score(&hasher, member));

@@ -11,6 +11,7 @@ use ringfort_store::Type;
 use ringfort_store::values::sorted_set::{ScoreRange, ScoredMembers, SortedSetView};
 
 use super::{parse_position, parse_unit, reply_distance, reply_position};
+use crate::cost;
 use crate::handlers::context::Cx;
 use crate::handlers::sorted_sets::store;
 
@@ -278,9 +279,9 @@ impl<'a> GeoQuery<'a> {
 
     /// Returns the members of the geospatial index `view` that lie inside `shape`, sorted by
     /// distance and limited by COUNT as the query requests.
-    fn find<'v>(&self, view: SortedSetView<'v>, shape: &Shape) -> Vec<GeoMatch<'v>> {
+    fn find<'v>(&self, view: SortedSetView<'v>, shape: &Shape) -> Result<Vec<GeoMatch<'v>>, Error> {
         let enough = if self.any { self.count } else { usize::MAX };
-        let mut found = Vec::new();
+        let (mut found, mut visited) = (Vec::new(), 0);
         for cell in cover(shape) {
             if found.len() >= enough {
                 break;
@@ -292,7 +293,10 @@ impl<'a> GeoQuery<'a> {
                 max: end as f64,
                 max_excluded: true,
             };
-            view.each_while(view.ranks_of_scores(&range), |member, score| {
+            let ranks = view.ranks_of_scores(&range);
+            visited += ranks.len();
+            cost::check_elements(visited, cost::LOOKUP, view.element_bytes())?;
+            view.each_while(ranks, |member, score| {
                 let position = Position::of_score(score);
                 if let Some(distance) = shape.distance_within(position) {
                     found.push(GeoMatch { member, order: found.len(), score, position, distance });
@@ -300,7 +304,7 @@ impl<'a> GeoQuery<'a> {
                 found.len() < enough
             });
         }
-        let Some(sort) = self.sort else { return found };
+        let Some(sort) = self.sort else { return Ok(found) };
         let compare = |one: &GeoMatch, other: &GeoMatch| {
             let nearest = one.distance.total_cmp(&other.distance);
             let by_distance = if sort == Sort::Nearest { nearest } else { nearest.reverse() };
@@ -311,7 +315,7 @@ impl<'a> GeoQuery<'a> {
             found.truncate(self.count);
         }
         found.sort_unstable_by(compare);
-        found
+        Ok(found)
     }
 }
 
@@ -328,7 +332,7 @@ pub(super) fn search(cx: &mut Cx, args: &Args, form: GeoCommand) -> CommandResul
     let request = GeoQuery::parse(args, form, position_of)?;
     let shape = request.shape();
     let found = match (view, &shape) {
-        (Some(view), Some(shape)) => request.find(view, shape),
+        (Some(view), Some(shape)) => request.find(view, shape)?,
         _ => Vec::new(),
     };
     let unit = shape.map_or(1.0, |shape| shape.unit);

@@ -4,11 +4,13 @@ use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::{CommandResult, Error};
 
 use super::parse_position;
+use crate::cost;
 use crate::handlers::context::Cx;
 use crate::handlers::sorted_sets::write::zadd;
 
 /// Implements `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]`.
 pub fn geoadd(cx: &mut Cx, args: &Args) -> CommandResult {
+    cost::check(args.len(), cost::EDIT)?;
     let (mut only_absent, mut only_present) = (false, false);
     let mut at = 2;
     while at < args.len() {

@@ -14,6 +14,7 @@ use ringfort_store::values::hash;
 use ringfort_store::{Key, Type};
 
 use super::{check_room_to_rewrite, delete_expired, view};
+use crate::cost;
 use crate::handlers::context::Cx;
 use crate::handlers::expire::{Conditions, remaining, seconds};
 
@@ -56,6 +57,7 @@ pub(super) fn fields_after_key<'a>(
     args: &Args<'a>,
     wrong_number: Error,
 ) -> Result<Args<'a>, Error> {
+    cost::check(args.len(), cost::EDIT)?;
     if !args.is(2, "fields") {
         return Err(Error::SYNTAX);
     }
@@ -92,6 +94,7 @@ pub(super) fn options_and_fields<'a, T>(
     arguments_each: usize,
     parse: impl Fn(&mut dyn Iterator<Item = &'a [u8]>) -> Result<T, Error>,
 ) -> Result<(T, Args<'a>), Error> {
+    cost::check(args.len(), cost::EDIT)?;
     let position = (from..args.len() - 1).find(|index| args.is(*index, "fields"));
     let position = position.ok_or(WRONG_NUMBER_OF_FIELDS)?;
     let leading = args.first(position).from(from);

@@ -11,7 +11,9 @@ use ringfort_store::random::next_random;
 use ringfort_store::values::hash::HashView;
 
 use super::view;
+use crate::cost;
 use crate::handlers::context::Cx;
+use crate::handlers::draws;
 
 /// Implements `HRANDFIELD key [count [WITHVALUES]]`.
 pub fn hrandfield(cx: &mut Cx, args: &Args) -> CommandResult {
@@ -36,6 +38,7 @@ pub fn hrandfield(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.array(0);
         return Ok(());
     };
+    cost::check_elements(draws(count, hash.stored_len()), cost::EDIT, hash.element_bytes())?;
     let out = FieldWriter { with_values, reply: &mut cx.reply };
     if count < 0 {
         with_repetitions(hash, count.unsigned_abs() as usize, seed, out);

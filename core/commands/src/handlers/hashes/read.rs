@@ -1,12 +1,16 @@
 //! Commands that read fields: HGET, HMGET, HGETALL, HKEYS, HVALS, HLEN, HSTRLEN, HEXISTS.
 
+use ringfort_core::keyspace::keys::Keys;
 use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::CommandResult;
+use ringfort_resp::error::Error;
 use ringfort_store::Key;
 use ringfort_store::values::hash::FieldValue;
+use ringfort_store::values::hash::HashView;
 
 use super::view;
+use crate::cost;
 use crate::handlers::context::Cx;
 
 /// Implements `HGET key field`.
@@ -28,7 +32,7 @@ pub fn hmget(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Implements `HGETALL key`.
 pub fn hgetall(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let hash = view(&mut cx.keys, &key)?;
+    let hash = view_to_list(&mut cx.keys, &key)?;
     cx.reply.map(hash.map_or(0, |hash| hash.len()));
     if let Some(hash) = hash {
         hash.for_each(|name, FieldValue { value, .. }| {
@@ -42,7 +46,7 @@ pub fn hgetall(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Implements `HKEYS key`.
 pub fn hkeys(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let hash = view(&mut cx.keys, &key)?;
+    let hash = view_to_list(&mut cx.keys, &key)?;
     cx.reply.array(hash.map_or(0, |hash| hash.len()));
     if let Some(hash) = hash {
         hash.for_each(|name, _| cx.reply.element(name));
@@ -53,7 +57,7 @@ pub fn hkeys(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Implements `HVALS key`.
 pub fn hvals(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let hash = view(&mut cx.keys, &key)?;
+    let hash = view_to_list(&mut cx.keys, &key)?;
     cx.reply.array(hash.map_or(0, |hash| hash.len()));
     if let Some(hash) = hash {
         hash.for_each(|_, FieldValue { value, .. }| cx.reply.element(value));
@@ -95,12 +99,21 @@ pub fn hexists(cx: &mut Cx, args: &Args) -> CommandResult {
 pub(super) fn reply_values(cx: &mut Cx, key: &Key, fields: &Args) -> CommandResult {
     let hasher = cx.keys.keyspace.hasher.clone();
     let hash = view(&mut cx.keys, key)?;
+    cost::check_elements(fields.len(), cost::LOOKUP, hash.map_or(0, |it| it.element_bytes()))?;
     cx.reply.array(fields.len());
     for name in fields.iter() {
         let found = hash.and_then(|hash| hash.get(&hasher, name));
         cx.reply.or_null(found.map(|found| found.value), Reply::element);
     }
     Ok(())
+}
+
+/// Looks up a hash whose fields will all be visited.
+#[inline]
+fn view_to_list<'k>(keys: &'k mut Keys, key: &Key) -> Result<Option<HashView<'k>>, Error> {
+    let Some(hash) = view(keys, key)? else { return Ok(None) };
+    cost::check_elements(hash.stored_len(), 2 * cost::READ, hash.element_bytes())?;
+    Ok(Some(hash))
 }
 
 #[cfg(test)]

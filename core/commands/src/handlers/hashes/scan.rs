@@ -7,6 +7,7 @@ use ringfort_store::Type;
 use ringfort_store::values::hash::HashView;
 
 use super::seen_from;
+use crate::cost;
 use crate::handlers::begin_scan_reply;
 use crate::handlers::context::Cx;
 
@@ -24,6 +25,7 @@ pub fn hscan(cx: &mut Cx, args: &Args) -> CommandResult {
     };
     let (options, no_values) = ScanOptions::parse_with(&args.from(1), Some("novalues"), false)?;
     let hash = HashView::new(value, seen_from).expect("the type was checked");
+    cost::check_elements(options.count.min(hash.stored_len()), cost::LOOKUP, hash.element_bytes())?;
     let reply = &mut cx.reply;
     let mut found = Vec::new();
     let mut elements = 0;

@@ -9,6 +9,7 @@ use ringfort_store::Type;
 use ringfort_store::values::hash;
 
 use super::{NEW, delete_expired};
+use crate::cost;
 use crate::handlers::context::Cx;
 use crate::handlers::finish_removal;
 
@@ -30,6 +31,7 @@ pub fn hmset(cx: &mut Cx, args: &Args) -> CommandResult {
 /// name for the arity error.
 #[inline]
 fn set_all(cx: &mut Cx, args: &Args, command: &str) -> Result<i64, Error> {
+    cost::check(args.len(), cost::EDIT / 2)?;
     if args.len() % 2 == 1 {
         return Err(Error::arity(command));
     }
@@ -73,6 +75,7 @@ pub fn hsetnx(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Implements `HDEL key field [field …]`.
 pub fn hdel(cx: &mut Cx, args: &Args) -> CommandResult {
+    cost::check(args.len(), cost::EDIT)?;
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
     let names = args.from(2).iter();

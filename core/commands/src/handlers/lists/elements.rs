@@ -10,6 +10,8 @@ use ringfort_store::Type;
 use ringfort_store::values::list::{self, ListRef};
 
 use super::limit;
+use super::positions::check_search;
+use crate::cost;
 use crate::handlers::context::Cx;
 use crate::handlers::{finish_removal, index_range};
 
@@ -43,6 +45,7 @@ pub fn lrange(cx: &mut Cx, args: &Args) -> CommandResult {
     };
     let list = ListRef::of(value);
     let range = index_range(start, stop, list.len());
+    cost::check_elements(range.len(), cost::READ, list.element_bytes())?;
     cx.reply.array(range.len());
     for element in list.iter_from(range.start).take(range.len()) {
         cx.reply.element(element);
@@ -74,8 +77,9 @@ pub fn linsert(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     let key = cx.keys.key(args.at(1));
     let limit = limit(&cx.keys);
-    let edited = cx.keys.edit(&key, Type::List, |entry, _| {
-        list::insert(entry, args.at(3), is_before, args.at(4), limit)
+    let edited = cx.keys.try_edit(&key, Type::List, |entry, _| {
+        check_search(ListRef::of(entry.get().value()), args.at(3), false, 1)?;
+        Ok(list::insert(entry, args.at(3), is_before, args.at(4), limit))
     })?;
     match edited.map(|edited| edited.result) {
         None => cx.reply.int(0),
@@ -115,7 +119,10 @@ pub fn lrem(cx: &mut Cx, args: &Args) -> CommandResult {
     let count = number::integer(args.at(2))?;
     let key = cx.keys.key(args.at(1));
     let limit = limit(&cx.keys);
-    let edited =
-        cx.keys.edit(&key, Type::List, |entry, _| list::remove(entry, count, args.at(3), limit))?;
+    let edited = cx.keys.try_edit(&key, Type::List, |entry, _| {
+        let wanted = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
+        check_search(ListRef::of(entry.get().value()), args.at(3), count < 0, wanted)?;
+        Ok(list::remove(entry, count, args.at(3), limit))
+    })?;
     finish_removal(cx, args, &key, EventClasses::LIST, "lrem", edited)
 }

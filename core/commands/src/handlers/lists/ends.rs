@@ -10,6 +10,7 @@ use ringfort_store::values::list::{self, End};
 use ringfort_store::{Key, Type};
 
 use super::{limit, pop_name, popped, push_event};
+use crate::cost;
 use crate::handlers::MUST_BE_POSITIVE;
 use crate::handlers::context::Cx;
 use crate::handlers::multi_pop::MultiPop;
@@ -36,6 +37,7 @@ pub fn rpushx(cx: &mut Cx, args: &Args) -> CommandResult {
 
 #[inline]
 fn push(cx: &mut Cx, args: &Args, end: End, creates: bool) -> CommandResult {
+    cost::check(args.len(), cost::READ)?;
     let key = cx.keys.key(args.at(1));
     let texts = args.from(2);
     let Some(len) = push_texts(&mut cx.keys, &key, end, texts.iter(), creates)? else {
@@ -135,12 +137,14 @@ fn pop_into(
     head: impl FnOnce(&mut Reply),
 ) -> Result<Option<usize>, Error> {
     let limit = limit(keys);
-    let edited = keys.edit(key, Type::List, |entry, _| {
-        let count = count.min(list::ListRef::of(entry.get().value()).len());
+    let edited = keys.try_edit(key, Type::List, |entry, _| {
+        let view = list::ListRef::of(entry.get().value());
+        let count = count.min(view.len());
+        cost::check_elements(count, cost::READ, view.element_bytes())?;
         head(reply);
         reply.array(count);
         list::pop_many(entry, end, count, limit, |element| reply.element(element));
-        count
+        Ok(count)
     })?;
     let Some(edited) = edited else { return Ok(None) };
     popped(keys, key, end, edited.result, edited.removed);

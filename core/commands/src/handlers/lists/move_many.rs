@@ -13,6 +13,7 @@ use ringfort_store::{Key, Type};
 
 use super::ends::push_texts;
 use super::{limit, pop_name, popped, push_event};
+use crate::cost;
 use crate::handlers::blocking::deadline_in_seconds;
 use crate::handlers::context::{Cx, TimeoutReply};
 
@@ -86,12 +87,14 @@ pub(super) fn elements_awaited(args: &Args) -> usize {
 fn move_elements(cx: &mut Cx, args: &Args, options: &MoveOptions) -> Result<bool, Error> {
     let (keys, &MoveOptions { from, to, .. }) = (&mut cx.keys, options);
     let (source, target) = (keys.key(args.at(1)), keys.key(args.at(2)));
-    let len = keys.write_collection(&source, Type::List)?.map_or(0, |it| ListRef::of(it).len());
+    let list = keys.write_collection(&source, Type::List)?.map(ListRef::of);
+    let (len, element_bytes) = list.map_or((0, 0), |it| (it.len(), it.element_bytes()));
     if len < options.count_min {
         return Ok(false);
     }
     keys.write_collection(&target, Type::List)?;
     let (count, limit) = (len.min(options.count_max), limit(keys));
+    cost::check_elements(count, cost::LOOKUP, 3 * element_bytes)?;
     let is_rotation = source.bytes == target.bytes;
     // The elements in the order in which they are pushed.
     let mut elements = Vec::with_capacity(count);

@@ -7,6 +7,7 @@ use ringfort_resp::text::number;
 use ringfort_store::Type;
 use ringfort_store::values::list::ListRef;
 
+use crate::cost;
 use crate::handlers::context::Cx;
 
 /// Implements `LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]`.
@@ -14,7 +15,12 @@ pub fn lpos(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = LposOptions::parse(args)?;
     let key = cx.keys.key(args.at(1));
     let value = cx.keys.read_collection(&key, Type::List)?;
-    let found = value.map_or(Vec::new(), |value| options.find(ListRef::of(value), args.at(2)));
+    let list = value.map(ListRef::of);
+    if let Some(list) = list.filter(|_| cost::exceeds(all(options.len_max), cost::SCAN)) {
+        let wanted = options.count.map_or(1, all).saturating_add(options.rank as usize - 1);
+        check_search(list, args.at(2), options.is_backwards, wanted)?;
+    }
+    let found = list.map_or(Vec::new(), |list| options.find(list, args.at(2)));
     match options.count {
         Some(_) => cx.reply.array_of(found, |reply, index| reply.int(index as i64)),
         None => cx.reply.or_null(found.first(), |reply, index| reply.int(*index as i64)),
@@ -60,7 +66,6 @@ impl LposOptions {
     /// select them.
     fn find(&self, list: ListRef, text: &[u8]) -> Vec<usize> {
         let len = list.len();
-        let all = |number: usize| if number == 0 { usize::MAX } else { number };
         let needle = Needle::new(text);
         let elements =
             if self.is_backwards { list.iter_back_from(len - 1) } else { list.iter_from(0) };
@@ -72,4 +77,30 @@ impl LposOptions {
         let skipped = usize::try_from(self.rank - 1).unwrap_or(usize::MAX);
         matches.skip(skipped).take(self.count.map_or(1, all)).collect()
     }
+}
+
+/// Converts a limit for which 0 means none.
+fn all(number: usize) -> usize {
+    if number == 0 { usize::MAX } else { number }
+}
+
+/// Checks the [`cost`] of finding `wanted` elements that equal `text`. A search in a long list is
+/// still short if they are near the end at which it starts.
+#[inline]
+pub(super) fn check_search(
+    list: ListRef,
+    text: &[u8],
+    is_backwards: bool,
+    wanted: usize,
+) -> CommandResult {
+    const NEAR: usize = 128;
+    let len = list.len();
+    if cost::exceeds(len, cost::SCAN) && wanted <= NEAR {
+        let needle = Needle::new(text);
+        let elements = if is_backwards { list.iter_back_from(len - 1) } else { list.iter_from(0) };
+        if elements.take(NEAR).filter(|it| needle.is(*it)).nth(wanted - 1).is_some() {
+            return Ok(());
+        }
+    }
+    cost::check(len, cost::SCAN)
 }

@@ -17,6 +17,7 @@ use ringfort_store::values::sorted_set::{ScoredMembers, sort};
 use ringfort_store::{Hasher, Type};
 
 use super::{reply_pair, start_pairs, store};
+use crate::handlers::check_algebra;
 use crate::handlers::context::Cx;
 
 /// The operation that ZUNION, ZINTER, ZDIFF or their STORE variants apply to the input keys.
@@ -186,7 +187,11 @@ fn look_at(keys: &mut Keys, names: Args) -> Result<Vec<bool>, Error> {
 }
 
 /// Borrows the values of the input keys of a sorted set union, intersection or difference.
-fn sources<'a>(keys: &'a Keys, request: &CombineRequest<'a>) -> Vec<Source<'a>> {
+fn sources<'a>(
+    keys: &'a Keys,
+    request: &CombineRequest<'a>,
+    operation: Operation,
+) -> Result<Vec<Source<'a>>, Error> {
     let database = &keys.keyspace.databases[keys.database];
     let source = |(index, name): (usize, &'a [u8])| {
         let entry = request.are_there[index]
@@ -195,7 +200,9 @@ fn sources<'a>(keys: &'a Keys, request: &CombineRequest<'a>) -> Vec<Source<'a>> 
         let weight = request.weights.get(index).copied().unwrap_or(1.0);
         Source { value: entry.map(|entry| Operand::of(entry.value())), weight, key: name }
     };
-    request.keys.iter().enumerate().map(source).collect()
+    let sources: Vec<_> = request.keys.iter().enumerate().map(source).collect();
+    check_algebra(sources.iter().map(|it| it.value), operation == Operation::Intersection)?;
+    Ok(sources)
 }
 
 /// Calls `f` with each member that is in all `sources` (sorted sets or sets), and with the
@@ -285,7 +292,7 @@ fn reply_combined(cx: &mut Cx, args: &Args, operation: Operation) -> CommandResu
     let weights = operation != Operation::Difference;
     let takes = AcceptedOptions { weights, scores: true, limit: false };
     let request = CombineRequest::parse(cx, args, 1, takes)?;
-    let sources = sources(&cx.keys, &request);
+    let sources = sources(&cx.keys, &request, operation)?;
     let result = combine(operation, sources, request.aggregate, &cx.keys.keyspace.hasher);
     let mut members = result.pairs();
     sort(&mut members);
@@ -310,7 +317,7 @@ fn store_combined(
     let weights = operation != Operation::Difference;
     let takes = AcceptedOptions { weights, scores: false, limit: false };
     let request = CombineRequest::parse(cx, args, 2, takes)?;
-    let sources = sources(&cx.keys, &request);
+    let sources = sources(&cx.keys, &request, operation)?;
     let members = combine(operation, sources, request.aggregate, &cx.keys.keyspace.hasher);
     let count = members.len();
     let to = cx.keys.key(args.at(1));
@@ -362,7 +369,7 @@ pub fn zdiffstore(cx: &mut Cx, args: &Args) -> CommandResult {
 pub fn zintercard(cx: &mut Cx, args: &Args) -> CommandResult {
     let takes = AcceptedOptions { weights: false, scores: false, limit: true };
     let request = CombineRequest::parse(cx, args, 1, takes)?;
-    let mut sources = sources(&cx.keys, &request);
+    let mut sources = sources(&cx.keys, &request, Operation::Intersection)?;
     sources.cold_sort_by_key(Source::len);
     let mut count = 0;
     intersect(&sources, Aggregate::Sum, &cx.keys.keyspace.hasher, |_, _| {

@@ -11,6 +11,7 @@ use ringfort_store::values::sorted_set::{self, SortedSetView};
 use ringfort_store::{Key, Type};
 
 use super::read;
+use crate::cost;
 use crate::handlers::MUST_BE_POSITIVE;
 use crate::handlers::blocking::deadline_in_seconds;
 use crate::handlers::context::{Cx, TimeoutReply};
@@ -59,10 +60,11 @@ fn pop(
     head: impl FnOnce(&mut Reply, usize),
 ) -> Result<usize, Error> {
     let Cx { keys, reply, .. } = cx;
-    let edited = keys.edit(key, Type::SortedSet, |entry, hasher| {
+    let edited = keys.try_edit(key, Type::SortedSet, |entry, hasher| {
         let view = SortedSetView::of(entry.get().value());
         let len = view.len();
         let count = count.min(len);
+        cost::check_elements(count, cost::EDIT, view.element_bytes())?;
         head(reply, count);
         let ranks = match end {
             End::Lowest => 0..count,
@@ -76,7 +78,7 @@ fn pop(
             reply.double(score);
         });
         sorted_set::remove_ranks(entry, hasher, ranks);
-        count
+        Ok(count)
     })?;
     let Some(edited) = edited else { return Ok(0) };
     if edited.result > 0 {

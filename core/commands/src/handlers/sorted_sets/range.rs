@@ -8,6 +8,7 @@ use ringfort_resp::text::number;
 use ringfort_store::values::sorted_set::{MemberRange, ScoreRange, ScoredMembers, SortedSetView};
 
 use super::{read, reply_pair, start_pairs, store};
+use crate::cost;
 use crate::handlers::context::Cx;
 use crate::handlers::index_range;
 
@@ -168,6 +169,7 @@ fn reply_range(cx: &mut Cx, args: &Args, fixed: ImpliedOptions) -> CommandResult
         return Ok(());
     };
     let (reply, ranks) = (&mut cx.reply, request.ranks(view));
+    cost::check_elements(ranks.len(), cost::LOOKUP, view.element_bytes())?;
     if request.with_scores {
         start_pairs(reply, ranks.len());
         view.walk(ranks, request.reverse, |member, score| reply_pair(reply, member, score));
@@ -184,7 +186,9 @@ pub fn zrangestore(cx: &mut Cx, args: &Args) -> CommandResult {
     let (to, from) = (cx.keys.key(args.at(1)), cx.keys.key(args.at(2)));
     let mut members = ScoredMembers::default();
     if let Some(view) = read(&mut cx.keys, &from)? {
-        view.walk(request.ranks(view), false, |member, score| members.push(member, score));
+        let ranks = request.ranks(view);
+        cost::check_elements(ranks.len(), cost::EDIT, view.element_bytes())?;
+        view.walk(ranks, false, |member, score| members.push(member, score));
     }
     let count = members.len();
     if store(cx, &to, &members, "zrangestore")? {

@@ -14,8 +14,10 @@ use ringfort_store::random::next_random;
 use ringfort_store::values::sorted_set::{MemberRange, ScoreRange, SortedSetView};
 
 use super::read;
+use crate::cost;
 use crate::handlers::begin_scan_reply;
 use crate::handlers::context::Cx;
+use crate::handlers::draws;
 
 /// Implements `ZCARD key`.
 pub fn zcard(cx: &mut Cx, args: &Args) -> CommandResult {
@@ -39,6 +41,7 @@ pub fn zmscore(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let hasher = cx.keys.keyspace.hasher.clone();
     let view = read(&mut cx.keys, &key)?;
+    cost::check(args.len(), cost::LOOKUP)?;
     cx.reply.array(args.len() - 2);
     for member in args.from(2).iter() {
         cx.reply.or_null(view.and_then(|view| view.score(&hasher, member)), Reply::double);
@@ -147,7 +150,8 @@ pub fn zrandmember(cx: &mut Cx, args: &Args) -> CommandResult {
             reply.double(score);
         }
     };
-    let elements = if count < 0 { wanted } else { wanted.min(len) };
+    let elements = draws(count, len);
+    cost::check_elements(elements, cost::EDIT, view.element_bytes())?;
     cx.reply.array(if with_scores && !nested { elements * 2 } else { elements });
     if count < 0 {
         cx.reply.repeat(wanted, |reply| write(reply, below(len, random())));
@@ -195,11 +199,14 @@ pub fn zscan(cx: &mut Cx, args: &Args) -> CommandResult {
     let mut found: Vec<(Vec<u8>, f64)> = Vec::new();
     let cursor = match read(&mut cx.keys, &key)? {
         None => 0,
-        Some(view) => view.scan(options.cursor, options.count, |member, score| {
-            if options.filter.matches(member) {
-                found.push((member.to_vec(), score));
-            }
-        }),
+        Some(view) => {
+            cost::check_elements(options.count.min(view.len()), cost::EDIT, view.element_bytes())?;
+            view.scan(options.cursor, options.count, |member, score| {
+                if options.filter.matches(member) {
+                    found.push((member.to_vec(), score));
+                }
+            })
+        }
     };
     begin_scan_reply(&mut cx.reply, cursor, if no_scores { found.len() } else { found.len() * 2 });
     for (member, score) in found {

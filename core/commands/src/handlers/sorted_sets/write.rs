@@ -11,6 +11,7 @@ use ringfort_resp::text::number;
 use ringfort_store::values::sorted_set::{self, MemberRange, ScoreRange, SortedSetView};
 use ringfort_store::{Hasher, Key, OwnedEntry, Packing, Type};
 
+use crate::cost;
 use crate::handlers::context::Cx;
 use crate::handlers::{finish_removal, index_range};
 
@@ -135,6 +136,7 @@ fn add_members<'m>(
 
 /// Implements `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]`.
 pub fn zadd(cx: &mut Cx, args: &Args) -> CommandResult {
+    cost::check(args.len(), cost::EDIT)?;
     let (options, at) = AddOptions::parse(args)?;
     let key = cx.keys.key(args.at(1));
     let pairs = args.from(at);
@@ -188,6 +190,7 @@ fn finish_add(
 
 /// Implements `ZREM key member [member …]`.
 pub fn zrem(cx: &mut Cx, args: &Args) -> CommandResult {
+    cost::check(args.len(), cost::EDIT)?;
     let key = cx.keys.key(args.at(1));
     let edited = cx.keys.edit(&key, Type::SortedSet, |entry, hasher| {
         let mut count = 0;
@@ -227,13 +230,14 @@ fn remove_range(
     ranks: impl FnOnce(SortedSetView) -> Range<usize>,
 ) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let edited = cx.keys.edit(&key, Type::SortedSet, |entry, hasher| {
+    let edited = cx.keys.try_edit(&key, Type::SortedSet, |entry, hasher| {
         let ranks = ranks(SortedSetView::of(entry.get().value()));
         let count = ranks.len();
         if count > 0 {
+            cost::check(count, cost::EDIT)?;
             sorted_set::remove_ranks(entry, hasher, ranks);
         }
-        count
+        Ok(count)
     })?;
     finish_removal(cx, args, &key, EventClasses::ZSET, event, edited)
 }

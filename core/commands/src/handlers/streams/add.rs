@@ -68,6 +68,9 @@ pub fn xadd(cx: &mut Cx, args: &Args) -> CommandResult {
             if log.last_id == StreamId::MAX {
                 return Err(EXHAUSTED);
             }
+            if let Some(trim) = &trim {
+                super::check_trim(log, trim, options.references)?;
+            }
             let id = log.append(new_id, pairs.iter(), &limits).map_err(|error| match error {
                 AppendError::NotAfterLast => NOT_AFTER_LAST,
                 AppendError::TooLarge => TOO_LARGE,

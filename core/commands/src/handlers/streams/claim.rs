@@ -16,6 +16,7 @@ use super::propagation::{self, Claim};
 use super::{
     count_group_changes, edit, group_changed, ids, no_group, read, release, reply, seen_consumer,
 };
+use crate::cost;
 use crate::handlers::context::Cx;
 
 const XCLAIM_MIN_IDLE: Error = Error::new("ERR Invalid min-idle-time argument for XCLAIM");
@@ -108,6 +109,7 @@ pub fn xclaim(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
     let (name, now) = (args.at(2), cx.keys.now);
     check_group(cx, &key, name)?;
+    cost::check(args.len(), cost::EDIT)?;
     let options = XclaimOptions::parse(args, now)?;
     if release::is_propagated_release(&cx.keys, args) {
         release::apply_propagated(&mut cx.keys, &key, name, options.ids, options.deliveries)?;
@@ -185,7 +187,8 @@ pub fn xautoclaim(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     let key = cx.keys.key(args.at(1));
     let (name, now) = (args.at(2), cx.keys.now);
-    check_group(cx, &key, name)?;
+    let pending = check_group(cx, &key, name)?;
+    cost::check(pending.min((count as usize).saturating_mul(2)), cost::EDIT)?;
     let reply = &mut cx.reply;
     let changes = edit(&mut cx.keys, &key, |stream| {
         let mut changes = Changes::default();
@@ -247,9 +250,9 @@ fn write_scan(
     reply.array_of(deleted.iter().copied(), reply::id);
 }
 
-fn check_group(cx: &mut Cx, key: &Key, name: &[u8]) -> Result<(), Error> {
+fn check_group(cx: &mut Cx, key: &Key, name: &[u8]) -> Result<usize, Error> {
     let group = read(&mut cx.keys, key)?.and_then(|stream| stream.groups.get(name));
-    group.map(|_| ()).ok_or_else(|| no_group(key.bytes, name))
+    group.map(Group::pending_len).ok_or_else(|| no_group(key.bytes, name))
 }
 
 fn claim(group: &mut Group, id: StreamId, pending: Pending, now: i64, changes: &mut Changes) {

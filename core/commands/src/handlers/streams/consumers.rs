@@ -5,6 +5,7 @@ use ringfort_resp::error::{CommandResult, Error};
 use ringfort_store::Key;
 
 use super::{NO_SUCH_KEY_FOR_GROUP, edit, group_changed, look, no_group_of_key};
+use crate::cost;
 use crate::handlers::context::Cx;
 
 /// Implements `XGROUP CREATECONSUMER key group consumer`.
@@ -30,10 +31,12 @@ pub fn remove(cx: &mut Cx, args: &Args) -> CommandResult {
     let mut pending = 0;
     if find(cx, &key, args)? {
         let removed = edit(&mut cx.keys, &key, |stream| {
-            let group = stream.groups.get_mut(args.at(3));
-            group.and_then(|mut group| group.remove_consumer(args.at(4)))
+            let Some(mut group) = stream.groups.get_mut(args.at(3)) else { return Ok(None) };
+            let consumer = group.find_consumer(args.at(4)).map(|id| group.consumer(id));
+            cost::check(consumer.map_or(0, |it| it.pending_len()), cost::EDIT)?;
+            Ok(group.remove_consumer(args.at(4)))
         })?;
-        pending = removed.flatten().unwrap_or(0);
+        pending = removed.transpose()?.flatten().unwrap_or(0);
         group_changed(&mut cx.keys, &key, "xgroup-delconsumer");
         cx.keys.propagate_verbatim(args);
     }

@@ -13,6 +13,7 @@ use ringfort_resp::text::number;
 
 use super::trim_options::references_of;
 use super::{count_group_changes, edit, ids, look, propagation};
+use crate::cost;
 use crate::handlers::context::Cx;
 
 /// The result of XDELEX or XACKDEL for one ID, as its reply shows it.
@@ -33,6 +34,7 @@ struct Deletions {
 
 /// Implements `XDEL key id [id …]`.
 pub fn xdel(cx: &mut Cx, args: &Args) -> CommandResult {
+    cost::check(args.len(), cost::EDIT)?;
     let key = cx.keys.key(args.at(1));
     if look(&mut cx.keys, &key)?.is_none() {
         cx.reply.int(0);
@@ -63,6 +65,7 @@ pub fn xackdel(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Runs XDELEX, or XACKDEL if a `group` is given.
 fn delete_listed(cx: &mut Cx, args: &Args, group: Option<&[u8]>) -> CommandResult {
+    cost::check(args.len(), cost::EDIT)?;
     let key = cx.keys.key(args.at(1));
     let stream = look(&mut cx.keys, &key)?;
     let (references, texts) = parse_options(&args.from(2 + usize::from(group.is_some())))?;

@@ -8,6 +8,7 @@ use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
 
 use super::{NO_SUCH_KEY_FOR_GROUP, edit, group_changed, ids, look, no_group_of_key, with_stream};
+use crate::cost;
 use crate::handlers::context::Cx;
 
 const BUSY: Error = Error::new("BUSYGROUP Consumer Group name already exists");
@@ -77,10 +78,11 @@ pub fn set_id(cx: &mut Cx, args: &Args) -> CommandResult {
 pub fn destroy(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
     let stream = look(&mut cx.keys, &key)?.ok_or(NO_SUCH_KEY_FOR_GROUP)?;
-    if stream.groups.get(args.at(3)).is_none() {
+    let Some(group) = stream.groups.get(args.at(3)) else {
         cx.reply.int(0);
         return Ok(());
-    }
+    };
+    cost::check(group.pending_len() + group.consumers_len(), cost::SCAN)?;
     edit(&mut cx.keys, &key, |stream| stream.groups.remove(args.at(3)).is_some())?;
     group_changed(&mut cx.keys, &key, "xgroup-destroy");
     // Wake the clients blocked on this group, so that they get an error.

@@ -11,6 +11,7 @@ use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
 
 use super::{no_group_of_key, read, reply};
+use crate::cost;
 use crate::handlers::context::Cx;
 
 /// The number of entries that XINFO STREAM with FULL returns without a COUNT option.
@@ -23,10 +24,10 @@ pub fn stream(cx: &mut Cx, args: &Args) -> CommandResult {
     let stream = read(&mut cx.keys, &key)?.ok_or(Error::NO_SUCH_KEY)?;
     match args.len() {
         3 => short(&mut cx.reply, stream, now),
-        4 if args.is(3, "full") => full(&mut cx.reply, stream, COUNT_DEFAULT, now),
+        4 if args.is(3, "full") => full(&mut cx.reply, stream, COUNT_DEFAULT, now)?,
         6 if args.is(3, "full") && args.is(4, "count") => {
             let count = usize::try_from(number::integer(args.at(5))?).unwrap_or(COUNT_DEFAULT);
-            full(&mut cx.reply, stream, count, now);
+            full(&mut cx.reply, stream, count, now)?;
         }
         _ => return Err(Error::subcommand_arity("XINFO", args.at(1))),
     }
@@ -38,6 +39,7 @@ pub fn groups(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
     let stream = read(&mut cx.keys, &key)?.ok_or(Error::NO_SUCH_KEY)?;
     let reply = &mut cx.reply;
+    cost::check(stream.groups.len(), cost::EDIT)?;
     reply.array(stream.groups.len());
     for (name, group) in stream.groups.iter() {
         reply.map(6);
@@ -57,6 +59,7 @@ pub fn consumers(cx: &mut Cx, args: &Args) -> CommandResult {
     let group = stream.groups.get(args.at(3));
     let group = group.ok_or_else(|| no_group_of_key(key.bytes, args.at(3)))?;
     let reply = &mut cx.reply;
+    cost::check(group.consumers_len(), cost::LOOKUP)?;
     reply.array(group.consumers_len());
     for (_, consumer) in group.consumers() {
         reply.map(4);
@@ -76,7 +79,11 @@ fn short(reply: &mut Reply, stream: &Stream, now: i64) {
     reply.field("last-entry").or_null(stream.log.range_back(all).next().as_ref(), reply::entry);
 }
 
-fn full(reply: &mut Reply, stream: &Stream, count: usize, now: i64) {
+fn full(reply: &mut Reply, stream: &Stream, count: usize, now: i64) -> CommandResult {
+    let listed = |len: usize| len.min(reply::limit(count));
+    let of_groups =
+        stream.groups.iter().map(|(_, it)| 2 * listed(it.pending_len()) + it.consumers_len());
+    cost::check(listed(stream.len()) + of_groups.sum::<usize>(), cost::LOOKUP)?;
     begin_stream(reply, stream, 2, now);
     reply::entries(reply.field("entries"), stream.log.range(StreamId::MIN..=StreamId::MAX), count);
     reply.field("groups").array(stream.groups.len());
@@ -100,6 +107,7 @@ fn full(reply: &mut Reply, stream: &Stream, count: usize, now: i64) {
         reply.field("consumers").array(group.consumers_len());
         group.consumers().for_each(|(_, each)| consumer(reply, group, each, count));
     }
+    Ok(())
 }
 
 fn consumer(reply: &mut Reply, group: &Group, consumer: &Consumer, count: usize) {

@@ -24,17 +24,53 @@ mod read_options;
 pub mod release;
 mod reply;
 pub mod set_id;
+/// Checks the [`cost`] of visiting up to `count` entries of `range`, for `each_ns` per entry apart
+/// from its size.
+#[inline]
+fn check_entries(
+    log: &EntryLog,
+    range: RangeInclusive<StreamId>,
+    count: usize,
+    each_ns: usize,
+) -> CommandResult {
+    let len = log.len() as usize;
+    let each_ns = each_ns + cost::copying_ns(log.memory_bytes() / len.max(1));
+    if !cost::exceeds(count.min(len), each_ns) {
+        return Ok(());
+    }
+    cost::check(log.len_bound(range, cost::steps_max(each_ns)), each_ns)
+}
+
+/// Checks the [`cost`] of a trim, which removes whole nodes unless it follows `references`.
+#[inline]
+fn check_trim(log: &EntryLog, trim: &Trim, references: Option<References>) -> CommandResult {
+    let each_ns = if references.unwrap_or_default() == References::Keep { 5 } else { cost::EDIT };
+    let limit = reply::limit(trim.limit as usize);
+    match trim.keep {
+        TrimThreshold::Newest(kept) => {
+            cost::check(limit.min(log.len().saturating_sub(kept) as usize), each_ns)
+        }
+        TrimThreshold::From(id) => check_entries(log, StreamId::MIN..=id, limit, each_ns),
+    }
+}
+
 #[cfg(test)]
 mod tests;
 pub mod trim;
 mod trim_options;
 
+use std::ops::RangeInclusive;
+
 use ringfort_collections::Stream;
 use ringfort_collections::stream::{ConsumerId, GroupMut};
+use ringfort_collections::stream::{EntryLog, References, StreamId, Trim, TrimThreshold};
 use ringfort_core::keyspace::keys::{EditOutcome, Keys};
 use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_resp::error::CommandResult;
 use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_store::{Key, OwnedEntry, Type, Value, ValueMut};
+
+use crate::cost;
 
 const NO_SUCH_KEY_FOR_GROUP: Error = Error::state(
     "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM \

@@ -9,6 +9,7 @@ use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
 
 use super::{count_group_changes, edit, ids, no_group, read, reply};
+use crate::cost;
 use crate::handlers::context::Cx;
 
 /// Implements `XACK key group id [id …]`.
@@ -20,6 +21,7 @@ pub fn xack(cx: &mut Cx, args: &Args) -> CommandResult {
         cx.reply.int(0);
         return Ok(());
     };
+    cost::check(args.len(), cost::EDIT)?;
     let mut ids = args.from(3).iter().map(ids::strict).collect::<Result<Vec<StreamId>, Error>>()?;
     ids.retain(|id| group.pending(*id).is_some());
     let mut acknowledged = 0;
@@ -76,6 +78,12 @@ pub fn xpending(cx: &mut Cx, args: &Args) -> CommandResult {
     let (now, name) = (cx.keys.now, args.at(2));
     let group = read(&mut cx.keys, &key)?.and_then(|stream| stream.groups.get(name));
     let group = group.ok_or_else(|| no_group(key.bytes, name))?;
+    let visited = match &filters {
+        None => group.consumers_len(),
+        Some(Filters { min_idle: ..=0, count, .. }) => group.pending_len().min(*count),
+        Some(_) => group.pending_len(),
+    };
+    cost::check(visited, cost::LOOKUP)?;
     match filters {
         None => summary(&mut cx.reply, group),
         Some(filters) => list(&mut cx.reply, group, filters, now),

@@ -5,6 +5,7 @@ use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
 
 use super::{ids, read, reply};
+use crate::cost;
 use crate::handlers::context::Cx;
 
 /// Implements `XLEN key`.
@@ -38,6 +39,12 @@ fn range(cx: &mut Cx, args: &Args, backwards: bool) -> CommandResult {
         cx.reply.array(0);
         return Ok(());
     };
+    super::check_entries(
+        &stream.log,
+        range.clone(),
+        reply::limit(count.unwrap_or(0)),
+        cost::LOOKUP,
+    )?;
     match count {
         Some(0) => cx.reply.null_array(),
         _ if backwards => {

@@ -11,9 +11,11 @@ use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::{CommandResult, Error, ErrorKind};
 use ringfort_store::Key;
 
+use super::check_entries;
 use super::propagation::{self, Claim};
 use super::read_options::{self, GroupReadStart, XreadOptions};
 use super::{count_group_changes, edit, group_changed, reply, seen_consumer, stream_of};
+use crate::cost;
 use crate::handlers::context::{Cx, TimeoutReply};
 use crate::table::{Command, WaitsFor};
 
@@ -38,6 +40,8 @@ pub fn xread(cx: &mut Cx, args: &Args) -> CommandResult {
         match cx.keys.peek(&key).and_then(|entry| stream_of(entry.value())) {
             Some(stream) => {
                 let start = after.next().unwrap_or(StreamId::MAX);
+                let count = reply::limit(options.count);
+                check_entries(&stream.log, start..=StreamId::MAX, count, cost::LOOKUP)?;
                 let entries = stream.log.range(start..=StreamId::MAX);
                 reply::entries(&mut cx.reply, entries, options.count);
             }
@@ -64,7 +68,16 @@ pub fn xreadgroup(cx: &mut Cx, args: &Args) -> CommandResult {
         let found = stream.and_then(|stream| Some((&stream.log, stream.groups.get(group)?)));
         let (log, found) = found.ok_or_else(|| no_group(name, group))?;
         let wanted = read_options::of_xreadgroup(text)?;
-        has_any = has_any || is_served(log, found, wanted, claim_until);
+        if is_served(log, found, wanted, claim_until) {
+            has_any = true;
+            let count = reply::limit(options.count);
+            if wanted == GroupReadStart::New {
+                check_entries(log, found.last_delivered_id..=StreamId::MAX, count, cost::EDIT)?;
+            }
+            if wanted != GroupReadStart::New || claim_until.is_some() {
+                cost::check(found.pending_len().min(count), cost::EDIT)?;
+            }
+        }
         streams.push((key, wanted));
     }
     let reader =

@@ -12,6 +12,7 @@ use ringfort_resp::text::number;
 use ringfort_store::Key;
 
 use super::{count_group_changes, edit, ids, look, no_group, wake_readers};
+use crate::cost;
 use crate::handlers::context::Cx;
 
 /// The consumer and the `min-idle-time` of an XCLAIM that stands for a release.
@@ -80,6 +81,7 @@ impl ReleaseOptions {
 
 /// Implements `XNACK key group SILENT | FAIL | FATAL IDS numids id [id …] [RETRYCOUNT n] [FORCE]`.
 pub fn xnack(cx: &mut Cx, args: &Args) -> CommandResult {
+    cost::check(args.len(), cost::EDIT)?;
     let (key, name) = (cx.keys.key(args.at(1)), args.at(2));
     if look(&mut cx.keys, &key)?.and_then(|stream| stream.groups.get(name)).is_none() {
         return Err(no_group(key.bytes, name));

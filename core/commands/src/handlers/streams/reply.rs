@@ -34,12 +34,17 @@ fn id_and_fields(reply: &mut Reply, entry: &Entry) {
 /// Writes an array of up to `count` stream entries, or of all of them if `count` is 0.
 pub(super) fn entries<'e>(
     reply: &mut Reply,
-    entries: impl Iterator<Item = Entry<'e>>,
+    entries: impl Iterator<Item = Entry<'e>> + Clone,
     count: usize,
 ) {
+    let entries = entries.take(limit(count));
+    if reply.is_streamed() {
+        reply.array(entries.clone().count());
+        return entries.for_each(|each| entry(reply, &each));
+    }
     let deferred = reply.deferred();
     let mut written = 0;
-    for each in entries.take(limit(count)) {
+    for each in entries {
         entry(reply, &each);
         written += 1;
     }

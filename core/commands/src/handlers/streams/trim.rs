@@ -14,10 +14,11 @@ pub fn xtrim(cx: &mut Cx, args: &Args) -> CommandResult {
     let node_entries = cx.keys.keyspace.settings.limits.stream_node_max_entries;
     let trim = options.trim(cx.keys.caller.is_primary, node_entries)?;
     let key = cx.keys.key(args.at(1));
-    let (Some(_), Some(trim)) = (look(&mut cx.keys, &key)?, trim) else {
+    let (Some(stream), Some(trim)) = (look(&mut cx.keys, &key)?, trim) else {
         cx.reply.int(0);
         return Ok(());
     };
+    super::check_trim(&stream.log, &trim, options.references)?;
     let trimmed = edit(&mut cx.keys, &key, |stream| {
         (stream.trim(&trim, options.references.unwrap_or_default()), options.settle(&stream.log))
     })?;

@@ -33,6 +33,15 @@ impl<'a> ListRef<'a> {
         }
     }
 
+    /// Returns the average memory per element, or 0 for a packed collection.
+    #[inline]
+    pub fn element_bytes(self) -> usize {
+        match self {
+            ListRef::Large(large) => large.memory_bytes() / large.len().max(1),
+            _ => 0,
+        }
+    }
+
     pub fn is_empty(self) -> bool {
         self.len() == 0
     }

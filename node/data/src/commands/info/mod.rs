@@ -434,6 +434,7 @@ impl Info<'_> {
             "hops": 0,
             "hop_batches": 0,
             "claim_waits": summary.total(|worker| worker.stats.lock_waits),
+            "long_commands": summary.total(|worker| worker.stats.long_commands),
             "multi_shard_commands": summary.total(|worker| worker.stats.transactions),
             "ring_rounds": summary.total(|worker| worker.server.iterations),
             "ring_enters": summary.total(|worker| worker.enters),

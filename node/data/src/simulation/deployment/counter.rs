@@ -1,11 +1,12 @@
-//! A client that increments and reads a key of its own, and checks each result.
+//! A client that increments and reads a key of its own, and checks each result. It counts with the
+//! length of a list, because RPUSH can be a long command.
 
 use super::request::Request;
 use crate::simulation::Random;
 use crate::simulation::fleet::Fleet;
 use crate::simulation::host::FIRST_PORT;
 use crate::simulation::node::now_us;
-use crate::simulation::resp::{Frame, number};
+use crate::simulation::resp::Frame;
 
 const FILLER_BYTES: usize = 8000;
 
@@ -54,7 +55,10 @@ impl Counter {
         let filler = (self.fills_cache && !self.is_reading).then(|| {
             format!("SETEX {}:{} 100000 {}", self.key, self.attempts, ".".repeat(FILLER_BYTES))
         });
-        let command = format!("{} {}", if self.is_reading { "GET" } else { "INCR" }, self.key);
+        let command = match self.is_reading {
+            true => format!("LLEN {}", self.key),
+            false => format!("RPUSH {} 1", self.key),
+        };
         let lines = [
             route.map(|_| "CLIENT CAPA redirect"),
             filler.as_deref(),
@@ -75,10 +79,9 @@ impl Counter {
         self.next_us = now_us() + random.up_to(200_000);
         match reply {
             Frame::Error(_) if self.is_reading => self.next_us = 0,
-            Frame::Null if self.is_reading => assert_eq!(*value, 0, "stale read: {key} is missing"),
-            Frame::Text(read) if self.is_reading => {
-                assert!(number(&read) >= *value, "stale read: {key} is {read:?} after {value}");
-                *value = number(&read);
+            Frame::Integer(read) if self.is_reading => {
+                assert!(read >= *value, "stale read: {key} is {read} after {value}");
+                *value = read;
             }
             Frame::Integer(new) => {
                 self.increments += 1;
@@ -93,7 +96,7 @@ impl Counter {
                 self.next_us = now_us() + 10_000;
             }
             Frame::Error(_) => *host = random.index(fleet.hosts.len()),
-            other => panic!("INCR replies {other:?}"),
+            other => panic!("RPUSH replies {other:?}"),
         }
     }
 }

@@ -126,6 +126,7 @@ impl Run {
                 transactions: random.percent(60),
                 blocking: random.percent(30),
                 flushes: random.percent(30) && !is_synchronous,
+                long_commands: true,
             },
             fleet: Fleet::new(hosts, random.within(0..=8)),
             value_bytes_max: if random.percent(5) { 200_000 } else { 10_000 },
