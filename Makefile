@@ -191,6 +191,7 @@ compare-balancing: ## WHAT=balancing: one and two workers under light and uneven
 compare-cache: ## WHAT=cache: hit rate, bytes per key, RSS under maxmemory
 compare-types: ## WHAT=types: collections and scripts
 compare-commands: ## WHAT=commands: CPU per request across the whole command set
+compare-stalls: ## WHAT=stalls: how long a long command delays other clients
 compare-sync: ## WHAT=sync: full sync and live replicas
 compare-aof: ## WHAT=aof: AOF writes, startup and rewrites
 compare-cluster: ## WHAT=cluster: failover, cost of cluster mode, slot migration

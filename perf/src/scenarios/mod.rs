@@ -10,6 +10,7 @@ mod durability;
 mod metrics;
 mod proxy;
 mod sentinel;
+mod stalls;
 mod sync;
 mod tls;
 mod tracking;
@@ -41,6 +42,7 @@ const ALL: &[Entry] = &[
     entry::<cache::Cache>(),
     entry::<types::DataTypes>(),
     entry::<commands::Commands>(),
+    entry::<stalls::Stalls>(),
     entry::<sync::Replication>(),
     entry::<aof::Aof>(),
     entry::<cluster::Cluster>(),
