@@ -4,10 +4,10 @@
 //! (everything else, such as client buffers). Normally both count, as in Redis.
 //!
 //! At times the overhead holds values that have left the dataset: a snapshot or a slot migration
-//! has yet to send them, a long command is using them, or they are being freed in steps. Evicting a key then frees nothing at
-//! first, so eviction would continue until the cache is empty. While any worker *retains* values
-//! like this, the overhead counts only up to its previous size. This rule covers every buffer
-//! without listing them.
+//! has yet to send them, a long command is using them, or they are being freed in steps. Evicting a
+//! key then frees nothing at first, so eviction would continue until the cache is empty. While any
+//! worker *retains* values like this, the overhead counts only up to its previous size. This rule
+//! covers every buffer without listing them.
 //!
 //! Some memory never counts, because evicting keys for it would gain nothing: running scripts,
 //! queued invalidations and messages, input that waits for its turn or a lock, and the replication

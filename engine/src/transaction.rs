@@ -596,7 +596,8 @@ fn database_after<N: Node>(client: &Client<N>, which: SessionCommand, args: &Own
 }
 
 /// Runs one key command of a transaction that runs as a task and holds its locks, and returns the
-/// encoded reply, or `None` if the command is long. Without the transaction's `permit`, the cluster checks are repeated first.
+/// encoded reply, or `None` if the command is long. Without the transaction's `permit`, the cluster
+/// checks are repeated first.
 fn run_on_keys<N: Node>(
     client: &Client<N>,
     unit: &Unit<N>,

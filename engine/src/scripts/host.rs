@@ -28,9 +28,9 @@ use crate::unit::Unit;
 use crate::worker::Worker;
 
 /// A script's first time slice, in nanoseconds. It is long enough that few scripts become tasks.
-const FIRST_TURN_NS: u64 = 1_000_000;
+const FIRST_TURN_NS: u32 = 1_000_000;
 /// Each later time slice. Another client's command waits for up to two of them.
-pub const TURN_NS: u64 = 200_000;
+pub const TURN_NS: u32 = 200_000;
 
 /// The state of a running script, kept across time slices.
 pub struct ScriptState {
@@ -52,7 +52,8 @@ pub struct ScriptState {
     /// The hash slot of the script's first key, declared or not, for scripts whose keys must all be
     /// in one slot. `None` until there is a key.
     pub slot: Option<Slot>,
-    pub turn_began: Ticks,
+    /// When the current time slice ends.
+    pub turn_ends: Ticks,
     /// The undo log for rolling back the script's writes. `None` if the script has locked all
     /// stripes and is never rolled back.
     pub undo: Option<Undo>,
@@ -76,6 +77,14 @@ pub struct ScriptState {
     pub propagated: PropagatedCommands,
     pub events: Vec<KeyEvent>,
     pub effects: Effects,
+}
+
+impl ScriptState {
+    /// Returns the length of the script's current or next time slice.
+    #[inline]
+    pub(super) fn turn_ns(&self) -> u32 {
+        if self.running.is_none() { FIRST_TURN_NS } else { TURN_NS }
+    }
 }
 
 pub enum Asked {
@@ -310,8 +319,8 @@ impl<N: Node> ScriptHost<'_, N> {
             }
         };
         if let Some(running) = &self.progress.running
-            && command.spec.flags.contains(Flags::WRITE)
-            && !running.may_write()
+            && (running.is_killed()
+                || command.spec.flags.contains(Flags::WRITE) && !running.may_write())
         {
             return HostCallStatus::Never;
         }
@@ -355,6 +364,10 @@ impl<N: Node> ScriptHost<'_, N> {
 
 impl<N: Node> Host for ScriptHost<'_, N> {
     fn call(&mut self, args: &Args, protocol: Protocol, reply: &mut Vec<u8>) -> HostCallStatus {
+        // A script can call a thousand commands between two ticks.
+        if self.worker.server().clock().timed_since() >= self.progress.turn_ends {
+            return HostCallStatus::Again;
+        }
         self.limit_effects();
         let meant = self.worker.server().settings().resolve_rename(args);
         let found = meant.command(ProcessRole::OfData, *args);
@@ -372,10 +385,9 @@ impl<N: Node> Host for ScriptHost<'_, N> {
     }
 
     fn tick(&mut self) -> TickAction {
-        let turn_ns = if self.progress.running.is_none() { FIRST_TURN_NS } else { TURN_NS };
         // In a simulation, a short loop is enough for a script to outlast its time slice.
         #[cfg(feature = "simulation")]
-        ringfort_net::simulation::advance_us(turn_ns / 2000);
+        ringfort_net::simulation::advance_us((self.progress.turn_ns() / 2000).into());
         let progress = &self.progress;
         if progress.needs_all_stripes {
             return TickAction::End("Script is restarting with all stripes locked".to_owned());
@@ -386,7 +398,7 @@ impl<N: Node> Host for ScriptHost<'_, N> {
             let name = if running.is_function { "FUNCTION KILL" } else { "SCRIPT KILL" };
             return TickAction::End(format!("Script killed by user with {name}."));
         }
-        match Ticks::now().since_ns(progress.turn_began) > turn_ns {
+        match Ticks::now() >= progress.turn_ends {
             true => TickAction::Leave,
             false => TickAction::Continue,
         }

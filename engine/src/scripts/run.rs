@@ -312,7 +312,7 @@ async fn resume<N: Node>(
         }
         // A reply may be immediate, so a script that calls only such commands would otherwise never
         // yield.
-        if is_slice_over || Ticks::now().since_ns(iteration_began) > TURN_NS {
+        if is_slice_over || Ticks::now().since_ns(iteration_began) > TURN_NS.into() {
             narrow(unit, run);
             next_iteration().await;
             iteration_began = Ticks::now();

@@ -196,7 +196,7 @@ impl<N: Node> Worker<N> {
             targets: Targets::BOTH,
             out_of_memory,
             slot,
-            turn_began: started,
+            turn_ends: started,
             undo: (!is_exclusive).then(Undo::default),
             stripes: *stripes,
             uses_other_keys: false,
@@ -336,7 +336,7 @@ impl<N: Node> Worker<N> {
         let ScriptRun { machine, home, progress, .. } = run;
         let count = number::parse_count(command.args.at(2)).expect("the script has begun");
         let (keys, mut outcome) = (command.args.from(3).first(count), None);
-        progress.turn_began = Ticks::now();
+        progress.turn_ends = Ticks::now().plus_ns(progress.turn_ns());
         self.as_part_of_script(progress, |worker, progress| {
             outcome = machine.resume(&mut ScriptHost { worker, progress, keys, narrowed });
         });

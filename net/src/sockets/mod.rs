@@ -125,6 +125,13 @@ impl Sockets {
         }
     }
 
+    /// Keeps the driver from reading far ahead on a connection, for its next few receives.
+    pub fn read_in_steps(&mut self, slot: ConnectionSlot) {
+        if self.connection(slot).is_some() {
+            self.driver.allow_direct_read(slot.index);
+        }
+    }
+
     /// Resumes receiving after [`Sockets::pause`].
     pub fn resume(&mut self, slot: ConnectionSlot) {
         if self.connection(slot).is_some() {

@@ -210,6 +210,21 @@ fn start_endless(node: &Node, words: &[&str]) -> Client {
     client
 }
 
+/// The script runs too few Lua instructions to reach the interpreter's periodic hook.
+#[test]
+fn a_script_yields_between_its_commands() {
+    const SCRIPT: &str = "for i = 1, 1000 do redis.call('LPOS', KEYS[1], 'missing') end";
+    let node = node(1);
+    let (mut runner, mut other) = (node.connect(), node.connect());
+    fill(&mut other, "RPUSH {t}list", 1_000_000, |n| n.to_string());
+    config_set(&node, "long-command-threshold", "-1");
+    runner.send_command(&["EVAL", SCRIPT, "1", "{t}list"]);
+    eventually("the script is busy", || other.run("LLEN {t}list").is_error().then_some(()));
+    use_other_keys(&mut other);
+    assert_eq!(other.run("SCRIPT KILL"), Reply::ok());
+    assert!(runner.read().text().contains("Script killed by user"));
+}
+
 #[test]
 fn a_script_delays_only_clients_of_its_declared_keys() {
     const READS: &str = "while true do redis.call('GET', KEYS[1]) end";

@@ -17,7 +17,7 @@ use crate::connection::invalidations::Invalidations;
 use crate::connection::kind::ConnectionKind;
 use crate::connection::peer_handler::{Peers, PendingReplies};
 use crate::connection::session::{ReplyMode, Session};
-use crate::support::activity::Activity;
+use crate::support::activity::{Activity, ConnectionActivity};
 
 /// The length of an incomplete command from which it is cheaper to read its last argument with an
 /// extra system call than to copy it from receive buffers.
@@ -105,9 +105,7 @@ pub struct Connection<R: Peers> {
     /// A number that changes whenever the peer receives more output, as last read from
     /// [`Sockets::send_progress`](ringfort_net::Sockets::send_progress).
     send_progress: u64,
-    /// The time window in which this connection was last counted as active; see
-    /// [`crate::support::activity`].
-    active_window: u32,
+    activity: ConnectionActivity,
     /// Since when the output has been over the soft `client-output-buffer-limit`. `None` while it
     /// is not.
     over_soft_limit_since_ms: Option<u64>,
@@ -179,7 +177,7 @@ impl<R: Peers> Connection<R> {
             created_ms: now_ms,
             active_ms: now_ms,
             send_progress: 0,
-            active_window: 0,
+            activity: ConnectionActivity::default(),
             over_soft_limit_since_ms: None,
             last_command: "NULL",
             kind: ConnectionKind::Client,
@@ -783,11 +781,19 @@ impl<R: Peers> Connection<R> {
     }
 
     #[inline]
-    pub(crate) fn note_received(&mut self, bytes: usize, now_ms: u64, activity: &mut Activity) {
+    pub(crate) fn note_received(
+        &mut self,
+        bytes: usize,
+        now_ms: u64,
+        activity: &mut Activity,
+        sockets: &mut Sockets,
+    ) {
         self.input_bytes += bytes as u64;
         self.active_ms = now_ms;
-        activity.note(&mut self.active_window);
-        activity.note_transfer(bytes);
+        // A replica must keep up with its primary, whatever its clients do.
+        if activity.note_received(&mut self.activity, bytes) && self.kind.is_client() {
+            sockets.read_in_steps(self.slot);
+        }
     }
 
     /// Counts the connection as active if its peer has received more of the send in flight.

@@ -450,7 +450,8 @@ impl<R: Service> Server<R> {
     /// Counts `bytes` that `connection` has received.
     #[inline]
     pub(crate) fn note_received(&mut self, connection: &mut Connection<R>, bytes: usize) {
-        connection.note_received(bytes, self.clock.now().mono_ms(), &mut self.activity);
+        let now_ms = self.clock.now().mono_ms();
+        connection.note_received(bytes, now_ms, &mut self.activity, &mut self.sockets);
         self.stats.input_bytes += bytes as u64;
     }
 

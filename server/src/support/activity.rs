@@ -5,6 +5,19 @@
 //! between adds latency and spinning pays off. With many, requests accumulate while the worker
 //! sleeps, which is cheaper than spinning and does no harm. Nor does spinning pay off between long
 //! transfers, next to which a wake-up is short.
+//!
+//! The windows also identify a **bulk sender** that shares its worker with senders of small requests.
+//! Their requests would wait while the kernel copies all that it has sent, so it is read in steps.
+
+/// What [`Activity`] keeps for each connection.
+#[derive(Debug, Default)]
+pub struct ConnectionActivity {
+    /// The window in which the connection was last counted.
+    window: u32,
+    /// The last window in which it has filled receive buffers, and how many.
+    bulk_window: u32,
+    full_buffers: u8,
+}
 
 #[derive(Debug, Default)]
 pub struct Activity {
@@ -14,11 +27,18 @@ pub struct Activity {
     started_us: u64,
     counted: u32,
     last: u32,
+    /// The last window with input from a connection that has not filled a buffer recently.
+    small_window: u32,
 }
 
 impl Activity {
     const WINDOW_US: u64 = 500;
     const FEW: u32 = 4;
+    /// The number of windows that count as recent: at least 100 ms.
+    const RECENT: u32 = 200;
+    /// A connection that fills this many buffers of this size in one window sends in bulk.
+    const BULK_BUFFERS: u8 = 8;
+    const BUFFER_BYTES: usize = 8 << 10;
 
     pub fn tick(&mut self, now_us: u64) {
         if now_us - self.started_us >= Self::WINDOW_US {
@@ -28,14 +48,32 @@ impl Activity {
         }
     }
 
-    /// Counts a connection as active in the current time window, unless `window`, the one in which
-    /// it was last counted, is already that one. Updates `window`.
+    /// Records that a connection has received `bytes`. Returns whether it should be read in steps.
     #[inline]
-    pub fn note(&mut self, window: &mut u32) {
-        if *window != self.window {
-            *window = self.window;
+    pub fn note_received(&mut self, connection: &mut ConnectionActivity, bytes: usize) -> bool {
+        let is_in_the_way = bytes >= Self::BUFFER_BYTES && self.note_full_buffer(connection, bytes);
+        if connection.window != self.window {
+            connection.window = self.window;
             self.counted += 1;
+            if !self.is_recent(connection.bulk_window) {
+                self.small_window = self.window;
+            }
         }
+        is_in_the_way
+    }
+
+    #[cold]
+    fn note_full_buffer(&mut self, connection: &mut ConnectionActivity, bytes: usize) -> bool {
+        self.note_transfer(bytes);
+        if std::mem::replace(&mut connection.bulk_window, self.window) != self.window {
+            connection.full_buffers = 0;
+        }
+        connection.full_buffers = connection.full_buffers.saturating_add(1);
+        connection.full_buffers >= Self::BULK_BUFFERS && self.is_recent(self.small_window)
+    }
+
+    fn is_recent(&self, window: u32) -> bool {
+        self.window.wrapping_sub(window) < Self::RECENT
     }
 
     /// Records that a connection has received or is sent `bytes` at once.
@@ -52,5 +90,37 @@ impl Activity {
     #[inline]
     pub fn is_low(&self) -> bool {
         self.last.max(self.counted) <= Self::FEW
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bulk_sender_is_read_in_steps_only_while_small_requests_arrive() {
+        let mut activity = Activity::default();
+        let [mut first, mut second, mut small] = [(); 3].map(|()| ConnectionActivity::default());
+        let mut now_us = 0;
+        // Returns the number of windows in which the bulk senders were read in steps.
+        let mut run = |windows: u32, buffers: u8, has_small: bool| {
+            let each = |_: &u32| {
+                now_us += Activity::WINDOW_US;
+                activity.tick(now_us);
+                assert!(!has_small || !activity.note_received(&mut small, 30));
+                let mut is_in_steps = false;
+                for bulk in [&mut first, &mut second] {
+                    activity.note_received(bulk, 100);
+                    (0..buffers).for_each(|_| is_in_steps |= activity.note_received(bulk, 8 << 10));
+                }
+                is_in_steps
+            };
+            (0..windows).filter(each).count()
+        };
+        run(Activity::RECENT, 8, false);
+        assert_eq!(run(1000, 8, false), 0);
+        assert_eq!(run(1000, 7, true), 0);
+        assert_eq!(run(1000, 8, true), 1000);
+        assert_eq!(run(1000, 8, false), Activity::RECENT as usize - 1);
     }
 }
