@@ -18,7 +18,7 @@ use ringfort_server::pause::Pause;
 use ringfort_server::tasks::{on_all_workers, on_worker, task_on_worker};
 use ringfort_server::{ConnectionId, Flow, Handle, Scheduler, Wait, input};
 use ringfort_store::Priority;
-use ringfort_store::lock_queue::LockQueue;
+use ringfort_store::lock_queue::{LockQueue, Place};
 use ringfort_store::number_set::NumberSet;
 
 use crate::key_access::KeyAccess;
@@ -228,10 +228,10 @@ impl<N: Node> Worker<N> {
     #[cold]
     fn retry_locks(&mut self) {
         let (mut round, waiting) = self.stripe_waits_mut().queue.begin_round();
-        for (request, place) in waiting {
+        for (request, mut place) in waiting {
             self.stripe_waits_mut().priority = round.priority_of(&place);
             let still_waiting = match request {
-                Request::Connection(index) => self.retry_connection(index),
+                Request::Connection(index) => self.retry_connection(index, &mut place),
                 Request::Task { grant, is_refusable } => {
                     self.retry_task(grant, place.stripes(), is_refusable)
                 }
@@ -252,7 +252,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Runs a waiting connection's input. Returns its request if the same command still waits.
-    fn retry_connection(&mut self, index: ConnectionId) -> Option<Request> {
+    fn retry_connection(&mut self, index: ConnectionId, place: &mut Place) -> Option<Request> {
         let connection =
             self.server_mut().connection(index).filter(|it| it.wait() == Wait::Stripes)?;
         connection.set_wait(Wait::None);
@@ -260,7 +260,7 @@ impl<N: Node> Worker<N> {
         input::resumed(self, index);
         // If it waits with less input, that is a later command, which belongs at the back.
         self.server_mut().connection(index).filter(|it| it.input().len() == input_bytes)?;
-        self.stripe_waits_mut().queue.pop_if(|request| request.is_of_connection(index))
+        self.stripe_waits_mut().queue.pop_if(place, |request| request.is_of_connection(index))
     }
 
     /// Tries to lock `stripes` for a waiting task. Returns its request if it still waits.

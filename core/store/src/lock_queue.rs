@@ -68,9 +68,12 @@ impl<R> LockQueue<R> {
     }
 
     /// Removes and returns the newest request, if it satisfies `is_meant`. Use it during a round,
-    /// for a retry that has added its own request again.
-    pub fn pop_if(&mut self, is_meant: impl FnOnce(&R) -> bool) -> Option<R> {
-        self.waiting.pop_if(|(request, _)| is_meant(request)).map(|(request, _)| request)
+    /// for a retry that has added its own request again. Its original `place` takes over the stripes
+    /// that it needs now, which may be others.
+    pub fn pop_if(&mut self, place: &mut Place, is_meant: impl FnOnce(&R) -> bool) -> Option<R> {
+        let (request, again) = self.waiting.pop_if(|(request, _)| is_meant(request))?;
+        place.stripes = again.stripes;
+        Some(request)
     }
 
     /// Removes the requests that satisfy `is_meant`. Returns whether a reservation has ended, in

@@ -158,3 +158,17 @@ fn requests_for_all_stripes_behind_an_endless_task_delay_nobody_else() {
         assert!(node.workers.iter().all(|(_, queue)| !queue.is_due()), "the workers may sleep");
     }
 }
+
+/// Regression: a script starved that needed all stripes only when it was retried.
+#[test]
+fn a_request_reserves_the_stripes_of_its_last_attempt() {
+    let (locks, mut queue) = (LockSet::of_all(), LockQueue::default());
+    queue.push((), NumberSet::of(1), &locks, 0);
+    let (mut round, mut waiting) = queue.begin_round();
+    let ((), mut place) = waiting.remove(0);
+    queue.push((), NumberSet::of(2), &locks, PATIENCE_US);
+    assert_eq!(queue.pop_if(&mut place, |()| true), Some(()));
+    round.keep((), place, &locks, PATIENCE_US);
+    let reserved = locks.reservations().ahead_of(&NumberSet::FULL, Priority::LAST);
+    assert_eq!(reserved, NumberSet::of(2));
+}

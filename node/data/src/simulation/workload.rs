@@ -186,7 +186,8 @@ impl Workload {
             // Only strings expire, and KEYS hides an expired key before the log deletes it.
             0 | 1 => "KEYS [lhn]:*".to_owned(),
             2 => format!("LPOP {} 2", self.key('l')),
-            _ => format!("BITOP OR {} {} {}", self.key('b'), self.key('s'), self.key('b')),
+            // With its destination as a source, its reply shows whether it has written.
+            _ => format!("BITOP OR {0} {0} {1} {2}", self.key('b'), self.key('s'), self.key('b')),
         }
     }
 
