@@ -156,7 +156,7 @@ async fn run<N: Node>(
 ) -> Finished {
     let shared = Arc::clone(worker.borrow().shared());
     let slot = shared.job_slots.acquire().await;
-    worker.borrow_mut().memory_use_mut().jobs += 1;
+    let retaining = Arc::clone(&worker.borrow().memory_use().jobs);
     worker.borrow().publish_memory_use();
     let is_threaded = !is_simulated(worker).await;
     let (sender, mut parts) = mpsc::channel(if is_threaded { 1 } else { usize::MAX >> 4 });
@@ -172,7 +172,7 @@ async fn run<N: Node>(
     };
     if !is_threaded {
         on_thread();
-    } else if spawn(on_thread).is_err()
+    } else if spawn(on_thread, client.is_none().then(|| Arc::clone(&retaining))).is_err()
         && let Some((job, done)) = lock(&handed).take()
     {
         let _ = done.send(execute(job, protocol, None));
@@ -181,8 +181,7 @@ async fn run<N: Node>(
     let mut finished = finished;
     // A job that sends no parts computes until its end. Any other is now paced by its client.
     let ended = if next.is_none() { Some((&mut finished).await) } else { None };
-    drop(slot);
-    worker.borrow_mut().memory_use_mut().jobs -= 1;
+    drop((slot, retaining));
     while let Some((part, client)) = next.zip(client)
         && client.send(&part).await
     {
@@ -196,12 +195,14 @@ async fn run<N: Node>(
     .expect("the job has not panicked")
 }
 
-/// Starts a thread that runs `work`, and then frees the values that it has deleted.
-fn spawn(work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
+/// Starts a thread that runs `work`, and then frees the values that it has deleted and drops
+/// `retaining`.
+fn spawn(work: impl FnOnce() + Send + 'static, retaining: Option<Arc<()>>) -> std::io::Result<()> {
     let work = || {
         work();
         while garbage::free_some(1 << 20) {}
         epoch::collect();
+        drop(retaining);
     };
     ringfort_net::blocking::spawn("ringfort-long", work).map(drop)
 }

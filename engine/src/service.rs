@@ -96,7 +96,8 @@ impl<N: Node> Service for Worker<N> {
             ServiceEvent::AfterFlush => {
                 self.end_backlog_waits();
                 N::handle(self, event);
-                return self.publish_memory_use();
+                self.publish_large_memory_change();
+                return;
             }
             ServiceEvent::Sending => self.publish_propagated(),
             ServiceEvent::TrimBuffers => self.trim_buffers(),
