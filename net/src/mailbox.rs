@@ -52,6 +52,8 @@ struct Peer {
     acknowledged: u32,
     sent_since_flush: bool,
     received_since_flush: bool,
+    /// Whether the other worker is in [`Mailbox::active`].
+    is_active: bool,
 }
 
 impl Peer {
@@ -74,6 +76,9 @@ pub struct Mailbox<T> {
     window: u32,
     inboxes: Arc<[Inbox<T>]>,
     peers: Box<[Peer]>,
+    /// The workers with which messages were exchanged since the last flush, or to which too many
+    /// are outstanding. An iteration looks at no others.
+    active: Vec<usize>,
 }
 
 /// Creates connected mailboxes for `workers` workers. Each worker may have `window` unreceived
@@ -91,6 +96,7 @@ pub fn mesh<T: Send>(workers: usize, window: u32) -> io::Result<Vec<Mailbox<T>>>
         window,
         inboxes: Arc::clone(&inboxes),
         peers: vec![Peer::default(); workers].into(),
+        active: Vec::new(),
     };
     Ok((0..workers).map(mailbox).collect())
 }
@@ -127,6 +133,13 @@ impl<T: Send> Mailbox<T> {
         if peer.overflow_len(self.window) == 1 {
             peer.synchronize(&inbox.flows[self.worker], self.window);
         }
+        self.activate(to);
+    }
+
+    fn activate(&mut self, worker: usize) {
+        if !std::mem::replace(&mut self.peers[worker].is_active, true) {
+            self.active.push(worker);
+        }
     }
 
     /// Returns how many unreceived messages to worker `to` exceed the flow control window. Only
@@ -148,6 +161,7 @@ impl<T: Send> Mailbox<T> {
         let received = &inbox.flows[from].received;
         received.store(received.load(Relaxed).wrapping_add(1), Relaxed);
         self.peers[from].received_since_flush = true;
+        self.activate(from);
         Some((from, message))
     }
 
@@ -168,7 +182,8 @@ impl<T: Send> Mailbox<T> {
     /// it at the end of each event loop iteration.
     pub fn flush(&mut self) {
         let own_flows = &self.inboxes[self.worker].flows;
-        for ((peer, inbox), incoming) in self.peers.iter_mut().zip(&*self.inboxes).zip(own_flows) {
+        self.active.retain(|&other| {
+            let (peer, inbox) = (&mut self.peers[other], &self.inboxes[other]);
             if peer.overflow_len(self.window) > 0 {
                 peer.synchronize(&inbox.flows[self.worker], self.window);
             }
@@ -178,12 +193,14 @@ impl<T: Send> Mailbox<T> {
                 // `stalled`, fences before it sleeps and loads `received`. So at least one of them
                 // sees the other's store.
                 fence(SeqCst);
-                wake = incoming.stalled.load(Relaxed);
+                wake = own_flows[other].stalled.load(Relaxed);
             }
             if wake {
                 inbox.waker.wake();
             }
-        }
+            peer.is_active = peer.overflow_len(self.window) > 0;
+            peer.is_active
+        });
     }
 
     /// Whether a message from another worker is waiting, or a flush would lower
@@ -191,7 +208,8 @@ impl<T: Send> Mailbox<T> {
     #[inline]
     pub fn has_work(&self) -> bool {
         !self.inboxes[self.worker].queue.is_empty()
-            || self.peers.iter().zip(&*self.inboxes).any(|(peer, inbox)| {
+            || self.active.iter().any(|&other| {
+                let (peer, inbox) = (&self.peers[other], &self.inboxes[other]);
                 peer.overflow_len(self.window) > 0
                     && inbox.flows[self.worker].received.load(Relaxed) != peer.acknowledged
             })

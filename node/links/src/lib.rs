@@ -66,6 +66,7 @@ use ringfort_replication::throttle::Throttle;
 use ringfort_server::facts::Fact;
 use ringfort_server::tasks::AsyncMutex;
 use ringfort_server::{ConnectionId, Handle, Role, Server, Service, lock};
+use ringfort_store::number_set::NUMBERS_MAX;
 pub use role::{Follow, become_primary, become_primary_if_consistent, follow, forget_data};
 pub use session::ReplicaSession;
 pub use successor::name_successor;
@@ -142,8 +143,8 @@ pub struct Shared {
     replicas: Mutex<Vec<Arc<Replica>>>,
     /// How often the log has continued under a new replication ID.
     histories: AtomicU64,
-    /// For each worker, the number of its replica connections that receive the replication log.
-    readers: Vec<AtomicUsize>,
+    /// The workers that send the log to replicas, as the words of a `NumberSet`.
+    readers: [AtomicU64; NUMBERS_MAX / 64],
     /// The number of replicas whose last acknowledgement is within `min-replicas-max-lag`.
     good_replicas: AtomicUsize,
     acks: AckWaiters,
@@ -350,7 +351,7 @@ impl Shared {
             failover_steps: AsyncMutex::default(),
             replicas: Mutex::default(),
             histories: AtomicU64::new(0),
-            readers: (0..workers).map(|_| AtomicUsize::new(0)).collect(),
+            readers: Default::default(),
             good_replicas: AtomicUsize::new(0),
             acks: AckWaiters::default(),
             follower: Mutex::default(),

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_resp::args::Args;
 use ringfort_server::lock;
+use ringfort_store::number_set::NumberSet;
 
 use crate::synchronous::commit;
 use crate::{Context, pressure};
@@ -120,9 +121,8 @@ pub fn append_held(cx: &mut impl Context) {
 
 /// Wakes the other workers that send the log to replicas.
 fn wake_readers(cx: &impl Context) {
-    for (other, readers) in cx.replication().shared.readers.iter().enumerate() {
-        if other != cx.id() && readers.load(Relaxed) > 0 {
-            cx.waker_of(other).wake();
-        }
+    let words = cx.replication().shared.readers.each_ref().map(|word| word.load(Relaxed));
+    for other in NumberSet::from_words(words).iter().filter(|other| *other != cx.id()) {
+        cx.waker_of(other).wake();
     }
 }

@@ -27,12 +27,15 @@ pub(super) fn address_of(cx: &impl Context, index: ConnectionId) -> ReplicaAddre
 /// Registers connection `index` as a replica that receives the replication log.
 pub(super) fn add_reader(cx: &mut impl Context, index: ConnectionId) {
     cx.replication_mut().readers.push(index);
-    publish_reader_count(cx);
+    publish_readers(cx);
 }
 
-fn publish_reader_count(cx: &impl Context) {
-    let count = cx.replication().readers.len();
-    cx.replication().shared.readers[cx.id()].store(count, Relaxed);
+fn publish_readers(cx: &impl Context) {
+    let (word, bit) = (&cx.replication().shared.readers[cx.id() / 64], 1 << (cx.id() % 64));
+    match cx.replication().readers.is_empty() {
+        true => word.fetch_and(!bit, Relaxed),
+        false => word.fetch_or(bit, Relaxed),
+    };
 }
 
 /// Returns whether the replication log has grown since this worker last scheduled sends to its
@@ -233,7 +236,7 @@ pub fn forget_replica<C: Context>(cx: &mut C, index: ConnectionId, connection: &
     session.into_feed().into_reader().into_iter().for_each(garbage::discard);
     ringfort_server::notice!("Connection with replica {} lost.", replica.name());
     cx.replication_mut().readers.retain(|reader| *reader != index);
-    publish_reader_count(cx);
+    publish_readers(cx);
     if let Some(transfer) = transfer {
         transfer.suspend(cx, address);
     } else {
