@@ -5,6 +5,7 @@ use std::io;
 use ringfort_config::cgroup;
 
 use super::pinning::PinnedCpus;
+use super::topology;
 
 /// The most workers that are chosen automatically. A data node supports no more.
 pub const DEFAULT_WORKERS_MAX: usize = 256;
@@ -39,7 +40,9 @@ pub fn choose(configured: usize) -> io::Result<WorkerLayout> {
     // Do not pin a single worker: it could not move away from other processes on its CPU. The same
     // applies under a CPU quota, which implies that the machine is shared.
     let pinned = match quota {
-        None if workers > 1 => PinnedCpus::take(workers, &cpus),
+        None if workers > 1 => {
+            PinnedCpus::take(workers, &topology::best_first(topology::SYSFS.as_ref(), &cpus))
+        }
         _ => PinnedCpus::default(),
     };
     let is_crowded = workers as f64 > quota.unwrap_or(count as f64);

@@ -22,6 +22,7 @@ mod signals;
 mod socket_group;
 mod supervision;
 pub mod temporary_files;
+mod topology;
 
 use std::cell::Cell;
 use std::io;
