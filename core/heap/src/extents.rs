@@ -21,7 +21,7 @@ use crate::local::Scope;
 use crate::system::Kernel;
 use set::RangeSet;
 
-const HUGE_PAGE_BYTES: usize = 2 << 20;
+pub(crate) const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 /// The allocator switches transparent huge pages off and on for address ranges (zones) of this
 /// size. Each zone may become a mapping of its own, and a process may have only 65,530 by default.

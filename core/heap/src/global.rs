@@ -199,9 +199,9 @@ unsafe extern "C" {
 }
 
 /// Tunes mimalloc at startup, and turns transparent huge pages off for the whole process unless
-/// `uses_huge_pages`. Call it before the workers start.
+/// `uses_huge_pages` and they are small enough. Call it before the workers start.
 pub fn configure(uses_huge_pages: bool) {
-    if !uses_huge_pages {
+    if !uses_huge_pages || system::are_huge_pages_too_large() {
         system::disable_huge_pages();
     }
     // By default each free postpones mimalloc's purge, so a busy thread never purges.

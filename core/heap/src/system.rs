@@ -8,7 +8,7 @@ use std::ptr;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::extents::Pages;
+use crate::extents::{HUGE_PAGE_BYTES, Pages};
 
 pub(crate) const REGION_BYTES: usize = 256 << 20;
 pub(crate) const HEADER_BYTES: usize = 64 << 10;
@@ -28,6 +28,13 @@ static USES_HUGE_PAGES: AtomicBool = AtomicBool::new(true);
 #[inline]
 pub(crate) fn owns(address: usize) -> bool {
     IS_REGION[address / REGION_BYTES % IS_REGION.len()].load(Relaxed)
+}
+
+/// Whether the kernel's huge pages exceed the size that the heap grows by. They have 32 or 512 MiB
+/// on aarch64 kernels with larger base pages, and the first write would make that much resident.
+pub(crate) fn are_huge_pages_too_large() -> bool {
+    let size = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size");
+    size.is_ok_and(|size| size.trim().parse().is_ok_and(|bytes: usize| bytes > HUGE_PAGE_BYTES))
 }
 
 /// Turns transparent huge pages off for the whole process.
