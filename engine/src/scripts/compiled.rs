@@ -1,9 +1,9 @@
 //! One worker's Lua interpreters, with the scripts and functions that each has compiled on their
 //! first use. A worker has more than one only while long scripts are suspended.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
+use ahash::HashMap;
 use ringfort_resp::error::Error;
 use ringfort_script::{Interpreter, Reference, ScriptInvocation};
 use ringfort_server::REDIS_VERSION;
@@ -47,8 +47,13 @@ impl Scripts {
             && self.all.iter().filter(|it| it.is_taken()).count() >= SUSPENDED_MAX
     }
 
+    #[inline]
     pub fn memory_bytes(&self) -> usize {
-        self.all.iter().map(|it| it.bytes).sum()
+        match &self.all[..] {
+            [] => 0,
+            [only] => only.bytes,
+            all => all.iter().map(|it| it.bytes).sum(),
+        }
     }
 
     /// Frees this worker's compiled copies of a script that the node's script cache has evicted.

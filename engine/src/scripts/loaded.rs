@@ -5,9 +5,9 @@
 //! therefore loaded into one more interpreter ([`StatefulLibraries`]), which a worker borrows while
 //! it has locked all stripes.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
+use ahash::HashMap;
 use ringfort_resp::Protocol;
 use ringfort_resp::args::Args;
 use ringfort_script::{

@@ -5,8 +5,7 @@
 //! since the first write. None of them has left the worker yet, so the script can restart as if it
 //! had never run.
 
-use std::collections::{HashMap, HashSet};
-
+use ahash::{HashMap, HashSet};
 use ringfort_commands::table::{Command, OtherDatabase};
 use ringfort_core::keyspace::notify::KeyEvent;
 use ringfort_core::propagation::commands::PropagatedCommands;
