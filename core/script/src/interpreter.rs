@@ -26,6 +26,9 @@ const MEMORY_BYTES_MAX: usize = 1 << 30;
 /// on the order of ten microseconds.
 const HOOK_INSTRUCTIONS: i32 = 10_000;
 
+/// The growth of an interpreter's memory after which its garbage is collected between scripts.
+const MUCH_BYTES: usize = 32 << 20;
+
 pub struct Interpreter {
     state: Rc<RefCell<LuaState>>,
     inside: Rc<ScriptContext>,
@@ -159,7 +162,6 @@ impl Interpreter {
     /// collection when memory has doubled since the last one. That threshold can be above the
     /// limit, so garbage alone could make the next script run out of memory.
     pub fn collect_garbage_if_grown(&mut self) {
-        const MUCH_BYTES: usize = 32 << 20;
         let mut state = self.state.borrow_mut();
         self.kept_bytes = self.kept_bytes.min(state.used_bytes());
         if state.used_bytes() < self.kept_bytes + MUCH_BYTES {
@@ -255,6 +257,7 @@ impl Interpreter {
         let outcome = Rc::clone(&self.outcome);
         let (name, protocol) = (call.name, call.protocol);
         let (arguments, bytes_max) = (if is_function { 2 } else { 0 }, call.reply_bytes_max);
+        let grown_bytes = self.kept_bytes + MUCH_BYTES;
         self.inside.stage.begin(move || {
             let mut state = state.borrow_mut();
             let mut stack = state.stack();
@@ -263,7 +266,8 @@ impl Interpreter {
             let mut bytes = std::mem::take(&mut outcome.reply);
             let mut reply = Reply::new(&mut bytes, protocol).limited(bytes_max);
             let written = match result {
-                Ok(()) => reply::write(&mut stack, &mut reply, inside.protocol.get()),
+                Ok(()) => reply::write(&mut stack, &mut reply, inside.protocol.get())
+                    .and_then(|it| collect_in_steps(&mut stack, grown_bytes).map(|()| it)),
                 Err(_) => Ok(write_failure(&mut stack, &mut reply, &name)),
             };
             outcome.is_cut = !reply.has_room();
@@ -285,6 +289,19 @@ impl Interpreter {
             self.outcome.take()
         })
     }
+}
+
+/// Collects the garbage of a script that has left more than `grown_bytes`, and yields meanwhile.
+/// That spares its worker the pause of [`Interpreter::collect_garbage_if_grown`].
+#[inline]
+fn collect_in_steps(stack: &mut Stack, grown_bytes: usize) -> Result<(), LuaError> {
+    // The first cycle may have marked the script's values while they were in use.
+    for _ in 0..2 {
+        while stack.used_bytes() >= grown_bytes && !stack.collect_some_garbage() {
+            stack.pulse()?;
+        }
+    }
+    Ok(())
 }
 
 fn text_on_top(stack: &Stack) -> String {

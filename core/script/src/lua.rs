@@ -915,6 +915,12 @@ impl Stack<'_> {
         unsafe { ffi::lua_gc(self.lua, ffi::LUA_GCCOLLECT, 0) };
     }
 
+    /// Runs a short step of Lua's garbage collector. Returns whether that has ended a cycle.
+    pub fn collect_some_garbage(&mut self) -> bool {
+        // SAFETY: see above; no finalizers exist that could fail.
+        unsafe { ffi::lua_gc(self.lua, ffi::LUA_GCSTEP, 0) == 1 }
+    }
+
     /// Returns the context passed to [`LuaState::new`]. Panics if its type is not `T`.
     pub fn context<T: 'static>(&self) -> Rc<T> {
         // SAFETY: The state is alive; see the note on `impl Stack`.

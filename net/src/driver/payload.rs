@@ -4,7 +4,10 @@ use bytes::Bytes;
 
 /// The maximum number of bytes in one system call or io_uring operation. The rest of a longer
 /// payload follows in further ones.
-pub(super) const SEND_BYTES_MAX: usize = 1 << 30;
+const SEND_BYTES_MAX: usize = 1 << 30;
+
+/// The same for replies. The kernel keeps copying them for as long as a fast client makes room.
+pub(super) const REPLY_BYTES_MAX: usize = 2 << 20;
 
 /// The maximum number of iovecs that sendmsg(2) accepts (`UIO_MAXIOV`).
 const VECTORS_MAX: usize = 1024;
@@ -82,7 +85,8 @@ impl Unsent {
 
     /// Iterates over as many unsent slices as one sendmsg takes.
     pub(super) fn next_message(&self) -> impl Iterator<Item = &[u8]> {
-        self.slices(SEND_BYTES_MAX).take(VECTORS_MAX)
+        let is_reply = !matches!(self.payload, Payload::Pieces(_));
+        self.slices(if is_reply { REPLY_BYTES_MAX } else { SEND_BYTES_MAX }).take(VECTORS_MAX)
     }
 
     /// Moves the cursor past `bytes` bytes, and past any empty pieces that follow.

@@ -35,7 +35,7 @@ pub fn keep_output<C: Context>(
 ) -> Option<Vec<u8>> {
     let is_gated = cx.replication().gate.has_marks();
     let verdict = if is_gated { gate::decide(cx, connection, writes) } else { None };
-    if verdict.is_none() && !writes {
+    if verdict.is_none() && (!writes || cx.persistence().aof().unstored_end().is_none()) {
         return Some(bytes);
     }
     if let Some(insertions) = connection.take_sent_insertions() {

@@ -71,6 +71,20 @@ fn every_family_of_commands_has_an_estimate() {
 }
 
 #[test]
+fn a_write_that_returns_a_string_is_long_if_its_reply_may_wait_for_the_log() {
+    let node = Server::Ours(1).start().option("--appendonly", "yes").node();
+    let mut client = node.connect();
+    for (count, command) in (1..).zip(["GETDEL key", "GETSET key new", "SET key new GET"]) {
+        client.run("SET key x");
+        config_set(&node, "long-command-threshold", "-1");
+        client.run("SETRANGE key 3999999 x");
+        config_set(&node, "long-command-threshold", "1000");
+        assert_eq!(client.run(command).text().len(), 4_000_000);
+        assert_eq!(number(&node, "long_commands"), count);
+    }
+}
+
+#[test]
 fn only_commands_above_the_threshold_are_long() {
     let node = Node::ringfort(1);
     let mut client = node.connect();

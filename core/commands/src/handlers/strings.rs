@@ -7,8 +7,7 @@ use ringfort_core::keyspace::key_list::KeyList;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::propagation::commands::LONG_BYTES_MIN;
 use ringfort_resp::args::Args;
-use ringfort_resp::error::ErrorKind;
-use ringfort_resp::error::{CommandResult, Error};
+use ringfort_resp::error::{CommandResult, Error, ErrorKind};
 use ringfort_resp::text::number::parse_integer;
 use ringfort_resp::{INSERTED_BYTES_MIN, Reply};
 use ringfort_store::{Expiry, Key, StringValue};
@@ -55,7 +54,7 @@ fn set_with_options(cx: &mut Cx, key: &Key, args: &Args) -> CommandResult {
         None => false,
     };
     if options.get {
-        reply_current(cx, key)?;
+        reply_before_write(cx, key)?;
     }
     let is_conditional = options.only_absent || options.only_present;
     let exists = is_conditional && cx.keys.write(key).is_some();
@@ -160,7 +159,7 @@ fn set_with_ttl(cx: &mut Cx, args: &Args, format: ExpiryFormat, command: &str) -
 /// Implements `GETSET key value`.
 pub fn getset(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    reply_current(cx, &key)?;
+    reply_before_write(cx, &key)?;
     set_plain(cx, &key, args.at(2));
     Ok(())
 }
@@ -168,7 +167,7 @@ pub fn getset(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Implements `GETDEL key`.
 pub fn getdel(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    if reply_current(cx, &key)? {
+    if reply_before_write(cx, &key)? {
         cx.keys.remove(&key);
         cx.keys.changed(&key, EventClasses::GENERIC, "del");
         cx.keys.propagate_removal(&key, false);
@@ -346,6 +345,15 @@ fn set_pairs(cx: &mut Cx, args: &Args) {
         cx.keys.changed(&key, EventClasses::STRING, "set");
     }
     cx.keys.propagate_verbatim(args);
+}
+
+/// Like [`reply_current`], for a write. Its reply is copied if it has to wait for the log.
+fn reply_before_write(cx: &mut Cx, key: &Key) -> Result<bool, Error> {
+    if cx.keys.keyspace.propagated.enabled {
+        let value = cx.keys.peek(key).and_then(|entry| entry.string());
+        cost::check_bytes(value.map_or(0, |value| value.len()))?;
+    }
+    reply_current(cx, key)
 }
 
 /// Replies with the string at `key`, or with null. Returns whether the key exists.

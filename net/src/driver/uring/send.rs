@@ -14,7 +14,7 @@ use socket2::SockRef;
 
 use super::pieces::{PieceOutcome, PieceSend};
 use super::{Connection, Operation, Uring};
-use crate::driver::payload::SEND_BYTES_MAX;
+use crate::driver::payload::REPLY_BYTES_MAX;
 use crate::driver::{Completion, Errno, Payload};
 
 /// The maximum number of finished [`PieceSend`]s (vectored send objects) kept for reuse. It matches
@@ -93,7 +93,7 @@ impl Uring {
     fn arm_buffer_send(&mut self, index: u32, send: BufferSend) {
         let connection = &mut self.connections[index as usize];
         let (socket, rest) = (Fd(connection.socket().as_raw_fd()), &send.buffer[send.sent_bytes..]);
-        let bytes = rest.len().min(SEND_BYTES_MAX) as u32;
+        let bytes = rest.len().min(REPLY_BYTES_MAX) as u32;
         // Without MSG_WAITALL, so that `sent_bytes` counts each part of a long buffer.
         let entry =
             opcode::Send::new(socket, rest.as_ptr(), bytes).flags(libc::MSG_NOSIGNAL).build();
