@@ -104,6 +104,8 @@ fn command(stack: &mut Stack, raises: bool) -> Results {
                     }
                     HostCallStatus::Never => {
                         stack.run_hook_next_instruction();
+                        // This fails with the reason.
+                        stack.pulse()?;
                         return Err(refuse(stack, "The script ends here"));
                     }
                 }

@@ -232,11 +232,12 @@ fn a_script_yields_between_its_commands() {
     let (mut runner, mut other) = (node.connect(), node.connect());
     fill(&mut other, "RPUSH {t}list", 1_000_000, |n| n.to_string());
     config_set(&node, "long-command-threshold", "-1");
+    config_set(&node, "busy-reply-threshold", "1");
     runner.send_command(&["EVAL", SCRIPT, "1", "{t}list"]);
     eventually("the script is busy", || other.run("LLEN {t}list").is_error().then_some(()));
     use_other_keys(&mut other);
     assert_eq!(other.run("SCRIPT KILL"), Reply::ok());
-    assert!(runner.read().text().contains("Script killed by user"));
+    assert!(runner.read().error().contains("Script killed by user"));
 }
 
 #[test]
