@@ -84,7 +84,7 @@ tools: ## install the tests' dependencies: Redis, client libraries, other projec
 lint: LINTED_PYTHON = node/tests/valkey node/tests/python/sentinel_client.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py
 lint: ## check the formatting, and run clippy, ShellCheck, Ruff and mypy with warnings denied
 	$(CARGO) fmt --all --check
-	shellcheck replication/model/check perf/durability-instructions.sh perf/worker-instructions.sh
+	shellcheck replication/model/check perf/durability-instructions.sh
 	ruff check --quiet --no-cache $(LINTED_PYTHON)
 	ruff format --quiet --no-cache --check --line-length 100 $(LINTED_PYTHON)
 	mypy --strict --no-error-summary --cache-dir "$(TARGET_DIRECTORY)/mypy" node/tests/valkey
