@@ -65,7 +65,6 @@ impl<N: Node> Worker<N> {
     /// Runs the timer-driven work: expiry, eviction, defragmentation and statistics.
     pub(crate) fn run_periodic_cron(&mut self) {
         self.run_active_expiry(None);
-        self.publish_memory_use();
         self.evict_if_over_memory();
         self.shared().peak_memory_bytes.fetch_max(self.memory_bytes() as i64, Relaxed);
         epoch::collect();

@@ -88,8 +88,6 @@ impl<N: Node> Worker<N> {
             return Ok(());
         }
         if self.keyspace().settings.maxmemory_policy == MaxmemoryPolicy::NoEviction {
-            // So that the other workers refuse writes too.
-            self.publish_memory_use();
             return Err(Error::OUT_OF_MEMORY);
         }
         // One large write leaves its excess to the background. A series of them, such as scripts

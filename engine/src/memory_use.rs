@@ -12,9 +12,6 @@
 //! Some memory never counts, because evicting keys for it would gain nothing: running scripts,
 //! queued invalidations and messages, input that waits for its turn or a lock, and the replication
 //! log beyond the backlog.
-//!
-//! A worker adds its changes to the node's sum only once they exceed its **allowance**, and
-//! periodically. A write therefore reads one cache line, which rarely changes.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -31,42 +28,33 @@ use crate::worker::Worker;
 /// `maxmemory` accounting. Its last buffers are sent and freed later, partly by other threads.
 const LINGER_MS: u64 = 300;
 
-/// All allowances together are at most this fraction of `maxmemory`.
-const ALLOWANCES_PER_MAXMEMORY: u64 = 1024;
-const ALLOWANCE_BYTES_MAX: u64 = 64 << 10;
-
-/// The bits that count the workers which retain values.
-const RETAINING_BITS: u32 = 10;
-
-/// The sum of the workers' published shares of the node's memory. Any worker frees what another
-/// allocated, so a share may be negative.
+/// One worker's share of the node's memory. Any worker frees what another allocated, so a share may
+/// be negative.
 #[derive(Debug, Default)]
 pub struct PublishedUse {
     dataset_bytes: AtomicI64,
-    /// The bytes outside the dataset, shifted left by [`RETAINING_BITS`]. Those count the shares that
+    /// The worker's bytes outside the dataset, shifted left by one. The low bit is set while they
     /// may include removed values that are yet to be sent or freed. In one word, so that no reader
-    /// sees such a value without the count.
+    /// sees such a value without the flag.
     overhead: AtomicI64,
 }
 
 impl PublishedUse {
-    fn replace(&self, old: Sample, new: Sample) {
-        let word = |it: Sample| it.overhead_bytes << RETAINING_BITS | i64::from(it.is_retaining);
-        self.dataset_bytes.fetch_add(new.dataset_bytes - old.dataset_bytes, Relaxed);
-        self.overhead.fetch_add(word(new) - word(old), Relaxed);
+    #[inline]
+    fn store(&self, share: Sample) {
+        self.dataset_bytes.store(share.dataset_bytes, Relaxed);
+        self.overhead.store(share.overhead_bytes << 1 | i64::from(share.is_retaining), Relaxed);
     }
 
-    fn load(&self) -> Sample {
+    fn add_to(&self, sum: &mut Sample) {
         let overhead = self.overhead.load(Relaxed);
-        Sample {
-            dataset_bytes: self.dataset_bytes.load(Relaxed),
-            overhead_bytes: overhead >> RETAINING_BITS,
-            is_retaining: overhead & ((1 << RETAINING_BITS) - 1) != 0,
-        }
+        sum.dataset_bytes += self.dataset_bytes.load(Relaxed);
+        sum.overhead_bytes += overhead >> 1;
+        sum.is_retaining |= overhead & 1 == 1;
     }
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Sample {
     dataset_bytes: i64,
     overhead_bytes: i64,
@@ -76,10 +64,6 @@ struct Sample {
 /// A worker's private memory accounting state.
 #[derive(Debug, Default)]
 pub struct MemoryUse {
-    /// This worker's part of [`PublishedUse`].
-    published: Cell<Sample>,
-    /// How far its share may differ from that. Renewed by [`Worker::publish_memory_use`].
-    allowance_bytes: Cell<u64>,
     /// The net growth of the stateful libraries' interpreter while it ran on this worker.
     pub stateful_libraries_bytes: isize,
     /// The baseline of the node's memory outside the dataset, sampled while no removed values were
@@ -107,27 +91,6 @@ pub struct AccountedMemory {
 }
 
 impl MemoryUse {
-    /// Has every change published until the allowance is renewed, as `maxmemory` may have changed.
-    pub(crate) fn end_allowance(&self) {
-        self.allowance_bytes.set(0);
-    }
-
-    /// Publishes the worker's `share` if it has changed by more than `allowance_bytes`. Returns the
-    /// change of the dataset and the overhead that stays unpublished.
-    #[inline]
-    fn publish(&self, node: &PublishedUse, share: Sample, allowance_bytes: u64) -> (i64, i64) {
-        let published = self.published.get();
-        let dataset = share.dataset_bytes - published.dataset_bytes;
-        let overhead = share.overhead_bytes - published.overhead_bytes;
-        if dataset.unsigned_abs() + overhead.unsigned_abs() <= allowance_bytes
-            && share.is_retaining == published.is_retaining
-        {
-            return (dataset, overhead);
-        }
-        node.replace(self.published.replace(share), share);
-        (0, 0)
-    }
-
     fn account(&self, node: Sample, log_bytes: u64, backlog_bytes: u64) -> AccountedMemory {
         let overhead_bytes = match self.normal_overhead_bytes.get() {
             Some(normal_bytes) if node.is_retaining => {
@@ -153,26 +116,10 @@ impl MemoryUse {
 }
 
 impl<N: Node> Worker<N> {
-    /// Publishes this worker's exact memory use to the other workers, and renews its allowance.
+    /// Publishes this worker's memory use to the other workers. Runs at the end of each event loop
+    /// iteration.
+    #[inline]
     pub fn publish_memory_use(&self) {
-        let allowance_bytes = match self.settings().maxmemory {
-            0 => u64::MAX,
-            limit => limit / ALLOWANCES_PER_MAXMEMORY / self.shared().workers.len() as u64,
-        };
-        self.memory_use().allowance_bytes.set(allowance_bytes.min(ALLOWANCE_BYTES_MAX));
-        self.memory_use().publish(&self.shared().memory, self.own_share(), 0);
-    }
-
-    /// Publishes this worker's memory use if it has changed by more than its allowance. Runs at the
-    /// end of each event loop iteration. Returns the same as [`MemoryUse::publish`].
-    #[inline]
-    pub(crate) fn publish_large_memory_change(&self) -> (i64, i64) {
-        let state = self.memory_use();
-        state.publish(&self.shared().memory, self.own_share(), state.allowance_bytes.get())
-    }
-
-    #[inline]
-    fn own_share(&self) -> Sample {
         let (state, now_ms) = (self.memory_use(), self.server().now().mono_ms());
         if N::holds_snapshot_data(self) || N::is_exporting(self) {
             state.transfers_until_ms.set(now_ms + LINGER_MS);
@@ -182,7 +129,7 @@ impl<N: Node> Worker<N> {
             + self.server().connections().deferred_input_bytes() as isize
             + self.scripts().memory_bytes() as isize
             + state.stateful_libraries_bytes;
-        Sample {
+        self.shared().workers[self.server().id()].memory.store(Sample {
             dataset_bytes: dataset_bytes as i64,
             overhead_bytes: (ringfort_heap::thread_bytes() - dataset_bytes - uncounted_bytes)
                 as i64,
@@ -190,17 +137,16 @@ impl<N: Node> Worker<N> {
                 || Arc::strong_count(&state.jobs) > 1
                 || garbage::pending() > 0
                 || !self.cron().detached.is_empty(),
-        }
+        });
     }
 
     /// Sums up the node's memory for `maxmemory`. This worker's share is current; the others' are
-    /// within their allowances.
+    /// as of their last write or iteration.
     #[inline]
     pub fn account_memory(&self) -> AccountedMemory {
-        let (dataset_bytes, overhead_bytes) = self.publish_large_memory_change();
-        let mut node = self.shared().memory.load();
-        node.dataset_bytes += dataset_bytes;
-        node.overhead_bytes += overhead_bytes;
+        self.publish_memory_use();
+        let mut node = Sample::default();
+        self.shared().workers.iter().for_each(|worker| worker.memory.add_to(&mut node));
         // A cluster's control thread holds no keys.
         let control = self.shared().server.workers[self.shared().workers.len()..].iter();
         let queued_bytes = || self.shared().bus_message_bytes.load(Relaxed) as i64;
@@ -250,24 +196,13 @@ mod tests {
     }
 
     #[test]
-    fn shares_add_up_with_their_signs_and_flags() {
-        let (node, [first, second]) = (PublishedUse::default(), <[MemoryUse; 2]>::default());
-        first.publish(&node, sample(-3, -7, true), 0);
-        assert_eq!(node.load(), sample(-3, -7, true));
-        second.publish(&node, sample(10, 10, true), 0);
-        first.publish(&node, sample(-3, -7, false), 0);
-        assert_eq!(node.load(), sample(7, 3, true));
-        second.publish(&node, sample(10, 2, false), 0);
-        assert_eq!(node.load(), sample(7, -5, false));
-    }
-
-    #[test]
-    fn a_change_is_published_beyond_the_allowance_or_with_a_new_flag() {
-        let (node, worker) = (PublishedUse::default(), MemoryUse::default());
-        assert_eq!(worker.publish(&node, sample(60, -40, false), 100), (60, -40));
-        assert_eq!(node.load(), Sample::default());
-        assert_eq!(worker.publish(&node, sample(60, -41, false), 100), (0, 0));
-        assert_eq!(worker.publish(&node, sample(61, -41, true), 100), (0, 0));
-        assert_eq!(node.load(), sample(61, -41, true));
+    fn a_negative_share_keeps_its_sign_and_its_flag() {
+        for is_retaining in [false, true] {
+            let (published, mut sum) = (PublishedUse::default(), sample(10, 10, false));
+            published.store(sample(-3, -7, is_retaining));
+            published.add_to(&mut sum);
+            assert_eq!((sum.dataset_bytes, sum.overhead_bytes), (7, 3));
+            assert_eq!(sum.is_retaining, is_retaining);
+        }
     }
 }

@@ -96,8 +96,7 @@ impl<N: Node> Service for Worker<N> {
             ServiceEvent::AfterFlush => {
                 self.end_backlog_waits();
                 N::handle(self, event);
-                self.publish_large_memory_change();
-                return;
+                return self.publish_memory_use();
             }
             ServiceEvent::Sending => self.publish_propagated(),
             ServiceEvent::TrimBuffers => self.trim_buffers(),

@@ -27,6 +27,7 @@ pub struct KeyspaceCounters {
     /// The size of the old values that a snapshot has copied from this worker's stripes and not yet
     /// sent.
     pub handed_over_bytes: AtomicUsize,
+    pub memory: PublishedUse,
 }
 
 pub struct Shared {
@@ -40,7 +41,6 @@ pub struct Shared {
     pub stateful_libraries: scripts::StatefulLibraries,
     /// The long-running scripts.
     pub running: Mutex<scripts::Running>,
-    pub(crate) memory: CachePadded<PublishedUse>,
     /// The peak of the node's allocated memory.
     pub peak_memory_bytes: AtomicI64,
     /// Whether some worker is evicting keys in the background.
@@ -79,7 +79,6 @@ impl Shared {
             functions: Arc::new(Fact::new(scripts::Functions::default())),
             stateful_libraries: scripts::StatefulLibraries::default(),
             running: Mutex::default(),
-            memory: CachePadded::default(),
             peak_memory_bytes: AtomicI64::new(0),
             is_evicting: CachePadded::default(),
             subscriptions: AtomicUsize::new(0),

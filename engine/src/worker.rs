@@ -112,7 +112,6 @@ impl<N: Node> Worker<N> {
         self.keyspace.settings.writes_held = old.writes_held;
         self.keyspace.tracking.set_limit(self.settings.tracked_keys_max);
         (self.cron.eviction_is_due, self.cron.unevicted_bytes) = (true, None);
-        self.memory_use.end_allowance();
     }
 
     /// Performs CONFIG RESETSTAT on this worker.
