@@ -144,7 +144,7 @@ pub fn write(stack: &mut Stack, reply: &mut Reply, protocol: Protocol) -> Result
     conversion.abort.map_or(Ok(is_counted), Err)
 }
 
-/// The state of [`write`]. An abort is kept here, because results would enlarge the frames of a
+/// The state of a conversion. An abort is kept here, because results would enlarge the frames of a
 /// recursion that is thousands of levels deep.
 struct Conversion {
     protocol: Protocol,
