@@ -49,8 +49,7 @@ use ringfort_store::number_set::NumberSet;
 
 use crate::admission::{Admitted, Permit};
 use crate::client::Client;
-use crate::execute::Attempted;
-use crate::execute::Context;
+use crate::execute::{Attempted, Context};
 use crate::long_commands;
 use crate::node::Node;
 use crate::worker::{Connection, Worker};

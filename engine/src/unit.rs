@@ -124,7 +124,7 @@ impl<N: Node> Unit<N> {
             stripes.insert(key.slot.stripe());
             hashes.insert(key.hash);
         }
-        // Whoever locks all stripes relies on no unit being under way.
+        // Keep one stripe, so that locking all stripes waits for this unit.
         if stripes.is_empty() {
             stripes = self.guard.stripes().iter().take(1).collect();
         }

@@ -66,7 +66,7 @@ pub struct ScriptState {
     pub uses_other_keys: bool,
     /// The index of the declared key that it has used last.
     pub last_key: usize,
-    /// What the script's task must do while the script is suspended.
+    /// The suspended script's request to its task.
     pub asked: Option<Asked>,
     /// The encoded reply to the command that was run for the script while it was suspended.
     pub answer: Vec<u8>,

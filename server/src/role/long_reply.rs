@@ -45,8 +45,8 @@ impl<R: Role> LongReply<R> {
         true
     }
 
-    /// Sends the rest of the reply, and returns what is left for the task to return: all of a short
-    /// reply, and otherwise nothing.
+    /// Sends the rest of a long reply, and returns no bytes. A short reply is returned unsent, as
+    /// the task's result.
     pub async fn end(self, rest: Vec<u8>) -> Vec<u8> {
         let is_short = {
             let mut role = self.worker.borrow_mut();

@@ -15,7 +15,7 @@ directives! {
         /// Ringfort only. How long an idle worker polls for work before it sleeps, in microseconds.
         io_spin_us: u32 = "io-spin-us", number(0, 1_000_000), 0, "50";
         /// Ringfort only. A command that is expected to take more microseconds than this runs
-        /// [beside the workers](long-commands.md). -1 turns that off.
+        /// [on a background thread](long-commands.md). -1 turns that off.
         long_command_threshold_us: i64 = "long-command-threshold", number(-1, INT_MAX), 0, "1000";
         /// Ringfort only. Move clients between workers [according to the
         /// load](operations.md#workers).

@@ -88,8 +88,8 @@ pub(super) async fn run(client: &Client, pattern: &[u8], now: i64) -> Result<Vec
     Ok(send(client, Vec::new(), with_all_workers(client, find).await?).await)
 }
 
-/// Replies with `front`, followed by an array of the keys in `parts`. Returns what is yet to be
-/// sent.
+/// Replies with `front`, followed by an array of the keys in `parts`. Returns the unsent
+/// bytes.
 pub(super) async fn send(client: &Client, mut front: Vec<u8>, parts: Vec<Part>) -> Vec<u8> {
     let long_reply = client.long_reply();
     let part_bytes = client.worker.borrow().server().settings().reply_part_bytes();
