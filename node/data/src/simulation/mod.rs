@@ -12,6 +12,7 @@
 //! During the run, memory must stay within its limit, a full cache must stay full, and every
 //! command must finish. [`replica_set`] simulates several nodes with faults, [`restarts`] startup
 //! and shutdown, and [`overload`] queues that fill up. [`deployment`] has cluster mode and Sentinel.
+//! [`lockstep`] is not a test of behaviour, but the load of `make contention`.
 //!
 //! `make sim-node` and `make sim-replication` take `SEEDS=…` to run more seeds, and `SEED=…` to trace
 //! one.
@@ -23,6 +24,7 @@ mod fleet;
 mod history;
 mod host;
 mod link;
+mod lockstep;
 mod model;
 mod node;
 mod overload;
@@ -73,16 +75,27 @@ const KINDS: [(Kind, &str, u64); 7] = [
 /// Runs one seed in a child process, and returns its trace, as the error if it fails. A node needs
 /// a process to itself: it uses the current directory, and counts the memory of all threads.
 fn run_in_child(kind: Kind, seed: u64, is_traced: bool) -> Result<String, String> {
+    // Of a fixed length, so that tracing does not change the memory at startup.
+    let value = format!("{seed:020} {} {}", kind as u8, u8::from(is_traced));
+    run_ignored_test("child_process", CHILD_SEED, &value, PASSED)
+}
+
+/// Runs a test of this module in a child process with one more environment variable. The result is
+/// its trace, which must contain `passed`.
+fn run_ignored_test(
+    name: &str,
+    variable: &str,
+    value: &str,
+    passed: &str,
+) -> Result<String, String> {
     let module = module_path!().split_once("::").expect("a crate and a module").1;
     let mut child = Command::new(std::env::current_exe().unwrap());
-    child.args([&format!("{module}::child_process"), "--exact", "--ignored", "--nocapture"]);
+    child.args([&format!("{module}::{name}"), "--exact", "--ignored", "--nocapture"]);
     // Otherwise the harness has a second thread, whose allocations race with the node's start.
     child.args(["--test-threads", "1"]);
-    // Of a fixed length, so that tracing does not change the memory at startup.
-    child.env(CHILD_SEED, format!("{seed:020} {} {}", kind as u8, u8::from(is_traced)));
-    let output = child.output().unwrap();
+    let output = child.env(variable, value).output().unwrap();
     let trace = String::from_utf8(output.stderr).unwrap();
-    match output.status.success() && trace.contains(PASSED) {
+    match output.status.success() && trace.contains(passed) {
         true => Ok(trace),
         false => Err(trace),
     }

@@ -113,19 +113,9 @@ impl Node {
     /// Starts a node with the configuration `text` on this thread, which must be in a simulation.
     pub fn start(workers: usize, text: &str, mut random: Random) -> Rc<Node> {
         ringfort_heap::register_worker();
-        let mut loader = Loader::new();
-        loader.read_source(text.as_bytes(), ConfigSource::StandardInput, 1).unwrap();
-        let config = loader.finish().unwrap().config;
-        let (id, seeds) = (ringfort_process::random::hex(), [(); 4].map(|()| random.next()));
-        let node_id = std::array::from_fn(|at| seeds[at / 8].to_le_bytes()[at % 8]);
-        let member = Member::load(&config, workers, node_id).unwrap();
-        let (map, threads) = (member.as_ref().map(Member::map), workers + member.iter().len());
-        let server = ringfort_server::Shared::new(threads, Backend::Epoll, id.clone()).unwrap();
-        let (executor, files) = FileExecutor::simulated();
-        let shared =
-            Shared::new(server.into(), workers, config, seeds, &id, Default::default(), executor);
-        let (shared, network) = (Arc::new(shared.unwrap()), Network::default());
-        set_initial_role(&shared);
+        let (shared, member, files) = create_shared(workers, text, &mut random);
+        let (map, threads) = (member.as_ref().map(Member::map), shared.server.workers.len());
+        let network = Network::default();
         let (loading, loaded) = mpsc::channel();
         let mut loading = Some(loading);
         // Small windows, so that backpressure occurs.
@@ -327,4 +317,27 @@ impl Node {
 
 pub fn now_us() -> u64 {
     simulation::now_us().expect("the thread is in a simulation")
+}
+
+/// Creates a node's shared state from the configuration `text`. Also returns its cluster state, if
+/// any, and the work of the thread that writes files.
+pub fn create_shared(
+    workers: usize,
+    text: &str,
+    random: &mut Random,
+) -> (Arc<Shared>, Option<Member>, impl Future<Output = ()> + use<>) {
+    let mut loader = Loader::new();
+    loader.read_source(text.as_bytes(), ConfigSource::StandardInput, 1).unwrap();
+    let config = loader.finish().unwrap().config;
+    let (id, seeds) = (ringfort_process::random::hex(), [(); 4].map(|()| random.next()));
+    let node_id = std::array::from_fn(|at| seeds[at / 8].to_le_bytes()[at % 8]);
+    let member = Member::load(&config, workers, node_id).unwrap();
+    let threads = workers + member.iter().len();
+    let server = ringfort_server::Shared::new(threads, Backend::Epoll, id.clone()).unwrap();
+    let (executor, files) = FileExecutor::simulated();
+    let shared =
+        Shared::new(server.into(), workers, config, seeds, &id, Default::default(), executor);
+    let shared = Arc::new(shared.unwrap());
+    set_initial_role(&shared);
+    (shared, member, files)
 }
