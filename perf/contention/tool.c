@@ -20,7 +20,7 @@
 #include "pub_tool_threadstate.h"
 #include "pub_tool_tooliface.h"
 
-enum { LINE_BYTES = 64, THREADS_MAX = 320, HELD_MAX = 512, LISTED = 12 };
+enum { LINE_BYTES = 64, THREADS_MAX = 320, HELD_MAX = 512, RECENT = 4096, LISTED = 12 };
 
 // The counter of one cache line, lock or instruction. It starts like a `VgHashNode`.
 typedef struct Counter {
@@ -40,12 +40,15 @@ typedef struct {
 } HeldLock;
 
 static VgHashTable *lines, *sources, *locks;
-static ULong instructions, transfers, mutex_instructions, stripe_instructions;
+static ULong instructions, counted_instructions, resumed_at, transfers, mutex_instructions, stripe_instructions;
 // Only one thread is counted at a time. `is_counting` is 1 while that one runs.
 static ThreadId counted_thread = VG_INVALID_THREADID;
 static ULong is_counting;
 static HeldLock held[HELD_MAX];
 static Int held_count;
+// Lines that the counted thread has used in this turn, which saves most lookups. Each is shifted
+// left, and has the low bit set if it was written.
+static UWord recent[RECENT];
 
 static Counter *counter_of(VgHashTable *table, UWord key) {
     Counter *counter = VG_(HT_lookup)(table, key);
@@ -63,7 +66,9 @@ static void add(Counter *counter, ULong count, Addr code) {
 }
 
 static void access_line(Addr address, Bool is_write, Addr code) {
-    UWord key = address / LINE_BYTES;
+    UWord key = address / LINE_BYTES, *seen = &recent[key % RECENT];
+    if ((*seen | !is_write) == (key << 1 | 1)) return;
+    *seen = key << 1 | is_write;
     Counter *line = counter_of(lines, key);
     UInt word = counted_thread / 64;
     ULong own = 1ULL << counted_thread % 64, others = 0;
@@ -108,15 +113,25 @@ static void on_exchange(Addr address, Addr code, UWord bytes, UWord old, UWord n
 static void resume_counting(void) {
     counted_thread = VG_(get_running_tid)();
     tl_assert(counted_thread < THREADS_MAX);
+    VG_(memset)(recent, 0, sizeof(recent));
+    resumed_at = instructions;
     is_counting = 1;
 }
 
 static void pause_counting(void) {
+    if (is_counting) counted_instructions += instructions - resumed_at;
     counted_thread = VG_INVALID_THREADID;
     is_counting = held_count = 0;
 }
 
-static void on_thread_switch(ThreadId thread, ULong blocks) { is_counting = thread == counted_thread; }
+// Leaves out the instructions that other threads run while the counted one is descheduled.
+static void on_thread_switch(ThreadId thread, ULong blocks) {
+    static ULong descheduled_at;
+    if (is_counting == (thread == counted_thread)) return;
+    if (is_counting) descheduled_at = instructions;
+    else instructions = descheduled_at;
+    is_counting = !is_counting;
+}
 
 static Int by_count(const void *left, const void *right) {
     ULong first = (*(Counter *const *)left)->count, second = (*(Counter *const *)right)->count;
@@ -138,12 +153,12 @@ static void print_largest(const HChar *name, VgHashTable *table) {
 }
 
 static void print_counts(void) {
-    VG_(printf)("instructions %llu\ntransfers %llu\n", instructions, transfers);
+    VG_(printf)("instructions %llu\ntransfers %llu\n", counted_instructions, transfers);
     VG_(printf)("in-mutexes %llu\nin-stripes %llu\n", mutex_instructions, stripe_instructions);
     print_largest("line", lines);
     print_largest("source", sources);
     print_largest("lock", locks);
-    instructions = transfers = mutex_instructions = stripe_instructions = 0;
+    counted_instructions = transfers = mutex_instructions = stripe_instructions = 0;
 }
 
 static IRExpr *evaluated(IRSB *block, IRType type, IRExpr *expression) {
@@ -178,14 +193,20 @@ static void call_if_counting(IRSB *block, void *function, IRExpr **arguments) {
     call(block, function, arguments)->guard = guard;
 }
 
-static void begin_instruction(IRSB *block, Addr code) {
+static void call_if_marker(IRSB *block, Addr code) {
     const HChar *name;
     if (VG_(get_fnname_if_entry)(VG_(current_DiEpoch)(), code, &name)) {
         if (VG_(strstr)(name, "resume_counting")) call(block, resume_counting, mkIRExprVec_0());
         if (VG_(strstr)(name, "pause_counting")) call(block, pause_counting, mkIRExprVec_0());
         if (VG_(strstr)(name, "print_counts")) call(block, print_counts, mkIRExprVec_0());
     }
-    IRExpr *sum = IRExpr_Binop(Iop_Add64, loaded(block, &instructions), loaded(block, &is_counting));
+}
+
+// Adds the instructions since the last call. They also add up while no thread is counted.
+static void add_instructions(IRSB *block, UInt *pending) {
+    if (*pending == 0) return;
+    IRExpr *sum = IRExpr_Binop(Iop_Add64, loaded(block, &instructions), mkIRExpr_HWord(*pending));
+    *pending = 0;
     IRExpr *variable = mkIRExpr_HWord((HWord)&instructions);
     addStmtToIRSB(block, IRStmt_Store(Iend_LE, variable, evaluated(block, Ity_I64, sum)));
 }
@@ -195,12 +216,15 @@ static IRSB *instrument(VgCallbackClosure *closure, IRSB *original, const VexGue
                         IRType guest_word, IRType host_word) {
     IRSB *block = deepCopyIRSBExceptStmts(original);
     IRExpr *code = NULL;
+    UInt pending = 0;
     for (Int at = 0; at < original->stmts_used; at++) {
         IRStmt *statement = original->stmts[at];
+        if (statement->tag == Ist_Exit) add_instructions(block, &pending);
         addStmtToIRSB(block, statement);
         if (statement->tag == Ist_IMark) {
             code = mkIRExpr_HWord(statement->Ist.IMark.addr);
-            begin_instruction(block, statement->Ist.IMark.addr);
+            call_if_marker(block, statement->Ist.IMark.addr);
+            pending++;
         } else if (code == NULL) {
             continue;
         } else if (statement->tag == Ist_WrTmp && statement->Ist.WrTmp.data->tag == Iex_Load) {
@@ -208,15 +232,18 @@ static IRSB *instrument(VgCallbackClosure *closure, IRSB *original, const VexGue
             call_if_counting(block, on_read, mkIRExprVec_2(address, code));
         } else if (statement->tag == Ist_Store) {
             IRExpr *bytes = size_of(block, statement->Ist.Store.data);
+            if (bytes->Iex.Const.con->Ico.U64 == 1) add_instructions(block, &pending);
             call_if_counting(block, on_write, mkIRExprVec_3(statement->Ist.Store.addr, code, bytes));
         } else if (statement->tag == Ist_CAS) {
             IRCAS *exchange = statement->Ist.CAS.details;
+            add_instructions(block, &pending);
             IRExpr *bytes = size_of(block, exchange->dataLo);
             IRExpr *old = widened(block, IRExpr_RdTmp(exchange->oldLo));
             IRExpr *new = widened(block, exchange->dataLo);
             call_if_counting(block, on_exchange, mkIRExprVec_5(exchange->addr, code, bytes, old, new));
         }
     }
+    add_instructions(block, &pending);
     return block;
 }
 

@@ -44,7 +44,7 @@ const SET: Workload = Workload {
     directives: "",
     command: "SET # @",
     value_bytes: (64, 64),
-    keys: 200_000,
+    keys: 100_000,
     listener: None,
     is_full: false,
 };
@@ -52,7 +52,7 @@ const SET: Workload = Workload {
 const WORKLOADS: [Workload; 8] = [
     Workload { name: "get", command: "GET #", ..SET },
     SET,
-    Workload { name: "set-large", value_bytes: (2100, 6000), keys: 20_000, ..SET },
+    Workload { name: "set-large", value_bytes: (2100, 6000), keys: 10_000, ..SET },
     Workload { name: "hot-incr", command: "INCR counter", ..SET },
     Workload {
         name: "full-cache",
@@ -275,7 +275,7 @@ fn run(workload: &Workload, workers: usize, divisor: usize) {
         let bytes = node.info_number("memory", "used_memory");
         assert_eq!(node.call(&format!("CONFIG SET maxmemory {bytes}")), Frame::OK);
     }
-    let requests = (workers * PIPELINE * 32).max(50_000) / divisor;
+    let requests = (workers * PIPELINE * 16).max(20_000) / divisor;
     let keys = if workload.is_full { 1 << 30 } else { keys };
     // The first pass warms the caches up.
     for _ in 0..2 {
