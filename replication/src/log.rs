@@ -3,8 +3,9 @@
 //!
 //! The log is a chain of reference-counted blocks and a committed end offset.
 //!
-//! - **Writing.** A worker appends a batch of propagated commands under a short lock. The end
-//!   advances only after the whole batch is written, so no reader sees a partial batch.
+//! - **Writing.** A worker reserves a range for a batch of propagated commands, under a lock that it
+//!   holds for a few instructions. It copies the batch without the lock, and returns once the end
+//!   has passed the whole range (`commit`). So no reader sees a partial batch.
 //! - **Reading** takes no lock. Each replica has a position in the chain, a [`Reader`], which keeps
 //!   the blocks from there on alive. The backlog is the blocks that the log itself keeps. Ten
 //!   replicas therefore cost no more memory than the slowest of them.
@@ -13,7 +14,7 @@
 //!
 //! All threads share the log. It is the only part of this crate that deals with threads, and the
 //! only one with `unsafe` code: `chain` and `page`, whose publication of bytes `model` checks with
-//! loom. `bench/benches/log.rs` compares the lock with an atomic add.
+//! loom.
 //!
 //! The log does not wake readers; the appending worker does. It knows no commands except the
 //! SELECT, MULTI and EXEC that Redis 7.0 puts around propagated commands. As in Redis's stream, the
@@ -22,21 +23,31 @@
 
 #[allow(unsafe_code)]
 mod chain;
+mod commit;
 #[allow(unsafe_code)]
 mod page;
 mod substitutes;
 mod sync {
-    pub(super) use std::sync::atomic::{AtomicU64, Ordering};
+    pub(super) use std::hint::spin_loop;
+    pub(super) use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
+    pub(super) use std::sync::{Condvar, Mutex};
 
     pub(super) use super::page::{PAGE_BYTES, Page};
+
+    /// An append spins this often, some ten microseconds, before it sleeps. An earlier append may
+    /// have to fault a page in.
+    pub(super) const SPINS_MAX: u32 = 500;
 }
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
-use chain::Chain;
+use chain::{Chain, Reservation};
+use commit::CommittedEnd;
+use crossbeam_utils::CachePadded;
 use ringfort_store::garbage::DropSome;
 pub use substitutes::{Substitute, Substitutes};
 
@@ -50,10 +61,9 @@ const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 /// A node's in-memory replication log, which is both the backlog and the output buffer of all
 /// replicas. It starts inactive, and appending to an inactive log does nothing.
 pub struct Log {
-    state: Mutex<LogState>,
-    /// The replication log's committed end offset. This field, `first` and `active` mirror `state`,
-    /// so that they can be read without the lock.
-    end: AtomicU64,
+    state: CachePadded<Mutex<LogState>>,
+    end: Arc<CommittedEnd>,
+    /// This field and `active` mirror `state`, so that they can be read without the lock.
     first: AtomicU64,
     active: AtomicBool,
     /// See [`Log::only_writes_from`].
@@ -73,8 +83,9 @@ struct LogState {
 impl Log {
     pub fn new() -> Log {
         Log {
-            state: Mutex::new(LogState { chain: None, database: None, substitutes: Weak::new() }),
-            end: AtomicU64::new(0),
+            state: Mutex::new(LogState { chain: None, database: None, substitutes: Weak::new() })
+                .into(),
+            end: Arc::new(CommittedEnd::new()),
             first: AtomicU64::new(0),
             active: AtomicBool::new(false),
             only_writes_from: AtomicU64::new(0),
@@ -86,18 +97,17 @@ impl Log {
     /// propagated command is preceded by SELECT. Existing readers can read the old log to its end,
     /// and never see the new one.
     pub fn start(&self, offset: u64) {
-        let mut state = self.lock();
-        state.chain = Some(Chain::new(offset, self.memory.clone()));
-        state.database = None;
+        let mut state = self.lock_settled();
+        (state.chain, state.database) = (None, None);
         self.first.store(offset, Ordering::Release);
-        self.end.store(offset, Ordering::Release);
+        state.chain = Some(Chain::new(offset, self.end.clone(), &self.memory));
         self.active.store(true, Ordering::Release);
     }
 
     /// Deactivates the replication log and drops its contents. The end offset stays readable, as
     /// the offset that the node has reached.
     pub fn stop(&self) {
-        let mut state = self.lock();
+        let mut state = self.lock_settled();
         state.chain = None;
         state.database = None;
         self.first.store(self.end(), Ordering::Release);
@@ -112,7 +122,7 @@ impl Log {
     /// Returns the replication log's committed end offset, which is the number of bytes in the
     /// replication stream so far.
     pub fn end(&self) -> u64 {
-        self.end.load(Ordering::Acquire)
+        self.end.get()
     }
 
     /// Returns an offset from which the log has nothing but writes and SELECTs, up to any
@@ -150,19 +160,15 @@ impl Log {
 
     /// Atomically appends `runs`, pairs of a database number and RESP-encoded commands, to the
     /// replication log. Inserts SELECT wherever the database changes. Returns the new end offset.
-    /// `runs` must have only writes. It is consumed under the lock, so it must be cheap to iterate.
-    pub fn append_propagated<'b>(&self, runs: impl Iterator<Item = (usize, &'b [u8])>) -> u64 {
-        self.append(Contents::Writes, |piece| piece.propagate_all(runs))
+    /// `runs` must have only writes. It is iterated twice, first for its size.
+    pub fn append_propagated<'b>(&self, runs: impl Runs<'b>) -> u64 {
+        self.append(1, runs, |_, _| {})
     }
 
     /// Like [`Log::append_propagated`], for a transaction of `commands` commands. Wraps them in
     /// MULTI and EXEC if there is more than one. They need not be writes.
-    pub fn append_transaction<'b>(
-        &self,
-        commands: usize,
-        runs: impl Iterator<Item = (usize, &'b [u8])>,
-    ) -> u64 {
-        self.append(Contents::Any, |piece| piece.transaction(commands, runs))
+    pub fn append_transaction<'b>(&self, commands: usize, runs: impl Runs<'b>) -> u64 {
+        self.append(commands, runs, |_, range| self.note_other_commands(&range))
     }
 
     /// Like [`Log::append_transaction`], for a script that has chosen different commands for the
@@ -175,22 +181,23 @@ impl Log {
         };
         let mut bytes = Vec::new();
         Encoder { output: &mut bytes, database: None }.transaction(aof.len(), aof.iter().copied());
-        self.append(Contents::Any, |piece| {
-            match replicas.len() {
-                // Replies wait for the AOF by offset, so the offset must advance.
-                0 => piece.output.write(PING),
-                commands => piece.transaction(commands, replicas.iter().copied()),
-            }
+        let substitute = |state: &mut LogState, range| {
             // The two forms may end in different databases.
-            piece.database = None;
-            substitutes.push(Substitute { range: self.end()..piece.output.written(), bytes });
-        });
+            state.database = None;
+            self.note_other_commands(&range);
+            substitutes.push(Substitute { range, bytes });
+        };
+        match replicas.len() {
+            // Replies wait for the AOF by offset, so the offset must advance.
+            0 => self.append_bytes(PING, substitute),
+            commands => self.append(commands, replicas.iter().copied(), substitute),
+        };
     }
 
     /// Returns the queue that receives the AOF's substitutes from now on, for as long as it exists.
     pub fn record_substitutes(&self) -> Arc<Substitutes> {
         let substitutes = Arc::default();
-        self.lock().substitutes = Arc::downgrade(&substitutes);
+        self.lock_settled().substitutes = Arc::downgrade(&substitutes);
         substitutes
     }
 
@@ -198,7 +205,7 @@ impl Log {
     /// offset. The caller must report the selected database with [`Log::set_database`] before this
     /// node appends commands of its own.
     pub fn append_raw(&self, bytes: &[u8]) -> u64 {
-        self.append(Contents::Any, |piece| piece.output.write(bytes))
+        self.append_bytes(bytes, |_, range| self.note_other_commands(&range))
     }
 
     /// Appends a command that needs no database (PING, REPLCONF GETACK) to the replication log,
@@ -210,18 +217,18 @@ impl Log {
     /// Forces a SELECT before the next propagated command. Call it when a reader joins whose
     /// selected database is unknown.
     pub fn forget_database(&self) {
-        self.lock().database = None;
+        self.lock_settled().database = None;
     }
 
     /// Records that every reader of the replication stream has `database` selected.
     pub fn set_database(&self, database: u32) {
-        self.lock().database = Some(database);
+        self.lock_settled().database = Some(database);
     }
 
     /// Returns the database that every reader of the replication stream has selected, or `None` if
     /// it is unknown, which forces a SELECT.
     pub fn database(&self) -> Option<u32> {
-        self.lock().database
+        self.lock_settled().database
     }
 
     /// Releases old blocks of the replication log, but keeps at least the last `backlog_bytes`
@@ -251,29 +258,76 @@ impl Log {
         Some(Reader { inner: self.lock().chain.as_ref()?.reader_at(offset)? })
     }
 
-    fn append(&self, contents: Contents, write: impl FnOnce(&mut Encoder<'_, Chain>)) -> u64 {
-        // Check before locking, so that a node without replicas pays only one load.
+    /// Appends `runs`, as a transaction if they have several `commands`. `on_reserved` runs under
+    /// the lock, and gets the reserved range.
+    fn append<'b>(
+        &self,
+        commands: usize,
+        runs: impl Runs<'b>,
+        on_reserved: impl FnOnce(&mut LogState, Range<u64>),
+    ) -> u64 {
+        // Check first, so that a node without replicas pays only one load.
+        if !self.is_active() {
+            return self.end();
+        }
+        let mut counted = runs.clone().peekable();
+        let Some(&(first, _)) = counted.peek() else { return self.end() };
+        let mut counter = Encoder { output: &mut 0, database: Some(number_of(first)) };
+        counter.transaction(commands, counted);
+        let (mut state, mut bytes) = (self.lock(), *counter.output);
+        let LogState { chain: Some(chain), database, .. } = &mut *state else { return self.end() };
+        let selected = std::mem::replace(database, counter.database);
+        if selected != Some(number_of(first)) {
+            Encoder { output: &mut bytes, database: None }.select(first);
+        }
+        let mut reservation = chain.reserve(bytes);
+        on_reserved(&mut state, reservation.range());
+        drop(state);
+        Encoder { output: &mut reservation, database: selected }.transaction(commands, runs);
+        self.commit(reservation)
+    }
+
+    /// Like [`Log::append`], for bytes that need no SELECT.
+    fn append_bytes(
+        &self,
+        bytes: &[u8],
+        on_reserved: impl FnOnce(&mut LogState, Range<u64>),
+    ) -> u64 {
         if !self.is_active() {
             return self.end();
         }
         let mut state = self.lock();
-        let LogState { chain, database, .. } = &mut *state;
-        let Some(chain) = chain else { return self.end() };
-        // Discard any partial write from an append that panicked.
-        chain.abandon();
-        let mut piece = Encoder { output: &mut *chain, database: *database };
-        write(&mut piece);
-        *database = piece.database;
-        let end = chain.commit();
-        if contents == Contents::Any {
-            self.only_writes_from.fetch_max(end, Ordering::Relaxed);
+        let Some(chain) = &mut state.chain else { return self.end() };
+        let mut reservation = chain.reserve(bytes.len() as u64);
+        on_reserved(&mut state, reservation.range());
+        drop(state);
+        reservation.write(bytes);
+        self.commit(reservation)
+    }
+
+    fn commit(&self, reservation: Reservation) -> u64 {
+        let range = reservation.range();
+        if !range.is_empty() {
+            reservation.commit(&self.end);
         }
-        self.end.store(end, Ordering::Release);
-        end
+        range.end
+    }
+
+    /// Records that `range` may have commands other than writes.
+    fn note_other_commands(&self, range: &Range<u64>) {
+        self.only_writes_from.fetch_max(range.end, Ordering::Relaxed);
+    }
+
+    /// Locks the state once no append is in progress, so that it describes the committed end.
+    fn lock_settled(&self) -> MutexGuard<'_, LogState> {
+        let state = self.lock();
+        while state.chain.as_ref().is_some_and(|chain| !chain.is_settled()) {
+            std::thread::yield_now();
+        }
+        state
     }
 
     fn lock(&self) -> MutexGuard<'_, LogState> {
-        // Poisoning is harmless: an append has no visible effect until it is committed.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -295,21 +349,30 @@ impl fmt::Debug for Log {
     }
 }
 
-/// The kind of commands in one append.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Contents {
-    Writes,
-    Any,
+/// Pairs of a database number and RESP-encoded commands.
+pub trait Runs<'b>: Iterator<Item = (usize, &'b [u8])> + Clone {}
+
+impl<'b, I: Iterator<Item = (usize, &'b [u8])> + Clone> Runs<'b> for I {}
+
+fn number_of(database: usize) -> u32 {
+    u32::try_from(database).expect("the database index fits in 32 bits")
 }
 
 trait Output {
     fn write(&mut self, bytes: &[u8]);
 }
 
-impl Output for Chain {
+impl Output for Reservation {
+    fn write(&mut self, bytes: &[u8]) {
+        Reservation::write(self, bytes);
+    }
+}
+
+/// Only counts the bytes.
+impl Output for u64 {
     #[inline]
     fn write(&mut self, bytes: &[u8]) {
-        Chain::write(self, bytes);
+        *self += bytes.len() as u64;
     }
 }
 
@@ -346,7 +409,7 @@ impl<O: Output> Encoder<'_, O> {
     }
 
     fn select(&mut self, database: usize) {
-        let number = u32::try_from(database).expect("the database index fits in 32 bits");
+        let number = number_of(database);
         if self.database == Some(number) {
             return;
         }
@@ -408,7 +471,7 @@ impl fmt::Debug for Reader {
     }
 }
 
-// Includes `chain.rs` a second time, to build it with loom's atomics.
+// Includes `chain.rs` and `commit.rs` a second time, to build them with loom's atomics.
 #[cfg(test)]
 #[allow(clippy::duplicate_mod, unsafe_code)]
 mod model;

@@ -111,7 +111,7 @@ impl PropagatedCommands {
     }
 
     /// Like [`PropagatedCommands::runs_in`], but a piece may end within a command.
-    pub fn pieces_in(&self, numbers: Range<usize>) -> impl Iterator<Item = (usize, &[u8])> {
+    pub fn pieces_in(&self, numbers: Range<usize>) -> impl Iterator<Item = (usize, &[u8])> + Clone {
         let mut end = numbers.start.checked_sub(1).map_or(0, |before| self.ends[before].2);
         self.runs_in(numbers).flat_map(move |(database, run)| {
             let start = end;
@@ -227,14 +227,14 @@ impl PropagatedCommands {
 
     /// Iterates over the RESP encoding of the buffered commands like [`PropagatedCommands::iter`],
     /// but yields consecutive commands for the same database as one slice, with that database.
-    pub fn runs(&self) -> impl Iterator<Item = (usize, &[u8])> {
+    pub fn runs(&self) -> impl Iterator<Item = (usize, &[u8])> + Clone {
         self.runs_in(0..self.len())
     }
 
     /// Iterates over the buffered commands whose indexes are in `numbers`. Like
     /// [`PropagatedCommands::runs`], it yields each database with the RESP encoding of its
     /// consecutive commands.
-    pub fn runs_in(&self, numbers: Range<usize>) -> impl Iterator<Item = (usize, &[u8])> {
+    pub fn runs_in(&self, numbers: Range<usize>) -> impl Iterator<Item = (usize, &[u8])> + Clone {
         let mut start = numbers.start.checked_sub(1).map_or(0, |before| self.ends[before].2);
         self.ends[numbers].chunk_by(|(one, ..), (next, ..)| one == next).map(move |run| {
             let (database, _, end) = run[run.len() - 1];

@@ -145,6 +145,8 @@ pub struct Shared {
     histories: AtomicU64,
     /// The workers that send the log to replicas, as the words of a `NumberSet`.
     readers: [AtomicU64; NUMBERS_MAX / 64],
+    /// The replication log's end offset when a worker last trimmed the backlog after an append.
+    log_trimmed_at: AtomicU64,
     /// The number of replicas whose last acknowledgement is within `min-replicas-max-lag`.
     good_replicas: AtomicUsize,
     acks: AckWaiters,
@@ -193,8 +195,6 @@ pub struct Replication {
     log_end_seen: u64,
     /// The replication log's end offset after this worker last appended to it.
     log_written_to: u64,
-    /// The replication log's end offset when this worker last trimmed the backlog.
-    log_trimmed_at: u64,
     /// When this worker last found the snapshot and replica buffers too large for the container's
     /// memory limit, in monotonic milliseconds.
     buffers_limited_ms: u64,
@@ -223,7 +223,6 @@ impl Replication {
             readers: Vec::new(),
             log_end_seen: 0,
             log_written_to: 0,
-            log_trimmed_at: 0,
             buffers_limited_ms: 0,
             held: Vec::new(),
             gate: Default::default(),
@@ -352,6 +351,7 @@ impl Shared {
             replicas: Mutex::default(),
             histories: AtomicU64::new(0),
             readers: Default::default(),
+            log_trimmed_at: AtomicU64::new(0),
             good_replicas: AtomicUsize::new(0),
             acks: AckWaiters::default(),
             follower: Mutex::default(),

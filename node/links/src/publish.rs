@@ -34,8 +34,9 @@ pub fn log_grew(cx: &mut impl Context) {
     pressure::update(cx);
     let end = cx.history().log.end();
     cx.replication_mut().log_written_to = end;
-    if end.wrapping_sub(cx.replication().log_trimmed_at) > TRIM_BYTES {
-        cx.replication_mut().log_trimmed_at = end;
+    let trimmed_at = &cx.replication().shared.log_trimmed_at;
+    if end.abs_diff(trimmed_at.load(Relaxed)) > TRIM_BYTES {
+        trimmed_at.store(end, Relaxed);
         trim_backlog(cx);
     }
 }

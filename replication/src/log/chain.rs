@@ -1,20 +1,21 @@
-//! The log's chain of blocks: one writer, any number of readers, and the committed end that
-//! separates them.
+//! The log's chain of blocks, with its writers and readers, and the committed end that separates
+//! them.
 //!
-//! Invariant: **a byte is written only at or past the committed end, and read only before it; the
-//! end never decreases.** There is one [`Chain`], and it writes through `&mut`, so writes are
-//! ordered. It stores the end with Release after the bytes and the links to their blocks are in
-//! place. A [`Reader`] loads the end with Acquire before it reads any. Committed bytes are never
-//! written again.
+//! Invariant: **a byte is written only through the one [`Reservation`] that covers it, and read
+//! only before the committed end.** The [`Chain`] hands out consecutive ranges through `&mut`, with
+//! their blocks linked. The end passes a range with Release after its bytes are in place, and a
+//! [`Reader`] loads the end with Acquire before it reads any.
 //!
 //! This file is compiled twice: with std's atomics and real pages for production, and with loom's
 //! atomics and tracked bytes in `model`. (Both use std's `Arc` and `OnceLock`, whose guarantees
 //! need no model.)
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::atomic::AtomicU64 as Counter;
 use std::sync::{Arc, OnceLock};
 
+use super::commit::CommittedEnd;
 use super::sync::{AtomicU64, Ordering, PAGE_BYTES, Page};
 
 const BLOCK_BYTES: u64 = PAGE_BYTES as u64;
@@ -58,79 +59,127 @@ impl Drop for Block {
     }
 }
 
-/// The writer's side of the replication log's linked list of blocks.
+/// The end up to which the readers of one chain may read.
+struct ReadableEnd {
+    /// The log's end, which a later chain takes over.
+    committed: Arc<CommittedEnd>,
+    /// The chain's last offset once it is dropped, and `u64::MAX` before.
+    closed_at: AtomicU64,
+}
+
+impl ReadableEnd {
+    fn get(&self) -> u64 {
+        // In this order: a chain is closed before the next one moves the end.
+        let committed = self.committed.get();
+        match self.closed_at.load(Ordering::Acquire) {
+            u64::MAX => committed,
+            closed_at => closed_at,
+        }
+    }
+}
+
+/// The writers' side of the replication log's linked list of blocks.
 pub(super) struct Chain {
-    committed: Arc<AtomicU64>,
-    /// The replication offset after the last written byte. Bytes past the committed end belong to
-    /// the append in progress.
-    written: u64,
+    end: Arc<ReadableEnd>,
+    /// The replication offset after the last reservation.
+    reserved: u64,
+    /// The last of `blocks`, so that a reservation need not look it up.
+    last: Arc<Block>,
     /// The blocks that the replication log keeps. Never empty. Each starts where the previous one
     /// ends, and is its `next`. The last may start past the committed end.
     blocks: VecDeque<Arc<Block>>,
-    memory: Arc<Counter>,
 }
 
-impl Chain {
-    pub(super) fn new(offset: u64, memory: Arc<Counter>) -> Chain {
-        Chain {
-            committed: Arc::new(AtomicU64::new(offset)),
-            written: offset,
-            blocks: VecDeque::from([Block::new(offset, &memory)]),
-            memory,
+/// A range of the log that one append fills. Later appends wait until it is committed.
+#[must_use]
+pub(super) struct Reservation {
+    range: Range<u64>,
+    written: u64,
+    /// The block that contains `written`, or ends there.
+    block: Arc<Block>,
+}
+
+impl Reservation {
+    pub(super) fn range(&self) -> Range<u64> {
+        self.range.clone()
+    }
+
+    /// Fills the next part of the range. Panics if `bytes` do not fit.
+    pub(super) fn write(&mut self, mut bytes: &[u8]) {
+        assert!(
+            bytes.len() as u64 <= self.range.end - self.written,
+            "the reservation is too short"
+        );
+        while !bytes.is_empty() {
+            if self.written == self.block.end() {
+                self.block = self.block.next.get().expect("a reserved block is linked").clone();
+            }
+            let at = (self.written - self.block.start) as usize;
+            let (now, later) = bytes.split_at(bytes.len().min(PAGE_BYTES - at));
+            // SAFETY: the bytes are in this reservation's range, which no other one overlaps. The
+            // committed end passes it only after `commit` has consumed the reservation.
+            unsafe { self.block.page.write(at, now) };
+            self.written += now.len() as u64;
+            bytes = later;
         }
     }
 
-    fn end(&self) -> u64 {
-        // Relaxed is enough, because only this chain stores the value.
-        self.committed.load(Ordering::Relaxed)
+    /// Publishes the filled range to readers as a whole. `end` is the one that its chain was
+    /// created with.
+    pub(super) fn commit(self, end: &CommittedEnd) {
+        assert_eq!(self.written, self.range.end, "the reservation is not filled");
+        end.commit(self.range);
+    }
+}
+
+impl Drop for Chain {
+    fn drop(&mut self) {
+        self.end.closed_at.store(self.end.committed.get(), Ordering::Release);
+    }
+}
+
+impl Chain {
+    /// Moves `committed` to `offset`, and starts a chain there. An earlier chain with the same
+    /// `committed` must be settled and dropped.
+    pub(super) fn new(offset: u64, committed: Arc<CommittedEnd>, memory: &Arc<Counter>) -> Chain {
+        committed.reset(offset);
+        let end = Arc::new(ReadableEnd { committed, closed_at: AtomicU64::new(u64::MAX) });
+        let last = Block::new(offset, memory);
+        Chain { end, reserved: offset, blocks: VecDeque::from([last.clone()]), last }
     }
 
-    #[cfg_attr(test, allow(dead_code, reason = "the loom model does not use it"))]
-    pub(super) fn written(&self) -> u64 {
-        self.written
+    fn end(&self) -> u64 {
+        self.end.committed.get()
+    }
+
+    /// Whether all reservations are committed.
+    pub(super) fn is_settled(&self) -> bool {
+        self.end() == self.reserved
     }
 
     pub(super) fn first(&self) -> u64 {
         self.blocks[0].start
     }
 
-    /// Appends bytes to the replication log. Readers do not see them until [`Chain::commit`].
-    pub(super) fn write(&mut self, mut bytes: &[u8]) {
-        while !bytes.is_empty() {
-            let at = self.written - self.first();
-            let (number, at) = ((at / BLOCK_BYTES) as usize, (at % BLOCK_BYTES) as usize);
-            if number == self.blocks.len() {
-                self.grow();
-            }
-            let (now, later) = bytes.split_at(bytes.len().min(PAGE_BYTES - at));
-            // SAFETY: `written` is at or past the committed end, which only this chain moves, and
-            // the chain is borrowed exclusively. Readers stay before that end, and there is no
-            // other writer.
-            unsafe { self.blocks[number].page.write(at, now) };
-            self.written += now.len() as u64;
-            bytes = later;
+    /// Reserves the next `bytes` bytes. An empty range must not be committed.
+    #[inline]
+    pub(super) fn reserve(&mut self, bytes: u64) -> Reservation {
+        let (start, block) = (self.reserved, self.last.clone());
+        self.reserved += bytes;
+        while self.last.end() < self.reserved {
+            self.grow();
         }
+        Reservation { range: start..self.reserved, written: start, block }
     }
 
+    #[cold]
     fn grow(&mut self) {
-        let last = self.blocks.back().expect("a chain has a block");
-        let block = Block::new(last.end(), &self.memory);
-        if last.next.set(block.clone()).is_err() {
+        let block = Block::new(self.last.end(), &self.last.memory);
+        if self.last.next.set(block.clone()).is_err() {
             unreachable!("the last block has no next");
         }
-        self.blocks.push_back(block);
-    }
-
-    /// Atomically publishes all written bytes to the replication log's readers. Returns the new end
-    /// offset.
-    pub(super) fn commit(&mut self) -> u64 {
-        self.committed.store(self.written, Ordering::Release);
-        self.written
-    }
-
-    /// Discards the bytes written to the replication log since the last commit.
-    pub(super) fn abandon(&mut self) {
-        self.written = self.end();
+        self.blocks.push_back(block.clone());
+        self.last = block;
     }
 
     /// Removes the replication log blocks that end at least `keep` bytes before the committed end,
@@ -157,14 +206,14 @@ impl Chain {
         // If `offset` is at the end of a full last block, the next block does not exist yet.
         let number = ((offset - self.first()) / BLOCK_BYTES) as usize;
         let block = self.blocks[number.min(self.blocks.len() - 1)].clone();
-        Some(Reader { committed: self.committed.clone(), block, offset })
+        Some(Reader { end: self.end.clone(), block, offset })
     }
 }
 
 /// A reader's position in the replication log's linked list of blocks.
 #[derive(Clone)]
 pub(super) struct Reader {
-    committed: Arc<AtomicU64>,
+    end: Arc<ReadableEnd>,
     /// The replication log block that contains the reader's offset, or ends at it.
     block: Arc<Block>,
     offset: u64,
@@ -178,7 +227,7 @@ impl Reader {
     /// Reads up to `max` committed bytes of the replication log, but not beyond the current block.
     /// `None` if there are none.
     pub(super) fn read(&mut self, max: usize) -> Option<Slice> {
-        let committed = self.committed.load(Ordering::Acquire);
+        let committed = self.end.get();
         if committed <= self.offset || max == 0 {
             return None;
         }

@@ -1,5 +1,5 @@
-//! Model-checks the chain with loom: all interleavings of a writer that commits appends across
-//! blocks, and readers that follow it.
+//! Model-checks the chain with loom: all interleavings of writers that commit appends across
+//! blocks, and readers that follow them.
 //!
 //! Every byte is tracked. The model fails if a byte is read before its write is visible, or written
 //! while another thread may read it.
@@ -8,7 +8,11 @@ mod sync {
     use loom::cell::UnsafeCell;
     use std::cell::Cell;
 
-    pub(super) use loom::sync::atomic::{AtomicU64, Ordering};
+    pub(super) use loom::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
+    pub(super) use loom::sync::{Condvar, Mutex};
+    pub(super) use std::hint::spin_loop;
+
+    pub(super) const SPINS_MAX: u32 = 1;
 
     /// The size of a replication log block in the loom model: tiny, so that a few bytes cross a
     /// block boundary.
@@ -47,10 +51,29 @@ mod sync {
 }
 #[path = "chain.rs"]
 mod chain;
+#[path = "commit.rs"]
+mod commit;
 
-use chain::Chain;
-use loom::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use chain::{Chain, Reservation};
+use commit::CommittedEnd;
 use loom::thread;
+
+fn start() -> (Chain, Arc<CommittedEnd>) {
+    let end = Arc::new(CommittedEnd::new());
+    (Chain::new(0, end.clone(), &Default::default()), end)
+}
+
+/// Fills a range, in two writes, with the bytes that [`follow`] expects, and commits it.
+fn append(mut reservation: Reservation, end: &CommittedEnd) {
+    let range = reservation.range();
+    let bytes: Vec<u8> = range.clone().map(|offset| offset as u8 + 1).collect();
+    reservation.write(&bytes[..1]);
+    reservation.write(&bytes[1..]);
+    reservation.commit(end);
+    assert!(end.get() >= range.end, "an append returned before it was committed");
+}
 
 /// Reads all available bytes of the log, checks that each equals its position in the stream,
 /// counted from 1, and returns their number.
@@ -67,56 +90,43 @@ fn follow(reader: &mut chain::Reader) -> usize {
 }
 
 #[test]
-fn readers_see_complete_appends_in_order() {
+fn readers_see_complete_appends_and_nothing_of_a_later_chain() {
     loom::model(|| {
-        let mut chain = Chain::new(0, Default::default());
-        // The number of reads per reader. More would slow the model down without finding anything
-        // new.
-        let readers = [2, 1].map(|looks| {
-            let mut reader = chain.reader_at(0).unwrap();
-            thread::spawn(move || {
-                for _ in 0..looks {
-                    follow(&mut reader);
-                    let seen = reader.offset();
-                    assert!([0, 1, 5].contains(&seen), "a partial append was visible: {seen}");
-                }
-            })
+        let (mut chain, end) = start();
+        let mut reader = chain.reader_at(0).unwrap();
+        let reader = thread::spawn(move || {
+            for _ in 0..2 {
+                follow(&mut reader);
+                let seen = reader.offset();
+                assert!([0, 1, 5].contains(&seen), "a partial append was visible: {seen}");
+            }
         });
-        chain.write(&[1]);
-        chain.commit();
-        // Abandon one append, then write one that spans three blocks, in two calls.
-        chain.write(&[9, 9, 9]);
-        chain.abandon();
-        chain.write(&[2, 3]);
-        chain.write(&[4, 5]);
-        assert_eq!(chain.commit(), 5);
+        append(chain.reserve(1), &end);
+        append(chain.reserve(4), &end);
+        assert!(chain.is_settled());
         drop(chain.trim(0));
         drop(chain);
-        readers.into_iter().for_each(|reader| reader.join().unwrap());
+        let _next = Chain::new(100, end, &Default::default());
+        reader.join().unwrap();
     });
 }
 
+/// With three writers, one commits for two that sleep, or for one while the other spins.
 #[test]
-fn appends_of_locked_writers_are_atomic_for_a_reader() {
-    loom::model(|| {
-        let chain = Chain::new(0, Default::default());
+fn concurrent_appends_are_committed_in_order() {
+    let mut model = loom::model::Builder::new();
+    model.preemption_bound = Some(2);
+    model.check(|| {
+        let (mut chain, end) = start();
         let mut reader = chain.reader_at(0).unwrap();
-        let chain = Arc::new(Mutex::new(chain));
-        let writers: Vec<_> = (0..2)
-            .map(|_| {
-                let chain = chain.clone();
-                thread::spawn(move || {
-                    let mut chain = chain.lock().unwrap();
-                    let from = chain.commit() as u8;
-                    chain.write(&[from + 1, from + 2, from + 3]);
-                    chain.commit();
-                })
-            })
-            .collect();
+        let writers = [(); 3].map(|()| {
+            let (reservation, end) = (chain.reserve(3), end.clone());
+            thread::spawn(move || append(reservation, &end))
+        });
         let seen = follow(&mut reader);
         assert!(seen.is_multiple_of(3), "a partial append was visible: {seen}");
         writers.into_iter().for_each(|writer| writer.join().unwrap());
         follow(&mut reader);
-        assert_eq!(reader.offset(), 6);
+        assert_eq!(reader.offset(), 9);
     });
 }

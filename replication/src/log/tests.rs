@@ -254,10 +254,12 @@ fn append_that_panics_has_no_effect() {
 #[test]
 fn concurrent_appends_are_not_interleaved() {
     const PIECES: u64 = 3_000;
+    // More than most machines have CPUs to spare, so that some are preempted during an append.
+    const WRITERS: usize = 8;
     let log = Arc::new(Log::new());
     log.start(0);
     let mut reader = log.reader_at(0).unwrap();
-    let writers: Vec<_> = (0..2u8)
+    let writers: Vec<_> = (0..WRITERS as u8)
         .map(|writer| {
             let log = log.clone();
             thread::spawn(move || {
@@ -277,8 +279,8 @@ fn concurrent_appends_are_not_interleaved() {
             })
         })
         .collect();
-    let (mut pending, mut counts) = (Vec::<u8>::new(), [0u64; 2]);
-    while counts != [PIECES; 2] {
+    let (mut pending, mut counts) = (Vec::<u8>::new(), [0u64; WRITERS]);
+    while counts != [PIECES; WRITERS] {
         match reader.read(1000) {
             Some(bytes) => pending.extend_from_slice(&bytes),
             None => thread::yield_now(),
