@@ -6,7 +6,9 @@ use ringfort_core::keyspace::guards::Loan;
 use ringfort_core::maintenance::active_expiry;
 use ringfort_store::{DetachedTables, epoch};
 
+use crate::allowance::Allowance;
 use crate::background::{self, BackgroundWork};
+use crate::memory_use::AccountedMemory;
 use crate::node::Node;
 use crate::worker::Worker;
 
@@ -25,6 +27,9 @@ pub struct CronState {
     /// time slice of this worker ended. `None` again once the node is under its limit. Writes evict
     /// for longer while the excess is above this.
     pub unevicted_bytes: Option<u64>,
+    pub(crate) allowance: Allowance,
+    /// The last sum of the node's memory, until the node has been told.
+    pub(crate) unreported_memory: Option<AccountedMemory>,
     /// See [`Worker::hold_deletions`].
     pub holds_deletions: bool,
 }
@@ -57,7 +62,7 @@ impl<N: Node> Worker<N> {
         if self.cron().expiry_unfinished {
             self.run_active_expiry(None);
         }
-        if self.cron().eviction_is_due {
+        if self.cron().eviction_is_due || self.cron().allowance.has_made_room(&self.shared().fill) {
             self.evict_if_over_memory();
         }
     }
@@ -124,6 +129,7 @@ impl<N: Node> Worker<N> {
 
     /// Frees the tables of flushed databases in steps, over the next iterations.
     pub fn free_later(&mut self, tables: impl IntoIterator<Item = DetachedTables>) {
+        self.shared().fill.note_freed();
         self.cron_mut().detached.push(tables.into_iter().collect());
     }
 

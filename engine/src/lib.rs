@@ -8,6 +8,7 @@
 //! they reach keys through [`KeyAccess`].
 
 mod admission;
+mod allowance;
 mod apply;
 pub mod background;
 mod client;

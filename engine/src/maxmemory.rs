@@ -1,5 +1,5 @@
 //! Enforces `maxmemory` by evicting keys or rejecting writes. [`super::memory_use`] defines which
-//! memory counts, and [`ringfort_core::maintenance::eviction`] selects the keys.
+//! memory counts, [`super::allowance`] when it is added up, and [`ringfort_core::maintenance::eviction`] selects the keys.
 
 use std::sync::atomic::Ordering::{Acquire, Release};
 
@@ -9,6 +9,7 @@ use ringfort_core::maintenance::eviction;
 use ringfort_net::clock::monotonic_us;
 use ringfort_resp::error::Error;
 
+use crate::allowance::OwnBytes;
 use crate::node::Node;
 use crate::worker::Worker;
 
@@ -31,23 +32,69 @@ impl<N: Node> Worker<N> {
         if self.settings().maxmemory == 0 || N::is_data_partial(self) {
             return;
         }
-        let accounted = self.account_memory();
-        N::on_memory_accounted(self, accounted);
-        if accounted.counted_bytes <= self.settings().maxmemory {
+        if !is_due
+            || self.cron().allowance.has_made_room(&self.shared().fill)
+            || !self.spend_allowance()
+        {
+            self.sum_and_evict(is_due || self.cron().allowance.is_used());
+        }
+        if let Some(accounted) = self.cron_mut().unreported_memory.take() {
+            N::on_memory_accounted(self, accounted);
+        }
+    }
+
+    fn sum_and_evict(&mut self, has_written: bool) {
+        let counted_bytes = self.sum_memory();
+        let excess = counted_bytes.saturating_sub(self.settings().maxmemory);
+        if excess == 0 {
             self.cron_mut().unevicted_bytes = None;
-            return;
         }
         let tolerated_bytes =
-            if is_due { 0 } else { TRANSIENT_BYTES * self.server().workers() as u64 };
+            if has_written { 0 } else { TRANSIENT_BYTES * self.server().workers() as u64 };
         let may_evict = self.keyspace().settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
             && !self.pubsub().are_events_backlogged()
-            && accounted.counted_bytes - self.settings().maxmemory > tolerated_bytes;
+            && excess > tolerated_bytes;
+        if !may_evict {
+            return self.renew_allowance(counted_bytes, false);
+        }
         // One worker at a time, or each would evict for the same excess. That worker continues
         // until the node is under its limit.
-        if may_evict && !self.shared().is_evicting.swap(true, Acquire) {
-            self.evict(u64::MAX);
+        self.cron_mut().allowance.end();
+        if !self.shared().is_evicting.swap(true, Acquire) {
+            self.evict(counted_bytes, u64::MAX);
             self.shared().is_evicting.store(false, Release);
         }
+    }
+
+    /// Returns the memory that counts against `maxmemory`, and keeps the details for the node.
+    fn sum_memory(&mut self) -> u64 {
+        let accounted = self.account_memory();
+        self.cron_mut().unreported_memory.insert(accounted).counted_bytes
+    }
+
+    fn renew_allowance(&mut self, counted_bytes: u64, has_evicted: bool) {
+        let limit_bytes = isize::try_from(self.settings().maxmemory).unwrap_or(isize::MAX);
+        let (room_bytes, workers) = (limit_bytes - counted_bytes as isize, self.server().workers());
+        let (allowance, fill) = self.allowance_and_fill();
+        allowance.renew(fill, OwnBytes::now(), workers, room_bytes, has_evicted);
+    }
+
+    /// Returns whether this worker's allowance covers a write, after evicting what it demands.
+    #[inline]
+    fn spend_allowance(&mut self) -> bool {
+        let (allowance, fill) = self.allowance_and_fill();
+        allowance
+            .spend(fill, OwnBytes::now())
+            .is_some_and(|bytes| bytes == 0 || self.evict_own(bytes))
+    }
+
+    /// Evicts `bytes` that this worker has added to a full cache. Returns whether it could.
+    fn evict_own(&mut self, bytes: usize) -> bool {
+        self.keyspace().settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
+            && !self.is_eviction_forbidden()
+            && !self.keyspace().settings.writes_held
+            && !self.pubsub().are_events_backlogged()
+            && self.evict_step(bytes)
     }
 
     /// Returns whether this is a replica that ignores `maxmemory` and leaves eviction to its
@@ -84,40 +131,35 @@ impl<N: Node> Worker<N> {
     /// keys, and would keep every stripe that it samples locked.
     pub fn make_room(&mut self) -> Result<(), Error> {
         debug_assert!(!self.is_inside(), "eviction in the middle of a transaction");
-        if !self.is_over_memory() || self.leaves_memory_to_primary() {
+        if self.leaves_memory_to_primary() || self.spend_allowance() {
             return Ok(());
         }
-        if self.keyspace().settings.maxmemory_policy == MaxmemoryPolicy::NoEviction {
-            return Err(Error::OUT_OF_MEMORY);
+        let counted_bytes = self.sum_memory();
+        let has_room = counted_bytes <= self.settings().maxmemory;
+        if has_room || self.keyspace().settings.maxmemory_policy == MaxmemoryPolicy::NoEviction {
+            self.renew_allowance(counted_bytes, false);
+            return if has_room { Ok(()) } else { Err(Error::OUT_OF_MEMORY) };
         }
         // One large write leaves its excess to the background. A series of them, such as scripts
         // that each add thousands of keys, must not outrun eviction.
         let excess_max = self.cron().unevicted_bytes.unwrap_or(u64::MAX);
-        if self.evict(excess_max) { Ok(()) } else { Err(Error::OUT_OF_MEMORY) }
+        if self.evict(counted_bytes, excess_max) { Ok(()) } else { Err(Error::OUT_OF_MEMORY) }
     }
 
     /// Evicts keys for one time slice, and longer while the node is more than `excess_max` bytes
     /// over `maxmemory`. Returns whether a write may proceed: the node is under its limit, or keys
     /// were evicted, or can be once their stripes are unlocked or writes resume.
-    fn evict(&mut self, excess_max: u64) -> bool {
-        let is_replica = self.keyspace().settings.is_replica;
-        let is_forbidden = match is_replica {
-            true => !N::may_evict_as_replica(self),
-            false => self.keyspace().settings.import_mode,
-        };
-        if is_forbidden {
-            return false;
-        }
-        // Writes wait, or are refused for the real cause. An OOM error would hide that cause, and
-        // would also fail read-only transactions.
-        if self.keyspace().settings.writes_held {
-            return true;
+    fn evict(&mut self, mut counted_bytes: u64, excess_max: u64) -> bool {
+        // While writes are held, they wait or are refused for the real cause. An OOM error would
+        // hide that cause, and would also fail read-only transactions.
+        if self.is_eviction_forbidden() || self.keyspace().settings.writes_held {
+            self.renew_allowance(counted_bytes, false);
+            return !self.is_eviction_forbidden();
         }
         let (started_us, slice_us) = (monotonic_us(), self.settings().eviction_slice_us);
         let mut steps = 0;
         let may_write = loop {
-            // Read once per step, because other workers allocate and free meanwhile.
-            let excess = self.counted_memory_bytes().saturating_sub(self.settings().maxmemory);
+            let excess = counted_bytes.saturating_sub(self.settings().maxmemory);
             if excess == 0 {
                 self.cron_mut().unevicted_bytes = None;
                 break true;
@@ -131,26 +173,42 @@ impl<N: Node> Worker<N> {
             }
             // Aim for half the excess, because a key may free more than its entry, such as its
             // tracking state.
-            let (now, bytes) = (self.server().now().wall_ms, excess.div_ceil(2) as usize);
-            let mut worker = self.guard();
-            let done = eviction::evict_some(worker.keyspace_mut(), now, EVICTIONS_PER_STEP, bytes);
-            if is_replica && done.is_some() {
-                N::on_replica_eviction(&worker);
-            }
-            drop(worker);
-            // Events hold copies of the evicted keys, which would count in the next step.
-            if !self.keyspace().events.list.is_empty() {
-                self.publish_key_events();
-            }
-            if done.is_none() {
+            let has_evicted = self.evict_step(excess.div_ceil(2) as usize);
+            // Sum once per step, because other workers allocate and free meanwhile.
+            counted_bytes = self.sum_memory();
+            if !has_evicted {
                 break steps > 0
                     || eviction::has_victims(self.keyspace())
-                    || !self.is_over_memory();
+                    || counted_bytes <= self.settings().maxmemory;
             }
             steps += 1;
         };
+        self.renew_allowance(counted_bytes, steps > 0);
         self.server_mut().clock_mut().refresh_wall_clock();
         self.server_mut().note_latency("eviction-cycle", monotonic_us() - started_us);
         may_write
+    }
+
+    fn is_eviction_forbidden(&self) -> bool {
+        match self.keyspace().settings.is_replica {
+            true => !N::may_evict_as_replica(self),
+            false => self.keyspace().settings.import_mode,
+        }
+    }
+
+    /// Evicts a bounded number of keys, until `bytes` are free. Returns whether it evicted any.
+    fn evict_step(&mut self, bytes: usize) -> bool {
+        let now = self.server().now().wall_ms;
+        let mut worker = self.guard();
+        let done = eviction::evict_some(worker.keyspace_mut(), now, EVICTIONS_PER_STEP, bytes);
+        if done.is_some() && worker.keyspace().settings.is_replica {
+            N::on_replica_eviction(&worker);
+        }
+        drop(worker);
+        // Events hold copies of the evicted keys, which would count in the next step.
+        if !self.keyspace().events.list.is_empty() {
+            self.publish_key_events();
+        }
+        done.is_some()
     }
 }

@@ -8,7 +8,7 @@
 use std::ops::Range;
 
 use ringfort_core::propagation::commands::{LONG_BYTES_MIN, PropagatedCommands, Targets};
-use ringfort_replication::log::Log;
+use ringfort_replication::log::{Log, Runs};
 
 use crate::node::Node;
 use crate::worker::Worker;
@@ -34,6 +34,8 @@ impl<N: Node> Worker<N> {
             ringfort_heap::purge_now(propagated.bytes_len());
             append(log, propagated, |numbers| propagated.pieces_in(numbers));
         }
+        let bytes = propagated.bytes_len();
+        self.cron_mut().allowance.note_logged(bytes);
         self.keyspace_mut().propagated.clear();
         self.note_appended();
         // Copying a large value can take a long time.
@@ -57,6 +59,7 @@ impl<N: Node> Worker<N> {
             return;
         }
         propagated.guard_optional();
+        self.cron_mut().allowance.note_logged(propagated.bytes_len());
         let log = &self.shared().log;
         if propagated.is_restricted() {
             log.append_split(
@@ -80,7 +83,7 @@ impl<N: Node> Worker<N> {
 
 /// Appends `propagated` to the log. `bytes_of` returns the encoding of a range of its commands.
 #[inline]
-fn append<'p, I: Iterator<Item = (usize, &'p [u8])>>(
+fn append<'p, I: Runs<'p>>(
     log: &Log,
     propagated: &PropagatedCommands,
     bytes_of: impl Fn(Range<usize>) -> I,

@@ -10,6 +10,7 @@ use ringfort_server::facts::Fact;
 use tokio::sync::Semaphore;
 
 use crate::admission::Restrictions;
+use crate::allowance::SharedFill;
 use crate::key_locks::KeyLocks;
 use crate::key_wait::KeyWaits;
 use crate::memory_use::PublishedUse;
@@ -43,13 +44,14 @@ pub struct Shared {
     pub running: Mutex<scripts::Running>,
     /// The peak of the node's allocated memory.
     pub peak_memory_bytes: AtomicI64,
+    pub(crate) fill: CachePadded<SharedFill>,
     /// Whether some worker is evicting keys in the background.
     pub(crate) is_evicting: CachePadded<AtomicBool>,
     /// The number of channel and pattern subscriptions of all clients. While it is zero, keyspace
     /// events need not be published.
     pub subscriptions: AtomicUsize,
     /// The sequence number of the next keyspace event.
-    pub(crate) event_stamps: AtomicU64,
+    pub(crate) event_stamps: CachePadded<AtomicU64>,
     pub message_backlog: CachePadded<MessageBacklog>,
     /// The memory of the messages from the cluster bus that no worker has published yet.
     pub bus_message_bytes: CachePadded<AtomicUsize>,
@@ -70,6 +72,7 @@ impl Shared {
         databases: usize,
         hash_seeds: [u64; 4],
     ) -> Self {
+        ringfort_heap::prepare_for_workers(workers);
         Shared {
             server,
             workers: (0..workers).map(|_| KeyspaceCounters::default()).collect(),
@@ -80,9 +83,10 @@ impl Shared {
             stateful_libraries: scripts::StatefulLibraries::default(),
             running: Mutex::default(),
             peak_memory_bytes: AtomicI64::new(0),
+            fill: CachePadded::default(),
             is_evicting: CachePadded::default(),
             subscriptions: AtomicUsize::new(0),
-            event_stamps: AtomicU64::new(0),
+            event_stamps: CachePadded::default(),
             message_backlog: CachePadded::default(),
             bus_message_bytes: CachePadded::default(),
             hash_seeds,

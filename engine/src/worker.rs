@@ -12,6 +12,7 @@ use ringfort_server::{Server, tasks};
 use ringfort_store::{Hasher, LockSet, OwnedStripes};
 
 use crate::admission::restriction;
+use crate::allowance::{Allowance, SharedFill};
 use crate::background::QueuedWork;
 use crate::cron::CronState;
 use crate::defrag::DefragSchedule;
@@ -112,6 +113,13 @@ impl<N: Node> Worker<N> {
         self.keyspace.settings.writes_held = old.writes_held;
         self.keyspace.tracking.set_limit(self.settings.tracked_keys_max);
         (self.cron.eviction_is_due, self.cron.unevicted_bytes) = (true, None);
+        self.cron.allowance.end();
+        self.shared.fill.note_freed();
+    }
+
+    #[inline]
+    pub(crate) fn allowance_and_fill(&mut self) -> (&mut Allowance, &SharedFill) {
+        (&mut self.cron.allowance, &self.shared.fill)
     }
 
     /// Performs CONFIG RESETSTAT on this worker.

@@ -1,0 +1,196 @@
+//! Lets a worker write under `maxmemory` without adding up the memory of all workers each time.
+//!
+//! After each sum, the worker gets an **allowance**: its share of the room below the limit, up to a
+//! few kilobytes. In a full cache there is no room, so it evicts as much as it adds instead. Until
+//! the allowance ends, it reads only its own counters and the node's [`Fill`], which rarely changes.
+//!
+//! An allowance grows with the number of workers, as the cost of a sum does. A single worker has
+//! none.
+
+use std::sync::atomic::AtomicU8;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_store::thread_dataset_bytes;
+
+/// The writes that an allowance covers, per other worker.
+const WRITES_PER_WORKER: usize = 16;
+
+/// A node counts as full until each worker's share of the room is this large.
+const FULL_SHARE_BYTES: isize = 1 << 10;
+
+/// Returns the most that a worker allocates, frees or logs between two sums.
+fn bytes_max(workers: usize) -> isize {
+    (4 << 10) + 512 * workers as isize
+}
+
+/// The node's memory relative to `maxmemory`, as of the last sum on any worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fill {
+    HasRoom,
+    /// Eviction holds it at the limit.
+    Full,
+    /// No allowance is valid.
+    Over,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct SharedFill(AtomicU8);
+
+impl SharedFill {
+    #[inline]
+    fn get(&self) -> Fill {
+        match self.0.load(Relaxed) {
+            0 => Fill::HasRoom,
+            1 => Fill::Full,
+            _ => Fill::Over,
+        }
+    }
+
+    fn set(&self, fill: Fill) {
+        if self.get() != fill {
+            self.0.store(fill as u8, Relaxed);
+        }
+    }
+
+    /// Stops all workers from evicting without a new sum.
+    pub(crate) fn note_freed(&self) {
+        if self.get() == Fill::Full {
+            self.set(Fill::HasRoom);
+        }
+    }
+}
+
+/// A worker's counters of the memory that it has allocated, minus what it has freed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct OwnBytes {
+    total: isize,
+    dataset: isize,
+}
+
+impl OwnBytes {
+    #[inline]
+    pub(crate) fn now() -> OwnBytes {
+        OwnBytes { total: ringfort_heap::thread_bytes(), dataset: thread_dataset_bytes() }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Allowance {
+    writes_left: usize,
+    /// The worker's counters at the last sum.
+    summed: OwnBytes,
+    logged_bytes: isize,
+    share_bytes: isize,
+    bytes_max: isize,
+    is_used: bool,
+}
+
+impl Allowance {
+    /// Starts a new allowance after a sum that found `room_bytes` below the limit.
+    pub(crate) fn renew(
+        &mut self,
+        fill: &SharedFill,
+        own: OwnBytes,
+        workers: usize,
+        room_bytes: isize,
+        has_evicted: bool,
+    ) {
+        let bytes_max = bytes_max(workers);
+        let share_bytes = (room_bytes / workers as isize).min(bytes_max);
+        let is_full = has_evicted || fill.get() == Fill::Full && share_bytes < FULL_SHARE_BYTES;
+        fill.set(match is_full {
+            _ if room_bytes < 0 => Fill::Over,
+            true => Fill::Full,
+            false => Fill::HasRoom,
+        });
+        let writes_left = if room_bytes < 0 { 0 } else { WRITES_PER_WORKER * (workers - 1) };
+        *self = Allowance { writes_left, summed: own, share_bytes, bytes_max, ..Self::default() };
+    }
+
+    /// Covers one write. Returns the bytes to evict for it, or `None` if it needs a new sum.
+    #[inline]
+    pub(crate) fn spend(&mut self, fill: &SharedFill, own: OwnBytes) -> Option<usize> {
+        self.writes_left = self.writes_left.checked_sub(1)?;
+        self.is_used = true;
+        let grown_bytes = own.total - self.summed.total + self.logged_bytes;
+        let added_bytes = own.dataset - self.summed.dataset;
+        match fill.get() {
+            Fill::HasRoom => (grown_bytes.max(added_bytes) <= self.share_bytes).then_some(0),
+            Fill::Full => (grown_bytes.max(added_bytes) <= self.bytes_max)
+                .then_some((added_bytes - self.share_bytes).max(0) as usize),
+            Fill::Over => None,
+        }
+    }
+
+    /// Counts bytes that the worker has appended to the replication log, which has its own memory.
+    #[inline]
+    pub(crate) fn note_logged(&mut self, bytes: usize) {
+        self.logged_bytes = self.logged_bytes.saturating_add(bytes as isize);
+    }
+
+    /// Whether the worker has freed so much that the node may no longer be full.
+    #[inline]
+    pub(crate) fn has_made_room(&self, fill: &SharedFill) -> bool {
+        fill.get() == Fill::Full && self.has_freed_much(OwnBytes::now())
+    }
+
+    fn has_freed_much(&self, own: OwnBytes) -> bool {
+        (self.summed.total - own.total).max(self.summed.dataset - own.dataset) > self.bytes_max
+    }
+
+    /// Whether there were writes since the last sum.
+    pub(crate) fn is_used(&self) -> bool {
+        self.is_used
+    }
+
+    pub(crate) fn end(&mut self) {
+        self.writes_left = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn own(bytes: isize) -> OwnBytes {
+        OwnBytes { total: bytes, dataset: bytes }
+    }
+
+    fn renewed(fill: &SharedFill, workers: usize, room: isize, has_evicted: bool) -> Allowance {
+        let mut allowance = Allowance::default();
+        allowance.renew(fill, own(0), workers, room, has_evicted);
+        allowance
+    }
+
+    #[test]
+    fn a_worker_uses_only_its_share_of_the_room() {
+        let fill = SharedFill::default();
+        let mut allowance = renewed(&fill, 4, 4000, false);
+        assert_eq!(allowance.spend(&fill, own(1000)), Some(0));
+        assert_eq!(allowance.spend(&fill, own(1001)), None);
+        allowance.note_logged(600);
+        assert_eq!(allowance.spend(&fill, own(500)), None);
+        assert_eq!(renewed(&fill, 4, 1 << 30, false).spend(&fill, own(bytes_max(4) + 1)), None);
+        assert_eq!(renewed(&fill, 1, 1 << 30, false).spend(&fill, own(0)), None);
+    }
+
+    #[test]
+    fn a_worker_evicts_what_it_adds_only_while_the_node_is_full() {
+        let fill = SharedFill::default();
+        let mut allowance = renewed(&fill, 4, 40, true);
+        assert_eq!(allowance.spend(&fill, own(110)), Some(100));
+        assert!(!allowance.has_freed_much(own(-100)) && allowance.has_freed_much(own(-10_000)));
+        renewed(&fill, 4, 400, false);
+        assert_eq!(allowance.spend(&fill, own(110)), Some(100));
+        renewed(&fill, 4, 1 << 20, false);
+        assert_eq!(allowance.spend(&fill, own(110)), None);
+    }
+
+    #[test]
+    fn a_node_over_its_limit_ends_all_allowances() {
+        let fill = SharedFill::default();
+        let mut allowance = renewed(&fill, 4, 1 << 20, false);
+        renewed(&fill, 4, -1, false);
+        assert_eq!(allowance.spend(&fill, own(0)), None);
+    }
+}
