@@ -12,8 +12,12 @@
 //!
 //! Each has a fence between its two steps, so at least one of them sees the other.
 //!
+//! Reading the guards of all threads is a *scan*. Scans are numbered, and a finished one frees the
+//! batches that any thread completed before it began. So busy threads share their scans, and the
+//! cost per batch does not grow with their number.
+//!
 //! Retired memory counts as freed at once, so `maxmemory` does not evict keys for it. A thread
-//! normally keeps at most [`BATCH_BYTES`], and more only while another thread is preempted with a
+//! normally keeps at most two batches, and more only while another thread is preempted with a
 //! guard.
 //!
 //! `crossbeam-epoch` 0.9.21 would slow down GET and SET: with 4 to 64 threads, a guard takes 28 to
@@ -25,11 +29,11 @@ use std::alloc::Layout;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::ptr::NonNull;
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::atomic::{AtomicBool, fence};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock, PoisonError};
 
-use counter::EpochCounter;
+use counter::{EpochCounter, Scans};
 use crossbeam_utils::sync::ShardedLock;
 use ringfort_heap::Scope;
 
@@ -43,9 +47,11 @@ mod sync {
 #[allow(clippy::duplicate_mod)]
 mod model;
 
-/// A thread tries to free its retired memory once that has this many bytes, or this many blocks.
-const BATCH_BYTES: usize = 64 << 10;
-const BATCH_BLOCKS: usize = 128;
+/// A batch of retired memory is complete once it has this many bytes, or this many blocks.
+const BATCH_BYTES: usize = 32 << 10;
+const BATCH_BLOCKS: usize = 64;
+
+static SCANS: LazyLock<Scans> = LazyLock::new(Scans::new);
 
 /// The counters of all threads that have taken a guard.
 static ALL: LazyLock<ShardedLock<Vec<Arc<EpochCounter>>>> = LazyLock::new(ShardedLock::default);
@@ -141,67 +147,96 @@ impl Drop for Block {
     }
 }
 
-/// The threads that held a guard when some memory was retired, each with its epoch at that time.
-struct ActiveGuards(Vec<(Arc<EpochCounter>, u64)>);
+/// The threads that held a guard when a scan began, each with its epoch at that time.
+struct Scan {
+    number: u64,
+    guards: Vec<(Arc<EpochCounter>, u64)>,
+}
 
-impl ActiveGuards {
-    fn now() -> ActiveGuards {
-        fence(SeqCst);
+impl Scan {
+    fn begin() -> Scan {
+        let number = SCANS.begin();
         let all = ALL.read().unwrap_or_else(PoisonError::into_inner);
         let active =
             all.iter().filter_map(|it| it.under_way().map(|epoch| (Arc::clone(it), epoch)));
-        ActiveGuards(active.collect())
+        Scan { number, guards: active.collect() }
     }
 
-    fn have_ended(&self) -> bool {
-        self.0.iter().all(|(counter, epoch)| counter.has_ended(*epoch))
+    /// Returns whether all its guards have been dropped, and then tells the other threads.
+    fn try_finish(&self) -> bool {
+        let have_ended = self.guards.iter().all(|(counter, epoch)| counter.has_ended(*epoch));
+        if have_ended {
+            SCANS.finish(self.number);
+        }
+        have_ended
     }
 
     fn wait(&self) {
-        while !self.have_ended() {
+        while !self.try_finish() {
             std::thread::yield_now();
         }
     }
 }
 
 struct RetiredMemory {
-    batch: Vec<Block>,
-    batch_bytes: usize,
-    /// Earlier batches, oldest first, each with the guards that protect it.
-    waiting: VecDeque<(ActiveGuards, Vec<Block>)>,
+    blocks: VecDeque<Block>,
+    /// The complete batches at the front of `blocks`, each as the first scan that frees it and its
+    /// number of blocks.
+    batches: VecDeque<(u64, usize)>,
+    /// The size of the last, incomplete batch.
+    open_blocks: usize,
+    open_bytes: usize,
+    scan: Option<Scan>,
 }
 
 impl RetiredMemory {
     const fn new() -> RetiredMemory {
-        RetiredMemory { batch: Vec::new(), batch_bytes: 0, waiting: VecDeque::new() }
+        RetiredMemory {
+            blocks: VecDeque::new(),
+            batches: VecDeque::new(),
+            open_blocks: 0,
+            open_bytes: 0,
+            scan: None,
+        }
     }
 
     fn push(&mut self, block: Block) {
-        self.batch_bytes += block.bytes();
-        self.batch.push(block);
-        if self.batch.len() >= BATCH_BLOCKS || self.batch_bytes >= BATCH_BYTES {
-            self.collect();
+        self.open_bytes += block.bytes();
+        self.open_blocks += 1;
+        self.blocks.push_back(block);
+        if self.open_blocks >= BATCH_BLOCKS || self.open_bytes >= BATCH_BYTES {
+            self.collect(self.open_bytes < 2 * BATCH_BYTES);
         }
     }
 
-    fn collect(&mut self) {
-        if !self.batch.is_empty() {
-            let guards = ActiveGuards::now();
-            match guards.have_ended() {
-                true => self.batch.clear(),
-                false => self.waiting.push_back((guards, std::mem::take(&mut self.batch))),
-            }
-            self.batch_bytes = 0;
+    /// Completes the open batch, and frees what it can. If that batch `may_wait` and no other is
+    /// left, it begins no scan, because another thread will probably run one soon.
+    fn collect(&mut self, may_wait: bool) {
+        if self.open_blocks > 0 {
+            self.batches.push_back((SCANS.next(), self.open_blocks));
+            (self.open_blocks, self.open_bytes) = (0, 0);
         }
-        while self.waiting.front().is_some_and(|(guards, _)| guards.have_ended()) {
-            self.waiting.pop_front();
+        self.free_scanned();
+        if self.batches.len() > usize::from(may_wait) && self.scan.is_none() {
+            self.scan = Some(Scan::begin());
+            self.free_scanned();
+        }
+    }
+
+    fn free_scanned(&mut self) {
+        self.scan.take_if(|scan| scan.try_finish());
+        while let Some(&(scan, blocks)) = self.batches.front()
+            && SCANS.has_finished(scan)
+        {
+            self.batches.pop_front();
+            self.blocks.drain(..blocks);
         }
     }
 }
 
 impl Drop for RetiredMemory {
     fn drop(&mut self) {
-        ActiveGuards::now().wait();
+        Scan::begin().wait();
     }
 }
 
@@ -235,20 +270,24 @@ fn defer(block: Block) {
     let _ = RETIRED.try_with(|retired| block.take().map(|block| retired.borrow_mut().push(block)));
     // The thread is exiting, and its list is gone.
     if block.is_some() {
-        ActiveGuards::now().wait();
+        Scan::begin().wait();
     }
 }
 
 /// Frees this thread's retired memory that no epoch guard protects any more. Call it periodically.
 pub fn collect() {
     let _scope = Scope::general();
-    RETIRED.with_borrow_mut(RetiredMemory::collect);
+    RETIRED.with_borrow_mut(|retired| {
+        retired.collect(false);
+        retired.blocks.shrink_to(4 * BATCH_BLOCKS);
+    });
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Barrier;
     use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::Ordering::SeqCst;
 
     use super::*;
 

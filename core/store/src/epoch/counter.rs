@@ -1,5 +1,5 @@
-//! One thread's epoch counter. It is incremented when the thread takes or drops an epoch guard, so
-//! it is odd while a guard is held.
+//! The counters of epoch-based reclamation. A thread's is incremented when the thread takes or
+//! drops an epoch guard, so it is odd while a guard is held.
 //!
 //! This file is compiled twice: with std's atomics for production, and with loom's in `model`.
 
@@ -37,5 +37,42 @@ impl EpochCounter {
     /// Whether the thread has dropped the memory reclamation guard that it held in `epoch`.
     pub fn has_ended(&self, epoch: u64) -> bool {
         self.0.load(Acquire) != epoch
+    }
+}
+
+/// Numbers the scans of all threads' counters.
+#[repr(align(64))]
+pub struct Scans {
+    begun: AtomicU64,
+    finished: AtomicU64,
+}
+
+impl Scans {
+    pub fn new() -> Scans {
+        Scans { begun: AtomicU64::new(0), finished: AtomicU64::new(0) }
+    }
+
+    /// Returns the first scan that sees every guard which may reach what this thread has unlinked.
+    /// That scan's fence follows this one, because the load has missed its increment.
+    pub fn next(&self) -> u64 {
+        fence(SeqCst);
+        self.begun.load(Relaxed) + 1
+    }
+
+    /// Returns the number of a new scan. The caller then reads the counters.
+    pub fn begin(&self) -> u64 {
+        let number = self.begun.fetch_add(1, Relaxed) + 1;
+        fence(SeqCst);
+        number
+    }
+
+    /// Records that the guards which scan `number` saw have been dropped.
+    pub fn finish(&self, number: u64) {
+        self.finished.fetch_max(number, Release);
+    }
+
+    /// Whether scan `number`, or a later one, has finished.
+    pub fn has_finished(&self, number: u64) -> bool {
+        self.finished.load(Acquire) >= number
     }
 }

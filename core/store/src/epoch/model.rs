@@ -1,5 +1,5 @@
-//! Model-checks epoch guards with loom: one worker reads buckets while another replaces them, and
-//! they must not be freed during the read.
+//! Model-checks epoch guards with loom: one worker reads buckets, another replaces them and a third
+//! scans the guards. They must not be freed during the read.
 
 mod sync {
     pub(super) use loom::sync::atomic::{AtomicU64, Ordering, fence};
@@ -7,15 +7,16 @@ mod sync {
 #[path = "counter.rs"]
 mod counter;
 
-use counter::EpochCounter;
+use counter::{EpochCounter, Scans};
 use loom::cell::UnsafeCell;
 use loom::sync::Arc;
-use loom::sync::atomic::Ordering::{Acquire, Release, SeqCst};
-use loom::sync::atomic::{AtomicUsize, fence};
+use loom::sync::atomic::AtomicUsize;
+use loom::sync::atomic::Ordering::{Acquire, Release};
 use loom::thread;
 
 struct Table {
     counter: EpochCounter,
+    scans: Scans,
     /// In the loom model of memory reclamation, the index of the bucket array, out of two, that
     /// readers currently use.
     at: AtomicUsize,
@@ -30,6 +31,7 @@ fn buckets_are_not_freed_while_being_read() {
     loom::model(|| {
         let table = Arc::new(Table {
             counter: EpochCounter::new(),
+            scans: Scans::new(),
             at: AtomicUsize::new(0),
             buckets: Default::default(),
         });
@@ -41,13 +43,21 @@ fn buckets_are_not_freed_while_being_read() {
                 theirs.counter.end();
             }
         });
+        let theirs = Arc::clone(&table);
+        let scanner = thread::spawn(move || {
+            let number = theirs.scans.begin();
+            if theirs.counter.under_way().is_none_or(|epoch| theirs.counter.has_ended(epoch)) {
+                theirs.scans.finish(number);
+            }
+        });
         table.at.store(1, Release);
-        fence(SeqCst);
-        let epoch = table.counter.under_way();
-        if epoch.is_none_or(|epoch| table.counter.has_ended(epoch)) {
+        let scan = table.scans.next();
+        // Lets the scan run, without synchronizing with it.
+        thread::yield_now();
+        if table.scans.has_finished(scan) {
             // This write stands in for freeing the buckets: no other thread may be reading them.
             table.buckets[0].with_mut(|_| ());
         }
-        looker.join().unwrap();
+        [looker, scanner].into_iter().for_each(|thread| thread.join().unwrap());
     });
 }

@@ -4,6 +4,7 @@
 mod sync {
     pub(super) use loom::sync::atomic::{AtomicU8, AtomicU64, Ordering, fence};
 }
+#[allow(dead_code, reason = "the model of `epoch` checks the scans")]
 #[path = "../epoch/counter.rs"]
 mod counter;
 #[path = "lock.rs"]
