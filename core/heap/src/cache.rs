@@ -8,14 +8,18 @@ use std::alloc::Layout;
 use std::cell::Cell;
 use std::ptr::NonNull;
 
+use crate::arenas;
 use crate::class::{Class, STEP, allocated_bytes};
-use crate::extents;
 use crate::slabs::{self, FreeList, block_at};
 
 /// A thread's allocator cache fetches or returns about this many bytes of one size class at a time,
 /// and holds up to twice as many.
 const BATCH_BYTES: usize = 4 << 10;
 const BATCH_BLOCKS_MAX: usize = 64;
+
+/// Between two flushes, a thread may raise its bins' limits by this much in total. Retired entries
+/// are freed in bursts, and the next writes need those blocks again.
+const EXTRA_BYTES_MAX: usize = 96 << 10;
 
 /// A thread's allocator cache keeps its last few freed large blocks (extents) of up to this size,
 /// for requests of exactly the same size.
@@ -44,6 +48,10 @@ pub(crate) struct Cache {
     /// most recent first. Unused entries have size 0.
     extents: Cell<[(usize, usize); EXTENTS]>,
     is_enabled: Cell<bool>,
+    /// See [`EXTRA_BYTES_MAX`].
+    extra_bytes: Cell<usize>,
+    /// The arena from which the thread allocates first.
+    pub(crate) arena: Cell<usize>,
 }
 
 impl Cache {
@@ -52,6 +60,8 @@ impl Cache {
             bins: [const { Cell::new(EMPTY_BIN) }; _],
             extents: Cell::new([(0, 0); _]),
             is_enabled: Cell::new(false),
+            extra_bytes: Cell::new(0),
+            arena: Cell::new(0),
         }
     }
 
@@ -104,14 +114,26 @@ impl Cache {
         let batch = self.batch(class);
         let (mut list, taken) = slabs::take(class, batch + 1);
         let block = list.pop()?;
-        self.bins[class.index()].set(Bin { list, len: taken as u32 - 1, limit: 2 * batch as u32 });
+        let cell = &self.bins[class.index()];
+        cell.set(Bin {
+            list,
+            len: taken as u32 - 1,
+            limit: cell.get().limit.max(2 * batch as u32),
+        });
         Some(block)
     }
 
     #[cold]
     fn trim(&self, class: Class) {
-        let batch = self.batch(class) as u32;
-        self.shrink(class, batch, 2 * batch);
+        let (batch, cell) = (self.batch(class) as u32, &self.bins[class.index()]);
+        let Bin { limit, .. } = cell.get();
+        let extra_bytes = self.extra_bytes.get() + batch as usize * class.bytes();
+        if limit > 0 && extra_bytes <= EXTRA_BYTES_MAX {
+            self.extra_bytes.set(extra_bytes);
+            return cell.set(Bin { limit: limit + batch, ..cell.get() });
+        }
+        let limit = limit.max(2 * batch);
+        self.shrink(class, limit - batch, limit);
     }
 
     fn shrink(&self, class: Class, len_max: u32, limit: u32) {
@@ -131,7 +153,7 @@ impl Cache {
         let mut cached = self.extents.get();
         let fits = |&(start, size): &(usize, usize)| size == bytes && start.is_multiple_of(align);
         let Some(index) = cached.iter().position(fits) else {
-            return block_at(extents::lock().allocate(bytes, align)?);
+            return block_at(arenas::allocate(bytes, align, &self.arena)?);
         };
         let (start, _) = std::mem::take(&mut cached[index]);
         cached[index..].rotate_left(1);
@@ -148,18 +170,19 @@ impl Cache {
             extent = std::mem::replace(&mut cached[0], extent);
             self.extents.set(cached);
         }
-        release_extent(extent);
+        self.release_extent(extent);
     }
 
     /// Returns all free blocks in a thread's allocator cache to the shared heap.
     pub(crate) fn flush(&self) {
         Class::all().for_each(|class| self.shrink(class, 0, 0));
-        self.extents.take().into_iter().for_each(release_extent);
+        self.extra_bytes.set(0);
+        self.extents.take().into_iter().for_each(|extent| self.release_extent(extent));
     }
-}
 
-fn release_extent((start, bytes): (usize, usize)) {
-    if bytes > 0 {
-        extents::lock().free(start, bytes);
+    fn release_extent(&self, (start, bytes): (usize, usize)) {
+        if bytes > 0 {
+            arenas::lock_at(start, &self.arena).free(start, bytes);
+        }
     }
 }

@@ -14,11 +14,8 @@ mod set;
 mod tests;
 
 use std::collections::BTreeSet;
-use std::ops::{Deref, DerefMut, Range};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::ops::Range;
 
-use crate::local::Scope;
-use crate::system::Kernel;
 use set::RangeSet;
 
 pub(crate) const HUGE_PAGE_BYTES: usize = 2 << 20;
@@ -78,37 +75,8 @@ pub(crate) struct Extents<P> {
     small_page_zones: BTreeSet<usize>,
 }
 
-static EXTENTS: Mutex<Extents<Kernel>> = Mutex::new(Extents::new(Kernel));
-
-/// A lock guard for the process-wide allocator of extents (slabs and large blocks).
-pub(crate) struct Guard {
-    extents: MutexGuard<'static, Extents<Kernel>>,
-    /// Sends this thread's allocations to mimalloc while the heap is locked, because the heap's
-    /// free-range indexes must not allocate from the heap that they describe.
-    _scope: Scope,
-}
-
-pub(crate) fn lock() -> Guard {
-    let _scope = Scope::general();
-    Guard { extents: EXTENTS.lock().unwrap_or_else(PoisonError::into_inner), _scope }
-}
-
-impl Deref for Guard {
-    type Target = Extents<Kernel>;
-
-    fn deref(&self) -> &Extents<Kernel> {
-        &self.extents
-    }
-}
-
-impl DerefMut for Guard {
-    fn deref_mut(&mut self) -> &mut Extents<Kernel> {
-        &mut self.extents
-    }
-}
-
 impl<P: Pages> Extents<P> {
-    const fn new(pages: P) -> Self {
+    pub(crate) const fn new(pages: P) -> Self {
         Extents {
             pages,
             dirty: RangeSet::new(),
@@ -131,15 +99,24 @@ impl<P: Pages> Extents<P> {
     /// Allocates a block and returns its address, or `None` if out of memory. The block must not
     /// exceed one of the heap's mapped regions.
     pub(crate) fn allocate(&mut self, bytes: usize, align: usize) -> Option<usize> {
-        let free = match self.dirty.best_fit(bytes, align) {
-            Some(free) => free,
-            None => self.grow(bytes, align)?,
-        };
+        self.reuse(bytes, align).or_else(|| {
+            let free = self.grow(bytes, align)?;
+            Some(self.cut(free, bytes, align))
+        })
+    }
+
+    /// Like [`Self::allocate`], but only from free memory that is resident.
+    pub(crate) fn reuse(&mut self, bytes: usize, align: usize) -> Option<usize> {
+        let free = self.dirty.best_fit(bytes, align)?;
+        Some(self.cut(free, bytes, align))
+    }
+
+    fn cut(&mut self, free: Range<usize>, bytes: usize, align: usize) -> usize {
         let start = free.start.next_multiple_of(align);
         self.dirty.remove(free, start..start + bytes);
         self.allocated_bytes += bytes;
         self.idle_bytes = self.idle_bytes.min(self.dirty.bytes());
-        Some(start)
+        start
     }
 
     pub(crate) fn free(&mut self, start: usize, bytes: usize) {
@@ -170,14 +147,20 @@ impl<P: Pages> Extents<P> {
         Some(self.dirty.insert(taken))
     }
 
-    pub(crate) fn schedule_idle_pages(&mut self) {
+    /// `has_newest_page` says that this arena has the huge page that is being filled.
+    pub(crate) fn schedule_idle_pages(&mut self, has_newest_page: bool) {
         let idle_bytes = std::mem::replace(&mut self.idle_bytes, self.dirty.bytes());
-        let excess = idle_bytes.saturating_sub(DIRTY_BYTES_KEPT.max(self.allocated_bytes / 64));
+        let kept_bytes = if has_newest_page { DIRTY_BYTES_KEPT } else { 0 };
+        let excess = idle_bytes.saturating_sub(kept_bytes.max(self.allocated_bytes / 64));
         self.scheduled_bytes = self.scheduled_bytes.max(excess);
     }
 
     pub(crate) fn schedule_all_pages(&mut self) {
         self.scheduled_bytes = self.dirty.bytes();
+    }
+
+    pub(crate) fn has_scheduled_pages(&self) -> bool {
+        self.scheduled_bytes > 0
     }
 
     /// Returns one range of free pages to the kernel, if any are scheduled. The result is whether

@@ -56,6 +56,22 @@ fn fits_data_heap(layout: Layout) -> bool {
     allocated_bytes(layout) <= DATA_BYTES_MAX
 }
 
+/// Allocates from mimalloc. Its path for a given alignment takes twice as long as the plain one.
+///
+/// # Safety
+///
+/// The layout is not empty.
+#[inline]
+unsafe fn allocate_general(layout: Layout) -> *mut u8 {
+    // SAFETY: the caller guarantees a non-empty layout, and all blocks are aligned to a word.
+    unsafe {
+        match layout.align() <= size_of::<usize>() {
+            true => libmimalloc_sys::mi_malloc(layout.size()).cast(),
+            false => MiMalloc.alloc(layout),
+        }
+    }
+}
+
 /// Allocates from the data heap if `is_data` and the layout fits it, otherwise from mimalloc, and
 /// counts the bytes. Returns null if out of memory.
 ///
@@ -69,7 +85,7 @@ unsafe fn allocate_in(local: &Local, layout: Layout, is_data: bool) -> *mut u8 {
         (block.map_or(ptr::null_mut(), NonNull::as_ptr), allocated_bytes(layout) as isize)
     } else {
         // SAFETY: the caller guarantees a non-empty layout, as mimalloc requires.
-        (unsafe { MiMalloc.alloc(layout) }, general_bytes(layout.size()))
+        (unsafe { allocate_general(layout) }, general_bytes(layout.size()))
     };
     if !block.is_null() {
         local.count(bytes);

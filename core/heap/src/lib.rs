@@ -9,7 +9,8 @@
 //! global.rs    the global allocator: chooses between this heap and mimalloc, counts bytes
 //! cache.rs     a worker's free blocks; most calls end here, without a lock
 //! slabs.rs     blocks of up to 2 KiB, in slabs of 64 KiB; one lock per size class
-//! extents.rs   slabs and larger blocks, by best fit; one lock; returns free pages to the kernel
+//! arenas.rs    one set of extents for every four workers, each with a lock
+//! extents.rs   slabs and larger blocks, by best fit; returns free pages to the kernel
 //! system.rs    regions of address space, and system calls
 //! ```
 //!
@@ -21,6 +22,7 @@
 
 #![cfg_attr(feature = "sanitize", allow(dead_code, unused_imports))]
 
+mod arenas;
 mod cache;
 mod class;
 mod extents;
@@ -33,6 +35,7 @@ mod tests;
 
 use std::alloc::Layout;
 
+pub use arenas::prepare_for_workers;
 pub use class::{SMALL_BYTES_MAX, rounded_size};
 #[cfg(not(feature = "sanitize"))]
 pub use global::Allocator;
@@ -64,11 +67,12 @@ impl Usage {
 /// the two figures are not from one instant.
 pub fn usage() -> Usage {
     let unused_bytes = slabs::unused_bytes();
-    let extents = extents::lock();
-    Usage {
-        allocated_bytes: extents.allocated_bytes().saturating_sub(unused_bytes),
-        resident_bytes: extents.resident_bytes(),
+    let mut usage = Usage::default();
+    for extents in arenas::each() {
+        usage.allocated_bytes += extents.allocated_bytes();
+        usage.resident_bytes += extents.resident_bytes();
     }
+    Usage { allocated_bytes: usage.allocated_bytes.saturating_sub(unused_bytes), ..usage }
 }
 
 /// Whether defragmentation should move the block at `address`: whether copying it inside
@@ -80,30 +84,36 @@ pub fn is_worth_moving(address: usize, layout: Layout) -> bool {
     }
     match Class::of(layout) {
         Some(class) => slabs::is_worth_moving(class, address),
-        None => extents::lock().is_worth_moving(address, allocated_bytes(layout)),
+        None => local::LOCAL.with(|local| {
+            arenas::lock_at(address, &local.cache.arena)
+                .is_worth_moving(address, allocated_bytes(layout))
+        }),
     }
 }
 
 /// Schedules the free pages that were not needed since the last call to be returned to the kernel
 /// by [`purge_step`]. Call it at a fixed interval.
 pub fn schedule_idle_pages() {
-    extents::lock().schedule_idle_pages();
+    arenas::schedule_idle_pages();
 }
 
 /// Schedules all free pages to be returned to the kernel by [`purge_step`].
 pub fn schedule_all_pages() {
-    extents::lock().schedule_all_pages();
+    arenas::each().for_each(|mut extents| extents.schedule_all_pages());
 }
 
 /// Returns about `bytes` of free pages to the kernel, if there are that many.
 pub fn purge_now(mut bytes: usize) {
     while bytes > 0 {
-        let Some(purged) = extents::lock().purge_longest() else { return };
+        let Some(purged) = arenas::each().find_map(|mut extents| extents.purge_longest()) else {
+            return;
+        };
         bytes = bytes.saturating_sub(purged);
     }
 }
 
-/// Returns a few megabytes of scheduled pages to the kernel. Returns whether more are scheduled.
+/// Returns a few megabytes of scheduled pages to the kernel. Returns whether there were any.
 pub fn purge_step() -> bool {
-    extents::lock().purge_step()
+    let scheduled = arenas::each().find(|extents| extents.has_scheduled_pages());
+    scheduled.map(|mut extents| extents.purge_step()).is_some()
 }

@@ -3,14 +3,15 @@
 //! Blocks come from the fullest slab that has room, so sparse slabs drain. An empty slab returns
 //! to the extents at once, where it can serve any size.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ptr::{self, NonNull};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU32, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use crate::arenas;
 use crate::class::{Class, SLAB_BYTES};
-use crate::extents;
 use crate::local::Scope;
 use crate::system::{HEADER_BYTES, REGION_BYTES};
 
@@ -88,6 +89,8 @@ struct Slabs {
     /// address, so the fullest come first.
     partial: BTreeSet<(usize, usize)>,
     free_blocks: usize,
+    /// The arena that is asked first for a new slab.
+    arena: Cell<usize>,
 }
 
 /// The allocator's slabs of one size class, behind their mutex. It has its own cache line, so that
@@ -95,8 +98,9 @@ struct Slabs {
 #[repr(align(64))]
 struct Lock(Mutex<Slabs>);
 
-static SLABS: [Lock; Class::COUNT] =
-    [const { Lock(Mutex::new(Slabs { partial: BTreeSet::new(), free_blocks: 0 })) }; _];
+static SLABS: [Lock; Class::COUNT] = [const {
+    Lock(Mutex::new(Slabs { partial: BTreeSet::new(), free_blocks: 0, arena: Cell::new(0) }))
+}; _];
 
 fn lock(class: Class) -> MutexGuard<'static, Slabs> {
     SLABS[class.index()].0.lock().unwrap_or_else(PoisonError::into_inner)
@@ -133,7 +137,9 @@ pub(crate) fn take(class: Class, count: usize) -> (FreeList, usize) {
             Some(&(_, slab)) => slab,
             None if taken > 0 => break,
             None => {
-                let Some(slab) = extents::lock().allocate(SLAB_BYTES, SLAB_BYTES) else { break };
+                let Some(slab) = arenas::allocate(SLAB_BYTES, SLAB_BYTES, &slabs.arena) else {
+                    break;
+                };
                 slabs.free_blocks += capacity;
                 slab
             }
@@ -181,7 +187,7 @@ pub(crate) unsafe fn release(class: Class, list: &mut FreeList, count: usize) {
             header.free.store(0, Relaxed);
             header.carved.store(0, Relaxed);
             slabs.free_blocks -= capacity;
-            extents::lock().free(slab, SLAB_BYTES);
+            arenas::lock_at(slab, &slabs.arena).free(slab, SLAB_BYTES);
         } else {
             let mut free = FreeList { head: header.free.load(Relaxed) };
             // SAFETY: the block has left the caller's list.

@@ -5,8 +5,8 @@
 
 use std::ops::Range;
 use std::ptr;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU8};
 
 use crate::extents::{HUGE_PAGE_BYTES, Pages};
 
@@ -16,10 +16,9 @@ pub(crate) const HEADER_BYTES: usize = 64 << 10;
 /// The width of a virtual address, in bits. Linux maps nothing higher unless a process asks for it.
 const ADDRESS_BITS: u32 = 48;
 
-/// One flag per aligned range of the address space, set if the data heap has mapped that range as
-/// one of its regions. Only a page or two of this table are touched.
-static IS_REGION: [AtomicBool; (1 << ADDRESS_BITS) / REGION_BYTES] =
-    [const { AtomicBool::new(false) }; _];
+/// One byte per aligned range of the address space: 0, or 1 plus the arena that has mapped the range
+/// as one of its regions. Only a page or two of this table are touched.
+static REGIONS: [AtomicU8; (1 << ADDRESS_BITS) / REGION_BYTES] = [const { AtomicU8::new(0) }; _];
 
 static USES_HUGE_PAGES: AtomicBool = AtomicBool::new(true);
 
@@ -27,7 +26,12 @@ static USES_HUGE_PAGES: AtomicBool = AtomicBool::new(true);
 /// address received it, directly or not, through the lock under which the region was mapped.
 #[inline]
 pub(crate) fn owns(address: usize) -> bool {
-    IS_REGION[address / REGION_BYTES % IS_REGION.len()].load(Relaxed)
+    REGIONS[address / REGION_BYTES % REGIONS.len()].load(Relaxed) != 0
+}
+
+/// Returns the arena of an address that the data heap [`owns`].
+pub(crate) fn arena_of(address: usize) -> usize {
+    usize::from(REGIONS[address / REGION_BYTES].load(Relaxed)) - 1
 }
 
 /// Whether the kernel's huge pages exceed the size that the heap grows by. They have 32 or 512 MiB
@@ -53,9 +57,10 @@ pub(crate) fn advise_huge_pages(range: Range<usize>, is_wanted: bool) {
     unsafe { libc::madvise(ptr::without_provenance_mut(range.start), range.len(), advice) };
 }
 
-/// The kernel as the source of the data heap's pages. Only the heap's [`crate::extents::Extents`]
-/// has one.
-pub(crate) struct Kernel;
+/// The kernel as the source of an arena's pages.
+pub(crate) struct Kernel {
+    pub(crate) arena: u8,
+}
 
 impl Pages for Kernel {
     fn page_bytes(&self) -> usize {
@@ -81,7 +86,7 @@ impl Pages for Kernel {
                 unsafe { libc::munmap(mapped.with_addr(excess.start), excess.len()) };
             }
         }
-        IS_REGION.get(start / REGION_BYTES)?.store(true, Relaxed);
+        REGIONS.get(start / REGION_BYTES)?.store(self.arena + 1, Relaxed);
         advise_huge_pages(start..end, true);
         Some(start + HEADER_BYTES..end)
     }

@@ -108,6 +108,7 @@ fn reused_blocks_are_zeroed_and_aligned_on_request() {
 #[test]
 fn blocks_stay_intact_while_threads_free_each_others() {
     let _turn = exclusive();
+    prepare_for_workers(16);
     let before = usage().allocated_bytes;
     let (senders, receivers): (Vec<_>, Vec<_>) = (0..4).map(|_| mpsc::channel::<Vec<u8>>()).unzip();
     std::thread::scope(|threads| {
@@ -155,6 +156,27 @@ fn workers_reuse_each_others_memory() {
         on_worker(|| (0..20_000).for_each(|_| cache[next(&mut random) % 20_000] = value(1000, 2)));
     }
     assert!(usage().resident_bytes < before + 24 * MB);
+}
+
+#[test]
+fn large_blocks_spread_over_the_arenas_without_wasting_memory() {
+    let _turn = exclusive();
+    prepare_for_workers(64);
+    let (before, mut random) = (purged_usage().resident_bytes, 1);
+    let new = |random: &mut u64| value(2100 + next(random) % 4000, 1);
+    let mut cache: Vec<_> = on_worker(|| (0..10_000).map(|_| new(&mut random)).collect());
+    for _ in 0..4 {
+        on_worker(|| {
+            (0..10_000).for_each(|_| cache[next(&mut random) % 10_000] = new(&mut random))
+        });
+    }
+    let mut blocks = [0; 16];
+    cache.iter().for_each(|value| blocks[system::arena_of(value.as_ptr().addr())] += 1);
+    assert!(blocks.iter().all(|count| (1..cache.len() / 6).contains(count)), "{blocks:?}");
+    let bytes = cache.iter().map(Vec::len).sum::<usize>();
+    assert!(usage().resident_bytes < before + bytes + bytes / 10);
+    drop(cache);
+    assert!(purged_usage().resident_bytes < before + MB);
 }
 
 #[test]

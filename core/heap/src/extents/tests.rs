@@ -185,11 +185,11 @@ fn only_idle_pages_are_purged() {
     for _ in 0..3 {
         heap.allocate(40 * MB, 16);
         heap.free(0);
-        heap.extents.schedule_idle_pages();
+        heap.extents.schedule_idle_pages(true);
         assert!(!heap.extents.purge_step());
     }
     assert_eq!(heap.extents.pages.purges, 0);
-    heap.extents.schedule_idle_pages();
+    heap.extents.schedule_idle_pages(true);
     while heap.extents.purge_step() {}
     assert!(heap.resident_bytes() <= DIRTY_BYTES_KEPT);
 }
