@@ -2,7 +2,7 @@
 //!
 //! Every channel has a *home* worker. All messages to the channel pass through its home, so all
 //! subscribers see them in the same order. A pattern can match channels of any home, so every
-//! worker is a home of every pattern.
+//! worker is a home of every pattern. The same holds for the channels of keyspace events.
 //!
 //! Each worker has two registries:
 //!
@@ -42,12 +42,17 @@ pub struct Subscriber(pub u64);
 #[derive(Debug, Default)]
 pub struct ChannelDirectory {
     names: [HashMap<Box<[u8]>, Counts>; KINDS],
+    /// The number of channels that are copies; see [`Counts::is_copy`].
+    copies: usize,
 }
 
-/// The subscriber counts of one Pub/Sub channel or pattern, as `(worker, count)` pairs. Workers
-/// without subscribers are omitted.
 #[derive(Debug, Default)]
-struct Counts(Vec<(u16, u32)>);
+struct Counts {
+    /// Pairs of a worker and its number of subscribers, which is not zero.
+    by_worker: Vec<(u16, u32)>,
+    /// Whether another worker reports this channel in PUBSUB and INFO.
+    is_copy: bool,
+}
 
 /// The audience of a Pub/Sub message: the number of deliveries, and the workers that have
 /// subscribers for it.
@@ -61,16 +66,20 @@ pub struct MessageReceivers {
 }
 
 impl ChannelDirectory {
-    /// Counts one more subscriber to `name` on the given worker.
-    pub fn add(&mut self, kind: SubscriptionKind, name: &[u8], worker: usize) {
+    /// Counts one more subscriber to `name` on the given worker. `is_copy` says that another
+    /// home of the channel reports it.
+    pub fn add(&mut self, kind: SubscriptionKind, name: &[u8], worker: usize, is_copy: bool) {
         let names = &mut self.names[kind as usize];
         let counts = match names.get_mut(name) {
             Some(counts) => counts,
-            None => names.entry(name.into()).or_default(),
+            None => {
+                self.copies += usize::from(is_copy);
+                names.entry(name.into()).or_insert(Counts { by_worker: Vec::new(), is_copy })
+            }
         };
-        match counts.0.iter_mut().find(|(at, _)| usize::from(*at) == worker) {
+        match counts.by_worker.iter_mut().find(|(at, _)| usize::from(*at) == worker) {
             Some((_, count)) => *count += 1,
-            None => counts.0.push((worker as u16, 1)),
+            None => counts.by_worker.push((worker as u16, 1)),
         }
     }
 
@@ -81,13 +90,15 @@ impl ChannelDirectory {
             debug_assert!(false, "removed a subscription that was never added");
             return;
         };
-        if let Some(place) = counts.0.iter().position(|(at, _)| usize::from(*at) == worker) {
-            counts.0[place].1 -= 1;
-            if counts.0[place].1 == 0 {
-                counts.0.swap_remove(place);
+        if let Some(place) = counts.by_worker.iter().position(|(at, _)| usize::from(*at) == worker)
+        {
+            counts.by_worker[place].1 -= 1;
+            if counts.by_worker[place].1 == 0 {
+                counts.by_worker.swap_remove(place);
             }
         }
-        if counts.0.is_empty() {
+        if counts.by_worker.is_empty() {
+            self.copies -= usize::from(counts.is_copy);
             names.remove(name);
         }
     }
@@ -98,7 +109,7 @@ impl ChannelDirectory {
     pub fn audience(&self, kind: SubscriptionKind, channel: &[u8]) -> MessageReceivers {
         let mut audience = MessageReceivers::default();
         let mut invite = |counts: &Counts| {
-            for &(worker, count) in &counts.0 {
+            for &(worker, count) in &counts.by_worker {
                 audience.receivers += count as usize;
                 audience.workers.insert(worker.into());
             }
@@ -119,18 +130,22 @@ impl ChannelDirectory {
     /// Returns the number of clients, on all workers, that subscribe to exactly this Pub/Sub
     /// channel or pattern.
     pub fn listeners(&self, kind: SubscriptionKind, name: &[u8]) -> usize {
-        let counts = self.names[kind as usize].get(name);
-        counts.map_or(0, |counts| counts.0.iter().map(|(_, count)| *count as usize).sum())
+        let counts = self.names[kind as usize].get(name).filter(|counts| !counts.is_copy);
+        counts.map_or(0, |counts| counts.by_worker.iter().map(|(_, count)| *count as usize).sum())
     }
 
     /// Iterates over the Pub/Sub channels or patterns of this kind that have subscribers.
     pub fn names(&self, kind: SubscriptionKind) -> impl Iterator<Item = &[u8]> {
-        self.names[kind as usize].keys().map(|name| &**name)
+        self.names[kind as usize]
+            .iter()
+            .filter(|(_, counts)| !counts.is_copy)
+            .map(|(name, _)| &**name)
     }
 
     /// Returns the number of Pub/Sub channels or patterns of this kind that have subscribers.
     pub fn len(&self, kind: SubscriptionKind) -> usize {
-        self.names[kind as usize].len()
+        let copies = if kind == SubscriptionKind::Channel { self.copies } else { 0 };
+        self.names[kind as usize].len() - copies
     }
 
     pub fn is_empty(&self) -> bool {
@@ -374,12 +389,12 @@ mod tests {
     fn directory_counts_subscribers_by_channel_and_pattern() {
         let mut directory = ChannelDirectory::default();
         check_audience(&directory, "news", 0, &[]);
-        directory.add(Channel, b"news", 0);
-        directory.add(Channel, b"news", 2);
-        directory.add(Channel, b"news", 2);
-        directory.add(Pattern, b"n*", 1);
-        directory.add(Pattern, b"*s", 2);
-        directory.add(ShardChannel, b"news", 3);
+        directory.add(Channel, b"news", 0, false);
+        directory.add(Channel, b"news", 2, false);
+        directory.add(Channel, b"news", 2, false);
+        directory.add(Pattern, b"n*", 1, false);
+        directory.add(Pattern, b"*s", 2, false);
+        directory.add(ShardChannel, b"news", 3, false);
         check_audience(&directory, "news", 5, &[0, 1, 2]);
         check_audience(&directory, "nothing", 1, &[1]);
         let sharded = directory.audience(ShardChannel, b"news");
@@ -391,7 +406,7 @@ mod tests {
     fn channel_without_subscribers_is_removed() {
         let mut directory = ChannelDirectory::default();
         for worker in [0, 1, 1] {
-            directory.add(Channel, b"a", worker);
+            directory.add(Channel, b"a", worker, false);
         }
         directory.remove(Channel, b"a", 1);
         check_audience(&directory, "a", 2, &[0, 1]);

@@ -1,7 +1,7 @@
 //! Maps a channel to its home worker, based on its name and the number of workers.
 //!
-//! The home is the worker that owns the slot of the name. The channels of keyspace events all have
-//! one home instead, because a subscriber of several relies on their order.
+//! The home is the worker that owns the slot of the name. Each worker routes its own keyspace
+//! events instead, so subscriptions to their channels are registered on all workers, like patterns.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,21 +13,15 @@ use ringfort_store::number_set::NumberSet;
 /// Returns the home worker of a pub/sub channel or shard channel: the worker that registers its
 /// subscriptions and routes its messages.
 pub fn home_of(channel: &[u8], workers: usize) -> usize {
-    if workers == 1 || is_for_events(channel) {
-        // The first worker has other special duties.
-        return workers - 1;
-    }
-    owner_of(slot_of(channel), workers)
+    if workers == 1 { 0 } else { owner_of(slot_of(channel), workers) }
 }
 
 /// Returns the workers that register a subscription: the channel's home, or all workers for a
-/// pattern.
+/// pattern or a channel of keyspace events.
 pub fn homes_of(kind: SubscriptionKind, name: &[u8], workers: usize) -> NumberSet {
-    match kind {
-        SubscriptionKind::Pattern => NumberSet::all(workers),
-        SubscriptionKind::Channel | SubscriptionKind::ShardChannel => {
-            NumberSet::of(home_of(name, workers))
-        }
+    match is_everywhere(kind, name) {
+        true => NumberSet::all(workers),
+        false => NumberSet::of(home_of(name, workers)),
     }
 }
 
@@ -37,22 +31,27 @@ pub fn by_home(
     names: Vec<Box<[u8]>>,
     workers: usize,
 ) -> BTreeMap<usize, Arc<Vec<Box<[u8]>>>> {
-    if names.is_empty() {
-        return BTreeMap::new();
-    }
-    if kind == SubscriptionKind::Pattern {
+    if !names.is_empty() && names.iter().all(|name| is_everywhere(kind, name)) {
         let names = Arc::new(names);
         return (0..workers).map(|home| (home, Arc::clone(&names))).collect();
     }
     let mut homes: BTreeMap<usize, Vec<Box<[u8]>>> = BTreeMap::new();
     for name in names {
-        homes.entry(home_of(&name, workers)).or_default().push(name);
+        for home in homes_of(kind, &name, workers).iter() {
+            homes.entry(home).or_default().push(name.clone());
+        }
     }
     homes.into_iter().map(|(home, names)| (home, Arc::new(names))).collect()
 }
 
-fn is_for_events(channel: &[u8]) -> bool {
-    channel.starts_with(b"__keyspace@") || channel.starts_with(b"__keyevent@")
+fn is_everywhere(kind: SubscriptionKind, name: &[u8]) -> bool {
+    match kind {
+        SubscriptionKind::Pattern => true,
+        SubscriptionKind::Channel => {
+            name.starts_with(b"__keyspace@") || name.starts_with(b"__keyevent@")
+        }
+        SubscriptionKind::ShardChannel => false,
+    }
 }
 
 #[cfg(test)]
@@ -60,19 +59,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_channels_of_events_share_a_home() {
-        for workers in [1, 2, 3, 8] {
-            for number in 0..100 {
-                let key = format!("key:{number}");
-                assert_eq!(
-                    home_of(key.as_bytes(), workers),
-                    owner_of(slot_of(key.as_bytes()), workers)
-                );
-                for kind in ["keyspace", "keyevent"] {
-                    let channel = format!("__{kind}@{}__:{key}", number % 16);
-                    assert_eq!(home_of(channel.as_bytes(), workers), workers - 1);
-                }
-            }
+    fn the_channels_of_events_go_to_all_workers() {
+        let names = ["__keyspace@0__:key", "__keyevent@3__:set", "news"];
+        let homes =
+            by_home(SubscriptionKind::Channel, names.map(|it| it.as_bytes().into()).into(), 4);
+        assert_eq!(homes.len(), 4);
+        for (home, names) in homes {
+            assert_eq!(names.len(), 2 + usize::from(home == home_of(b"news", 4)));
         }
     }
 

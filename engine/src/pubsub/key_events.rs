@@ -1,31 +1,28 @@
 //! Publishes keyspace events in the order in which they happened.
 //!
-//! Commands do not wait for the home worker of the events' channels, which receives events from all
-//! workers. So each event gets a node-wide sequence number, by which the home sorts. The home
-//! publishes only after draining its mailbox. If one event caused another (for example through a
-//! client's next command), the cause has a lower number and is already in the mailbox.
+//! A worker sends its events straight to the workers that have subscribers for them, and commands
+//! do not wait for those. So each such event gets a node-wide sequence number, by which a receiver
+//! sorts. It delivers only after draining its mailbox. If one event caused another (for example
+//! through a client's next command), the cause has a lower number and is already in the mailbox.
 //!
 //! Source: redis.io, "Redis keyspace notifications".
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::keyspace::notify::{EventClasses, KeyEvent};
-use ringfort_core::tracking::InFlightBytes;
 use ringfort_net::Token;
 use ringfort_server::Scheduler;
 
-use super::home::home_of;
+use super::Published;
 use crate::node::Node;
 use crate::worker::Worker;
 
-/// A keyspace event with its sequence number, sent to the home worker of its channel.
-#[derive(Debug)]
+/// A keyspace event with its sequence number, at a worker that has subscribers for it.
 pub struct StampedEvent {
     stamp: u64,
-    channel: Vec<u8>,
-    message: Box<[u8]>,
-    queued: InFlightBytes,
+    event: Arc<Published>,
 }
 
 /// A worker publishes the keyspace events sent to it once this many are pending, even if its
@@ -52,15 +49,13 @@ impl<N: Node> Worker<N> {
         }
         let classes = self.keyspace().settings.notify;
         for event in std::mem::take(&mut self.keyspace_mut().events.list) {
-            let KeyEvent { database, name, key } = event;
+            let (KeyEvent { database, name, key }, mut digits) = (event, itoa::Buffer::new());
+            let (database, name) = (digits.format(database).as_bytes(), name.as_bytes());
             if classes.contains(EventClasses::KEYSPACE) {
-                let mut channel = format!("__keyspace@{database}__:").into_bytes();
-                channel.extend_from_slice(&key);
-                self.publish_at_home(channel, name.as_bytes());
+                self.route_event(&[b"__keyspace@", database, b"__:", &key].concat(), name);
             }
             if classes.contains(EventClasses::KEYEVENT) {
-                let channel = format!("__keyevent@{database}__:{name}").into_bytes();
-                self.publish_at_home(channel, &key);
+                self.route_event(&[b"__keyevent@", database, b"__:", name].concat(), &key);
             }
         }
     }
@@ -100,22 +95,31 @@ impl<N: Node> Worker<N> {
         std::mem::take(&mut self.keyspace_mut().events.list)
     }
 
-    fn publish_at_home(&mut self, channel: Vec<u8>, message: &[u8]) {
+    fn route_event(&mut self, channel: &[u8], message: &[u8]) {
+        const KIND: SubscriptionKind = SubscriptionKind::Channel;
         if self.server().workers() == 1 {
-            self.publish(SubscriptionKind::Channel, &channel, message);
+            self.publish(KIND, channel, message);
+            return;
+        }
+        self.stats_mut().pubsub_messages += 1;
+        let receivers = self.pubsub().directory.audience(KIND, channel).workers;
+        if receivers.is_empty() {
             return;
         }
         let stamp = self.shared().event_stamps.fetch_add(1, Relaxed);
-        let home = home_of(&channel, self.server().workers());
-        let queued = self.enter_backlog(&channel, message);
+        let references =
+            std::iter::repeat_n(self.queue_message(KIND, channel, message), receivers.len());
         self.pubsub_mut().are_events_backlogged |= self.is_publishing_backlogged();
-        let event = StampedEvent { stamp, channel, message: message.into(), queued };
-        self.post(home, move |worker| worker.pubsub_mut().events.push(event));
+        for (to, event) in receivers.iter().zip(references) {
+            self.post(to, move |worker| {
+                worker.pubsub_mut().events.push(StampedEvent { stamp, event })
+            });
+        }
     }
 
-    /// Publishes the keyspace events that were sent to this worker, which routes their channels, in
-    /// sequence order. Does nothing if the mailbox was not `drained` and only few are pending,
-    /// because earlier events may still be in it.
+    /// Delivers the keyspace events that were sent to this worker, in sequence order. Does nothing
+    /// if the mailbox was not `drained` and only few are pending, because earlier events may still
+    /// be in it.
     #[cold]
     pub(crate) fn publish_stamped_events(&mut self, drained: bool) {
         if !drained && self.pubsub().events.len() < EVENTS_MAX {
@@ -123,10 +127,7 @@ impl<N: Node> Worker<N> {
         }
         let mut events = std::mem::take(&mut self.pubsub_mut().events);
         events.sort_unstable_by_key(|event| event.stamp);
-        for event in events.drain(..) {
-            self.publish(SubscriptionKind::Channel, &event.channel, &event.message);
-            self.leave_backlog(event.queued);
-        }
+        events.drain(..).for_each(|stamped| self.deliver_queued(stamped.event));
         self.pubsub_mut().events = events;
     }
 }

@@ -27,11 +27,11 @@ use crate::node::Node;
 use crate::worker::{Connection, Worker};
 
 /// One worker's subscription registries and pending keyspace events.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct PubSub {
     pub directory: ChannelDirectory,
     pub subscribers: Subscribers,
-    /// Keyspace events for channels whose home is this worker, to be published in sequence order.
+    /// Keyspace events for this worker's subscribers, to be delivered in sequence order.
     events: Vec<StampedEvent>,
     /// Keyspace events are being collected, not published: see [`Worker::collect_key_events`].
     collects_events: bool,
@@ -65,6 +65,7 @@ impl PubSubFigures {
 
 /// A pub/sub message, sent from the worker that routes its channel to a worker with subscribers.
 struct Published {
+    home: usize,
     kind: SubscriptionKind,
     channel: Box<[u8]>,
     message: Box<[u8]>,
@@ -165,25 +166,37 @@ impl<N: Node> Worker<N> {
         let (home, here) = (self.server().id(), audience.workers.contains(self.server().id()));
         let others = audience.workers.len() - usize::from(here);
         if others > 0 {
-            let queued = self.enter_backlog(channel, message);
-            let published =
-                Published { kind, channel: channel.into(), message: message.into(), queued };
-            let references = std::iter::repeat_n(Arc::new(published), others);
+            let references =
+                std::iter::repeat_n(self.queue_message(kind, channel, message), others);
             for (to, published) in audience.workers.iter().filter(|to| *to != home).zip(references)
             {
-                self.post(to, move |worker| {
-                    let Published { kind, channel, message, .. } = &*published;
-                    worker.deliver_published(home, *kind, channel, message);
-                    if let Some(last) = Arc::into_inner(published) {
-                        worker.leave_backlog(last.queued);
-                    }
-                });
+                self.post(to, move |worker| worker.deliver_queued(published));
             }
         }
         if here {
             self.deliver_published(home, kind, channel, message);
         }
         audience.receivers
+    }
+
+    /// Copies a message that this worker routes. It is in the backlog until its last reference has
+    /// been passed to [`Worker::deliver_queued`].
+    fn queue_message(
+        &self,
+        kind: SubscriptionKind,
+        channel: &[u8],
+        message: &[u8],
+    ) -> Arc<Published> {
+        let (home, queued) = (self.server().id(), self.enter_backlog(channel, message));
+        Arc::new(Published { home, kind, channel: channel.into(), message: message.into(), queued })
+    }
+
+    fn deliver_queued(&mut self, published: Arc<Published>) {
+        let Published { home, kind, channel, message, .. } = &*published;
+        self.deliver_published(*home, *kind, channel, message);
+        if let Some(last) = Arc::into_inner(published) {
+            self.leave_backlog(last.queued);
+        }
     }
 
     /// Delivers a pub/sub message, routed by worker `home`, to this worker's subscribers.

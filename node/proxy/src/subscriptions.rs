@@ -195,7 +195,7 @@ impl Proxy {
             self.subscriptions.names.insert(key.clone(), NodeSubscription::default());
             self.place_subscription(&key, &self.places.nodes());
         }
-        lock(&self.shared.audience).clients.add(kind, name, HOME);
+        lock(&self.shared.audience).clients.add(kind, name, HOME, false);
         let timeout_us = self.shared.backends.timeout_ms * 1000;
         let source = self.subscriptions.names.get_mut(&key).expect("made above");
         source.users += 1;
@@ -236,7 +236,7 @@ impl Proxy {
             Some(PublisherState::Connecting) => {}
             Some(&PublisherState::Open { index }) => {
                 if !leaves {
-                    self.change_link(node, |link| link.add(kind, name, HOME));
+                    self.change_link(node, |link| link.add(kind, name, HOME, false));
                 }
                 if let Some(connection) = self.server.connection(index) {
                     connection
@@ -277,7 +277,7 @@ impl Proxy {
             if source.nodes.contains(&node) {
                 let kind = KINDS[usize::from(*kind)];
                 output.extend(encoded([words(kind)[0], name]));
-                self.change_link(node, |link| link.add(kind, name, HOME));
+                self.change_link(node, |link| link.add(kind, name, HOME, false));
                 has_names = true;
             }
         }

@@ -80,8 +80,8 @@ impl<R: Role> EventLoop<R> {
             self.maintenance.note_freeze(role);
             serve_sockets(role);
             output::close_truncated_clients(role);
-            let is_mailbox_empty = serve_mailbox(role);
             self.maintenance.run_if_due(role);
+            let is_mailbox_empty = serve_mailbox(role);
             role.server_mut().finish_due_calls();
             role.handle(ServiceEvent::Work { is_mailbox_empty });
         }

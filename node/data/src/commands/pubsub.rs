@@ -150,8 +150,10 @@ async fn tell_home(
         let from = worker.server().id();
         worker.post(home, move |worker| {
             for name in names.iter() {
+                let is_copy = kind == SubscriptionKind::Channel
+                    && home_of(name, worker.server().workers()) != home;
                 match change {
-                    Change::Join => worker.pubsub_mut().directory.add(kind, name, from),
+                    Change::Join => worker.pubsub_mut().directory.add(kind, name, from, is_copy),
                     Change::Leave => worker.pubsub_mut().directory.remove(kind, name, from),
                 }
             }
