@@ -22,20 +22,31 @@ pub struct Limits {
     bytes_max: u64,
     stall_ms: u64,
     counts_old_values: bool,
+    /// The offset up to which the log goes before the snapshot.
+    log_leads_to: u64,
 }
 
 impl Limits {
     /// The limits during an interleaved sync of `dataset_bytes`: 2 % of the dataset, but at least
     /// 8 MiB. `output_limit_bytes` is the lower of the replica's limits, if it has any.
-    pub fn for_sync(dataset_bytes: u64, output_limit_bytes: Option<u64>) -> Limits {
+    ///
+    /// The replica buffers the log from the snapshot point, `offset`. After a quarter of the
+    /// dataset's size, that grows half as fast as the snapshot, so it stays below that size.
+    pub fn for_sync(offset: u64, dataset_bytes: u64, output_limit_bytes: Option<u64>) -> Limits {
         let below_limit = output_limit_bytes.map_or(u64::MAX, |bytes| bytes / 4);
         let bytes_max = (dataset_bytes / 50).max(8 << 20).min(below_limit);
-        Limits { bytes_max, stall_ms: 250, counts_old_values: true }
+        let log_leads_to = offset + (dataset_bytes / 4).max(8 << 20);
+        Limits { bytes_max, stall_ms: 250, counts_old_values: true, log_leads_to }
     }
 
     /// The limits with `repl-throttling-enabled`: a quarter of the output limit, as in Valkey.
     pub fn for_stream(output_limit_bytes: u64) -> Limits {
-        Limits { bytes_max: output_limit_bytes / 4, stall_ms: 2000, counts_old_values: false }
+        Limits {
+            bytes_max: output_limit_bytes / 4,
+            stall_ms: 2000,
+            counts_old_values: false,
+            log_leads_to: u64::MAX,
+        }
     }
 }
 
@@ -66,11 +77,18 @@ pub struct Throttle {
     taken_bytes: u64,
     /// The unsent log that built up during a stall, and that writers need not wait for.
     tolerated_bytes: u64,
+    is_snapshot_shrinking: bool,
 }
 
 impl Throttle {
     pub fn set_limits(&mut self, limits: Option<Limits>) {
         self.limits = limits;
+    }
+
+    /// Records whether overwrites are shrinking the snapshot. Their log then replaces it, and keeps
+    /// its priority.
+    pub fn set_snapshot_shrinking(&mut self, is_shrinking: bool) {
+        self.is_snapshot_shrinking = is_shrinking;
     }
 
     /// Records that the log has been sent up to `offset`.
@@ -113,7 +131,15 @@ impl Throttle {
 
     pub fn priority(&self, produced: Produced) -> Priority {
         let is_short = produced.log_end.saturating_sub(self.offset) < SHORT_QUEUE_BYTES_MAX;
-        if is_short && self.has_old_values(produced) { Priority::Snapshot } else { Priority::Log }
+        if is_short && self.has_old_values(produced) {
+            Priority::Snapshot
+        } else if !self.is_snapshot_shrinking
+            && self.limits.is_some_and(|limits| self.offset > limits.log_leads_to)
+        {
+            Priority::MostlySnapshot
+        } else {
+            Priority::Log
+        }
     }
 }
 
@@ -125,7 +151,10 @@ mod tests {
 
     /// Returns a throttle whose limit is 10 MB, for a replica that made progress at time 0.
     fn throttle() -> Throttle {
-        Throttle { limits: Some(Limits::for_sync(500 * MB, Some(64 * MB))), ..Throttle::default() }
+        Throttle {
+            limits: Some(Limits::for_sync(0, 500 * MB, Some(64 * MB))),
+            ..Throttle::default()
+        }
     }
 
     fn check(log_end: u64, old_value_bytes: u64, now_ms: u64) -> (Pressure, Priority) {
@@ -166,7 +195,23 @@ mod tests {
 
     #[test]
     fn writers_wait_well_before_the_output_limit() {
-        assert_eq!(Limits::for_sync(500 * MB, Some(4 * MB)).bytes_max, MB);
-        assert_eq!(Limits::for_sync(0, None).bytes_max, 8 * MB);
+        assert_eq!(Limits::for_sync(0, 500 * MB, Some(4 * MB)).bytes_max, MB);
+        assert_eq!(Limits::for_sync(0, 0, None).bytes_max, 8 * MB);
+    }
+
+    #[test]
+    fn the_log_yields_once_the_replica_has_buffered_a_quarter_of_the_dataset() {
+        let mut throttle = Throttle::default();
+        throttle.set_limits(Some(Limits::for_sync(1000 * MB, 100 * MB, None)));
+        for (sent, priority) in [(1025 * MB, Priority::Log), (1026 * MB, Priority::MostlySnapshot)]
+        {
+            throttle.handle_sent(sent);
+            assert_eq!(throttle.priority(Produced { log_end: sent, old_value_bytes: 0 }), priority);
+        }
+        throttle.set_snapshot_shrinking(true);
+        assert_eq!(
+            throttle.priority(Produced { log_end: 1026 * MB, old_value_bytes: 0 }),
+            Priority::Log
+        );
     }
 }

@@ -53,6 +53,7 @@ impl Transfer {
         let (dataset_bytes, now_ms) = (cx.counted_memory_bytes(), cx.now().mono_ms());
         let mut throttle = lock(&replica.throttle);
         throttle.set_limits(Some(Limits::for_sync(
+            log.offset(),
             dataset_bytes,
             cx.server().settings().output_replica.lowest_bytes(),
         )));
@@ -73,6 +74,7 @@ impl Transfer {
 
     /// Queues the next part of the snapshot.
     pub fn add_snapshot(&self, cx: &mut impl Context, output: SnapshotOutput) {
+        lock(&self.replica.throttle).set_snapshot_shrinking(output.is_shrinking);
         let Some(address) = lock(&self.state).handle_snapshot(output) else { return };
         cx.post(address.worker, move |cx| {
             if connection_at(cx, address).is_some() {

@@ -122,6 +122,29 @@ fn overwrites_at_three_quarters_of_the_link_cost_at_most_five_percent_of_memory(
     assert_synced_once(&primary, &replica);
 }
 
+/// Regression: the log of APPENDs took most of a slow link, so the replica had to buffer more than
+/// the data's size before the snapshot ended.
+#[test]
+fn the_snapshot_ends_before_the_replica_has_buffered_as_much_log() {
+    let (primary, mut data) = filled(Server::Ours(4).start(), 100 * MB);
+    let (replica, relay) = stalled_replica(Server::Ours(2).start(), &primary, MB);
+    let mut client = primary.connect();
+    data.keys = 1000;
+    (0..150).for_each(|_| data.write_some(&mut client, &["APPEND"], MB));
+    let has_ended = || replica.info("full_sync_percent") == "100.00" || link_is_up(&replica);
+    let mut allowed = MB;
+    while !has_ended() {
+        assert!(allowed < 200 * MB, "the snapshot is at {} %", replica.info("full_sync_percent"));
+        allowed += MB / 2;
+        relay.allow(allowed);
+        eventually("the link carries its share", || {
+            (relay.forwarded() >= allowed || has_ended()).then_some(())
+        });
+    }
+    relay.allow(u64::MAX);
+    assert_synced_once(&primary, &replica);
+}
+
 #[test]
 fn a_link_that_drops_at_three_quarters_sends_little_twice() {
     let (primary, _) = filled(Server::Ours(4).start(), 400 * MB);

@@ -21,6 +21,8 @@ pub enum Priority {
     /// The usual case: the scan can wait, whereas unsent log takes memory. The snapshot still gets
     /// an eighth of the link, so that it ends whatever clients write.
     Log,
+    /// The replica has buffered much of the log already. The log gets a third of the link.
+    MostlySnapshot,
     /// Old values of changed keys are piling up. The log gets a 32nd of the link.
     Snapshot,
 }
@@ -158,6 +160,7 @@ impl Sender {
     fn write_frames(&mut self, priority: Priority, mut bytes_max: usize, outgoing: &mut Outgoing) {
         let (first, second, ratio) = match priority {
             Priority::Log => (FrameKind::Log, FrameKind::Snapshot, 7),
+            Priority::MostlySnapshot => (FrameKind::Snapshot, FrameKind::Log, 2),
             Priority::Snapshot => (FrameKind::Snapshot, FrameKind::Log, 31),
         };
         let must_yield = self.lead_bytes >= ratio * self.yielded_bytes;
@@ -281,7 +284,9 @@ mod tests {
 
     #[test]
     fn each_part_gets_its_share_of_a_saturated_link() {
-        for (priority, snapshot_frames) in [(Priority::Log, 8), (Priority::Snapshot, 62)] {
+        for (priority, snapshot_frames) in
+            [(Priority::Log, 8), (Priority::MostlySnapshot, 42), (Priority::Snapshot, 62)]
+        {
             let mut sender = sender(u64::MAX);
             let frames = (0..64).filter(|_| sender.poll_send(priority, 1000).snapshot_bytes > 0);
             assert_eq!(frames.count(), snapshot_frames, "{priority:?}");

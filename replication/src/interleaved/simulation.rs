@@ -23,7 +23,8 @@ enum Event {
 }
 
 fn event() -> impl Strategy<Value = Event> {
-    let priority = prop_oneof![Just(Priority::Log), Just(Priority::Snapshot)];
+    let priority =
+        prop_oneof![Just(Priority::Log), Just(Priority::MostlySnapshot), Just(Priority::Snapshot)];
     prop_oneof![
         6 => (1..300usize).prop_map(Event::Write),
         6 => (0..300usize).prop_map(Event::Scan),

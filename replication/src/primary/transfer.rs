@@ -215,6 +215,7 @@ mod tests {
         let mut transfer = Transfer::new(1, log.reader_at(0).unwrap(), 0, 0);
         let (pieces, consistent_at) = (vec!["rdb".into()], is_whole.then_some(0));
         transfer.handle_snapshot(SnapshotOutput {
+            is_shrinking: false,
             pieces,
             progress: Progress::COMPLETE,
             consistent_at,

@@ -29,6 +29,8 @@ pub struct Chunk {
 pub struct SnapshotOutput {
     pub pieces: Vec<Bytes>,
     pub progress: Progress,
+    /// Whether overwrites have made the snapshot omit more than one in 16 of its keys so far.
+    pub is_shrinking: bool,
     /// Set with the last bytes: the offset up to which the log must be applied to make the data
     /// consistent. That is the snapshot point, unless keys were omitted.
     pub consistent_at: Option<u64>,
@@ -98,6 +100,7 @@ pub struct Merger {
     keys_total: u64,
     /// The keys that were written or omitted so far.
     keys_done: u64,
+    keys_omitted: u64,
     has_omitted: bool,
     actions: VecDeque<MergerAction>,
 }
@@ -121,6 +124,7 @@ impl Merger {
             database: None,
             keys_total: sizes.iter().map(|size| size.keys).sum(),
             keys_done: 0,
+            keys_omitted: 0,
             has_omitted: false,
             sizes: sizes.into_iter().map(Some).collect(),
             checksum: has_checksum.then_some(0),
@@ -224,6 +228,7 @@ impl Merger {
     fn write_chunk(&mut self, Chunk { worker, part, crc }: Chunk) {
         let SnapshotPart { database, bytes, entries, omitted, .. } = part;
         self.keys_done += entries + omitted;
+        self.keys_omitted += omitted;
         self.has_omitted |= omitted > 0;
         if self.database.replace(database) != Some(database) {
             let mut select = Vec::new();
@@ -242,7 +247,8 @@ impl Merger {
     fn send(&mut self, pieces: Vec<Bytes>, consistent_at: Option<u64>) {
         self.total_bytes += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
         let progress = Progress::of(self.keys_done, self.keys_total);
-        let output = SnapshotOutput { pieces, progress, consistent_at };
+        let is_shrinking = 16 * self.keys_omitted > self.keys_done;
+        let output = SnapshotOutput { pieces, progress, is_shrinking, consistent_at };
         for (sink, _) in self.sinks.iter().enumerate().filter(|(_, it)| !it.has_failed) {
             self.actions.push_back(MergerAction::Send { sink, output: output.clone() });
         }
