@@ -7,7 +7,6 @@ use ringfort_resp::Reply;
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
 use ringfort_server::commands::run_session_command;
-use ringfort_server::session::Transaction;
 use ringfort_server::{ConnectionId, Flow, Role};
 
 use crate::node::Node;
@@ -70,7 +69,7 @@ impl<N: Node> Worker<N> {
                 if connection.session().in_transaction() {
                     return Err(Error::NESTED_MULTI);
                 }
-                connection.session_mut().transaction = Some(Transaction::default());
+                connection.session_mut().transaction = Some(Box::default());
                 connection.reply().ok();
             }
             Discard => {

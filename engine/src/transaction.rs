@@ -76,7 +76,7 @@ pub fn exec<N: Node>(
     }
     let is_task = |spec: &Spec| matches!(spec.handler, Handler::Node(_) | Handler::Script(_));
     if transaction.queued.iter().any(|it| is_task(it.spec)) {
-        return start(worker, index, connection, command, transaction, room.is_err());
+        return start(worker, index, connection, command, *transaction, room.is_err());
     }
     let watched = watched_stripes(connection);
     let mut stripes = watched;

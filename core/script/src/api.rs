@@ -139,14 +139,16 @@ fn read_command(stack: &mut Stack, args: &mut OwnedArgs) -> Result<(), &'static 
     }
     let mut bytes = 0;
     for at in 1..=stack.top() {
-        bytes += stack.bytes(at).map_or(0, <[u8]>::len);
-        if bytes > BYTES_MAX {
-            return Err("Lua redis lib command arguments are too long");
-        }
-        match stack.kind(at) {
-            LuaType::String => args.push(stack.bytes(at).unwrap_or_default()),
-            LuaType::Number => args.push(&score::format(stack.number(at).unwrap_or_default())),
-            _ => return Err("Lua redis lib command arguments must be strings or integers"),
+        if let Some(text) = stack.bytes(at) {
+            bytes += text.len();
+            if bytes > BYTES_MAX {
+                return Err("Lua redis lib command arguments are too long");
+            }
+            args.push(text);
+        } else if stack.kind(at) == LuaType::Number {
+            args.push(&score::format(stack.number(at).unwrap_or_default()));
+        } else {
+            return Err("Lua redis lib command arguments must be strings or integers");
         }
     }
     Ok(())

@@ -125,7 +125,8 @@ struct LuaStateData {
     kept: [u64; KEPT],
 }
 
-const ALIGN: usize = 16;
+/// The alignment that Lua needs: that of a number or a pointer.
+const ALIGN: usize = 8;
 
 fn layout(bytes: usize) -> Layout {
     Layout::from_size_align(bytes, ALIGN).expect("size was checked or allocated before")
@@ -140,16 +141,18 @@ unsafe extern "C" fn allocate(
     // SAFETY: `LuaState::new` passed this pointer to Lua, and it stays valid as long as the state.
     // No other reference to it exists while Lua calls the allocator.
     let memory = unsafe { &mut *memory.cast::<LuaStateData>() };
+    if old.is_null() && new_bytes == 0 {
+        // Lua frees the absent parts of each table.
+        return old;
+    }
     let old_bytes = if old.is_null() { 0 } else { old_bytes };
     // Count as the heap does, or its rounding would count against `maxmemory`.
     let counted =
         |block: usize, bytes| if bytes == 0 { 0 } else { counted_bytes(block, layout(bytes)) };
     let other_bytes = memory.used_bytes - counted(old.addr(), old_bytes);
     if new_bytes == 0 {
-        if old_bytes > 0 {
-            // SAFETY: Lua only frees blocks from this allocator, and passes their original size.
-            unsafe { dealloc(old.cast(), layout(old_bytes)) };
-        }
+        // SAFETY: Lua only frees blocks from this allocator, and passes their original size.
+        unsafe { dealloc(old.cast(), layout(old_bytes)) };
         memory.used_bytes = other_bytes;
         return std::ptr::null_mut();
     }

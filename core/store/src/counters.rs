@@ -28,6 +28,30 @@ pub(super) struct StripeCounters {
     earliness: AtomicU64,
 }
 
+/// The sums of several stripes' [`StripeCounters`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DatabaseTotals {
+    pub len: usize,
+    pub expiring: usize,
+    pub entry_bytes: usize,
+    pub table_bytes: usize,
+    pub field_expiries: usize,
+    pub own_expiries: usize,
+}
+
+impl DatabaseTotals {
+    pub(super) fn with(self, stripe: &StripeCounters) -> DatabaseTotals {
+        DatabaseTotals {
+            len: self.len + stripe.len.get(),
+            expiring: self.expiring + stripe.expiring.get(),
+            entry_bytes: self.entry_bytes + stripe.entry_bytes.get(),
+            table_bytes: self.table_bytes + stripe.table_bytes.get(),
+            field_expiries: self.field_expiries + stripe.field_expiries.get(),
+            own_expiries: self.own_expiries + stripe.own_expiries.get(),
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct StripeCounter(AtomicUsize);
 

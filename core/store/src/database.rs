@@ -26,6 +26,7 @@ use super::table::{TableLocation, part_with};
 use crate::Fingerprint;
 use crate::Hasher;
 use crate::Key;
+use crate::counters::DatabaseTotals;
 use crate::random::below;
 
 /// How a write changes the key's expiry time.
@@ -248,15 +249,14 @@ impl Database {
         self.stripes.own_sums().map(|sums| sums.field_expiries.get()).sum()
     }
 
+    /// Returns the counts of the owned stripes, from one pass over them.
+    pub fn totals(&self) -> DatabaseTotals {
+        self.stripes.own_sums().fold(DatabaseTotals::default(), DatabaseTotals::with)
+    }
+
     /// Returns the number of streams that need RDB 14, in the stripes that this worker owns.
     pub fn extended_streams(&self) -> usize {
         self.stripes.own_sums().map(|sums| sums.extended_streams.get()).sum()
-    }
-
-    /// Returns the number of keys that this replica must expire itself, because its own clients set
-    /// their TTL and the primary does not know them.
-    pub fn own_expiries(&self) -> usize {
-        self.stripes.own_sums().map(|sums| sums.own_expiries.get()).sum()
     }
 
     // --- Access by key ---

@@ -58,7 +58,7 @@ pub mod values;
 
 pub use buckets::HomeBucket;
 pub use capture::{CaptureOptions, SnapshotPart};
-pub use counters::{swap_thread_dataset_bytes, thread_dataset_bytes};
+pub use counters::{DatabaseTotals, swap_thread_dataset_bytes, thread_dataset_bytes};
 pub use database::{Database, Databases, EntryLocation, Expiry, OldAccess, PreviousKeyState};
 pub use detached::DetachedTables;
 pub use entry::{EntryRef, OwnedEntry, PackedMut, ValueMut};

@@ -93,12 +93,10 @@ pub fn digest(text: &[u8]) -> Digest {
 /// Parses a SHA-1 digest from 40 hexadecimal digits.
 pub fn read_digest(text: &[u8]) -> Option<Digest> {
     let text: &[u8; 40] = text.try_into().ok()?;
-    let digit = |byte: u8| (byte as char).to_digit(16).map(|digit| digit as u8);
-    let mut digest = [0; 20];
-    for (byte, pair) in digest.iter_mut().zip(text.chunks_exact(2)) {
-        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
-    }
-    Some(digest)
+    // Without branches, so that it is vectorized.
+    let digits = text.map(|byte| (byte & 15) + 9 * (byte >> 6));
+    let is_valid = text.iter().fold(true, |is_valid, byte| is_valid & byte.is_ascii_hexdigit());
+    is_valid.then(|| std::array::from_fn(|at| digits[2 * at] << 4 | digits[2 * at + 1]))
 }
 
 pub fn write_digest(digest: &Digest) -> String {

@@ -8,7 +8,6 @@ use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
-use ringfort_server::session::Transaction;
 use ringfort_server::{ConnectionId, Flow, Role, commands, start_task};
 
 use super::{
@@ -106,7 +105,7 @@ impl Proxy {
                 if connection.session().in_transaction() {
                     return Err(Error::NESTED_MULTI);
                 }
-                connection.session_mut().transaction = Some(Transaction::default());
+                connection.session_mut().transaction = Some(Box::default());
             }
             Discard => {
                 if connection.session_mut().transaction.take().is_none() {

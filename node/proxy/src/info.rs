@@ -226,7 +226,7 @@ fn server(proxy: &Proxy, text: &mut String) {
     };
     info::write_process(text, &process);
     fields!(text,
-        "availability_zone": config.valkey.availability_zone,
+        "availability_zone": config.valkey.availability_zone.to_string(),
         "ringfort_version": RINGFORT_VERSION,
         "ringfort_role": "proxy",
     );

@@ -12,7 +12,7 @@ use crate::role::operations::Role;
 use crate::role::server::Server;
 
 /// Validates a name for CLIENT SETNAME: it must be printable ASCII without spaces.
-pub fn checked_name(name: &[u8]) -> Result<String, Error> {
+pub fn checked_name(name: &[u8]) -> Result<Box<str>, Error> {
     printable(name).ok_or(Error::new(
         "ERR Client names cannot contain spaces, newlines or special characters.",
     ))
@@ -20,9 +20,9 @@ pub fn checked_name(name: &[u8]) -> Result<String, Error> {
 
 /// Returns `text` as a string if it is printable ASCII without spaces, and so safe in a CLIENT LIST
 /// line.
-fn printable(text: &[u8]) -> Option<String> {
+fn printable(text: &[u8]) -> Option<Box<str>> {
     let fits = text.iter().all(|byte| (b'!'..=b'~').contains(byte));
-    fits.then(|| String::from_utf8_lossy(text).into_owned())
+    fits.then(|| String::from_utf8_lossy(text).into())
 }
 
 /// Parses argument 2 of a CLIENT subcommand as ON (true) or OFF (false). Anything else is a syntax

@@ -99,7 +99,7 @@ async fn entries<R: Role>(client: &Client<R>, kind: CommandLogKind) -> Vec<Comma
         let known = on_all_workers(&client.worker, move |worker: &mut R| {
             let addresses = unknown.iter().filter_map(|id| {
                 let connection = worker.server_mut().connections_mut().client(*id)?;
-                Some((*id, connection.peer().to_owned(), connection.session().name.clone()))
+                Some((*id, connection.peer().to_owned(), connection.session().name.to_string()))
             });
             addresses.collect::<Vec<_>>()
         })

@@ -40,7 +40,7 @@ impl<R: Peers> Connection<R> {
             waiting: InFlightBytes::default(),
             sending: InFlightBytes::default(),
         };
-        Arc::clone(&self.invalidations_mut().get_or_insert_with(new).inbox)
+        Arc::clone(&self.invalidations_mut().get_or_insert_with(|| Box::new(new())).inbox)
     }
 
     /// Writes pending client tracking invalidations ahead of the next reply. The role calls this

@@ -96,16 +96,16 @@ pub struct Session {
     /// The connection's ACL user if it has restrictions, otherwise `None`. The ACL check for an
     /// unrestricted user is then a single comparison.
     restricted_user: Option<Arc<User>>,
-    pub transaction: Option<Transaction>,
+    pub transaction: Option<Box<Transaction>>,
     pub watched: WatchedKeys,
     pub reply_mode: ReplyMode,
     pub caller: Caller,
     pub no_evict: bool,
     /// CLIENT CAPA redirect: a replica outside a cluster refers this client to its primary.
     pub follows_redirects: bool,
-    pub name: String,
-    pub library_name: String,
-    pub library_version: String,
+    pub name: Box<str>,
+    pub library_name: Box<str>,
+    pub library_version: Box<str>,
     /// The number of channel and pattern subscriptions. Shard channels are counted separately.
     pub subscriptions: usize,
     /// How many of the client's Pub/Sub subscriptions are to patterns.
@@ -185,7 +185,7 @@ impl Session {
     /// Heap bytes of the commands queued since MULTI.
     #[inline]
     pub fn queued_bytes(&self) -> usize {
-        self.transaction.as_ref().map_or(0, Transaction::memory_bytes)
+        self.transaction.as_deref().map_or(0, Transaction::memory_bytes)
     }
 
     /// Returns the queued commands if `spec` is EXEC, and otherwise none.

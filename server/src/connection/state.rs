@@ -75,7 +75,7 @@ pub struct Connection<R: Peers> {
     /// Pushes held back until a reply is written, so that a subscription is confirmed before its
     /// first message.
     held_pushes: Option<Vec<u8>>,
-    invalidations: Option<Invalidations>,
+    invalidations: Option<Box<Invalidations>>,
     wait: Wait,
     /// Whether a task has ended while further input was waiting.
     follows_task: bool,
@@ -94,8 +94,8 @@ pub struct Connection<R: Peers> {
     is_receiving_paused: bool,
     /// The client has connected to its worker's own port, so it never moves to another worker.
     is_bound: bool,
-    peer: String,
-    local: String,
+    peer: Box<str>,
+    local: Box<str>,
     file: i32,
     /// When the connection was created, in monotonic milliseconds.
     created_ms: u64,
@@ -111,8 +111,8 @@ pub struct Connection<R: Peers> {
     over_soft_limit_since_ms: Option<u64>,
     last_command: &'static str,
     kind: ConnectionKind<R>,
-    /// The command (`sync` or `psync`) with which the connection became a replica, if it did.
-    synced_by: &'static str,
+    /// Whether the connection became a replica with PSYNC, and not with SYNC.
+    has_used_psync: bool,
     /// While the client is blocked, the ID of the one-shot wait that CLIENT UNBLOCK completes.
     /// `unblocked` records how the wait was ended.
     blocked_on: Option<u64>,
@@ -171,8 +171,8 @@ impl<R: Peers> Connection<R> {
             has_ended: false,
             is_receiving_paused: false,
             is_bound: false,
-            peer,
-            local,
+            peer: peer.into(),
+            local: local.into(),
             file,
             created_ms: now_ms,
             active_ms: now_ms,
@@ -181,7 +181,7 @@ impl<R: Peers> Connection<R> {
             over_soft_limit_since_ms: None,
             last_command: "NULL",
             kind: ConnectionKind::Client,
-            synced_by: "",
+            has_used_psync: false,
             blocked_on: None,
             unblocked: None,
             has_written: false,
@@ -423,11 +423,11 @@ impl<R: Peers> Connection<R> {
 
     #[inline]
     pub(crate) fn invalidations(&self) -> Option<&Invalidations> {
-        self.invalidations.as_ref()
+        self.invalidations.as_deref()
     }
 
     #[inline]
-    pub(crate) fn invalidations_mut(&mut self) -> &mut Option<Invalidations> {
+    pub(crate) fn invalidations_mut(&mut self) -> &mut Option<Box<Invalidations>> {
         &mut self.invalidations
     }
 
@@ -444,12 +444,12 @@ impl<R: Peers> Connection<R> {
     /// Turns a client into a replica that has sent `command`, which is `sync` or `psync`.
     pub fn become_replica(&mut self, command: &'static str) {
         self.kind.become_replica();
-        self.synced_by = command;
+        self.has_used_psync = command == "psync";
     }
 
     #[inline]
     pub(crate) fn synced_by(&self) -> &'static str {
-        self.synced_by
+        if self.has_used_psync { "psync" } else { "sync" }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The text format of INFO: fields, titles and the selection of sections.
 
-use std::fmt::{Display, Write};
+use std::fmt::{Arguments, Write};
 
 use ringfort_resp::args::Args;
 
@@ -12,19 +12,60 @@ macro_rules! fields {
     };
 }
 
-/// Appends a `name:value` line. Control characters are replaced, so that a value such as a host or
-/// file name cannot inject another field.
-pub fn write_field(text: &mut String, name: &str, value: &dyn Display) {
+/// Appends a `name:value` line.
+pub fn write_field(text: &mut String, name: &str, value: &dyn FieldValue) {
     text.push_str(name);
     text.push(':');
-    let start = text.len();
-    let _ = write!(text, "{value}");
-    let is_printable = text.as_bytes()[start..].iter().all(|byte| (b' '..=b'~').contains(byte));
-    if !is_printable {
-        let value = text.split_off(start);
-        text.push_str(&value.replace(char::is_control, "_"));
-    }
+    value.write_to(text);
     text.push_str("\r\n");
+}
+
+/// The value of a field. Most are integers, for which `Display` takes three times as long.
+pub trait FieldValue {
+    fn write_to(&self, text: &mut String);
+}
+
+macro_rules! integer_values {
+    ($($integer:ty),*) => {$(
+        impl FieldValue for $integer {
+            fn write_to(&self, text: &mut String) {
+                text.push_str(itoa::Buffer::new().format(*self));
+            }
+        }
+    )*};
+}
+
+integer_values!(u8, u16, u32, u64, usize, i32, i64);
+
+/// Replaces control characters, so that a value such as a host or file name cannot inject another
+/// field.
+impl FieldValue for Arguments<'_> {
+    fn write_to(&self, text: &mut String) {
+        let start = text.len();
+        let _ = text.write_fmt(*self);
+        if !text.as_bytes()[start..].iter().all(|byte| (b' '..=b'~').contains(byte)) {
+            let value = text.split_off(start);
+            text.push_str(&value.replace(char::is_control, "_"));
+        }
+    }
+}
+
+impl FieldValue for str {
+    fn write_to(&self, text: &mut String) {
+        format_args!("{self}").write_to(text);
+    }
+}
+
+impl FieldValue for String {
+    fn write_to(&self, text: &mut String) {
+        self.as_str().write_to(text);
+    }
+}
+
+impl<T: FieldValue + ?Sized> FieldValue for &T {
+    fn write_to(&self, text: &mut String) {
+        T::write_to(self, text);
+    }
 }
 
 /// Returns whether the arguments of INFO select `section`: they name it, are `default`, `all` or

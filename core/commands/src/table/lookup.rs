@@ -131,7 +131,11 @@ pub fn find(audience: ProcessRole, args: &Args) -> Option<&'static Spec> {
 impl Spec {
     /// Looks up a subcommand by name, ignoring case.
     pub fn subcommand(&self, name: &[u8]) -> Option<&'static Spec> {
-        self.subcommands().iter().find(|sub| sub.last_name().as_bytes().eq_ignore_ascii_case(name))
+        // A subcommand's name is this one's, a bar, and its own.
+        let start = self.name.len() + 1;
+        self.subcommands()
+            .iter()
+            .find(|sub| sub.name.as_bytes()[start..].eq_ignore_ascii_case(name))
     }
 
     /// Returns whether `name` is this command's name, ignoring case. The caller has already checked

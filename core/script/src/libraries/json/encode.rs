@@ -206,7 +206,7 @@ impl Encoder {
             stack.afford(self.json.len() + rest.len())?;
         }
         self.json.push(b'"');
-        while let Some(length) = rest.iter().position(|byte| IS_ESCAPED[usize::from(*byte)]) {
+        while let Some(length) = first_escaped(rest) {
             self.steps += 1;
             stack.spend(self.steps, self.json.len())?;
             self.json.extend_from_slice(&rest[..length]);
@@ -227,19 +227,18 @@ impl Encoder {
     }
 }
 
-const IS_ESCAPED: [bool; 256] = {
-    let mut is_escaped = [false; 256];
-    let mut byte = 0;
-    while byte < 0x20 {
-        is_escaped[byte] = true;
-        byte += 1;
-    }
-    is_escaped[b'"' as usize] = true;
-    is_escaped[b'\\' as usize] = true;
-    is_escaped[b'/' as usize] = true;
-    is_escaped[0x7F] = true;
-    is_escaped
-};
+fn is_escaped(byte: u8) -> bool {
+    (byte < 0x20) | (byte == b'"') | (byte == b'\\') | (byte == b'/') | (byte == 0x7F)
+}
+
+/// Returns the position of the first byte that a JSON string must escape.
+fn first_escaped(text: &[u8]) -> Option<usize> {
+    // Without branches in a chunk, so that it is vectorized.
+    let is_plain =
+        |chunk: &&[u8; 16]| !chunk.iter().fold(false, |any, byte| any | is_escaped(*byte));
+    let plain = 16 * text.as_chunks().0.iter().take_while(is_plain).count();
+    text[plain..].iter().position(|byte| is_escaped(*byte)).map(|at| plain + at)
+}
 
 fn refuse(stack: &Stack, at: i32, why: &str) -> LuaError {
     LuaError::new(format!("Cannot serialise {}: {why}", stack.kind_name(at)))

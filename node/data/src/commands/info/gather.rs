@@ -10,6 +10,7 @@ use ringfort_server::command_stats::CommandStats;
 use ringfort_server::tasks::{Steps, call_on, tasks_on_all_workers};
 use ringfort_server::{METERS, ServerStats};
 use ringfort_store::Database;
+use ringfort_store::DatabaseTotals;
 
 use crate::commands::control_thread;
 use crate::worker::{Connection, Worker, WorkerHandle};
@@ -28,13 +29,13 @@ pub struct DatabaseSummary {
 }
 
 impl DatabaseSummary {
-    fn of(database: &Database, now: i64) -> Self {
-        let expires = database.expiring_len();
+    fn of(database: &Database, totals: &DatabaseTotals, now: i64) -> Self {
+        let expires = totals.expiring;
         DatabaseSummary {
-            keys: database.len(),
+            keys: totals.len,
             expires,
-            with_field_expiries: database.field_expiries(),
-            table_bytes: database.table_bytes(),
+            with_field_expiries: totals.field_expiries,
+            table_bytes: totals.table_bytes,
             ttl_sum_ms: match expires {
                 0 => 0.0,
                 _ => average_ttl_ms(database, now) * expires as f64,
@@ -207,11 +208,12 @@ impl Summary {
     }
 
     fn add_database(&mut self, database: &Database, now: i64) {
-        let summary = DatabaseSummary::of(database, now);
+        let totals = database.totals();
+        let summary = DatabaseSummary::of(database, &totals, now);
         self.databases.push(summary);
         self.workers[0].keys += summary.keys;
-        self.dataset_bytes += database.entry_bytes() + summary.table_bytes;
-        self.own_expiries += database.own_expiries();
+        self.dataset_bytes += totals.entry_bytes + summary.table_bytes;
+        self.own_expiries += totals.own_expiries;
     }
 
     fn add_connection(&mut self, connection: &Connection) {

@@ -169,7 +169,7 @@ impl Info<'_> {
             has_several_workers: self.worker.server().workers() > 1,
         };
         info::write_process(text, &process);
-        fields!(text, "availability_zone": self.config.valkey.availability_zone);
+        fields!(text, "availability_zone": self.config.valkey.availability_zone.to_string());
         if let Some(deadline_ms) = lock(&self.worker.node().shared.shutdown).deadline_ms {
             let left_ms = deadline_ms.saturating_sub(self.worker.server().now().mono_ms());
             fields!(text, "shutdown_in_milliseconds": left_ms);
