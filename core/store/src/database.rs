@@ -492,6 +492,16 @@ impl Database {
         old
     }
 
+    /// Like [`Database::insert`], for the entries of a snapshot. Ringfort's, and those of a cluster,
+    /// arrive slot by slot, so each table can start at about its final size.
+    pub fn insert_loaded(&mut self, key: &Key<'_>, entry: OwnedEntry) -> Option<OwnedEntry> {
+        let (data, beside) = self.stripe_mut(key.slot);
+        data.stripe.reserve_like_neighbors(beside.sums, key.slot);
+        let old = data.insert(beside, key, entry);
+        self.stripes.tell(key.slot);
+        old
+    }
+
     /// Removes a key's entry and returns it.
     pub fn remove(&mut self, key: &Key<'_>) -> Option<OwnedEntry> {
         let (data, beside) = self.used_stripe_mut(key.slot)?;

@@ -7,7 +7,8 @@ use std::ptr::{self, NonNull};
 use ringfort_collections::defrag::Mover;
 
 use super::buckets::{
-    BucketAddress, Buckets, EXPIRES, POINTER, WORDS, Word, WordLocation, bucket_counts, capacity,
+    BucketAddress, Buckets, ENTRIES_MAX, EXPIRES, POINTER, WORDS, Word, WordLocation,
+    bucket_counts, capacity,
 };
 use super::entry::{EntryRef, OwnedEntry};
 use super::prefetch::{LINE_BYTES, prefetch};
@@ -42,6 +43,14 @@ impl Segment {
     #[inline]
     pub(super) fn eligible(&self, expiring_only: bool) -> usize {
         if expiring_only { self.expiring() } else { self.len() }
+    }
+
+    /// Gives an empty segment the buckets for `len` entries, or as many as it can have.
+    pub(super) fn reserve(&mut self, len: usize) {
+        let enough = bucket_counts().find(|&count| capacity(count) >= len.min(ENTRIES_MAX));
+        if let (0, Some(count)) = (self.len, enough) {
+            self.buckets = Buckets::new(count);
+        }
     }
 
     /// Returns the bytes used by a hash table segment's bucket array, excluding its entries.

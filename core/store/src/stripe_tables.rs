@@ -117,6 +117,16 @@ impl StripeTables {
         result
     }
 
+    /// Sizes a slot's table like those of the two slots before it, if it is still empty.
+    #[inline]
+    pub(super) fn reserve_like_neighbors(&mut self, sums: &StripeCounters, slot: Slot) {
+        let place = slot.place_in_stripe();
+        if self.is_per_slot() && place >= 2 && self.tables[place].len() == 0 {
+            let len = self.tables[place - 1].len().min(self.tables[place - 2].len());
+            self.change(sums, place, |table| table.reserve(len));
+        }
+    }
+
     /// Returns the number of hash tables that a stripe must be rebuilt with before an insertion
     /// (one, or one per slot), or `None` if its current tables are sufficient.
     #[inline]

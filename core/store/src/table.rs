@@ -97,6 +97,13 @@ impl SlotTable {
         SlotTable(TableForm::Single(Segment::new()))
     }
 
+    /// Sizes an empty table for `len` entries.
+    pub(super) fn reserve(&mut self, len: usize) {
+        if let TableForm::Single(segment) = &mut self.0 {
+            segment.reserve(len);
+        }
+    }
+
     #[inline]
     pub(super) fn len(&self) -> usize {
         match &self.0 {

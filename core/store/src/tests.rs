@@ -595,3 +595,22 @@ fn table_of_a_million_small_entries_costs_under_12_bytes_each() {
     let table_bytes = database.table_bytes() as f64 / database.len() as f64;
     assert!(table_bytes < 12.0, "{table_bytes} bytes of table per entry");
 }
+
+#[test]
+fn a_snapshot_loads_into_tables_of_the_usual_size() {
+    let (hasher, mut original, mut loaded) = (Hasher::new(SEED), database(), database());
+    let names = (0..).map(|number| format!("key:{number}").into_bytes());
+    for name in names.filter(|name| slot_of(name).stripe() == 0).take(10_000) {
+        original.set_string(&hasher.key(&name), b"v", Expiry::Clear, 0);
+    }
+    let mut names = Vec::new();
+    original.for_each(|entry| names.push(entry.key().to_vec()));
+    names.sort_by_key(|name| (slot_of(name).place_in_stripe(), name.clone()));
+    for name in &names {
+        let entry = OwnedEntry::string(name, b"v", None, 0);
+        assert!(loaded.insert_loaded(&hasher.key(name), entry).is_none());
+    }
+    assert!(names.iter().all(|name| loaded.get(&hasher.key(name)).is_some()));
+    let (usual, bytes) = (original.table_bytes(), loaded.table_bytes());
+    assert!(bytes < usual + usual / 20, "{bytes} bytes instead of {usual}");
+}

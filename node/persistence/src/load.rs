@@ -385,7 +385,7 @@ impl Loader {
                 BatchValue::LongString(bytes)
             }
             StoredValue::String(bytes) => {
-                batch.bytes.extend_from_slice(&bytes);
+                ringfort_resp::copy::extend(&mut batch.bytes, &bytes);
                 BatchValue::String(bytes.len() as u32)
             }
             StoredValue::Integer(number) => BatchValue::Integer(number),
@@ -452,7 +452,7 @@ impl LoadTarget {
                 OwnedEntry::collection(key, collection, expire_at, access)
             }
         };
-        if database.insert(hashed, entry).is_some() {
+        if database.insert_loaded(hashed, entry).is_some() {
             self.duplicates += 1;
         }
     }
