@@ -34,11 +34,16 @@ pub struct Plan {
     pub commands: u64,
     /// The database that the stream has selected at the plan's end.
     pub database: usize,
+    /// Whether the last share is for the worker that plans. It has half as many stripes.
+    pub has_own_share: bool,
 }
 
 impl Plan {
     pub fn share_of(&self, stripe: usize) -> usize {
-        stripe % self.shares.len()
+        match self.has_own_share {
+            true => stripe % (2 * self.shares.len() - 1) / 2,
+            false => stripe % self.shares.len(),
+        }
     }
 }
 
@@ -70,8 +75,15 @@ impl Planner {
     /// of the node's `databases`.
     pub fn new(shares: usize, database: usize, databases: usize) -> Planner {
         let (shares, stripes) = ((0..shares).map(|_| Vec::new()).collect(), NumberSet::default());
-        let plan = Plan { shares, stripes, bytes: 0, commands: 0, database };
+        let plan = Plan { shares, stripes, bytes: 0, commands: 0, database, has_own_share: false };
         Planner { plan, databases, has_ended: false, unit: Vec::new() }
+    }
+
+    /// Adds a share for the worker that plans. Call it before [`Planner::extend`].
+    pub fn with_own_share(mut self) -> Planner {
+        self.plan.shares.push(Vec::new());
+        self.plan.has_own_share = true;
+        self
     }
 
     /// Extends the plan. `input` starts with the input of the earlier calls.

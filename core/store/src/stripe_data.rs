@@ -292,7 +292,8 @@ impl StripeData {
     /// expires. `is_own` is true if the write came from one of its own clients. See
     /// [`super::Database::note_own_expiry`].
     pub(super) fn note_own_expiry(&mut self, sums: &StripeCounters, key: &Key<'_>, is_own: bool) {
-        let expire_at = self.find(key).and_then(|(_, entry)| entry.expire_at()).filter(|_| is_own);
+        let expire_at =
+            if is_own { self.find(key).and_then(|(_, it)| it.expire_at()) } else { None };
         if expire_at.is_some() || self.stripe.due_keys.is_some() {
             let own_expiries = &mut self.stripe.due_keys.get_or_insert_default().own_expiries;
             own_expiries.set(key.bytes, expire_at);

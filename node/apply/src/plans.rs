@@ -1,4 +1,4 @@
-//! Applies a [`Plan`] on the other workers, while all of its stripes are locked.
+//! Applies a [`Plan`] on several workers, while all of its stripes are locked.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -33,7 +33,9 @@ pub fn is_order_free(cx: &impl Context) -> bool {
 }
 
 pub fn new_planner(cx: &impl Context, database: usize) -> Planner {
-    Planner::new(cx.workers() - 1, database, cx.settings().databases)
+    let planner = Planner::new(cx.workers() - 1, database, cx.settings().databases);
+    // Planning a SET takes about half as long as applying it, so three helpers keep a planner busy.
+    if cx.workers() <= 3 { planner.with_own_share() } else { planner }
 }
 
 /// Applies `plan`, whose stripes are `locked`. An error becomes this worker's
@@ -42,12 +44,20 @@ pub async fn run_plan<C: Context>(cx: &Handle<C>, plan: Plan, locked: &TaskGuard
     let (loan, commands, plan) = (locked.loan(), plan.commands, Arc::new(plan));
     let (planner, now) = (cx.borrow().id(), cx.borrow().now().wall_ms);
     cx.borrow().stream().shared.parallel_commands.fetch_add(commands, Relaxed);
-    let apply = move |cx: &mut C| {
+    let own = async {
+        // The others have their messages by now. Wake them before the end of this iteration.
+        let cx = &mut *cx.borrow_mut();
+        (0..cx.workers()).filter(|id| *id != planner).for_each(|id| cx.waker_of(id).wake());
+        apply_share(cx, &plan, plan.has_own_share.then(|| plan.shares.len() - 1)?, &loan, now)
+    };
+    let (their_plan, their_loan) = (Arc::clone(&plan), loan.clone());
+    let theirs = on_all_workers(cx, move |cx: &mut C| {
         // The shares are numbered like the workers, without the one that has planned.
         let share = (cx.id() != planner).then(|| cx.id() - usize::from(cx.id() > planner))?;
-        apply_share(cx, &plan, share, &loan, now)
-    };
-    if let Some(failure) = on_all_workers(cx, apply).await.into_iter().flatten().next() {
+        apply_share(cx, &their_plan, share, &their_loan, now)
+    });
+    let (theirs, own) = futures_util::future::join(theirs, own).await;
+    if let Some(failure) = theirs.into_iter().flatten().next().or(own) {
         note_failed_plan(&mut *cx.borrow_mut(), failure, commands);
         // Wait for the reads that were admitted before the failure, and have yet to find the locks.
         on_all_workers(cx, |_| ()).await;

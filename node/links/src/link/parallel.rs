@@ -1,6 +1,6 @@
 //! Spreads the primary's stream over the other workers while the link's own worker cannot keep up.
 //!
-//! That worker then only parses and [plans]. A plan runs as the link's task, like one long command:
+//! That worker then mostly parses and [plans]. A plan runs as the link's task, like one long command:
 //! it enters the log, and is acknowledged, only as a whole. Meanwhile the next plan is built from
 //! the input that arrives.
 
@@ -112,8 +112,6 @@ pub fn start_plan<C: Context>(
 async fn run_plan(client: Client<impl Context>, plan: Plan) -> Vec<u8> {
     let locked = lock(&client.worker, plan.stripes).await;
     let planning = async {
-        // Wake the other workers now, not at the end of this iteration.
-        client.worker.borrow_mut().server_mut().mailbox_mut().flush();
         client.with_connection(|_, connection| set_dispatching(connection, false));
         // This plans ahead, and receives again.
         input::resumed(&mut *client.worker.borrow_mut(), client.index);
