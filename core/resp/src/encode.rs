@@ -20,7 +20,7 @@ pub fn write_command<'p>(
 #[inline(always)]
 pub fn push_argument(out: &mut Vec<u8>, argument: &[u8]) {
     push_line(out, b'$', argument.len());
-    out.extend_from_slice(argument);
+    crate::copy::extend(out, argument);
     out.extend_from_slice(b"\r\n");
 }
 

@@ -6,6 +6,7 @@
 //! and error texts match a running Redis 7.
 
 pub mod args;
+pub mod copy;
 pub mod encode;
 pub mod error;
 pub mod frame;

@@ -143,7 +143,7 @@ impl<'a> Reply<'a> {
             return;
         }
         self.head(b'$', bytes.len());
-        self.out.extend_from_slice(bytes);
+        crate::copy::extend(self.out, bytes);
         self.out.extend_from_slice(b"\r\n");
     }
 

@@ -178,7 +178,7 @@ impl PropagatedCommands {
 
     #[inline(never)]
     fn append_frame(&mut self, db: usize, frame: &[u8]) {
-        self.bytes.extend_from_slice(frame);
+        ringfort_resp::copy::extend(&mut self.bytes, frame);
         self.ends.push((db as u32, Targets::BOTH, self.bytes.len()));
     }
 

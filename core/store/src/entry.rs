@@ -66,7 +66,7 @@ impl Content<'_> {
         if fits_inline(key_bytes, bytes.len()) {
             Content::Inline(bytes)
         } else {
-            Content::Large(Arc::new(bytes.to_vec()))
+            Content::Large(Arc::new(ringfort_resp::copy::to_vec(bytes)))
         }
     }
 

@@ -15,6 +15,8 @@ use std::ops::Range;
 use std::sync::atomic::AtomicU64 as Counter;
 use std::sync::{Arc, OnceLock};
 
+use ringfort_resp::copy::PIECE_BYTES;
+
 use super::commit::CommittedEnd;
 use super::sync::{AtomicU64, Ordering, PAGE_BYTES, Page};
 
@@ -115,7 +117,7 @@ impl Reservation {
                 self.block = self.block.next.get().expect("a reserved block is linked").clone();
             }
             let at = (self.written - self.block.start) as usize;
-            let (now, later) = bytes.split_at(bytes.len().min(PAGE_BYTES - at));
+            let (now, later) = bytes.split_at(bytes.len().min(PAGE_BYTES - at).min(PIECE_BYTES));
             // SAFETY: the bytes are in this reservation's range, which no other one overlaps. The
             // committed end passes it only after `commit` has consumed the reservation.
             unsafe { self.block.page.write(at, now) };

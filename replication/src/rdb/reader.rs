@@ -92,7 +92,7 @@ impl Reader {
                 self.buffer.shrink_to(unread_bytes + bytes.len());
             }
         }
-        self.buffer.extend_from_slice(bytes);
+        ringfort_resp::copy::extend(&mut self.buffer, bytes);
     }
 
     /// Parses and returns the next RDB item, or `None` if more bytes are needed or the RDB has

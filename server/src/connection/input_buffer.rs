@@ -25,7 +25,7 @@ impl InputBuffer {
     }
 
     pub fn keep(&mut self, data: &[u8]) {
-        self.bytes.extend_from_slice(data);
+        ringfort_resp::copy::extend(&mut self.bytes, data);
     }
 
     /// Makes room for at least `bytes` more of an incomplete command that is `expected` to have

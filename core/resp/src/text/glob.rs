@@ -19,7 +19,18 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
         // first.
         return pattern.is_empty();
     }
-    let (mut at, mut read) = (0, 0);
+    // Most patterns start with literal bytes, and most texts already differ there.
+    let mut at = 0;
+    while case == Case::Sensitive
+        && let (Some(&literal), Some(&byte)) = (pattern.get(at), text.get(at))
+        && !is_special(literal)
+    {
+        if literal != byte {
+            return false;
+        }
+        at += 1;
+    }
+    let mut read = at;
     // The pattern offset after the last `*`, and the text offset at which the rest was last tried.
     // Every other element consumes exactly one byte, so backtracking to an earlier `*` cannot help.
     let mut retry: Option<(usize, usize)> = None;
@@ -41,11 +52,19 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
         } else if let Some((rest, tried)) = retry {
             at = rest;
             read = tried + 1;
+            if case == Case::Sensitive && !is_special(pattern[at]) {
+                read += text[read..].iter().take_while(|byte| **byte != pattern[at]).count();
+            }
             retry = Some((rest, read));
         } else {
             return false;
         }
     }
+}
+
+#[inline]
+fn is_special(byte: u8) -> bool {
+    matches!(byte, b'*' | b'?' | b'[' | b'\\')
 }
 
 /// Whether the glob pattern is exactly `*`, which callers treat as "no filter".

@@ -15,6 +15,8 @@ const SAVING_BYTES_MIN: usize = 4;
 
 const LITERALS_MAX: usize = 32;
 const MATCH_BYTES_MIN: usize = 3;
+/// The bytes that are read at once, to get the first three.
+const WORD_BYTES: usize = 4;
 const MATCH_BYTES_MAX: usize = 7 + 255 + 2;
 const DISTANCE_MAX: usize = 1 << 13;
 
@@ -28,7 +30,7 @@ pub fn compress(input: &[u8]) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(bytes_max.min(1 << 16));
     let mut recent = MatchTable::new(input.len());
     let (mut at, mut literals_from) = (0, 0);
-    while at + MATCH_BYTES_MIN <= input.len() {
+    while at + WORD_BYTES <= input.len() {
         let Some(earlier) = recent.replace(input, at) else {
             at += 1;
             // Give up as soon as the minimum saving is out of reach.
@@ -40,13 +42,12 @@ pub fn compress(input: &[u8]) -> Option<Vec<u8>> {
         let length = match_length(&input[earlier..], &input[at..]);
         write_literals(&mut out, &input[literals_from..at]);
         write_reference(&mut out, length, at - earlier);
-        // Index the end of the match, where the next match is likely to start.
-        for inside in at + length - 2..at + length {
-            if inside + MATCH_BYTES_MIN <= input.len() {
-                recent.replace(input, inside);
-            }
-        }
         at += length;
+        // Index the end of the match, where the next match is likely to start.
+        if at + WORD_BYTES <= input.len() {
+            recent.insert(input, at - 2);
+            recent.insert(input, at - 1);
+        }
         literals_from = at;
     }
     write_literals(&mut out, &input[literals_from..]);
@@ -56,9 +57,8 @@ pub fn compress(input: &[u8]) -> Option<Vec<u8>> {
 /// The LZF compressor's hash table from three-byte sequences to their most recent position in the
 /// input.
 struct MatchTable {
-    /// The LZF compressor's hash table. Each entry holds the input position of a three-byte
-    /// sequence plus one, or zero if it is empty.
-    positions: Vec<u32>,
+    /// The low bits of each position. A wrong one is harmless, because the bytes are compared.
+    positions: Vec<u16>,
     shift: u32,
 }
 
@@ -70,23 +70,31 @@ impl MatchTable {
         MatchTable { positions: vec![0; 1 << bits], shift: u32::BITS - bits }
     }
 
-    /// Records `at` as the latest position of the three input bytes there, in the LZF match table.
-    /// Returns their previous position, if it is known and near enough for a back reference.
+    /// Records `at` as the latest position of the three input bytes there. Returns the distance to
+    /// the position that it replaces, modulo 65,536.
+    #[inline]
+    fn insert(&mut self, input: &[u8], at: usize) -> usize {
+        // Fibonacci hashing: the product's upper bits depend on all input bits.
+        let hash = three_bytes(input, at).wrapping_mul(0x9e37_79b1) >> self.shift;
+        let before = std::mem::replace(&mut self.positions[hash as usize], at as u16);
+        (at as u16).wrapping_sub(before).into()
+    }
+
+    /// Like [`MatchTable::insert`]. Returns the previous position of the same bytes, if it is known
+    /// and near enough for a back reference.
     #[inline]
     fn replace(&mut self, input: &[u8], at: usize) -> Option<usize> {
-        let three = three_bytes(input, at);
-        // Fibonacci hashing: the product's upper bits depend on all input bits.
-        let hash = three.wrapping_mul(0x9e37_79b1) >> self.shift;
-        let before = std::mem::replace(&mut self.positions[hash as usize], at as u32 + 1);
-        let earlier = (before as usize).checked_sub(1)?;
-        (at - earlier <= DISTANCE_MAX && three_bytes(input, earlier) == three).then_some(earlier)
+        let distance = self.insert(input, at);
+        let earlier =
+            at.checked_sub(distance).filter(|_| (1..=DISTANCE_MAX).contains(&distance))?;
+        (three_bytes(input, earlier) == three_bytes(input, at)).then_some(earlier)
     }
 }
 
 #[inline]
 fn three_bytes(input: &[u8], at: usize) -> u32 {
-    let bytes = &input[at..at + 3];
-    u32::from_be_bytes([0, bytes[0], bytes[1], bytes[2]])
+    let word = input[at..at + WORD_BYTES].try_into().expect("the range has the size of a word");
+    u32::from_le_bytes(word) & 0xff_ffff
 }
 
 /// The length of the common prefix of two slices whose first three bytes match, up to the maximum
