@@ -50,8 +50,8 @@ pub struct Shared {
     /// The number of channel and pattern subscriptions of all clients. While it is zero, keyspace
     /// events need not be published.
     pub subscriptions: AtomicUsize,
-    /// The sequence number of the next keyspace event.
-    pub(crate) event_stamps: CachePadded<AtomicU64>,
+    /// Held while a keyspace event is sent to several workers.
+    pub(crate) event_order: CachePadded<Mutex<()>>,
     pub message_backlog: CachePadded<MessageBacklog>,
     /// The memory of the messages from the cluster bus that no worker has published yet.
     pub bus_message_bytes: CachePadded<AtomicUsize>,
@@ -86,7 +86,7 @@ impl Shared {
             fill: CachePadded::default(),
             is_evicting: CachePadded::default(),
             subscriptions: AtomicUsize::new(0),
-            event_stamps: CachePadded::default(),
+            event_order: CachePadded::default(),
             message_backlog: CachePadded::default(),
             bus_message_bytes: CachePadded::default(),
             hash_seeds,

@@ -1,5 +1,5 @@
 //! Messages between workers. Each worker has one multi-producer queue, which allocates memory only
-//! for the messages in it. Messages from one sender arrive in order.
+//! for the messages in it. Messages arrive in the order in which they were sent.
 //!
 //! Sending never blocks or fails, so two workers that flood each other cannot deadlock. The sender
 //! bounds the queue instead: it may have a window of unreceived messages per receiver, and
@@ -123,9 +123,8 @@ impl<T: Send> Mailbox<T> {
     }
 
     /// Sends `message` to worker `to` without waiting. The receiver can see the message at once; it
-    /// is woken at [`Mailbox::flush`]. Panics if `to` is this worker or is out of range.
+    /// is woken at [`Mailbox::flush`]. `to` may be this worker. Panics if it is out of range.
     pub fn send(&mut self, to: usize, message: T) {
-        assert_ne!(to, self.worker, "a worker sends only to others");
         let (inbox, peer) = (&self.inboxes[to], &mut self.peers[to]);
         inbox.queue.push((self.worker, message));
         peer.sent = peer.sent.wrapping_add(1);

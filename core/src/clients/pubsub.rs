@@ -2,7 +2,8 @@
 //!
 //! Every channel has a *home* worker. All messages to the channel pass through its home, so all
 //! subscribers see them in the same order. A pattern can match channels of any home, so every
-//! worker is a home of every pattern. The same holds for the channels of keyspace events.
+//! worker is a home of every pattern. The same holds for the channels of keyspace events, whose
+//! order the engine keeps in another way.
 //!
 //! Each worker has two registries:
 //!

@@ -1,33 +1,21 @@
 //! Publishes keyspace events in the order in which they happened.
 //!
-//! A worker sends its events straight to the workers that have subscribers for them, and commands
-//! do not wait for those. So each such event gets a node-wide sequence number, by which a receiver
-//! sorts. It delivers only after draining its mailbox. If one event caused another (for example
-//! through a client's next command), the cause has a lower number and is already in the mailbox.
+//! A worker puts each event straight into the mailboxes of the workers that have subscribers for it,
+//! including its own. If one event caused another, for example through a client's next command, the
+//! cause is in those mailboxes first. An event for several workers is sent under a lock, so that they
+//! all see the same order.
 //!
 //! Source: redis.io, "Redis keyspace notifications".
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::keyspace::notify::{EventClasses, KeyEvent};
 use ringfort_net::Token;
-use ringfort_server::Scheduler;
+use ringfort_server::{Message, lock};
 
-use super::Published;
 use crate::node::Node;
 use crate::worker::Worker;
-
-/// A keyspace event with its sequence number, at a worker that has subscribers for it.
-pub struct StampedEvent {
-    stamp: u64,
-    event: Arc<Published>,
-}
-
-/// A worker publishes the keyspace events sent to it once this many are pending, even if its
-/// mailbox is not empty.
-const EVENTS_MAX: usize = 10_000;
 
 impl<N: Node> Worker<N> {
     /// Publishes this worker's pending keyspace events, oldest first. Leaves them pending while a
@@ -106,28 +94,15 @@ impl<N: Node> Worker<N> {
         if receivers.is_empty() {
             return;
         }
-        let stamp = self.shared().event_stamps.fetch_add(1, Relaxed);
         let references =
             std::iter::repeat_n(self.queue_message(KIND, channel, message), receivers.len());
         self.pubsub_mut().are_events_backlogged |= self.is_publishing_backlogged();
+        // As before any message, so that no client learns of a write that is not logged.
+        self.publish_propagated();
+        let (shared, mailbox) = self.shared_and_mailbox();
+        let _order = (receivers.len() > 1).then(|| lock(&shared.event_order));
         for (to, event) in receivers.iter().zip(references) {
-            self.post(to, move |worker| {
-                worker.pubsub_mut().events.push(StampedEvent { stamp, event })
-            });
+            mailbox.send(to, Message::post(move |worker: &mut Self| worker.deliver_queued(event)));
         }
-    }
-
-    /// Delivers the keyspace events that were sent to this worker, in sequence order. Does nothing
-    /// if the mailbox was not `drained` and only few are pending, because earlier events may still
-    /// be in it.
-    #[cold]
-    pub(crate) fn publish_stamped_events(&mut self, drained: bool) {
-        if !drained && self.pubsub().events.len() < EVENTS_MAX {
-            return;
-        }
-        let mut events = std::mem::take(&mut self.pubsub_mut().events);
-        events.sort_unstable_by_key(|event| event.stamp);
-        events.drain(..).for_each(|stamped| self.deliver_queued(stamped.event));
-        self.pubsub_mut().events = events;
     }
 }

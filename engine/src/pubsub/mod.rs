@@ -14,7 +14,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 pub use backlog::{MESSAGE_OVERHEAD_BYTES, MessageBacklog};
 pub use home::{by_home, home_of, homes_of};
-use key_events::StampedEvent;
 use ringfort_commands::table::{Command, NodeCommand};
 use ringfort_core::clients::pubsub::{ChannelDirectory, Subscribers, SubscriptionKind};
 use ringfort_core::keyspace::notify::KeyEvent;
@@ -27,12 +26,10 @@ use crate::node::Node;
 use crate::worker::{Connection, Worker};
 
 /// One worker's subscription registries and pending keyspace events.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct PubSub {
     pub directory: ChannelDirectory,
     pub subscribers: Subscribers,
-    /// Keyspace events for this worker's subscribers, to be delivered in sequence order.
-    events: Vec<StampedEvent>,
     /// Keyspace events are being collected, not published: see [`Worker::collect_key_events`].
     collects_events: bool,
     /// The keyspace events of a task whose writes are not in the log yet.
@@ -73,15 +70,6 @@ struct Published {
 }
 
 impl PubSub {
-    pub fn trim_buffers(&mut self) {
-        self.events.shrink_to_fit();
-    }
-
-    #[inline]
-    pub fn has_events(&self) -> bool {
-        !self.events.is_empty()
-    }
-
     /// Returns whether this worker's last keyspace event has found the [`MessageBacklog`] full.
     #[inline]
     pub(crate) fn are_events_backlogged(&self) -> bool {

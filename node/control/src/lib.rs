@@ -278,7 +278,7 @@ impl<D: Data> Service for Control<D> {
     #[inline(always)]
     fn handle(&mut self, event: ServiceEvent<Self>) {
         match event {
-            ServiceEvent::Work { .. } => self.advance(),
+            ServiceEvent::Work => self.advance(),
             ServiceEvent::ConnectionClosed(_, connection) => {
                 if let Some(link) = connection.kind().link() {
                     self.link_ended(link.id());

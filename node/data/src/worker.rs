@@ -97,7 +97,7 @@ impl ringfort_engine::Node for DataNode {
         match event {
             ServiceEvent::Frozen { ms } => distrust_map_after_freeze(worker, ms),
             ServiceEvent::PeriodicWork => run_periodic_work(worker),
-            ServiceEvent::Work { .. } => {
+            ServiceEvent::Work => {
                 if worker.server().id() == 0
                     && let Some(signal) = worker.node().shared.signals.take()
                 {

@@ -240,7 +240,7 @@ impl Service for Proxy {
     fn handle(&mut self, event: ServiceEvent<Self>) {
         match event {
             ServiceEvent::PeriodicWork => self.run_periodic_work(),
-            ServiceEvent::Work { .. } => self.work(),
+            ServiceEvent::Work => self.work(),
             ServiceEvent::BeforeFlush => {
                 if !self.listed.is_empty() {
                     self.flush_upstreams();

@@ -160,7 +160,7 @@ impl Service for Sentinel {
     #[inline(always)]
     fn handle(&mut self, event: ServiceEvent<Self>) {
         match event {
-            ServiceEvent::Work { .. } => self.advance(),
+            ServiceEvent::Work => self.advance(),
             ServiceEvent::PeriodicWork if self.signals.take().is_some() => self.stop(),
             ServiceEvent::ConnectionClosed(_, connection) => {
                 if let Some(link) = connection.kind().link() {

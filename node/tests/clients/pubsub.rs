@@ -615,3 +615,32 @@ fn events_keep_their_order_across_channels() {
         assert_eq!(subscriber.read().texts()[2..], [&*format!("__keyevent@0__:{event}"), key]);
     }
 }
+
+/// Each worker routes its own events, but knows of a subscription only as a copy.
+#[test]
+fn subscribers_of_concurrent_events_see_one_order_and_count_once() {
+    const WRITES: usize = 500;
+    let node = Start::ringfort(4).option("--notify-keyspace-events", "E$").node();
+    let (mut subscribers, mut client) = (connect_many(&node), node.connect());
+    subscribers.iter_mut().for_each(|it| subscribe(it, "SUBSCRIBE __keyevent@0__:set"));
+    assert_eq!(client.run("PUBSUB CHANNELS").texts(), ["__keyevent@0__:set"]);
+    assert_eq!(client.run("PUBSUB NUMSUB __keyevent@0__:set").members()[1], Reply::Integer(8));
+    assert_eq!(node.info("pubsub_channels"), "1");
+    thread::scope(|scope| {
+        for (writer, mut client) in connect_many(&node).into_iter().enumerate() {
+            let set = move |number| vec!["SET".into(), format!("{writer}:{number}"), "v".into()];
+            scope.spawn(move || {
+                client.pipeline(&(0..WRITES).map(set).collect::<Vec<Vec<String>>>())
+            });
+        }
+    });
+    let read_all = |it: &mut Client| -> Vec<_> {
+        (0..8 * WRITES).map(|_| it.read().members()[2].text()).collect()
+    };
+    let seen: Vec<_> = subscribers.iter_mut().map(read_all).collect();
+    assert!(seen.iter().all(|it| *it == seen[0]), "two subscribers saw different orders");
+    assert_eq!(client.run("PUBLISH __keyevent@0__:set last"), Reply::Integer(8));
+    subscribers.iter_mut().for_each(|it| assert_eq!(it.read().members()[2].text(), "last"));
+    drop(subscribers);
+    eventually("the channel is gone", || (node.info("pubsub_channels") == "0").then_some(()));
+}

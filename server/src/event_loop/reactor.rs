@@ -80,10 +80,10 @@ impl<R: Role> EventLoop<R> {
             self.maintenance.note_freeze(role);
             serve_sockets(role);
             output::close_truncated_clients(role);
+            serve_mailbox(role);
             self.maintenance.run_if_due(role);
-            let is_mailbox_empty = serve_mailbox(role);
             role.server_mut().finish_due_calls();
-            role.handle(ServiceEvent::Work { is_mailbox_empty });
+            role.handle(ServiceEvent::Work);
         }
         run_tasks(&self.handle, &mut self.tasks);
         let role = &mut *self.handle.borrow_mut();
@@ -192,12 +192,11 @@ fn serve_sockets<R: Role>(role: &mut R) {
     }
 }
 
-/// Handles a bounded number of messages from other workers. Returns whether the mailbox was
-/// emptied.
-fn serve_mailbox<R: Role>(role: &mut R) -> bool {
+/// Handles a bounded number of messages from other workers.
+fn serve_mailbox<R: Role>(role: &mut R) {
     for _ in 0..MESSAGES_PER_ITERATION {
         let Some((_, message)) = role.server_mut().mailbox_mut().receive_one() else {
-            return true;
+            return;
         };
         match message {
             Message::Post(job) => job(role),
@@ -207,7 +206,6 @@ fn serve_mailbox<R: Role>(role: &mut R) -> bool {
             Message::Arrivals => role.server_mut().admit_arrivals(),
         }
     }
-    false
 }
 
 /// Runs the buffered commands of the connections whose wait, for example for a lock or a task, has

@@ -57,7 +57,7 @@ pub enum ServiceEvent<'a, R: Peers> {
     /// Periodic work is due, about ten times per second.
     PeriodicWork,
     /// Sockets and messages have been served, so background work may run.
-    Work { is_mailbox_empty: bool },
+    Work,
     /// The iteration's output is about to be sent.
     BeforeFlush,
     /// The iteration's output has been handed to the driver.
