@@ -10,7 +10,7 @@
 use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_store::thread_dataset_bytes;
+use crate::memory_use::OwnBytes;
 
 /// The writes that an allowance covers, per other worker.
 const WRITES_PER_WORKER: usize = 16;
@@ -57,20 +57,6 @@ impl SharedFill {
         if self.get() == Fill::Full {
             self.set(Fill::HasRoom);
         }
-    }
-}
-
-/// A worker's counters of the memory that it has allocated, minus what it has freed.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct OwnBytes {
-    total: isize,
-    dataset: isize,
-}
-
-impl OwnBytes {
-    #[inline]
-    pub(crate) fn now() -> OwnBytes {
-        OwnBytes { total: ringfort_heap::thread_bytes(), dataset: thread_dataset_bytes() }
     }
 }
 
@@ -128,14 +114,13 @@ impl Allowance {
         self.logged_bytes = self.logged_bytes.saturating_add(bytes as isize);
     }
 
-    /// Whether the worker has freed so much that the node may no longer be full.
+    /// Whether the worker has allocated so much that the node may be over its limit, or freed so
+    /// much that it may no longer be full. The other workers must then learn that.
     #[inline]
-    pub(crate) fn has_made_room(&self, fill: &SharedFill) -> bool {
-        fill.get() == Fill::Full && self.has_freed_much(OwnBytes::now())
-    }
-
-    fn has_freed_much(&self, own: OwnBytes) -> bool {
-        (self.summed.total - own.total).max(self.summed.dataset - own.dataset) > self.bytes_max
+    pub(crate) fn is_outdated(&self, fill: &SharedFill, own: OwnBytes) -> bool {
+        let (grown, added) = (own.total - self.summed.total, own.dataset - self.summed.dataset);
+        grown.max(added) > self.bytes_max
+            || grown.min(added) < -self.bytes_max && fill.get() == Fill::Full
     }
 
     /// Whether there were writes since the last sum.
@@ -179,7 +164,9 @@ mod tests {
         let fill = SharedFill::default();
         let mut allowance = renewed(&fill, 4, 40, true);
         assert_eq!(allowance.spend(&fill, own(110)), Some(100));
-        assert!(!allowance.has_freed_much(own(-100)) && allowance.has_freed_much(own(-10_000)));
+        let is_outdated =
+            [-10_000, -100, 100, 10_000].map(|it| allowance.is_outdated(&fill, own(it)));
+        assert_eq!(is_outdated, [true, false, false, true]);
         renewed(&fill, 4, 400, false);
         assert_eq!(allowance.spend(&fill, own(110)), Some(100));
         renewed(&fill, 4, 1 << 20, false);

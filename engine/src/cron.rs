@@ -62,7 +62,7 @@ impl<N: Node> Worker<N> {
         if self.cron().expiry_unfinished {
             self.run_active_expiry(None);
         }
-        if self.cron().eviction_is_due || self.cron().allowance.has_made_room(&self.shared().fill) {
+        if self.cron().eviction_is_due {
             self.evict_if_over_memory();
         }
     }

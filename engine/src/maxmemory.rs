@@ -1,5 +1,6 @@
 //! Enforces `maxmemory` by evicting keys or rejecting writes. [`super::memory_use`] defines which
-//! memory counts, [`super::allowance`] when it is added up, and [`ringfort_core::maintenance::eviction`] selects the keys.
+//! memory counts, [`super::allowance`] when it is added up, and
+//! [`ringfort_core::maintenance::eviction`] selects the keys.
 
 use std::sync::atomic::Ordering::{Acquire, Release};
 
@@ -9,7 +10,6 @@ use ringfort_core::maintenance::eviction;
 use ringfort_net::clock::monotonic_us;
 use ringfort_resp::error::Error;
 
-use crate::allowance::OwnBytes;
 use crate::node::Node;
 use crate::worker::Worker;
 
@@ -32,10 +32,7 @@ impl<N: Node> Worker<N> {
         if self.settings().maxmemory == 0 || N::is_data_partial(self) {
             return;
         }
-        if !is_due
-            || self.cron().allowance.has_made_room(&self.shared().fill)
-            || !self.spend_allowance()
-        {
+        if !is_due || !self.spend_allowance() {
             self.sum_and_evict(is_due || self.cron().allowance.is_used());
         }
         if let Some(accounted) = self.cron_mut().unreported_memory.take() {
@@ -66,6 +63,20 @@ impl<N: Node> Worker<N> {
         }
     }
 
+    /// Tells the other workers of a large change in this one's memory. Runs before replies are sent.
+    #[inline]
+    pub(crate) fn renew_outdated_allowance(&mut self) {
+        if self.settings().maxmemory > 0
+            && self.server().workers() > 1
+            && self.cron().allowance.is_outdated(&self.shared().fill, self.own_bytes())
+        {
+            let (counted_bytes, has_written) = (self.sum_memory(), self.cron().allowance.is_used());
+            self.cron_mut().eviction_is_due |=
+                has_written && counted_bytes > self.settings().maxmemory;
+            self.renew_allowance(counted_bytes, false);
+        }
+    }
+
     /// Returns the memory that counts against `maxmemory`, and keeps the details for the node.
     fn sum_memory(&mut self) -> u64 {
         let accounted = self.account_memory();
@@ -75,17 +86,17 @@ impl<N: Node> Worker<N> {
     fn renew_allowance(&mut self, counted_bytes: u64, has_evicted: bool) {
         let limit_bytes = isize::try_from(self.settings().maxmemory).unwrap_or(isize::MAX);
         let (room_bytes, workers) = (limit_bytes - counted_bytes as isize, self.server().workers());
+        let own = self.own_bytes();
         let (allowance, fill) = self.allowance_and_fill();
-        allowance.renew(fill, OwnBytes::now(), workers, room_bytes, has_evicted);
+        allowance.renew(fill, own, workers, room_bytes, has_evicted);
     }
 
     /// Returns whether this worker's allowance covers a write, after evicting what it demands.
     #[inline]
     fn spend_allowance(&mut self) -> bool {
+        let own = self.own_bytes();
         let (allowance, fill) = self.allowance_and_fill();
-        allowance
-            .spend(fill, OwnBytes::now())
-            .is_some_and(|bytes| bytes == 0 || self.evict_own(bytes))
+        allowance.spend(fill, own).is_some_and(|bytes| bytes == 0 || self.evict_own(bytes))
     }
 
     /// Evicts `bytes` that this worker has added to a full cache. Returns whether it could.

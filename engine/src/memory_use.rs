@@ -61,6 +61,13 @@ struct Sample {
     is_retaining: bool,
 }
 
+/// The memory that one worker has allocated, minus what it has freed and what never counts.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct OwnBytes {
+    pub(crate) total: isize,
+    pub(crate) dataset: isize,
+}
+
 /// A worker's private memory accounting state.
 #[derive(Debug, Default)]
 pub struct MemoryUse {
@@ -116,6 +123,18 @@ impl MemoryUse {
 }
 
 impl<N: Node> Worker<N> {
+    #[inline]
+    pub(crate) fn own_bytes(&self) -> OwnBytes {
+        let uncounted_bytes = InFlightBytes::thread_bytes()
+            + self.server().connections().deferred_input_bytes() as isize
+            + self.scripts().memory_bytes() as isize
+            + self.memory_use().stateful_libraries_bytes;
+        OwnBytes {
+            total: ringfort_heap::thread_bytes() - uncounted_bytes,
+            dataset: thread_dataset_bytes() + self.memory_use().job_entry_bytes,
+        }
+    }
+
     /// Publishes this worker's memory use to the other workers. Runs at the end of each event loop
     /// iteration.
     #[inline]
@@ -124,15 +143,10 @@ impl<N: Node> Worker<N> {
         if N::holds_snapshot_data(self) || N::is_exporting(self) {
             state.transfers_until_ms.set(now_ms + LINGER_MS);
         }
-        let dataset_bytes = thread_dataset_bytes() + state.job_entry_bytes;
-        let uncounted_bytes = InFlightBytes::thread_bytes()
-            + self.server().connections().deferred_input_bytes() as isize
-            + self.scripts().memory_bytes() as isize
-            + state.stateful_libraries_bytes;
+        let own = self.own_bytes();
         self.shared().workers[self.server().id()].memory.store(Sample {
-            dataset_bytes: dataset_bytes as i64,
-            overhead_bytes: (ringfort_heap::thread_bytes() - dataset_bytes - uncounted_bytes)
-                as i64,
+            dataset_bytes: own.dataset as i64,
+            overhead_bytes: (own.total - own.dataset) as i64,
             is_retaining: now_ms < state.transfers_until_ms.get()
                 || Arc::strong_count(&state.jobs) > 1
                 || garbage::pending() > 0
@@ -141,7 +155,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Sums up the node's memory for `maxmemory`. This worker's share is current; the others' are
-    /// as of their last write or iteration.
+    /// as of their last sum or iteration.
     #[inline]
     pub fn account_memory(&self) -> AccountedMemory {
         self.publish_memory_use();

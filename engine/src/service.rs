@@ -88,10 +88,11 @@ impl<N: Node> Service for Worker<N> {
         match &mut event {
             ServiceEvent::InputRan => self.unlock_kept(),
             ServiceEvent::PeriodicWork => self.run_periodic_cron(),
-            ServiceEvent::Work { is_mailbox_empty } => self.work(*is_mailbox_empty),
+            ServiceEvent::Work => self.work(),
             ServiceEvent::BeforeFlush => {
                 self.publish_propagated();
                 self.notify_log_readers();
+                self.renew_outdated_allowance();
             }
             ServiceEvent::AfterFlush => {
                 self.end_backlog_waits();
@@ -132,7 +133,6 @@ impl<N: Node> Service for Worker<N> {
         self.cron().has_work()
             || self.has_locks_to_retry()
             || garbage::pending() > 0
-            || self.pubsub().has_events()
             || N::has_work(self)
     }
 
@@ -166,13 +166,10 @@ impl<N: Node> Worker<N> {
         N::handle(self, ServiceEvent::PrimaryCommandFailed { spec, error });
     }
 
-    fn work(&mut self, is_mailbox_empty: bool) {
+    fn work(&mut self) {
         /// The maximum number of allocations of deleted large values that are freed per event loop
         /// iteration. This takes well under a millisecond.
         const FREED_PER_ITERATION: usize = 2000;
-        if self.pubsub().has_events() {
-            self.publish_stamped_events(is_mailbox_empty);
-        }
         self.run_cron();
         self.retry_locks_if_due();
         garbage::free_some(FREED_PER_ITERATION);
@@ -182,7 +179,6 @@ impl<N: Node> Worker<N> {
         epoch::collect();
         self.keyspace_mut().propagated.shrink_to_fit();
         self.keyspace_mut().events.list.shrink_to_fit();
-        self.pubsub_mut().trim_buffers();
         self.scripts_mut().trim();
     }
 

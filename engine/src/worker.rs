@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use ringfort_commands::cost;
 use ringfort_core::keyspace::view::Keyspace;
+use ringfort_net::Mailbox;
+use ringfort_server::Message;
 use ringfort_server::{Server, tasks};
 use ringfort_store::{Hasher, LockSet, OwnedStripes};
 
@@ -115,6 +117,10 @@ impl<N: Node> Worker<N> {
         (self.cron.eviction_is_due, self.cron.unevicted_bytes) = (true, None);
         self.cron.allowance.end();
         self.shared.fill.note_freed();
+    }
+
+    pub(crate) fn shared_and_mailbox(&mut self) -> (&Shared, &mut Mailbox<Message>) {
+        (&self.shared, self.server.mailbox_mut())
     }
 
     #[inline]

@@ -584,3 +584,47 @@ fn import_source_lists_expired_keys() {
         assert!(client.run("SCAN 0 COUNT 1000").members()[1].texts().is_empty());
     }
 }
+
+/// Returns a node with 12 workers and a limit of 8 MB, and two clients for each worker.
+fn limited_node(policy: &str) -> (Node, Vec<Client>) {
+    let start = Start::ringfort(12).option("--connection-balancing", "no");
+    let node = start.option("--maxmemory", "8mb").option("--maxmemory-policy", policy).node();
+    let clients = (0..24).map(|_| node.connect()).collect();
+    (node, clients)
+}
+
+/// Each worker writes within an allowance, which must end when another one fills the node.
+#[test]
+fn all_workers_refuse_writes_once_one_has_exceeded_the_limit() {
+    let (_node, mut clients) = limited_node("noeviction");
+    for filler in 0..4 {
+        clients.iter_mut().for_each(|client| assert_eq!(client.run("SET small v"), Reply::ok()));
+        assert!(!clients[filler].run("SETRANGE large 9000000 v").is_error());
+        for client in &mut clients {
+            assert!(client.run("SET small v").to_string().contains("OOM"));
+        }
+        clients[filler].run("DEL large");
+    }
+}
+
+/// In a full cache a worker evicts what it adds, which must end when another one makes room.
+#[test]
+fn no_worker_evicts_once_one_has_made_room() {
+    let (node, mut clients) = limited_node("volatile-lru");
+    let (mut next, value) = (0.., "x".repeat(500));
+    let mut write = |client: &mut Client, count: usize| {
+        let set = |number: u64| ["SETEX", &number.to_string(), "999", &value].map(String::from);
+        let commands: Vec<_> = next.by_ref().take(count).map(|it| set(it).to_vec()).collect();
+        assert!(client.pipeline(&commands).iter().all(|reply| *reply == Reply::ok()));
+    };
+    for making_room in ["DEL large", "FLUSHALL"] {
+        clients[0].run("SETRANGE large 4000000 v");
+        clients.iter_mut().for_each(|client| write(client, 500));
+        clients.iter_mut().for_each(|client| write(client, 1));
+        assert_ne!(node.info("evicted_keys"), "0");
+        clients[0].run(making_room);
+        assert_eq!(clients[0].run("CONFIG RESETSTAT"), Reply::ok());
+        clients.iter_mut().for_each(|client| write(client, 10));
+        assert_eq!(node.info("evicted_keys"), "0", "{making_room}");
+    }
+}
