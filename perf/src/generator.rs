@@ -7,6 +7,7 @@
 //! Each connection has one batch in flight, and sends the next when all replies have arrived. Keys
 //! come from a random sequence with a fixed seed.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -251,7 +252,7 @@ impl<'a> Generator<'a> {
             requests,
             poll,
             connections: Vec::with_capacity(connections),
-            random: Random::new(0x2545_f491_4f6c_dd1d),
+            random: Random::new(seed_of_thread()),
             buffer: vec![0; 64 * 1024],
             answered: 0,
         };
@@ -400,6 +401,11 @@ impl Random {
         let drawn = self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 32;
         (drawn * bound) >> 32
     }
+}
+
+/// Returns a seed that differs between the threads that generate load at the same time.
+fn seed_of_thread() -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(std::thread::current().id()) | 1
 }
 
 #[cfg(test)]
