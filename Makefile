@@ -47,9 +47,9 @@ AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner 
 # Cargo uses all CPUs already.
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build dist package test test-full tools lint unit debug-binary audit test-shipping test-valkey loom model sim sim-fleets \
+.PHONY: help run cluster build dist package test test-full tools lint unit debug-binary audit test-oldest-rust test-aarch64 test-shipping test-valkey loom model sim sim-fleets \
 	sim-sentinels sim-large sim-node sim-replication sim-cluster-nodes sim-sentinel-nodes sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare \
-	instructions flamegraph clean
+	instructions contention flamegraph clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -75,7 +75,7 @@ test: tools lint unit model ## install missing tools, then run the lints and a s
 
 test-full: FULL = yes
 test-full: SEARCHES = all
-test-full: tools lint unit model test-shipping test-valkey ## the same with all seeds and searches, epoll, the packages and Valkey's suite
+test-full: tools lint unit model test-oldest-rust test-aarch64 test-shipping test-valkey ## the same with all seeds and searches, epoll, aarch64, the packages and Valkey's suite
 
 tools: ## install the tests' dependencies: Redis, client libraries, other projects' test suites
 	scripts/install-test-tools
@@ -84,7 +84,7 @@ tools: ## install the tests' dependencies: Redis, client libraries, other projec
 lint: LINTED_PYTHON = node/tests/valkey node/tests/python/sentinel_client.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py
 lint: ## check the formatting, and run clippy, ShellCheck, Ruff and mypy with warnings denied
 	$(CARGO) fmt --all --check
-	shellcheck replication/model/check perf/durability-instructions.sh
+	shellcheck replication/model/check perf/durability-instructions.sh perf/contention/run
 	ruff check --quiet --no-cache $(LINTED_PYTHON)
 	ruff format --quiet --no-cache --check --line-length 100 $(LINTED_PYTHON)
 	mypy --strict --no-error-summary --cache-dir "$(TARGET_DIRECTORY)/mypy" node/tests/valkey
@@ -111,6 +111,19 @@ audit: ## check the API documentation, the dependencies and the GitHub workflow
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" $(CARGO) doc --workspace --no-deps --document-private-items
 	$(CARGO) deny --all-features check bans licenses sources
 	actionlint
+
+test-oldest-rust: ## check that the binary compiles with the `rust-version` of Cargo.toml
+	scripts/install-test-tools oldest-rust
+	PATH="$(CURDIR)/.tools/oldest-rust/bin:$$PATH" cargo check -p ringfort-node --target-dir "$(TARGET_DIRECTORY)/oldest-rust"
+
+# Apart from the clock and the profiler, all code that depends on the architecture is in `core`.
+AARCH64 = --target aarch64-unknown-linux-gnu
+test-aarch64: export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER = aarch64-linux-gnu-gcc
+test-aarch64: export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER = qemu-aarch64 -L /usr/aarch64-linux-gnu
+test-aarch64: ## cross-compile the binary for aarch64, and run the tests of `core` under qemu
+	scripts/install-test-tools aarch64
+	$(CARGO) build $(AARCH64) -p ringfort-node
+	$(SHORT) $(CARGO) test $(AARCH64) --tests $(addprefix -p ringfort-,core acl collections commands heap resp script store)
 
 test-shipping: tools package debug-binary ## run the tests that need root: cgroups, the package, the containers; ARGS='-k name'
 	scripts/install-test-tools shipping
@@ -186,7 +199,7 @@ compare-%: dist
 
 # These lines only list the scenarios in `make help`. They must not be .PHONY, or make skips the pattern rule.
 compare-basic: ## WHAT=basic: GET and SET throughput, latency, memory per key
-compare-workers: ## WHAT=workers: CPU per request on 1 to 16 workers
+compare-workers: ## WHAT=workers: throughput and CPU per request, from one worker to half the CPUs
 compare-balancing: ## WHAT=balancing: one and two workers under light and uneven loads
 compare-cache: ## WHAT=cache: hit rate, bytes per key, RSS under maxmemory
 compare-types: ## WHAT=types: collections and scripts
@@ -204,6 +217,10 @@ compare-metrics: ## WHAT=metrics: command latency while metrics are scraped
 
 instructions: build ## count the instructions of a GET under different ACL rules; ARGS='OTHER_BINARY'
 	perf/instructions.sh target/release/ringfort $(ARGS)
+
+contention: ## count instructions, cache line transfers and lock use on 2 to 192 workers; ARGS='workload …'
+	scripts/install-test-tools contention
+	CARGO="$(CARGO)" perf/contention/run "$(TARGET_DIRECTORY)/contention" $(ARGS)
 
 # Frame pointers cost a register, so the profiler gets a separate build.
 flamegraph: ## profile a node under load into perf/flamegraph-*.svg; ARGS='--verb set --pipeline 1'

@@ -315,9 +315,9 @@ impl Handshake {
         let config = self.config.clone();
         match (&config.user, &config.password) {
             (Some(user), Some(password)) => {
-                self.command(Command::Auth, &[b"AUTH", user.as_slice(), password])
+                self.command(Command::Auth, &[&b"AUTH"[..], user, password])
             }
-            (None, Some(password)) => self.command(Command::Auth, &[b"AUTH", &password[..]]),
+            (None, Some(password)) => self.command(Command::Auth, &[&b"AUTH"[..], password]),
             (_, None) => {}
         }
         let port = config.listening_port.to_string();
