@@ -83,7 +83,7 @@ impl Allowance {
     ) {
         let bytes_max = bytes_max(workers);
         let share_bytes = (room_bytes / workers as isize).min(bytes_max);
-        let is_full = has_evicted || fill.get() == Fill::Full && share_bytes < FULL_SHARE_BYTES;
+        let is_full = share_bytes < FULL_SHARE_BYTES && (has_evicted || fill.get() == Fill::Full);
         fill.set(match is_full {
             _ if room_bytes < 0 => Fill::Over,
             true => Fill::Full,
@@ -169,7 +169,8 @@ mod tests {
         assert_eq!(is_outdated, [true, false, false, true]);
         renewed(&fill, 4, 400, false);
         assert_eq!(allowance.spend(&fill, own(110)), Some(100));
-        renewed(&fill, 4, 1 << 20, false);
+        // Another worker has evicted a large value.
+        renewed(&fill, 4, 1 << 20, true);
         assert_eq!(allowance.spend(&fill, own(110)), None);
     }
 

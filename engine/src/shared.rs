@@ -50,7 +50,7 @@ pub struct Shared {
     /// The number of channel and pattern subscriptions of all clients. While it is zero, keyspace
     /// events need not be published.
     pub subscriptions: AtomicUsize,
-    /// Held while a keyspace event is sent to several workers.
+    /// Held while a keyspace event is sent to the workers of its subscribers.
     pub(crate) event_order: CachePadded<Mutex<()>>,
     pub message_backlog: CachePadded<MessageBacklog>,
     /// The memory of the messages from the cluster bus that no worker has published yet.

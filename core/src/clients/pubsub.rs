@@ -34,6 +34,10 @@ pub enum SubscriptionKind {
 
 const KINDS: usize = 3;
 
+/// Stands for the home of a keyspace event, which any worker may have routed. A client receives such
+/// a message only while all homes count it. Otherwise it could get an event and miss a later one.
+pub const ALL_HOMES: usize = usize::MAX;
+
 /// Identifies a Pub/Sub client of this worker. The worker never reuses an ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Subscriber(pub u64);
@@ -337,7 +341,9 @@ fn hearing(
     listeners: &HashMap<Subscriber, MutedHomes>,
     home: usize,
 ) -> impl Iterator<Item = Subscriber> {
-    let hears = move |deaf: &MutedHomes| deaf.as_ref().is_none_or(|homes| !homes.contains(home));
+    let hears = move |deaf: &MutedHomes| {
+        deaf.as_ref().is_none_or(|homes| home != ALL_HOMES && !homes.contains(home))
+    };
     listeners.iter().filter(move |(_, deaf)| hears(deaf)).map(|(client, _)| *client)
 }
 
@@ -488,5 +494,22 @@ mod tests {
         assert!(subscribers.forget(ANNA).is_empty());
         subscribers.forget(BERT);
         assert!(subscribers.names.iter().all(HashMap::is_empty) && subscribers.clients() == 0);
+    }
+
+    /// Regression: a subscriber got the events of some workers before it got those of the others.
+    #[test]
+    fn events_reach_a_subscriber_only_while_all_homes_count_it() {
+        let (mut subscribers, client, homes) =
+            (Subscribers::default(), Subscriber(1), NumberSet::all(2));
+        let receivers = |it: &Subscribers| it.receivers(Channel, b"a", ALL_HOMES).count();
+        subscribers.join(client, Channel, b"a", homes);
+        for home in 0..2 {
+            assert_eq!(receivers(&subscribers), 0);
+            subscribers.hear(client, Channel, b"a", home);
+        }
+        assert_eq!(receivers(&subscribers), 1);
+        subscribers.leave(client, Channel, b"a");
+        subscribers.ack_unsubscribe(client, Channel, b"a", 1, homes);
+        assert_eq!(receivers(&subscribers), 0);
     }
 }

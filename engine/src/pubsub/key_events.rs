@@ -2,14 +2,14 @@
 //!
 //! A worker puts each event straight into the mailboxes of the workers that have subscribers for it,
 //! including its own. If one event caused another, for example through a client's next command, the
-//! cause is in those mailboxes first. An event for several workers is sent under a lock, so that they
-//! all see the same order.
+//! cause is in those mailboxes first. An event is sent under a lock, so that all workers see the
+//! same order. An event without subscribers touches nothing that is shared.
 //!
 //! Source: redis.io, "Redis keyspace notifications".
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::clients::pubsub::SubscriptionKind;
+use ringfort_core::clients::pubsub::{ALL_HOMES, SubscriptionKind};
 use ringfort_core::keyspace::notify::{EventClasses, KeyEvent};
 use ringfort_net::Token;
 use ringfort_server::{Message, lock};
@@ -94,13 +94,15 @@ impl<N: Node> Worker<N> {
         if receivers.is_empty() {
             return;
         }
-        let references =
-            std::iter::repeat_n(self.queue_message(KIND, channel, message), receivers.len());
+        let references = std::iter::repeat_n(
+            self.queue_message(ALL_HOMES, KIND, channel, message),
+            receivers.len(),
+        );
         self.pubsub_mut().are_events_backlogged |= self.is_publishing_backlogged();
         // As before any message, so that no client learns of a write that is not logged.
         self.publish_propagated();
         let (shared, mailbox) = self.shared_and_mailbox();
-        let _order = (receivers.len() > 1).then(|| lock(&shared.event_order));
+        let _order = lock(&shared.event_order);
         for (to, event) in receivers.iter().zip(references) {
             mailbox.send(to, Message::post(move |worker: &mut Self| worker.deliver_queued(event)));
         }

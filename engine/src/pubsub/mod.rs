@@ -155,7 +155,7 @@ impl<N: Node> Worker<N> {
         let others = audience.workers.len() - usize::from(here);
         if others > 0 {
             let references =
-                std::iter::repeat_n(self.queue_message(kind, channel, message), others);
+                std::iter::repeat_n(self.queue_message(home, kind, channel, message), others);
             for (to, published) in audience.workers.iter().filter(|to| *to != home).zip(references)
             {
                 self.post(to, move |worker| worker.deliver_queued(published));
@@ -167,15 +167,16 @@ impl<N: Node> Worker<N> {
         audience.receivers
     }
 
-    /// Copies a message that this worker routes. It is in the backlog until its last reference has
+    /// Copies a message from `home`. It is in the backlog until its last reference has
     /// been passed to [`Worker::deliver_queued`].
     fn queue_message(
         &self,
+        home: usize,
         kind: SubscriptionKind,
         channel: &[u8],
         message: &[u8],
     ) -> Arc<Published> {
-        let (home, queued) = (self.server().id(), self.enter_backlog(channel, message));
+        let queued = self.enter_backlog(channel, message);
         Arc::new(Published { home, kind, channel: channel.into(), message: message.into(), queued })
     }
 
