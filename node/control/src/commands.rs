@@ -1,6 +1,6 @@
 //! CLUSTER subcommands that the control worker answers.
 
-use ringfort_cluster::machine::{self, Reply as Answer};
+use ringfort_cluster::machine::{self, Action, Reply as Answer};
 use ringfort_cluster::slots::SlotSet;
 use ringfort_cluster::view::{self, Client, View, write_links};
 use ringfort_commands::table;
@@ -44,7 +44,9 @@ pub async fn answer<D: Data>(
             let (ordered, in_force) = control.maps;
             let is_written = is_read_only_subcommand || control.writing.is_done();
             let is_late = limit_us.is_some_and(|at| ringfort_net::clock::monotonic_us() >= at);
-            if in_force >= ordered && is_written || is_late {
+            // A map is not even ordered while an fsync holds the actions back.
+            let is_held = control.actions.iter().any(|it| matches!(it, Action::SlotsChanged));
+            if in_force >= ordered && !is_held && is_written || is_late {
                 return Ok(bytes);
             }
             let (number, answer) = control.server.calls_mut().expect();
