@@ -1,13 +1,15 @@
-//! Reads a process's CPU time and memory usage from /proc.
+//! Reads a process's CPU time and memory usage.
 //!
-//! CPU time is the sum of `/proc/PID/task/*/schedstat` over all threads. It includes user and
-//! kernel time, spinning and io_uring's kernel workers. Without `schedstat`, it falls back to the
-//! clock ticks in `/proc/PID/stat`. Memory is usually the proportional set size (PSS), which
-//! divides shared pages among their users. It excludes kernel memory for sockets.
+//! CPU time includes user and kernel time, spinning and io_uring's kernel workers. Memory is usually
+//! the proportional set size (PSS), which divides shared pages among their users. It excludes kernel
+//! memory for sockets.
 
 use std::fs;
 use std::io;
 use std::time::{Duration, Instant};
+
+use nix::time::{clock_getcpuclockid, clock_gettime};
+use nix::unistd::Pid;
 
 use crate::error::Failure;
 
@@ -17,43 +19,12 @@ pub const SETTLE_QUIET: Duration = Duration::from_millis(800);
 /// How long to wait at most for a server's memory usage to have [`settled`], by default.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Returns the CPU time that all threads of process `pid` have used, in nanoseconds.
+/// Returns the CPU time that all threads of process `pid` have used, in nanoseconds. That includes
+/// the threads that have exited.
 pub fn cpu_ns(pid: u32) -> Result<u64, Failure> {
-    match cpu_ns_of_threads(pid) {
-        Ok(total_ns) => Ok(total_ns),
-        Err(_) => {
-            let path = format!("/proc/{pid}/stat");
-            let text = fs::read_to_string(&path).map_err(Failure::io(format!("reading {path}")))?;
-            let ticks = parse_stat_ticks(&text)
-                .ok_or_else(|| Failure::Setup(format!("cannot parse {path}")))?;
-            Ok(ticks * (1_000_000_000 / rustix::param::clock_ticks_per_second()))
-        }
-    }
-}
-
-fn cpu_ns_of_threads(pid: u32) -> io::Result<u64> {
-    let mut total_ns = 0;
-    for task in fs::read_dir(format!("/proc/{pid}/task"))? {
-        let text = fs::read_to_string(task?.path().join("schedstat"))?;
-        total_ns += parse_schedstat_ns(&text)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "schedstat"))?;
-    }
-    Ok(total_ns)
-}
-
-/// Parses the first field of a `schedstat` file: nanoseconds spent on a CPU.
-pub fn parse_schedstat_ns(text: &str) -> Option<u64> {
-    text.split_ascii_whitespace().next()?.parse().ok()
-}
-
-/// Parses user plus system time from a `stat` file, in clock ticks. The process name may contain
-/// spaces and parentheses, so fields are counted from the last closing parenthesis.
-pub fn parse_stat_ticks(text: &str) -> Option<u64> {
-    let after_name = &text[text.rfind(')')? + 1..];
-    let mut fields = after_name.split_ascii_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(user + system)
+    let time = clock_getcpuclockid(Pid::from_raw(pid as i32)).and_then(clock_gettime);
+    let failure = Failure::io(format!("reading the CPU time of process {pid}"));
+    Ok(Duration::from(time.map_err(io::Error::from).map_err(failure)?).as_nanos() as u64)
 }
 
 /// Parses the user plus system time of exited children from a `stat` file, in clock ticks.
@@ -165,19 +136,13 @@ fn parse_parent_pid(text: &str) -> Option<u32> {
 mod tests {
     use super::*;
 
+    /// Regression: the time of a background thread disappeared when that thread exited.
     #[test]
-    fn schedstat_gives_time_on_cpu() {
-        assert_eq!(parse_schedstat_ns("74070 60640 2\n"), Some(74_070));
-        assert_eq!(parse_schedstat_ns(""), None);
-        assert_eq!(parse_schedstat_ns("x 1 2"), None);
-    }
-
-    #[test]
-    fn stat_with_parentheses_in_the_name_is_parsed() {
-        let text = "4242 (io) server (x) S 1 2 3 4 5 6 7 8 9 10 250 50 0 0 20 0 4";
-        assert_eq!(parse_stat_ticks(text), Some(300));
-        assert_eq!(parse_stat_ticks("4242 no name"), None);
-        assert_eq!(parse_stat_ticks("4242 (x) S 1"), None);
+    fn cpu_time_includes_threads_that_have_exited() {
+        let own_ns = || cpu_ns(std::process::id()).unwrap();
+        let target_ns = own_ns() + 50_000_000;
+        std::thread::spawn(move || while own_ns() < target_ns {}).join().unwrap();
+        assert!(own_ns() >= target_ns);
     }
 
     #[test]
