@@ -5,40 +5,22 @@ either: the StatefulSet's pods are started from its text.
 """
 
 import json
-import os
 import subprocess
 import time
 import unittest
 
 import yaml
 
-from support import DEBIAN, SCRATCH, SOURCE, commands_of, eventually, run, unpack_archive
+from image import HOME, build_image
+from support import SOURCE, commands_of, eventually, run
 
 FOLDER = SOURCE / "containers"
 PROFILE = f"--security-opt=seccomp={FOLDER / 'seccomp.json'}"
-HOME = SCRATCH / "podman"
 
 
 def setUpModule():
     global network
-    unpack_archive(HOME / "archive")
-    (HOME / "stage").mkdir()
-    (HOME / "archive/bin").rename(HOME / "stage/out")
-    # Podman refuses to store layers on overlayfs, which is the root of a CI job's container.
-    # Volumes stay on the disk. The mount ends with the tests' mount namespace.
-    run("mount", "--mkdir", "-t", "tmpfs", "none", HOME / "images")
-    for variable, text in {
-        "CONTAINERS_STORAGE_CONF": f'[storage]\ndriver="overlay"\ngraphroot="{HOME}/images"\nrunroot="{HOME}/run"\n',
-        "CONTAINERS_CONF": f'[containers]\ncgroups="disabled"\ndefault_ulimits=[]\nlog_driver="k8s-file"\n'
-        f'[network]\nnetwork_backend="netavark"\nnetwork_config_dir="{HOME}/networks"\n'
-        f'[engine]\nruntime="crun"\ncgroup_manager="cgroupfs"\nevents_logger="none"\ntmp_dir="{HOME}/tmp"\nvolume_path="{HOME}/volumes"\n',
-    }.items():
-        (HOME / variable).write_text(text)
-        os.environ[variable] = str(HOME / variable)
-    run("tar", "-C", DEBIAN, "-cf", HOME / "debian.tar", ".")
-    run("podman", "import", "--change", "ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin", HOME / "debian.tar", "debian:bookworm-slim")
-    run("podman", "build", "--pull=never", "--network=host", "--isolation=chroot", f"--build-context=build={HOME}/stage",
-        "-f", FOLDER / "Dockerfile", "-t", "ringfort", SOURCE, timeout=600)
+    build_image()
     network = subprocess.Popen(["unshare", "--net", "sh", "-c", "ip link set lo up; echo; read _"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     network.stdout.readline()
 

@@ -4,76 +4,17 @@ There is no kubelet, so no container runs: the tests set each pod's readiness.
 """
 
 import json
-import os
-import subprocess
-import tempfile
-import unittest
-from pathlib import Path
 
 import yaml
-from support import DEADLINE_S, SCRATCH, SOURCE, commands_of, eventually, run
+from control_plane import ControlPlaneTest
+from support import DEADLINE_S, SOURCE, commands_of, eventually
 
-TOOLS = SOURCE / ".tools/kubernetes/bin"
 MANIFEST = SOURCE / "containers/kubernetes.yaml"
 PODS = [f"ringfort-{number}" for number in range(6)]
 
 
-@unittest.skipUnless(
-    TOOLS.exists() or "CI" in os.environ, "Kubernetes is not installed, which needs micromamba"
-)
-class Kubernetes(unittest.TestCase):
-    def setUp(self):
-        self.home = Path(tempfile.mkdtemp(dir=SCRATCH))
-        self.options = {
-            "cwd": self.home,
-            "env": {"HOME": str(self.home), "PATH": f"{TOOLS}:{os.environ['PATH']}"},
-        }
-        run("ip", "netns", "add", self.home.name)
-        self.addCleanup(run, "ip", "netns", "delete", self.home.name)
-        self.shell = ["ip", "netns", "exec", self.home.name, "bash", "-ec"]
-        self.sh("""
-            ip link set lo up
-            openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -keyout key -out crt
-            echo secret,test,test,system:masters > tokens
-            kubectl config set-cluster test --server=https://127.0.0.1:6443 --certificate-authority=crt
-            kubectl config set-credentials test --token=secret
-            kubectl config set-context test --cluster=test --user=test; kubectl config use-context test""")
-        self.start("etcd", "exec etcd")
-        self.start(
-            "api",
-            """exec kube-apiserver --etcd-servers=http://127.0.0.1:2379 --token-auth-file=tokens \
-            --{bind,advertise}-address=127.0.0.1 --endpoint-reconciler-type=none --disable-admission-plugins=ServiceAccount \
-            --tls-cert-file=crt --{tls-private,service-account,service-account-signing}-key-file=key --service-account-issuer=test""",
-        )
-        eventually(
-            "the API server is ready",
-            lambda: self.sh("kubectl get --raw /readyz", check=False) == "ok",
-        )
-        self.start(
-            "controllers",
-            """exec kube-controller-manager --kubeconfig=.kube/config --secure-port=0 --leader-elect=false \
-            --controllers=statefulset,disruption""",
-        )
-
-    def tearDown(self):
-        # Shown if the test has failed.
-        print(self.sh("tail *.log"))
-
-    def sh(self, script, check=True):
-        return run(*self.shell, script, check=check, **self.options)
-
-    def start(self, name, script):
-        with open(self.home / f"{name}.log", "w") as log:
-            process = subprocess.Popen(
-                [*self.shell, script],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                **self.options,
-            )
-        self.addCleanup(process.wait)
-        self.addCleanup(process.kill)
-        return process
+class Kubernetes(ControlPlaneTest):
+    CONTROLLERS = "statefulset,disruption"
 
     def pods_with(self, image):
         pods = json.loads(self.sh("kubectl get pods -o json"))["items"]
