@@ -47,7 +47,7 @@ AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner 
 # Cargo uses all CPUs already.
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build dist package test test-full tools lint unit debug-binary audit test-oldest-rust test-aarch64 test-shipping test-valkey loom model sim sim-fleets \
+.PHONY: help run cluster build dist package test test-full tools lint unit debug-binary audit test-oldest-rust test-aarch64 test-chart test-shipping test-valkey loom model sim sim-fleets \
 	sim-sentinels sim-large sim-node sim-replication sim-cluster-nodes sim-sentinel-nodes sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare \
 	instructions contention flamegraph clean
 
@@ -71,20 +71,22 @@ package: ## build a static binary as an archive and a .deb, in target/package
 	CARGO="$(CARGO)" packaging/build "$(TARGET_DIRECTORY)"
 
 test: SEARCHES = $(SHORT_SEARCHES)
-test: tools lint unit model ## install missing tools, then run the lints and a short form of every kind of test
+test: tools lint unit test-chart model ## install missing tools, then run the lints and a short form of every kind of test
 
 test-full: FULL = yes
 test-full: SEARCHES = all
-test-full: tools lint unit model test-oldest-rust test-aarch64 test-shipping test-valkey ## the same with all seeds and searches, epoll, aarch64, the packages and Valkey's suite
+test-full: tools lint unit test-chart model test-oldest-rust test-aarch64 test-shipping test-valkey ## the same with all seeds and searches, epoll, aarch64, the packages and Valkey's suite
 
 tools: ## install the tests' dependencies: Redis, client libraries, other projects' test suites
 	scripts/install-test-tools
 	scripts/fetch-test-suites
 
-lint: LINTED_PYTHON = node/tests/valkey node/tests/python/sentinel_client.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py
+lint: LINTED_PYTHON = node/tests/valkey node/tests/python/sentinel_client.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py \
+	$(addprefix packaging/tests/,control_plane.py image.py kubelet.py release.py test_chart.py test_helm*.py)
 lint: ## check the formatting, and run clippy, ShellCheck, Ruff and mypy with warnings denied
 	$(CARGO) fmt --all --check
 	shellcheck replication/model/check perf/durability-instructions.sh perf/contention/run
+	shellcheck --external-sources --source-path=SCRIPTDIR containers/chart/scripts/*.sh
 	ruff check --quiet --no-cache $(LINTED_PYTHON)
 	ruff format --quiet --no-cache --check --line-length 100 $(LINTED_PYTHON)
 	mypy --strict --no-error-summary --cache-dir "$(TARGET_DIRECTORY)/mypy" node/tests/valkey
@@ -125,7 +127,10 @@ test-aarch64: ## cross-compile the binary for aarch64, and run the tests of `cor
 	$(CARGO) build $(AARCH64) -p ringfort-node
 	$(SHORT) $(CARGO) test $(AARCH64) --tests $(addprefix -p ringfort-,core acl collections commands heap resp script store)
 
-test-shipping: tools package debug-binary ## run the tests that need root: cgroups, the package, the containers; ARGS='-k name'
+test-chart: ## check the Helm chart's templates and schema; `make test-shipping` runs its pods
+	/usr/bin/python3 -B -m unittest discover --start-directory packaging/tests --pattern test_chart.py
+
+test-shipping: tools package debug-binary ## run the tests that need root: cgroups, the package, the containers, the chart; ARGS='-k name'
 	scripts/install-test-tools shipping
 	$(if $(ARGS),,$(NEXTEST) $(INTEGRATION) $(AS_ROOT) --run-ignored only)
 	packaging/tests/run "$(TARGET_DIRECTORY)/package" $(ARGS)

@@ -35,7 +35,7 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest,cargo-deny
-      # For the newer Redis and Valkey.
+      # For Helm, Kubernetes, and the newer Redis and Valkey.
       - uses: mamba-org/setup-micromamba@v2
         if: matrix.target != 'audit'
         with:

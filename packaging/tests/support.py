@@ -25,9 +25,9 @@ def run(*words, check=True, timeout=DEADLINE_S, **options):
     return done.stdout.strip()
 
 
-def eventually(what, holds):
+def eventually(what, holds, deadline_s=DEADLINE_S):
     """Asks again until `holds` gives something."""
-    end = time.monotonic() + DEADLINE_S
+    end = time.monotonic() + deadline_s
     while not (found := holds()):
         assert time.monotonic() < end, f"waited in vain: {what}"
         time.sleep(0.1)

@@ -1,0 +1,194 @@
+{{/*
+The parts that pods share. Each template takes a dictionary with `root`, `component` (node, sentinel,
+proxy or job) and, for one shard of a cluster, `shard`.
+*/}}
+
+{{- define "ringfort.podMetadata" -}}
+{{- $root := .root -}}
+labels:
+  {{- include "ringfort.componentSelector" . | nindent 2 }}
+  {{- if and (hasKey . "shard") (lt (int .shard) 3) }}
+  ringfort/seed: "true"
+  {{- end }}
+  {{- with $root.Values.podLabels }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+annotations:
+  {{- if ne .component "job" }}
+  {{- $inputs := list (include (printf "ringfort.%s.conf" .component) $root) }}
+  {{- range list "common.sh" (printf "start-%s.sh" .component) }}
+  {{- $inputs = append $inputs ($root.Files.Get (print "scripts/" .)) }}
+  {{- end }}
+  {{- if eq .component "sentinel" }}
+  {{- $inputs = append $inputs (int $root.Values.members) }}
+  {{- end }}
+  # Replaces the pod when a file that it reads at startup changes.
+  checksum/configuration: {{ toJson $inputs | sha256sum | quote }}
+  {{- end }}
+  {{- with $root.Values.podAnnotations }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
+{{- end }}
+
+{{- define "ringfort.podSettings" -}}
+{{- $values := .root.Values -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext: {{- toYaml $values.podSecurityContext | nindent 2 }}
+{{- with $values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- with $values.nodeSelector }}
+nodeSelector: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with $values.tolerations }}
+tolerations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with $values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{/* Keeps apart the members of a shard, the sentinels, or the proxies. */}}
+{{- define "ringfort.spread" -}}
+{{- $spread := .root.Values.spread -}}
+affinity:
+  podAntiAffinity:
+    {{- /* A rolling update of the proxies needs room for an extra one. */}}
+    {{- if and $spread.required (ne .component "proxy") }}
+    requiredDuringSchedulingIgnoredDuringExecution:
+      - topologyKey: {{ quote $spread.topologyKey }}
+        labelSelector:
+          matchLabels: {{- include "ringfort.componentSelector" . | nindent 12 }}
+    {{- else }}
+    preferredDuringSchedulingIgnoredDuringExecution:
+      - weight: 100
+        podAffinityTerm:
+          topologyKey: {{ quote $spread.topologyKey }}
+          labelSelector:
+            matchLabels: {{- include "ringfort.componentSelector" . | nindent 14 }}
+    {{- end }}
+{{- if hasKey . "shard" }}
+topologySpreadConstraints:
+  - topologyKey: {{ quote $spread.topologyKey }}
+    maxSkew: 1
+    whenUnsatisfiable: ScheduleAnyway
+    labelSelector:
+      matchLabels: {{- include "ringfort.componentSelector" (omit . "shard") | nindent 8 }}
+{{- end }}
+{{- end }}
+
+{{/* Also takes `resources`, and optionally `mounts` and further variables as `env`. */}}
+{{- define "ringfort.container" -}}
+{{- $values := .root.Values -}}
+image: {{ printf "%s:%s" $values.image.repository $values.image.tag | quote }}
+imagePullPolicy: {{ $values.image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+{{- with .resources }}
+resources: {{- toYaml . | nindent 2 }}
+{{- end }}
+env:
+  - name: POD
+    valueFrom: {fieldRef: {fieldPath: metadata.name}}
+  - {name: RELEASE, value: {{ include "ringfort.name" .root | quote }}}
+  - {name: DOMAIN, value: {{ include "ringfort.domain" .root | quote }}}
+  - {name: MODE, value: {{ $values.mode }}}
+  {{- range $name, $value := .env }}
+  - {name: {{ $name }}, value: {{ quote $value }}}
+  {{- end }}
+  {{- if $values.auth.enabled }}
+  - name: REDISCLI_AUTH
+    valueFrom:
+      secretKeyRef:
+        name: {{ include "ringfort.secret" .root | quote }}
+        key: {{ include "ringfort.secretKey" .root | quote }}
+  {{- end }}
+volumeMounts:
+  - {name: configuration, mountPath: /etc/ringfort, readOnly: true}
+  {{- if $values.tls.enabled }}
+  - {name: tls, mountPath: /tls, readOnly: true}
+  {{- end }}
+  {{- range $name, $path := .mounts }}
+  - {name: {{ $name }}, mountPath: {{ $path }}}
+  {{- end }}
+{{- end }}
+
+{{/* The container of a node, sentinel or proxy. Also takes `port`, and the arguments of the template above. */}}
+{{- define "ringfort.server" -}}
+{{- $handover := div (int .root.Values.terminationGracePeriodSeconds) 2 -}}
+name: {{ .component }}
+command: [bash, /etc/ringfort/start-{{ .component }}.sh]
+{{ include "ringfort.container" (set . "env" (set (.env | default dict) "HANDOVER_SECONDS" $handover)) }}
+ports:
+  - {name: redis, containerPort: {{ .port }}}
+  {{- if hasKey . "shard" }}
+  - {name: bus, containerPort: 16379}
+  {{- end }}
+readinessProbe:
+  exec:
+    command: [bash, /etc/ringfort/ready.sh, {{ .component }}]
+  periodSeconds: 2
+  timeoutSeconds: 5
+  # Lets the other pods learn about this one before the next one stops.
+  successThreshold: 2
+{{- if ne .root.Values.mode "standalone" }}
+lifecycle:
+  preStop:
+    exec:
+      command: [bash, /etc/ringfort/stop.sh, {{ .component }}]
+{{- end }}
+{{- end }}
+
+{{- define "ringfort.volumes" -}}
+- name: configuration
+  configMap: {name: {{ include "ringfort.name" .root }}}
+{{- if .root.Values.tls.enabled }}
+- name: tls
+  secret: {secretName: {{ quote .root.Values.tls.existingSecret }}, defaultMode: 288} # 0440
+{{- end }}
+{{- end }}
+
+{{/* Also takes `suffix`, `replicas`, `size`, and the arguments of "ringfort.server". */}}
+{{- define "ringfort.statefulSet" -}}
+{{- $values := .root.Values -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {{- include "ringfort.metadata" . | nindent 2 }}
+spec:
+  serviceName: {{ include "ringfort.name" .root }}-pods
+  replicas: {{ .replicas }}
+  # A pod is not ready without its primary or quorum, which may have higher ordinals.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{- include "ringfort.componentSelector" . | nindent 6 }}
+  template:
+    metadata: {{- include "ringfort.podMetadata" . | nindent 6 }}
+    spec:
+      {{- include "ringfort.podSettings" . | nindent 6 }}
+      {{- include "ringfort.spread" . | nindent 6 }}
+      terminationGracePeriodSeconds: {{ int $values.terminationGracePeriodSeconds }}
+      containers:
+        - {{ include "ringfort.server" (set . "mounts" (dict "data" "/data")) | indent 10 | trim }}
+      volumes:
+        {{- include "ringfort.volumes" . | nindent 8 }}
+  {{- if not $values.persistence.enabled }}
+        - {name: data, emptyDir: {}}
+  {{- else }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with $values.persistence.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ quote .size }}}
+  {{- end }}
+{{- end }}

@@ -1,0 +1,60 @@
+{{- /* Rejects combinations of values that cannot work. values.schema.json checks each value alone. */}}
+{{- $name := include "ringfort.name" . }}
+{{- $members := int .Values.members }}
+
+{{- if gt (len $name) 40 }}
+{{- fail (printf "the name %s is longer than 40 characters; use a shorter release name" $name) }}
+{{- end }}
+{{- if and (eq .Values.mode "replicated") (lt $members 2) }}
+{{- fail "mode=replicated needs at least 2 members; for a single node, set mode=standalone" }}
+{{- end }}
+{{- if eq .Values.mode "cluster" }}
+{{- if lt (int .Values.shards) 3 }}
+{{- fail "mode=cluster needs at least 3 shards, because a majority of the primaries votes in a failover" }}
+{{- end }}
+{{- if not .Values.persistence.enabled }}
+{{- fail "mode=cluster needs persistence.enabled, because a node stores its identity on its volume" }}
+{{- end }}
+{{- if and (ne .Values.service.type "ClusterIP") (not .Values.proxy.enabled) }}
+{{- fail "clients outside Kubernetes cannot follow a cluster's redirections; set proxy.enabled, or service.type=ClusterIP" }}
+{{- end }}
+{{- end }}
+{{- if and (eq .Values.mode "standalone") .Values.proxy.enabled }}
+{{- fail "proxy.enabled needs mode=cluster" }}
+{{- end }}
+{{- if .Values.synchronous }}
+{{- if or (eq .Values.mode "standalone") (ne $members 3) }}
+{{- fail "synchronous needs members=3, and mode=replicated or mode=cluster" }}
+{{- end }}
+{{- if not .Values.persistence.enabled }}
+{{- fail "synchronous needs persistence.enabled, because a member stores its votes on its volume" }}
+{{- end }}
+{{- end }}
+{{- if and .Values.auth.password .Values.auth.existingSecret }}
+{{- fail "set either auth.password or auth.existingSecret" }}
+{{- end }}
+{{- if and (not .Values.auth.enabled) (or .Values.auth.password .Values.auth.existingSecret) }}
+{{- fail "auth.password and auth.existingSecret need auth.enabled" }}
+{{- end }}
+{{- if and .Values.tls.enabled (not .Values.tls.existingSecret) }}
+{{- fail "tls.enabled needs tls.existingSecret, a Secret with tls.crt, tls.key and ca.crt" }}
+{{- end }}
+{{- if and (not .Values.tls.enabled) (or .Values.tls.existingSecret .Values.tls.authClients) }}
+{{- fail "tls.existingSecret and tls.authClients need tls.enabled" }}
+{{- end }}
+{{- if and (int .Values.maxmemoryPercent) (not (dig "limits" "memory" "" (.Values.resources | default dict))) }}
+{{- fail "maxmemoryPercent needs resources.limits.memory; set that, or maxmemoryPercent=0" }}
+{{- end }}
+{{- if and .Values.backup.enabled (not .Values.backup.existingClaim) }}
+{{- fail "backup.enabled needs backup.existingClaim, the name of a PersistentVolumeClaim" }}
+{{- end }}
+
+{{- /* Old and new pods could not work together after these changes. Without access to Kubernetes, `lookup` finds nothing. */}}
+{{- with (lookup "v1" "ConfigMap" .Release.Namespace $name).data }}
+{{- $installed := fromYaml .installed }}
+{{- range $key, $value := include "ringfort.installed" $ | fromYaml }}
+{{- if and (ne $value (get $installed $key)) (not (and (eq $key "synchronous") $value)) }}
+{{- fail (printf "an upgrade cannot change %s from %v to %v; install a new release and restore a backup" $key (get $installed $key) $value) }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,47 @@
+{{- /*
+Two hooks make a cluster match the values. Before Helm deletes pods, `drain` moves their slots away.
+After it has created pods, `join` adds them and gives them slots. Both can run again at any time.
+*/}}
+{{- if eq .Values.mode "cluster" }}
+{{- $job := dict "root" . "component" "job" "resources" .Values.jobs.resources }}
+{{- $options := list "--wait" "600" }}
+{{- if .Values.tls.enabled }}
+{{- $options = concat $options (list "--tls" "--cacert" "/tls/ca.crt" "--cert" "/tls/tls.crt" "--key" "/tls/tls.key") }}
+{{- end }}
+{{- $seed := include "ringfort.seeds" . | splitList " " | first }}
+{{- $shards := include "ringfort.shards" . | fromYamlArray }}
+{{- range $name, $hooks := dict "drain" "pre-upgrade,pre-rollback" "join" "post-install,post-upgrade,post-rollback" }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "ringfort.metadata" (dict "root" $ "suffix" $name) | nindent 2 }}
+  annotations:
+    helm.sh/hook: {{ $hooks }}
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  # A rolling update can interrupt a step.
+  backoffLimit: 4
+  template:
+    metadata: {{- include "ringfort.podMetadata" $job | nindent 6 }}
+    spec:
+      {{- include "ringfort.podSettings" $job | nindent 6 }}
+      restartPolicy: Never
+      {{- if eq $name "drain" }}
+      containers:
+        - name: remove
+          command: {{- concat (list "ringfort" "cluster" "remove") $options (list $seed "--except") $shards | toYaml | nindent 12 }}
+          {{- include "ringfort.container" $job | nindent 10 }}
+      {{- else }}
+      initContainers:
+        - name: create
+          command: {{- concat (list "ringfort" "cluster" "create") $options $shards | toYaml | nindent 12 }}
+          {{- include "ringfort.container" $job | nindent 10 }}
+      containers:
+        - name: rebalance
+          command: {{- concat (list "ringfort" "cluster" "rebalance") $options (list $seed) $.Values.jobs.rebalanceOptions | toYaml | nindent 12 }}
+          {{- include "ringfort.container" $job | nindent 10 }}
+      {{- end }}
+      volumes: {{- include "ringfort.volumes" $job | nindent 8 }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,169 @@
+"""The Helm chart's templates, schema and scripts. These tests need no root and no Kubernetes."""
+
+import base64
+import json
+import os
+import re
+import subprocess
+import unittest
+from pathlib import Path
+
+import yaml
+
+SOURCE = Path(__file__).resolve().parents[2]
+CHART = SOURCE / "containers/chart"
+HELM = SOURCE / ".tools/bin/helm"
+
+MODES = ["standalone", "replicated", "cluster"]
+EVERYTHING = (
+    "tls.enabled=true,tls.existingSecret=certificate,tls.authClients=true,serviceMonitor.enabled=true,"
+    "serviceMonitor.labels.team=data,backup.enabled=true,backup.existingClaim=backups,"
+    "spread.required=true,image.pullSecrets={registry},podLabels.team=data,podAnnotations.team=data,"
+    "nodeSelector.disk=ssd,tolerations[0].operator=Exists,priorityClassName=high,"
+    "persistence.storageClass=fast,service.annotations.team=data"
+)
+
+# Values, and a part of the error message.
+REJECTED = {
+    "mode=sentinel": "mode",
+    "replicas=3": "replicas",
+    "auth.pasword=secret": "pasword",
+    "maxmemoryPercent=100": "maxmemoryPercent",
+    "persistence.size=8GB": "size",
+    "backup.keep=0": "keep",
+    "members=1": "at least 2 members",
+    "mode=cluster,shards=2": "at least 3 shards",
+    "mode=cluster,persistence.enabled=false": "needs persistence.enabled",
+    "mode=cluster,service.type=LoadBalancer": "cannot follow a cluster's redirections",
+    "mode=standalone,proxy.enabled=true": "needs mode=cluster",
+    "synchronous=true,members=2": "needs members=3",
+    "synchronous=true,mode=standalone": "needs members=3",
+    "synchronous=true,persistence.enabled=false": "needs persistence.enabled",
+    "auth.password=secret,auth.existingSecret=mine": "set either",
+    "auth.password=secret,auth.enabled=false": "need auth.enabled",
+    "tls.enabled=true": "needs tls.existingSecret",
+    "tls.existingSecret=certificate": "need tls.enabled",
+    "resources.limits=null": "needs resources.limits.memory",
+    "backup.enabled=true": "needs backup.existingClaim",
+}
+
+
+def helm(*words):
+    # No cluster is contacted, whatever the user's configuration says.
+    environment = {**os.environ, "KUBECONFIG": os.devnull}
+    return subprocess.run(
+        [HELM, *words], capture_output=True, text=True, check=False, env=environment
+    )
+
+
+def pod_templates(objects):
+    """Returns the template of each object that creates pods, by the object's kind and name."""
+    specs = {key: it.get("spec", {}) for key, it in objects.items()}
+    specs = {key: it.get("jobTemplate", {}).get("spec", it) for key, it in specs.items()}
+    return {key: it["template"] for key, it in specs.items() if "template" in it}
+
+
+def leaves(values, prefix=""):
+    """Yields the dotted name of each value that the chart defines, but not of Kubernetes's fields."""
+    for key, value in values.items():
+        if value and isinstance(value, dict) and key not in ("resources", "podSecurityContext"):
+            yield from leaves(value, f"{prefix}{key}.")
+        else:
+            yield prefix + key
+
+
+@unittest.skipUnless(
+    HELM.exists() or "CI" in os.environ, "Helm is not installed, which needs micromamba"
+)
+class Chart(unittest.TestCase):
+    def render(self, *settings, release="ringfort"):
+        done = helm("template", release, CHART, *(f"--set={it}" for it in settings))
+        self.assertEqual(done.returncode, 0, done.stderr)
+        objects = [it for it in yaml.load_all(done.stdout, yaml.CSafeLoader) if it]
+        return {f"{it['kind']}/{it['metadata']['name']}": it for it in objects}
+
+    def replaced_by(self, base, change):
+        """Returns the existing workloads whose pods a change of the values replaces."""
+        old, new = pod_templates(self.render(base)), pod_templates(self.render(base, change))
+        return {key for key in old if old[key] != new[key] and not key.startswith("Job/")}
+
+    def test_every_mode_passes_the_linter(self):
+        for mode in MODES:
+            done = helm("lint", "--strict", CHART, f"--set=mode={mode},{EVERYTHING}")
+            self.assertEqual(done.returncode, 0, done.stdout)
+
+    def test_each_mode_has_its_workloads(self):
+        shards = [f"StatefulSet/ringfort-shard-{number}" for number in range(3)]
+        cluster = [*shards, "Job/ringfort-drain", "Job/ringfort-join"]
+        proxy = "Deployment/ringfort-proxy"
+        for settings, workloads in {
+            "mode=standalone": ["StatefulSet/ringfort"],
+            "mode=replicated": ["StatefulSet/ringfort", "StatefulSet/ringfort-sentinel", proxy],
+            "mode=cluster": cluster,
+            "mode=cluster,proxy.enabled=true": [*cluster, proxy],
+        }.items():
+            self.assertCountEqual(pod_templates(self.render(settings)), workloads)
+
+    def test_impossible_values_are_rejected_with_a_reason(self):
+        for settings, reason in REJECTED.items():
+            with self.subTest(settings):
+                done = helm("template", CHART, f"--set={settings}")
+                self.assertNotEqual(done.returncode, 0)
+                self.assertIn(reason, done.stderr)
+
+    def test_the_longest_release_name_leaves_room_for_the_controllers_suffixes(self):
+        objects = self.render("mode=cluster,shards=101,members=1", EVERYTHING, release="x" * 31)
+        self.assertLessEqual(max(len(it["metadata"]["name"]) for it in objects.values()), 52)
+        self.assertIn("shorter release name", helm("template", "x" * 32, CHART).stderr)
+
+    def test_pod_settings_reach_every_pod(self):
+        for mode in MODES:
+            for key, pod in pod_templates(self.render(f"mode={mode}", EVERYTHING)).items():
+                with self.subTest(key):
+                    self.assertEqual(pod["metadata"]["labels"]["team"], "data")
+                    self.assertEqual(pod["metadata"]["annotations"]["team"], "data")
+                    self.assertEqual(pod["spec"]["nodeSelector"], {"disk": "ssd"})
+                    self.assertEqual(pod["spec"]["tolerations"], [{"operator": "Exists"}])
+                    self.assertEqual(pod["spec"]["priorityClassName"], "high")
+                    self.assertEqual(pod["spec"]["imagePullSecrets"], [{"name": "registry"}])
+
+    def test_scaling_replaces_no_data_pod_or_proxy(self):
+        cluster = "mode=cluster,proxy.enabled=true"
+        self.assertEqual(self.replaced_by(cluster, "shards=5,members=2"), set())
+        self.assertEqual(
+            self.replaced_by("mode=replicated", "members=5"), {"StatefulSet/ringfort-sentinel"}
+        )
+
+    def test_a_changed_configuration_replaces_only_the_pods_that_read_it(self):
+        for change, workload in {
+            "config=maxclients 100": "StatefulSet/ringfort",
+            "proxy.config=maxclients 100": "Deployment/ringfort-proxy",
+        }.items():
+            self.assertEqual(self.replaced_by("mode=replicated", change), {workload})
+
+    def test_the_password_is_only_in_the_secret(self):
+        for mode in MODES:
+            objects = self.render(f"mode={mode},auth.password=open sesame", EVERYTHING)
+            encoded = objects.pop("Secret/ringfort")["data"]["password"]
+            self.assertEqual(base64.b64decode(encoded), b"open sesame")
+            self.assertNotRegex(json.dumps(objects), f"sesame|{encoded}")
+
+    def test_an_empty_password_stops_a_script(self):
+        """An empty `requirepass` would turn authentication off."""
+        script = 'source "$0"; directives+=("$(with_password requirepass)"); echo started'
+        done = subprocess.run(
+            ["bash", "-c", script, CHART / "scripts/common.sh"],
+            env={**os.environ, "REDISCLI_AUTH": ""},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        self.assertEqual((done.returncode, done.stdout), (1, ""))
+        self.assertIn("password in the Secret is empty", done.stderr)
+
+    def test_the_manual_lists_exactly_the_values(self):
+        page = (SOURCE / "docs/helm.md").read_text()
+        rows = page.split("## Values\n")[1].split("\n## ")[0].splitlines()
+        cells = " ".join(row.split("|")[1] for row in rows if row.startswith("| `"))
+        values = yaml.safe_load((CHART / "values.yaml").read_text())
+        self.assertCountEqual(re.findall("`(.*?)`", cells), leaves(values))
