@@ -20,17 +20,20 @@ impl Address {
     }
 }
 
-/// The interval at which a sentinel resolves the host name of an unreachable data node or sentinel
-/// again.
-pub(super) const LOST_AGE_MS: u64 = 1000;
+/// Returns the interval at which a sentinel resolves the host name of a data node or sentinel again.
+/// A connection does not prove that a name is current, because its address may have been reassigned.
+pub(super) fn name_age_ms(is_connected: bool) -> u64 {
+    if is_connected { 5000 } else { 1000 }
+}
 
 /// A sentinel's DNS cache entry for one host name: its last IP address, when it was looked up, and
 /// whether a lookup is running.
 #[derive(Debug, Default)]
 struct ResolvedName {
     /// The IP address that a host name last resolved to, or `None` if it never has. It is kept if a
-    /// later lookup fails.
+    /// later lookup fails, until another name resolves to it.
     ip: Option<String>,
+    has_failed: bool,
     is_being_looked_up: bool,
     looked_up_ms: Option<u64>,
 }
@@ -100,12 +103,20 @@ impl NameCache {
         true
     }
 
-    pub fn looked_up(&mut self, host: &str, ip: Option<IpAddr>, now_ms: u64) {
+    /// `ips` is empty if the lookup has failed.
+    pub fn looked_up(&mut self, host: &str, ips: &[IpAddr], now_ms: u64) {
+        let ips: Vec<String> = ips.iter().map(|ip| ip.to_canonical().to_string()).collect();
+        // Containers often inherit the address of one whose name has gone.
+        for (_, other) in self.known.iter_mut().filter(|(name, it)| it.has_failed && *name != host)
+        {
+            other.ip.take_if(|ip| ips.contains(ip));
+        }
         let name = self.known.entry(host.to_owned()).or_default();
-        name.is_being_looked_up = false;
+        (name.is_being_looked_up, name.has_failed) = (false, ips.is_empty());
         name.looked_up_ms = Some(now_ms);
-        if let Some(ip) = ip {
-            name.ip = Some(ip.to_canonical().to_string());
+        // A resolver may rotate a name's addresses.
+        if !name.has_failed && name.ip.as_ref().is_none_or(|ip| !ips.contains(ip)) {
+            name.ip = ips.into_iter().next();
         }
     }
 }
@@ -121,10 +132,10 @@ mod tests {
         assert!(!names.are_same(&by_name, &by_ip));
         assert!(!names.was_looked_up("db") && names.was_looked_up("10.0.0.1"));
         assert!(names.begin_look_up("db", 0, 1000) && !names.begin_look_up("db", 5000, 1000));
-        names.looked_up("db", Some("10.0.0.1".parse().unwrap()), 5000);
+        names.looked_up("db", &["10.0.0.1".parse().unwrap()], 5000);
         assert!(names.are_same(&by_name, &by_ip));
         assert!(!names.begin_look_up("db", 5500, 1000) && names.begin_look_up("db", 6000, 1000));
-        names.looked_up("db", None, 6000);
+        names.looked_up("db", &[], 6000);
         assert_eq!(names.shown(&by_name), "10.0.0.1");
         names.are_shown = true;
         assert_eq!(names.shown_with_port(&by_name), "db:1");

@@ -272,7 +272,7 @@ mod tests {
         let mut machine = machine("resolve-hostnames yes\nmonitor m db 1 1");
         machine.tick(100);
         assert_eq!(look_ups(&mut machine), ["db"]);
-        machine.looked_up(100, "db", Some("10.0.0.1".parse().unwrap()));
+        machine.looked_up(100, "db", &["10.0.0.1".parse().unwrap()]);
         machine.tick(200);
         let opened = |action| match action {
             Action::Connect { connection, .. } => Some(connection),
@@ -288,6 +288,30 @@ mod tests {
         connections.into_iter().for_each(|connection| machine.disconnected(2200, connection));
         machine.tick(2300);
         assert_eq!(look_ups(&mut machine), ["db"]);
+    }
+
+    /// Regression: once a name has gone and another has its address, the sentinel does not mistake
+    /// that process for the first. It would promote it under a name that nobody can resolve.
+    #[test]
+    fn a_reassigned_address_is_not_used_for_its_former_name() {
+        let mut machine =
+            machine("resolve-hostnames yes\nmonitor m old 1 1\nknown-replica m new 1");
+        let ips = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().unwrap());
+        let mut now_ms = 0;
+        // Returns how many connections are opened and closed after the lookups.
+        let mut resolve = |names: &[(&str, &[std::net::IpAddr])]| {
+            now_ms += 100;
+            names.iter().for_each(|(name, ips)| machine.looked_up(now_ms, name, ips));
+            machine.tick(now_ms);
+            let actions: Vec<Action> = std::iter::from_fn(|| machine.poll_action()).collect();
+            let opened = actions.iter().filter(|it| matches!(it, Action::Connect { .. })).count();
+            (opened, actions.iter().filter(|it| matches!(it, Action::Disconnect(_))).count())
+        };
+        assert_eq!(resolve(&[("old", &ips[..1]), ("new", &ips[1..])]), (4, 0));
+        assert_eq!(resolve(&[("old", &[]), ("new", &[])]), (0, 0), "a DNS outage changes nothing");
+        assert_eq!(resolve(&[("new", &ips[1..])]), (0, 0));
+        assert_eq!(resolve(&[("new", &ips[..1])]), (2, 4));
+        assert_eq!(resolve(&[("new", &[ips[1], ips[0]])]), (0, 0), "rotation changes nothing");
     }
 
     #[test]
@@ -309,7 +333,7 @@ mod tests {
         hear(&mut machine, 100, "db", 1);
         assert_eq!(look_ups(&mut machine), ["db"]);
         assert_eq!(primary(&machine).host, "10.0.0.2");
-        machine.looked_up(200, "db", Some("10.0.0.1".parse().unwrap()));
+        machine.looked_up(200, "db", &["10.0.0.1".parse().unwrap()]);
         hear(&mut machine, 300, "db", 1);
         assert_eq!(primary(&machine).host, "10.0.0.1");
         assert_eq!(machine.primaries[&b"m"[..]].replicas.len(), 1);

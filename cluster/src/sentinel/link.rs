@@ -147,6 +147,8 @@ pub(super) struct Link {
     /// The local IP address of the sentinel's command connection to a monitored process, if known.
     /// Hello messages announce it unless `announce-ip` is set.
     pub local_ip: Option<String>,
+    /// The IP address that the connections lead to.
+    ip: Option<String>,
 }
 
 impl Link {
@@ -165,6 +167,7 @@ impl Link {
             replied_ms: now_ms,
             valid_ping_ms: now_ms,
             local_ip: None,
+            ip: None,
         }
     }
 
@@ -195,6 +198,13 @@ impl Link {
     /// Opens the sentinel's closed connections to a monitored process, if their retry delay has
     /// passed. Does nothing if `ip` is unknown.
     pub fn connect(&mut self, out: &mut SentinelOutput, ip: Option<&str>, port: u16) {
+        if self.ip.as_deref() != ip {
+            // The connections now lead to some other process.
+            if self.links().any(|link| link.connection().is_some()) {
+                self.close(out);
+            }
+            self.ip = ip.map(str::to_owned);
+        }
         let Some(ip) = ip else { return };
         let owner = self.owner.clone();
         for link in self.links() {

@@ -272,10 +272,10 @@ impl Machine {
     }
 
     /// Gives the sentinel state machine the result of resolving `host`, and drops replicas that
-    /// turn out to be duplicates. `ip` is `None` if the lookup failed.
-    pub fn looked_up(&mut self, now_ms: u64, host: &str, ip: Option<IpAddr>) {
+    /// turn out to be duplicates. `ips` is empty if the lookup failed.
+    pub fn looked_up(&mut self, now_ms: u64, host: &str, ips: &[IpAddr]) {
         self.begin(now_ms);
-        self.own.names.looked_up(host, ip, now_ms);
+        self.own.names.looked_up(host, ips, now_ms);
         for primary in self.primaries.values_mut() {
             primary.drop_duplicate_replicas(&mut self.own);
         }

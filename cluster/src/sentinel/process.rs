@@ -62,9 +62,7 @@ impl Process {
 
     /// Reopens any closed connections to the node, resolving its host name again if necessary.
     pub fn connect(&mut self, own: &mut LocalSentinel) {
-        if !self.link.is_connected() {
-            own.look_up(&self.address.host, address::LOST_AGE_MS);
-        }
+        own.look_up(&self.address.host, address::name_age_ms(self.link.is_connected()));
         let ip = own.names.ip(&self.address.host);
         self.link.connect(&mut own.out, ip, self.address.port);
     }

@@ -46,9 +46,11 @@ impl Primary {
             watch(own, &mut replica.process, period_ms.min(info_ms));
         }
         for id in self.opinions.keys() {
-            let lost = own.peer_sentinels.get(id).filter(|fellow| !fellow.link.is_connected());
-            if let Some(host) = lost.map(|fellow| fellow.address.host.clone()) {
-                own.look_up(&host, address::LOST_AGE_MS);
+            if let Some(peer) =
+                own.peer_sentinels.get(id).filter(|it| !address::is_ip(&it.address.host))
+            {
+                let (host, is_connected) = (peer.address.host.clone(), peer.link.is_connected());
+                own.look_up(&host, address::name_age_ms(is_connected));
             }
             let LocalSentinel { peer_sentinels, out, names, .. } = own;
             if let Some(PeerSentinel { address, link }) = peer_sentinels.get_mut(id) {

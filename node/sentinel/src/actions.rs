@@ -43,12 +43,13 @@ fn log_level(level: Level) -> log::Level {
 
 pub(super) async fn look_up(sentinel: &Handle<Sentinel>, host: String) {
     let name = host.clone();
-    let find =
-        move || -> Option<IpAddr> { Some((name.as_str(), 0).to_socket_addrs().ok()?.next()?.ip()) };
-    let ip = blocking(sentinel, find).await.ok().flatten();
+    let find = move || -> Vec<IpAddr> {
+        (name.as_str(), 0).to_socket_addrs().into_iter().flatten().map(|it| it.ip()).collect()
+    };
+    let ips = blocking(sentinel, find).await.unwrap_or_default();
     let mut sentinel = sentinel.borrow_mut();
     let now_ms = sentinel.now_ms();
-    sentinel.machine.looked_up(now_ms, &host, ip);
+    sentinel.machine.looked_up(now_ms, &host, &ips);
 }
 
 async fn run_script(sentinel: &Handle<Sentinel>, job: u64, command: Vec<Vec<u8>>) {
