@@ -9,6 +9,7 @@
 //! | `message`, `wire` | the messages of the cluster bus, and their binary encoding |
 //! | `nodes_conf` | the nodes.conf file format |
 //! | `view` | the replies to read-only CLUSTER subcommands |
+//! | `balance` | which slots to move so that shards carry equal shares |
 //! | `sentinel` | the state machine of one sentinel |
 //!
 //! This crate has no sockets, files, clocks or randomness. Time and seeds are arguments, so tests
@@ -17,6 +18,7 @@
 #![forbid(unsafe_code)]
 
 pub mod announce;
+pub mod balance;
 pub mod handover;
 pub mod id;
 pub mod ip_or_name;

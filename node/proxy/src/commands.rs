@@ -11,8 +11,8 @@ use ringfort_resp::text::number;
 use ringfort_server::{ConnectionId, Flow, Role, commands, start_task};
 
 use super::{
-    Client, Connection, Proxy, audience, config, groups, info, scan, scatter_gather, scripts,
-    tracking, wait,
+    Client, Connection, Proxy, audience, config, group_commands, info, scan, scatter_gather,
+    scripts, tracking, wait,
 };
 
 impl Proxy {
@@ -216,7 +216,9 @@ async fn run_as_task(
             Ok(client.reply(|reply| reply.verbatim("txt", &text)))
         }
         (Cluster | Clusterscan, _) => Err(Error::NO_CLUSTER),
-        (ProxyKeep | ProxyMove | ProxySlots, _) => groups::run(client, which, args).await,
+        (ProxyKeep | ProxyMove | ProxyRebalance | ProxySlots, _) => {
+            group_commands::run(client, which, args).await
+        }
         _ => commands::run(client, which, args)
             .await
             .unwrap_or_else(|| Err(not_offered(command.spec.name))),

@@ -7,24 +7,19 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use ringfort_commands::table::NodeCommand;
 use ringfort_proxy::cluster_slots::Address;
 use ringfort_proxy::groups::{Action, Call, Group, GroupsConfig, Machine, Route, RouteMap, Slot};
-use ringfort_resp::args::{Args, OwnedArgs};
-use ringfort_resp::error::Error;
-use ringfort_resp::text::number;
 use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
 use ringfort_server::Scheduler;
 use ringfort_server::outgoing::{ask, encoded};
 use ringfort_server::tasks::{join_all, on_worker};
 
 use super::backends::GroupLine;
-use super::queries::{ask_each, primaries, text};
 use super::retry::{PAUSE_US, PendingRetry, RetryTarget, RouteDecision, keys_in};
 use super::routing::{KeyPartition, NOBODY, NodeNumber, RoutingTable, group_slot};
 use super::source_reads::SourceRead;
 use super::upstream::{Origin, PendingCommand, UpstreamKind};
-use super::{Client, Handle, Proxy};
+use super::{Handle, Proxy};
 
 /// How long the proxy waits for a backend node to answer a request of its resharding state machine,
 /// such as a lease renewal.
@@ -125,7 +120,10 @@ pub async fn leave(worker: &Handle) {
 impl Proxy {
     /// Calls `input` with the proxy's resharding state machine and the current time, then carries
     /// out the resulting actions. Returns `None` if this worker does not own the state machine.
-    fn with_machine<T>(&mut self, input: impl FnOnce(&mut Machine, u64) -> T) -> Option<T> {
+    pub(super) fn with_machine<T>(
+        &mut self,
+        input: impl FnOnce(&mut Machine, u64) -> T,
+    ) -> Option<T> {
         let now_ms = ringfort_net::clock::monotonic_us() / 1000;
         let output = input(&mut self.groups.as_mut()?.machine, now_ms);
         while let Some(action) = self.groups.as_mut()?.machine.poll_action() {
@@ -488,54 +486,4 @@ impl Proxy {
             proxy.again.push(PendingRetry { due_us, to: RetryTarget::Reroute, ..again });
         });
     }
-}
-
-/// Runs PROXY SLOTS, PROXY MOVE or PROXY KEEP, which show and change the assignment of slots to
-/// groups.
-pub async fn run(client: &Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
-    if which == NodeCommand::ProxyMove && client.worker.borrow().shared.connection_name.is_some() {
-        check_databases(client).await?;
-    }
-    let args = args.clone();
-    let done = on_worker(&client.worker, 0, move |proxy| {
-        let args = args.args();
-        let refused = |refusal| Error::text(format!("ERR {refusal}"));
-        let done = proxy.with_machine(|machine, now_ms| match which {
-            NodeCommand::ProxyMove => {
-                let group = u16::try_from(number::int32(args.at(4))?).ok().and_then(Group::new);
-                let group = group.ok_or(Error::new("ERR there is no such group"))?;
-                machine.move_slots(now_ms, slots(&args)?, group).map(|()| None).map_err(refused)
-            }
-            NodeCommand::ProxyKeep => {
-                machine.keep_slots(now_ms, slots(&args)?).map(|()| None).map_err(refused)
-            }
-            _ => Ok(Some(machine.describe(now_ms).join("\n") + "\n")),
-        });
-        done.unwrap_or(Err(Error::new("ERR this proxy is not configured with 'backend group'")))
-    });
-    let text = done.await?;
-    Ok(client.reply(|reply| match &text {
-        Some(text) => reply.verbatim("txt", text),
-        None => reply.ok(),
-    }))
-}
-
-fn slots(args: &Args) -> Result<std::ops::RangeInclusive<u16>, Error> {
-    let slot = |at| u16::try_from(number::int32(args.at(at))?).map_err(|_| Error::OUT_OF_RANGE);
-    Ok(slot(2)?..=slot(3)?)
-}
-
-/// Fails if a group has keys outside database 0, which a move would leave behind.
-async fn check_databases(client: &Client) -> Result<(), Error> {
-    for answer in ask_each(client, &primaries(client)?, &[b"INFO", b"keyspace"]).await {
-        let info = text(&answer?);
-        let mut databases =
-            info.lines().filter_map(|line| line.strip_prefix("db")?.split_once(':'));
-        if let Some((database, _)) = databases.find(|(database, _)| *database != "0") {
-            return Err(Error::text(format!(
-                "ERR a move takes only the keys of database 0, but database {database} has keys too"
-            )));
-        }
-    }
-    Ok(())
 }

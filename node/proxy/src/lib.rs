@@ -16,6 +16,7 @@ mod commands;
 mod config;
 mod connect;
 mod forward;
+mod group_commands;
 mod groups;
 mod info;
 mod own_upstreams;

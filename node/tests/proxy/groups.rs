@@ -86,6 +86,30 @@ fn slot_moves_between_ringfort_groups_are_transparent() {
     move_back_and_forth([Server::Ours(1); 2]);
 }
 
+#[test]
+fn rebalance_gives_each_group_its_share_and_keeps_all_keys() {
+    let nodes = [Server::Ours(4), Server::Redis, Server::Ours(1)].map(Server::node);
+    let proxy = proxy_for_groups(&nodes.each_ref(), &["timeout 60000"]);
+    let mut client = proxy.connect();
+    count(&mut client, 0, 1);
+    let mut rebalance = |options: &str| match client.run(&format!("PROXY REBALANCE {options}")) {
+        reply if reply.is_error() => reply.error().to_owned(),
+        reply => reply.text(),
+    };
+    assert_eq!(rebalance(""), "no further slots need to move\n");
+    assert!(rebalance("WEIGHT 3 1").contains("there is no group 3"));
+    assert!(rebalance("WEIGHT 0 nan").contains("a weight is a number"));
+    assert!(rebalance("WEIGHT 0 0 WEIGHT 1 0 WEIGHT 2 0").contains("needs a weight above 0"));
+    let plan = rebalance("WEIGHT 0 0 WEIGHT 1 3 DRYRUN");
+    assert_eq!(plan.matches("to group 1").count(), 2, "{plan}");
+    assert_eq!(rebalance("WEIGHT 0 0 WEIGHT 1 3"), plan);
+    // Moves that have not ended are not planned again.
+    assert_eq!(rebalance("WEIGHT 0 0 WEIGHT 1 3"), "no further slots need to move\n");
+    rebalance("WEIGHT 0 0 WEIGHT 1 0");
+    wait_until_moved(&proxy, 2);
+    count(&mut client, 0, 2);
+}
+
 /// Regression: a proxy's slot moves in opposite directions between two Redis backends must not
 /// deadlock. Redis blocks during MIGRATE, so two nodes that send each other keys would stall until
 /// a timeout.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use ringfort_cluster::balance::{self, SlotLoad};
 use ringfort_resp::Value;
 
 use super::action::CallPurpose;
@@ -30,6 +31,10 @@ pub enum MoveError {
     /// No backend group is known to own any of the slots in a move request.
     #[error("no group is known to have these slots")]
     NotClaimed,
+    #[error("at least one group needs a weight above 0")]
+    NoWeight,
+    #[error("some slots are not at a known group; see PROXY SLOTS")]
+    Incomplete,
 }
 
 impl MoveRequest {
@@ -89,6 +94,49 @@ impl Machine {
     /// keys are already moving. Fails if the range is invalid or no group owns any of it.
     pub fn keep_slots(&mut self, now_ms: u64, slots: RangeInclusive<u16>) -> Result<(), MoveError> {
         self.request(now_ms, slots, MoveRequest::Stay)
+    }
+
+    /// Returns the ranges of slots to move, each with its source and target, so that every group
+    /// has a share in proportion to its weight. Groups that `weights` omits have the weight 1.
+    ///
+    /// Moves that are pending count as done, so a repeated call does not plan them again.
+    pub fn plan_rebalance(
+        &self,
+        weights: &[(Group, f64)],
+    ) -> Result<Vec<(RangeInclusive<u16>, Group, Group)>, MoveError> {
+        let groups: Vec<Group> = self.links.keys().copied().collect();
+        let mut by_index = vec![1.0; groups.len()];
+        for (group, weight) in weights {
+            by_index[groups.binary_search(group).map_err(|_| MoveError::NoSuchGroup(*group))?] =
+                *weight;
+        }
+        if by_index.iter().all(|weight| *weight == 0.0) {
+            return Err(MoveError::NoWeight);
+        }
+        let load = |slot: Slot| {
+            let shard = groups.binary_search(&self.destination(slot)?).ok()?;
+            Some(SlotLoad { slot: slot.number(), shard, cost: 1, bytes: 0 })
+        };
+        let loads: Option<Vec<SlotLoad>> = Slot::all().map(load).collect();
+        let mut moves = Vec::new();
+        for it in balance::rebalance(&loads.ok_or(MoveError::Incomplete)?, &by_index, 0.0) {
+            let ranges = balance::ranges(&it.slots);
+            moves
+                .extend(ranges.map(|(first, last)| (first..=last, groups[it.from], groups[it.to])));
+        }
+        Ok(moves)
+    }
+
+    /// Returns the group that will have `slot` once its move and its pending request have ended.
+    fn destination(&self, slot: Slot) -> Option<Group> {
+        let place = self.table.get(slot)?.place;
+        let place = match self.move_requests.get(&slot) {
+            Some(MoveRequest::Move(to)) => Location::At(*to),
+            Some(request) => request.next(place).unwrap_or(place),
+            None => place,
+        };
+        let (Location::At(to) | Location::Between { to, .. }) = place;
+        Some(to)
     }
 
     fn request(

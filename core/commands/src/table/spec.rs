@@ -270,6 +270,7 @@ pub enum NodeCommand {
     SentinelFailover,
     ProxyKeep,
     ProxyMove,
+    ProxyRebalance,
     ProxySlots,
 }
 

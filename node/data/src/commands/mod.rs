@@ -138,7 +138,7 @@ pub async fn answer(
         | AclUsers | AclWhoami => {
             unreachable!("handled by the code that all roles share")
         }
-        Sentinel | SentinelFailover | ProxyKeep | ProxyMove | ProxySlots => {
+        Sentinel | SentinelFailover | ProxyKeep | ProxyMove | ProxyRebalance | ProxySlots => {
             unreachable!("not a command of the data role")
         }
     }

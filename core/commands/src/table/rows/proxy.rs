@@ -29,6 +29,20 @@ const SUBCOMMANDS: &[Spec] = &[
             "O(N), where N is the number of keys in the slots",
             "Starts migrating slots with all their keys to a group.",
         ),
+    proxy("proxy|rebalance", -2, NodeCommand::ProxyRebalance)
+        .arguments(&[
+            block("weight", &[integer("group"), double("weight")])
+                .token("WEIGHT")
+                .optional()
+                .multiple()
+                .multiple_token(),
+            token("dryrun", "DRYRUN").optional(),
+        ])
+        .docs(
+            "7.2.0",
+            "O(N), where N is the number of keys in the slots that move",
+            "Starts migrating slots so that each group has a share in proportion to its weight.",
+        ),
     proxy("proxy|slots", 2, NodeCommand::ProxySlots).docs(
         "7.2.0",
         O_SLOTS,
