@@ -9,6 +9,17 @@ _ringfort() {
     [[ $prev == --truncate-to-timestamp ]] && return
     [[ $cur == -* ]] || { _filedir; return; }
     choices='--fix --truncate-to-timestamp --help'
+  elif [[ $cword -gt 1 && ${words[1]} =~ ^(cluster|import|backup|restore)$ ]]; then
+    if [[ $cur == -* ]]; then
+      local tool=("${words[1]}")
+      [[ ${words[1]} == cluster && $cword -gt 2 ]] && tool+=("${words[2]}")
+      choices=$("$1" "${tool[@]}" -h 2>/dev/null | sed -n 's/^ *\(-h, \)\?\(--[a-z-]*\).*/\2/p')
+    elif [[ $prev == cluster ]]; then
+      choices='create add remove rebalance check'
+    else
+      _filedir
+      return
+    fi
   elif [[ $cur == -* ]]; then
     choices='--help --version --sentinel --backend @DIRECTIVES@'
   else
@@ -26,7 +37,7 @@ _ringfort() {
       *)
         [[ $cword -eq 1 ]] || return
         _filedir
-        [[ $1 == *-sentinel ]] || choices='check proxy' ;;
+        [[ $1 == *-sentinel ]] || choices='backup check cluster import proxy restore' ;;
     esac
   fi
   mapfile -t -O "${#COMPREPLY[@]}" COMPREPLY < <(compgen -W "$choices" -- "$cur")

@@ -1,5 +1,5 @@
 //! The `ringfort` program: reads the configuration, then runs a data node, a sentinel, a proxy or a
-//! file check.
+//! command-line tool.
 
 mod resolver;
 
@@ -19,6 +19,9 @@ fn main() -> ExitCode {
         std::process::abort();
     }));
     if let Some(code) = ringfort_check::run(std::env::args_os()) {
+        return code;
+    }
+    if let Some(code) = ringfort_tools::run(std::env::args_os()) {
         return code;
     }
     match ringfort_config::from_args(std::env::args_os()) {

@@ -24,6 +24,7 @@ mod scripts;
 mod sentinel;
 mod synchronous;
 mod tls;
+mod tools;
 mod tracking;
 
 use std::fs;

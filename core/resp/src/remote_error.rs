@@ -27,7 +27,10 @@ pub enum RemoteError {
     /// A blocking command has ended without effect, because its server has become a replica.
     RoleChanged,
     TryAgain,
+    /// The server lacks the command or subcommand, or has disabled it.
+    UnknownCommand,
     UnknownReplconfOption,
+    WrongPassword,
     WrongType,
     Other,
 }
@@ -49,9 +52,15 @@ impl RemoteError {
             b"NOSCRIPT" => Self::NoScript,
             b"READONLY" => Self::ReadOnly,
             b"TRYAGAIN" => Self::TryAgain,
+            b"WRONGPASS" => Self::WrongPassword,
             b"WRONGTYPE" => Self::WrongType,
             _ if text.starts_with(b"UNBLOCKED force unblock") => Self::RoleChanged,
             _ if text.starts_with(b"ERR operation not permitted") => Self::NotPermitted,
+            _ if text.starts_with(b"ERR unknown command")
+                || text.starts_with(b"ERR unknown subcommand") =>
+            {
+                Self::UnknownCommand
+            }
             _ if text.starts_with(b"ERR Unrecognized REPLCONF option") => {
                 Self::UnknownReplconfOption
             }

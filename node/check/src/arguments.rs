@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use super::live::{self, Target};
+use super::live::Target;
 
 pub const HELP: &str = "\
 Reports the contents of a file, any damage, and how to fix it. Uses the same parsers as server
@@ -112,13 +112,15 @@ pub fn read(
     };
     let args: Vec<OsString> = args.collect();
     let asks_for_help = args.iter().any(|arg| arg == "-h" || arg == "--help");
-    let request =
-        if tool == CheckTool::Own && !asks_for_help && args.iter().any(|it| live::is_url(it)) {
-            let target = Target::parse(&args, std::env::var_os("REDISCLI_AUTH"));
-            target.map(|target| CheckRequest::Server(Box::new(target)))
-        } else {
-            parse(tool, args.into_iter())
-        };
+    let request = if tool == CheckTool::Own
+        && !asks_for_help
+        && args.iter().any(|it| ringfort_client::is_url(it))
+    {
+        let target = Target::parse(&args, std::env::var_os("REDISCLI_AUTH"));
+        target.map(|target| CheckRequest::Server(Box::new(target)))
+    } else {
+        parse(tool, args.into_iter())
+    };
     // A configuration file may be named `check`. A command line that starts a node with that file
     // is never a valid check command line.
     let is_configuration = || Path::new("check").metadata().is_ok_and(|file| !file.is_dir());

@@ -33,6 +33,7 @@ Usage: ringfort [/path/to/redis.conf] [--option value ...] [-]
        ringfort /path/to/sentinel.conf --sentinel
        ringfort proxy [/path/to/proxy.conf] [--option value ...]
        ringfort check [--fix | --truncate-to-timestamp SECONDS] FILE
+       ringfort cluster | import | backup | restore ...
        ringfort --version | --help
 
 Every configuration directive is also an option. Options override the file. The argument - reads
@@ -53,7 +54,7 @@ Data node options:
   --maxmemory BYTES                 memory limit, such as 4gb, or 75% of the container or machine
   --maxmemory-policy POLICY         eviction policy, such as allkeys-lru (default: noeviction)
   --replicaof HOST PORT             replicate from this primary
-  --cluster-enabled yes             enable cluster mode; then run redis-cli --cluster create
+  --cluster-enabled yes             enable cluster mode; then run ringfort cluster create
   --workers N                       worker threads (default: 3/4 of the CPUs; 1 below 4 CPUs)
 
 Sentinel configuration (in its file, which must be writable):
@@ -67,6 +68,12 @@ Checking files offline:
   ringfort check FILE               validate an RDB, AOF, nodes.conf, configuration or ACL file;
                                     see ringfort check --help
   ringfort check redis://HOST:PORT  report what would not migrate from a running server
+
+Tools for running servers (each has its own --help):
+  ringfort cluster ...              create a cluster, add and remove nodes, balance its slots
+  ringfort import SOURCE TARGET     copy all keys from a server that refuses replication
+  ringfort backup URL DIRECTORY     take a verified snapshot of a server or cluster
+  ringfort restore DIRECTORY URL    load a backup into a server or cluster
 
 Examples:
   ringfort --port 7777 --maxmemory 128mb

@@ -156,3 +156,18 @@ fn client_side_caching_examples_work() {
 fn checking_files_examples_work() {
     check("docs/checking-files.md");
 }
+
+#[test]
+fn cluster_tool_examples_work() {
+    check("docs/cluster-tool.md");
+}
+
+#[test]
+fn backup_examples_work() {
+    check("docs/backups.md");
+}
+
+#[test]
+fn import_examples_work() {
+    check("docs/importing.md");
+}

@@ -1,10 +1,10 @@
 //! Reports the commands that the server has run and that the command table lacks.
 
+use ringfort_client::{Connection, Failure, attribute, text};
 use ringfort_commands::table::ProcessRole;
 use ringfort_commands::table::lookup::lookup_full;
 use ringfort_sort::ColdSort;
 
-use super::connection::{Connection, Failure, attribute, text};
 use super::findings::Findings;
 use crate::report::counted;
 

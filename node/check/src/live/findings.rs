@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-use super::connection::Failure;
+use ringfort_client::Failure;
+
 use crate::report::{counted, say};
 
 /// The exit status if no blocker was found, but a part of the check did not run.

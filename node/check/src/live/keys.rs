@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use ringfort_client::{Connection, Failure, error_text, text};
 use ringfort_resp::Value;
 use ringfort_store::Type;
 
-use super::connection::{Connection, Failure, attribute, error_text, text};
 use super::findings::Findings;
 use crate::report::{counted, listed, quoted};
 
@@ -36,11 +36,7 @@ pub fn check(
     is_cluster: bool,
     findings: &mut Findings,
 ) -> Result<(), Failure> {
-    let info = server.info("keyspace")?;
-    let size_of = |(field, stats): (&str, &str)| -> Option<(u32, u64)> {
-        Some((field.strip_prefix("db")?.parse().ok()?, attribute(stats, "keys")?.parse().ok()?))
-    };
-    let databases: BTreeMap<u32, u64> = info.fields().filter_map(size_of).collect();
+    let databases = server.info("keyspace")?.keys_by_database();
     if is_cluster {
         // A replica would redirect TYPE otherwise. A primary works even if this is refused.
         server.pipeline(&[vec![b"READONLY"]])?;

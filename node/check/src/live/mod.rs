@@ -5,20 +5,18 @@
 //! maintain here. A part that the server refuses is reported as not checked, never as passed.
 
 mod commands;
-mod connection;
 mod findings;
 mod keys;
 mod modules;
 mod settings;
 mod target;
-mod transport;
 mod users;
 
 use std::process::ExitCode;
 
-use connection::{Connection, Failure};
 use findings::{Findings, INCOMPLETE};
-pub use target::{Target, is_url};
+use ringfort_client::{Connection, Failure};
+pub use target::Target;
 
 use super::report::complain;
 
@@ -27,16 +25,16 @@ pub fn run(target: &Target) -> ExitCode {
     match check(target) {
         Ok(findings) => findings.show(),
         Err(failure) => {
-            complain(format!("ringfort check: {}: {failure}", target.address()));
+            complain(format!("ringfort check: {}: {failure}", target.endpoint.address));
             ExitCode::from(INCOMPLETE)
         }
     }
 }
 
 fn check(target: &Target) -> Result<Findings, Failure> {
-    let mut server = Connection::open(target)?;
+    let mut server = Connection::open(&target.endpoint.address, &target.endpoint.access)?;
     let info = server.info("server")?;
-    let mode = info.field("redis_mode").or(info.field("server_mode")).unwrap_or("standalone");
+    let mode = info.mode();
     if mode == "sentinel" {
         return Err(Failure::Fatal(
             "this is a sentinel; check the primary that it monitors".into(),
@@ -47,7 +45,7 @@ fn check(target: &Target) -> Result<Findings, Failure> {
         Some(version) => format!("Valkey {version}"),
         None => format!("Redis {}", info.field("redis_version").unwrap_or("of unknown version")),
     };
-    let mut findings = Findings::new(format!("{}: {product}, {mode}", target.address()));
+    let mut findings = Findings::new(format!("{}: {product}, {mode}", target.endpoint.address));
     let is_cluster = mode == "cluster";
     if is_cluster {
         findings.warn("This is one node of a cluster. Check every primary.");

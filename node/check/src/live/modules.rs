@@ -1,8 +1,8 @@
 //! Reports the server's modules. It uses INFO, because hosted services often deny MODULE LIST.
 
+use ringfort_client::{Connection, Failure, attribute};
 use ringfort_sort::ColdSort;
 
-use super::connection::{Connection, Failure, attribute};
 use super::findings::Findings;
 use crate::report::listed;
 

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use ringfort_client::{Connection, Failure, text};
 use ringfort_commands::table::SECRET_DIRECTIVES;
 use ringfort_config::{Config, ConfigError, ConfigSource, LoadedConfig, Loader, is_first_word};
 
-use super::connection::{Connection, Failure, text};
 use super::findings::Findings;
 use crate::report::{listed, quoted};
 

@@ -1,8 +1,8 @@
 //! Reports the server's ACL users whose rules Ringfort would reject.
 
 use ringfort_acl::{DefaultChannels, Users};
+use ringfort_client::{Connection, Failure};
 
-use super::connection::{Connection, Failure};
 use super::findings::Findings;
 use crate::report::quoted;
 

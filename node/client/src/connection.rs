@@ -1,19 +1,25 @@
-//! Sends commands to the checked server in RESP2, and reads its replies.
+//! Sends commands to a server in RESP2, and reads its replies.
 
 use std::borrow::Cow;
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+use std::time::Duration;
 
 use ringfort_resp::encode::write_command;
 use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
 
-use super::target::Target;
-use super::transport::Transport;
+use crate::transport::Transport;
+use crate::{Access, Address};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The server replied with an error, or with something unexpected. The connection still works.
     #[error("{0}")]
     Refused(String),
-    /// The check cannot continue.
+    /// The credentials or the certificates are wrong, so another attempt would fail too.
+    #[error("{0}")]
+    Denied(String),
+    /// The connection is unusable.
     #[error("{0}")]
     Fatal(String),
 }
@@ -21,6 +27,8 @@ pub enum Failure {
 pub struct Connection {
     transport: Transport,
     parser: ReplyParser,
+    /// The replies that have been parsed but not returned.
+    replies: VecDeque<Value>,
 }
 
 /// The text of an INFO section.
@@ -28,18 +36,19 @@ pub struct Info(String);
 
 impl Connection {
     /// Connects and authenticates.
-    pub fn open(target: &Target) -> Result<Connection, Failure> {
-        let transport = Transport::open(target).map_err(Failure::Fatal)?;
-        let mut server = Connection { transport, parser: ReplyParser::new(ReplyLimits::default()) };
-        let password = target.password.as_deref();
-        let greeting: Vec<&[u8]> = match (&target.user, password) {
+    pub fn open(address: &Address, access: &Access) -> Result<Connection, Failure> {
+        let transport = Transport::open(address, access.tls.as_ref())?;
+        let parser = ReplyParser::new(ReplyLimits::default());
+        let mut server = Connection { transport, parser, replies: VecDeque::new() };
+        let password = access.password.as_deref();
+        let greeting: Vec<&[u8]> = match (&access.user, password) {
             // A `nopass` user accepts any password.
             (Some(user), _) => vec![b"AUTH", user, password.unwrap_or_default()],
             (None, Some(password)) => vec![b"AUTH", password],
             (None, None) => vec![b"INFO", b"server"],
         };
         // A mismatch in the use of TLS shows only as a broken connection, at the first command.
-        let hint = match target.tls {
+        let hint = match access.tls {
             Some(_) => "if the server requires a client certificate, use --cert and --key",
             None => "if the server requires TLS, use rediss://",
         };
@@ -48,7 +57,11 @@ impl Connection {
         match reply {
             Value::Error(error) if RemoteError::of(&error) == RemoteError::NoAuth => {
                 let text = "the server requires a password; put it in the URL or in REDISCLI_AUTH";
-                Err(Failure::Fatal(text.to_owned()))
+                Err(Failure::Denied(text.to_owned()))
+            }
+            // Other errors, such as that of `maxclients`, may be temporary.
+            Value::Error(error) if RemoteError::of(&error) == RemoteError::WrongPassword => {
+                Err(Failure::Denied(error_text(&error)))
             }
             Value::Error(error) => Err(Failure::Fatal(error_text(&error))),
             _ => Ok(server),
@@ -79,21 +92,51 @@ impl Connection {
     pub fn pipeline(&mut self, commands: &[Vec<&[u8]>]) -> Result<Vec<Value>, Failure> {
         let mut request = Vec::new();
         commands.iter().for_each(|parts| write_command(&mut request, parts.iter().copied()));
-        self.transport.send(&request).map_err(Failure::Fatal)?;
+        self.send(&request)?;
+        commands.iter().map(|_| self.receive()).collect()
+    }
+
+    /// Sends encoded commands without waiting for their replies.
+    pub fn send(&mut self, request: &[u8]) -> Result<(), Failure> {
+        self.transport.send(request).map_err(Failure::Fatal)
+    }
+
+    /// Waits for the next reply or message.
+    pub fn receive(&mut self) -> Result<Value, Failure> {
         let invalid = |error| Failure::Fatal(format!("the server's reply is not RESP: {error}"));
-        let mut replies = Vec::new();
-        while replies.len() < commands.len() {
+        loop {
+            if let Some(reply) = self.replies.pop_front() {
+                return Ok(reply);
+            }
             let received = self.transport.receive().map_err(Failure::Fatal)?;
             let mut rest = &received[..];
             while let Some(reply) = self.parser.next(&mut rest).map_err(invalid)? {
-                replies.push(reply);
+                self.replies.push_back(reply);
             }
         }
-        Ok(replies)
+    }
+
+    /// Waits up to `time` for the start of a reply or message. Returns whether there is one.
+    pub fn has_input_within(&mut self, time: Duration) -> bool {
+        !self.replies.is_empty() || self.transport.has_input_within(time)
+    }
+
+    /// Waits for input that is not RESP, such as a snapshot. All replies must have been received.
+    /// The result may be empty.
+    pub fn receive_bytes(&mut self) -> Result<Vec<u8>, Failure> {
+        self.transport.receive().map_err(Failure::Fatal)
+    }
+
+    pub fn peer_ip(&self) -> IpAddr {
+        self.transport.peer_ip()
     }
 }
 
 impl Info {
+    pub fn of(reply: &Value) -> Info {
+        Info(text(reply).into_owned())
+    }
+
     /// Iterates over the names and values of the fields.
     pub fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.lines().filter_map(|line| line.split_once(':'))
@@ -101,6 +144,24 @@ impl Info {
 
     pub fn field(&self, name: &str) -> Option<&str> {
         self.fields().find(|(own, _)| *own == name).map(|(_, value)| value)
+    }
+
+    /// Returns a numeric field, or 0 if it is absent.
+    pub fn number(&self, name: &str) -> u64 {
+        self.field(name).and_then(|value| value.parse().ok()).unwrap_or(0)
+    }
+
+    /// Returns `standalone`, `cluster` or `sentinel`, from the section `server`.
+    pub fn mode(&self) -> &str {
+        self.field("redis_mode").or(self.field("server_mode")).unwrap_or("standalone")
+    }
+
+    /// Returns the number of keys in each database that has any, from the section `keyspace`.
+    pub fn keys_by_database(&self) -> BTreeMap<u32, u64> {
+        let size_of = |(field, stats): (&str, &str)| -> Option<(u32, u64)> {
+            Some((field.strip_prefix("db")?.parse().ok()?, attribute(stats, "keys")?.parse().ok()?))
+        };
+        self.fields().filter_map(size_of).collect()
     }
 }
 

@@ -1,0 +1,13 @@
+//! What the command-line tools share: a blocking RESP2 client with TLS and ACL users, its URLs, and
+//! terminal output that escapes text from servers and files.
+
+#![forbid(unsafe_code)]
+
+mod connection;
+mod endpoint;
+pub mod terminal;
+mod transport;
+
+pub use connection::{Connection, Failure, Info, attribute, error_text, text};
+pub use endpoint::{Access, AccessOptions, Endpoint, is_url};
+pub use ringfort_proxy::cluster_slots::Address;

@@ -1,0 +1,212 @@
+//! `ringfort backup` and `ringfort restore`.
+
+use std::process::Command;
+use std::slice::from_ref;
+
+use super::support::*;
+use crate::common::check::{CheckDirectory, CheckOutput, fixture};
+use crate::common::cluster::{OURS, begin_move, cluster, id, outcome};
+use crate::common::node::ringfort_binary;
+use crate::common::proxy::proxy_for_groups;
+use crate::common::replication::{
+    Server, assert_same_data, config_set, follow_port, number, replica_of,
+};
+use crate::common::throttled_relay::ThrottledRelay;
+use crate::common::{Node, Reply, eventually, sentinel};
+
+/// Runs a shell command, in which `$0` is `ringfort`.
+fn shell(directory: &CheckDirectory, line: &str) -> CheckOutput {
+    directory
+        .run(Command::new("bash").args(["-o", "pipefail", "-c", line]).arg(ringfort_binary()), "")
+}
+
+#[test]
+fn a_clusters_backup_comes_from_replicas_and_fits_any_other_size() {
+    let source = cluster(&[Server::Ours(4), Server::Redis, OURS], &[(OURS, 0), (Server::Redis, 1)]);
+    write_every_type(&source);
+    let directory = CheckDirectory::new();
+    let origins = [("replica", 3), ("replica", 4), ("primary", 2)]
+        .map(|(role, at)| format!("from the {role} {}", source[at].address()));
+    run_in(&directory, &format!("backup redis://{} monday", source[3].address()))
+        .is(0, &origins.each_ref().map(String::as_str));
+    run_in(&directory, &format!("backup {} monday", source[0].address()))
+        .is(1, &["monday is not empty"]);
+    for target in [cluster(&[Server::Ours(4), OURS], &[]), vec![Server::Redis.node()]] {
+        let restore = format!("restore monday redis://{}", target[0].address());
+        run_in(&directory, &format!("{restore} --dry-run")).is(0, &["is valid, and has 1514 keys"]);
+        assert_eq!(keys_len(&target[0]), 0);
+        run_in(&directory, &restore).is(0, &["Restored 1514 keys"]);
+        assert_same_contents(&source, &target);
+        assert!(target.iter().all(|node| node.connect().run("FCALL seven 0") == Reply::Integer(7)));
+        run_in(&directory, &restore).is(1, &["keys already", "Nothing was written"]);
+        run_in(&directory, &format!("{restore} --merge")).is(0, &[]);
+    }
+}
+
+#[test]
+fn a_servers_backup_passes_through_a_pipe_with_large_keys_and_field_ttls() {
+    let source = [Server::Ours(4).start().option("--rdbchecksum", "no").node()];
+    write_every_type(&source);
+    write_large_keys(&source);
+    write_lines(
+        &source,
+        ["HPEXPIREAT hash 32503680000123 FIELDS 1 field", "MOVE number 7"].map(String::from),
+    );
+    let target = [Server::Ours(4).node()];
+    let replica = replica_of(&target[0], OURS);
+    let line =
+        format!("$0 backup {} - | $0 restore - {}", source[0].address(), target[0].address());
+    shell(&CheckDirectory::new(), &line).is(0, &["Backed up 1520 keys", "Restored 1520 keys"]);
+    assert_same_contents(&source, &target);
+    assert_same_data(&[&target[0], &replica]);
+    assert_eq!(
+        target[0].connect().run("HPEXPIRETIME hash FIELDS 1 field").to_string(),
+        "[:32503680000123]"
+    );
+}
+
+#[test]
+fn a_damaged_backup_is_rejected_before_anything_is_written() {
+    let (source, target, directory) =
+        (cluster(&[OURS; 2], &[]), OURS.node(), CheckDirectory::new());
+    write_every_type(&source);
+    run_in(&directory, &format!("backup {} old", source[0].address())).is(0, &[]);
+    write_lines(&source, (0..20).map(|number| format!("SET key:{number} VALUE:{number}")));
+    run_in(&directory, &format!("backup {} new", source[0].address())).is(0, &[]);
+    let rejects = |name: &str, damaged: &[u8], path: &str| {
+        let intact = directory.read(name);
+        directory.put(name, damaged);
+        run_in(&directory, &format!("restore {path} {}", target.address()))
+            .is(1, &["Nothing was written"]);
+        directory.put(name, intact);
+    };
+    for (name, paths) in
+        [("new/shard-1.rdb", &["new", "new/shard-1.rdb"][..]), ("new/manifest.json", &["new"])]
+    {
+        let bytes = directory.read(name);
+        let mut variants =
+            vec![[&bytes[..], b"x"].concat(), [&bytes[..bytes.len() - 8], &[0; 8]].concat()];
+        for at in [0, 7, bytes.len() / 2, bytes.len() - 9, bytes.len() - 2] {
+            variants.push(bytes[..at].to_vec());
+            variants.push([&bytes[..at], &[bytes[at] ^ 1], &bytes[at + 1..]].concat());
+        }
+        for (damaged, path) in
+            variants.iter().flat_map(|it| paths.iter().map(move |path| (it, path)))
+        {
+            rejects(name, damaged, path);
+        }
+    }
+    rejects("new/shard-1.rdb", &directory.read("old/shard-1.rdb"), "new");
+    for name in ["shard-1.rdb", "manifest.json"] {
+        std::fs::remove_file(directory.path(&format!("new/{name}"))).unwrap();
+        run_in(&directory, &format!("restore new {}", target.address()))
+            .is(1, &[name, "Nothing was written"]);
+    }
+    assert_eq!(number(&target, "rdb_changes_since_last_save"), 0);
+    assert_eq!(target.connect().run("FUNCTION LIST"), Reply::Array(Vec::new()));
+}
+
+#[test]
+fn a_backup_fails_if_slots_move_even_if_they_move_back() {
+    let (source, directory) = (cluster(&[OURS; 2], &[]), CheckDirectory::new());
+    write_strings(&source, 1000);
+    config_set(&source[1], "repl-diskless-sync-delay", "600");
+    let mut tool = spawn_in(&directory, &format!("backup {} backup", source[0].address()));
+    eventually("the first shard is stored", || {
+        let bytes = std::fs::metadata(directory.path("backup/shard-0.rdb")).ok()?.len();
+        (bytes > 0).then_some(())
+    });
+    for (from, to) in [(1, 0), (0, 1)] {
+        begin_move(&source[from], &source[to], 10_000, 11_000);
+        assert_eq!(outcome(&source[from]).0, "success");
+    }
+    config_set(&source[1], "repl-diskless-sync-delay", "0");
+    assert!(!tool.wait().success() && tool.log().contains("slots moved"), "{}", tool.log());
+    assert_eq!(std::fs::read_dir(directory.path("backup")).unwrap().count(), 0);
+
+    let open = format!("CLUSTER SETSLOT 5 MIGRATING {}", id(&source[1]));
+    assert_eq!(source[0].connect().run(&open), Reply::ok());
+    run_in(&directory, &format!("backup {} backup --wait 0", source[0].address()))
+        .is(1, &["migrating slot 5"]);
+}
+
+#[test]
+fn a_broken_or_damaged_transfer_leaves_no_valid_backup() {
+    let (source, directory) = (OURS.node(), CheckDirectory::new());
+    write_strings(from_ref(&source), 20_000);
+    let relay = ThrottledRelay::to(source.port(), u64::MAX / 2);
+    relay.damage_byte(200_000);
+    shell(&directory, &format!("$0 backup 127.0.0.1:{} - > piped", relay.port()))
+        .is(1, &["is unusable"]);
+    run_in(&directory, "restore piped --dry-run").is(1, &[]);
+
+    let relay = ThrottledRelay::to(source.port(), 200_000);
+    let mut tool = spawn_in(&directory, &format!("backup 127.0.0.1:{} cut", relay.port()));
+    relay.wait_until_used_up();
+    relay.cut();
+    assert!(!tool.wait().success() && tool.log().contains("No backup was kept"), "{}", tool.log());
+    shell(&directory, &format!("$0 backup {} - > /dev/full", source.address()))
+        .is(1, &["No space left"]);
+}
+
+#[test]
+fn a_replica_that_lacks_acknowledged_writes_is_skipped() {
+    let (primary, directory) = (OURS.node(), CheckDirectory::new());
+    let relay = ThrottledRelay::to(primary.port(), u64::MAX / 2);
+    let replica = OURS.node();
+    follow_port(&replica, relay.port());
+    let watcher = sentinel::watch(OURS, primary.port(), &sentinel::Settings::with_quorum(1));
+    eventually("the replica is online", || {
+        primary.connect().run("INFO replication").text().contains("state=online").then_some(())
+    });
+    write_strings(from_ref(&primary), 10);
+    let line = format!("backup {} first --primary-name {}", watcher.address(), sentinel::GROUP);
+    run_in(&directory, &line).is(0, &["10 keys from the replica"]);
+
+    relay.allow(0);
+    write_strings(from_ref(&primary), 20_000);
+    run_in(&directory, &format!("backup {} second", primary.address()))
+        .is(0, &["is behind", "20000 keys from the primary"]);
+}
+
+#[test]
+fn a_target_without_room_or_without_the_databases_fails_the_restore() {
+    let (source, directory) = ([OURS.node()], CheckDirectory::new());
+    write_lines(&source, (0..3000).map(|number| format!("SETRANGE {number} 10000 x")));
+    write_lines(&source, ["MOVE 0 1".to_owned()]);
+    run_in(&directory, &format!("backup {} backup", source[0].address())).is(0, &[]);
+    let restore =
+        |target: &Node| run_in(&directory, &format!("restore backup {}", target.address()));
+    for (policy, error) in [("noeviction", "OOM"), ("allkeys-lru", "evicted")] {
+        let target = Server::Ours(4)
+            .start()
+            .words(&["--maxmemory", "12mb", "--maxmemory-policy", policy])
+            .node();
+        restore(&target).is(1, &[error]).lacks("Restored");
+    }
+    restore(&cluster(&[OURS], &[])[0]).is(1, &["Database 1 is needed", "Nothing was written"]);
+}
+
+#[test]
+fn the_slot_map_of_a_proxy_is_not_restored() {
+    let ([old, new, plain], directory) = ([0; 3].map(|_| OURS.node()), CheckDirectory::new());
+    let proxies = [&old, &new].map(|node| proxy_for_groups(&[node], &[]));
+    write_strings(&proxies[..1], 10);
+    assert!(keys_len(&old) > 10);
+    run_in(&directory, &format!("backup {} backup", old.address())).is(0, &[]);
+    for target in [&proxies[1], &plain] {
+        run_in(&directory, &format!("restore backup {}", target.address()))
+            .is(0, &["Restored 10 keys"]);
+        assert_eq!(keys_len(target), 10);
+    }
+}
+
+/// Backups of released versions stay usable.
+#[test]
+fn a_released_backup_is_restored() {
+    let target = OURS.node();
+    run(&format!("restore {} {}", fixture("released/backup").display(), target.address()))
+        .is(0, &["Restored 3 keys"]);
+    assert_eq!(target.connect().run("MGET a b").texts(), ["1", "2"]);
+    assert_eq!(target.connect().run("LRANGE c 0 -1").texts(), ["x", "y"]);
+}

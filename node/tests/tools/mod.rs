@@ -1,0 +1,7 @@
+//! `ringfort cluster`, `import`, `backup` and `restore`.
+
+mod backup;
+mod cluster;
+mod follow;
+mod import;
+mod support;

@@ -1,0 +1,12 @@
+//! `ringfort backup` and `ringfort restore`.
+//!
+//! A backup is a directory with one RDB file per shard and a manifest, or a single RDB file.
+
+mod manifest;
+mod rdb;
+mod restore;
+mod snapshot;
+mod take;
+
+pub use restore::{RestoreArguments, restore};
+pub use take::{BackupArguments, take};

@@ -1,0 +1,59 @@
+//! Verifies an RDB while its bytes pass by.
+
+use std::collections::BTreeSet;
+
+use ringfort_collections::Limits;
+use ringfort_process::random;
+use ringfort_replication::rdb::{RdbError, RdbItem, Reader};
+use ringfort_store::Hasher;
+use ringfort_store::rdb::DecodeContext;
+
+use super::manifest::Shard;
+
+pub const CHECKSUM_BYTES: usize = 8;
+
+pub struct Verifier<'a> {
+    pub reader: Reader,
+    shard: &'a Shard,
+    database: u32,
+    /// The number of the shard's keys so far, and their databases.
+    pub keys: u64,
+    pub databases: BTreeSet<u32>,
+    pub has_checksum_field: bool,
+}
+
+pub fn decode_context() -> DecodeContext {
+    DecodeContext { hasher: Hasher::new(random::seeds()), limits: Limits::default() }
+}
+
+impl<'a> Verifier<'a> {
+    pub fn new(shard: &'a Shard) -> Verifier<'a> {
+        let reader = Reader::validating(decode_context());
+        Verifier {
+            reader,
+            shard,
+            database: 0,
+            keys: 0,
+            databases: BTreeSet::new(),
+            has_checksum_field: false,
+        }
+    }
+
+    /// Returns whether the RDB has ended.
+    pub fn push(&mut self, bytes: &[u8]) -> Result<bool, RdbError> {
+        self.reader.push(bytes);
+        while let Some(item) = self.reader.next()? {
+            match item {
+                RdbItem::Header { version, .. } => self.has_checksum_field = version >= 5,
+                RdbItem::Select { database } => self.database = database,
+                RdbItem::Entry(entry) if self.shard.owns(&entry.key) => {
+                    self.keys += 1;
+                    self.databases.insert(self.database);
+                }
+                RdbItem::End => return Ok(true),
+                _ => {}
+            }
+        }
+        Ok(false)
+    }
+}

@@ -1,0 +1,300 @@
+//! `ringfort restore`: verifies a whole backup, and only then writes its keys to the target.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use ringfort_client::terminal::counted;
+use ringfort_core::propagation::recreate;
+use ringfort_net::clock;
+use ringfort_replication::rdb::{Entry, RdbItem, Reader};
+use ringfort_store::Value;
+use ringfort_store::rdb::{dump, value};
+
+use super::manifest::{Manifest, Shard, hex};
+use super::rdb::{CHECKSUM_BYTES, Verifier, decode_context};
+use crate::arguments::ConnectionArguments;
+use crate::deployment::{Batch, Deployment, SentBatch};
+use crate::error::{Error, Result, retry};
+use crate::progress::{Progress, Unit, report};
+use crate::target::{self, WHOLE_BYTES_MAX};
+
+const PIECE_BYTES: usize = 256 << 10;
+const BATCH_COMMANDS: usize = 2000;
+const BATCH_BYTES: usize = 1 << 20;
+
+/// Load a backup into a server, or into a cluster of any size
+///
+/// The whole backup is verified before anything is written.
+#[derive(Args)]
+pub struct RestoreArguments {
+    /// A backup directory, an RDB file, or - to read an RDB file from standard input
+    backup: PathBuf,
+    /// A server, a proxy or any node of a cluster: redis[s]://[[USER]:PASSWORD@]HOST[:PORT]
+    #[arg(required_unless_present = "dry_run")]
+    url: Option<OsString>,
+    /// Allow a target that has keys. Those with the same names are overwritten
+    #[arg(long)]
+    merge: bool,
+    /// Verify the backup and any target, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    connection: ConnectionArguments,
+}
+
+struct BackupFile {
+    /// It stays open, so that the file that is loaded is the one that was verified.
+    file: File,
+    bytes: u64,
+    shard: Shard,
+    has_manifest: bool,
+}
+
+pub fn restore(arguments: &RestoreArguments) -> Result<()> {
+    let endpoint =
+        arguments.url.as_ref().map(|url| arguments.connection.endpoint(url)).transpose()?;
+    if endpoint.as_ref().is_some_and(|it| it.database.is_some_and(|it| it != 0)) {
+        return Err(Error::new(
+            "keys return to their own databases; remove the number from the URL",
+        ));
+    }
+    let unwritten = |error: Error| error.and("Nothing was written");
+    let files = open(&arguments.backup).map_err(unwritten)?;
+    let (keys, databases) = verify_all(&files).map_err(unwritten)?;
+    report(format!("The backup is valid, and has {}", counted(keys, "key")));
+    let Some(mut endpoint) = endpoint else { return Ok(()) };
+    endpoint.database = None;
+    let wait = arguments.connection.wait();
+    let (mut target, processes, evictions) = retry(wait, || {
+        let mut target = Deployment::open(&endpoint, wait)?;
+        target::check_usable(&mut target, &databases)?;
+        if !arguments.merge {
+            target::check_empty(&mut target, "Use --merge to keep them")?;
+        }
+        let (processes, evictions) = (target.processes()?, target::evictions(&mut target)?);
+        Ok((target, processes, evictions))
+    })
+    .map_err(unwritten)?;
+    if arguments.dry_run {
+        return Ok(());
+    }
+    let mut loader =
+        Loader { target: &mut target, batch: Batch::new(0), sent: None, restored: 0, expired: 0 };
+    let incomplete = |error: Error| error.and("The restore is incomplete; repeat it with --merge");
+    loader.load_all(&files).map_err(incomplete)?;
+    let Loader { restored, expired, .. } = loader;
+    if target.processes().map_err(incomplete)? != processes {
+        return Err(incomplete(Error::new("a primary of the target has restarted or failed over")));
+    }
+    target::check_evictions(&mut target, evictions)?;
+    let skipped = if expired > 0 {
+        format!(", and skipped {expired} that had expired")
+    } else {
+        String::new()
+    };
+    report(format!("Restored {}{skipped}", counted(restored, "key")));
+    Ok(())
+}
+
+fn open(backup: &Path) -> Result<Vec<BackupFile>> {
+    let opened = |path: &Path, file: io::Result<File>, shard: Option<Shard>| {
+        let failed = |error| Error::of_file(path, &error);
+        let file = file.and_then(rereadable).map_err(failed)?;
+        let (bytes, has_manifest) = (file.metadata().map_err(failed)?.len(), shard.is_some());
+        let shard = Shard { file: path.display().to_string(), ..shard.unwrap_or_default() };
+        Ok(BackupFile { file, bytes, shard, has_manifest })
+    };
+    if backup == Path::new("-") {
+        let input = rustix::io::dup(io::stdin()).map(File::from).map_err(io::Error::from);
+        return Ok(vec![opened(Path::new("standard input"), input, None)?]);
+    }
+    if !backup.is_dir() {
+        return Ok(vec![opened(backup, File::open(backup), None)?]);
+    }
+    let of_shard = |shard: Shard| {
+        let path = backup.join(&shard.file);
+        opened(&path, File::open(&path), Some(shard))
+    };
+    Manifest::read(backup)?.shards.into_iter().map(of_shard).collect()
+}
+
+/// Copies a pipe into a temporary file, because a backup is read twice.
+fn rereadable(mut file: File) -> io::Result<File> {
+    if file.metadata()?.is_file() {
+        return Ok(file);
+    }
+    let directory = std::env::temp_dir();
+    let copy = tempfile::tempfile_in(&directory)
+        .and_then(|mut copy| io::copy(&mut file, &mut copy).map(|_| copy));
+    copy.map_err(|error| {
+        io::Error::other(format!("cannot copy it to {}: {error}", directory.display()))
+    })
+}
+
+/// Returns the number of keys, and the databases that have any.
+fn verify_all(files: &[BackupFile]) -> Result<(u64, Vec<u32>)> {
+    let progress = Progress::new("Verifying", Unit::Bytes, files.iter().map(|it| it.bytes).sum());
+    let (mut keys, mut databases) = (0, BTreeSet::new());
+    for file in files {
+        let verifier = file.verify(&progress)?;
+        keys += verifier.keys;
+        databases.extend(verifier.databases);
+    }
+    Ok((keys, databases.into_iter().collect()))
+}
+
+impl BackupFile {
+    fn damage(&self, what: impl std::fmt::Display) -> Error {
+        Error::new(format!("{}: {what}", self.shard.file))
+    }
+
+    /// Returns the bytes from `offset` on, or a part of them.
+    fn piece(&self, offset: u64) -> Result<Vec<u8>> {
+        let mut piece = vec![0; PIECE_BYTES.min((self.bytes - offset) as usize)];
+        self.file
+            .read_exact_at(&mut piece, offset)
+            .map_err(|error| Error::of_file(self.shard.file.as_ref(), &error))?;
+        Ok(piece)
+    }
+
+    fn verify(&self, progress: &Progress) -> Result<Verifier<'_>> {
+        let Shard { bytes, crc64, .. } = &self.shard;
+        if self.has_manifest && self.bytes != *bytes {
+            return Err(self.damage(format!(
+                "the file has {} bytes, but the manifest says {bytes}",
+                self.bytes
+            )));
+        }
+        let (mut verifier, mut offset, mut has_ended) = (Verifier::new(&self.shard), 0, false);
+        while !has_ended {
+            // A damaged length would otherwise buffer the rest of the file.
+            if offset == self.bytes || verifier.reader.claimed_bytes() > self.bytes {
+                return Err(self.damage("the file is truncated or damaged"));
+            }
+            let piece = self.piece(offset)?;
+            has_ended = verifier.push(&piece).map_err(|error| self.damage(error))?;
+            offset += piece.len() as u64;
+            progress.advance(piece.len() as u64);
+        }
+        if verifier.reader.offset() != self.bytes {
+            return Err(self.damage("other bytes follow the end of the RDB"));
+        }
+        let stored = self.piece(self.bytes - CHECKSUM_BYTES as u64)?;
+        let stored = u64::from_le_bytes(stored.try_into().expect("the rest of the file"));
+        if stored == 0 || !verifier.has_checksum_field {
+            return Err(self.damage("the file has no checksum, so it cannot be verified"));
+        }
+        if self.has_manifest && hex(stored) != *crc64 {
+            return Err(self.damage("the file belongs to another backup"));
+        }
+        Ok(verifier)
+    }
+}
+
+/// Writes keys in batches. The target works on one while the next is read.
+struct Loader<'a> {
+    target: &'a mut Deployment,
+    batch: Batch,
+    sent: Option<SentBatch>,
+    restored: u64,
+    expired: u64,
+}
+
+impl Loader<'_> {
+    fn load_all(&mut self, files: &[BackupFile]) -> Result<()> {
+        let progress =
+            Progress::new("Restoring", Unit::Bytes, files.iter().map(|it| it.bytes).sum());
+        for file in files {
+            let mut reader = Reader::new(decode_context());
+            self.send(0)?;
+            for offset in (0..file.bytes).step_by(PIECE_BYTES) {
+                let (piece, now_ms) = (file.piece(offset)?, clock::wall_clock_ms());
+                reader.push(&piece);
+                while let Some(item) = reader.next().map_err(|error| file.damage(error))? {
+                    self.load(item, &file.shard, now_ms)?;
+                }
+                progress.advance(piece.len() as u64);
+            }
+        }
+        self.send(0)?;
+        self.confirm()
+    }
+
+    fn load(&mut self, item: RdbItem, shard: &Shard, now_ms: i64) -> Result<()> {
+        match item {
+            RdbItem::Select { database } => self.send(database)?,
+            RdbItem::Function { source } => {
+                self.confirm()?;
+                target::load_library(self.target, &source)?;
+            }
+            RdbItem::Entry(entry)
+                if !shard.owns(&entry.key) || target::is_proxy_state(&entry.key) => {}
+            RdbItem::Entry(entry) if entry.expire_at.is_some_and(|at| at < now_ms) => {
+                self.expired += 1
+            }
+            RdbItem::Entry(entry) => {
+                self.write(&entry)?;
+                self.restored += 1;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, Entry { key, value, expire_at, .. }: &Entry) -> Result<()> {
+        let value = value.get();
+        if let Value::String(string) = value {
+            string.with_bytes(|bytes| target::push_string(&mut self.batch, key, bytes, *expire_at));
+            return self.send_if_full();
+        }
+        let format = dump::format_of(&value, recreate::FORMAT);
+        let mut body = vec![value::type_byte_of(&value, format)];
+        value::write(&mut body, &value, format);
+        if body.len() <= WHOLE_BYTES_MAX || recreate::verb_of(&value).is_none() {
+            target::push_payload(
+                &mut self.batch,
+                key,
+                &dump::sealed(body, format.version),
+                *expire_at,
+            );
+            return self.send_if_full();
+        }
+        drop(body);
+        self.batch.push(key, &[b"UNLINK", key]);
+        let mut outcome = Ok(());
+        recreate::each_command(key, &value, *expire_at, |words| {
+            if outcome.is_ok() {
+                self.batch.push(key, words);
+                outcome = self.send_if_full();
+            }
+        });
+        outcome
+    }
+
+    fn send_if_full(&mut self) -> Result<()> {
+        let is_full = self.batch.len() >= BATCH_COMMANDS || self.batch.bytes() >= BATCH_BYTES;
+        if is_full { self.send(self.batch.database()) } else { Ok(()) }
+    }
+
+    /// Sends the current batch, and begins one for `database`.
+    fn send(&mut self, database: u32) -> Result<()> {
+        self.confirm()?;
+        self.sent =
+            Some(self.target.start(std::mem::replace(&mut self.batch, Batch::new(database)))?);
+        Ok(())
+    }
+
+    fn confirm(&mut self) -> Result<()> {
+        let Some(sent) = self.sent.take() else { return Ok(()) };
+        let (batch, replies) = self.target.finish(sent)?;
+        replies
+            .iter()
+            .enumerate()
+            .try_for_each(|(at, reply)| target::check_written(batch.key(at), reply))
+    }
+}

@@ -1,0 +1,106 @@
+//! Measures the memory and the load of slots.
+
+use std::time::Duration;
+
+use ringfort_resp::Value;
+use ringfort_resp::slot::SLOTS;
+
+use super::session::Session;
+use crate::error::{Error, Result, retry};
+use crate::members::Member;
+use crate::progress::{Progress, Unit, note};
+use crate::server::{Server, field, integer, refusal};
+
+/// The number of keys per slot whose memory is measured.
+const SAMPLE_KEYS: usize = 8;
+const BATCH_SLOTS: usize = 128;
+
+/// Estimates the bytes of each slot of `primaries`, from its number of keys and a sample of them.
+/// The result is indexed by slot.
+pub fn bytes(session: &mut Session, primaries: &[&Member]) -> Result<Vec<u64>> {
+    let total = primaries.iter().map(|it| it.slots.len() as u64).sum();
+    let progress = Progress::new("Measuring", Unit::Count("slots"), total);
+    let mut bytes = vec![0; SLOTS];
+    for primary in primaries {
+        let databases = retry(session.wait, || session.server(primary)?.keys_by_database())?;
+        for slots in primary.slots.chunks(BATCH_SLOTS) {
+            for database in databases.keys() {
+                let sizes =
+                    retry(session.wait, || sample(session.server(primary)?, *database, slots))?;
+                slots.iter().zip(sizes).for_each(|(slot, size)| bytes[usize::from(*slot)] += size);
+            }
+            progress.advance(slots.len() as u64);
+        }
+    }
+    Ok(bytes)
+}
+
+fn sample(server: &mut Server, database: u32, slots: &[u16]) -> Result<Vec<u64>> {
+    server.select(database)?;
+    let (numbers, limit) =
+        (slots.iter().map(u16::to_string).collect::<Vec<_>>(), SAMPLE_KEYS.to_string());
+    let list =
+        |slot| vec![&b"CLUSTER"[..], b"GETKEYSINSLOT", String::as_bytes(slot), limit.as_bytes()];
+    let commands: Vec<_> = numbers.iter().map(list).collect();
+    let samples = server.with(|connection| connection.pipeline(&commands))?;
+    if let Some(Value::Error(error)) = samples.iter().find(|it| it.is_error()) {
+        return Err(refusal(&format!("{}: CLUSTER GETKEYSINSLOT", server.address), error));
+    }
+    let is_partial = |sample: &Value| sample.members().len() == SAMPLE_KEYS;
+    let mut commands: Vec<Vec<&[u8]>> = Vec::new();
+    for (slot, sample) in numbers.iter().zip(&samples) {
+        let keys = sample.members().iter().map(|key| key.bytes().unwrap_or_default());
+        commands.extend(keys.map(|key| vec![&b"MEMORY"[..], b"USAGE", key]));
+        if is_partial(sample) {
+            commands.push(vec![b"CLUSTER", b"COUNTKEYSINSLOT", slot.as_bytes()]);
+        }
+    }
+    let mut replies = server.with(|connection| connection.pipeline(&commands))?.into_iter();
+    let mut next_or =
+        |default| replies.next().as_ref().and_then(integer).map_or(default, |it| it as u64);
+    let estimate = |sample: &Value| {
+        // A key that has gone, or that the user may not read, counts as a small one.
+        let bytes: u64 = sample.members().iter().map(|_| next_or(100)).sum();
+        let sampled = SAMPLE_KEYS as u64;
+        if is_partial(sample) { bytes.saturating_mul(next_or(sampled)) / sampled } else { bytes }
+    };
+    Ok(samples.iter().map(estimate).collect())
+}
+
+/// Returns the microseconds of CPU time that each slot's commands take during `interval`. The
+/// counters themselves would also reflect how long a node has had the slot.
+pub fn load(session: &mut Session, primaries: &[&Member], interval: Duration) -> Result<Vec<u64>> {
+    let before = cpu_time(session, primaries)?;
+    note(format!("Measuring the load for {} s", interval.as_secs()));
+    std::thread::sleep(interval);
+    let after = cpu_time(session, primaries)?;
+    Ok(after.iter().zip(before).map(|(after, before)| after.saturating_sub(before)).collect())
+}
+
+fn cpu_time(session: &mut Session, primaries: &[&Member]) -> Result<Vec<u64>> {
+    let mut times = vec![0; SLOTS];
+    for primary in primaries {
+        let reply = session.server(primary)?.call(&[
+            "CLUSTER",
+            "SLOT-STATS",
+            "SLOTSRANGE",
+            "0",
+            "16383",
+        ])?;
+        for entry in reply.members() {
+            let parsed = || {
+                let [slot, stats] = entry.members() else { return None };
+                let slot = usize::try_from(integer(slot)?).ok().filter(|slot| *slot < SLOTS)?;
+                Some((slot, integer(field(stats, "cpu-usec")?)?))
+            };
+            let missing = || {
+                Error::new(format!(
+                    "{primary} needs 'cluster-slot-stats-enabled yes' to report its load"
+                ))
+            };
+            let (slot, time) = parsed().ok_or_else(missing)?;
+            times[slot] = time as u64;
+        }
+    }
+    Ok(times)
+}

@@ -1,0 +1,131 @@
+//! Plans `ringfort cluster remove`.
+//!
+//! A shard that loses all its members is drained. In any other, a remaining replica takes over.
+//! Nodes are reset before they are forgotten, because a second run can find only those that the
+//! cluster still knows.
+
+use ringfort_client::Address;
+use ringfort_cluster::balance;
+use ringfort_resp::slot::SLOTS;
+use ringfort_sort::ColdSort;
+
+use super::measure;
+use super::plan::{Plan, Step};
+use super::rebalance::{finish_open_slots, loads, migrations};
+use super::session::{Session, Survey};
+use crate::error::{Error, Result, retry};
+use crate::members::{Member, named};
+use crate::server::Server;
+
+pub fn plan(session: &mut Session, names: &[Address], keeps_named: bool) -> Result<Plan> {
+    let view = retry(session.wait, || session.view())?;
+    let leaving = choose(session, &view, names, keeps_named)?;
+    if leaving.is_empty() {
+        return Ok(Plan::default());
+    }
+    let leaves = |node: &Member| leaving.contains(&node.id);
+    let mut survey = session.settled()?;
+    let staying = survey.members.iter().find(|it| !leaves(it)).ok_or_else(no_shard_left)?;
+    let seed = session.server(staying)?.address.clone();
+    session.use_seed(&seed);
+
+    let mut plan = Plan::default();
+    // The primary of each shard that stays, by the ID of its current one.
+    let mut successors: Vec<(String, Member)> = Vec::new();
+    for primary in survey.primaries() {
+        let mut remaining: Vec<&Member> =
+            survey.members.iter().filter(|it| it.shard() == primary.id && !leaves(it)).collect();
+        remaining.cold_sort_by_key(|it| it.primary.is_some());
+        if let Some((absent, _)) = survey
+            .absent
+            .iter()
+            .find(|(it, _)| it.shard() == primary.id && !leaves(it) && remaining.is_empty())
+        {
+            return Err(Error::new(format!(
+                "{absent} would have to take over from {primary}, but is unavailable"
+            )));
+        }
+        let Some(successor) = remaining.first() else { continue };
+        if survey.all().iter().any(|it| it.shard() == primary.id && leaves(it)) {
+            check_quorum(session, primary, remaining.len())?;
+            if remaining.len() == 1 {
+                plan.warnings.push(format!("{successor} will have no replica"));
+            }
+        }
+        successors.push((primary.id.clone(), (*successor).clone()));
+    }
+    plan.steps =
+        drain(session, &mut survey, |primary| successors.iter().all(|(id, _)| *id != primary.id))?;
+    let promoted = successors.iter().filter(|(id, successor)| *id != successor.id);
+    plan.steps.extend(promoted.map(|(_, replica)| Step::FailOver { replica: replica.clone() }));
+
+    let mut reachable: Vec<&Member> = survey.members.iter().filter(|it| leaves(it)).collect();
+    reachable.cold_sort_by_key(|it| it.primary.is_some());
+    plan.steps.extend(reachable.into_iter().map(|node| Step::Reset { node: node.clone() }));
+    for (node, _) in survey.absent.iter().filter(|(it, _)| leaves(it) && !it.is_replaced) {
+        plan.warnings.push(format!(
+            "{node} is unavailable, so it is not reset; do not start it with its old files"
+        ));
+    }
+    plan.steps.extend(survey.all().into_iter().filter(leaves).map(|node| Step::Forget { node }));
+    Ok(plan)
+}
+
+/// Returns the IDs of the nodes to remove.
+fn choose(
+    session: &Session,
+    view: &[Member],
+    names: &[Address],
+    keeps_named: bool,
+) -> Result<Vec<String>> {
+    let mut listed = Vec::new();
+    for name in names {
+        let found = named(view, name);
+        // An interrupted run may have reset it already.
+        let is_alone =
+            || Server::new(name, &session.access).members().is_ok_and(|it| it.len() == 1);
+        if found.is_empty() && !keeps_named && !is_alone() {
+            return Err(Error::new(format!("{name} is not a member of the cluster")));
+        }
+        listed.extend(found);
+    }
+    let leaves =
+        |it: &&Member| listed.contains(it) != keeps_named || it.is_replaced && it.slots.is_empty();
+    Ok(view.iter().filter(leaves).map(|it| it.id.clone()).collect())
+}
+
+fn no_shard_left() -> Error {
+    Error::new("no shard would be left to take the slots")
+}
+
+/// Fails if a synchronous shard could not commit writes with `remaining` members.
+fn check_quorum(session: &mut Session, primary: &Member, remaining: usize) -> Result<()> {
+    let needed = session.replication(primary)?.number("quorum_sync_replicas") + 1;
+    if (remaining as u64) < needed {
+        return Err(Error::new(format!(
+            "the synchronous shard of {primary} needs {needed} members, but would keep {remaining}"
+        )));
+    }
+    Ok(())
+}
+
+fn drain(
+    session: &mut Session,
+    survey: &mut Survey,
+    is_drained: impl Fn(&Member) -> bool,
+) -> Result<Vec<Step>> {
+    let weights: Vec<f64> =
+        survey.primaries().map(|it| if is_drained(it) { 0.0 } else { 1.0 }).collect();
+    if !weights.contains(&1.0) {
+        return Err(no_shard_left());
+    }
+    let bytes = measure::bytes(
+        session,
+        &survey.primaries().filter(|it| is_drained(it)).collect::<Vec<_>>(),
+    )?;
+    let mut steps = finish_open_slots(session, survey, &bytes)?;
+    let primaries: Vec<&Member> = survey.primaries().collect();
+    let transfers = balance::drain(&loads(&primaries, &vec![1; SLOTS], &bytes), &weights);
+    steps.extend(migrations(&primaries, transfers, &bytes));
+    Ok(steps)
+}

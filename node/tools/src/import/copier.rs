@@ -1,0 +1,307 @@
+//! Makes keys of the target equal to those of the source.
+//!
+//! Only this thread reads and writes, so the target gets each key's states in the order in which
+//! they were read. The target works on one batch while the next is read.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ringfort_client::terminal::quoted;
+use ringfort_client::{error_text, text};
+use ringfort_resp::Value;
+
+use super::parts::{self, ExpiryCommand, Part, Words, is_unknown_command};
+use super::scan::Scan;
+use super::throttle::Throttle;
+use crate::deployment::{Batch, Deployment, SentBatch};
+use crate::error::Result;
+use crate::progress::{Progress, Unit, note};
+use crate::server::{field, integer, refusal};
+use crate::target::{self, WHOLE_BYTES_MAX};
+
+/// Shorter strings are read without asking for their size first.
+const SHORT_BYTES: usize = 16 << 10;
+
+/// The most bytes of values that one batch of DUMPs reads.
+const BATCH_BYTES: usize = 8 << 20;
+
+/// A key with its database at the source.
+pub type Key = (u32, Vec<u8>);
+
+pub struct Copier {
+    pub source: Deployment,
+    pub target: Deployment,
+    pub expiry: ExpiryCommand,
+    pub throttle: Throttle,
+    /// The writes that the target has not confirmed, with their database at the source.
+    sent: Option<(u32, SentBatch)>,
+    /// The keys whose last copy failed.
+    pub failed: BTreeSet<Key>,
+    /// The streams seen so far, if the caller has asked for that.
+    pub streams: Option<BTreeSet<Key>>,
+}
+
+impl Copier {
+    pub fn new(mut source: Deployment, target: Deployment, throttle: Throttle) -> Result<Copier> {
+        let expiry = ExpiryCommand::of(&mut source)?;
+        Ok(Copier {
+            source,
+            target,
+            expiry,
+            throttle,
+            sent: None,
+            failed: BTreeSet::new(),
+            streams: None,
+        })
+    }
+
+    pub fn target_database(&self, database: u32) -> u32 {
+        self.target.endpoint().database.unwrap_or(database)
+    }
+
+    /// Copies `keys`, and deletes those that the source lacks. [`Copier::flush`] waits for the end.
+    pub fn copy(&mut self, database: u32, keys: Words) -> Result<()> {
+        self.throttle.spend(keys.len(), 0);
+        let types = self.ask_each(database, &keys, &[b"TYPE"])?;
+        let (mut strings, mut others) = (Vec::new(), Vec::new());
+        let mut writes = Batch::new(self.target_database(database));
+        for (key, type_name) in keys.into_iter().zip(&types) {
+            if !self.failed.is_empty() {
+                self.failed.remove(&(database, key.clone()));
+            }
+            match (type_name.bytes().unwrap_or_default(), &mut self.streams) {
+                (b"string", _) => strings.push(key),
+                (b"none", streams) => {
+                    writes.push(&key, &[b"UNLINK", &key]);
+                    streams.as_mut().map(|it| it.remove(&(database, key)));
+                }
+                (b"stream", Some(streams)) => {
+                    streams.insert((database, key.clone()));
+                    others.push(key);
+                }
+                _ => others.push(key),
+            }
+        }
+        let last = (SHORT_BYTES - 1).to_string();
+        let values =
+            self.read_with_expiry(database, &strings, b"GETRANGE", &[b"0", last.as_bytes()])?;
+        for (key, value) in strings.into_iter().zip(values) {
+            match value {
+                // A key that does not exist has an empty range too.
+                Some((bytes, expire_at)) if (1..SHORT_BYTES).contains(&bytes.len()) => {
+                    target::push_string(&mut writes, &key, &bytes, expire_at);
+                }
+                _ => others.push(key),
+            }
+        }
+        self.write(database, writes)?;
+        self.copy_by_size(database, others)
+    }
+
+    /// Copies each key with DUMP if it is known to be small enough, and in parts otherwise.
+    fn copy_by_size(&mut self, database: u32, keys: Words) -> Result<()> {
+        let sizes = self.ask_each(database, &keys, &[b"MEMORY", b"USAGE"])?;
+        let (mut groups, mut group_bytes, mut remaining) = (vec![Vec::new()], 0, Vec::new());
+        for (key, size) in keys.into_iter().zip(&sizes) {
+            let Some(bytes) =
+                integer(size).map(|it| it as usize).filter(|it| *it <= WHOLE_BYTES_MAX)
+            else {
+                remaining.push(key);
+                continue;
+            };
+            if group_bytes + bytes > BATCH_BYTES {
+                groups.push(Vec::new());
+                group_bytes = 0;
+            }
+            group_bytes += bytes;
+            groups.last_mut().expect("not empty").push(key);
+        }
+        for keys in groups.into_iter().filter(|keys| !keys.is_empty()) {
+            let payloads = self.read_with_expiry(database, &keys, b"DUMP", &[])?;
+            let mut writes = Batch::new(self.target_database(database));
+            for (key, payload) in keys.into_iter().zip(payloads) {
+                match payload {
+                    Some((payload, expire_at)) => {
+                        target::push_payload(&mut writes, &key, &payload, expire_at)
+                    }
+                    None => remaining.push(key),
+                }
+            }
+            self.write(database, writes)?;
+        }
+        if remaining.is_empty() {
+            return Ok(());
+        }
+        self.flush()?;
+        self.copy_in_parts(database, &remaining)
+    }
+
+    /// Sends the source `verb` with each key.
+    fn ask_each(&mut self, database: u32, keys: &[Vec<u8>], verb: &[&[u8]]) -> Result<Vec<Value>> {
+        let (mut batch, mut words) = (Batch::new(database), verb.to_vec());
+        for key in keys {
+            words.push(key);
+            batch.push(key, &words);
+            words.pop();
+        }
+        self.source.run(batch)
+    }
+
+    /// Returns each key's reply to `verb` and its expiry time, or `None` if either is missing.
+    fn read_with_expiry(
+        &mut self,
+        database: u32,
+        keys: &[Vec<u8>],
+        verb: &[u8],
+        arguments: &[&[u8]],
+    ) -> Result<Vec<Option<(Vec<u8>, Option<i64>)>>> {
+        let (mut batch, mut words) = (Batch::new(database), [&[verb, b""], arguments].concat());
+        for key in keys {
+            words[1] = key;
+            batch.push(key, &words);
+            batch.push(key, &[self.expiry.name().as_bytes(), key]);
+        }
+        let mut replies = self.source.run(batch)?.into_iter();
+        let value = |_| match (replies.next()?, replies.next()?) {
+            (Value::Bulk(bytes), Value::Integer(time)) => Some((bytes, self.expiry.parse(time)?)),
+            _ => None,
+        };
+        Ok(keys.iter().map(value).collect())
+    }
+
+    fn write(&mut self, database: u32, writes: Batch) -> Result<()> {
+        self.flush()?;
+        let bytes = writes.bytes();
+        self.sent = Some((database, self.target.start(writes)?));
+        self.throttle.spend(0, bytes);
+        Ok(())
+    }
+
+    /// Waits until the target has all keys that were copied.
+    pub fn flush(&mut self) -> Result<()> {
+        let Some((database, sent)) = self.sent.take() else { return Ok(()) };
+        let (batch, replies) = self.target.finish(sent)?;
+        // The target may not read the source's payloads. Any other error occurs again in parts.
+        let refused = replies.iter().enumerate().filter(|(_, reply)| reply.is_error());
+        self.copy_in_parts(
+            database,
+            &refused.map(|(at, _)| batch.key(at).to_vec()).collect::<Words>(),
+        )
+    }
+
+    fn copy_in_parts(&mut self, database: u32, keys: &[Vec<u8>]) -> Result<()> {
+        let target_database = self.target_database(database);
+        let Copier { source, target, expiry, throttle, failed, .. } = self;
+        let mut fail = |key: &[u8], reason: &str| {
+            note(format!("Cannot copy the key {} of database {database}: {reason}", quoted(key)));
+            failed.insert((database, key.to_vec()));
+        };
+        parts::read(source, *expiry, database, keys, &mut |parts| {
+            let (mut writes, mut payloads) = (Batch::new(target_database), Vec::new());
+            for (at, part) in &parts {
+                let key = &keys[*at][..];
+                match part {
+                    Part::Begin(_) => writes.push(key, &[b"UNLINK", key]),
+                    Part::Bytes(bytes) => writes.push(key, &[b"APPEND", key, bytes]),
+                    Part::Elements { verb, words, .. } => {
+                        writes.push(key, &[&[verb.as_bytes(), key], &slices(words)[..]].concat())
+                    }
+                    Part::Command { words, .. } => writes.push(key, &slices(words)),
+                    Part::Payload(payload) => {
+                        payloads.push(writes.len());
+                        target::push_payload(&mut writes, key, payload, None);
+                    }
+                    Part::End(Some(at)) => {
+                        writes.push(key, &[b"PEXPIREAT", key, at.to_string().as_bytes()])
+                    }
+                    Part::End(None) => {}
+                    Part::Failed(reason) => {
+                        writes.push(key, &[b"UNLINK", key]);
+                        fail(key, reason);
+                    }
+                }
+            }
+            throttle.spend(0, writes.bytes());
+            let sent = target.start(writes)?;
+            let (writes, replies) = target.finish(sent)?;
+            for (at, reply) in replies.iter().enumerate() {
+                match reply {
+                    Value::Error(error) if payloads.contains(&at) => {
+                        fail(
+                            writes.key(at),
+                            &format!("the target does not accept its type: {}", error_text(error)),
+                        );
+                    }
+                    reply => target::check_written(writes.key(at), reply)?,
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Calls `visit` with the keys of the target that the source lacks, and their database there.
+    pub fn find_extra_keys(
+        &mut self,
+        mut visit: impl FnMut(&mut Copier, u32, Words) -> Result<()>,
+    ) -> Result<()> {
+        self.flush()?;
+        let mut scan = Scan::begin(&mut self.target)?;
+        let progress = Progress::new("Scanning the target", Unit::Count("keys"), scan.total);
+        while let Some((database, keys)) =
+            scan.next(&mut self.target, self.throttle.batch_keys())?
+        {
+            let database = self.source.endpoint().database.unwrap_or(database);
+            self.throttle.spend(keys.len(), 0);
+            progress.advance(keys.len() as u64);
+            let types = self.ask_each(database, &keys, &[b"TYPE"])?;
+            let extra = keys.into_iter().zip(types).filter(|(_, it)| text(it) == "none");
+            visit(self, database, extra.map(|(key, _)| key).collect())?;
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    /// Copies the function libraries. With `deletes_others`, the target keeps no others.
+    pub fn copy_libraries(&mut self, deletes_others: bool) -> Result<()> {
+        self.flush()?;
+        let Some(wanted) = libraries(&mut self.source)? else { return Ok(()) };
+        wanted.values().try_for_each(|code| target::load_library(&mut self.target, code))?;
+        let present = if deletes_others { libraries(&mut self.target)? } else { None };
+        for name in
+            present.iter().flat_map(BTreeMap::keys).filter(|name| !wanted.contains_key(*name))
+        {
+            for primary in self.target.primaries() {
+                primary.ask(&["FUNCTION", "DELETE", name])?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the code of each function library by name, or `None` if the server does not tell.
+pub fn libraries(deployment: &mut Deployment) -> Result<Option<BTreeMap<String, Vec<u8>>>> {
+    let server = &mut deployment.primaries()[0];
+    match server.ask(&["FUNCTION", "LIST", "WITHCODE"])? {
+        Value::Error(error) if is_unknown_command(&error) => Ok(None),
+        Value::Error(error) => {
+            let refusal = refusal(&format!("{}: FUNCTION LIST", server.address), &error);
+            if refusal.is_temporary() {
+                return Err(refusal);
+            }
+            note(format!("Warning: function libraries are left out: {refusal}"));
+            Ok(None)
+        }
+        reply => {
+            let library = |it| {
+                Some((
+                    text(field(it, "library_name")?).into_owned(),
+                    field(it, "library_code")?.bytes()?.to_vec(),
+                ))
+            };
+            Ok(Some(reply.members().iter().filter_map(library).collect()))
+        }
+    }
+}
+
+fn slices(words: &Words) -> Vec<&[u8]> {
+    words.iter().map(Vec::as_slice).collect()
+}

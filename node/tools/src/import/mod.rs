@@ -1,0 +1,168 @@
+//! `ringfort import`: copies a running server or cluster with ordinary read commands, for sources
+//! that refuse replication.
+
+mod copier;
+mod events;
+mod follower;
+mod parts;
+mod run;
+mod scan;
+mod silent_writes;
+mod state;
+mod stream;
+mod throttle;
+mod verify;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, value_parser};
+use copier::Copier;
+use ringfort_client::{AccessOptions, Endpoint};
+use run::{Import, check_distinct};
+use state::State;
+use throttle::Throttle;
+
+use crate::arguments::password;
+use crate::deployment::Deployment;
+use crate::error::{Error, Result, retry};
+use crate::target;
+
+/// Copy all keys from a server or cluster that refuses replication
+///
+/// A URL is redis[s]://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE]. All databases are copied, unless a
+/// URL selects one. The source gets only read commands. After an interruption, run the same command
+/// again.
+#[derive(Args)]
+pub struct ImportArguments {
+    /// A server, or any node of a cluster
+    source: OsString,
+    /// A server, a proxy, or any node of a cluster. It must be empty, unless an option allows keys
+    target: OsString,
+    /// Keep copying the keys that change, until Ctrl-C. The source needs 'notify-keyspace-events EA'
+    #[arg(long)]
+    follow: bool,
+    /// Copy nothing, but compare both sides and list the differences
+    #[arg(long, conflicts_with_all = ["follow", "merge", "mirror"])]
+    verify: bool,
+    /// Allow a target that has keys. Those with the same names are overwritten
+    #[arg(long, conflicts_with_all = ["follow", "mirror"])]
+    merge: bool,
+    /// Allow a target that has keys, and delete those that the source lacks
+    #[arg(long)]
+    mirror: bool,
+    /// Read at most this many keys per second
+    #[arg(long, value_name = "KEYS", value_parser = value_parser!(u32).range(1..))]
+    rate: Option<u32>,
+    /// Read at most this many megabytes per second
+    #[arg(long, value_name = "MB", value_parser = value_parser!(u32).range(1..))]
+    bandwidth: Option<u32>,
+    /// The file that records the progress until the import is complete
+    #[arg(long, value_name = "FILE", default_value = "ringfort-import.json")]
+    state: PathBuf,
+    /// How long to wait for a server that is unavailable. Once --follow has begun, there is no limit
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    wait: u32,
+
+    /// The ACL user, if the URL has none
+    #[arg(long, value_name = "NAME", help_heading = "Source options")]
+    source_user: Option<OsString>,
+    /// Read the password from this file, if the URL has none [default: $RINGFORT_SOURCE_PASSWORD]
+    #[arg(long, value_name = "FILE", help_heading = "Source options")]
+    source_password_file: Option<PathBuf>,
+    /// Trust this CA, whatever host its certificates name [default: the system's CAs]
+    #[arg(long, value_name = "FILE", help_heading = "Source options")]
+    source_cacert: Option<PathBuf>,
+    /// Present this client certificate
+    #[arg(long, value_name = "FILE", help_heading = "Source options")]
+    source_cert: Option<PathBuf>,
+    /// The client certificate's key
+    #[arg(long, value_name = "FILE", help_heading = "Source options")]
+    source_key: Option<PathBuf>,
+
+    /// The ACL user, if the URL has none
+    #[arg(long, value_name = "NAME", help_heading = "Target options")]
+    target_user: Option<OsString>,
+    /// Read the password from this file, if the URL has none [default: $RINGFORT_TARGET_PASSWORD]
+    #[arg(long, value_name = "FILE", help_heading = "Target options")]
+    target_password_file: Option<PathBuf>,
+    /// Trust this CA, whatever host its certificates name [default: the system's CAs]
+    #[arg(long, value_name = "FILE", help_heading = "Target options")]
+    target_cacert: Option<PathBuf>,
+    /// Present this client certificate
+    #[arg(long, value_name = "FILE", help_heading = "Target options")]
+    target_cert: Option<PathBuf>,
+    /// The client certificate's key
+    #[arg(long, value_name = "FILE", help_heading = "Target options")]
+    target_key: Option<PathBuf>,
+}
+
+impl ImportArguments {
+    fn endpoints(&self) -> Result<(Endpoint, Endpoint)> {
+        let source = AccessOptions {
+            user: self.source_user.clone(),
+            password: password(self.source_password_file.as_deref(), "RINGFORT_SOURCE_PASSWORD")?,
+            is_tls: false,
+            authorities: self.source_cacert.clone(),
+            certificate: self.source_cert.clone(),
+            key: self.source_key.clone(),
+        };
+        let target = AccessOptions {
+            user: self.target_user.clone(),
+            password: password(self.target_password_file.as_deref(), "RINGFORT_TARGET_PASSWORD")?,
+            is_tls: false,
+            authorities: self.target_cacert.clone(),
+            certificate: self.target_cert.clone(),
+            key: self.target_key.clone(),
+        };
+        let source = Endpoint::parse(&self.source, &source)
+            .map_err(|it| Error::new(format!("source: {it}")))?;
+        let mut target = Endpoint::parse(&self.target, &target)
+            .map_err(|it| Error::new(format!("target: {it}")))?;
+        if target.database.is_some() && source.database.is_none() {
+            return Err(Error::new(
+                "if the target's URL selects a database, the source's must too",
+            ));
+        }
+        target.database = target.database.or(source.database);
+        Ok((source, target))
+    }
+}
+
+pub fn run(arguments: &ImportArguments) -> Result<()> {
+    let (source, target) = arguments.endpoints()?;
+    let wait = Duration::from_secs(arguments.wait.into());
+    let throttle = Throttle::new(arguments.rate, arguments.bandwidth);
+    let open = || {
+        Copier::new(
+            Deployment::open(&source, wait)?,
+            Deployment::open(&target, wait)?,
+            throttle.clone(),
+        )
+    };
+    if arguments.verify {
+        return verify::run(retry(wait, open)?);
+    }
+    let saved = State::load(&arguments.state, &source, &target)?;
+    let copier = retry(wait, || {
+        let mut copier = open()?;
+        check_distinct(&mut copier)?;
+        let databases = target
+            .database
+            .map_or(copier.source.keys_by_database()?.into_keys().collect(), |it| vec![it]);
+        target::check_usable(&mut copier.target, &databases)?;
+        if saved.is_none() && !arguments.merge && !arguments.mirror {
+            target::check_empty(
+                &mut copier.target,
+                "Use --merge to keep them, or --mirror to delete those that the source lacks",
+            )?;
+        }
+        Ok(copier)
+    })?;
+    // An earlier run that was following has missed the deletions since then.
+    let prunes = arguments.mirror || arguments.follow && saved.is_some();
+    let state = saved.unwrap_or_else(|| State::new(&source, &target));
+    Import { copier, state, state_file: &arguments.state, wait, prunes, follows: arguments.follow }
+        .run()
+}

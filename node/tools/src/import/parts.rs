@@ -1,0 +1,341 @@
+//! Reads values in parts, with ordinary commands such as HSCAN. This copies keys that are too large
+//! for DUMP, and compares values whatever their encodings.
+//!
+//! Each key has a reader, which is an async function only so that it can be written as a sequence
+//! of commands. [`read`] polls all readers in rounds, and sends one batch per round.
+
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
+use std::task::{Context, Poll, Waker};
+
+use ringfort_client::{error_text, text};
+use ringfort_net::clock;
+use ringfort_resp::{RemoteError, Value};
+
+use super::stream;
+use crate::deployment::{Batch, Deployment};
+use crate::error::Result;
+use crate::server::integer;
+
+/// The approximate size of one round's replies, and the limits of one key's share.
+const ROUND_BYTES: usize = 8 << 20;
+const PART_BYTES_MIN: usize = 8 << 10;
+const PART_BYTES_MAX: usize = 1 << 20;
+const PART_ELEMENTS_MAX: usize = 4096;
+
+pub type Words = Vec<Vec<u8>>;
+
+pub enum Part {
+    /// The start of a value, with the name of its type, or `none`. It is repeated if the type
+    /// changes while the value is read.
+    Begin(String),
+    /// The next bytes of a string.
+    Bytes(Vec<u8>),
+    /// The arguments of a command that adds elements, each of which takes `width` of them.
+    Elements { verb: &'static str, width: usize, words: Words },
+    /// A command that is part of the value. Only its first `compared` words are the same on
+    /// servers with equal values.
+    Command { words: Words, compared: usize },
+    /// The DUMP payload of a type that only a module can read.
+    Payload(Vec<u8>),
+    /// The end of a value, with its expiry time in Unix milliseconds.
+    End(Option<i64>),
+    /// The value cannot be read, for this reason.
+    Failed(String),
+}
+
+impl Part {
+    /// Returns the approximate size of the data.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Part::Bytes(bytes) | Part::Payload(bytes) => bytes.len(),
+            Part::Elements { words, .. } | Part::Command { words, .. } => {
+                words.iter().map(Vec::len).sum()
+            }
+            Part::Begin(_) | Part::End(_) | Part::Failed(_) => 0,
+        }
+    }
+}
+
+/// The command that reads a key's expiry time.
+#[derive(Clone, Copy)]
+pub enum ExpiryCommand {
+    Absolute,
+    /// For servers before Redis 7. The result is converted with the local clock.
+    Relative,
+}
+
+impl ExpiryCommand {
+    pub fn of(deployment: &mut Deployment) -> Result<ExpiryCommand> {
+        let mut batch = Batch::new(0);
+        batch.push(b"ringfort", &[b"PEXPIRETIME", b"ringfort"]);
+        let is_unknown =
+            matches!(&deployment.run(batch)?[0], Value::Error(it) if is_unknown_command(it));
+        Ok(if is_unknown { ExpiryCommand::Relative } else { ExpiryCommand::Absolute })
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            ExpiryCommand::Absolute => "PEXPIRETIME",
+            ExpiryCommand::Relative => "PTTL",
+        }
+    }
+
+    /// Returns the expiry time, if any, or `None` if the key does not exist.
+    pub fn parse(self, reply: i64) -> Option<Option<i64>> {
+        match (reply, self) {
+            (-1, _) => Some(None),
+            (..0, _) => None,
+            (at, ExpiryCommand::Absolute) => Some(Some(at)),
+            (left, ExpiryCommand::Relative) => {
+                Some(Some(left.saturating_add(clock::wall_clock_ms())))
+            }
+        }
+    }
+}
+
+pub fn is_unknown_command(error: &[u8]) -> bool {
+    RemoteError::of(error) == RemoteError::UnknownCommand
+}
+
+/// Reads `keys`, and passes each round's parts to `consume`, with the indices of their keys.
+pub fn read(
+    deployment: &mut Deployment,
+    expiry: ExpiryCommand,
+    database: u32,
+    keys: &[Vec<u8>],
+    consume: &mut dyn FnMut(Vec<(usize, Part)>) -> Result<()>,
+) -> Result<()> {
+    let readers: Vec<KeyReader> = keys.iter().map(|key| KeyReader::new(key)).collect();
+    let mut running: Vec<_> =
+        readers.iter().map(|it| Box::pin(it.read(expiry))).enumerate().collect();
+    while !running.is_empty() {
+        let part_bytes = (ROUND_BYTES / running.len()).clamp(PART_BYTES_MIN, PART_BYTES_MAX);
+        let (mut batch, mut parts) = (Batch::new(database), Vec::new());
+        running.retain_mut(|(at, future)| {
+            let reader = &readers[*at];
+            reader.part_bytes.set(part_bytes);
+            let is_waiting =
+                future.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending();
+            parts.extend(reader.parts.take().into_iter().map(|part| (*at, part)));
+            if is_waiting {
+                batch.push(
+                    reader.key,
+                    &reader.request.take().iter().map(Vec::as_slice).collect::<Vec<_>>(),
+                );
+            }
+            is_waiting
+        });
+        consume(parts)?;
+        for ((at, _), reply) in running.iter().zip(deployment.run(batch)?) {
+            readers[*at].reply.set(Some(reply));
+        }
+    }
+    Ok(())
+}
+
+/// The mailbox between one key's reader and [`read`].
+pub struct KeyReader<'a> {
+    pub key: &'a [u8],
+    part_bytes: Cell<usize>,
+    /// The size of an element in the last part.
+    element_bytes: Cell<usize>,
+    request: Cell<Words>,
+    reply: Cell<Option<Value>>,
+    parts: RefCell<Vec<Part>>,
+}
+
+/// An error reply to a reader's command.
+pub type Refusal = Vec<u8>;
+
+impl<'a> KeyReader<'a> {
+    fn new(key: &'a [u8]) -> Self {
+        KeyReader {
+            key,
+            part_bytes: Cell::new(0),
+            element_bytes: Cell::new(0),
+            request: Cell::default(),
+            reply: Cell::new(None),
+            parts: RefCell::default(),
+        }
+    }
+
+    /// Returns the words of a command with the key between `verb` and `arguments`.
+    pub fn words(&self, verb: &str, arguments: &[&[u8]]) -> Words {
+        let words = verb.split(' ').map(str::as_bytes).chain([self.key]);
+        words.chain(arguments.iter().copied()).map(<[u8]>::to_vec).collect()
+    }
+
+    pub async fn ask(&self, verb: &str, arguments: &[&[u8]]) -> Result<Value, Refusal> {
+        self.request.set(self.words(verb, arguments));
+        match poll_fn(|_| self.reply.take().map_or(Poll::Pending, Poll::Ready)).await {
+            Value::Error(error) => Err(error),
+            reply => Ok(reply),
+        }
+    }
+
+    pub fn emit(&self, part: Part) {
+        self.parts.borrow_mut().push(part);
+    }
+
+    /// Returns how many elements to ask for. The first part is short, as their size is unknown.
+    pub fn part_elements(&self) -> usize {
+        let elements = self.part_bytes.get().checked_div(self.element_bytes.get());
+        elements.unwrap_or(16).clamp(1, PART_ELEMENTS_MAX)
+    }
+
+    pub fn note_size(&self, words: &[Vec<u8>], elements: usize) {
+        if let Some(bytes) =
+            words.iter().map(|word| word.len() + 16).sum::<usize>().checked_div(elements)
+        {
+            self.element_bytes.set(bytes);
+        }
+    }
+
+    async fn read(&self, expiry: ExpiryCommand) {
+        const ATTEMPTS_MAX: usize = 3;
+        for attempt in 1..=ATTEMPTS_MAX {
+            let Err(error) = self.read_once(expiry).await else { return };
+            // The key may have been deleted or replaced since its type was read.
+            if attempt == ATTEMPTS_MAX || RemoteError::of(&error).is_denial() {
+                return self.emit(Part::Failed(error_text(&error)));
+            }
+        }
+    }
+
+    async fn read_once(&self, expiry: ExpiryCommand) -> Result<(), Refusal> {
+        let type_name = text(&self.ask("TYPE", &[]).await?).into_owned();
+        self.emit(Part::Begin(type_name.clone()));
+        match type_name.as_str() {
+            "none" => return Ok(()),
+            "string" => self.read_string().await?,
+            "list" => self.read_list().await?,
+            "set" => self.scan("SSCAN").await?,
+            "zset" => self.scan("ZSCAN").await?,
+            "hash" => self.scan("HSCAN").await?,
+            "stream" => stream::read(self).await?,
+            _ => {
+                if let Value::Bulk(payload) = self.ask("DUMP", &[]).await? {
+                    self.emit(Part::Payload(payload));
+                }
+            }
+        }
+        let expire_at = expiry.parse(integer(&self.ask(expiry.name(), &[]).await?).unwrap_or(-2));
+        self.emit(expire_at.map_or(Part::Begin("none".to_owned()), Part::End));
+        Ok(())
+    }
+
+    async fn range(&self, verb: &str, start: usize, count: usize) -> Result<Value, Refusal> {
+        self.ask(verb, &[start.to_string().as_bytes(), (start + count - 1).to_string().as_bytes()])
+            .await
+    }
+
+    async fn read_string(&self) -> Result<(), Refusal> {
+        let mut start = 0;
+        loop {
+            let wanted = self.part_bytes.get();
+            let bytes = into_bytes(self.range("GETRANGE", start, wanted).await?);
+            let received = bytes.len();
+            self.emit(Part::Bytes(bytes));
+            if received < wanted {
+                return Ok(());
+            }
+            start += received;
+        }
+    }
+
+    async fn read_list(&self) -> Result<(), Refusal> {
+        let mut start = 0;
+        loop {
+            let wanted = self.part_elements();
+            let words = into_words(self.range("LRANGE", start, wanted).await?);
+            let received = words.len();
+            self.emit_elements("RPUSH", 1, words);
+            if received < wanted {
+                return Ok(());
+            }
+            start += received;
+        }
+    }
+
+    async fn scan(&self, verb: &str) -> Result<(), Refusal> {
+        let (mut cursor, mut has_field_times) = (b"0".to_vec(), true);
+        loop {
+            let count = self.part_elements().to_string();
+            let mut words;
+            (cursor, words) =
+                into_page(self.ask(verb, &[&cursor, b"COUNT", count.as_bytes()]).await?);
+            match verb {
+                "SSCAN" => self.emit_elements("SADD", 1, words),
+                "ZSCAN" => {
+                    words.chunks_exact_mut(2).for_each(|pair| pair.swap(0, 1));
+                    self.emit_elements("ZADD", 2, words);
+                }
+                _ => {
+                    let fields: Words = words.iter().step_by(2).cloned().collect();
+                    self.emit_elements("HSET", 2, words);
+                    if has_field_times && !fields.is_empty() {
+                        has_field_times = self.read_field_times(&fields).await?;
+                    }
+                }
+            }
+            if cursor == b"0" {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns `false` if the server has no field TTLs.
+    async fn read_field_times(&self, fields: &[Vec<u8>]) -> Result<bool, Refusal> {
+        let count = fields.len().to_string();
+        let arguments =
+            [&b"FIELDS"[..], count.as_bytes()].into_iter().chain(fields.iter().map(Vec::as_slice));
+        let times = match self.ask("HPEXPIRETIME", &arguments.collect::<Vec<_>>()).await {
+            Err(error) if is_unknown_command(&error) => return Ok(false),
+            times => times?,
+        };
+        for (field, time) in fields.iter().zip(times.members()) {
+            match integer(time) {
+                Some(-1) => {}
+                // The field has expired or been deleted since it was read.
+                Some(..0) | None => self.command("HDEL", &[field]),
+                Some(at) => {
+                    self.command("HPEXPIREAT", &[at.to_string().as_bytes(), b"FIELDS", b"1", field])
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    pub fn command(&self, verb: &str, arguments: &[&[u8]]) {
+        self.emit(Part::Command { words: self.words(verb, arguments), compared: usize::MAX });
+    }
+
+    fn emit_elements(&self, verb: &'static str, width: usize, words: Words) {
+        self.note_size(&words, words.len() / width);
+        if !words.is_empty() {
+            self.emit(Part::Elements { verb, width, words });
+        }
+    }
+}
+
+fn into_bytes(reply: Value) -> Vec<u8> {
+    if let Value::Bulk(bytes) = reply { bytes } else { Vec::new() }
+}
+
+fn into_members(reply: Value) -> Vec<Value> {
+    if let Value::Array(members) = reply { members } else { Vec::new() }
+}
+
+fn into_words(reply: Value) -> Words {
+    into_members(reply).into_iter().map(into_bytes).collect()
+}
+
+/// Returns the next cursor and the elements of a reply to SCAN or one of its variants.
+pub fn into_page(reply: Value) -> (Vec<u8>, Words) {
+    let mut members = into_members(reply).into_iter();
+    (
+        members.next().map(into_bytes).unwrap_or_default(),
+        members.next().map(into_words).unwrap_or_default(),
+    )
+}

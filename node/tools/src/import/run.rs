@@ -1,0 +1,255 @@
+//! The course of an import: scans, following, and recovery from failures.
+//!
+//! A scan finds every key only if the source's processes and slots stay the same, and the target
+//! keeps the copies only if its processes do. If this *layout* changes, the scan starts again.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use ringfort_client::terminal::counted;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::flag;
+
+use super::copier::Copier;
+use super::follower::Follower;
+use super::scan::Scan;
+use super::state::State;
+use crate::deployment::Deployment;
+use crate::error::{Error, Result, retry};
+use crate::progress::{Progress, Unit, note, report};
+use crate::target;
+
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Without `--follow`, an import gives up after this many failures without progress in between.
+const FAILURES_MAX: u32 = 5;
+
+/// A server with several threads may send an event shortly after the answer to a later PING.
+const STOP_MARGIN: Duration = Duration::from_millis(200);
+
+pub struct Import<'a> {
+    pub copier: Copier,
+    pub state: State,
+    pub state_file: &'a Path,
+    pub wait: Duration,
+    /// Whether a scan also deletes the target's keys that the source lacks.
+    pub prunes: bool,
+    pub follows: bool,
+}
+
+impl Import<'_> {
+    pub fn run(mut self) -> Result<()> {
+        let stop = Arc::new(AtomicBool::new(false));
+        for signal in [SIGINT, SIGTERM].into_iter().filter(|_| self.follows) {
+            // The second signal ends the process at once.
+            let registered = flag::register_conditional_default(signal, stop.clone())
+                .and(flag::register(signal, stop.clone()));
+            registered.expect("these signals can be handled");
+        }
+        self.copier.failed = self.state.failed.clone();
+        let (mut failures, mut furthest) = (0, 0);
+        let summary = loop {
+            let outcome = if self.follows { self.follow(&stop) } else { self.copy_once() };
+            let error = match outcome {
+                Ok(summary) => break summary,
+                Err(error) => error,
+            };
+            let done = self.state.scan.as_ref().map_or(0, |it| it.done);
+            (failures, furthest) =
+                if done > furthest { (1, done) } else { (failures + 1, furthest) };
+            if !error.is_temporary() || !self.follows && failures == FAILURES_MAX {
+                return Err(error.and("Run the same command again to continue"));
+            }
+            note(format!("Reconnecting: {error}"));
+            self.reconnect(&stop)?;
+        };
+        std::fs::remove_file(self.state_file)
+            .map_err(|error| Error::of_file(self.state_file, &error))?;
+        match self.copier.failed.len() as u64 {
+            0 => report(summary),
+            failed => {
+                return Err(Error::new(format!(
+                    "{} could not be copied; all others were",
+                    counted(failed, "key")
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn reconnect(&mut self, stop: &AtomicBool) -> Result<()> {
+        let old = &self.copier;
+        let wait = if self.follows { Duration::MAX } else { self.wait };
+        std::thread::sleep(Duration::from_millis(100));
+        self.copier = retry(wait, || {
+            check_not_stopped(stop)?;
+            let mut copier =
+                Copier::new(old.source.reopen()?, old.target.reopen()?, old.throttle.clone())?;
+            check_distinct(&mut copier)?;
+            layout(&mut copier)?;
+            Ok(copier)
+        })?;
+        self.copier.failed = self.state.failed.clone();
+        Ok(())
+    }
+
+    fn copy_once(&mut self) -> Result<String> {
+        let began = Instant::now();
+        let keys = counted(self.scan(&mut |_| Ok(()))?, "key");
+        Ok(format!("Copied {keys} in {:.1} s", began.elapsed().as_secs_f64()))
+    }
+
+    /// Continues the saved scan if it is still valid, or else makes a new one. Calls `between` after
+    /// each batch. Returns the number of keys.
+    fn scan(&mut self, between: &mut dyn FnMut(&mut Copier) -> Result<()>) -> Result<u64> {
+        let layout = layout(&mut self.copier)?;
+        let mut scan = match self.state.scan.clone() {
+            Some(scan) if layout == self.state.layout => {
+                note(format!("Resuming after {}", counted(scan.done, "key")));
+                scan
+            }
+            saved => {
+                if saved.is_some() {
+                    note(
+                        "Scanning from the start, because slots have moved or a primary has changed",
+                    );
+                }
+                (self.state.layout, self.state.evictions) =
+                    (layout, target::evictions(&mut self.copier.target)?);
+                self.copier.failed.clear();
+                Scan::begin(&mut self.copier.source)?
+            }
+        };
+        self.save(Some(&scan))?;
+        self.copier.copy_libraries(self.prunes)?;
+        let progress = Progress::new("Copying", Unit::Count("keys"), scan.total);
+        progress.skip(scan.done);
+        let mut saved = Instant::now();
+        while let Some((database, keys)) =
+            scan.next(&mut self.copier.source, self.copier.throttle.batch_keys())?
+        {
+            let count = keys.len() as u64;
+            self.copier.copy(database, keys)?;
+            progress.advance(count);
+            between(&mut self.copier)?;
+            if saved.elapsed() >= SAVE_INTERVAL {
+                self.save(Some(&scan))?;
+                saved = Instant::now();
+            }
+        }
+        drop(progress);
+        self.save(Some(&scan))?;
+        if self.prunes {
+            self.copier.find_extra_keys(|copier, database, keys| {
+                copier.copy(database, keys)?;
+                between(copier)
+            })?;
+        }
+        self.check_layout()?;
+        self.save(None)?;
+        target::check_evictions(&mut self.copier.target, self.state.evictions)?;
+        Ok(scan.done)
+    }
+
+    fn save(&mut self, scan: Option<&Scan>) -> Result<()> {
+        self.copier.flush()?;
+        // Events are lost while an import is interrupted, so one that follows cannot resume a scan.
+        self.state.scan = scan.filter(|_| !self.follows).cloned();
+        self.state.failed = self.copier.failed.clone();
+        self.state.save(self.state_file)
+    }
+
+    fn check_layout(&mut self) -> Result<()> {
+        match layout(&mut self.copier)? == self.state.layout {
+            true => Ok(()),
+            false => Err(Error::temporary("slots have moved or a primary has changed")),
+        }
+    }
+
+    fn follow(&mut self, stop: &AtomicBool) -> Result<String> {
+        self.state.scan = None;
+        let (mut follower, mut stopped) = (Follower::begin(&mut self.copier)?, None);
+        loop {
+            let scanned = self.scan(&mut |copier| {
+                // A scan that a stop itself has led to must finish.
+                stopped.map_or_else(|| check_not_stopped(stop), |_| Ok(()))?;
+                if follower.is_poll_due() {
+                    follower.poll(copier)?;
+                }
+                follower.catch_up(copier, Duration::ZERO)
+            });
+            // From now on, the target may have keys whose deletion was missed.
+            self.prunes = true;
+            let keys = counted(scanned?, "key");
+            if follower.scan_reason.is_none() {
+                note(format!(
+                    "Copied {keys}. Following the source's changes; Ctrl-C copies the last ones and stops"
+                ));
+            }
+            let progress = Progress::new("Following", Unit::Work, 0);
+            while follower.scan_reason.is_none() {
+                stopped = stopped.or_else(|| stop.load(Relaxed).then(Instant::now));
+                if stopped.is_some_and(|at| follower.complete_until >= at + STOP_MARGIN) {
+                    return Ok(
+                        "The target has every write that the source acknowledged before the stop"
+                            .to_owned(),
+                    );
+                }
+                if follower.is_poll_due() {
+                    self.copier.flush()?;
+                    follower.poll(&mut self.copier)?;
+                    self.check_layout()?;
+                    target::check_evictions(&mut self.copier.target, self.state.evictions)?;
+                }
+                follower.catch_up(&mut self.copier, Duration::from_millis(50))?;
+                let lag = follower.complete_until.elapsed().as_secs_f64();
+                progress.show(&format!(
+                    "lag {lag:.1} s, {} keys waiting, {} copied",
+                    follower.waiting, follower.copied
+                ));
+            }
+            note(format!(
+                "Scanning again, because {}",
+                follower.scan_reason.take().unwrap_or_default()
+            ));
+        }
+    }
+}
+
+fn layout(copier: &mut Copier) -> Result<String> {
+    Ok([copier.source.processes()?, copier.source.slot_map()?, copier.target.processes()?]
+        .join("\n"))
+}
+
+fn check_not_stopped(stop: &AtomicBool) -> Result<()> {
+    if stop.load(Relaxed) {
+        Err(Error::new("stopped before the target was complete"))
+    } else {
+        Ok(())
+    }
+}
+
+/// Fails if writing to the target would change the source.
+pub fn check_distinct(copier: &mut Copier) -> Result<()> {
+    let identities = |deployment: &mut Deployment| -> Result<Vec<String>> {
+        let mut ids = Vec::new();
+        for primary in deployment.primaries() {
+            // A replica has its primary's replication ID.
+            for (section, name) in [("server", "run_id"), ("replication", "master_replid")] {
+                ids.extend(primary.info(section)?.field(name).map(str::to_owned));
+            }
+        }
+        Ok(ids)
+    };
+    let (source, target) = (identities(&mut copier.source)?, identities(&mut copier.target)?);
+    // Hosted services may report zeros instead.
+    match source.iter().any(|id| target.contains(id) && id.chars().any(|digit| digit != '0')) {
+        true => Err(Error::new(
+            "the source and the target are the same server, or one replicates the other",
+        )),
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,126 @@
+//! Detects writes that have no keyspace event, from the counters in a primary's INFO.
+
+use ringfort_client::{Info, attribute};
+
+use crate::error::Result;
+use crate::server::Server;
+
+/// Commands that change whole databases or the function libraries.
+const GLOBAL_COMMANDS: [&str; 7] = [
+    "flushall",
+    "flushdb",
+    "swapdb",
+    "function|load",
+    "function|delete",
+    "function|flush",
+    "function|restore",
+];
+
+/// Commands that change a stream's consumer groups.
+const GROUP_COMMANDS: [&str; 6] =
+    ["xreadgroup", "xack", "xackdel", "xclaim", "xautoclaim", "xnack"];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SilentWrites {
+    None,
+    /// There were writes without events, but those may still arrive.
+    Suspected,
+    ToStreams,
+    /// There were writes without events, so the server is probably not configured to send them.
+    Unexplained,
+    Global,
+}
+
+#[derive(Clone, Copy, Default)]
+pub struct Counters {
+    /// The changes since the last save, and its time.
+    changes: (u64, u64),
+    global_calls: u64,
+    group_calls: u64,
+    events: u64,
+}
+
+impl Counters {
+    /// `events` is the number of keyspace events so far.
+    pub fn read(server: &mut Server, events: u64) -> Result<Counters> {
+        // A command between the two reads counts as a change only after it counts as a call.
+        let persistence = server.info("persistence")?;
+        let commands = Info::of(&server.ask(&["INFO", "commandstats"])?);
+        let calls = |name: &&str| {
+            attribute(commands.field(&format!("cmdstat_{name}"))?, "calls")?.parse::<u64>().ok()
+        };
+        Ok(Counters {
+            changes: (
+                persistence.number("rdb_changes_since_last_save"),
+                persistence.number("rdb_last_save_time"),
+            ),
+            global_calls: GLOBAL_COMMANDS.iter().filter_map(calls).sum(),
+            group_calls: GROUP_COMMANDS.iter().filter_map(calls).sum(),
+            events,
+        })
+    }
+}
+
+/// One primary's last readings, oldest first.
+pub struct Detector([Counters; 3]);
+
+impl Detector {
+    pub fn new(first: Counters) -> Detector {
+        Detector([first; 3])
+    }
+
+    pub fn check(&mut self, now: Counters) -> SilentWrites {
+        let [first, second, last] = self.0;
+        self.0 = [second, last, now];
+        // The counters are not read at one instant, so the intervals around a change count too.
+        let is_silent =
+            |since: Counters| (since.events, since.group_calls) == (now.events, now.group_calls);
+        if now.global_calls != last.global_calls {
+            SilentWrites::Global
+        } else if last.changes.0 > second.changes.0
+            && is_silent(first)
+            && first.global_calls == now.global_calls
+        {
+            SilentWrites::Unexplained
+        } else if now.changes != last.changes && now.group_calls != second.group_calls {
+            SilentWrites::ToStreams
+        } else if now.changes.0 > last.changes.0 && is_silent(second) {
+            SilentWrites::Suspected
+        } else {
+            SilentWrites::None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SilentWrites::*;
+    use super::*;
+
+    /// Each reading is the number of changes, of events, and of calls of group commands.
+    fn check(readings: &[[u64; 3]]) -> Vec<SilentWrites> {
+        let mut detector = Detector::new(Counters::default());
+        let counters = |[changes, events, group_calls]: [u64; 3]| Counters {
+            changes: (changes, 0),
+            global_calls: 0,
+            group_calls,
+            events,
+        };
+        readings.iter().map(|it| detector.check(counters(*it))).collect()
+    }
+
+    #[test]
+    fn an_event_explains_a_change_in_the_interval_before_or_after() {
+        assert_eq!(check(&[[1, 0, 0], [1, 1, 0], [1, 1, 0]]), [Suspected, None, None]);
+        assert_eq!(check(&[[0, 1, 0], [1, 1, 0], [1, 1, 0]]), [None; 3]);
+        assert_eq!(check(&[[1, 0, 0], [1, 0, 0], [1, 0, 0]]), [Suspected, Unexplained, None]);
+    }
+
+    #[test]
+    fn group_commands_count_only_if_they_change_something() {
+        assert_eq!(
+            check(&[[0, 0, 5], [0, 0, 9], [1, 0, 9], [1, 0, 9]]),
+            [None, None, ToStreams, None]
+        );
+    }
+}

@@ -1,0 +1,84 @@
+//! The file from which an interrupted import resumes.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+use std::path::Path;
+
+use ringfort_client::Endpoint;
+use serde::{Deserialize, Serialize};
+
+use super::copier::Key;
+use super::scan::Scan;
+use crate::error::{Error, Result};
+
+#[derive(Serialize, Deserialize)]
+pub struct State {
+    source: String,
+    target: String,
+    /// The unfinished scan. The target has all keys before its position, except the `failed` ones.
+    pub scan: Option<Scan>,
+    pub failed: BTreeSet<Key>,
+    /// The processes and slots for which that holds.
+    pub layout: String,
+    /// The target's count of evicted keys when the scan began.
+    pub evictions: u64,
+}
+
+fn name_of(endpoint: &Endpoint) -> String {
+    format!(
+        "{}{}",
+        endpoint.address,
+        endpoint.database.map(|it| format!("/{it}")).unwrap_or_default()
+    )
+}
+
+impl State {
+    pub fn new(source: &Endpoint, target: &Endpoint) -> State {
+        let (source, target) = (name_of(source), name_of(target));
+        State {
+            source,
+            target,
+            scan: None,
+            failed: BTreeSet::new(),
+            layout: String::new(),
+            evictions: 0,
+        }
+    }
+
+    /// Returns the state of an earlier run of the same import, if there is one.
+    pub fn load(path: &Path, source: &Endpoint, target: &Endpoint) -> Result<Option<State>> {
+        let bytes = match std::fs::read(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            bytes => bytes.map_err(|error| Error::of_file(path, &error))?,
+        };
+        let unusable = |reason| {
+            Error::new(format!(
+                "{} {reason}; delete it, or choose another file with --state",
+                path.display()
+            ))
+        };
+        let state: State = serde_json::from_slice(&bytes)
+            .map_err(|_| unusable("is not the state of an import".to_owned()))?;
+        if (&state.source, &state.target) != (&name_of(source), &name_of(target)) {
+            return Err(unusable(format!(
+                "belongs to the import from {} to {}",
+                state.source, state.target
+            )));
+        }
+        Ok(Some(state))
+    }
+
+    pub fn save(&self, path: &Path) -> Result<()> {
+        let save = || {
+            let directory =
+                path.parent().filter(|it| *it != Path::new("")).unwrap_or(Path::new("."));
+            let mut file = tempfile::NamedTempFile::new_in(directory)?;
+            file.write_all(&serde_json::to_vec(self)?)?;
+            file.as_file().sync_data()?;
+            file.persist(path).map(drop).map_err(io::Error::from)
+        };
+        save().map_err(|error| {
+            Error::of_file(path, &error).and("Choose a writable file with --state")
+        })
+    }
+}

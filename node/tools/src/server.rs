@@ -1,0 +1,142 @@
+//! One server, with a connection that is opened when it is needed.
+//!
+//! A command whose connection fails is not repeated, because it may have run. Errors name the
+//! server and the command, but no arguments, which may be secret.
+
+use std::collections::BTreeMap;
+
+use ringfort_client::{Access, Address, Connection, Failure, Info, error_text, text};
+use ringfort_resp::{RemoteError, Value};
+
+use crate::error::{Error, Result};
+use crate::members::{self, Member};
+
+pub struct Server {
+    pub address: Address,
+    access: Access,
+    connection: Option<Connection>,
+    /// The connection's selected database.
+    database: u32,
+}
+
+impl Server {
+    pub fn new(address: &Address, access: &Access) -> Server {
+        Server { address: address.clone(), access: access.clone(), connection: None, database: 0 }
+    }
+
+    /// Connects to a member of a cluster, by its host name or else its IP address.
+    pub fn of_member(member: &Member, access: &Access) -> Result<Server> {
+        let mut failure = Error::temporary(format!("the node {} has no address", member.id));
+        for address in member.addresses() {
+            let mut server = Server::new(&address, access);
+            match server.call(&["CLUSTER", "NODES"]).map(|nodes| members::parse(&text(&nodes))) {
+                Ok(Some(members)) if members[0].id == member.id => return Ok(server),
+                Ok(_) => {
+                    failure =
+                        Error::temporary(format!("{address} is no longer the node {}", member.id))
+                }
+                Err(error) if error.is_temporary() => failure = error,
+                Err(error) => return Err(error),
+            }
+        }
+        Err(failure)
+    }
+
+    pub fn is_connected(&self) -> bool {
+        self.connection.is_some()
+    }
+
+    /// Uses the connection, and closes it if that fails.
+    pub fn with<T>(&mut self, io: impl FnOnce(&mut Connection) -> Result<T, Failure>) -> Result<T> {
+        let outcome = match &mut self.connection {
+            Some(connection) => io(connection),
+            None => Connection::open(&self.address, &self.access)
+                .and_then(|it| io(self.connection.insert(it))),
+        };
+        outcome.map_err(|failure| {
+            (self.connection, self.database) = (None, 0);
+            let text = format!("{}: {failure}", self.address);
+            if matches!(failure, Failure::Fatal(_)) {
+                Error::temporary(text)
+            } else {
+                Error::new(text)
+            }
+        })
+    }
+
+    /// Runs a command, whose reply may be an error.
+    pub fn ask<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Result<Value> {
+        let words = words.iter().map(AsRef::as_ref).collect();
+        Ok(self.with(|connection| connection.pipeline(&[words]))?.remove(0))
+    }
+
+    /// Runs a command, and fails if the reply is an error.
+    pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Result<Value> {
+        match self.ask(words)? {
+            Value::Error(error) => {
+                let name = String::from_utf8_lossy(words[0].as_ref());
+                Err(refusal(&format!("{}: {name}", self.address), &error))
+            }
+            reply => Ok(reply),
+        }
+    }
+
+    pub fn select(&mut self, database: u32) -> Result<()> {
+        if database != self.database {
+            let selected = self.call(&["SELECT", &database.to_string()]);
+            selected.map_err(|error| error.and(&format!("Database {database} is needed")))?;
+            self.database = database;
+        }
+        Ok(())
+    }
+
+    pub fn info(&mut self, section: &str) -> Result<Info> {
+        Ok(Info::of(&self.call(&["INFO", section])?))
+    }
+
+    pub fn keys_by_database(&mut self) -> Result<BTreeMap<u32, u64>> {
+        // A server that is loading would report only a part of its keys.
+        if self.info("persistence")?.number("loading") > 0 {
+            return Err(Error::in_progress(format!("{} is loading its data", self.address)));
+        }
+        Ok(self.info("keyspace")?.keys_by_database())
+    }
+
+    /// Returns the members of the server's cluster as it sees them, with itself first.
+    pub fn members(&mut self) -> Result<Vec<Member>> {
+        let nodes = self.call(&["CLUSTER", "NODES"])?;
+        let invalid = || Error::new(format!("{}: invalid reply to CLUSTER NODES", self.address));
+        let mut members = members::parse(&text(&nodes)).ok_or_else(invalid)?;
+        // A node does not know its own address until it has met another, or after it has changed.
+        let ip = self.with(|connection| Ok(connection.peer_ip()))?;
+        if members[0].ip.is_empty() || !ip.is_loopback() {
+            members[0].ip = ip.to_string();
+        }
+        Ok(members)
+    }
+}
+
+/// Whether a server has refused a command because of a state that usually ends by itself.
+pub fn is_unavailable(error: &[u8]) -> bool {
+    use RemoteError::*;
+    matches!(
+        RemoteError::of(error),
+        Busy | ClusterDown | Loading | NoPrimaryLink | PrimaryDown | TryAgain
+    )
+}
+
+/// Converts an error reply. `subject` names the server and the command.
+pub fn refusal(subject: &str, error: &[u8]) -> Error {
+    let text = format!("{subject}: {}", error_text(error));
+    if is_unavailable(error) { Error::temporary(text) } else { Error::new(text) }
+}
+
+/// Returns the value of `name` in a reply of alternating names and values.
+pub fn field<'a>(reply: &'a Value, name: &str) -> Option<&'a Value> {
+    let mut pairs = reply.members().chunks_exact(2);
+    pairs.find(|pair| pair[0].bytes() == Some(name.as_bytes())).map(|pair| &pair[1])
+}
+
+pub fn integer(reply: &Value) -> Option<i64> {
+    if let Value::Integer(number) = reply { Some(*number) } else { None }
+}
