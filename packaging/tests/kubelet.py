@@ -39,7 +39,9 @@ class Kubelet:
         self.records = {}
         # Those of the container that started last.
         self.variables = {}
-        self.addresses = (str(NETWORK[number]) for number in range(2, NETWORK.num_addresses))
+        self.addresses = iter([str(NETWORK[number]) for number in range(2, 2000)])
+        # The address for the next pod of a name, instead of a new one.
+        self.reused = {}
         self.stopping = threading.Event()
         self.threads = []
         for directory in ("claims", "logs", "pods"):
@@ -82,7 +84,7 @@ class Kubelet:
                 if not current or current["metadata"]["uid"] != pod.uid:
                     pod.is_gone = True
                 elif "deletionTimestamp" in current["metadata"]:
-                    pod.is_deleted = True
+                    pod.grace_s = current["metadata"]["deletionGracePeriodSeconds"]
             for name, manifest in listed.items():
                 is_new = name not in self.pods or self.pods[name].has_ended
                 if is_new and "nodeName" in manifest["spec"]:
@@ -132,11 +134,12 @@ class Pod:
         self.kubelet, self.api, self.manifest = kubelet, kubelet.api, manifest
         self.name, self.uid = manifest["metadata"]["name"], manifest["metadata"]["uid"]
         self.spec = manifest["spec"]
-        self.address = next(kubelet.addresses)
+        self.address = None
         self.directory = kubelet.home / "pods" / self.uid
         self.log = kubelet.home / "logs" / self.name
         self.path = f"/api/v1/namespaces/default/pods/{self.name}"
-        self.is_deleted = "deletionTimestamp" in manifest["metadata"]
+        # Set once the pod is deleted.
+        self.grace_s = manifest["metadata"].get("deletionGracePeriodSeconds")
         self.is_gone = self.has_ended = self.is_ready = False
         self.process = None
         self.variables = {}
@@ -145,7 +148,7 @@ class Pod:
         return self.is_gone or self.kubelet.stopping.is_set()
 
     def must_stop(self):
-        return self.is_deleted or self.must_die()
+        return self.grace_s is not None or self.must_die()
 
     def note(self, text):
         with open(self.log, "a") as log:
@@ -155,6 +158,7 @@ class Pod:
         self.directory.mkdir(exist_ok=True)
         while self.name in self.kubelet.held and not self.must_stop():
             time.sleep(POLL_S)
+        self.address = self.kubelet.reused.pop(self.name, None) or next(self.kubelet.addresses)
         link = f"pod{ipaddress.ip_address(self.address).packed[2:].hex()}"
         script = f"""
             ip netns add {self.uid}
@@ -255,13 +259,14 @@ class Pod:
     def terminate(self, container):
         if not self.is_running() or self.must_die():
             return
-        grace_s = self.spec["terminationGracePeriodSeconds"]
-        deadline = time.monotonic() + grace_s
+        deadline = time.monotonic() + self.grace_s
         self.note("terminating")
         self.report("Running")
         if hook := container.get("lifecycle", {}).get("preStop"):
-            has_succeeded = self.execute(hook["exec"]["command"], grace_s)
+            has_succeeded = self.execute(hook["exec"]["command"], self.grace_s)
             self.note(f"preStop {'succeeded' if has_succeeded else 'failed'}")
+        # A hook that has used up the grace period leaves the process two more seconds.
+        deadline = max(deadline, time.monotonic() + 2)
         self.signal(signal.SIGKILL if self.must_die() else signal.SIGTERM)
         while self.is_running() and not self.must_die() and time.monotonic() < deadline:
             time.sleep(POLL_S)

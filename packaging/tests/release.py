@@ -33,10 +33,13 @@ profiles:
         disabled: [{name: VolumeBinding}, {name: VolumeZone}, {name: NodeVolumeLimits}]
 """
 
-# The API server has no kubelet to forward `kubectl exec POD -- COMMAND` to.
+# The API server has no kubelet to forward `kubectl exec POD [OPTIONS] -- COMMAND` to.
 KUBECTL = """
 kubectl() {
-  if [ "$1" = exec ]; then podman exec "$2" "${@:4}"; else command kubectl "$@"; fi
+  [ "$1" = exec ] || { command kubectl "$@"; return; }
+  local pod=$2
+  until [ "$1" = -- ]; do shift; done
+  podman exec "$pod" "${@:2}"
 }
 """
 
@@ -76,7 +79,11 @@ class ReleaseTest(ControlPlaneTest):
         return self.sh(" ".join(words), check=check, timeout=ROLLOUT_S)
 
     def install(self, **values):
-        return self.helm("install", "--wait", **values)
+        """Also runs the commands that the chart's notes suggest."""
+        notes = self.helm("install", "--wait", **values).splitlines()
+        commands = [line for line in notes if line.startswith("  kubectl ")]
+        printed = self.sh("\n".join([KUBECTL, *commands]))
+        self.assertEqual(printed, f"{self.password() or ''}PONG".strip())
 
     def upgrade(self, **values):
         """Runs a plain upgrade, whose hooks overlap with the rolling update, and waits for both."""
@@ -162,8 +169,9 @@ class ReleaseTest(ControlPlaneTest):
 
     def role(self, pod):
         """Returns `master`, `slave`, or None if the node does not answer."""
-        with suppress(redis.RedisError, KeyError):
-            return self.node(pod).info("replication")["role"]
+        with suppress(redis.RedisError):
+            if pod in self.kubelet.pods and self.kubelet.pods[pod].is_running():
+                return self.node(pod).info("replication")["role"]
 
     def primaries(self):
         return [pod for pod in self.pods() if self.role(pod) == "master"]

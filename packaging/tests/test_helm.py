@@ -178,7 +178,9 @@ class Helm(ReleaseTest):
     def test_a_standalone_node_keeps_its_data_and_the_newest_backups(self):
         self.create_backup_claim()
         backup = {"enabled": True, "existingClaim": "backups", "keep": 2}
-        self.install(mode="standalone", auth={"enabled": False}, backup=backup)
+        self.install(
+            mode="standalone", auth={"enabled": False}, backup=backup, config="maxmemory 1mb"
+        )
         with self.writer():
             self.upgrade(maxmemoryPercent=50)
         self.assert_no_write_is_lost()
@@ -206,6 +208,22 @@ class Helm(ReleaseTest):
 
         self.upgrade(backup={"schedule": "* * * * *"})
         eventually("a scheduled backup is taken", lambda: taken[1] not in self.backups())
+
+    def test_required_spreading_leaves_a_fourth_member_pending_on_three_hosts(self):
+        self.kubelet.held = {f"ringfort-{number}" for number in range(4)}
+        self.helm("install", members=4, spread={"required": True})
+        eventually(
+            "the scheduler gives up on a pod",
+            lambda: "anti-affinity" in json.dumps([it["status"] for it in self.pods().values()]),
+        )
+        placed = eventually(
+            "the others have hosts",
+            lambda: (
+                len(pods := [it for it in self.pods().values() if "nodeName" in it["spec"]]) == 3
+                and pods
+            ),
+        )
+        self.assert_on_different_hosts(placed)
 
     def test_an_upgrade_that_would_split_the_pods_is_refused(self):
         self.kubelet.held = {f"ringfort-{number}" for number in range(3)}

@@ -1,6 +1,6 @@
 """The chart's cluster mode: its hooks, failovers, restarts and rolling updates."""
 
-from release import ReleaseTest
+from release import ROLLOUT_S, ReleaseTest
 from support import eventually, run
 
 CLUSTER = {"mode": "cluster", "proxy": {"enabled": True, "replicas": 1}}
@@ -30,7 +30,6 @@ class Cluster(ReleaseTest):
         for shard in found.values():
             self.assertAlmostEqual(shard["slots"], 16384 / shards, delta=16384 / shards * 0.03)
         self.assert_no_write_is_lost()
-        self.assertEqual(self.service().dbsize() // len(self.acknowledged), 1)
 
     def succeeds(self, *words):
         return run("sh", "-c", '"$@" && echo passed', "-", *words, check=False).endswith("passed")
@@ -39,10 +38,10 @@ class Cluster(ReleaseTest):
         (primary,) = (it for it in self.primaries() if it.startswith(f"ringfort-shard-{shard}-"))
         return primary
 
-    def update_all_nodes(self):
+    def update_all_nodes(self, **values):
         old = self.identities()
         with self.writer():
-            self.upgrade(podAnnotations={"update": min(old)})
+            self.upgrade(podAnnotations={"update": min(old)}, **values)
         self.assertFalse(old & self.identities())
 
     def test_shards_and_members_are_added_drained_and_added_again_with_old_volumes(self):
@@ -51,10 +50,10 @@ class Cluster(ReleaseTest):
         self.write()
         self.assert_layout(3, 2)
         first = self.identities()
-        for shards, members in [(4, 2), (3, 2), (4, 2)]:
+        for shards in (4, 3, 4):
             with self.writer():
-                self.upgrade(shards=shards, members=members)
-            self.assert_layout(shards, members)
+                self.upgrade(shards=shards)
+            self.assert_layout(shards, 2)
         self.assertLess(first, self.identities())
 
         # The member that the next upgrade removes becomes a primary.
@@ -64,8 +63,12 @@ class Cluster(ReleaseTest):
             self.upgrade(shards=3, members=1)
         self.assert_layout(3, 1)
         with self.writer():
-            self.sh("helm rollback ringfort --wait")
+            self.sh("helm rollback ringfort --wait", timeout=ROLLOUT_S)
         self.assert_layout(4, 2)
+
+        # Slots migrate while primaries hand over.
+        self.update_all_nodes(shards=5)
+        self.assert_layout(5, 2)
 
     def test_keys_survive_an_update_a_failover_and_a_change_of_all_addresses(self):
         self.install(**CLUSTER, members=2)

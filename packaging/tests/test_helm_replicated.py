@@ -33,7 +33,7 @@ class Replicated(ReleaseTest):
         self.assert_on_different_hosts(self.pods().values())
         self.assert_on_different_hosts(self.pods("=sentinel").values())
         password = self.secret("ringfort", "password")
-        self.update_all_pods(config="maxclients 1234")
+        self.update_all_pods(config="maxclients 1234", proxy={"config": "backend timeout 20000"})
         self.assertEqual(self.node(self.primary()).config_get("maxclients"), {"maxclients": "1234"})
         self.assertEqual(self.secret("ringfort", "password"), password)
 
@@ -109,6 +109,30 @@ class Replicated(ReleaseTest):
         self.kubelet.held.clear()
         self.assert_recovers()
         self.assertNotEqual(self.primary(), primary)
+
+    def test_a_pod_can_get_the_address_of_a_missing_one(self):
+        """Regression: the sentinels do not promote a node under the name that its address once had."""
+        self.install(**NO_PERSISTENCE)
+        self.write()
+        address = self.kubelet.pods["ringfort-0"].address
+        self.kubelet.held.add("ringfort-0")
+        self.lose("ringfort-0")
+        (first,) = eventually("a replica has taken over", self.primaries)
+        (second,) = {"ringfort-1", "ringfort-2"} - {first}
+        self.kubelet.reused[first] = address
+        with self.writer():
+            for pod in (first, second):
+                old = self.kubelet.pods[pod]
+                self.sh(f"kubectl delete pod {pod} --wait=false")
+                eventually(
+                    f"{pod} is replaced",
+                    lambda old=old: old.has_ended and self.kubelet.pods[old.name].is_ready,
+                )
+        self.assertEqual(self.kubelet.pods[self.primary()].address, address)
+        for sentinel in SENTINELS:
+            self.assertNotRegex(self.log(sentinel), r"\+switch-master main \S+ 6379 ringfort-0")
+        self.kubelet.held.clear()
+        self.assert_recovers()
 
     def test_members_are_added_and_removed_even_if_one_is_the_primary(self):
         self.install(members=2, **NO_FAILURE_DETECTION)

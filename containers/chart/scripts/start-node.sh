@@ -17,7 +17,8 @@ may_resume() {
   # The members of a synchronous shard elect only a node that has all committed writes.
   [ "$SYNCHRONOUS" = false ] || return 0
   # The sentinels may consider every replica too stale to promote.
-  if has_data && ((SECONDS > FAILURE_TIMEOUT_MS / 1000 + 60)); then
+  : "${deadline:=$((SECONDS + FAILURE_TIMEOUT_MS / 1000 + 60))}"
+  if has_data && ((SECONDS > deadline)); then
     return 0
   fi
   local member info

@@ -27,14 +27,14 @@ http-enabled yes
 {{- define "ringfort.node.conf" -}}
 save ""
 repl-diskless-sync-delay 0
-{{- with int .Values.maxmemoryPercent }}
-maxmemory {{ . }}%
-{{- end }}
 {{- with .Values.config }}
 {{ trim . }}
 {{- end }}
 {{ include "ringfort.common.conf" (dict "root" . "port" 6379) }}
 dir /data
+{{- with int .Values.maxmemoryPercent }}
+maxmemory {{ . }}%
+{{- end }}
 {{- if .Values.persistence.enabled }}
 appendonly yes
 appendfsync {{ .Values.persistence.appendfsync | default (ternary "always" "everysec" .Values.synchronous) }}
