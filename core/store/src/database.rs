@@ -497,9 +497,7 @@ impl Database {
     pub fn insert_loaded(&mut self, key: &Key<'_>, entry: OwnedEntry) -> Option<OwnedEntry> {
         let (data, beside) = self.stripe_mut(key.slot);
         data.stripe.reserve_like_neighbors(beside.sums, key.slot);
-        let old = data.insert(beside, key, entry);
-        self.stripes.tell(key.slot);
-        old
+        self.insert(key, entry)
     }
 
     /// Removes a key's entry and returns it.
