@@ -163,14 +163,10 @@ impl<P: Pages> Extents<P> {
         self.scheduled_bytes > 0
     }
 
-    /// Returns one range of free pages to the kernel, if any are scheduled. The result is whether
-    /// more remain scheduled.
-    pub(crate) fn purge_step(&mut self) -> bool {
-        if self.scheduled_bytes > 0 {
-            let purged = self.purge_longest().unwrap_or(usize::MAX);
-            self.scheduled_bytes = self.scheduled_bytes.saturating_sub(purged);
-        }
-        self.scheduled_bytes > 0
+    /// Returns one range of free pages to the kernel, and counts it against the scheduled ones.
+    pub(crate) fn purge_step(&mut self) {
+        let purged = self.purge_longest().unwrap_or(usize::MAX);
+        self.scheduled_bytes = self.scheduled_bytes.saturating_sub(purged);
     }
 
     /// Releases the end of the longest free, resident range to the kernel; best-fit allocation

@@ -100,7 +100,9 @@ impl Heap {
 
     fn purge_all(&mut self) {
         self.extents.schedule_all_pages();
-        while self.extents.purge_step() {}
+        while self.extents.has_scheduled_pages() {
+            self.extents.purge_step();
+        }
     }
 
     /// Reallocates every block that is worth moving, then returns all free pages to the mock
@@ -186,11 +188,13 @@ fn only_idle_pages_are_purged() {
         heap.allocate(40 * MB, 16);
         heap.free(0);
         heap.extents.schedule_idle_pages(true);
-        assert!(!heap.extents.purge_step());
+        assert!(!heap.extents.has_scheduled_pages());
     }
     assert_eq!(heap.extents.pages.purges, 0);
     heap.extents.schedule_idle_pages(true);
-    while heap.extents.purge_step() {}
+    while heap.extents.has_scheduled_pages() {
+        heap.extents.purge_step();
+    }
     assert!(heap.resident_bytes() <= DIRTY_BYTES_KEPT);
 }
 
