@@ -258,8 +258,7 @@ impl Log {
         Some(Reader { inner: self.lock().chain.as_ref()?.reader_at(offset)? })
     }
 
-    /// Appends `runs`, as a transaction if they have several `commands`. `on_reserved` runs under
-    /// the lock, and gets the reserved range.
+    /// Appends `runs`, as a transaction if they have several `commands`.
     fn append<'b>(
         &self,
         commands: usize,
@@ -274,15 +273,15 @@ impl Log {
         let Some(&(first, _)) = counted.peek() else { return self.end() };
         let mut counter = Encoder { output: &mut 0, database: Some(number_of(first)) };
         counter.transaction(commands, counted);
-        let (mut state, mut bytes) = (self.lock(), *counter.output);
-        let LogState { chain: Some(chain), database, .. } = &mut *state else { return self.end() };
-        let selected = std::mem::replace(database, counter.database);
-        if selected != Some(number_of(first)) {
-            Encoder { output: &mut bytes, database: None }.select(first);
-        }
-        let mut reservation = chain.reserve(bytes);
-        on_reserved(&mut state, reservation.range());
-        drop(state);
+        let mut selected = None;
+        let measure = |database: &mut Option<u32>| {
+            selected = std::mem::replace(database, counter.database);
+            if selected != Some(number_of(first)) {
+                Encoder { output: counter.output, database: None }.select(first);
+            }
+            *counter.output
+        };
+        let Some(mut reservation) = self.reserve(measure, on_reserved) else { return self.end() };
         Encoder { output: &mut reservation, database: selected }.transaction(commands, runs);
         self.commit(reservation)
     }
@@ -293,16 +292,23 @@ impl Log {
         bytes: &[u8],
         on_reserved: impl FnOnce(&mut LogState, Range<u64>),
     ) -> u64 {
-        if !self.is_active() {
-            return self.end();
-        }
-        let mut state = self.lock();
-        let Some(chain) = &mut state.chain else { return self.end() };
-        let mut reservation = chain.reserve(bytes.len() as u64);
-        on_reserved(&mut state, reservation.range());
-        drop(state);
+        let reserved = self.reserve(|_| bytes.len() as u64, on_reserved);
+        let Some(mut reservation) = reserved else { return self.end() };
         reservation.write(bytes);
         self.commit(reservation)
+    }
+
+    /// Reserves the bytes that `measure` returns, given the selected database, which it updates.
+    /// Both functions run under the lock. Returns `None` if the log is inactive.
+    fn reserve(
+        &self,
+        measure: impl FnOnce(&mut Option<u32>) -> u64,
+        on_reserved: impl FnOnce(&mut LogState, Range<u64>),
+    ) -> Option<Reservation> {
+        let state = &mut *self.is_active().then(|| self.lock())?;
+        let reservation = state.chain.as_mut()?.reserve(measure(&mut state.database));
+        on_reserved(state, reservation.range());
+        Some(reservation)
     }
 
     fn commit(&self, reservation: Reservation) -> u64 {

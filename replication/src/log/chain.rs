@@ -117,6 +117,7 @@ impl Reservation {
                 self.block = self.block.next.get().expect("a reserved block is linked").clone();
             }
             let at = (self.written - self.block.start) as usize;
+            // No copy exceeds a block, so none is long enough to bypass the cache.
             let (now, later) = bytes.split_at(bytes.len().min(PAGE_BYTES - at).min(PIECE_BYTES));
             // SAFETY: the bytes are in this reservation's range, which no other one overlaps. The
             // committed end passes it only after `commit` has consumed the reservation.
