@@ -70,11 +70,12 @@ impl<N: Node> Worker<N> {
     /// Runs the timer-driven work: expiry, eviction, defragmentation and statistics.
     pub(crate) fn run_periodic_cron(&mut self) {
         self.run_active_expiry(None);
-        self.evict_if_over_memory();
-        self.shared().peak_memory_bytes.fetch_max(self.memory_bytes() as i64, Relaxed);
         epoch::collect();
-        // This keeps the baseline of memory outside the dataset current even without writes.
-        self.account_memory();
+        if !self.evict_if_over_memory() {
+            // This keeps the baseline of memory outside the dataset current even without writes.
+            self.account_memory();
+        }
+        self.shared().peak_memory_bytes.fetch_max(self.memory_bytes() as i64, Relaxed);
         self.defragment_if_due();
         if self.server().id() == 0 {
             self.free_deleted_libraries();

@@ -26,18 +26,17 @@ const TRANSIENT_BYTES: u64 = 32 << 10;
 
 impl<N: Node> Worker<N> {
     /// Evicts keys if the node is over `maxmemory`. Runs periodically, and after each event loop
-    /// iteration with writes.
-    pub(crate) fn evict_if_over_memory(&mut self) {
+    /// iteration with writes. Returns whether it has reported a new sum to the node.
+    pub(crate) fn evict_if_over_memory(&mut self) -> bool {
         let is_due = std::mem::take(&mut self.cron_mut().eviction_is_due);
         if self.settings().maxmemory == 0 || N::is_data_partial(self) {
-            return;
+            return false;
         }
         if !is_due || !self.spend_allowance() {
             self.sum_and_evict(is_due || self.cron().allowance.is_used());
         }
-        if let Some(accounted) = self.cron_mut().unreported_memory.take() {
-            N::on_memory_accounted(self, accounted);
-        }
+        let accounted = self.cron_mut().unreported_memory.take();
+        accounted.inspect(|accounted| N::on_memory_accounted(self, *accounted)).is_some()
     }
 
     fn sum_and_evict(&mut self, has_written: bool) {
@@ -48,10 +47,7 @@ impl<N: Node> Worker<N> {
         }
         let tolerated_bytes =
             if has_written { 0 } else { TRANSIENT_BYTES * self.server().workers() as u64 };
-        let may_evict = self.keyspace().settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
-            && !self.pubsub().are_events_backlogged()
-            && excess > tolerated_bytes;
-        if !may_evict {
+        if excess <= tolerated_bytes || !self.may_evict_early() {
             return self.renew_allowance(counted_bytes, false);
         }
         // One worker at a time, or each would evict for the same excess. That worker continues
@@ -84,9 +80,12 @@ impl<N: Node> Worker<N> {
     }
 
     fn renew_allowance(&mut self, counted_bytes: u64, has_evicted: bool) {
+        let workers = self.server().workers();
+        if workers == 1 {
+            return;
+        }
         let limit_bytes = isize::try_from(self.settings().maxmemory).unwrap_or(isize::MAX);
-        let (room_bytes, workers) = (limit_bytes - counted_bytes as isize, self.server().workers());
-        let own = self.own_bytes();
+        let (room_bytes, own) = (limit_bytes - counted_bytes as isize, self.own_bytes());
         let (allowance, fill) = self.allowance_and_fill();
         allowance.renew(fill, own, workers, room_bytes, has_evicted);
     }
@@ -94,6 +93,9 @@ impl<N: Node> Worker<N> {
     /// Returns whether this worker's allowance covers a write, after evicting what it demands.
     #[inline]
     fn spend_allowance(&mut self) -> bool {
+        if self.server().workers() == 1 {
+            return false;
+        }
         let own = self.own_bytes();
         let (allowance, fill) = self.allowance_and_fill();
         allowance.spend(fill, own).is_some_and(|bytes| bytes == 0 || self.evict_own(bytes))
@@ -101,11 +103,13 @@ impl<N: Node> Worker<N> {
 
     /// Evicts `bytes` that this worker has added to a full cache. Returns whether it could.
     fn evict_own(&mut self, bytes: usize) -> bool {
+        self.may_evict_early() && !self.is_eviction_held() && self.evict_step(bytes)
+    }
+
+    /// Whether to evict although no sum has shown that a command needs the room.
+    fn may_evict_early(&self) -> bool {
         self.keyspace().settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
-            && !self.is_eviction_forbidden()
-            && !self.keyspace().settings.writes_held
             && !self.pubsub().are_events_backlogged()
-            && self.evict_step(bytes)
     }
 
     /// Returns whether this is a replica that ignores `maxmemory` and leaves eviction to its
@@ -163,7 +167,7 @@ impl<N: Node> Worker<N> {
     fn evict(&mut self, mut counted_bytes: u64, excess_max: u64) -> bool {
         // While writes are held, they wait or are refused for the real cause. An OOM error would
         // hide that cause, and would also fail read-only transactions.
-        if self.is_eviction_forbidden() || self.keyspace().settings.writes_held {
+        if self.is_eviction_held() {
             self.renew_allowance(counted_bytes, false);
             return !self.is_eviction_forbidden();
         }
@@ -198,6 +202,10 @@ impl<N: Node> Worker<N> {
         self.server_mut().clock_mut().refresh_wall_clock();
         self.server_mut().note_latency("eviction-cycle", monotonic_us() - started_us);
         may_write
+    }
+
+    fn is_eviction_held(&self) -> bool {
+        self.is_eviction_forbidden() || self.keyspace().settings.writes_held
     }
 
     fn is_eviction_forbidden(&self) -> bool {
