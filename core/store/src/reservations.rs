@@ -4,7 +4,7 @@
 //! reservations *after* it has locked its stripes, and unlocks them again if it is not its turn. So
 //! a reservation that is made under a stripe's lock binds the next holder of that lock.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -37,7 +37,8 @@ pub struct Reservations {
     issued: AtomicU64,
     /// For each stripe, the best priority in `all`, so that checks need no mutex.
     first: [AtomicU64; STRIPES],
-    all: Mutex<BTreeSet<(usize, Priority)>>,
+    /// The stripes of each ticket that reserves any.
+    all: Mutex<BTreeMap<Priority, NumberSet>>,
 }
 
 impl Default for Reservations {
@@ -111,14 +112,20 @@ impl Ticket {
         self.stripes = stripes;
         let Reservations { first, all, .. } = &*self.reservations;
         let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
-        for stripe in added.union(released).iter() {
-            match added.contains(stripe) {
-                true => all.insert((stripe, self.priority)),
-                false => all.remove(&(stripe, self.priority)),
-            };
-            let best = all.range((stripe, Priority(0))..=(stripe, Priority::LAST)).next();
-            first[stripe].store(best.map_or(Priority::LAST, |it| it.1).0, Relaxed);
+        match stripes.is_empty() {
+            true => all.remove(&self.priority),
+            false => all.insert(self.priority, stripes),
+        };
+        let assign = |stripes: NumberSet, priority: Priority| {
+            stripes.iter().for_each(|stripe| first[stripe].store(priority.0, Relaxed));
+        };
+        let mut unassigned = added.union(released);
+        for (priority, reserved) in all.iter() {
+            let rest = unassigned.without(reserved);
+            assign(unassigned.without(&rest), *priority);
+            unassigned = rest;
         }
+        assign(unassigned, Priority::LAST);
         !released.is_empty()
     }
 }
