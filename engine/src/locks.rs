@@ -229,6 +229,11 @@ impl<N: Node> Worker<N> {
     fn retry_locks(&mut self) {
         let (mut round, waiting) = self.stripe_waits_mut().queue.begin_round();
         for (request, mut place) in waiting {
+            // A connection always tries, because its command may run as a guest.
+            if matches!(request, Request::Task { .. }) && round.would_fail_too(&place) {
+                round.keep_untried(request, place);
+                continue;
+            }
             self.stripe_waits_mut().priority = round.priority_of(&place);
             let still_waiting = match request {
                 Request::Connection(index) => self.retry_connection(index, &mut place),

@@ -110,6 +110,7 @@ impl<R> LockQueue<R> {
             shared_turn: Priority::LAST,
             must_poll: false,
             has_released: false,
+            last_refused: None,
         };
         (round, std::mem::take(&mut self.waiting))
     }
@@ -153,6 +154,8 @@ pub struct Round<R> {
     shared_turn: Priority,
     must_poll: bool,
     has_released: bool,
+    /// The stripes of the previous request, if that was [kept](Round::keep).
+    last_refused: Option<NumberSet>,
 }
 
 impl<R> Round<R> {
@@ -161,10 +164,23 @@ impl<R> Round<R> {
         place.priority().min(self.shared_turn)
     }
 
+    /// Whether a request needs the same stripes as the previous one, which has failed to lock them.
+    /// It can then wait behind that one without a try, which is costly for many stripes.
+    pub fn would_fail_too(&self, place: &Place) -> bool {
+        place.ticket.is_none() && self.last_refused == Some(place.stripes)
+    }
+
+    /// Keeps a request that [would fail too](Round::would_fail_too). The previous one has arranged
+    /// the next round.
+    pub fn keep_untried(&mut self, request: R, place: Place) {
+        self.still_waiting.push((request, place));
+    }
+
     /// Reports that a request has got its locks or no longer waits.
     pub fn leave(&mut self, place: Place) {
         self.shared_turn = self.priority_of(&place);
         self.used_tickets.extend(place.ticket);
+        self.last_refused = None;
     }
 
     /// Reports that a request has failed again, and updates its reservation.
@@ -189,6 +205,7 @@ impl<R> Round<R> {
             self.has_released |= ticket.reserve(stripes);
             self.reserved = self.reserved.union(stripes);
         }
+        self.last_refused = Some(place.stripes);
         self.still_waiting.push((request, place));
     }
 
@@ -198,6 +215,7 @@ impl<R> Round<R> {
         self.has_released |= place.ticket.take().is_some();
         place.held_by_tasks = NumberSet::default();
         self.must_poll |= !locks.want(&place.stripes);
+        self.last_refused = None;
         self.still_waiting.push((request, place));
     }
 }

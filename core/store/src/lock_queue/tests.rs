@@ -91,6 +91,10 @@ impl Node {
             }
             let (mut round, waiting) = self.workers[worker].1.begin_round();
             for (number, place) in waiting {
+                if round.would_fail_too(&place) {
+                    round.keep_untried(number, place);
+                    continue;
+                }
                 match self.try_lock(number, round.priority_of(&place)) {
                     true => round.leave(place),
                     false => round.keep(number, place, &self.workers[worker].0, now_us),
