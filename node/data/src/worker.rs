@@ -2,6 +2,7 @@
 //! cluster state.
 
 use std::io;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use ringfort_apply::errors::{note_primary_error, note_primary_key_error};
@@ -25,6 +26,7 @@ use ringfort_resp::error::Error;
 use ringfort_script::FunctionFlags;
 use ringfort_server::facts::Version;
 use ringfort_server::http::{Description, Observer};
+use ringfort_server::tasks::AsyncMutex;
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{ConnectionId, Flow, ServiceEvent};
 
@@ -57,6 +59,8 @@ pub struct DataNode {
     /// `None` if cluster mode is off.
     pub cluster: Option<WorkerCluster>,
     pub usage: WorkerUsage,
+    /// Held by the one client of this worker that may wait for the stripes to change a library.
+    pub library_changes: Rc<AsyncMutex>,
 }
 
 impl ringfort_engine::Node for DataNode {

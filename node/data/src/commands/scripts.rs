@@ -1,5 +1,6 @@
 //! SCRIPT and FUNCTION: manage cached scripts and function libraries, and kill running scripts.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use ringfort_commands::table::Command;
@@ -76,6 +77,11 @@ pub async fn function(mut client: Client, args: &OwnedArgs) -> Result<Vec<u8>, E
     if client.inside || !spec.uses_data() {
         return run_subcommand(&client, args).await;
     }
+    // In the lock queue, concurrent changes would all grow old enough to reserve stripes, and the
+    // workers would then wake each other for every one.
+    let changes = Rc::clone(&client.worker.borrow().node().library_changes);
+    let is_queued = spec.may_write() && !client.caller.is_primary;
+    let _turn = if is_queued { Some(changes.lock().await) } else { None };
     // The libraries have no stripe, so only all locks order a change with transactions, snapshot
     // points and the log.
     let locked = client.enter_late_if(all_stripes(), |_| spec.may_write()).await?;
