@@ -281,3 +281,12 @@ impl ringfort_engine::Node for DataNode {
         follow_undone(worker, database, key);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    /// One more byte would make each idle client take 64 more.
+    #[test]
+    fn a_connection_stays_in_its_size_class() {
+        assert!(size_of::<super::Connection>() <= 448);
+    }
+}

@@ -52,7 +52,10 @@ impl Transaction {
 
 /// The keys that a client has under WATCH, each with its database.
 #[derive(Debug, Default)]
-pub struct WatchedKeys {
+pub struct WatchedKeys(Option<Box<WatchList>>);
+
+#[derive(Debug, Default)]
+struct WatchList {
     keys: BTreeSet<(usize, Box<[u8]>)>,
     bytes: usize,
 }
@@ -60,28 +63,29 @@ pub struct WatchedKeys {
 impl WatchedKeys {
     /// Adds a key to a client's WATCH list. Returns `false` if it is already watched.
     pub fn insert(&mut self, database: usize, key: &[u8]) -> bool {
-        let is_new = self.keys.insert((database, key.into()));
+        let list = self.0.get_or_insert_default();
+        let is_new = list.keys.insert((database, key.into()));
         if is_new {
             // The key is stored twice: here and in its stripe's watch table.
-            self.bytes += 2 * (size_of::<(usize, Box<[u8]>)>() + key.len());
+            list.bytes += 2 * (size_of::<(usize, Box<[u8]>)>() + key.len());
         }
         is_new
     }
 
     pub fn clear(&mut self) {
-        *self = WatchedKeys::default();
+        self.0 = None;
     }
 
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.keys.iter().map(|(_, key)| &**key)
+        self.0.iter().flat_map(|list| &list.keys).map(|(_, key)| &**key)
     }
 
     pub fn len(&self) -> usize {
-        self.keys.len()
+        self.0.as_ref().map_or(0, |list| list.keys.len())
     }
 
     pub fn is_empty(&self) -> bool {
-        self.keys.is_empty()
+        self.0.is_none()
     }
 }
 
@@ -179,7 +183,8 @@ impl Session {
     /// tracking prefixes.
     pub fn memory_bytes(&self) -> usize {
         let tracking = self.tracking().map_or(0, tracking::TrackingOptions::memory_bytes);
-        self.queued_bytes() + self.watched.bytes + self.subscription_bytes + tracking
+        let watched = self.watched.0.as_ref().map_or(0, |list| list.bytes);
+        self.queued_bytes() + watched + self.subscription_bytes + tracking
     }
 
     /// Heap bytes of the commands queued since MULTI.

@@ -5,6 +5,8 @@
 
 mod portable;
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
 pub(crate) use portable::PortableClient;
 use ringfort_core::clients::pubsub::Subscriber;
@@ -55,6 +57,8 @@ pub enum Unblock {
     RoleChanged,
 }
 
+/// Rarely used parts are boxed, to keep a data node's connection within mimalloc's size class of 448
+/// bytes.
 pub struct Connection<R: Peers> {
     /// The client ID.
     id: u64,
@@ -70,11 +74,12 @@ pub struct Connection<R: Peers> {
     /// The connection's output buffer: the bytes for its next send.
     output: Vec<u8>,
     /// The long strings that `output` leaves out.
-    insertions: Insertions,
+    insertions: Option<Box<Insertions>>,
     pending_replies: R::PendingReplies,
     /// Pushes held back until a reply is written, so that a subscription is confirmed before its
     /// first message.
-    held_pushes: Option<Vec<u8>>,
+    #[expect(clippy::box_collection, reason = "most connections never hold any")]
+    held_pushes: Option<Box<Vec<u8>>>,
     invalidations: Option<Box<Invalidations>>,
     wait: Wait,
     /// Whether a task has ended while further input was waiting.
@@ -94,8 +99,9 @@ pub struct Connection<R: Peers> {
     is_receiving_paused: bool,
     /// The client has connected to its worker's own port, so it never moves to another worker.
     is_bound: bool,
-    peer: Box<str>,
-    local: Box<str>,
+    /// The peer's address, whose length is `peer_bytes`, followed by the local one.
+    addresses: Box<str>,
+    peer_bytes: u16,
     file: i32,
     /// When the connection was created, in monotonic milliseconds.
     created_ms: u64,
@@ -106,16 +112,16 @@ pub struct Connection<R: Peers> {
     /// [`Sockets::send_progress`](ringfort_net::Sockets::send_progress).
     send_progress: u64,
     activity: ConnectionActivity,
-    /// Since when the output has been over the soft `client-output-buffer-limit`. `None` while it
-    /// is not.
-    over_soft_limit_since_ms: Option<u64>,
+    /// Whether the output is over the soft `client-output-buffer-limit`, and if so, since when.
+    is_over_soft_limit: bool,
+    over_soft_limit_since_ms: u64,
     last_command: &'static str,
     kind: ConnectionKind<R>,
     /// Whether the connection became a replica with PSYNC, and not with SYNC.
     has_used_psync: bool,
     /// While the client is blocked, the ID of the one-shot wait that CLIENT UNBLOCK completes.
     /// `unblocked` records how the wait was ended.
-    blocked_on: Option<u64>,
+    blocked_on: Option<NonZeroU64>,
     unblocked: Option<Unblock>,
     /// The client has run a write that WAIT can wait for.
     has_written: bool,
@@ -157,7 +163,7 @@ impl<R: Peers> Connection<R> {
             input: InputBuffer::default(),
             long_input_bytes: 0,
             output: Vec::new(),
-            insertions: Insertions::default(),
+            insertions: None,
             pending_replies: Default::default(),
             held_pushes: None,
             invalidations: None,
@@ -171,14 +177,15 @@ impl<R: Peers> Connection<R> {
             has_ended: false,
             is_receiving_paused: false,
             is_bound: false,
-            peer: peer.into(),
-            local: local.into(),
+            peer_bytes: peer.len().try_into().expect("a socket address is short"),
+            addresses: [peer, local].concat().into(),
             file,
             created_ms: now_ms,
             active_ms: now_ms,
             send_progress: 0,
             activity: ConnectionActivity::default(),
-            over_soft_limit_since_ms: None,
+            is_over_soft_limit: false,
+            over_soft_limit_since_ms: 0,
             last_command: "NULL",
             kind: ConnectionKind::Client,
             has_used_psync: false,
@@ -214,12 +221,12 @@ impl<R: Peers> Connection<R> {
     }
 
     pub fn is_unix(&self) -> bool {
-        self.peer.starts_with('/')
+        self.peer().starts_with('/')
     }
 
     /// Returns whether the peer is on this machine, over loopback or a Unix socket.
     pub fn is_local(&self) -> bool {
-        self.peer.starts_with("127.") || self.peer.starts_with("[::1]") || self.is_unix()
+        self.peer().starts_with("127.") || self.peer().starts_with("[::1]") || self.is_unix()
     }
 
     /// Whether newly received commands can run at once, without being buffered.
@@ -276,8 +283,8 @@ impl<R: Peers> Connection<R> {
 
     /// Returns the memory held by output that the client has not yet received, in bytes.
     pub fn output_memory_bytes(&self) -> usize {
-        let held = self.held_pushes.as_ref().map_or(0, Vec::capacity);
-        let waiting = self.output.capacity() + self.insertions.bytes();
+        let held = self.held_pushes.as_deref().map_or(0, Vec::capacity);
+        let waiting = self.output.capacity() + self.inserted_bytes();
         waiting + self.sending_bytes + held + self.pending_replies.memory_bytes()
     }
 
@@ -312,7 +319,7 @@ impl<R: Peers> Connection<R> {
         }
         // The last byte is copied, because an empty buffer means that there is no output.
         let last = push.len() - 1;
-        self.insertions.push(self.output.len(), push.slice(..last));
+        self.insertions.get_or_insert_default().push(self.output.len(), push.slice(..last));
         self.output.push(push[last]);
     }
 
@@ -354,7 +361,12 @@ impl<R: Peers> Connection<R> {
     /// Returns the length of the next send.
     #[inline]
     pub fn unsent_output_bytes(&self) -> usize {
-        self.output.len() + self.insertions.bytes()
+        self.output.len() + self.inserted_bytes()
+    }
+
+    #[inline]
+    fn inserted_bytes(&self) -> usize {
+        self.insertions.as_deref().map_or(0, Insertions::bytes)
     }
 }
 
@@ -383,12 +395,12 @@ impl<R: Peers> Connection<R> {
 
     #[inline]
     pub fn peer(&self) -> &str {
-        &self.peer
+        &self.addresses[..self.peer_bytes.into()]
     }
 
     #[inline]
     pub fn local(&self) -> &str {
-        &self.local
+        &self.addresses[self.peer_bytes.into()..]
     }
 
     #[inline]
@@ -553,22 +565,22 @@ impl<R: Peers> Connection<R> {
 
     /// Returns the one-shot wait that CLIENT UNBLOCK would complete, while the client is blocked.
     pub fn blocked_on(&self) -> Option<u64> {
-        self.blocked_on
+        self.blocked_on.map(u64::from)
     }
 
     pub fn block_on(&mut self, call: u64) {
-        self.blocked_on = Some(call);
+        self.blocked_on = Some(call.try_into().expect("no call has the number 0"));
     }
 
     /// Ends the client's blocked state. Returns its one-shot wait, if it was blocked.
     pub fn end_blocking(&mut self) -> Option<u64> {
-        self.blocked_on.take()
+        self.blocked_on.take().map(u64::from)
     }
 
     /// Like [`Connection::end_blocking`], before the client has got what it waits for.
     #[must_use = "the caller completes the wait"]
     pub fn unblock(&mut self, how: Unblock) -> Option<u64> {
-        self.blocked_on.take().inspect(|_| self.unblocked = Some(how))
+        self.end_blocking().inspect(|_| self.unblocked = Some(how))
     }
 
     /// Returns how the last wait was ended by [`Connection::unblock`], if it was.
@@ -599,7 +611,7 @@ impl<R: Peers> Connection<R> {
     #[cold]
     pub fn take_insertions(&mut self, insertions: &mut Insertions) {
         if self.takes_insertions() {
-            self.insertions.append(insertions);
+            self.insertions.get_or_insert_default().append(insertions);
         } else {
             std::mem::take(insertions).copy_into(self.reply_buffer());
         }
@@ -608,13 +620,13 @@ impl<R: Peers> Connection<R> {
     /// Drops the output that is not being sent yet.
     pub fn discard_output(&mut self) {
         self.output.clear();
-        self.insertions = Insertions::default();
+        self.insertions = None;
     }
 
     /// Takes the long strings that the output leaves out, when its send begins.
     #[inline]
     pub fn take_sent_insertions(&mut self) -> Option<Insertions> {
-        (!self.insertions.is_empty()).then(|| std::mem::take(&mut self.insertions))
+        self.insertions.take().map(|insertions| *insertions).filter(|it| !it.is_empty())
     }
 
     /// Returns the kind and the output together, for a link that writes its own protocol.
@@ -665,7 +677,7 @@ impl<R: Peers> Connection<R> {
     #[inline]
     pub(crate) fn begin_send(&mut self) -> (Vec<u8>, bool) {
         let output = std::mem::take(&mut self.output);
-        (self.is_sending, self.sending_bytes) = (true, output.len() + self.insertions.bytes());
+        (self.is_sending, self.sending_bytes) = (true, output.len() + self.inserted_bytes());
         if let Some(invalidations) = &mut self.invalidations {
             invalidations.note_send(output.capacity());
         }
@@ -699,14 +711,15 @@ impl<R: Peers> Connection<R> {
     }
 
     pub(crate) fn is_over_soft_limit(&self) -> bool {
-        self.over_soft_limit_since_ms.is_some()
+        self.is_over_soft_limit
     }
 
     /// Records whether the output is over the soft limit now, and returns for how long it has been.
     pub(crate) fn time_over_soft_limit_ms(&mut self, is_over: bool, now_ms: u64) -> u64 {
-        self.over_soft_limit_since_ms =
-            is_over.then(|| self.over_soft_limit_since_ms.unwrap_or(now_ms));
-        self.over_soft_limit_since_ms.map_or(0, |since_ms| now_ms - since_ms)
+        if !(std::mem::replace(&mut self.is_over_soft_limit, is_over) && is_over) {
+            self.over_soft_limit_since_ms = now_ms;
+        }
+        now_ms - self.over_soft_limit_since_ms
     }
 
     #[inline]

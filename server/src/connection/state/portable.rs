@@ -62,12 +62,12 @@ impl<R: Peers> Connection<R> {
     pub(crate) fn into_portable(self) -> PortableClient {
         PortableClient {
             commands: self.started_commands(),
+            peer: self.peer().into(),
+            local: self.local().into(),
             id: self.id,
             session: self.session,
             input: self.input,
             parser: self.parser,
-            peer: self.peer.into(),
-            local: self.local.into(),
             file: self.file,
             created_ms: self.created_ms,
             active_ms: self.active_ms,
