@@ -33,7 +33,7 @@ static ARENAS: [Arena; ARENAS_MAX] = {
 
 impl Arena {
     const fn new(arena: u8) -> Arena {
-        Arena(ManuallyDrop::new(Mutex::new(Extents::new(Kernel { arena }))))
+        Arena(ManuallyDrop::new(Mutex::new(Extents::new(Kernel::new(arena)))))
     }
 }
 

@@ -13,6 +13,10 @@ use crate::extents::{HUGE_PAGE_BYTES, Pages};
 pub(crate) const REGION_BYTES: usize = 256 << 20;
 pub(crate) const HEADER_BYTES: usize = 64 << 10;
 
+/// The start of the heap that has no huge pages. So little memory gains nothing from them, and a
+/// node that has only some large buffers would pay for all their untouched parts.
+const SMALL_PAGE_BYTES: usize = 2 * HUGE_PAGE_BYTES;
+
 /// The width of a virtual address, in bits. Linux maps nothing higher unless a process asks for it.
 const ADDRESS_BITS: u32 = 48;
 
@@ -59,7 +63,15 @@ pub(crate) fn advise_huge_pages(range: Range<usize>, is_wanted: bool) {
 
 /// The kernel as the source of an arena's pages.
 pub(crate) struct Kernel {
-    pub(crate) arena: u8,
+    arena: u8,
+    /// Whether the next region is the start of the heap.
+    is_first: bool,
+}
+
+impl Kernel {
+    pub(crate) const fn new(arena: u8) -> Kernel {
+        Kernel { arena, is_first: arena == 0 }
+    }
 }
 
 impl Pages for Kernel {
@@ -88,6 +100,9 @@ impl Pages for Kernel {
         }
         REGIONS.get(start / REGION_BYTES)?.store(self.arena + 1, Relaxed);
         advise_huge_pages(start..end, true);
+        if std::mem::take(&mut self.is_first) {
+            advise_huge_pages(start..start + SMALL_PAGE_BYTES, false);
+        }
         Some(start + HEADER_BYTES..end)
     }
 
