@@ -1,6 +1,6 @@
 //! The node's function libraries (FUNCTION LOAD): a single list that all workers read.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use ringfort_script::{FunctionFlags, is_name};
@@ -85,16 +85,21 @@ impl Functions {
     ) -> Result<Functions, SourceError> {
         let mut all =
             if policy == LibraryPolicy::Flush { Functions::default() } else { self.clone() };
-        for library in &added {
-            if all.remove(&library.name) && policy == LibraryPolicy::Append {
-                return Err(SourceError::RestoredLibraryExists(library.name.clone()));
+        // Overwriting an entry copies far fewer nodes than removing it first, so the functions of
+        // replaced libraries are removed last, and only if they are still there.
+        let mut replaced = BTreeMap::new();
+        for old in added.iter().filter_map(|library| all.libraries.get(&library.name)) {
+            if policy == LibraryPolicy::Append {
+                return Err(SourceError::RestoredLibraryExists(old.name.clone()));
             }
+            replaced.insert(Arc::as_ptr(old), Arc::clone(old));
         }
+        let is_replaced = |library: &Arc<Library>| replaced.contains_key(&Arc::as_ptr(library));
         for library in added {
-            let mut functions = library.functions.iter();
-            if let Some(known) =
-                functions.find(|function| all.by_name.contains_key(&function.key()))
-            {
+            let is_taken = |function: &&FunctionInfo| {
+                all.library_with(&function.key()).is_some_and(|owner| !is_replaced(owner))
+            };
+            if let Some(known) = library.functions.iter().find(is_taken) {
                 return Err(SourceError::FunctionExists(known.name.clone()));
             }
             let library = Arc::new(library);
@@ -102,6 +107,11 @@ impl Functions {
                 all.by_name.insert_mut(function.key(), (Arc::clone(&library), index));
             }
             all.libraries.insert_mut(library.name.clone(), library);
+        }
+        for key in replaced.values().flat_map(|old| &old.functions).map(FunctionInfo::key) {
+            if all.library_with(&key).is_some_and(is_replaced) {
+                all.by_name.remove_mut(&key);
+            }
         }
         Ok(all)
     }
@@ -185,6 +195,16 @@ mod tests {
         assert_eq!(all.with(own("b", &["f"]), LibraryPolicy::Flush).unwrap().libraries.size(), 1);
         assert!(library("a", &["f", "f"]).is_err() && library("a", &["f-"]).is_err());
         assert_eq!(library("a", &[]).unwrap_err().to_string(), "No functions registered");
+    }
+
+    #[test]
+    fn replaced_libraries_may_exchange_and_drop_functions() {
+        let both = |a, b| vec![library("a", a).unwrap(), library("b", b).unwrap()];
+        let all = Functions::default().with(both(&["f", "g"], &["h"]), LibraryPolicy::Append);
+        let all = all.unwrap().with(both(&["H"], &["f"]), LibraryPolicy::Replace).unwrap();
+        let owners = ["f", "g", "h"].map(|key| all.library_with(key).map(|it| &it.name[..]));
+        assert_eq!(owners, [Some("b"), None, Some("a")]);
+        assert!(all.with(both(&["f"], &["f"]), LibraryPolicy::Replace).is_err());
     }
 
     /// Regression: checking a function library for duplicate function names must not take quadratic

@@ -63,7 +63,8 @@ impl LoadedLibraries {
         version: u64,
     ) -> Option<()> {
         // A failure is unexpected, because the library has loaded successfully before.
-        let functions = load(interpreter, &library.source, LibraryLoadHost::again())
+        let (_, code) = ringfort_script::read_library(&library.source).ok()?;
+        let functions = load(interpreter, code, LibraryLoadHost::again())
             .inspect_err(|text| {
                 ringfort_server::warning!("Library {} cannot be loaded: {text}", library.name)
             })
@@ -150,10 +151,10 @@ pub(super) fn check_library_in(
     source: &[u8],
     is_new: bool,
 ) -> Result<Library, SourceError> {
-    let (name, _) = ringfort_script::read_library(source).map_err(SourceError::Invalid)?;
+    let (name, code) = ringfort_script::read_library(source).map_err(SourceError::Invalid)?;
     let loading =
         if is_new { LibraryLoadHost::of_new() } else { LibraryLoadHost::without_timeout() };
-    let functions = load(interpreter, source, loading)?;
+    let functions = load(interpreter, code, loading)?;
     let is_stateful = interpreter.may_keep_state(functions.iter().map(|(_, function)| function));
     let (infos, references): (_, Vec<_>) = functions.into_iter().unzip();
     references.into_iter().for_each(|function| interpreter.forget(function));
@@ -163,10 +164,9 @@ pub(super) fn check_library_in(
 /// Runs a library's code and returns the functions that it registers.
 fn load(
     machine: &mut Interpreter,
-    source: &[u8],
+    code: &[u8],
     mut loading: LibraryLoadHost,
 ) -> Result<Vec<(FunctionInfo, Reference)>, SourceError> {
-    let (_, code) = ringfort_script::read_library(source).map_err(SourceError::Invalid)?;
     let registered = machine.load_library(code, &mut loading).map_err(SourceError::Invalid)?;
     let split = |one: ringfort_script::RegisteredFunction| {
         let (name, description, flags) = (one.name, one.description, one.flags);
@@ -267,10 +267,9 @@ mod tests {
     /// can load its own files.
     #[test]
     fn load_timeout_applies_only_to_new_libraries() {
-        let source = b"#!lua name=slow
-            for number = 1, 1e6 do end
+        let code = b"for number = 1, 1e6 do end
             redis.register_function('f', function() end)";
-        let load = |loading| load(&mut Interpreter::new(REDIS_VERSION), source, loading);
+        let load = |loading| load(&mut Interpreter::new(REDIS_VERSION), code, loading);
         assert!(
             load(LibraryLoadHost { until_us: Some(0), logs: false })
                 .unwrap_err()
