@@ -170,7 +170,8 @@ impl Directive {
 
     /// Whether `name` is this directive's name or alias, ignoring case.
     pub fn is_named(&self, name: &[u8]) -> bool {
-        self.names().any(|own| own.as_bytes().eq_ignore_ascii_case(name))
+        let is = |own: &str| own.len() == name.len() && own.as_bytes().eq_ignore_ascii_case(name);
+        is(self.name) || self.alias.is_some_and(is)
     }
 
     pub fn names(&self) -> impl Iterator<Item = &'static str> {

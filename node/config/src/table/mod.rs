@@ -44,7 +44,15 @@ pub fn directives() -> impl Iterator<Item = &'static Directive> {
 
 /// Finds a directive by its name or alias, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static Directive> {
-    directives().find(|directive| directive.is_named(name))
+    // The release profile does not optimise this crate, so iterator adapters would be calls.
+    for (_, rows) in &topics() {
+        for directive in *rows {
+            if directive.is_named(name) {
+                return Some(directive);
+            }
+        }
+    }
+    None
 }
 
 /// Returns whether `name` is a directive that has no effect on a proxy, but on the nodes behind it.
