@@ -37,22 +37,28 @@ macro_rules! integer_values {
 
 integer_values!(u8, u16, u32, u64, usize, i32, i64);
 
-/// Replaces control characters, so that a value such as a host or file name cannot inject another
-/// field.
 impl FieldValue for Arguments<'_> {
     fn write_to(&self, text: &mut String) {
         let start = text.len();
         let _ = text.write_fmt(*self);
-        if !text.as_bytes()[start..].iter().all(|byte| (b' '..=b'~').contains(byte)) {
-            let value = text.split_off(start);
-            text.push_str(&value.replace(char::is_control, "_"));
-        }
+        replace_controls(text, start);
+    }
+}
+
+/// Replaces the control characters from `start` on, so that a value such as a host or file name
+/// cannot inject another field.
+fn replace_controls(text: &mut String, start: usize) {
+    if !text.as_bytes()[start..].iter().all(|byte| (b' '..=b'~').contains(byte)) {
+        let value = text.split_off(start);
+        text.push_str(&value.replace(char::is_control, "_"));
     }
 }
 
 impl FieldValue for str {
     fn write_to(&self, text: &mut String) {
-        format_args!("{self}").write_to(text);
+        let start = text.len();
+        text.push_str(self);
+        replace_controls(text, start);
     }
 }
 
@@ -95,11 +101,10 @@ pub fn sections(known: &[&str], args: &Args, mut write: impl FnMut(&str, &mut St
 }
 
 pub fn write_title(text: &mut String, section: &str) {
-    let title = match section {
-        "cpu" | "tls" => section.to_uppercase(),
-        _ => section[..1].to_uppercase() + &section[1..],
-    };
-    let _ = write!(text, "# {title}\r\n");
+    let capitals = if matches!(section, "cpu" | "tls") { section.len() } else { 1 };
+    let start = text.len() + "# ".len();
+    text.extend(["# ", section, "\r\n"]);
+    text[start..start + capitals].make_ascii_uppercase();
 }
 
 /// Formats a byte count in human-readable form, such as `1.50M`.
