@@ -135,6 +135,13 @@ pub struct KeyNames {
 }
 
 impl KeyNames {
+    /// Creates a list with room for a typical scan that examines `count` keys.
+    pub fn for_scan(count: usize) -> KeyNames {
+        // A scan visits whole buckets, so it may exceed its count.
+        let keys = count.min(240) + 16;
+        KeyNames { bytes: Vec::with_capacity(32 * keys), ranges: Vec::with_capacity(keys) }
+    }
+
     pub fn push(&mut self, name: &[u8]) {
         self.ranges.push(self.bytes.len()..self.bytes.len() + name.len());
         self.bytes.extend_from_slice(name);

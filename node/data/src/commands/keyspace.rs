@@ -97,7 +97,7 @@ async fn scan(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
             continue;
         }
         let budget = left.min(keys::keys_per_step());
-        let mut progress = ScanProgress { cursor, budget, found: KeyNames::default() };
+        let mut progress = ScanProgress { cursor, budget, found: KeyNames::for_scan(budget) };
         let locked = client.enter(NumberSet::of(stripe)).await?;
         scan_locked(client, &locked, slots, &options.filter, &mut progress);
         client.leave(locked);
