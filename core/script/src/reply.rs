@@ -190,6 +190,10 @@ fn write_value(stack: &mut Stack, reply: &mut Reply, conversion: &mut Conversion
 /// or `map` selects the reply type. The default is an array. Returns whether it is an error that
 /// has already been counted.
 fn write_table(stack: &mut Stack, reply: &mut Reply, conversion: &mut Conversion) -> bool {
+    if is_short_list(stack) {
+        write_list(stack, reply, conversion);
+        return false;
+    }
     let mut has = |name, kind| {
         stack.get_field(-1, name);
         let has = stack.kind(-1) == kind;
@@ -224,6 +228,27 @@ fn write_table(stack: &mut Stack, reply: &mut Reply, conversion: &mut Conversion
     } else {
         write_list(stack, reply, conversion);
         return false;
+    }
+    stack.pop(1);
+    false
+}
+
+/// Returns whether the table on top of the stack has only a few keys, which are all numbers. That
+/// takes less time than looking up each name that selects a reply type.
+fn is_short_list(stack: &mut Stack) -> bool {
+    const KEYS_MAX: usize = 8;
+    stack.get_element(-1, KEYS_MAX + 1);
+    // That nil is also the key with which the iteration starts.
+    if stack.kind(-1) == LuaType::Nil {
+        for _ in 0..=KEYS_MAX {
+            if !stack.next(-2) {
+                return true;
+            }
+            stack.pop(1);
+            if stack.kind(-1) != LuaType::Number {
+                break;
+            }
+        }
     }
     stack.pop(1);
     false

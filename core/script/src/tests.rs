@@ -134,6 +134,10 @@ fn check(cases: &[(&str, &str)]) {
 fn return_values_are_converted_to_replies() {
     check(&[
         ("return 3.99", ":3"),
+        ("return {1,2,ok='named'}", "+named"),
+        ("return {1,2,3,4,5,6,7,8,[20]=0,[30]=0,ok='named'}", "+named"),
+        ("return {1,2,3,4,5,6,7,8,9,ok='named'}", "+named"),
+        ("return {1,[3]=3,other=0}", "*1 :1"),
         ("return {1,'two',true,false,{ok='fine'},nil,7}", "*5 :1 $3 two :1 $-1 +fine"),
         ("return {err='My Err'}", "-My Err"),
         ("return redis.error_reply('word')", "-ERR word"),
