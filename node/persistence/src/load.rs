@@ -146,6 +146,8 @@ pub struct Loader {
     pace: Pace,
     /// The load is paused to honour `key-load-delay`.
     is_paused: bool,
+    /// The keys of the current feed, which the shared counter lacks.
+    uncounted_keys: u64,
 }
 
 /// The bytes of parsed keys that other workers have yet to insert.
@@ -203,6 +205,7 @@ impl Loader {
             ended: None,
             pace: Pace::begin(),
             is_paused: false,
+            uncounted_keys: 0,
         }
     }
 
@@ -254,6 +257,8 @@ impl Loader {
         let scope = Scope::data();
         let result = self.take_items(cx, &mut reader);
         drop(scope);
+        let keys = std::mem::take(&mut self.uncounted_keys);
+        cx.persistence().shared.loading.keys_loaded.fetch_add(keys, Relaxed);
         self.reader = Some(reader);
         self.keep_pace(cx.config().persistence.key_load_delay);
         result
@@ -348,14 +353,15 @@ impl Loader {
     }
 
     fn distribute(&mut self, cx: &mut impl Context, entry: Entry) {
-        let loading = &cx.persistence().shared.loading;
         if self.verifies_only {
             return;
         }
         let has_expired =
             self.drops_expired && entry.expire_at.is_some_and(|at| cx.now().wall_ms > at);
-        if has_expired { &loading.keys_expired } else { &loading.keys_loaded }
-            .fetch_add(1, Relaxed);
+        match has_expired {
+            true => _ = cx.persistence().shared.loading.keys_expired.fetch_add(1, Relaxed),
+            false => self.uncounted_keys += 1,
+        }
         if has_expired && !self.position.is_known() {
             return;
         }
@@ -402,7 +408,11 @@ impl Loader {
             access,
         });
         if batch.bytes.len() + batch.owned_bytes >= BATCH_BYTES {
+            let (bytes, entries) = (batch.bytes.capacity(), batch.entries.capacity());
             self.send(cx, owner);
+            // The next batch is likely to be similar, and would otherwise be copied as it grows.
+            self.batches[owner].bytes.reserve(bytes);
+            self.batches[owner].entries.reserve(entries);
         }
     }
 
