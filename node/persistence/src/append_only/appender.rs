@@ -405,8 +405,10 @@ impl Appender {
             reached = if written.is_ok() { end } else { 0 };
         }
         self.update(|machine| machine.handle_written(reached, described(&written)));
-        let reserved = output.keep_room();
-        self.update(|machine| machine.handle_reserved(described(&reserved)));
+        if output.needs_room() {
+            let reserved = output.add_room();
+            self.update(|machine| machine.handle_reserved(described(&reserved)));
+        }
         slowest_us.fetch_max(monotonic_us() - began_us, Relaxed);
         written
     }

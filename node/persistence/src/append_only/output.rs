@@ -129,12 +129,15 @@ impl IncrementWriter {
         }
     }
 
-    /// Extends the disk space preallocated for the AOF if necessary. Fails if the disk is full.
-    pub fn keep_room(&mut self) -> io::Result<()> {
-        if self.reserved_bytes <= self.file_bytes + self.room_bytes {
-            self.room_bytes = self.room_bytes.max(affordable_room(&self.file));
-            self.reserved_bytes = reserve(&self.file, self.file_bytes, self.room_bytes)?;
-        }
+    /// Whether too little disk space is preallocated. That lasts until [`Self::add_room`] succeeds.
+    pub fn needs_room(&self) -> bool {
+        self.reserved_bytes <= self.file_bytes + self.room_bytes
+    }
+
+    /// Extends the disk space preallocated for the AOF. Fails if the disk is full.
+    pub fn add_room(&mut self) -> io::Result<()> {
+        self.room_bytes = self.room_bytes.max(affordable_room(&self.file));
+        self.reserved_bytes = reserve(&self.file, self.file_bytes, self.room_bytes)?;
         Ok(())
     }
 
