@@ -49,7 +49,7 @@ const SET: Workload = Workload {
     is_full: false,
 };
 
-const WORKLOADS: [Workload; 8] = [
+const WORKLOADS: [Workload; 9] = [
     Workload { name: "get", command: "GET #", ..SET },
     SET,
     Workload { name: "set-large", value_bytes: (2100, 6000), keys: 10_000, ..SET },
@@ -62,6 +62,7 @@ const WORKLOADS: [Workload; 8] = [
     },
     Workload { name: "replica", listener: Some("PSYNC ? -1"), ..SET },
     Workload { name: "aof", directives: "appendonly yes\nappendfsync no", ..SET },
+    Workload { name: "aof-always", directives: "appendonly yes\nappendfsync always", ..SET },
     Workload {
         name: "events",
         directives: "notify-keyspace-events KEA",
@@ -151,7 +152,7 @@ struct Lockstep {
     seats: Vec<(mpsc::Sender<Turn>, mpsc::Receiver<Outcome>)>,
     /// The number of replies that each worker's client waits for.
     awaited: Vec<usize>,
-    run_disk: Box<dyn FnMut()>,
+    run_disk: Box<dyn FnMut(bool)>,
     now_us: u64,
     listener_bytes: usize,
 }
@@ -171,10 +172,17 @@ impl Lockstep {
             (turn, outcomes)
         });
         let (seats, mut files) = (seats.collect(), Box::pin(files));
-        let run_disk = Box::new(move || {
+        // With any other policy, the AOF's threads would be asleep.
+        let counts_threads = directives.contains("appendfsync always");
+        let run_disk = Box::new(move |is_counted| {
             let _ =
                 files.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
-            shared.persistence.aof().appender().map(|appender| appender.step_threads());
+            let Some(appender) = shared.persistence.aof().appender() else { return };
+            if is_counted && counts_threads {
+                resume_counting();
+            }
+            appender.step_threads();
+            pause_counting();
         });
         Lockstep { seats, awaited: vec![0; workers], run_disk, now_us: 0, listener_bytes: 0 }
     }
@@ -182,10 +190,11 @@ impl Lockstep {
     /// Gives each worker a turn, and returns the replies. `next` is told whether the worker's client
     /// has all its replies, and returns the number of requests that it has added.
     fn run_round(&mut self, mut next: impl FnMut(bool, &mut Turn) -> usize) -> Vec<Frame> {
-        let (mut replies, now_us) = (Vec::new(), self.now_us);
+        let (mut replies, now_us, mut is_counted) = (Vec::new(), self.now_us, false);
         for (worker, (turns, outcomes)) in self.seats.iter().enumerate() {
             let mut turn = Turn { now_us, ..Turn::default() };
             self.awaited[worker] += next(self.awaited[worker] == 0, &mut turn);
+            is_counted = turn.is_counted;
             turns.send(turn).unwrap();
             let outcome = outcomes.recv().unwrap();
             self.awaited[worker] -= outcome.replies.len();
@@ -193,7 +202,7 @@ impl Lockstep {
             self.listener_bytes += outcome.listener_bytes;
             replies.extend(outcome.replies);
         }
-        (self.run_disk)();
+        (self.run_disk)(is_counted);
         replies
     }
 
