@@ -263,9 +263,9 @@ impl Deployment {
                 reason = Some(Error::temporary(format!("{address}: {}", error_text(error))));
                 repeated_keys.insert(key);
                 routes.push(again);
-            } else if reason.is_some() && repeated_keys.contains(key) {
+            } else if let Some(reason) = reason.take_if(|_| repeated_keys.contains(key)) {
                 // The commands on this key can no longer run in their order.
-                return Err(reason.expect("just tested"));
+                return Err(reason);
             }
             replies[route.command] = reply;
         }

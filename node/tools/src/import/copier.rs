@@ -27,6 +27,9 @@ const BATCH_BYTES: usize = 8 << 20;
 /// A key with its database at the source.
 pub type Key = (u32, Vec<u8>);
 
+/// A reply, with the expiry time of its key.
+type Expiring = (Vec<u8>, Option<i64>);
+
 pub struct Copier {
     pub source: Deployment,
     pub target: Deployment,
@@ -153,7 +156,7 @@ impl Copier {
         keys: &[Vec<u8>],
         verb: &[u8],
         arguments: &[&[u8]],
-    ) -> Result<Vec<Option<(Vec<u8>, Option<i64>)>>> {
+    ) -> Result<Vec<Option<Expiring>>> {
         let (mut batch, mut words) = (Batch::new(database), [&[verb, b""], arguments].concat());
         for key in keys {
             words[1] = key;
