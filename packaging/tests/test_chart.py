@@ -167,3 +167,11 @@ class Chart(unittest.TestCase):
         cells = " ".join(row.split("|")[1] for row in rows if row.startswith("| `"))
         values = yaml.safe_load((CHART / "values.yaml").read_text())
         self.assertCountEqual(re.findall("`(.*?)`", cells), leaves(values))
+
+    def test_every_example_of_the_manual_is_tested(self):
+        sections = re.split("^#+ ", (SOURCE / "docs/helm.md").read_text(), flags=re.MULTILINE)
+        examples = [it.split("\n")[0] for it in sections for _ in range(it.count("```bash"))]
+        tested = re.findall(
+            r'run_example\("(.*?)"\)', Path(__file__).with_name("test_helm.py").read_text()
+        )
+        self.assertCountEqual(examples, set(tested))

@@ -1,12 +1,10 @@
 """The examples of docs/helm.md, and the chart's options that apply to every mode."""
 
 import json
-import re
-from pathlib import Path
 
 import redis
 from release import SERVERS, ReleaseTest
-from support import SOURCE, eventually, run
+from support import eventually, run
 
 PASSWORD = """ two "quoted" words, it's $(true) \\x41 #é\n"""
 
@@ -91,12 +89,6 @@ class Helm(ReleaseTest):
         for text in texts:
             self.assertNotIn(password[:12], text)
             self.assertNotIn(escaped, text)
-
-    def test_every_example_of_the_manual_is_tested(self):
-        sections = re.split("^#+ ", (SOURCE / "docs/helm.md").read_text(), flags=re.MULTILINE)
-        examples = [it.split("\n")[0] for it in sections for _ in range(it.count("```bash"))]
-        tested = re.findall(r'run_example\("(.*?)"\)', Path(__file__).read_text())
-        self.assertCountEqual(examples, set(tested))
 
     def test_the_first_example_with_backups_and_a_new_password(self):
         self.assertIn("violates PodSecurity", self.sh("! kubectl run root --image=ringfort"))
