@@ -78,7 +78,7 @@ fn change(value: &mut LargeValue, hasher: &Hasher, (number, member, hash_of_it):
         LargeValue::List(list) => {
             list.set(*number as usize, Element::of(member), Limit::of_setting(-2));
         }
-        LargeValue::Stream(_) => unreachable!("no stream is benchmarked"),
+        LargeValue::Stream(_) | LargeValue::Extension(_) => unreachable!("it is not benchmarked"),
     }
 }
 

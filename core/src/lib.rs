@@ -5,6 +5,7 @@
 //! threads. Time and randomness are passed in as arguments.
 
 pub mod clients;
+pub mod command;
 pub mod keyspace;
 pub mod maintenance;
 pub mod propagation;

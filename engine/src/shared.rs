@@ -73,6 +73,7 @@ impl Shared {
         hash_seeds: [u64; 4],
     ) -> Self {
         ringfort_heap::prepare_for_workers(workers);
+        ringfort_commands::modules::register_types();
         Shared {
             server,
             workers: (0..workers).map(|_| KeyspaceCounters::default()).collect(),

@@ -33,6 +33,7 @@ pub struct FuzzKeyspace {
 impl FuzzKeyspace {
     pub fn new() -> FuzzKeyspace {
         let DecodeContext { hasher, limits } = decode_context();
+        ringfort_commands::modules::register_types();
         let mut keyspace = Keyspace::new(hasher, 2, 1);
         keyspace.propagated.enabled = true;
         keyspace.settings.limits = limits;

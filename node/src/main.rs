@@ -18,6 +18,7 @@ fn main() -> ExitCode {
         say(panic);
         std::process::abort();
     }));
+    ringfort_commands::modules::register_types();
     if let Some(code) = ringfort_check::run(std::env::args_os()) {
         return code;
     }

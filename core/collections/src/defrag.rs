@@ -68,7 +68,7 @@ impl Mover {
     /// Calls `f` for those parts of a value (pages, nodes, chunks) that this defragmentation step
     /// covers: it skips those done earlier, and stops when the budget is spent. `f` must not call
     /// this method.
-    pub(crate) fn parts<T>(
+    pub fn parts<T>(
         &mut self,
         parts: impl ExactSizeIterator<Item = T>,
         mut f: impl FnMut(&mut Mover, T),
@@ -129,7 +129,7 @@ impl Mover {
         self.wants(items.as_ptr().addr(), layout)
     }
 
-    pub(crate) fn vec<T>(&mut self, items: &mut Vec<T>) {
+    pub fn vec<T>(&mut self, items: &mut Vec<T>) {
         if self.wants_buffer(items) {
             let mut moved = Vec::with_capacity(items.capacity());
             moved.append(items);
@@ -146,7 +146,7 @@ impl Mover {
 
     /// Moves an `Arc` to a new allocation if that reduces fragmentation, and returns its value.
     /// Returns `None` and does nothing if the `Arc` is shared.
-    pub(crate) fn arc<'a, T: Default>(&mut self, arc: &'a mut Arc<T>) -> Option<&'a mut T> {
+    pub fn arc<'a, T: Default>(&mut self, arc: &'a mut Arc<T>) -> Option<&'a mut T> {
         Arc::get_mut(arc)?;
         if self.wants_arc(arc) {
             *arc = Arc::new(std::mem::take(Arc::get_mut(arc)?));
@@ -156,7 +156,7 @@ impl Mover {
 
     /// Moves a slice in an `Arc` to a new allocation if that reduces fragmentation, and returns the
     /// slice. Returns `None` if the `Arc` is shared, like [`Self::arc`].
-    pub(crate) fn arc_slice<'a, T: Clone>(&mut self, arc: &'a mut Arc<[T]>) -> Option<&'a mut [T]> {
+    pub fn arc_slice<'a, T: Clone>(&mut self, arc: &'a mut Arc<[T]>) -> Option<&'a mut [T]> {
         Arc::get_mut(arc)?;
         if self.wants_arc(arc) {
             *arc = Arc::from(&**arc);

@@ -21,7 +21,7 @@
 pub mod arena;
 mod buckets;
 pub mod buffer;
-mod cow;
+pub mod cow;
 pub mod defrag;
 pub mod geo;
 pub mod hash;

@@ -3,16 +3,18 @@
 
 #![forbid(unsafe_code)]
 
-pub mod cost;
 pub mod handlers;
 pub mod job;
 #[cfg(test)]
 mod keyspace_tests;
 pub mod migration;
+pub mod modules;
 pub mod omission;
 pub mod table;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+
+pub use ringfort_core::command::cost;
 
 // The unit tests use the same allocator as the binary.
 #[cfg(test)]

@@ -35,6 +35,7 @@ pub struct TestKeyspace {
 
 impl Default for TestKeyspace {
     fn default() -> Self {
+        crate::modules::register_types();
         let mut keyspace = Keyspace::new(Hasher::new([1, 2, 3, 4]), 4, 1);
         keyspace.propagated.enabled = true;
         TestKeyspace {
@@ -72,6 +73,10 @@ impl TestKeyspace {
     }
 
     pub fn run_args(&mut self, args: &OwnedArgs) -> String {
+        reply_as_text(&self.run_for_bytes(args))
+    }
+
+    pub fn run_for_bytes(&mut self, args: &OwnedArgs) -> Vec<u8> {
         let words: Vec<_> = args.args().iter().collect();
         let words = &words;
         let mut out = Vec::new();
@@ -95,7 +100,7 @@ impl TestKeyspace {
             assert!(out.is_empty(), "{:?} replied before failing", words_as_text(words));
             Reply::new(&mut out, self.protocol).error(&error);
         }
-        reply_as_text(&out)
+        out
     }
 
     /// Runs each `(command line, expected reply)` pair in order, and asserts that the reply,

@@ -19,6 +19,7 @@ use ringfort_store::{EntryRef, Packing, Type, Value};
 use sha1::{Digest as _, Sha1};
 
 use crate::keyspace::view::Keyspace;
+use crate::propagation::recreate;
 
 /// A SHA-1 hash, or the XOR of several.
 pub type Digest = [u8; 20];
@@ -94,6 +95,7 @@ fn type_number(value_type: Type) -> u32 {
         Type::Set => 2,
         Type::SortedSet => 3,
         Type::Hash => 4,
+        Type::Extension => 5,
         Type::Stream => 6,
     }
 }
@@ -110,6 +112,12 @@ fn mix_value(digest: &mut Digest, entry: &EntryRef) {
             sorted_set::mix_members(digest, value)
         }
         Value::Stream(stream) => mix_stream(digest, stream),
+        // Redis's modules contribute nothing here, so this differs from its digest.
+        Value::Extension(_) => {
+            let mut fields = Vec::new();
+            ringfort_store::rdb::value::write(&mut fields, &value, recreate::FORMAT);
+            mix(digest, &fields);
+        }
     }
     if entry.expire_at().is_some() {
         xor(digest, &sha1(b"!!expire!!"));

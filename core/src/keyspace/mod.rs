@@ -2,6 +2,7 @@
 
 pub mod debug;
 pub mod digest;
+mod extensions;
 pub mod flush;
 pub mod guards;
 pub mod key_list;

@@ -1,7 +1,7 @@
 //! Converts an entry to the commands that create it, for AOFs and slot migration.
 //!
-//! Strings, lists, sets, sorted sets and hashes use ordinary client commands. Streams and hashes
-//! with field TTLs cannot be expressed that way, so each becomes one RESTORE payload.
+//! Strings, lists, sets, sorted sets and hashes use ordinary client commands. Streams, extensions
+//! and hashes with field TTLs cannot be expressed that way, so each becomes one RESTORE payload.
 
 use std::borrow::Cow;
 
@@ -31,7 +31,7 @@ pub fn verb_of(value: &Value) -> Option<&'static [u8]> {
         Type::Set => Some(b"SADD"),
         Type::SortedSet => Some(b"ZADD"),
         Type::Hash if !has_field_times(value) => Some(b"HSET"),
-        Type::Hash | Type::String | Type::Stream => None,
+        Type::Hash | Type::String | Type::Stream | Type::Extension => None,
     }
 }
 
@@ -110,7 +110,7 @@ fn each_addition<'v>(
             let view = HashView::whole(*value).expect("a hash");
             view.for_each(|name, found| add(text(name), Some(text(found.value))));
         }
-        Type::String | Type::Stream => {
+        Type::String | Type::Stream | Type::Extension => {
             unreachable!("strings and streams have no command that adds elements")
         }
     }

@@ -272,10 +272,13 @@ impl Capture {
         while part.bytes.len() < part_bytes
             && let Some(held) = self.held.front_mut()
         {
-            let left = part_bytes - part.bytes.len();
-            if held.write_some(part.bytes.tail(), left) {
+            let written = part.bytes.len();
+            if held.write_some(part.bytes.tail(), part_bytes - written) {
                 part.entries += 1;
                 self.drop_first_held();
+            } else if part.bytes.len() == written {
+                // The step was spent on measuring a string.
+                break;
             }
         }
         part

@@ -20,6 +20,7 @@ use ringfort_collections::{Buffer, Hash, List, Set, SortedSet, Stream};
 use ringfort_resp::text::number::parse_integer;
 
 use super::epoch::retire_entry;
+use super::extension::ExtensionValue;
 use super::garbage;
 use super::large_string::{self, Large};
 use super::layout::{
@@ -46,6 +47,7 @@ fn boxed_kind(large: &LargeValue) -> StorageKind {
         LargeValue::Hash(_) => StorageKind::Hash,
         LargeValue::SortedSet(_) => StorageKind::SortedSet,
         LargeValue::Stream(_) => StorageKind::Stream,
+        LargeValue::Extension(_) => StorageKind::Extension,
     }
 }
 
@@ -77,6 +79,9 @@ impl Content<'_> {
             Content::Integer(number) => (StorageKind::Integer, integer_bytes(*number)),
             Content::Large(_) => (StorageKind::Large, POINTER_BYTES),
             Content::Packed(packing, packed) => (StorageKind::packed(*packing), packed.len()),
+            Content::Boxed(LargeValue::Extension(_)) => {
+                (StorageKind::Extension, size_of::<*mut dyn ExtensionValue>())
+            }
             Content::Boxed(large) => (boxed_kind(large), POINTER_BYTES),
         };
         EntryShape { kind, expires, phase, key_bytes, value_bytes }
@@ -186,6 +191,10 @@ impl<'a> EntryRef<'a> {
             }
             // SAFETY: as above.
             StorageKind::Stream => Value::Stream(unsafe { &*self.pointer::<Stream>(shape) }),
+            StorageKind::Extension => {
+                // SAFETY: as above.
+                Value::Extension(unsafe { &*self.pointer::<dyn ExtensionValue>(shape) })
+            }
         }
     }
 
@@ -354,7 +363,7 @@ impl<'a> EntryRef<'a> {
 
     /// Returns the name that TYPE reports.
     pub fn type_name(&self) -> &'static str {
-        self.value_type().name()
+        self.value().type_name()
     }
 
     /// Returns the bytes used by the entry and its value, excluding the hash table.
@@ -406,6 +415,7 @@ impl<'a> EntryRef<'a> {
                 Content::Boxed(LargeValue::SortedSet(Box::new(sorted_set.clone())))
             }
             Value::Stream(stream) => Content::Boxed(LargeValue::Stream(Box::new(stream.clone()))),
+            Value::Extension(value) => Content::Boxed(LargeValue::Extension(value.duplicate())),
         };
         let mut copy = OwnedEntry::new(key, content, self.expire_at(), self.access());
         if shape.kind == StorageKind::InlineRaw {
@@ -434,7 +444,7 @@ impl<'a> EntryRef<'a> {
     /// Returns the pointer that the entry stores to its out-of-line value, a large string or
     /// collection. `shape` is the entry's layout. The caller must choose the correct `T`.
     #[inline]
-    fn pointer<T>(&self, shape: EntryShape) -> *mut T {
+    fn pointer<T: ?Sized>(&self, shape: EntryShape) -> *mut T {
         debug_assert!(shape.kind.is_outside());
         // SAFETY: the value of an entry of these kinds is a pointer (`write_content`).
         unsafe { self.start.add(shape.value_offset()).cast::<*mut T>().read_unaligned() }
@@ -701,6 +711,12 @@ impl OwnedEntry {
                 // SAFETY: as above.
                 return ValueMut::Stream(unsafe { &mut *entry.pointer::<Stream>(shape) });
             }
+            StorageKind::Extension => {
+                // SAFETY: as above.
+                return ValueMut::Extension(unsafe {
+                    &mut *entry.pointer::<dyn ExtensionValue>(shape)
+                });
+            }
             StorageKind::PackedList => Packing::List,
             StorageKind::PackedIntset => Packing::Intset,
             StorageKind::PackedSet => Packing::Set,
@@ -875,6 +891,9 @@ impl OwnedEntry {
                     LargeValue::SortedSet(Box::from_raw(entry.pointer(shape)))
                 }
                 StorageKind::Stream => LargeValue::Stream(Box::from_raw(entry.pointer(shape))),
+                StorageKind::Extension => {
+                    LargeValue::Extension(Box::from_raw(entry.pointer(shape)))
+                }
                 _ => unreachable!("the entry must hold a large collection"),
             };
             write_front(
@@ -971,6 +990,7 @@ pub enum ValueMut<'a> {
     Hash(&'a mut Hash),
     SortedSet(&'a mut SortedSet),
     Stream(&'a mut Stream),
+    Extension(&'a mut dyn ExtensionValue),
 }
 
 /// Mutable access to the bytes of a packed collection inside its entry.
@@ -1123,6 +1143,11 @@ unsafe fn write_content(start: NonNull<u8>, shape: EntryShape, content: Content<
                     LargeValue::Hash(hash) => Box::into_raw(hash).cast(),
                     LargeValue::SortedSet(sorted_set) => Box::into_raw(sorted_set).cast(),
                     LargeValue::Stream(stream) => Box::into_raw(stream).cast(),
+                    LargeValue::Extension(value) => {
+                        return target
+                            .cast::<*mut dyn ExtensionValue>()
+                            .write_unaligned(Box::into_raw(value));
+                    }
                 };
                 target.cast::<*mut ()>().write_unaligned(pointer);
             }

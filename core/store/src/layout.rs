@@ -79,6 +79,8 @@ pub(super) enum StorageKind {
     Hash = 12,
     SortedSet = 13,
     Stream = 14,
+    /// The entry stores a wide pointer, with its table of methods.
+    Extension = 15,
 }
 
 impl StorageKind {
@@ -99,6 +101,7 @@ impl StorageKind {
             12 => StorageKind::Hash,
             13 => StorageKind::SortedSet,
             14 => StorageKind::Stream,
+            15 => StorageKind::Extension,
             _ => unreachable!("invalid kind in an entry header"),
         }
     }
@@ -143,6 +146,7 @@ impl StorageKind {
             StorageKind::PackedHash | StorageKind::Hash => Type::Hash,
             StorageKind::PackedSortedSet | StorageKind::SortedSet => Type::SortedSet,
             StorageKind::Stream => Type::Stream,
+            StorageKind::Extension => Type::Extension,
         }
     }
 }

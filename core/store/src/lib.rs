@@ -31,6 +31,7 @@ mod expiry_index;
 mod expiry_queue;
 #[cfg(test)]
 mod expiry_tests;
+pub mod extension;
 pub mod garbage;
 mod journal;
 mod large_string;

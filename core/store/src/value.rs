@@ -3,6 +3,7 @@
 use ringfort_collections::defrag::Mover;
 use ringfort_collections::{Hash, List, Set, SortedSet, Stream};
 
+use super::extension::ExtensionValue;
 use super::garbage::DropSome;
 
 /// A string of at most this many bytes reports the encoding `embstr` unless it was modified in
@@ -22,6 +23,7 @@ pub enum Value<'a> {
     Hash(&'a Hash),
     SortedSet(&'a SortedSet),
     Stream(&'a Stream),
+    Extension(&'a dyn ExtensionValue),
 }
 
 /// A borrowed string value, stored as bytes or as an integer.
@@ -41,6 +43,8 @@ pub enum Type {
     SortedSet,
     Hash,
     Stream,
+    /// Any [extension](crate::extension) type.
+    Extension,
 }
 
 /// The formats of small collections that are packed into one byte string: listpacks and intsets.
@@ -95,6 +99,7 @@ pub enum LargeValue {
     Hash(Box<Hash>),
     SortedSet(Box<SortedSet>),
     Stream(Box<Stream>),
+    Extension(Box<dyn ExtensionValue>),
 }
 
 impl DropSome for LargeValue {
@@ -105,6 +110,7 @@ impl DropSome for LargeValue {
             LargeValue::Hash(hash) => hash.drop_some(budget),
             LargeValue::SortedSet(sorted_set) => sorted_set.drop_some(budget),
             LargeValue::Stream(stream) => stream.drop_some(budget),
+            LargeValue::Extension(value) => value.drop_some(budget),
         }
     }
 }
@@ -117,6 +123,7 @@ impl LargeValue {
             LargeValue::Hash(hash) => LargeValue::Hash(mover.boxed(hash)),
             LargeValue::SortedSet(sorted_set) => LargeValue::SortedSet(mover.boxed(sorted_set)),
             LargeValue::Stream(stream) => LargeValue::Stream(mover.boxed(stream)),
+            LargeValue::Extension(value) => LargeValue::Extension(value.defragment(mover)),
         }
     }
 
@@ -128,6 +135,7 @@ impl LargeValue {
             LargeValue::Hash(hash) => Value::Hash(hash),
             LargeValue::SortedSet(sorted_set) => Value::SortedSet(sorted_set),
             LargeValue::Stream(stream) => Value::Stream(stream),
+            LargeValue::Extension(value) => Value::Extension(&**value),
         }
     }
 }
@@ -167,13 +175,22 @@ impl Value<'_> {
             Value::Hash(_) => Type::Hash,
             Value::SortedSet(_) => Type::SortedSet,
             Value::Stream(_) => Type::Stream,
+            Value::Extension(_) => Type::Extension,
+        }
+    }
+
+    /// Returns the name that TYPE reports.
+    pub fn type_name(&self) -> &'static str {
+        match self {
+            Value::Extension(value) => value.extension_type().name,
+            value => value.value_type().name(),
         }
     }
 
     /// Whether the value is an empty collection, whose key must be removed. Empty streams are kept.
     pub fn is_to_be_removed(&self) -> bool {
         match self {
-            Value::String(_) | Value::Stream(_) => false,
+            Value::String(_) | Value::Stream(_) | Value::Extension(_) => false,
             Value::Packed(packing, packed) => packing.is_empty(packed),
             Value::List(list) => list.is_empty(),
             Value::Set(set) => set.is_empty(),
@@ -204,6 +221,7 @@ impl Value<'_> {
             Value::Hash(hash) => size_of_val(*hash) + hash.memory_bytes(),
             Value::SortedSet(sorted_set) => size_of_val(*sorted_set) + sorted_set.memory_bytes(),
             Value::Stream(stream) => size_of_val(*stream) + stream.memory_bytes(),
+            Value::Extension(value) => size_of_val(*value) + value.memory_bytes(),
         }
     }
 
@@ -211,7 +229,7 @@ impl Value<'_> {
     /// [`super::EntryRef::encoding`].
     pub(super) fn collection_encoding(&self) -> Encoding {
         match self {
-            Value::String(_) => Encoding::Raw,
+            Value::String(_) | Value::Extension(_) => Encoding::Raw,
             Value::Packed(Packing::Intset, _) => Encoding::Intset,
             Value::Packed(..) => Encoding::Listpack,
             Value::List(_) => Encoding::Quicklist,
@@ -254,7 +272,7 @@ impl StringValue<'_> {
 }
 
 impl Type {
-    /// Returns the name that TYPE reports.
+    /// Returns the name that TYPE reports, except for an extension ([`Value::type_name`]).
     pub fn name(self) -> &'static str {
         match self {
             Type::String => "string",
@@ -263,6 +281,7 @@ impl Type {
             Type::SortedSet => "zset",
             Type::Hash => "hash",
             Type::Stream => "stream",
+            Type::Extension => "module",
         }
     }
 }

@@ -226,7 +226,7 @@ impl Rdb {
         self.keys += 1;
         self.expiring += u64::from(entry.expire_at.is_some());
         self.expired += u64::from(entry.expire_at.is_some_and(|at| at < reading.now_ms));
-        let type_name = entry.value.get().value_type().name();
+        let type_name = entry.value.get().type_name();
         if self.databases.len() < DATABASES_SHOWN_MAX || self.databases.contains_key(&database) {
             *self.databases.entry(database).or_default().entry(type_name).or_default() += 1;
         }

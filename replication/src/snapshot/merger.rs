@@ -302,7 +302,7 @@ mod tests {
         let mut merger = merger(&[SinkKind::Replica, SinkKind::File, SinkKind::Replica]);
         merger.write(vec![0; 10]);
         merger.tick(false, 2 * PATIENCE_MS);
-        assert_eq!(dropped(&mut merger), []);
+        assert!(dropped(&mut merger).is_empty());
         merger.handle_sent(2, 10, 0);
         merger.tick(false, 2 * PATIENCE_MS);
         assert_eq!(dropped(&mut merger), [0]);

@@ -12,7 +12,6 @@ pub mod bitfield;
 pub mod bitop;
 pub mod bits;
 pub mod blocking;
-pub mod context;
 pub mod counters;
 pub mod dry_run;
 pub mod dump;
@@ -210,3 +209,5 @@ fn begin_scan_reply(reply: &mut Reply, cursor: u64, elements: usize) {
 mod any_worker_tests;
 #[cfg(test)]
 pub mod replay;
+
+pub use ringfort_core::command::context;

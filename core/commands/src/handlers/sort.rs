@@ -237,7 +237,7 @@ fn sorted<'t>(
             Type::Set | Type::SortedSet => {
                 (Operand::of(value).len(), Operand::of(value).element_bytes())
             }
-            Type::String | Type::Hash | Type::Stream => (0, 0),
+            Type::String | Type::Hash | Type::Stream | Type::Extension => (0, 0),
         };
         cost::check_elements(len * options.gets.len().max(1), cost::EDIT, element_bytes)?;
     }
@@ -312,7 +312,7 @@ fn elements_of(value: Value<'_>) -> Option<Vec<Element<'_>>> {
             elements.reserve(set.len());
             set.walk_members(0..set.len(), false, |member| elements.push(member));
         }
-        Type::String | Type::Hash | Type::Stream => return None,
+        Type::String | Type::Hash | Type::Stream | Type::Extension => return None,
     }
     Some(elements)
 }

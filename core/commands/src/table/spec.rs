@@ -582,6 +582,12 @@ flags! {
         CONNECTION = 18, "connection";
         TRANSACTION = 19, "transaction";
         SCRIPTING = 20, "scripting";
+        JSON = 21, "json";
+        BLOOM = 22, "bloom";
+        CUCKOO = 23, "cuckoo";
+        CMS = 24, "cms";
+        TOPK = 25, "topk";
+        TDIGEST = 26, "tdigest";
     }
 }
 

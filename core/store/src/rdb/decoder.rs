@@ -9,6 +9,7 @@
 //! The unit of input is one element, or one listpack, ziplist or intset. Only a string value is
 //! split further ([`LongString`]). Counts in the input are never used to reserve memory.
 
+use super::extension::ExtensionDecoder;
 use super::hash::{HashDecoder, Templates};
 use super::input::{DecodeError, Input};
 use super::length;
@@ -35,11 +36,12 @@ enum PartialValue {
     SortedSet(SortedSetDecoder),
     Hash(HashDecoder),
     Stream(Box<StreamDecoder>),
+    Extension(ExtensionDecoder),
 }
 
 impl ValueDecoder {
-    /// Creates a resumable decoder for the next RDB collection in `input`. Fails for a module
-    /// value. `type_byte` must have passed [`check_type`](super::value::check_type).
+    /// Creates a resumable decoder for the next RDB collection in `input`. Fails for an unknown
+    /// module type. `type_byte` must have passed [`check_type`](super::value::check_type).
     #[inline]
     pub fn of_collection(type_byte: u8, input: &mut Input) -> Result<ValueDecoder, DecodeError> {
         let start = input.position();
@@ -49,10 +51,7 @@ impl ValueDecoder {
             3 | 5 | 12 | 17 => PartialValue::SortedSet(SortedSetDecoder::default()),
             4 | 9 | 13 | 16 | 22 | 24 | 25 | 29..=32 => PartialValue::Hash(HashDecoder::new(start)),
             15 | 19 | 21 | 26 | 27 => PartialValue::Stream(Box::default()),
-            7 => {
-                let module_type = length::parse_plain(input)?;
-                return Err(DecodeError::ModuleValue { at: start, module_type });
-            }
+            7 => PartialValue::Extension(ExtensionDecoder::begin(input)?),
             _ => return Err(Input::malformed(start, "unknown value type")),
         };
         input.set_checkpoint();
@@ -88,6 +87,7 @@ impl ValueDecoder {
             PartialValue::SortedSet(set) => set.resume(type_byte, start, input, builder),
             PartialValue::Hash(hash) => hash.resume(type_byte, input, builder, templates),
             PartialValue::Stream(stream) => stream.resume(type_byte, input),
+            PartialValue::Extension(value) => value.resume(start, input),
         };
         collection.map(StoredValue::Collection)
     }
@@ -103,6 +103,8 @@ impl ValueDecoder {
             PartialValue::SortedSet(set) => set.discard_elements(),
             PartialValue::Hash(hash) => hash.discard_elements(),
             PartialValue::Stream(stream) => stream.discard_elements(),
+            // Its fields can only be validated together.
+            PartialValue::Extension(_) => {}
         }
     }
 

@@ -29,6 +29,7 @@ pub mod crc64;
 mod decoder;
 pub mod dump;
 pub mod entry;
+mod extension;
 pub mod hash;
 pub mod input;
 pub mod length;

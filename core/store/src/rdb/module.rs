@@ -1,5 +1,5 @@
-//! Module data in RDB. Ringfort has no modules, so it skips their auxiliary data and rejects their
-//! values.
+//! Module data in RDB. Ringfort skips the auxiliary data of modules, and loads only the values
+//! whose types are [extensions](crate::extension).
 //!
 //! Module data is a sequence of parts, each prefixed with its type, so a reader can find the end
 //! without knowing the module.
@@ -11,7 +11,7 @@ use super::input::{DecodeError, Input};
 use super::{length, opcode, string};
 
 /// The opcodes that give the type of each item in a Redis module's data in an RDB, or mark its end.
-mod mark {
+pub(super) mod mark {
     pub const END: u64 = 0;
     pub const SIGNED: u64 = 1;
     pub const UNSIGNED: u64 = 2;
@@ -68,10 +68,17 @@ pub fn skip_key_data_header(input: &mut Input) -> Result<(), DecodeError> {
     Ok(())
 }
 
-/// Extracts the name from a module type ID: nine six-bit characters, followed by a ten-bit version.
+/// A module type's ID is nine of these characters in six bits each, followed by a version.
+const CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+pub(super) const VERSION_BITS: u32 = 10;
+
 pub fn type_name(id: u64) -> String {
-    const CHARACTERS: &[u8; 64] =
-        b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let character = |index: u32| char::from(CHARACTERS[(id >> (10 + 6 * index) & 63) as usize]);
+    let character =
+        |index: u32| char::from(CHARACTERS[(id >> (VERSION_BITS + 6 * index) & 63) as usize]);
     (0..9).rev().map(character).collect()
+}
+
+pub(super) fn type_id(name: &str, version: u16) -> u64 {
+    let digit = |byte| CHARACTERS.iter().position(|it| *it == byte).expect("a valid name") as u64;
+    name.bytes().fold(0, |id, byte| id << 6 | digit(byte)) << VERSION_BITS | u64::from(version)
 }

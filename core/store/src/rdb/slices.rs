@@ -18,7 +18,7 @@
 //! allow to be large.
 
 use super::value::Format;
-use super::{hash, list, set, sorted_set, stream};
+use super::{extension, hash, list, set, sorted_set, stream};
 use crate::{DropSome, Value};
 
 /// A snapshot of a large collection that is serialized to RDB incrementally. It is also freed
@@ -43,6 +43,7 @@ pub fn hold(value: &Value, format: Format, bytes_min: usize) -> Option<Box<dyn S
         Value::Hash(hash) => Box::new(hash::HashSlices::new(hash, format)),
         Value::SortedSet(set) => Box::new(sorted_set::SortedSetSlices::new(set.hold(), format)),
         Value::Stream(stream) => Box::new(stream::StreamSlices::new((*stream).clone(), format)),
+        Value::Extension(value) => Box::new(extension::ExtensionSlices::new(*value, format)),
     })
 }
 

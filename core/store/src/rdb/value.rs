@@ -10,7 +10,7 @@ use ringfort_collections::Limits;
 use super::decoder::ValueDecoder;
 use super::hash::Templates;
 use super::input::{DecodeError, Input};
-use super::{hash, list, set, sorted_set, stream, string};
+use super::{extension, hash, list, set, sorted_set, stream, string};
 use crate::{Collection, Hasher, Packing, StringValue, Value};
 
 /// The RDB type bytes, which identify a value's type and encoding.
@@ -23,6 +23,8 @@ pub mod type_byte {
     pub const HASH: u8 = 4;
     /// The RDB type of a sorted set with scores as eight-byte doubles.
     pub const ZSET_2: u8 = 5;
+    /// The RDB type of a module's value, and so of an extension's.
+    pub const MODULE: u8 = 7;
     pub const HASH_ZIPMAP: u8 = 9;
     pub const LIST_ZIPLIST: u8 = 10;
     pub const SET_INTSET: u8 = 11;
@@ -208,7 +210,7 @@ pub fn type_name(family: RdbFlavor, type_byte: u8) -> Option<&'static str> {
 /// type byte.
 pub fn check_type(family: RdbFlavor, type_byte: u8, at: usize) -> Result<(), DecodeError> {
     let is_held = match type_byte {
-        // A module value (7) is rejected later, with the name of its module type.
+        // A module value (7) of an unknown type is rejected later, by its name.
         0..=5 | 7 | 9..=21 => true,
         type_byte::HASH_2 => family == RdbFlavor::Valkey,
         24..=27 | 29..=32 => family == RdbFlavor::Redis,
@@ -235,6 +237,7 @@ pub fn type_byte_of(value: &Value, format: Format) -> u8 {
             sorted_set::type_byte(value, format)
         }
         Value::Stream(stream) => stream::type_byte(stream, format),
+        Value::Extension(_) => type_byte::MODULE,
     }
 }
 
@@ -253,6 +256,7 @@ pub fn write(out: &mut Vec<u8>, value: &Value, format: Format) {
             sorted_set::write(out, value, format)
         }
         Value::Stream(stream) => stream::write(out, stream, format),
+        Value::Extension(value) => extension::write(out, *value, format),
     }
 }
 

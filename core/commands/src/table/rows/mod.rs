@@ -8,10 +8,12 @@ mod bitmap;
 mod cluster;
 mod common;
 mod connection;
+mod filters;
 mod generic;
 mod geo;
 mod hash;
 mod hyperloglog;
+mod json;
 mod list;
 mod proxy;
 mod pubsub;
@@ -49,6 +51,12 @@ const FAMILIES: &[(&str, Acl, &[Spec])] = &[
     ("scripting", Acl::SCRIPTING, scripting::COMMANDS),
     ("sentinel", Acl::empty(), sentinel::COMMANDS),
     ("proxy", Acl::empty(), proxy::COMMANDS),
+    ("json", Acl::JSON, json::COMMANDS),
+    ("bf", Acl::BLOOM, filters::BLOOM),
+    ("cf", Acl::CUCKOO, filters::CUCKOO),
+    ("cms", Acl::CMS, filters::CMS),
+    ("topk", Acl::TOPK, filters::TOPK),
+    ("tdigest", Acl::TDIGEST, filters::TDIGEST),
 ];
 
 /// The number of top-level commands, not counting subcommands.

@@ -2,7 +2,7 @@
 //!
 //! A handler whose work grows with a value or its arguments calls a check here, after looking its
 //! keys up and before changing any. The check fails if the estimate exceeds the thread's limit. The
-//! caller then drops the partial reply, and runs the same handler as a [`Job`](crate::job::Job) on a
+//! caller then drops the partial reply, and runs the same handler as a job on a
 //! thread without a limit. A generous estimate therefore costs only that detour.
 //!
 //! The limit is a thread-local, so that commands without a check pay nothing for it.

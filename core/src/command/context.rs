@@ -2,9 +2,10 @@
 //! block.
 
 use bytes::Bytes;
-use ringfort_core::keyspace::keys::Keys;
-use ringfort_core::maintenance::eviction::CountedUses;
 use ringfort_resp::Reply;
+
+use crate::keyspace::keys::Keys;
+use crate::maintenance::eviction::CountedUses;
 
 /// The context passed to a command handler: its access to keys, its reply writer, and any request
 /// to block. `keys` and `reply` are separate fields, so that a handler can write a borrowed value

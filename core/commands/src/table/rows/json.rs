@@ -1,0 +1,5 @@
+//! The JSON commands.
+
+use crate::table::spec::Spec;
+
+pub const COMMANDS: &[Spec] = &[];

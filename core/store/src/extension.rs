@@ -1,0 +1,135 @@
+//! The interface of value types that are defined outside the store.
+//!
+//! Such a value is one trait object in its entry. Its key takes part in everything that other keys
+//! do, through the few methods here. In RDB files and DUMP payloads it has the format of a Redis
+//! module's value, which is a sequence of typed fields. Its digest is that of those fields.
+
+use std::any::Any;
+use std::fmt::Debug;
+use std::sync::OnceLock;
+
+use ringfort_collections::defrag::Mover;
+
+use crate::DropSome;
+
+/// Describes one type of extension value.
+#[derive(Debug)]
+pub struct ExtensionType {
+    /// The name in TYPE's reply and in RDB files: nine letters, digits, `-` or `_`.
+    pub name: &'static str,
+    /// The version of the fields that [`ExtensionValue::save`] returns.
+    pub version: u16,
+    /// Builds a value from the fields of this `version`, which are untrusted.
+    pub load: fn(version: u16, fields: &mut Fields) -> Loaded,
+}
+
+pub type Loaded = Result<Box<dyn ExtensionValue>, LoadError>;
+
+/// Why a value's fields are unusable, as a message.
+pub type LoadError = &'static str;
+
+pub const UNKNOWN_VERSION: LoadError = "a module value has an unsupported encoding version";
+pub const INVALID_FIELDS: LoadError = "a module value has invalid fields";
+
+pub trait ExtensionValue: Any + Debug + DropSome + Send {
+    fn extension_type(&self) -> &'static ExtensionType;
+
+    /// Returns the bytes allocated outside the value's own box, in constant time. A part that is
+    /// shared counts in full.
+    fn memory_bytes(&self) -> usize;
+
+    /// Returns a copy, for COPY, long reads and the rollback of scripts. A large value must share
+    /// its parts with the copy until either changes them.
+    fn duplicate(&self) -> Box<dyn ExtensionValue>;
+
+    /// Moves the value's box and its allocations as `mover` wishes, without changing their sizes.
+    fn defragment(self: Box<Self>, mover: &mut Mover) -> Box<dyn ExtensionValue>;
+
+    /// Returns the fields to store. A large value must return its bulk as [`Saved::Parts`].
+    fn save(&self) -> Vec<Saved>;
+}
+
+/// One field of a value in an RDB.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Field {
+    /// Redis writes signed numbers with either opcode, depending on its version.
+    Integer(u64),
+    Double(f64),
+    Bytes(Vec<u8>),
+}
+
+pub enum Saved {
+    Field(Field),
+    /// A string field that is written a part at a time, while the value itself may change.
+    Parts(Box<dyn Parts>),
+}
+
+/// A long string, as a snapshot of parts that each take some microseconds to produce.
+pub trait Parts: Send {
+    /// Appends the part `index`, or returns `false` if it is past the end. It is called twice for
+    /// each part, because an RDB string begins with its length.
+    fn write(&self, index: usize, out: &mut Vec<u8>) -> bool;
+}
+
+/// The fields of a value that is being loaded, in order.
+#[derive(Debug)]
+pub struct Fields(std::vec::IntoIter<Field>);
+
+impl Fields {
+    pub fn new(fields: Vec<Field>) -> Fields {
+        Fields(fields.into_iter())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.len() == 0
+    }
+
+    pub fn integer(&mut self) -> Result<u64, LoadError> {
+        if let Some(Field::Integer(number)) = self.0.next() {
+            Ok(number)
+        } else {
+            Err(INVALID_FIELDS)
+        }
+    }
+
+    pub fn double(&mut self) -> Result<f64, LoadError> {
+        if let Some(Field::Double(number)) = self.0.next() {
+            Ok(number)
+        } else {
+            Err(INVALID_FIELDS)
+        }
+    }
+
+    pub fn bytes(&mut self) -> Result<Vec<u8>, LoadError> {
+        if let Some(Field::Bytes(bytes)) = self.0.next() { Ok(bytes) } else { Err(INVALID_FIELDS) }
+    }
+}
+
+static TYPES: OnceLock<Vec<&'static ExtensionType>> = OnceLock::new();
+
+/// Sets the types that this process can load. Only the first call has an effect.
+pub fn register(groups: &[&[&'static ExtensionType]]) {
+    TYPES.get_or_init(|| groups.concat());
+}
+
+pub fn type_named(name: &str) -> Option<&'static ExtensionType> {
+    TYPES.get()?.iter().copied().find(|it| it.name == name)
+}
+
+impl dyn ExtensionValue {
+    #[inline]
+    pub fn downcast_ref<T: ExtensionValue>(&self) -> Option<&T> {
+        (self as &dyn Any).downcast_ref()
+    }
+
+    #[inline]
+    pub fn downcast_mut<T: ExtensionValue>(&mut self) -> Option<&mut T> {
+        (self as &mut dyn Any).downcast_mut()
+    }
+}
+
+impl Clone for Box<dyn ExtensionValue> {
+    fn clone(&self) -> Self {
+        self.duplicate()
+    }
+}

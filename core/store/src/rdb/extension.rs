@@ -1,0 +1,147 @@
+//! Writes and reads [extension](crate::extension) values, in the RDB format of a module's value: the
+//! type's ID, each field after its opcode, and an end marker.
+
+use std::collections::VecDeque;
+
+use super::input::{DecodeError, Input};
+use super::module::{self, VERSION_BITS, mark};
+use super::slices::Slices;
+use super::value::Format;
+use super::{length, string};
+use crate::extension::{self, ExtensionType, ExtensionValue, Field, Fields, Saved};
+use crate::{Collection, DropSome, LargeValue};
+
+pub(super) fn write(out: &mut Vec<u8>, value: &dyn ExtensionValue, format: Format) {
+    let mut slices = ExtensionSlices::new(value, format);
+    while !slices.write_some(out, usize::MAX) {}
+}
+
+pub(super) struct ExtensionSlices {
+    /// The type's ID, until it has been written.
+    id: Option<u64>,
+    fields: VecDeque<Saved>,
+    compress: bool,
+    /// For a first field in parts: the next part, and the length so far while that is being measured.
+    next_part: usize,
+    measured: Option<usize>,
+}
+
+impl ExtensionSlices {
+    pub(super) fn new(value: &dyn ExtensionValue, format: Format) -> ExtensionSlices {
+        let ExtensionType { name, version, .. } = value.extension_type();
+        let (id, fields) = (Some(module::type_id(name, *version)), value.save().into());
+        ExtensionSlices { id, fields, compress: format.compress, next_part: 0, measured: Some(0) }
+    }
+
+    /// Writes the next field, or writes or measures the next part. Returns the bytes processed, or
+    /// `None` at the end.
+    fn step(&mut self, out: &mut Vec<u8>) -> Option<usize> {
+        let start = out.len();
+        match self.fields.front()? {
+            Saved::Field(field) => write_field(out, field, self.compress),
+            Saved::Parts(parts) if parts.write(self.next_part, out) => {
+                let bytes = out.len() - start;
+                if let Some(measured) = &mut self.measured {
+                    *measured += bytes;
+                    out.truncate(start);
+                }
+                self.next_part += 1;
+                return Some(bytes);
+            }
+            Saved::Parts(_) => {
+                self.next_part = 0;
+                if let Some(bytes) = self.measured.take() {
+                    length::write(out, mark::STRING);
+                    length::write(out, bytes as u64);
+                    return Some(0);
+                }
+                self.measured = Some(0);
+            }
+        }
+        self.fields.pop_front();
+        Some(out.len() - start)
+    }
+}
+
+impl Slices for ExtensionSlices {
+    fn write_some(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> bool {
+        if let Some(id) = self.id.take() {
+            length::write(out, id);
+        }
+        let mut done = 0;
+        while let Some(bytes) = self.step(out) {
+            done += bytes;
+            if done >= bytes_max {
+                return false;
+            }
+        }
+        length::write(out, mark::END);
+        true
+    }
+}
+
+impl DropSome for ExtensionSlices {
+    fn drop_some(&mut self, budget: usize) -> bool {
+        self.fields.truncate(self.fields.len().saturating_sub(budget));
+        !self.fields.is_empty()
+    }
+}
+
+fn write_field(out: &mut Vec<u8>, field: &Field, compress: bool) {
+    match field {
+        Field::Integer(number) => {
+            length::write(out, mark::UNSIGNED);
+            length::write(out, *number);
+        }
+        Field::Double(number) => {
+            length::write(out, mark::DOUBLE);
+            out.extend_from_slice(&number.to_le_bytes());
+        }
+        Field::Bytes(bytes) => {
+            length::write(out, mark::STRING);
+            string::write(out, bytes, compress);
+        }
+    }
+}
+
+pub(super) struct ExtensionDecoder {
+    extension_type: &'static ExtensionType,
+    version: u16,
+    fields: Vec<Field>,
+}
+
+impl ExtensionDecoder {
+    pub(super) fn begin(input: &mut Input) -> Result<ExtensionDecoder, DecodeError> {
+        let (at, module_type) = (input.position(), length::parse_plain(input)?);
+        let extension_type = extension::type_named(&module::type_name(module_type));
+        let extension_type = extension_type.ok_or(DecodeError::ModuleValue { at, module_type })?;
+        let version = (module_type & ((1 << VERSION_BITS) - 1)) as u16;
+        Ok(ExtensionDecoder { extension_type, version, fields: Vec::new() })
+    }
+
+    pub(super) fn resume(
+        &mut self,
+        start: usize,
+        input: &mut Input,
+    ) -> Result<Collection, DecodeError> {
+        loop {
+            let at = input.position();
+            self.fields.push(match length::parse_plain(input)? {
+                mark::END => break,
+                mark::SIGNED | mark::UNSIGNED => Field::Integer(length::parse_plain(input)?),
+                mark::FLOAT => Field::Double(f32::from_le_bytes(input.array()?).into()),
+                mark::DOUBLE => Field::Double(f64::from_le_bytes(input.array()?)),
+                mark::STRING => Field::Bytes(string::parse_bytes(input)?.into_owned()),
+                _ => return Err(Input::malformed(at, "unknown opcode in module data")),
+            });
+            input.set_checkpoint();
+        }
+        let mut fields = Fields::new(std::mem::take(&mut self.fields));
+        match (self.extension_type.load)(self.version, &mut fields) {
+            Ok(value) if fields.is_empty() => Ok(Collection::Large(LargeValue::Extension(value))),
+            outcome => {
+                Err(Input::malformed(start, outcome.err().unwrap_or(extension::INVALID_FIELDS)))
+            }
+        }
+    }
+}

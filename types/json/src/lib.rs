@@ -1,0 +1,7 @@
+//! JSON documents and their commands.
+
+#![forbid(unsafe_code)]
+
+use ringfort_store::extension::ExtensionType;
+
+pub const TYPES: &[&ExtensionType] = &[];

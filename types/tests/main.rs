@@ -1,0 +1,8 @@
+//! Tests of the commands of JSON documents, filters and sketches, without a server.
+
+mod filters;
+mod json;
+mod transcript;
+
+#[global_allocator]
+static ALLOCATOR: ringfort_heap::Allocator = ringfort_heap::Allocator;
