@@ -1,4 +1,5 @@
-//! The arguments of data commands: numbers, ranges, stream IDs, glob patterns and options.
+//! The arguments of data commands: numbers, ranges, stream IDs, glob patterns, JSON, JSONPath
+//! and options.
 //!
 //! Each line of the input is an inline command. The keyspace starts with a key of every type.
 
@@ -24,6 +25,7 @@ ZADD z 1 a 2 b
 ZADD Z 0 a 0 b 1 c 2.5 d inf e
 GEOADD g 13.3 38.1 a 15 37.5 b
 PFADD p a
+JSON.SET j $ '{\"a\":[1,2.5,{\"a\":\"x\"}],\"b\":{\"c\":true,\"d\":null}}'
 XADD x 1-1 a 1
 XADD x 2-0 a 2
 XGROUP CREATE x g 0

@@ -3,13 +3,14 @@
 Usage: record.py PORT FAMILY COMMANDS SEED > recorded/FAMILY.txt
 
 It deletes the keys a, b and c of the server on this machine's PORT. FAMILY is json, bf, cf, cms,
-topk or tdigest.
+topk or tdigest. Some JSON commands crash Redis 8.8.0, so run it in a loop that restarts it.
 """
 
 import importlib
 import random
 import socket
 import sys
+import time
 
 KEYS = ("a", "b", "c")
 
@@ -31,16 +32,27 @@ class Session:
 
     def __init__(self, port, seed):
         self.random = random.Random(seed)
-        self.socket = socket.create_connection(("127.0.0.1", port))
-        self.input = self.socket.makefile("rb")
+        self.port = port
         self.protocol = 2
         self.commands = 0
+        self.connect()
+
+    def connect(self):
+        for _ in range(200):
+            try:
+                self.socket = socket.create_connection(("127.0.0.1", self.port))
+                self.input = self.socket.makefile("rb")
+                self.ask("PING")
+                return
+            except ConnectionError:
+                time.sleep(0.05)
+        sys.exit("the server does not accept connections")
 
     def read(self):
         """Returns the bytes of a reply and its value. That of an error is None."""
         raw = self.input.readline()
         if not raw:
-            sys.exit("the server closed the connection")
+            raise ConnectionError
         kind, text = raw[:1], raw[1:-2]
         if kind in b"$=" and text != b"-1":
             body = self.input.read(int(text) + 2)
@@ -62,10 +74,13 @@ class Session:
 
     def call(self, *words):
         words, raw, value = self.exchange(words)
+        self.record(words, raw)
+        return value
+
+    def record(self, words, raw):
         reply = "|".join(escape(it, b"\\|").replace('"', '\\"') for it in raw.split(b"\r\n"))
         print(self.protocol, " ".join(map(quote, words)), reply, sep="\t")
         self.commands += 1
-        return value
 
     def reload(self, key):
         """Replaces the key's value by Redis's dump of it."""
@@ -82,7 +97,11 @@ def main():
         session.protocol = session.random.choice((2, 3))
         session.ask("HELLO", session.protocol)
         session.call("DEL", *KEYS)
-        episode(session)
+        try:
+            episode(session)
+        except ConnectionError:
+            print("the server has crashed", file=sys.stderr)
+            session.connect()
 
 
 if __name__ == "__main__":

@@ -35,6 +35,21 @@ impl Keys<'_> {
         Ok(edited?.map(|it| it.result))
     }
 
+    /// Calls `f` to modify the value that [`Keys::write_extension`] has just returned, without
+    /// counting another access.
+    pub fn edit_extension_untouched<T: ExtensionValue>(
+        &mut self,
+        key: &Key,
+        f: impl FnOnce(&mut T),
+    ) {
+        self.edit_untouched(key, |entry, _| match entry.value_mut() {
+            ValueMut::Extension(value) => {
+                f(value.downcast_mut().expect("the type has been checked"))
+            }
+            _ => unreachable!("the type has been checked"),
+        });
+    }
+
     /// Stores a new value, like [`Keys::create`]. One of the other methods must just have found the
     /// key missing.
     pub fn create_extension(&mut self, key: &Key, value: Box<dyn ExtensionValue>) {

@@ -278,6 +278,27 @@ pub const SETS: &[&str] = &[
     "PFMERGE $k $k $k",
 ];
 
+const JSON: &[&str] = &[
+    r#"JSON.SET $k . {"n":1,"list":[1,[2],{"n":2.5}],"on":true,"text":"a"}"#,
+    r#"JSON.SET $k . {"list":[]} NX"#,
+    "JSON.SET $k ..n $n",
+    "JSON.SET $k .other $f",
+    "JSON.MSET $k . [] $k .n $o",
+    r#"JSON.MERGE $k . {"n":null,"inner":{"n":3}}"#,
+    "JSON.DEL $k ..n",
+    "JSON.DEL $k .*",
+    "JSON.CLEAR $k .*",
+    "JSON.NUMINCRBY $k ..* $n",
+    "JSON.NUMMULTBY $k ..n $f",
+    "JSON.TOGGLE $k .on",
+    r#"JSON.STRAPPEND $k .text "\"b\"""#,
+    "JSON.ARRAPPEND $k ..* $n",
+    "JSON.ARRINSERT $k ..* $i $o",
+    "JSON.ARRPOP $k ..* $i",
+    "JSON.ARRTRIM $k .list $i $i",
+    "JSON.GET $k",
+];
+
 /// Returns a command line for a randomized test: `template` with its placeholders, such as `$k` for
 /// a key, replaced by values derived from the random numbers `draws`.
 pub fn filled(template: &str, draws: &[u16]) -> String {
@@ -377,7 +398,9 @@ fn check_on(is_replica: bool, templates: &[&[&str]], steps: &[Step]) {
         for (database, words) in propagated {
             replica.database = database;
             let reply = replica.run_words(&words);
-            let refused = reply.starts_with("-ERR") || reply.starts_with("-WRONGTYPE");
+            let refused = reply.starts_with("-ERR")
+                || reply.starts_with("-WRONGTYPE")
+                || reply.starts_with("-Existing");
             assert!(!refused, "{line}: the replica answered {reply} to {words:?}");
         }
         assert_eq!(primary.contents(), replica.contents(), "{line}");
@@ -470,6 +493,11 @@ proptest! {
     #[test]
     fn replay_reproduces_sorted_sets(steps in prop::collection::vec(step(), 1..80)) {
         check(&[SORTED_SETS, PLACES, KEYS, DATABASES], &steps);
+    }
+
+    #[test]
+    fn replay_reproduces_json(steps in prop::collection::vec(step(), 1..80)) {
+        check(&[JSON, JSON, JSON, KEYS, DATABASES], &steps);
     }
 
     #[test]

@@ -1,0 +1,183 @@
+//! What the handlers share: their arguments, and the way to a document and its selected values.
+
+use ringfort_core::command::context::Cx;
+use ringfort_core::command::cost;
+use ringfort_core::keyspace::keys::Keys;
+use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::{CommandResult, Error, ErrorKind};
+use ringfort_resp::text::number::parse_integer;
+use ringfort_sort::ColdSort;
+use ringfort_store::Key;
+
+use crate::document::{BYTES_MAX, Document};
+use crate::draft::{Draft, Edits, TOO_LARGE};
+use crate::float::FloatType;
+use crate::path::{Path, Search, order_of_changes};
+use crate::value::{Change, Node, Value};
+
+pub const NO_KEY: Error =
+    Error::state("ERR could not perform this operation on a key that doesn't exist");
+pub const NO_PATH: Error = Error::state("ERR Path does not exist");
+const OTHER_TYPE: Error = Error::new("Existing key has wrong Redis type");
+
+const PARSE_NS_PER_BYTE: usize = 5;
+
+pub fn no_path_or(problem: &str) -> Error {
+    Error::text(format!("ERR Path does not exist or {problem}")).with_kind(ErrorKind::State)
+}
+
+pub fn expected(kind: &str) -> Error {
+    Error::text(format!("WRONGTYPE wrong type of path value - expected {kind}"))
+}
+
+pub fn text(argument: &[u8]) -> Result<&str, Error> {
+    str::from_utf8(argument).map_err(|_| Error::syntax("Couldn't parse as UTF-8 string"))
+}
+
+pub fn integer(argument: &[u8]) -> Result<i64, Error> {
+    parse_integer(argument).ok_or(Error::syntax("Couldn't parse as integer"))
+}
+
+/// Returns the path at `index`, or the root if there is none.
+pub fn path<'a>(args: &Args<'a>, index: usize) -> Result<Path<'a>, Error> {
+    args.get(index).map_or(Ok(Path::DEFAULT), |it| text(it).map(Path::new))
+}
+
+/// Parses a value that is to be stored.
+pub fn value(argument: &[u8], float_type: Option<FloatType>) -> Result<Value, Error> {
+    if argument.len() > BYTES_MAX {
+        return Err(TOO_LARGE);
+    }
+    // Rounding to a narrow type prints and parses each number.
+    cost::check(argument.len(), if float_type.is_some() { 100 } else { PARSE_NS_PER_BYTE })?;
+    let parsed = crate::parse::parse(text(argument)?, float_type);
+    parsed.map_err(|error| Error::text(error.to_string()).with_kind(ErrorKind::Syntax))
+}
+
+/// Parses any other value. Redis gives only these errors a prefix.
+pub fn operand(argument: &[u8]) -> Result<Value, Error> {
+    text(argument)?;
+    value(argument, None).map_err(|error| match error.kind() {
+        ErrorKind::Syntax => Error::text(format!("ERR {}", error.0)).with_kind(ErrorKind::Syntax),
+        _ => error,
+    })
+}
+
+pub fn search(keys: &Keys) -> Search {
+    Search::new(!keys.caller.is_primary)
+}
+
+pub fn bytes_max(keys: &Keys) -> usize {
+    keys.string_bytes_max().min(BYTES_MAX)
+}
+
+/// Looks up a document for reading.
+pub fn read<'k>(keys: &'k mut Keys, name: &[u8]) -> Result<Option<Node<'k>>, Error> {
+    let key = keys.key(name);
+    let document = keys.read_extension::<Document>(&key).map_err(|_| OTHER_TYPE)?;
+    Ok(document.map(|it| it.root.node()))
+}
+
+/// Returns the values that `path` selects, or `None` if the key is missing.
+pub fn select<'k>(
+    keys: &'k mut Keys,
+    name: &[u8],
+    path: Path,
+) -> Result<Option<Vec<Node<'k>>>, Error> {
+    let mut search = search(keys);
+    read(keys, name)?.map(|root| path.parse()?.nodes(&mut search, root)).transpose()
+}
+
+/// Looks up a document that is about to be changed.
+pub fn write<'k>(keys: &'k mut Keys, key: &Key) -> Result<Option<&'k Value>, Error> {
+    Ok(keys.write_extension::<Document>(key).map_err(|_| OTHER_TYPE)?.map(|it| &it.root))
+}
+
+/// Makes the changes of a draft, and returns whether there were any.
+pub fn commit(keys: &mut Keys, key: &Key, edits: Edits, event: &'static str) -> bool {
+    if edits.is_empty() {
+        return false;
+    }
+    keys.edit_extension_untouched(key, |it: &mut Document| edits.commit(&mut it.root));
+    keys.changed(key, EventClasses::MODULE, event);
+    true
+}
+
+/// Calls `plan` with a draft of the command's document, and then commits and propagates its changes.
+pub fn update<R>(
+    cx: &mut Cx,
+    args: &Args,
+    event: &'static str,
+    plan: impl FnOnce(&mut Draft, &mut Search) -> Result<R, Error>,
+) -> Result<R, Error> {
+    let (key, mut search, bytes_max) =
+        (cx.keys.key(args.at(1)), search(&cx.keys), bytes_max(&cx.keys));
+    let mut draft = Draft::new(write(&mut cx.keys, &key)?.ok_or(NO_KEY)?, bytes_max);
+    let result = plan(&mut draft, &mut search)?;
+    let edits = draft.finish();
+    if commit(&mut cx.keys, &key, edits, event) {
+        cx.keys.propagate_verbatim(args);
+    }
+    Ok(result)
+}
+
+/// A command that changes each selected value of one type.
+pub struct Update<'a> {
+    pub path: Path<'a>,
+    pub event: &'static str,
+    pub applies: fn(Node) -> bool,
+    /// Whether it moves elements, so that the innermost and last values must be changed first.
+    pub moves_elements: bool,
+}
+
+/// The result for each selected value, or `None` for one of another type.
+pub struct Results<R> {
+    pub all: Vec<Option<R>>,
+    /// The index of the value that was changed last.
+    last: Option<usize>,
+}
+
+impl Update<'_> {
+    pub fn run<R>(
+        &self,
+        cx: &mut Cx,
+        args: &Args,
+        mut decide: impl FnMut(Node) -> Result<(Option<Change>, R), Error>,
+    ) -> Result<Results<R>, Error> {
+        update(cx, args, self.event, |draft, search| {
+            let matches = self.path.parse()?.matches(search, draft.original())?;
+            let mut all: Vec<_> = matches.iter().map(|_| None).collect();
+            let mut order: Vec<_> =
+                (0..all.len()).filter(|it| (self.applies)(matches[*it].node)).collect();
+            if self.moves_elements && order.len() > 1 {
+                order.cold_sort_by(|a, b| order_of_changes(&matches[*a].hops, &matches[*b].hops));
+            }
+            for &index in &order {
+                // A path can select a value twice, and the first change may have moved it.
+                let checked =
+                    |node: Node| if (self.applies)(node) { decide(node) } else { Err(NO_PATH) };
+                all[index] = Some(draft.change(&matches[index].hops, checked)?.ok_or(NO_PATH)?);
+            }
+            Ok(Results { all, last: order.last().copied() })
+        })
+    }
+}
+
+impl<R> Results<R> {
+    /// Returns the result that a legacy path reports.
+    pub fn into_last(mut self, problem: &str) -> Result<R, Error> {
+        self.last.and_then(|it| self.all[it].take()).ok_or_else(|| no_path_or(problem))
+    }
+}
+
+impl Results<usize> {
+    pub fn reply(self, cx: &mut Cx, path: Path, problem: &str) -> CommandResult {
+        if path.is_legacy {
+            cx.reply.int(self.into_last(problem)? as i64);
+        } else {
+            super::replies::counts(&mut cx.reply, self.all.into_iter());
+        }
+        Ok(())
+    }
+}

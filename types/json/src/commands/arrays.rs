@@ -1,0 +1,135 @@
+//! The commands that search and change arrays.
+
+use ringfort_core::command::context::Cx;
+use ringfort_core::command::cost;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::{CommandResult, Error};
+
+use super::access::{self, NO_PATH, Update, expected};
+use super::replies::{self, FORMAT_IN_RESP2, Format, Prepared, WRONG_FORMAT};
+use crate::path::Path;
+use crate::print;
+use crate::value::{Change, Node, Number, Value};
+
+const NOT_AN_ARRAY: &str = "not an array";
+
+fn on_arrays<'a>(path: Path<'a>, event: &'static str, moves_elements: bool) -> Update<'a> {
+    Update { path, event, applies: |it| it.is_array(), moves_elements }
+}
+
+fn values(args: Args) -> Result<Vec<Value>, Error> {
+    cost::check(args.bytes() + 30 * args.len(), 5)?;
+    args.iter().map(|it| access::value(it, None)).collect()
+}
+
+/// Counts a negative index from the end, and moves any index into a non-empty array.
+fn clamp(index: i64, len: usize) -> usize {
+    let index = if index < 0 { index.saturating_add(len as i64) } else { index };
+    (index.max(0) as usize).min(len.saturating_sub(1))
+}
+
+pub fn arrappend(cx: &mut Cx, args: &Args) -> CommandResult {
+    let (path, values) = (access::path(args, 2)?, values(args.from(3))?);
+    let results = on_arrays(path, "json.arrappend", false).run(cx, args, |array| {
+        let len = array.len();
+        Ok((Some(Change::Insert(len, values.clone())), len + values.len()))
+    })?;
+    results.reply(cx, path, NOT_AN_ARRAY)
+}
+
+pub fn arrinsert(cx: &mut Cx, args: &Args) -> CommandResult {
+    let (path, index) = (access::path(args, 2)?, access::integer(args.at(3))?);
+    let values = values(args.from(4))?;
+    let results = on_arrays(path, "json.arrinsert", true).run(cx, args, |array| {
+        let len = array.len();
+        let position = usize::try_from(if index < 0 { index + len as i64 } else { index }).ok();
+        let position =
+            position.filter(|it| *it <= len).ok_or(Error::new("ERR index out of bounds"))?;
+        Ok((Some(Change::Insert(position, values.clone())), len + values.len()))
+    })?;
+    results.reply(cx, path, NOT_AN_ARRAY)
+}
+
+pub fn arrtrim(cx: &mut Cx, args: &Args) -> CommandResult {
+    let path = access::path(args, 2)?;
+    let (start, stop) = (access::integer(args.at(3))?, access::integer(args.at(4))?);
+    let results = on_arrays(path, "json.arrtrim", true).run(cx, args, |array| {
+        let len = array.len();
+        let (first, last) = (clamp(start, len), clamp(stop, len));
+        let kept =
+            if len == 0 || start >= len as i64 || first > last { 0..0 } else { first..last + 1 };
+        Ok((Some(Change::Keep(kept.clone())), kept.len()))
+    })?;
+    results.reply(cx, path, NOT_AN_ARRAY)
+}
+
+pub fn arrpop(cx: &mut Cx, args: &Args) -> CommandResult {
+    let has_format = args.len() > 3 && args.is(2, "format");
+    let format = if has_format { Format::parse(args.at(3))? } else { Format::Strings };
+    let path_index = if has_format { 4 } else { 2 };
+    let path = access::path(args, path_index)?;
+    match format {
+        Format::String => return Err(WRONG_FORMAT),
+        _ if has_format && !cx.reply.is_resp3() => return Err(FORMAT_IN_RESP2),
+        Format::Expand | Format::Expand1 if path.is_legacy => {
+            return Err(Error::new("Legacy paths are supported only with FORMAT STRINGS"));
+        }
+        _ => {}
+    }
+    let index = args.get(path_index + 1).and_then(|it| access::integer(it).ok()).unwrap_or(-1);
+    let mut bytes = 0;
+    let results = on_arrays(path, "json.arrpop", true).run(cx, args, |array| {
+        let position = clamp(index, array.len());
+        let Some(item) = array.item(position) else { return Ok((None, None)) };
+        bytes += 2 * item.value.memory_bytes();
+        print::check_reply(bytes)?;
+        Ok((Some(Change::Remove(position)), Some(item.value.to_value())))
+    })?;
+    let write = |reply: &mut ringfort_resp::Reply, value: Option<Value>| {
+        reply.or_null(value, |reply, value| Prepared::plain(value.node(), format).write(reply));
+    };
+    if path.is_legacy {
+        write(&mut cx.reply, results.into_last(NOT_AN_ARRAY)?);
+    } else {
+        cx.reply.array_of(results.all, |reply, it| write(reply, it.flatten()));
+    }
+    Ok(())
+}
+
+pub fn arrindex(cx: &mut Cx, args: &Args) -> CommandResult {
+    let path = access::path(args, 2)?;
+    let bound = |index| args.get(index).map_or(Ok(0), access::integer);
+    let (start, end) = (bound(4)?, bound(5)?);
+    if args.len() > 6 {
+        return Err(Error::arity("json.arrindex"));
+    }
+    let mut search = access::search(&cx.keys);
+    let wanted = access::operand(args.at(3))?;
+    let root = access::read(&mut cx.keys, args.at(1))?.ok_or(NO_PATH)?;
+    let nodes = path.parse()?.nodes(&mut search, root)?;
+    let nodes = if path.is_legacy { nodes.get(..1).ok_or(NO_PATH)? } else { &nodes };
+    print::check_reply(replies::total_bytes(nodes))?;
+    let find = |array: &Node| {
+        let len = array.len();
+        let end = if end <= 0 { end.saturating_add(len as i64).max(0) } else { end };
+        let mut candidates =
+            (clamp(start, len)..end as usize).zip(array.items_from(clamp(start, len)));
+        let found = candidates.find(|(_, it)| it.value.equals(wanted.node(), are_identical));
+        found.map_or(-1, |(position, _)| position as i64)
+    };
+    let mut found = nodes.iter().map(|it| it.is_array().then(|| find(it)));
+    if path.is_legacy {
+        cx.reply.int(found.next().flatten().ok_or_else(|| expected("array"))?);
+    } else {
+        cx.reply.array_of(found, |reply, it| reply.or_null(it, |reply, it| reply.int(it)));
+    }
+    Ok(())
+}
+
+/// An integer differs from the equal float. Redis counts one above `i64::MAX` as a float.
+fn are_identical(one: Number, other: Number) -> bool {
+    match (one, other) {
+        (Number::Integer(_), _) | (_, Number::Integer(_)) => one == other,
+        _ => one.to_float() == other.to_float(),
+    }
+}

@@ -1,0 +1,143 @@
+//! The commands that return values: JSON.GET, JSON.MGET and JSON.RESP.
+
+use std::collections::HashSet;
+
+use ringfort_core::command::context::Cx;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::{CommandResult, Error, ErrorKind};
+
+use super::access::{self, NO_PATH};
+use super::replies::{self, FORMAT_IN_RESP2, Format, Prepared, WRONG_FORMAT, total_bytes};
+use crate::path::{Path, Search};
+use crate::print::{self, Layout, Printer};
+use crate::value::Node;
+
+pub fn get(cx: &mut Cx, args: &Args) -> CommandResult {
+    let (mut paths, mut layout, mut format) = (Vec::new(), Layout::default(), Format::String);
+    let mut words = args.from(2).iter();
+    while let Some(word) = words.next() {
+        let is = |option: &str| word.eq_ignore_ascii_case(option.as_bytes());
+        let mut value = || words.next().ok_or_else(|| Error::arity("json.get"));
+        match () {
+            _ if is("indent") => layout.indent = value()?,
+            _ if is("newline") => layout.newline = value()?,
+            _ if is("space") => layout.space = value()?,
+            _ if is("noescape") => {}
+            _ if is("format") && !cx.reply.is_resp3() && paths.is_empty() => {
+                return Err(FORMAT_IN_RESP2);
+            }
+            _ if is("format") => match Format::parse(value()?)? {
+                Format::Strings => return Err(WRONG_FORMAT),
+                chosen => format = if cx.reply.is_resp3() { chosen } else { Format::String },
+            },
+            _ => paths.push(Path::new(access::text(word)?)),
+        }
+    }
+    let paths = if paths.is_empty() { &[Path::DEFAULT] } else { &paths[..] };
+    let search = &mut access::search(&cx.keys);
+    let Some(root) = access::read(&mut cx.keys, args.at(1))? else {
+        cx.reply.null();
+        return Ok(());
+    };
+    match paths {
+        _ if format != Format::String => {
+            let lists =
+                paths.iter().map(|it| Ok(select_if_valid(search, root, *it)?.unwrap_or_default()));
+            let lists = lists.collect::<Result<Vec<_>, Error>>()?;
+            replies::check_structured(&lists.concat())?;
+            let mut printed_bytes = 0;
+            let mut prepared = Vec::new();
+            for nodes in &lists {
+                let list =
+                    nodes.iter().map(|it| Prepared::new(*it, format, layout, &mut printed_bytes));
+                prepared.push(list.collect::<Result<Vec<_>, _>>()?);
+            }
+            cx.reply.array_of(prepared, |reply, list| {
+                reply.array_of(list, |reply, it| it.write(reply))
+            });
+        }
+        [path] => cx.reply.bulk(&text_of_one(search, root, *path, layout)?),
+        _ => cx.reply.bulk(&text_of_several(search, root, paths, layout)?),
+    }
+    Ok(())
+}
+
+fn text_of_one(
+    search: &mut Search,
+    root: Node,
+    path: Path,
+    layout: Layout,
+) -> Result<Vec<u8>, Error> {
+    let nodes = path.parse()?.nodes(search, root)?;
+    let nodes = if path.is_legacy { nodes.get(..1).ok_or(NO_PATH)? } else { &nodes };
+    let mut printer = Printer::new(layout, total_bytes(nodes))?;
+    if path.is_legacy { printer.value(nodes[0]) } else { printer.array(nodes) }?;
+    Ok(printer.out)
+}
+
+/// Returns an object with a member for each distinct valid path.
+fn text_of_several(
+    search: &mut Search,
+    root: Node,
+    paths: &[Path],
+    layout: Layout,
+) -> Result<Vec<u8>, Error> {
+    let is_legacy = paths.iter().all(|it| it.is_legacy);
+    let (mut members, mut seen) = (Vec::new(), HashSet::new());
+    for path in paths.iter().filter(|it| seen.insert(it.text)) {
+        let Some(mut nodes) = select_if_valid(search, root, *path)? else { continue };
+        if is_legacy {
+            nodes = vec![*nodes.first().ok_or(NO_PATH)?];
+        }
+        members.push((Some(path.text.as_bytes()), nodes));
+    }
+    let mut printer = Printer::new(layout, members.iter().map(|it| total_bytes(&it.1)).sum())?;
+    printer.container(true, members.into_iter(), |printer, nodes| {
+        if is_legacy { printer.value(nodes[0]) } else { printer.array(&nodes) }
+    })?;
+    Ok(printer.out)
+}
+
+fn select_if_valid<'a>(
+    search: &mut Search,
+    root: Node<'a>,
+    path: Path,
+) -> Result<Option<Vec<Node<'a>>>, Error> {
+    match path.parse() {
+        Err(error) if error.kind() == ErrorKind::Syntax => Ok(None),
+        query => query?.nodes(search, root).map(Some),
+    }
+}
+
+pub fn mget(cx: &mut Cx, args: &Args) -> CommandResult {
+    let (path, search) = (access::path(args, args.len() - 1)?, &mut access::search(&cx.keys));
+    let (mut texts, mut bytes) = (Vec::new(), 0);
+    for key in args.first(args.len() - 1).from(1).iter() {
+        let root = access::read(&mut cx.keys, key).unwrap_or(None);
+        let text = match root.map(|root| text_of_one(search, root, path, Layout::default())) {
+            Some(Err(error)) if error == NO_PATH || error.kind() == ErrorKind::Syntax => None,
+            text => text.transpose()?,
+        };
+        bytes += text.as_ref().map_or(0, Vec::len);
+        print::check_reply(bytes)?;
+        texts.push(text);
+    }
+    cx.reply.array_of(texts, |reply, text| reply.or_null(text, |reply, it| reply.bulk(&it)));
+    Ok(())
+}
+
+pub fn resp(cx: &mut Cx, args: &Args) -> CommandResult {
+    let path = access::path(args, 2)?;
+    match access::select(&mut cx.keys, args.at(1), path)? {
+        None => cx.reply.null(),
+        Some(nodes) if path.is_legacy => {
+            replies::check_structured(nodes.get(..1).ok_or(NO_PATH)?)?;
+            replies::structured(&mut cx.reply, nodes[0], false);
+        }
+        Some(nodes) => {
+            replies::check_structured(&nodes)?;
+            cx.reply.array_of(nodes, |reply, node| replies::structured(reply, node, false));
+        }
+    }
+    Ok(())
+}

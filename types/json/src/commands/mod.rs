@@ -1,0 +1,9 @@
+//! The handlers of the `JSON.*` commands.
+
+mod access;
+pub mod arrays;
+pub mod get;
+pub mod inspect;
+mod replies;
+pub mod scalars;
+pub mod set;

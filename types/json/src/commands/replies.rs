@@ -1,0 +1,126 @@
+//! Writes values as RESP types instead of JSON text.
+
+use ringfort_resp::Reply;
+use ringfort_resp::error::{CommandResult, Error};
+
+use crate::print::{self, Layout, Printer};
+use crate::value::{Kind, Node, Number};
+
+/// The argument of FORMAT.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Format {
+    /// One JSON text.
+    String,
+    /// A JSON text for each value.
+    Strings,
+    /// Numbers, booleans and null as RESP types, and other values as JSON text.
+    Expand1,
+    Expand,
+}
+
+pub const WRONG_FORMAT: Error = Error::syntax("ERR wrong reply format");
+pub const FORMAT_IN_RESP2: Error = Error::new("ERR FORMAT argument is not supported on RESP2");
+
+impl Format {
+    pub fn parse(name: &[u8]) -> Result<Format, Error> {
+        match name {
+            b"STRING" => Ok(Format::String),
+            b"STRINGS" => Ok(Format::Strings),
+            b"EXPAND1" => Ok(Format::Expand1),
+            b"EXPAND" => Ok(Format::Expand),
+            _ => Err(WRONG_FORMAT),
+        }
+    }
+}
+
+pub fn total_bytes(nodes: &[Node]) -> usize {
+    nodes.iter().map(|it| it.memory_bytes()).sum()
+}
+
+pub fn counts(reply: &mut Reply, counts: impl ExactSizeIterator<Item = Option<usize>>) {
+    reply.array_of(counts, |reply, count| reply.or_null(count, |reply, it| reply.int(it as i64)));
+}
+
+pub fn number(reply: &mut Reply, number: Number) {
+    match number {
+        Number::Integer(number) => reply.int(number),
+        number => reply.double(number.to_float()),
+    }
+}
+
+/// A value that is ready to be written, so that the reply cannot fail half-way.
+pub enum Prepared<'a> {
+    Text(Vec<u8>),
+    Expanded(Node<'a>),
+}
+
+impl<'a> Prepared<'a> {
+    fn is_expanded(node: Node, format: Format) -> bool {
+        let is_text = matches!(node.kind(), Kind::String(_) | Kind::Array | Kind::Object);
+        format == Format::Expand || format == Format::Expand1 && !is_text
+    }
+
+    /// The caller must have checked the value's size.
+    pub fn plain(node: Node<'a>, format: Format) -> Prepared<'a> {
+        match Prepared::is_expanded(node, format) {
+            true => Prepared::Expanded(node),
+            false => Prepared::Text(print::text(node)),
+        }
+    }
+
+    /// `printed_bytes` counts the text of all values of the reply.
+    pub fn new(
+        node: Node<'a>,
+        format: Format,
+        layout: Layout,
+        printed_bytes: &mut usize,
+    ) -> Result<Prepared<'a>, Error> {
+        if Prepared::is_expanded(node, format) {
+            return Ok(Prepared::Expanded(node));
+        }
+        let mut printer = Printer::new(layout, node.memory_bytes())?;
+        printer.value(node)?;
+        *printed_bytes += printer.out.len();
+        print::check_reply(*printed_bytes)?;
+        Ok(Prepared::Text(printer.out))
+    }
+
+    pub fn write(self, reply: &mut Reply) {
+        match self {
+            Prepared::Text(text) => reply.bulk(&text),
+            Prepared::Expanded(node) => structured(reply, node, true),
+        }
+    }
+}
+
+/// Checks the size of a reply that has these values as RESP types.
+pub fn check_structured(nodes: &[Node]) -> CommandResult {
+    print::check_reply(2 * total_bytes(nodes))
+}
+
+/// Writes a value with RESP3's maps and booleans if `is_native`, and otherwise as JSON.RESP does.
+pub fn structured(reply: &mut Reply, node: Node, is_native: bool) {
+    match node.kind() {
+        Kind::Null => reply.null(),
+        Kind::Boolean(it) if is_native => reply.boolean(it),
+        Kind::Boolean(it) => reply.simple(if it { "true" } else { "false" }),
+        Kind::Number(it) => number(reply, it),
+        Kind::String(text) => reply.bulk(text),
+        Kind::Array | Kind::Object => {
+            match (is_native, node.is_object()) {
+                (true, true) => reply.map(node.len()),
+                (true, false) => reply.array(node.len()),
+                (false, is_object) => {
+                    reply.array(1 + node.len() * (1 + usize::from(is_object)));
+                    reply.simple(if is_object { "{" } else { "[" });
+                }
+            }
+            for item in node.items() {
+                if node.is_object() {
+                    reply.bulk(item.name());
+                }
+                structured(reply, item.value, is_native);
+            }
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! The commands that change numbers, booleans and strings.
+
+use ringfort_core::command::context::Cx;
+use ringfort_core::command::cost;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::{CommandResult, Error};
+
+use super::access::{self, Update, expected};
+use super::replies;
+use crate::draft::TOO_LARGE;
+use crate::print;
+use crate::value::{Change, Kind, Number, Value};
+
+pub fn numincrby(cx: &mut Cx, args: &Args) -> CommandResult {
+    calculate(cx, args, "json.numincrby", i128::checked_add, |a, b| a + b)
+}
+
+pub fn nummultby(cx: &mut Cx, args: &Args) -> CommandResult {
+    calculate(cx, args, "json.nummultby", i128::checked_mul, |a, b| a * b)
+}
+
+pub fn numpowby(cx: &mut Cx, args: &Args) -> CommandResult {
+    calculate(cx, args, "json.numpowby", |a, b| a.checked_pow(b.try_into().ok()?), f64::powf)
+}
+
+fn calculate(
+    cx: &mut Cx,
+    args: &Args,
+    event: &'static str,
+    with_integers: fn(i128, i128) -> Option<i128>,
+    with_floats: fn(f64, f64) -> f64,
+) -> CommandResult {
+    let (path, is_from_primary) = (access::path(args, 2)?, cx.keys.caller.is_primary);
+    // An invalid operand is an error only if there is a number to change.
+    let operand = access::operand(args.at(3)).and_then(|it| match it.node().kind() {
+        Kind::Number(number) => Ok(number),
+        _ => Err(Error::syntax("bad input number")),
+    });
+    let update = Update {
+        path,
+        event,
+        applies: |it| matches!(it.kind(), Kind::Number(_)),
+        moves_elements: false,
+    };
+    let results = update.run(cx, args, |node| {
+        let Kind::Number(old) = node.kind() else { unreachable!("it applies to numbers") };
+        let new = match (old, operand.clone()?) {
+            (Number::Integer(a), Number::Integer(b)) => {
+                let exact = with_integers(a.into(), b.into());
+                let signed = exact.and_then(|it| it.try_into().ok()).map(Number::Integer);
+                // Redis allows this in an array of integers, and its replica must follow.
+                let unsigned = exact.and_then(|it| it.try_into().ok()).filter(|_| is_from_primary);
+                signed
+                    .or(unsigned.map(Number::Unsigned))
+                    .ok_or(Error::new("ERR numeric overflow"))?
+            }
+            (a, b) => match with_floats(a.to_float(), b.to_float()) {
+                number if number.is_finite() => Number::Float(number),
+                _ => return Err(Error::new("ERR result is not a number")),
+            },
+        };
+        Ok((Some(Change::Replace(Value::of(Kind::Number(new)))), new))
+    })?;
+    if cx.reply.is_resp3() {
+        cx.reply.array_of(results.all, |reply, it| reply.or_null(it, replies::number));
+        return Ok(());
+    }
+    let mut text = Vec::new();
+    if path.is_legacy {
+        print::number(&mut text, results.into_last("does not contains a number")?);
+    } else {
+        text.push(b'[');
+        for (index, result) in results.all.into_iter().enumerate() {
+            text.extend_from_slice(if index > 0 { b"," } else { b"" });
+            match result {
+                Some(number) => print::number(&mut text, number),
+                None => text.extend_from_slice(b"null"),
+            }
+        }
+        text.push(b']');
+    }
+    cx.reply.bulk(&text);
+    Ok(())
+}
+
+pub fn toggle(cx: &mut Cx, args: &Args) -> CommandResult {
+    let (path, event) = (access::path(args, 2)?, "json.toggle");
+    let update = Update {
+        path,
+        event,
+        applies: |it| matches!(it.kind(), Kind::Boolean(_)),
+        moves_elements: false,
+    };
+    let results = update.run(cx, args, |node| {
+        let new = node.kind() == Kind::Boolean(false);
+        Ok((Some(Change::Replace(Value::of(Kind::Boolean(new)))), usize::from(new)))
+    })?;
+    if path.is_legacy {
+        cx.reply.text(["false", "true"][results.into_last("not a bool")?]);
+    } else {
+        replies::counts(&mut cx.reply, results.all.into_iter());
+    }
+    Ok(())
+}
+
+pub fn strappend(cx: &mut Cx, args: &Args) -> CommandResult {
+    let (path, suffix) = match args.get(3) {
+        Some(suffix) => (access::path(args, 2)?, suffix),
+        None => (crate::path::Path::DEFAULT, args.at(2)),
+    };
+    let (suffix, bytes_max, event) =
+        (access::operand(suffix), access::bytes_max(&cx.keys), "json.strappend");
+    let update = Update {
+        path,
+        event,
+        applies: |it| matches!(it.kind(), Kind::String(_)),
+        moves_elements: false,
+    };
+    let results = update.run(cx, args, |node| {
+        let suffix = suffix.as_ref().map_err(Error::clone)?.node();
+        let (Kind::String(old), Kind::String(suffix)) = (node.kind(), suffix.kind()) else {
+            return Err(expected("string"));
+        };
+        let len = old.len() + suffix.len();
+        if len > bytes_max {
+            return Err(TOO_LARGE);
+        }
+        cost::check(len, 2)?;
+        Ok((Some(Change::Replace(Value::of(Kind::String(&[old, suffix].concat())))), len))
+    })?;
+    results.reply(cx, path, "not a string")
+}

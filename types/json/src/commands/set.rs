@@ -1,0 +1,364 @@
+//! The commands that store, merge, clear and delete values of any type.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use ringfort_core::command::context::Cx;
+use ringfort_core::command::cost;
+use ringfort_core::keyspace::keys::Keys;
+use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::{CommandResult, Error};
+use ringfort_sort::ColdSort;
+use ringfort_store::Key;
+
+use super::access::{self, NO_PATH};
+use crate::document::Document;
+use crate::draft::{self, CHANGE_NS, Draft, TOO_LARGE};
+use crate::float::FloatType;
+use crate::path::{Addition, Hop, Path, Query, Search, order_of_changes};
+use crate::value::{Change, Kind, Large, Node, Number, Packer, Value};
+
+const NOT_THE_ROOT: Error = Error::state("ERR new objects must be created at the root");
+
+/// NX or XX.
+#[derive(Clone, Copy, PartialEq)]
+enum Condition {
+    Missing,
+    Present,
+}
+
+/// The places that a write goes to.
+enum Targets<'a> {
+    Values(Vec<Vec<Hop<'a>>>),
+    /// The object at these hops gets a new member, unless it has one of that name.
+    Member(Vec<Hop<'a>>, Vec<u8>),
+}
+
+/// Returns the hops to the selected values that are not inside another, in the order of changes.
+fn outermost<'a>(
+    query: &Query,
+    search: &mut Search,
+    root: Node<'a>,
+) -> Result<Vec<Vec<Hop<'a>>>, Error> {
+    let mut all: Vec<_> = query.matches(search, root)?.into_iter().map(|it| it.hops).collect();
+    if all.len() > 1 {
+        cost::check(all.len(), CHANGE_NS)?;
+        // In the reverse order, each value directly precedes those inside it.
+        all.cold_sort_by(|a, b| order_of_changes(b, a));
+        all.dedup_by(|next, kept| next.len() > kept.len() && next.starts_with(kept));
+        all.reverse();
+    }
+    Ok(all)
+}
+
+fn targets<'a>(
+    path: Path,
+    search: &mut Search,
+    root: Node<'a>,
+    condition: Option<Condition>,
+) -> Result<Targets<'a>, Error> {
+    let query = path.parse()?;
+    if condition != Some(Condition::Missing) {
+        let existing = outermost(&query, search, root)?;
+        if !existing.is_empty() || condition.is_some() {
+            return Ok(Targets::Values(existing));
+        }
+    }
+    new_target(query, search, root)
+}
+
+fn new_target<'a>(query: Query, search: &mut Search, root: Node<'a>) -> Result<Targets<'a>, Error> {
+    match query.into_addition().ok_or(Error::new("Err wrong static path"))? {
+        Addition::Member(parent, name) => {
+            if let Some(parent) = parent.matches(search, root)?.pop() {
+                return Ok(Targets::Member(parent.hops, name.as_bytes().to_vec()));
+            }
+        }
+        Addition::Element(query) => {
+            if query.nodes(search, root)?.is_empty() {
+                return Err(Error::new("ERR array index out of range"));
+            }
+        }
+    }
+    Ok(Targets::Values(Vec::new()))
+}
+
+impl Targets<'_> {
+    /// Stores `value` wherever it is not nested too deeply, and returns whether there was such a place.
+    fn store(&self, draft: &mut Draft, value: &Value) -> Result<bool, Error> {
+        let mut try_change = |hops: &[Hop], change: Change| {
+            let made = draft.change(hops, |node| {
+                let is_possible = match &change {
+                    Change::Add(name, _) => node.is_object() && node.member(name).is_none(),
+                    _ => true,
+                };
+                Ok((is_possible.then_some(change), is_possible))
+            });
+            if made == Err(draft::TOO_DEEP) { Ok(false) } else { made.map(|it| it == Some(true)) }
+        };
+        match self {
+            Targets::Member(hops, name) => {
+                try_change(hops, Change::Add(name.clone(), value.clone()))
+            }
+            Targets::Values(all) => all.iter().try_fold(false, |is_stored, hops| {
+                Ok(try_change(hops, Change::Replace(value.clone()))? || is_stored)
+            }),
+        }
+    }
+
+    fn into_owned(self) -> Targets<'static> {
+        let own = |hops: Vec<Hop>| hops.into_iter().map(Hop::into_owned).collect();
+        match self {
+            Targets::Values(all) => Targets::Values(all.into_iter().map(own).collect()),
+            Targets::Member(hops, name) => Targets::Member(own(hops), name),
+        }
+    }
+}
+
+fn create(keys: &mut Keys, key: &Key, root: Value, event: &'static str) {
+    keys.create_extension(key, Box::new(Document { root }));
+    keys.changed(key, EventClasses::MODULE, event);
+}
+
+/// The options of JSON.SET. JSON.MERGE has only FORMAT.
+fn options(args: &Args, is_set: bool) -> Result<(Option<Condition>, Option<FloatType>), Error> {
+    const CONDITIONS: &[(&str, Condition)] =
+        &[("nx", Condition::Missing), ("xx", Condition::Present)];
+    const FLOAT_TYPES: &[(&str, FloatType)] = &[
+        ("bf16", FloatType::Bf16),
+        ("fp16", FloatType::F16),
+        ("fp32", FloatType::F32),
+        ("fp64", FloatType::F64),
+    ];
+    let (mut condition, mut float_type, mut index) = (None, None, 4);
+    while index < args.len() {
+        let name = if is_set { "json.set" } else { "json.merge" };
+        let value = || args.get(index + 1).ok_or_else(|| Error::arity(name));
+        if args.is(index, "format") {
+            match value()? {
+                b"JSON" | b"STRING" => index += 1,
+                b"BSON" => return Err(Error::syntax("ERR FORMAT BSON is not supported")),
+                _ => return Err(Error::syntax("ERR wrong format")),
+            }
+        } else if is_set && args.is(index, "fpha") {
+            value()?;
+            index += 1;
+            float_type = Some(
+                args.choice(index, FLOAT_TYPES).ok_or(Error::syntax("ERR invalid FPHA type"))?,
+            );
+        } else {
+            let is_allowed = is_set && condition.is_none();
+            condition =
+                Some(args.choice(index, CONDITIONS).filter(|_| is_allowed).ok_or(Error::SYNTAX)?);
+        }
+        index += 1;
+    }
+    Ok((condition, float_type))
+}
+
+/// Runs JSON.SET or JSON.MERGE. `plan` returns whether it has stored the value in a document.
+fn store_with(
+    cx: &mut Cx,
+    args: &Args,
+    event: &'static str,
+    plan: impl FnOnce(&mut Draft, &mut Search, Path, Option<Condition>, &Value) -> Result<bool, Error>,
+) -> CommandResult {
+    let (path, (condition, float_type)) =
+        (access::path(args, 2)?, options(args, event == "json.set")?);
+    let key = cx.keys.key(args.at(1));
+    let (mut search, bytes_max) = (access::search(&cx.keys), access::bytes_max(&cx.keys));
+    let root = access::write(&mut cx.keys, &key)?;
+    let value = access::value(args.at(3), float_type)?;
+    let is_stored = match root {
+        Some(root) => {
+            let mut draft = Draft::new(root, bytes_max);
+            let is_stored = plan(&mut draft, &mut search, path, condition, &value)?;
+            let edits = draft.finish();
+            if !access::commit(&mut cx.keys, &key, edits, event) && is_stored {
+                cx.keys.changed(&key, EventClasses::MODULE, event);
+            }
+            is_stored
+        }
+        None if condition == Some(Condition::Present) => false,
+        None if !path.is_root() => return Err(NOT_THE_ROOT),
+        None => {
+            create(&mut cx.keys, &key, value, event);
+            true
+        }
+    };
+    if is_stored {
+        cx.keys.propagate_verbatim(args);
+        cx.reply.ok();
+    } else {
+        cx.reply.null();
+    }
+    Ok(())
+}
+
+pub fn set(cx: &mut Cx, args: &Args) -> CommandResult {
+    store_with(cx, args, "json.set", |draft, search, path, condition, value| {
+        if path.is_root() && condition == Some(Condition::Missing) {
+            return Ok(false);
+        }
+        targets(path, search, draft.original(), condition)?.store(draft, value)
+    })
+}
+
+pub fn merge(cx: &mut Cx, args: &Args) -> CommandResult {
+    store_with(cx, args, "json.merge", |draft, search, path, _, patch| {
+        let (query, root) = (path.parse()?, draft.original());
+        let matches = query.matches(search, root)?;
+        if matches.is_empty() {
+            return new_target(query, search, root)?.store(draft, patch);
+        }
+        let mut is_merged = false;
+        for mut found in matches {
+            if draft::fits(found.hops.len(), &Change::Replace(patch.clone())) {
+                is_merged |= merge_at(draft, &mut found.hops, patch.node())?;
+            }
+        }
+        Ok(is_merged)
+    })
+}
+
+/// Applies a merge patch (RFC 7396). Returns `false` if there is no value at `hops` any more.
+fn merge_at(draft: &mut Draft, hops: &mut Vec<Hop>, patch: Node) -> Result<bool, Error> {
+    let cleaned = |patch| Value::with(|out| without_nulls(out, patch));
+    let is_recursive = draft.change(hops, |node| {
+        let is_recursive = node.is_object() && patch.is_object();
+        Ok(((!is_recursive).then(|| Change::Replace(cleaned(patch))), is_recursive))
+    })?;
+    for item in patch.items().take_while(|_| is_recursive == Some(true)) {
+        let is_nested = draft.change(hops, |object| {
+            Ok(match (object.member(item.name()), item.value.kind()) {
+                (member, Kind::Null) => {
+                    (member.map(|(position, _)| Change::Remove(position)), false)
+                }
+                (None, _) => (Some(Change::Add(item.name().to_vec(), cleaned(item.value))), false),
+                (Some(_), _) => (None, true),
+            })
+        })?;
+        if is_nested == Some(true) {
+            hops.push(Hop::Name(Cow::Owned(item.name().to_vec())));
+            merge_at(draft, hops, item.value)?;
+            hops.pop();
+        }
+    }
+    Ok(is_recursive.is_some())
+}
+
+fn without_nulls(out: &mut Vec<u8>, patch: Node) -> Option<Arc<Large>> {
+    if !patch.is_object() {
+        return Packer::append(out, patch);
+    }
+    let mut packer = Packer::new(out, true);
+    for item in patch.items().filter(|it| it.value.kind() != Kind::Null) {
+        out.extend_from_slice(item.packed_name);
+        let large = without_nulls(out, item.value);
+        packer.end_item(out, large);
+    }
+    packer.finish(out)
+}
+
+/// Evaluates all paths before it changes anything, as Redis does.
+pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
+    let (mut search, bytes_max) = (access::search(&cx.keys), access::bytes_max(&cx.keys));
+    let (mut writes, mut changes, mut added_bytes, mut document_bytes) = (Vec::new(), 0, 0usize, 0);
+    for index in (1..args.len()).step_by(3) {
+        let argument = |offset| args.get(index + offset).ok_or_else(|| Error::arity("json.mset"));
+        let key = cx.keys.key(args.at(index));
+        let root = access::write(&mut cx.keys, &key)?.map(Value::node);
+        let path = Path::new(access::text(argument(1)?)?);
+        let targets = match root {
+            _ if path.is_root() => Targets::Values(vec![Vec::new()]),
+            Some(root) => {
+                document_bytes = root.memory_bytes().max(document_bytes);
+                targets(path, &mut search, root, None)?.into_owned()
+            }
+            None => return Err(NOT_THE_ROOT),
+        };
+        let value = access::value(argument(2)?, None)?;
+        let places = if let Targets::Values(all) = &targets { all.len() } else { 1 };
+        changes += places;
+        added_bytes = added_bytes.saturating_add(places * value.node().memory_bytes());
+        cost::check(changes * CHANGE_NS + added_bytes.saturating_mul(5), 1)?;
+        writes.push((key, targets, value));
+    }
+    // No write may fail once another has been made, so this assumes that all go to one document.
+    if document_bytes > 0 && document_bytes.saturating_add(added_bytes) > bytes_max {
+        return Err(TOO_LARGE);
+    }
+    for (key, targets, value) in writes {
+        let Some(root) = access::write(&mut cx.keys, &key).expect("the type has been checked")
+        else {
+            create(&mut cx.keys, &key, value, "json.mset");
+            continue;
+        };
+        let mut draft = Draft::new(root, usize::MAX);
+        cost::unlimited(|| targets.store(&mut draft, &value)).expect("it has no limits");
+        let edits = draft.finish();
+        access::commit(&mut cx.keys, &key, edits, "json.mset");
+    }
+    cx.keys.propagate_verbatim(args);
+    cx.reply.ok();
+    Ok(())
+}
+
+pub fn del(cx: &mut Cx, args: &Args) -> CommandResult {
+    let (path, key) = (access::path(args, 2)?, cx.keys.key(args.at(1)));
+    let mut search = access::search(&cx.keys);
+    let Some(root) = access::write(&mut cx.keys, &key)? else {
+        cx.reply.int(0);
+        return Ok(());
+    };
+    let mut draft = Draft::new(root, usize::MAX);
+    let (mut deleted, mut is_emptied) = (0, false);
+    for hops in outermost(&path.parse()?, &mut search, root.node())? {
+        let Some((last, parents)) = hops.split_last() else {
+            (deleted, is_emptied) = (1, true);
+            break;
+        };
+        draft.change(parents, |parent| {
+            let position = last.follow(parent).map(|(position, _)| position);
+            deleted += i64::from(position.is_some());
+            is_emptied |= position.is_some() && parents.is_empty() && parent.len() == 1;
+            Ok((position.map(Change::Remove), ()))
+        })?;
+    }
+    let edits = draft.finish();
+    if is_emptied {
+        cx.keys.remove(&key);
+        cx.keys.changed(&key, EventClasses::MODULE, "json.del");
+        // Valkey and older versions of Redis would keep an empty document.
+        cx.keys.propagate_removal(&key, false);
+    } else if access::commit(&mut cx.keys, &key, edits, "json.del") {
+        cx.keys.propagate_verbatim(args);
+    }
+    cx.reply.int(deleted);
+    Ok(())
+}
+
+pub fn clear(cx: &mut Cx, args: &Args) -> CommandResult {
+    if args.len() > 3 {
+        return Err(Error::arity("json.clear"));
+    }
+    let path = access::path(args, 2)?;
+    let cleared = access::update(cx, args, "json.clear", |draft, search| {
+        let mut cleared = 0;
+        for found in path.parse()?.matches(search, draft.original())? {
+            let empty = match found.node.kind() {
+                Kind::Number(number) if number.to_float() != 0.0 => {
+                    Kind::Number(Number::Integer(0))
+                }
+                kind if found.node.items().next().is_some() => kind,
+                _ => continue,
+            };
+            let change = Change::Replace(Value::of(empty));
+            cleared += draft.change(&found.hops, |_| Ok((Some(change), 1)))?.ok_or(NO_PATH)?;
+        }
+        Ok(cleared)
+    })?;
+    cx.reply.int(cleared);
+    Ok(())
+}

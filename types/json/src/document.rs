@@ -1,0 +1,134 @@
+//! A JSON document as the value of a key.
+//!
+//! It is saved as text (version 3), which all versions of Redis and Valkey's module can read.
+
+use std::sync::Arc;
+
+use ringfort_collections::cow::COUNTS_BYTES;
+use ringfort_collections::defrag::Mover;
+use ringfort_store::DropSome;
+use ringfort_store::extension::{
+    ExtensionType, ExtensionValue, Field, Fields, LoadError, Parts, Saved, UNKNOWN_VERSION,
+};
+
+use crate::value::{Items, Large, Value};
+use crate::{cbor, parse, print};
+
+/// A packed string has a 32-bit length. Commands have a lower limit.
+pub const BYTES_MAX: usize = u32::MAX as usize;
+/// A larger document is saved in parts.
+const SAVED_AT_ONCE_BYTES_MAX: usize = 32 << 10;
+
+pub static TYPE: ExtensionType = ExtensionType { name: "ReJSON-RL", version: 3, load };
+
+#[derive(Debug)]
+pub struct Document {
+    pub root: Value,
+}
+
+fn load(version: u16, fields: &mut Fields) -> Result<Box<dyn ExtensionValue>, LoadError> {
+    if !matches!(version, 2..=4) {
+        return Err(UNKNOWN_VERSION);
+    }
+    let bytes = fields.bytes()?;
+    // Version 2 may name an index of an early RediSearch.
+    if version == 2 && fields.integer()? > 0 {
+        fields.bytes()?;
+        fields.bytes()?;
+    }
+    let root = match version {
+        _ if bytes.len() > BYTES_MAX => None,
+        4 => cbor::decode(&bytes),
+        _ => str::from_utf8(&bytes).ok().and_then(|text| parse::parse(text, None).ok()),
+    };
+    Ok(Box::new(Document { root: root.ok_or("a JSON document is invalid")? }))
+}
+
+impl ExtensionValue for Document {
+    fn extension_type(&self) -> &'static ExtensionType {
+        &TYPE
+    }
+
+    fn memory_bytes(&self) -> usize {
+        match &self.root {
+            Value::Packed(bytes) => COUNTS_BYTES + bytes.len(),
+            Value::Large(large) => large.memory_bytes(),
+        }
+    }
+
+    fn duplicate(&self) -> Box<dyn ExtensionValue> {
+        Box::new(Document { root: self.root.clone() })
+    }
+
+    fn defragment(mut self: Box<Self>, mover: &mut Mover) -> Box<dyn ExtensionValue> {
+        match &mut self.root {
+            Value::Packed(bytes) => _ = mover.arc_slice(bytes),
+            Value::Large(large) => Large::defragment(large, mover),
+        }
+        if mover.wants_value(&*self) { Box::new(*self) } else { self }
+    }
+
+    fn save(&self) -> Vec<Saved> {
+        match &self.root {
+            Value::Large(large) if large.memory_bytes() > SAVED_AT_ONCE_BYTES_MAX => {
+                let mut pieces = Pieces(Vec::new());
+                let mut text = Vec::new();
+                pieces.add(large, &mut text);
+                pieces.0.push(Piece { text, items: Arc::default(), is_object: false });
+                vec![Saved::Parts(Box::new(pieces))]
+            }
+            root => vec![Saved::Field(Field::Bytes(print::text(root.node())))],
+        }
+    }
+}
+
+impl DropSome for Document {
+    fn drop_some(&mut self, budget: usize) -> bool {
+        let Value::Large(root) = &mut self.root else { return false };
+        Large::drop_some(root, &mut { budget })
+    }
+}
+
+/// The text of a document, as its runs with the punctuation and names between them.
+struct Pieces(Vec<Piece>);
+
+struct Piece {
+    /// What comes before the items.
+    text: Vec<u8>,
+    items: Arc<[u8]>,
+    is_object: bool,
+}
+
+impl Pieces {
+    /// `text` collects what the next piece starts with.
+    fn add(&mut self, large: &Large, text: &mut Vec<u8>) {
+        let is_object = large.is_object();
+        let [open, close] = print::brackets(is_object);
+        text.push(open);
+        for (index, run) in large.runs().iter().enumerate() {
+            if index > 0 {
+                text.push(b',');
+            }
+            if let Some(child) = &run.child {
+                print::name(text, &run.bytes);
+                self.add(child, text);
+            } else {
+                self.0.push(Piece {
+                    text: std::mem::take(text),
+                    items: run.bytes.clone(),
+                    is_object,
+                });
+            }
+        }
+        text.push(close);
+    }
+}
+
+impl Parts for Pieces {
+    fn write(&self, index: usize, out: &mut Vec<u8>) -> bool {
+        let Some(piece) = self.0.get(index) else { return false };
+        out.extend_from_slice(&piece.text);
+        print::items(out, Items::packed(&piece.items, piece.is_object));
+        true
+    }
+}

@@ -1,0 +1,116 @@
+//! The changes of one command to a document, which take effect together or not at all.
+//!
+//! One change, which is the usual case, is kept until the end and then made in place. More are made
+//! on a copy that shares everything else with the document.
+
+use ringfort_core::command::cost;
+use ringfort_resp::error::Error;
+
+use crate::path::Hop;
+use crate::value::{Change, DEPTH_MAX, Node, Value};
+
+pub const TOO_LARGE: Error =
+    Error::state("ERR JSON document exceeds maximum allowed size (proto-max-bulk-len)");
+pub const TOO_DEEP: Error = Error::new("ERR recursion limit exceeded");
+
+/// The time to rewrite a run.
+pub const CHANGE_NS: usize = 1500;
+const FREED_BYTES_PER_NS: usize = 32;
+
+pub struct Draft<'a> {
+    original: &'a Value,
+    edits: Edits,
+    bytes_max: usize,
+    spent_ns: usize,
+}
+
+/// The outcome of a draft.
+#[derive(Default)]
+pub struct Edits {
+    copy: Option<Value>,
+    /// The last change, with the positions that lead to its value.
+    pending: Option<(Vec<usize>, Change)>,
+}
+
+impl Edits {
+    pub fn is_empty(&self) -> bool {
+        self.copy.is_none() && self.pending.is_none()
+    }
+
+    /// `root` must be the draft's original.
+    pub fn commit(self, root: &mut Value) {
+        if let Some(copy) = self.copy {
+            *root = copy;
+        }
+        if let Some((path, change)) = self.pending {
+            root.apply(&path, change);
+        }
+    }
+}
+
+/// Whether `change` keeps within the limit of nesting, at the end of so many `hops`.
+pub fn fits(hops: usize, change: &Change) -> bool {
+    let above = hops + usize::from(!matches!(change, Change::Replace(_)));
+    // The parser has checked a value that becomes the root.
+    above == 0 || change.values().iter().all(|it| above + it.node().depth() <= DEPTH_MAX)
+}
+
+impl<'a> Draft<'a> {
+    pub fn new(original: &'a Value, bytes_max: usize) -> Draft<'a> {
+        Draft { original, edits: Edits::default(), bytes_max, spent_ns: 0 }
+    }
+
+    /// Returns the document as it was before any change.
+    pub fn original(&self) -> Node<'a> {
+        self.original.node()
+    }
+
+    pub fn finish(self) -> Edits {
+        self.edits
+    }
+
+    /// Calls `decide` with the value that `hops` now lead to, and records the change that it returns.
+    /// Returns `None` if there is no such value any more.
+    pub fn change<R>(
+        &mut self,
+        hops: &[Hop],
+        decide: impl FnOnce(Node) -> Result<(Option<Change>, R), Error>,
+    ) -> Result<Option<R>, Error> {
+        let Edits { copy, pending } = &mut self.edits;
+        if let Some((path, change)) = pending.take() {
+            copy.get_or_insert_with(|| self.original.clone()).apply(&path, change);
+        }
+        let root = copy.as_ref().unwrap_or(self.original).node();
+        let (mut node, mut path) = (root, Vec::with_capacity(hops.len()));
+        for hop in hops {
+            let Some((position, child)) = hop.follow(node) else { return Ok(None) };
+            path.push(position);
+            node = child;
+        }
+        let (change, result) = decide(node)?;
+        self.spent_ns += CHANGE_NS;
+        if let Some(change) = change {
+            if !fits(hops.len(), &change) {
+                return Err(TOO_DEEP);
+            }
+            let added: usize = change.values().iter().map(|it| it.node().memory_bytes()).sum();
+            let replaced = if let Change::Replace(_) = change { node.memory_bytes() } else { 0 };
+            if added > replaced && root.memory_bytes() + added - replaced > self.bytes_max {
+                return Err(TOO_LARGE);
+            }
+            let dropped = match &change {
+                Change::Remove(position) => {
+                    node.item(*position).map_or(0, |it| it.value.memory_bytes())
+                }
+                Change::Keep(range) => {
+                    node.memory_bytes() / node.len().max(1) * (node.len() - range.len())
+                }
+                _ => replaced,
+            };
+            self.spent_ns += added + dropped / FREED_BYTES_PER_NS;
+            *pending = Some((path, change));
+        }
+        cost::check(self.spent_ns, 1)?;
+        Ok(Some(result))
+    }
+}

@@ -1,0 +1,123 @@
+//! Builds a value from JSON text, which `serde_json` parses.
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+
+use crate::float::FloatType;
+use crate::value::{Kind, Large, Number, Packer, Value, packed};
+
+/// Parses less than 4 GiB of text. Arrays of numbers are rounded to `float_type`.
+pub fn parse(text: &str, float_type: Option<FloatType>) -> serde_json::Result<Value> {
+    let mut parser = serde_json::Deserializer::from_str(text);
+    let value = Value::build(|out| Seed { out, float_type }.deserialize(&mut parser))?;
+    parser.end()?;
+    Ok(value)
+}
+
+/// Appends a packed value to `out`, or returns a large one.
+struct Seed<'a> {
+    out: &'a mut Vec<u8>,
+    float_type: Option<FloatType>,
+}
+
+type Built<E> = Result<Option<Arc<Large>>, E>;
+
+impl Seed<'_> {
+    #[inline]
+    fn nested(&mut self) -> Seed<'_> {
+        Seed { out: self.out, float_type: self.float_type }
+    }
+
+    #[inline]
+    fn scalar<E>(self, kind: Kind) -> Built<E> {
+        packed::push(self.out, kind);
+        Ok(None)
+    }
+
+    /// Rounds the value at `start` if it is a number, and returns whether it is.
+    fn narrow<E: de::Error>(&mut self, start: usize, float_type: FloatType) -> Result<bool, E> {
+        let value = Some(&self.out[start..]).filter(|it| !it.is_empty());
+        let Some(Kind::Number(number)) = value.map(packed::kind) else { return Ok(false) };
+        let Some(number) = float_type.narrow(number.to_float()) else {
+            let name = format!("{float_type:?}").to_uppercase();
+            return Err(E::custom(format_args!("value out of range for {name}")));
+        };
+        self.out.truncate(start);
+        packed::push(self.out, Kind::Number(Number::Float(number)));
+        Ok(true)
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Seed<'_> {
+    type Value = Option<Arc<Large>>;
+
+    #[inline]
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Built<D::Error> {
+        parser.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Seed<'_> {
+    type Value = Option<Arc<Large>>;
+
+    fn expecting(&self, out: &mut fmt::Formatter) -> fmt::Result {
+        out.write_str("a JSON value")
+    }
+
+    fn visit_unit<E>(self) -> Built<E> {
+        self.scalar(Kind::Null)
+    }
+
+    fn visit_bool<E>(self, is_true: bool) -> Built<E> {
+        self.scalar(Kind::Boolean(is_true))
+    }
+
+    fn visit_i64<E>(self, number: i64) -> Built<E> {
+        self.scalar(Kind::Number(Number::Integer(number)))
+    }
+
+    fn visit_u64<E>(self, number: u64) -> Built<E> {
+        self.scalar(Kind::Number(Number::unsigned(number)))
+    }
+
+    fn visit_f64<E>(self, number: f64) -> Built<E> {
+        self.scalar(Kind::Number(Number::Float(number)))
+    }
+
+    fn visit_str<E>(self, text: &str) -> Built<E> {
+        self.scalar(Kind::String(text.as_bytes()))
+    }
+
+    /// Only a string without escapes can be borrowed from the text.
+    #[inline]
+    fn visit_borrowed_str<E>(self, text: &'de str) -> Built<E> {
+        packed::push_string(self.out, text.as_bytes(), true);
+        Ok(None)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut elements: A) -> Built<A::Error> {
+        let mut packer = Packer::new(self.out, false);
+        let (mut start, mut float_type) = (self.out.len(), self.float_type);
+        while let Some(large) = elements.next_element_seed(self.nested())? {
+            if let Some(narrow_type) = float_type
+                && !self.narrow(start, narrow_type)?
+            {
+                float_type = None;
+            }
+            packer.end_item(self.out, large);
+            start = self.out.len();
+        }
+        Ok(packer.finish(self.out))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut members: A) -> Built<A::Error> {
+        let mut packer = Packer::new(self.out, true);
+        while members.next_key_seed(self.nested())?.is_some() {
+            let large = members.next_value_seed(self.nested())?;
+            packer.end_item(self.out, large);
+        }
+        Ok(packer.finish_merging_names(self.out))
+    }
+}

@@ -1,0 +1,97 @@
+//! JSONPath in Redis's dialect, and the older paths that do not start with `$`.
+
+mod filter;
+mod parse;
+mod regex;
+mod search;
+mod steps;
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+
+use ringfort_resp::error::Error;
+
+pub use search::{Hop, Match, Search};
+use steps::Step;
+
+use crate::value::Node;
+
+/// The text of a path. It is parsed when it is first needed, so a missing key is reported first.
+#[derive(Clone, Copy)]
+pub struct Path<'a> {
+    pub text: &'a str,
+    /// A legacy path stands for one value, where a JSONPath stands for a list.
+    pub is_legacy: bool,
+}
+
+/// A parsed path.
+pub struct Query<'a>(Vec<Step<'a>>);
+
+/// Where JSON.SET may add a value that does not exist yet.
+pub enum Addition<'a> {
+    /// In the object that the query selects.
+    Member(Query<'a>, Cow<'a, str>),
+    /// Nowhere, since the path ends with an index.
+    Element(Query<'a>),
+}
+
+impl<'a> Path<'a> {
+    pub const DEFAULT: Path<'static> = Path { text: ".", is_legacy: true };
+
+    pub fn new(text: &'a str) -> Path<'a> {
+        Path { text, is_legacy: !matches!(text.as_bytes(), [b'$'] | [b'$', b'.' | b'[', ..]) }
+    }
+
+    pub fn is_root(self) -> bool {
+        matches!(self.text, "$" | ".")
+    }
+
+    pub fn parse(self) -> Result<Query<'a>, Error> {
+        Ok(Query(if self.is_root() {
+            Vec::new()
+        } else {
+            parse::steps(self.text, self.is_legacy)?
+        }))
+    }
+}
+
+impl<'p> Query<'p> {
+    pub fn nodes<'a>(&self, search: &mut Search, root: Node<'a>) -> Result<Vec<Node<'a>>, Error> {
+        search.nodes(&self.0, root)
+    }
+
+    pub fn matches<'a>(
+        &self,
+        search: &mut Search,
+        root: Node<'a>,
+    ) -> Result<Vec<Match<'a>>, Error> {
+        search.matches(&self.0, root)
+    }
+
+    /// Returns `None` unless each step is one name or index.
+    pub fn into_addition(mut self) -> Option<Addition<'p>> {
+        if !self.0.iter().all(|it| matches!(it, Step::Name(_) | Step::Index(_))) {
+            return None;
+        }
+        Some(match self.0.pop_if(|it| matches!(it, Step::Name(_))) {
+            Some(Step::Name(name)) => Addition::Member(self, name),
+            _ => Addition::Element(self),
+        })
+    }
+}
+
+/// The order in which Redis changes values: names ascending, then numbers descending, and a value
+/// before its container. Removing an element then moves none that is still to be changed.
+pub fn order_of_changes(one: &[Hop], other: &[Hop]) -> Ordering {
+    fn rank<'a>(hop: &'a Hop) -> (Option<std::cmp::Reverse<usize>>, &'a [u8]) {
+        match hop {
+            Hop::Index(index) => (Some(std::cmp::Reverse(*index)), &[]),
+            Hop::Name(name) => {
+                let number = str::from_utf8(name).ok().and_then(|it| it.parse().ok());
+                (number.map(std::cmp::Reverse), name)
+            }
+        }
+    }
+    let mut orders = one.iter().zip(other).map(|(one, other)| rank(one).cmp(&rank(other)));
+    orders.find(|it| it.is_ne()).unwrap_or(other.len().cmp(&one.len()))
+}

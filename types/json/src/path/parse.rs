@@ -1,0 +1,254 @@
+//! Parses a path by recursive descent. Spaces may stand between any two tokens.
+
+use std::borrow::Cow;
+
+use ringfort_core::command::cost;
+use ringfort_resp::error::{Error, ErrorKind};
+
+use super::steps::{Condition, Filter, Operator, Step, Term};
+use crate::value::Number;
+
+/// These bound the stack of the parser and of the search.
+const FILTERS_NESTED_MAX: usize = 6;
+const PARENTHESES_NESTED_MAX: usize = 100;
+/// A parsed path takes up to 50 times the memory of its text.
+const PATH_BYTES_MAX: usize = 1 << 20;
+
+const OPERATORS: [(&str, Operator); 7] = [
+    (">=", Operator::GreaterOrEqual),
+    (">", Operator::Greater),
+    ("<=", Operator::LessOrEqual),
+    ("<", Operator::Less),
+    ("==", Operator::Equal),
+    ("!=", Operator::NotEqual),
+    ("=~", Operator::Matches),
+];
+
+pub fn steps(text: &str, is_legacy: bool) -> Result<Vec<Step<'_>>, Error> {
+    let rest = if is_legacy { text } else { &text[1..] };
+    let mut parser = Parser { text, rest, filters: 0, parentheses: 0 };
+    if text.len() > PATH_BYTES_MAX {
+        return parser.fail("a path of at most 1 MiB");
+    }
+    cost::check(text.len(), cost::SCAN)?;
+    let mut steps = Vec::new();
+    if is_legacy && !text.starts_with('.') {
+        steps.push(parser.selector()?);
+    }
+    let steps = parser.steps(steps)?;
+    if parser.rest.is_empty() { Ok(steps) } else { parser.fail("`.`, `[` or the end of the path") }
+}
+
+struct Parser<'a> {
+    text: &'a str,
+    rest: &'a str,
+    filters: usize,
+    parentheses: usize,
+}
+
+impl<'a> Parser<'a> {
+    #[cold]
+    fn fail<T>(&self, expected: &str) -> Result<T, Error> {
+        let position = self.text.len() - self.rest.len();
+        let text = format!("Error occurred at position {position}, expected {expected}");
+        Err(Error::text(text).with_kind(ErrorKind::Syntax))
+    }
+
+    #[inline]
+    fn skip_spaces(&mut self) {
+        self.take_while(|it| it == b' ');
+    }
+
+    /// `accepts` must treat all bytes above 127 alike.
+    #[inline]
+    fn take_while(&mut self, accepts: impl Fn(u8) -> bool) -> &'a str {
+        let (taken, rest) =
+            self.rest.split_at(self.rest.bytes().take_while(|it| accepts(*it)).count());
+        self.rest = rest;
+        taken
+    }
+
+    #[inline]
+    fn eat(&mut self, token: &str) -> bool {
+        self.skip_spaces();
+        self.rest.strip_prefix(token).map(|rest| self.rest = rest).is_some()
+    }
+
+    fn expect(&mut self, token: &str) -> Result<(), Error> {
+        if self.eat(token) { Ok(()) } else { self.fail(&format!("`{token}`")) }
+    }
+
+    fn steps(&mut self, mut steps: Vec<Step<'a>>) -> Result<Vec<Step<'a>>, Error> {
+        loop {
+            if self.eat("..") {
+                steps.push(Step::Descend);
+            } else if !self.eat(".") && !self.rest.starts_with('[') {
+                return Ok(steps);
+            }
+            steps.push(self.selector()?);
+        }
+    }
+
+    fn bare_selector(&mut self) -> Option<Step<'a>> {
+        self.skip_spaces();
+        let name = self.take_while(|it| it.is_ascii_alphanumeric() || b"-_`~+#%$^/:".contains(&it));
+        if name.is_empty() {
+            self.eat("*").then_some(Step::All)
+        } else {
+            Some(Step::Name(name.into()))
+        }
+    }
+
+    fn selector(&mut self) -> Result<Step<'a>, Error> {
+        if let Some(step) = self.bare_selector() {
+            return Ok(step);
+        }
+        if !self.eat("[") {
+            return self.fail("a name, `*` or `[`");
+        }
+        let step = self.bracketed()?;
+        self.expect("]")?;
+        Ok(step)
+    }
+
+    fn bracketed(&mut self) -> Result<Step<'a>, Error> {
+        if self.eat("*") {
+            return Ok(Step::All);
+        }
+        if self.eat("?") {
+            self.filters += 1;
+            if self.filters > FILTERS_NESTED_MAX {
+                return self.fail("at most 6 nested filters");
+            }
+            let filter = self.filter()?;
+            self.filters -= 1;
+            return Ok(Step::Filter(filter));
+        }
+        let index = self.index();
+        if self.eat(":") {
+            let (start, end) = (index.unwrap_or(0), self.index().unwrap_or(i64::MAX));
+            return match if self.eat(":") { self.index().unwrap_or(1) } else { 1 } {
+                stride @ 1.. => Ok(Step::Slice { start, end, stride: stride as usize }),
+                _ => self.fail("a positive step"),
+            };
+        }
+        let first = match index {
+            Some(index) => Step::Index(index),
+            None => Step::Name(self.string("an index, a string, `*` or `?`")?),
+        };
+        if !self.eat(",") {
+            return Ok(first);
+        }
+        let mut union = vec![first];
+        loop {
+            union.push(match index.and_then(|_| self.index()) {
+                Some(index) => Step::Index(index),
+                None if index.is_some() => return self.fail("an index"),
+                None => Step::Name(self.string("a string")?),
+            });
+            if !self.eat(",") {
+                return Ok(Step::Union(union));
+            }
+        }
+    }
+
+    /// Takes an integer without leading zeros.
+    fn integer(&mut self) -> Option<&'a str> {
+        self.skip_spaces();
+        let sign = usize::from(self.rest.starts_with('-'));
+        let digits = match self.rest.as_bytes().get(sign)? {
+            b'0' => 1,
+            b'1'..=b'9' => self.rest[sign..].bytes().take_while(u8::is_ascii_digit).count(),
+            _ => return None,
+        };
+        let (integer, rest) = self.rest.split_at(sign + digits);
+        self.rest = rest;
+        Some(integer)
+    }
+
+    fn index(&mut self) -> Option<i64> {
+        let text = self.integer()?;
+        Some(text.parse().unwrap_or(if text.starts_with('-') { i64::MIN } else { i64::MAX }))
+    }
+
+    fn string(&mut self, expected: &str) -> Result<Cow<'a, str>, Error> {
+        let Some(quote) = ["'", "\""].into_iter().find(|it| self.eat(it)) else {
+            return self.fail(expected);
+        };
+        // Redis drops spaces even here.
+        self.skip_spaces();
+        let start = self.rest;
+        loop {
+            self.take_while(|it| it != b'\\' && it != quote.as_bytes()[0]);
+            match self.rest.strip_prefix('\\') {
+                Some(rest) if rest.starts_with(quote) || rest.starts_with('\\') => {
+                    self.rest = &rest[1..]
+                }
+                _ => break,
+            }
+        }
+        let text = &start[..start.len() - self.rest.len()];
+        self.expect(quote)?;
+        if !text.contains(['\'', '"', '\\']) {
+            return Ok(text.into());
+        }
+        Ok(text.replace(r"\\", r"\").replace(&format!(r"\{quote}"), quote).into())
+    }
+
+    fn filter(&mut self) -> Result<Filter<'a>, Error> {
+        let (mut alternatives, mut conditions) = (Vec::new(), Vec::new());
+        loop {
+            conditions.push(self.condition()?);
+            if !self.eat("&&") {
+                alternatives.push(std::mem::take(&mut conditions));
+                if !self.eat("||") {
+                    return Ok(alternatives);
+                }
+            }
+        }
+    }
+
+    fn condition(&mut self) -> Result<Condition<'a>, Error> {
+        if self.eat("(") {
+            self.parentheses += 1;
+            if self.parentheses > PARENTHESES_NESTED_MAX {
+                return self.fail("at most 100 nested parentheses");
+            }
+            let group = self.filter()?;
+            self.parentheses -= 1;
+            self.expect(")")?;
+            return Ok(Condition::Group(group));
+        }
+        let left = self.term()?;
+        Ok(match OPERATORS.into_iter().find(|(token, _)| self.eat(token)) {
+            Some((_, operator)) => Condition::Compare(left, operator, self.term()?),
+            None => Condition::Exists(left),
+        })
+    }
+
+    fn term(&mut self) -> Result<Term<'a>, Error> {
+        let is_relative = self.eat("@");
+        if is_relative || self.eat("$") {
+            let first = self.bare_selector();
+            let steps = self.steps(first.into_iter().collect())?;
+            return Ok(if is_relative { Term::Relative(steps) } else { Term::Absolute(steps) });
+        }
+        let start = self.rest;
+        if self.integer().is_some() {
+            if let [b'.', b'0'..=b'9', ..] = self.rest.as_bytes() {
+                self.rest = self.rest[1..].trim_start_matches(|it: char| it.is_ascii_digit());
+            }
+            let text = &start[..start.len() - self.rest.len()];
+            let float = || Number::Float(text.parse().expect("digits are a float"));
+            return Ok(Term::Number(text.parse().map_or_else(|_| float(), Number::Integer)));
+        }
+        let words =
+            [("true", Term::Boolean(true)), ("false", Term::Boolean(false)), ("null", Term::Null)];
+        match words.into_iter().find(|(word, _)| self.eat(word)) {
+            Some((_, term)) => Ok(term),
+            None => self
+                .string("a path, a number, a string, `true`, `false` or `null`")
+                .map(Term::String),
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! The regular expressions of one command, each compiled once.
+//!
+//! Matching takes time in proportion to the text and to the pattern with its repetitions written
+//! out, so the work is known in advance.
+
+use std::collections::BTreeMap;
+
+use regex_automata::meta::Regex;
+use regex_syntax::hir::{Class, Hir, HirKind};
+use ringfort_resp::error::{CommandResult, Error};
+
+/// The work to parse one byte of a pattern, which may name a large Unicode class.
+const PARSE_WORK: usize = 200;
+/// The work to compile a byte of a literal, or a range of a class.
+const COMPILE_WORK: usize = 50;
+
+/// An invalid pattern matches nothing, as in Redis. A valid one comes with its number of states.
+#[derive(Default)]
+pub struct Regexes(BTreeMap<Vec<u8>, Option<(Regex, usize)>>);
+
+impl Regexes {
+    pub fn is_match(
+        &mut self,
+        pattern: &[u8],
+        text: &[u8],
+        mut spend: impl FnMut(usize) -> CommandResult,
+    ) -> Result<bool, Error> {
+        if !self.0.contains_key(pattern) {
+            spend(PARSE_WORK * (1 + pattern.len()))?;
+            let parsed = str::from_utf8(pattern).ok().and_then(|it| regex_syntax::parse(it).ok());
+            let ranges = |class: &Class| match class {
+                Class::Unicode(class) => class.ranges().len(),
+                Class::Bytes(class) => class.ranges().len(),
+            };
+            spend(parsed.as_ref().map_or(0, |it| size(it, &ranges)).saturating_mul(COMPILE_WORK))?;
+            let compile =
+                |it: Hir| Some((Regex::builder().build_from_hir(&it).ok()?, size(&it, &|_| 1)));
+            self.0.insert(pattern.to_vec(), parsed.and_then(compile));
+        }
+        let Some((regex, states)) = &self.0[pattern] else { return Ok(false) };
+        spend((1 + text.len()).saturating_mul(1 + states / 8))?;
+        Ok(regex.is_match(text))
+    }
+}
+
+fn size(pattern: &Hir, class_size: &impl Fn(&Class) -> usize) -> usize {
+    let parts = pattern.kind().subs().iter().map(|it| size(it, class_size));
+    let parts = parts.fold(1, usize::saturating_add);
+    match pattern.kind() {
+        HirKind::Literal(literal) => literal.0.len(),
+        HirKind::Class(class) => class_size(class),
+        HirKind::Repetition(it) => parts.saturating_mul(it.max.unwrap_or(it.min).max(1) as usize),
+        _ => parts,
+    }
+}

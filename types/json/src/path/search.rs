@@ -1,0 +1,228 @@
+//! Finds the values that a path selects, within a budget.
+
+use std::borrow::Cow;
+
+use ringfort_core::command::cost;
+use ringfort_resp::error::{CommandResult, Error};
+
+use super::filter::{self, Context};
+use super::regex::Regexes;
+use super::steps::Step;
+use crate::value::{Item, Node};
+
+/// The work that one command may spend on paths. A unit is about one visited value.
+const WORK_MAX: usize = 20_000_000;
+const UNIT_NS: usize = 25;
+/// A match takes memory, so it counts for more than its time.
+const MATCH_WORK: usize = 4;
+
+pub const TOO_COSTLY: Error = Error::state("ERR the JSONPath takes too much work on this document");
+
+/// One step from a container to an item. Unlike a position, a name stays valid through changes.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Hop<'a> {
+    Index(usize),
+    Name(Cow<'a, [u8]>),
+}
+
+impl Hop<'_> {
+    /// Returns the position and the value of the item.
+    pub fn follow<'n>(&self, node: Node<'n>) -> Option<(usize, Node<'n>)> {
+        match self {
+            Hop::Index(index) if node.is_array() => Some((*index, node.item(*index)?.value)),
+            Hop::Index(_) => None,
+            Hop::Name(name) => node.member(name),
+        }
+    }
+
+    pub fn into_owned(self) -> Hop<'static> {
+        match self {
+            Hop::Index(index) => Hop::Index(index),
+            Hop::Name(name) => Hop::Name(name.into_owned().into()),
+        }
+    }
+}
+
+pub struct Match<'a> {
+    pub node: Node<'a>,
+    pub hops: Vec<Hop<'a>>,
+}
+
+/// The searches of one command.
+pub struct Search {
+    work: usize,
+    /// Up to here, the work needs no check.
+    unchecked_max: usize,
+    is_limited: bool,
+    regexes: Regexes,
+}
+
+/// The way from the root to a value, as a list on the stack.
+struct Trail<'t, 'a> {
+    parent: Option<&'t Trail<'t, 'a>>,
+    position: usize,
+    container: Node<'a>,
+}
+
+struct Walk<'s, 'a> {
+    search: &'s mut Search,
+    root: Node<'a>,
+    nodes: Vec<Node<'a>>,
+    /// The hops to each of the nodes, if they are wanted.
+    hops: Option<Vec<Vec<Hop<'a>>>>,
+}
+
+impl Search {
+    /// A replica must not refuse what its primary has run, so its searches are not limited.
+    pub fn new(is_limited: bool) -> Search {
+        let unchecked_max = cost::steps_max(UNIT_NS).min(WORK_MAX);
+        Search { work: 0, unchecked_max, is_limited, regexes: Regexes::default() }
+    }
+
+    #[inline]
+    fn spend(&mut self, work: usize) -> CommandResult {
+        self.work = self.work.saturating_add(work);
+        if self.work <= self.unchecked_max {
+            return Ok(());
+        }
+        if self.is_limited && self.work > WORK_MAX {
+            return Err(TOO_COSTLY);
+        }
+        cost::check(self.work, UNIT_NS)
+    }
+
+    pub(super) fn nodes<'a>(
+        &mut self,
+        steps: &[Step],
+        root: Node<'a>,
+    ) -> Result<Vec<Node<'a>>, Error> {
+        let mut walk = Walk { search: self, root, nodes: Vec::new(), hops: None };
+        walk.steps(steps, root, None)?;
+        Ok(walk.nodes)
+    }
+
+    pub(super) fn matches<'a>(
+        &mut self,
+        steps: &[Step],
+        root: Node<'a>,
+    ) -> Result<Vec<Match<'a>>, Error> {
+        let mut walk = Walk { search: self, root, nodes: Vec::new(), hops: Some(Vec::new()) };
+        walk.steps(steps, root, None)?;
+        let found = walk.nodes.into_iter().zip(walk.hops.unwrap_or_default());
+        Ok(found.map(|(node, hops)| Match { node, hops }).collect())
+    }
+}
+
+impl<'a> Context<'a> for Walk<'_, 'a> {
+    fn select(&mut self, steps: &[Step], start: Option<Node<'a>>) -> Result<Vec<Node<'a>>, Error> {
+        self.search.nodes(steps, start.unwrap_or(self.root))
+    }
+
+    fn spend(&mut self, work: usize) -> CommandResult {
+        self.search.spend(work)
+    }
+
+    fn is_match(&mut self, pattern: &[u8], text: &[u8]) -> Result<bool, Error> {
+        let mut regexes = std::mem::take(&mut self.search.regexes);
+        let is_match = regexes.is_match(pattern, text, |work| self.search.spend(work));
+        self.search.regexes = regexes;
+        is_match
+    }
+}
+
+impl<'a> Walk<'_, 'a> {
+    fn steps(
+        &mut self,
+        steps: &[Step],
+        node: Node<'a>,
+        trail: Option<&Trail<'_, 'a>>,
+    ) -> CommandResult {
+        let Some((step, rest)) = steps.split_first() else { return self.found(node, trail) };
+        self.step(step, steps, rest, node, trail)
+    }
+
+    /// `rest` is `steps` without its first, which is `step` or a union with it.
+    fn step(
+        &mut self,
+        step: &Step,
+        steps: &[Step],
+        rest: &[Step],
+        node: Node<'a>,
+        parent: Option<&Trail<'_, 'a>>,
+    ) -> CommandResult {
+        let enter = |walk: &mut Self, steps: &[Step], position, child| {
+            walk.steps(steps, child, Some(&Trail { parent, position, container: node }))
+        };
+        let from_start = |index: i64| match usize::try_from(index) {
+            Ok(index) => index,
+            Err(_) => node.len().saturating_sub(index.unsigned_abs() as usize),
+        };
+        // Finding an item scans up to one run.
+        let scan_work = node.memory_bytes().min(1024) / 64;
+        self.search.spend(1)?;
+        match step {
+            Step::Name(name) if node.is_object() => {
+                self.search.spend(scan_work + name.len() / 32)?;
+                if let Some((position, child)) = node.member(name.as_bytes()) {
+                    enter(self, rest, position, child)?;
+                }
+            }
+            Step::Index(index) if node.is_array() => {
+                self.search.spend(scan_work)?;
+                let position = from_start(*index);
+                if let Some(item) = node.item(position) {
+                    enter(self, rest, position, item.value)?;
+                }
+            }
+            Step::Slice { start, end, stride } if node.is_array() => {
+                self.search.spend(scan_work)?;
+                let start = from_start(*start);
+                for (position, item) in (start..from_start(*end)).zip(node.items_from(start)) {
+                    self.search.spend(1)?;
+                    if (position - start) % stride == 0 {
+                        enter(self, rest, position, item.value)?;
+                    }
+                }
+            }
+            Step::Name(_) | Step::Index(_) | Step::Slice { .. } => {}
+            Step::Union(union) => {
+                union.iter().try_for_each(|step| self.step(step, steps, rest, node, parent))?;
+            }
+            Step::All => {
+                for (position, item) in node.items().enumerate() {
+                    enter(self, rest, position, item.value)?;
+                }
+            }
+            Step::Descend => {
+                self.steps(rest, node, parent)?;
+                for (position, item) in node.items().enumerate() {
+                    enter(self, steps, position, item.value)?;
+                }
+            }
+            Step::Filter(filter) => {
+                for (position, item) in node.items().enumerate() {
+                    if filter::holds(self, filter, item.value)? {
+                        enter(self, rest, position, item.value)?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn found(&mut self, node: Node<'a>, trail: Option<&Trail<'_, 'a>>) -> CommandResult {
+        self.nodes.push(node);
+        let Some(all_hops) = &mut self.hops else { return self.search.spend(MATCH_WORK) };
+        let hop = |trail: &Trail<'_, 'a>| match trail.container.is_object() {
+            true => Hop::Name(
+                trail.container.item(trail.position).as_ref().map_or(&[][..], Item::name).into(),
+            ),
+            false => Hop::Index(trail.position),
+        };
+        let mut hops: Vec<_> = std::iter::successors(trail, |it| it.parent).map(hop).collect();
+        hops.reverse();
+        let work = MATCH_WORK * (1 + hops.len());
+        all_hops.push(hops);
+        self.search.spend(work)
+    }
+}

@@ -1,0 +1,203 @@
+//! A container that is stored as runs of items, which its copies share.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use ringfort_collections::cow::COUNTS_BYTES;
+use ringfort_collections::defrag::Mover;
+
+use super::build::RUN_BYTES;
+use super::names::Names;
+use super::{Items, Node, Packer};
+
+/// An object with more members has an index.
+const UNINDEXED_MAX: usize = 32;
+
+#[derive(Clone, Debug, Default)]
+pub struct Large {
+    is_object: bool,
+    runs: Vec<Run>,
+    /// The memory of the runs, with their descendants.
+    run_bytes: usize,
+    names: Option<Arc<Names>>,
+}
+
+/// Consecutive items of a container: either packed ones, or one whose value is large.
+#[derive(Clone, Debug)]
+pub struct Run {
+    /// The position after its last item.
+    pub(super) end: usize,
+    /// The packed items, or the name of `child`.
+    pub bytes: Arc<[u8]>,
+    pub child: Option<Arc<Large>>,
+}
+
+impl Run {
+    fn memory_bytes(&self) -> usize {
+        let child_bytes = self.child.as_ref().map_or(0, |it| it.memory_bytes());
+        size_of::<Run>() + COUNTS_BYTES + self.bytes.len() + child_bytes
+    }
+
+    fn has_room(&self) -> bool {
+        self.child.is_none() && self.bytes.len() < RUN_BYTES * 3 / 4
+    }
+}
+
+impl Large {
+    pub(super) fn new(is_object: bool, mut runs: Vec<Run>) -> Large {
+        runs.shrink_to_fit();
+        let run_bytes = runs.iter().map(Run::memory_bytes).sum();
+        let mut large = Large { is_object, runs, run_bytes, names: None };
+        large.index_if_long();
+        large
+    }
+
+    pub fn is_object(&self) -> bool {
+        self.is_object
+    }
+
+    pub fn runs(&self) -> &[Run] {
+        &self.runs
+    }
+
+    /// Frees runs from the end while the `budget` lasts, and returns whether any are left. A shared
+    /// container has nothing to free.
+    pub fn drop_some(this: &mut Arc<Large>, budget: &mut usize) -> bool {
+        let Some(large) = Arc::get_mut(this) else { return false };
+        while let Some(run) = large.runs.last_mut() {
+            if run.child.as_mut().is_some_and(|it| Large::drop_some(it, budget)) || *budget == 0 {
+                return true;
+            }
+            large.runs.pop();
+            *budget -= 1;
+        }
+        false
+    }
+
+    pub fn len(&self) -> usize {
+        self.start_of(self.runs.len())
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        let index_bytes = self.names.as_ref().map_or(0, |it| it.memory_bytes());
+        COUNTS_BYTES + size_of::<Large>() + self.run_bytes + index_bytes
+    }
+
+    fn start_of(&self, run: usize) -> usize {
+        run.checked_sub(1).map_or(0, |previous| self.runs[previous].end)
+    }
+
+    fn run_at(&self, position: usize) -> usize {
+        self.runs.partition_point(|it| it.end <= position)
+    }
+
+    pub(super) fn items_from(&self, position: usize) -> Items<'_> {
+        let run = self.run_at(position);
+        let items = Items { rest: &[], runs: &self.runs[run..], is_object: self.is_object };
+        items.skipping(position - self.start_of(run))
+    }
+
+    pub(super) fn is_indexed(&self) -> bool {
+        self.names.is_some()
+    }
+
+    pub(super) fn indexed_len(&self) -> usize {
+        self.names.as_ref().map_or(0, |it| it.len())
+    }
+
+    pub(super) fn indexed_member(&self, name: &[u8]) -> Option<(usize, Node<'_>)> {
+        self.names.as_ref()?.candidates(name).find_map(|position| {
+            let item = self.items_from(position).next()?;
+            (item.name() == name).then_some((position, item.value))
+        })
+    }
+
+    fn index_if_long(&mut self) {
+        if !self.is_object || self.len() <= UNINDEXED_MAX || self.is_indexed() {
+            return;
+        }
+        let mut names = Names::with_capacity(self.len());
+        for (position, item) in self.items_from(0).enumerate() {
+            let is_at =
+                |other| self.items_from(other).next().is_some_and(|it| it.name() == item.name());
+            names.insert(item.name(), position, is_at);
+        }
+        self.names = Some(Arc::new(names));
+    }
+
+    /// Calls `edit` if the item at `position` is large, and returns whether it is.
+    pub(super) fn edit_child(&mut self, position: usize, edit: impl FnOnce(&mut Large)) -> bool {
+        let run = self.run_at(position);
+        let Some(child) = &mut self.runs[run].child else { return false };
+        self.run_bytes -= child.memory_bytes();
+        edit(Arc::make_mut(child));
+        self.run_bytes += child.memory_bytes();
+        true
+    }
+
+    /// Replaces the items in `range` by those that `write` packs, which it may derive from the
+    /// container. In an object, other members must keep their positions, and names must stay
+    /// distinct. `keeps_names` promises that the new items have the names of the old ones.
+    pub(super) fn splice(
+        &mut self,
+        range: Range<usize>,
+        keeps_names: bool,
+        write: impl FnOnce(&Large, &mut Packer, &mut Vec<u8>),
+    ) {
+        let mut first = self.run_at(range.start);
+        let mut last = if range.end == 0 { 0 } else { self.run_at(range.end - 1) + 1 };
+        // Taking in neighbours with room keeps runs from getting ever shorter.
+        first -= usize::from(first > 0 && self.runs[first - 1].has_room());
+        last += usize::from(self.runs.get(last).is_some_and(Run::has_room));
+        let (start, end) = (self.start_of(first), self.start_of(last));
+
+        let out = &mut Vec::with_capacity(2 * RUN_BYTES);
+        let mut packer = Packer::new(out, self.is_object);
+        self.items_from(start).take(range.start - start).for_each(|it| packer.push(out, it));
+        write(self, &mut packer, out);
+        self.items_from(range.end).take(end - range.end).for_each(|it| packer.push(out, it));
+        let mut runs = packer.into_runs(out);
+        runs.iter_mut().for_each(|run| run.end += start);
+        let new_end = runs.last().map_or(start, |it| it.end);
+
+        let names = if keeps_names { None } else { self.names.take() };
+        let names = names.map(|mut names| {
+            for (position, item) in range.clone().zip(self.items_from(range.start)) {
+                Arc::make_mut(&mut names).remove(item.name(), position);
+            }
+            names
+        });
+        if new_end != end {
+            self.runs[last..].iter_mut().for_each(|run| run.end = run.end - end + new_end);
+        }
+        self.run_bytes += runs.iter().map(Run::memory_bytes).sum::<usize>();
+        self.run_bytes -=
+            self.runs.splice(first..last, runs).map(|it| it.memory_bytes()).sum::<usize>();
+        if self.runs.len() < self.runs.capacity() / 4 {
+            self.runs.shrink_to_fit();
+        }
+        // An index that has become too large is built again.
+        if let Some(mut names) = names.filter(|it| it.memory_bytes() < 64 * self.len()) {
+            let added = range.start..range.end + new_end - end;
+            for (position, item) in added.zip(self.items_from(range.start)) {
+                Arc::make_mut(&mut names).insert(item.name(), position, |_| false);
+            }
+            self.names = Some(names);
+        }
+        self.index_if_long();
+    }
+
+    pub fn defragment(this: &mut Arc<Large>, mover: &mut Mover) {
+        // Each step of a long defragmentation walks the containers again, but not all their runs.
+        let Some(large) = Arc::get_mut(this) else { return };
+        mover.parts(large.runs.iter_mut(), |mover, run| _ = mover.arc_slice(&mut run.bytes));
+        for child in large.runs.iter_mut().filter_map(|it| it.child.as_mut()) {
+            Large::defragment(child, mover);
+        }
+        mover.parts(std::iter::once(this), |mover, this| {
+            if let Some(large) = mover.arc(this) {
+                mover.vec(&mut large.runs);
+            }
+        });
+    }
+}

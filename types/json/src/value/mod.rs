@@ -1,0 +1,263 @@
+//! The representation of JSON values.
+//!
+//! A scalar or a container of up to about 1 KiB is one byte string ([`packed`]). A larger container
+//! is a list of such strings ([`large`]), which copies share. An edit therefore rewrites about 1 KiB,
+//! and a document needs one allocation per KiB instead of one per value.
+
+mod build;
+mod edit;
+mod large;
+mod names;
+pub mod packed;
+
+use std::sync::Arc;
+
+pub use build::Packer;
+pub use edit::Change;
+pub use large::Large;
+use large::Run;
+
+/// The deepest nesting of containers, which is also the deepest that Redis can load.
+pub const DEPTH_MAX: usize = 127;
+
+#[derive(Clone, Debug)]
+pub enum Value {
+    Packed(Arc<[u8]>),
+    Large(Arc<Large>),
+}
+
+/// A borrowed value.
+#[derive(Clone, Copy, Debug)]
+pub enum Node<'a> {
+    Packed(&'a [u8]),
+    Large(&'a Arc<Large>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Kind<'a> {
+    Null,
+    Boolean(bool),
+    Number(Number),
+    String(&'a [u8]),
+    Array,
+    Object,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Number {
+    Integer(i64),
+    /// Above `i64::MAX`.
+    Unsigned(u64),
+    /// Finite.
+    Float(f64),
+}
+
+impl Number {
+    pub fn unsigned(number: u64) -> Number {
+        i64::try_from(number).map_or(Number::Unsigned(number), Number::Integer)
+    }
+
+    pub fn to_float(self) -> f64 {
+        match self {
+            Number::Integer(number) => number as f64,
+            Number::Unsigned(number) => number as f64,
+            Number::Float(number) => number,
+        }
+    }
+}
+
+/// An element of an array or a member of an object.
+#[derive(Clone, Copy, Debug)]
+pub struct Item<'a> {
+    /// A packed string, or nothing in an array.
+    pub packed_name: &'a [u8],
+    pub value: Node<'a>,
+}
+
+impl<'a> Item<'a> {
+    pub fn name(&self) -> &'a [u8] {
+        packed::string(self.packed_name)
+    }
+}
+
+impl Value {
+    /// Calls `write`, which either appends a packed value or returns a large one.
+    pub fn build<E>(
+        write: impl FnOnce(&mut Vec<u8>) -> Result<Option<Arc<Large>>, E>,
+    ) -> Result<Value, E> {
+        let mut out = Vec::with_capacity(2 * build::RUN_BYTES);
+        Ok(write(&mut out)?.map_or_else(|| Value::Packed(out[..].into()), Value::Large))
+    }
+
+    /// Like [`Value::build`], for a `write` that cannot fail.
+    pub fn with(write: impl FnOnce(&mut Vec<u8>) -> Option<Arc<Large>>) -> Value {
+        let Ok(value) = Value::build::<std::convert::Infallible>(|out| Ok(write(out)));
+        value
+    }
+
+    /// Returns a scalar or an empty container.
+    pub fn of(kind: Kind) -> Value {
+        let mut out = Vec::new();
+        packed::push(&mut out, kind);
+        Value::Packed(out.into())
+    }
+
+    pub fn node(&self) -> Node<'_> {
+        match self {
+            Value::Packed(bytes) => Node::Packed(bytes),
+            Value::Large(large) => Node::Large(large),
+        }
+    }
+}
+
+impl<'a> Node<'a> {
+    #[inline]
+    pub fn kind(self) -> Kind<'a> {
+        match self {
+            Node::Packed(bytes) => packed::kind(bytes),
+            Node::Large(large) if large.is_object() => Kind::Object,
+            Node::Large(_) => Kind::Array,
+        }
+    }
+
+    #[inline]
+    pub fn is_object(self) -> bool {
+        match self {
+            Node::Packed(bytes) => bytes[0] == packed::OBJECT,
+            Node::Large(large) => large.is_object(),
+        }
+    }
+
+    #[inline]
+    pub fn is_array(self) -> bool {
+        match self {
+            Node::Packed(bytes) => bytes[0] == packed::ARRAY,
+            Node::Large(large) => !large.is_object(),
+        }
+    }
+
+    pub fn to_value(self) -> Value {
+        match self {
+            Node::Packed(bytes) => Value::Packed(bytes.into()),
+            Node::Large(large) => Value::Large(large.clone()),
+        }
+    }
+
+    pub fn memory_bytes(self) -> usize {
+        match self {
+            Node::Packed(bytes) => bytes.len(),
+            Node::Large(large) => large.memory_bytes(),
+        }
+    }
+
+    /// Returns the number of items, which is 0 for a scalar.
+    pub fn len(self) -> usize {
+        match self {
+            Node::Packed(_) => self.items().count(),
+            Node::Large(large) => large.len(),
+        }
+    }
+
+    #[inline]
+    pub fn items(self) -> Items<'a> {
+        match self {
+            Node::Packed(bytes) => Items::packed(packed::body(bytes), self.is_object()),
+            Node::Large(large) => {
+                Items { rest: &[], runs: large.runs(), is_object: self.is_object() }
+            }
+        }
+    }
+
+    pub fn items_from(self, position: usize) -> Items<'a> {
+        match self {
+            Node::Packed(_) => self.items().skipping(position),
+            Node::Large(large) => large.items_from(position),
+        }
+    }
+
+    pub fn item(self, position: usize) -> Option<Item<'a>> {
+        self.items_from(position).next()
+    }
+
+    /// Returns the position and the value of an object's member.
+    pub fn member(self, name: &[u8]) -> Option<(usize, Node<'a>)> {
+        match self {
+            _ if !self.is_object() => None,
+            Node::Large(large) if large.is_indexed() => large.indexed_member(name),
+            _ => (self.items().enumerate())
+                .find_map(|(position, it)| (it.name() == name).then_some((position, it.value))),
+        }
+    }
+
+    /// Returns the nesting of containers, which is 0 for a scalar.
+    pub fn depth(self) -> usize {
+        if !self.is_array() && !self.is_object() {
+            return 0;
+        }
+        1 + self.items().map(|it| it.value.depth()).max().unwrap_or(0)
+    }
+
+    /// Compares the contents, whatever the order of members.
+    pub fn equals(self, other: Node, numbers_equal: fn(Number, Number) -> bool) -> bool {
+        match (self.kind(), other.kind()) {
+            (Kind::Number(one), Kind::Number(other)) => numbers_equal(one, other),
+            (Kind::Array, Kind::Array) => {
+                let mut pairs = self.items().zip(other.items());
+                self.len() == other.len()
+                    && pairs.all(|(a, b)| a.value.equals(b.value, numbers_equal))
+            }
+            (Kind::Object, Kind::Object) => {
+                let is_in_other = |item: Item| {
+                    other
+                        .member(item.name())
+                        .is_some_and(|it| it.1.equals(item.value, numbers_equal))
+                };
+                self.len() == other.len() && self.items().all(is_in_other)
+            }
+            (one, other) => one == other,
+        }
+    }
+}
+
+#[derive(Clone)]
+pub struct Items<'a> {
+    rest: &'a [u8],
+    runs: &'a [Run],
+    is_object: bool,
+}
+
+impl<'a> Items<'a> {
+    #[inline]
+    pub fn packed(items: &'a [u8], is_object: bool) -> Items<'a> {
+        Items { rest: items, runs: &[], is_object }
+    }
+
+    fn skipping(mut self, items: usize) -> Items<'a> {
+        self.by_ref().take(items).for_each(drop);
+        self
+    }
+
+    #[inline(always)]
+    fn take_packed(&mut self) -> &'a [u8] {
+        let (first, rest) = self.rest.split_at(packed::size(self.rest));
+        self.rest = rest;
+        first
+    }
+}
+
+impl<'a> Iterator for Items<'a> {
+    type Item = Item<'a>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Item<'a>> {
+        if self.rest.is_empty() {
+            let run = self.runs.split_off_first()?;
+            if let Some(child) = &run.child {
+                return Some(Item { packed_name: &run.bytes, value: Node::Large(child) });
+            }
+            self.rest = &run.bytes;
+        }
+        let packed_name = if self.is_object { self.take_packed() } else { &[] };
+        Some(Item { packed_name, value: Node::Packed(self.take_packed()) })
+    }
+}

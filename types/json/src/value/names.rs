@@ -1,0 +1,64 @@
+//! The hash index of a large object, from each name to the member's position.
+
+use std::sync::LazyLock;
+
+use hashbrown::HashTable;
+
+/// Its keys are random, and do not affect the order of members.
+static HASHER: LazyLock<std::hash::RandomState> = LazyLock::new(Default::default);
+
+#[derive(Clone, Debug, Default)]
+pub struct Names(HashTable<Slot>);
+
+#[derive(Clone, Copy, Debug)]
+struct Slot {
+    /// Growing the table would otherwise have to find every name.
+    hash: u32,
+    position: u32,
+}
+
+fn hash_of(name: &[u8]) -> u32 {
+    std::hash::BuildHasher::hash_one(&*HASHER, name) as u32
+}
+
+/// The table uses the lowest and the highest bits.
+fn widen(hash: u32) -> u64 {
+    u64::from(hash) << 32 | u64::from(hash)
+}
+
+impl Names {
+    pub fn with_capacity(names: usize) -> Names {
+        Names(HashTable::with_capacity(names))
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.0.allocation_size()
+    }
+
+    /// Returns the positions at which `name` may be.
+    pub fn candidates(&self, name: &[u8]) -> impl Iterator<Item = usize> + use<'_> {
+        let hash = hash_of(name);
+        self.0
+            .iter_hash(widen(hash))
+            .filter(move |it| it.hash == hash)
+            .map(|it| it.position as usize)
+    }
+
+    /// Adds a name, unless `is_at` finds it at another position.
+    pub fn insert(&mut self, name: &[u8], position: usize, is_at: impl Fn(usize) -> bool) {
+        let hash = hash_of(name);
+        let is_same = |it: &Slot| it.hash == hash && is_at(it.position as usize);
+        let slot = Slot { hash, position: position as u32 };
+        self.0.entry(widen(hash), is_same, |it| widen(it.hash)).or_insert(slot);
+    }
+
+    pub fn remove(&mut self, name: &[u8], position: usize) {
+        let hash = hash_of(name);
+        let is_same = |it: &Slot| it.hash == hash && it.position as usize == position;
+        self.0.find_entry(widen(hash), is_same).expect("every member is indexed").remove();
+    }
+}
