@@ -81,7 +81,7 @@ tools: ## install the tests' dependencies: Redis, client libraries, other projec
 	scripts/install-test-tools
 	scripts/fetch-test-suites
 
-lint: LINTED_PYTHON = node/tests/valkey node/tests/python/sentinel_client.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py \
+lint: LINTED_PYTHON = types/tests node/tests/valkey node/tests/python/sentinel_client.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py \
 	$(addprefix packaging/tests/,control_plane.py image.py kubelet.py release.py test_chart.py test_helm*.py)
 lint: ## check the formatting, and run clippy, ShellCheck, Ruff and mypy with warnings denied
 	$(CARGO) fmt --all --check
@@ -209,6 +209,7 @@ compare-balancing: ## WHAT=balancing: one and two workers under light and uneven
 compare-cache: ## WHAT=cache: hit rate, bytes per key, RSS under maxmemory
 compare-types: ## WHAT=types: collections and scripts
 compare-commands: ## WHAT=commands: CPU per request across the whole command set
+compare-json: ## WHAT=json: JSON documents and Bloom filters; needs a peer with those modules
 compare-stalls: ## WHAT=stalls: how long a long command delays other clients
 compare-sync: ## WHAT=sync: full sync and live replicas
 compare-aof: ## WHAT=aof: AOF writes, startup and rewrites

@@ -42,6 +42,7 @@ const ALL: &[Entry] = &[
     entry::<cache::Cache>(),
     entry::<types::DataTypes>(),
     entry::<commands::Commands>(),
+    entry::<commands::json::Json>(),
     entry::<stalls::Stalls>(),
     entry::<sync::Replication>(),
     entry::<aof::Aof>(),

@@ -1,6 +1,8 @@
 //! The whole command set: server CPU per request for a table of workloads (`table.rs`), relative
 //! to the better peer.
 
+mod document;
+pub mod json;
 mod load;
 mod ranking;
 mod table;

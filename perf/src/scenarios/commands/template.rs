@@ -11,9 +11,11 @@
 //! | `<r100>` | a random number below 100, drawn for each occurrence |
 //! | `<k100>` | a random number below 100, drawn once per request |
 //! | `<v100>` | 100 bytes of random letters |
+//! | `<j100>` | a JSON document of about 100 bytes |
 //! | `<c>` | the number of the connection, for keys that no other connection may touch |
 //! | `<reply>` | the last bulk string that the set-up returned, such as a script's digest |
 
+use super::document::document;
 use crate::client::encode_command;
 use crate::error::Failure;
 use crate::generator::Random;
@@ -173,6 +175,7 @@ fn parse_placeholder(text: &str, scale: u64) -> Option<Piece> {
         ("n", "") => Piece::CommandIndex,
         ("i", "") => Piece::WordIndex,
         ("c", "") => Piece::Connection,
+        ("j", size) => Piece::Text(document(parse_size(size, scale)? as usize, 0).into()),
         _ if text == "reply" => Piece::SetupReply,
         ("r", size) => Piece::Random { bound: parse_size(size, scale)? },
         ("k", size) => Piece::RandomPerRequest { bound: parse_size(size, scale)? },
