@@ -66,8 +66,10 @@ pub fn take_apart<P: Copy + Eq + std::hash::Hash>(
         let first = 1 + key * step;
         words[*number as usize].extend((first..first + step).map(|at| args.at(at)));
     }
-    let parts = keys_in.into_iter().zip(words).map(|((place, _), words)| {
+    let parts = keys_in.into_iter().zip(words).map(|((place, _), mut words)| {
         let mut command = Vec::new();
+        // JSON.MGET has a path after its keys.
+        words.extend(args.from(1 + order.len() * step).iter());
         write_command(&mut command, words.into_iter());
         CommandPart { place, command }
     });

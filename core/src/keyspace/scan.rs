@@ -111,7 +111,7 @@ impl ScanFilter {
     }
 
     fn shows(&self, entry: &EntryRef) -> bool {
-        self.type_name.as_ref().is_none_or(|name| name == entry.type_name())
+        self.type_name.as_ref().is_none_or(|name| name.eq_ignore_ascii_case(entry.type_name()))
             && self.matches(entry.key())
     }
 }

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
 
+use ringfort_commands::modules::Module;
 use ringfort_resp::text::utf8::{check_line_endings, without_byte_order_mark};
 use ringfort_server::{RINGFORT_VERSION, os_error_text};
 use rustix::fs::{Access, access};
@@ -34,7 +35,11 @@ const RETIRED: [&str; 3] =
 /// Directives that abort startup because ignoring them would be unsafe, each with its minimum word
 /// count and the error message.
 const GUARDS: [(&str, usize, &str); 2] = [
-    ("loadmodule", 2, "Cannot start with 'loadmodule': Ringfort does not support modules"),
+    (
+        "loadmodule",
+        2,
+        "Cannot start with 'loadmodule': only JSON and Bloom, without arguments, are built in",
+    ),
     ("sentinel", 1, "Cannot start with 'sentinel' lines unless --sentinel is given"),
 ];
 
@@ -160,6 +165,8 @@ pub struct Loader {
     /// `backend`), and those lines read so far. `None` for a data node.
     own: Option<(&'static str, Vec<OwnLine>)>,
     user_lines: Vec<UserLine>,
+    /// The notices about `loadmodule` lines for modules that are built in.
+    modules: Vec<&'static str>,
 }
 
 impl Loader {
@@ -240,7 +247,7 @@ impl Loader {
             try_log(&path).map_err(|error| ConfigError::LogFile { path, error })?;
         }
         let inert = self.given.iter().filter(|(directive, _)| directive.is(INERT));
-        let unused = inert.map(|(directive, _)| directive.name).collect();
+        let unused = inert.map(|(directive, _)| directive.name).chain(self.modules).collect();
         let own_lines = self.own.map(|(_, lines)| lines).unwrap_or_default();
         Ok(LoadedConfig { config: self.config, unused, all_defaults: false, own_lines })
     }
@@ -351,13 +358,20 @@ impl Loader {
             let renames = Arc::make_mut(self.config.renames.get_or_insert_default());
             return renames.rename(from, to).or_else(|reason| wrong(reason.into()));
         }
+        if is("loadmodule")
+            && let [path] = &words[..]
+            && let Some(module) = Module::in_file(path)
+        {
+            self.modules.push(module.notice);
+            return Ok(());
+        }
         if let Some((.., reason)) =
             GUARDS.into_iter().find(|(own, min, _)| is(own) && words.len() + 1 >= *min)
         {
             return wrong(reason.into());
         }
         if name.contains(&b'.') {
-            return wrong("Module directives are not supported: Ringfort has no modules".into());
+            return wrong("Module directives are not supported".into());
         }
         const UNKNOWN: &str = "Bad directive or wrong number of arguments";
         match intended_word(&name).filter(|word| !is(word)) {
@@ -589,10 +603,19 @@ mod tests {
 
     #[test]
     fn sentinel_and_loadmodule_lines_abort_startup() {
-        for text in ["sentinel myid x", "loadmodule /lib/x.so"] {
+        for text in
+            ["sentinel myid x", "loadmodule /lib/x.so", "loadmodule redisbloom.so ERROR_RATE 0.1"]
+        {
             let error = load(text).expect_err(text).to_string();
             assert!(error.contains("Cannot start"), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn loadmodule_of_a_built_in_module_gets_a_notice() {
+        let loaded = load("loadmodule /opt/librejson.so\nloadmodule ./redisbloom.so").unwrap();
+        let warning = loaded.unused_warning().unwrap();
+        assert!(warning.ends_with("(JSON is built in), loadmodule (filters are built in)"));
     }
 
     /// A `user default` line, which Redis adds to every file it rewrites, is accepted with or

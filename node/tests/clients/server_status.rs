@@ -5,12 +5,14 @@ use crate::common::replication::config_set;
 use crate::common::{Node, Reply};
 
 #[test]
-fn node_and_proxy_report_their_zone_and_no_modules() {
+fn node_and_proxy_report_their_zone_and_modules() {
     let node = Node::ringfort(2);
     let proxy = proxy_for_servers(&[&node], &[]);
     for server in [&node, &proxy] {
         let mut client = server.connect();
-        assert_eq!(client.run("MODULE LIST"), Reply::Array(Vec::new()));
+        let modules = client.run("MODULE LIST");
+        let names: Vec<_> = modules.members().iter().map(|it| it.field("name").text()).collect();
+        assert_eq!(names, ["ReJSON", "bf"]);
         assert_eq!(server.info("availability_zone"), "");
         assert!(!client.run("HELLO").to_string().contains("availability_zone"));
         config_set(server, "availability-zone", "eu-1a");

@@ -8,6 +8,7 @@ mod hash_field_expiry;
 mod introspection;
 mod long_commands;
 mod migrate;
+mod modules;
 mod newer_commands;
 mod point_reads;
 mod scan_guarantees;

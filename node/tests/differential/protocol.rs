@@ -334,7 +334,7 @@ fn hello_switches_the_protocol_and_describes_the_server() {
     assert_eq!(reply.field("proto"), Reply::Integer(3));
     assert_eq!(reply.field("mode").text(), "standalone");
     assert_eq!(reply.field("role").text(), "master");
-    assert_eq!(reply.field("modules"), Reply::Array(vec![]));
+    assert_eq!(reply.field("modules"), client.run("MODULE LIST"));
     assert_eq!(reply.field("id"), client.run("CLIENT ID"));
     let version = reply.field("version").text();
     assert!(version.starts_with("7.4."), "{version}");

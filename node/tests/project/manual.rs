@@ -168,6 +168,16 @@ fn backup_examples_work() {
 }
 
 #[test]
+fn json_examples_work() {
+    check("docs/json.md");
+}
+
+#[test]
+fn filter_examples_work() {
+    check("docs/filters.md");
+}
+
+#[test]
 fn import_examples_work() {
     check("docs/importing.md");
 }

@@ -1,6 +1,7 @@
 //! Commands that need only their own connection.
 
 use ringfort_acl::DEFAULT_NAME;
+use ringfort_commands::modules;
 use ringfort_commands::table::{Command, SessionCommand, help, introspect};
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
@@ -65,7 +66,7 @@ pub fn run<R: Role>(
             Ok(())
         }
         ModuleList => {
-            connection.reply().array(0);
+            modules::write_list(&mut connection.reply(), R::AUDIENCE);
             Ok(())
         }
         Lolwut => lolwut::lolwut(&mut connection.reply(), args),
@@ -175,7 +176,7 @@ fn hello<R: Role>(role: &mut R, connection: &mut Connection<R>, args: &Args) -> 
     if let Some(part) = part {
         reply.field("role").text(part);
     }
-    reply.field("modules").array(0);
+    modules::write_list(reply.field("modules"), R::AUDIENCE);
     if !zone.is_empty() {
         reply.field("availability_zone").text(zone);
     }

@@ -15,6 +15,7 @@ use super::spec::{
     Acl, Argument, ArgumentKind, BeginSearch, FindKeys, Flags, KeyFlags, KeySpec, ProcessRole,
     SessionCommand, Spec,
 };
+use crate::modules::Module;
 
 /// Runs COMMAND or its subcommand `which`, over the commands available in the process role `whom`.
 /// Panics if `which` is any other command.
@@ -74,8 +75,9 @@ fn command_list(whom: ProcessRole, reply: &mut Reply, options: &Args) -> Command
     let is_filter = |kind| options.len() == 3 && options.is(0, "filterby") && options.is(1, kind);
     let is_wanted: &dyn Fn(&Spec) -> bool = match options.get(2) {
         None if options.is_empty() => &|_| true,
-        // Modules are not supported.
-        Some(_) if is_filter("module") => &|_| false,
+        Some(name) if is_filter("module") => {
+            &move |spec| Module::of(spec).is_some_and(|it| it.name.as_bytes() == name)
+        }
         Some(name) if is_filter("aclcat") => {
             &move |spec| Acl::named(name).is_some_and(|it| spec.acl.intersects(it))
         }
@@ -217,7 +219,12 @@ fn write_docs(reply: &mut Reply, spec: &Spec) {
     let mut pairs = 3;
     reply.field("summary").text(docs.summary);
     reply.field("since").text(docs.since);
-    reply.field("group").text(docs.group);
+    let module = Module::of(spec);
+    reply.field("group").text(if module.is_some() { "module" } else { docs.group });
+    if let Some(module) = module {
+        pairs += 1;
+        reply.field("module").text(module.name);
+    }
     if !docs.complexity.is_empty() {
         pairs += 1;
         reply.field("complexity").text(docs.complexity);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use ringfort_client::{Connection, Failure, error_text, text};
 use ringfort_resp::Value;
-use ringfort_store::Type;
+use ringfort_store::{Type, extension};
 
 use super::findings::Findings;
 use crate::report::{counted, listed, quoted};
@@ -97,7 +97,9 @@ impl Sample {
         let types = listed(self.types.iter().map(|(name, count)| format!("{} {name}", count.keys)));
         findings.add("keys", format!("{sampled} of {total_keys} sampled: {types}"));
         for (name, TypeCount { keys, example }) in &self.types {
-            if !SUPPORTED.iter().any(|known| known.name() == name) {
+            if !SUPPORTED.iter().any(|known| known.name() == name)
+                && extension::type_named(name).is_none()
+            {
                 let keys = counted(*keys, "key");
                 findings.block(format!(
                     "The type {name} is not supported: {keys} in the sample, such as {example}."

@@ -9,9 +9,12 @@ use crate::report::listed;
 /// Parts of Redis 8 and Valkey 9.1 that are listed as modules, and loaded on every such server.
 const BUILT_IN: [&str; 2] = ["vectorset", "lua"];
 
-/// The modules that the packages of Redis and Valkey load whether or not they are used. They act
+/// The modules that Ringfort has built in.
+const SUPPORTED: [&str; 3] = ["bf", "json", "ReJSON"];
+
+/// The other modules that the packages of Redis and Valkey load whether or not they are used. They act
 /// only through commands and key types, which the other parts of the check report.
-const BUNDLED: [&str; 5] = ["bf", "json", "ReJSON", "search", "timeseries"];
+const BUNDLED: [&str; 2] = ["search", "timeseries"];
 
 pub fn check(server: &mut Connection, findings: &mut Findings) -> Result<(), Failure> {
     let info = server.info("modules")?;
@@ -23,13 +26,16 @@ pub fn check(server: &mut Connection, findings: &mut Findings) -> Result<(), Fai
         false => name.to_string(),
     };
     findings.add("modules", listed(names.iter().map(shown)));
-    for name in names.into_iter().filter(|name| !BUILT_IN.contains(name)) {
+    for name in
+        names.into_iter().filter(|name| !BUILT_IN.contains(name) && !SUPPORTED.contains(name))
+    {
         if BUNDLED.contains(&name) {
             findings.warn(format!(
                 "The module {name} is loaded. If it is unused, remove its 'loadmodule' line."
             ));
         } else {
-            findings.block(format!("The module {name} is loaded, and Ringfort has no modules."));
+            findings
+                .block(format!("The module {name} is loaded, and Ringfort cannot load modules."));
         }
     }
     Ok(())

@@ -116,8 +116,11 @@ fn parse_options(args: &Args) -> Result<(ScanOptions, Option<Slot>), Error> {
     let (mut of_scan, mut slot) = (OwnedArgs::new([&b"scan"[..], b"0"]), None);
     for at in (2..args.len()).step_by(2) {
         let value = args.get(at + 1).ok_or(Error::SYNTAX)?;
-        if args.is(at, "type") && !TYPES.iter().any(|name| args.is(at + 1, name)) {
-            let name = String::from_utf8_lossy(value);
+        let name = String::from_utf8_lossy(value);
+        if args.is(at, "type")
+            && !TYPES.iter().any(|name| args.is(at + 1, name))
+            && ringfort_store::extension::type_named(&name).is_none()
+        {
             return Err(Error::text(format!("ERR unknown type name '{name}'")));
         }
         if !args.is(at, "slot") {

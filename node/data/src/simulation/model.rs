@@ -14,6 +14,7 @@ pub const DATABASES: usize = 3;
 enum Value {
     String(Bytes),
     List(VecDeque<Bytes>),
+    /// Also a JSON object whose members are strings without escapes.
     Hash(BTreeMap<Bytes, Bytes>),
 }
 
@@ -149,6 +150,13 @@ impl Database {
             (b"HGET", [key, field]) => {
                 self.hash(key).remove(field).map_or(Frame::Null, Frame::Text)
             }
+            (b"JSON.GET", [key, _]) if !self.has(key) => Frame::Null,
+            (b"JSON.GET", [key, path]) => {
+                Frame::Text(match self.hash(key).get(&path["$.".len()..]) {
+                    Some(value) => [b"[\"", &value[..], b"\"]"].concat().into(),
+                    None => "[]".into(),
+                })
+            }
             _ => return None,
         })
     }
@@ -205,6 +213,27 @@ impl Database {
                 let added = pairs.chunks(2).filter(is_new).count();
                 self.update(key, Value::Hash(hash));
                 Frame::Integer(added as i64)
+            }
+            (b"JSON.MERGE", [key, _, object]) => {
+                let mut hash = self.hash(key);
+                let strings = object
+                    .split(|it| *it == b'"')
+                    .skip(1)
+                    .step_by(2)
+                    .map(|it| object.slice_ref(it));
+                hash.extend(
+                    strings.collect::<Vec<_>>().chunks(2).map(|it| (it[0].clone(), it[1].clone())),
+                );
+                self.update(key, Value::Hash(hash));
+                Frame::OK
+            }
+            // Only JSON documents are recreated like this. An end marker, a version and a checksum
+            // follow the text.
+            (b"RESTORE", [key, _, payload, ..]) => {
+                let start = payload.windows(3).position(|it| it == b"{\"f").expect("a JSON object");
+                let object = payload.slice(start..payload.len() - 11);
+                self.0.remove_mut(key);
+                self.apply(&["JSON.MERGE".into(), key.clone(), "$".into(), object]).0
             }
             (b"RPUSH", [key, elements @ ..]) => Frame::Integer(self.push(key, elements) as i64),
             (b"LPOP", [key]) => {

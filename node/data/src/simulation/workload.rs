@@ -159,7 +159,10 @@ impl Workload {
             6 => format!("STRLEN {}", self.key('s')),
             7 => format!("LRANGE {} 0 -1", self.key('l')),
             8 => format!("LLEN {}", self.key('l')),
-            _ => format!("HGET {} f{}", self.key('h'), self.random.within(0..=3)),
+            _ => match (self.key('h'), self.random.within(0..=3)) {
+                (key, 3) => format!("JSON.GET j{} $.f{}", &key[1..], self.unique % 3),
+                (key, field) => format!("HGET {key} f{field}"),
+            },
         }
     }
 
@@ -177,7 +180,12 @@ impl Workload {
             8 => format!("LPOP {}", self.key('l')),
             9 => format!("LMOVE {} {} LEFT RIGHT", self.key('l'), self.key('l')),
             10 => format!("COPY s:0 s:{} REPLACE", self.random.pick(&["1", "{tag}2"])),
-            _ => format!("HSET {} f{} {}", self.key('h'), self.random.within(0..=3), self.value()),
+            _ => match (self.key('h'), self.random.within(0..=3), self.value()) {
+                (key, 3, value) => {
+                    format!(r#"JSON.MERGE j{} $ {{"f{}":"{value}"}}"#, &key[1..], self.unique % 3)
+                }
+                (key, field, value) => format!("HSET {key} f{field} {value}"),
+            },
         }
     }
 

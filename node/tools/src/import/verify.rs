@@ -4,6 +4,10 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use ringfort_client::terminal::{counted, quoted};
+use ringfort_collections::Limits;
+use ringfort_core::propagation::recreate;
+use ringfort_store::Hasher;
+use ringfort_store::rdb::{DecodeContext, StoredValue, dump, value};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed};
 
 use super::copier::{Copier, Key, libraries};
@@ -57,10 +61,7 @@ impl Digest {
             Part::Command { words, compared } => {
                 self.unordered.insert(hash(&words[..compared.min(words.len())]));
             }
-            // The last ten bytes are the server's RDB version and a checksum.
-            Part::Payload(payload) => {
-                self.unordered.insert(xxh3_64(&payload[..payload.len().saturating_sub(10)]));
-            }
+            Part::Payload(payload) => _ = self.unordered.insert(payload_hash(&payload)),
             Part::End(expire_at) => self.expire_at = expire_at,
             Part::Failed(reason) => self.failure = Some(reason),
         }
@@ -90,6 +91,19 @@ impl Digest {
         };
         Some(difference.to_owned())
     }
+}
+
+/// Servers encode the same JSON document or filter differently, so it is hashed as Ringfort saves it.
+fn payload_hash(payload: &[u8]) -> u64 {
+    let context = DecodeContext { hasher: Hasher::new([0; 4]), limits: Limits::default() };
+    let Ok(StoredValue::Collection(value)) = dump::load(payload, &context).map(|it| it.value)
+    else {
+        // The last ten bytes are the server's RDB version and a checksum.
+        return xxh3_64(&payload[..payload.len().saturating_sub(10)]);
+    };
+    let mut saved = Vec::new();
+    value::write(&mut saved, &value.get(), recreate::FORMAT);
+    xxh3_64(&saved)
 }
 
 fn digests(

@@ -85,7 +85,7 @@ pub const COMMANDS: &[Spec] = &[
         .subcommands_of(COMMANDLOG_SUBCOMMANDS),
     container("hotkeys", "8.6.0", "Finds the keys that cause the most load.")
         .subcommands_of(HOTKEYS_SUBCOMMANDS),
-    container("module", "4.0.0", "Inspects modules, which are not supported.")
+    container("module", "4.0.0", "Inspects the built-in modules.")
         .subcommands_of(MODULE_SUBCOMMANDS),
     container("latency", "2.8.13", "Inspects latency events.").subcommands_of(LATENCY_SUBCOMMANDS),
     Spec::new("monitor", 1).node(NodeCommand::Monitor).flags("admin noscript loading stale").docs(
@@ -404,7 +404,7 @@ const MODULE_SUBCOMMANDS: &[Spec] = &[
     Spec::new("module|list", 2)
         .session(SessionCommand::ModuleList)
         .flags("admin noscript")
-        .docs("4.0.0", "O(1)", "Lists the loaded modules, of which there are none.")
+        .docs("4.0.0", "O(1)", "Lists the Redis modules that are built in.")
         .tips(&["nondeterministic_output_order"]),
 ];
 

@@ -146,6 +146,7 @@ impl Info<'_> {
                 ringfort_links::info::write_section(self.worker, self.is_for_sentinel, text)
             }
             "cpu" => info::write_cpu(text),
+            "modules" => ringfort_commands::modules::write_info(text),
             "commandstats" => self.command_stats(text),
             "errorstats" => self.error_stats(text),
             "latencystats" => self.latency_stats(text),

@@ -1,0 +1,176 @@
+//! JSON documents and filters in a running node, with everything that handles keys of any type.
+
+use std::path::Path;
+
+use crate::common::cluster::{begin_move, cluster, outcome};
+use crate::common::proxy::proxy_for_servers;
+use crate::common::replication::{
+    Server, assert_same_data, config_set, digest, number, replica_of, wait_until_caught_up,
+};
+use crate::common::{Client, Node, Reply, eventually};
+
+fn rows(count: usize) -> String {
+    let rows: Vec<_> =
+        (0..count).map(|id| format!(r#"{{"id":{id},"hits":0,"price":0.5}}"#)).collect();
+    format!(r#"{{"rows":[{}]}}"#, rows.join(","))
+}
+
+fn run(client: &mut Client, line: &str) -> Reply {
+    let reply = client.call(&line.split(' ').collect::<Vec<_>>());
+    assert!(!reply.is_error(), "{line:.80}: {reply}");
+    reply
+}
+
+/// Creates a small and a large value of each type, in the slot of `{t}`.
+fn fill(client: &mut Client) {
+    for (name, size) in [("small", 10), ("large", 20_000)] {
+        for line in [
+            format!("JSON.SET {{t}}json:{name} $ {}", rows(size)),
+            format!("BF.RESERVE {{t}}bf:{name} 0.001 {}", 10 * size),
+            format!("CF.RESERVE {{t}}cf:{name} {}", 10 * size),
+            format!("CMS.INITBYDIM {{t}}cms:{name} {size} 4"),
+            format!("TOPK.RESERVE {{t}}topk:{name} 3 {size} 4 0.9"),
+            format!("TDIGEST.CREATE {{t}}tdigest:{name} COMPRESSION {}", size.min(500)),
+        ] {
+            run(client, &line);
+        }
+    }
+    change(client, 0);
+}
+
+fn change(client: &mut Client, round: usize) {
+    for name in ["small", "large"] {
+        for line in [
+            format!("JSON.NUMINCRBY {{t}}json:{name} $.rows[{}].hits 1", round % 10),
+            format!(r#"JSON.ARRINSERT {{t}}json:{name} $.rows 5 {{"hits":{round}}}"#),
+            format!("BF.ADD {{t}}bf:{name} {round}"),
+            format!("CF.INSERT {{t}}cf:{name} ITEMS {round}"),
+            format!("CMS.INCRBY {{t}}cms:{name} {round} 2"),
+            format!("TOPK.ADD {{t}}topk:{name} {round} {}", round % 3),
+            format!("TDIGEST.ADD {{t}}tdigest:{name} {round}"),
+        ] {
+            run(client, &line);
+        }
+    }
+}
+
+#[test]
+fn values_that_change_during_snapshots_reach_a_replica_and_survive_a_restart() {
+    for threshold in ["0", "-1"] {
+        let start = Server::Ours(4).start().option("--appendonly", "yes");
+        let mut primary = start.option("--long-command-threshold", threshold).node();
+        let mut client = primary.connect();
+        fill(&mut client);
+        eventually("a rewrite starts", || (!client.run("BGREWRITEAOF").is_error()).then_some(()));
+        let replica = std::thread::scope(|scope| {
+            scope.spawn(|| (1..150).for_each(|round| change(&mut client, round)));
+            replica_of(&primary, Server::Ours(2))
+        });
+        run(&mut client, "JSON.DEL {t}json:large $.rows[?(@.id>9000)]");
+        wait_until_caught_up(&primary, &replica);
+        assert_same_data(&[&primary, &replica]);
+        let before = digest(&primary);
+        primary.signal(libc::SIGKILL);
+        primary.wait();
+        primary.start_again();
+        assert_eq!(digest(&primary), before);
+    }
+}
+
+#[test]
+fn a_script_that_is_run_again_with_more_keys_changes_each_value_once() {
+    let node = Node::ringfort(4);
+    let mut client = node.connect();
+    fill(&mut client);
+    let script = "redis.call('JSON.NUMINCRBY', KEYS[1], '$.rows[-1].hits', 1)
+        redis.call('CMS.INCRBY', KEYS[2], 'x', 1)
+        for i = 1, 20 do redis.call('SET', 'undeclared' .. i, 1) end
+        return {redis.call('JSON.GET', KEYS[1], '$.rows[-1].hits'), redis.call('CMS.QUERY', KEYS[2], 'x')[1]}";
+    let reply = client.call(&["EVAL", script, "2", "{t}json:large", "{t}cms:large"]);
+    assert_eq!(
+        (reply.members()[0].text(), &reply.members()[1]),
+        ("[1]".into(), &Reply::Integer(1))
+    );
+}
+
+#[test]
+fn documents_count_towards_maxmemory_and_are_freed() {
+    let node = Node::ringfort(4);
+    let mut client = node.connect();
+    let empty = number(&node, "used_memory");
+    config_set(&node, "maxmemory-policy", "allkeys-lru");
+    config_set(&node, "maxmemory", &(empty + (8 << 20)).to_string());
+    let document = rows(4000);
+    for key in 0..200 {
+        run(&mut client, &format!("JSON.SET {key} $ {document}"));
+    }
+    assert!(number(&node, "evicted_keys") > 80);
+    assert_eq!(run(&mut client, "JSON.GET 199").text(), document);
+    let Reply::Integer(bytes) = run(&mut client, "MEMORY USAGE 199") else { panic!("no size") };
+    assert!((document.len() / 2..document.len()).contains(&(bytes as usize)), "{bytes}");
+    run(&mut client, "FLUSHALL");
+    eventually("the memory is freed", || {
+        (number(&node, "used_memory") < empty + (3 << 20)).then_some(())
+    });
+}
+
+#[test]
+fn values_move_with_their_slot() {
+    let nodes = cluster(&[Server::Ours(1), Server::Ours(4)], &[]);
+    let (source, target) = (&nodes[1], &nodes[0]);
+    fill(&mut source.connect());
+    let before = digest(source);
+    begin_move(source, target, 15891, 15891);
+    assert_eq!(outcome(source).0, "success");
+    assert_eq!(digest(target), before);
+    change(&mut target.connect(), 1);
+}
+
+#[test]
+fn a_proxy_splits_json_mget() {
+    let nodes = [Node::ringfort(1), Node::ringfort(1)];
+    let proxy = proxy_for_servers(&[&nodes[0], &nodes[1]], &[]);
+    let mut client = proxy.connect();
+    let keys: Vec<_> = (0..40).map(|it| it.to_string()).collect();
+    keys.iter().for_each(|key| drop(run(&mut client, &format!("JSON.SET {key} $ [{key}]"))));
+    assert!(nodes.iter().all(|it| it.connect().run("DBSIZE") != Reply::Integer(0)));
+    assert_eq!(run(&mut client, &format!("JSON.MGET {} [0]", keys.join(" "))).texts(), keys);
+}
+
+/// Redis 8.8.0 with its modules wrote the file.
+#[test]
+fn an_rdb_file_of_redis_is_loaded() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("released/modules/redis14.rdb");
+    let node = Server::Ours(2).start().with_file("dump.rdb", &std::fs::read(path).unwrap()).node();
+    let mut client = node.connect();
+    for _ in 0..2 {
+        let document =
+            r#"{"name":"é\n","sizes":[1,-300],"weights":[0.5,0.1],"big":18446744073709551615}"#;
+        assert_eq!(run(&mut client, "JSON.GET json").text(), document);
+        for (line, count) in [("BF.EXISTS bf a", 1), ("BF.EXISTS bf z", 0), ("CF.COUNT cf a", 2)] {
+            assert_eq!(run(&mut client, line), Reply::Integer(count), "{line}");
+        }
+        assert_eq!(run(&mut client, "CMS.QUERY cms a").members(), [Reply::Integer(7)]);
+        assert_eq!(run(&mut client, "TOPK.LIST topk").texts(), ["a", "b"]);
+        assert_eq!(run(&mut client, "TDIGEST.MAX tdigest").text(), "9");
+        assert_eq!(
+            run(&mut client, "SCAN 0 COUNT 99999 TYPE ReJSON-RL").members()[1].texts(),
+            ["json"]
+        );
+        run(&mut client, "DEBUG RELOAD");
+    }
+}
+
+#[test]
+fn clients_can_discover_the_modules() {
+    let node = Node::ringfort(1);
+    let mut client = node.connect();
+    assert!(client.run("INFO modules").text().contains("module:name=ReJSON,ver=80800,"));
+    let commands = client.run("COMMAND LIST FILTERBY MODULE bf").texts();
+    assert!(commands.contains(&"topk.add".into()) && !commands.contains(&"json.get".into()));
+    assert_eq!(
+        client.run("COMMAND DOCS json.get").field("json.get").field("module").text(),
+        "ReJSON"
+    );
+    assert!(client.run("ACL CAT json").texts().contains(&"json.get".into()));
+}
