@@ -12,7 +12,7 @@ use super::spec::{ProcessRole, Spec};
 
 /// The size of the hash table that looks up commands by name. It is a power of two, several times
 /// the number of commands, so that collisions are rare.
-const BUCKETS: usize = 1024;
+const BUCKETS: usize = 2048;
 const EMPTY: u16 = u16::MAX;
 const _: () = assert!(COMMANDS * 3 < BUCKETS);
 
