@@ -1,1 +1,5 @@
 //! Filters and sketches.
+
+mod bf;
+mod checks;
+mod dumps;

@@ -1,7 +1,18 @@
 //! Bloom and cuckoo filters, count-min sketches, Top-K and t-digest, and their commands.
+//!
+//! Hashing, replies and stored formats are those of RedisBloom 8.8, so values can move in both
+//! directions. Writes are propagated verbatim. Each is therefore a function of its arguments and of
+//! the fields that a value saves, and no read changes a value.
 
 #![forbid(unsafe_code)]
 
+pub mod bloom;
+mod chunks;
+mod command;
+mod limits;
+mod murmur;
+mod paged;
+
 use ringfort_store::extension::ExtensionType;
 
-pub const TYPES: &[&ExtensionType] = &[];
+pub const TYPES: &[&ExtensionType] = &[&bloom::TYPE];

@@ -1,9 +1,135 @@
-//! The commands of filters and sketches.
+//! The commands of filters and sketches. Their versions are RedisBloom's.
 
-use crate::table::spec::Spec;
+use ringfort_filters::bloom::commands as bloom;
 
-pub const BLOOM: &[Spec] = &[];
+use crate::table::build::*;
+use crate::table::spec::{Argument, KeySpec, Spec};
+
+const ITEM: Argument = string("item");
+const INSERT: &[KeySpec] = &[KeySpec::at(1, "RW insert")];
+const READ: &[KeySpec] = &[KeySpec::at(1, "RO access")];
+const UPDATE: &[KeySpec] = &[KeySpec::at(1, "RW access update")];
+
+pub const BLOOM: &[Spec] = &[
+    Spec::new("bf.reserve", -4)
+        .run(bloom::reserve)
+        .flags("write denyoom fast")
+        .keys(INSERT)
+        .arguments(&[
+            KEY,
+            double("error_rate"),
+            integer("capacity"),
+            integer("expansion").token("EXPANSION").optional(),
+            token("nonscaling", "NONSCALING").optional(),
+        ])
+        .docs("1.0.0", "O(1)", "Creates an empty Bloom filter."),
+    Spec::new("bf.add", 3)
+        .run(bloom::add)
+        .flags("write denyoom")
+        .keys(UPDATE)
+        .arguments(&[KEY, ITEM])
+        .docs(
+            "1.0.0",
+            "O(K) for K hash functions in all layers",
+            "Adds an item to a Bloom filter, creating it if needed.",
+        ),
+    Spec::new("bf.madd", -3)
+        .run(bloom::madd)
+        .flags("write denyoom")
+        .keys(UPDATE)
+        .arguments(&[KEY, ITEM.multiple()])
+        .docs(
+            "1.0.0",
+            "O(K) for each item, with K hash functions in all layers",
+            "Adds items to a Bloom filter, creating it if needed.",
+        ),
+    Spec::new("bf.insert", -4)
+        .run(bloom::insert)
+        .flags("write denyoom")
+        .keys(UPDATE)
+        .arguments(&[
+            KEY,
+            integer("capacity").token("CAPACITY").optional(),
+            double("error").token("ERROR").optional(),
+            integer("expansion").token("EXPANSION").optional(),
+            token("nocreate", "NOCREATE").optional(),
+            token("nonscaling", "NONSCALING").optional(),
+            token("items", "ITEMS"),
+            ITEM.multiple(),
+        ])
+        .docs(
+            "1.0.0",
+            "O(K) for each item, with K hash functions in all layers",
+            "Adds items to a Bloom filter, with options for creating it.",
+        ),
+    Spec::new("bf.exists", 3)
+        .run(bloom::exists)
+        .flags("readonly")
+        .keys(READ)
+        .arguments(&[KEY, ITEM])
+        .docs(
+            "1.0.0",
+            "O(K) for K hash functions in all layers",
+            "Returns whether a Bloom filter may contain an item.",
+        ),
+    Spec::new("bf.mexists", -3)
+        .run(bloom::mexists)
+        .flags("readonly")
+        .keys(READ)
+        .arguments(&[KEY, ITEM.multiple()])
+        .docs(
+            "1.0.0",
+            "O(K) for each item, with K hash functions in all layers",
+            "Returns for each item whether a Bloom filter may contain it.",
+        ),
+    Spec::new("bf.card", 2)
+        .run(bloom::card)
+        .flags("readonly fast")
+        .keys(READ)
+        .arguments(&[KEY])
+        .docs("2.4.4", "O(1)", "Returns the number of items added to a Bloom filter."),
+    Spec::new("bf.info", -2)
+        .run(bloom::info)
+        .flags("readonly fast")
+        .keys(READ)
+        .arguments(&[
+            KEY,
+            one_of(
+                "field",
+                &[
+                    token("capacity", "CAPACITY"),
+                    token("size", "SIZE"),
+                    token("filters", "FILTERS"),
+                    token("items", "ITEMS"),
+                    token("expansion", "EXPANSION"),
+                ],
+            )
+            .optional(),
+        ])
+        .docs("1.0.0", "O(1)", "Returns the parameters and the size of a Bloom filter."),
+    Spec::new("bf.debug", 2).run(bloom::debug).flags("readonly").keys(READ).arguments(&[KEY]).docs(
+        "1.0.0",
+        "O(N) for N layers",
+        "Describes each layer of a Bloom filter.",
+    ),
+    Spec::new("bf.scandump", 3)
+        .run(bloom::scandump)
+        .flags("readonly")
+        .keys(READ)
+        .arguments(&[KEY, integer("iterator")])
+        .docs("1.0.0", "O(N) for N bytes", "Returns the next chunk of a Bloom filter."),
+    Spec::new("bf.loadchunk", 4)
+        .run(bloom::loadchunk)
+        .flags("write denyoom")
+        .keys(UPDATE)
+        .arguments(&[KEY, integer("iterator"), string("data")])
+        .docs("1.0.0", "O(N) for N bytes", "Restores a chunk from BF.SCANDUMP."),
+];
+
 pub const CUCKOO: &[Spec] = &[];
+
 pub const CMS: &[Spec] = &[];
+
 pub const TOPK: &[Spec] = &[];
+
 pub const TDIGEST: &[Spec] = &[];

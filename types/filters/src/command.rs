@@ -1,0 +1,80 @@
+//! Steps that the handlers of all types share.
+
+use std::ops::RangeInclusive;
+
+use ringfort_core::command::context::Cx;
+use ringfort_core::command::cost;
+use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_resp::Reply;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::{CommandResult, Error};
+use ringfort_resp::text::number::parse_integer;
+use ringfort_store::Key;
+use ringfort_store::extension::ExtensionValue;
+
+/// Records a change and propagates its command. As in Redis, these types have no keyspace events.
+#[inline]
+pub fn changed(cx: &mut Cx, key: &Key, args: &Args) {
+    cx.keys.changed(key, EventClasses::default(), "");
+    cx.keys.propagate_verbatim(args);
+}
+
+/// Ends a write whose reply is OK.
+pub fn changed_ok(cx: &mut Cx, key: &Key, args: &Args) -> CommandResult {
+    changed(cx, key, args);
+    cx.reply.ok();
+    Ok(())
+}
+
+/// Ends a write that stores `value` at a missing key.
+pub fn create(cx: &mut Cx, key: &Key, args: &Args, value: impl ExtensionValue) -> CommandResult {
+    cx.keys.create_extension(key, Box::new(value));
+    changed_ok(cx, key, args)
+}
+
+/// Checks the cost of hashing each of `items` `passes` times, and of `each_ns` more for each.
+#[inline]
+pub fn check_items(items: &Args, passes: usize, each_ns: usize) -> CommandResult {
+    let hashing_ns = cost::copying_ns(items.frame_bytes_max()).saturating_mul(passes);
+    cost::check(items.len().saturating_mul(each_ns).saturating_add(hashing_ns), 1)
+}
+
+/// Returns the index of the first argument that is `word`. Redis looks for most options of these
+/// commands in this way, even in the key, and ignores the words that it does not know.
+pub fn find(args: &Args, word: &str) -> Option<usize> {
+    args.iter().position(|it| it.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+/// Returns a letter of an option in lower case. The INSERT commands accept any word with the right
+/// distinguishing letters.
+pub fn letter(word: &[u8], index: usize) -> Option<u8> {
+    word.get(index).map(u8::to_ascii_lowercase)
+}
+
+pub fn integer(text: &[u8], error: &'static str) -> Result<i64, Error> {
+    parse_integer(text).ok_or(Error::syntax(error))
+}
+
+pub fn in_range(
+    number: i64,
+    range: RangeInclusive<u64>,
+    error: &'static str,
+) -> Result<u64, Error> {
+    u64::try_from(number).ok().filter(|it| range.contains(it)).ok_or(Error::syntax(error))
+}
+
+pub fn integer_in(
+    text: &[u8],
+    range: RangeInclusive<u64>,
+    error: &'static str,
+) -> Result<u64, Error> {
+    in_range(integer(text, error)?, range, error)
+}
+
+/// Writes fields of an INFO command's map.
+pub fn info_fields(reply: &mut Reply, fields: &[(&str, u64)]) {
+    for (name, number) in fields {
+        reply.simple(name);
+        reply.int(*number as i64);
+    }
+}
