@@ -1,5 +1,6 @@
 //! Filters and sketches.
 
 mod bf;
+mod cf;
 mod checks;
 mod dumps;

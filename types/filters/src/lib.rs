@@ -9,10 +9,11 @@
 pub mod bloom;
 mod chunks;
 mod command;
+pub mod cuckoo;
 mod limits;
 mod murmur;
 mod paged;
 
 use ringfort_store::extension::ExtensionType;
 
-pub const TYPES: &[&ExtensionType] = &[&bloom::TYPE];
+pub const TYPES: &[&ExtensionType] = &[&bloom::TYPE, &cuckoo::TYPE];

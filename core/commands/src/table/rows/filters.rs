@@ -1,6 +1,7 @@
 //! The commands of filters and sketches. Their versions are RedisBloom's.
 
 use ringfort_filters::bloom::commands as bloom;
+use ringfort_filters::cuckoo::commands as cuckoo;
 
 use crate::table::build::*;
 use crate::table::spec::{Argument, KeySpec, Spec};
@@ -126,7 +127,142 @@ pub const BLOOM: &[Spec] = &[
         .docs("1.0.0", "O(N) for N bytes", "Restores a chunk from BF.SCANDUMP."),
 ];
 
-pub const CUCKOO: &[Spec] = &[];
+pub const CUCKOO: &[Spec] = &[
+    Spec::new("cf.reserve", -3)
+        .run(cuckoo::reserve)
+        .flags("write denyoom fast")
+        .keys(INSERT)
+        .arguments(&[
+            KEY,
+            integer("capacity"),
+            integer("bucketsize").token("BUCKETSIZE").optional(),
+            integer("maxiterations").token("MAXITERATIONS").optional(),
+            integer("expansion").token("EXPANSION").optional(),
+        ])
+        .docs("1.0.0", "O(1)", "Creates an empty cuckoo filter."),
+    Spec::new("cf.add", 3)
+        .run(cuckoo::add)
+        .flags("write denyoom")
+        .keys(UPDATE)
+        .arguments(&[KEY, ITEM])
+        .docs(
+            "1.0.0",
+            "O(T + I) for T tables and I iterations",
+            "Adds an item to a cuckoo filter, creating it if needed.",
+        ),
+    Spec::new("cf.addnx", 3)
+        .run(cuckoo::addnx)
+        .flags("write denyoom")
+        .keys(UPDATE)
+        .arguments(&[KEY, ITEM])
+        .docs(
+            "1.0.0",
+            "O(T + I) for T tables and I iterations",
+            "Adds an item to a cuckoo filter unless it may be present.",
+        ),
+    Spec::new("cf.insert", -4)
+        .run(cuckoo::insert)
+        .flags("write denyoom")
+        .keys(UPDATE)
+        .arguments(&[
+            KEY,
+            integer("capacity").token("CAPACITY").optional(),
+            token("nocreate", "NOCREATE").optional(),
+            token("items", "ITEMS"),
+            ITEM.multiple(),
+        ])
+        .docs(
+            "1.0.0",
+            "O(T + I) for T tables and I iterations, for each item",
+            "Adds items to a cuckoo filter, with options for creating it.",
+        ),
+    Spec::new("cf.insertnx", -4)
+        .run(cuckoo::insertnx)
+        .flags("write denyoom")
+        .keys(UPDATE)
+        .arguments(&[
+            KEY,
+            integer("capacity").token("CAPACITY").optional(),
+            token("nocreate", "NOCREATE").optional(),
+            token("items", "ITEMS"),
+            ITEM.multiple(),
+        ])
+        .docs(
+            "1.0.0",
+            "O(T + I) for T tables and I iterations, for each item",
+            "Adds the items that a cuckoo filter does not contain, with options for creating it.",
+        ),
+    Spec::new("cf.exists", 3)
+        .run(cuckoo::exists)
+        .flags("readonly")
+        .keys(READ)
+        .arguments(&[KEY, ITEM])
+        .docs("1.0.0", "O(T) for T tables", "Returns whether a cuckoo filter may contain an item."),
+    Spec::new("cf.mexists", -3)
+        .run(cuckoo::mexists)
+        .flags("readonly")
+        .keys(READ)
+        .arguments(&[KEY, ITEM.multiple()])
+        .docs(
+            "1.0.0",
+            "O(T) for T tables, for each item",
+            "Returns for each item whether a cuckoo filter may contain it.",
+        ),
+    Spec::new("cf.count", 3)
+        .run(cuckoo::count)
+        .flags("readonly")
+        .keys(READ)
+        .arguments(&[KEY, ITEM])
+        .docs(
+            "1.0.0",
+            "O(T) for T tables",
+            "Estimates how often a cuckoo filter contains an item.",
+        ),
+    Spec::new("cf.del", 3)
+        .run(cuckoo::del)
+        .flags("write")
+        .keys(&[KeySpec::at(1, "RW access delete")])
+        .arguments(&[KEY, ITEM])
+        .docs(
+            "1.0.0",
+            "O(T) for T tables, or O(N) for N slots if it compacts the filter",
+            "Removes one occurrence of an item from a cuckoo filter.",
+        ),
+    Spec::new("cf.compact", 2)
+        .run(cuckoo::compact)
+        .flags("write")
+        .keys(&[KeySpec::at(1, "RW update")])
+        .arguments(&[KEY])
+        .docs(
+            "1.0.0",
+            "O(N) for N slots",
+            "Moves the items of a cuckoo filter to its older tables, and frees empty ones.",
+        ),
+    Spec::new("cf.info", 2)
+        .run(cuckoo::info)
+        .flags("readonly fast")
+        .keys(READ)
+        .arguments(&[KEY])
+        .docs("1.0.0", "O(1)", "Returns the parameters and the size of a cuckoo filter."),
+    Spec::new("cf.debug", 2)
+        .run(cuckoo::debug)
+        .flags("readonly")
+        .keys(READ)
+        .arguments(&[KEY])
+        .docs("1.0.0", "O(1)", "Describes a cuckoo filter in one line."),
+    Spec::new("cf.scandump", 3)
+        .run(cuckoo::scandump)
+        .flags("readonly")
+        .keys(READ)
+        .arguments(&[KEY, integer("iterator")])
+        .docs("1.0.0", "O(N) for N bytes", "Returns the next chunk of a cuckoo filter."),
+    Spec::new("cf.loadchunk", 4)
+        .run(cuckoo::loadchunk)
+        .flags("write denyoom")
+        .keys(UPDATE)
+        .arguments(&[KEY, integer("iterator"), string("data")])
+        .docs("1.0.0", "O(N) for N bytes", "Restores a chunk from CF.SCANDUMP."),
+];
 
 pub const CMS: &[Spec] = &[];
 
