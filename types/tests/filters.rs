@@ -3,4 +3,5 @@
 mod bf;
 mod cf;
 mod checks;
+mod cms;
 mod dumps;

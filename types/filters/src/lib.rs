@@ -8,6 +8,7 @@
 
 pub mod bloom;
 mod chunks;
+pub mod cms;
 mod command;
 pub mod cuckoo;
 mod limits;
@@ -16,4 +17,4 @@ mod paged;
 
 use ringfort_store::extension::ExtensionType;
 
-pub const TYPES: &[&ExtensionType] = &[&bloom::TYPE, &cuckoo::TYPE];
+pub const TYPES: &[&ExtensionType] = &[&bloom::TYPE, &cuckoo::TYPE, &cms::TYPE];

@@ -1,6 +1,7 @@
 //! The commands of filters and sketches. Their versions are RedisBloom's.
 
 use ringfort_filters::bloom::commands as bloom;
+use ringfort_filters::cms::commands as cms;
 use ringfort_filters::cuckoo::commands as cuckoo;
 
 use crate::table::build::*;
@@ -264,7 +265,61 @@ pub const CUCKOO: &[Spec] = &[
         .docs("1.0.0", "O(N) for N bytes", "Restores a chunk from CF.SCANDUMP."),
 ];
 
-pub const CMS: &[Spec] = &[];
+pub const CMS: &[Spec] = &[
+    Spec::new("cms.initbydim", 4)
+        .run(cms::initbydim)
+        .flags("write denyoom fast")
+        .keys(INSERT)
+        .arguments(&[KEY, integer("width"), integer("depth")])
+        .docs("2.0.0", "O(1)", "Creates a count-min sketch with the given dimensions."),
+    Spec::new("cms.initbyprob", 4)
+        .run(cms::initbyprob)
+        .flags("write denyoom fast")
+        .keys(INSERT)
+        .arguments(&[KEY, double("error"), double("probability")])
+        .docs("2.0.0", "O(1)", "Creates a count-min sketch with the given error bounds."),
+    Spec::new("cms.incrby", -4)
+        .run(cms::incrby)
+        .flags("write denyoom")
+        .keys(UPDATE)
+        .arguments(&[KEY, block("items", &[ITEM, integer("increment")]).multiple()])
+        .docs(
+            "2.0.0",
+            "O(D) for each item, with depth D",
+            "Increases the counts of items in a count-min sketch.",
+        ),
+    Spec::new("cms.query", -3)
+        .run(cms::query)
+        .flags("readonly")
+        .keys(READ)
+        .arguments(&[KEY, ITEM.multiple()])
+        .docs(
+            "2.0.0",
+            "O(D) for each item, with depth D",
+            "Estimates the counts of items in a count-min sketch.",
+        ),
+    Spec::new("cms.merge", -4)
+        .run(cms::merge)
+        .flags("write denyoom")
+        .keys(&[KeySpec::at(1, "RW update"), KeySpec::counted(2, "RO access")])
+        .arguments(&[
+            key("destination"),
+            integer("numkeys"),
+            key("source").key_spec(1).multiple(),
+            integer("weight").token("WEIGHTS").optional().multiple(),
+        ])
+        .docs(
+            "2.0.0",
+            "O(N) for N counters in all sources",
+            "Replaces a count-min sketch with the weighted sum of others.",
+        ),
+    Spec::new("cms.info", 2)
+        .run(cms::info)
+        .flags("readonly fast")
+        .keys(READ)
+        .arguments(&[KEY])
+        .docs("2.0.0", "O(1)", "Returns the dimensions and the total count of a count-min sketch."),
+];
 
 pub const TOPK: &[Spec] = &[];
 
