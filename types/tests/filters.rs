@@ -5,3 +5,4 @@ mod cf;
 mod checks;
 mod cms;
 mod dumps;
+mod topk;

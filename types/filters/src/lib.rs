@@ -14,7 +14,8 @@ pub mod cuckoo;
 mod limits;
 mod murmur;
 mod paged;
+pub mod topk;
 
 use ringfort_store::extension::ExtensionType;
 
-pub const TYPES: &[&ExtensionType] = &[&bloom::TYPE, &cuckoo::TYPE, &cms::TYPE];
+pub const TYPES: &[&ExtensionType] = &[&bloom::TYPE, &cuckoo::TYPE, &cms::TYPE, &topk::TYPE];

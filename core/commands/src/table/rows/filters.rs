@@ -3,6 +3,7 @@
 use ringfort_filters::bloom::commands as bloom;
 use ringfort_filters::cms::commands as cms;
 use ringfort_filters::cuckoo::commands as cuckoo;
+use ringfort_filters::topk::commands as topk;
 
 use crate::table::build::*;
 use crate::table::spec::{Argument, KeySpec, Spec};
@@ -321,6 +322,69 @@ pub const CMS: &[Spec] = &[
         .docs("2.0.0", "O(1)", "Returns the dimensions and the total count of a count-min sketch."),
 ];
 
-pub const TOPK: &[Spec] = &[];
+pub const TOPK: &[Spec] = &[
+    Spec::new("topk.reserve", -3)
+        .run(topk::reserve)
+        .flags("write denyoom fast")
+        .keys(INSERT)
+        .arguments(&[
+            KEY,
+            integer("topk"),
+            block("parameters", &[integer("width"), integer("depth"), double("decay")]).optional(),
+        ])
+        .docs("2.0.0", "O(K)", "Creates an empty Top-K."),
+    Spec::new("topk.add", -3)
+        .run(topk::add)
+        .flags("write denyoom")
+        .keys(UPDATE)
+        .arguments(&[KEY, ITEM.multiple()])
+        .docs(
+            "2.0.0",
+            "O(K + D) for each item, with depth D",
+            "Counts items in a Top-K, and returns those that they expel.",
+        ),
+    Spec::new("topk.incrby", -4)
+        .run(topk::incrby)
+        .flags("write denyoom")
+        .keys(UPDATE)
+        .arguments(&[KEY, block("items", &[ITEM, integer("increment")]).multiple()])
+        .docs(
+            "2.0.0",
+            "O(K + D * I) for each item, with depth D and increment I",
+            "Increases the counts of items in a Top-K, and returns those that they expel.",
+        ),
+    Spec::new("topk.query", -3)
+        .run(topk::query)
+        .flags("readonly")
+        .keys(READ)
+        .arguments(&[KEY, ITEM.multiple()])
+        .docs(
+            "2.0.0",
+            "O(K) for each item",
+            "Returns for each item whether it is among the top K.",
+        ),
+    Spec::new("topk.count", -3)
+        .run(topk::count)
+        .flags("readonly")
+        .keys(READ)
+        .arguments(&[KEY, ITEM.multiple()])
+        .docs(
+            "2.0.0",
+            "O(K + D) for each item, with depth D",
+            "Estimates the counts of items in a Top-K.",
+        ),
+    Spec::new("topk.list", -2)
+        .run(topk::list)
+        .flags("readonly")
+        .keys(READ)
+        .arguments(&[KEY, token("withcount", "WITHCOUNT").optional()])
+        .docs("2.0.0", "O(K log K)", "Returns the top K items, most frequent first."),
+    Spec::new("topk.info", 2)
+        .run(topk::info)
+        .flags("readonly fast")
+        .keys(READ)
+        .arguments(&[KEY])
+        .docs("2.0.0", "O(1)", "Returns the parameters of a Top-K."),
+];
 
 pub const TDIGEST: &[Spec] = &[];
