@@ -5,4 +5,5 @@ mod cf;
 mod checks;
 mod cms;
 mod dumps;
+mod tdigest;
 mod topk;

@@ -14,8 +14,10 @@ pub mod cuckoo;
 mod limits;
 mod murmur;
 mod paged;
+pub mod tdigest;
 pub mod topk;
 
 use ringfort_store::extension::ExtensionType;
 
-pub const TYPES: &[&ExtensionType] = &[&bloom::TYPE, &cuckoo::TYPE, &cms::TYPE, &topk::TYPE];
+pub const TYPES: &[&ExtensionType] =
+    &[&bloom::TYPE, &cuckoo::TYPE, &cms::TYPE, &topk::TYPE, &tdigest::TYPE];

@@ -3,6 +3,7 @@
 use ringfort_filters::bloom::commands as bloom;
 use ringfort_filters::cms::commands as cms;
 use ringfort_filters::cuckoo::commands as cuckoo;
+use ringfort_filters::tdigest::commands as tdigest;
 use ringfort_filters::topk::commands as topk;
 
 use crate::table::build::*;
@@ -387,4 +388,131 @@ pub const TOPK: &[Spec] = &[
         .docs("2.0.0", "O(1)", "Returns the parameters of a Top-K."),
 ];
 
-pub const TDIGEST: &[Spec] = &[];
+pub const TDIGEST: &[Spec] = &[
+    Spec::new("tdigest.create", -2)
+        .run(tdigest::create)
+        .flags("write denyoom fast")
+        .keys(INSERT)
+        .arguments(&[KEY, integer("compression").token("COMPRESSION").optional()])
+        .docs("2.4.0", "O(1)", "Creates an empty t-digest."),
+    Spec::new("tdigest.reset", 2)
+        .run(tdigest::reset)
+        .flags("write denyoom fast")
+        .keys(&[KeySpec::at(1, "RW delete")])
+        .arguments(&[KEY])
+        .docs("2.4.0", "O(1)", "Removes all observations from a t-digest."),
+    Spec::new("tdigest.add", -3)
+        .run(tdigest::add)
+        .flags("write denyoom")
+        .keys(INSERT)
+        .arguments(&[KEY, double("value").multiple()])
+        .docs(
+            "2.4.0",
+            "O(C + N log N) for C centroids and N values",
+            "Adds observations to a t-digest.",
+        ),
+    Spec::new("tdigest.merge", -4)
+        .run(tdigest::merge)
+        .flags("write denyoom")
+        .keys(&[KeySpec::at(1, "RW update"), KeySpec::counted(2, "RO access")])
+        .arguments(&[
+            key("destination"),
+            integer("numkeys"),
+            key("source").key_spec(1).multiple(),
+            integer("compression").token("COMPRESSION").optional(),
+            token("override", "OVERRIDE").optional(),
+        ])
+        .docs(
+            "2.4.0",
+            "O(C) for each source, with C centroids",
+            "Merges t-digests into a destination key.",
+        ),
+    Spec::new("tdigest.min", 2)
+        .run(tdigest::min)
+        .flags("readonly fast")
+        .keys(READ)
+        .arguments(&[KEY])
+        .docs("2.4.0", "O(1)", "Returns the smallest observation of a t-digest."),
+    Spec::new("tdigest.max", 2)
+        .run(tdigest::max)
+        .flags("readonly fast")
+        .keys(READ)
+        .arguments(&[KEY])
+        .docs("2.4.0", "O(1)", "Returns the largest observation of a t-digest."),
+    Spec::new("tdigest.quantile", -3)
+        .run(tdigest::quantile)
+        .flags("readonly fast")
+        .keys(READ)
+        .arguments(&[KEY, double("quantile").multiple()])
+        .docs(
+            "2.4.0",
+            "O(C) for each argument, with C centroids",
+            "Estimates the values at quantiles of a t-digest.",
+        ),
+    Spec::new("tdigest.cdf", -3)
+        .run(tdigest::cdf)
+        .flags("readonly fast")
+        .keys(READ)
+        .arguments(&[KEY, double("value").multiple()])
+        .docs(
+            "2.4.0",
+            "O(C) for each argument, with C centroids",
+            "Estimates the fraction of a t-digest's observations below each value.",
+        ),
+    Spec::new("tdigest.rank", -3)
+        .run(tdigest::rank)
+        .flags("readonly fast")
+        .keys(READ)
+        .arguments(&[KEY, double("value").multiple()])
+        .docs(
+            "2.4.0",
+            "O(C) for each argument, with C centroids",
+            "Estimates the number of a t-digest's observations below each value.",
+        ),
+    Spec::new("tdigest.revrank", -3)
+        .run(tdigest::revrank)
+        .flags("readonly fast")
+        .keys(READ)
+        .arguments(&[KEY, double("value").multiple()])
+        .docs(
+            "2.4.0",
+            "O(C) for each argument, with C centroids",
+            "Estimates the number of a t-digest's observations above each value.",
+        ),
+    Spec::new("tdigest.byrank", -3)
+        .run(tdigest::byrank)
+        .flags("readonly fast")
+        .keys(READ)
+        .arguments(&[KEY, integer("rank").multiple()])
+        .docs(
+            "2.4.0",
+            "O(C) for each argument, with C centroids",
+            "Estimates the values at ranks of a t-digest, counted from the smallest.",
+        ),
+    Spec::new("tdigest.byrevrank", -3)
+        .run(tdigest::byrevrank)
+        .flags("readonly fast")
+        .keys(READ)
+        .arguments(&[KEY, integer("reverse_rank").multiple()])
+        .docs(
+            "2.4.0",
+            "O(C) for each argument, with C centroids",
+            "Estimates the values at ranks of a t-digest, counted from the largest.",
+        ),
+    Spec::new("tdigest.trimmed_mean", 4)
+        .run(tdigest::trimmed_mean)
+        .flags("readonly")
+        .keys(READ)
+        .arguments(&[KEY, double("low_cut_quantile"), double("high_cut_quantile")])
+        .docs(
+            "2.4.0",
+            "O(C) for C centroids",
+            "Estimates the mean of a t-digest's observations between two quantiles.",
+        ),
+    Spec::new("tdigest.info", 2)
+        .run(tdigest::info)
+        .flags("readonly fast")
+        .keys(READ)
+        .arguments(&[KEY])
+        .docs("2.4.0", "O(1)", "Returns the parameters and the size of a t-digest."),
+];
