@@ -25,6 +25,11 @@ ZADD z 1 a 2 b
 ZADD Z 0 a 0 b 1 c 2.5 d inf e
 GEOADD g 13.3 38.1 a 15 37.5 b
 PFADD p a
+BF.ADD b a
+CF.INSERT c CAPACITY 8 ITEMS a
+CMS.INITBYDIM m 4 2
+TOPK.RESERVE t 2
+TDIGEST.CREATE d COMPRESSION 5
 JSON.SET j $ '{\"a\":[1,2.5,{\"a\":\"x\"}],\"b\":{\"c\":true,\"d\":null}}'
 XADD x 1-1 a 1
 XADD x 2-0 a 2

@@ -299,6 +299,24 @@ const JSON: &[&str] = &[
     "JSON.GET $k",
 ];
 
+const FILTERS: &[&str] = &[
+    "BF.RESERVE $k 0.1 2",
+    "BF.MADD $k $o $v",
+    "BF.INSERT $k CAPACITY 1 NONSCALING ITEMS $o $o",
+    "CF.INSERT $k CAPACITY 4 ITEMS $b $o",
+    "CF.DEL $k $b",
+    "CF.COMPACT $k",
+    "CMS.INITBYDIM $k 4 2",
+    "CMS.INCRBY $k $v $o",
+    "CMS.MERGE $k 1 $k",
+    "TOPK.RESERVE $k 2 2 2 0.9",
+    "TOPK.INCRBY $k $h $o $h $o",
+    "TDIGEST.CREATE $k COMPRESSION 2",
+    "TDIGEST.ADD $k $f $o",
+    "TDIGEST.MERGE $k 1 $k",
+    "TDIGEST.QUANTILE $k 0.5",
+];
+
 /// Returns a command line for a randomized test: `template` with its placeholders, such as `$k` for
 /// a key, replaced by values derived from the random numbers `draws`.
 pub fn filled(template: &str, draws: &[u16]) -> String {
@@ -498,6 +516,11 @@ proptest! {
     #[test]
     fn replay_reproduces_json(steps in prop::collection::vec(step(), 1..80)) {
         check(&[JSON, JSON, JSON, KEYS, DATABASES], &steps);
+    }
+
+    #[test]
+    fn replay_reproduces_filters(steps in prop::collection::vec(step(), 1..80)) {
+        check(&[FILTERS, FILTERS, FILTERS, KEYS, DATABASES], &steps);
     }
 
     #[test]
