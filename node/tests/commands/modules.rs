@@ -7,6 +7,7 @@ use crate::common::proxy::proxy_for_servers;
 use crate::common::replication::{
     Server, assert_same_data, config_set, digest, number, replica_of, wait_until_caught_up,
 };
+use crate::common::suites::{copy_of, run_in};
 use crate::common::{Client, Node, Reply, eventually};
 
 fn rows(count: usize) -> String {
@@ -173,4 +174,27 @@ fn clients_can_discover_the_modules() {
         "ReJSON"
     );
     assert!(client.run("ACL CAT json").texts().contains(&"json.get".into()));
+}
+
+fn check_with_redis_py(protocol: u8) {
+    let node = Node::ringfort(4);
+    let url = format!("redis://{}/0", node.address());
+    let line = format!(
+        "/usr/bin/python3 -m pytest tests/test_json.py tests/test_bloom.py -q -rsfE --tb=short \
+         -o filterwarnings= --protocol={protocol} --redis-url={url} --redis-mod-url={url}"
+    );
+    let printed = run_in(&copy_of("redis-py"), &line);
+    println!("{printed}");
+    // The suite skips tests by the version of the module.
+    assert!(printed.contains(" passed") && !printed.contains("odule"), "{printed}");
+}
+
+#[test]
+fn tests_of_redis_py_pass_in_resp2() {
+    check_with_redis_py(2);
+}
+
+#[test]
+fn tests_of_redis_py_pass_in_resp3() {
+    check_with_redis_py(3);
 }

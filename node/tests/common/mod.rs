@@ -42,6 +42,7 @@ pub mod skip;
 pub mod sorted_set_commands;
 pub mod stream_commands;
 pub mod string_commands;
+pub mod suites;
 pub mod throttled_relay;
 pub mod tls;
 pub mod tracking;

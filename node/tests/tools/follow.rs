@@ -5,7 +5,7 @@ use super::support::*;
 use crate::common::check::CheckDirectory;
 use crate::common::cluster::{OURS, cluster, fail_over_to};
 use crate::common::node::Process;
-use crate::common::replication::{Server, Writer, config_set, wait_until_caught_up};
+use crate::common::replication::{Server, Writer, config_set, digest, wait_until_caught_up};
 use crate::common::{Node, Reply, Start, eventually};
 
 const FOLLOWING: &str = "Following the source's changes";
@@ -72,6 +72,20 @@ fn ordinary_writes_need_no_second_scan_and_the_lag_is_reported() {
     // This write has no event.
     write_lines(&source, ["XACK stream readers 2-1".to_owned()]);
     assert!(!stop(tool, &source, &target).contains("Scanning again"));
+}
+
+#[test]
+fn changes_of_documents_and_filters_arrive() {
+    let (source, target, directory) =
+        (with_events(Start::ringfort(2)), [OURS.node()], CheckDirectory::new());
+    write_lines(&source, ["JSON.SET document $ [1]", "BF.ADD old a"].map(String::from));
+    let mut tool = follow(&directory, &source[0], &target[0]);
+    let lines = ["JSON.ARRAPPEND document $ 2", "BF.ADD old b", "CF.ADD new a"];
+    write_lines(&source, lines.map(String::from));
+    tool.signal(libc::SIGINT);
+    assert!(tool.wait().success(), "{}", tool.log());
+    assert_eq!(digest(&target[0]), digest(&source[0]));
+    run(&format!("import {} {} --verify", source[0].address(), target[0].address())).is(0, &[]);
 }
 
 #[test]

@@ -2,17 +2,15 @@
 //! Valkey pass. `make tools` downloads those suites.
 
 use std::fs;
-use std::process::Command;
 
 use crate::common::cluster::cluster;
 use crate::common::node::TemporaryDirectory;
 use crate::common::ports::free_port;
 use crate::common::programs::check_script;
 use crate::common::replication::Server;
+use crate::common::suites::{copy_of, run_in};
 use crate::common::tls::{CertificateDirectory, showing};
 use crate::common::{Node, Start};
-
-const SUITES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/suites");
 
 #[test]
 fn redis_py_cache_sees_writes_on_all_workers() {
@@ -22,34 +20,6 @@ fn redis_py_cache_sees_writes_on_all_workers() {
 #[test]
 fn node_redis_and_ioredis_caches_see_writes_on_all_workers() {
     check_script("node", "javascript/caches.js");
-}
-
-/// Copies the downloaded third-party test suite `suite` to a temporary directory and returns it,
-/// because the suites write next to their files.
-fn copy_of(suite: &str) -> TemporaryDirectory {
-    let directory = TemporaryDirectory::new();
-    let copied = Command::new("cp")
-        .args(["-r", &format!("{SUITES}/{suite}/.")])
-        .arg(directory.path())
-        .status();
-    assert!(copied.unwrap().success(), "see `make tools`");
-    directory
-}
-
-/// Runs the program and arguments in `line`, split at spaces, in `directory`. Asserts that it
-/// succeeds, and returns its output.
-fn run_in(directory: &TemporaryDirectory, line: &str) -> String {
-    let mut command = Command::new("timeout");
-    let output = command
-        .arg("600")
-        .args(line.split(' '))
-        .env("TERM", "dumb")
-        .current_dir(directory.path())
-        .output()
-        .unwrap();
-    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    assert!(output.status.success(), "{line}: {}\n{printed}", output.status);
-    printed
 }
 
 fn run_test_cache(directory: &TemporaryDirectory, node: &Node, options: &str) {

@@ -16,6 +16,34 @@ const GLOBAL_COMMANDS: [&str; 7] = [
     "function|restore",
 ];
 
+/// Commands that change a filter or a sketch. Only a scan finds the key.
+const FILTER_COMMANDS: [&str; 24] = [
+    "bf.reserve",
+    "bf.add",
+    "bf.madd",
+    "bf.insert",
+    "bf.loadchunk",
+    "cf.reserve",
+    "cf.add",
+    "cf.addnx",
+    "cf.insert",
+    "cf.insertnx",
+    "cf.del",
+    "cf.compact",
+    "cf.loadchunk",
+    "cms.initbydim",
+    "cms.initbyprob",
+    "cms.incrby",
+    "cms.merge",
+    "topk.reserve",
+    "topk.add",
+    "topk.incrby",
+    "tdigest.create",
+    "tdigest.reset",
+    "tdigest.add",
+    "tdigest.merge",
+];
+
 /// Commands that change a stream's consumer groups.
 const GROUP_COMMANDS: [&str; 6] =
     ["xreadgroup", "xack", "xackdel", "xclaim", "xautoclaim", "xnack"];
@@ -54,7 +82,7 @@ impl Counters {
                 persistence.number("rdb_changes_since_last_save"),
                 persistence.number("rdb_last_save_time"),
             ),
-            global_calls: GLOBAL_COMMANDS.iter().filter_map(calls).sum(),
+            global_calls: GLOBAL_COMMANDS.iter().chain(&FILTER_COMMANDS).filter_map(calls).sum(),
             group_calls: GROUP_COMMANDS.iter().filter_map(calls).sum(),
             events,
         })
