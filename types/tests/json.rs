@@ -2,6 +2,7 @@
 
 use ringfort_commands::testing::TestKeyspace;
 use ringfort_core::command::cost;
+use ringfort_resp::Protocol;
 use ringfort_resp::args::OwnedArgs;
 
 use crate::transcript;
@@ -136,6 +137,7 @@ fn costly_paths_and_replies_are_refused() {
         ("JSON.TYPE k $..*..*..*..*..*..*..x", too_costly),
         ("JSON.DEL k $..[?(@=~'(a{1000}){1000}')]", too_costly),
         ("JSON.DEL k $..[?(@=~'[ab]{900}c')]", too_costly),
+        (&format!("JSON.TYPE k $[?(@..*=~'(?i){}')]", "[!-\u{10ffff}]".repeat(300)), too_costly),
         ("JSON.GET k $..*..*", "-ERR the JSON reply would exceed 1 GiB"),
     ]);
     let filters = "[?@".repeat(7) + &"]".repeat(7);
@@ -173,4 +175,23 @@ fn a_replica_follows_redis_beyond_signed_integers() {
     let mut test = with_document("[9223372036854775807]");
     test.caller.is_primary = true;
     test.check(&[("JSON.NUMINCRBY k [0] 2", "\"9223372036854775809\"")]);
+}
+
+#[test]
+fn repeated_matches_count_with_the_size_of_their_names_and_values() {
+    let too_costly = "-ERR the JSONPath takes too much work on this document";
+    let zeros = |count| format!("[{}0]", "0,".repeat(count));
+    let mut test = with_document(&format!(r#"{{"{}":{}}}"#, "n".repeat(1 << 20), zeros(10_000)));
+    test.check(&[("JSON.MSET k $.*[*] 1", too_costly)]);
+    let line = format!("JSON.MSET k $[{0}][{0}] {1}", "0,".repeat(999) + "0", zeros(10_000));
+    with_document("[[0]]").check(&[(&line, too_costly)]);
+}
+
+#[test]
+fn a_pop_with_a_format_works_on_a_replica() {
+    let (mut test, line) = (with_document("[1,2]"), "JSON.ARRPOP k FORMAT EXPAND $ 0");
+    test.protocol = Protocol::Resp3;
+    test.check_propagated(line, &["JSON.ARRPOP k $ 0"]);
+    (test.protocol, test.caller.is_primary) = (Protocol::Resp2, true);
+    test.check(&[(line, "[2]")]);
 }

@@ -37,6 +37,9 @@ impl<'a> Reader<'a> {
     }
 
     fn text(&mut self, bytes: u64) -> Result<Kind<'a>, Invalid> {
+        if bytes > packed::STRING_BYTES_MAX as u64 {
+            return Err(Invalid);
+        }
         let text = str::from_utf8(self.take(bytes)?).map_err(|_| Invalid)?;
         Ok(Kind::String(text.as_bytes()))
     }

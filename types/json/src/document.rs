@@ -14,8 +14,6 @@ use ringfort_store::extension::{
 use crate::value::{Items, Large, Value};
 use crate::{cbor, parse, print};
 
-/// A packed string has a 32-bit length. Commands have a lower limit.
-pub const BYTES_MAX: usize = u32::MAX as usize;
 /// A larger document is saved in parts.
 const SAVED_AT_ONCE_BYTES_MAX: usize = 32 << 10;
 
@@ -37,7 +35,6 @@ fn load(version: u16, fields: &mut Fields) -> Result<Box<dyn ExtensionValue>, Lo
         fields.bytes()?;
     }
     let root = match version {
-        _ if bytes.len() > BYTES_MAX => None,
         4 => cbor::decode(&bytes),
         _ => str::from_utf8(&bytes).ok().and_then(|text| parse::parse(text, None).ok()),
     };

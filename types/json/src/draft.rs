@@ -4,9 +4,9 @@
 //! on a copy that shares everything else with the document.
 
 use ringfort_core::command::cost;
-use ringfort_resp::error::Error;
+use ringfort_resp::error::{CommandResult, Error};
 
-use crate::path::Hop;
+use crate::path::{Hop, TOO_COSTLY};
 use crate::value::{Change, DEPTH_MAX, Node, Value};
 
 pub const TOO_LARGE: Error =
@@ -17,10 +17,29 @@ pub const TOO_DEEP: Error = Error::new("ERR recursion limit exceeded");
 pub const CHANGE_NS: usize = 1500;
 const FREED_BYTES_PER_NS: usize = 32;
 
+/// The time to copy the lists of runs and the indexes of a document, and not the runs themselves.
+const SHARED_BYTES_PER_NS: usize = 32;
+
+#[derive(Clone, Copy)]
+pub struct Limits {
+    pub bytes_max: usize,
+    /// A path can select a large value many times.
+    pub ns_max: usize,
+}
+
+impl Limits {
+    pub const NONE: Limits = Limits { bytes_max: usize::MAX, ns_max: usize::MAX };
+
+    /// Checks the estimated time of all changes of a command.
+    pub fn check_time(self, ns: usize) -> CommandResult {
+        if ns > self.ns_max { Err(TOO_COSTLY) } else { cost::check(ns, 1) }
+    }
+}
+
 pub struct Draft<'a> {
     original: &'a Value,
     edits: Edits,
-    bytes_max: usize,
+    limits: Limits,
     spent_ns: usize,
 }
 
@@ -49,15 +68,15 @@ impl Edits {
 }
 
 /// Whether `change` keeps within the limit of nesting, at the end of so many `hops`.
-pub fn fits(hops: usize, change: &Change) -> bool {
+fn fits(hops: usize, change: &Change) -> bool {
     let above = hops + usize::from(!matches!(change, Change::Replace(_)));
     // The parser has checked a value that becomes the root.
     above == 0 || change.values().iter().all(|it| above + it.node().depth() <= DEPTH_MAX)
 }
 
 impl<'a> Draft<'a> {
-    pub fn new(original: &'a Value, bytes_max: usize) -> Draft<'a> {
-        Draft { original, edits: Edits::default(), bytes_max, spent_ns: 0 }
+    pub fn new(original: &'a Value, limits: Limits) -> Draft<'a> {
+        Draft { original, edits: Edits::default(), limits, spent_ns: 0 }
     }
 
     /// Returns the document as it was before any change.
@@ -78,6 +97,10 @@ impl<'a> Draft<'a> {
     ) -> Result<Option<R>, Error> {
         let Edits { copy, pending } = &mut self.edits;
         if let Some((path, change)) = pending.take() {
+            if copy.is_none() {
+                self.spent_ns += self.original.node().memory_bytes() / SHARED_BYTES_PER_NS;
+                self.limits.check_time(self.spent_ns)?;
+            }
             copy.get_or_insert_with(|| self.original.clone()).apply(&path, change);
         }
         let root = copy.as_ref().unwrap_or(self.original).node();
@@ -90,12 +113,14 @@ impl<'a> Draft<'a> {
         let (change, result) = decide(node)?;
         self.spent_ns += CHANGE_NS;
         if let Some(change) = change {
+            let added: usize = change.values().iter().map(|it| it.node().memory_bytes()).sum();
+            self.spent_ns += added;
+            self.limits.check_time(self.spent_ns)?;
             if !fits(hops.len(), &change) {
                 return Err(TOO_DEEP);
             }
-            let added: usize = change.values().iter().map(|it| it.node().memory_bytes()).sum();
             let replaced = if let Change::Replace(_) = change { node.memory_bytes() } else { 0 };
-            if added > replaced && root.memory_bytes() + added - replaced > self.bytes_max {
+            if added > replaced && root.memory_bytes() + added - replaced > self.limits.bytes_max {
                 return Err(TOO_LARGE);
             }
             let dropped = match &change {
@@ -107,10 +132,10 @@ impl<'a> Draft<'a> {
                 }
                 _ => replaced,
             };
-            self.spent_ns += added + dropped / FREED_BYTES_PER_NS;
+            self.spent_ns += dropped / FREED_BYTES_PER_NS;
             *pending = Some((path, change));
         }
-        cost::check(self.spent_ns, 1)?;
+        self.limits.check_time(self.spent_ns)?;
         Ok(Some(result))
     }
 }

@@ -8,12 +8,18 @@ use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visit
 use crate::float::FloatType;
 use crate::value::{Kind, Large, Number, Packer, Value, packed};
 
-/// Parses less than 4 GiB of text. Arrays of numbers are rounded to `float_type`.
+/// Arrays of numbers are rounded to `float_type`.
 pub fn parse(text: &str, float_type: Option<FloatType>) -> serde_json::Result<Value> {
     let mut parser = serde_json::Deserializer::from_str(text);
     let value = Value::build(|out| Seed { out, float_type }.deserialize(&mut parser))?;
     parser.end()?;
     Ok(value)
+}
+
+#[inline]
+fn checked<E: de::Error>(text: &str) -> Result<&[u8], E> {
+    let is_short = text.len() <= packed::STRING_BYTES_MAX;
+    if is_short { Ok(text.as_bytes()) } else { Err(E::custom("string of 4 GiB or more")) }
 }
 
 /// Appends a packed value to `out`, or returns a large one.
@@ -86,14 +92,14 @@ impl<'de> Visitor<'de> for Seed<'_> {
         self.scalar(Kind::Number(Number::Float(number)))
     }
 
-    fn visit_str<E>(self, text: &str) -> Built<E> {
-        self.scalar(Kind::String(text.as_bytes()))
+    fn visit_str<E: de::Error>(self, text: &str) -> Built<E> {
+        self.scalar(Kind::String(checked(text)?))
     }
 
     /// Only a string without escapes can be borrowed from the text.
     #[inline]
-    fn visit_borrowed_str<E>(self, text: &'de str) -> Built<E> {
-        packed::push_string(self.out, text.as_bytes(), true);
+    fn visit_borrowed_str<E: de::Error>(self, text: &'de str) -> Built<E> {
+        packed::push_string(self.out, checked(text)?, true);
         Ok(None)
     }
 

@@ -50,7 +50,7 @@ impl SlotImporter {
             let rest = &commands[at..];
             self.parsed.clear();
             let (parsed, result) =
-                Parser::default().parse(rest, &Limits::default(), PARSED_MAX, &mut self.parsed);
+                Parser::default().parse(rest, &Limits::NONE, PARSED_MAX, &mut self.parsed);
             if result.is_err() || parsed == 0 {
                 return Err(Error::new("ERR Invalid command in the slot migration stream"));
             }

@@ -56,8 +56,9 @@ impl Follower {
             found.push(detector.check(Counters::read(server, events)?));
         }
         if found.contains(&SilentWrites::Global) {
-            self.scan_reason =
-                Some("the source has flushed or swapped a database, or changed its functions");
+            self.scan_reason = Some(
+                "the source has flushed or swapped a database, or changed a function or a filter",
+            );
         } else if found.contains(&SilentWrites::Unexplained) {
             self.scan_reason = Some(
                 "the source has changed without keyspace events; it needs 'notify-keyspace-events EA'",

@@ -10,11 +10,11 @@ use ringfort_resp::text::number::parse_integer;
 use ringfort_sort::ColdSort;
 use ringfort_store::Key;
 
-use crate::document::{BYTES_MAX, Document};
-use crate::draft::{Draft, Edits, TOO_LARGE};
+use crate::document::Document;
+use crate::draft::{Draft, Edits, Limits};
 use crate::float::FloatType;
 use crate::path::{Path, Search, order_of_changes};
-use crate::value::{Change, Node, Value};
+use crate::value::{Change, Node, Value, packed};
 
 pub const NO_KEY: Error =
     Error::state("ERR could not perform this operation on a key that doesn't exist");
@@ -22,6 +22,7 @@ pub const NO_PATH: Error = Error::state("ERR Path does not exist");
 const OTHER_TYPE: Error = Error::new("Existing key has wrong Redis type");
 
 const PARSE_NS_PER_BYTE: usize = 5;
+const CHANGES_NS_MAX: usize = 5_000_000_000;
 
 pub fn no_path_or(problem: &str) -> Error {
     Error::text(format!("ERR Path does not exist or {problem}")).with_kind(ErrorKind::State)
@@ -46,9 +47,6 @@ pub fn path<'a>(args: &Args<'a>, index: usize) -> Result<Path<'a>, Error> {
 
 /// Parses a value that is to be stored.
 pub fn value(argument: &[u8], float_type: Option<FloatType>) -> Result<Value, Error> {
-    if argument.len() > BYTES_MAX {
-        return Err(TOO_LARGE);
-    }
     // Rounding to a narrow type prints and parses each number.
     cost::check(argument.len(), if float_type.is_some() { 100 } else { PARSE_NS_PER_BYTE })?;
     let parsed = crate::parse::parse(text(argument)?, float_type);
@@ -68,8 +66,9 @@ pub fn search(keys: &Keys) -> Search {
     Search::new(!keys.caller.is_primary)
 }
 
-pub fn bytes_max(keys: &Keys) -> usize {
-    keys.string_bytes_max().min(BYTES_MAX)
+pub fn limits(keys: &Keys) -> Limits {
+    let ns_max = if keys.caller.is_primary { usize::MAX } else { CHANGES_NS_MAX };
+    Limits { bytes_max: keys.string_bytes_max().min(packed::STRING_BYTES_MAX), ns_max }
 }
 
 /// Looks up a document for reading.
@@ -111,9 +110,8 @@ pub fn update<R>(
     event: &'static str,
     plan: impl FnOnce(&mut Draft, &mut Search) -> Result<R, Error>,
 ) -> Result<R, Error> {
-    let (key, mut search, bytes_max) =
-        (cx.keys.key(args.at(1)), search(&cx.keys), bytes_max(&cx.keys));
-    let mut draft = Draft::new(write(&mut cx.keys, &key)?.ok_or(NO_KEY)?, bytes_max);
+    let (key, mut search, limits) = (cx.keys.key(args.at(1)), search(&cx.keys), limits(&cx.keys));
+    let mut draft = Draft::new(write(&mut cx.keys, &key)?.ok_or(NO_KEY)?, limits);
     let result = plan(&mut draft, &mut search)?;
     let edits = draft.finish();
     if commit(&mut cx.keys, &key, edits, event) {

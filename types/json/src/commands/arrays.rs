@@ -2,7 +2,7 @@
 
 use ringfort_core::command::context::Cx;
 use ringfort_core::command::cost;
-use ringfort_resp::args::Args;
+use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::{CommandResult, Error};
 
 use super::access::{self, NO_PATH, Update, expected};
@@ -70,14 +70,18 @@ pub fn arrpop(cx: &mut Cx, args: &Args) -> CommandResult {
     let path = access::path(args, path_index)?;
     match format {
         Format::String => return Err(WRONG_FORMAT),
-        _ if has_format && !cx.reply.is_resp3() => return Err(FORMAT_IN_RESP2),
+        _ if has_format && !cx.reply.is_resp3() && !cx.keys.caller.is_primary => {
+            return Err(FORMAT_IN_RESP2);
+        }
         Format::Expand | Format::Expand1 if path.is_legacy => {
             return Err(Error::new("Legacy paths are supported only with FORMAT STRINGS"));
         }
         _ => {}
     }
     let index = args.get(path_index + 1).and_then(|it| access::integer(it).ok()).unwrap_or(-1);
-    let mut bytes = 0;
+    // Replicas run commands in RESP2, where Redis refuses FORMAT.
+    let plain = has_format.then(|| OwnedArgs::new(args.first(2).iter().chain(args.from(4).iter())));
+    let (args, mut bytes) = (&plain.as_ref().map_or(*args, OwnedArgs::args), 0);
     let results = on_arrays(path, "json.arrpop", true).run(cx, args, |array| {
         let position = clamp(index, array.len());
         let Some(item) = array.item(position) else { return Ok((None, None)) };

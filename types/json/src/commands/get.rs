@@ -3,12 +3,13 @@
 use std::collections::HashSet;
 
 use ringfort_core::command::context::Cx;
+use ringfort_core::command::cost;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error, ErrorKind};
 
 use super::access::{self, NO_PATH};
 use super::replies::{self, FORMAT_IN_RESP2, Format, Prepared, WRONG_FORMAT, total_bytes};
-use crate::path::{Path, Search};
+use crate::path::{Path, Query, Search};
 use crate::print::{self, Layout, Printer};
 use crate::value::Node;
 
@@ -33,6 +34,7 @@ pub fn get(cx: &mut Cx, args: &Args) -> CommandResult {
             _ => paths.push(Path::new(access::text(word)?)),
         }
     }
+    cost::check(args.bytes(), cost::SCAN)?;
     let paths = if paths.is_empty() { &[Path::DEFAULT] } else { &paths[..] };
     let search = &mut access::search(&cx.keys);
     let Some(root) = access::read(&mut cx.keys, args.at(1))? else {
@@ -56,19 +58,13 @@ pub fn get(cx: &mut Cx, args: &Args) -> CommandResult {
                 reply.array_of(list, |reply, it| it.write(reply))
             });
         }
-        [path] => cx.reply.bulk(&text_of_one(search, root, *path, layout)?),
+        [path] => cx.reply.bulk(&text_of_one(path.parse()?.nodes(search, root)?, *path, layout)?),
         _ => cx.reply.bulk(&text_of_several(search, root, paths, layout)?),
     }
     Ok(())
 }
 
-fn text_of_one(
-    search: &mut Search,
-    root: Node,
-    path: Path,
-    layout: Layout,
-) -> Result<Vec<u8>, Error> {
-    let nodes = path.parse()?.nodes(search, root)?;
+fn text_of_one(nodes: Vec<Node>, path: Path, layout: Layout) -> Result<Vec<u8>, Error> {
     let nodes = if path.is_legacy { nodes.get(..1).ok_or(NO_PATH)? } else { &nodes };
     let mut printer = Printer::new(layout, total_bytes(nodes))?;
     if path.is_legacy { printer.value(nodes[0]) } else { printer.array(nodes) }?;
@@ -103,21 +99,25 @@ fn select_if_valid<'a>(
     root: Node<'a>,
     path: Path,
 ) -> Result<Option<Vec<Node<'a>>>, Error> {
+    parse_if_valid(path)?.map(|it| it.nodes(search, root)).transpose()
+}
+
+fn parse_if_valid(path: Path<'_>) -> Result<Option<Query<'_>>, Error> {
     match path.parse() {
         Err(error) if error.kind() == ErrorKind::Syntax => Ok(None),
-        query => query?.nodes(search, root).map(Some),
+        query => query.map(Some),
     }
 }
 
 pub fn mget(cx: &mut Cx, args: &Args) -> CommandResult {
     let (path, search) = (access::path(args, args.len() - 1)?, &mut access::search(&cx.keys));
-    let (mut texts, mut bytes) = (Vec::new(), 0);
+    let (query, mut texts, mut bytes) = (parse_if_valid(path)?, Vec::new(), 0);
     for key in args.first(args.len() - 1).from(1).iter() {
         let root = access::read(&mut cx.keys, key).unwrap_or(None);
-        let text = match root.map(|root| text_of_one(search, root, path, Layout::default())) {
-            Some(Err(error)) if error == NO_PATH || error.kind() == ErrorKind::Syntax => None,
-            text => text.transpose()?,
-        };
+        let nodes =
+            root.zip(query.as_ref()).map(|(root, query)| query.nodes(search, root)).transpose()?;
+        let nodes = nodes.filter(|it| !(path.is_legacy && it.is_empty()));
+        let text = nodes.map(|it| text_of_one(it, path, Layout::default())).transpose()?;
         bytes += text.as_ref().map_or(0, Vec::len);
         print::check_reply(bytes)?;
         texts.push(text);

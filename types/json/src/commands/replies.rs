@@ -19,7 +19,7 @@ pub enum Format {
 }
 
 pub const WRONG_FORMAT: Error = Error::syntax("ERR wrong reply format");
-pub const FORMAT_IN_RESP2: Error = Error::new("ERR FORMAT argument is not supported on RESP2");
+pub const FORMAT_IN_RESP2: Error = Error::state("ERR FORMAT argument is not supported on RESP2");
 
 impl Format {
     pub fn parse(name: &[u8]) -> Result<Format, Error> {

@@ -109,7 +109,7 @@ pub fn strappend(cx: &mut Cx, args: &Args) -> CommandResult {
         None => (crate::path::Path::DEFAULT, args.at(2)),
     };
     let (suffix, bytes_max, event) =
-        (access::operand(suffix), access::bytes_max(&cx.keys), "json.strappend");
+        (access::operand(suffix), access::limits(&cx.keys).bytes_max, "json.strappend");
     let update = Update {
         path,
         event,

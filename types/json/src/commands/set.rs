@@ -14,10 +14,10 @@ use ringfort_store::Key;
 
 use super::access::{self, NO_PATH};
 use crate::document::Document;
-use crate::draft::{self, CHANGE_NS, Draft, TOO_LARGE};
+use crate::draft::{self, CHANGE_NS, Draft, Limits, TOO_LARGE};
 use crate::float::FloatType;
 use crate::path::{Addition, Hop, Path, Query, Search, order_of_changes};
-use crate::value::{Change, Kind, Large, Node, Number, Packer, Value};
+use crate::value::{Change, DEPTH_MAX, Kind, Large, Node, Number, Packer, Value};
 
 const NOT_THE_ROOT: Error = Error::state("ERR new objects must be created at the root");
 
@@ -167,12 +167,12 @@ fn store_with(
     let (path, (condition, float_type)) =
         (access::path(args, 2)?, options(args, event == "json.set")?);
     let key = cx.keys.key(args.at(1));
-    let (mut search, bytes_max) = (access::search(&cx.keys), access::bytes_max(&cx.keys));
+    let (mut search, limits) = (access::search(&cx.keys), access::limits(&cx.keys));
     let root = access::write(&mut cx.keys, &key)?;
     let value = access::value(args.at(3), float_type)?;
     let is_stored = match root {
         Some(root) => {
-            let mut draft = Draft::new(root, bytes_max);
+            let mut draft = Draft::new(root, limits);
             let is_stored = plan(&mut draft, &mut search, path, condition, &value)?;
             let edits = draft.finish();
             if !access::commit(&mut cx.keys, &key, edits, event) && is_stored {
@@ -212,9 +212,9 @@ pub fn merge(cx: &mut Cx, args: &Args) -> CommandResult {
         if matches.is_empty() {
             return new_target(query, search, root)?.store(draft, patch);
         }
-        let mut is_merged = false;
+        let (mut is_merged, depth) = (false, patch.node().depth());
         for mut found in matches {
-            if draft::fits(found.hops.len(), &Change::Replace(patch.clone())) {
+            if found.hops.len() + depth <= DEPTH_MAX {
                 is_merged |= merge_at(draft, &mut found.hops, patch.node())?;
             }
         }
@@ -263,7 +263,7 @@ fn without_nulls(out: &mut Vec<u8>, patch: Node) -> Option<Arc<Large>> {
 
 /// Evaluates all paths before it changes anything, as Redis does.
 pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
-    let (mut search, bytes_max) = (access::search(&cx.keys), access::bytes_max(&cx.keys));
+    let (mut search, limits) = (access::search(&cx.keys), access::limits(&cx.keys));
     let (mut writes, mut changes, mut added_bytes, mut document_bytes) = (Vec::new(), 0, 0usize, 0);
     for index in (1..args.len()).step_by(3) {
         let argument = |offset| args.get(index + offset).ok_or_else(|| Error::arity("json.mset"));
@@ -282,11 +282,11 @@ pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
         let places = if let Targets::Values(all) = &targets { all.len() } else { 1 };
         changes += places;
         added_bytes = added_bytes.saturating_add(places * value.node().memory_bytes());
-        cost::check(changes * CHANGE_NS + added_bytes.saturating_mul(5), 1)?;
+        limits.check_time(added_bytes.saturating_mul(5).saturating_add(changes * CHANGE_NS))?;
         writes.push((key, targets, value));
     }
     // No write may fail once another has been made, so this assumes that all go to one document.
-    if document_bytes > 0 && document_bytes.saturating_add(added_bytes) > bytes_max {
+    if document_bytes > 0 && document_bytes.saturating_add(added_bytes) > limits.bytes_max {
         return Err(TOO_LARGE);
     }
     for (key, targets, value) in writes {
@@ -295,7 +295,7 @@ pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
             create(&mut cx.keys, &key, value, "json.mset");
             continue;
         };
-        let mut draft = Draft::new(root, usize::MAX);
+        let mut draft = Draft::new(root, Limits::NONE);
         cost::unlimited(|| targets.store(&mut draft, &value)).expect("it has no limits");
         let edits = draft.finish();
         access::commit(&mut cx.keys, &key, edits, "json.mset");
@@ -307,12 +307,12 @@ pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
 
 pub fn del(cx: &mut Cx, args: &Args) -> CommandResult {
     let (path, key) = (access::path(args, 2)?, cx.keys.key(args.at(1)));
-    let mut search = access::search(&cx.keys);
+    let (mut search, limits) = (access::search(&cx.keys), access::limits(&cx.keys));
     let Some(root) = access::write(&mut cx.keys, &key)? else {
         cx.reply.int(0);
         return Ok(());
     };
-    let mut draft = Draft::new(root, usize::MAX);
+    let mut draft = Draft::new(root, limits);
     let (mut deleted, mut is_emptied) = (0, false);
     for hops in outermost(&path.parse()?, &mut search, root.node())? {
         let Some((last, parents)) = hops.split_last() else {

@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 
 use ringfort_resp::error::Error;
 
-pub use search::{Hop, Match, Search};
+pub use search::{Hop, Match, Search, TOO_COSTLY};
 use steps::Step;
 
 use crate::value::Node;

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use regex_automata::meta::Regex;
+use regex_automata::nfa::thompson::WhichCaptures;
 use regex_syntax::hir::{Class, Hir, HirKind};
 use ringfort_resp::error::{CommandResult, Error};
 
@@ -13,6 +14,9 @@ use ringfort_resp::error::{CommandResult, Error};
 const PARSE_WORK: usize = 200;
 /// The work to compile a byte of a literal, or a range of a class.
 const COMPILE_WORK: usize = 50;
+
+/// The work to add the other case to a range, which may span all of Unicode.
+const FOLD_WORK: usize = 100_000;
 
 /// An invalid pattern matches nothing, as in Redis. A valid one comes with its number of states.
 #[derive(Default)]
@@ -26,21 +30,36 @@ impl Regexes {
         mut spend: impl FnMut(usize) -> CommandResult,
     ) -> Result<bool, Error> {
         if !self.0.contains_key(pattern) {
-            spend(PARSE_WORK * (1 + pattern.len()))?;
+            spend(PARSE_WORK * (1 + pattern.len()) + FOLD_WORK * wide_ranges_max(pattern))?;
             let parsed = str::from_utf8(pattern).ok().and_then(|it| regex_syntax::parse(it).ok());
             let ranges = |class: &Class| match class {
                 Class::Unicode(class) => class.ranges().len(),
                 Class::Bytes(class) => class.ranges().len(),
             };
             spend(parsed.as_ref().map_or(0, |it| size(it, &ranges)).saturating_mul(COMPILE_WORK))?;
-            let compile =
-                |it: Hir| Some((Regex::builder().build_from_hir(&it).ok()?, size(&it, &|_| 1)));
+            // With groups, a search would need memory for each of them in each state.
+            let config = Regex::config().which_captures(WhichCaptures::Implicit);
+            let compile = |it: Hir| {
+                Some((
+                    Regex::builder().configure(config).build_from_hir(&it).ok()?,
+                    size(&it, &|_| 1),
+                ))
+            };
             self.0.insert(pattern.to_vec(), parsed.and_then(compile));
         }
         let Some((regex, states)) = &self.0[pattern] else { return Ok(false) };
         spend((1 + text.len()).saturating_mul(1 + states / 8))?;
         Ok(regex.is_match(text))
     }
+}
+
+/// Returns an upper bound on the case-insensitive ranges that reach beyond ASCII.
+fn wide_ranges_max(pattern: &[u8]) -> usize {
+    let has_flags = pattern.windows(2).any(|it| it == b"(?") && pattern.contains(&b'i');
+    let is_wide = |it: &&[u8]| {
+        matches!(it, [b'-', b'\\' | 0x80..] | [b'\\', b'p' | b'P' | b'W' | b'S' | b'D'])
+    };
+    if has_flags { pattern.windows(2).filter(is_wide).count() } else { 0 }
 }
 
 fn size(pattern: &Hir, class_size: &impl Fn(&Class) -> usize) -> usize {

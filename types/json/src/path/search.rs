@@ -221,7 +221,9 @@ impl<'a> Walk<'_, 'a> {
         };
         let mut hops: Vec<_> = std::iter::successors(trail, |it| it.parent).map(hop).collect();
         hops.reverse();
-        let work = MATCH_WORK * (1 + hops.len());
+        // A name is copied or compared for each match.
+        let name_bytes = |hop: &Hop| if let Hop::Name(name) = hop { name.len() } else { 0 };
+        let work = MATCH_WORK * (1 + hops.len()) + hops.iter().map(name_bytes).sum::<usize>() / 16;
         all_hops.push(hops);
         self.search.spend(work)
     }

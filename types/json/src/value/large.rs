@@ -188,7 +188,6 @@ impl Large {
     }
 
     pub fn defragment(this: &mut Arc<Large>, mover: &mut Mover) {
-        // Each step of a long defragmentation walks the containers again, but not all their runs.
         let Some(large) = Arc::get_mut(this) else { return };
         mover.parts(large.runs.iter_mut(), |mover, run| _ = mover.arc_slice(&mut run.bytes));
         for child in large.runs.iter_mut().filter_map(|it| it.child.as_mut()) {

@@ -26,6 +26,7 @@ pub const OBJECT: u8 = 0xd1;
 /// decimal places, and the lowest two the bytes of its digits as a signed integer, each less one.
 const DECIMAL: u8 = 0xe0;
 
+pub const STRING_BYTES_MAX: usize = u32::MAX as usize;
 pub const CONTAINER_HEAD_BYTES: usize = 3;
 const STRING_HEAD_BYTES: usize = 5;
 const POWERS_OF_TEN: [f64; 8] = [1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8];
@@ -136,7 +137,7 @@ pub fn push_string(out: &mut Vec<u8>, text: &[u8], is_plain: bool) {
         out.push(text.len() as u8);
     } else {
         out.push(if is_plain { PLAIN_STRING } else { STRING });
-        let len = u32::try_from(text.len()).expect("callers limit the size of a document");
+        let len = u32::try_from(text.len()).expect("callers limit the length");
         out.extend_from_slice(&len.to_le_bytes());
     }
     out.extend_from_slice(text);
