@@ -202,7 +202,9 @@ fn check_synchronous_shards(allows_migration: &str) {
     let before = contents(&nodes);
     run(&format!("cluster remove {seed} {}", listed(&nodes[1..3], " ")))
         .is(1, &["needs 2 members"]);
-    run(&format!("cluster remove {seed} --except {kept} 127.0.0.1:1")).is(0, &["Done"]);
+    let remove = format!("cluster remove {seed} --except {kept} 127.0.0.1:1");
+    run(&remove).is(1, &["127.0.0.1:1 is not a member"]);
+    run(&format!("{remove} --ignore-unknown")).is(0, &["Done"]);
     assert_eq!((slots_len(&nodes[0]), &*nodes[0].info("quorum_members")), (16384, "3"));
     assert!(contents(&nodes) == before);
 

@@ -79,12 +79,16 @@ fn changes_of_documents_and_filters_arrive() {
     let (source, target, directory) =
         (with_events(Start::ringfort(2)), [OURS.node()], CheckDirectory::new());
     write_lines(&source, ["JSON.SET document $ [1]", "BF.ADD old a"].map(String::from));
+    let library = "#!lua name=own\nredis.register_function('own', function() return 1 end)";
+    target[0].connect().call(&["FUNCTION", "LOAD", library]);
     let mut tool = follow(&directory, &source[0], &target[0]);
     let lines = ["JSON.ARRAPPEND document $ 2", "BF.ADD old b", "CF.ADD new a"];
     write_lines(&source, lines.map(String::from));
     tool.signal(libc::SIGINT);
     assert!(tool.wait().success(), "{}", tool.log());
     assert_eq!(digest(&target[0]), digest(&source[0]));
+    // The second scan has kept the target's library.
+    assert_eq!(target[0].connect().run("FUNCTION DELETE own"), Reply::ok());
     run(&format!("import {} {} --verify", source[0].address(), target[0].address())).is(0, &[]);
 }
 

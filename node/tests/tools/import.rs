@@ -138,7 +138,7 @@ fn verify_lists_each_kind_of_difference_and_mirror_removes_them() {
 }
 
 #[test]
-fn a_killed_import_resumes_unless_the_target_has_restarted() {
+fn a_killed_import_resumes_unless_the_target_has_lost_its_keys() {
     let (source, mut target) = ([hosted(Start::redis(), &[])], [OURS.node()]);
     write_strings(&source, 10_000);
     let (directory, import) = (CheckDirectory::new(), import(&source[0], &target[0]));
@@ -157,6 +157,12 @@ fn a_killed_import_resumes_unless_the_target_has_restarted() {
     run_in(&directory, &import).is(0, &["Resuming after", "Copied 10000 keys"]);
     assert_same_contents(&source, &target);
     assert!(!directory.path("ringfort-import.json").exists());
+
+    target[0].connect().run("FLUSHALL");
+    interrupt();
+    target[0].connect().run("FLUSHALL");
+    run_in(&directory, &import).is(0, &["Scanning from the start"]);
+    assert_same_contents(&source, &target);
 
     target[0].connect().run("FLUSHALL");
     interrupt();
@@ -260,4 +266,29 @@ fn each_side_has_its_own_certificates_and_password() {
     command.env("RINGFORT_SOURCE_PASSWORD", "secret-source").arg("--target-password-file=password");
     directory.run(&mut command, "").is(0, &["Copied"]).lacks("secret");
     assert_same_contents(&source, &target);
+}
+
+#[test]
+fn an_interrupted_merge_cannot_be_continued_by_following() {
+    let (source, target, directory) = ([OURS.node()], OURS.node(), CheckDirectory::new());
+    write_strings(&source, 3000);
+    target.connect().run("SET own 1");
+    let import = import(&source[0], &target);
+    let mut tool = spawn_in(&directory, &format!("{import} --merge --rate 10"));
+    eventually("the state is saved", || {
+        directory.path("ringfort-import.json").exists().then_some(())
+    });
+    tool.signal(libc::SIGKILL);
+    tool.wait();
+    run_in(&directory, &format!("{import} --follow")).is(1, &["had --merge"]);
+    assert_eq!(target.connect().run("GET own").text(), "1");
+}
+
+#[test]
+fn a_replica_that_has_not_synced_is_no_source() {
+    let (source, target) = (OURS.node(), OURS.node());
+    crate::common::replication::follow_port(&source, 1);
+    target.connect().run("SET own 1");
+    run(&format!("{} --mirror --wait 0", import(&source, &target))).is(1, &["has not synced"]);
+    assert_eq!(keys_len(&target), 1);
 }

@@ -157,6 +157,12 @@ impl Deployment {
         let mut lines = Vec::new();
         for primary in self.primaries() {
             let (server, replication) = (primary.info("server")?, primary.info("replication")?);
+            if replication.field("master_link_status") == Some("down") {
+                return Err(Error::temporary(format!(
+                    "the replica {} has not synced",
+                    primary.address
+                )));
+            }
             lines.push(
                 [server.field("run_id"), replication.field("role")]
                     .map(Option::unwrap_or_default)
@@ -219,7 +225,8 @@ impl Deployment {
                 Ok(Some(refusal)) => Err(refusal),
                 outcome => Ok(outcome),
             }
-        })??;
+        })
+        .map_err(|timeout| Error::temporary(timeout.to_string()))??;
         Ok((batch, replies))
     }
 

@@ -1,6 +1,7 @@
 //! What `import` and `restore` both need of the deployment that they write to.
 
 use ringfort_client::terminal::{counted, quoted};
+use ringfort_client::{Info, attribute};
 use ringfort_proxy::groups::scripts::PREFIX;
 use ringfort_resp::Value;
 
@@ -43,6 +44,20 @@ pub fn check_empty(target: &mut Deployment, advice: &str) -> Result<()> {
 /// Returns the number of keys that the target's primaries have evicted.
 pub fn evictions(target: &mut Deployment) -> Result<u64> {
     target.primaries().iter_mut().map(|it| Ok(it.info("stats")?.number("evicted_keys"))).sum()
+}
+
+/// Returns the number of times that the target's primaries have flushed or swapped a database.
+pub fn flushes(target: &mut Deployment) -> Result<u64> {
+    let mut total = 0;
+    for primary in target.primaries() {
+        let commands = Info::of(&primary.ask(&["INFO", "commandstats"])?);
+        let calls = |name| attribute(commands.field(name)?, "calls")?.parse::<u64>().ok();
+        total += ["cmdstat_flushall", "cmdstat_flushdb", "cmdstat_swapdb"]
+            .into_iter()
+            .filter_map(calls)
+            .sum::<u64>();
+    }
+    Ok(total)
 }
 
 /// Fails if the target has evicted keys since it reported `before`. It accepts every write then,

@@ -60,6 +60,9 @@ enum Action {
         /// Keep the listed nodes, and remove all others
         #[arg(long)]
         except: bool,
+        /// With --except, allow nodes in the list that are not members
+        #[arg(long, requires = "except")]
+        ignore_unknown: bool,
     },
     /// Move slots until the shards have equal shares
     Rebalance {
@@ -103,8 +106,8 @@ pub fn run(arguments: &ClusterArguments) -> Result<()> {
             let groups = addresses(&new.nodes)?;
             join::plan(&mut session, &groups, new.replicas.map(usize::from), is_new_cluster)?
         }
-        Action::Remove { nodes, except, .. } => {
-            remove::plan(&mut session, &addresses(nodes)?.concat(), *except)?
+        Action::Remove { nodes, except, ignore_unknown, .. } => {
+            remove::plan(&mut session, &addresses(nodes)?.concat(), *except, *ignore_unknown)?
         }
         Action::Rebalance { goal, .. } => rebalance::plan(&mut session, goal)?,
         Action::Check { .. } => return check::run(&mut session),
@@ -119,6 +122,9 @@ fn addresses(lists: &[OsString]) -> Result<Vec<Vec<Address>>> {
 }
 
 fn address(name: &OsStr) -> Result<Address> {
+    if name.as_bytes().windows(3).filter(|it| it == b"://").count() > 1 {
+        return Err(Error::new("only the first node of a list may have credentials"));
+    }
     Ok(Endpoint::parse(name, &AccessOptions::default()).map_err(Error::new)?.address)
 }
 

@@ -17,9 +17,14 @@ use crate::error::{Error, Result, retry};
 use crate::members::{Member, named};
 use crate::server::Server;
 
-pub fn plan(session: &mut Session, names: &[Address], keeps_named: bool) -> Result<Plan> {
+pub fn plan(
+    session: &mut Session,
+    names: &[Address],
+    keeps_named: bool,
+    ignores_unknown: bool,
+) -> Result<Plan> {
     let view = retry(session.wait, || session.view())?;
-    let leaving = choose(session, &view, names, keeps_named)?;
+    let leaving = choose(session, &view, names, keeps_named, ignores_unknown)?;
     if leaving.is_empty() {
         return Ok(Plan::default());
     }
@@ -77,6 +82,7 @@ fn choose(
     view: &[Member],
     names: &[Address],
     keeps_named: bool,
+    ignores_unknown: bool,
 ) -> Result<Vec<String>> {
     let mut listed = Vec::new();
     for name in names {
@@ -84,8 +90,12 @@ fn choose(
         // An interrupted run may have reset it already.
         let is_alone =
             || Server::new(name, &session.access).members().is_ok_and(|it| it.len() == 1);
-        if found.is_empty() && !keeps_named && !is_alone() {
-            return Err(Error::new(format!("{name} is not a member of the cluster")));
+        if found.is_empty() && !ignores_unknown && (keeps_named || !is_alone()) {
+            let error = Error::new(format!("{name} is not a member of the cluster"));
+            return Err(match view.len() {
+                1 => error.and("If the first node has been removed already, name one that remains"),
+                _ => error,
+            });
         }
         listed.extend(found);
     }

@@ -263,14 +263,16 @@ impl Copier {
         Ok(())
     }
 
-    /// Copies the function libraries. With `deletes_others`, the target keeps no others.
-    pub fn copy_libraries(&mut self, deletes_others: bool) -> Result<()> {
+    /// Copies the function libraries. With `deletes_others`, the target keeps only its `own` too.
+    pub fn copy_libraries(&mut self, deletes_others: bool, own: &BTreeSet<String>) -> Result<()> {
         self.flush()?;
         let Some(wanted) = libraries(&mut self.source)? else { return Ok(()) };
         wanted.values().try_for_each(|code| target::load_library(&mut self.target, code))?;
         let present = if deletes_others { libraries(&mut self.target)? } else { None };
-        for name in
-            present.iter().flat_map(BTreeMap::keys).filter(|name| !wanted.contains_key(*name))
+        for name in present
+            .iter()
+            .flat_map(BTreeMap::keys)
+            .filter(|name| !wanted.contains_key(*name) && !own.contains(*name))
         {
             for primary in self.target.primaries() {
                 primary.ask(&["FUNCTION", "DELETE", name])?;

@@ -145,7 +145,12 @@ pub fn run(arguments: &ImportArguments) -> Result<()> {
         return verify::run(retry(wait, open)?);
     }
     let saved = State::load(&arguments.state, &source, &target)?;
-    let copier = retry(wait, || {
+    if arguments.follow && !arguments.mirror && saved.as_ref().is_some_and(|it| it.is_merged) {
+        return Err(Error::new(
+            "the interrupted import had --merge, and --follow would delete the target's own keys",
+        ));
+    }
+    let mut copier = retry(wait, || {
         let mut copier = open()?;
         check_distinct(&mut copier)?;
         let databases = target
@@ -162,7 +167,15 @@ pub fn run(arguments: &ImportArguments) -> Result<()> {
     })?;
     // An earlier run that was following has missed the deletions since then.
     let prunes = arguments.mirror || arguments.follow && saved.is_some();
-    let state = saved.unwrap_or_else(|| State::new(&source, &target));
+    let is_new = saved.is_none();
+    let mut state = saved.unwrap_or_else(|| State::new(&source, &target));
+    state.is_merged |= arguments.merge;
+    if arguments.mirror {
+        state.own_libraries.clear();
+    } else if is_new {
+        let libraries = copier::libraries(&mut copier.target)?;
+        state.own_libraries = libraries.unwrap_or_default().into_keys().collect();
+    }
     Import { copier, state, state_file: &arguments.state, wait, prunes, follows: arguments.follow }
         .run()
 }

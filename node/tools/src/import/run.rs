@@ -114,7 +114,7 @@ impl Import<'_> {
             saved => {
                 if saved.is_some() {
                     note(
-                        "Scanning from the start, because slots have moved or a primary has changed",
+                        "Scanning from the start, because slots have moved, a primary has changed or the target was flushed",
                     );
                 }
                 (self.state.layout, self.state.evictions) =
@@ -124,7 +124,7 @@ impl Import<'_> {
             }
         };
         self.save(Some(&scan))?;
-        self.copier.copy_libraries(self.prunes)?;
+        self.copier.copy_libraries(self.prunes, &self.state.own_libraries)?;
         let progress = Progress::new("Copying", Unit::Count("keys"), scan.total);
         progress.skip(scan.done);
         let mut saved = Instant::now();
@@ -143,10 +143,14 @@ impl Import<'_> {
         drop(progress);
         self.save(Some(&scan))?;
         if self.prunes {
+            let slots = self.copier.target.slot_map()?;
             self.copier.find_extra_keys(|copier, database, keys| {
                 copier.copy(database, keys)?;
                 between(copier)
             })?;
+            if self.copier.target.slot_map()? != slots {
+                return Err(Error::temporary("slots of the target have moved"));
+            }
         }
         self.check_layout()?;
         self.save(None)?;
@@ -165,7 +169,9 @@ impl Import<'_> {
     fn check_layout(&mut self) -> Result<()> {
         match layout(&mut self.copier)? == self.state.layout {
             true => Ok(()),
-            false => Err(Error::temporary("slots have moved or a primary has changed")),
+            false => Err(Error::temporary(
+                "slots have moved, a primary has changed or the target was flushed",
+            )),
         }
     }
 
@@ -220,8 +226,9 @@ impl Import<'_> {
 }
 
 fn layout(copier: &mut Copier) -> Result<String> {
-    Ok([copier.source.processes()?, copier.source.slot_map()?, copier.target.processes()?]
-        .join("\n"))
+    let Copier { source, target, .. } = copier;
+    let flushes = target::flushes(target)?.to_string();
+    Ok([source.processes()?, source.slot_map()?, target.processes()?, flushes].join("\n"))
 }
 
 fn check_not_stopped(stop: &AtomicBool) -> Result<()> {
@@ -237,6 +244,7 @@ pub fn check_distinct(copier: &mut Copier) -> Result<()> {
     let identities = |deployment: &mut Deployment| -> Result<Vec<String>> {
         let mut ids = Vec::new();
         for primary in deployment.primaries() {
+            ids.push(primary.address.to_string());
             // A replica has its primary's replication ID.
             for (section, name) in [("server", "run_id"), ("replication", "master_replid")] {
                 ids.extend(primary.info(section)?.field(name).map(str::to_owned));

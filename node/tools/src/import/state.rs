@@ -22,6 +22,10 @@ pub struct State {
     pub layout: String,
     /// The target's count of evicted keys when the scan began.
     pub evictions: u64,
+    /// Whether a run had `--merge`, so that the target may have keys of its own.
+    pub is_merged: bool,
+    /// The function libraries that the target had at first. Only `--mirror` deletes them.
+    pub own_libraries: BTreeSet<String>,
 }
 
 fn name_of(endpoint: &Endpoint) -> String {
@@ -42,6 +46,8 @@ impl State {
             failed: BTreeSet::new(),
             layout: String::new(),
             evictions: 0,
+            is_merged: false,
+            own_libraries: BTreeSet::new(),
         }
     }
 
