@@ -30,7 +30,7 @@ spec:
       {{- if eq $name "drain" }}
       containers:
         - name: remove
-          command: {{- concat (list "ringfort" "cluster" "remove") $options (list $seed "--except") $shards | toYaml | nindent 12 }}
+          command: {{- concat (list "ringfort" "cluster" "remove") $options (list $seed "--except" "--ignore-unknown") $shards | toYaml | nindent 12 }}
           {{- include "ringfort.container" $job | nindent 10 }}
       {{- else }}
       initContainers:

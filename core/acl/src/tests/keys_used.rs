@@ -18,7 +18,7 @@ const CALLS: usize = 400;
 
 /// Test fixtures: each command group's name, with the commands that create a key of its type. `K`
 /// stands for the key's name.
-const FILLINGS: [(&str, &[&str]); 9] = [
+const FILLINGS: [(&str, &[&str]); 15] = [
     ("string", &["set K 1"]),
     ("bitmap", &["set K 1"]),
     ("list", &["rpush K 1 2"]),
@@ -28,6 +28,12 @@ const FILLINGS: [(&str, &[&str]); 9] = [
     ("geo", &["geoadd K 1 1 1 2 2 2"]),
     ("hyperloglog", &["pfadd K 1"]),
     ("stream", &["xadd K 1 f v", "xgroup create K 1 0"]),
+    ("json", &["json.set K $ [1]"]),
+    ("bf", &["bf.add K 1"]),
+    ("cf", &["cf.add K 1"]),
+    ("cms", &["cms.initbydim K 1 1"]),
+    ("topk", &["topk.reserve K 1"]),
+    ("tdigest", &["tdigest.create K"]),
 ];
 
 struct Caller {
@@ -79,6 +85,7 @@ impl Caller {
                 ArgumentKind::Key => words.push(self.pick(&["a", "b", "c"])),
                 ArgumentKind::Pattern => words.push(self.pick(&["w*", "a", "#"])),
                 ArgumentKind::String => words.push(self.pick(&["1", "1", "2", "-", "+"])),
+                ArgumentKind::Double => words.push(self.pick(&["0", "0.5", "1", "2"])),
                 _ => words.push(self.pick(&["0", "1", "1", "2"])),
             }
         }
