@@ -11,7 +11,7 @@ use ringfort_store::extension::{
     ExtensionType, ExtensionValue, Field, Fields, LoadError, Parts, Saved, UNKNOWN_VERSION,
 };
 
-use crate::value::{Items, Large, Value};
+use crate::value::{Large, Value};
 use crate::{cbor, parse, print};
 
 /// A larger document is saved in parts.
@@ -125,7 +125,7 @@ impl Parts for Pieces {
     fn write(&self, index: usize, out: &mut Vec<u8>) -> bool {
         let Some(piece) = self.0.get(index) else { return false };
         out.extend_from_slice(&piece.text);
-        print::items(out, Items::packed(&piece.items, piece.is_object));
+        print::items(out, &piece.items, piece.items.len(), piece.is_object);
         true
     }
 }

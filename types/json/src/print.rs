@@ -3,7 +3,8 @@
 use ringfort_core::command::cost;
 use ringfort_resp::error::{CommandResult, Error};
 
-use crate::value::{Items, Kind, Node, Number, packed};
+use crate::value::packed::{self, CONTAINER_HEAD_BYTES};
+use crate::value::{Kind, Node, Number};
 
 /// Paths can select a value many times, and indentation multiplies its size.
 const REPLY_BYTES_MAX: usize = 1 << 30;
@@ -18,35 +19,53 @@ pub fn check_reply(bytes: usize) -> CommandResult {
 }
 
 pub fn text(node: Node) -> Vec<u8> {
-    let mut out = Vec::with_capacity(node.memory_bytes() * 3 / 2 + 16);
+    let mut out = Vec::with_capacity(node.memory_bytes() * 3 / 2 + 64);
     value(&mut out, node);
     out
 }
 
-#[inline(always)]
 pub fn value(out: &mut Vec<u8>, node: Node) {
     match node {
-        Node::Packed(bytes) if packed::is_plain_string(bytes) => plain_string(out, bytes),
-        _ => other_value(out, node),
+        Node::Packed(bytes) => packed_value(out, bytes, bytes.len()),
+        Node::Large(large) => {
+            let [open, close] = brackets(large.is_object());
+            out.push(open);
+            for (index, run) in large.runs().iter().enumerate() {
+                if index > 0 {
+                    out.push(b',');
+                }
+                if let Some(child) = &run.child {
+                    name(out, &run.bytes);
+                    value(out, Node::Large(child));
+                } else {
+                    items(out, &run.bytes, run.bytes.len(), large.is_object());
+                }
+            }
+            out.push(close);
+        }
     }
 }
 
-fn other_value(out: &mut Vec<u8>, node: Node) {
-    if let Node::Packed(bytes) = node
-        && let Some((digits, places)) = packed::decimal(bytes)
-    {
+/// Writes the value in the first `size` of `bytes`.
+#[inline(always)]
+fn packed_value(out: &mut Vec<u8>, bytes: &[u8], size: usize) {
+    let value = &bytes[..size];
+    if let Some((digits, places)) = packed::decimal(value) {
         return decimal(out, digits, places);
     }
-    match node.kind() {
+    match packed::kind(value) {
         Kind::Null => out.extend_from_slice(b"null"),
         Kind::Boolean(true) => out.extend_from_slice(b"true"),
         Kind::Boolean(false) => out.extend_from_slice(b"false"),
+        Kind::Number(Number::Integer(it)) => decimal(out, it, 0),
         Kind::Number(it) => number(out, it),
+        Kind::String(text) if packed::is_plain_string(value) => plain_string(out, text),
         Kind::String(text) => string(out, text),
-        Kind::Array | Kind::Object => {
-            let [open, close] = brackets(node.is_object());
+        kind @ (Kind::Array | Kind::Object) => {
+            let is_object = matches!(kind, Kind::Object);
+            let [open, close] = brackets(is_object);
             out.push(open);
-            items(out, node.items());
+            items(out, &bytes[CONTAINER_HEAD_BYTES..], size - CONTAINER_HEAD_BYTES, is_object);
             out.push(close);
         }
     }
@@ -56,19 +75,35 @@ pub fn brackets(is_object: bool) -> [u8; 2] {
     if is_object { *b"{}" } else { *b"[]" }
 }
 
-/// Writes items with commas between them.
-pub fn items(out: &mut Vec<u8>, items: Items) {
-    let start = out.len();
-    for item in items {
-        name(out, item.packed_name);
-        value(out, item.value);
-        out.push(b',');
+/// Writes the packed items in the first `len` of `bytes`, with commas between them. The other bytes
+/// let a short string be copied with a fixed length, which takes no call.
+pub fn items(out: &mut Vec<u8>, bytes: &[u8], len: usize, is_object: bool) {
+    let (mut at, mut is_name) = (0, is_object);
+    while at < len {
+        let (rest, separator) = (&bytes[at..], if is_name { b':' } else { b',' });
+        let size = packed::size(rest);
+        match rest.first_chunk::<32>() {
+            Some(chunk) if packed::is_plain_string(chunk) && size <= chunk.len() => {
+                let start = out.len();
+                out.extend_from_slice(chunk);
+                // The quotation mark replaces the tag.
+                out[start] = b'"';
+                out.truncate(start + size);
+                out.extend_from_slice(&[b'"', separator]);
+            }
+            _ => {
+                packed_value(out, rest, size);
+                out.push(separator);
+            }
+        }
+        (at, is_name) = (at + size, is_object && !is_name);
     }
-    out.truncate(start.max(out.len().saturating_sub(1)));
+    if len > 0 {
+        out.pop();
+    }
 }
 
 /// Writes a member's name with its colon, or nothing for an element.
-#[inline(always)]
 pub fn name(out: &mut Vec<u8>, packed_name: &[u8]) {
     if !packed_name.is_empty() {
         value(out, Node::Packed(packed_name));
@@ -76,10 +111,9 @@ pub fn name(out: &mut Vec<u8>, packed_name: &[u8]) {
     }
 }
 
-#[inline(always)]
-fn plain_string(out: &mut Vec<u8>, value: &[u8]) {
+fn plain_string(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
-    out.extend_from_slice(packed::string(value));
+    out.extend_from_slice(text);
     out.push(b'"');
 }
 
@@ -100,24 +134,37 @@ fn string(out: &mut Vec<u8>, text: &[u8]) {
 #[inline]
 pub fn number(out: &mut Vec<u8>, number: Number) {
     match number {
-        Number::Integer(it) => out.extend_from_slice(itoa::Buffer::new().format(it).as_bytes()),
-        Number::Unsigned(it) => out.extend_from_slice(itoa::Buffer::new().format(it).as_bytes()),
+        Number::Integer(it) => decimal(out, it, 0),
+        Number::Unsigned(it) => out.extend_from_slice(it.to_string().as_bytes()),
         // `serde_json` would write `1e+30`, where Redis has `1e30`.
         Number::Float(it) => out.extend_from_slice(ryu::Buffer::new().format_finite(it).as_bytes()),
     }
 }
 
+/// Writes `digits` with a point before the last `places` of them, unless that is 0.
+#[inline(always)]
 fn decimal(out: &mut Vec<u8>, digits: i64, places: usize) {
-    if digits < 0 {
-        out.push(b'-');
+    const END: usize = 24;
+    let (mut text, mut start, mut rest) = ([0; 2 * END], END, digits.unsigned_abs());
+    let mut prepend = |byte| {
+        start -= 1;
+        text[start] = byte;
+    };
+    for written in 1.. {
+        prepend(b'0' + (rest % 10) as u8);
+        rest /= 10;
+        if written == places {
+            prepend(b'.');
+        } else if rest == 0 && written > places {
+            break;
+        }
     }
-    let mut buffer = itoa::Buffer::new();
-    let digits = buffer.format(digits.unsigned_abs()).as_bytes();
-    let (whole, fraction) = digits.split_at(digits.len().saturating_sub(places));
-    out.extend_from_slice(if whole.is_empty() { b"0" } else { whole });
-    out.push(b'.');
-    out.resize(out.len() + places - fraction.len(), b'0');
-    out.extend_from_slice(fraction);
+    if digits < 0 {
+        prepend(b'-');
+    }
+    let end = out.len() + END - start;
+    out.extend_from_slice(&text[start..start + END]);
+    out.truncate(end);
 }
 
 /// The white space of JSON.GET.
@@ -139,7 +186,7 @@ impl<'a> Printer<'a> {
     /// Fails if values of `bytes` are too much for a reply.
     pub fn new(layout: Layout<'a>, bytes: usize) -> Result<Printer<'a>, Error> {
         check_reply(bytes)?;
-        Ok(Printer { out: Vec::with_capacity(bytes * 3 / 2 + 16), layout, depth: 0 })
+        Ok(Printer { out: Vec::with_capacity(bytes * 3 / 2 + 64), layout, depth: 0 })
     }
 
     pub fn value(&mut self, node: Node) -> CommandResult {

@@ -228,7 +228,7 @@ pub struct Items<'a> {
 
 impl<'a> Items<'a> {
     #[inline]
-    pub fn packed(items: &'a [u8], is_object: bool) -> Items<'a> {
+    fn packed(items: &'a [u8], is_object: bool) -> Items<'a> {
         Items { rest: items, runs: &[], is_object }
     }
 

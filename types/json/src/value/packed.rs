@@ -61,7 +61,7 @@ pub fn size(bytes: &[u8]) -> usize {
     }
 }
 
-#[inline]
+#[inline(always)]
 pub fn kind(value: &[u8]) -> Kind<'_> {
     let contents = &value[1..];
     Kind::Number(match value[0] {
@@ -103,7 +103,7 @@ pub fn body(value: &[u8]) -> &[u8] {
     if matches!(value[0], ARRAY | OBJECT) { &value[CONTAINER_HEAD_BYTES..] } else { &[] }
 }
 
-#[inline]
+#[inline(always)]
 fn signed(bytes: &[u8]) -> i64 {
     let (last, rest) = bytes.split_last().expect("a number has contents");
     rest.iter().rfold(i64::from(*last as i8), |number, byte| number << 8 | i64::from(*byte))
