@@ -264,9 +264,11 @@ fn categories_and_key_permissions_of_every_command_match_redis() {
         calls.push(call);
     }
     assert!(calls.len() > 350);
-    admin.run("ACL CAT");
-    let categories =
-        admin.0[0].run("ACL CAT").texts().into_iter().map(|name| format!("~* &* +@{name}"));
+    let [theirs, ours] = admin.0.each_mut().map(|it| it.run("ACL CAT").texts());
+    // The peer has no modules.
+    let of_modules = ["json", "bloom", "cuckoo", "cms", "topk", "tdigest"].map(String::from);
+    assert_eq!(ours, [&theirs[..], &of_modules].concat());
+    let categories = theirs.into_iter().map(|name| format!("~* &* +@{name}"));
     for rules in categories.chain(["+@all", "+@all %R~1", "+@all %W~1"].map(String::from)) {
         admin.run(&format!("ACL SETUSER ann reset {rules}"));
         calls.iter().for_each(|call| admin.dry_run(call.clone()));

@@ -162,9 +162,12 @@ pub fn crash_ahead_of(primary: &mut Node, lagging: &Node, write: impl FnOnce(&No
 
 /// Has `write` commit its writes while the replica `lagging` is frozen and disconnected.
 pub fn leave_behind(primary: &Node, lagging: &Node, write: impl FnOnce(&Node)) -> Stopped {
+    let mut client = primary.connect();
+    eventually("the connections of the full syncs close", || {
+        (client.run("CLIENT LIST TYPE replica").text().lines().count() == 2).then_some(())
+    });
     let frozen = Stopped::stop(lagging);
     // Otherwise the replica would find the writes in its socket.
-    let mut client = primary.connect();
     assert_eq!(client.run("CLIENT KILL TYPE replica"), Reply::Integer(2));
     eventually("the other replica reconnects", || {
         let is_back = replication_field(&mut client, "quorum_connected_members") == "2";
