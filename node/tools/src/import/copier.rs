@@ -41,12 +41,15 @@ pub struct Copier {
     pub failed: BTreeSet<Key>,
     /// The streams seen so far, if the caller has asked for that.
     pub streams: Option<BTreeSet<Key>>,
+    /// Whether the last batch had only short strings. Asking for the types then is a waste.
+    expects_strings: bool,
 }
 
 impl Copier {
     pub fn new(mut source: Deployment, target: Deployment, throttle: Throttle) -> Result<Copier> {
         let expiry = ExpiryCommand::of(&mut source)?;
         Ok(Copier {
+            expects_strings: false,
             source,
             target,
             expiry,
@@ -62,17 +65,20 @@ impl Copier {
     }
 
     /// Copies `keys`, and deletes those that the source lacks. [`Copier::flush`] waits for the end.
-    pub fn copy(&mut self, database: u32, keys: Words) -> Result<()> {
+    pub fn copy(&mut self, database: u32, mut keys: Words) -> Result<()> {
         self.throttle.spend(keys.len(), 0);
+        if !self.failed.is_empty() {
+            keys.iter().for_each(|key| _ = self.failed.remove(&(database, key.clone())));
+        }
+        let (mut writes, keys_len) = (Batch::new(self.target_database(database)), keys.len());
+        if self.expects_strings {
+            keys = self.read_short_strings(database, keys, &mut writes)?;
+        }
         let types = self.ask_each(database, &keys, &[b"TYPE"])?;
         let (mut strings, mut others) = (Vec::new(), Vec::new());
-        let mut writes = Batch::new(self.target_database(database));
         for (key, type_name) in keys.into_iter().zip(&types) {
-            if !self.failed.is_empty() {
-                self.failed.remove(&(database, key.clone()));
-            }
             match (type_name.bytes().unwrap_or_default(), &mut self.streams) {
-                (b"string", _) => strings.push(key),
+                (b"string", _) if !self.expects_strings => strings.push(key),
                 (b"none", streams) => {
                     writes.push(&key, &[b"UNLINK", &key]);
                     streams.as_mut().map(|it| it.remove(&(database, key)));
@@ -84,20 +90,32 @@ impl Copier {
                 _ => others.push(key),
             }
         }
-        let last = (SHORT_BYTES - 1).to_string();
+        others.extend(self.read_short_strings(database, strings, &mut writes)?);
+        self.expects_strings = keys_len >= 100 && others.is_empty();
+        self.write(database, writes)?;
+        self.copy_by_size(database, others)
+    }
+
+    /// Adds the keys that are short strings to `writes`, and returns the others.
+    fn read_short_strings(
+        &mut self,
+        database: u32,
+        keys: Words,
+        writes: &mut Batch,
+    ) -> Result<Words> {
+        let (last, mut others) = ((SHORT_BYTES - 1).to_string(), Vec::new());
         let values =
-            self.read_with_expiry(database, &strings, b"GETRANGE", &[b"0", last.as_bytes()])?;
-        for (key, value) in strings.into_iter().zip(values) {
+            self.read_with_expiry(database, &keys, b"GETRANGE", &[b"0", last.as_bytes()])?;
+        for (key, value) in keys.into_iter().zip(values) {
             match value {
                 // A key that does not exist has an empty range too.
                 Some((bytes, expire_at)) if (1..SHORT_BYTES).contains(&bytes.len()) => {
-                    target::push_string(&mut writes, &key, &bytes, expire_at);
+                    target::push_string(writes, &key, &bytes, expire_at);
                 }
                 _ => others.push(key),
             }
         }
-        self.write(database, writes)?;
-        self.copy_by_size(database, others)
+        Ok(others)
     }
 
     /// Copies each key with DUMP if it is known to be small enough, and in parts otherwise.
