@@ -185,8 +185,9 @@ fn check_with_redis_py(protocol: u8) {
     );
     let printed = run_in(&copy_of("redis-py"), &line);
     println!("{printed}");
-    // The suite skips tests by the version of the module.
-    assert!(printed.contains(" passed") && !printed.contains("odule"), "{printed}");
+    // Four skipped tests need a server that reports version 8.8, and three a later version of
+    // a module.
+    assert!(printed.contains("90 passed, 7 skipped"), "{printed}");
 }
 
 #[test]
