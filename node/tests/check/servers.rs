@@ -40,7 +40,8 @@ fn bulk(text: &str) -> Vec<u8> {
 
 #[test]
 fn everything_unsupported_is_named() {
-    let modules = "module:name=vectorset,ver=1\r\nmodule:name=ReJSON,ver=1\r\nmodule:name=search,ver=1\r\nmodule:name=own,ver=1";
+    let modules = "module:name=vectorset,ver=1\r\nmodule:name=ReJSON,ver=1\r\nmodule:name=json,ver=1\r\n\
+                   module:name=search,ver=1\r\nmodule:name=own,ver=1";
     let stats = "cmdstat_get:calls=9\r\ncmdstat_config|get:calls=1\r\ncmdstat_VADD:calls=2\r\n\
                  cmdstat_arset:calls=0,rejected_calls=1\r\ncmdstat_own|reload:calls=1\r\n";
     let settings = "maxmemory-policy newest-first timeout 5 hz 10 masterauth secret \
@@ -66,6 +67,7 @@ fn everything_unsupported_is_named() {
         &[
             "Redis 8.8.0, standalone",
             "vectorset (built in)",
+            "Warning: The module json is Valkey's",
             "Warning: The module search",
             "Blocker: The module own",
             "4 in use, 2 unsupported",

@@ -67,7 +67,7 @@ impl Edits {
     }
 }
 
-/// Whether `change` keeps within the limit of nesting, at the end of so many `hops`.
+/// Whether `change` keeps within the limit of nesting, at a depth of `hops`.
 fn fits(hops: usize, change: &Change) -> bool {
     let above = hops + usize::from(!matches!(change, Change::Replace(_)));
     // The parser has checked a value that becomes the root.

@@ -11,7 +11,7 @@ pub enum FloatType {
 }
 
 impl FloatType {
-    /// Returns the number that stands for the nearest value of this type, unless that overflows.
+    /// Rounds to this type, and returns the result as Redis prints it, unless it overflows.
     pub fn narrow(self, number: f64) -> Option<f64> {
         let rounded = self.round(number)?;
         let parsed = |text: String| text.parse().expect("a printed float");

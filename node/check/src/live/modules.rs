@@ -10,7 +10,7 @@ use crate::report::listed;
 const BUILT_IN: [&str; 2] = ["vectorset", "lua"];
 
 /// The modules that Ringfort has built in.
-const SUPPORTED: [&str; 3] = ["bf", "json", "ReJSON"];
+const SUPPORTED: [&str; 2] = ["bf", "ReJSON"];
 
 /// The other modules that the packages of Redis and Valkey load whether or not they are used. They act
 /// only through commands and key types, which the other parts of the check report.
@@ -29,7 +29,12 @@ pub fn check(server: &mut Connection, findings: &mut Findings) -> Result<(), Fai
     for name in
         names.into_iter().filter(|name| !BUILT_IN.contains(name) && !SUPPORTED.contains(name))
     {
-        if BUNDLED.contains(&name) {
+        if name == "json" {
+            findings.warn(
+                "The module json is Valkey's, whose writes can give other results on a replica. \
+                 Copy its documents with an RDB file or 'ringfort import'.",
+            );
+        } else if BUNDLED.contains(&name) {
             findings.warn(format!(
                 "The module {name} is loaded. If it is unused, remove its 'loadmodule' line."
             ));

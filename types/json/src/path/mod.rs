@@ -20,7 +20,7 @@ use crate::value::Node;
 #[derive(Clone, Copy)]
 pub struct Path<'a> {
     pub text: &'a str,
-    /// A legacy path stands for one value, where a JSONPath stands for a list.
+    /// A legacy path gives one result, and a JSONPath a list of results.
     pub is_legacy: bool,
 }
 

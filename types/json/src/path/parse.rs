@@ -1,4 +1,4 @@
-//! Parses a path by recursive descent. Spaces may stand between any two tokens.
+//! Parses a path by recursive descent. Spaces are allowed between any two tokens.
 
 use std::borrow::Cow;
 
