@@ -3,6 +3,8 @@
 //! These tools are ordinary clients of Ringfort, Redis and Valkey, and use blocking sockets. Their
 //! plans and results go to standard output, and their progress and errors to standard error.
 
+// The help texts are doc comments, and their brackets mark optional parts.
+#![allow(rustdoc::broken_intra_doc_links)]
 #![forbid(unsafe_code)]
 
 mod arguments;
