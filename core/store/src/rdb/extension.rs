@@ -1,4 +1,4 @@
-//! Writes and reads [extension](crate::extension) values, in the RDB format of a module's value: the
+//! Writes and reads [extension] values, in the RDB format of a module's value: the
 //! type's ID, each field after its opcode, and an end marker.
 
 use std::collections::VecDeque;
