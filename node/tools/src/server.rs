@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use ringfort_client::{Access, Address, Connection, Failure, Info, error_text, text};
+use ringfort_client::{Access, Address, Connection, Failure, Info, attribute, error_text, text};
 use ringfort_resp::{RemoteError, Value};
 
 use crate::error::{Error, Result};
@@ -139,4 +139,12 @@ pub fn field<'a>(reply: &'a Value, name: &str) -> Option<&'a Value> {
 
 pub fn integer(reply: &Value) -> Option<i64> {
     if let Value::Integer(number) = reply { Some(*number) } else { None }
+}
+
+/// Returns the total calls of the commands `names`, from a reply to `INFO commandstats`.
+pub fn calls_of(commands: &Info, names: &[&str]) -> u64 {
+    let calls = |name: &&str| {
+        attribute(commands.field(&format!("cmdstat_{name}"))?, "calls")?.parse::<u64>().ok()
+    };
+    names.iter().filter_map(calls).sum()
 }

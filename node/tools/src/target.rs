@@ -1,13 +1,13 @@
 //! What `import` and `restore` both need of the deployment that they write to.
 
+use ringfort_client::Info;
 use ringfort_client::terminal::{counted, quoted};
-use ringfort_client::{Info, attribute};
 use ringfort_proxy::groups::scripts::PREFIX;
 use ringfort_resp::Value;
 
 use crate::deployment::{Batch, Deployment};
 use crate::error::{Error, Result};
-use crate::server::refusal;
+use crate::server::{calls_of, refusal};
 
 /// Values above this size are written in parts, so that no command stalls a server.
 pub const WHOLE_BYTES_MAX: usize = 4 << 20;
@@ -51,11 +51,7 @@ pub fn flushes(target: &mut Deployment) -> Result<u64> {
     let mut total = 0;
     for primary in target.primaries() {
         let commands = Info::of(&primary.ask(&["INFO", "commandstats"])?);
-        let calls = |name| attribute(commands.field(name)?, "calls")?.parse::<u64>().ok();
-        total += ["cmdstat_flushall", "cmdstat_flushdb", "cmdstat_swapdb"]
-            .into_iter()
-            .filter_map(calls)
-            .sum::<u64>();
+        total += calls_of(&commands, &["flushall", "flushdb", "swapdb"]);
     }
     Ok(total)
 }

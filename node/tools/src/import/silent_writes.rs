@@ -1,9 +1,9 @@
 //! Detects writes that have no keyspace event, from the counters in a primary's INFO.
 
-use ringfort_client::{Info, attribute};
+use ringfort_client::Info;
 
 use crate::error::Result;
-use crate::server::Server;
+use crate::server::{Server, calls_of};
 
 /// Commands that change whole databases or the function libraries.
 const GLOBAL_COMMANDS: [&str; 7] = [
@@ -74,16 +74,14 @@ impl Counters {
         // A command between the two reads counts as a change only after it counts as a call.
         let persistence = server.info("persistence")?;
         let commands = Info::of(&server.ask(&["INFO", "commandstats"])?);
-        let calls = |name: &&str| {
-            attribute(commands.field(&format!("cmdstat_{name}"))?, "calls")?.parse::<u64>().ok()
-        };
         Ok(Counters {
             changes: (
                 persistence.number("rdb_changes_since_last_save"),
                 persistence.number("rdb_last_save_time"),
             ),
-            global_calls: GLOBAL_COMMANDS.iter().chain(&FILTER_COMMANDS).filter_map(calls).sum(),
-            group_calls: GROUP_COMMANDS.iter().filter_map(calls).sum(),
+            global_calls: calls_of(&commands, &GLOBAL_COMMANDS)
+                + calls_of(&commands, &FILTER_COMMANDS),
+            group_calls: calls_of(&commands, &GROUP_COMMANDS),
             events,
         })
     }
