@@ -165,6 +165,13 @@ impl Arena {
         }
     }
 
+    /// Returns the allocation that contains a record's payload.
+    pub(crate) fn allocation(&self, id: RecordId) -> &CopyOnWrite<[u8]> {
+        let page = &self.pages[id.page()];
+        let record = page.record(id.at());
+        Header::read(record).away(record).map_or(page.memory(), |number| &self.away[number])
+    }
+
     /// Whether modifying the record in place would copy a large page.
     #[inline]
     pub fn is_frozen(&self, id: RecordId) -> bool {
@@ -351,7 +358,7 @@ impl Arena {
                 break;
             }
         }
-        let is_left = !self.pages.is_empty() || self.away.len() > 0;
+        let is_left = !self.pages.is_empty() || !self.away.is_empty();
         if !is_left {
             *self = Arena::default();
         }

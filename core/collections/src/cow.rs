@@ -44,7 +44,7 @@ impl<T: ?Sized> CopyOnWrite<T> {
             self.end_sharing(copy);
         }
         // SAFETY: this is the only strong reference, no weak reference exists because the field is
-        // private, and `self` is borrowed mutably. Nothing can read the value or clone `self` while
+        // private (also in `SharedSlice`), and `self` is borrowed mutably. Nothing can read the value or clone `self` while
         // the returned reference lives.
         unsafe { &mut *Arc::as_ptr(&self.value).cast_mut() }
     }
@@ -152,6 +152,42 @@ impl<T: Clone> CopyOnWrite<[T]> {
     /// [`Mover::arc_slice`].
     pub fn defragment(&mut self, mover: &mut Mover) -> Option<&mut [T]> {
         mover.arc_slice(&mut self.value)
+    }
+}
+
+/// A part of a shared allocation, which it keeps alive and unchanged.
+#[derive(Clone, Default)]
+pub struct SharedSlice {
+    owner: Arc<[u8]>,
+    start: u32,
+    len: u32,
+}
+
+impl SharedSlice {
+    /// Shares `part` of `owner`.
+    ///
+    /// # Panics
+    /// If `part` is not inside `owner`, or ends beyond 4 GiB.
+    pub fn new(owner: &CopyOnWrite<[u8]>, part: &[u8]) -> SharedSlice {
+        let start = part.as_ptr().addr().wrapping_sub(owner.as_ptr().addr());
+        let end = start.saturating_add(part.len());
+        assert!(end <= owner.len() && u32::try_from(end).is_ok(), "the part is inside its owner");
+        SharedSlice { owner: owner.clone().value, start: start as u32, len: part.len() as u32 }
+    }
+
+    /// Copies `bytes` to an allocation of their own.
+    pub fn copy_of(bytes: &[u8]) -> SharedSlice {
+        let owner = CopyOnWrite::of(Arc::from(bytes));
+        SharedSlice::new(&owner, &owner)
+    }
+}
+
+impl Deref for SharedSlice {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        &self.owner[self.start as usize..][..self.len as usize]
     }
 }
 

@@ -1,28 +1,30 @@
-//! The encoding for large hashes, with optional per-field expiry.
+//! The encoding for hashes that are not listpacks, with optional per-field expiry.
 //!
-//! Each field is one record in [`Records`]: name, value, and eight more bytes if it has an expiry
-//! time. Such fields are also in an expiry index, so expired fields are found without a scan.
-//! Setting or clearing an expiry time costs O(log n) in the number of expiring fields. A hash
-//! without them has no overhead.
-//!
-//! The caller supplies the current time. An expired field stays until the caller removes it.
+//! A hash of a few fields with long values, such as a text and its embedding, is one allocation. A
+//! table would add about 600 bytes to it. It becomes a table, for good, when it outgrows that form
+//! or a field gets an expiry time.
 //!
 //! Deliberately absent: small hashes, which are listpacks, and the conversion to this encoding
 //! (`ringfort_store::values::hash`).
 
-use super::records::{Field, RecordId, Records, RecordsSnapshot};
+mod flat;
+mod table;
+
+use flat::FlatFields;
+use table::FieldTable;
+
+use crate::cow::SharedSlice;
 use crate::defrag::{Defragment, Mover};
 use crate::key::Hasher;
-use crate::sorted_chunks::SortedChunks;
+use crate::records::{Field, RecordsSnapshot};
 
-/// The fields that have an expiry time, ordered by it.
-type Expiries = SortedChunks<(i64, RecordId), (), 64>;
+#[derive(Clone)]
+pub struct Hash(Form);
 
-#[derive(Clone, Default)]
-pub struct Hash {
-    fields: Records<Field>,
-    /// The expiry index: the expiry time and record ID of each expiring field.
-    expiries: Expiries,
+#[derive(Clone)]
+enum Form {
+    Flat(FlatFields),
+    Table(Box<FieldTable>),
 }
 
 /// A borrowed view of one field of a [`struct@Hash`].
@@ -50,6 +52,12 @@ pub enum FieldExpiry {
     At(i64),
 }
 
+impl Default for Hash {
+    fn default() -> Hash {
+        Hash(Form::Flat(FlatFields::default()))
+    }
+}
+
 impl Hash {
     pub fn new() -> Hash {
         Hash::default()
@@ -57,44 +65,82 @@ impl Hash {
 
     /// Creates an empty hash that expects `len` fields.
     pub fn with_capacity(len: usize) -> Hash {
-        Hash { fields: Records::with_capacity(len), expiries: Expiries::default() }
+        match len <= flat::FIELDS_MAX {
+            true => Hash::new(),
+            false => Hash(Form::Table(Box::new(FieldTable::with_capacity(len)))),
+        }
+    }
+
+    #[inline]
+    fn table(&self) -> Option<&FieldTable> {
+        match &self.0 {
+            Form::Flat(_) => None,
+            Form::Table(table) => Some(table),
+        }
+    }
+
+    #[inline]
+    fn make_table(&mut self, hasher: &Hasher) -> &mut FieldTable {
+        if let Form::Flat(flat) = &self.0 {
+            self.0 = Form::Table(table_of(flat, hasher));
+        }
+        let Form::Table(table) = &mut self.0 else { unreachable!("it has been converted") };
+        table
     }
 
     /// The number of fields, including expired ones that have not been removed yet.
     #[inline]
     pub fn len(&self) -> usize {
-        self.fields.len()
+        match &self.0 {
+            Form::Flat(flat) => flat.len(),
+            Form::Table(table) => table.len(),
+        }
     }
 
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.fields.is_empty()
+        self.len() == 0
     }
 
     /// Allocated memory in bytes.
     #[inline]
     pub fn memory_bytes(&self) -> usize {
-        self.fields.memory_bytes() + self.expiries.memory_bytes()
+        match &self.0 {
+            Form::Flat(flat) => flat.memory_bytes(),
+            Form::Table(table) => size_of::<FieldTable>() + table.memory_bytes(),
+        }
     }
 
     /// Bytes that the hash uses of the 16 GiB address space for its fields, which limits its size.
-    /// See [`Records::arena_bytes`].
+    /// See [`Records::arena_bytes`](crate::records::Records::arena_bytes).
     #[inline]
     pub fn arena_bytes(&self) -> usize {
-        self.fields.arena_bytes()
+        match &self.0 {
+            Form::Flat(flat) => flat.memory_bytes(),
+            Form::Table(table) => table.arena_bytes(),
+        }
     }
 
-    /// Whether the hash has room for another field within its size limit. See
-    /// [`Records::has_room`].
+    /// Whether the hash has room for another field within its size limit.
     pub fn has_room(&self) -> bool {
-        self.fields.has_room()
+        self.table().is_none_or(FieldTable::has_room)
     }
 
     /// Looks up a field. In all methods, `hash` is [`Hasher::hash`] of the field name.
     #[inline]
     pub fn get(&self, hash: u64, name: &[u8]) -> Option<FieldRef<'_>> {
-        let id = self.fields.find(hash, name)?;
-        Some(FieldRef::of(self.fields.record(id)))
+        match &self.0 {
+            Form::Flat(flat) => flat.get(name),
+            Form::Table(table) => table.get(hash, name),
+        }
+    }
+
+    /// Returns a field's value without copying it. The next write to its allocation copies that.
+    pub fn share(&self, hash: u64, name: &[u8]) -> Option<SharedSlice> {
+        match &self.0 {
+            Form::Flat(flat) => flat.share(name),
+            Form::Table(table) => table.share(hash, name),
+        }
     }
 
     /// Sets a hash field's value, and keeps, clears or sets its expiry time according to `expiry`.
@@ -112,29 +158,13 @@ impl Hash {
         value: &[u8],
         expiry: FieldExpiry,
     ) -> bool {
-        let Some(id) = self.fields.find(hash, name) else {
-            let expire_at = match expiry {
-                FieldExpiry::At(at) => Some(at),
-                FieldExpiry::Keep | FieldExpiry::Clear => None,
-            };
-            self.insert(hasher, hash, name, value, expire_at);
-            return true;
-        };
-        let before = self.fields.expire_at(id);
-        let after = match expiry {
-            FieldExpiry::Keep => before,
-            FieldExpiry::Clear => None,
-            FieldExpiry::At(at) => Some(at),
-        };
-        if before == after
-            && self.fields.value(id).len() == value.len()
-            && !self.fields.is_frozen(id)
+        if let Form::Flat(flat) = &mut self.0
+            && !matches!(expiry, FieldExpiry::At(_))
+            && let Some(is_new) = flat.set(name, value)
         {
-            self.fields.value_mut(id).copy_from_slice(value);
-        } else {
-            self.replace(hasher, hash, id, (name, value), before, after);
+            return is_new;
         }
-        false
+        self.make_table(hasher).set(hasher, hash, name, value, expiry)
     }
 
     /// Sets or clears a field's expiry time. Returns `false` if the field does not exist.
@@ -145,161 +175,109 @@ impl Hash {
         name: &[u8],
         expire_at: Option<i64>,
     ) -> bool {
-        let Some(id) = self.fields.find(hash, name) else { return false };
-        let before = self.fields.expire_at(id);
-        if let (Some(old), Some(new)) = (before, expire_at)
-            && !self.fields.is_frozen(id)
-        {
-            self.fields.set_expire_at(id, new);
-            self.expiries.remove((old, id));
-            self.expiries.insert((new, id), ());
-        } else if before != expire_at {
-            let value = self.fields.value(id).to_vec();
-            self.replace(hasher, hash, id, (name, &value), before, expire_at);
+        match &self.0 {
+            Form::Flat(flat) if expire_at.is_none() => flat.get(name).is_some(),
+            _ => self.make_table(hasher).set_expiry(hasher, hash, name, expire_at),
         }
-        true
     }
 
     /// Removes a field. Returns `false` if it does not exist.
     #[inline]
     pub fn remove(&mut self, hasher: &Hasher, hash: u64, name: &[u8]) -> bool {
-        let Some(id) = self.fields.find(hash, name) else { return false };
-        self.take_out(hasher, hash, id);
-        true
+        match &mut self.0 {
+            Form::Flat(flat) => flat.remove(name),
+            Form::Table(table) => table.remove(hasher, hash, name),
+        }
     }
 
     /// The earliest expiry time of any field.
     #[inline]
     pub fn next_expiry(&self) -> Option<i64> {
-        self.expiries.first_key().map(|(at, _)| at)
+        self.table()?.next_expiry()
     }
 
     /// The number of fields that have an expiry time.
     pub fn expiring_len(&self) -> usize {
-        self.expiries.len()
+        self.table().map_or(0, FieldTable::expiring_len)
     }
 
     /// The number of fields that expire before `time`. The cost is linear in that number.
     #[inline]
     pub fn due_len(&self, time: i64) -> usize {
-        match self.next_expiry() {
-            Some(first) if first < time => {
-                self.expiries.range(..(time, RecordId::from_bits(0))).count()
-            }
-            _ => 0,
-        }
+        self.table().map_or(0, |table| table.due_len(time))
     }
 
     /// Removes the field with the earliest expiry time, if that is before `time`, and returns its
     /// name.
     pub fn take_due(&mut self, hasher: &Hasher, time: i64) -> Option<Vec<u8>> {
-        let (at, id) = self.expiries.first_key()?;
-        if at >= time {
-            return None;
+        match &mut self.0 {
+            Form::Flat(_) => None,
+            Form::Table(table) => table.take_due(hasher, time),
         }
-        let name = self.fields.key(id).to_vec();
-        self.take_out(hasher, hasher.hash(&name), id);
-        Some(name)
     }
 
     /// Picks a field approximately uniformly, using the bits of `random`.
     #[inline]
     pub fn random(&self, random: u64) -> Option<FieldRef<'_>> {
-        self.fields.random(random).map(|id| FieldRef::of(self.fields.record(id)))
+        match &self.0 {
+            Form::Flat(flat) => flat.random(random),
+            Form::Table(table) => table.random(random),
+        }
     }
 
     /// Iterates over all fields. The order is stable until the hash is modified.
     pub fn iter(&self) -> impl Iterator<Item = FieldRef<'_>> {
-        self.fields.iter().map(|(_, record)| FieldRef::of(record))
+        let flat = match &self.0 {
+            Form::Flat(flat) => Some(flat),
+            Form::Table(_) => None,
+        };
+        let of_table = self.table().into_iter().flat_map(FieldTable::iter);
+        flat.into_iter().flat_map(FlatFields::iter).chain(of_table)
     }
 
     /// Runs one HSCAN step: calls `f` with about `limit` fields from `cursor`, including expired
-    /// ones. Returns the next cursor, or 0 at the end. See [`Records::scan`].
-    pub fn scan(&self, cursor: u64, limit: usize, mut f: impl FnMut(FieldRef<'_>)) -> u64 {
-        self.fields.scan(cursor, limit, |_, record| f(FieldRef::of(record)))
+    /// ones. Returns the next cursor, or 0 at the end.
+    pub fn scan(&self, cursor: u64, limit: usize, f: impl FnMut(FieldRef<'_>)) -> u64 {
+        match &self.0 {
+            Form::Flat(flat) => {
+                flat.iter().for_each(f);
+                0
+            }
+            Form::Table(table) => table.scan(cursor, limit, f),
+        }
     }
 
-    /// Returns a copy-on-write snapshot of the hash's encoded fields, as [`Records::hold`] does.
-    /// [`FieldRef::of`] decodes them.
+    /// Returns a copy-on-write snapshot of the hash's encoded fields. [`FieldRef::of`] decodes them.
     pub fn hold(&self) -> RecordsSnapshot<Field> {
-        self.fields.hold()
+        match &self.0 {
+            Form::Flat(flat) => RecordsSnapshot::copy_of(flat.records()),
+            Form::Table(table) => table.hold(),
+        }
     }
 
     /// Frees about `budget` of the hash's allocations, to drop it incrementally. Returns whether
-    /// more remain. See [`Records::drop_some`].
+    /// more remain.
     pub fn drop_some(&mut self, budget: usize) -> bool {
-        self.fields.drop_some(budget) | self.expiries.drop_some(&mut { budget })
-    }
-
-    fn insert(
-        &mut self,
-        hasher: &Hasher,
-        hash: u64,
-        name: &[u8],
-        value: &[u8],
-        expire_at: Option<i64>,
-    ) {
-        let Hash { fields, expiries } = self;
-        let parts = Field::parts(name, value, expire_at);
-        let id = fields.insert(hasher, hash, &parts.slices(), |record, old, new| {
-            follow(expiries, record, old, new);
-        });
-        if let Some(at) = expire_at {
-            expiries.insert((at, id), ());
+        match &mut self.0 {
+            Form::Flat(_) => false,
+            Form::Table(table) => table.drop_some(budget),
         }
-    }
-
-    /// Rewrites the hash field in record `id` with `name`, `value` and the expiry time `after`, and
-    /// updates the expiry index. `before` is its previous expiry time.
-    fn replace(
-        &mut self,
-        hasher: &Hasher,
-        hash: u64,
-        id: RecordId,
-        (name, value): (&[u8], &[u8]),
-        before: Option<i64>,
-        after: Option<i64>,
-    ) {
-        let Hash { fields, expiries } = self;
-        // Remove the index entry first, because another record may take over this ID.
-        if let Some(at) = before {
-            expiries.remove((at, id));
-        }
-        let parts = Field::parts(name, value, after);
-        let id = fields.replace(hasher, hash, id, &parts.slices(), |record, old, new| {
-            follow(expiries, record, old, new);
-        });
-        if let Some(at) = after {
-            expiries.insert((at, id), ());
-        }
-    }
-
-    fn take_out(&mut self, hasher: &Hasher, hash: u64, id: RecordId) {
-        let Hash { fields, expiries } = self;
-        if let Some(at) = fields.expire_at(id) {
-            expiries.remove((at, id));
-        }
-        fields.remove(hasher, hash, id, |record, old, new| follow(expiries, record, old, new));
     }
 
     #[cfg(test)]
     fn check_invariants(&self, hasher: &Hasher) {
-        self.fields.check_invariants(hasher);
-        let expiring = |(id, record)| Some((Field::expire_at(record)?, id));
-        let mut wanted: Vec<_> = self.fields.iter().filter_map(expiring).collect();
-        wanted.sort();
-        assert_eq!(self.expiries.range(..).map(|(key, ())| key).collect::<Vec<_>>(), wanted);
+        assert_eq!(self.iter().count(), self.len());
+        self.table().inspect(|table| table.check_invariants(hasher));
     }
 }
 
-/// Updates a hash's index of field expiry times after garbage collection moved the field `record`
-/// from ID `old` to `new`. Does nothing if the field has no expiry time.
-#[inline]
-fn follow(expiries: &mut Expiries, record: &[u8], old: RecordId, new: RecordId) {
-    if let Some(at) = Field::expire_at(record) {
-        expiries.remove((at, old));
-        expiries.insert((at, new), ());
+#[cold]
+fn table_of(flat: &FlatFields, hasher: &Hasher) -> Box<FieldTable> {
+    let mut table = Box::<FieldTable>::default();
+    for FieldRef { name, value, .. } in flat.iter() {
+        table.set(hasher, hasher.hash(name), name, value, FieldExpiry::Clear);
     }
+    table
 }
 
 impl std::fmt::Debug for Hash {
@@ -314,8 +292,16 @@ impl std::fmt::Debug for Hash {
 
 impl Defragment for Hash {
     fn defragment(&mut self, mover: &mut Mover) {
-        self.fields.defragment(mover);
-        self.expiries.defragment(mover, &mut |_, ()| {});
+        match &mut self.0 {
+            Form::Flat(flat) => flat.defragment(mover),
+            Form::Table(table) => {
+                if mover.wants_value(&**table) {
+                    let moved = Box::new(std::mem::take(&mut **table));
+                    *table = moved;
+                }
+                table.defragment(mover);
+            }
+        }
     }
 }
 
@@ -326,6 +312,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::cow::COUNTS_BYTES;
 
     fn hasher() -> Hasher {
         Hasher::new([1, 2, 3, 4])
@@ -346,14 +333,17 @@ mod tests {
         Clone,
     }
 
-    fn step() -> impl Strategy<Value = Step> {
+    /// Returns steps on up to `count` of `names` fields.
+    fn step(names: u32, count: u32) -> impl Strategy<Value = Step> {
         let length = prop_oneof![8 => 0..60usize, 1 => 3_000..6_000usize];
+        // An expiry time ends the flat form.
+        let rarity = if count < 10 { 10 } else { 1 };
         let expiry = prop_oneof![
-            Just(FieldExpiry::Keep),
-            Just(FieldExpiry::Clear),
-            (0..1000i64).prop_map(FieldExpiry::At),
+            rarity => Just(FieldExpiry::Keep),
+            rarity => Just(FieldExpiry::Clear),
+            1 => (0..1000i64).prop_map(FieldExpiry::At),
         ];
-        let (from, count) = (0..2_000u32, 0..500u32);
+        let (from, count) = (0..names, 0..count);
         prop_oneof![
             4 => (from.clone(), count.clone(), length, expiry)
                 .prop_map(|(from, count, length, expiry)| Step::Set(from, count, length, expiry)),
@@ -422,13 +412,20 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 
         #[test]
-        fn hash_behaves_like_a_map_with_field_expiry(steps in prop::collection::vec(step(), 1..30)) {
+        fn hash_behaves_like_a_map_with_field_expiry(
+            steps in prop_oneof![Just((2_000, 500)), Just((18, 4))]
+                .prop_flat_map(|(names, count)| prop::collection::vec(step(names, count), 1..30)),
+        ) {
             let (mut hash, mut model) = (Hash::new(), Model::new());
             for step in steps {
+                let share = |name: &Vec<u8>| hash.share(hasher().hash(name), name).unwrap();
+                let shared: Vec<_> =
+                    model.iter().take(3).map(|(name, it)| (share(name), it.0.clone())).collect();
                 apply(&step, &mut hash, &mut model);
+                prop_assert!(shared.iter().all(|(slice, value)| **slice == **value));
                 hash.check_invariants(&hasher());
                 prop_assert_eq!(hash.len(), model.len());
                 prop_assert_eq!(hash.next_expiry(), model.values().filter_map(|(_, at)| *at).min());
@@ -454,13 +451,16 @@ mod tests {
         fn is_send<T: Send>(_: &T) {}
         let (hasher, mut hash) = (hasher(), Hash::new());
         is_send(&hash);
-        assert_eq!(hash.memory_bytes(), 0);
+        assert_eq!(hash.memory_bytes(), COUNTS_BYTES + 1);
         for number in 0..20_000 {
             let name = name(number);
             let expiry = FieldExpiry::At(number.into());
             hash.set(&hasher, hasher.hash(&name), &name, b"value", expiry);
         }
-        assert!(hash.memory_bytes() > 20_000 * (11 + 5 + 8 + size_of::<(i64, RecordId)>()));
+        assert!(
+            hash.memory_bytes()
+                > 20_000 * (11 + 5 + 8 + size_of::<(i64, crate::records::RecordId)>())
+        );
         let mut seen = HashSet::new();
         for random in 0..500 {
             seen.insert(hash.random(random).expect("the hash is not empty").name);
@@ -471,7 +471,7 @@ mod tests {
             rounds += 1;
         }
         assert!(rounds > 10 && rounds <= 200, "{rounds} rounds");
-        assert_eq!(hash.memory_bytes(), 0);
+        assert_eq!(hash.memory_bytes(), COUNTS_BYTES + 1);
     }
 
     /// Regression: a few random writes do not copy the pages that a snapshot shares.

@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | list | listpacks in chunks ([`list`]) |
 //! | set | [`records`]: an [`arena`] with a hash index |
-//! | hash | records, and an ordered index of the fields that expire ([`hash`]) |
+//! | hash | one allocation, or records and an ordered index of the fields that expire ([`hash`]) |
 //! | sorted set | records, and a B+tree by score ([`ordered`]) |
 //! | stream | listpacks in an ordered copy-on-write map, and consumer groups ([`stream`]) |
 //!
@@ -33,11 +33,11 @@ pub mod limits;
 pub mod list;
 pub mod listpack;
 pub mod ordered;
-mod pool;
+pub mod pool;
 pub mod records;
 pub mod set;
 pub mod simd;
-mod sorted_chunks;
+pub mod sorted_chunks;
 pub mod sorted_set;
 pub mod stream;
 pub mod ziplist;

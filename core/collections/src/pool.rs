@@ -44,6 +44,16 @@ impl<T: Clone + Default> Pool<T> {
         self.len
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Returns the item at `index`, or `None` beyond the end.
+    #[inline]
+    pub fn get(&self, index: u32) -> Option<&T> {
+        (index < self.len).then(|| &self[index])
+    }
+
     pub fn memory_bytes(&self) -> usize {
         self.bytes + self.chunks.capacity() * size_of::<CopyOnWrite<[T]>>()
     }

@@ -26,6 +26,7 @@ pub use snapshot::RecordsSnapshot;
 use super::arena::Arena;
 pub use super::arena::RecordId;
 use super::hash_index::HashIndex;
+use crate::cow::CopyOnWrite;
 use crate::defrag::{Defragment, Mover};
 use crate::key::{Hasher, same_bytes};
 
@@ -89,6 +90,11 @@ impl<L: Layout> Records<L> {
     #[inline]
     pub fn record(&self, id: RecordId) -> &[u8] {
         self.arena.get(id)
+    }
+
+    /// Returns the allocation that contains a record.
+    pub(crate) fn allocation(&self, id: RecordId) -> &CopyOnWrite<[u8]> {
+        self.arena.allocation(id)
     }
 
     #[inline]

@@ -63,6 +63,10 @@ impl<K: Copy + Ord, V: Clone, const N: usize> SortedChunks<K, V, N> {
         self.len
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
     #[inline]
     pub fn first_key(&self) -> Option<K> {
         let mut node = &**self.root.as_ref()?;

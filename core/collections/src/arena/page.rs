@@ -150,6 +150,10 @@ pub(super) struct Page {
 }
 
 impl Page {
+    pub(super) fn memory(&self) -> &CopyOnWrite<[u8]> {
+        &self.memory
+    }
+
     /// The bytes of all records in this arena page.
     #[inline]
     pub(super) fn bytes(&self) -> &[u8] {

@@ -19,6 +19,13 @@ impl<L: Layout> RecordsSnapshot<L> {
         RecordsSnapshot { arena, len, layout: PhantomData }
     }
 
+    /// Creates a snapshot of records that are not in an arena.
+    pub(crate) fn copy_of<'a>(records: impl Iterator<Item = &'a [u8]>) -> RecordsSnapshot<L> {
+        let mut arena = Arena::default();
+        let len = records.map(|record| arena.push(&[record])).count();
+        RecordsSnapshot::new(arena, len)
+    }
+
     pub fn count(&self) -> usize {
         self.len
     }
