@@ -119,6 +119,7 @@ impl<N: Node> Worker<N> {
             }
             worker.serve_waiters();
             worker.publish_propagated();
+            worker.publish_own_changes();
         });
         self.hosts_mut().clear();
         result

@@ -17,9 +17,9 @@ use ringfort_server::conditions::until;
 use ringfort_server::pause::Pause;
 use ringfort_server::tasks::{on_all_workers, on_worker, task_on_worker};
 use ringfort_server::{ConnectionId, Flow, Handle, Scheduler, Wait, input};
-use ringfort_store::Priority;
 use ringfort_store::lock_queue::{LockQueue, Place};
 use ringfort_store::number_set::NumberSet;
+use ringfort_store::{KeyChanges, Priority};
 
 use crate::key_access::KeyAccess;
 use crate::node::Node;
@@ -49,6 +49,11 @@ impl<N: Node> LockHolder for Worker<N> {
         {
             self.publish_propagated();
         }
+        self.publish_own_changes();
+    }
+
+    fn publish_changes(&mut self, changes: KeyChanges) {
+        N::on_keys_changed(self, changes);
     }
 }
 
@@ -109,6 +114,15 @@ impl<N: Node> Worker<N> {
             return all_stripes();
         }
         command.keys().map(|key| slot_of(key).stripe()).collect()
+    }
+
+    /// Publishes the change feed of the commands that this worker has finished. Their stripes must
+    /// still be locked.
+    #[inline]
+    pub(crate) fn publish_own_changes(&mut self) {
+        if let Some(changes) = self.keyspace_mut().observed().take_changes() {
+            N::on_keys_changed(self, changes);
+        }
     }
 
     /// Returns a guard without stripes, for background work that locks them as it goes.
@@ -319,6 +333,7 @@ impl<N: Node> Worker<N> {
                 worker.publish_propagated();
             });
         }
+        parked.publish_changes(self);
         if parked.unlock(self.keyspace_mut()) {
             self.post_all(Worker::wake_lock_queue);
         }
@@ -445,6 +460,7 @@ impl TaskGuard {
         let parked = self.parked.take().expect("the guard owns its locks");
         let [kept, rest] = parked.split(worker.keyspace(), kept);
         *self = TaskGuard { loan: kept.loan(), parked: Some(kept) };
+        rest.publish_changes(worker);
         if rest.unlock(worker.keyspace_mut()) {
             worker.post_all(Worker::wake_lock_queue);
         }

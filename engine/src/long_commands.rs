@@ -56,6 +56,7 @@ pub fn start<N: Node>(
     // Earlier commands of the pipeline may have used the same stripes.
     worker.serve_waiters();
     worker.publish_propagated();
+    worker.publish_own_changes();
     let (handle, context) = (worker.server().handle(), admitted.context);
     let (grant, granted) = oneshot::channel();
     let commands: Rc<[_]> = Rc::new([OwnedCommand::from(admitted.command)]);

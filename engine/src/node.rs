@@ -13,6 +13,7 @@ use ringfort_script::FunctionFlags;
 use ringfort_server::http::{Description, Observer};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{ConnectionId, Flow, PeerHandler, ServiceEvent};
+use ringfort_store::KeyChanges;
 
 use crate::client::Client;
 use crate::execute::Context;
@@ -150,6 +151,10 @@ pub trait Node: Sized + 'static {
 
     /// Called before the worker's pending propagated commands are taken, with their stripes locked.
     fn on_propagated(worker: &mut Worker<Self>);
+
+    /// Observes the change feed. It is called once for each atomic unit that has changed observed
+    /// keys, while their stripes are still locked.
+    fn on_keys_changed(worker: &mut Worker<Self>, changes: KeyChanges);
 
     /// Called when a script's writes to `key` have been rolled back.
     fn on_rolled_back(worker: &mut Worker<Self>, database: usize, key: &[u8]);

@@ -263,7 +263,7 @@ impl<N: Node> Worker<N> {
     }
 
     #[inline]
-    pub(crate) fn memory_use(&self) -> &MemoryUse {
+    pub fn memory_use(&self) -> &MemoryUse {
         &self.memory_use
     }
 

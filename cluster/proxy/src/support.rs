@@ -1,7 +1,10 @@
 //! How a proxy handles each command. The manual's table is generated from this.
 
 use ringfort_commands::table::keys::may_have_keys;
-use ringfort_commands::table::{Flags, Handler, NodeCommand, SessionCommand, Spec, Split};
+use ringfort_commands::table::spec::Acl;
+use ringfort_commands::table::{
+    Flags, Handler, NodeCommand, SearchCommand, SessionCommand, Spec, Split,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Support {
@@ -29,7 +32,7 @@ pub fn of(spec: &Spec) -> Support {
             SessionCommand::Replconf | SessionCommand::Psync | SessionCommand::Sync,
         ) => Support::Refused,
         Handler::Session(_) | Handler::Container => Support::Proxy,
-        Handler::Node(which) => of_node(which),
+        Handler::Node(which) => of_node(spec, which),
     }
 }
 
@@ -46,10 +49,13 @@ fn of_keys(spec: &Spec) -> Support {
     }
 }
 
-fn of_node(which: NodeCommand) -> Support {
+fn of_node(spec: &Spec, which: NodeCommand) -> Support {
     use NodeCommand::*;
     match which {
         Publish | Spublish => Support::OneBackend,
+        Search(SearchCommand::Config | SearchCommand::Cursor) => Support::Proxy,
+        Search(_) if !spec.acl.contains(Acl::SEARCH) => Support::Refused,
+        Search(_) => Support::AllBackends,
         Dbsize | Keys | Scan | Randomkey | Flushdb | Flushall | Swapdb | Script | Function
         | Wait | PubsubChannels | PubsubNumsub | PubsubNumpat | PubsubShardchannels
         | PubsubShardnumsub => Support::AllBackends,

@@ -85,6 +85,19 @@ impl KeyPattern {
         glob::is_everything(&self.text) && !self.forbidden.intersects(access_flags)
     }
 
+    /// Whether the pattern grants this access to all keys that start with `prefix`.
+    pub fn allows_prefix(&self, prefix: &[u8], access_flags: KeyFlags) -> bool {
+        // A pattern that ends with a wildcard also matches anything after one of its matches.
+        let last = |byte| self.text.iter().rposition(|it| *it == byte);
+        let is_open = self.text.ends_with(b"*")
+            && !self.text.ends_with(b"\\*")
+            && (last(b'[').is_none() || last(b'\\').is_none() && last(b'[') < last(b']'));
+        self.allows_all(access_flags)
+            || is_open
+                && !self.forbidden.intersects(access_flags)
+                && glob::matches(&self.text, prefix, Case::Sensitive)
+    }
+
     pub fn covers_reads_of(&self, other: &KeyPattern) -> bool {
         self.text == other.text
             && (!self.forbidden.intersects(READ) || other.forbidden.intersects(READ))

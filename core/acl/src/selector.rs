@@ -205,6 +205,15 @@ impl Selector {
         self.commands.has(spec)
     }
 
+    /// Whether the selector allows this access to all keys of database 0 that start with `prefix`.
+    pub fn allows_prefix(&self, prefix: &[u8], access_flags: KeyFlags) -> bool {
+        self.databases.as_ref().is_none_or(|all| all.contains(&0))
+            && self
+                .keys
+                .as_ref()
+                .is_none_or(|all| all.iter().any(|it| it.allows_prefix(prefix, access_flags)))
+    }
+
     pub fn has_all_databases(&self) -> bool {
         self.databases.is_none()
     }

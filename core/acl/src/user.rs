@@ -151,6 +151,12 @@ impl User {
         self.selectors().any(|selector| selector.has(spec))
     }
 
+    /// Whether the command `spec` may have this access to all keys that an index with `prefix` covers.
+    pub fn may_use_prefix(&self, spec: &Spec, prefix: &[u8], access_flags: KeyFlags) -> bool {
+        self.selectors()
+            .any(|selector| selector.has(spec) && selector.allows_prefix(prefix, access_flags))
+    }
+
     /// Formats the user as a line of ACL LIST or an ACL file, with single spaces between words.
     pub fn line(&self) -> Vec<u8> {
         let mut words = vec![b"user".to_vec(), self.name.to_vec()];

@@ -471,7 +471,7 @@ mod tests {
             rounds += 1;
         }
         assert!(rounds > 10 && rounds <= 200, "{rounds} rounds");
-        assert_eq!(hash.memory_bytes(), COUNTS_BYTES + 1);
+        assert_eq!(hash.memory_bytes(), size_of::<FieldTable>());
     }
 
     /// Regression: a few random writes do not copy the pages that a snapshot shares.

@@ -17,7 +17,7 @@ pub struct Module {
     categories: Acl,
 }
 
-pub const MODULES: [Module; 2] = [
+pub const MODULES: [Module; 3] = [
     Module {
         name: "ReJSON",
         version: 80800,
@@ -35,6 +35,13 @@ pub const MODULES: [Module; 2] = [
             .union(Acl::CMS)
             .union(Acl::TOPK)
             .union(Acl::TDIGEST),
+    },
+    Module {
+        name: "search",
+        version: 80800,
+        files: ["redisearch", "libsearch"],
+        notice: "loadmodule (search is built in)",
+        categories: Acl::SEARCH,
     },
 ];
 

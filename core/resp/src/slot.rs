@@ -174,6 +174,9 @@ fn advance(crc: u16, word: u64) -> u16 {
         .fold(0, |crc, at| crc ^ TABLES[STRIDE - 1 - at][usize::from((word >> (8 * at)) as u8)])
 }
 
+/// The start of the keys in which proxies keep their state on their backends.
+pub const PROXY_KEY_PREFIX: &[u8] = b"{ringfort-proxy}:";
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -7,6 +7,9 @@
 //! - [`ParkedStripes`] stay locked while a task is suspended. The task uses them through a
 //!   [`Loan`], which it can also send to other workers.
 //!
+//! The change feed is published when stripes are unlocked. Parked stripes collect the changes that
+//! are made through their loans, so the observer gets those of an atomic unit together.
+//!
 //! A reference into a stripe borrows the key space, so the stripe cannot be unlocked under it:
 //!
 //! ```compile_fail,E0505
@@ -28,7 +31,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use ringfort_store::number_set::NumberSet;
-use ringfort_store::{Reservations, SavedLockSet};
+use ringfort_store::{KeyChanges, Reservations, SavedLockSet};
 
 use super::view::Keyspace;
 
@@ -39,6 +42,9 @@ pub trait LockHolder {
     /// Finishes an atomic unit just before its stripes are unlocked, for example by logging its
     /// writes.
     fn before_unlock(&mut self) {}
+
+    /// Passes changes of keys whose stripes are still locked to the observer of the change feed.
+    fn publish_changes(&mut self, _changes: KeyChanges) {}
 }
 
 impl LockHolder for Keyspace {
@@ -78,8 +84,10 @@ impl<'a, H: LockHolder> StripeGuard<'a, H> {
     /// If the guard does not hold them, or is inside another guard.
     pub fn park(self, stripes: NumberSet) -> ParkedStripes {
         let keyspace = self.0.keyspace_mut();
-        keyspace.lock_set().park(&stripes);
-        ParkedStripes::new(keyspace, stripes)
+        let parked = ParkedStripes::new(keyspace, stripes, KeyChanges::default());
+        parked.0.collect_changes(self.0);
+        self.0.keyspace_mut().lock_set().park(&stripes);
+        parked
     }
 }
 
@@ -119,6 +127,7 @@ struct Parked {
     stripes: NumberSet,
     /// The stripes that some worker is using at the moment.
     in_use: Mutex<NumberSet>,
+    changes: Mutex<KeyChanges>,
     /// Identifies the node's locks.
     node: Arc<Reservations>,
     abandoned: Arc<AbandonedStripes>,
@@ -128,18 +137,31 @@ struct Parked {
 #[derive(Default)]
 pub(super) struct AbandonedStripes {
     has_any: AtomicBool,
-    stripes: Mutex<NumberSet>,
+    stripes: Mutex<(NumberSet, KeyChanges)>,
 }
 
-fn lock(stripes: &Mutex<NumberSet>) -> MutexGuard<'_, NumberSet> {
-    stripes.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Parked {
+    /// Takes over the worker's changes in these stripes, and publishes the others.
+    fn collect_changes(&self, holder: &mut impl LockHolder) {
+        let Some(mut changes) = holder.keyspace_mut().observed().take_changes() else { return };
+        let others = changes.split_off_outside(&self.stripes);
+        lock(&self.changes).append(changes);
+        if !others.is_empty() {
+            holder.publish_changes(others);
+        }
+    }
 }
 
 impl ParkedStripes {
-    fn new(keyspace: &Keyspace, stripes: NumberSet) -> ParkedStripes {
+    fn new(keyspace: &Keyspace, stripes: NumberSet, changes: KeyChanges) -> ParkedStripes {
         let node = Arc::clone(keyspace.lock_set().reservations());
         let abandoned = Arc::clone(&keyspace.abandoned);
-        ParkedStripes(Arc::new(Parked { stripes, in_use: Mutex::default(), node, abandoned }))
+        let (in_use, changes) = (Mutex::default(), Mutex::new(changes));
+        ParkedStripes(Arc::new(Parked { stripes, in_use, changes, node, abandoned }))
     }
 
     pub fn loan(&self) -> Loan {
@@ -151,18 +173,32 @@ impl ParkedStripes {
     /// # Panics
     /// If a loan is in use.
     pub fn split(self, keyspace: &Keyspace, kept: NumberSet) -> [ParkedStripes; 2] {
-        let all = self.into_stripes();
+        let (all, mut changes) = self.into_parts();
         assert!(all.has_all(&kept), "only parked stripes can be kept");
-        [kept, all.without(&kept)].map(|stripes| ParkedStripes::new(keyspace, stripes))
+        let others = changes.split_off_outside(&kept);
+        [(kept, changes), (all.without(&kept), others)]
+            .map(|(stripes, changes)| ParkedStripes::new(keyspace, stripes, changes))
     }
 
     /// Joins the stripes of two guards of one worker, with the same effects on loans.
     pub fn join(self, keyspace: &Keyspace, other: ParkedStripes) -> ParkedStripes {
-        ParkedStripes::new(keyspace, self.into_stripes().union(other.into_stripes()))
+        let ((own, mut changes), (added, more)) = (self.into_parts(), other.into_parts());
+        changes.append(more);
+        ParkedStripes::new(keyspace, own.union(added), changes)
     }
 
-    fn into_stripes(self) -> NumberSet {
-        std::mem::take(&mut Arc::into_inner(self.0).expect("no loan is in use").stripes)
+    fn into_parts(self) -> (NumberSet, KeyChanges) {
+        let mut parked = Arc::into_inner(self.0).expect("no loan is in use");
+        let changes = std::mem::take(&mut *lock(&parked.changes));
+        (std::mem::take(&mut parked.stripes), changes)
+    }
+
+    /// Publishes the changes that have been made in the stripes. Call it before unlocking them.
+    pub fn publish_changes(&self, holder: &mut impl LockHolder) {
+        let changes = std::mem::take(&mut *lock(&self.0.changes));
+        if !changes.is_empty() {
+            self.loan().with(holder, |holder| holder.publish_changes(changes));
+        }
     }
 
     /// Unlocks the stripes, on the worker that parked them. Returns whether a worker may be waiting
@@ -179,7 +215,8 @@ impl Drop for Parked {
     fn drop(&mut self) {
         if !self.stripes.is_empty() {
             let mut abandoned = lock(&self.abandoned.stripes);
-            *abandoned = abandoned.union(self.stripes);
+            abandoned.0 = abandoned.0.union(self.stripes);
+            abandoned.1.append(std::mem::take(&mut lock(&self.changes)));
             self.abandoned.has_any.store(true, Relaxed);
         }
     }
@@ -195,7 +232,8 @@ impl Keyspace {
     pub fn take_abandoned(&mut self) -> ParkedStripes {
         let mut abandoned = lock(&self.abandoned.stripes);
         self.abandoned.has_any.store(false, Relaxed);
-        ParkedStripes::new(self, std::mem::take(&mut abandoned))
+        let (stripes, changes) = std::mem::take(&mut *abandoned);
+        ParkedStripes::new(self, stripes, changes)
     }
 }
 
@@ -217,6 +255,13 @@ impl Loan {
         Loan { parked: Weak::clone(&self.parked), stripes }
     }
 
+    /// Calls `look` with the changes that have been made in the parked stripes, and are not
+    /// published yet.
+    pub fn with_changes<T>(&self, look: impl FnOnce(&KeyChanges) -> T) -> T {
+        let parked = self.parked.upgrade().expect("the stripes of a loan are still locked");
+        look(&lock(&parked.changes))
+    }
+
     /// Runs `work` with access to the stripes. Others that it locks are unlocked afterwards.
     ///
     /// # Panics
@@ -232,7 +277,8 @@ impl Loan {
             *in_use = in_use.union(added);
         }
         let before = locks.enter(&added);
-        let in_use = LoanInUse { holder, parked, added, before };
+        let earlier_changes = holder.keyspace_mut().observed().take_changes();
+        let in_use = LoanInUse { holder, parked, added, before, earlier_changes };
         work(in_use.holder)
     }
 }
@@ -242,10 +288,15 @@ struct LoanInUse<'a, H: LockHolder> {
     parked: Arc<Parked>,
     added: NumberSet,
     before: SavedLockSet,
+    earlier_changes: Option<KeyChanges>,
 }
 
 impl<H: LockHolder> Drop for LoanInUse<'_, H> {
     fn drop(&mut self) {
+        self.parked.collect_changes(self.holder);
+        if let Some(changes) = self.earlier_changes.take() {
+            self.holder.keyspace_mut().observed().restore_changes(changes);
+        }
         self.holder.keyspace_mut().lock_set().leave(&self.before);
         let mut in_use = lock(&self.parked.in_use);
         *in_use = in_use.without(&self.added);

@@ -346,6 +346,12 @@ impl Keyspace {
         std::mem::take(&mut self.touched)
     }
 
+    /// Returns the database that the change feed covers.
+    #[inline]
+    pub fn observed(&mut self) -> &mut Database {
+        &mut self.databases[0]
+    }
+
     /// Returns whether the running snapshot may omit a key that this worker removes and logs now.
     pub fn may_omit(&self) -> bool {
         self.snapshot_omits && self.propagated.enabled

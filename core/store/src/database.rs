@@ -12,6 +12,7 @@ use ringfort_resp::slot::{STRIPES, Slot};
 
 use super::buckets::HomeBucket;
 use super::capture::CapturedStripe;
+use super::changes::ChangeFeed;
 use super::counters::StripeCounters;
 use super::detached::DetachedTables;
 use super::entry::{EntryRef, OwnedEntry};
@@ -116,6 +117,7 @@ pub struct Database {
     pub(super) captured: Vec<CapturedStripe>,
     /// The entries of the running point read. `None` until this worker's first one.
     pub(super) copies: Option<Box<Copies>>,
+    pub(super) feed: Option<Box<ChangeFeed>>,
     prefetch_bytes: usize,
 }
 
@@ -141,6 +143,7 @@ impl Database {
             stripes,
             captured: Vec::new(),
             copies: None,
+            feed: None,
             prefetch_bytes: PREFETCH_BYTES,
         }
     }
@@ -366,6 +369,7 @@ impl Database {
         access: impl FnOnce(OldAccess<'_>) -> u32,
         is_expired: impl FnOnce(i64) -> bool,
     ) -> PreviousKeyState {
+        self.before_change(key, true);
         let (data, beside) = self.stripe_mut(key.slot);
         let place = data.place_of(key);
         let access = access(OldAccess { data, slot: key.slot, place });
@@ -444,6 +448,7 @@ impl Database {
         update: impl FnOnce(&mut OwnedEntry),
         create: impl FnOnce() -> OwnedEntry,
     ) -> TableLocation {
+        self.before_change(key, true);
         let (data, beside) = self.stripe_mut(key.slot);
         match data.place_of(key) {
             Some(place) => {
@@ -466,6 +471,7 @@ impl Database {
         key: &Key<'_>,
         f: impl FnOnce(&mut OwnedEntry, &Hasher) -> R,
     ) -> Option<R> {
+        self.before_change(key, false);
         let (data, beside) = self.used_stripe_mut(key.slot)?;
         let place = data.place_of(key)?;
         Some(data.update(beside, key.slot, place, f))
@@ -486,6 +492,10 @@ impl Database {
             key.bytes,
             "the entry's key differs from the key it is inserted under"
         );
+        self.before_change(key, true);
+        if let Some(feed) = &mut self.feed {
+            feed.record(entry.get(), false);
+        }
         let (data, beside) = self.stripe_mut(key.slot);
         let old = data.insert(beside, key, entry);
         self.stripes.tell(key.slot);
@@ -502,6 +512,7 @@ impl Database {
 
     /// Removes a key's entry and returns it.
     pub fn remove(&mut self, key: &Key<'_>) -> Option<OwnedEntry> {
+        self.before_change(key, true);
         let (data, beside) = self.used_stripe_mut(key.slot)?;
         let removed = data.remove(beside, key);
         self.stripes.tell(key.slot);
@@ -538,6 +549,7 @@ impl Database {
             if other.stripe_len(stripe, false) == 0 {
                 continue;
             }
+            self.record_merge(&other, stripe);
             let (theirs, their_sums) = other.stripes.get_or_create(stripe);
             let (data, sums) = self.stripes.get_or_create(stripe);
             let beside = StripeContext { hasher: &self.hasher, sums };
@@ -559,6 +571,8 @@ impl Database {
 
     /// Swaps this worker's part of two databases, including any snapshots in progress.
     pub fn exchange(&mut self, other: &mut Database) {
+        self.record_replacement();
+        other.record_replacement();
         std::mem::swap(&mut self.captured, &mut other.captured);
         let (own, used) = (self.stripes.own, self.stripes.used().union(other.stripes.used()));
         for stripe in used.iter().filter(|stripe| own.has(*stripe)) {
@@ -582,6 +596,7 @@ impl Database {
 
     /// Like [`Self::clear`]. With `omits`, a running snapshot leaves out the removed entries.
     pub fn clear_omitting(&mut self, omits: bool) -> (usize, DetachedTables) {
+        self.record_replacement();
         let (mut all, mut detached) = (0, DetachedTables::default());
         for number in self.stripes.own_used() {
             let (data, sums) = self.stripes.get_or_create(number);

@@ -223,6 +223,9 @@ impl Database {
             let is_done = data.expire(StripeContext { hasher: &self.hasher, sums }, &mut step);
             self.set_omitting(stripe, false);
             self.stripes.publish_stripe_buckets(stripe);
+            if let Some(feed) = &mut self.feed {
+                step.removed.iter().for_each(|entry| feed.record(entry.get(), true));
+            }
             step.removed.drain(..).for_each(&mut f);
             if step.is_over() {
                 *cursor = Cursor::at_slot((stripe + usize::from(is_done)) * STRIPE_SLOTS);

@@ -176,7 +176,7 @@ impl Rdb {
                 }
                 RdbItem::Entry(entry) => self.note_key(&entry, reading)?,
                 RdbItem::Empty { .. } => self.empty_keys += 1,
-                RdbItem::Resize { .. } => {}
+                RdbItem::Resize { .. } | RdbItem::Definitions(_) => {}
                 RdbItem::End => {
                     let libraries = std::mem::take(&mut self.libraries);
                     let all = self.functions.with(libraries, LibraryPolicy::Flush);

@@ -38,7 +38,7 @@ const GUARDS: [(&str, usize, &str); 2] = [
     (
         "loadmodule",
         2,
-        "Cannot start with 'loadmodule': only JSON and Bloom, without arguments, are built in",
+        "Cannot start with 'loadmodule': only JSON, Bloom and search, without arguments, are built in",
     ),
     ("sentinel", 1, "Cannot start with 'sentinel' lines unless --sentinel is given"),
 ];

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfort_cluster::machine::{Machine, Service};
+use ringfort_cluster::message::Ports;
 use ringfort_cluster::slots::SlotSet;
 use ringfort_cluster::state::Node;
 use ringfort_cluster::view::{Address, Client, View};
@@ -50,6 +51,24 @@ pub struct SlotMap {
     owners: Box<[u16; SLOTS]>,
     /// The redirection addresses of the nodes that own slots.
     nodes: Vec<Address>,
+    /// The nodes that own slots, or to which this node is migrating keys.
+    pub primaries: Vec<Primary>,
+}
+
+/// A primary as other nodes reach it.
+#[derive(Clone, Debug)]
+pub struct Primary {
+    host: String,
+    ports: Ports,
+    /// Whether this node is migrating keys to it one by one.
+    pub is_importing: bool,
+}
+
+impl Primary {
+    /// Returns `host:port`.
+    pub fn address(&self, is_tls: bool) -> String {
+        format!("{}:{}", self.host, self.ports.for_clients(is_tls))
+    }
 }
 
 const NOBODY: u16 = u16::MAX;
@@ -78,6 +97,7 @@ impl SlotMap {
             service,
             owners: Box::new([NOBODY; SLOTS]),
             nodes: Vec::new(),
+            primaries: Vec::new(),
         };
         let owners = state.nodes().filter(|node: &&Node| node.slots_len() > 0);
         for (place, node) in (0u16..).zip(owners) {
@@ -91,6 +111,14 @@ impl SlotMap {
                 map.copied = node.slots().clone();
             }
         }
+        let is_importing = |node: &Node| state.migrating.values().any(|to| *to == node.id);
+        let is_shard = |node: &&Node| node.slots_len() > 0 || is_importing(node);
+        map.primaries.extend(state.nodes().filter(is_shard).map(|node| Primary {
+            // A node learns its own address only from another one.
+            host: node.ip.as_ref().map_or("127.0.0.1".to_owned(), ToString::to_string),
+            ports: node.ports,
+            is_importing: is_importing(node),
+        }));
         for (slot, to) in &state.migrating {
             map.leaving.extend(state.node(to).map(|node| (*slot, view.address(node))));
         }
@@ -106,6 +134,25 @@ impl SlotMap {
     pub fn withhold(&mut self, slot: Slot) {
         self.served.remove(slot);
         self.withheld.insert(slot);
+    }
+
+    pub fn owns_any(&self) -> bool {
+        !self.own.is_empty()
+    }
+
+    /// Whether this node has all keys of the cluster, as their primary or as a replica.
+    pub fn reads_all_slots(&self) -> bool {
+        self.served.len() == SLOTS || self.copied.len() == SLOTS && self.service != Service::Nothing
+    }
+
+    /// Returns the slots that this node may read: those with all their keys here, those that are
+    /// migrating away key by key, and those that are being imported in that way.
+    pub fn holdings(&self) -> [SlotSet; 3] {
+        if self.service == Service::Nothing || !self.is_primary {
+            return Default::default();
+        }
+        let leaving: SlotSet = self.leaving.keys().copied().collect();
+        [self.own.without(&self.withheld).without(&leaving), leaving, self.coming.clone()]
     }
 
     /// Whether neither this node nor its primary owns the slot.

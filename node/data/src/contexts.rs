@@ -10,6 +10,7 @@ use ringfort_commands::table::{self, Command, OwnedCommand, RenameOutcome};
 use ringfort_config::Config;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::propagation::commands::PropagatedCommands;
+use ringfort_engine::locks::TaskGuard;
 use ringfort_engine::scripts::Functions;
 use ringfort_engine::{Context, Prepared};
 use ringfort_links::synchronous::commit;
@@ -21,6 +22,7 @@ use ringfort_replication::synchronous::Slots;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::{Batch, Value};
+use ringfort_search::indexes::{Blueprint, Indexes};
 use ringfort_server::facts::{self, Fact, Version};
 use ringfort_server::outgoing::{self, OutgoingError};
 use ringfort_server::pause::{self, PauseBy, PauseMode};
@@ -29,6 +31,7 @@ use ringfort_server::{OutputLimit, Server, WorkerId};
 use ringfort_store::DetachedTables;
 
 use crate::cluster::{self, Control, NodeData};
+use crate::search::define;
 use crate::worker::{DataNode, Worker, WorkerHandle};
 use crate::{settings, throttle};
 
@@ -122,6 +125,14 @@ impl ringfort_persistence::Host<DataNode> for Worker {
 
     fn functions(&self) -> &Arc<Fact<Functions>> {
         &self.shared().functions
+    }
+
+    fn indexes(&self) -> &Arc<Indexes> {
+        &self.node().search.indexes
+    }
+
+    async fn load_indexes(worker: &WorkerHandle, locked: &TaskGuard, blueprint: Blueprint) {
+        define::install(worker, locked, blueprint, true).await;
     }
 
     fn imported_keys(&mut self) -> impl Iterator<Item = &mut Keyspace> {
@@ -283,6 +294,10 @@ impl ringfort_migration::Host<DataNode> for Worker {
         let target = link::target_of(&*worker.borrow(), host.to_owned(), port);
         let timeout_ms = worker.borrow().node().config.cluster.cluster_node_timeout_ms.max(1_000);
         outgoing::ask(worker, &target, words.iter().copied(), timeout_ms as u64).await
+    }
+
+    async fn prepare_target(worker: &WorkerHandle, host: &str, port: u16) {
+        crate::search::cluster::give_catalog(worker, host, port).await;
     }
 
     async fn begin_log(worker: &WorkerHandle) {

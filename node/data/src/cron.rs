@@ -13,6 +13,7 @@ pub fn run_periodic_work(worker: &mut Worker) {
     ringfort_links::maintenance::run_periodic_work(worker, worker.node().migrations.has_exports());
     keep_pace(worker);
     watch_measuring(worker);
+    crate::search::run_periodic_work(worker);
     if worker.server().id() == 0 {
         report_drained_slots(worker);
         start_scheduled_save(worker);

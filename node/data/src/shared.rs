@@ -8,6 +8,7 @@ use ringfort_apply::history::History;
 use ringfort_config::Config;
 use ringfort_net::files::FileExecutor;
 use ringfort_process::Signals;
+use ringfort_queries::Queries;
 use ringfort_server::facts::Fact;
 
 use crate::shutdown::Shutdown;
@@ -27,6 +28,7 @@ pub struct Shared {
     pub replication: Arc<ringfort_links::Shared>,
     /// The current or last HOTKEYS session.
     pub hot_keys: Mutex<Option<Arc<HotKeySession>>>,
+    pub queries: Queries,
 }
 
 impl Shared {
@@ -74,6 +76,7 @@ impl Shared {
             config,
             shutdown: Mutex::default(),
             hot_keys: Mutex::default(),
+            queries: Queries::new(workers),
             signals,
         })
     }

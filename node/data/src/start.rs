@@ -190,6 +190,7 @@ pub(super) fn create_worker(
         config,
         cluster,
         usage: Default::default(),
+        search: Default::default(),
         library_changes: Default::default(),
     };
     let mut worker = Worker::new(server, engine, settings, node);

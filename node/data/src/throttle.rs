@@ -1,5 +1,6 @@
-//! Delays clients' writes while a replica, the AOF or a slot export is behind. The rules are in
-//! [`pressure`] for replicas and the AOF, and in [`backlog`] for exports.
+//! Delays clients' writes while a replica, the AOF, a slot export or an index is behind. The rules
+//! are in [`pressure`] for replicas and the AOF, in [`backlog`] for exports, and in [`feed`] for
+//! indexes.
 //!
 //! A worker checks once per iteration in which it has written, and before each write while there is
 //! any pressure or export. A delayed command has not started and holds no locks.
@@ -14,6 +15,7 @@ use ringfort_server::conditions::wake_all;
 use ringfort_server::tasks::sleep_ms;
 use ringfort_server::{ConnectionId, Flow, Service, Wait};
 
+use crate::search::feed;
 use crate::worker::{Connection, Worker};
 
 /// Delayed writes are retried when an export has caught up or ended. This timer covers a target
@@ -24,8 +26,8 @@ const STALL_CHECK_MS: u64 = 100;
 #[derive(Default)]
 pub struct WriteThrottle {
     /// For each [`Cause`], the delayed connections and whether a task will resume them.
-    delayed: [Vec<ConnectionId>; 2],
-    has_task: [bool; 2],
+    delayed: [Vec<ConnectionId>; 3],
+    has_task: [bool; 3],
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,6 +35,7 @@ enum Cause {
     /// A replica or the AOF, which delays all writes.
     LogReader,
     Export,
+    Index,
 }
 
 /// Makes the connection wait if its command must be delayed. Returns `None` if it may proceed.
@@ -58,6 +61,8 @@ pub fn delay_write(
     {
         worker.node().shared.replication.counters().throttled_writes.fetch_add(1, Relaxed);
         Cause::LogReader
+    } else if worker.node().search.is_behind && feed::delays(worker, connection, command) {
+        Cause::Index
     } else {
         return None;
     };
@@ -77,10 +82,10 @@ pub fn delay_write(
 fn resume_later(worker: &mut Worker, cause: Cause) {
     let handle = worker.server().handle();
     worker.server_mut().spawn(async move {
-        if cause == Cause::LogReader {
-            pressure::wait_for_relief(&handle).await;
-        } else {
-            sleep_ms(&handle, STALL_CHECK_MS).await;
+        match cause {
+            Cause::LogReader => pressure::wait_for_relief(&handle).await,
+            Cause::Export => sleep_ms(&handle, STALL_CHECK_MS).await,
+            Cause::Index => sleep_ms(&handle, 1).await,
         }
         let mut worker = handle.borrow_mut();
         worker.node_mut().throttle.has_task[cause as usize] = false;

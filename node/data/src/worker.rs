@@ -29,9 +29,11 @@ use ringfort_server::http::{Description, Observer};
 use ringfort_server::tasks::AsyncMutex;
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{ConnectionId, Flow, ServiceEvent};
+use ringfort_store::KeyChanges;
 
 use crate::cluster::{WorkerCluster, distrust_map_after_freeze, publish_on_bus};
 use crate::cron::run_periodic_work;
+use crate::search::{WorkerSearch, feed};
 use crate::shared::Shared;
 use crate::shutdown::signalled;
 use crate::throttle::{WriteThrottle, delay_write};
@@ -59,6 +61,7 @@ pub struct DataNode {
     /// `None` if cluster mode is off.
     pub cluster: Option<WorkerCluster>,
     pub usage: WorkerUsage,
+    pub search: WorkerSearch,
     /// Held by the one client of this worker that may wait for the stripes to change a library.
     pub library_changes: Rc<AsyncMutex>,
 }
@@ -213,7 +216,10 @@ impl ringfort_engine::Node for DataNode {
         command: &Command,
         prepared: &Prepared,
     ) -> Option<Flow> {
-        if (worker.node().replication.is_pressured() || worker.node().migrations.has_exports())
+        let node = worker.node();
+        if (node.replication.is_pressured()
+            || node.migrations.has_exports()
+            || node.search.is_behind)
             && let Some(flow) = delay_write(worker, index, connection, command)
         {
             return Some(flow);
@@ -275,6 +281,10 @@ impl ringfort_engine::Node for DataNode {
         }
         follow_propagated(worker);
         count_propagated(worker);
+    }
+
+    fn on_keys_changed(worker: &mut Worker, changes: KeyChanges) {
+        feed::observe(worker, changes);
     }
 
     fn on_rolled_back(worker: &mut Worker, database: usize, key: &[u8]) {

@@ -68,6 +68,7 @@ pub async fn begin_export<C: Context>(
     let handle = cx.task_handle();
     cx.spawn(async move {
         let send = async {
+            C::prepare_target(&handle, &destination.host, destination.port).await;
             if let Err(why) = destination.send_all(&handle, slots).await {
                 destination.export.fail(why);
             }

@@ -47,6 +47,8 @@ pub enum PersistenceError {
     /// Two loaded libraries or functions have the same name.
     #[error(transparent)]
     LibraryConflict(SourceError),
+    #[error("the indexes cannot be loaded, probably because a newer server defined them: {}", .0.0)]
+    Indexes(ringfort_resp::error::Error),
 
     #[error("{0}")]
     Manifest(ManifestError),
@@ -86,7 +88,9 @@ impl PersistenceError {
     pub fn is_permanent(&self) -> bool {
         match self {
             PersistenceError::Rdb(error) => error.is_permanent(),
-            PersistenceError::MissingDatabase { .. } | PersistenceError::Library(_) => true,
+            PersistenceError::MissingDatabase { .. }
+            | PersistenceError::Library(_)
+            | PersistenceError::Indexes(_) => true,
             _ => false,
         }
     }

@@ -39,11 +39,13 @@ use ringfort_config::AppendFsync;
 use ringfort_config::Config;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_engine::KeyAccess;
+use ringfort_engine::locks::TaskGuard;
 use ringfort_engine::scripts::Functions;
 use ringfort_net::files::FileExecutor;
 use ringfort_replication::append_only::writer::SyncPolicy;
+use ringfort_search::indexes::{Blueprint, Indexes};
 use ringfort_server::facts::Fact;
-use ringfort_server::lock;
+use ringfort_server::{Handle, lock};
 use ringfort_store::DetachedTables;
 pub use snapshot::sinks::ReplicaAddress;
 use snapshot::{SnapshotState, WorkerSnapshot};
@@ -60,6 +62,15 @@ pub trait Host<N>: Sized {
     fn persistence_mut(&mut self) -> &mut Persistence<Self>;
 
     fn functions(&self) -> &Arc<Fact<Functions>>;
+
+    fn indexes(&self) -> &Arc<Indexes>;
+
+    /// Replaces all indexes with those of a load. All stripes are `locked`.
+    fn load_indexes(
+        cx: &Handle<Self>,
+        locked: &TaskGuard,
+        blueprint: Blueprint,
+    ) -> impl Future<Output = ()>;
 
     /// Returns this worker's keys of the slots that are being imported, one key space per
     /// migration.

@@ -29,6 +29,7 @@ use ringfort_replication::rdb::{Entry, RdbItem, Reader};
 use ringfort_replication::synchronous::{LogSummary, Words};
 use ringfort_resp::error::Error;
 use ringfort_resp::slot;
+use ringfort_search::indexes::Blueprint;
 use ringfort_server::conditions::until;
 use ringfort_server::tasks::{blocking, next_iteration, on_all_workers, own_waker, sleep_ms};
 use ringfort_server::{Handle, facts, lock};
@@ -181,6 +182,7 @@ impl Loader {
     ) -> Loader {
         let number = load_guard.number;
         lock(&cx.persistence().shared.loading.libraries).clear();
+        *lock(&cx.persistence().shared.loading.indexes) = Blueprint::default();
         if !verifies_only {
             cx.post_all(move |cx| {
                 let databases = cx.keyspace().databases.len();
@@ -279,7 +281,21 @@ impl Loader {
                         return Err(PersistenceError::MissingDatabase { database, databases });
                     }
                 }
-                RdbItem::Aux { name, value } => self.note_aux(&name, &value),
+                RdbItem::Aux { name, value } => {
+                    self.note_aux(&name, &value);
+                    let _scope = Scope::general();
+                    let added =
+                        lock(&cx.persistence().shared.loading.indexes).add_aux_field(&name, &value);
+                    added.map_err(PersistenceError::Indexes)?;
+                }
+                RdbItem::Definitions(data) if !self.verifies_only => {
+                    let mut indexes = lock(&cx.persistence().shared.loading.indexes);
+                    for reason in indexes.add_module_data(&data.module, data.version, data.fields) {
+                        ringfort_server::warning!(
+                            "A definition of Redis's search is not loaded: {reason}"
+                        );
+                    }
+                }
                 RdbItem::Function { source } => {
                     let library =
                         check_library(&source, false).map_err(PersistenceError::Library)?;
@@ -288,7 +304,7 @@ impl Loader {
                 RdbItem::Entry(entry) => self.distribute(cx, entry),
                 RdbItem::Empty { key } => self.skip_empty_key(cx, &key),
                 RdbItem::End => ended = true,
-                RdbItem::Header { .. } | RdbItem::Resize { .. } => {}
+                RdbItem::Header { .. } | RdbItem::Resize { .. } | RdbItem::Definitions(_) => {}
             }
         }
         if ended {
@@ -557,6 +573,8 @@ pub(super) async fn commit_with<C: Context>(
         cx.free_later(old);
     };
     locked.on_all_workers(cx, replace).await;
+    let indexes = std::mem::take(&mut *lock(&cx.borrow().persistence().shared.loading.indexes));
+    C::load_indexes(cx, locked, indexes).await;
     // Replace the functions too, even if the RDB has none.
     let (functions, libraries) = {
         let borrowed = cx.borrow();
@@ -576,6 +594,7 @@ pub(super) async fn commit_with<C: Context>(
 /// Flushes all databases without propagating anything.
 pub async fn empty_data<C: Context>(cx: &Handle<C>) {
     let locked = lock_all(cx).await;
+    C::load_indexes(cx, &locked, Blueprint::default()).await;
     let flush = |cx: &mut C| {
         let now = cx.now().wall_ms;
         let detached = flush::flush_all(cx.keyspace_mut(), now);

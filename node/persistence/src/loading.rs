@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64};
 
 use ringfort_engine::restriction;
 use ringfort_engine::scripts::Library;
+use ringfort_search::indexes::Blueprint;
 
 use crate::Shared;
 
 /// The state and progress of loading a dataset.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Loading {
     /// Whether a load from a file or a primary is in progress; see [`super::load::LoadGuard`].
     pub(super) locked: AtomicBool,
@@ -30,6 +31,8 @@ pub struct Loading {
     pub(super) keys_empty: AtomicU64,
     /// The function libraries read so far by the current load.
     pub(super) libraries: Mutex<Vec<Library>>,
+    /// The indexes of the RDB that is being loaded.
+    pub(crate) indexes: Mutex<Blueprint>,
 }
 
 impl Loading {

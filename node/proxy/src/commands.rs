@@ -206,6 +206,7 @@ async fn run_as_task(
         (ConfigGet, _) => config::get(client, args).await,
         (ConfigSet, _) => config::set(client, args).await,
         (ConfigResetstat | ConfigRewrite, _) => reconfigure::run(client, which, args).await,
+        (Search(which), _) => super::search::run(client, which, args).await,
         (Scan, _) => scan::run(client, &args.args()).await,
         (Script, _) => scripts::run(client, command).await,
         (Wait, _) => wait::run(client, &args.args()).await,

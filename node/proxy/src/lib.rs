@@ -27,6 +27,7 @@ mod routing;
 mod scan;
 mod scatter_gather;
 mod scripts;
+mod search;
 mod source_reads;
 mod start;
 mod stop;
@@ -79,6 +80,7 @@ struct Shared {
     audience: Mutex<audience::Audience>,
     tracking: Arc<SharedTracking>,
     hasher: Hasher,
+    search: search::Search,
 }
 
 struct Proxy {
@@ -146,6 +148,9 @@ impl Proxy {
     fn run_periodic_work(&mut self) {
         if self.server.id() == 0 && self.shared.signals.take().is_some() {
             self.stop();
+        }
+        if self.server.id() == 0 {
+            Arc::clone(&self.shared).search.queries.drop_obsolete_cursors(self, |_| true);
         }
         self.time_out_silent_nodes();
         self.check_blocked();

@@ -7,7 +7,9 @@
 
 use ringfort_core::propagation::recreate::{each_command, select};
 use ringfort_resp::encode::write_command;
+use ringfort_resp::{ReplyLimits, ReplyParser};
 use ringfort_store::rdb::DecodeContext;
+use ringfort_store::rdb::module::INDEXES_AUX_FIELD;
 
 use crate::rdb::{Entry, RdbError, RdbItem, Reader};
 
@@ -42,6 +44,17 @@ impl RdbToCommands {
                 RdbItem::Function { source } => {
                     write_command(commands, [&b"FUNCTION"[..], b"LOAD", &source].into_iter());
                 }
+                RdbItem::Aux { name, value } if *name == *INDEXES_AUX_FIELD.as_bytes() => {
+                    let catalog = ReplyParser::new(ReplyLimits::default()).next(&mut &value[..]);
+                    for command in
+                        catalog.iter().flatten().flat_map(|it| it.members().iter().skip(2))
+                    {
+                        write_command(
+                            commands,
+                            command.members().iter().map(|it| it.bytes().unwrap_or_default()),
+                        );
+                    }
+                }
                 RdbItem::Entry(Entry { key, value, expire_at, .. }) => {
                     each_command(&key, &value.get(), expire_at, |words| {
                         write_command(commands, words.iter().copied());
@@ -58,6 +71,7 @@ impl RdbToCommands {
                 }
                 RdbItem::Header { .. }
                 | RdbItem::Aux { .. }
+                | RdbItem::Definitions(_)
                 | RdbItem::Resize { .. }
                 | RdbItem::Empty { .. } => {}
             }

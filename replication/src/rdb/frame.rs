@@ -21,7 +21,7 @@ use ringfort_store::rdb::{
 };
 
 use super::error::RdbErrorKind;
-use super::item::{Entry, RdbItem};
+use super::item::{Entry, ModuleData, RdbItem};
 
 /// The first RDB version that ends with a checksum.
 const CHECKSUM_VERSION: u16 = 5;
@@ -38,6 +38,8 @@ pub(super) struct RdbParser {
     access: AccessHint,
     /// The RDB entry whose value has only partly arrived. `None` except in [`ParserState::Value`].
     arriving: Option<Box<ArrivingEntry>>,
+    /// The module data that is being read, if it is not skipped.
+    definitions: Option<Box<ModuleData>>,
     /// Whether the RDB is only checked for validity, so that large values are discarded. See
     /// [`Reader::validating`](super::Reader::validating).
     validates_only: bool,
@@ -167,10 +169,17 @@ impl RdbParser {
             ParserState::Value => self.resume_value(input, builder),
             ParserState::Header => self.header(input),
             ParserState::ModuleData { more } => {
-                if module::skip_part(input)? == module::ModulePart::End {
+                let is_end = match &mut self.definitions {
+                    Some(data) => {
+                        module::parse_field(input)?.map(|it| data.fields.push(it)).is_none()
+                    }
+                    None => module::skip_part(input)? == module::ModulePart::End,
+                };
+                if is_end {
                     self.place = before_module_data(more);
                 }
-                Ok(ParsedStep::Passed)
+                let item = self.definitions.take_if(|_| is_end).map(RdbItem::Definitions);
+                Ok(item.map_or(ParsedStep::Passed, ParsedStep::Item))
             }
             ParserState::KeyModuleData { more } => {
                 module::skip_key_data_header(input)?;
@@ -367,7 +376,10 @@ impl RdbParser {
                 return unsupported(text);
             }
             opcode::MODULE_AUX => {
-                module::skip_aux_header(input)?;
+                let (module, version) = module::parse_aux_header(input)?;
+                self.definitions = module::INDEX_MODULES
+                    .contains(&&*module)
+                    .then(|| Box::new(ModuleData { module, version, fields: Vec::new() }));
                 self.place = ParserState::ModuleData { more: 0 };
             }
             opcode::SLOT_INFO => pass_lengths::<3>(input)?,

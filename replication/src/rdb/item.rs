@@ -2,10 +2,11 @@
 
 use std::borrow::Cow;
 
+use ringfort_store::extension::Field;
 use ringfort_store::rdb::{AccessHint, RdbFlavor, StoredValue};
 
 /// One item of an RDB.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum RdbItem<'a> {
     Header {
         family: RdbFlavor,
@@ -16,6 +17,8 @@ pub enum RdbItem<'a> {
         name: Cow<'a, [u8]>,
         value: Cow<'a, [u8]>,
     },
+    /// The definitions of indexes or dictionaries, as Redis's search module saves them.
+    Definitions(Box<ModuleData>),
     /// The source code of a function library.
     Function {
         source: Cow<'a, [u8]>,
@@ -48,4 +51,12 @@ pub struct Entry<'a> {
     /// may be in the past.
     pub expire_at: Option<i64>,
     pub access: AccessHint,
+}
+
+/// A module's auxiliary data.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ModuleData {
+    pub module: String,
+    pub version: u16,
+    pub fields: Vec<Field>,
 }

@@ -16,5 +16,5 @@ mod tests;
 pub mod writer;
 
 pub use error::RdbError;
-pub use item::{Entry, RdbItem};
+pub use item::{Entry, ModuleData, RdbItem};
 pub use reader::Reader;

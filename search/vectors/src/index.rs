@@ -66,6 +66,11 @@ impl VectorIndex {
         self.nodes.memory_bytes() + self.free.memory_bytes() + graph
     }
 
+    /// Makes this index FLAT. A clone can then be modified without affecting the original.
+    pub fn leave_graph(&mut self) {
+        self.hnsw = None;
+    }
+
     /// Adds a vector, which searches find at once. An owner may have several vectors.
     ///
     /// # Panics

@@ -13,6 +13,7 @@ mod float;
 mod parse;
 mod path;
 mod print;
+pub mod read;
 mod value;
 
 use ringfort_store::extension::ExtensionType;

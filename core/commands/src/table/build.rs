@@ -88,7 +88,7 @@ impl Spec {
     }
 
     pub const fn flags(mut self, words: &str) -> Spec {
-        self.flags = Flags::of(words);
+        self.flags = self.flags.union(Flags::of(words));
         self
     }
 

@@ -17,5 +17,5 @@ pub use renames::{RenameOutcome, Renames};
 pub use secrets::SECRET_DIRECTIVES;
 pub use spec::{
     Acl, Flags, Handler, KeySpec, NodeCommand, OtherDatabase, ProcessRole, ScriptCommand,
-    SessionCommand, Spec, Split, WaitsFor,
+    SearchCommand, SessionCommand, Spec, Split, WaitsFor,
 };

@@ -272,6 +272,25 @@ pub enum NodeCommand {
     ProxyMove,
     ProxyRebalance,
     ProxySlots,
+    Search(SearchCommand),
+}
+
+/// The kinds of `FT.*` command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SearchCommand {
+    /// It changes the catalog: the indexes, aliases, synonyms and dictionaries.
+    Define,
+    /// It reads only the catalog.
+    Describe,
+    Query,
+    Info,
+    Cursor,
+    Config,
+    // What a coordinator sends to a shard.
+    Shard,
+    Catalog,
+    Install,
+    Purge,
 }
 
 impl Spec {
@@ -588,6 +607,7 @@ flags! {
         CMS = 24, "cms";
         TOPK = 25, "topk";
         TDIGEST = 26, "tdigest";
+        SEARCH = 27, "search";
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use super::input::{DecodeError, Input};
-use super::module::{self, VERSION_BITS, mark};
+use super::module::{self, mark};
 use super::slices::Slices;
 use super::value::Format;
 use super::{length, string};
@@ -115,7 +115,7 @@ impl ExtensionDecoder {
         let (at, module_type) = (input.position(), length::parse_plain(input)?);
         let extension_type = extension::type_named(&module::type_name(module_type));
         let extension_type = extension_type.ok_or(DecodeError::ModuleValue { at, module_type })?;
-        let version = (module_type & ((1 << VERSION_BITS) - 1)) as u16;
+        let version = module::type_version(module_type);
         Ok(ExtensionDecoder { extension_type, version, fields: Vec::new() })
     }
 
@@ -124,16 +124,8 @@ impl ExtensionDecoder {
         start: usize,
         input: &mut Input,
     ) -> Result<Collection, DecodeError> {
-        loop {
-            let at = input.position();
-            self.fields.push(match length::parse_plain(input)? {
-                mark::END => break,
-                mark::SIGNED | mark::UNSIGNED => Field::Integer(length::parse_plain(input)?),
-                mark::FLOAT => Field::Double(f32::from_le_bytes(input.array()?).into()),
-                mark::DOUBLE => Field::Double(f64::from_le_bytes(input.array()?)),
-                mark::STRING => Field::Bytes(string::parse_bytes(input)?.into_owned()),
-                _ => return Err(Input::malformed(at, "unknown opcode in module data")),
-            });
+        while let Some(field) = module::parse_field(input)? {
+            self.fields.push(field);
             input.set_checkpoint();
         }
         let mut fields = Fields::new(std::mem::take(&mut self.fields));

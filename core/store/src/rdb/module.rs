@@ -1,5 +1,5 @@
-//! Module data in RDB. Ringfort skips the auxiliary data of modules, and loads only the values
-//! whose types are [extensions](crate::extension).
+//! Module data in RDB. Ringfort loads the values whose types are [extensions](crate::extension),
+//! and skips all auxiliary data but the definitions of indexes.
 //!
 //! Module data is a sequence of parts, each prefixed with its type, so a reader can find the end
 //! without knowing the module.
@@ -9,6 +9,14 @@
 
 use super::input::{DecodeError, Input};
 use super::{length, opcode, string};
+use crate::extension::Field;
+
+/// The name of the auxiliary field that holds Ringfort's definitions of indexes, which other servers
+/// skip. It is a RESP array of two numbers and then the commands that recreate the indexes.
+pub const INDEXES_AUX_FIELD: &str = "ringfort-search";
+
+/// The module types under which Redis saves its indexes and spelling dictionaries.
+pub const INDEX_MODULES: [&str; 2] = ["ft_index0", "scdtype00"];
 
 /// The opcodes that give the type of each item in a Redis module's data in an RDB, or mark its end.
 pub(super) mod mark {
@@ -41,16 +49,29 @@ pub fn skip_part(input: &mut Input) -> Result<ModulePart, DecodeError> {
     Ok(ModulePart::Data)
 }
 
-/// Skips the header of a module's auxiliary data: the module ID and the `when` field, which must be
-/// tagged as an unsigned integer.
-pub fn skip_aux_header(input: &mut Input) -> Result<(), DecodeError> {
-    length::parse_plain(input)?;
+/// Reads the next item of a module's data. Returns `None` for the end marker.
+pub fn parse_field(input: &mut Input) -> Result<Option<Field>, DecodeError> {
+    let at = input.position();
+    Ok(Some(match length::parse_plain(input)? {
+        mark::END => return Ok(None),
+        mark::SIGNED | mark::UNSIGNED => Field::Integer(length::parse_plain(input)?),
+        mark::FLOAT => Field::Double(f32::from_le_bytes(input.array()?).into()),
+        mark::DOUBLE => Field::Double(f64::from_le_bytes(input.array()?)),
+        mark::STRING => Field::Bytes(string::parse_bytes(input)?.into_owned()),
+        _ => return Err(Input::malformed(at, "unknown opcode in module data")),
+    }))
+}
+
+/// Reads the header of a module's auxiliary data, and returns its type's name and version. The
+/// `when` field that follows them must be tagged as an unsigned integer.
+pub fn parse_aux_header(input: &mut Input) -> Result<(String, u16), DecodeError> {
+    let id = length::parse_plain(input)?;
     let at = input.position();
     if length::parse_plain(input)? != mark::UNSIGNED {
         return Err(Input::malformed(at, "module aux data has no valid 'when' field"));
     }
     length::parse_plain(input)?;
-    Ok(())
+    Ok((type_name(id), type_version(id)))
 }
 
 /// Skips the header of a module's per-key data. Fails if the module requires this data for loading
@@ -70,7 +91,11 @@ pub fn skip_key_data_header(input: &mut Input) -> Result<(), DecodeError> {
 
 /// A module type's ID is nine of these characters in six bits each, followed by a version.
 const CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-pub(super) const VERSION_BITS: u32 = 10;
+const VERSION_BITS: u32 = 10;
+
+pub(super) fn type_version(id: u64) -> u16 {
+    (id % (1 << VERSION_BITS)) as u16
+}
 
 pub fn type_name(id: u64) -> String {
     let character =

@@ -11,6 +11,7 @@ pub mod persistence;
 pub mod process;
 pub mod redis;
 pub mod replication;
+pub mod search;
 pub mod threading;
 pub mod tls;
 pub mod valkey;
@@ -18,7 +19,7 @@ pub mod valkey;
 use super::directive::Directive;
 
 /// Returns each topic's heading in the manual and its directives.
-pub fn topics() -> [(&'static str, &'static [Directive]); 14] {
+pub fn topics() -> [(&'static str, &'static [Directive]); 15] {
     [
         ("Network", network::DIRECTIVES),
         ("Access", access::DIRECTIVES),
@@ -27,6 +28,7 @@ pub fn topics() -> [(&'static str, &'static [Directive]); 14] {
         ("Clients", clients::DIRECTIVES),
         ("Memory", memory::DIRECTIVES),
         ("Encodings", encoding::DIRECTIVES),
+        ("Search", search::DIRECTIVES),
         ("Monitoring", monitoring::DIRECTIVES),
         ("Persistence", persistence::DIRECTIVES),
         ("Replication", replication::DIRECTIVES),

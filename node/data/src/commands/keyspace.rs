@@ -25,6 +25,7 @@ use ringfort_store::{Cursor, DetachedTables};
 use super::keys;
 use crate::cluster::{count_keys, count_keys_unlocked, is_gone};
 use crate::commands::{control_thread, with_stripes};
+use crate::search::define;
 use crate::worker::{Client, Connection, Worker};
 
 pub async fn run(client: Client, which: NodeCommand, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
@@ -245,6 +246,10 @@ async fn flush(
     }
     if database.is_none() {
         snapshot::cancel_background_save(&mut *client.worker.borrow_mut());
+    }
+    if database.is_none_or(|database| database == 0) {
+        // As in Redis, the indexes go with their keys.
+        define::install(&client.worker, &locked, Default::default(), false).await;
     }
     let is_script = client.caller.is_script;
     let flush = move |worker: &mut Worker| {

@@ -31,8 +31,8 @@ use ringfort_server::WorkerId;
 use ringfort_store::number_set::NumberSet;
 
 use crate::cluster::Control;
-use crate::shutdown;
 use crate::worker::{Client, Worker, WorkerHandle};
+use crate::{search, shutdown};
 
 /// Returns the address of the control thread, which only a cluster node has.
 fn control_thread(worker: &WorkerHandle) -> Option<WorkerId<Control>> {
@@ -111,6 +111,7 @@ pub async fn answer(
         HotkeysStart | HotkeysStop | HotkeysGet | HotkeysReset => {
             hot_keys::run(&client, which, &args.args()).await
         }
+        Search(which) => search::run(&client, which, args).await,
         Migrate => migrate::run(client, args).await,
         Info => info::run(client, args).await,
         MemoryStats | MemoryDoctor | MemoryMallocStats | MemoryPurge => {

@@ -46,10 +46,13 @@ use ringfort_replication::log::Reader;
 use ringfort_replication::rdb::writer;
 use ringfort_replication::snapshot::{Chunk, Merger, Owner, Saves, Schedule};
 use ringfort_replication::synchronous::{LogSummary, Words};
+use ringfort_search::contents::graphs;
+use ringfort_search::indexes::{GraphParts, Indexes};
 use ringfort_server::conditions::{self, until};
 use ringfort_server::tasks::{Reply, ReplyTo, next_iteration, on_all_workers, on_worker};
 use ringfort_server::{Handle, lock};
 use ringfort_store::SnapshotPart;
+use ringfort_store::rdb::module::INDEXES_AUX_FIELD;
 use ringfort_store::rdb::{Format, NewerData, NewerVersions};
 pub use save::{AtSnapshotPoint, save, save_before_all, save_locked, write_base};
 
@@ -161,6 +164,8 @@ pub struct WorkerSnapshot<C> {
     early_parts: Option<Vec<SnapshotPart>>,
     /// The number of snapshot files that are being written for this worker.
     open_files: usize,
+    /// The graphs of vector indexes, which the streamer writes after its keys.
+    graphs: GraphParts,
 }
 
 struct Producer {
@@ -199,6 +204,7 @@ pub struct SnapshotPoint {
     log_summary: Option<LogSummary>,
     sizes: Vec<DatabaseSize>,
     functions: Functions,
+    indexes: Arc<Indexes>,
     /// The RDB version that is written.
     version: u16,
     dirty: u64,
@@ -215,6 +221,7 @@ impl<C> WorkerSnapshot<C> {
             loan: None,
             early_parts: None,
             open_files: 0,
+            graphs: GraphParts::default(),
         }
     }
 
@@ -240,6 +247,7 @@ impl<C> WorkerSnapshot<C> {
         if let Some(producer) = &mut self.producer {
             (producer.is_discarded, producer.is_paused) = (true, false);
         }
+        self.graphs = GraphParts::default();
     }
 }
 
@@ -427,6 +435,7 @@ async fn snapshot_frozen<C: Context>(
         log_summary,
         sizes,
         functions,
+        indexes: Arc::clone(cx.borrow().indexes()),
         version,
         dirty,
         readers,
@@ -549,6 +558,9 @@ impl SnapshotPoint {
         if let Some(summary) = &self.log_summary {
             writer::write_aux(&mut out, LogSummary::AUX_FIELD, summary.encode().as_bytes());
         }
+        if self.indexes.catalog.stamp().version > 0 {
+            writer::write_aux(&mut out, INDEXES_AUX_FIELD, &self.indexes.catalog.encode());
+        }
         self.functions.write_rdb(&mut out, self.version);
         out
     }
@@ -567,6 +579,8 @@ pub async fn stream<C: Context>(cx: &Handle<C>, point: SnapshotPoint, sinks: Vec
         let kinds = sinks.iter().map(Sink::kind);
         let merger = Merger::new(kinds, workers, point.sizes, has_checksum, point.offset, now_ms);
         cx.persistence_mut().snapshot.streamer = Some(Streamer { merger, sinks, done });
+        cx.persistence_mut().snapshot.graphs = GraphParts::of(&point.indexes);
+        drop(point.indexes);
         let (streamer, credit) = (cx.id(), CREDIT_BYTES / workers as i64);
         cx.post_all(move |cx| {
             let (pace, last_use) = (Pace::begin(), (0, cx.now().mono_ms()));
@@ -627,7 +641,7 @@ fn produce_chunk_with(cx: &mut impl Context, loan: Option<&Loan>) {
     if scale == 1 || published.load(Relaxed) > 0 {
         publish_handed_over_bytes(cx);
     }
-    match captured {
+    match captured.or_else(|| next_graph_part(cx)) {
         Some(captured) => submit_chunk(cx, captured),
         None => {
             let producer = cx.persistence_mut().snapshot.producer.take();
@@ -748,6 +762,15 @@ fn begin_arrivals_capture(
 
 /// Returns the running snapshot's next part from the imports of slot migrations. They come first,
 /// and one after the other, because a part may end in the middle of an entry.
+fn next_graph_part(cx: &mut impl Context) -> Option<SnapshotPart> {
+    let (value, mut part) =
+        (cx.persistence_mut().snapshot.graphs.next_part()?, SnapshotPart::default());
+    if !value.is_empty() {
+        writer::write_aux(part.bytes.tail(), graphs::AUX_FIELD, &value);
+    }
+    Some(part)
+}
+
 fn next_imported_part(cx: &mut impl Context) -> Option<SnapshotPart> {
     cx.imported_keys().find_map(|keyspace| snapshot::step(keyspace, CHUNK_ENTRIES))
 }

@@ -151,6 +151,7 @@ impl<'a> Node<'a> {
     }
 
     /// Returns the number of items, which is 0 for a scalar.
+    #[expect(clippy::len_without_is_empty, reason = "a scalar is neither empty nor not")]
     pub fn len(self) -> usize {
         match self {
             Node::Packed(_) => self.items().count(),

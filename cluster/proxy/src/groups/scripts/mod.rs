@@ -11,7 +11,7 @@ use super::slot::Slot;
 
 /// The prefix of the keys in which the proxies store their own state at a backend. They are not
 /// client data and are never moved.
-pub const PREFIX: &[u8] = b"{ringfort-proxy}:";
+pub const PREFIX: &[u8] = ringfort_resp::slot::PROXY_KEY_PREFIX;
 
 /// The keys in which the proxies store their slot table, leases and shared state at each backend
 /// group.

@@ -18,6 +18,7 @@ mod list;
 mod proxy;
 mod pubsub;
 mod scripting;
+mod search;
 mod sentinel;
 mod server;
 mod set;
@@ -57,6 +58,8 @@ const FAMILIES: &[(&str, Acl, &[Spec])] = &[
     ("cms", Acl::CMS, filters::CMS),
     ("topk", Acl::TOPK, filters::TOPK),
     ("tdigest", Acl::TDIGEST, filters::TDIGEST),
+    ("search", Acl::SEARCH, search::COMMANDS),
+    ("search", Acl::empty(), search::INTERNAL),
 ];
 
 /// The number of top-level commands, not counting subcommands.

@@ -26,7 +26,7 @@ use crate::commands::{control_thread, hot_keys};
 use crate::worker::{Client, Worker, WorkerHandle};
 
 /// The sections of INFO, in output order.
-const ALL: [&str; 15] = [
+const ALL: [&str; 16] = [
     "server",
     "tls",
     "clients",
@@ -36,6 +36,7 @@ const ALL: [&str; 15] = [
     "replication",
     "cpu",
     "modules",
+    "search",
     "commandstats",
     "errorstats",
     "latencystats",
@@ -147,6 +148,7 @@ impl Info<'_> {
             }
             "cpu" => info::write_cpu(text),
             "modules" => ringfort_commands::modules::write_info(text),
+            "search" => crate::search::write_info(self.worker, text),
             "commandstats" => self.command_stats(text),
             "errorstats" => self.error_stats(text),
             "latencystats" => self.latency_stats(text),

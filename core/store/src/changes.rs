@@ -1,0 +1,205 @@
+//! The change feed: which hashes and extension values of a database have changed.
+//!
+//! It is recorded where entries are stored, edited and removed. So it covers every cause: commands,
+//! expiry, eviction, rollback, flushes, loads and slot imports. Each worker's handle records its own
+//! changes, and only while it has a feed. The observer takes them before the stripes are unlocked,
+//! and reads the keys' current values itself.
+
+use std::sync::Arc;
+
+use ringfort_resp::slot::{STRIPE_SLOTS, Slot, slot_of};
+
+use crate::number_set::NumberSet;
+use crate::{Database, EntryRef, Key, Type};
+
+/// The starts of the observed keys' names.
+pub type Prefixes = Arc<[Box<[u8]>]>;
+
+pub(super) struct ChangeFeed {
+    prefixes: Prefixes,
+    changes: KeyChanges,
+}
+
+#[derive(Default)]
+pub struct KeyChanges {
+    /// The keys that may have been created, modified or removed. A key may be repeated.
+    pub keys: Vec<Box<[u8]>>,
+    /// Whether all keys have been flushed, or exchanged for others.
+    pub is_replaced: bool,
+    /// The slots that have received keys in bulk.
+    pub merged: Vec<Slot>,
+    pub released: ReleasedBytes,
+}
+
+/// The size of removed values that the observer still shares. They do not count as allocated until
+/// this is dropped, or eviction would continue as if it had freed nothing.
+#[derive(Default)]
+pub struct ReleasedBytes(usize);
+
+impl ReleasedBytes {
+    pub fn get(&self) -> usize {
+        self.0
+    }
+
+    pub fn append(&mut self, mut other: ReleasedBytes) {
+        self.0 += std::mem::take(&mut other.0);
+    }
+}
+
+impl Drop for ReleasedBytes {
+    fn drop(&mut self) {
+        ringfort_heap::adjust_count(self.0 as isize);
+    }
+}
+
+impl KeyChanges {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty() && !self.is_replaced && self.merged.is_empty()
+    }
+
+    pub fn append(&mut self, mut other: KeyChanges) {
+        self.keys.append(&mut other.keys);
+        self.is_replaced |= other.is_replaced;
+        self.merged.append(&mut other.merged);
+        self.released.append(other.released);
+    }
+
+    /// Removes and returns the changes of single keys outside `stripes`.
+    pub fn split_off_outside(&mut self, stripes: &NumberSet) -> KeyChanges {
+        let keys = self.keys.extract_if(.., |key| !stripes.contains(slot_of(key).stripe()));
+        KeyChanges { keys: keys.collect(), ..KeyChanges::default() }
+    }
+}
+
+impl ChangeFeed {
+    fn covers(&self, key: &[u8]) -> bool {
+        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Records a change of `entry`, whose value leaves the database if `is_released`.
+    #[cold]
+    pub(super) fn record(&mut self, entry: EntryRef, is_released: bool) {
+        let key = entry.key();
+        if !matches!(entry.value_type(), Type::Hash | Type::Extension) || !self.covers(key) {
+            return;
+        }
+        if self.changes.keys.last().is_none_or(|last| **last != *key) {
+            self.changes.keys.push(key.into());
+        }
+        if is_released {
+            let bytes = entry.value().outside_bytes();
+            ringfort_heap::adjust_count(-(bytes as isize));
+            self.changes.released.0 += bytes;
+        }
+    }
+}
+
+impl Database {
+    /// Records the changes of keys with these prefixes from now on, or of none if there are none.
+    pub fn observe(&mut self, prefixes: Prefixes) {
+        let changes = self.take_changes().unwrap_or_default();
+        self.feed = (!prefixes.is_empty()).then(|| Box::new(ChangeFeed { prefixes, changes }));
+    }
+
+    /// Takes the changes that this worker has made since the last call, if there are any.
+    #[inline]
+    pub fn take_changes(&mut self) -> Option<KeyChanges> {
+        let changes = &mut self.feed.as_mut()?.changes;
+        (!changes.is_empty()).then(|| std::mem::take(changes))
+    }
+
+    /// Undoes [`Database::take_changes`].
+    pub fn restore_changes(&mut self, changes: KeyChanges) {
+        if let Some(feed) = &mut self.feed {
+            feed.changes.append(changes);
+        }
+    }
+
+    /// Call this before changing the entry of `key`, if it may have one.
+    #[inline]
+    pub(super) fn before_change(&mut self, key: &Key, is_released: bool) {
+        if self.feed.is_some() {
+            self.record_stored(key, is_released);
+        }
+    }
+
+    #[cold]
+    fn record_stored(&mut self, key: &Key, is_released: bool) {
+        if let Some(feed) = self.feed.as_mut().filter(|feed| feed.covers(key.bytes))
+            && let Some((_, entry)) =
+                self.stripes.get(key.slot.stripe()).and_then(|it| it.find(key))
+        {
+            feed.record(entry, is_released);
+        }
+    }
+
+    pub(super) fn record_replacement(&mut self) {
+        if let Some(feed) = &mut self.feed {
+            feed.changes.is_replaced = true;
+        }
+    }
+
+    /// Records that the keys of `other` in `stripe` are about to be merged into this database.
+    pub(super) fn record_merge(&mut self, other: &Database, stripe: usize) {
+        if let Some(feed) = &mut self.feed {
+            let slots =
+                (stripe * STRIPE_SLOTS..).take(STRIPE_SLOTS).filter_map(|it| Slot::new(it as u16));
+            feed.changes.merged.extend(slots.filter(|slot| other.slot_len(*slot) > 0));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Cursor, Expiry, Hasher, OwnedEntry, Packing};
+
+    fn observed() -> Database {
+        let mut database = Database::new(Hasher::new([1, 2, 3, 4]));
+        database.observe([Box::from(&b"doc:"[..])].into());
+        database
+    }
+
+    fn insert_hash(database: &mut Database, name: &[u8]) {
+        let (key, packed) = (database.hasher().key(name), Packing::Hash.empty());
+        database.insert(&key, OwnedEntry::packed(name, Packing::Hash, packed, Some(5), 0));
+    }
+
+    #[test]
+    fn every_way_to_change_a_hash_is_recorded() {
+        let changes: [fn(&mut Database, &Key); 8] = [
+            |database, key| _ = database.edit(key, |_, _| ()),
+            |database, key| _ = database.set_expiry(key, None),
+            |database, key| _ = database.remove(key),
+            |database, key| database.set_string(key, b"text", Expiry::Clear, 0),
+            |database, key| database.set_plain_string(key, b"text", Expiry::Clear, 0),
+            |database, key| database.set_integer(key, 1, Expiry::Clear, 0),
+            |database, key| _ = database.insert(key, OwnedEntry::integer(key.bytes, 1, None, 0)),
+            |database, _| _ = database.expire_step(&mut { Cursor::START }, 6, 100, drop),
+        ];
+        for change in changes {
+            for (name, is_observed) in [(&b"doc:1"[..], true), (b"other", false)] {
+                let mut database = observed();
+                let (key, wanted) =
+                    (database.hasher().key(name), is_observed.then(|| vec![name.into()]));
+                insert_hash(&mut database, name);
+                assert_eq!(database.take_changes().map(|it| it.keys), wanted);
+                change(&mut database, &key);
+                assert_eq!(database.take_changes().map(|it| it.keys), wanted);
+            }
+        }
+    }
+
+    #[test]
+    fn changes_in_bulk_are_recorded() {
+        let (mut database, mut other) = (observed(), Database::new(Hasher::new([1, 2, 3, 4])));
+        database.clear();
+        assert!(database.take_changes().unwrap().is_replaced);
+        other.exchange(&mut database);
+        assert!(database.take_changes().unwrap().is_replaced);
+        insert_hash(&mut other, b"doc:1");
+        database.absorb(other);
+        assert_eq!(database.take_changes().unwrap().merged, [slot_of(b"doc:1")]);
+    }
+}

@@ -1,0 +1,200 @@
+//! A node's part in search across shards: as a [coordinator](ringfort_queries::coordinator), and as
+//! a shard that a coordinator asks.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ringfort_cluster::slots::SlotSet;
+use ringfort_commands::table::SearchCommand;
+use ringfort_links::link;
+use ringfort_queries::coordinator::{self, Layout, Placement, Shards};
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
+use ringfort_resp::value::Value;
+use ringfort_search::catalog::Catalog;
+use ringfort_search::indexes::Blueprint;
+use ringfort_search::shards::{self, Header, Holdings, OTHER_CATALOG, Slots};
+use ringfort_search::words::Words;
+use ringfort_server::outgoing::Target;
+use ringfort_server::tasks::sleep_ms;
+
+use super::{Call, define, indexes_of, query};
+use crate::worker::{Client, DataNode, Worker, WorkerHandle};
+
+const SLOTS_CHANGED: Error = Error::new("TRYAGAIN the shard's slots have changed during the query");
+
+/// Worker 0's state of giving the catalog to new shards.
+#[derive(Default)]
+pub struct Spreading {
+    /// The primaries that the last attempt was for.
+    addresses: BTreeSet<String>,
+    is_running: bool,
+}
+
+impl Shards<DataNode> for Worker {
+    fn layout(&self) -> Result<Layout, Error> {
+        let primaries = self.node().cluster.iter().flat_map(|cluster| &cluster.map.primaries);
+        let is_tls = self.node().config.tls.tls_replication;
+        Ok(Layout {
+            addresses: primaries.map(|it| it.address(is_tls)).collect(),
+            placement: Placement::Cluster,
+        })
+    }
+
+    fn target(&self, host: &str, port: u16) -> Target {
+        link::target_of(self, host.to_owned(), port)
+    }
+
+    fn catalog(&self) -> Arc<Catalog> {
+        Arc::clone(&self.node().search.indexes.catalog)
+    }
+}
+
+/// Returns whether a client's command needs other nodes.
+pub fn involves_others(client: &Client, which: SearchCommand) -> Result<bool, Error> {
+    let worker = client.worker.borrow();
+    let Some(cluster) = worker.node().cluster.as_ref().filter(|_| !client.caller.is_primary) else {
+        return Ok(false);
+    };
+    let is_alone = cluster.map.reads_all_slots()
+        && (which != SearchCommand::Define || cluster.map.primaries.len() == 1);
+    match (is_alone, client.inside) {
+        (false, true) => {
+            Err(Error::new("ERR a transaction or script cannot use the indexes of several shards"))
+        }
+        _ => Ok(!is_alone),
+    }
+}
+
+fn holdings(worker: &Worker) -> Holdings {
+    let Some(cluster) = &worker.node().cluster else {
+        let whole = if worker.node().shared.history.is_replica() {
+            Slots::new()
+        } else {
+            shards::all_slots()
+        };
+        return Holdings { whole, ..Holdings::default() };
+    };
+    let [whole, leaving, arriving] = cluster.map.holdings().map(|set: SlotSet| {
+        let mut slots = Slots::new();
+        set.ranges().for_each(|(first, last)| {
+            _ = slots.insert_range(u32::from(first.number())..=last.number().into())
+        });
+        slots
+    });
+    let primaries = cluster.map.primaries.iter().filter(|it| it.is_importing);
+    let targets =
+        primaries.map(|it| it.address(worker.node().config.tls.tls_replication)).collect();
+    Holdings { whole, leaving, arriving, targets }
+}
+
+/// Runs _FT.SHARD.
+pub async fn answer_as_shard(client: &Client, mut call: Call<'_>) -> Result<Vec<u8>, Error> {
+    let args = Arc::clone(&call.args);
+    let all: Vec<_> = args.args().iter().collect();
+    let mut words = Words::new(&all[1..]);
+    let (header, indexes, before) =
+        (Header::parse(&mut words)?, indexes_of(client), holdings(&client.worker.borrow()));
+    if header.stamp != indexes.catalog.stamp() {
+        return Err(OTHER_CATALOG);
+    }
+    let first = all.len() - words.rest().len();
+    let is_info = words.keyword().is_some_and(|name| name == "FT.INFO");
+    let index = indexes.get(&indexes.catalog.find(words.bytes("the index")?)?.definition.name)?;
+    if is_info {
+        return Ok(shards::answer_info(query::state(client, call, index).await, &before));
+    }
+    call.defaults = header.defaults;
+    let request = call.parse(first, &indexes.catalog).await?;
+    let contents = query::contents(client, &call, index)
+        .await
+        .map_err(|error| if index.is_retired() { OTHER_CATALOG } else { error })?;
+    // The keys of a slot that has left meanwhile may be partly deleted.
+    if holdings(&client.worker.borrow()) != before {
+        return Err(SLOTS_CHANGED);
+    }
+    index.count_use();
+    let now = query::now(client);
+    call.compute(move |budget| {
+        shards::answer(&request, &contents, now, &before, &header.open, budget)
+    })
+    .await
+}
+
+/// Whether this node's catalog counts when the shards' are compared.
+fn owns_slots(worker: &Worker) -> bool {
+    worker.node().cluster.as_ref().is_none_or(|cluster| cluster.map.owns_any())
+}
+
+/// Runs _FT.CATALOG.
+pub fn catalog(client: &Client) -> Vec<u8> {
+    client.reply(|reply| {
+        reply.array(2);
+        reply.int(owns_slots(&client.worker.borrow()).into());
+        reply.bulk(&indexes_of(client).catalog.encode());
+    })
+}
+
+/// Runs _FT.INSTALL, whose reply says whether it has replaced the catalog.
+pub async fn install(client: &Client, call: &Call<'_>) -> Result<Vec<u8>, Error> {
+    let args = call.args.args();
+    let (catalog, must_be_next) = (Catalog::decode(args.at(1))?, args.is(2, "next"));
+    let is_installed = define::update(client, |indexes| {
+        let (own, given) = (indexes.catalog.stamp(), catalog.stamp());
+        let is_accepted = match () {
+            _ if client.caller.is_primary => true,
+            _ if must_be_next => given.version > own.version,
+            _ => given > own || given != own && !owns_slots(&client.worker.borrow()),
+        };
+        Ok((
+            is_accepted.then(|| (Blueprint::of(catalog), OwnedArgs::new([args.at(0), args.at(1)]))),
+            is_accepted,
+        ))
+    });
+    is_installed.await.map(|is_installed| client.reply(|reply| reply.int(is_installed.into())))
+}
+
+/// Gives the catalog to the primaries that have joined the cluster. A query would do so too, but the
+/// shards that have it might leave before one comes.
+pub fn spread_catalog(worker: &mut Worker) {
+    const ATTEMPTS: usize = 30;
+    let search = &worker.node().search;
+    if search.indexes.catalog.stamp().version == 0
+        || search.spreading.is_running
+        || !owns_slots(worker)
+    {
+        return;
+    }
+    let Ok(Layout { addresses, .. }) = worker.layout() else { return };
+    let spreading = &mut worker.node_mut().search.spreading;
+    let has_new = !addresses.is_subset(&spreading.addresses) && addresses.len() > 1;
+    *spreading = Spreading { addresses, is_running: has_new };
+    if has_new {
+        let handle = worker.server().handle();
+        worker.server_mut().spawn(async move {
+            for _ in 0..ATTEMPTS {
+                match coordinator::reconcile(&handle).await {
+                    Ok(_) => break,
+                    Err(_) => sleep_ms(&handle, 1000).await,
+                }
+            }
+            handle.borrow_mut().node_mut().search.spreading.is_running = false;
+        });
+    }
+}
+
+/// Gives the catalog to the target of a slot migration. [`spread_catalog`] would be too late if the
+/// target is to get all slots, since only the catalogs of slot owners count.
+pub async fn give_catalog(worker: &WorkerHandle, host: &str, port: u16) {
+    let catalog = worker.borrow().catalog();
+    if catalog.stamp().version == 0 {
+        return;
+    }
+    let words = [b"_FT.INSTALL", &catalog.encode()[..]];
+    match <Worker as ringfort_migration::Host<_>>::ask(worker, host, port, &words).await {
+        Ok(Value::Integer(_)) => {}
+        other => {
+            ringfort_server::warning!("{host}:{port} did not accept the search indexes: {other:?}")
+        }
+    }
+}

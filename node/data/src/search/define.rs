@@ -1,0 +1,152 @@
+//! Changes which indexes exist. That happens with all stripes locked, so it is ordered with all
+//! writes, with snapshot points and with the log.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ringfort_engine::locks::{TaskGuard, all_stripes};
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::slot_of;
+use ringfort_search::index::Index;
+use ringfort_search::indexes::{Blueprint, Indexes};
+use ringfort_server::tasks::{Steps, blocking, sleep_ms};
+use ringfort_store::number_set::NumberSet;
+
+use super::{Call, feed, indexes_of, query};
+use crate::cluster;
+use crate::worker::{Client, Worker, WorkerHandle};
+
+/// Replaces the indexes on all workers. With `is_load`, none of the present ones remains.
+pub async fn install(
+    worker: &WorkerHandle,
+    locked: &TaskGuard,
+    blueprint: Blueprint,
+    is_load: bool,
+) {
+    let (old, hasher) = {
+        let worker = worker.borrow();
+        (Arc::clone(&worker.node().search.indexes), worker.keyspace().hasher.clone())
+    };
+    if old.catalog.stamp() == blueprint.catalog.stamp() && old.iter().len() == 0 {
+        return;
+    }
+    let new = Arc::new(if is_load {
+        Indexes::default().with(blueprint, &hasher)
+    } else {
+        old.with(blueprint, &hasher)
+    });
+    let (indexes, prefixes) = (Arc::clone(&new), new.prefixes());
+    let replace = move |worker: &mut Worker| {
+        worker.node_mut().search.indexes = Arc::clone(&indexes);
+        worker.keyspace_mut().observed().observe(Arc::clone(&prefixes));
+    };
+    locked.on_all_workers(worker, replace).await;
+    let is_in = |indexes: &Indexes, index: &Arc<Index>| {
+        indexes.get(&index.definition.name).is_ok_and(|it| Arc::ptr_eq(it, index))
+    };
+    for index in new.iter().filter(|index| !is_in(&old, index)) {
+        if let Err(error) = index.definition.check_supported() {
+            let (name, reason) = (&index.definition.name, error.0.trim_start_matches("ERR "));
+            ringfort_server::warning!("The index {name:?} has been defined, but {reason}");
+        }
+    }
+    let mut borrowed = worker.borrow_mut();
+    for index in old.iter().filter(|index| !is_in(&new, index)) {
+        index.retire();
+        borrowed.server_mut().spawn(free(worker.clone(), Arc::clone(index)));
+    }
+    feed::start_scans(&mut borrowed);
+}
+
+/// Frees a dropped index on another thread, once no worker could be left with its last reference.
+async fn free(worker: WorkerHandle, index: Arc<Index>) {
+    while Arc::strong_count(&index) > 1 || !index.is_unused() {
+        sleep_ms(&worker, 1).await;
+    }
+    let retaining = Arc::clone(&worker.borrow().memory_use().jobs);
+    let _ = blocking(&worker, move || drop((index, retaining))).await;
+}
+
+/// Installs the blueprint that `change` returns, if any, and logs the command that comes with it.
+pub async fn update<T>(
+    client: &Client,
+    change: impl FnOnce(&Indexes) -> Result<(Option<(Blueprint, OwnedArgs)>, T), Error>,
+) -> Result<T, Error> {
+    let locked = client.enter_late(all_stripes()).await?;
+    let changed = client.check_role(true).and_then(|()| change(&indexes_of(client)));
+    let result = match changed {
+        Ok((Some((blueprint, command)), result)) => {
+            install(&client.worker, &locked, blueprint, false).await;
+            client.worker.borrow_mut().keyspace_mut().stats.dirty += 1;
+            client.add_propagated(&command.args());
+            Ok(result)
+        }
+        unchanged => unchanged.map(|(_, result)| result),
+    };
+    client.leave(locked);
+    result
+}
+
+/// Runs a command that changes the catalog, such as FT.CREATE.
+pub async fn change(client: &Client, call: Call<'_>) -> Result<Vec<u8>, Error> {
+    let (mut logged, args) = (OwnedArgs::clone(&call.args), call.args.args());
+    if args.is(0, "ft.drop") || args.is(0, "ft.dropindex") {
+        let deleted = call.changed(&indexes_of(client).catalog)?.1.deletes;
+        if let Some(definition) = deleted {
+            delete_documents(client, call.clone(), &definition.name).await?;
+        }
+        // The documents' deletions are logged on their own.
+        logged = OwnedArgs::new([b"FT.DROPINDEX", args.at(1)]);
+    }
+    let outcome = update(client, |indexes| {
+        let (catalog, outcome) = call.changed(&indexes.catalog)?;
+        let mut blueprint = Blueprint::of(catalog);
+        blueprint.skips_scan = outcome.skips_scan;
+        Ok((Some((blueprint, logged)), outcome))
+    });
+    outcome.await.map(|outcome| client.reply(|reply| outcome.write(reply)))
+}
+
+/// Deletes the keys that the index `name` has at this time, in steps.
+pub async fn delete_documents(
+    client: &Client,
+    mut call: Call<'_>,
+    name: &str,
+) -> Result<(), Error> {
+    const KEYS_PER_STEP: usize = 100;
+    let index = Arc::clone(indexes_of(client).get(name)?);
+    call.budget = call.budget.with_timeout(0);
+    let contents = query::contents(client, &call, &index).await?;
+    let by_stripe = call.compute(move |budget| {
+        let mut by_stripe: BTreeMap<usize, Vec<Box<[u8]>>> = BTreeMap::new();
+        for key in contents.keys() {
+            budget.spend(1, 200)?;
+            by_stripe.entry(slot_of(key).stripe()).or_default().push(key.into());
+        }
+        Ok(by_stripe)
+    });
+    let mut steps = if client.inside { Steps::at_once() } else { Steps::begin() };
+    for (stripe, keys) in by_stripe.await? {
+        for keys in keys.chunks(KEYS_PER_STEP) {
+            let locked = client.enter_late(NumberSet::of(stripe)).await?;
+            let allowed = client.check_role(true);
+            if allowed.is_ok() {
+                client.add_all_propagated(locked.with(&client.worker, |worker| {
+                    // A key may have become another type since. One DEL must not span slots.
+                    for (key, _) in feed::values_of(worker, &index.definition, keys)
+                        .iter()
+                        .filter(|it| it.1.is_some())
+                    {
+                        cluster::delete(worker, 0, &[key]);
+                    }
+                    worker.take_propagated()
+                }));
+            }
+            client.leave(locked);
+            allowed?;
+            steps.next().await;
+        }
+    }
+    Ok(())
+}

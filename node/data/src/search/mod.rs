@@ -1,0 +1,130 @@
+//! A data node's indexes, and its `FT.*` commands.
+//!
+//! | module | purpose |
+//! | --- | --- |
+//! | [`feed`] | keeps the indexes up to date |
+//! | [`define`] | changes which indexes exist |
+//! | `query` | answers from this node's indexes |
+//! | [`cluster`] | this node's part in a cluster |
+//!
+//! Only database 0 has indexes, as in Redis.
+
+pub mod cluster;
+pub mod define;
+pub mod feed;
+mod query;
+
+use std::sync::Arc;
+
+use ringfort_commands::table::{NodeCommand, SearchCommand};
+use ringfort_process::reconfigure;
+use ringfort_queries::{coordinator, settings};
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::Error;
+use ringfort_search::catalog::UNKNOWN_INDEX;
+use ringfort_search::contents::Statistics;
+use ringfort_search::index::Index;
+use ringfort_search::indexes::Indexes;
+use ringfort_search::schema::Definition;
+use ringfort_server::fields;
+
+use crate::worker::{Client, Worker};
+
+type Call<'a> = ringfort_queries::Call<'a, Worker>;
+
+/// One worker's state.
+#[derive(Default)]
+pub struct WorkerSearch {
+    /// It is the same on all workers, except while all stripes are locked.
+    pub indexes: Arc<Indexes>,
+    /// Whether an index's queue may be full, so that writes must be checked.
+    pub is_behind: bool,
+    has_indexer: bool,
+    spreading: cluster::Spreading,
+}
+
+fn indexes_of(client: &Client) -> Arc<Indexes> {
+    Arc::clone(&client.worker.borrow().node().search.indexes)
+}
+
+pub async fn run(
+    client: &Client,
+    which: SearchCommand,
+    args: &OwnedArgs,
+) -> Result<Vec<u8>, Error> {
+    use SearchCommand::*;
+    let (shared, config) = {
+        let worker = client.worker.borrow();
+        (Arc::clone(&worker.node().shared), Arc::clone(&worker.node().config))
+    };
+    let call = Call::new(client, args, &shared.queries, &config)?;
+    match which {
+        Config if args.args().is(1, "get") => {
+            Ok(client.reply(|reply| settings::write(reply, &args.args(), &config)))
+        }
+        Config => {
+            reconfigure::run(
+                client,
+                NodeCommand::ConfigSet,
+                &settings::as_config_set(&args.args())?,
+            )
+            .await
+        }
+        _ if client.database != 0 && args.args().is(0, "ft.create") => {
+            Err(Error::state("Cannot create index on db != 0"))
+        }
+        Describe if client.database != 0 && args.args().len() == 1 => {
+            Ok(client.reply(|reply| reply.set(0)))
+        }
+        // Redis lets a client of any database drop an index.
+        _ if client.database != 0 && !client.caller.is_primary => Err(UNKNOWN_INDEX),
+        Cursor => call.cursor().await,
+        Define | Query | Info | Describe if cluster::involves_others(client, which)? => {
+            coordinator::run(call, which).await
+        }
+        Define => define::change(client, call).await,
+        Query => query::answer(client, call).await,
+        Info => query::info(client, call).await,
+        Describe => call.describe(Arc::clone(&indexes_of(client).catalog)).await,
+        Shard => cluster::answer_as_shard(client, call).await,
+        Catalog => Ok(cluster::catalog(client)),
+        Install => cluster::install(client, &call).await,
+        Purge => {
+            let name = String::from_utf8_lossy(args.args().at(1));
+            define::delete_documents(client, call, &name)
+                .await
+                .map(|()| client.reply(|reply| reply.ok()))
+        }
+    }
+}
+
+/// Runs ten times per second on each worker.
+pub fn run_periodic_work(worker: &mut Worker) {
+    feed::start_indexer(worker);
+    if worker.server().id() == 0 {
+        let (shared, indexes) =
+            (Arc::clone(&worker.node().shared), Arc::clone(&worker.node().search.indexes));
+        indexes.iter().for_each(|index| index.wake());
+        let is_defined = |it: &Definition| indexes.get(&it.name).is_ok();
+        shared.queries.drop_obsolete_cursors(worker, is_defined);
+        cluster::spread_catalog(worker);
+    }
+}
+
+/// Writes INFO's section `search`. It names no index, because INFO needs no access to their keys.
+pub fn write_info(worker: &Worker, text: &mut String) {
+    let indexes = &worker.node().search.indexes;
+    let all: Vec<_> = indexes.iter().map(|index| index.statistics()).collect();
+    let sum = |of: fn(&Statistics) -> usize| all.iter().map(of).sum::<usize>();
+    fields!(text,
+        "search_number_of_indexes": all.len(),
+        "search_number_of_active_indexes_indexing": indexes.iter().filter_map(|it| it.scanned_share()).count(),
+        "search_total_num_docs_in_indexes": sum(|it| it.documents),
+        "search_used_memory_indexes": sum(Statistics::memory_bytes),
+        "search_used_memory_vector_index": sum(|it| it.vector_bytes),
+        "search_unlinked_vectors": sum(|it| it.unlinked_vectors),
+        "search_errors_indexing_failures": sum(|it| it.failures.count as usize),
+        "search_total_queries_processed": indexes.iter().map(|it| Index::uses(it)).sum::<u64>(),
+        "search_global_total": worker.node().shared.queries.cursors.count(),
+    );
+}

@@ -1,0 +1,84 @@
+//! Limits the time and the memory that a query takes.
+//!
+//! A query first runs on its worker, where it fails with [`ErrorKind::Long`] once its estimated
+//! cost exceeds a time slice. It then starts again on another thread, until its deadline.
+
+use ringfort_resp::error::{Error, ErrorKind};
+
+pub const TIMED_OUT: Error = Error::new("Timeout limit was reached");
+
+const LONG: Error = Error::new("ERR The query takes too long").with_kind(ErrorKind::Long);
+
+const TOO_LARGE: Error = Error::new("ERR the query's rows would take more than 1 GiB of memory");
+const HELD_BYTES_MAX: usize = 1 << 30;
+
+/// The estimated time between two checks of the limits.
+const CHECK_NS: usize = 20_000;
+
+#[derive(Clone, Copy)]
+pub struct Budget {
+    /// A monotonic clock, in microseconds.
+    clock: fn() -> u64,
+    started_us: u64,
+    deadline_us: u64,
+    spent_ns: usize,
+    checked_ns: usize,
+    slice_ns: usize,
+    held_bytes: usize,
+}
+
+impl Budget {
+    /// Starts a budget without a deadline or a time slice.
+    pub fn new(clock: fn() -> u64) -> Budget {
+        Budget {
+            clock,
+            started_us: clock(),
+            deadline_us: u64::MAX,
+            spent_ns: 0,
+            checked_ns: 0,
+            slice_ns: usize::MAX,
+            held_bytes: 0,
+        }
+    }
+
+    /// Sets the deadline, from the budget's start. A timeout of 0 sets none.
+    pub fn with_timeout(self, timeout_ms: u64) -> Budget {
+        let deadline_us = self.started_us.saturating_add(timeout_ms.saturating_mul(1000));
+        Budget { deadline_us: if timeout_ms == 0 { u64::MAX } else { deadline_us }, ..self }
+    }
+
+    pub fn with_slice(self, slice_ns: usize) -> Budget {
+        Budget { slice_ns, ..self }
+    }
+
+    pub fn is_over(&self) -> bool {
+        (self.clock)() > self.deadline_us
+    }
+
+    pub fn elapsed_ms(&self) -> f64 {
+        (self.clock)().saturating_sub(self.started_us).max(1) as f64 / 1000.0
+    }
+
+    /// Accounts for `count` steps of about `each_ns`, which are about to run.
+    #[inline]
+    pub fn spend(&mut self, count: usize, each_ns: usize) -> Result<(), Error> {
+        self.spent_ns = self.spent_ns.saturating_add(count.saturating_mul(each_ns));
+        if self.spent_ns - self.checked_ns < CHECK_NS { Ok(()) } else { self.check() }
+    }
+
+    /// Accounts for memory that stays in use until the reply, and for the time to fill and send it.
+    pub fn hold(&mut self, bytes: usize) -> Result<(), Error> {
+        self.held_bytes += bytes;
+        if self.held_bytes > HELD_BYTES_MAX { Err(TOO_LARGE) } else { self.spend(bytes, 1) }
+    }
+
+    #[cold]
+    fn check(&mut self) -> Result<(), Error> {
+        self.checked_ns = self.spent_ns;
+        match () {
+            _ if self.spent_ns > self.slice_ns => Err(LONG),
+            _ if self.is_over() => Err(TIMED_OUT),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Extracts the words, tags, numbers and vectors of a document. That needs no access to the index,
+//! so several threads can do it.
+
+use ringfort_collections::cow::SharedSlice;
+use ringfort_json::read::{Kind, Node};
+use ringfort_resp::text::number::parse_double;
+use ringfort_vectors::Space;
+
+use super::entries::number_key;
+use crate::schema::{Definition, Field, FieldKind};
+use crate::source::{JsonStyle, Reader};
+use crate::text::{self, Language, STEMMED_BYTES_MIN};
+use crate::value::{Row, Value};
+use crate::words::shown;
+
+#[derive(Default)]
+pub struct Analysis {
+    /// The values of each field that has any, in the order of the schema.
+    pub values: Vec<(usize, Values)>,
+    /// The number of words, weighted by their fields.
+    pub length: u32,
+    pub score: f32,
+}
+
+pub enum Values {
+    /// The field has INDEXMISSING, and the document lacks it.
+    Missing,
+    /// One text's terms, each with whether it is a stem.
+    Words(Vec<(Vec<u8>, bool)>),
+    Tags(Vec<Vec<u8>>),
+    /// Keys of numbers, or geohashes.
+    Numbers(Vec<u64>),
+    Vectors(Vec<SharedSlice>),
+}
+
+/// Why a document cannot be indexed.
+pub type Failure = String;
+
+/// Returns `None` if the index's filter excludes the document.
+pub fn analyze(
+    definition: &Definition,
+    key: &[u8],
+    reader: Reader,
+) -> Result<Option<Analysis>, Failure> {
+    let property = |name: &str| match name {
+        "__key" => Value::text(key),
+        _ => reader.value(definition.path_of(name), JsonStyle::Typed),
+    };
+    if let Some(filter) = &definition.filter {
+        let row = Row::of(filter.properties.iter().map(|name| property(name)).collect());
+        if !filter.expression.evaluate(&row).is_ok_and(|it| it.is_true()) {
+            return Ok(None);
+        }
+    }
+    let score = definition.score_field.as_deref().and_then(|name| property(name).to_number());
+    let language = definition
+        .language_field
+        .as_deref()
+        .and_then(|name| Language::named(&property(name).to_text()));
+    let analysis =
+        Analysis { score: score.map_or(definition.score, |it| it as f32), ..Analysis::default() };
+    let mut analyzer =
+        Analyzer { definition, language: language.unwrap_or(definition.language), analysis };
+    for (number, field) in definition.fields.iter().enumerate().filter(|it| it.1.is_indexed) {
+        let is_present = match reader.matches(&field.path) {
+            Some(matches) => {
+                analyzer.add_json(number, field, &matches).map(|()| !matches.is_empty())
+            }
+            None => analyzer.add_hash_field(number, field, reader),
+        };
+        if !is_present? && field.indexes_missing {
+            analyzer.analysis.values.push((number, Values::Missing));
+        }
+    }
+    Ok(Some(analyzer.analysis))
+}
+
+struct Analyzer<'a> {
+    definition: &'a Definition,
+    language: Language,
+    analysis: Analysis,
+}
+
+impl Analyzer<'_> {
+    fn add_hash_field(
+        &mut self,
+        number: usize,
+        field: &Field,
+        reader: Reader,
+    ) -> Result<bool, Failure> {
+        let FieldKind::Vector(options) = &field.kind else {
+            let added = reader.field(&field.path, |bytes| self.add_text(number, field, bytes));
+            return Ok(added.transpose()?.is_some());
+        };
+        let Some(vector) = reader.shared_field(&field.path) else { return Ok(false) };
+        let (bytes, expected) = (vector.len(), options.space.vector_bytes());
+        if bytes != expected {
+            return Err(format!(
+                "Could not add vector with blob size {bytes} (expected size {expected})"
+            ));
+        }
+        self.analysis.values.push((number, Values::Vectors(vec![vector])));
+        Ok(true)
+    }
+
+    fn add_json(&mut self, number: usize, field: &Field, matches: &[Node]) -> Result<(), Failure> {
+        let wrong_type =
+            || format!("Invalid JSON type for the {} field `{}`", field.kind.name(), field.name);
+        if let FieldKind::Vector(options) = &field.kind {
+            let vectors = matches
+                .iter()
+                .filter(|it| it.kind() != Kind::Null)
+                .map(|it| json_vector(options.space, *it));
+            let vectors = vectors.collect::<Option<_>>().ok_or_else(wrong_type)?;
+            self.analysis.values.push((number, Values::Vectors(vectors)));
+            return Ok(());
+        }
+        let items: Vec<_> = match matches {
+            [only] if only.is_array() => only.items().map(|item| item.value).collect(),
+            _ => matches.to_vec(),
+        };
+        for item in items {
+            match (item.kind(), &field.kind) {
+                (Kind::Null, _) => {}
+                (Kind::Number(value), FieldKind::Numeric) => {
+                    self.analysis
+                        .values
+                        .push((number, Values::Numbers(vec![number_key(value.to_float())])));
+                }
+                (Kind::String(_), FieldKind::Numeric) => return Err(wrong_type()),
+                (Kind::String(text), _) => self.add_text(number, field, text)?,
+                (Kind::Boolean(value), FieldKind::Tag { .. }) => {
+                    self.add_text(number, field, value.to_string().as_bytes())?
+                }
+                _ => return Err(wrong_type()),
+            }
+        }
+        Ok(())
+    }
+
+    fn add_text(&mut self, number: usize, field: &Field, text: &[u8]) -> Result<(), Failure> {
+        let values = match field.kind {
+            FieldKind::Text { is_stemmed, .. } => {
+                Values::Words(self.words(field, text, is_stemmed))
+            }
+            FieldKind::Tag { separator, is_case_sensitive } => {
+                let tags = text.split(|byte| Some(*byte) == separator);
+                let tags = tags.map(|tag| if separator.is_some() { tag.trim_ascii() } else { tag });
+                let tags = tags.filter(|tag| field.indexes_empty || !tag.is_empty());
+                Values::Tags(tags.map(|tag| text::normalized_tag(tag, is_case_sensitive)).collect())
+            }
+            FieldKind::Numeric => {
+                let value = parse_double(text)
+                    .ok_or_else(|| format!("Invalid numeric value: '{}'", shown(text)))?;
+                Values::Numbers(vec![number_key(value)])
+            }
+            FieldKind::Geo => Values::Numbers(vec![
+                text::parse_position(text).ok_or("Invalid geo string")?.to_score(),
+            ]),
+            FieldKind::Vector(_) | FieldKind::Shape => return Ok(()),
+        };
+        self.analysis.values.push((number, values));
+        Ok(())
+    }
+
+    fn words(&mut self, field: &Field, text: &[u8], is_stemmed: bool) -> Vec<(Vec<u8>, bool)> {
+        let mut terms =
+            Vec::from_iter((text.is_empty() && field.indexes_empty).then(|| (Vec::new(), false)));
+        for word in text::words(text).map(|range| text::normalized(&text[range])) {
+            if self.definition.is_stop_word(&word) {
+                continue;
+            }
+            let stem =
+                (is_stemmed && word.len() >= STEMMED_BYTES_MIN).then(|| self.language.stem(&word));
+            let stem = stem.flatten().filter(|stem| stem[1..] != word);
+            terms.push((word, false));
+            terms.extend(stem.map(|stem| (stem, true)));
+            self.analysis.length = self.analysis.length.saturating_add(field.kind.frequency(false));
+        }
+        terms
+    }
+}
+
+fn json_vector(space: Space, array: Node) -> Option<SharedSlice> {
+    let mut bytes = Vec::with_capacity(space.vector_bytes());
+    for item in Some(array).filter(|it| it.is_array())?.items() {
+        let Kind::Number(number) = item.value.kind() else { return None };
+        space.element.push(number.to_float(), &mut bytes);
+    }
+    (bytes.len() == space.vector_bytes()).then(|| SharedSlice::copy_of(&bytes))
+}

@@ -1,0 +1,107 @@
+//! What an index has stored for one document. Scores and phrases are computed from this, and it
+//! says what to remove when the document changes.
+//!
+//! It is a list of sections. Each has a header, with its field's number and its length, and then:
+//!
+//! | field | words of 32 bits |
+//! | --- | --- |
+//! | TEXT | the number of each word, followed by that of its stem with [`STEM`]; one section per value |
+//! | TAG | the number of each tag |
+//! | NUMERIC, GEO | two for each number or geohash |
+//! | VECTOR | the node of each vector |
+
+const LENGTH_BITS: u32 = 22;
+
+/// It is even, so that a longer list is never split inside a number.
+const LENGTH_MAX: usize = (1 << LENGTH_BITS) - 2;
+
+pub const STEM: u32 = 1 << 31;
+
+/// The distance between the values of a JSON field, so that a phrase does not span them.
+const VALUE_GAP: u32 = 100;
+
+#[derive(Clone, Default)]
+pub struct Entries(Box<[u32]>);
+
+#[derive(Default)]
+pub struct EntriesBuilder(Vec<u32>);
+
+impl EntriesBuilder {
+    pub fn push(&mut self, field: usize, words: &[u32]) {
+        for section in words.chunks(LENGTH_MAX) {
+            self.0.push((field as u32) << LENGTH_BITS | section.len() as u32);
+            self.0.extend_from_slice(section);
+        }
+    }
+
+    pub fn push_numbers(&mut self, field: usize, numbers: &[u64]) {
+        let halves = numbers.iter().flat_map(|number| [(number >> 32) as u32, *number as u32]);
+        self.push(field, &halves.collect::<Vec<_>>());
+    }
+
+    pub fn finish(self) -> Entries {
+        Entries(self.0.into())
+    }
+}
+
+/// An occurrence of a word or of a stem.
+#[derive(Clone, Copy)]
+pub struct Token {
+    pub term: u32,
+    pub field: usize,
+    pub is_stem: bool,
+    pub position: u32,
+}
+
+impl Entries {
+    pub fn memory_bytes(&self) -> usize {
+        size_of_val(&*self.0)
+    }
+
+    /// Iterates over the sections, with their fields.
+    #[inline]
+    pub fn sections(&self) -> impl Iterator<Item = (usize, &[u32])> {
+        let mut rest = &self.0[..];
+        std::iter::from_fn(move || {
+            let header = *rest.split_off_first()?;
+            let words = rest.split_off(..(header % (1 << LENGTH_BITS)) as usize)?;
+            Some(((header >> LENGTH_BITS) as usize, words))
+        })
+    }
+
+    pub fn words(&self, field: usize) -> impl Iterator<Item = u32> {
+        self.sections().filter(move |it| it.0 == field).flat_map(|(_, words)| words.iter().copied())
+    }
+
+    pub fn numbers(&self, field: usize) -> impl Iterator<Item = u64> {
+        let pairs =
+            self.sections().filter(move |it| it.0 == field).flat_map(|it| it.1.chunks_exact(2));
+        pairs.map(|pair| u64::from(pair[0]) << 32 | u64::from(pair[1]))
+    }
+
+    /// Calls `visit` with the tokens of the fields for which `is_text` is true, in order.
+    #[inline]
+    pub fn tokens(&self, is_text: impl Fn(usize) -> bool, mut visit: impl FnMut(Token)) {
+        let (mut position, mut previous) = (0u32, usize::MAX);
+        for (field, words) in self.sections().filter(|it| is_text(it.0)) {
+            position = position.wrapping_add(if field == previous { VALUE_GAP } else { 0 });
+            previous = field;
+            for word in words {
+                let is_stem = word & STEM != 0;
+                position = position.wrapping_add(u32::from(!is_stem));
+                visit(Token { term: word & !STEM, field, is_stem, position });
+            }
+        }
+    }
+}
+
+/// Maps a number to an integer with the same order.
+pub fn number_key(number: f64) -> u64 {
+    let bits = (number + 0.0).to_bits();
+    if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
+}
+
+/// The inverse of [`number_key`].
+pub fn number_of(key: u64) -> f64 {
+    f64::from_bits(if key >> 63 == 1 { key & !(1 << 63) } else { !key })
+}

@@ -1,0 +1,101 @@
+//! Builds, saves and restores the HNSW graphs of an index.
+//!
+//! A saved graph is only a hint. After a load, a node keeps its links if its key still has the same
+//! vector. So a graph need not be from the same instant as the keys that are saved with it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ringfort_vectors::{Done, SavedGraph, VectorIndex, Work};
+
+use super::{Contents, ValueIndex};
+use crate::schema::FieldKind;
+
+/// The name of the RDB's auxiliary fields that hold parts of graphs. Other servers skip them.
+pub const AUX_FIELD: &str = "ringfort-graph";
+
+const PART_BYTES: usize = 16 << 10;
+
+/// Writes the graphs of one index in parts.
+///
+/// A part has the length of the index's name in four bytes, the name, the field's number in two
+/// bytes, and the nodes. The numbers are little-endian.
+pub struct GraphWriter {
+    contents: Arc<Contents>,
+    field: usize,
+    node: u32,
+}
+
+/// The graphs of a file that is being loaded, by index and field.
+#[derive(Default)]
+pub struct SavedGraphs(BTreeMap<(Vec<u8>, usize), SavedGraph>);
+
+impl GraphWriter {
+    pub fn new(contents: Arc<Contents>) -> GraphWriter {
+        GraphWriter { contents, field: 0, node: 0 }
+    }
+
+    pub fn next_part(&mut self) -> Option<Vec<u8>> {
+        let contents = &self.contents;
+        let (name, fields) = (contents.definition.name.as_bytes(), &contents.definition.fields);
+        self.field = (self.field..fields.len()).find(|at| fields[*at].kind.has_graph())?;
+        let mut part =
+            [&(name.len() as u32).to_le_bytes(), name, &(self.field as u16).to_le_bytes()].concat();
+        let mut label =
+            |number, out: &mut Vec<u8>| out.extend_from_slice(&contents.document(number).key);
+        let next = contents.vectors(self.field)?.save(self.node, PART_BYTES, &mut label, &mut part);
+        (self.field, self.node) = next.map_or((self.field + 1, 0), |node| (self.field, node));
+        Some(part)
+    }
+}
+
+impl SavedGraphs {
+    /// Returns `None` if the part is invalid. The rest of the graph remains usable.
+    pub fn add(&mut self, part: &[u8]) -> Option<()> {
+        let (name_bytes, rest) = part.split_first_chunk()?;
+        let (name, rest) = rest.split_at_checked(u32::from_le_bytes(*name_bytes) as usize)?;
+        let (field, nodes) = rest.split_first_chunk()?;
+        let graph = self.0.entry((name.to_vec(), u16::from_le_bytes(*field).into())).or_default();
+        if nodes.is_empty() { Some(()) } else { graph.add_part(nodes).ok() }
+    }
+}
+
+impl Contents {
+    fn vectors_mut(&mut self) -> impl Iterator<Item = (usize, &mut VectorIndex)> {
+        self.fields.iter_mut().enumerate().filter_map(|(field, index)| match &mut index.values {
+            ValueIndex::Vectors(vectors) => Some((field, vectors)),
+            _ => None,
+        })
+    }
+
+    /// Takes this index's graphs from `saved`. It must have no documents yet.
+    pub(crate) fn restore_graphs(&mut self, saved: &mut SavedGraphs) {
+        let definition = Arc::clone(&self.definition);
+        for (field, vectors) in self.vectors_mut() {
+            if let FieldKind::Vector(options) = &definition.fields[field].kind
+                && let Some(graph) = options.graph()
+                && let Some(saved) = saved.0.remove(&(definition.name.as_bytes().to_vec(), field))
+            {
+                *vectors = VectorIndex::restore(options.space, graph, saved);
+            }
+        }
+    }
+
+    pub(crate) fn end_restore(&mut self) {
+        self.vectors_mut().for_each(|(_, vectors)| vectors.end_restore());
+    }
+
+    pub(crate) fn has_graph_work(&self) -> bool {
+        (0..self.fields.len()).any(|field| self.vectors(field).is_some_and(VectorIndex::has_work))
+    }
+
+    pub(crate) fn take_graph_work(&mut self) -> Option<(usize, Work)> {
+        self.vectors_mut().find_map(|(field, vectors)| Some((field, vectors.take_work()?)))
+    }
+
+    pub(crate) fn finish_graph_work(&mut self, field: usize, done: Done) {
+        if let ValueIndex::Vectors(vectors) = &mut self.fields[field].values {
+            vectors.finish(done);
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Changes that are applied to an index together. A batch holds whole transactions.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use ringfort_store::{Hasher, ReleasedBytes};
+
+use crate::contents::Change;
+
+#[derive(Default)]
+pub struct Batch {
+    /// In the order of their first changes, which becomes that of equal results.
+    pub changes: Vec<Change>,
+    /// The positions in `changes`, by the hashes of the keys. Only a key's last value is indexed,
+    /// so a batch never outgrows the data.
+    positions: HashMap<u64, usize>,
+    /// The size of the values to index and to free.
+    pub bytes: usize,
+    /// Whether the contents are emptied first.
+    pub is_reset: bool,
+    /// Whether the batch has the last keys of a scan.
+    pub ends_scan: bool,
+    released: Vec<Arc<ReleasedBytes>>,
+}
+
+fn bytes_of((key, source): &Change) -> usize {
+    key.len() + source.as_ref().map_or(0, |source| source.bytes().0)
+}
+
+impl Batch {
+    pub fn is_empty(&self) -> bool {
+        self.changes.is_empty() && !self.is_reset && !self.ends_scan
+    }
+
+    pub fn push(&mut self, change: Change, hasher: &Hasher) {
+        self.bytes += bytes_of(&change);
+        let position = self.positions.entry(hasher.hash(&change.0)).or_insert(usize::MAX);
+        match self.changes.get_mut(*position).filter(|earlier| earlier.0 == change.0) {
+            Some(earlier) => self.bytes -= bytes_of(&std::mem::replace(earlier, change)),
+            None => {
+                *position = self.changes.len();
+                self.changes.push(change);
+            }
+        }
+    }
+
+    /// Keeps `released` until the batch has been applied.
+    pub fn release(&mut self, released: &Arc<ReleasedBytes>) {
+        self.bytes += released.get();
+        self.released.push(Arc::clone(released));
+    }
+}

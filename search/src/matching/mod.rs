@@ -1,0 +1,189 @@
+//! Finds the documents that match a query.
+//!
+//! Each node of the query becomes a bitmap. The tree of those is kept, because scores and the
+//! distances between words depend on which nodes a document matches.
+
+mod evaluate;
+mod proximity;
+pub mod score;
+mod vectors;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use evaluate::Evaluator;
+use ringfort_resp::error::Error;
+use roaring::RoaringBitmap;
+
+use crate::budget::Budget;
+use crate::catalog::Synonyms;
+use crate::contents::Contents;
+use crate::contents::dictionary::Documents;
+use crate::contents::entries::Token;
+use crate::query::{Proximity, Query, Scope};
+use crate::text::Language;
+
+/// A query with the options that decide what it matches.
+pub struct Selection {
+    pub query: Query,
+    pub is_verbatim: bool,
+    pub language: Language,
+    pub synonyms: Arc<Synonyms>,
+    /// For the intersections that have none of their own.
+    pub proximity: Proximity,
+    /// INFIELDS
+    pub scope: Scope,
+    /// INKEYS
+    pub keys: Option<Vec<Vec<u8>>>,
+}
+
+/// The documents that a query may see.
+#[derive(Clone)]
+pub struct View {
+    pub contents: Arc<Contents>,
+    /// `None` stands for all.
+    pub visible: Option<Documents>,
+    pub now: i64,
+}
+
+pub struct Matches {
+    pub view: View,
+    pub documents: Documents,
+    tree: Matched,
+    /// For each of [`Query::yields`], the documents' distances.
+    pub distances: Vec<HashMap<u32, f64>>,
+}
+
+/// A node of the query, with the documents that it matches.
+struct Matched {
+    documents: Documents,
+    weight: f64,
+    kind: MatchedKind,
+}
+
+enum MatchedKind {
+    All,
+    /// It adds nothing to a score.
+    Filter,
+    Words(Terms),
+    Tags(usize, Terms),
+    And(Vec<Matched>),
+    Or(Vec<Matched>),
+}
+
+/// Terms of which a document has at least one.
+struct Terms {
+    /// Their numbers in ascending order, each with the number of documents that have it.
+    list: Vec<(u32, u64)>,
+    scope: Scope,
+}
+
+impl Terms {
+    #[inline]
+    fn position(&self, term: u32) -> Option<usize> {
+        match self.list.len() {
+            ..=4 => self.list.iter().position(|it| it.0 == term),
+            _ => self.list.binary_search_by_key(&term, |it| it.0).ok(),
+        }
+    }
+
+    #[inline]
+    fn has(&self, token: Token) -> bool {
+        self.position(token.term).is_some()
+            && self.scope.as_ref().is_none_or(|it| it.contains(&token.field))
+    }
+}
+
+impl View {
+    /// Returns the documents that have not expired by `now`, and are in none of the `hidden_slots`.
+    pub fn new(
+        contents: &Arc<Contents>,
+        now: i64,
+        hidden_slots: &RoaringBitmap,
+        budget: &mut Budget,
+    ) -> Result<View, Error> {
+        let (contents, mut hidden) = contents.at(now, budget)?;
+        hidden |= contents.in_slots(hidden_slots, budget)?;
+        let visible = (!hidden.is_empty()).then(|| Arc::new(&*contents.all - hidden));
+        Ok(View { contents, visible, now })
+    }
+
+    /// Returns the documents of `slots` that have not expired by `now`.
+    pub fn of_slots(
+        contents: &Arc<Contents>,
+        now: i64,
+        slots: &RoaringBitmap,
+        budget: &mut Budget,
+    ) -> Result<View, Error> {
+        let (contents, expired) = contents.at(now, budget)?;
+        let visible = Some(Arc::new(contents.in_slots(slots, budget)? - expired));
+        Ok(View { contents, visible, now })
+    }
+
+    pub fn all(&self) -> &Documents {
+        self.visible.as_ref().unwrap_or(&self.contents.all)
+    }
+}
+
+impl Selection {
+    /// Returns the terms other than itself that `word` matches: its synonyms and its stem.
+    pub fn expansions(&self, word: &[u8], is_stemmed: bool) -> Vec<Vec<u8>> {
+        let mut others = Vec::new();
+        if self.is_verbatim {
+            return others;
+        }
+        if let Some(groups) = self.synonyms.get(word) {
+            let related =
+                self.synonyms.iter().filter(|it| *it.0 != word && !it.1.is_disjoint(groups));
+            others.extend(related.map(|it| it.0.clone()));
+        }
+        if let Some(stem) = self.language.stem(word).filter(|_| is_stemmed) {
+            let bare = Some(stem[1..].to_vec()).filter(|bare| bare != word);
+            others.extend([Some(stem), bare].into_iter().flatten());
+        }
+        others
+    }
+
+    pub fn run(&self, view: &View, budget: &mut Budget) -> Result<Matches, Error> {
+        let contents = &*view.contents;
+        budget.spend(self.keys.as_ref().map_or(0, Vec::len), 300)?;
+        let given = self
+            .keys
+            .as_ref()
+            .map(|keys| keys.iter().filter_map(|key| contents.find(key)).collect());
+        let within = given
+            .map(|given: RoaringBitmap| Arc::new(given & &**view.all()))
+            .or(view.visible.clone());
+        let distances = vec![HashMap::new(); self.query.yields.len()];
+        let mut evaluator = Evaluator { selection: self, contents, budget, distances };
+        let tree = evaluator.evaluate(&self.query.root, within.as_ref())?;
+        let documents = match &self.query.nearest {
+            Some((count, clause)) => evaluator.nearest(*count, clause, &tree.documents)?,
+            None => Arc::clone(&tree.documents),
+        };
+        Ok(Matches { view: view.clone(), documents, tree, distances: evaluator.distances })
+    }
+}
+
+impl Matches {
+    /// Whether the query has a word that matches `term` in `field`.
+    pub fn has_term(&self, term: &[u8], field: usize) -> bool {
+        let token = |term| Token { term, field, is_stem: false, position: 0 };
+        self.view.contents.words.find(term).is_some_and(|term| self.tree.has(token(term)))
+    }
+}
+
+impl Matched {
+    fn any(&self, test: &dyn Fn(&MatchedKind) -> bool) -> bool {
+        match &self.kind {
+            MatchedKind::And(children) | MatchedKind::Or(children) => {
+                test(&self.kind) || children.iter().any(|child| child.any(test))
+            }
+            kind => test(kind),
+        }
+    }
+
+    fn has(&self, token: Token) -> bool {
+        self.any(&|kind| matches!(kind, MatchedKind::Words(terms) if terms.has(token)))
+    }
+}

@@ -1,0 +1,125 @@
+//! Runs the KNN and VECTOR_RANGE clauses of a query.
+
+use std::sync::Arc;
+
+use ringfort_resp::error::Error;
+use ringfort_vectors::{Probe, VectorIndex};
+use roaring::RoaringBitmap;
+
+use super::evaluate::Evaluator;
+use crate::best::Best;
+use crate::contents::dictionary::Documents;
+use crate::query::VectorClause;
+use crate::value::Value;
+
+/// Documents with their distances.
+type Neighbours = Vec<(u32, f64)>;
+
+/// About how many distances a graph search computes for each result that it keeps.
+const DISTANCES_PER_RESULT: u64 = 16;
+
+fn distance_ns(vectors: &VectorIndex) -> usize {
+    20 + vectors.space().vector_bytes() / 24
+}
+
+impl<'a> Evaluator<'a> {
+    fn prepare(&self, clause: &VectorClause) -> (&'a VectorIndex, Probe) {
+        let vectors = self.contents.vectors(clause.field).expect("a VECTOR field");
+        (vectors, vectors.space().probe(&clause.vector))
+    }
+
+    /// Returns the `count` nearest of the `candidates`.
+    pub fn nearest(
+        &mut self,
+        count: usize,
+        clause: &VectorClause,
+        candidates: &RoaringBitmap,
+    ) -> Result<Documents, Error> {
+        let (vectors, probe) = self.prepare(clause);
+        let (passed, all) = (candidates.len(), self.contents.all.len());
+        // A graph search also visits the nodes that fail the filter.
+        let graph_distances =
+            (clause.ef.max(count) as u64).saturating_mul(DISTANCES_PER_RESULT).saturating_mul(all)
+                / passed.max(1);
+        let has_graph = self.contents.definition.fields[clause.field].kind.has_graph();
+        let found =
+            if clause.is_exhaustive || passed < all && (!has_graph || passed <= graph_distances) {
+                self.compare_each(clause, candidates, count, |_| true)?
+            } else {
+                let is_candidate = |document| candidates.contains(document);
+                let filter = (passed < all).then_some(&is_candidate as &dyn Fn(u32) -> bool);
+                self.search(vectors, |proceed| {
+                    vectors.nearest(&probe, count, clause.ef, filter, proceed)
+                })?
+            };
+        self.keep(clause, found)
+    }
+
+    /// Returns the `candidates` at a distance of at most `radius`.
+    pub fn within_radius(
+        &mut self,
+        radius: f64,
+        clause: &VectorClause,
+        candidates: &RoaringBitmap,
+    ) -> Result<Documents, Error> {
+        /// So few documents are compared faster than the index is searched.
+        const FEW: u64 = 1000;
+        let (vectors, probe) = self.prepare(clause);
+        let mut found = match candidates.len() <= FEW {
+            true => {
+                self.compare_each(clause, candidates, usize::MAX, |distance| distance <= radius)?
+            }
+            false => self.search(vectors, |proceed| {
+                vectors.within(&probe, radius, clause.epsilon, clause.ef, proceed)
+            })?,
+        };
+        found.retain(|(document, _)| candidates.contains(*document));
+        self.keep(clause, found)
+    }
+
+    fn search(
+        &mut self,
+        vectors: &VectorIndex,
+        run: impl FnOnce(&mut dyn FnMut(usize) -> bool) -> Option<Neighbours>,
+    ) -> Result<Neighbours, Error> {
+        let mut spent = Ok(());
+        let found = run(&mut |distances| {
+            spent = self.budget.spend(distances, distance_ns(vectors));
+            spent.is_ok()
+        });
+        spent.map(|()| found.unwrap_or_default())
+    }
+
+    fn compare_each(
+        &mut self,
+        clause: &VectorClause,
+        candidates: &RoaringBitmap,
+        count: usize,
+        is_kept: impl Fn(f64) -> bool,
+    ) -> Result<Neighbours, Error> {
+        let (vectors, probe) = self.prepare(clause);
+        let mut best = Best::new(count, &|one: &(u32, f64), other| {
+            Value::Number(one.1).compare(&Value::Number(other.1))
+        });
+        for document in candidates {
+            let (mut nodes, mut nearest) = (0, f64::NAN);
+            for node in self.contents.document(document).entries.words(clause.field) {
+                (nodes, nearest) = (nodes + 1, nearest.min(vectors.distance(&probe, node)));
+            }
+            self.budget.spend(1, 50 + nodes * distance_ns(vectors))?;
+            if nodes > 0 && is_kept(nearest) {
+                best.push((document, nearest));
+            }
+        }
+        Ok(best.into_sorted())
+    }
+
+    fn keep(&mut self, clause: &VectorClause, found: Neighbours) -> Result<Documents, Error> {
+        self.budget.spend(found.len(), 100)?;
+        let documents = Arc::new(found.iter().map(|(document, _)| *document).collect());
+        if let Some(position) = clause.yields {
+            self.distances[position].extend(found);
+        }
+        Ok(documents)
+    }
+}

@@ -1,0 +1,260 @@
+//! The steps of FT.AGGREGATE and FT.HYBRID: LOAD, APPLY, FILTER, GROUPBY, SORTBY and LIMIT.
+
+pub mod columns;
+pub mod expression;
+mod functions;
+mod reducers;
+pub mod run;
+
+use columns::{Column, Load};
+use expression::Expression;
+use reducers::Reducer;
+use ringfort_resp::error::Error;
+
+use crate::schema::Definition;
+use crate::words::{Words, invalid, shown};
+
+const STEPS_MAX: usize = 256;
+const COLUMNS_MAX: usize = 2048;
+
+/// The rows that SORTBY keeps without MAX or LIMIT.
+const SORTED_ROWS: usize = 10;
+
+#[derive(Clone)]
+pub struct Pipeline {
+    /// The columns of the documents' rows, and then those after each GROUPBY.
+    scopes: Vec<Vec<Column>>,
+    pub loads_all: bool,
+    steps: Vec<Step>,
+}
+
+#[derive(Clone)]
+enum Step {
+    /// Stores a value in a column or, without one, filters by it. `bytes` is the length of the
+    /// expression's text, as a measure of its cost.
+    Evaluate {
+        expression: Expression,
+        bytes: usize,
+        column: Option<usize>,
+    },
+    Group(Vec<usize>, Vec<Reducer>),
+    Arrange(Arrangement),
+}
+
+/// Sorts by columns, each with whether it is descending, and keeps a range.
+#[derive(Clone, Default)]
+struct Arrangement {
+    keys: Vec<(usize, bool)>,
+    offset: usize,
+    count: Option<usize>,
+}
+
+/// Parses the arguments of LIMIT.
+pub fn limit(words: &mut Words) -> Result<(usize, usize), Error> {
+    match (words.count("LIMIT")?, words.count("LIMIT")?) {
+        (1.., 0) => Err(invalid("The `offset` of the LIMIT must be 0 when `num` is 0")),
+        limit => Ok(limit),
+    }
+}
+
+impl Pipeline {
+    pub fn new(columns: Vec<Column>) -> Pipeline {
+        Pipeline { scopes: vec![columns], loads_all: false, steps: Vec::new() }
+    }
+
+    /// The columns that are loaded from each document.
+    pub fn input(&self) -> &[Column] {
+        &self.scopes[0]
+    }
+
+    pub fn output(&self) -> &[Column] {
+        &self.scopes[self.scopes.len() - 1]
+    }
+
+    /// Keeps at most `count` rows, unless the last steps have their own limit.
+    pub fn limit_by_default(&mut self, count: usize) {
+        self.arrangement().count.get_or_insert(count);
+    }
+
+    /// Returns the column `name` of the current scope, which is added with `load` if it is new.
+    fn column(
+        &mut self,
+        name: &str,
+        load: impl FnOnce() -> Result<Load, Error>,
+    ) -> Result<usize, Error> {
+        let columns = self.scopes.last_mut().expect("there is a first scope");
+        if let Some(position) = columns.iter().position(|column| column.name == name) {
+            return Ok(position);
+        }
+        if columns.len() >= COLUMNS_MAX {
+            return Err(invalid(format!("ERR a row is limited to {COLUMNS_MAX} properties")));
+        }
+        columns.push(Column { name: name.to_owned(), load: load()?, is_shown: true });
+        Ok(columns.len() - 1)
+    }
+
+    fn shown_column(&mut self, name: &str, load: Load) -> Result<usize, Error> {
+        let position = self.column(name, || Ok(load))?;
+        self.scopes.last_mut().expect("there is a first scope")[position].is_shown = true;
+        Ok(position)
+    }
+
+    /// Returns the column of a property that a step uses. A field is loaded if it needs to be.
+    fn property(&mut self, definition: &Definition, name: &str) -> Result<usize, Error> {
+        let (has_documents, loads_all) = (self.scopes.len() == 1, self.loads_all);
+        self.column(name, || match definition.field_named(name.as_bytes()) {
+            Some(field) if has_documents => Ok(Load::of_field(definition, field, !loads_all)),
+            None if has_documents && name == "__key" => Ok(Load::Key),
+            None if has_documents && loads_all => Ok(Load::Path(name.to_owned())),
+            _ => Err(invalid(format!("Property `{name}` not loaded nor in schema"))),
+        })
+    }
+
+    /// Returns the sorting step of the current scope, adding one if needed. As in Redis, SORTBY and
+    /// LIMIT are one step, even with others between them.
+    fn arrangement(&mut self) -> &mut Arrangement {
+        let last = self.steps.iter().rposition(|step| !matches!(step, Step::Evaluate { .. }));
+        let position =
+            last.filter(|it| matches!(self.steps[*it], Step::Arrange(_))).unwrap_or_else(|| {
+                self.steps.push(Step::Arrange(Arrangement::default()));
+                self.steps.len() - 1
+            });
+        let Step::Arrange(arrangement) = &mut self.steps[position] else {
+            unreachable!("it has been checked")
+        };
+        arrangement
+    }
+
+    /// Takes the arguments of the step `keyword` without parsing them, if it is one. A step can be
+    /// parsed only after the query, whose options may follow it.
+    pub fn skip_step(keyword: &str, words: &mut Words) -> Result<bool, Error> {
+        match keyword {
+            "LOAD" if words.accept("*") => {}
+            "LOAD" | "GROUPBY" => _ = words.list(keyword)?,
+            "SORTBY" => {
+                _ = (
+                    words.list(keyword)?,
+                    words.accept("MAX").then(|| words.count("MAX")).transpose()?,
+                )
+            }
+            "REDUCE" => _ = (words.bytes(keyword)?, words.list(keyword)?, words.alias()?),
+            "APPLY" => _ = (words.bytes(keyword)?, words.alias()?),
+            "FILTER" => _ = words.bytes(keyword)?,
+            "LIMIT" => _ = limit(words)?,
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// Parses steps that [`Pipeline::skip_step`] has taken.
+    pub fn parse(&mut self, definition: &Definition, mut words: Words) -> Result<(), Error> {
+        while let Some(keyword) = words.keyword() {
+            if self.steps.len() >= STEPS_MAX {
+                return Err(invalid(format!("ERR a query is limited to {STEPS_MAX} steps")));
+            }
+            match keyword.as_str() {
+                "LOAD" => self.load(definition, &mut words)?,
+                "GROUPBY" => self.group(definition, &mut words)?,
+                "SORTBY" => self.sort(definition, &mut words)?,
+                "LIMIT" => {
+                    let ((offset, count), arrangement) = (limit(&mut words)?, self.arrangement());
+                    (arrangement.offset, arrangement.count) = (offset, Some(count));
+                }
+                "APPLY" | "FILTER" => {
+                    let text = words.text(&keyword)?;
+                    let expression =
+                        Expression::parse(text, &mut |name| self.property(definition, name))?;
+                    let column = (keyword == "APPLY")
+                        .then(|| self.shown_column(words.alias()?.unwrap_or(text), Load::Nothing));
+                    self.steps.push(Step::Evaluate {
+                        expression,
+                        bytes: text.len(),
+                        column: column.transpose()?,
+                    });
+                }
+                _ => return Err(invalid(format!("{keyword} must follow GROUPBY"))),
+            }
+        }
+        Ok(())
+    }
+
+    fn load(&mut self, definition: &Definition, words: &mut Words) -> Result<(), Error> {
+        if self.scopes.len() > 1 {
+            return Err(invalid("LOAD cannot be applied after projectors or reducers"));
+        }
+        if words.accept("*") {
+            self.loads_all = true;
+            return Ok(());
+        }
+        let mut list = words.list("LOAD")?;
+        while !list.is_empty() {
+            let path = list.text("LOAD")?.trim_start_matches('@');
+            let earlier = self
+                .input()
+                .iter()
+                .find(|column| column.name == path && !matches!(column.load, Load::Folded(_)));
+            let load = match (earlier, definition.field_named(path.as_bytes())) {
+                (Some(column), _) => column.load.clone(),
+                (None, Some(field)) => Load::of_field(definition, field, false),
+                (None, None) if path == "__key" => Load::Key,
+                (None, None) => Load::Path(path.to_owned()),
+            };
+            self.shown_column(list.alias()?.unwrap_or(path), load)?;
+        }
+        Ok(())
+    }
+
+    fn sort(&mut self, definition: &Definition, words: &mut Words) -> Result<(), Error> {
+        let (mut list, mut keys) = (words.list("SORTBY")?, Vec::new());
+        while !list.is_empty() {
+            let word = list.text("SORTBY")?;
+            let name = word
+                .strip_prefix('@')
+                .ok_or_else(|| invalid(format!("MISSING ASC or DESC after sort field ({word})")))?;
+            keys.push((self.property(definition, name)?, list.is_descending()));
+        }
+        let most = words.accept("MAX").then(|| words.count("MAX")).transpose()?;
+        let arrangement = self.arrangement();
+        if !arrangement.keys.is_empty() {
+            return Err(invalid(
+                "Multiple SORTBY steps are not allowed. Sort multiple fields in a single step",
+            ));
+        }
+        (arrangement.keys, arrangement.count) =
+            (keys, most.filter(|it| *it > 0).or(arrangement.count));
+        Ok(())
+    }
+
+    fn group(&mut self, definition: &Definition, words: &mut Words) -> Result<(), Error> {
+        let (mut list, mut names, mut keys, mut reducers) =
+            (words.list("GROUPBY")?, Vec::new(), Vec::new(), Vec::new());
+        while !list.is_empty() {
+            let name = list.text("GROUPBY")?.trim_start_matches('@');
+            keys.push(self.property(definition, name)?);
+            names.push(name.to_owned());
+        }
+        while words.accept("REDUCE") {
+            let (function, arguments) =
+                (words.keyword().unwrap_or_default(), words.list("REDUCE")?);
+            reducers.push(Reducer::parse(&function, arguments, &mut |name| {
+                self.property(definition, name)
+            })?);
+            let texts: Vec<_> = arguments
+                .rest()
+                .iter()
+                .map(|it| shown(it.strip_prefix(b"@").unwrap_or(it)))
+                .collect();
+            let generated =
+                format!("__generated_alias{function}{}", texts.join(",")).to_lowercase();
+            names.push(words.alias()?.map_or(generated, str::to_owned));
+        }
+        self.scopes.push(Vec::new());
+        for (position, name) in names.iter().enumerate() {
+            if self.column(name, || Ok(Load::Nothing))? != position {
+                return Err(invalid(format!("Property `{name}` specified more than once")));
+            }
+        }
+        self.steps.push(Step::Group(keys, reducers));
+        Ok(())
+    }
+}

@@ -1,0 +1,301 @@
+//! FT.HYBRID: runs a text query and a vector query, and fuses their rankings.
+
+use std::collections::HashMap;
+
+use ringfort_resp::Reply;
+use ringfort_resp::error::Error;
+use ringfort_vectors::Metric;
+
+use super::aggregate::steps_among_options;
+use super::options::Options;
+use crate::best::Best;
+use crate::budget::Budget;
+use crate::matching::score::Scoring;
+use crate::matching::{Selection, View};
+use crate::pipeline::Pipeline;
+use crate::pipeline::columns::{Column, Load, Loader, write_row};
+use crate::pipeline::run::Running;
+use crate::query::{Test, VectorClause, parameter};
+use crate::schema::FieldKind;
+use crate::source::JsonStyle;
+use crate::value::{Part, Row, Value};
+use crate::words::{Words, invalid, is, unsupported};
+
+// The columns that each row starts with, after its key.
+const FUSED: usize = 1;
+const TEXT: usize = 2;
+const VECTOR: usize = 3;
+
+pub struct Hybrid {
+    text: Selection,
+    vector: Selection,
+    scoring: Scoring,
+    metric: Metric,
+    fusion: Fusion,
+    /// How many of each query's best matches are fused.
+    window: usize,
+    pipeline: Pipeline,
+}
+
+enum Fusion {
+    /// Reciprocal rank fusion, with this constant.
+    Ranks(f64),
+    /// The weights of the text's and the vector's score.
+    Linear(f64, f64),
+}
+
+/// The VSIM clause, before its parameter and its filter can be resolved.
+struct Similarity<'a> {
+    field: &'a [u8],
+    parameter: &'a [u8],
+    count: usize,
+    radius: Option<f64>,
+    filter: &'a [u8],
+    options: Vec<[&'a [u8]; 2]>,
+    alias: Option<&'a str>,
+}
+
+fn score_alias<'a>(words: &mut Words<'a>) -> Result<Option<&'a str>, Error> {
+    words.accept("YIELD_SCORE_AS").then(|| words.text("YIELD_SCORE_AS")).transpose()
+}
+
+impl<'a> Similarity<'a> {
+    fn parse(words: &mut Words<'a>) -> Result<Similarity<'a>, Error> {
+        if !words.accept("VSIM") {
+            return Err(invalid("VSIM argument is required"));
+        }
+        let field = words
+            .bytes("VSIM")?
+            .strip_prefix(b"@")
+            .ok_or_else(|| invalid("Missing @ prefix for vector field name"))?;
+        let parameter = words.bytes("VSIM")?.strip_prefix(b"$");
+        let parameter = parameter.ok_or_else(|| {
+            invalid("Invalid vector argument, expected a parameter name starting with $")
+        })?;
+        let mut clause = Similarity {
+            field,
+            parameter,
+            count: 10,
+            radius: None,
+            filter: b"*",
+            options: Vec::new(),
+            alias: None,
+        };
+        if words.accept("KNN") || words.accept("RANGE") {
+            clause.parse_options(words.list("VSIM")?)?;
+        }
+        if words.accept("FILTER") {
+            let mut counted = *words;
+            match counted.list("FILTER") {
+                Ok(mut list) => {
+                    (clause.filter, *words) = (list.bytes("FILTER")?, counted);
+                    clause.parse_options(list)?;
+                }
+                Err(_) => clause.filter = words.bytes("FILTER")?,
+            }
+        }
+        clause.alias = score_alias(words)?.or(clause.alias);
+        Ok(clause)
+    }
+
+    fn parse_options(&mut self, mut list: Words<'a>) -> Result<(), Error> {
+        while !list.is_empty() {
+            match () {
+                _ if list.accept("K") => self.count = list.count("K")?,
+                _ if list.accept("RADIUS") => self.radius = Some(list.number("RADIUS")?),
+                _ if list.accept("YIELD_SCORE_AS") => {
+                    self.alias = Some(list.text("YIELD_SCORE_AS")?)
+                }
+                _ => self.options.push([list.bytes("VSIM")?, list.bytes("VSIM")?]),
+            }
+        }
+        Ok(())
+    }
+
+    fn select(&self, options: &Options) -> Result<(Selection, Metric), Error> {
+        let definition = options.definition();
+        let field =
+            definition.field_named(self.field).ok_or_else(|| invalid("Unknown field in VSIM"))?;
+        let mut clause = VectorClause::new(
+            definition,
+            field,
+            parameter(&options.parameters, self.parameter)?.to_vec(),
+        )?;
+        self.options.iter().try_for_each(|[name, value]| clause.set(name, value))?;
+        let mut selection = without_vectors(options.select(self.filter)?)?;
+        (selection.query.yields, clause.yields) = (vec![String::new()], Some(0));
+        match self.radius {
+            Some(radius) => selection.query.restrict(vec![Test::Within { radius, clause }]),
+            None => selection.query.nearest = Some((self.count, clause)),
+        }
+        let FieldKind::Vector(vector) = &definition.fields[field].kind else {
+            unreachable!("the clause has checked it")
+        };
+        Ok((selection, vector.space.metric))
+    }
+}
+
+fn without_vectors(selection: Selection) -> Result<Selection, Error> {
+    match selection.query.yields.is_empty() {
+        true => Ok(selection),
+        false => Err(invalid("Vector expressions are not allowed in FT.HYBRID SEARCH or FILTER")),
+    }
+}
+
+/// Parses what follows COMBINE. Returns the method, the window and the alias.
+fn parse_fusion<'a>(words: &mut Words<'a>) -> Result<(Fusion, usize, Option<&'a str>), Error> {
+    let is_linear = words.choice("COMBINE", &[("RRF", false), ("LINEAR", true)])?;
+    let (mut list, mut window, mut constant, mut weights, mut alias) =
+        (words.list("COMBINE")?, 20, 60.0, (None, None), None);
+    while let Some(keyword) = list.keyword() {
+        match (keyword.as_str(), is_linear) {
+            ("WINDOW", _) => window = list.count(&keyword)?,
+            ("YIELD_SCORE_AS", _) => alias = Some(list.text(&keyword)?),
+            ("CONSTANT", false) => constant = list.number(&keyword)?,
+            ("ALPHA", true) => weights.0 = Some(list.number(&keyword)?),
+            ("BETA", true) => weights.1 = Some(list.number(&keyword)?),
+            _ => return Err(invalid(format!("Unknown argument `{keyword}` in COMBINE"))),
+        }
+    }
+    let fusion = match weights {
+        _ if !is_linear => Fusion::Ranks(constant),
+        (Some(alpha), Some(beta)) => Fusion::Linear(alpha, beta),
+        (None, None) => Fusion::Linear(0.3, 0.7),
+        (Some(_), None) => return Err(invalid("Missing value for BETA")),
+        (None, Some(_)) => return Err(invalid("Missing value for ALPHA")),
+    };
+    Ok((fusion, window, score_alias(words)?.or(alias)))
+}
+
+impl Hybrid {
+    pub fn parse<'a>(mut words: Words<'a>, options: &mut Options<'a>) -> Result<Hybrid, Error> {
+        if !words.accept("SEARCH") {
+            return Err(invalid("SEARCH argument is required"));
+        }
+        let (text, mut text_alias) = (words.bytes("SEARCH")?, None);
+        loop {
+            match score_alias(&mut words)? {
+                Some(alias) => text_alias = Some(alias),
+                None if words.accept("SCORER") => options.parse("SCORER", &mut words)?,
+                None => break,
+            }
+        }
+        let (similarity, mut combine) =
+            (Similarity::parse(&mut words)?, (Fusion::Ranks(60.0), 20, None));
+        options.dialect = 2;
+        let steps = steps_among_options(words, |keyword, words| match keyword {
+            "COMBINE" => parse_fusion(words).map(|parsed| combine = parsed),
+            "NOSORT" => Ok(()),
+            "WITHCURSOR" => Err(unsupported("WITHCURSOR in FT.HYBRID")),
+            _ => options.parse(keyword, words),
+        })?;
+        let ((fusion, window, alias), has_load) =
+            (combine, steps.first().is_some_and(|it| is(it, "LOAD")));
+        let column = |name: Option<&str>, default: Option<&str>, load| Column {
+            name: name.or(default).unwrap_or_default().to_owned(),
+            load,
+            is_shown: name.is_some() || default.is_some() && !has_load,
+        };
+        let mut pipeline = Pipeline::new(vec![
+            column(None, Some("__key"), Load::Key),
+            column(alias, Some("__score"), Load::Nothing),
+            column(text_alias, None, Load::Nothing),
+            column(similarity.alias, None, Load::Nothing),
+        ]);
+        pipeline.parse(options.definition(), Words::new(&steps))?;
+        pipeline.limit_by_default(10);
+        let ((vector, metric), text) =
+            (similarity.select(options)?, without_vectors(options.select(text)?)?);
+        Ok(Hybrid {
+            text,
+            vector,
+            scoring: Scoring { ignores_tags: true, ..options.scoring.clone() },
+            metric,
+            fusion,
+            window,
+            pipeline,
+        })
+    }
+
+    /// Returns how many of the vector query's matches are fused.
+    fn vector_window(&self) -> usize {
+        self.vector.query.nearest.as_ref().map_or(self.window, |(count, _)| self.window.min(*count))
+    }
+
+    pub fn gather(&self, view: &View, budget: &mut Budget) -> Result<Vec<Part>, Error> {
+        let sides = [
+            (&self.text, Load::Score, TEXT, self.window),
+            (&self.vector, Load::Distance(0), VECTOR, self.vector_window()),
+        ];
+        let parts = sides.into_iter().map(|(selection, load, column, window)| {
+            let mut loader =
+                Loader::new(selection.run(view, budget)?, &self.scoring, JsonStyle::Typed, budget)?;
+            let compare = |one: &(Value, u32), other: &(Value, u32)| {
+                one.0.sort_order(&other.0, column == TEXT)
+            };
+            let mut best = Best::new(window, &compare);
+            for document in &*loader.matches.documents.clone() {
+                budget.spend(1, 20)?;
+                best.push((loader.value(&load, document, budget)?, document));
+            }
+            let rows = best.into_sorted().into_iter().map(|(value, document)| {
+                let mut row =
+                    loader.row(self.pipeline.input(), self.pipeline.loads_all, document, budget)?;
+                row.set(column, value);
+                budget.hold(row.memory_bytes()).map(|()| row)
+            });
+            Ok(Part { total: 0, rows: rows.collect::<Result<_, Error>>()? })
+        });
+        parts.collect()
+    }
+
+    pub fn finish(
+        &self,
+        text: Part,
+        vector: Part,
+        reply: &mut Reply,
+        budget: &mut Budget,
+    ) -> Result<(), Error> {
+        let sort = |rows: &mut [Row], column| {
+            rows.sort_by(|one, other| {
+                one.get(column)
+                    .sort_order(other.get(column), column != VECTOR)
+                    .then_with(|| one.tie_order(other))
+            });
+        };
+        let mut fused: HashMap<_, Row> = HashMap::new();
+        for (Part { mut rows, .. }, column, window) in
+            [(text, TEXT, self.window), (vector, VECTOR, self.vector_window())]
+        {
+            sort(&mut rows, column);
+            for (rank, row) in (1..).zip(rows).take(window) {
+                let score = match (row.number_at(column), self.metric) {
+                    (score, _) if column == TEXT => score,
+                    (distance, Metric::L2) => 1.0 / (1.0 + distance),
+                    (distance, Metric::Cosine | Metric::InnerProduct) => (2.0 - distance) / 2.0,
+                };
+                let share = match self.fusion {
+                    Fusion::Ranks(constant) => 1.0 / (constant + f64::from(rank)),
+                    Fusion::Linear(alpha, beta) => {
+                        score * if column == TEXT { alpha } else { beta }
+                    }
+                };
+                let row = fused.entry(row.key.clone()).or_insert(row);
+                row.set(column, Value::Number(score));
+                row.set(FUSED, Value::Number(row.number_at(FUSED) + share));
+            }
+        }
+        let mut rows: Vec<_> = fused.into_values().collect();
+        sort(&mut rows, FUSED);
+        let mut running = Running::of_rows(self.pipeline.clone(), rows);
+        let rows = running.take(usize::MAX, budget)?;
+        reply.map(4);
+        reply.field("total_results").int(running.total as i64);
+        reply
+            .field("results")
+            .array_of(&rows, |reply, row| write_row(reply, self.pipeline.output(), row));
+        reply.field("warnings").array(0);
+        reply.field("execution_time").double(budget.elapsed_ms());
+        Ok(())
+    }
+}

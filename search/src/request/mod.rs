@@ -1,0 +1,201 @@
+//! The commands that read an index.
+//!
+//! Each has two phases, so that it works alike on one node and on several. It **gathers** parts from
+//! an index's contents, and then **finishes** by merging the parts of all shards into the reply.
+
+mod aggregate;
+pub mod describe;
+mod hybrid;
+mod options;
+mod search;
+mod terms;
+
+use std::sync::Arc;
+
+use aggregate::Aggregate;
+use hybrid::Hybrid;
+pub use options::Defaults;
+use ringfort_resp::error::Error;
+use ringfort_resp::{Protocol, Reply};
+use roaring::RoaringBitmap;
+use search::Search;
+use terms::{Spellcheck, TagValues};
+
+use crate::budget::Budget;
+use crate::catalog::Catalog;
+use crate::contents::Contents;
+use crate::cursors::Page;
+use crate::matching::View;
+use crate::schema::Definition;
+use crate::value::Part;
+use crate::words::{Words, invalid};
+
+pub struct Request {
+    pub definition: Arc<Definition>,
+    pub timeout_ms: u64,
+    kind: Kind,
+    is_profiled: bool,
+}
+
+enum Kind {
+    Search(Search),
+    Aggregate(Aggregate),
+    Hybrid(Box<Hybrid>),
+    TagValues(TagValues),
+    Spellcheck(Spellcheck),
+}
+
+pub enum Answer {
+    Complete(Vec<u8>),
+    /// The first part, for [`Cursors::keep`](crate::cursors::Cursors::keep).
+    Page(Page),
+}
+
+/// How many of its matches a shard returns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Extent {
+    /// Those of the reply, as it is the only shard.
+    Final,
+    /// Those that may be in the reply.
+    Best,
+    /// All, because another shard may have the same keys, and each must be counted once.
+    All,
+}
+
+impl Request {
+    /// Parses FT.SEARCH, FT.AGGREGATE, FT.HYBRID, FT.PROFILE, FT.TAGVALS or FT.SPELLCHECK.
+    pub fn parse(
+        command: &[&[u8]],
+        catalog: &Catalog,
+        defaults: Defaults,
+        budget: &mut Budget,
+    ) -> Result<Request, Error> {
+        budget.spend(command.iter().map(|word| 1 + word.len() / 4).sum(), 100)?;
+        let mut words = Words::new(command);
+        let mut name = words.keyword().unwrap_or_default();
+        let entry = catalog.find(words.bytes("the index")?)?;
+        let is_profiled = name == "FT.PROFILE";
+        if is_profiled {
+            name = format!("FT.{}", words.keyword().unwrap_or_default());
+            words.accept("LIMITED");
+            if !words.accept("QUERY") {
+                return Err(invalid("The QUERY keyword is expected"));
+            }
+        }
+        let mut options = options::Options::new(entry, defaults);
+        let kind = match name.as_str() {
+            "FT.SEARCH" => Kind::Search(Search::parse(words, &mut options)?),
+            "FT.AGGREGATE" => Kind::Aggregate(Aggregate::parse(words, &mut options, is_profiled)?),
+            "FT.HYBRID" => Kind::Hybrid(Box::new(Hybrid::parse(words, &mut options)?)),
+            "FT.TAGVALS" if !is_profiled => {
+                Kind::TagValues(TagValues::parse(words, &entry.definition)?)
+            }
+            "FT.SPELLCHECK" if !is_profiled => {
+                Kind::Spellcheck(Spellcheck::parse(words, &mut options, catalog)?)
+            }
+            _ => return Err(invalid("No `SEARCH`, `AGGREGATE`, or `HYBRID` provided")),
+        };
+        Ok(Request {
+            definition: Arc::clone(&entry.definition),
+            timeout_ms: options.timeout_ms,
+            kind,
+            is_profiled,
+        })
+    }
+
+    /// Whether the total of a part is the number of its rows, if it has them all.
+    pub(crate) fn counts_rows(&self) -> bool {
+        !matches!(self.kind, Kind::Spellcheck(_))
+    }
+
+    pub(crate) fn gather(
+        &self,
+        view: &View,
+        extent: Extent,
+        budget: &mut Budget,
+    ) -> Result<Vec<Part>, Error> {
+        Ok(match &self.kind {
+            Kind::Search(search) => vec![search.gather(view, extent, budget)?],
+            Kind::Aggregate(aggregate) => vec![aggregate.gather(view, budget)?],
+            Kind::Hybrid(hybrid) => hybrid.gather(view, budget)?,
+            Kind::TagValues(values) => vec![values.gather(view, budget)?],
+            Kind::Spellcheck(check) => vec![check.gather(view, budget)?],
+        })
+    }
+
+    /// Builds the reply from what all shards have gathered. Their rows are simply concatenated.
+    pub(crate) fn finish(
+        &self,
+        parts: Vec<Part>,
+        extent: Extent,
+        protocol: Protocol,
+        budget: &mut Budget,
+    ) -> Result<Answer, Error> {
+        budget.spend(parts.iter().map(|part| part.rows.len()).sum(), 300)?;
+        let mut parts = parts.into_iter();
+        let mut part = || parts.next().unwrap_or_default();
+        self.answer(protocol, budget, |reply, budget| {
+            match &self.kind {
+                Kind::Search(search) => search.finish(part(), extent, reply),
+                Kind::Aggregate(aggregate) => {
+                    return aggregate.write(aggregate.merged(part()), self, reply, budget);
+                }
+                Kind::Hybrid(hybrid) => hybrid.finish(part(), part(), reply, budget)?,
+                Kind::TagValues(values) => values.finish(part(), reply),
+                Kind::Spellcheck(check) => check.finish(part(), reply, budget)?,
+            }
+            Ok(None)
+        })
+    }
+
+    /// Answers from one index alone.
+    pub fn run(
+        &self,
+        contents: &Arc<Contents>,
+        now: i64,
+        protocol: Protocol,
+        budget: &mut Budget,
+    ) -> Result<Answer, Error> {
+        let view = View::new(contents, now, &RoaringBitmap::new(), budget)?;
+        let Kind::Aggregate(aggregate) = &self.kind else {
+            return self.finish(
+                self.gather(&view, Extent::Final, budget)?,
+                Extent::Final,
+                protocol,
+                budget,
+            );
+        };
+        // Its rows need not all be in memory.
+        self.answer(protocol, budget, |reply, budget| {
+            aggregate.write(aggregate.stream(&view, budget)?, self, reply, budget)
+        })
+    }
+
+    fn answer(
+        &self,
+        protocol: Protocol,
+        budget: &mut Budget,
+        write: impl FnOnce(&mut Reply, &mut Budget) -> Result<Option<Page>, Error>,
+    ) -> Result<Answer, Error> {
+        let mut out = Vec::new();
+        let reply = &mut Reply::new(&mut out, protocol);
+        if self.is_profiled && reply.is_resp3() {
+            reply.map(2);
+            reply.simple("Results");
+        } else if self.is_profiled {
+            reply.array(2);
+        }
+        let page = write(reply, budget)?;
+        if self.is_profiled {
+            if reply.is_resp3() {
+                reply.simple("Profile");
+            }
+            reply.map(2);
+            reply.field("Shards").array(1);
+            reply.map(1);
+            reply.field("Total profile time").double(budget.elapsed_ms());
+            reply.field("Coordinator").map(0);
+        }
+        Ok(page.map_or(Answer::Complete(out), Answer::Page))
+    }
+}

@@ -1,0 +1,172 @@
+//! The commands that list an index's terms: FT.TAGVALS and FT.SPELLCHECK.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use ringfort_resp::Reply;
+use ringfort_resp::error::Error;
+
+use super::options::Options;
+use crate::budget::Budget;
+use crate::catalog::Catalog;
+use crate::contents::ValueIndex;
+use crate::contents::dictionary::Dictionary;
+use crate::matching::View;
+use crate::schema::{Definition, FieldKind};
+use crate::text::STEM_PREFIX;
+use crate::text::pattern::Pattern;
+use crate::value::{Part, Row, Value};
+use crate::words::{Words, invalid, shown};
+
+/// Returns a row for each term that matches `pattern`, with the number of its visible documents.
+fn rows_of(
+    dictionary: &Dictionary,
+    pattern: &Pattern,
+    view: &View,
+    budget: &mut Budget,
+) -> Result<Vec<Row>, Error> {
+    let mut rows = Vec::new();
+    for term in
+        dictionary.expand(pattern, budget)?.into_iter().map(|number| dictionary.term(number))
+    {
+        budget.hold(300)?;
+        let count =
+            view.visible.as_ref().map_or(term.count(), |it| it.intersection_len(&term.documents()));
+        rows.extend((count > 0).then(|| Row {
+            key: Arc::clone(&term.text),
+            ..Row::of(vec![Value::Number(count as f64)])
+        }));
+    }
+    Ok(rows)
+}
+
+pub struct TagValues(usize);
+
+impl TagValues {
+    pub fn parse(mut words: Words, definition: &Definition) -> Result<TagValues, Error> {
+        let field = definition
+            .field_named(words.bytes("the field")?)
+            .ok_or_else(|| invalid("No such field"))?;
+        match definition.fields[field].kind {
+            FieldKind::Tag { .. } => Ok(TagValues(field)),
+            _ => Err(invalid("Not a tag field")),
+        }
+    }
+
+    pub fn gather(&self, view: &View, budget: &mut Budget) -> Result<Part, Error> {
+        let ValueIndex::Tags(tags) = &view.contents.fields[self.0].values else {
+            unreachable!("a TAG field")
+        };
+        Ok(Part { total: 0, rows: rows_of(tags, &Pattern::Prefix(Vec::new()), view, budget)? })
+    }
+
+    pub fn finish(&self, part: Part, reply: &mut Reply) {
+        let tags: BTreeSet<_> = part.rows.into_iter().map(|row| row.key).collect();
+        reply.set(tags.len());
+        tags.iter().for_each(|tag| reply.bulk(tag));
+    }
+}
+
+pub struct Spellcheck {
+    /// A fuzzy pattern for each word of the query that no dictionary excludes.
+    patterns: Vec<Pattern>,
+    included: Vec<Arc<BTreeSet<Vec<u8>>>>,
+}
+
+impl Spellcheck {
+    pub fn parse<'a>(
+        mut words: Words<'a>,
+        options: &mut Options<'a>,
+        catalog: &Catalog,
+    ) -> Result<Spellcheck, Error> {
+        let (text, mut distance, mut included, mut excluded) =
+            (words.bytes("the query")?, 1, Vec::new(), Vec::new());
+        while let Some(keyword) = words.keyword() {
+            match keyword.as_str() {
+                "DISTANCE" => {
+                    let given = words.count(&keyword).ok().filter(|it| (1..=4).contains(it));
+                    distance = given.ok_or_else(|| {
+                        invalid(
+                            "bad distance given, distance must be a natural number between 1 to 4",
+                        )
+                    })?;
+                }
+                "TERMS" => {
+                    let (includes, name) = (
+                        words.choice(&keyword, &[("INCLUDE", true), ("EXCLUDE", false)])?,
+                        words.bytes(&keyword)?,
+                    );
+                    let dictionary = catalog
+                        .dictionary(name)
+                        .ok_or_else(|| invalid(format!("Dict does not exist: {}", shown(name))))?;
+                    if includes { &mut included } else { &mut excluded }
+                        .push(Arc::clone(dictionary));
+                }
+                _ => options.parse(&keyword, &mut words)?,
+            }
+        }
+        let root = options.select(text)?.query.root;
+        let is_checked = |it: &&Pattern| matches!(it, Pattern::Exact(word) if !excluded.iter().any(|it| it.contains(word)));
+        let patterns = root
+            .words()
+            .into_iter()
+            .filter(is_checked)
+            .map(|it| Pattern::Fuzzy(it.text().to_vec(), distance));
+        Ok(Spellcheck { patterns: patterns.collect(), included })
+    }
+
+    pub fn gather(&self, view: &View, budget: &mut Budget) -> Result<Part, Error> {
+        let mut terms = BTreeMap::new();
+        for pattern in &self.patterns {
+            let rows = rows_of(&view.contents.words, pattern, view, budget)?.into_iter();
+            terms.extend(
+                rows.filter(|row| row.key.first() != Some(&STEM_PREFIX))
+                    .map(|row| (Arc::clone(&row.key), row)),
+            );
+        }
+        Ok(Part { total: view.all().len(), rows: terms.into_values().collect() })
+    }
+
+    pub fn finish(&self, part: Part, reply: &mut Reply, budget: &mut Budget) -> Result<(), Error> {
+        budget.spend(self.included.iter().map(|it| it.len()).sum(), 100)?;
+        let mut shares: BTreeMap<&[u8], f64> =
+            self.included.iter().flat_map(|it| it.iter()).map(|it| (&it[..], 0.0)).collect();
+        for row in &part.rows {
+            *shares.entry(&row.key).or_default() += row.number_at(0) / part.total.max(1) as f64;
+        }
+        let unknown: Vec<_> = self
+            .patterns
+            .iter()
+            .filter(|it| shares.get(it.text()).is_none_or(|it| *it == 0.0))
+            .collect();
+        let is_resp3 = reply.is_resp3();
+        if is_resp3 {
+            reply.map(1);
+            reply.field("results").map(unknown.len());
+        } else {
+            reply.array(unknown.len());
+        }
+        for pattern in unknown {
+            budget.spend(shares.len(), 300)?;
+            let mut similar: Vec<_> =
+                shares.iter().filter(|(word, _)| pattern.matches(word)).collect();
+            similar.sort_by(|one, other| other.1.total_cmp(one.1));
+            if !is_resp3 {
+                reply.array(3);
+                reply.simple("TERM");
+            }
+            reply.bulk(pattern.text());
+            reply.array_of(similar, |reply, (word, share)| {
+                reply.map(1);
+                if is_resp3 {
+                    reply.bulk(word);
+                }
+                reply.double(*share);
+                if !is_resp3 {
+                    reply.bulk(word);
+                }
+            });
+        }
+        Ok(())
+    }
+}

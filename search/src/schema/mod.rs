@@ -1,0 +1,169 @@
+//! The definition of an index: which keys it covers, and how their fields are indexed.
+
+mod parse;
+pub mod redis_rdb;
+mod vector;
+
+use std::collections::BTreeSet;
+
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::PROXY_KEY_PREFIX;
+pub use vector::{Algorithm, VectorField};
+
+use crate::pipeline::expression::Expression;
+use crate::text::{DEFAULT_STOP_WORDS, Language};
+use crate::words::unsupported;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum KeyType {
+    #[default]
+    Hash,
+    Json,
+}
+
+#[derive(Default)]
+pub struct Definition {
+    pub name: String,
+    /// The arguments of FT.CREATE after the name, followed by the fields of each FT.ALTER.
+    pub(crate) words: Vec<Vec<u8>>,
+    pub key_type: KeyType,
+    pub prefixes: Vec<Box<[u8]>>,
+    pub(crate) filter: Option<KeyFilter>,
+    pub(crate) language: Language,
+    pub(crate) language_field: Option<String>,
+    pub(crate) score: f32,
+    pub(crate) score_field: Option<String>,
+    pub(crate) payload_field: Option<String>,
+    /// `None` for the default ones.
+    pub(crate) stop_words: Option<BTreeSet<Vec<u8>>>,
+    /// Options such as NOFREQS, which save memory in Redis and change nothing here.
+    pub(crate) options: Vec<String>,
+    pub(crate) is_temporary: bool,
+    pub(crate) fields: Vec<Field>,
+}
+
+/// The FILTER option: a key is indexed only if this is true.
+pub(crate) struct KeyFilter {
+    pub text: String,
+    pub expression: Expression,
+    /// The names of the expression's columns.
+    pub properties: Vec<String>,
+}
+
+pub(crate) struct Field {
+    /// The name in the hash, or a JSON path.
+    pub path: String,
+    /// The name in queries.
+    pub name: String,
+    pub kind: FieldKind,
+    /// Its options without a value, such as SORTABLE, in the order of FT.INFO.
+    pub flags: Vec<&'static str>,
+    pub is_indexed: bool,
+    pub indexes_empty: bool,
+    pub indexes_missing: bool,
+    /// Whether it is sorted in lower case.
+    pub is_folded: bool,
+}
+
+pub(crate) enum FieldKind {
+    Text {
+        weight: f64,
+        is_stemmed: bool,
+        is_phonetic: bool,
+    },
+    Tag {
+        separator: Option<u8>,
+        is_case_sensitive: bool,
+    },
+    Numeric,
+    Geo,
+    Vector(VectorField),
+    /// It can be defined by a primary or a file, but not searched.
+    Shape,
+}
+
+impl FieldKind {
+    pub fn name(&self) -> &'static str {
+        match self {
+            FieldKind::Text { .. } => "TEXT",
+            FieldKind::Tag { .. } => "TAG",
+            FieldKind::Numeric => "NUMERIC",
+            FieldKind::Geo => "GEO",
+            FieldKind::Vector(_) => "VECTOR",
+            FieldKind::Shape => "GEOSHAPE",
+        }
+    }
+
+    pub fn is_text(&self) -> bool {
+        matches!(self, FieldKind::Text { .. })
+    }
+
+    pub fn is_stemmed(&self) -> bool {
+        matches!(self, FieldKind::Text { is_stemmed: true, .. })
+    }
+
+    pub fn has_graph(&self) -> bool {
+        matches!(self, FieldKind::Vector(options) if options.graph().is_some())
+    }
+
+    /// Returns how much an occurrence of a word or of a stem adds to its frequency.
+    pub fn frequency(&self, is_stem: bool) -> u32 {
+        match self {
+            FieldKind::Text { weight, .. } => {
+                ((weight * if is_stem { 0.2 } else { 1.0 }) as u32).max(1)
+            }
+            _ => 1,
+        }
+    }
+}
+
+impl Definition {
+    /// Whether both index the same keys in the same way.
+    pub fn is_same(&self, other: &Definition) -> bool {
+        self.name == other.name && self.words == other.words
+    }
+
+    pub fn covers(&self, key: &[u8]) -> bool {
+        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+            && !key.starts_with(PROXY_KEY_PREFIX)
+    }
+
+    pub fn has_graph(&self) -> bool {
+        self.fields.iter().any(|field| field.kind.has_graph())
+    }
+
+    pub(crate) fn field_named(&self, name: &[u8]) -> Option<usize> {
+        self.fields.iter().position(|field| field.name.as_bytes() == name)
+    }
+
+    /// Returns the path of the field called `name`, or else the name itself.
+    pub(crate) fn path_of<'a>(&'a self, name: &'a str) -> &'a str {
+        self.field_named(name.as_bytes()).map_or(name, |number| &self.fields[number].path)
+    }
+
+    pub(crate) fn is_stop_word(&self, word: &[u8]) -> bool {
+        match &self.stop_words {
+            Some(words) => words.contains(word),
+            None => {
+                word.len() <= 5
+                    && DEFAULT_STOP_WORDS.binary_search_by(|it| it.as_bytes().cmp(word)).is_ok()
+            }
+        }
+    }
+
+    /// Fails if the index uses a feature that this server lacks. Clients cannot create such an
+    /// index. A primary or a file can, and then only the queries that need the feature fail.
+    pub fn check_supported(&self) -> Result<(), Error> {
+        if self.is_temporary {
+            return Err(unsupported("TEMPORARY"));
+        }
+        if !self.language.is_supported() {
+            return Err(unsupported(&format!("LANGUAGE {}", self.language.name())));
+        }
+        self.fields.iter().try_for_each(|field| match field.kind {
+            FieldKind::Text { is_phonetic: true, .. } => Err(unsupported("PHONETIC")),
+            FieldKind::Shape => Err(unsupported("GEOSHAPE")),
+            _ => Ok(()),
+        })
+    }
+}

@@ -1,0 +1,248 @@
+//! Answers a request from several shards: the rules for what each returns, and for when their
+//! replies cover all keys exactly once.
+//!
+//! A shard answers for its **stable** slots, and says which those are. The replies are complete if
+//! those slots add up to all, without an overlap. An atomic migration therefore only causes a retry.
+//!
+//! A slot whose keys migrate one by one is **open**. The coordinator then asks all shards twice, and
+//! they list all their matches in such slots. A key that the source has lost by the first round is
+//! on the target in the second. One that is listed more than once is counted once.
+
+mod wire;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use ringfort_resp::error::Error;
+use ringfort_resp::slot::SLOTS;
+use ringfort_resp::{Protocol, Reply, Value as Resp};
+pub use roaring::RoaringBitmap as Slots;
+
+use crate::budget::Budget;
+use crate::catalog::Stamp;
+use crate::contents::Contents;
+use crate::matching::View;
+use crate::request::describe::IndexState;
+use crate::request::{Answer, Defaults, Extent, Request};
+use crate::value::Part;
+use crate::words::{Words, bad_value};
+
+/// The reply of a shard whose catalog is not the coordinator's.
+pub const OTHER_CATALOG: Error = Error::new("TRYAGAIN the shards' indexes are being updated");
+
+const INVALID_REPLY: Error = Error::new("ERR a shard has sent an invalid reply to a query");
+
+pub fn all_slots() -> Slots {
+    let mut slots = Slots::new();
+    slots.insert_range(0..SLOTS as u32);
+    slots
+}
+
+/// What a coordinator sends before a client's command.
+#[derive(Clone)]
+pub struct Header {
+    pub stamp: Stamp,
+    pub defaults: Defaults,
+    pub open: Slots,
+}
+
+/// The slots that a shard has keys of.
+#[derive(Clone, Default, PartialEq)]
+pub struct Holdings {
+    /// It has all their keys.
+    pub whole: Slots,
+    /// Their keys are migrating, one by one, to another shard or from one.
+    pub leaving: Slots,
+    pub arriving: Slots,
+    /// The addresses of the shards that its keys are migrating to.
+    pub targets: Vec<String>,
+}
+
+impl Header {
+    pub fn words(&self) -> [String; 5] {
+        let (Stamp { version, digest }, Defaults { dialect, timeout_ms }) =
+            (self.stamp, self.defaults);
+        [
+            version.to_string(),
+            digest.to_string(),
+            dialect.to_string(),
+            timeout_ms.to_string(),
+            wire::slots_text(&self.open),
+        ]
+    }
+
+    pub fn parse(words: &mut Words) -> Result<Header, Error> {
+        const NAME: &str = "the header";
+        let mut number = || words.text(NAME)?.parse::<u64>().map_err(|_| bad_value(NAME));
+        let stamp = Stamp { version: number()?, digest: number()? };
+        let defaults = Defaults { dialect: number()? as usize, timeout_ms: number()? };
+        let open = wire::parse_slots(words.bytes(NAME)?).ok_or_else(|| bad_value(NAME))?;
+        Ok(Header { stamp, defaults, open })
+    }
+}
+
+/// Writes a shard's reply: its holdings, the parts of its stable slots, and those of the open ones.
+fn write_reply(holdings: &Holdings, stable: &[Part], open: &[Part]) -> Vec<u8> {
+    let mut out = Vec::new();
+    let reply = &mut Reply::new(&mut out, Protocol::Resp2);
+    reply.array(6);
+    [&holdings.whole, &holdings.leaving, &holdings.arriving]
+        .into_iter()
+        .for_each(|it| reply.text(&wire::slots_text(it)));
+    reply.array_of(&holdings.targets, |reply, address| reply.text(address));
+    wire::write_parts(reply, stable);
+    wire::write_parts(reply, open);
+    out
+}
+
+/// Returns a shard's reply to a request.
+pub fn answer(
+    request: &Request,
+    contents: &Arc<Contents>,
+    now: i64,
+    holdings: &Holdings,
+    open: &Slots,
+    budget: &mut Budget,
+) -> Result<Vec<u8>, Error> {
+    let stable = View::new(contents, now, &(all_slots() - (&holdings.whole - open)), budget)?;
+    let (stable, mut listed) = (request.gather(&stable, Extent::Best, budget)?, Vec::new());
+    let held = (&holdings.whole | &holdings.leaving | &holdings.arriving) & open;
+    if !held.is_empty() {
+        listed =
+            request.gather(&View::of_slots(contents, now, &held, budget)?, Extent::All, budget)?;
+    }
+    Ok(write_reply(holdings, &stable, &listed))
+}
+
+/// Returns a shard's reply to FT.INFO.
+pub fn answer_info(state: IndexState, holdings: &Holdings) -> Vec<u8> {
+    write_reply(holdings, &[Part { total: 0, rows: vec![state.into_row()] }], &[])
+}
+
+pub struct ShardReply {
+    pub holdings: Holdings,
+    stable: Vec<Resp>,
+    open: Vec<Resp>,
+}
+
+/// What the holdings of one round say about its replies.
+#[derive(Debug, PartialEq)]
+pub enum Coverage {
+    Complete,
+    /// The request must be repeated with these slots open too.
+    Opened(Slots),
+    /// A slot is missing or repeated: it has changed its owner, or a shard has not answered.
+    Incomplete,
+}
+
+impl ShardReply {
+    pub fn parse(reply: Resp) -> Result<ShardReply, Error> {
+        let Resp::Array(members) = reply else { return Err(INVALID_REPLY) };
+        let Ok([whole, leaving, arriving, targets, Resp::Array(stable), Resp::Array(open)]) =
+            <[Resp; 6]>::try_from(members)
+        else {
+            return Err(INVALID_REPLY);
+        };
+        let slots = |text: Resp| text.bytes().and_then(wire::parse_slots).ok_or(INVALID_REPLY);
+        let targets = targets
+            .members()
+            .iter()
+            .filter_map(|it| String::from_utf8(it.bytes()?.to_vec()).ok())
+            .collect();
+        Ok(ShardReply {
+            holdings: Holdings {
+                whole: slots(whole)?,
+                leaving: slots(leaving)?,
+                arriving: slots(arriving)?,
+                targets,
+            },
+            stable,
+            open,
+        })
+    }
+}
+
+/// Checks the replies of a cluster's shards to one round of a request with these `open` slots.
+pub fn coverage(replies: &[ShardReply], open: &Slots) -> Coverage {
+    let union = |of: fn(&Holdings) -> &Slots| {
+        replies.iter().fold(Slots::new(), |all, it| all | of(&it.holdings))
+    };
+    let (whole, leaving, arriving) =
+        (union(|it| &it.whole), union(|it| &it.leaving), union(|it| &it.arriving));
+    if !leaving.is_subset(open) {
+        return Coverage::Opened(leaving | open);
+    }
+    let claims: u64 = replies.iter().map(|it| it.holdings.whole.difference_len(open)).sum();
+    let covered = &whole | (leaving & arriving);
+    match covered == all_slots() && claims == whole.difference_len(open) {
+        true => Coverage::Complete,
+        false => Coverage::Incomplete,
+    }
+}
+
+/// Builds the client's reply from the `last` round, and from the open slots of the `earlier` one.
+pub fn merge(
+    request: &Request,
+    last: &[ShardReply],
+    earlier: &[ShardReply],
+    protocol: Protocol,
+    budget: &mut Budget,
+) -> Result<Answer, Error> {
+    let (mut parts, mut listed) = (Vec::<Part>::new(), HashSet::new());
+    let open = last.iter().chain(earlier).map(|reply| (&reply.open, true));
+    for (encoded, is_open) in last.iter().map(|reply| (&reply.stable, false)).chain(open) {
+        parts.resize_with(parts.len().max(encoded.len()), Part::default);
+        for (number, (part, encoded)) in parts.iter_mut().zip(encoded).enumerate() {
+            let (total, rows) = wire::read_part(encoded).ok_or(INVALID_REPLY)?;
+            part.total += if is_open && request.counts_rows() { 0 } else { total };
+            for row in rows {
+                let row = wire::read_row(row).ok_or(INVALID_REPLY)?;
+                budget.hold(row.memory_bytes())?;
+                if !is_open || listed.insert((number, Arc::clone(&row.key))) {
+                    part.total += u64::from(is_open && request.counts_rows());
+                    part.rows.push(row);
+                }
+            }
+        }
+    }
+    request.finish(parts, Extent::Best, protocol, budget)
+}
+
+/// Adds up the shards' replies to FT.INFO.
+pub fn merge_info(replies: &[ShardReply]) -> Result<IndexState, Error> {
+    replies.iter().try_fold(IndexState::default(), |mut state, reply| {
+        let rows = reply.stable.first().and_then(wire::read_part).map(|it| it.1);
+        state.add(&rows.and_then(<[_]>::first).and_then(wire::read_row).ok_or(INVALID_REPLY)?);
+        Ok(state)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replies_are_complete_only_if_each_slot_is_covered_once() {
+        let slots = |text: &str| wire::parse_slots(text.as_bytes()).unwrap();
+        let check = |shards: &[[&str; 3]], open: &str| {
+            let replies = shards.iter().map(|shard| {
+                let [whole, leaving, arriving] = shard.map(slots);
+                ShardReply {
+                    holdings: Holdings { whole, leaving, arriving, targets: Vec::new() },
+                    stable: Vec::new(),
+                    open: Vec::new(),
+                }
+            });
+            coverage(&replies.collect::<Vec<_>>(), &slots(open))
+        };
+        let (source, target) = (["1-9", "0-0", ""], ["10-16383", "", "0-0"]);
+        assert_eq!(check(&[["0-9", "", ""], target], ""), Coverage::Complete);
+        assert_eq!(check(&[["0-8", "", ""], target], ""), Coverage::Incomplete);
+        assert_eq!(check(&[["0-10", "", ""], target], ""), Coverage::Incomplete);
+        assert_eq!(check(&[source, target], ""), Coverage::Opened(slots("0-0")));
+        assert_eq!(check(&[source, target], "0-0"), Coverage::Complete);
+        assert_eq!(check(&[source, ["0-0,10-16383", "", ""]], "0-0"), Coverage::Complete);
+        // The target of the migration has not answered.
+        assert_eq!(check(&[source, ["10-16383", "", ""]], "0-0"), Coverage::Incomplete);
+    }
+}

@@ -1,0 +1,150 @@
+//! A key's value as an index holds it: a hash or a JSON document, as it was at one time.
+
+use std::sync::Arc;
+
+use ringfort_collections::Hash;
+use ringfort_collections::cow::SharedSlice;
+use ringfort_json::read::{self, Kind, Node, SharedDocument};
+use ringfort_store::values::hash::HashView;
+use ringfort_store::{EntryRef, Hasher, Packing, Value as Stored};
+
+use crate::schema::KeyType;
+use crate::value::Value;
+
+#[derive(Clone)]
+pub struct Source {
+    content: Content,
+    /// In Unix milliseconds, or `i64::MAX` without a TTL.
+    expire_at: i64,
+}
+
+#[derive(Clone)]
+enum Content {
+    /// A copy, because a listpack is part of its entry. The others share their memory with the key.
+    Listpack(Arc<[u8]>),
+    Hash(Hash),
+    Json(SharedDocument),
+}
+
+/// Reads the fields of a [`Source`], except those that have expired by `now`.
+#[derive(Clone, Copy)]
+pub(crate) struct Reader<'a> {
+    pub source: &'a Source,
+    pub hasher: &'a Hasher,
+    pub now: i64,
+}
+
+/// How the values of a JSON document are returned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum JsonStyle {
+    /// The first match of a path. A number becomes text, with all its digits.
+    Text,
+    /// The first match, with numbers that can be computed with.
+    Typed,
+    /// All matches as a JSON array, as in dialect 3.
+    Array,
+}
+
+impl Source {
+    /// Returns `None` unless the entry has this type.
+    pub fn of(entry: EntryRef, key_type: KeyType) -> Option<Source> {
+        let content = match (key_type, entry.value()) {
+            (KeyType::Hash, Stored::Packed(Packing::Hash, bytes)) => {
+                Content::Listpack(bytes.into())
+            }
+            (KeyType::Hash, Stored::Hash(hash)) => Content::Hash(hash.clone()),
+            (KeyType::Hash, _) => return None,
+            (KeyType::Json, value) => Content::Json(SharedDocument::of(value)?),
+        };
+        Some(Source { content, expire_at: entry.expire_at().unwrap_or(i64::MAX) })
+    }
+
+    /// Returns the size of the value, and the part of it that is not shared with the key.
+    pub(crate) fn bytes(&self) -> (usize, usize) {
+        match &self.content {
+            Content::Listpack(bytes) => (bytes.len(), bytes.len()),
+            Content::Hash(hash) => (hash.memory_bytes(), 0),
+            Content::Json(document) => (document.root().memory_bytes(), 0),
+        }
+    }
+
+    pub(crate) fn has_expired(&self, now: i64) -> bool {
+        now > self.expire_at
+    }
+
+    /// Returns the time after which the key or one of its fields has expired, if there is one.
+    pub(crate) fn deadline(&self) -> Option<i64> {
+        let of_fields = match &self.content {
+            Content::Hash(hash) => hash.next_expiry(),
+            _ => None,
+        };
+        Some(self.expire_at.min(of_fields.unwrap_or(i64::MAX))).filter(|at| *at < i64::MAX)
+    }
+}
+
+impl<'a> Reader<'a> {
+    fn hash(self) -> Option<HashView<'a>> {
+        let value = match &self.source.content {
+            Content::Listpack(bytes) => Stored::Packed(Packing::Hash, bytes),
+            Content::Hash(hash) => Stored::Hash(hash),
+            Content::Json(_) => return None,
+        };
+        HashView::new(value, self.now)
+    }
+
+    /// Whether it is a hash whose fields have all expired.
+    pub fn is_empty(self) -> bool {
+        self.hash().is_some_and(|hash| hash.is_empty())
+    }
+
+    /// Returns the matches of `path` in a JSON document, or `None` for a hash.
+    pub fn matches(self, path: &str) -> Option<Vec<Node<'a>>> {
+        let Content::Json(document) = &self.source.content else { return None };
+        Some(document.select(path).unwrap_or_default())
+    }
+
+    /// Calls `read` with the value of a hash's field, if it has one.
+    pub fn field<T>(self, name: &str, read: impl FnOnce(&[u8]) -> T) -> Option<T> {
+        Some(self.hash()?.get(self.hasher, name.as_bytes())?.value.with_bytes(read))
+    }
+
+    /// Returns the value of a hash's field, without a copy if it is long.
+    pub fn shared_field(self, name: &str) -> Option<SharedSlice> {
+        let Content::Hash(hash) = &self.source.content else {
+            return self.field(name, SharedSlice::copy_of);
+        };
+        self.field(name, |_| hash.share(self.hasher.hash(name.as_bytes()), name.as_bytes()))?
+    }
+
+    /// Returns the value of a hash's field or at a JSON path.
+    pub fn value(self, path: &str, style: JsonStyle) -> Value {
+        let Some(matches) = self.matches(path) else {
+            return self.field(path, |bytes| Value::text(bytes)).unwrap_or_default();
+        };
+        let Some(first) = matches.first() else { return Value::Missing };
+        match first.kind() {
+            _ if style == JsonStyle::Array => {
+                let texts: Vec<_> = matches.into_iter().map(read::text).collect();
+                Value::text([&b"["[..], &texts.join(&b','), b"]"].concat())
+            }
+            Kind::Null => Value::Null,
+            Kind::Boolean(is_true) => Value::boolean(is_true),
+            Kind::Number(number) if style == JsonStyle::Typed => Value::Number(number.to_float()),
+            Kind::String(bytes) => Value::text(bytes),
+            _ => Value::text(read::text(*first)),
+        }
+    }
+
+    /// Returns all fields of a hash, or a JSON document as the field `$`.
+    pub fn all(self, style: JsonStyle) -> Vec<(Arc<[u8]>, Value)> {
+        let Some(hash) = self.hash() else {
+            return vec![(b"$"[..].into(), self.value("$", style))];
+        };
+        let mut fields = Vec::new();
+        hash.for_each(|name, field| {
+            let value = field.value.with_bytes(|bytes| Value::text(bytes));
+            fields.push((name.with_bytes(|bytes| bytes.into()), value));
+        });
+        fields
+    }
+}

@@ -1,0 +1,59 @@
+//! HIGHLIGHT and SUMMARIZE: marks the matching words of a text, and cuts it down to them.
+
+use std::ops::Range;
+
+use super::words;
+
+/// The texts before and after each match.
+pub type Tags = [Vec<u8>; 2];
+
+pub struct Summary {
+    pub fragments: usize,
+    /// The number of words in a fragment.
+    pub len: usize,
+    pub separator: Vec<u8>,
+}
+
+/// Applies the options to `text`. `is_match` is called with each word as it is written there.
+pub fn apply(
+    text: &[u8],
+    tags: Option<&Tags>,
+    summary: Option<&Summary>,
+    is_match: impl Fn(&[u8]) -> bool,
+) -> Vec<u8> {
+    let words: Vec<_> = words(text).map(|range| (is_match(&text[range.clone()]), range)).collect();
+    let mut out = Vec::new();
+    let Some(summary) = summary else {
+        write(&mut out, text, 0..text.len(), &words, tags);
+        return out;
+    };
+    let (len, mut rest) = (summary.len.max(1), &words[..]);
+    let has_match = words.iter().any(|word| word.0);
+    for _ in 0..if has_match { summary.fragments } else { 1 } {
+        let Some(first) = rest.iter().position(|word| word.0 || !has_match) else { break };
+        let start = first.saturating_sub(len / 2);
+        let fragment = &rest[start..rest.len().min(start.saturating_add(len))];
+        let range = fragment[0].1.start..fragment[fragment.len() - 1].1.end;
+        write(&mut out, text, range, fragment, tags);
+        out.extend_from_slice(if has_match { &summary.separator } else { b"" });
+        rest = &rest[start + fragment.len()..];
+    }
+    out
+}
+
+/// Writes `range` of the text, which contains `words`.
+fn write(
+    out: &mut Vec<u8>,
+    text: &[u8],
+    mut range: Range<usize>,
+    words: &[(bool, Range<usize>)],
+    tags: Option<&Tags>,
+) {
+    if let Some([open, close]) = tags {
+        for (_, word) in words.iter().filter(|word| word.0) {
+            out.extend([&text[range.start..word.start], open, &text[word.clone()], close].concat());
+            range.start = word.end;
+        }
+    }
+    out.extend_from_slice(&text[range]);
+}

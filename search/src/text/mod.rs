@@ -1,0 +1,104 @@
+//! Splits texts into words and tags, in the same way for documents and queries.
+
+mod language;
+pub mod markup;
+pub mod pattern;
+
+use std::ops::Range;
+
+use ringfort_collections::geo::Position;
+use ringfort_resp::text::number::parse_double;
+
+pub use language::Language;
+
+/// A stem is indexed as a word with this prefix, which no other word has unless it is escaped.
+pub const STEM_PREFIX: u8 = b'+';
+
+/// Shorter words of a document are not stemmed.
+pub const STEMMED_BYTES_MIN: usize = 4;
+
+const TAG_BYTES_MAX: usize = 4096;
+
+pub const DEFAULT_STOP_WORDS: [&str; 33] = [
+    "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it",
+    "no", "not", "of", "on", "or", "such", "that", "the", "their", "then", "there", "these",
+    "they", "this", "to", "was", "will", "with",
+];
+
+pub fn is_word_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
+}
+
+/// Returns the length of the word at the start of `text`. A backslash makes any byte part of it.
+pub fn word_len(text: &[u8]) -> usize {
+    let mut len = 0;
+    loop {
+        len += match text[len..] {
+            [b'\\', _, ..] => 2,
+            [byte, ..] if is_word_byte(byte) => 1,
+            _ => return len,
+        };
+    }
+}
+
+/// Iterates over the ranges of the words in `text`.
+pub fn words(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
+    let mut end = 0;
+    std::iter::from_fn(move || {
+        let start =
+            (end..text.len()).find(|at| word_len(&text[*at..text.len().min(at + 2)]) > 0)?;
+        end = start + word_len(&text[start..]);
+        Some(start..end)
+    })
+}
+
+pub fn unescaped(text: &[u8]) -> Vec<u8> {
+    let (mut bytes, mut out) = (text.iter().copied(), Vec::with_capacity(text.len()));
+    while let Some(byte) = bytes.next() {
+        out.push(if byte == b'\\' { bytes.next().unwrap_or(byte) } else { byte });
+    }
+    out
+}
+
+pub fn lower_case(mut text: Vec<u8>) -> Vec<u8> {
+    match str::from_utf8(&text) {
+        Ok(unicode) if !text.is_ascii() => {
+            unicode.chars().flat_map(char::to_lowercase).collect::<String>().into_bytes()
+        }
+        _ => {
+            text.make_ascii_lowercase();
+            text
+        }
+    }
+}
+
+/// Returns a word in the form in which it is indexed.
+pub fn normalized(word: &[u8]) -> Vec<u8> {
+    lower_case(unescaped(word))
+}
+
+/// Returns a tag in the form in which it is indexed.
+pub fn normalized_tag(tag: &[u8], is_case_sensitive: bool) -> Vec<u8> {
+    let tag = tag[..tag.len().min(TAG_BYTES_MAX)].to_vec();
+    if is_case_sensitive { tag } else { lower_case(tag) }
+}
+
+/// Parses a longitude and a latitude, with a comma or a space between them.
+pub fn parse_position(text: &[u8]) -> Option<Position> {
+    let mut parts =
+        text.splitn(2, |byte| b", ".contains(byte)).map(|it| parse_double(it.trim_ascii()));
+    let (longitude, latitude) = (parts.next()??, parts.next()??);
+    Some(Position { longitude, latitude }).filter(Position::is_valid)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn punctuation_splits_words_unless_it_is_escaped() {
+        let text = "Grüße, a\\-b\nx_1 (ÄÖ).\\".as_bytes();
+        let found: Vec<_> = words(text).map(|range| normalized(&text[range])).collect();
+        assert_eq!(found, ["grüße", "a-b", "x_1", "äö"].map(str::as_bytes));
+    }
+}

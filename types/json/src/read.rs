@@ -1,0 +1,41 @@
+//! Read access to documents for other crates, such as the indexes.
+
+use ringfort_core::command::cost;
+use ringfort_resp::error::Error;
+use ringfort_store::Value as StoredValue;
+
+use crate::document::Document;
+use crate::path::{Path, Search};
+use crate::print;
+use crate::value::Value;
+pub use crate::value::{Kind, Node};
+
+/// A document as it was at one time. It shares its memory with the key.
+#[derive(Clone)]
+pub struct SharedDocument(Value);
+
+impl SharedDocument {
+    /// Returns `None` unless the value is a document.
+    pub fn of(value: StoredValue) -> Option<SharedDocument> {
+        let StoredValue::Extension(value) = value else { return None };
+        Some(SharedDocument(value.downcast_ref::<Document>()?.root.clone()))
+    }
+
+    pub fn root(&self) -> Node<'_> {
+        self.0.node()
+    }
+
+    pub fn select(&self, path: &str) -> Result<Vec<Node<'_>>, Error> {
+        let query = Path::new(path).parse()?;
+        cost::unlimited(|| query.nodes(&mut Search::new(true), self.root()))
+    }
+}
+
+pub fn check_path(path: &str) -> Result<(), Error> {
+    Path::new(path).parse().map(drop)
+}
+
+/// Returns a value as JSON.
+pub fn text(node: Node) -> Vec<u8> {
+    print::text(node)
+}
