@@ -7,7 +7,7 @@
 use ringfort_collections::cow::{CopyOnWrite, SharedSlice};
 use ringfort_collections::pool::Pool;
 
-use crate::kernels::prefetch;
+use crate::kernels::{ROWS_MAX, prefetch};
 use crate::space::{Distance, Measure, Operand, Space};
 
 /// Identifies a vector in its index until it is removed. Then the number is reused.
@@ -15,8 +15,8 @@ pub type NodeId = u32;
 
 const POOL_NODES: u32 = 1 << 14;
 
-/// How many bytes of the following vectors load while one distance is computed.
-const PREFETCH_BYTES: usize = 3072;
+/// How much of each vector is prefetched. The CPU continues from there by itself.
+const PREFETCH_BYTES: usize = 64;
 
 /// A vector and the number of its document.
 #[derive(Clone)]
@@ -63,7 +63,7 @@ impl Nodes {
             pools.push(Default::default());
         }
         let pool = pools.last_mut().expect("the last pool has room").to_mut();
-        self.pool_bytes -= pool.memory_bytes().min(self.pool_bytes);
+        self.pool_bytes -= pool.memory_bytes();
         pool.push(None);
         self.pool_bytes += pool.memory_bytes();
         self.slots += 1;
@@ -100,8 +100,6 @@ impl Nodes {
     }
 
     /// Calls `each` with the distance from `query` to each of `nodes`.
-    ///
-    /// Loading a vector takes longer than computing its distance, so the loads overlap.
     #[inline]
     pub fn measure_all<'a>(
         &self,
@@ -109,14 +107,20 @@ impl Nodes {
         nodes: &[(NodeId, &'a Node)],
         mut each: impl FnMut(NodeId, &'a Node, Distance),
     ) {
-        let bytes = query.bytes.len().clamp(1, PREFETCH_BYTES);
-        let load =
-            |(_, node): &(NodeId, &Node)| prefetch(&node.vector[..bytes.min(node.vector.len())]);
+        let head = query.bytes.len().min(PREFETCH_BYTES);
+        let load = |(_, node): &(NodeId, &Node)| prefetch(&node.vector[..head]);
         let mut ahead = nodes.iter();
-        ahead.by_ref().take((PREFETCH_BYTES / bytes).min(16)).for_each(load);
-        for &(id, node) in nodes {
-            ahead.next().map(load);
-            each(id, node, self.measure.distance(query, node.operand()));
+        ahead.by_ref().take(ROWS_MAX).for_each(load);
+        // Groups of equal size leave no row to be loaded alone.
+        let group_len = nodes.len().div_ceil(nodes.len().div_ceil(ROWS_MAX).max(1));
+        for group in nodes.chunks(group_len.max(1)) {
+            ahead.by_ref().take(group_len).for_each(load);
+            let mut rows = [&[][..]; ROWS_MAX];
+            rows.iter_mut().zip(group).for_each(|(row, (_, node))| *row = &node.vector);
+            let sums = self.measure.sums(query.bytes, &rows[..group.len()]);
+            for (&(id, node), sum) in group.iter().zip(sums) {
+                each(id, node, self.measure.distance_from_sum(query, node.operand(), sum));
+            }
         }
     }
 }

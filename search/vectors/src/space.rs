@@ -4,7 +4,7 @@
 //! multiplies by stored inverse norms instead.
 
 use crate::ElementType;
-use crate::kernels::{self, Kernel};
+use crate::kernels::{self, Kernel, Sums};
 
 const PROBE_ALIGNMENT: usize = 64;
 
@@ -87,21 +87,34 @@ impl Measure {
 
     pub fn operand<'a>(&self, bytes: &'a [u8]) -> Operand<'a> {
         let is_cosine = self.space.metric == Metric::Cosine;
-        let norm = if is_cosine { (self.kernel)(bytes, bytes).sqrt() } else { 1.0 };
+        let norm = if is_cosine { self.norm(bytes) } else { 1.0 };
         Operand { bytes, inverse_norm: norm.recip() as f32 }
+    }
+
+    fn norm(&self, bytes: &[u8]) -> f64 {
+        self.sums(bytes, &[bytes])[0].sqrt()
     }
 
     #[inline]
     pub fn distance(&self, a: Operand, b: Operand) -> Distance {
-        let sum = (self.kernel)(a.bytes, b.bytes);
+        self.distance_from_sum(a, b, self.sums(a.bytes, &[b.bytes])[0])
+    }
+
+    /// Runs the kernel on up to [`kernels::ROWS_MAX`] rows.
+    #[inline]
+    pub fn sums(&self, query: &[u8], rows: &[&[u8]]) -> Sums {
+        (self.kernel)(query, rows)
+    }
+
+    #[inline]
+    pub fn distance_from_sum(&self, a: Operand, b: Operand, sum: f64) -> Distance {
         Distance::new(match (self.space.metric, self.space.element) {
             (Metric::L2, _) => sum,
             (Metric::InnerProduct, ElementType::Float64) => 1.0 - sum,
             (Metric::InnerProduct, _) => (1.0 - sum as f32).into(),
             // The stored norms are too imprecise for this type.
             (Metric::Cosine, ElementType::Float64) => {
-                let norm = |vector: Operand| (self.kernel)(vector.bytes, vector.bytes).sqrt();
-                1.0 - sum / (norm(a) * norm(b))
+                1.0 - sum / (self.norm(a.bytes) * self.norm(b.bytes))
             }
             (Metric::Cosine, _) => {
                 let scale = f64::from(a.inverse_norm) * f64::from(b.inverse_norm);

@@ -15,8 +15,6 @@ use crate::space::{Distance, Operand};
 
 /// The most postponed detours that a search takes for each unit of its width.
 const DETOURS_PER_ENTRY: usize = 64;
-/// A step expands further nodes until it has this many neighbours, so that their loads overlap.
-const STEP_NODES_MIN: usize = 1;
 
 /// The reason why a search ended early.
 #[derive(Debug)]
@@ -111,7 +109,7 @@ impl<'a> Walk<'a> {
                 return Err(Stop::TooWide);
             }
 
-            while self.reached.len() < STEP_NODES_MIN
+            while self.reached.is_empty()
                 && let Some(id) = beam.expand_next()
             {
                 self.expand(id, layer);

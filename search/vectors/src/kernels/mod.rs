@@ -1,19 +1,28 @@
 //! The sums behind all distances, in the widest instructions that the CPU has.
 //!
-//! A kernel takes two vectors as unaligned little-endian bytes, and is safe for any input. It
-//! returns the dot product, or with `L2` the squared Euclidean distance. Swapping the operands does
-//! not change the result. `f32` has explicit SIMD code; the other types use `portable`, which the
-//! compiler vectorizes.
+//! A kernel takes a query and a few rows, all as unaligned little-endian bytes. For each row it
+//! returns the dot product, or with `L2` the squared Euclidean distance. A result depends neither on
+//! the other rows nor on which operand is the query. `f32` has explicit SIMD code; the other types
+//! use `portable`, which the compiler vectorizes.
 
 #[cfg(target_arch = "aarch64")]
 mod neon;
 mod portable;
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+mod rows;
 #[cfg(target_arch = "x86_64")]
 mod x86;
 
 use crate::ElementType;
 
-pub type Kernel = fn(&[u8], &[u8]) -> f64;
+/// The most rows in one call. Their sums just fit in AVX2's registers.
+pub const ROWS_MAX: usize = 6;
+
+/// One result for each row, then zeros.
+pub type Sums = [f64; ROWS_MAX];
+
+/// Takes up to [`ROWS_MAX`] rows of the query's length. It may panic on others.
+pub type Kernel = fn(query: &[u8], rows: &[&[u8]]) -> Sums;
 
 const LINE_BYTES: usize = 64;
 

@@ -3,7 +3,7 @@
 
 use std::ops::{Add, Mul, Sub};
 
-use super::Kernel;
+use super::{Kernel, Sums};
 use crate::ElementType;
 use crate::element::{widen_bfloat16, widen_float16};
 
@@ -12,17 +12,26 @@ const LANES: usize = 16;
 
 pub fn kernel<const L2: bool>(element: ElementType) -> Kernel {
     match element {
-        ElementType::Float32 => |a, b| sum::<L2>(ElementType::Float32, a, b),
-        ElementType::Float64 => |a, b| sum::<L2>(ElementType::Float64, a, b),
-        ElementType::BFloat16 => |a, b| sum::<L2>(ElementType::BFloat16, a, b),
-        ElementType::Float16 => |a, b| sum::<L2>(ElementType::Float16, a, b),
-        ElementType::Int8 => |a, b| sum::<L2>(ElementType::Int8, a, b),
-        ElementType::Uint8 => |a, b| sum::<L2>(ElementType::Uint8, a, b),
+        ElementType::Float32 => |query, rows| sums::<L2>(ElementType::Float32, query, rows),
+        ElementType::Float64 => |query, rows| sums::<L2>(ElementType::Float64, query, rows),
+        ElementType::BFloat16 => |query, rows| sums::<L2>(ElementType::BFloat16, query, rows),
+        ElementType::Float16 => |query, rows| sums::<L2>(ElementType::Float16, query, rows),
+        ElementType::Int8 => |query, rows| sums::<L2>(ElementType::Int8, query, rows),
+        ElementType::Uint8 => |query, rows| sums::<L2>(ElementType::Uint8, query, rows),
     }
 }
 
 #[inline(always)]
-pub fn sum<const L2: bool>(element: ElementType, a: &[u8], b: &[u8]) -> f64 {
+pub fn sums<const L2: bool>(element: ElementType, query: &[u8], rows: &[&[u8]]) -> Sums {
+    let mut sums = Sums::default();
+    for (result, row) in sums.iter_mut().zip(rows) {
+        *result = sum::<L2>(element, query, row);
+    }
+    sums
+}
+
+#[inline(always)]
+fn sum<const L2: bool>(element: ElementType, a: &[u8], b: &[u8]) -> f64 {
     match element {
         ElementType::Float32 => floats::<L2, 4, f32>(a, b, f32::from_le_bytes).into(),
         ElementType::Float64 => floats::<L2, 8, f64>(a, b, f64::from_le_bytes),
@@ -33,34 +42,10 @@ pub fn sum<const L2: bool>(element: ElementType, a: &[u8], b: &[u8]) -> f64 {
     }
 }
 
-/// The loop of the `f32` SIMD kernels, whose registers have `BYTES` bytes. Returns four sums, which
-/// hide the latency of `add`, and the sum of the elements after the last full register.
-#[inline(always)]
-pub fn four_sums<const L2: bool, const BYTES: usize, Register: Copy>(
-    a: &[u8],
-    b: &[u8],
-    zero: Register,
-    add: impl Fn(Register, &[u8; BYTES], &[u8; BYTES]) -> Register,
-) -> ([Register; 4], f32) {
-    let ((a, a_tail), (b, b_tail)) = (a.as_chunks::<BYTES>(), b.as_chunks::<BYTES>());
-    let ((a_blocks, a_rest), (b_blocks, b_rest)) = (a.as_chunks::<4>(), b.as_chunks::<4>());
-    let mut sums = [zero; 4];
-    for (a, b) in a_blocks.iter().zip(b_blocks) {
-        for lane in 0..4 {
-            sums[lane] = add(sums[lane], &a[lane], &b[lane]);
-        }
-    }
-    for (a, b) in a_rest.iter().zip(b_rest) {
-        sums[0] = add(sums[0], a, b);
-    }
-    let mut tail = 0.0;
-    for (a, b) in a_tail.as_chunks().0.iter().zip(b_tail.as_chunks().0) {
-        tail += term::<L2, f32>(f32::from_le_bytes(*a), f32::from_le_bytes(*b));
-    }
-    (sums, tail)
+pub trait Number:
+    Copy + Default + Add<Output = Self> + Sub<Output = Self> + Mul<Output = Self>
+{
 }
-
-trait Number: Copy + Default + Add<Output = Self> + Sub<Output = Self> + Mul<Output = Self> {}
 impl Number for f32 {}
 impl Number for f64 {}
 impl Number for i32 {}
@@ -99,6 +84,6 @@ fn integers<const L2: bool>(a: &[u8], b: &[u8], decode: impl Fn(u8) -> i32) -> f
 }
 
 #[inline(always)]
-fn term<const L2: bool, T: Number>(a: T, b: T) -> T {
+pub fn term<const L2: bool, T: Number>(a: T, b: T) -> T {
     if L2 { (a - b) * (a - b) } else { a * b }
 }

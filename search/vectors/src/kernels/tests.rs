@@ -32,11 +32,13 @@ fn check<const L2: bool>(element: ElementType, pairs: &[(f64, f64)], offset: usi
     let tolerance = precision * terms.clone().map(f64::abs).sum::<f64>();
     let expected: f64 = terms.sum();
     for kernel in supported::<L2>(element) {
-        let sum = kernel(a, &b);
+        let sum = kernel(a, &[&b])[0];
         assert!((sum - expected).abs() <= tolerance, "{element:?}: {sum}, not {expected}");
-        assert_eq!(sum, kernel(&b, a));
-        // Unequal lengths have no meaning, but must be safe.
-        kernel(a, &b[b.len() / 3..]);
+        let rows = [a, &b, a, a, &b, &b];
+        let alone = rows.map(|row| kernel(row, &[a])[0]);
+        for len in 0..=ROWS_MAX {
+            assert_eq!(kernel(a, &rows[..len])[..len], alone[..len]);
+        }
     }
 }
 

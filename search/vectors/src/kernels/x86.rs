@@ -2,7 +2,8 @@
 
 use std::arch::x86_64::*;
 
-use super::{Kernel, portable};
+use super::rows::{self, Simd};
+use super::{Kernel, Sums, portable};
 use crate::ElementType;
 
 /// Returns the AVX2 kernel, if the CPU can run it.
@@ -10,7 +11,7 @@ pub fn avx2<const L2: bool>(element: ElementType) -> Option<Kernel> {
     macro_rules! kernel {
         ($function:ident($($element:ident)?)) => {
             // SAFETY: the closure is returned only if the CPU has the function's two features.
-            |a, b| unsafe { $function::<L2>($(ElementType::$element,)? a, b) }
+            |query, rows| unsafe { $function::<L2>($(ElementType::$element,)? query, rows) }
         };
     }
     let kernel: Kernel = match element {
@@ -27,17 +28,17 @@ pub fn avx2<const L2: bool>(element: ElementType) -> Option<Kernel> {
 /// Returns the AVX-512 kernel, if there is one for `element` and the CPU can run it.
 pub fn avx512<const L2: bool>(element: ElementType) -> Option<Kernel> {
     // SAFETY: the closure is returned only if the CPU has the function's feature.
-    let kernel: Kernel = |a, b| unsafe { float32_avx512::<L2>(a, b) };
+    let kernel: Kernel = |query, rows| unsafe { float32_avx512::<L2>(query, rows) };
     (element == ElementType::Float32 && is_x86_feature_detected!("avx512f")).then_some(kernel)
 }
 
 #[target_feature(enable = "avx2,fma")]
-fn portable_avx2<const L2: bool>(element: ElementType, a: &[u8], b: &[u8]) -> f64 {
-    portable::sum::<L2>(element, a, b)
+fn portable_avx2<const L2: bool>(element: ElementType, query: &[u8], rows: &[&[u8]]) -> Sums {
+    portable::sums::<L2>(element, query, rows)
 }
 
 #[target_feature(enable = "avx2,fma")]
-fn float32_avx2<const L2: bool>(a: &[u8], b: &[u8]) -> f64 {
+fn float32_avx2<const L2: bool>(query: &[u8], rows: &[&[u8]]) -> Sums {
     let add = |sum, a: &[u8; 32], b: &[u8; 32]| {
         // SAFETY: each array is as long as a register, and the loads need no alignment.
         let (a, b) =
@@ -45,15 +46,17 @@ fn float32_avx2<const L2: bool>(a: &[u8], b: &[u8]) -> f64 {
         let (a, b) = if L2 { (_mm256_sub_ps(a, b), _mm256_sub_ps(a, b)) } else { (a, b) };
         _mm256_fmadd_ps(a, b, sum)
     };
-    let ([s0, s1, s2, s3], tail) = portable::four_sums::<L2, 32, _>(a, b, _mm256_setzero_ps(), add);
-    let eight = _mm256_add_ps(_mm256_add_ps(s0, s1), _mm256_add_ps(s2, s3));
-    let four = _mm_add_ps(_mm256_castps256_ps128(eight), _mm256_extractf128_ps::<1>(eight));
-    let two = _mm_add_ps(four, _mm_movehl_ps(four, four));
-    (_mm_cvtss_f32(_mm_add_ss(two, _mm_movehdup_ps(two))) + tail).into()
+    let reduce = |first, second| {
+        let eight = _mm256_add_ps(first, second);
+        let four = _mm_add_ps(_mm256_castps256_ps128(eight), _mm256_extractf128_ps::<1>(eight));
+        let two = _mm_add_ps(four, _mm_movehl_ps(four, four));
+        _mm_cvtss_f32(_mm_add_ss(two, _mm_movehdup_ps(two)))
+    };
+    rows::sums::<L2, 32, _>(Simd { zero: _mm256_setzero_ps(), add, reduce }, query, rows)
 }
 
 #[target_feature(enable = "avx512f")]
-fn float32_avx512<const L2: bool>(a: &[u8], b: &[u8]) -> f64 {
+fn float32_avx512<const L2: bool>(query: &[u8], rows: &[&[u8]]) -> Sums {
     let add = |sum, a: &[u8; 64], b: &[u8; 64]| {
         // SAFETY: each array is as long as a register, and the loads need no alignment.
         let (a, b) =
@@ -61,7 +64,6 @@ fn float32_avx512<const L2: bool>(a: &[u8], b: &[u8]) -> f64 {
         let (a, b) = if L2 { (_mm512_sub_ps(a, b), _mm512_sub_ps(a, b)) } else { (a, b) };
         _mm512_fmadd_ps(a, b, sum)
     };
-    let ([s0, s1, s2, s3], tail) = portable::four_sums::<L2, 64, _>(a, b, _mm512_setzero_ps(), add);
-    let sixteen = _mm512_add_ps(_mm512_add_ps(s0, s1), _mm512_add_ps(s2, s3));
-    (_mm512_reduce_add_ps(sixteen) + tail).into()
+    let reduce = |first, second| _mm512_reduce_add_ps(_mm512_add_ps(first, second));
+    rows::sums::<L2, 64, _>(Simd { zero: _mm512_setzero_ps(), add, reduce }, query, rows)
 }
