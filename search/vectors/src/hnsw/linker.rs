@@ -8,6 +8,9 @@
 //! - Lists are merged under their lock, never overwritten.
 //! - A link to a node that is newer than the snapshot is always kept.
 //!
+//! A slot may be reused while a batch still has its previous vector. That batch then chooses a few
+//! poor links, which costs less than delaying the reuse of every slot.
+//!
 //! There are no reverse links, so a repair looks for links to the removed node within two hops of
 //! it. A link that it misses becomes stale, and is dropped when its list is next pruned.
 
@@ -43,7 +46,7 @@ impl<'a> Linker<'a> {
         Linker { nodes, graph, options, distances: Cell::new(0) }
     }
 
-    /// The number of distances computed so far.
+    /// The number of distances computed so far. A list that a repair examines counts as one.
     pub fn distances(&self) -> usize {
         self.distances.get()
     }
@@ -101,6 +104,7 @@ impl<'a> Linker<'a> {
                 neighbours.iter().flat_map(|&id| self.graph.links(id, layer)).collect();
             nearby.sort_unstable();
             nearby.dedup();
+            self.count(nearby.len());
             nearby.iter().for_each(|&id| self.graph.prefetch_links(id, layer));
             nearby.retain(|&id| self.graph.links(id, layer).any(|link| link == removed));
             nearby.retain(|id| is_linked(id) && !neighbours.contains(id));
@@ -141,7 +145,7 @@ impl<'a> Linker<'a> {
         self.link_back(id, layer, &added);
     }
 
-    /// If none of a node's neighbours links to it, asks them to.
+    /// Links a node again if none of its neighbours links to it.
     fn keep_reachable(&self, id: NodeId, node: &Node, layer: usize) {
         let neighbours = || self.graph.links(id, layer).filter(|&link| !self.is_dead(link));
         if !neighbours().any(|link| self.graph.links(link, layer).any(|back| back == id)) {
@@ -180,7 +184,8 @@ impl<'a> Linker<'a> {
     }
 
     /// Chooses up to `limit` candidates, nearest first. Skips one that is nearer to a chosen or
-    /// `kept` neighbour than to the node, so that the links point in different directions.
+    /// `kept` neighbour than to the node, so that the links point in different directions. Among
+    /// duplicates of the node, the difference of their numbers takes the place of the distance.
     fn select(
         &self,
         order: TieBreak,

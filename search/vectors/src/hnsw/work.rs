@@ -9,7 +9,7 @@ use crate::nodes::Nodes;
 use crate::{NodeId, Space};
 
 /// The cost of a batch in bytes of compared vectors, which is a few milliseconds.
-const BATCH_BYTES: usize = 48 << 20;
+const BATCH_BYTES: usize = 32 << 20;
 /// The fixed cost of a distance, in the same unit.
 const DISTANCE_OVERHEAD_BYTES: usize = 512;
 /// The approximate number of distances for each unit of `ef_construction` when a node is linked.

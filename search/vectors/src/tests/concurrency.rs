@@ -5,6 +5,12 @@ use std::sync::RwLock;
 use super::*;
 
 #[test]
+fn batches_can_move_to_other_threads() {
+    fn check<T: Send + 'static>() {}
+    check::<(Work, Done, SavedGraph, Probe)>();
+}
+
+#[test]
 fn overlapping_batches_link_to_each_other() {
     let sequential = Fixture::linked(3000).recall();
     let mut fixture = Fixture::of(VectorIndex::new(SPACE, Some(OPTIONS)), 1);

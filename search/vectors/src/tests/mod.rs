@@ -131,6 +131,5 @@ impl Fixture {
 
 #[track_caller]
 fn assert_at_least(value: f64, minimum: f64) {
-    println!("{}: {value} {minimum}", std::panic::Location::caller());
     assert!(value >= minimum, "{value} is less than {minimum}");
 }

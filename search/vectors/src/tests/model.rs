@@ -86,8 +86,9 @@ fn run(seed: u64) {
 
 #[test]
 fn results_agree_with_the_model() {
-    let seeds = std::env::var("SEEDS").map_or(16, |seeds| seeds.parse().unwrap());
-    for seed in 0..seeds {
+    // One run makes 16,000 calls, so it counts as four seeds.
+    let seeds: u64 = std::env::var("SEEDS").map_or(64, |seeds| seeds.parse().unwrap());
+    for seed in 0..seeds.div_ceil(4) {
         println!("seed {seed}");
         run(seed);
     }
