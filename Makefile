@@ -48,7 +48,7 @@ AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
 .PHONY: help run cluster build dist package test test-full tools lint unit debug-binary audit test-oldest-rust test-aarch64 test-chart test-shipping test-valkey loom model sim sim-fleets \
-	sim-sentinels sim-large sim-node sim-replication sim-cluster-nodes sim-sentinel-nodes sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare \
+	sim-sentinels sim-large sim-node sim-replication sim-cluster-nodes sim-sentinel-nodes sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare compare-search \
 	instructions contention flamegraph clean
 
 help: ## list the targets
@@ -81,7 +81,7 @@ tools: ## install the tests' dependencies: Redis, client libraries, other projec
 	scripts/install-test-tools
 	scripts/fetch-test-suites
 
-lint: LINTED_PYTHON = types/tests node/tests/valkey node/tests/python/sentinel_client.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py \
+lint: LINTED_PYTHON = perf/search types/tests node/tests/valkey node/tests/python/sentinel_client.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py \
 	$(addprefix packaging/tests/,control_plane.py image.py kubelet.py release.py test_chart.py test_helm*.py)
 lint: ## check the formatting, and run clippy, ShellCheck, Ruff and mypy with warnings denied
 	$(CARGO) fmt --all --check
@@ -90,6 +90,7 @@ lint: ## check the formatting, and run clippy, ShellCheck, Ruff and mypy with wa
 	ruff check --quiet --no-cache $(LINTED_PYTHON)
 	ruff format --quiet --no-cache --check --line-length 100 $(LINTED_PYTHON)
 	mypy --strict --no-error-summary --cache-dir "$(TARGET_DIRECTORY)/mypy" node/tests/valkey
+	mypy --strict --no-error-summary --cache-dir "$(TARGET_DIRECTORY)/mypy" --ignore-missing-imports perf/search
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 
 # The benchmarks also run once, so that they keep working and their results are checked.
@@ -118,14 +119,15 @@ test-oldest-rust: ## check that the binary compiles with the `rust-version` of C
 	scripts/install-test-tools oldest-rust
 	PATH="$(CURDIR)/.tools/oldest-rust/bin:$$PATH" cargo check -p ringfort-node --target-dir "$(TARGET_DIRECTORY)/oldest-rust"
 
-# Apart from the clock and the profiler, all code that depends on the architecture is in `core`.
+# Apart from the clock and the profiler, all code that depends on the architecture is in `core` and
+# `search/vectors`.
 AARCH64 = --target aarch64-unknown-linux-gnu
 test-aarch64: export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER = aarch64-linux-gnu-gcc
 test-aarch64: export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER = qemu-aarch64 -L /usr/aarch64-linux-gnu
-test-aarch64: ## cross-compile the binary for aarch64, and run the tests of `core` under qemu
+test-aarch64: ## cross-compile the binary for aarch64, and run the tests of `core` and the vector index under qemu
 	scripts/install-test-tools aarch64
 	$(CARGO) build $(AARCH64) -p ringfort-node
-	$(SHORT) $(CARGO) test $(AARCH64) --tests $(addprefix -p ringfort-,core acl collections commands heap resp script store)
+	$(SHORT) $(CARGO) test $(AARCH64) --tests $(addprefix -p ringfort-,core acl collections commands heap resp script store vectors)
 
 test-chart: ## check the Helm chart's templates and schema; `make test-shipping` runs its pods
 	/usr/bin/python3 -B -m unittest discover --start-directory packaging/tests --pattern test_chart.py
@@ -196,8 +198,8 @@ manual: ## regenerate the manual's tables of commands and directives
 bench: ## run the criterion microbenchmarks; ARGS='filter'
 	$(CARGO) bench --profile dist -p ringfort-bench -- $(ARGS)
 
-compare: dist ## benchmark against Redis and Valkey; WHAT=basic, or a scenario below; ARGS='--quick'
-	$(CARGO) run --profile dist -p ringfort-perf -- compare $(WHAT) $(ARGS)
+compare: $(if $(filter search,$(WHAT)),compare-search,dist) ## benchmark against Redis and Valkey; WHAT=basic, or a scenario below; ARGS='--quick'
+	$(if $(filter search,$(WHAT)),,$(CARGO) run --profile dist -p ringfort-perf -- compare $(WHAT) $(ARGS))
 
 compare-%: dist
 	$(CARGO) run --profile dist -p ringfort-perf -- compare $* $(ARGS)
@@ -220,6 +222,14 @@ compare-proxy: ## WHAT=proxy: the proxy compared with nutcracker
 compare-tls: ## WHAT=tls: GETs, handshakes and a full sync over TLS
 compare-tracking: ## WHAT=tracking: client-side caching
 compare-metrics: ## WHAT=metrics: command latency while metrics are scraped
+
+# This scenario is in Python, because two of its peers are Python packages.
+compare-search: SEARCH_CACHE ?= $(TARGET_DIRECTORY)/search
+compare-search: dist ## WHAT=search: vector search compared with hnswlib, usearch and Redis's vector sets; text queries
+	test -d /usr/share/wordnet || scripts/install-packages wordnet-base
+	test -x "$(SEARCH_CACHE)/venv/bin/pip" || python3 -m venv "$(SEARCH_CACHE)/venv"
+	"$(SEARCH_CACHE)/venv/bin/pip" install --quiet --requirement perf/search/requirements.txt
+	"$(SEARCH_CACHE)/venv/bin/python" -B perf/search/compare.py --cache "$(SEARCH_CACHE)" --ringfort "$(TARGET_DIRECTORY)/dist/ringfort" $(ARGS)
 
 instructions: build ## count the instructions of a GET under different ACL rules; ARGS='OTHER_BINARY'
 	perf/instructions.sh target/release/ringfort $(ARGS)
