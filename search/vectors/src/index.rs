@@ -21,6 +21,9 @@ type Proceed<'a> = &'a mut dyn FnMut(usize) -> bool;
 
 /// The vectors of one field of a search index. Each has an owner, the number of its document.
 ///
+/// Slots are reused but never compacted, so memory follows the largest number of vectors and
+/// unrepaired removals since the index was last empty or restored.
+///
 /// A clone is a snapshot of the vectors that shares the graph's links with the original. Only one
 /// of the two should be modified afterwards. The other returns only its own vectors, but its recall
 /// falls as the graph changes.

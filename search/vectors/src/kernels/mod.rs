@@ -1,9 +1,9 @@
 //! The sums behind all distances, in the widest instructions that the CPU has.
 //!
 //! A kernel takes a query and a few rows, all as unaligned little-endian bytes. For each row it
-//! returns the dot product, or with `L2` the squared Euclidean distance. A result depends neither on
-//! the other rows nor on which operand is the query. `f32` has explicit SIMD code; the other types
-//! use `portable`, which the compiler vectorizes.
+//! returns the dot product, or with `L2` the squared Euclidean distance. A result depends neither
+//! on the other rows nor on which operand is the query. `f32` has explicit SIMD code; the other
+//! types use `portable`, which the compiler vectorizes.
 
 #[cfg(target_arch = "aarch64")]
 mod neon;
