@@ -22,13 +22,15 @@
 //! Redis 7.0 for the encoding.
 
 mod estimate;
-mod hash;
 mod sparse;
 
 use estimate::Histogram;
 use sparse::Run;
 
-use crate::simd;
+use crate::{murmur, simd};
+
+/// Redis's seed of the element hash, which is part of the format.
+const HASH_SEED: u64 = 0xadc8_3b19;
 
 pub const REGISTERS: usize = 1 << INDEX_BITS;
 
@@ -89,7 +91,7 @@ pub fn new_empty() -> Vec<u8> {
 
 impl HllUpdate {
     pub fn of(element: &[u8]) -> HllUpdate {
-        let hash = hash::murmur_hash_64a(element);
+        let hash = murmur::hash64(element, HASH_SEED);
         // Set a sentinel bit, so that the count of trailing zeros is bounded.
         let rest = hash >> INDEX_BITS | 1 << VALUE_BITS;
         HllUpdate { index: hash as usize & (REGISTERS - 1), value: rest.trailing_zeros() as u8 + 1 }

@@ -32,6 +32,7 @@ pub mod key;
 pub mod limits;
 pub mod list;
 pub mod listpack;
+pub mod murmur;
 pub mod ordered;
 pub mod pool;
 pub mod records;

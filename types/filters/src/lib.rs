@@ -12,7 +12,6 @@ pub mod cms;
 mod command;
 pub mod cuckoo;
 mod limits;
-mod murmur;
 mod paged;
 pub mod tdigest;
 pub mod topk;

@@ -1,7 +1,8 @@
 //! One Bloom filter of fixed size. An item's bits are `first + i * step`, modulo 2^64 and then
 //! modulo the number of bits.
 
-use crate::murmur;
+use ringfort_collections::murmur;
+
 use crate::paged::Paged;
 
 // Redis rounds both to 15 digits, and sizes must equal its sizes.

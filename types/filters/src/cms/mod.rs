@@ -6,12 +6,12 @@
 pub mod commands;
 
 use ringfort_collections::defrag::{Defragment, Mover};
+use ringfort_collections::murmur;
 use ringfort_store::DropSome;
 use ringfort_store::extension::{
     ExtensionType, ExtensionValue, Field, Fields, INVALID_FIELDS, LoadError, Saved, UNKNOWN_VERSION,
 };
 
-use crate::murmur;
 use crate::paged::Paged;
 
 pub(crate) const TYPE: ExtensionType = ExtensionType { name: "CMSk-TYPE", version: 0, load };

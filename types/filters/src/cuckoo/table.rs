@@ -1,8 +1,9 @@
 //! One table of a cuckoo filter: a power of two of buckets, each with a few fingerprints.
 
+use ringfort_collections::murmur;
+
 use std::ops::Range;
 
-use crate::murmur;
 use crate::paged::Paged;
 
 pub const EMPTY: u8 = 0;

@@ -13,11 +13,11 @@ mod format;
 mod heap;
 
 use ringfort_collections::defrag::{Defragment, Mover};
+use ringfort_collections::murmur;
 use ringfort_store::DropSome;
 use ringfort_store::extension::{ExtensionType, ExtensionValue, Saved};
 
 use self::heap::{Heap, Item};
-use crate::murmur;
 use crate::paged::Paged;
 
 pub(crate) const TYPE: ExtensionType =

@@ -1,4 +1,5 @@
-//! Austin Appleby's MurmurHash2 and MurmurHash64A. Stored values depend on their exact results.
+//! Austin Appleby's MurmurHash2 and MurmurHash64A. HyperLogLogs, filters and sketches are stored
+//! with their exact results.
 
 pub fn hash32(bytes: &[u8], seed: u32) -> u32 {
     const MULTIPLIER: u32 = 0x5bd1_e995;
