@@ -89,7 +89,6 @@ impl Planner {
     /// Extends the plan. `input` starts with the input of the earlier calls.
     pub fn extend(&mut self, input: &[u8]) {
         const BATCH_COMMANDS: usize = 64;
-        let limits = Limits { bulk_bytes_max: usize::MAX, authenticated: true };
         let (mut batch, mut start) = (Batch::default(), self.plan.bytes);
         let (mut database, mut is_in_transaction) = (self.plan.database, false);
         self.unit.clear();
@@ -97,7 +96,7 @@ impl Planner {
             let (first, rest) = (start, &input[start..]);
             batch.clear();
             // The link finds a protocol error again, and reports it.
-            let _ = Parser::default().parse(rest, &limits, BATCH_COMMANDS, &mut batch);
+            let _ = Parser::default().parse(rest, &Limits::NONE, BATCH_COMMANDS, &mut batch);
             if batch.is_empty() {
                 return;
             }

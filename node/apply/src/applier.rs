@@ -14,13 +14,13 @@ use ringfort_engine::locks::{lock, lock_all};
 use ringfort_engine::{Context as CommandContext, Prepared};
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
-use ringfort_resp::{Batch, Parser};
+use ringfort_resp::{Batch, Limits, Parser};
 use ringfort_server::Handle;
 use ringfort_server::tasks::next_iteration;
 
 use crate::errors::{FatalError, note_primary_error, take_fatal};
 use crate::filter::{Action, classify, unknown_command};
-use crate::plans::{self, BATCH_COMMANDS, NO_LIMITS, PLAN_BYTES_MIN};
+use crate::plans::{self, BATCH_COMMANDS, PLAN_BYTES_MIN};
 use crate::{Context, SharedStream};
 
 /// The input's capacity that is kept after a long command.
@@ -175,7 +175,7 @@ impl Applier {
         loop {
             let (start, rest) = (self.parsed, &input[self.parsed..]);
             batch.clear();
-            let (span, syntax) = self.parser.parse(rest, &NO_LIMITS, BATCH_COMMANDS, &mut batch);
+            let (span, syntax) = self.parser.parse(rest, &Limits::NONE, BATCH_COMMANDS, &mut batch);
             cx.look_up(self.database, &batch, rest, &mut prepared);
             for (at, prepared) in prepared.iter().enumerate() {
                 self.parsed = start + batch.end(at);

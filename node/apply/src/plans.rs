@@ -19,7 +19,6 @@ use crate::errors::{FatalError, note_failed_plan};
 /// A shorter plan costs more in messages and locks than it saves.
 pub const PLAN_BYTES_MIN: usize = 8 << 10;
 pub(crate) const BATCH_COMMANDS: usize = 64;
-pub(crate) const NO_LIMITS: Limits = Limits { bulk_bytes_max: usize::MAX, authenticated: true };
 
 /// Returns whether nothing observes or depends on the order of commands with different keys.
 pub fn is_order_free(cx: &impl Context) -> bool {
@@ -79,7 +78,7 @@ fn apply_share(
             while !rest.is_empty() {
                 batch.clear();
                 let (span, _) =
-                    Parser::default().parse(rest, &NO_LIMITS, BATCH_COMMANDS, &mut batch);
+                    Parser::default().parse(rest, &Limits::NONE, BATCH_COMMANDS, &mut batch);
                 assert!(span > 0, "the planner has parsed these commands");
                 cx.look_up(run.database, &batch, rest, &mut prepared);
                 for (at, prepared) in prepared.iter().enumerate() {

@@ -57,12 +57,11 @@ impl PendingWrites {
     /// Indexes `bytes`, which start at `offset`. Returns the offset after the last whole command.
     fn add_commands(&mut self, mut bytes: &[u8], mut offset: u64) -> u64 {
         const BATCH_COMMANDS: usize = 64;
-        let limits = Limits { bulk_bytes_max: usize::MAX, authenticated: true };
         let mut batch = Batch::default();
         self.by_slot.resize(SLOTS, 0);
         loop {
             batch.clear();
-            let _ = Parser::default().parse(bytes, &limits, BATCH_COMMANDS, &mut batch);
+            let _ = Parser::default().parse(bytes, &Limits::NONE, BATCH_COMMANDS, &mut batch);
             let Some(last) = batch.len().checked_sub(1) else { return offset };
             for at in 0..=last {
                 let (args, end) = (batch.args(at, bytes), offset + batch.end(at) as u64);

@@ -8,5 +8,6 @@ mod restore;
 mod snapshot;
 mod take;
 
+pub use rdb::decode_context;
 pub use restore::{RestoreArguments, restore};
 pub use take::{BackupArguments, take};

@@ -4,16 +4,15 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use ringfort_client::terminal::{counted, quoted};
-use ringfort_collections::Limits;
 use ringfort_core::propagation::recreate;
-use ringfort_store::Hasher;
-use ringfort_store::rdb::{DecodeContext, StoredValue, dump, value};
+use ringfort_store::rdb::{StoredValue, dump, value};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed};
 
 use super::copier::{Copier, Key, libraries};
 use super::parts::{self, ExpiryCommand, Part, Words};
 use super::scan::Scan;
 use super::throttle::Throttle;
+use crate::backup::decode_context;
 use crate::deployment::Deployment;
 use crate::error::{Error, Result};
 use crate::progress::{Progress, Unit, report};
@@ -95,8 +94,8 @@ impl Digest {
 
 /// Servers encode the same JSON document or filter differently, so it is hashed as Ringfort saves it.
 fn payload_hash(payload: &[u8]) -> u64 {
-    let context = DecodeContext { hasher: Hasher::new([0; 4]), limits: Limits::default() };
-    let Ok(StoredValue::Collection(value)) = dump::load(payload, &context).map(|it| it.value)
+    let Ok(StoredValue::Collection(value)) =
+        dump::load(payload, &decode_context()).map(|it| it.value)
     else {
         // The last ten bytes are the server's RDB version and a checksum.
         return xxh3_64(&payload[..payload.len().saturating_sub(10)]);
