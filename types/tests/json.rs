@@ -195,3 +195,12 @@ fn a_pop_with_a_format_works_on_a_replica() {
     (test.protocol, test.caller.is_primary) = (Protocol::Resp2, true);
     test.check(&[(line, "[2]")]);
 }
+
+/// Regression: replacing a value by one of another extension type emits `type_changed`.
+#[test]
+fn a_filter_that_replaces_a_document_changes_the_type() {
+    let mut test = TestKeyspace::with_events("Ec");
+    test.check(&[("JSON.SET k $ 1", "OK"), ("JSON.SET other $ 2", "OK"), ("BF.ADD filter x", "1")]);
+    test.check_events("RENAME other k", &[]);
+    test.check_events("RENAME filter k", &["type_changed k"]);
+}

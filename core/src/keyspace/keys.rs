@@ -72,9 +72,9 @@ pub struct EditOutcome<R> {
     pub removed: bool,
 }
 
-/// The type of a value that a command replaces. `None` if there is none, or no event needs it.
+/// The type name of a value that a command replaces. `None` if there is none, or no event needs it.
 #[derive(Clone, Copy, Debug)]
-pub struct Replaced(Option<Type>);
+pub struct Replaced(Option<&'static str>);
 
 /// The initial representation of a newly created collection.
 #[derive(Clone, Copy, Debug)]
@@ -496,15 +496,14 @@ impl<'a> Keys<'a> {
         if !self.keyspace.settings.notify.intersects(EventClasses::REPLACEMENTS) {
             return Replaced(None);
         }
-        Replaced(self.visible(key).map(|entry| entry.value_type()))
+        Replaced(self.visible(key).map(|entry| entry.type_name()))
     }
 
     /// Emits `overwritten` and `type_changed` if they apply to the value now stored at `key`.
     pub fn notify_replaced(&mut self, key: &Key, replaced: Replaced) {
         let Replaced(Some(old)) = replaced else { return };
         self.notify(key, EventClasses::OVERWRITTEN, "overwritten");
-        if self.keyspace.databases[self.database].get(key).is_some_and(|it| it.value_type() != old)
-        {
+        if self.keyspace.databases[self.database].get(key).is_some_and(|it| it.type_name() != old) {
             self.notify(key, EventClasses::TYPE_CHANGED, "type_changed");
         }
     }
