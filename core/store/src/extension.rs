@@ -116,6 +116,11 @@ pub fn type_named(name: &str) -> Option<&'static ExtensionType> {
     TYPES.get()?.iter().copied().find(|it| it.name == name)
 }
 
+/// Whether `name` is that of an extension type in any case, as SCAN's TYPE option may spell it.
+pub fn is_type_name(name: &str) -> bool {
+    TYPES.get().is_some_and(|types| types.iter().any(|it| it.name.eq_ignore_ascii_case(name)))
+}
+
 impl dyn ExtensionValue {
     #[inline]
     pub fn downcast_ref<T: ExtensionValue>(&self) -> Option<&T> {

@@ -119,7 +119,7 @@ fn parse_options(args: &Args) -> Result<(ScanOptions, Option<Slot>), Error> {
         let name = String::from_utf8_lossy(value);
         if args.is(at, "type")
             && !TYPES.iter().any(|name| args.is(at + 1, name))
-            && ringfort_store::extension::type_named(&name).is_none()
+            && !ringfort_store::extension::is_type_name(&name)
         {
             return Err(Error::text(format!("ERR unknown type name '{name}'")));
         }
@@ -213,6 +213,16 @@ mod tests {
         assert_eq!(parse_cursor(b"own-{Qi}-5", "own"), Ok(Some((slot, start))));
         for text in ["", "1", "0-", "0-{0}", "a-b-c", "0-{Qi}-x"] {
             assert_eq!(parse_cursor(text.as_bytes(), "own"), Err(INVALID_CURSOR), "{text}");
+        }
+    }
+
+    /// Regression: TYPE takes an extension type's name in any case, like that of other types.
+    #[test]
+    fn type_names_ignore_case() {
+        ringfort_commands::modules::register_types();
+        for (name, is_known) in [("rejson-rl", true), ("HASH", true), ("rejson", false)] {
+            let args = OwnedArgs::new(["clusterscan", "0", "type", name].map(str::as_bytes));
+            assert_eq!(parse_options(&args.args()).is_ok(), is_known, "{name}");
         }
     }
 
