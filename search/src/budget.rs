@@ -9,7 +9,7 @@ pub const TIMED_OUT: Error = Error::new("Timeout limit was reached");
 
 const LONG: Error = Error::new("ERR The query takes too long").with_kind(ErrorKind::Long);
 
-const TOO_LARGE: Error = Error::new("ERR the query's rows would take more than 1 GiB of memory");
+const TOO_LARGE: Error = Error::new("ERR the query would take more than 1 GiB of memory");
 const HELD_BYTES_MAX: usize = 1 << 30;
 
 /// The estimated time between two checks of the limits.
@@ -68,8 +68,23 @@ impl Budget {
 
     /// Accounts for memory that stays in use until the reply, and for the time to fill and send it.
     pub fn hold(&mut self, bytes: usize) -> Result<(), Error> {
+        self.keep(bytes).and_then(|()| self.spend(bytes, 1))
+    }
+
+    /// Accounts only for the memory.
+    pub fn keep(&mut self, bytes: usize) -> Result<(), Error> {
         self.held_bytes += bytes;
-        if self.held_bytes > HELD_BYTES_MAX { Err(TOO_LARGE) } else { self.spend(bytes, 1) }
+        self.check_room(0)
+    }
+
+    /// Fails unless `bytes` more fit within the limit.
+    pub fn check_room(&self, bytes: usize) -> Result<(), Error> {
+        if self.held_bytes + bytes > HELD_BYTES_MAX { Err(TOO_LARGE) } else { Ok(()) }
+    }
+
+    /// Precedes a step whose time has no useful estimate, and that must not run on a worker.
+    pub fn spend_unknown(&mut self) -> Result<(), Error> {
+        if self.slice_ns < usize::MAX { Err(LONG) } else { self.check() }
     }
 
     #[cold]

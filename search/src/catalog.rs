@@ -112,7 +112,8 @@ impl Catalog {
             }
             result => result?,
         };
-        let hash = command[1..]
+        // The log has no option of a drop, and a replica must get the same digest.
+        let hash = command[1..if name.starts_with("DROP") { 2 } else { command.len() }]
             .iter()
             .fold(self.stamp.digest, |seed, word| xxhash_rust::xxh3::xxh3_64_with_seed(word, seed));
         self.stamp = Stamp { version: self.stamp.version.saturating_add(1), digest: hash };

@@ -28,6 +28,8 @@ pub struct Cursor {
     pub(crate) rows: Running,
     pub(crate) options: CursorOptions,
     pub timeout_ms: u64,
+    /// What [`Cursors::keep`] was given to hold.
+    pub retention: Option<Arc<()>>,
 }
 
 /// The cursors of a process, each with the time at which it expires. A cursor that is being read is
@@ -65,6 +67,7 @@ impl Cursors {
         Page { mut reply, cursor }: Page,
         id: u64,
         now_ms: u64,
+        retention: Option<Arc<()>>,
     ) -> Result<Vec<u8>, Error> {
         reply.extend(format!(":{}\r\n", if cursor.is_some() { id } else { 0 }).as_bytes());
         if let Some(cursor) = cursor {
@@ -77,7 +80,7 @@ impl Cursors {
                 )));
             }
             let until_ms = now_ms + cursor.options.idle_ms;
-            all.insert(id, (*cursor, until_ms));
+            all.insert(id, (Cursor { retention, ..*cursor }, until_ms));
         }
         Ok(reply)
     }

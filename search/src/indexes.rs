@@ -26,7 +26,7 @@ pub struct Blueprint {
     pub catalog: Catalog,
     graphs: SavedGraphs,
     /// Whether new indexes leave out the keys that already exist.
-    pub skips_scan: bool,
+    skips_scan: bool,
 }
 
 impl Indexes {
@@ -68,8 +68,8 @@ impl Indexes {
 }
 
 impl Blueprint {
-    pub fn of(catalog: Catalog) -> Blueprint {
-        Blueprint { catalog, ..Blueprint::default() }
+    pub fn of(catalog: Catalog, skips_scan: bool) -> Blueprint {
+        Blueprint { catalog, skips_scan, ..Blueprint::default() }
     }
 
     /// Reads an auxiliary field of an RDB, if it concerns the indexes. An invalid part of a graph is

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use ringfort_collections::Hash;
 use ringfort_collections::cow::SharedSlice;
 use ringfort_json::read::{self, Kind, Node, SharedDocument};
+use ringfort_resp::error::Error;
 use ringfort_store::values::hash::HashView;
 use ringfort_store::{EntryRef, Hasher, Packing, Value as Stored};
 
@@ -97,10 +98,12 @@ impl<'a> Reader<'a> {
         self.hash().is_some_and(|hash| hash.is_empty())
     }
 
-    /// Returns the matches of `path` in a JSON document, or `None` for a hash.
-    pub fn matches(self, path: &str) -> Option<Vec<Node<'a>>> {
-        let Content::Json(document) = &self.source.content else { return None };
-        Some(document.select(path).unwrap_or_default())
+    /// Returns the matches of `path` in a JSON document, or `None` for a hash. An invalid path has
+    /// none, as in Redis. One that takes too much work is an error.
+    pub fn matches(self, path: &str) -> Result<Option<Vec<Node<'a>>>, Error> {
+        let Content::Json(document) = &self.source.content else { return Ok(None) };
+        let or_none = |error| read::check_path(path).map_or(Ok(Vec::new()), |()| Err(error));
+        document.select(path).or_else(or_none).map(Some)
     }
 
     /// Calls `read` with the value of a hash's field, if it has one.
@@ -118,11 +121,15 @@ impl<'a> Reader<'a> {
 
     /// Returns the value of a hash's field or at a JSON path.
     pub fn value(self, path: &str, style: JsonStyle) -> Value {
-        let Some(matches) = self.matches(path) else {
-            return self.field(path, |bytes| Value::text(bytes)).unwrap_or_default();
+        self.try_value(path, style).unwrap_or_default()
+    }
+
+    pub fn try_value(self, path: &str, style: JsonStyle) -> Result<Value, Error> {
+        let Some(matches) = self.matches(path)? else {
+            return Ok(self.field(path, |bytes| Value::text(bytes)).unwrap_or_default());
         };
-        let Some(first) = matches.first() else { return Value::Missing };
-        match first.kind() {
+        let Some(first) = matches.first() else { return Ok(Value::Missing) };
+        Ok(match first.kind() {
             _ if style == JsonStyle::Array => {
                 let texts: Vec<_> = matches.into_iter().map(read::text).collect();
                 Value::text([&b"["[..], &texts.join(&b','), b"]"].concat())
@@ -132,7 +139,7 @@ impl<'a> Reader<'a> {
             Kind::Number(number) if style == JsonStyle::Typed => Value::Number(number.to_float()),
             Kind::String(bytes) => Value::text(bytes),
             _ => Value::text(read::text(*first)),
-        }
+        })
     }
 
     /// Returns all fields of a hash, or a JSON document as the field `$`.

@@ -29,6 +29,7 @@ use ringfort_replication::rdb::{Entry, RdbItem, Reader};
 use ringfort_replication::synchronous::{LogSummary, Words};
 use ringfort_resp::error::Error;
 use ringfort_resp::slot;
+use ringfort_search::contents::graphs;
 use ringfort_search::indexes::Blueprint;
 use ringfort_server::conditions::until;
 use ringfort_server::tasks::{blocking, next_iteration, on_all_workers, own_waker, sleep_ms};
@@ -281,6 +282,8 @@ impl Loader {
                         return Err(PersistenceError::MissingDatabase { database, databases });
                     }
                 }
+                RdbItem::Aux { name, .. }
+                    if self.verifies_only && *name == *graphs::AUX_FIELD.as_bytes() => {}
                 RdbItem::Aux { name, value } => {
                     self.note_aux(&name, &value);
                     let _scope = Scope::general();
@@ -606,6 +609,10 @@ pub async fn empty_data<C: Context>(cx: &Handle<C>) {
 
 /// Discards, on all workers, the not yet installed databases of the RDB load with ID `number`.
 pub fn drop_load(cx: &mut impl Context, number: u64) {
+    let loading = &cx.persistence().shared.loading;
+    if loading.loads.load(Relaxed) == number {
+        *lock(&loading.indexes) = Blueprint::default();
+    }
     cx.post_all(move |cx| {
         if let Some(mut target) =
             cx.persistence_mut().load.take_if(|target| target.number == number)

@@ -7,6 +7,7 @@
 //! A change is installed on the first shard before the others, and only if its version is new there.
 //! Of two concurrent changes, one therefore starts again from the other's result.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -67,15 +68,41 @@ pub trait Shards<N>: Role {
 
 type Answers = Vec<Result<Value, Error>>;
 
+/// The use of one of a worker's connections to each shard. A shard answers a connection's commands
+/// in order, so a slow query would delay all others on a single one.
+struct Lane(usize);
+
+thread_local! {
+    static LANE_USERS: RefCell<[usize; 16]> = RefCell::default();
+}
+
+impl Lane {
+    fn least_used() -> Lane {
+        LANE_USERS.with_borrow_mut(|users| {
+            let lane = (0..users.len()).min_by_key(|lane| users[*lane]).unwrap_or(0);
+            users[lane] += 1;
+            Lane(lane)
+        })
+    }
+}
+
+impl Drop for Lane {
+    fn drop(&mut self) {
+        LANE_USERS.with_borrow_mut(|users| users[self.0] -= 1);
+    }
+}
+
 async fn ask<N, R: Shards<N>>(
     worker: &Handle<R>,
     address: &str,
+    lane: usize,
     words: &[&[u8]],
     timeout_ms: u64,
 ) -> Result<Value, Error> {
     let parts = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let (host, port) = parts.ok_or(UNSETTLED)?;
-    let target = Target { is_for_clients: true, ..worker.borrow().target(host, port) };
+    let target =
+        Target { is_for_clients: true, lane: 1 + lane, ..worker.borrow().target(host, port) };
     match outgoing::ask(worker, &target, words.iter().copied(), timeout_ms).await {
         Ok(Value::Error(text)) => Err(Error::text(match String::from_utf8_lossy(&text) {
             text if text.starts_with("TRYAGAIN") || text.starts_with("Timeout") => {
@@ -94,17 +121,22 @@ async fn ask_each<'a, N, R: Shards<N>>(
     words: &[&[u8]],
     timeout_ms: u64,
 ) -> Answers {
-    join_all(addresses.into_iter().map(|address| ask(worker, address, words, timeout_ms))).await
+    let lane = Lane::least_used();
+    join_all(addresses.into_iter().map(|address| ask(worker, address, lane.0, words, timeout_ms)))
+        .await
 }
 
+/// Returns whether all of these shards have taken the catalog.
 async fn install<'a, N, R: Shards<N>>(
     worker: &Handle<R>,
     addresses: impl IntoIterator<Item = &'a String>,
     catalog: &Catalog,
-) -> Result<(), Error> {
-    let answers =
-        ask_each(worker, addresses, &[b"_FT.INSTALL", &catalog.encode()], ANSWER_MS).await;
-    answers.into_iter().try_for_each(|answer| answer.map(drop))
+    options: &[&[u8]],
+) -> Result<bool, Error> {
+    let encoded = catalog.encode();
+    let words = [&[b"_FT.INSTALL", &encoded[..]], options].concat();
+    let mut answers = ask_each(worker, addresses, &words, ANSWER_MS).await.into_iter();
+    answers.try_fold(true, |all, answer| Ok(answer? == Value::Integer(1) && all))
 }
 
 /// Gives all shards the valid catalog. Returns it, and the first shard that owns slots.
@@ -125,8 +157,13 @@ pub async fn reconcile<N, R: Shards<N>>(
     let owners = || found.iter().filter(|it| it.1);
     let ((first, ..), (.., valid)) =
         owners().next().zip(owners().max_by_key(|it| it.2.stamp())).ok_or(UNSETTLED)?;
-    install(worker, found.iter().filter(|it| it.2.stamp() != valid.stamp()).map(|it| it.0), valid)
-        .await?;
+    install(
+        worker,
+        found.iter().filter(|it| it.2.stamp() != valid.stamp()).map(|it| it.0),
+        valid,
+        &[],
+    )
+    .await?;
     let valid = Arc::new(valid.clone());
     worker.borrow().note_catalog(&valid);
     Ok((valid, first.to_string()))
@@ -187,19 +224,18 @@ async fn define<N, R: Shards<N>>(
         .await;
         answers.into_iter().try_for_each(|answer| answer.map(drop))?;
     }
-    if ask(worker, first, &[b"_FT.INSTALL", &changed.encode(), b"NEXT"], ANSWER_MS).await?
-        != Value::Integer(1)
-    {
+    let options = Vec::from_iter(outcome.skips_scan.then_some(&b"SKIPINITIALSCAN"[..]));
+    let (firsts, others): (Vec<_>, Vec<_>) = addresses.iter().partition(|it| *it == first);
+    let only_if_next = [&options[..], &[b"NEXT"]].concat();
+    if firsts.is_empty() || !install(worker, firsts, &changed, &only_if_next).await? {
         return Err(OTHER_CATALOG);
     }
-    install(worker, addresses.iter().filter(|it| *it != first), &changed).await.map_err(
-        |error| {
-            Error::text(format!(
-                "ERR the change has been made, but has not reached all shards yet: {}",
-                error.0
-            ))
-        },
-    )?;
+    install(worker, others, &changed, &options).await.map_err(|error| {
+        Error::text(format!(
+            "ERR the change has been made, but has not reached all shards yet: {}",
+            error.0
+        ))
+    })?;
     worker.borrow().note_catalog(&Arc::new(changed));
     Ok(call.client.reply(|reply| outcome.write(reply)))
 }
@@ -263,6 +299,10 @@ async fn gather<N, R: Shards<N>>(
                 Coverage::Incomplete
             }
             _ if failure.is_some() => Coverage::Incomplete,
+            // A backend that has become a replica answers for no slot.
+            _ if replies.iter().any(|it| it.holdings.whole != shards::all_slots()) => {
+                Coverage::Incomplete
+            }
             _ => Coverage::Complete,
         };
         match coverage {

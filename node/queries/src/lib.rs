@@ -6,24 +6,26 @@
 pub mod coordinator;
 pub mod settings;
 
-use std::sync::Arc;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
+use futures_util::future::{Either, select};
 use ringfort_commands::table::spec::KeyFlags;
 use ringfort_commands::table::{Command, Spec};
 use ringfort_config::Config;
 use ringfort_net::clock::{monotonic_us, wall_clock_ms};
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::{Error, ErrorKind};
-use ringfort_search::budget::Budget;
+use ringfort_search::budget::{Budget, TIMED_OUT};
 use ringfort_search::catalog::{Catalog, Origin, Outcome};
-use ringfort_search::cursors::Cursors;
+use ringfort_search::cursors::{Cursors, Page};
 use ringfort_search::request::{Answer, Defaults, Request, describe};
 use ringfort_search::schema::Definition;
 use ringfort_search::words::Words;
-use ringfort_server::tasks::blocking;
+use ringfort_server::tasks::{blocking, sleep_ms};
 use ringfort_server::{Client, Role};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 const NO_PERMISSION: Error =
     Error::new("NOPERM User does not have the required permissions to query the index");
@@ -68,13 +70,16 @@ pub struct Call<'a, R: Role> {
     pub args: Arc<OwnedArgs>,
     pub defaults: Defaults,
     pub budget: Budget,
+    /// While this has a further strong reference, the values that a query keeps after their keys
+    /// have changed do not count against `maxmemory`. Eviction could not free them.
+    pub retention: Weak<()>,
     spec: &'static Spec,
     queries: &'a Queries,
 }
 
 impl<R: Role> Clone for Call<'_, R> {
     fn clone(&self) -> Self {
-        Call { args: Arc::clone(&self.args), ..*self }
+        Call { args: Arc::clone(&self.args), retention: self.retention.clone(), ..*self }
     }
 }
 
@@ -93,7 +98,8 @@ impl<'a, R: Role> Call<'a, R> {
             Command::of(args.args())?.spec,
             Budget::new(monotonic_us).with_timeout(defaults.timeout_ms),
         );
-        Ok(Call { client, args: Arc::new(args.clone()), defaults, budget, spec, queries })
+        let (args, retention) = (Arc::new(args.clone()), Weak::new());
+        Ok(Call { client, args, defaults, budget, retention, spec, queries })
     }
 
     pub fn words(&self) -> Vec<&[u8]> {
@@ -102,13 +108,14 @@ impl<'a, R: Role> Call<'a, R> {
 
     /// Fails unless the client may read all keys that the index can cover.
     pub fn check_access(&self, definition: &Definition) -> Result<(), Error> {
-        self.check(definition, KeyFlags::ACCESS)
+        self.check(&definition.prefixes, KeyFlags::ACCESS)
     }
 
-    fn check(&self, definition: &Definition, access: KeyFlags) -> Result<(), Error> {
+    /// Fails unless the client has this `access` to all keys with these prefixes.
+    pub fn check(&self, prefixes: &[Box<[u8]>], access: KeyFlags) -> Result<(), Error> {
         let Some(user) = self.client.restricted_user() else { return Ok(()) };
         let is_allowed =
-            definition.prefixes.iter().all(|prefix| user.may_use_prefix(self.spec, prefix, access));
+            prefixes.iter().all(|prefix| user.may_use_prefix(self.spec, prefix, access));
         if is_allowed { Ok(()) } else { Err(NO_PERMISSION) }
     }
 
@@ -129,10 +136,24 @@ impl<'a, R: Role> Call<'a, R> {
         &self,
         work: impl FnOnce(&mut Budget) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let (_thread, mut budget) = (self.queries.threads.acquire().await, self.budget);
+        // A transaction or script must not wait for other queries, as it holds all locks.
+        let _thread = if self.client.inside { None } else { Some(self.wait_for_thread().await?) };
+        let (_retention, mut budget) = (self.retention.upgrade(), self.budget);
         let result = blocking(&self.client.worker, move || work(&mut budget)).await;
         result
             .map_err(|error| Error::text(format!("ERR the query cannot start a thread: {error}")))?
+    }
+
+    async fn wait_for_thread(&self) -> Result<SemaphorePermit<'a>, Error> {
+        const CHECK_MS: u64 = 50;
+        let mut acquired = pin!(self.queries.threads.acquire());
+        while !self.budget.is_over() {
+            let pause = pin!(sleep_ms(&self.client.worker, CHECK_MS));
+            if let Either::Left((permit, _)) = select(&mut acquired, pause).await {
+                return Ok(permit.expect("the semaphore is never closed"));
+            }
+        }
+        Err(TIMED_OUT)
     }
 
     /// Parses the arguments from `first` on as a query, and applies its timeout.
@@ -187,7 +208,11 @@ impl<'a, R: Role> Call<'a, R> {
         let origin =
             if self.client.caller.is_primary { Origin::Trusted } else { Origin::Client(&check) };
         let outcome = changed.change(&self.words(), &origin)?;
-        outcome.deletes.as_ref().map(|it| self.check(it, KeyFlags::DELETE)).transpose()?;
+        outcome
+            .deletes
+            .as_ref()
+            .map(|it| self.check(&it.prefixes, KeyFlags::DELETE))
+            .transpose()?;
         Ok((changed, outcome))
     }
 
@@ -197,9 +222,13 @@ impl<'a, R: Role> Call<'a, R> {
             Answer::Complete(reply) => Ok(reply),
             Answer::Page(page) => {
                 let id = self.queries.next_cursor.fetch_add(1, Ordering::Relaxed);
-                self.queries.cursors.keep(page, id, monotonic_us() / 1000)
+                self.keep(page, id)
             }
         }
+    }
+
+    fn keep(&self, page: Page, id: u64) -> Result<Vec<u8>, Error> {
+        self.queries.cursors.keep(page, id, monotonic_us() / 1000, self.retention.upgrade())
     }
 
     /// Runs FT.CURSOR.
@@ -232,7 +261,7 @@ impl<'a, R: Role> Call<'a, R> {
             })
             .await?
         {
-            Some(page) => self.queries.cursors.keep(page, id, monotonic_us() / 1000),
+            Some(page) => self.keep(page, id),
             None => Ok(self.client.reply(|reply| reply.ok())),
         }
     }

@@ -62,7 +62,7 @@ pub fn analyze(
     let mut analyzer =
         Analyzer { definition, language: language.unwrap_or(definition.language), analysis };
     for (number, field) in definition.fields.iter().enumerate().filter(|it| it.1.is_indexed) {
-        let is_present = match reader.matches(&field.path) {
+        let is_present = match reader.matches(&field.path).map_err(|it| it.0.into_owned())? {
             Some(matches) => {
                 analyzer.add_json(number, field, &matches).map(|()| !matches.is_empty())
             }

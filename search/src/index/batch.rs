@@ -23,8 +23,10 @@ pub struct Batch {
     released: Vec<Arc<ReleasedBytes>>,
 }
 
+/// Estimates the work for a change. A very large value is shared with its key, and mostly not
+/// indexed, so it must not fill the queue alone.
 fn bytes_of((key, source): &Change) -> usize {
-    key.len() + source.as_ref().map_or(0, |source| source.bytes().0)
+    key.len() + source.as_ref().map_or(0, |source| source.bytes().0.min(1 << 20))
 }
 
 impl Batch {

@@ -226,6 +226,10 @@ impl Index {
         }
     }
 
+    pub fn is_scanning(&self) -> bool {
+        !lock(&self.queue).unscanned.is_empty()
+    }
+
     /// Returns the share of the slots that the scan has finished, or `None` if there is no scan.
     pub fn scanned_share(&self) -> Option<f64> {
         let queue = lock(&self.queue);

@@ -100,7 +100,9 @@ impl Evaluator<'_> {
                 (Arc::clone(all), MatchedKind::Or(vec![self.evaluate(child, within)?]))
             }
         };
-        Ok(Matched { documents, weight: node.weight, kind })
+        let is_new = Arc::strong_count(&documents) == 1;
+        self.budget.keep(if is_new { documents.serialized_size() } else { 0 })?;
+        Ok(Matched { documents, weight: node.weight, kind, terms: Default::default() })
     }
 
     fn spend_on(&mut self, documents: &RoaringBitmap) -> Result<(), Error> {
@@ -154,6 +156,7 @@ impl Evaluator<'_> {
             numbers.extend(dictionary.expand(pattern, self.budget)?.into_iter().filter(is_word));
         }
         self.budget.spend(numbers.len() as usize, 200)?;
+        self.budget.keep(numbers.len() as usize * size_of::<(u32, u64)>())?;
         let documents =
             self.union(numbers.iter().map(|number| dictionary.term(number).documents()).collect())?;
         let list = numbers.iter().map(|number| (number, dictionary.term(number).count())).collect();

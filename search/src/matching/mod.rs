@@ -8,8 +8,8 @@ mod proximity;
 pub mod score;
 mod vectors;
 
-use std::collections::HashMap;
-use std::sync::Arc;
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, OnceLock};
 
 use evaluate::Evaluator;
 use ringfort_resp::error::Error;
@@ -59,6 +59,8 @@ struct Matched {
     documents: Documents,
     weight: f64,
     kind: MatchedKind,
+    /// The terms of an intersection or union, each with a field of its scope.
+    terms: OnceLock<HashSet<(u32, Option<usize>)>>,
 }
 
 enum MatchedKind {
@@ -183,7 +185,32 @@ impl Matched {
         }
     }
 
+    fn add_terms(&self, all: &mut HashSet<(u32, Option<usize>)>) {
+        match &self.kind {
+            MatchedKind::Words(Terms { list, scope: None }) => {
+                all.extend(list.iter().map(|it| (it.0, None)))
+            }
+            MatchedKind::Words(Terms { list, scope: Some(fields) }) => {
+                fields
+                    .iter()
+                    .for_each(|field| all.extend(list.iter().map(|it| (it.0, Some(*field)))));
+            }
+            MatchedKind::And(children) | MatchedKind::Or(children) => {
+                children.iter().for_each(|child| child.add_terms(all));
+            }
+            _ => {}
+        }
+    }
+
     fn has(&self, token: Token) -> bool {
-        self.any(&|kind| matches!(kind, MatchedKind::Words(terms) if terms.has(token)))
+        if let MatchedKind::Words(terms) = &self.kind {
+            return terms.has(token);
+        }
+        let terms = self.terms.get_or_init(|| {
+            let mut all = HashSet::new();
+            self.add_terms(&mut all);
+            all
+        });
+        [None, Some(token.field)].into_iter().any(|field| terms.contains(&(token.term, field)))
     }
 }

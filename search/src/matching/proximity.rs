@@ -1,5 +1,8 @@
 //! How far apart the words of a query are in a document.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
 use super::Matched;
 use crate::contents::Contents;
 use crate::query::Proximity;
@@ -29,9 +32,19 @@ pub fn is_close(lists: &[Vec<u32>], proximity: Proximity) -> bool {
         };
         return first.iter().any(|start| is_short(*start, end(*start)));
     }
-    let end =
-        |start| lists.iter().try_fold(start, |last: u32, list| Some(last.max(from(list, start)?)));
-    lists.iter().flatten().any(|start| is_short(*start, end(*start)))
+    // A window has one position of each list, and moves by advancing its first one.
+    let mut window: BinaryHeap<_> =
+        (0..lists.len()).map(|it| Reverse((lists[it][0], it, 0))).collect();
+    let mut end = lists.iter().map(|list| list[0]).max();
+    while let Some(Reverse((start, list, at))) = window.pop() {
+        if is_short(start, end) {
+            return true;
+        }
+        let Some(&next) = lists[list].get(at + 1) else { break };
+        end = end.max(Some(next));
+        window.push(Reverse((next, list, at + 1)));
+    }
+    false
 }
 
 /// Returns the divisor with which the older scorers penalise words that are far apart.

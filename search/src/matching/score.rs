@@ -113,6 +113,11 @@ impl Scores {
         let (stored, sum) =
             (contents.document(document), self.sum(matches, &matches.tree, document, budget)?);
         let weighted = f64::from(stored.score) * sum;
+        if let MatchedKind::And(children) | MatchedKind::Or(children) = &matches.tree.kind
+            && matches!(self.scoring.scorer, Scorer::Bm25 | Scorer::Tfidf | Scorer::TfidfDocNorm)
+        {
+            budget.spend(2 * children.len(), contents.tokens_ns(document))?;
+        }
         let penalty = || match &matches.tree.kind {
             MatchedKind::And(children) | MatchedKind::Or(children) => {
                 proximity::penalty(&proximity::positions(contents, children, document))

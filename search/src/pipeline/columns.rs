@@ -31,6 +31,8 @@ pub enum Load {
     Distance(usize),
     /// A hash's field or a JSON path, as it is stored.
     Path(String),
+    /// The same to be computed with. Even dialect 3 then takes only a JSON path's first match.
+    First(String),
     /// A NUMERIC field.
     Number(usize),
     /// A field in lower case.
@@ -44,6 +46,7 @@ impl Load {
         match field.kind {
             FieldKind::Numeric => Load::Number(number),
             _ if as_sorted && field.is_folded => Load::Folded(field.path.clone()),
+            _ if as_sorted => Load::First(field.path.clone()),
             _ => Load::Path(field.path.clone()),
         }
     }
@@ -75,8 +78,14 @@ impl Loader {
         let view = &self.matches.view;
         let stored = |path: &str, style, budget: &mut Budget| {
             let reader = view.contents.reader(document, view.now);
-            budget.spend(1, 200 + reader.source.bytes().0 / 4).map(|()| reader.value(path, style))
+            budget.spend(1, 200 + 20 * path.len() + reader.source.bytes().0 / 4)?;
+            // With a descent, a filter or a union, the work can far exceed the document's size.
+            if path.contains("..") || path.contains(['?', ',']) {
+                budget.spend_unknown()?;
+            }
+            reader.try_value(path, style)
         };
+        let first = if self.style == JsonStyle::Array { JsonStyle::Typed } else { self.style };
         Ok(match load {
             Load::Nothing => Value::Missing,
             Load::Key => Value::text(&view.contents.document(document).key),
@@ -85,6 +94,7 @@ impl Loader {
                 .get(&document)
                 .map_or(Value::Missing, |it| Value::Number(*it)),
             Load::Path(path) => stored(path, self.style, budget)?,
+            Load::First(path) => stored(path, first, budget)?,
             Load::Number(number) => {
                 budget.spend(1, 50)?;
                 let field = &view.contents.definition.fields[*number];
@@ -100,7 +110,7 @@ impl Loader {
                 };
                 number.map_or(Value::Missing, Value::Number)
             }
-            Load::Folded(path) => match stored(path, self.style, budget)? {
+            Load::Folded(path) => match stored(path, first, budget)? {
                 Value::Text(text) => Value::text(lower_case(text.to_vec())),
                 other => other,
             },
@@ -115,7 +125,12 @@ impl Loader {
         document: u32,
         budget: &mut Budget,
     ) -> Result<Row, Error> {
-        let values = columns.iter().map(|column| self.value(&column.load, document, budget));
+        let mut bytes = 0;
+        let values = columns.iter().map(|column| {
+            let value = self.value(&column.load, document, budget)?;
+            bytes += value.memory_bytes();
+            budget.check_room(bytes).map(|()| value)
+        });
         let (values, view) = (values.collect::<Result<_, _>>()?, &self.matches.view);
         let (reader, mut fields) = (view.contents.reader(document, view.now), Vec::new());
         budget.spend(1, 200)?;
@@ -142,6 +157,11 @@ impl Loader {
             fields,
         })
     }
+}
+
+/// Returns the size of the names that [`write_row`] repeats in each row.
+pub fn names_bytes(columns: &[Column]) -> usize {
+    columns.iter().filter(|it| it.is_shown).map(|it| it.name.len()).sum()
 }
 
 /// Writes a row's shown values and its fields as a map.

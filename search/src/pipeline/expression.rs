@@ -15,6 +15,9 @@ const NODES_MAX: usize = 16_384;
 /// This bounds the recursion of parsing, evaluating and dropping an expression.
 const DEPTH_MAX: usize = 64;
 
+const ARGUMENTS_BYTES_MAX: usize = 8 << 20;
+const TOO_LARGE: Error = Error::new("ERR the arguments of a function are limited to 8 MiB");
+
 #[derive(Clone)]
 pub enum Expression {
     Literal(Value),
@@ -182,9 +185,15 @@ impl Expression {
                     let chosen = if test.evaluate(row)?.is_true() { then } else { otherwise };
                     chosen.evaluate(row)
                 }
-                _ => (function.run)(
-                    &arguments.iter().map(|it| it.evaluate(row)).collect::<Result<Vec<_>, _>>()?,
-                ),
+                _ => {
+                    let mut bytes = 0;
+                    let values = arguments.iter().map(|argument| {
+                        let value = argument.evaluate(row)?;
+                        bytes += value.memory_bytes();
+                        if bytes > ARGUMENTS_BYTES_MAX { Err(TOO_LARGE) } else { Ok(value) }
+                    });
+                    (function.run)(&values.collect::<Result<Vec<_>, _>>()?)
+                }
             },
         }
     }

@@ -16,6 +16,7 @@ use crate::words::{Words, invalid, shown};
 
 const STEPS_MAX: usize = 256;
 const COLUMNS_MAX: usize = 2048;
+const SORT_KEYS_MAX: usize = 8;
 
 /// The rows that SORTBY keeps without MAX or LIMIT.
 const SORTED_ROWS: usize = 10;
@@ -93,21 +94,34 @@ impl Pipeline {
         Ok(columns.len() - 1)
     }
 
+    fn column_mut(&mut self, position: usize) -> &mut Column {
+        &mut self.scopes.last_mut().expect("there is a first scope")[position]
+    }
+
     fn shown_column(&mut self, name: &str, load: Load) -> Result<usize, Error> {
-        let position = self.column(name, || Ok(load))?;
-        self.scopes.last_mut().expect("there is a first scope")[position].is_shown = true;
+        let position = self.column(name, || Ok(load.clone()))?;
+        let column = self.column_mut(position);
+        column.is_shown = true;
+        if let (Load::Folded(_), Load::Path(path)) = (&column.load, load) {
+            column.load = Load::First(path);
+        }
         Ok(position)
     }
 
     /// Returns the column of a property that a step uses. A field is loaded if it needs to be.
     fn property(&mut self, definition: &Definition, name: &str) -> Result<usize, Error> {
         let (has_documents, loads_all) = (self.scopes.len() == 1, self.loads_all);
-        self.column(name, || match definition.field_named(name.as_bytes()) {
+        let position = self.column(name, || match definition.field_named(name.as_bytes()) {
             Some(field) if has_documents => Ok(Load::of_field(definition, field, !loads_all)),
             None if has_documents && name == "__key" => Ok(Load::Key),
             None if has_documents && loads_all => Ok(Load::Path(name.to_owned())),
             _ => Err(invalid(format!("Property `{name}` not loaded nor in schema"))),
-        })
+        })?;
+        let load = &mut self.column_mut(position).load;
+        if let Load::Path(path) = load {
+            *load = Load::First(std::mem::take(path));
+        }
+        Ok(position)
     }
 
     /// Returns the sorting step of the current scope, adding one if needed. As in Redis, SORTBY and
@@ -149,9 +163,6 @@ impl Pipeline {
     /// Parses steps that [`Pipeline::skip_step`] has taken.
     pub fn parse(&mut self, definition: &Definition, mut words: Words) -> Result<(), Error> {
         while let Some(keyword) = words.keyword() {
-            if self.steps.len() >= STEPS_MAX {
-                return Err(invalid(format!("ERR a query is limited to {STEPS_MAX} steps")));
-            }
             match keyword.as_str() {
                 "LOAD" => self.load(definition, &mut words)?,
                 "GROUPBY" => self.group(definition, &mut words)?,
@@ -174,6 +185,9 @@ impl Pipeline {
                 }
                 _ => return Err(invalid(format!("{keyword} must follow GROUPBY"))),
             }
+            if self.steps.len() > STEPS_MAX {
+                return Err(invalid(format!("ERR a query is limited to {STEPS_MAX} steps")));
+            }
         }
         Ok(())
     }
@@ -189,17 +203,23 @@ impl Pipeline {
         let mut list = words.list("LOAD")?;
         while !list.is_empty() {
             let path = list.text("LOAD")?.trim_start_matches('@');
-            let earlier = self
-                .input()
-                .iter()
-                .find(|column| column.name == path && !matches!(column.load, Load::Folded(_)));
+            let (name, is_named) = (list.alias()?.unwrap_or(path), |it: &Column| it.name == path);
+            let earlier =
+                self.input().iter().find(|it| is_named(it) && !matches!(it.load, Load::Folded(_)));
+            if name != path && earlier.is_some_and(|it| matches!(it.load, Load::Nothing)) {
+                let expression =
+                    Expression::Property(self.property(definition, path)?, path.into());
+                let column = Some(self.shown_column(name, Load::Nothing)?);
+                self.steps.push(Step::Evaluate { expression, bytes: path.len(), column });
+                continue;
+            }
             let load = match (earlier, definition.field_named(path.as_bytes())) {
                 (Some(column), _) => column.load.clone(),
                 (None, Some(field)) => Load::of_field(definition, field, false),
                 (None, None) if path == "__key" => Load::Key,
                 (None, None) => Load::Path(path.to_owned()),
             };
-            self.shown_column(list.alias()?.unwrap_or(path), load)?;
+            self.shown_column(name, load)?;
         }
         Ok(())
     }
@@ -214,6 +234,17 @@ impl Pipeline {
             keys.push((self.property(definition, name)?, list.is_descending()));
         }
         let most = words.accept("MAX").then(|| words.count("MAX")).transpose()?;
+        if keys.len() > SORT_KEYS_MAX {
+            return Err(invalid(format!("ERR SORTBY is limited to {SORT_KEYS_MAX} properties")));
+        }
+        self.arrangement();
+        let mut later = self.steps.iter().rev().map_while(|step| match step {
+            Step::Evaluate { column, .. } => Some(*column),
+            _ => None,
+        });
+        if later.any(|column| keys.iter().any(|key| Some(key.0) == column)) {
+            return Err(invalid("ERR SORTBY cannot use a property that is computed after LIMIT"));
+        }
         let arrangement = self.arrangement();
         if !arrangement.keys.is_empty() {
             return Err(invalid(

@@ -77,8 +77,9 @@ impl Reducer {
         words.end().and(column).map(|column| Reducer { kind, column })
     }
 
-    pub fn add(&self, state: &mut Reduction, row: &Row) {
-        let value = row.get(self.column);
+    /// Returns at most how much the state has grown.
+    pub fn add(&self, state: &mut Reduction, row: &Row) -> usize {
+        let (value, kept) = (row.get(self.column), state.values.len() + state.seen.len());
         match self.kind {
             Kind::Count => state.count += 1,
             Kind::First(order) => {
@@ -91,6 +92,7 @@ impl Reducer {
             }
             _ => value.items().iter().for_each(|item| self.add_item(state, item)),
         }
+        if state.values.len() + state.seen.len() > kept { 2 * value.memory_bytes() } else { 0 }
     }
 
     fn add_item(&self, state: &mut Reduction, item: &Value) {

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use ringfort_resp::Reply;
 use ringfort_resp::error::Error;
 
-use super::columns::{write_results, write_row};
+use super::columns::{names_bytes, write_results, write_row};
 use super::reducers::{Reducer, Reduction};
 use super::{Arrangement, Pipeline, SORTED_ROWS, Step};
 use crate::best::Best;
@@ -52,7 +52,7 @@ impl Running {
         while rows.len() < count
             && let Some(row) = puller.next(&self.pipeline.steps, &mut self.states)?
         {
-            puller.budget.hold(row.memory_bytes())?;
+            puller.budget.hold(row.memory_bytes() + names_bytes(self.pipeline.output()))?;
             rows.push(row);
         }
         Ok(rows)
@@ -112,8 +112,10 @@ impl Puller<'_> {
             }
             Step::Arrange(Arrangement { keys, offset, count }) if keys.is_empty() => {
                 let end = offset.saturating_add(count.unwrap_or(usize::MAX));
-                // LIMIT 0 0 asks for the total, which earlier steps may change.
-                while state.seen < end || end == 0 && !steps.is_empty() {
+                // The total is exact only once these steps have seen all rows.
+                let changes_total =
+                    |it: &Step| matches!(it, Step::Group(..) | Step::Evaluate { column: None, .. });
+                while state.seen < end || steps.iter().any(changes_total) {
                     let Some(row) = self.next(steps, states)? else { break };
                     state.seen += 1;
                     if state.seen > *offset && state.seen <= end {
@@ -127,7 +129,10 @@ impl Puller<'_> {
                     let mut orders = keys.iter().map(|(column, is_descending)| {
                         one.get(*column).sort_order(other.get(*column), *is_descending)
                     });
-                    orders.find(|it| it.is_ne()).unwrap_or_else(|| one.tie_order(other))
+                    orders.find(|it| it.is_ne()).unwrap_or_else(|| match keys[keys.len() - 1].1 {
+                        true => other.tie_order(one),
+                        false => one.tie_order(other),
+                    })
                 };
                 let end = offset.saturating_add(count.unwrap_or(SORTED_ROWS));
                 let mut best = Best::new(end, &compare);
@@ -189,7 +194,9 @@ impl Groups<'_> {
                 ));
             }
             let states = &mut self.list[self.positions[&identity]].1;
-            self.reducers.iter().zip(states).for_each(|(reducer, state)| reducer.add(state, row));
+            for (reducer, state) in self.reducers.iter().zip(states) {
+                budget.hold(reducer.add(state, row))?;
+            }
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use ringfort_resp::text::number::{parse_count, parse_double};
 
 use super::parse::{Parsed, Parser, check_empty};
 use super::scanner::Scanner;
-use super::{Node, Test, VectorClause};
+use super::{Node, Test, VectorClause, scope_of};
 use crate::schema::FieldKind;
 use crate::text::pattern::Pattern;
 use crate::text::{lower_case, normalized_tag, unescaped};
@@ -39,6 +39,17 @@ pub fn geo_area(words: [&[u8]; 4]) -> Result<Shape, Error> {
         },
         unit: choice(words[3], &UNITS).ok_or_else(|| invalid("Invalid GeoFilter unit"))?,
     })
+}
+
+/// Removes the backslashes before punctuation and spaces. A tag keeps any other.
+fn unescaped_tag(text: &[u8]) -> Vec<u8> {
+    let (mut bytes, mut out) = (text.iter().copied().peekable(), Vec::with_capacity(text.len()));
+    while let Some(byte) = bytes.next() {
+        let is_escaped =
+            |it: &u8| byte == b'\\' && (it.is_ascii_punctuation() || it.is_ascii_whitespace());
+        out.push(bytes.next_if(is_escaped).unwrap_or(byte));
+    }
+    out
 }
 
 fn invalid_value(name: &[u8], value: &[u8]) -> Error {
@@ -90,7 +101,7 @@ impl Parser<'_> {
         } else {
             let typed =
                 fields.into_iter().filter_map(|field| self.typed(field, "TEXT", start).transpose());
-            let scope = Some(typed.collect::<Result<_, _>>()?);
+            let scope = Some(scope_of(typed.collect::<Result<Vec<_>, _>>()?));
             return self.scoped(&scope);
         };
         Ok(Some(test.into()))
@@ -110,6 +121,7 @@ impl Parser<'_> {
         for prefix in ["(", "-"] {
             value.extend(prefix.bytes().filter(|_| self.scanner.accept(prefix)));
         }
+        self.scanner.accept("+");
         let rest = self.scanner.rest();
         let len = rest
             .iter()
@@ -204,12 +216,12 @@ impl Parser<'_> {
         }
         let has_star_before = self.scanner.accept_adjacent("*");
         let tag = match self.scanner.quoted() {
-            Some(text) => unescaped(text),
+            Some(text) => text.to_vec(),
             None => self.parameter()?.map_or_else(|| self.plain_tag(), Ok)?,
         };
         Ok(Pattern::affix(
             has_star_before,
-            normalized_tag(&tag, is_case_sensitive),
+            normalized_tag(&unescaped_tag(&tag), is_case_sensitive),
             self.scanner.accept_adjacent("*"),
         ))
     }
@@ -218,7 +230,7 @@ impl Parser<'_> {
     fn plain_tag(&mut self) -> Result<Vec<u8>, Error> {
         let mut words = Vec::new();
         while let Some(len @ 1..) = Scanner::len_until(self.scanner.rest(), b"|}* \t\r\n") {
-            words.push(unescaped(self.scanner.take(len)));
+            words.push(self.scanner.take(len));
             self.scanner.peek();
         }
         if words.is_empty() { Err(self.scanner.syntax_error()) } else { Ok(words.join(&b' ')) }

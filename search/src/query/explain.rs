@@ -3,18 +3,23 @@
 use std::ops::Bound;
 
 use ringfort_collections::geo::cover::Extent;
+use ringfort_resp::error::Error;
 
 use super::{Node, Proximity, Query, Test, VectorClause};
 use crate::schema::Definition;
 use crate::text::pattern::Pattern;
+
+const BYTES_MAX: usize = 1 << 20;
+const TOO_LONG: Error = Error::new("ERR the explanation is longer than 1 MiB");
 
 /// Returns the other terms that a word matches, with or without its stem.
 type Expand<'a> = &'a dyn Fn(&[u8], bool) -> Vec<Vec<u8>>;
 
 impl Query {
     /// Returns one line per node.
-    pub fn explain(&self, definition: &Definition, expand: Expand) -> Vec<String> {
-        let mut writer = Writer { query: self, definition, expand, lines: Vec::new(), depth: 0 };
+    pub fn explain(&self, definition: &Definition, expand: Expand) -> Result<Vec<String>, Error> {
+        let mut writer =
+            Writer { query: self, definition, expand, lines: Vec::new(), depth: 0, bytes: 0 };
         match &self.nearest {
             None => writer.node(&self.root),
             Some((count, clause)) => {
@@ -27,7 +32,7 @@ impl Query {
                 }
             }
         }
-        writer.lines
+        if writer.bytes > BYTES_MAX { Err(TOO_LONG) } else { Ok(writer.lines) }
     }
 }
 
@@ -37,6 +42,7 @@ struct Writer<'a> {
     expand: Expand<'a>,
     lines: Vec<String>,
     depth: usize,
+    bytes: usize,
 }
 
 fn pattern_text(pattern: &Pattern) -> String {
@@ -53,7 +59,12 @@ fn pattern_text(pattern: &Pattern) -> String {
 
 impl Writer<'_> {
     fn line(&mut self, text: String) {
-        self.lines.push("  ".repeat(self.depth) + &text);
+        self.bytes += 2 * self.depth + text.len();
+        self.lines.push(if self.bytes > BYTES_MAX {
+            String::new()
+        } else {
+            "  ".repeat(self.depth) + &text
+        });
     }
 
     fn append(&mut self, text: &str) {
@@ -85,6 +96,7 @@ impl Writer<'_> {
     fn node(&mut self, node: &Node) {
         let fields = &self.definition.fields;
         match &node.test {
+            _ if self.bytes > BYTES_MAX => {}
             Test::All => self.line("<WILDCARD>".to_owned()),
             Test::Nothing => self.line("<empty>".to_owned()),
             Test::Text { pattern, scope, is_expanded } => {

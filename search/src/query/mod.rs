@@ -5,7 +5,7 @@ mod explain;
 mod parse;
 mod scanner;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -157,4 +157,9 @@ pub fn parameter<'a>(parameters: &Parameters<'a>, name: &[u8]) -> Result<&'a [u8
         .get(name)
         .copied()
         .ok_or_else(|| invalid(format!("No such parameter `{}`", shown(name))))
+}
+
+/// Returns the fields without repetitions, which would multiply the work for each word.
+pub fn scope_of(fields: impl IntoIterator<Item = usize>) -> Arc<[usize]> {
+    BTreeSet::from_iter(fields).into_iter().collect()
 }

@@ -154,6 +154,7 @@ impl Aggregate {
             rows,
             options,
             timeout_ms: request.timeout_ms,
+            retention: None,
         };
         cursor.read(None, reply.protocol(), budget).map(Some)
     }

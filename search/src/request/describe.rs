@@ -49,7 +49,7 @@ pub fn write(
     let selection = Search::parse(words, &mut Options::new(entry, defaults))?.selection;
     let mut lines = selection
         .query
-        .explain(&entry.definition, &|word, is_stemmed| selection.expansions(word, is_stemmed));
+        .explain(&entry.definition, &|word, is_stemmed| selection.expansions(word, is_stemmed))?;
     lines.push(String::new());
     match name.as_str() {
         "FT.EXPLAIN" => reply.text(&lines.join("\n")),

@@ -19,7 +19,7 @@ use crate::query::{Test, VectorClause, parameter};
 use crate::schema::FieldKind;
 use crate::source::JsonStyle;
 use crate::value::{Part, Row, Value};
-use crate::words::{Words, invalid, is, unsupported};
+use crate::words::{Words, invalid, unsupported};
 
 // The columns that each row starts with, after its key.
 const FUSED: usize = 1;
@@ -81,8 +81,12 @@ impl<'a> Similarity<'a> {
             options: Vec::new(),
             alias: None,
         };
-        if words.accept("KNN") || words.accept("RANGE") {
+        let is_range = words.accept("RANGE");
+        if is_range || words.accept("KNN") {
             clause.parse_options(words.list("VSIM")?)?;
+        }
+        if is_range != clause.radius.is_some() {
+            return Err(invalid("RANGE requires RADIUS, which KNN does not take"));
         }
         if words.accept("FILTER") {
             let mut counted = *words;
@@ -189,8 +193,11 @@ impl Hybrid {
             "WITHCURSOR" => Err(unsupported("WITHCURSOR in FT.HYBRID")),
             _ => options.parse(keyword, words),
         })?;
-        let ((fusion, window, alias), has_load) =
-            (combine, steps.first().is_some_and(|it| is(it, "LOAD")));
+        let ((fusion, window, alias), mut has_load) = (combine, false);
+        let mut rest = Words::new(&steps);
+        while let Some(keyword) = rest.keyword() {
+            has_load |= Pipeline::skip_step(&keyword, &mut rest)? && keyword == "LOAD";
+        }
         let column = |name: Option<&str>, default: Option<&str>, load| Column {
             name: name.or(default).unwrap_or_default().to_owned(),
             load,

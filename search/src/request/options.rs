@@ -7,7 +7,7 @@ use ringfort_resp::error::Error;
 use crate::catalog::Entry;
 use crate::matching::Selection;
 use crate::matching::score::{Scorer, Scoring};
-use crate::query::{Parameters, Proximity, Query, Scope};
+use crate::query::{Parameters, Proximity, Query, Scope, scope_of};
 use crate::schema::Definition;
 use crate::source::JsonStyle;
 use crate::text::Language;
@@ -90,7 +90,7 @@ impl<'a> Options<'a> {
             "INFIELDS" => {
                 let names = Some(words.list(keyword)?.rest()).filter(|it| !it.is_empty());
                 self.scope = names.map(|it| {
-                    it.iter().filter_map(|name| self.definition().field_named(name)).collect()
+                    scope_of(it.iter().filter_map(|name| self.definition().field_named(name)))
                 });
             }
             "INKEYS" => {

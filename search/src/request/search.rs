@@ -12,7 +12,7 @@ use crate::best::Best;
 use crate::budget::Budget;
 use crate::matching::score::Scoring;
 use crate::matching::{Matches, Selection, View};
-use crate::pipeline::columns::{Column, Load, Loader, write_results, write_row};
+use crate::pipeline::columns::{Column, Load, Loader, names_bytes, write_results, write_row};
 use crate::pipeline::limit;
 use crate::query::{Test, geo_area, numeric_bound};
 use crate::schema::{Definition, KeyType};
@@ -286,11 +286,11 @@ impl Search {
             }
             best.into_sorted().into_iter().map(|it| it.1).collect()
         };
-        let mut rows = Vec::new();
+        let (mut rows, names) = (Vec::new(), names_bytes(&self.columns));
         for document in numbers.into_iter().skip(self.skipped_early(extent)) {
             let mut row = loader.row(&self.columns, *loads_all, document, budget)?;
             self.mark(&mut row, &loader.matches, budget)?;
-            budget.hold(row.memory_bytes())?;
+            budget.hold(row.memory_bytes() + names)?;
             rows.push(row);
         }
         Ok(Part { total: documents.len(), rows })

@@ -1,6 +1,6 @@
 //! The languages of TEXT fields, and their Snowball stemmers.
 
-use rust_stemmers::{Algorithm, Stemmer};
+use frostem::{Algorithm, Stemmer};
 
 use crate::words::is;
 
@@ -12,22 +12,22 @@ pub struct Language(u8);
 const LANGUAGES: [(&str, Option<Algorithm>); 30] = [
     ("english", Some(Algorithm::English)),
     ("arabic", Some(Algorithm::Arabic)),
-    ("basque", None),
-    ("catalan", None),
+    ("basque", Some(Algorithm::Basque)),
+    ("catalan", Some(Algorithm::Catalan)),
     ("chinese", None),
     ("danish", Some(Algorithm::Danish)),
-    ("dutch", Some(Algorithm::Dutch)),
+    ("dutch", Some(Algorithm::DutchPorter)),
     ("finnish", Some(Algorithm::Finnish)),
     ("french", Some(Algorithm::French)),
     ("german", Some(Algorithm::German)),
     ("greek", Some(Algorithm::Greek)),
-    ("hindi", None),
+    ("hindi", Some(Algorithm::Hindi)),
     ("hungarian", Some(Algorithm::Hungarian)),
     ("italian", Some(Algorithm::Italian)),
-    ("indonesian", None),
-    ("irish", None),
-    ("lithuanian", None),
-    ("nepali", None),
+    ("indonesian", Some(Algorithm::Indonesian)),
+    ("irish", Some(Algorithm::Irish)),
+    ("lithuanian", Some(Algorithm::Lithuanian)),
+    ("nepali", Some(Algorithm::Nepali)),
     ("norwegian", Some(Algorithm::Norwegian)),
     ("portuguese", Some(Algorithm::Portuguese)),
     ("romanian", Some(Algorithm::Romanian)),
@@ -36,9 +36,9 @@ const LANGUAGES: [(&str, Option<Algorithm>); 30] = [
     ("swedish", Some(Algorithm::Swedish)),
     ("tamil", Some(Algorithm::Tamil)),
     ("turkish", Some(Algorithm::Turkish)),
-    ("armenian", None),
-    ("serbian", None),
-    ("yiddish", None),
+    ("armenian", Some(Algorithm::Armenian)),
+    ("serbian", Some(Algorithm::Serbian)),
+    ("yiddish", Some(Algorithm::Yiddish)),
     ("tagalog", None),
 ];
 
@@ -65,7 +65,7 @@ impl Language {
     /// Returns the stem of a lower-case word, after [`STEM_PREFIX`](super::STEM_PREFIX).
     pub fn stem(self, word: &[u8]) -> Option<Vec<u8>> {
         let word = str::from_utf8(word).ok().filter(|word| word.len() <= STEMMED_BYTES_MAX)?;
-        let stem = Stemmer::create(LANGUAGES[usize::from(self.0)].1?).stem(word);
+        let stem = Stemmer::new(LANGUAGES[usize::from(self.0)].1?).stem(word);
         Some([&[super::STEM_PREFIX], stem.as_bytes()].concat())
     }
 }

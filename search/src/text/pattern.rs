@@ -48,7 +48,7 @@ impl Pattern {
     pub fn cost_ns(&self, term: &[u8]) -> usize {
         match self {
             Pattern::Exact(_) | Pattern::Prefix(_) | Pattern::Suffix(_) => 50,
-            _ => 50 + term.len() * self.text().len().min(term.len() + 16),
+            _ => 50 + self.text().len() + term.len() * self.text().len().min(term.len() + 16),
         }
     }
 

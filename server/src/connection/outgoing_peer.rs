@@ -24,6 +24,8 @@ pub struct Target {
     /// Whether the commands are forwarded on behalf of clients. Those get a separate connection
     /// from this process's own commands to the same server.
     pub is_for_clients: bool,
+    /// Tells several connections to one server apart.
+    pub lane: usize,
     pub protocol: Protocol,
     /// Whether a failure starts no backoff, for a caller that paces its own attempts.
     pub skips_backoff: bool,

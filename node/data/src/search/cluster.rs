@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use ringfort_cluster::slots::SlotSet;
 use ringfort_commands::table::SearchCommand;
+use ringfort_commands::table::spec::KeyFlags;
 use ringfort_links::link;
 use ringfort_queries::coordinator::{self, Layout, Placement, Shards};
 use ringfort_resp::args::OwnedArgs;
@@ -101,6 +102,7 @@ pub async fn answer_as_shard(client: &Client, mut call: Call<'_>) -> Result<Vec<
     let first = all.len() - words.rest().len();
     let is_info = words.keyword().is_some_and(|name| name == "FT.INFO");
     let index = indexes.get(&indexes.catalog.find(words.bytes("the index")?)?.definition.name)?;
+    call.check_access(&index.definition)?;
     if is_info {
         return Ok(shards::answer_info(query::state(client, call, index).await, &before));
     }
@@ -138,7 +140,9 @@ pub fn catalog(client: &Client) -> Vec<u8> {
 /// Runs _FT.INSTALL, whose reply says whether it has replaced the catalog.
 pub async fn install(client: &Client, call: &Call<'_>) -> Result<Vec<u8>, Error> {
     let args = call.args.args();
-    let (catalog, must_be_next) = (Catalog::decode(args.at(1))?, args.is(2, "next"));
+    call.check(&[Box::default()], KeyFlags::ACCESS)?;
+    let has = |option| (2..args.len()).any(|at| args.is(at, option));
+    let (catalog, must_be_next) = (Catalog::decode(args.at(1))?, has("next"));
     let is_installed = define::update(client, |indexes| {
         let (own, given) = (indexes.catalog.stamp(), catalog.stamp());
         let is_accepted = match () {
@@ -146,10 +150,8 @@ pub async fn install(client: &Client, call: &Call<'_>) -> Result<Vec<u8>, Error>
             _ if must_be_next => given.version > own.version,
             _ => given > own || given != own && !owns_slots(&client.worker.borrow()),
         };
-        Ok((
-            is_accepted.then(|| (Blueprint::of(catalog), OwnedArgs::new([args.at(0), args.at(1)]))),
-            is_accepted,
-        ))
+        let blueprint = Blueprint::of(catalog, has("skipinitialscan"));
+        Ok((is_accepted.then(|| (blueprint, OwnedArgs::clone(&call.args))), is_accepted))
     });
     is_installed.await.map(|is_installed| client.reply(|reply| reply.int(is_installed.into())))
 }

@@ -39,6 +39,7 @@ pub async fn install(
     let (indexes, prefixes) = (Arc::clone(&new), new.prefixes());
     let replace = move |worker: &mut Worker| {
         worker.node_mut().search.indexes = Arc::clone(&indexes);
+        worker.node_mut().search.is_unsettled = true;
         worker.keyspace_mut().observed().observe(Arc::clone(&prefixes));
     };
     locked.on_all_workers(worker, replace).await;
@@ -61,8 +62,10 @@ pub async fn install(
 
 /// Frees a dropped index on another thread, once no worker could be left with its last reference.
 async fn free(worker: WorkerHandle, index: Arc<Index>) {
+    let mut pause_ms = 1;
     while Arc::strong_count(&index) > 1 || !index.is_unused() {
-        sleep_ms(&worker, 1).await;
+        sleep_ms(&worker, pause_ms).await;
+        pause_ms = (2 * pause_ms).min(100);
     }
     let retaining = Arc::clone(&worker.borrow().memory_use().jobs);
     let _ = blocking(&worker, move || drop((index, retaining))).await;
@@ -101,9 +104,7 @@ pub async fn change(client: &Client, call: Call<'_>) -> Result<Vec<u8>, Error> {
     }
     let outcome = update(client, |indexes| {
         let (catalog, outcome) = call.changed(&indexes.catalog)?;
-        let mut blueprint = Blueprint::of(catalog);
-        blueprint.skips_scan = outcome.skips_scan;
-        Ok((Some((blueprint, logged)), outcome))
+        Ok((Some((Blueprint::of(catalog, outcome.skips_scan), logged)), outcome))
     });
     outcome.await.map(|outcome| client.reply(|reply| outcome.write(reply)))
 }

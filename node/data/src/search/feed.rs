@@ -3,6 +3,7 @@
 //!
 //! Each worker has at most one indexing thread, and only while there is work.
 
+use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -29,7 +30,12 @@ const TURN_US: u64 = 100_000;
 pub fn values_of(worker: &Worker, definition: &Definition, keys: &[Box<[u8]>]) -> Vec<Change> {
     let database = &worker.keyspace().databases[0];
     let source = |key| Source::of(database.get(&database.hasher().key(key))?, definition.key_type);
-    keys.iter().filter(|key| definition.covers(key)).map(|key| (key.clone(), source(key))).collect()
+    let mut seen = HashSet::new();
+    let mut is_new = |key| keys.len() == 1 || seen.insert(key);
+    keys.iter()
+        .filter(|key| definition.covers(key) && is_new(*key))
+        .map(|key| (key.clone(), source(key)))
+        .collect()
 }
 
 /// Returns the documents among the next `limit` keys of `slots`, and the cursor after them.

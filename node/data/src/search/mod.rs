@@ -16,7 +16,10 @@ mod query;
 
 use std::sync::Arc;
 
+use ringfort_commands::table::spec::KeyFlags;
 use ringfort_commands::table::{NodeCommand, SearchCommand};
+use ringfort_engine::locks::lock;
+use ringfort_persistence::load::is_data_partial;
 use ringfort_process::reconfigure;
 use ringfort_queries::{coordinator, settings};
 use ringfort_resp::args::OwnedArgs;
@@ -27,6 +30,7 @@ use ringfort_search::index::Index;
 use ringfort_search::indexes::Indexes;
 use ringfort_search::schema::Definition;
 use ringfort_server::fields;
+use ringfort_store::number_set::NumberSet;
 
 use crate::worker::{Client, Worker};
 
@@ -39,12 +43,30 @@ pub struct WorkerSearch {
     pub indexes: Arc<Indexes>,
     /// Whether an index's queue may be full, so that writes must be checked.
     pub is_behind: bool,
+    /// Whether the transaction that has replaced `indexes` may still be running.
+    is_unsettled: bool,
     has_indexer: bool,
     spreading: cluster::Spreading,
 }
 
 fn indexes_of(client: &Client) -> Arc<Indexes> {
     Arc::clone(&client.worker.borrow().node().search.indexes)
+}
+
+/// Waits for the end of a transaction or load that has replaced the indexes. Queries take no lock
+/// otherwise, and would see a part of it.
+async fn settle(client: &Client) -> Result<(), Error> {
+    let worker = &client.worker;
+    if client.inside || !worker.borrow().node().search.is_unsettled {
+        return Ok(());
+    }
+    lock(worker, NumberSet::of(0)).await.use_once(worker, |worker| {
+        if is_data_partial(worker) && !client.caller.is_primary {
+            return Err(Error::LOADING);
+        }
+        worker.node_mut().search.is_unsettled = false;
+        Ok(())
+    })
 }
 
 pub async fn run(
@@ -57,7 +79,9 @@ pub async fn run(
         let worker = client.worker.borrow();
         (Arc::clone(&worker.node().shared), Arc::clone(&worker.node().config))
     };
-    let call = Call::new(client, args, &shared.queries, &config)?;
+    let mut call = Call::new(client, args, &shared.queries, &config)?;
+    call.retention = Arc::downgrade(&client.worker.borrow().memory_use().jobs);
+    settle(client).await?;
     match which {
         Config if args.args().is(1, "get") => {
             Ok(client.reply(|reply| settings::write(reply, &args.args(), &config)))
@@ -87,10 +111,13 @@ pub async fn run(
         Info => query::info(client, call).await,
         Describe => call.describe(Arc::clone(&indexes_of(client).catalog)).await,
         Shard => cluster::answer_as_shard(client, call).await,
-        Catalog => Ok(cluster::catalog(client)),
+        Catalog => {
+            call.check(&[Box::default()], KeyFlags::ACCESS).map(|()| cluster::catalog(client))
+        }
         Install => cluster::install(client, &call).await,
         Purge => {
             let name = String::from_utf8_lossy(args.args().at(1));
+            call.check(&indexes_of(client).get(&name)?.definition.prefixes, KeyFlags::DELETE)?;
             define::delete_documents(client, call, &name)
                 .await
                 .map(|()| client.reply(|reply| reply.ok()))

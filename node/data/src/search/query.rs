@@ -12,12 +12,18 @@ use ringfort_search::index::{CatchUp, Index};
 use ringfort_search::request::describe::IndexState;
 use ringfort_store::Cursor;
 
-use super::{Call, feed, indexes_of};
+use super::{Call, feed, indexes_of, settle};
 use crate::worker::Client;
 
 const BEING_BUILT: Error = Error::new("Timeout limit was reached while the index is being built");
 
-/// How long FT.INFO waits for an index, before it reports an older state.
+const NOT_BUILT: Error =
+    Error::new("ERR a transaction or script cannot wait for an index that is being built");
+
+/// The most keys that a transaction or script scans itself, while all other clients wait.
+const OWN_SCAN_KEYS_MAX: usize = 2000;
+
+/// How long FT.INFO waits for a scan, before it reports its progress.
 const INFO_WAIT_MS: u64 = 50;
 
 /// Waits until `index` has all earlier writes.
@@ -57,11 +63,16 @@ pub async fn contents(
     let own_keys = locked
         .loan()
         .with_changes(|it| (!it.is_replaced && it.merged.is_empty()).then(|| it.keys.clone()));
-    let (mut contents, changes) = match own_keys.filter(|_| index.scanned_share().is_none()) {
+    let (mut contents, changes) = match own_keys.filter(|_| !index.is_scanning()) {
         Some(keys) => {
             let changes =
                 locked.with(&client.worker, |worker| feed::values_of(worker, definition, &keys));
             (catch_up(client, call, index).await?, changes)
+        }
+        None if locked.with(&client.worker, |it| it.keyspace().databases[0].len())
+            > OWN_SCAN_KEYS_MAX =>
+        {
+            return Err(NOT_BUILT);
         }
         None => {
             let scan = |worker: &mut _| {
@@ -87,6 +98,7 @@ pub fn now(client: &Client) -> i64 {
 
 pub async fn answer(client: &Client, mut call: Call<'_>) -> Result<Vec<u8>, Error> {
     loop {
+        settle(client).await?;
         let indexes = indexes_of(client);
         call.check_access(&indexes.catalog.find(call.args.args().at(1))?.definition)?;
         let request = call.parse(0, &indexes.catalog).await?;
@@ -106,8 +118,13 @@ pub async fn answer(client: &Client, mut call: Call<'_>) -> Result<Vec<u8>, Erro
 }
 
 pub async fn state(client: &Client, mut call: Call<'_>, index: &Index) -> IndexState {
-    if !client.inside || index.scanned_share().is_none() {
-        call.budget = call.budget.with_timeout(INFO_WAIT_MS);
+    let budget = call.budget;
+    if index.is_scanning() && !client.inside {
+        call.budget = budget.with_timeout(INFO_WAIT_MS);
+        let _ = catch_up(client, &call, index).await;
+    }
+    if !index.is_scanning() {
+        call.budget = budget;
         let _ = catch_up(client, &call, index).await;
     }
     IndexState::of(index)

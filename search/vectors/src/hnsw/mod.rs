@@ -16,10 +16,8 @@ mod shared_array;
 mod walk;
 mod work;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use ringfort_collections::cow::CopyOnWrite;
 use ringfort_collections::pool::Pool;
 
 pub use self::beam::{BEAM_MAX, Beam};
@@ -74,8 +72,8 @@ pub struct Hnsw {
     to_repair: Pool<NodeId>,
     /// Linking and repairs alternate, so that neither starves.
     repair_next: bool,
-    /// During a restore, the saved nodes that are not yet adopted, by their identity.
-    reserved: Option<CopyOnWrite<BTreeSet<(u64, NodeId)>>>,
+    /// Set during a restore.
+    reserved: Option<saved::Reserved>,
 }
 
 impl Hnsw {
@@ -108,12 +106,12 @@ impl Hnsw {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        let reserved = self.reserved.as_ref().map_or(0, |reserved| reserved.len());
+        let reserved = self.reserved.as_ref().map_or(0, saved::Reserved::memory_bytes);
         self.graph.memory_bytes()
             + self.stages.memory_bytes()
             + self.to_link.memory_bytes()
             + self.to_repair.memory_bytes()
-            + reserved * size_of::<(u64, NodeId)>()
+            + reserved
     }
 
     /// Registers a new vector in a free slot, or in the slot after the last.

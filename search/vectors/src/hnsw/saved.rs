@@ -13,7 +13,8 @@
 //! ```
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
 use ringfort_collections::cow::CopyOnWrite;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -56,6 +57,21 @@ struct SavedNode {
     identity: u64,
     level: u8,
     lists_start: usize,
+}
+
+/// The slots of a restored graph that wait for their vectors.
+#[derive(Clone)]
+pub struct Reserved {
+    /// Each after its identity.
+    slots: CopyOnWrite<BTreeSet<(u64, NodeId)>>,
+    /// The identity that each slot was saved with.
+    identities: Arc<[u64]>,
+}
+
+impl Reserved {
+    pub fn memory_bytes(&self) -> usize {
+        self.slots.len() * size_of::<(u64, NodeId)>() + size_of_val(&*self.identities)
+    }
 }
 
 impl SavedGraph {
@@ -134,7 +150,12 @@ impl Hnsw {
                     label(owner, &mut name);
                     identity(&name, checksum)
                 }
-                _ if self.graph.presence(id) == Presence::Removed => NO_IDENTITY,
+                // During a restore, its vector may be yet to come.
+                _ if self.graph.presence(id) == Presence::Removed => {
+                    let saved =
+                        self.reserved.as_ref().and_then(|it| it.identities.get(id as usize));
+                    saved.copied().unwrap_or(NO_IDENTITY)
+                }
                 _ => {
                     skipped += 1;
                     continue;
@@ -190,7 +211,10 @@ impl Hnsw {
         }
         // A node that has lost most of its links, or all links to it, is better linked again.
         reserved.retain(|&(_, id)| is_reachable[id as usize]);
-        hnsw.reserved = Some(CopyOnWrite::new(reserved.into_iter().collect()));
+        let mut identities = vec![NO_IDENTITY; slots.len()];
+        reserved.iter().for_each(|&(identity, id)| identities[id as usize] = identity);
+        let slots = CopyOnWrite::new(reserved.into_iter().collect());
+        hnsw.reserved = Some(Reserved { slots, identities: identities.into() });
         hnsw
     }
 
@@ -200,7 +224,7 @@ impl Hnsw {
 
     /// Returns the slot that is reserved for this vector, and marks it as linked.
     pub fn adopt(&mut self, label: &[u8], vector: &[u8]) -> Option<NodeId> {
-        let reserved = self.reserved.as_mut()?;
+        let reserved = &mut self.reserved.as_mut()?.slots;
         let checksum = xxh3_64(vector);
         let identity = identity(label, checksum);
         let &(_, id) = reserved.range((identity, 0)..=(identity, NodeId::MAX)).next()?;

@@ -193,8 +193,7 @@ const fn replicated(name: &'static str) -> Spec {
         .system()
 }
 
-/// The commands that servers send to each other. They are not in the category `search`, because
-/// some bypass the check of key patterns.
+/// The commands that servers send to each other. They are not in the category `search`.
 pub const INTERNAL: &[Spec] = &[
     replicated("_ft._createifnx"),
     replicated("_ft._alterifnx"),
@@ -227,7 +226,7 @@ pub const INTERNAL: &[Spec] = &[
         .system(),
     row("_ft.install", -2, SearchCommand::Install)
         .flags("admin noscript write streamed")
-        .arguments(&[string("catalog"), token("next", "NEXT").optional()])
+        .arguments(&[string("catalog"), OPTIONS])
         .docs(
             "8.8.0",
             "O(N) for N indexes",
