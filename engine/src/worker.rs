@@ -112,6 +112,7 @@ impl<N: Node> Worker<N> {
         // These settings come from DEBUG, the role and CLIENT PAUSE, not from the configuration.
         self.keyspace.settings.active_expire = old.active_expire;
         self.keyspace.settings.is_replica = old.is_replica;
+        self.keyspace.settings.dialect = old.dialect;
         self.keyspace.settings.writes_held = old.writes_held;
         self.keyspace.tracking.set_limit(self.settings.tracked_keys_max);
         (self.cron.eviction_is_due, self.cron.unevicted_bytes) = (true, None);

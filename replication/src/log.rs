@@ -194,6 +194,17 @@ impl Log {
         };
     }
 
+    /// Has the AOF write `line` before the next command that is appended. No append may be running.
+    pub fn annotate_aof(&self, line: Vec<u8>) {
+        let state = self.lock_settled();
+        if let Some(substitutes) = state.substitutes.upgrade() {
+            let end = self.end();
+            // The AOF's writer looks for substitutes only where it expects other commands.
+            self.note_other_commands(&(end..end + 1));
+            substitutes.push(Substitute { range: end..end, bytes: line });
+        }
+    }
+
     /// Returns the queue that receives the AOF's substitutes from now on, for as long as it exists.
     pub fn record_substitutes(&self) -> Arc<Substitutes> {
         let substitutes = Arc::default();

@@ -24,6 +24,7 @@ use crate::keyspace::notify::{self, KeyEvents};
 use crate::maintenance::defrag::DefragStats;
 use crate::maintenance::eviction::{CountedUses, Evictor};
 use crate::propagation::commands::PropagatedCommands;
+use crate::propagation::dialect::Dialect;
 use crate::tracking::{self, Tracking};
 
 /// The parts of the node's configuration and role that affect the key space.
@@ -57,6 +58,8 @@ pub struct KeyspaceSettings {
     /// Whether this node is a replica. A replica hides expired keys instead of deleting them: the
     /// primary deletes them.
     pub is_replica: bool,
+    /// The dialect of the commands from the primary or an AOF.
+    pub dialect: Dialect,
     /// Writes are paused (CLIENT PAUSE), so expired keys are hidden but not deleted.
     pub writes_held: bool,
     /// `import-mode`: a tool is importing data, so keys are neither evicted nor deleted on expiry.
@@ -121,6 +124,7 @@ impl Default for KeyspaceSettings {
             dump_newer_versions: NewerVersions::all(),
             dump_compress: true,
             is_replica: false,
+            dialect: Dialect::Redis,
             writes_held: false,
             import_mode: false,
             active_expire: true,

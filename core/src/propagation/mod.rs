@@ -1,4 +1,5 @@
 //! Turns writes and stored keys into commands for replicas, the AOF and slot migration targets.
 
 pub mod commands;
+pub mod dialect;
 pub mod recreate;

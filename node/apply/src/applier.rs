@@ -20,6 +20,7 @@ use ringfort_server::tasks::next_iteration;
 
 use crate::errors::{FatalError, note_primary_error, take_fatal};
 use crate::filter::{Action, classify, unknown_command};
+use crate::history::adopt_dialect;
 use crate::plans::{self, BATCH_COMMANDS, PLAN_BYTES_MIN};
 use crate::{Context, SharedStream};
 
@@ -81,6 +82,7 @@ impl Applier {
         bytes: &[u8],
         replconf: Replconf<C>,
     ) -> Result<(), FatalError> {
+        adopt_dialect(&mut *cx.borrow_mut());
         let mut input = std::mem::take(&mut self.input);
         input.drain(..self.applied);
         if self.applied > INPUT_BYTES_KEPT {

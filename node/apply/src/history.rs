@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use ringfort_core::propagation::dialect::Dialect;
 use ringfort_engine::{Restrictions, restriction};
 use ringfort_replication::history;
 use ringfort_replication::identity::{Identity, Replid};
@@ -22,6 +23,14 @@ pub struct History {
     is_whole: AtomicBool,
     has_local_writes: AtomicBool,
     has_evicted: AtomicBool,
+    dialect: Mutex<LogDialect>,
+}
+
+/// The dialect of the log's commands from the offset `since` onwards.
+#[derive(Clone, Copy, Default)]
+pub struct LogDialect {
+    pub dialect: Dialect,
+    pub since: u64,
 }
 
 /// Excludes transitions, so the log's offsets belong to these IDs for as long as it exists.
@@ -46,6 +55,7 @@ impl History {
             is_whole: AtomicBool::new(false),
             has_local_writes: AtomicBool::new(false),
             has_evicted: AtomicBool::new(false),
+            dialect: Mutex::default(),
         }
     }
 
@@ -108,6 +118,33 @@ impl History {
         !self.has_evicted() && self.update(|it| it.note_eviction())
     }
 
+    pub fn log_dialect(&self) -> LogDialect {
+        *lock(&self.dialect)
+    }
+
+    pub fn dialect(&self) -> Dialect {
+        self.log_dialect().dialect
+    }
+
+    /// Sets the dialect of the commands that follow loaded data.
+    pub fn load_dialect(&self, dialect: Dialect) {
+        self.restore_dialect(LogDialect { dialect, since: 0 });
+    }
+
+    pub fn restore_dialect(&self, dialect: LogDialect) {
+        *lock(&self.dialect) = dialect;
+    }
+
+    /// Sets the dialect from the end of the log onwards, and returns whether it is another one.
+    pub fn switch_dialect(&self, dialect: Dialect) -> bool {
+        let is_new = self.dialect() != dialect;
+        if is_new {
+            self.restore_dialect(LogDialect { dialect, since: self.log.end() });
+            self.log.annotate_aof(dialect.annotation());
+        }
+        is_new
+    }
+
     /// Starts the replication log, if it is not active.
     pub fn start_log(&self) {
         if !self.log.is_active() {
@@ -139,6 +176,11 @@ pub fn resume_replication_at(cx: &mut impl Context, replid: Replid, offset: u64,
 pub fn adopt_role(cx: &mut impl Context) {
     cx.keyspace_mut().settings.is_replica = cx.history().is_replica();
     log_own_writes(cx);
+}
+
+/// Copies the stream's dialect to this worker, which is about to apply commands of that stream.
+pub fn adopt_dialect(cx: &mut impl Context) {
+    cx.keyspace_mut().settings.dialect = cx.history().dialect();
 }
 
 /// Enables propagation of this worker's writes to the replication log if the node is a primary

@@ -15,6 +15,7 @@ use ringfort_server::tasks::on_all_workers;
 
 use crate::Context;
 use crate::errors::{FatalError, note_failed_plan};
+use crate::history::adopt_dialect;
 
 /// A shorter plan costs more in messages and locks than it saves.
 pub const PLAN_BYTES_MIN: usize = 8 << 10;
@@ -71,6 +72,7 @@ fn apply_share(
     now: i64,
 ) -> Option<FatalError> {
     let (mut batch, mut prepared, mut reply) = (Batch::default(), Vec::new(), Vec::new());
+    adopt_dialect(cx);
     cx.inside(&loan.filter(|stripe| plan.share_of(stripe) == share), |cx| {
         for run in &plan.shares[share] {
             let (context, mut rest) =

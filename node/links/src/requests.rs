@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use ringfort_cluster::id::NodeId;
 use ringfort_config::RdbCompat;
+use ringfort_core::propagation::dialect::Dialect;
 use ringfort_persistence::snapshot::rdb_version;
 use ringfort_replication::handshake::{ReplconfOption, parse_replconf};
 use ringfort_replication::identity::{PsyncDecision, PsyncRequest, Replid};
@@ -66,6 +67,7 @@ pub fn replconf<C: Context>(
         return members::answer(cx, index, connection, args.at(2));
     }
     let request = parse_replconf(args)?;
+    let has_version = request.options.iter().any(|it| matches!(it, ReplconfOption::Version(_)));
     for option in request.options {
         match option {
             ReplconfOption::Ack { offset, fsynced } => {
@@ -83,7 +85,9 @@ pub fn replconf<C: Context>(
         }
     }
     if request.answered {
-        connection.reply().ok();
+        let replica = has_version.then(|| connection.kind_mut().announced()).flatten();
+        let dialect = replica.and_then(|it| it.dialect);
+        connection.reply().simple(dialect.map_or("OK", Dialect::name));
     }
     Ok(Flow::Next)
 }
@@ -99,7 +103,11 @@ fn announce(
         ReplconfOption::Capabilities(more) => {
             replica.capabilities = replica.capabilities.with(more)
         }
-        ReplconfOption::Version(version) => replica.version = version,
+        ReplconfOption::Version(version) => {
+            replica.version = version;
+            // Only Ringfort announces this capability.
+            replica.dialect = replica.capabilities.rdb_14.then(|| cx.history().dialect());
+        }
         ReplconfOption::ClusterNodeId(id) => replica.member = NodeId::parse(&id),
         ReplconfOption::Ticket(ticket) => replica.ticket = Some(ticket),
         ReplconfOption::RdbOnly(only) => replica.rdb_only = only,
@@ -209,7 +217,9 @@ fn synchronize<C: Context>(
         (Some(asked), Channel::Joining { snapshot_id }) => {
             Some(channels::join(cx, address_of(cx, index), snapshot_id, asked)?)
         }
-        (Some(asked), Channel::Only) if !session.rdb_only => find_in_backlog(cx, asked, &name),
+        (Some(asked), Channel::Only) if !session.rdb_only => {
+            find_in_backlog(cx, asked, &name, session.dialect)
+        }
         _ => None,
     };
     // Replicas behind one address may share a name. One that continues has had its whole snapshot.
@@ -326,11 +336,13 @@ fn attach<C: Context>(
     session.shared = Some(replica);
 }
 
-/// Returns a reader at the requested offset, if the backlog has it.
+/// Returns a reader at the requested offset, if the backlog has it. The commands from there must be
+/// in the `dialect` that the replica expects, if any.
 fn find_in_backlog(
     cx: &impl Context,
     asked: &PsyncRequest,
     name: &str,
+    dialect: Option<Dialect>,
 ) -> Option<(Reader, Replid)> {
     // Trim first, so that the decision does not depend on when the backlog was last trimmed.
     trim_backlog(cx);
@@ -342,6 +354,12 @@ fn find_in_backlog(
     let first = match cx.server().settings().output_replica.hard_bytes {
         0 => log.first(),
         limit_bytes => log.first().max(log.end().saturating_sub(limit_bytes as u64)),
+    };
+    let current = shared.history.log_dialect();
+    let first = match dialect {
+        None => first,
+        Some(dialect) if dialect == current.dialect => first.max(current.since),
+        Some(_) => return None,
     };
     match identity.decide(asked, log.is_active().then(|| first..=log.end())) {
         PsyncDecision::Continue { from } => Some((log.reader_at(from)?, identity.replid())),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_cluster::id::NodeId;
+use ringfort_core::propagation::dialect::Dialect;
 use ringfort_persistence::ReplicaAddress;
 use ringfort_replication::handshake::ReplicaCapabilities;
 use ringfort_replication::interleaved::ResumePoint;
@@ -25,6 +26,8 @@ pub struct ReplicaSession {
     pub capabilities: ReplicaCapabilities,
     /// The version that the replica announced, or zeros.
     pub version: [u8; 3],
+    /// The dialect that this node has named to a Ringfort replica.
+    pub(super) dialect: Option<Dialect>,
     pub member: Option<NodeId>,
     /// Set if the replica takes part in synchronous replication.
     pub ticket: Option<Ticket>,

@@ -19,6 +19,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_commands::table::Spec;
 use ringfort_core::keyspace::flush;
 use ringfort_core::maintenance::eviction;
+use ringfort_core::propagation::dialect::Dialect;
 use ringfort_engine::locks::{TaskGuard, lock_all};
 use ringfort_engine::scripts::{Functions, LibraryPolicy, check_library};
 use ringfort_heap::Scope;
@@ -126,6 +127,8 @@ pub struct StreamPosition {
     pub offset: Option<u64>,
     pub database: Option<u32>,
     pub log_summary: Option<LogSummary>,
+    /// The dialect of the commands that follow.
+    pub dialect: Dialect,
 }
 
 /// Parses an RDB stream and distributes its entries to the workers.
@@ -329,6 +332,9 @@ impl Loader {
 
     fn note_aux(&mut self, name: &[u8], value: &[u8]) {
         let number = || ringfort_resp::text::number::parse_integer(value);
+        if name == b"valkey-ver" {
+            self.position.dialect = Dialect::Valkey;
+        }
         match name {
             b"repl-id" => self.position.replid = Replid::parse(value),
             b"repl-offset" => self.position.offset = number().and_then(|n| u64::try_from(n).ok()),
@@ -337,6 +343,9 @@ impl Loader {
             }
             _ if name == LogSummary::AUX_FIELD.as_bytes() => {
                 self.position.log_summary = LogSummary::decode(value)
+            }
+            _ if name == Dialect::AUX_FIELD.as_bytes() => {
+                self.position.dialect = Dialect::named(value).unwrap_or_default()
             }
             _ if self.verifies_only => {}
             b"redis-ver" | b"valkey-ver" => {

@@ -17,6 +17,9 @@
 //! | `+RDBCHANNELSYNC` (Redis 8) | a second connection asks for the RDB; the log arrives on the first |
 //! | `+DUALCHANNELSYNC` (Valkey) | the same, but the first must ask for the log ([`Handshake::join`]) |
 //!
+//! The reply to `REPLCONF version` tells the [`Dialect`] of the stream: Redis rejects that option,
+//! Valkey replies `+OK`, and Ringfort replies with the dialect's name.
+//!
 //! The socket, timeouts and acting on the outcome are up to the caller.
 //!
 //! Source: captured handshakes of Redis 7.0, 8.0 and Valkey 9.1 replicas; their `src/replication.c`
@@ -24,6 +27,7 @@
 
 use std::collections::VecDeque;
 
+use ringfort_core::propagation::dialect::Dialect;
 use ringfort_resp::RemoteError;
 use ringfort_resp::text::number::parse_integer;
 
@@ -34,6 +38,8 @@ use crate::synchronous::{Ticket, Words};
 
 /// The maximum length in bytes of a primary's reply line in the replication handshake.
 const LINE_BYTES_MAX: usize = 1024;
+
+const VERSION: &str = "REPLCONF version";
 
 /// The replica's credentials and the details it announces in the handshake. Not `Debug`, because it
 /// holds a password.
@@ -170,6 +176,7 @@ pub struct Handshake {
     send: Vec<u8>,
     ignored: VecDeque<IgnoredAnswer>,
     outcome: Option<HandshakeOutcome>,
+    dialect: Dialect,
 }
 
 impl Handshake {
@@ -181,6 +188,7 @@ impl Handshake {
             send: Vec::new(),
             ignored: VecDeque::new(),
             outcome: None,
+            dialect: Dialect::Redis,
         };
         handshake.command(Command::Ping, &["PING"]);
         handshake
@@ -209,6 +217,11 @@ impl Handshake {
     /// Takes the outcome once the handshake is complete. Returns it only once.
     pub fn poll_outcome(&mut self) -> Option<HandshakeOutcome> {
         self.outcome.take()
+    }
+
+    /// Returns the dialect of the primary's stream. It is known once there is an outcome.
+    pub fn dialect(&self) -> Dialect {
+        self.dialect
     }
 
     /// Returns the name of the replication handshake command whose reply is pending, or `None` once
@@ -278,6 +291,8 @@ impl Handshake {
             Command::Replconf(name) | Command::Required(name) => {
                 if is_error {
                     self.ignored.push_back(IgnoredAnswer { to: name, answer: text() });
+                } else if name == VERSION {
+                    self.dialect = Dialect::named(&line[1..]).unwrap_or(Dialect::Valkey);
                 }
                 if self.awaited.is_empty() {
                     self.ask();
@@ -330,7 +345,7 @@ impl Handshake {
         // A primary disconnects an unauthenticated client that sends more than ten arguments. The
         // replica would then never see the NOAUTH that explains the failure.
         words.chunks(8).for_each(|words| self.replconf("REPLCONF capa", words));
-        self.replconf("REPLCONF version", &["version", config.version]);
+        self.replconf(VERSION, &["version", config.version]);
         if let Some(id) = &config.cluster_node_id {
             self.replconf("REPLCONF set-cluster-node-id", &["set-cluster-node-id", id]);
         }
@@ -517,6 +532,16 @@ mod tests {
         let (mut handshake, psync) = introduced(member, &"+OK\r\n".repeat(3));
         assert_eq!(psync, "");
         assert!(handshake.receive(b"-ERR Unrecognized REPLCONF option\r\n").is_err());
+    }
+
+    #[test]
+    fn the_reply_to_the_version_tells_the_dialect() {
+        use Dialect::{Redis, Valkey};
+        let answers = [("-ERR no", Redis), ("+OK", Valkey), ("+redis", Redis), ("+valkey", Valkey)];
+        for (answer, dialect) in answers {
+            let (handshake, _) = introduced(config(), &format!("+OK\r\n+OK\r\n{answer}\r\n"));
+            assert_eq!(handshake.dialect(), dialect, "{answer}");
+        }
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! The places where the AOF differs from the replication log, because of `redis.set_repl`.
+//! The places where the AOF differs from the replication log, because of `redis.set_repl` or an
+//! annotation.
 //!
 //! A substitute is queued before its range is committed, so the AOF's writer cannot miss it. The
 //! script's reply waits until it is written.

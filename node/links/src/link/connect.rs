@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringfort_apply::history::History;
+use ringfort_core::propagation::dialect::Dialect;
 use ringfort_net::Stream;
 use ringfort_replication::bulk::BulkReader;
 use ringfort_replication::handshake::{
@@ -227,7 +228,7 @@ pub(super) fn advance_handshake<C: Context>(
             LinkPhase::Buffering
         }
         HandshakeOutcome::Continue { replid } if pending.is_at_joined_point(cx.history()) => {
-            continue_history(cx, replid);
+            continue_history(cx, replid, pending.handshake.dialect());
             become_streaming(cx, index, connection);
             return Some(used);
         }
@@ -319,11 +320,15 @@ fn join_main(cx: &mut impl Context, replid: Replid, offset: u64, client_id: u64)
 }
 
 /// Handles an accepted partial resynchronization. `replid` is the primary's current ID.
-fn continue_history(cx: &mut impl Context, replid: Option<Replid>) {
+fn continue_history(cx: &mut impl Context, replid: Option<Replid>, dialect: Dialect) {
     ringfort_server::notice!("Successful partial resynchronization with master.");
     let shared = Arc::clone(&cx.replication().shared);
-    if let Some(replid) = shared.history.update(|it| it.continue_stream(replid)) {
+    let has_new_dialect = shared.history.switch_dialect(dialect);
+    let new_replid = shared.history.update(|it| it.continue_stream(replid));
+    if let Some(replid) = new_replid {
         ringfort_server::notice!("Master replication ID changed to {replid}");
+    }
+    if has_new_dialect || new_replid.is_some() {
         shared.note_new_history();
         cx.post_all(close_replicas);
     }

@@ -255,6 +255,7 @@ async fn take_over(
         shared.persistence.aof().close();
         shared.history.update(|it| it.install_sync(point, shared.synchronous.is_member()));
         shared.synchronous.machine().handle_replaced(position.log_summary.clone(), point.offset);
+        shared.history.load_dialect(position.dialect);
         cx.stream_mut().database = position.database.unwrap_or(0) as usize;
         cx.post_all(close_replicas);
     })

@@ -35,6 +35,7 @@ pub use follower::{target_of, update_follower};
 pub use incoming::{IncomingSync, SyncReport};
 use incoming::{incoming, receive_sync};
 use ringfort_apply::errors::{FatalError, take_fatal};
+use ringfort_apply::history::adopt_dialect;
 use ringfort_core::propagation::commands::LONG_BYTES_MIN;
 use ringfort_persistence::append_only::progress::await_sync;
 use ringfort_replication::replica::{self, Keepalive, LinkFacts, LinkTimer, StreamCursor};
@@ -206,6 +207,7 @@ fn become_streaming<C: Context>(cx: &mut C, index: ConnectionId, connection: &mu
     link.cursor = StreamCursor::acknowledging();
     link.timer.handle_input(now_ms);
     connection.parser_mut().restart();
+    adopt_dialect(cx);
     update_follower(cx, |follower, _| follower.handle_streaming());
     match stream_database(cx) {
         Ok(database) => connection.session_mut().database = database,

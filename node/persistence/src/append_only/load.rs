@@ -14,8 +14,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use ringfort_apply::applier::Applier;
-use ringfort_apply::history::{log_own_writes, resume_replication_at};
+use ringfort_apply::history::{adopt_dialect, log_own_writes, resume_replication_at};
 use ringfort_apply::hold;
+use ringfort_core::propagation::dialect::Dialect;
 use ringfort_engine::locks::lock_all;
 use ringfort_replication::append_only::damage::{self, TailDamage};
 use ringfort_replication::append_only::marks::{Mark, MarkReader};
@@ -83,7 +84,11 @@ pub async fn reload(cx: &Handle<impl Context>) -> Result<(), PersistenceError> {
     shared.begin_loading(Loading::REFUSING, 0, now_s);
     locked.on_all_workers(cx, |cx| cx.keyspace_mut().propagated.enabled = false).await;
     locked.release(cx);
+    let dialect = shared.history.log_dialect();
+    shared.history.load_dialect(Dialect::default());
     let result = reload_files(cx, &load_guard, &directory).await;
+    shared.history.restore_dialect(dialect);
+    adopt_dialect(&mut *cx.borrow_mut());
     let locked = lock_all(cx).await;
     locked.on_all_workers(cx, log_own_writes).await;
     locked.release(cx);
@@ -170,8 +175,9 @@ async fn load_one(
     let mut from = 0;
     if scan::begins_with_rdb(&head) {
         ringfort_server::notice!("Reading RDB base file on AOF loading...");
-        let (_, end) = load::read_file(cx, &file, load_guard, false, false).await?;
+        let (position, end) = load::read_file(cx, &file, load_guard, false, false).await?;
         from = end.offset;
+        cx.borrow().history().load_dialect(position.dialect);
         load::commit(cx, load_guard, Duplicates::Refuse, |_| ()).await?;
     }
     let run = run_commands(cx, &file, from, marks).await?;
@@ -275,6 +281,9 @@ async fn run_commands<C: Context>(
                 Ok(ScannedBytes::Annotation(bytes, line)) => {
                     place = line.and_then(|line| {
                         marks.handle_annotation(&line);
+                        if let Some(dialect) = Dialect::in_annotation(&line) {
+                            shared.history.load_dialect(dialect);
+                        }
                         Some((AofPosition::parse(&line)?, scanner.offset() - line.len() as u64))
                     });
                     annotation_bytes += bytes as u64;

@@ -169,6 +169,11 @@ impl IncrementWriter {
             if self.is_filtered {
                 if let Some(substitute) = substitutes.take_before(offset + 1) {
                     self.part_end = substitute.range.end;
+                    // The filter would take an annotation for an inline command.
+                    if substitute.range.is_empty() {
+                        self.add(substitute.bytes);
+                        return Some(Bytes::new());
+                    }
                     while self.reader.read(self.reader.available(self.part_end) as usize).is_some()
                     {
                     }
@@ -234,7 +239,7 @@ mod tests {
     proptest! {
         #[test]
         fn the_file_has_only_the_writes_however_they_are_batched(
-            steps in prop::collection::vec((0..6, 0..200_000usize, any::<bool>()), 1..12),
+            steps in prop::collection::vec((0..7, 0..200_000usize, any::<bool>()), 1..12),
         ) {
             let log = Log::new();
             log.start(0);
@@ -252,6 +257,11 @@ mod tests {
                     3 => {
                         log.append_split(&[], &[(0, &set)]);
                         expected.extend([command(&[b"SELECT", b"0"]), set].concat());
+                    }
+                    4 => {
+                        log.annotate_aof(b"#NOTE\r\n".to_vec());
+                        log.append_raw(&set);
+                        expected.extend([&b"#NOTE\r\n"[..], &set].concat());
                     }
                     _ => {
                         log.append_propagated([(0, &set[..])].into_iter());

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ringfort_config::disk::rename;
+use ringfort_core::propagation::dialect::Dialect;
 use ringfort_net::clock::monotonic_us;
 use ringfort_replication::append_only::rewrites::{GrowthLimit, RewriteOutcome, RewriteReason};
 use ringfort_replication::append_only::{Manifest, ManifestEntry};
@@ -249,6 +250,10 @@ impl Rewrite {
     ) -> Result<(), PersistenceError> {
         let reader = reader.ok_or(PersistenceError::LogEnded)?;
         let mut output = IncrementWriter::new(file, 0, reader);
+        // A base of commands does not name the dialect.
+        if let dialect @ Dialect::Valkey = cx.history().dialect() {
+            output.add(dialect.annotation());
+        }
         // A primary's log emits SELECT by itself. A replica's stream continues in its current
         // database.
         if let Some(database @ 1..) = database {

@@ -38,6 +38,7 @@ use ringfort_config::RdbCompat;
 use ringfort_core::keyspace::guards::Loan;
 use ringfort_core::keyspace::snapshot::{self, DatabaseSize};
 use ringfort_core::keyspace::view::Keyspace;
+use ringfort_core::propagation::dialect::Dialect;
 use ringfort_engine::background::{self, BackgroundWork};
 use ringfort_engine::locks::{TaskGuard, lock_all};
 use ringfort_engine::scripts::Functions;
@@ -202,6 +203,7 @@ pub struct SnapshotPoint {
     /// replication there.
     is_resumable: bool,
     log_summary: Option<LogSummary>,
+    dialect: Dialect,
     sizes: Vec<DatabaseSize>,
     functions: Functions,
     indexes: Arc<Indexes>,
@@ -433,6 +435,7 @@ async fn snapshot_frozen<C: Context>(
         newer_data,
         is_resumable,
         log_summary,
+        dialect: shared.history.dialect(),
         sizes,
         functions,
         indexes: Arc::clone(cx.borrow().indexes()),
@@ -560,6 +563,9 @@ impl SnapshotPoint {
         }
         if self.indexes.catalog.stamp().version > 0 {
             writer::write_aux(&mut out, INDEXES_AUX_FIELD, &self.indexes.catalog.encode());
+        }
+        if self.dialect != Dialect::default() {
+            writer::write_aux(&mut out, Dialect::AUX_FIELD, self.dialect.name().as_bytes());
         }
         self.functions.write_rdb(&mut out, self.version);
         out
