@@ -37,12 +37,10 @@ fn writes_emit_events_and_are_propagated() {
     for line in [
         "JSON.SET k $.n 2",
         "JSON.MSET k $.n 2",
-        "JSON.MERGE k $.o {}",
         "JSON.DEL k $.n",
         "JSON.CLEAR k $.o",
         "JSON.NUMINCRBY k $.n 2",
         "JSON.NUMMULTBY k $.n 2",
-        "JSON.NUMPOWBY k $.n 2",
         "JSON.TOGGLE k $.b",
         r#"JSON.STRAPPEND k $.s "\"y\"""#,
         "JSON.ARRAPPEND k $.a 3",

@@ -2,6 +2,7 @@
 
 mod filters;
 mod json;
+mod json_replication;
 mod transcript;
 
 #[global_allocator]

@@ -14,4 +14,5 @@ mod promotion;
 mod roles;
 mod second_channel;
 mod transactions;
+mod valkey_json;
 mod wait;

@@ -7,6 +7,7 @@ use ringfort_core::command::cost;
 use ringfort_resp::error::{CommandResult, Error};
 
 use crate::path::{Hop, TOO_COSTLY};
+use crate::propagation::{Effects, Propagation};
 use crate::value::{Change, DEPTH_MAX, Node, Value};
 
 pub const TOO_LARGE: Error =
@@ -41,6 +42,8 @@ pub struct Draft<'a> {
     edits: Edits,
     limits: Limits,
     spent_ns: usize,
+    /// The changes that were made on the copy, if the write is propagated.
+    effects: Option<Effects>,
 }
 
 /// The outcome of a draft.
@@ -76,7 +79,12 @@ fn fits(hops: usize, change: &Change) -> bool {
 
 impl<'a> Draft<'a> {
     pub fn new(original: &'a Value, limits: Limits) -> Draft<'a> {
-        Draft { original, edits: Edits::default(), limits, spent_ns: 0 }
+        Draft { original, edits: Edits::default(), limits, spent_ns: 0, effects: None }
+    }
+
+    /// Prepares for [`Draft::finish_write`], if the write `is_propagated`.
+    pub fn recording(self, is_propagated: bool) -> Draft<'a> {
+        Draft { effects: is_propagated.then(Effects::default), ..self }
     }
 
     /// Returns the document as it was before any change.
@@ -88,6 +96,53 @@ impl<'a> Draft<'a> {
         self.edits
     }
 
+    /// Like [`Draft::finish`], but also decides how to propagate the changes. `is_common` tells
+    /// whether the client's command can stand for a single one.
+    pub fn finish_write(
+        mut self,
+        is_common: impl FnOnce(&Change) -> bool,
+    ) -> Result<(Edits, Propagation), Error> {
+        if self.effects.is_some()
+            && let Edits { copy: None, pending: Some((path, change)) } = &self.edits
+            && is_common(change)
+        {
+            let replaces_root = path.is_empty() && matches!(change, Change::Replace(_));
+            return Ok((self.edits, Propagation { effects: None, replaces_root }));
+        }
+        self.record_pending()?;
+        let Some(effects) = self.effects.take() else {
+            return Ok((self.edits, Propagation::default()));
+        };
+        if effects.needs_result() {
+            self.flush()?;
+        }
+        let propagation = effects.finish(self.current())?;
+        Ok((self.edits, propagation))
+    }
+
+    /// Returns the document with all changes but the pending one.
+    fn current(&self) -> Node<'_> {
+        self.edits.copy.as_ref().unwrap_or(self.original).node()
+    }
+
+    fn record_pending(&mut self) -> CommandResult {
+        let (Some(effects), Some((path, change))) = (&mut self.effects, &self.edits.pending) else {
+            return Ok(());
+        };
+        effects.record(self.edits.copy.as_ref().unwrap_or(self.original).node(), path, change)
+    }
+
+    /// Makes the pending change on the copy.
+    fn flush(&mut self) -> CommandResult {
+        let Some((path, change)) = self.edits.pending.take() else { return Ok(()) };
+        if self.edits.copy.is_none() {
+            self.spent_ns += self.original.node().memory_bytes() / SHARED_BYTES_PER_NS;
+            self.limits.check_time(self.spent_ns)?;
+        }
+        self.edits.copy.get_or_insert_with(|| self.original.clone()).apply(&path, change);
+        Ok(())
+    }
+
     /// Calls `decide` with the value that `hops` now lead to, and records the change that it returns.
     /// Returns `None` if there is no such value any more.
     pub fn change<R>(
@@ -95,14 +150,11 @@ impl<'a> Draft<'a> {
         hops: &[Hop],
         decide: impl FnOnce(Node) -> Result<(Option<Change>, R), Error>,
     ) -> Result<Option<R>, Error> {
-        let Edits { copy, pending } = &mut self.edits;
-        if let Some((path, change)) = pending.take() {
-            if copy.is_none() {
-                self.spent_ns += self.original.node().memory_bytes() / SHARED_BYTES_PER_NS;
-                self.limits.check_time(self.spent_ns)?;
-            }
-            copy.get_or_insert_with(|| self.original.clone()).apply(&path, change);
+        if self.edits.pending.is_some() {
+            self.record_pending()?;
+            self.flush()?;
         }
+        let Edits { copy, pending } = &mut self.edits;
         let root = copy.as_ref().unwrap_or(self.original).node();
         let (mut node, mut path) = (root, Vec::with_capacity(hops.len()));
         for hop in hops {

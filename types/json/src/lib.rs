@@ -1,7 +1,9 @@
 //! JSON documents and their commands.
 //!
 //! The commands follow RedisJSON, including its order of object members and its reading of unusual
-//! paths. Writes are replicated as they were sent, so both must reach the same document.
+//! paths, because Redis replicates its writes as they were sent. So does Valkey, whose writes have
+//! their own evaluation (`valkey`). Ringfort propagates only forms that both evaluate alike
+//! (`propagation`).
 
 #![forbid(unsafe_code)]
 
@@ -13,7 +15,9 @@ mod float;
 mod parse;
 mod path;
 mod print;
+mod propagation;
 pub mod read;
+mod valkey;
 mod value;
 
 use ringfort_store::extension::ExtensionType;

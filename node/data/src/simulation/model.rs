@@ -214,26 +214,31 @@ impl Database {
                 self.update(key, Value::Hash(hash));
                 Frame::Integer(added as i64)
             }
-            (b"JSON.MERGE", [key, _, object]) => {
+            // The patch has one member.
+            (b"JSON.MERGE", [key, root, patch]) => {
+                let mut set = vec!["JSON.SET".into(), key.clone(), root.clone(), patch.clone()];
+                if self.has(key) {
+                    set[2] = [&b"$."[..], &patch[2..4]].concat().into();
+                    set[3] = patch.slice(6..patch.len() - 1);
+                }
+                return self.apply(&set);
+            }
+            (b"JSON.SET", [key, path, text]) => {
                 let mut hash = self.hash(key);
-                let strings = object
-                    .split(|it| *it == b'"')
-                    .skip(1)
-                    .step_by(2)
-                    .map(|it| object.slice_ref(it));
-                hash.extend(
-                    strings.collect::<Vec<_>>().chunks(2).map(|it| (it[0].clone(), it[1].clone())),
-                );
+                let name = (path != "$").then(|| path.slice("$.".len()..));
+                let strings = text.split(|it| *it == b'"').skip(1).step_by(2);
+                let strings: Vec<_> =
+                    name.into_iter().chain(strings.map(|it| text.slice_ref(it))).collect();
+                hash.extend(strings.chunks(2).map(|it| (it[0].clone(), it[1].clone())));
                 self.update(key, Value::Hash(hash));
                 Frame::OK
             }
-            // Only JSON documents are recreated like this. An end marker, a version and a checksum
-            // follow the text.
+            // In a JSON document, an end marker, a version and a checksum follow the text.
             (b"RESTORE", [key, _, payload, ..]) => {
                 let start = payload.windows(3).position(|it| it == b"{\"f").expect("a JSON object");
                 let object = payload.slice(start..payload.len() - 11);
                 self.0.remove_mut(key);
-                self.apply(&["JSON.MERGE".into(), key.clone(), "$".into(), object]).0
+                self.apply(&["JSON.SET".into(), key.clone(), "$".into(), object]).0
             }
             (b"RPUSH", [key, elements @ ..]) => Frame::Integer(self.push(key, elements) as i64),
             (b"LPOP", [key]) => {

@@ -14,12 +14,13 @@ use crate::document::Document;
 use crate::draft::{Draft, Edits, Limits};
 use crate::float::FloatType;
 use crate::path::{Path, Search, order_of_changes};
+use crate::propagation::common;
 use crate::value::{Change, Node, Value, packed};
 
 pub const NO_KEY: Error =
     Error::state("ERR could not perform this operation on a key that doesn't exist");
 pub const NO_PATH: Error = Error::state("ERR Path does not exist");
-const OTHER_TYPE: Error = Error::new("Existing key has wrong Redis type");
+pub const OTHER_TYPE: Error = Error::new("Existing key has wrong Redis type");
 
 const PARSE_NS_PER_BYTE: usize = 5;
 const CHANGES_NS_MAX: usize = 5_000_000_000;
@@ -104,18 +105,22 @@ pub fn commit(keys: &mut Keys, key: &Key, edits: Edits, event: &'static str) -> 
 }
 
 /// Calls `plan` with a draft of the command's document, and then commits and propagates its changes.
+/// `is_common` tells whether Redis and Valkey both make a change if they get `args`.
 pub fn update<R>(
     cx: &mut Cx,
     args: &Args,
     event: &'static str,
+    is_common: impl FnOnce(&Change) -> bool,
     plan: impl FnOnce(&mut Draft, &mut Search) -> Result<R, Error>,
 ) -> Result<R, Error> {
     let (key, mut search, limits) = (cx.keys.key(args.at(1)), search(&cx.keys), limits(&cx.keys));
-    let mut draft = Draft::new(write(&mut cx.keys, &key)?.ok_or(NO_KEY)?, limits);
+    let is_propagated = cx.keys.keyspace.propagated.enabled;
+    let root = write(&mut cx.keys, &key)?.ok_or(NO_KEY)?;
+    let mut draft = Draft::new(root, limits).recording(is_propagated);
     let result = plan(&mut draft, &mut search)?;
-    let edits = draft.finish();
+    let (edits, propagation) = draft.finish_write(is_common)?;
     if commit(&mut cx.keys, &key, edits, event) {
-        cx.keys.propagate_verbatim(args);
+        propagation.send(&mut cx.keys, &key, args);
     }
     Ok(result)
 }
@@ -127,6 +132,8 @@ pub struct Update<'a> {
     pub applies: fn(Node) -> bool,
     /// Whether it moves elements, so that the innermost and last values must be changed first.
     pub moves_elements: bool,
+    /// Whether Redis and Valkey both make a change if they get the command with a common path.
+    pub is_common: fn(&Args, &Change) -> bool,
 }
 
 /// The result for each selected value, or `None` for one of another type.
@@ -143,7 +150,10 @@ impl Update<'_> {
         args: &Args,
         mut decide: impl FnMut(Node) -> Result<(Option<Change>, R), Error>,
     ) -> Result<Results<R>, Error> {
-        update(cx, args, self.event, |draft, search| {
+        let is_common = |change: &Change| {
+            common::is_path(self.path.text.as_bytes()) && (self.is_common)(args, change)
+        };
+        update(cx, args, self.event, is_common, |draft, search| {
             let matches = self.path.parse()?.matches(search, draft.original())?;
             let mut all: Vec<_> = matches.iter().map(|_| None).collect();
             let mut order: Vec<_> =

@@ -8,52 +8,75 @@ use ringfort_resp::error::{CommandResult, Error};
 use super::access::{self, NO_PATH, Update, expected};
 use super::replies::{self, FORMAT_IN_RESP2, Format, Prepared, WRONG_FORMAT};
 use crate::path::Path;
-use crate::print;
+use crate::propagation::common;
 use crate::value::{Change, Node, Number, Value};
+use crate::{print, valkey};
 
 const NOT_AN_ARRAY: &str = "not an array";
 
-fn on_arrays<'a>(path: Path<'a>, event: &'static str, moves_elements: bool) -> Update<'a> {
-    Update { path, event, applies: |it| it.is_array(), moves_elements }
+fn on_arrays<'a>(
+    path: Path<'a>,
+    event: &'static str,
+    moves_elements: bool,
+    is_common: fn(&Args, &Change) -> bool,
+) -> Update<'a> {
+    Update { path, event, applies: |it| it.is_array(), moves_elements, is_common }
 }
 
-fn values(args: Args) -> Result<Vec<Value>, Error> {
+fn has_common_values(args: &Args, _: &Change) -> bool {
+    args.from(3).iter().all(common::is_value)
+}
+
+pub(crate) fn values(args: Args) -> Result<Vec<Value>, Error> {
     cost::check(args.bytes() + 30 * args.len(), 5)?;
     args.iter().map(|it| access::value(it, None)).collect()
 }
 
 /// Counts a negative index from the end, and moves any index into a non-empty array.
-fn clamp(index: i64, len: usize) -> usize {
+pub(crate) fn clamp(index: i64, len: usize) -> usize {
     let index = if index < 0 { index.saturating_add(len as i64) } else { index };
     (index.max(0) as usize).min(len.saturating_sub(1))
 }
 
 pub fn arrappend(cx: &mut Cx, args: &Args) -> CommandResult {
+    if valkey::is_caller(cx) {
+        return valkey::run(cx, args, valkey::arrappend);
+    }
     let (path, values) = (access::path(args, 2)?, values(args.from(3))?);
-    let results = on_arrays(path, "json.arrappend", false).run(cx, args, |array| {
-        let len = array.len();
-        Ok((Some(Change::Insert(len, values.clone())), len + values.len()))
-    })?;
+    let results =
+        on_arrays(path, "json.arrappend", false, has_common_values).run(cx, args, |array| {
+            let len = array.len();
+            Ok((Some(Change::Insert(len, values.clone())), len + values.len()))
+        })?;
     results.reply(cx, path, NOT_AN_ARRAY)
 }
 
 pub fn arrinsert(cx: &mut Cx, args: &Args) -> CommandResult {
+    if valkey::is_caller(cx) {
+        return valkey::run(cx, args, valkey::arrinsert);
+    }
     let (path, index) = (access::path(args, 2)?, access::integer(args.at(3))?);
     let values = values(args.from(4))?;
-    let results = on_arrays(path, "json.arrinsert", true).run(cx, args, |array| {
-        let len = array.len();
-        let position = usize::try_from(if index < 0 { index + len as i64 } else { index }).ok();
-        let position =
-            position.filter(|it| *it <= len).ok_or(Error::new("ERR index out of bounds"))?;
-        Ok((Some(Change::Insert(position, values.clone())), len + values.len()))
-    })?;
+    let results =
+        on_arrays(path, "json.arrinsert", true, has_common_values).run(cx, args, |array| {
+            let len = array.len();
+            let position = usize::try_from(if index < 0 { index + len as i64 } else { index }).ok();
+            let position =
+                position.filter(|it| *it <= len).ok_or(Error::new("ERR index out of bounds"))?;
+            Ok((Some(Change::Insert(position, values.clone())), len + values.len()))
+        })?;
     results.reply(cx, path, NOT_AN_ARRAY)
 }
 
 pub fn arrtrim(cx: &mut Cx, args: &Args) -> CommandResult {
+    if valkey::is_caller(cx) {
+        return valkey::run(cx, args, valkey::arrtrim);
+    }
     let path = access::path(args, 2)?;
     let (start, stop) = (access::integer(args.at(3))?, access::integer(args.at(4))?);
-    let results = on_arrays(path, "json.arrtrim", true).run(cx, args, |array| {
+    // Valkey does not count these indexes from the end.
+    let is_common = |args: &Args, _: &Change| args.from(3).iter().all(|it| !it.starts_with(b"-"));
+    let results = on_arrays(path, "json.arrtrim", true, is_common).run(cx, args, |array| {
         let len = array.len();
         let (first, last) = (clamp(start, len), clamp(stop, len));
         let kept =
@@ -64,6 +87,9 @@ pub fn arrtrim(cx: &mut Cx, args: &Args) -> CommandResult {
 }
 
 pub fn arrpop(cx: &mut Cx, args: &Args) -> CommandResult {
+    if valkey::is_caller(cx) {
+        return valkey::run(cx, args, valkey::arrpop);
+    }
     let has_format = args.len() > 3 && args.is(2, "format");
     let format = if has_format { Format::parse(args.at(3))? } else { Format::Strings };
     let path_index = if has_format { 4 } else { 2 };
@@ -82,7 +108,11 @@ pub fn arrpop(cx: &mut Cx, args: &Args) -> CommandResult {
     // Replicas run commands in RESP2, where Redis refuses FORMAT.
     let plain = has_format.then(|| OwnedArgs::new(args.first(2).iter().chain(args.from(4).iter())));
     let (args, mut bytes) = (&plain.as_ref().map_or(*args, OwnedArgs::args), 0);
-    let results = on_arrays(path, "json.arrpop", true).run(cx, args, |array| {
+    // Valkey refuses the arguments that Redis ignores.
+    let is_common = |args: &Args, _: &Change| {
+        args.len() <= 4 && args.get(3).is_none_or(|it| access::integer(it).is_ok())
+    };
+    let results = on_arrays(path, "json.arrpop", true, is_common).run(cx, args, |array| {
         let position = clamp(index, array.len());
         let Some(item) = array.item(position) else { return Ok((None, None)) };
         bytes += 2 * item.value.memory_bytes();

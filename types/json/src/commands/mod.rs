@@ -1,6 +1,6 @@
 //! The handlers of the `JSON.*` commands.
 
-mod access;
+pub(crate) mod access;
 pub mod arrays;
 pub mod get;
 pub mod inspect;

@@ -8,19 +8,44 @@ use ringfort_resp::error::{CommandResult, Error};
 use super::access::{self, Update, expected};
 use super::replies;
 use crate::draft::TOO_LARGE;
-use crate::print;
+use crate::propagation::common;
 use crate::value::{Change, Kind, Number, Value};
+use crate::{print, valkey};
 
 pub fn numincrby(cx: &mut Cx, args: &Args) -> CommandResult {
-    calculate(cx, args, "json.numincrby", i128::checked_add, |a, b| a + b)
+    if valkey::is_caller(cx) {
+        return valkey::run(cx, args, valkey::numincrby);
+    }
+    let is_common = |args: &Args, change: &Change| is_common_result(args, change, u64::MAX);
+    calculate(cx, args, "json.numincrby", i128::checked_add, |a, b| a + b, is_common)
 }
 
 pub fn nummultby(cx: &mut Cx, args: &Args) -> CommandResult {
-    calculate(cx, args, "json.nummultby", i128::checked_mul, |a, b| a * b)
+    if valkey::is_caller(cx) {
+        return valkey::run(cx, args, valkey::nummultby);
+    }
+    // Valkey multiplies even integers as floats.
+    const EXACT_MAX: u64 = (1 << f64::MANTISSA_DIGITS) - 1;
+    let is_common = |args: &Args, change: &Change| is_common_result(args, change, EXACT_MAX);
+    calculate(cx, args, "json.nummultby", i128::checked_mul, |a, b| a * b, is_common)
 }
 
 pub fn numpowby(cx: &mut Cx, args: &Args) -> CommandResult {
-    calculate(cx, args, "json.numpowby", |a, b| a.checked_pow(b.try_into().ok()?), f64::powf)
+    let with_integers = |a: i128, b: i128| a.checked_pow(b.try_into().ok()?);
+    calculate(cx, args, "json.numpowby", with_integers, f64::powf, |_, _| false)
+}
+
+/// Whether Redis and Valkey calculate the new number. Both do for an integer up to `integer_max`.
+fn is_common_result(args: &Args, change: &Change, integer_max: u64) -> bool {
+    match change.values()[0].node().kind() {
+        Kind::Number(Number::Integer(new)) => new.unsigned_abs() <= integer_max,
+        // Redis may round a float in an array, and Valkey may make an integer of a whole one.
+        Kind::Number(Number::Float(new)) => {
+            !matches!(args.at(2), [.., b'0'..=b'9', b']'])
+                && (new.fract() != 0.0 || new.abs() > i64::MAX as f64)
+        }
+        _ => false,
+    }
 }
 
 fn calculate(
@@ -29,6 +54,7 @@ fn calculate(
     event: &'static str,
     with_integers: fn(i128, i128) -> Option<i128>,
     with_floats: fn(f64, f64) -> f64,
+    is_common: fn(&Args, &Change) -> bool,
 ) -> CommandResult {
     let (path, is_from_primary) = (access::path(args, 2)?, cx.keys.caller.is_primary);
     // An invalid operand is an error only if there is a number to change.
@@ -41,6 +67,7 @@ fn calculate(
         event,
         applies: |it| matches!(it.kind(), Kind::Number(_)),
         moves_elements: false,
+        is_common,
     };
     let results = update.run(cx, args, |node| {
         let Kind::Number(old) = node.kind() else { unreachable!("it applies to numbers") };
@@ -84,12 +111,16 @@ fn calculate(
 }
 
 pub fn toggle(cx: &mut Cx, args: &Args) -> CommandResult {
+    if valkey::is_caller(cx) {
+        return valkey::run(cx, args, valkey::toggle);
+    }
     let (path, event) = (access::path(args, 2)?, "json.toggle");
     let update = Update {
         path,
         event,
         applies: |it| matches!(it.kind(), Kind::Boolean(_)),
         moves_elements: false,
+        is_common: |_, _| true,
     };
     let results = update.run(cx, args, |node| {
         let new = node.kind() == Kind::Boolean(false);
@@ -104,6 +135,9 @@ pub fn toggle(cx: &mut Cx, args: &Args) -> CommandResult {
 }
 
 pub fn strappend(cx: &mut Cx, args: &Args) -> CommandResult {
+    if valkey::is_caller(cx) {
+        return valkey::run(cx, args, valkey::strappend);
+    }
     let (path, suffix) = match args.get(3) {
         Some(suffix) => (access::path(args, 2)?, suffix),
         None => (crate::path::Path::DEFAULT, args.at(2)),
@@ -115,6 +149,10 @@ pub fn strappend(cx: &mut Cx, args: &Args) -> CommandResult {
         event,
         applies: |it| matches!(it.kind(), Kind::String(_)),
         moves_elements: false,
+        is_common: |args, change| {
+            let new = change.values()[0].node().kind();
+            args.len() <= 4 && matches!(new, Kind::String(it) if common::is_appendable(it))
+        },
     };
     let results = update.run(cx, args, |node| {
         let suffix = suffix.as_ref().map_err(Error::clone)?.node();

@@ -1,6 +1,7 @@
 //! The commands that store, merge, clear and delete values of any type.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use ringfort_core::command::context::Cx;
@@ -17,6 +18,8 @@ use crate::document::Document;
 use crate::draft::{self, CHANGE_NS, Draft, Limits, TOO_LARGE};
 use crate::float::FloatType;
 use crate::path::{Addition, Hop, Path, Query, Search, order_of_changes};
+use crate::propagation::{Effect, Propagation, common};
+use crate::valkey;
 use crate::value::{Change, DEPTH_MAX, Kind, Large, Node, Number, Packer, Value};
 
 const NOT_THE_ROOT: Error = Error::state("ERR new objects must be created at the root");
@@ -41,7 +44,10 @@ fn outermost<'a>(
     search: &mut Search,
     root: Node<'a>,
 ) -> Result<Vec<Vec<Hop<'a>>>, Error> {
-    let mut all: Vec<_> = query.matches(search, root)?.into_iter().map(|it| it.hops).collect();
+    without_nested(query.matches(search, root)?.into_iter().map(|it| it.hops).collect())
+}
+
+pub(crate) fn without_nested(mut all: Vec<Vec<Hop>>) -> Result<Vec<Vec<Hop>>, Error> {
     if all.len() > 1 {
         cost::check(all.len(), CHANGE_NS)?;
         // In the reverse order, each value directly precedes those inside it.
@@ -116,9 +122,19 @@ impl Targets<'_> {
     }
 }
 
-fn create(keys: &mut Keys, key: &Key, root: Value, event: &'static str) {
+/// Stores a new document. `is_common` tells whether the client's command can be propagated.
+pub(crate) fn create(
+    keys: &mut Keys,
+    key: &Key,
+    root: Value,
+    event: &'static str,
+    is_common: impl FnOnce() -> bool,
+) -> Propagation {
+    let needs_effects = keys.keyspace.propagated.enabled && !is_common();
+    let effects = needs_effects.then(|| vec![Effect::set_root(root.node())]);
     keys.create_extension(key, Box::new(Document { root }));
     keys.changed(key, EventClasses::MODULE, event);
+    Propagation { effects, replaces_root: false }
 }
 
 /// The options of JSON.SET. JSON.MERGE has only FORMAT.
@@ -168,14 +184,21 @@ fn store_with(
         (access::path(args, 2)?, options(args, event == "json.set")?);
     let key = cx.keys.key(args.at(1));
     let (mut search, limits) = (access::search(&cx.keys), access::limits(&cx.keys));
+    let is_propagated = cx.keys.keyspace.propagated.enabled;
+    // Valkey has neither JSON.MERGE nor options besides NX and XX.
+    let is_plain = event == "json.set" && args.len() <= 5;
     let root = access::write(&mut cx.keys, &key)?;
     let value = access::value(args.at(3), float_type)?;
     let is_stored = match root {
         Some(root) => {
-            let mut draft = Draft::new(root, limits);
+            let mut draft = Draft::new(root, limits).recording(is_propagated);
             let is_stored = plan(&mut draft, &mut search, path, condition, &value)?;
-            let edits = draft.finish();
-            if !access::commit(&mut cx.keys, &key, edits, event) && is_stored {
+            let (edits, propagation) = draft.finish_write(|change| {
+                is_plain && common::is_path(args.at(2)) && common::is_set(change, args.at(3))
+            })?;
+            if access::commit(&mut cx.keys, &key, edits, event) {
+                propagation.send(&mut cx.keys, &key, args);
+            } else if is_stored {
                 cx.keys.changed(&key, EventClasses::MODULE, event);
             }
             is_stored
@@ -183,12 +206,12 @@ fn store_with(
         None if condition == Some(Condition::Present) => false,
         None if !path.is_root() => return Err(NOT_THE_ROOT),
         None => {
-            create(&mut cx.keys, &key, value, event);
+            let is_common = || is_plain && common::is_value(args.at(3));
+            create(&mut cx.keys, &key, value, event, is_common).send(&mut cx.keys, &key, args);
             true
         }
     };
     if is_stored {
-        cx.keys.propagate_verbatim(args);
         cx.reply.ok();
     } else {
         cx.reply.null();
@@ -197,6 +220,9 @@ fn store_with(
 }
 
 pub fn set(cx: &mut Cx, args: &Args) -> CommandResult {
+    if valkey::is_caller(cx) {
+        return valkey::run(cx, args, valkey::set);
+    }
     store_with(cx, args, "json.set", |draft, search, path, condition, value| {
         if path.is_root() && condition == Some(Condition::Missing) {
             return Ok(false);
@@ -263,6 +289,9 @@ fn without_nulls(out: &mut Vec<u8>, patch: Node) -> Option<Arc<Large>> {
 
 /// Evaluates all paths before it changes anything, as Redis does.
 pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
+    if valkey::is_caller(cx) {
+        return valkey::run(cx, args, valkey::mset);
+    }
     let (mut search, limits) = (access::search(&cx.keys), access::limits(&cx.keys));
     let (mut writes, mut changes, mut added_bytes, mut document_bytes) = (Vec::new(), 0, 0usize, 0);
     for index in (1..args.len()).step_by(3) {
@@ -289,30 +318,65 @@ pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
     if document_bytes > 0 && document_bytes.saturating_add(added_bytes) > limits.bytes_max {
         return Err(TOO_LARGE);
     }
-    for (key, targets, value) in writes {
+    let is_propagated = cx.keys.keyspace.propagated.enabled;
+    // Valkey evaluates each path after the earlier changes.
+    let mut names = HashSet::new();
+    let has_distinct_keys = is_propagated && writes.iter().all(|it| names.insert(it.0.bytes));
+    let mut propagations = Vec::new();
+    for ((key, targets, value), index) in writes.into_iter().zip((1..).step_by(3)) {
+        let (path, text) = (args.at(index + 1), args.at(index + 2));
         let Some(root) = access::write(&mut cx.keys, &key).expect("the type has been checked")
         else {
-            create(&mut cx.keys, &key, value, "json.mset");
+            let is_common = || common::is_value(text);
+            propagations.push((key, create(&mut cx.keys, &key, value, "json.mset", is_common)));
             continue;
         };
-        let mut draft = Draft::new(root, Limits::NONE);
-        cost::unlimited(|| targets.store(&mut draft, &value)).expect("it has no limits");
-        let edits = draft.finish();
+        let mut draft = Draft::new(root, Limits::NONE).recording(is_propagated);
+        let finished = cost::unlimited(|| {
+            targets.store(&mut draft, &value)?;
+            draft.finish_write(|change| {
+                has_distinct_keys && common::is_path(path) && common::is_set(change, text)
+            })
+        });
+        let (edits, propagation) = finished.expect("it has no limits");
         access::commit(&mut cx.keys, &key, edits, "json.mset");
+        propagations.push((key, propagation));
     }
-    cx.keys.propagate_verbatim(args);
+    propagate_mset(&mut cx.keys, args, &propagations);
     cx.reply.ok();
     Ok(())
 }
 
+/// Propagates the `parts` of a JSON.MSET as one atomic group.
+fn propagate_mset(keys: &mut Keys, args: &Args, parts: &[(Key, Propagation)]) {
+    let first = keys.keyspace.propagated.len();
+    let is_verbatim = parts.iter().all(|(_, it)| it.effects.is_none());
+    if is_verbatim {
+        keys.propagate_verbatim(args);
+    }
+    for ((key, propagation), index) in parts.iter().zip((1..).step_by(3)) {
+        match &propagation.effects {
+            None if is_verbatim => {}
+            None => keys.propagate_list(&[b"JSON.SET"], args.from(index).first(3).iter()),
+            Some(effects) => effects.iter().for_each(|it| it.send(keys, key)),
+        }
+        propagation.restore_expiry(keys, key);
+    }
+    keys.keyspace.propagated.join_from(first);
+}
+
 pub fn del(cx: &mut Cx, args: &Args) -> CommandResult {
+    if valkey::is_caller(cx) {
+        return valkey::run(cx, args, valkey::del);
+    }
     let (path, key) = (access::path(args, 2)?, cx.keys.key(args.at(1)));
     let (mut search, limits) = (access::search(&cx.keys), access::limits(&cx.keys));
+    let is_propagated = cx.keys.keyspace.propagated.enabled;
     let Some(root) = access::write(&mut cx.keys, &key)? else {
         cx.reply.int(0);
         return Ok(());
     };
-    let mut draft = Draft::new(root, limits);
+    let mut draft = Draft::new(root, limits).recording(is_propagated);
     let (mut deleted, mut is_emptied) = (0, false);
     for hops in outermost(&path.parse()?, &mut search, root.node())? {
         let Some((last, parents)) = hops.split_last() else {
@@ -326,25 +390,35 @@ pub fn del(cx: &mut Cx, args: &Args) -> CommandResult {
             Ok((position.map(Change::Remove), ()))
         })?;
     }
-    let edits = draft.finish();
     if is_emptied {
         cx.keys.remove(&key);
         cx.keys.changed(&key, EventClasses::MODULE, "json.del");
         // Valkey and older versions of Redis would keep an empty document.
         cx.keys.propagate_removal(&key, false);
-    } else if access::commit(&mut cx.keys, &key, edits, "json.del") {
-        cx.keys.propagate_verbatim(args);
+    } else {
+        let (edits, propagation) =
+            draft.finish_write(|_| args.len() == 3 && common::is_path(args.at(2)))?;
+        if access::commit(&mut cx.keys, &key, edits, "json.del") {
+            propagation.send(&mut cx.keys, &key, args);
+        }
     }
     cx.reply.int(deleted);
     Ok(())
 }
 
 pub fn clear(cx: &mut Cx, args: &Args) -> CommandResult {
+    if valkey::is_caller(cx) {
+        return valkey::run(cx, args, valkey::clear);
+    }
     if args.len() > 3 {
         return Err(Error::arity("json.clear"));
     }
     let path = access::path(args, 2)?;
-    let cleared = access::update(cx, args, "json.clear", |draft, search| {
+    // Valkey clears a float to 0.0, and Redis refuses a number in an array.
+    let is_common = |change: &Change| {
+        common::is_path(path.text.as_bytes()) && change.values()[0].node().depth() > 0
+    };
+    let cleared = access::update(cx, args, "json.clear", is_common, |draft, search| {
         let mut cleared = 0;
         for found in path.parse()?.matches(search, draft.original())? {
             let empty = match found.node.kind() {

@@ -19,7 +19,7 @@ const MATCH_WORK: usize = 4;
 pub const TOO_COSTLY: Error = Error::state("ERR the JSONPath takes too much work on this document");
 
 /// One step from a container to an item. Unlike a position, a name stays valid through changes.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Hop<'a> {
     Index(usize),
     Name(Cow<'a, [u8]>),
