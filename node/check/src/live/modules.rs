@@ -31,8 +31,8 @@ pub fn check(server: &mut Connection, findings: &mut Findings) -> Result<(), Fai
     {
         if name == "json" {
             findings.warn(
-                "The module json is Valkey's, whose writes can give other results on a replica. \
-                 Copy its documents with an RDB file or 'ringfort import'.",
+                "The module json is Valkey's. Ringfort follows its writes, except for a few \
+                 unusual paths, but answers clients as Redis does. Test their replies and errors.",
             );
         } else if BUNDLED.contains(&name) {
             findings.warn(format!(
