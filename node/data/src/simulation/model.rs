@@ -12,6 +12,7 @@ pub const DATABASES: usize = 3;
 
 #[derive(Clone, PartialEq)]
 enum Value {
+    /// Also the number of items in a Bloom filter, to which each item is new.
     String(Bytes),
     List(VecDeque<Bytes>),
     /// Also a JSON object whose members are strings without escapes.
@@ -150,6 +151,7 @@ impl Database {
             (b"HGET", [key, field]) => {
                 self.hash(key).remove(field).map_or(Frame::Null, Frame::Text)
             }
+            (b"BF.CARD", [key]) => Frame::Integer(self.string(key).map_or(0, |it| number(&it))),
             (b"JSON.GET", [key, _]) if !self.has(key) => Frame::Null,
             (b"JSON.GET", [key, path]) => {
                 Frame::Text(match self.hash(key).get(&path["$.".len()..]) {
@@ -231,6 +233,19 @@ impl Database {
                     name.into_iter().chain(strings.map(|it| text.slice_ref(it))).collect();
                 hash.extend(strings.chunks(2).map(|it| (it[0].clone(), it[1].clone())));
                 self.update(key, Value::Hash(hash));
+                Frame::OK
+            }
+            (b"BF.INSERT", [key, ..]) => {
+                self.apply(&["INCRBY".into(), key.clone(), "1".into()]);
+                Frame::Array(vec![Frame::Integer(1)])
+            }
+            // A filter's number of items is an RDB length after the type and an opcode.
+            (b"RESTORE", [key, _, payload, ..]) if key[0] == b'f' => {
+                let items = match [payload[11], payload[12]] {
+                    [short @ ..64, _] => short.into(),
+                    long => u16::from_be_bytes(long) & 0x3fff,
+                };
+                self.put(key, Value::String(items.to_string().into()), None);
                 Frame::OK
             }
             // In a JSON document, an end marker, a version and a checksum follow the text.

@@ -41,6 +41,7 @@ impl Frame {
             b'_' => Frame::Null,
             b'$' | b'*' if line == b"-1" => Frame::Null,
             b':' => Frame::Integer(number(line)),
+            b'#' => Frame::Integer((line == b"t").into()),
             b'+' => Frame::Text(Bytes::copy_from_slice(line)),
             b'-' => Frame::Error(String::from_utf8_lossy(line).into_owned()),
             b'$' => {

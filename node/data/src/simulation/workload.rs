@@ -159,7 +159,8 @@ impl Workload {
             6 => format!("STRLEN {}", self.key('s')),
             7 => format!("LRANGE {} 0 -1", self.key('l')),
             8 => format!("LLEN {}", self.key('l')),
-            _ => match (self.key('h'), self.random.within(0..=3)) {
+            _ => match (self.key('h'), self.random.within(0..=4)) {
+                (key, 4) => format!("BF.CARD f{}", &key[1..]),
                 (key, 3) => format!("JSON.GET j{} $.f{}", &key[1..], self.unique % 3),
                 (key, field) => format!("HGET {key} f{field}"),
             },
@@ -180,7 +181,12 @@ impl Workload {
             8 => format!("LPOP {}", self.key('l')),
             9 => format!("LMOVE {} {} LEFT RIGHT", self.key('l'), self.key('l')),
             10 => format!("COPY s:0 s:{} REPLACE", self.random.pick(&["1", "{tag}2"])),
-            _ => match (self.key('h'), self.random.within(0..=3), self.value()) {
+            _ => match (self.key('h'), self.random.within(0..=4), self.value()) {
+                // The filter stays so empty that it has no false positives.
+                (key, 4, value) => {
+                    let item = format!("{value}{}", self.random.within(0..=1 << 30));
+                    format!("BF.INSERT f{} CAPACITY 2000 ERROR 1e-9 ITEMS {item}", &key[1..])
+                }
                 (key, 3, value) => {
                     format!(r#"JSON.MERGE j{} $ {{"f{}":"{value}"}}"#, &key[1..], self.unique % 3)
                 }
