@@ -2,10 +2,12 @@
 
 use std::path::Path;
 
+use crate::common::append_only::{assert_survives_a_kill, wait_for_info};
 use crate::common::cluster::{begin_move, cluster, outcome};
 use crate::common::proxy::proxy_for_servers;
 use crate::common::replication::{
-    Server, assert_same_data, config_set, digest, number, replica_of, wait_until_caught_up,
+    Server, assert_same_data, config_set, digest, follow, number, replica_of, syncs, wait_for_link,
+    wait_until_caught_up,
 };
 use crate::common::suites::{copy_of, run_in};
 use crate::common::{Client, Node, Reply, eventually};
@@ -113,6 +115,51 @@ fn documents_count_towards_maxmemory_and_are_freed() {
     eventually("the memory is freed", || {
         (number(&node, "used_memory") < empty + (3 << 20)).then_some(())
     });
+}
+
+#[test]
+fn values_that_are_evicted_during_snapshots_leave_a_replica_and_the_aof_equal() {
+    let mut primary = Server::Ours(4).start().option("--appendonly", "yes").node();
+    let mut client = primary.connect();
+    let document = rows(2000);
+    // The transaction keeps a key from being evicted between its two writes.
+    let write = |client: &mut Client, round: usize| {
+        for line in [
+            "MULTI".to_owned(),
+            format!("JSON.SET json:{round} $ {document}"),
+            format!("JSON.NUMINCRBY json:{round} $.rows[:3].price {round}"),
+            format!("BF.INSERT bf:{round} CAPACITY 30000 ITEMS {round}"),
+            format!("BF.ADD bf:{} {round}", round / 2),
+            format!("CF.INSERT cf:{} CAPACITY 30000 ITEMS {round}", round / 3),
+            format!("JSON.MERGE json:{} $ {{\"seen\":{round}}}", round / 2),
+        ] {
+            run(client, &line);
+        }
+        let replies = run(client, "EXEC");
+        assert!(!replies.members().iter().any(Reply::is_error), "{replies}");
+    };
+    config_set(&primary, "maxmemory-policy", "allkeys-random");
+    config_set(&primary, "maxmemory", &(number(&primary, "used_memory") + (12 << 20)).to_string());
+    let mut rounds = 0..;
+    while number(&primary, "evicted_keys") == 0 {
+        write(&mut client, rounds.next().unwrap());
+    }
+    let replica = Server::Ours(2).node();
+    config_set(&primary, "rdb-key-save-delay", "1000000");
+    follow(&replica, &primary);
+    wait_for_info(&primary, "rdb_bgsave_in_progress", "1");
+    let evicted = number(&primary, "evicted_keys");
+    rounds.by_ref().take(60).for_each(|round| write(&mut client, round));
+    assert!(number(&primary, "evicted_keys") > evicted + 30);
+    assert_eq!(number(&primary, "rdb_bgsave_in_progress"), 1);
+    config_set(&primary, "rdb-key-save-delay", "0");
+    wait_for_link(&replica);
+    rounds.take(10).for_each(|round| write(&mut client, round));
+    config_set(&primary, "maxmemory", "0");
+    wait_until_caught_up(&primary, &replica);
+    assert_same_data(&[&primary, &replica]);
+    assert_eq!((syncs(&primary).full, number(&replica, "unexpected_error_replies")), (1, 0));
+    assert_survives_a_kill(&mut primary);
 }
 
 #[test]
