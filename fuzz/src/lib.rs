@@ -16,6 +16,7 @@ mod keyspace;
 pub mod quorum;
 pub mod rdb;
 pub mod resp;
+pub mod search;
 mod split;
 pub mod tls_records;
 

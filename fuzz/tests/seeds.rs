@@ -4,7 +4,7 @@
 use std::panic::catch_unwind;
 
 use ringfort_fuzz::{
-    aof, cluster_bus, commands, config, full_sync, quorum, rdb, resp, tls_records,
+    aof, cluster_bus, commands, config, full_sync, quorum, rdb, resp, search, tls_records,
 };
 use ringfort_store::random::next_random;
 
@@ -65,6 +65,11 @@ fn rdb_survives_seeds_and_mutations() {
 #[test]
 fn resp_survives_seeds_and_mutations() {
     check(resp::run, &resp::seeds(), 1000);
+}
+
+#[test]
+fn search_survives_seeds_and_mutations() {
+    check(search::run, &search::seeds(), 2000);
 }
 
 #[test]

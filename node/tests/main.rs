@@ -21,6 +21,7 @@ mod project;
 mod proxy;
 mod replication;
 mod scripts;
+mod search;
 mod sentinel;
 mod synchronous;
 mod tls;

@@ -76,6 +76,13 @@ pub struct Measure {
     kernel: Kernel,
 }
 
+/// Returns 0 for a cosine distance within the rounding error of that, as clients expect for a
+/// vector's distance from itself.
+#[inline]
+fn without_noise(distance: f64, epsilon: f64) -> f64 {
+    if distance <= 2.0 * epsilon { 0.0 } else { distance }
+}
+
 impl Measure {
     pub fn new(space: Space) -> Measure {
         let kernel = match space.metric {
@@ -114,11 +121,11 @@ impl Measure {
             (Metric::InnerProduct, _) => (1.0 - sum as f32).into(),
             // The stored norms are too imprecise for this type.
             (Metric::Cosine, ElementType::Float64) => {
-                1.0 - sum / (self.norm(a.bytes) * self.norm(b.bytes))
+                without_noise(1.0 - sum / (self.norm(a.bytes) * self.norm(b.bytes)), f64::EPSILON)
             }
             (Metric::Cosine, _) => {
                 let scale = f64::from(a.inverse_norm) * f64::from(b.inverse_norm);
-                (1.0 - (sum * scale) as f32).into()
+                without_noise((1.0 - (sum * scale) as f32).into(), f32::EPSILON.into())
             }
         })
     }

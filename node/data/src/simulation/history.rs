@@ -50,12 +50,13 @@ impl Unit {
     }
 }
 
-/// Removes the expiry time from a SET, which is relative in the request and absolute in the log.
+/// Removes the expiry time from a command, which is relative in the request and absolute in the log.
 fn without_time(command: &[Bytes]) -> Words {
     match command {
         [name, key, value, _, _] if name == "SET" => {
             vec![name.clone(), key.clone(), value.clone(), "PX".into()]
         }
+        [name, key, _] if name.starts_with(b"PEXPIRE") => vec!["PEXPIRE".into(), key.clone()],
         _ => command.to_vec(),
     }
 }
@@ -272,6 +273,12 @@ fn replay(mut model: Model, database: usize, record: &Record) -> Option<Vec<Word
     }
     let mut writes = Vec::new();
     for (command, reply) in ran {
+        if command[0] == "FT.SEARCH" {
+            // A query hides the keys that have expired, but does not delete them.
+            let mut times = wall_clock_ms(record.sent)..=wall_clock_ms(record.answered);
+            times.find(|now_ms| model.search(command, *now_ms) == reply.found())?;
+            continue;
+        }
         let (expected, propagated) = model.apply(database, command);
         let mut reply = reply.clone();
         if let (Frame::Array(keys), true) = (&mut reply, command[0] == "KEYS") {

@@ -8,6 +8,7 @@
 //!   log between its request and its reply, and each write must be logged exactly once
 //!   ([`history`]).
 //! - The final data, every snapshot and the AOF must equal the model at their points ([`stored`]).
+//!   Each index must equal a scan of the data.
 //!
 //! During the run, memory must stay within its limit, a full cache must stay full, and every
 //! command must finish. [`replica_set`] simulates several nodes with faults, [`restarts`] startup

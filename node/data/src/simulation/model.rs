@@ -1,12 +1,13 @@
 //! The sequential model: a map of keys, and the commands of the workload. It shares no code with
 //! the node, and has no clock. Keys expire only through the DEL commands in the log.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
 
 use super::resp::{Frame, Words, number, shown, shown_command};
+use super::workload::INDEXES;
 
 pub const DATABASES: usize = 3;
 
@@ -25,9 +26,9 @@ struct Entry {
     expire_at: Option<i64>,
 }
 
-/// The state of all databases. Clones share what they have in common.
+/// The state of all databases, and the names of the indexes. Clones share what they have in common.
 #[derive(Clone, Default, PartialEq)]
-pub struct Model([Database; DATABASES]);
+pub struct Model([Database; DATABASES], BTreeSet<Bytes>);
 
 #[derive(Clone, Default, PartialEq)]
 pub struct Database(rpds::RedBlackTreeMap<Bytes, Rc<Entry>>);
@@ -44,14 +45,30 @@ impl Model {
         match &*command[0].to_ascii_uppercase() {
             b"FLUSHALL" => *self = Model::default(),
             b"SWAPDB" => self.0.swap(number(&command[1]) as usize, number(&command[2]) as usize),
+            b"FT.CREATE" => assert!(self.1.insert(command[1].clone()), "the index exists"),
+            b"FT.DROPINDEX" => assert!(self.1.remove(&command[1]), "the index is missing"),
+            b"FLUSHDB" if database == 0 => (self.0[0], self.1) = Default::default(),
             _ => return self.0[database].apply(command),
         }
         (Frame::OK, Some(command.to_vec()))
     }
 
+    /// Returns what a workload's query finds at `now_ms`, in the form of [`Frame::found`].
+    pub fn search(&self, query: &[Bytes], now_ms: i64) -> (i64, BTreeMap<Bytes, Bytes>) {
+        let (database, field) = (&self.0[0], &query[5]);
+        let letters = INDEXES.iter().find(|it| it.0 == query[1]).expect("it is defined").1;
+        // A small time is the relative one of a command in the same transaction.
+        let is_live =
+            |key: &Bytes| database.expire_at(key).is_none_or(|at| at >= now_ms || at < 1000);
+        let keys = database.0.keys().filter(|key| letters.contains(&key[0]) && is_live(key));
+        let found: BTreeMap<_, _> =
+            keys.filter_map(|key| Some((key.clone(), database.hash(key).remove(field)?))).collect();
+        (found.len() as i64, found)
+    }
+
     /// Lists the keys that differ between two states.
     pub fn differences(&self, other: &Model) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut found: Vec<_> = self.1.symmetric_difference(&other.1).map(|it| shown(it)).collect();
         for (number, (Database(ours), Database(theirs))) in self.0.iter().zip(&other.0).enumerate()
         {
             let differs = |key: &&Bytes| ours.get(*key) != theirs.get(*key);
@@ -200,7 +217,8 @@ impl Database {
                     count => Frame::Integer(count as i64),
                 }
             }
-            (b"PEXPIREAT", [key, at]) => {
+            (b"PEXPIRE", [key, _]) if !self.has(key) => return (Frame::Integer(0), None),
+            (b"PEXPIRE" | b"PEXPIREAT", [key, at]) => {
                 self.put(key, self.value(key).expect("it exists").clone(), Some(number(at)));
                 Frame::Integer(1)
             }

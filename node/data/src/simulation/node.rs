@@ -311,6 +311,9 @@ impl Node {
                 });
             }
         }
+        let indexes = &worker.node().search.indexes;
+        stored::add_indexes(&mut model, &indexes.catalog);
+        stored::check_indexes(&model, indexes);
         Some(model)
     }
 }

@@ -1,5 +1,6 @@
 //! RESP as the simulated clients see it, independent of the node's own parser.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
@@ -62,6 +63,24 @@ impl Frame {
 
     pub fn is_error_with(&self, word: &str) -> bool {
         matches!(self, Frame::Error(text) if text.contains(word))
+    }
+
+    /// Returns the total, and each key with its value, of a reply to FT.SEARCH in either protocol.
+    pub fn found(&self) -> (i64, BTreeMap<Bytes, Bytes>) {
+        let (mut total, mut words, mut rest) = (-1, Vec::new(), vec![self]);
+        while let Some(frame) = rest.pop() {
+            match frame {
+                Frame::Integer(number) => total = *number,
+                Frame::Text(word)
+                    if matches!(word[..], [_, b':', ..] | [b'v', b'0'..=b'9', ..]) =>
+                {
+                    words.push(word.clone())
+                }
+                Frame::Array(items) => rest.extend(items.iter().rev()),
+                _ => {}
+            }
+        }
+        (total, words.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect())
     }
 
     pub fn into_words(self) -> Words {

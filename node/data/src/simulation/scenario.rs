@@ -11,7 +11,7 @@ use super::node::{Node, now_us};
 use super::replica::{FullSync, Replica};
 use super::resp::{Frame, shown};
 use super::stored;
-use super::workload::{FILLER_BYTES, Features, Operation, Workload};
+use super::workload::{self, FILLER_BYTES, Features, Operation, Workload};
 
 /// The databases of the ordinary clients, of the client that fills the cache, and of the clients
 /// that disconnect without waiting for their replies.
@@ -98,6 +98,7 @@ impl Scenario {
                 blocking: random.percent(50),
                 flushes: random.percent(30),
                 long_commands: seed % 5 >= 3,
+                search: (1..=3).contains(&(seed % 7)),
             },
             policy: random.percent(40).then(|| with_lrm(random.pick(&POLICIES))),
             appendfsync,
@@ -204,6 +205,10 @@ impl Run {
 
     fn finish(mut self) {
         self.run_until("the first sync", |run| run.first_replica.full_sync().is_some());
+        if self.scenario.features.search {
+            self.administrator.plan([workload::define(&[])]);
+            self.run_until("the indexes", |run| run.administrator.is_done());
+        }
         if self.scenario.policy.is_some() {
             // Right after a snapshot, the growth of buffers does not count. The clients' first
             // requests allocate many, which would all be charged later to a cache that is full.

@@ -1,16 +1,24 @@
-//! Reads the node's entries, snapshots and AOF into the model.
+//! Reads the node's entries, snapshots and AOF into the model, and checks its indexes.
 
 use std::path::Path;
 
 use bytes::Bytes;
 use ringfort_core::propagation::recreate;
 use ringfort_replication::rdb::{RdbItem, Reader};
+use ringfort_resp::Protocol;
+use ringfort_search::budget::Budget;
+use ringfort_search::catalog::Catalog;
+use ringfort_search::index::CatchUp;
+use ringfort_search::indexes::Indexes;
+use ringfort_search::request::{Answer, Defaults, Request};
+use ringfort_store::rdb::module::INDEXES_AUX_FIELD;
 use ringfort_store::rdb::{DecodeContext, StoredValue};
 use ringfort_store::{EntryRef, Hasher, OwnedEntry};
 
 use super::history::units_in;
 use super::model::Model;
-use super::resp::Words;
+use super::resp::{Frame, Words, words};
+use super::workload::query;
 
 pub fn add_entry(model: &mut Model, database: usize, entry: EntryRef) {
     assert!(!model.database(database).has(entry.key()), "a key is stored twice");
@@ -18,6 +26,28 @@ pub fn add_entry(model: &mut Model, database: usize, entry: EntryRef) {
         let command: Words = command.iter().map(|word| Bytes::copy_from_slice(word)).collect();
         model.apply(database, &command);
     });
+}
+
+pub fn add_indexes(model: &mut Model, catalog: &Catalog) {
+    for definition in catalog.definitions() {
+        model.apply(0, &words(&format!("FT.CREATE {}", definition.name)));
+    }
+}
+
+/// Asserts that each index equals a scan of `model`, unless a query would have to wait for it.
+pub fn check_indexes(model: &Model, indexes: &Indexes) {
+    for (index, field) in indexes.iter().flat_map(|index| [(index, 0), (index, 1)]) {
+        let Ok(contents) = CatchUp::default().attempt(index) else { continue };
+        let (command, mut budget) =
+            (words(&query(&index.definition.name, field)), Budget::new(|| 0));
+        let (slices, defaults) =
+            (command.iter().map(|it| &it[..]), Defaults { dialect: 2, timeout_ms: 0 });
+        let request =
+            Request::parse(&slices.collect::<Vec<_>>(), &indexes.catalog, defaults, &mut budget);
+        let answer = request.unwrap().run(&contents, 0, Protocol::Resp2, &mut budget);
+        let Ok(Answer::Complete(reply)) = answer else { panic!("the query fails") };
+        assert_eq!(Frame::parse(&mut &reply[..]).unwrap().found(), model.search(&command, 0));
+    }
 }
 
 pub fn read_rdb(rdb: &[u8]) -> Model {
@@ -35,6 +65,9 @@ pub fn read_rdb(rdb: &[u8]) -> Model {
                     StoredValue::Collection(it) => OwnedEntry::collection(key, it, at, 0),
                 };
                 add_entry(&mut model, database, entry.get());
+            }
+            RdbItem::Aux { name, value } if *name == *INDEXES_AUX_FIELD.as_bytes() => {
+                add_indexes(&mut model, &Catalog::decode(&value).unwrap());
             }
             _ => {}
         }

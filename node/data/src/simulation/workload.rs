@@ -27,6 +27,26 @@ const SLOW_ITERATIONS: usize = 35_000;
 /// The size of the values with which a client fills the cache.
 pub const FILLER_BYTES: usize = 16 << 10;
 
+/// The names of the indexes, each with the first letters of its keys.
+pub const INDEXES: [(&str, &[u8]); 2] = [("hashes", b"he"), ("documents", b"j")];
+
+const DEFINITIONS: [&str; 2] = [
+    "FT.CREATE hashes PREFIX 2 h e SCHEMA f0 TAG f1 TEXT",
+    "FT.CREATE documents ON JSON PREFIX 1 j SCHEMA $.f0 AS f0 TAG $.f1 AS f1 TEXT",
+];
+
+/// Returns a query for the values of a field in all documents of an index.
+pub fn query(index: &str, field: usize) -> String {
+    format!("FT.SEARCH {index} {} RETURN 1 f{field} LIMIT 0 99", ["@f0:{v*}", "@f1:v*"][field])
+}
+
+/// Returns a transaction that creates the indexes after the commands `before`. They are then never
+/// missing for another client.
+pub fn define(before: &[&str]) -> Operation {
+    let commands = before.iter().chain(&DEFINITIONS).map(|line| words(line)).collect();
+    Operation::Transaction { commands, is_watching: false }
+}
+
 pub enum Operation {
     Command(Words),
     /// With `is_watching`, the client's previous operation was a [`Operation::Watch`].
@@ -115,6 +135,8 @@ pub struct Features {
     pub flushes: bool,
     /// Commands that are interesting only if they are long.
     pub long_commands: bool,
+    /// Queries, and hashes that expire.
+    pub search: bool,
 }
 
 /// The generator of one client's operations.
@@ -197,7 +219,7 @@ impl Workload {
 
     fn long_command(&mut self) -> String {
         match self.random.within(0..=3) {
-            // Only strings expire, and KEYS hides an expired key before the log deletes it.
+            // These keys do not expire. KEYS hides an expired key before the log deletes it.
             0 | 1 => "KEYS [lhn]:*".to_owned(),
             2 => format!("LPOP {} 2", self.key('l')),
             // With its destination as a source, its reply shows whether it has written.
@@ -205,7 +227,29 @@ impl Workload {
         }
     }
 
+    fn search(&mut self) -> String {
+        match self.random.within(0..=9) {
+            0..=3 => {
+                query(self.random.pick(&["hashes", "hashes", "documents"]), self.random.index(2))
+            }
+            4 if self.features.expiry => {
+                format!("PEXPIRE {} {}", self.key('e'), self.random.within(1..=30))
+            }
+            5 => format!("UNLINK {} {}", self.key('e'), self.key('j')),
+            6 => format!(
+                r#"JSON.MERGE {} $ {{"f{}":"{}"}}"#,
+                self.key('j'),
+                self.random.index(2),
+                self.value()
+            ),
+            _ => format!("HSET {} f{} {}", self.key('e'), self.random.index(4), self.value()),
+        }
+    }
+
     fn command(&mut self) -> Words {
+        if self.features.search && self.random.percent(40) {
+            return words(&self.search());
+        }
         if self.features.long_commands && self.random.percent(15) {
             return words(&self.long_command());
         }
@@ -218,7 +262,8 @@ impl Workload {
 
     /// Returns the next operation, or a WATCH and its transaction.
     pub fn next(&mut self) -> Vec<Operation> {
-        let Features { expiry, scripts, transactions, blocking, flushes, .. } = self.features;
+        let Features { expiry, scripts, transactions, blocking, flushes, search, .. } =
+            self.features;
         let command = |line: String| Operation::Command(words(&line));
         vec![match self.random.within(0..=99) {
             0..=9 if transactions => {
@@ -241,6 +286,8 @@ impl Workload {
                 command(format!("BLMOVE {} {} LEFT RIGHT 0.02", self.key('l'), self.key('l')))
             }
             37..=39 if expiry => command(format!("PEXPIRETIME {}", self.key('s'))),
+            40 if flushes && search => define(&["FLUSHDB ASYNC"]),
+            44 | 45 if search => define(&["FT.DROPINDEX hashes", "FT.DROPINDEX documents"]),
             40 if flushes => command(format!("FLUSHDB {}", self.random.pick(&["SYNC", "ASYNC"]))),
             41..=43 => command("DBSIZE".to_owned()),
             _ => Operation::Command(self.command()),

@@ -127,6 +127,7 @@ impl Run {
                 blocking: random.percent(30),
                 flushes: random.percent(30) && !is_synchronous,
                 long_commands: true,
+                search: random.percent(40),
             },
             fleet: Fleet::new(hosts, random.within(0..=8)),
             value_bytes_max: if random.percent(5) { 200_000 } else { 10_000 },

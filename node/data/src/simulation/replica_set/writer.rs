@@ -5,7 +5,7 @@ use crate::simulation::client::Client;
 use crate::simulation::node::Node;
 use crate::simulation::replica_set::histories::Branch;
 use crate::simulation::resp::{Frame, words};
-use crate::simulation::workload::{Features, Operation, Workload};
+use crate::simulation::workload::{Features, Operation, Workload, define};
 
 /// The number of keys that make a full sync long enough for faults to hit it.
 const BULK_KEYS: usize = 50;
@@ -22,6 +22,7 @@ impl Writer {
         let client = Client::connect(node, random.pick(&[0, 0, 1]), random.fork()).patient();
         let workload = Workload::new(number, features, random.fork());
         let mut writer = Writer { client, workload, random };
+        writer.client.plan(features.search.then(|| define(&[])));
         (0..BULK_KEYS / 2).for_each(|_| writer.plan_bulk(10_000));
         writer
     }

@@ -1,0 +1,137 @@
+//! Indexes in snapshots, the AOF and replicas.
+
+use std::path::Path;
+
+use super::{INDEX, assert_equals_keys, assert_is_own_nearest, count, run, write};
+use crate::common::client::frame;
+use crate::common::replication::{
+    Server, assert_same_data, follow, number, promote, replica_of, wait_for_link,
+    wait_until_caught_up,
+};
+use crate::common::{Client, Node, eventually, field_in};
+
+fn define_all(client: &mut Client) {
+    let others = "FT.ALTER i SCHEMA ADD x TAG;FT.ALIASADD alias i;FT.SYNUPDATE i 1 common usual;\
+                  FT.DICTADD words one;FT.CREATE gone SCHEMA t TEXT;FT.DROP gone KEEPDOCS";
+    [INDEX].into_iter().chain(others.split(';')).for_each(|line| _ = run(client, line));
+}
+
+fn assert_has_all(node: &Node, documents: usize) {
+    let client = &mut node.connect();
+    assert_eq!(run(client, "FT._LIST").texts(), ["i"]);
+    assert_eq!(run(client, "FT.DICTDUMP words").texts(), ["one"]);
+    assert_eq!(count(client, "usual"), documents as i64);
+    assert_eq!(run(client, "FT.SEARCH alias @x:{none} DIALECT 2").to_string(), "[:0]");
+    assert_equals_keys(client);
+    assert_is_own_nearest(client, documents - 1);
+}
+
+fn wait_until_linked(node: &Node) {
+    count(&mut node.connect(), "*");
+    eventually("the graph is built", || {
+        (number(node, "search_unlinked_vectors") == 0).then_some(())
+    });
+}
+
+#[test]
+fn replicas_follow_with_each_kind_of_sync() {
+    for is_interleaved in ["yes", "no"] {
+        let primary =
+            Server::Ours(4).start().option("--repl-interleaved-sync", is_interleaved).node();
+        let (early, mut client) = (replica_of(&primary, Server::Ours(2)), primary.connect());
+        define_all(&mut client);
+        write(&mut client, 0..1000);
+        let late = Server::Ours(4).node();
+        run(&mut late.connect(), "FT.CREATE stale SCHEMA t TEXT");
+        follow(&late, &primary);
+        write(&mut client, 500..2000);
+        wait_for_link(&late);
+        for replica in [&early, &late] {
+            wait_until_caught_up(&primary, replica);
+            assert_has_all(replica, 2000);
+            assert_eq!(replica.connect().run("_FT.CATALOG"), client.run("_FT.CATALOG"));
+        }
+        assert!(late.connect().run("FT.DROPINDEX i").error().starts_with("READONLY"));
+        promote(&late);
+        write(&mut late.connect(), [2000]);
+        assert_has_all(&late, 2001);
+        run(&mut client, "FT.DROPINDEX i DD");
+        wait_until_caught_up(&primary, &early);
+        assert_eq!(early.connect().run("FT._LIST").to_string(), "[]");
+        assert_same_data(&[&primary, &early]);
+    }
+}
+
+#[test]
+fn the_aof_keeps_the_definitions() {
+    for has_preamble in ["yes", "no"] {
+        let start = Server::Ours(4).start().option("--appendonly", "yes");
+        let mut node = start.option("--aof-use-rdb-preamble", has_preamble).node();
+        define_all(&mut node.connect());
+        write(&mut node.connect(), 0..100);
+        for _ in 0..2 {
+            node.signal(libc::SIGKILL);
+            node.wait();
+            node.start_again();
+            assert_has_all(&node, 100);
+            run(&mut node.connect(), "BGREWRITEAOF");
+            eventually("the rewrite ends", || {
+                (number(&node, "aof_rewrite_in_progress") + number(&node, "aof_rewrite_scheduled")
+                    == 0)
+                    .then_some(())
+            });
+        }
+    }
+}
+
+#[test]
+fn a_saved_graph_is_not_built_again_and_redis_loads_the_file() {
+    let node = Server::Ours(4).node();
+    let mut client = node.connect();
+    define_all(&mut client);
+    write(&mut client, 0..1500);
+    wait_until_linked(&node);
+    // The second snapshot is taken before the first one's keys are indexed.
+    let commands =
+        ["DEBUG RELOAD", "DEBUG RELOAD", "FT.SEARCH i * TIMEOUT 0", "INFO search", "SAVE"];
+    let replies = client.pipeline(&commands.map(|it| it.split(' ').collect::<Vec<_>>()));
+    let info = replies[3].text();
+    let unlinked = field_in(&info, "search_unlinked_vectors").unwrap();
+    assert!(unlinked.parse::<usize>().unwrap() < 150, "{info}");
+    assert_has_all(&node, 1500);
+    let rdb = std::fs::read(node.directory().join("dump.rdb")).unwrap();
+    assert_same_data(&[&node, &Server::Redis.start().with_file("dump.rdb", &rdb).node()]);
+}
+
+/// Redis replicates the definitions under other names.
+#[test]
+fn the_commands_of_a_redis_primary_are_applied() {
+    let commands = [
+        "FT._CREATEIFNX i SCHEMA t TEXT s GEOSHAPE FLAT",
+        "FT._CREATEIFNX i SCHEMA t TEXT",
+        "_FT._ALTERIFNX i SCHEMA ADD g TAG",
+        "FT._ALIASADDIFNX alias i",
+        "FT._DROPINDEXIFX none",
+        "HSET a t word g tag",
+    ];
+    let aof: Vec<_> =
+        commands.iter().flat_map(|it| frame(&it.split(' ').collect::<Vec<_>>())).collect();
+    let node = Server::Ours(2)
+        .start()
+        .option("--appendonly", "yes")
+        .with_file("appendonly.aof", &aof)
+        .node();
+    assert_eq!(
+        node.connect().run("FT.SEARCH alias \"word @g:{tag}\" NOCONTENT DIALECT 2").to_string(),
+        "[:1, \"a\"]"
+    );
+    assert!(node.log().contains("GEOSHAPE is not supported"));
+}
+
+/// The file has the indexes of [`define_all`] and 50 documents.
+#[test]
+fn a_released_file_is_loaded() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("released/modules/search.rdb");
+    let node = Server::Ours(2).start().with_file("dump.rdb", &std::fs::read(path).unwrap()).node();
+    assert_has_all(&node, 50);
+}

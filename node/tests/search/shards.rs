@@ -1,0 +1,142 @@
+//! Queries across the shards of a cluster, and through the proxy.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::thread;
+
+use super::{INDEX, assert_is_own_nearest, count, found, run, write};
+use crate::common::cluster::{
+    address, begin_move, cluster, fail_over_to, id, meet, member, outcome, redis_cli_cluster,
+    wait_until_settled,
+};
+use crate::common::proxy::{proxy_for_cluster, proxy_for_groups, proxy_for_servers};
+use crate::common::replication::{Server, follow, wait_until_caught_up};
+use crate::common::{Client, Node, eventually};
+
+const DOCUMENTS: usize = 600;
+
+fn fill(proxy: &Node) {
+    write(&mut proxy.connect(), 0..DOCUMENTS / 2);
+    run(&mut proxy.connect(), INDEX);
+    write(&mut proxy.connect(), DOCUMENTS / 2..DOCUMENTS);
+}
+
+fn assert_finds_all(client: &mut Client) {
+    assert_eq!(
+        found(client, "common"),
+        (0..DOCUMENTS).map(|it| format!("d:{it}")).collect::<BTreeSet<_>>()
+    );
+    let page = run(client, "FT.SEARCH i @g:{g0} NOCONTENT SORTBY n DESC LIMIT 1 2");
+    assert_eq!(page.to_string(), r#"[:200, "d:594", "d:591"]"#);
+    let groups = run(client, "FT.AGGREGATE i * GROUPBY 1 @g REDUCE COUNT 0 AS c SORTBY 1 @g MAX 1");
+    assert_eq!(groups.to_string(), r#"[:3, ["g", "g0", "c", "200"]]"#);
+    assert_is_own_nearest(client, 77);
+}
+
+/// Queries each of `nodes` in a loop, before, during and after `work`.
+fn while_querying(nodes: &[&Node], work: impl FnOnce() + Send) {
+    let is_done = AtomicBool::new(false);
+    let mut clients: Vec<_> = nodes.iter().map(|node| node.connect()).collect();
+    clients.iter_mut().for_each(assert_finds_all);
+    thread::scope(|scope| {
+        let worker = scope.spawn(|| (work(), is_done.store(true, SeqCst)));
+        while !is_done.load(SeqCst) && !worker.is_finished() {
+            clients.iter_mut().for_each(assert_finds_all);
+        }
+    });
+    clients.iter_mut().for_each(assert_finds_all);
+}
+
+#[test]
+fn any_node_answers_for_the_cluster_until_a_shard_is_gone() {
+    let mut nodes = cluster(&[Server::Ours(4), Server::Ours(1)], &[(Server::Ours(2), 0)]);
+    let proxy = proxy_for_cluster(&nodes, &[]);
+    fill(&proxy);
+    nodes.iter().chain([&proxy]).for_each(|node| assert_finds_all(&mut node.connect()));
+    run(&mut nodes[1].connect(), "FT.ALIASADD alias i");
+    let info = run(&mut nodes[0].connect(), "FT.INFO alias");
+    assert_eq!(info.field("num_docs").number(), DOCUMENTS as i64);
+    wait_until_caught_up(&nodes[0], &nodes[2]);
+    fail_over_to(&nodes[2]);
+    wait_until_settled(&nodes.iter().collect::<Vec<_>>());
+    nodes.iter().chain([&proxy]).for_each(|node| assert_finds_all(&mut node.connect()));
+    nodes[1].signal(libc::SIGKILL);
+    nodes[1].wait();
+    for node in [&nodes[2], &proxy] {
+        assert!(node.connect().run("FT.SEARCH i common").is_error());
+    }
+}
+
+#[test]
+fn a_later_shard_gets_the_index_and_migrations_change_no_result() {
+    let mut nodes = cluster(&[Server::Ours(4), Server::Ours(1)], &[]);
+    let proxy = proxy_for_cluster(&nodes, &[]);
+    fill(&proxy);
+    nodes.push(member(Server::Ours(2)).node());
+    meet(&nodes[2], &nodes[0]);
+    let all: Vec<_> = nodes.iter().collect();
+    wait_until_settled(&all);
+    while_querying(&[&nodes[0], &nodes[2], &proxy], || {
+        for (from, to) in [(0, 2), (2, 1), (1, 0), (0, 2)] {
+            begin_move(&nodes[from], &nodes[to], 0, 4000);
+            assert_eq!(outcome(&nodes[from]).0, "success");
+            wait_until_settled(&all);
+        }
+        let (from, to) = (id(&nodes[1]), id(&nodes[2]));
+        let line = format!(
+            "reshard {} --cluster-from {from} --cluster-to {to} --cluster-slots 150 --cluster-yes",
+            address(&nodes[0])
+        );
+        redis_cli_cluster(&line.split(' ').collect::<Vec<_>>());
+    });
+    run(&mut nodes[2].connect(), "FT.DROPINDEX i DD");
+    for node in &nodes {
+        assert_eq!(node.connect().run("DBSIZE").integer(), 0);
+        assert_eq!(node.info("search_number_of_indexes"), "0");
+    }
+}
+
+#[test]
+fn a_slot_that_is_half_migrated_is_counted_once() {
+    let nodes = cluster(&[Server::Ours(2), Server::Ours(2)], &[]);
+    let (mut source, mut target) = (nodes[0].connect(), nodes[1].connect());
+    run(&mut source, INDEX);
+    // `{b}` is in slot 3300.
+    (0..4).for_each(|it| _ = run(&mut source, &format!("HSET d:{{b}}{it} t common")));
+    run(&mut target, &format!("CLUSTER SETSLOT 3300 IMPORTING {}", id(&nodes[0])));
+    run(&mut source, &format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(&nodes[1])));
+    let to = format!("{} {}", nodes[1].ip(), nodes[1].port());
+    run(&mut source, &format!("MIGRATE {to} d:{{b}}0 0 9000"));
+    run(&mut source, &format!("MIGRATE {to} d:{{b}}1 0 9000 COPY"));
+    for client in [&mut source, &mut target] {
+        assert_eq!((found(client, "common").len(), count(client, "common")), (4, 4));
+    }
+}
+
+#[test]
+fn a_proxy_answers_for_its_servers_unless_one_has_become_a_replica() {
+    let nodes = [Node::ringfort(1), Node::ringfort(4)];
+    let proxy = proxy_for_servers(&[&nodes[0], &nodes[1]], &[]);
+    fill(&proxy);
+    assert_finds_all(&mut proxy.connect());
+    follow(&nodes[1], &nodes[0]);
+    assert!(proxy.connect().run("FT.SEARCH i common").is_error());
+}
+
+#[test]
+fn a_proxy_answers_while_slots_move_between_its_groups() {
+    let nodes = [Node::ringfort(1), Node::ringfort(4)];
+    let proxy = proxy_for_groups(&[&nodes[0], &nodes[1]], &["timeout 60000"]);
+    fill(&proxy);
+    while_querying(&[&proxy], || {
+        run(&mut proxy.connect(), "PROXY MOVE 0 1023 1");
+        eventually("all slots have moved", || {
+            proxy
+                .connect()
+                .run("PROXY SLOTS")
+                .text()
+                .contains("slots 0-1023: at group 1")
+                .then_some(())
+        });
+    });
+}

@@ -1,0 +1,127 @@
+//! Queries with their replies. The replies follow Redis's documentation and source.
+
+use super::Fixture;
+
+fn shop() -> Fixture {
+    Fixture::new(
+        "SCHEMA name TEXT WEIGHT 2 SORTABLE about TEXT tags TAG price NUMERIC INDEXMISSING place GEO \
+         v VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2",
+    )
+    .with(&[
+        r#"HSET a name "Running shoes" about "for the road and trails" tags "Red, a-b" price 80 place 13.4,52.5 v "\x01\x01""#,
+        r#"HSET b name "Road bike" about "runs well" tags blue price 900 place 2.35,48.85 v "\x02\x01""#,
+        r#"HSET c name "Trail map" about "shoes not included" tags red v "\x05\x05""#,
+    ])
+}
+
+#[test]
+fn words_match_by_stem_phrase_affix_and_distance() {
+    shop().check(
+        r#"FT.SEARCH i run NOCONTENT SORTBY price => 2 a b
+        FT.SEARCH i run NOCONTENT VERBATIM => 0
+        FT.SEARCH i road NOCONTENT => 2 b a
+        FT.SEARCH i "\"road and trails\"" NOCONTENT => 1 a
+        FT.SEARCH i "\"trails road\"" NOCONTENT => 0
+        FT.SEARCH i "included shoes" NOCONTENT SLOP 0 => 1 c
+        FT.SEARCH i "included shoes" NOCONTENT INORDER => 0
+        FT.SEARCH i "@name:sho* | *ike" NOCONTENT SORTBY price => 2 a b
+        FT.SEARCH i "%mop% | w'w?l*'" NOCONTENT SORTBY price => 2 b c
+        FT.SEARCH i shoes NOCONTENT INFIELDS 1 about => 1 c
+        FT.SEARCH i the => 0
+        FT.SEARCH i bike RETURN 1 name HIGHLIGHT => 1 b [name Road <b>bike</b>]"#,
+    );
+}
+
+#[test]
+fn the_dialects_differ_in_precedence() {
+    shop().check(
+        r#"FT.SEARCH i "-road shoes" NOCONTENT DIALECT 2 => 1 c
+        FT.SEARCH i "-road shoes" NOCONTENT SORTBY price DIALECT 1 => 2 b c
+        FT.SEARCH i "@name:road runs" NOCONTENT DIALECT 2 => 1 b
+        FT.SEARCH i "@name:road runs" NOCONTENT DIALECT 1 => 0
+        FT.SEARCH i @none:road DIALECT 1 => 0
+        FT.SEARCH i @none:road DIALECT 2 => -Unknown field"#,
+    );
+}
+
+#[test]
+fn tags_numbers_places_and_vectors_filter() {
+    shop().check(
+        r#"FT.SEARCH i @tags:{RED} NOCONTENT SORTBY name DESC => 2 c a
+        FT.SEARCH i "@tags:{a\\-b}" NOCONTENT => 1 a
+        FT.SEARCH i @tags:{$t} NOCONTENT PARAMS 2 t "a\\-b" => 1 a
+        FT.SEARCH i "@price:[(80 +inf]" NOCONTENT => 1 b
+        FT.SEARCH i ismissing(@price) NOCONTENT => 1 c
+        FT.SEARCH i "@place:[13 52 100 km]" NOCONTENT => 1 a
+        FT.SEARCH i "@tags:{red}=>[KNN 1 @v $q AS d]" RETURN 1 d PARAMS 2 q "\x02\x01" => 1 a [d 1]
+        FT.SEARCH i "@v:[VECTOR_RANGE 1 $q]" NOCONTENT SORTBY price PARAMS 2 q "\x01\x01" => 2 a b
+        FT.SEARCH i "*=>[KNN 1 @v $q]" PARAMS 2 q x => -Error parsing vector similarity query"#,
+    );
+}
+
+#[test]
+fn steps_group_compute_and_sort() {
+    shop().check(
+        r#"FT.AGGREGATE i "@price:[0 999]" APPLY @price/10 AS p SORTBY 2 @p DESC => 2 [price 900 p 90] [price 80 p 8]
+        FT.AGGREGATE i * GROUPBY 0 REDUCE COUNT 0 AS n REDUCE SUM 1 @price AS s => 1 [n 3 s 980]
+        FT.AGGREGATE i "@price:[0 999]" FILTER @price<100 LIMIT 0 1 => 1 [price 80]
+        FT.AGGREGATE i bike SORTBY 1 @name LOAD 1 @name => 1 [name Road bike]
+        FT.AGGREGATE i bike APPLY 2 AS d LOAD 3 @d AS e => 1 [d 2 e 2]
+        FT.AGGREGATE i * LIMIT 0 2 APPLY 1 AS x SORTBY 1 @x => -ERR SORTBY cannot use
+        FT.AGGREGATE i * APPLY @none AS x => -Property `none` not loaded nor in schema"#,
+    );
+}
+
+#[test]
+fn a_hybrid_query_fuses_both_rankings() {
+    let query = r#"FT.HYBRID i SEARCH map VSIM @v $q KNN 2 K 2 COMBINE RRF 2 CONSTANT 1 LIMIT 0 1 LOAD 4 @__key @__score AS s PARAMS 2 q "\x05\x04""#;
+    assert!(shop().run(query).starts_with("total_results 2 results [[__key c s 1]]"));
+    assert!(shop().run(&query.replace("KNN 2 K", "RANGE 2 K")).starts_with("-RANGE requires"));
+}
+
+#[test]
+fn json_paths_may_have_several_values() {
+    Fixture::new("ON JSON SCHEMA $.s AS s TAG $.t[*] AS t TEXT $.n[*] AS n NUMERIC")
+        .with(&[
+            r#"JSON.SET a $ "{\"s\":\"a b\",\"t\":[\"one\",\"two\"],\"n\":[1,5]}""#,
+            r#"JSON.SET b $ "{\"s\":\"a\",\"t\":[\"one two\"]}""#,
+            r#"JSON.SET wrong $ "{\"s\":{}}""#,
+        ])
+        .check(
+            r#"FT.SEARCH i "\"one two\"" NOCONTENT => 1 b
+            FT.SEARCH i "@n:[4 6]" RETURN 1 t => 1 a [t one]
+            FT.SEARCH i "@n:[4 6]" RETURN 1 t DIALECT 3 => 1 a [t ["one","two"]]
+            FT.SEARCH i * NOCONTENT SORTBY s DIALECT 3 => 2 b a
+            FT.AGGREGATE i * FILTER "@s=='a'" DIALECT 3 => 1 [s a]"#,
+        );
+}
+
+#[test]
+fn expired_keys_and_fields_are_hidden_before_they_are_deleted() {
+    let mut fixture = shop().with(&["PEXPIRE a 10", "HPEXPIRE b 10 FIELDS 1 name"]);
+    fixture.check("FT.SEARCH i road LIMIT 0 0 => 2");
+    fixture.keys.now += 11;
+    fixture.check("FT.SEARCH i road => 0\nFT.SEARCH i runs RETURN 2 name price => 1 b [price 900]");
+}
+
+/// Regression: another library's Greek stemmer panicked on these words.
+#[test]
+fn each_document_may_have_its_own_language() {
+    Fixture::new("LANGUAGE_FIELD l SCHEMA t TEXT")
+        .with(&[r#"HSET a l greek t "αντιθετε ισαισα""#, "HSET b l german t Häuser"])
+        .check("FT.SEARCH i αντιθετε NOCONTENT LANGUAGE greek => 1 a\nFT.SEARCH i haus NOCONTENT LANGUAGE german => 1 b");
+}
+
+#[test]
+fn a_vector_has_no_cosine_distance_from_itself() {
+    for number in 1..200u8 {
+        let vector = [0.1, 0.1, 0.5 * f32::from(number)].map(f32::to_le_bytes).concat();
+        let mut fixture =
+            Fixture::new("SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 3 DISTANCE_METRIC COSINE");
+        fixture.write(&[&b"HSET"[..], b"a", b"v", &vector]);
+        let escaped: String = vector.iter().map(|byte| format!("\\x{byte:02x}")).collect();
+        fixture.check(&format!(
+            r#"FT.SEARCH i "*=>[KNN 1 @v $q AS d]" RETURN 1 d PARAMS 2 q "{escaped}" => 1 a [d 0]"#
+        ));
+    }
+}

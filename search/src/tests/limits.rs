@@ -1,0 +1,63 @@
+//! Requests that would take too much time or memory.
+
+use ringfort_commands::testing::words;
+use ringfort_resp::error::ErrorKind;
+
+use super::{Fixture, unlimited};
+
+#[test]
+fn oversized_requests_are_refused() {
+    let mut fixture = Fixture::new("SCHEMA t TEXT");
+    fixture.write(&["HSET", "a", "t", "x", "b", &"b".repeat(1 << 20)]);
+    let long_field = Fixture::new(&format!("SCHEMA {} TEXT", "f".repeat(5000)));
+    for (line, error) in [
+        (format!("FT.SEARCH i {}x{}", "(".repeat(200), ")".repeat(200)), "nested more than 128"),
+        (format!("FT.SEARCH i {}", "-".repeat(200)), "nested more than 128"),
+        (format!("FT.SEARCH i {}", "x".repeat(2 << 20)), "longer than 1 MiB"),
+        ("FT.SEARCH i * LIMIT 0 1000001".to_owned(), "exceeds maximum"),
+        (format!("FT.AGGREGATE i *{}", " FILTER 1".repeat(300)), "limited to 256 steps"),
+        (format!("FT.AGGREGATE i * SORTBY 9{}", " @t".repeat(9)), "limited to 8 properties"),
+        (format!("FT.AGGREGATE i * LOAD 1 b APPLY format(''{}) AS x", ",@b".repeat(9)), "8 MiB"),
+    ] {
+        let reply = fixture.run(&line);
+        assert!(reply.starts_with('-') && reply.contains(error), "{line:.60}: {reply:.200}");
+    }
+    let explain = format!("FT.EXPLAIN i \"@{}:({})\"", "f".repeat(5000), "x ".repeat(500));
+    assert_eq!(long_field.run(&explain), "-ERR the explanation is longer than 1 MiB");
+}
+
+#[test]
+fn repeated_names_and_kept_values_count_as_memory() {
+    let mut fixture = Fixture::new("SCHEMA t TEXT");
+    let long = "b".repeat(100_000);
+    (0..20).for_each(|it| fixture.write(&["HSET", &it.to_string(), "b", &format!("{it}{long}")]));
+    for line in [
+        format!("FT.AGGREGATE i * APPLY 1 AS {long}"),
+        format!("FT.SEARCH i * RETURN 3 t AS {long} LIMIT 0 20"),
+        "FT.AGGREGATE i * LOAD 1 b GROUPBY 0 REDUCE COUNT_DISTINCT 1 @b".to_owned(),
+    ] {
+        let mut budget = unlimited();
+        budget.keep((1 << 30) - (1 << 20)).unwrap();
+        let error = fixture.try_run(&words(&line), &mut budget).unwrap_err();
+        assert!(error.0.contains("1 GiB"), "{line:.40}");
+    }
+}
+
+#[test]
+fn costly_requests_leave_the_worker() {
+    let mut fixture = Fixture::new("ON JSON SCHEMA $.t AS t TEXT");
+    let text: String = (0..3000).map(|it| format!("w{it} ")).collect();
+    fixture.write(&["JSON.SET", "a", "$", &format!(r#"{{"t":"{text}"}}"#)]);
+    let kind = |line: &str| {
+        let result = fixture.try_run(&words(line), &mut unlimited().with_slice(200_000));
+        result.err().map(|error| error.kind())
+    };
+    assert_eq!(kind("FT.SEARCH i w1 RETURN 1 $.t"), None);
+    for line in [
+        "FT.SEARCH i w1 RETURN 1 $..*..z".to_owned(),
+        format!("FT.SEARCH i w'{}z'", "*".repeat(1000)),
+        format!("FT.SEARCH i \"{}\" SLOP 0", "w1 ".repeat(50)),
+    ] {
+        assert_eq!(kind(&line), Some(ErrorKind::Long), "{line:.40}");
+    }
+}
