@@ -176,7 +176,10 @@ fn read(file: &[u8], piece: usize) -> (Contents, Vec<AccessHint>) {
                     accesses.push(access);
                 }
                 RdbItem::Empty { key } => panic!("{} is empty", key.escape_ascii()),
-                RdbItem::Aux { .. } | RdbItem::Function { .. } | RdbItem::End => {}
+                RdbItem::Aux { .. }
+                | RdbItem::Function { .. }
+                | RdbItem::Definitions(_)
+                | RdbItem::End => {}
             }
         }
     }

@@ -123,6 +123,11 @@ fn sentinel_examples_work() {
 }
 
 #[test]
+fn search_examples_work() {
+    check("docs/search.md");
+}
+
+#[test]
 fn proxy_examples_work() {
     check("docs/proxy.md");
 }
