@@ -7,6 +7,7 @@ use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
 
 use super::synchronous_pair;
+use crate::common::append_only::run_all;
 use crate::common::cluster::{OURS, cluster};
 use crate::common::http::{AS_ANN, Metrics, get, request};
 use crate::common::node::Process;
@@ -208,6 +209,33 @@ fn metrics_are_summed_over_workers() {
     }
     assert!(metrics.values("ringfort_core_log_offset_bytes").all(|offset| offset <= end));
     assert_eq!(metrics.values("ringfort_core_claim_waits_total").count(), 4);
+}
+
+#[test]
+fn metrics_have_the_totals_of_the_indexes_but_no_names() {
+    let node = Node::ringfort(2);
+    let lines = [
+        "FT.CREATE cars SCHEMA year NUMERIC",
+        "HSET a year 1",
+        "HSET b year x",
+        "FT.SEARCH cars *",
+    ];
+    run_all(&mut node.connect(), &lines);
+    let metrics = Metrics::of(&node);
+    let of = |name| metrics.sum(&format!("redis_search_{name}"));
+    let names = [
+        "number_of_indexes",
+        "total_num_docs_in_indexes",
+        "errors_indexing_failures",
+        "queries_processed_total",
+    ];
+    assert_eq!(names.map(of), [1.0; 4]);
+    assert!(of("used_memory_indexes_bytes") > 0.0);
+    let (body, info) = (get(&node, "/metrics", &[]).body, node.connect().run("INFO search").text());
+    for (field, _) in info.lines().filter_map(|line| line.split_once(':')) {
+        assert!(body.contains(&format!("The INFO field {field}.")), "{field}");
+    }
+    assert!(!body.contains("cars"));
 }
 
 #[test]

@@ -110,12 +110,28 @@ const scenes = {
     await shows(page, '#alarm', 'Acknowledged writes can be lost');
   },
 
+  async indexes() {
+    for (const name of ['cars', 'secrets']) await client.call('FT.CREATE', name, 'PREFIX', 1, `${name}:`, 'SCHEMA', 'year', 'NUMERIC');
+    for (const year of [1999, 2000, 'unknown']) await client.hset(`cars:${year}`, 'year', year);
+    await client.acl('SETUSER', 'ann', 'on', '>secret', '~cars:*', '+info', '+ft._list');
+    await client.config('SET', 'requirepass', 'other', 'http-enabled', 'yes');
+    const page = await open(ports[0], { httpCredentials: { username: 'ann', password: 'secret' } });
+    await shows(page, '#indexes', /may not run FT._LIST or FT.INFO.*Indexes on this node: 2. Documents: 2./);
+    await client.acl('SETUSER', 'ann', '+ft.info');
+    await shows(page, '#indexes tr', /^cars2[\d.]+ (Ki)?B100 %1$/);
+    assert.doesNotMatch(await page.innerText('body'), /secrets|undefined|NaN/);
+    await client.acl('SETUSER', 'ann', '%R~secrets:*');
+    await shows(page, '#indexes tr', /^secrets0/);
+    await picture(page, 'indexes');
+  },
+
   async markup() {
     const markup = '</script><img/src=x/onerror=alert(1)><b>bold</b>';
     await client.config('SET', 'slowlog-log-slower-than', '0');
     await client.client('SETNAME', markup);
     await client.call('HOTKEYS', 'START', 'METRICS', '2', 'CPU', 'NET');
     await client.set(markup, Buffer.from([0xff, 0x1b, 0x0a]));
+    await client.call('FT.CREATE', markup, 'SCHEMA', 'name', 'TAG');
     const replica = client.duplicate();
     await replica.replconf('ip-address', '<b>replica</b>', 'listening-port', '1');
     replica.stream.removeAllListeners('data').write('PSYNC ? -1\r\n');
@@ -123,6 +139,7 @@ const scenes = {
     await shows(page, '#slow code', `set ${markup} \\xff\\x1b\\n`);
     await shows(page, '#slow td', new RegExp(`:\\d+ </script>`));
     await shows(page, '#hot code', markup);
+    await shows(page, '#indexes code', markup);
     await shows(page, '#replication td', '<b>replica</b>');
     assert.equal(await page.locator('img, b').count(), 0);
     await picture(page, 'markup');

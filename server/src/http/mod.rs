@@ -31,7 +31,7 @@ use crate::support::mutex::lock;
 use figures::MonitoringData;
 use permissions::HttpClient;
 
-pub use crate::role::service::{Description, KeyRanking, Observer};
+pub use crate::role::service::{Description, IndexSummary, KeyRanking, Observer};
 pub use crate::state::settings::{Enabled, HttpSettings as Settings};
 
 /// The maximum number of HTTP requests in progress or queued. Further ones get a 503 response.

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::figures::MonitoringData;
 use crate::role::tasks::Steps;
 
-/// Client names in the dashboard's slow log are truncated to this many characters.
+/// The names of clients and indexes are truncated to this many characters.
 const NAME_LETTERS_MAX: usize = 128;
 
 /// Renders the dashboard's data as JSON. The response body is the concatenation of the returned
@@ -45,6 +45,18 @@ pub async fn write(figures: MonitoringData) -> Vec<String> {
             json!({ "metric": it.metric, "active": it.is_active, "total": it.total, "keys": keys })
         });
         out.array("hot_keys", rankings).await;
+    }
+    if let Some(indexes) = &figures.description.indexes {
+        let indexes = indexes.iter().map(|it| {
+            json!({
+                "name": it.name.chars().take(NAME_LETTERS_MAX).collect::<String>(),
+                "documents": it.documents,
+                "memory_bytes": it.memory_bytes,
+                "scanned": it.scanned,
+                "failures": it.failures,
+            })
+        });
+        out.array("indexes", indexes).await;
     }
     out.parts.push("}".to_owned());
     out.parts

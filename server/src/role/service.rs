@@ -95,6 +95,21 @@ pub struct Description {
     /// The results of HOTKEYS for each tracked metric, for the dashboard. `None` for metrics, or if
     /// the user may not run HOTKEYS GET.
     pub hot_keys: Option<Vec<KeyRanking>>,
+    /// The search indexes that the user may query, for the dashboard. `None` for metrics, or if the
+    /// user may not run FT._LIST and FT.INFO.
+    pub indexes: Option<Vec<IndexSummary>>,
+}
+
+/// This node's part of a search index.
+#[derive(Debug)]
+pub struct IndexSummary {
+    pub name: String,
+    pub documents: usize,
+    pub memory_bytes: usize,
+    /// The share of the existing keys that have been indexed, while their scan is running.
+    pub scanned: Option<f64>,
+    /// How often a key could not be indexed.
+    pub failures: u64,
 }
 
 /// The keys that have used the most of one resource.

@@ -155,6 +155,18 @@ const panels = {
     ];
   },
 
+  indexes({ info, indexes }) {
+    if (!+info.search_number_of_indexes) return;
+    const totals = note(`Indexes on this node: ${count(info.search_number_of_indexes)}. ` +
+      `Documents: ${count(info.search_total_num_docs_in_indexes)}. Memory: ${bytes(info.search_used_memory_indexes)}.`);
+    if (!indexes) return [...withheld('FT._LIST or FT.INFO'), totals];
+    const rows = indexes.map(it => [
+      element('code', {}, word(it.name)), count(it.documents), bytes(it.memory_bytes),
+      `${Math.floor(100 * (it.scanned ?? 1))} %`, verdict(count(it.failures), !it.failures),
+    ]);
+    return [table(['index', '#documents', '#memory', '#indexed', '#failures'], rows), totals];
+  },
+
   hot({ info, hot_keys }) {
     if (!info.master_replid) return;
     if (!hot_keys) return withheld('HOTKEYS GET');

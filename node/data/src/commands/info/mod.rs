@@ -14,9 +14,10 @@ use gather::Summary;
 use memory::MemoryFigures;
 use ringfort_commands::table::rows;
 use ringfort_config::{Config, Percentiles};
+use ringfort_queries::Call;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
-use ringfort_server::http::{Description, Observer};
+use ringfort_server::http::{Description, IndexSummary, Observer};
 use ringfort_server::info::human;
 use ringfort_server::info::{self, ProcessInfo};
 use ringfort_server::tasks::{Steps, call_on};
@@ -78,6 +79,9 @@ pub async fn describe(observer: &impl Observer<Worker>) -> Description {
     if observer.is_page() && observer.may_run("HOTKEYS GET") {
         description.hot_keys = Some(hot_keys::rankings(worker).await);
     }
+    if observer.is_page() && observer.may_run("FT._LIST") && observer.may_run("FT.INFO index") {
+        description.indexes = index_summaries(observer.client());
+    }
     let Some(control) = control_thread(worker) else { return description };
     if observer.may_run("CLUSTER INFO") {
         description.info += &call_on(worker, control, |control| control.info()).await;
@@ -88,6 +92,25 @@ pub async fn describe(observer: &impl Observer<Worker>) -> Description {
             Some(call_on(worker, control, move |it| it.nodes(is_tls)).await);
     }
     description
+}
+
+/// Describes the indexes for which `client` may run FT.INFO.
+fn index_summaries(client: &ringfort_server::Client<Worker>) -> Option<Vec<IndexSummary>> {
+    let (worker, args) = (client.worker.borrow(), OwnedArgs::new([&b"FT.INFO"[..], b"index"]));
+    let node = worker.node();
+    let call = Call::new(client, &args, &node.shared.queries, &node.config).ok()?;
+    let usable = node.search.indexes.iter().filter(|it| call.check_access(&it.definition).is_ok());
+    let summaries = usable.map(|index| {
+        let statistics = index.statistics();
+        IndexSummary {
+            name: index.definition.name.clone(),
+            documents: statistics.documents,
+            memory_bytes: statistics.memory_bytes(),
+            scanned: index.scanned_share(),
+            failures: statistics.failures.count,
+        }
+    });
+    Some(summaries.collect())
 }
 
 async fn text(
