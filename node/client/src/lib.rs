@@ -8,6 +8,6 @@ mod endpoint;
 pub mod terminal;
 mod transport;
 
-pub use connection::{Connection, Failure, Info, attribute, error_text, text};
+pub use connection::{Connection, Failure, Info, attribute, error_text, field, text};
 pub use endpoint::{Access, AccessOptions, Endpoint, is_url};
 pub use ringfort_proxy::cluster_slots::Address;

@@ -131,12 +131,6 @@ pub fn refusal(subject: &str, error: &[u8]) -> Error {
     if is_unavailable(error) { Error::temporary(text) } else { Error::new(text) }
 }
 
-/// Returns the value of `name` in a reply of alternating names and values.
-pub fn field<'a>(reply: &'a Value, name: &str) -> Option<&'a Value> {
-    let mut pairs = reply.members().chunks_exact(2);
-    pairs.find(|pair| pair[0].bytes() == Some(name.as_bytes())).map(|pair| &pair[1])
-}
-
 pub fn integer(reply: &Value) -> Option<i64> {
     if let Value::Integer(number) = reply { Some(*number) } else { None }
 }

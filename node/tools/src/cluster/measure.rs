@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ringfort_client::field;
 use ringfort_resp::Value;
 use ringfort_resp::slot::SLOTS;
 
@@ -9,7 +10,7 @@ use super::session::Session;
 use crate::error::{Error, Result, retry};
 use crate::members::Member;
 use crate::progress::{Progress, Unit, note};
-use crate::server::{Server, field, integer, refusal};
+use crate::server::{Server, integer, refusal};
 
 /// The number of keys per slot whose memory is measured.
 const SAMPLE_KEYS: usize = 8;

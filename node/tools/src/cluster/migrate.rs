@@ -1,6 +1,6 @@
 //! Moves slots: atomically between Ringfort nodes, and key by key if either is another server.
 
-use ringfort_client::text;
+use ringfort_client::{field, text};
 use ringfort_cluster::balance::ranges;
 use ringfort_resp::Value;
 
@@ -8,7 +8,7 @@ use super::session::{Session, refused_for_now};
 use crate::error::{Error, Result, retry};
 use crate::members::Member;
 use crate::progress::{Progress, Unit};
-use crate::server::{field, integer};
+use crate::server::integer;
 
 /// The limits of one atomic migration, which an interruption may undo.
 const PART_BYTES_MAX: u64 = 256 << 20;

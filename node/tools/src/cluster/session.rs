@@ -3,12 +3,12 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use ringfort_client::{Access, Address, Endpoint, Info, error_text, text};
+use ringfort_client::{Access, Address, Endpoint, Info, error_text, field, text};
 use ringfort_resp::{RemoteError, Value};
 
 use crate::error::{Error, Result, retry};
 use crate::members::Member;
-use crate::server::{Server, field};
+use crate::server::Server;
 
 pub struct Session {
     /// The node that is asked for the members.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfort_client::terminal::quoted;
-use ringfort_client::{error_text, text};
+use ringfort_client::{error_text, field, text};
 use ringfort_resp::Value;
 
 use super::parts::{self, ExpiryCommand, Part, Words, is_unknown_command};
@@ -15,7 +15,7 @@ use super::throttle::Throttle;
 use crate::deployment::{Batch, Deployment, SentBatch};
 use crate::error::Result;
 use crate::progress::{Progress, Unit, note};
-use crate::server::{field, integer, refusal};
+use crate::server::{integer, refusal};
 use crate::target::{self, WHOLE_BYTES_MAX};
 
 /// Shorter strings are read without asking for their size first.

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use ringfort_client::text;
+use ringfort_client::{field, text};
 use ringfort_resp::Value;
 
 use super::parts::{KeyReader, Part, Refusal, Words};
-use crate::server::{field, integer};
+use crate::server::integer;
 
 const PENDING_PER_PART: usize = 1000;
 
