@@ -36,6 +36,7 @@ pub mod relay;
 pub mod replication;
 pub mod reply;
 pub mod script_commands;
+pub mod search;
 pub mod sentinel;
 pub mod set_commands;
 pub mod skip;

@@ -4,4 +4,5 @@ mod backup;
 mod cluster;
 mod follow;
 mod import;
+mod indexes;
 mod support;

@@ -10,6 +10,7 @@
 mod arguments;
 mod backup;
 mod cluster;
+mod definitions;
 mod deployment;
 mod error;
 mod import;

@@ -137,8 +137,15 @@ pub fn integer(reply: &Value) -> Option<i64> {
 
 /// Returns the total calls of the commands `names`, from a reply to `INFO commandstats`.
 pub fn calls_of(commands: &Info, names: &[&str]) -> u64 {
-    let calls = |name: &&str| {
-        attribute(commands.field(&format!("cmdstat_{name}"))?, "calls")?.parse::<u64>().ok()
+    total_of(commands, names, "calls")
+}
+
+/// The same for any of their counters. Redis's search has its commands' names in upper case.
+pub fn total_of(commands: &Info, names: &[&str], counter: &str) -> u64 {
+    let count = |(field, stats): (&str, &str)| {
+        let name = field.strip_prefix("cmdstat_")?;
+        names.iter().find(|it| it.eq_ignore_ascii_case(name))?;
+        attribute(stats, counter)?.parse::<u64>().ok()
     };
-    names.iter().filter_map(calls).sum()
+    commands.fields().filter_map(count).sum()
 }

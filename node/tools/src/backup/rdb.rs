@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use ringfort_collections::Limits;
 use ringfort_process::random;
 use ringfort_replication::rdb::{RdbError, RdbItem, Reader};
+use ringfort_search::indexes::Blueprint;
 use ringfort_store::Hasher;
 use ringfort_store::rdb::DecodeContext;
+use ringfort_store::rdb::module::INDEXES_AUX_FIELD;
 
 use super::manifest::Shard;
 
@@ -20,6 +22,9 @@ pub struct Verifier<'a> {
     pub keys: u64,
     pub databases: BTreeSet<u32>,
     pub has_checksum_field: bool,
+    /// The definitions of search, and the reasons for those that cannot be read.
+    pub blueprint: Blueprint,
+    pub unreadable: Vec<String>,
 }
 
 pub fn decode_context() -> DecodeContext {
@@ -36,6 +41,8 @@ impl<'a> Verifier<'a> {
             keys: 0,
             databases: BTreeSet::new(),
             has_checksum_field: false,
+            blueprint: Blueprint::default(),
+            unreadable: Vec::new(),
         }
     }
 
@@ -50,6 +57,13 @@ impl<'a> Verifier<'a> {
                     self.keys += 1;
                     self.databases.insert(self.database);
                 }
+                RdbItem::Aux { name, value } if *name == *INDEXES_AUX_FIELD.as_bytes() => {
+                    let added = self.blueprint.add_aux_field(&name, &value);
+                    self.unreadable.extend(added.err().map(|error| error.0.into_owned()));
+                }
+                RdbItem::Definitions(data) => self.unreadable.extend(
+                    self.blueprint.add_module_data(&data.module, data.version, data.fields),
+                ),
                 RdbItem::End => return Ok(true),
                 _ => {}
             }

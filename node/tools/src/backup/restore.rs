@@ -8,19 +8,21 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use ringfort_client::terminal::counted;
+use ringfort_client::terminal::{counted, listed, quoted};
 use ringfort_core::propagation::recreate;
 use ringfort_net::clock;
 use ringfort_replication::rdb::{Entry, RdbItem, Reader};
+use ringfort_search::catalog::Catalog;
 use ringfort_store::Value;
 use ringfort_store::rdb::{dump, value};
 
 use super::manifest::{Manifest, Shard, hex};
 use super::rdb::{CHECKSUM_BYTES, Verifier, decode_context};
 use crate::arguments::ConnectionArguments;
+use crate::definitions::{Definitions, check_none_missing};
 use crate::deployment::{Batch, Deployment, SentBatch};
 use crate::error::{Error, Result, retry};
-use crate::progress::{Progress, Unit, report};
+use crate::progress::{Progress, Unit, note, report};
 use crate::target::{self, WHOLE_BYTES_MAX};
 
 const PIECE_BYTES: usize = 256 << 10;
@@ -55,6 +57,17 @@ struct BackupFile {
     has_manifest: bool,
 }
 
+/// What all files of a backup contain.
+#[derive(Default)]
+struct Contents {
+    keys: u64,
+    /// The databases that have keys.
+    databases: BTreeSet<u32>,
+    /// The latest of the shards' catalogs, and the reasons for the definitions that it lacks.
+    catalog: Catalog,
+    unreadable: BTreeSet<String>,
+}
+
 pub fn restore(arguments: &RestoreArguments) -> Result<()> {
     let endpoint =
         arguments.url.as_ref().map(|url| arguments.connection.endpoint(url)).transpose()?;
@@ -65,8 +78,17 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
     }
     let unwritten = |error: Error| error.and("Nothing was written");
     let files = open(&arguments.backup).map_err(unwritten)?;
-    let (keys, databases) = verify_all(&files).map_err(unwritten)?;
+    let Contents { keys, databases, catalog, unreadable } =
+        verify_all(&files).map_err(unwritten)?;
+    let (databases, definitions) = (Vec::from_iter(databases), Definitions::of(&catalog));
     report(format!("The backup is valid, and has {}", counted(keys, "key")));
+    if !definitions.indexes.is_empty() {
+        let names = definitions.indexes.iter().map(|name| quoted(name.as_bytes()));
+        report(format!("Search indexes: {}", listed(names)));
+    }
+    for reason in &unreadable {
+        note(format!("Warning: a search definition cannot be read: {reason}"));
+    }
     let Some(mut endpoint) = endpoint else { return Ok(()) };
     endpoint.database = None;
     let wait = arguments.connection.wait();
@@ -83,9 +105,11 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
     if arguments.dry_run {
         return Ok(());
     }
+    let incomplete = |error: Error| error.and("The restore is incomplete; repeat it with --merge");
+    // The indexes come first, so that they grow with the keys and the check for evictions covers them.
+    let refused = retry(wait, || definitions.recreate(&mut target)).map_err(incomplete)?;
     let mut loader =
         Loader { target: &mut target, batch: Batch::new(0), sent: None, restored: 0, expired: 0 };
-    let incomplete = |error: Error| error.and("The restore is incomplete; repeat it with --merge");
     loader.load_all(&files).map_err(incomplete)?;
     let Loader { restored, expired, .. } = loader;
     if target.processes().map_err(incomplete)? != processes {
@@ -98,7 +122,7 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
         String::new()
     };
     report(format!("Restored {}{skipped}", counted(restored, "key")));
-    Ok(())
+    check_none_missing(refused + unreadable.len() as u64)
 }
 
 fn open(backup: &Path) -> Result<Vec<BackupFile>> {
@@ -136,16 +160,19 @@ fn rereadable(mut file: File) -> io::Result<File> {
     })
 }
 
-/// Returns the number of keys, and the databases that have any.
-fn verify_all(files: &[BackupFile]) -> Result<(u64, Vec<u32>)> {
+fn verify_all(files: &[BackupFile]) -> Result<Contents> {
     let progress = Progress::new("Verifying", Unit::Bytes, files.iter().map(|it| it.bytes).sum());
-    let (mut keys, mut databases) = (0, BTreeSet::new());
+    let mut contents = Contents::default();
     for file in files {
         let verifier = file.verify(&progress)?;
-        keys += verifier.keys;
-        databases.extend(verifier.databases);
+        contents.keys += verifier.keys;
+        contents.databases.extend(verifier.databases);
+        contents.unreadable.extend(verifier.unreadable);
+        if verifier.blueprint.catalog.stamp() > contents.catalog.stamp() {
+            contents.catalog = verifier.blueprint.catalog;
+        }
     }
-    Ok((keys, databases.into_iter().collect()))
+    Ok(contents)
 }
 
 impl BackupFile {

@@ -57,7 +57,7 @@ impl Follower {
         }
         if found.contains(&SilentWrites::Global) {
             self.scan_reason = Some(
-                "the source has flushed or swapped a database, or changed a function or a filter",
+                "the source has flushed or swapped a database, or changed a function, a filter or an index",
             );
         } else if found.contains(&SilentWrites::Unexplained) {
             self.scan_reason = Some(

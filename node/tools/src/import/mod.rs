@@ -25,6 +25,7 @@ use state::State;
 use throttle::Throttle;
 
 use crate::arguments::password;
+use crate::definitions::Definitions;
 use crate::deployment::Deployment;
 use crate::error::{Error, Result, retry};
 use crate::target;
@@ -172,10 +173,20 @@ pub fn run(arguments: &ImportArguments) -> Result<()> {
     state.is_merged |= arguments.merge;
     if arguments.mirror {
         state.own_libraries.clear();
+        state.own_definitions.clear();
     } else if is_new {
         let libraries = copier::libraries(&mut copier.target)?;
         state.own_libraries = libraries.unwrap_or_default().into_keys().collect();
+        state.own_definitions = retry(wait, || Definitions::of_target(&mut copier.target))?.names();
     }
-    Import { copier, state, state_file: &arguments.state, wait, prunes, follows: arguments.follow }
-        .run()
+    Import {
+        copier,
+        state,
+        state_file: &arguments.state,
+        wait,
+        prunes,
+        follows: arguments.follow,
+        refused_definitions: 0,
+    }
+    .run()
 }

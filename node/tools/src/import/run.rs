@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use ringfort_client::terminal::counted;
+use ringfort_client::terminal::{counted, quoted};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
@@ -17,6 +17,7 @@ use super::copier::Copier;
 use super::follower::Follower;
 use super::scan::Scan;
 use super::state::State;
+use crate::definitions::{Definitions, check_none_missing};
 use crate::deployment::Deployment;
 use crate::error::{Error, Result, retry};
 use crate::progress::{Progress, Unit, note, report};
@@ -38,6 +39,8 @@ pub struct Import<'a> {
     /// Whether a scan also deletes the target's keys that the source lacks.
     pub prunes: bool,
     pub follows: bool,
+    /// How many search definitions the target has refused in the last scan.
+    pub refused_definitions: u64,
 }
 
 impl Import<'_> {
@@ -69,7 +72,7 @@ impl Import<'_> {
         std::fs::remove_file(self.state_file)
             .map_err(|error| Error::of_file(self.state_file, &error))?;
         match self.copier.failed.len() as u64 {
-            0 => report(summary),
+            0 => check_none_missing(self.refused_definitions).map(|()| report(summary))?,
             failed => {
                 return Err(Error::new(format!(
                     "{} could not be copied; all others were",
@@ -125,6 +128,7 @@ impl Import<'_> {
         };
         self.save(Some(&scan))?;
         self.copier.copy_libraries(self.prunes, &self.state.own_libraries)?;
+        self.copy_definitions()?;
         let progress = Progress::new("Copying", Unit::Count("keys"), scan.total);
         progress.skip(scan.done);
         let mut saved = Instant::now();
@@ -156,6 +160,27 @@ impl Import<'_> {
         self.save(None)?;
         target::check_evictions(&mut self.copier.target, self.state.evictions)?;
         Ok(scan.done)
+    }
+
+    fn copy_definitions(&mut self) -> Result<()> {
+        let Copier { source, target, .. } = &mut self.copier;
+        let Some(wanted) = Definitions::of_source(source)? else { return Ok(()) };
+        if self.prunes {
+            wanted.remove_others(target, &self.state.own_definitions)?;
+        }
+        self.refused_definitions = wanted.recreate(target)?;
+        if wanted.commands.is_none() && !wanted.indexes.is_empty() {
+            // FT.INFO leaves out options, aliases and more, so a definition cannot be rebuilt from it.
+            let present = Definitions::of_target(target)?;
+            for name in wanted.indexes.difference(&present.indexes) {
+                note(format!(
+                    "Warning: the search index {} is not copied, because the source does not give \
+                     its definition. Create it on the target with FT.CREATE",
+                    quoted(name.as_bytes())
+                ));
+            }
+        }
+        Ok(())
     }
 
     fn save(&mut self, scan: Option<&Scan>) -> Result<()> {

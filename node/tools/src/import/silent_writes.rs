@@ -3,7 +3,7 @@
 use ringfort_client::Info;
 
 use crate::error::Result;
-use crate::server::{Server, calls_of};
+use crate::server::{Server, calls_of, total_of};
 
 /// Commands that change whole databases or the function libraries.
 const GLOBAL_COMMANDS: [&str; 7] = [
@@ -44,6 +44,21 @@ const FILTER_COMMANDS: [&str; 24] = [
     "tdigest.merge",
 ];
 
+/// Commands that change the definitions of search. A cluster's shards get the last one instead.
+const SEARCH_COMMANDS: [&str; 11] = [
+    "ft.create",
+    "ft.alter",
+    "ft.drop",
+    "ft.dropindex",
+    "ft.aliasadd",
+    "ft.aliasupdate",
+    "ft.aliasdel",
+    "ft.synupdate",
+    "ft.dictadd",
+    "ft.dictdel",
+    "_ft.install",
+];
+
 /// Commands that change a stream's consumer groups.
 const GROUP_COMMANDS: [&str; 6] =
     ["xreadgroup", "xack", "xackdel", "xclaim", "xautoclaim", "xnack"];
@@ -74,13 +89,20 @@ impl Counters {
         // A command between the two reads counts as a change only after it counts as a call.
         let persistence = server.info("persistence")?;
         let commands = Info::of(&server.ask(&["INFO", "commandstats"])?);
+        // Applications commonly repeat FT.CREATE, and ignore that the index exists.
+        let search_calls = calls_of(&commands, &SEARCH_COMMANDS).saturating_sub(total_of(
+            &commands,
+            &SEARCH_COMMANDS,
+            "failed_calls",
+        ));
         Ok(Counters {
             changes: (
                 persistence.number("rdb_changes_since_last_save"),
                 persistence.number("rdb_last_save_time"),
             ),
             global_calls: calls_of(&commands, &GLOBAL_COMMANDS)
-                + calls_of(&commands, &FILTER_COMMANDS),
+                + calls_of(&commands, &FILTER_COMMANDS)
+                + search_calls,
             group_calls: calls_of(&commands, &GROUP_COMMANDS),
             events,
         })

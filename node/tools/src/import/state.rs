@@ -26,6 +26,9 @@ pub struct State {
     pub is_merged: bool,
     /// The function libraries that the target had at first. Only `--mirror` deletes them.
     pub own_libraries: BTreeSet<String>,
+    /// The same for its search indexes, aliases and dictionaries.
+    #[serde(default)]
+    pub own_definitions: BTreeSet<String>,
 }
 
 fn name_of(endpoint: &Endpoint) -> String {
@@ -48,6 +51,7 @@ impl State {
             evictions: 0,
             is_merged: false,
             own_libraries: BTreeSet::new(),
+            own_definitions: BTreeSet::new(),
         }
     }
 

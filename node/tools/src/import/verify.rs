@@ -13,6 +13,7 @@ use super::parts::{self, ExpiryCommand, Part, Words};
 use super::scan::Scan;
 use super::throttle::Throttle;
 use crate::backup::decode_context;
+use crate::definitions::Definitions;
 use crate::deployment::Deployment;
 use crate::error::{Error, Result};
 use crate::progress::{Progress, Unit, report};
@@ -196,6 +197,12 @@ pub fn run(mut copier: Copier) -> Result<()> {
         let names: BTreeSet<&String> = source.keys().chain(target.keys()).collect();
         for name in names.into_iter().filter(|name| source.get(*name) != target.get(*name)) {
             report(format!("The function library {name} differs"));
+            differences += 1;
+        }
+    }
+    if let Some(source) = Definitions::of_source(&mut copier.source)? {
+        for name in source.differences(&Definitions::of_target(&mut copier.target)?) {
+            report(format!("The search definition {} differs", quoted(name.as_bytes())));
             differences += 1;
         }
     }
