@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 
 use ringfort_apply::filter::validate_stored;
 use ringfort_commands::handlers::dry_run::DryRun;
-use ringfort_commands::table::Command;
+use ringfort_commands::table::{Command, Handler, NodeCommand, SearchCommand};
 use ringfort_data_role::check_stored;
 use ringfort_resp::args::Args;
+use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_resp::text::number;
 use ringfort_resp::{Batch, Limits, Parser};
+use ringfort_search::catalog::{Catalog, Origin};
 use ringfort_sort::ColdSort;
 use ringfort_store::garbage;
 
@@ -38,6 +40,8 @@ pub struct Commands {
     by_name: BTreeMap<&'static str, u64>,
     highest_database: u32,
     dry_run: DryRun,
+    /// What this file's commands define for search.
+    catalog: Catalog,
     /// The AOF offset of the open transaction's MULTI. `None` outside a transaction.
     transaction_at: Option<u64>,
     /// The name and offset of the last AOF command that remains if the file is truncated at its
@@ -100,7 +104,10 @@ impl Commands {
     fn judge(&mut self, args: &Args) -> Result<&'static str, String> {
         let spec = validate_stored(args, self.transaction_at.is_some())?;
         if let Some(spec) = spec {
-            let checked = check_stored(&Command { spec, args: *args }, &mut self.dry_run);
+            let checked = match spec.handler {
+                Handler::Node(NodeCommand::Search(which)) => self.define(which, args),
+                _ => check_stored(&Command { spec, args: *args }, &mut self.dry_run),
+            };
             // Large values are freed incrementally, and there is no event loop here to do that.
             while garbage::free_some(1 << 20) {}
             checked.map_err(|error| format!("it cannot be applied: {}", error.0))?;
@@ -114,12 +121,24 @@ impl Commands {
         Ok(name)
     }
 
+    fn define(&mut self, which: SearchCommand, args: &Args) -> Result<(), Error> {
+        if which == SearchCommand::Install {
+            self.catalog = Catalog::decode(args.at(1))?;
+        } else if which == SearchCommand::Define {
+            let changed = self.catalog.change(&args.iter().collect::<Vec<_>>(), &Origin::Trusted);
+            // The command may refer to an index of an earlier file.
+            return changed.err().filter(|it| it.kind() != ErrorKind::State).map_or(Ok(()), Err);
+        }
+        Ok(())
+    }
+
     pub fn describe(&self, report: &mut Report, is_damaged: bool) {
         let mut names: Vec<_> = self.by_name.iter().collect();
         names.cold_sort_by_key(|(_, count)| std::cmp::Reverse(**count));
         let names = listed(names.iter().map(|(name, count)| format!("{count} {name}")));
         let all = if self.count == 0 { names } else { format!("{}: {names}", self.count) };
         report.add("commands", all);
+        report.add_indexes(&self.catalog);
         if let Some((name, at)) = self.last_good.filter(|_| is_damaged) {
             report.add("last valid", format!("{name} at offset {at}"));
         }

@@ -12,7 +12,9 @@ use ringfort_replication::rdb::envelope::{self, Codec, Decompressor, EnvelopeErr
 use ringfort_replication::rdb::error::RdbErrorKind;
 use ringfort_replication::rdb::{Entry, RdbError, RdbItem, Reader};
 use ringfort_resp::text::number::parse_integer;
+use ringfort_search::indexes::Blueprint;
 use ringfort_store::Hasher;
+use ringfort_store::rdb::module::INDEXES_AUX_FIELD;
 use ringfort_store::rdb::{DecodeContext, DecodeError, RdbFlavor};
 
 use super::input::CheckedFile;
@@ -57,6 +59,9 @@ pub struct Rdb {
     last: Key,
     libraries: Vec<Library>,
     functions: Functions,
+    /// The definitions of search, and the reasons for those of Redis that a node leaves out.
+    blueprint: Blueprint,
+    skipped_definitions: Vec<String>,
 }
 
 #[derive(Clone, Default)]
@@ -165,6 +170,15 @@ impl Rdb {
                 (matches!(item, RdbItem::Entry(_)), matches!(item, RdbItem::End));
             match item {
                 RdbItem::Header { family, version } => self.version = Some((family, version)),
+                RdbItem::Aux { name, value } if *name == *INDEXES_AUX_FIELD.as_bytes() => {
+                    self.blueprint.add_aux_field(&name, &value).map_err(|error| {
+                        let what = format!("the indexes at offset {} cannot be loaded", self.end);
+                        Damage::new(format!("{what}: {:.200}", error.0), CONVERT)
+                    })?;
+                }
+                RdbItem::Definitions(data) => self.skipped_definitions.extend(
+                    self.blueprint.add_module_data(&data.module, data.version, data.fields),
+                ),
                 RdbItem::Aux { name, value } => self.note_aux(&name, &value),
                 RdbItem::Select { database } => {
                     reading.database = database;
@@ -176,7 +190,7 @@ impl Rdb {
                 }
                 RdbItem::Entry(entry) => self.note_key(&entry, reading)?,
                 RdbItem::Empty { .. } => self.empty_keys += 1,
-                RdbItem::Resize { .. } | RdbItem::Definitions(_) => {}
+                RdbItem::Resize { .. } => {}
                 RdbItem::End => {
                     let libraries = std::mem::take(&mut self.libraries);
                     let all = self.functions.with(libraries, LibraryPolicy::Flush);
@@ -284,6 +298,12 @@ impl Rdb {
             format!("{} ({})", library.name, counted(library.functions.len() as u64, "function"))
         });
         report.add("libraries", listed(libraries));
+        report.add_indexes(&self.blueprint.catalog);
+        for reason in &self.skipped_definitions {
+            report
+                .warnings
+                .push(format!("A node skips a definition of Redis's search: {reason:.300}."));
+        }
         let checksum =
             if self.has_checksum { "valid" } else { "none: corrupted values cannot be detected" };
         report.add("checksum", checksum);

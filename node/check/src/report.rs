@@ -10,6 +10,8 @@ pub use ringfort_client::terminal::{
     NAME_BYTES_MAX, complain, counted, listed, print, quoted, say,
 };
 use ringfort_config::Config;
+use ringfort_search::catalog::Catalog;
+use ringfort_search::schema::Definition;
 
 pub struct Report {
     title: String,
@@ -59,6 +61,15 @@ impl Report {
         }
     }
 
+    /// Lists the search indexes, if there are any, and warns of those that a node loads but does not
+    /// fully support.
+    pub fn add_indexes(&mut self, catalog: &Catalog) {
+        if catalog.definitions().len() > 0 {
+            self.add("indexes", listed(catalog.definitions().map(|it| quoted(it.name.as_bytes()))));
+        }
+        self.warnings.extend(catalog.definitions().filter_map(|it| unsupported_feature(it)));
+    }
+
     /// Prints the reports and one overall result. Returns whether all files are valid.
     pub fn show_all(reports: &[Report]) -> bool {
         for report in reports {
@@ -74,6 +85,12 @@ impl Report {
         say(if is_sound { "Result: valid" } else { "Result: damaged" });
         is_sound
     }
+}
+
+/// Returns a sentence about the first feature of a search index that Ringfort lacks.
+pub fn unsupported_feature(index: &Definition) -> Option<String> {
+    let (name, error) = (quoted(index.name.as_bytes()), index.check_supported().err()?);
+    Some(format!("In the index {name}, {}.", error.0.trim_start_matches("ERR ")))
 }
 
 /// Formats a Unix time in seconds as a UTC date and time, followed in parentheses by the raw

@@ -314,3 +314,14 @@ fn truncate_to_timestamp_leaves_no_partial_transaction_and_reports_the_loss() {
     desk.put("log.aof", [kept, b"?".to_vec(), log(&["#TS:200", "SET b 1"])].concat());
     back().is(1, &["is not valid"]);
 }
+
+#[test]
+fn definitions_of_indexes_are_judged_as_at_startup() {
+    let desk = CheckDirectory::new();
+    let create = "FT.CREATE areas SCHEMA name TAG";
+    let valid = log(&[create, create, "_FT._ALTERIFNX areas SCHEMA ADD area GEOSHAPE"]);
+    desk.check("a.aof", &valid).is(0, &["In the index \"areas\", GEOSHAPE is not supported."]);
+    let invalid = log(&["FT.CREATE areas SCHEMA name OTHER"]);
+    desk.check("a.aof", &invalid).is(1, &["Invalid field type"]);
+    assert_eq!([node_takes(&valid).0, node_takes(&invalid).0], [true, false]);
+}

@@ -41,7 +41,7 @@ fn bulk(text: &str) -> Vec<u8> {
 #[test]
 fn everything_unsupported_is_named() {
     let modules = "module:name=vectorset,ver=1\r\nmodule:name=ReJSON,ver=1\r\nmodule:name=json,ver=1\r\n\
-                   module:name=search,ver=1\r\nmodule:name=own,ver=1";
+                   module:name=timeseries,ver=1\r\nmodule:name=own,ver=1";
     let stats = "cmdstat_get:calls=9\r\ncmdstat_config|get:calls=1\r\ncmdstat_VADD:calls=2\r\n\
                  cmdstat_arset:calls=0,rejected_calls=1\r\ncmdstat_own|reload:calls=1\r\n";
     let settings = "maxmemory-policy newest-first timeout 5 hz 10 masterauth secret \
@@ -68,7 +68,7 @@ fn everything_unsupported_is_named() {
             "Redis 8.8.0, standalone",
             "vectorset (built in)",
             "Warning: The module json is Valkey's",
-            "Warning: The module search",
+            "Warning: The module timeseries",
             "Blocker: The module own",
             "4 in use, 2 unsupported",
             "Warning: The administrative command OWN RELOAD (1 call)",
@@ -86,6 +86,36 @@ fn everything_unsupported_is_named() {
     );
     output.lacks("secret");
     output.lacks("Not checked");
+}
+
+#[test]
+fn search_is_supported_except_for_some_features() {
+    let stats = "cmdstat_FT.SEARCH:calls=1\r\ncmdstat_FT.CURSOR|READ:calls=1\r\n\
+                 cmdstat__FT.SEARCH:calls=1\r\ncmdstat_FT.SUGADD:calls=1";
+    let info = |language: &str, kind: &str| {
+        let definition = frame(&["key_type", "HASH", "default_language", language]);
+        let field = frame(&["identifier", "a", "attribute", "a", "type", kind, "SORTABLE"]);
+        [&b"*4\r\n+index_definition\r\n"[..], &definition, b"+attributes\r\n*1\r\n", &field]
+            .concat()
+    };
+    let output = check_mock(vec![
+        ("INFO server", bulk("redis_version:8.8.0")),
+        ("INFO modules", bulk("module:name=search,ver=80800")),
+        ("FT._LIST", frame(&["plain", "areas", "words"])),
+        ("FT.INFO plain", info("german", "VECTOR")),
+        ("FT.INFO areas", info("english", "GEOSHAPE")),
+        ("FT.INFO words", info("chinese", "TEXT")),
+        ("INFO commandstats", bulk(stats)),
+        ("COMMAND INFO ft.sugadd", b"*1\r\n$-1\r\n".to_vec()),
+    ]);
+    let expected = [
+        "indexes       \"plain\", \"areas\", \"words\"",
+        "Blocker: In the index \"areas\", GEOSHAPE is not supported.",
+        "Blocker: In the index \"words\", LANGUAGE chinese is not supported.",
+        "Blocker: The command FT.SUGADD",
+        "Result: 3 blockers",
+    ];
+    output.is(1, &expected).lacks("The module");
 }
 
 #[test]

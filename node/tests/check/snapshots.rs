@@ -7,6 +7,7 @@ use std::process::Command;
 use crate::common::append_only::{LOAD_FUNCTION, run_all};
 use crate::common::check::{CheckDirectory, fixture};
 use crate::common::node::built_binary;
+use crate::common::search::{install, redis_snapshot};
 use crate::common::{Random, Start};
 
 /// Wraps `entries` in an RDB header and trailer, with the checksum disabled.
@@ -63,6 +64,22 @@ fn a_snapshot_of_redis_is_described_under_any_name() {
         "checksum      valid",
     ];
     CheckDirectory::new().check("redis.conf", written_by_redis()).is(0, &facts);
+}
+
+#[test]
+fn indexes_are_listed_with_the_features_that_are_not_supported() {
+    let (desk, node) = (CheckDirectory::new(), Start::ringfort(1).node());
+    install(&node, "FT.CREATE names SCHEMA name TEXT PHONETIC dm:en");
+    run_all(&mut node.connect(), &["SAVE"]);
+    desk.check("dump.rdb", fs::read(node.directory().join("dump.rdb")).unwrap())
+        .is(0, &["indexes       \"names\"", "In the index \"names\", PHONETIC is not supported."]);
+    assert!(!agrees_with_a_node(&desk, &rdb(b"\xfa\x0fringfort-search\x01x")));
+
+    desk.check("dump.rdb", redis_snapshot(26))
+        .is(0, &["\"areas\", \"prices\"", "In the index \"areas\", GEOSHAPE is not supported."]);
+    let node = Start::ringfort(1).with_file("dump.rdb", &redis_snapshot(26)).node();
+    assert_eq!(node.connect().run("FT._LIST").texts(), ["areas", "prices"]);
+    desk.check("dump.rdb", redis_snapshot(99)).is(0, &["skips a definition of Redis's search"]);
 }
 
 #[test]

@@ -17,7 +17,6 @@ pub fn check(server: &mut Connection, findings: &mut Findings) -> Result<(), Fai
     };
     let mut used: Vec<(String, u64)> = info.fields().filter_map(calls_of).collect();
     used.cold_sort();
-    let is_lacking = |name: &str| lookup_full(ProcessRole::OfData, name.as_bytes()).is_none();
     let lacking: Vec<_> = used.iter().filter(|(name, _)| is_lacking(name)).collect();
     findings.add("commands", format!("{} in use, {} unsupported", used.len(), lacking.len()));
     for (name, calls) in lacking {
@@ -30,6 +29,14 @@ pub fn check(server: &mut Connection, findings: &mut Findings) -> Result<(), Fai
         }
     }
     Ok(())
+}
+
+fn is_lacking(name: &str) -> bool {
+    // Redis has subcommands where Ringfort's FT.CURSOR and FT.CONFIG have arguments.
+    let name = name.split_once('|').filter(|_| name.starts_with("ft.")).map_or(name, |it| it.0);
+    // Only the nodes of a cluster send these to each other.
+    let is_internal = name.starts_with("_ft.") || name.starts_with("search.cluster");
+    !is_internal && lookup_full(ProcessRole::OfData, name.as_bytes()).is_none()
 }
 
 /// Whether the command is for operators and other nodes, not for applications. If the server does

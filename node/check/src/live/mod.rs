@@ -6,6 +6,7 @@
 
 mod commands;
 mod findings;
+mod indexes;
 mod keys;
 mod modules;
 mod settings;
@@ -50,7 +51,13 @@ fn check(target: &Target) -> Result<Findings, Failure> {
     if is_cluster {
         findings.warn("This is one node of a cluster. Check every primary.");
     }
-    findings.gather("modules", |findings| modules::check(&mut server, findings));
+    let mut has_search = false;
+    findings.gather("modules", |it| modules::check(&mut server, it).map(|has| has_search = has));
+    // Only database 0 has indexes, and the check of the keys selects others.
+    if has_search {
+        let is_valkey = info.field("valkey_version").is_some();
+        findings.gather("indexes", |findings| indexes::check(&mut server, is_valkey, findings));
+    }
     findings.gather("commands", |findings| commands::check(&mut server, findings));
     findings.gather("keys", |it| keys::check(&mut server, target.sample_keys, is_cluster, it));
     findings.gather("settings", |findings| settings::check(&mut server, findings));

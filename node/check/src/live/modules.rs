@@ -10,13 +10,14 @@ use crate::report::listed;
 const BUILT_IN: [&str; 2] = ["vectorset", "lua"];
 
 /// The modules that Ringfort has built in.
-const SUPPORTED: [&str; 2] = ["bf", "ReJSON"];
+const SUPPORTED: [&str; 3] = ["bf", "ReJSON", "search"];
 
 /// The other modules that the packages of Redis and Valkey load whether or not they are used. They act
 /// only through commands and key types, which the other parts of the check report.
-const BUNDLED: [&str; 2] = ["search", "timeseries"];
+const BUNDLED: [&str; 1] = ["timeseries"];
 
-pub fn check(server: &mut Connection, findings: &mut Findings) -> Result<(), Failure> {
+/// Returns whether the server has search.
+pub fn check(server: &mut Connection, findings: &mut Findings) -> Result<bool, Failure> {
     let info = server.info("modules")?;
     let modules = info.fields().filter(|(field, _)| *field == "module");
     let mut names: Vec<&str> = modules.filter_map(|(_, it)| attribute(it, "name")).collect();
@@ -27,7 +28,7 @@ pub fn check(server: &mut Connection, findings: &mut Findings) -> Result<(), Fai
     };
     findings.add("modules", listed(names.iter().map(shown)));
     for name in
-        names.into_iter().filter(|name| !BUILT_IN.contains(name) && !SUPPORTED.contains(name))
+        names.iter().copied().filter(|name| !BUILT_IN.contains(name) && !SUPPORTED.contains(name))
     {
         if name == "json" {
             findings.warn(
@@ -43,5 +44,5 @@ pub fn check(server: &mut Connection, findings: &mut Findings) -> Result<(), Fai
                 .block(format!("The module {name} is loaded, and Ringfort cannot load modules."));
         }
     }
-    Ok(())
+    Ok(names.contains(&"search"))
 }
