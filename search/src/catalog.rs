@@ -250,13 +250,14 @@ impl Catalog {
         for (name, Entry { definition, synonyms }) in &self.indexes {
             let (name, words) = (name.as_bytes(), definition.words.iter().map(Vec::as_slice));
             commands.push([b"FT.CREATE", name].into_iter().chain(words).collect());
+            let mut updates = BTreeMap::<&[u8], Vec<&[u8]>>::new();
             for (word, groups) in synonyms.iter() {
-                commands.extend(
-                    groups
-                        .iter()
-                        .map(|group| vec![b"FT.SYNUPDATE", name, group, b"SKIPINITIALSCAN", word]),
-                );
+                for group in groups {
+                    let head = || vec![b"FT.SYNUPDATE", name, group, b"SKIPINITIALSCAN"];
+                    updates.entry(group).or_insert_with(head).push(word);
+                }
             }
+            commands.extend(updates.into_values());
         }
         commands.extend(
             self.aliases

@@ -37,6 +37,11 @@ pub struct KeyChanges {
 pub struct ReleasedBytes(usize);
 
 impl ReleasedBytes {
+    pub fn add(&mut self, bytes: usize) {
+        ringfort_heap::adjust_count(-(bytes as isize));
+        self.0 += bytes;
+    }
+
     pub fn get(&self) -> usize {
         self.0
     }
@@ -88,9 +93,7 @@ impl ChangeFeed {
             self.changes.keys.push(key.into());
         }
         if is_released {
-            let bytes = entry.value().outside_bytes();
-            ringfort_heap::adjust_count(-(bytes as isize));
-            self.changes.released.0 += bytes;
+            self.changes.released.add(entry.value().outside_bytes());
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::{INDEX, assert_equals_keys, assert_is_own_nearest, count, run, write};
 use crate::common::client::frame;
 use crate::common::replication::{
-    Server, assert_same_data, follow, number, promote, replica_of, wait_for_link,
+    Server, assert_same_data, digest, follow, number, promote, replica_of, wait_for_link,
     wait_until_caught_up,
 };
 use crate::common::{Client, Node, eventually, field_in};
@@ -100,7 +100,7 @@ fn a_saved_graph_is_not_built_again_and_redis_loads_the_file() {
     assert!(unlinked.parse::<usize>().unwrap() < 150, "{info}");
     assert_has_all(&node, 1500);
     let rdb = std::fs::read(node.directory().join("dump.rdb")).unwrap();
-    assert_same_data(&[&node, &Server::Redis.start().with_file("dump.rdb", &rdb).node()]);
+    assert_eq!(digest(&node), digest(&Server::Redis.start().with_file("dump.rdb", &rdb).node()));
 }
 
 /// Redis replicates the definitions under other names.

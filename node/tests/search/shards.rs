@@ -7,7 +7,7 @@ use std::thread;
 use super::{INDEX, assert_is_own_nearest, count, found, run, write};
 use crate::common::cluster::{
     address, begin_move, cluster, fail_over_to, id, meet, member, outcome, redis_cli_cluster,
-    wait_until_settled,
+    slots, wait_until_settled,
 };
 use crate::common::proxy::{proxy_for_cluster, proxy_for_groups, proxy_for_servers};
 use crate::common::replication::{Server, follow, wait_until_caught_up};
@@ -74,13 +74,19 @@ fn a_later_shard_gets_the_index_and_migrations_change_no_result() {
     fill(&proxy);
     nodes.push(member(Server::Ours(2)).node());
     meet(&nodes[2], &nodes[0]);
-    let all: Vec<_> = nodes.iter().collect();
-    wait_until_settled(&all);
+    let wait_until_agreed = || {
+        let agrees = |node| {
+            slots(node) == slots(&nodes[0])
+                && node.connect().run("CLUSTER NODES").text().matches("master").count() == 3
+        };
+        eventually("the nodes agree", || nodes.iter().all(agrees).then_some(()));
+    };
+    wait_until_agreed();
     while_querying(&[&nodes[0], &nodes[2], &proxy], || {
         for (from, to) in [(0, 2), (2, 1), (1, 0), (0, 2)] {
             begin_move(&nodes[from], &nodes[to], 0, 4000);
             assert_eq!(outcome(&nodes[from]).0, "success");
-            wait_until_settled(&all);
+            wait_until_agreed();
         }
         let (from, to) = (id(&nodes[1]), id(&nodes[2]));
         let line = format!(

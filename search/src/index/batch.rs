@@ -20,6 +20,8 @@ pub struct Batch {
     pub is_reset: bool,
     /// Whether the batch has the last keys of a scan.
     pub ends_scan: bool,
+    /// An estimate of the index's own memory that the batch will free.
+    pub freed: ReleasedBytes,
     released: Vec<Arc<ReleasedBytes>>,
 }
 

@@ -164,6 +164,13 @@ impl Index {
     /// Queues the changes of one atomic unit.
     pub fn push(&self, changes: Vec<Change>, released: Option<&Arc<ReleasedBytes>>) -> Backlog {
         let mut queue = lock(&self.queue);
+        // Eviction must see at once what a removal will free, or it would evict further keys.
+        let Statistics { documents, document_bytes, inverted_bytes, .. } = queue.statistics;
+        let removals = changes.iter().filter(|change| change.1.is_none()).count();
+        queue
+            .pending
+            .freed
+            .add(removals.min(documents) * ((document_bytes + inverted_bytes) / documents.max(1)));
         changes.into_iter().for_each(|change| queue.pending.push(change, &self.hasher));
         released.inspect(|released| queue.pending.release(released));
         queue.backlog()

@@ -1,4 +1,4 @@
-//! Read access to documents for other crates, such as the indexes.
+//! Read access to documents for other crates, such as the indexes. They limit their own time.
 
 use ringfort_core::command::cost;
 use ringfort_resp::error::Error;
@@ -26,13 +26,12 @@ impl SharedDocument {
     }
 
     pub fn select(&self, path: &str) -> Result<Vec<Node<'_>>, Error> {
-        let query = Path::new(path).parse()?;
-        cost::unlimited(|| query.nodes(&mut Search::new(true), self.root()))
+        cost::unlimited(|| Path::new(path).parse()?.nodes(&mut Search::new(true), self.root()))
     }
 }
 
 pub fn check_path(path: &str) -> Result<(), Error> {
-    Path::new(path).parse().map(drop)
+    cost::unlimited(|| Path::new(path).parse().map(drop))
 }
 
 /// Returns a value as JSON.

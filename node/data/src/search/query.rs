@@ -69,7 +69,7 @@ pub async fn contents(
                 locked.with(&client.worker, |worker| feed::values_of(worker, definition, &keys));
             (catch_up(client, call, index).await?, changes)
         }
-        None if locked.with(&client.worker, |it| it.keyspace().databases[0].len())
+        None if locked.with(&client.worker, |it| it.keyspace().databases[0].total_len())
             > OWN_SCAN_KEYS_MAX =>
         {
             return Err(NOT_BUILT);
