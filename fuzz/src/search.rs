@@ -20,7 +20,7 @@ HSET b t "the road runs on" g blue n -1.5 v cd
 HSET c t "" n wrong
 JSON.SET j $ '{"t":["one two",null],"n":[1,2],"v":[1,2]}'"#;
 
-const INDEX: &str = "FT.CREATE i SCHEMA t TEXT SORTABLE g TAG INDEXEMPTY n NUMERIC INDEXMISSING \
+const INDEX: &str = "FT.CREATE i SCHEMA t TEXT SORTABLE PHONETIC dm:en g TAG INDEXEMPTY n NUMERIC INDEXMISSING \
                      p GEO v VECTOR HNSW 6 TYPE INT8 DIM 2 DISTANCE_METRIC COSINE";
 
 const SEEDS: &str = r#"FT.SEARCH i '@t:(run* | "the road") -@g:{a\-b | re*} ~%shoe% *ing' DIALECT 1 WITHSCORES
@@ -31,6 +31,7 @@ FT.AGGREGATE i * LOAD * APPLY 'split(upper(@g))' AS s FILTER '@n^2>1 || !exists(
 FT.AGGREGATE i * APPLY 'format("%s", substr(timefmt(@n, "%F"), -3, 2))' AS f APPLY 'parsetime(@t, "%Y") + geodistance("1,2", 3, 4)' AS d
 FT.HYBRID i SEARCH road VSIM @v $q KNN 2 K 2 FILTER '@n:[0 9]' COMBINE LINEAR 4 ALPHA 1 BETA 2 LOAD 1 @t PARAMS 2 q xy
 FT.EXPLAIN i '@t|t:(a* -b) @g:{"x y"} @n==1'
+FT.SEARCH i '编程a* | 欢' LANGUAGE chinese;FT.MGET i a c
 FT.SPELLCHECK i 'rood' DISTANCE 2
 FT.CREATE k ON JSON PREFIX 1 j FILTER 'exists(@t)' STOPWORDS 1 two SCHEMA $.t[*] AS t TEXT NOSTEM $..n AS n NUMERIC $.v AS v VECTOR FLAT 6 TYPE FLOAT16 DIM 2 DISTANCE_METRIC IP;FT.SEARCH k one RETURN 1 $..t DIALECT 3
 FT.ALTER i SCHEMA ADD x TAG SEPARATOR | CASESENSITIVE;FT.SYNUPDATE i 1 road street;FT.ALIASADD s i;FT.TAGVALS s g"#;

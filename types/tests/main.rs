@@ -3,6 +3,7 @@
 mod filters;
 mod json;
 mod json_replication;
+mod suggestions;
 mod transcript;
 
 #[global_allocator]

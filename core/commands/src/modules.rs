@@ -61,7 +61,11 @@ impl Module {
 
 /// Lets this process load the modules' values from RDB files and DUMP payloads.
 pub fn register_types() {
-    extension::register(&[ringfort_json::TYPES, ringfort_filters::TYPES]);
+    extension::register(&[
+        ringfort_json::TYPES,
+        ringfort_filters::TYPES,
+        ringfort_suggestions::TYPES,
+    ]);
 }
 
 /// Writes the reply to MODULE LIST, which is also part of HELLO's.

@@ -91,7 +91,7 @@ fn everything_unsupported_is_named() {
 #[test]
 fn search_is_supported_except_for_some_features() {
     let stats = "cmdstat_FT.SEARCH:calls=1\r\ncmdstat_FT.CURSOR|READ:calls=1\r\n\
-                 cmdstat__FT.SEARCH:calls=1\r\ncmdstat_FT.SUGADD:calls=1";
+                 cmdstat__FT.SEARCH:calls=1\r\ncmdstat_FT.ADD:calls=1";
     let info = |language: &str, kind: &str| {
         let definition = frame(&["key_type", "HASH", "default_language", language]);
         let field = frame(&["identifier", "a", "attribute", "a", "type", kind, "SORTABLE"]);
@@ -104,15 +104,15 @@ fn search_is_supported_except_for_some_features() {
         ("FT._LIST", frame(&["plain", "areas", "words"])),
         ("FT.INFO plain", info("german", "VECTOR")),
         ("FT.INFO areas", info("english", "GEOSHAPE")),
-        ("FT.INFO words", info("chinese", "TEXT")),
+        ("FT.INFO words", info("tagalog", "TEXT")),
         ("INFO commandstats", bulk(stats)),
-        ("COMMAND INFO ft.sugadd", b"*1\r\n$-1\r\n".to_vec()),
+        ("COMMAND INFO ft.add", b"*1\r\n$-1\r\n".to_vec()),
     ]);
     let expected = [
         "indexes       \"plain\", \"areas\", \"words\"",
         "Blocker: In the index \"areas\", GEOSHAPE is not supported.",
-        "Blocker: In the index \"words\", LANGUAGE chinese is not supported.",
-        "Blocker: The command FT.SUGADD",
+        "Blocker: In the index \"words\", LANGUAGE tagalog is not supported.",
+        "Blocker: The command FT.ADD",
         "Result: 3 blockers",
     ];
     output.is(1, &expected).lacks("The module");

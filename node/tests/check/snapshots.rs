@@ -69,10 +69,10 @@ fn a_snapshot_of_redis_is_described_under_any_name() {
 #[test]
 fn indexes_are_listed_with_the_features_that_are_not_supported() {
     let (desk, node) = (CheckDirectory::new(), Start::ringfort(1).node());
-    install(&node, "FT.CREATE names SCHEMA name TEXT PHONETIC dm:en");
+    install(&node, "FT.CREATE names SCHEMA name GEOSHAPE");
     run_all(&mut node.connect(), &["SAVE"]);
     desk.check("dump.rdb", fs::read(node.directory().join("dump.rdb")).unwrap())
-        .is(0, &["indexes       \"names\"", "In the index \"names\", PHONETIC is not supported."]);
+        .is(0, &["indexes       \"names\"", "In the index \"names\", GEOSHAPE is not supported."]);
     assert!(!agrees_with_a_node(&desk, &rdb(b"\xfa\x0fringfort-search\x01x")));
 
     desk.check("dump.rdb", redis_snapshot(26))

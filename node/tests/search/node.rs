@@ -209,10 +209,10 @@ fn what_is_not_supported_is_named() {
         &mut client,
         r#"> FT.CREATE j SCHEMA s GEOSHAPE
         -ERR GEOSHAPE is not supported
-        > FT.CREATE j SCHEMA s TEXT PHONETIC dm:en
-        -ERR PHONETIC is not supported
-        > FT.CREATE j LANGUAGE chinese SCHEMA s TEXT
-        -ERR LANGUAGE chinese is not supported
+        > FT.CREATE j TEMPORARY 9 SCHEMA s TEXT
+        -ERR TEMPORARY is not supported
+        > FT.CREATE j LANGUAGE tagalog SCHEMA s TEXT
+        -ERR LANGUAGE tagalog is not supported
         > FT.SEARCH i * EXPLAINSCORE
         -ERR EXPLAINSCORE is not supported
         > SELECT 1

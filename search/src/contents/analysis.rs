@@ -166,15 +166,19 @@ impl Analyzer<'_> {
     fn words(&mut self, field: &Field, text: &[u8], is_stemmed: bool) -> Vec<(Vec<u8>, bool)> {
         let mut terms =
             Vec::from_iter((text.is_empty() && field.indexes_empty).then(|| (Vec::new(), false)));
-        for word in text::words(text).map(|range| text::normalized(&text[range])) {
+        let language = self.language;
+        for word in
+            text::words(text).flat_map(|range| language.terms(text::normalized(&text[range])))
+        {
             if self.definition.is_stop_word(&word) {
                 continue;
             }
             let stem =
                 (is_stemmed && word.len() >= STEMMED_BYTES_MIN).then(|| self.language.stem(&word));
             let stem = stem.flatten().filter(|stem| stem[1..] != word);
+            let sound = field.kind.is_phonetic().then(|| text::sound(&word)).flatten();
             terms.push((word, false));
-            terms.extend(stem.map(|stem| (stem, true)));
+            terms.extend(stem.into_iter().chain(sound).map(|stem| (stem, true)));
             self.analysis.length = self.analysis.length.saturating_add(field.kind.frequency(false));
         }
         terms

@@ -14,8 +14,8 @@ use crate::contents::dictionary::{Dictionary, Documents};
 use crate::contents::entries::number_key;
 use crate::contents::{Contents, ValueIndex};
 use crate::query::{Node, Proximity, Scope, Test};
-use crate::text::STEM_PREFIX;
 use crate::text::pattern::Pattern;
+use crate::text::{STEM_PREFIX, sound};
 
 pub struct Evaluator<'a> {
     pub selection: &'a Selection,
@@ -47,8 +47,8 @@ impl Evaluator<'_> {
         let (documents, kind) = match &node.test {
             Test::All => (Arc::clone(all), MatchedKind::All),
             Test::Nothing => (Documents::default(), MatchedKind::Filter),
-            Test::Text { pattern, scope, is_expanded } => {
-                self.text(pattern, scope, *is_expanded, within)?
+            Test::Text { pattern, scope, is_expanded, is_phonetic } => {
+                self.text(pattern, scope, *is_expanded, *is_phonetic, within)?
             }
             Test::Tags { field, patterns } => {
                 let ValueIndex::Tags(tags) = &contents.fields[*field].values else {
@@ -168,6 +168,7 @@ impl Evaluator<'_> {
         pattern: &Pattern,
         scope: &Scope,
         is_expanded: bool,
+        is_phonetic: bool,
         within: Within,
     ) -> Result<(Documents, MatchedKind), Error> {
         let (contents, selection) = (self.contents, self.selection);
@@ -187,6 +188,12 @@ impl Evaluator<'_> {
             patterns.extend(
                 selection.expansions(pattern.text(), is_stemmed).into_iter().map(Pattern::Exact),
             );
+            if is_phonetic
+                && !selection.is_verbatim
+                && texts().any(|it| fields[it].kind.is_phonetic())
+            {
+                patterns.extend(sound(pattern.text()).map(Pattern::Exact));
+            }
         }
         let (mut documents, mut terms) = self.look_up(&contents.words, &patterns, true, within)?;
         if !texts().all(|field| is_in_scope(&field)) {

@@ -329,8 +329,7 @@ impl Parser<'_> {
                 }
                 (b"inorder", Test::And { proximity, .. }) => proximity.is_ordered = boolean()?,
                 (b"slop" | b"inorder", _) => {}
-                (b"phonetic", _) if boolean()? => return Err(unsupported("PHONETIC")),
-                (b"phonetic", _) => {}
+                (b"phonetic", _) => node.set_phonetic(boolean()?),
                 (_, Test::Within { clause, .. }) => parser.vector_option(clause, name, value)?,
                 _ => return Err(invalid(format!("Invalid attribute {}", shown(name)))),
             }

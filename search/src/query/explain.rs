@@ -99,7 +99,7 @@ impl Writer<'_> {
             _ if self.bytes > BYTES_MAX => {}
             Test::All => self.line("<WILDCARD>".to_owned()),
             Test::Nothing => self.line("<empty>".to_owned()),
-            Test::Text { pattern, scope, is_expanded } => {
+            Test::Text { pattern, scope, is_expanded, .. } => {
                 let names = scope
                     .as_ref()
                     .map(|it| it.iter().map(|it| &*fields[*it].name).collect::<Vec<_>>());

@@ -44,6 +44,8 @@ pub enum Test {
         pattern: Pattern,
         scope: Scope,
         is_expanded: bool,
+        /// Whether such a word also matches by its sound, in PHONETIC fields.
+        is_phonetic: bool,
     },
     Tags {
         field: usize,
@@ -105,6 +107,17 @@ impl From<Test> for Node {
 }
 
 impl Node {
+    fn set_phonetic(&mut self, is_wanted: bool) {
+        match &mut self.test {
+            Test::Text { is_phonetic, .. } => *is_phonetic = is_wanted,
+            Test::And { children, .. } | Test::Or(children) => {
+                children.iter_mut().for_each(|it| it.set_phonetic(is_wanted))
+            }
+            Test::Not(child) | Test::Optional(child) => child.set_phonetic(is_wanted),
+            _ => {}
+        }
+    }
+
     /// Returns the words and patterns that add to a score.
     pub fn words(&self) -> Vec<&Pattern> {
         match &self.test {

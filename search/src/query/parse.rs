@@ -11,9 +11,9 @@ use ringfort_resp::error::Error;
 
 use super::scanner::Scanner;
 use super::{Node, Parameters, Proximity, Query, Scope, Test, parameter};
-use crate::schema::{Definition, FieldKind};
+use crate::schema::Definition;
 use crate::text::pattern::Pattern;
-use crate::text::{self, lower_case, unescaped, word_len};
+use crate::text::{self, Language, lower_case, unescaped, word_len};
 use crate::words::{invalid, unsupported};
 
 /// The limit of a query's text, and also of all the parameters' values that it refers to.
@@ -28,6 +28,7 @@ pub(super) struct Parser<'a> {
     parameters: &'a Parameters<'a>,
     parameter_bytes: usize,
     keeps_stop_words: bool,
+    language: Language,
     depth: usize,
 }
 
@@ -44,6 +45,7 @@ impl Query {
         parameters: &Parameters,
         dialect: usize,
         keeps_stop_words: bool,
+        language: Language,
     ) -> Result<Query, Error> {
         check_size(text.len())?;
         let (scanner, is_dialect_1) = (Scanner::new(text), dialect == 1);
@@ -55,6 +57,7 @@ impl Query {
             yields: Vec::new(),
             parameter_bytes: 0,
             keeps_stop_words,
+            language,
             depth: 0,
         };
         let root = match parser.peek() {
@@ -246,9 +249,17 @@ impl<'a> Parser<'a> {
     }
 
     fn text(&mut self, scope: &Scope) -> Parsed {
-        self.check_text_is_supported(scope)?;
+        let language = self.language;
+        if !language.is_supported() {
+            return Err(unsupported(&format!("LANGUAGE {}", language.name())));
+        }
         let node = |pattern, is_expanded| {
-            Some(Node::from(Test::Text { pattern, scope: scope.clone(), is_expanded }))
+            Some(Node::from(Test::Text {
+                pattern,
+                scope: scope.clone(),
+                is_expanded,
+                is_phonetic: true,
+            }))
         };
         if let Some(pattern) = self.wildcard()? {
             return Ok(node(Pattern::Wildcard(lower_case(pattern)), false));
@@ -267,41 +278,28 @@ impl<'a> Parser<'a> {
         }
         let pattern = Pattern::affix(has_star_before, word, self.scanner.accept_adjacent("*"));
         let is_kept = |word: &Vec<u8>| self.keeps_stop_words || !self.definition.is_stop_word(word);
+        let phrase_of = |words: Vec<Vec<u8>>| {
+            let terms = words.into_iter().flat_map(|word| language.terms(word)).filter(is_kept);
+            let nodes = terms.map(|word| node(Pattern::Exact(word), false));
+            joined(nodes.collect(), |children| Test::And { children, proximity: Proximity::PHRASE })
+        };
         Ok(match (pattern, quoted) {
             (Pattern::Exact(word), _) if word.is_empty() => {
                 let allows = |field: &usize| self.definition.fields[*field].indexes_empty;
                 check_empty(scope.as_ref().is_none_or(|fields| fields.iter().any(allows)))?;
                 node(Pattern::Exact(word), false)
             }
-            (Pattern::Exact(_), Some(phrase)) => {
-                let words = text::words(phrase).map(|range| text::normalized(&phrase[range]));
-                let nodes = words.filter(is_kept).map(|word| node(Pattern::Exact(word), false));
-                joined(nodes.collect(), |children| Test::And {
-                    children,
-                    proximity: Proximity::PHRASE,
-                })
+            (Pattern::Exact(_), Some(phrase)) => phrase_of(
+                text::words(phrase).map(|range| text::normalized(&phrase[range])).collect(),
+            ),
+            (pattern, _) if language.terms(pattern.text().to_vec()).count() > 1 => {
+                phrase_of(vec![pattern.text().to_vec()])
             }
             (Pattern::Exact(word), None) => {
                 Some(word).filter(is_kept).and_then(|it| node(Pattern::Exact(it), true))
             }
             (pattern, _) => node(pattern, false),
         })
-    }
-
-    fn check_text_is_supported(&self, scope: &Scope) -> Result<(), Error> {
-        let Definition { language, fields, .. } = self.definition;
-        let is_phonetic =
-            |field: usize| matches!(fields[field].kind, FieldKind::Text { is_phonetic: true, .. });
-        if (0..fields.len())
-            .any(|it| is_phonetic(it) && scope.as_ref().is_none_or(|scope| scope.contains(&it)))
-        {
-            return Err(unsupported("searching a PHONETIC field"));
-        }
-        if language.is_supported() {
-            Ok(())
-        } else {
-            Err(unsupported(&format!("LANGUAGE {}", language.name())))
-        }
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod aggregate;
 pub mod describe;
+mod documents;
 mod hybrid;
 mod options;
 mod search;
@@ -13,6 +14,7 @@ mod terms;
 use std::sync::Arc;
 
 use aggregate::Aggregate;
+use documents::Documents;
 use hybrid::Hybrid;
 pub use options::Defaults;
 use ringfort_resp::error::Error;
@@ -41,6 +43,7 @@ enum Kind {
     Search(Search),
     Aggregate(Aggregate),
     Hybrid(Box<Hybrid>),
+    Documents(Documents),
     TagValues(TagValues),
     Spellcheck(Spellcheck),
 }
@@ -63,7 +66,7 @@ pub(crate) enum Extent {
 }
 
 impl Request {
-    /// Parses FT.SEARCH, FT.AGGREGATE, FT.HYBRID, FT.PROFILE, FT.TAGVALS or FT.SPELLCHECK.
+    /// Parses FT.SEARCH, FT.AGGREGATE, FT.HYBRID, or another command that reads the contents.
     pub fn parse(
         command: &[&[u8]],
         catalog: &Catalog,
@@ -87,6 +90,10 @@ impl Request {
             "FT.SEARCH" => Kind::Search(Search::parse(words, &mut options)?),
             "FT.AGGREGATE" => Kind::Aggregate(Aggregate::parse(words, &mut options, is_profiled)?),
             "FT.HYBRID" => Kind::Hybrid(Box::new(Hybrid::parse(words, &mut options)?)),
+            "FT.GET" | "FT.MGET" if !is_profiled => Kind::Documents(Documents {
+                keys: words.rest().iter().map(|key| key.to_vec()).collect(),
+                is_list: name == "FT.MGET",
+            }),
             "FT.TAGVALS" if !is_profiled => {
                 Kind::TagValues(TagValues::parse(words, &entry.definition)?)
             }
@@ -118,6 +125,7 @@ impl Request {
             Kind::Search(search) => vec![search.gather(view, extent, budget)?],
             Kind::Aggregate(aggregate) => vec![aggregate.gather(view, budget)?],
             Kind::Hybrid(hybrid) => hybrid.gather(view, budget)?,
+            Kind::Documents(documents) => vec![documents.gather(view, budget)?],
             Kind::TagValues(values) => vec![values.gather(view, budget)?],
             Kind::Spellcheck(check) => vec![check.gather(view, budget)?],
         })
@@ -141,6 +149,7 @@ impl Request {
                     return aggregate.write(aggregate.merged(part()), self, reply, budget);
                 }
                 Kind::Hybrid(hybrid) => hybrid.finish(part(), part(), reply, budget)?,
+                Kind::Documents(documents) => documents.finish(part(), reply),
                 Kind::TagValues(values) => values.finish(part(), reply),
                 Kind::Spellcheck(check) => check.finish(part(), reply, budget)?,
             }

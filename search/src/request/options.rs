@@ -131,6 +131,7 @@ impl<'a> Options<'a> {
                 &self.parameters,
                 self.dialect,
                 self.keeps_stop_words,
+                self.language,
             )?,
             is_verbatim: self.is_verbatim,
             language: self.language,

@@ -110,6 +110,9 @@ fn marked_fields(definition: &Definition, words: &mut Words) -> Result<Vec<usize
     if definition.key_type == KeyType::Json {
         return Err(unsupported("HIGHLIGHT or SUMMARIZE on JSON"));
     }
+    if definition.language.is_chinese() {
+        return Err(unsupported("HIGHLIGHT or SUMMARIZE in Chinese"));
+    }
     let (mut list, mut fields) =
         (if words.accept("FIELDS") { words.list("FIELDS")? } else { Words::new(&[]) }, Vec::new());
     while !list.is_empty() {

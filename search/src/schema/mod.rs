@@ -102,6 +102,10 @@ impl FieldKind {
         matches!(self, FieldKind::Text { is_stemmed: true, .. })
     }
 
+    pub fn is_phonetic(&self) -> bool {
+        matches!(self, FieldKind::Text { is_phonetic: true, .. })
+    }
+
     pub fn has_graph(&self) -> bool {
         matches!(self, FieldKind::Vector(options) if options.graph().is_some())
     }
@@ -160,10 +164,7 @@ impl Definition {
         if !self.language.is_supported() {
             return Err(unsupported(&format!("LANGUAGE {}", self.language.name())));
         }
-        self.fields.iter().try_for_each(|field| match field.kind {
-            FieldKind::Text { is_phonetic: true, .. } => Err(unsupported("PHONETIC")),
-            FieldKind::Shape => Err(unsupported("GEOSHAPE")),
-            _ => Ok(()),
-        })
+        let has_shape = self.fields.iter().any(|field| matches!(field.kind, FieldKind::Shape));
+        if has_shape { Err(unsupported("GEOSHAPE")) } else { Ok(()) }
     }
 }

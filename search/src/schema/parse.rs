@@ -194,7 +194,10 @@ impl FieldKind {
                 *weight = words.number("weight")?
             }
             FieldKind::Text { is_phonetic, .. } if words.accept("PHONETIC") => {
-                *is_phonetic = words.bytes("PHONETIC").map(|_| true)?;
+                *is_phonetic = words.choice(
+                    "PHONETIC",
+                    &["dm:en", "dm:fr", "dm:pt", "dm:es"].map(|it| (it, true)),
+                )?;
             }
             FieldKind::Tag { separator, .. } if words.accept("SEPARATOR") => {
                 match words.bytes("SEPARATOR")? {

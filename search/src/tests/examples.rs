@@ -113,6 +113,35 @@ fn each_document_may_have_its_own_language() {
 }
 
 #[test]
+fn chinese_words_match_without_spaces() {
+    Fixture::new("LANGUAGE chinese SCHEMA t TEXT")
+        .with(&["HSET a t 我喜欢Rust编程。", "HSET b t 程，编"])
+        .check(
+            "FT.SEARCH i 编程 NOCONTENT => 1 a
+        FT.SEARCH i rust NOCONTENT => 1 a
+        FT.SEARCH i 喜欢rust NOCONTENT => 1 a
+        FT.SEARCH i 我欢 => 0",
+        );
+}
+
+#[test]
+fn phonetic_fields_match_by_sound() {
+    let mut fixture = Fixture::new("SCHEMA p TEXT PHONETIC dm:en t TEXT")
+        .with(&["HSET a p John", "HSET b t John"]);
+    fixture.check(
+        "FT.SEARCH i jon NOCONTENT => 1 a
+        FT.SEARCH i jon=>{$phonetic:false} => 0
+        FT.SEARCH i @t:jon => 0
+        FT.MGET i b none => [t John] nil",
+    );
+    // The encoder looks around each letter, and must not panic at the ends of a word.
+    let letters = || (b'a'..=b'z').map(char::from);
+    let words = letters()
+        .flat_map(|a| letters().flat_map(move |b| letters().map(move |c| format!("{a}{b}{c} "))));
+    fixture.write(&["HSET", "all", "p", &words.collect::<String>()]);
+}
+
+#[test]
 fn a_vector_has_no_cosine_distance_from_itself() {
     for number in 1..200u8 {
         let vector = [0.1, 0.1, 0.5 * f32::from(number)].map(f32::to_le_bytes).concat();

@@ -9,7 +9,7 @@ use std::ops::Range;
 use ringfort_collections::geo::Position;
 use ringfort_resp::text::number::parse_double;
 
-pub use language::Language;
+pub use language::{Language, sound};
 
 /// A stem is indexed as a word with this prefix, which no other word has unless it is escaped.
 pub const STEM_PREFIX: u8 = b'+';

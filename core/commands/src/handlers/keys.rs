@@ -11,7 +11,7 @@ use ringfort_core::keyspace::key_list::KeyList;
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::maintenance::eviction;
-use ringfort_resp::args::Args;
+use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
 use ringfort_store::{Key, OwnedEntry};
@@ -34,6 +34,11 @@ pub fn del(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     cx.reply.int(removed);
     Ok(())
+}
+
+/// Implements `FT.DEL index key [DD]`, which Redis also runs as a DEL.
+pub fn del_document(cx: &mut Cx, args: &Args) -> CommandResult {
+    del(cx, &OwnedArgs::new([b"DEL", args.at(2)]).args())
 }
 
 /// Implements `EXISTS key [key …]`. A key that is given twice is counted twice.

@@ -1,6 +1,6 @@
 //! Reports the server's search indexes, and the features of them that Ringfort lacks.
 //!
-//! FT.INFO shows an index's language and the types of its fields, but not PHONETIC or TEMPORARY.
+//! FT.INFO shows an index's language and the types of its fields, but not TEMPORARY.
 
 use ringfort_client::{Connection, Failure, field, text};
 use ringfort_resp::Value;

@@ -1,7 +1,10 @@
 //! The commands of search. Their versions are RediSearch's.
 
+use ringfort_suggestions::commands as suggestions;
+
+use crate::handlers::keys;
 use crate::table::build::*;
-use crate::table::spec::{Argument, NodeCommand, SearchCommand, Spec};
+use crate::table::spec::{Argument, KeySpec, NodeCommand, SearchCommand, Spec};
 
 const INDEX: Argument = string("index");
 const QUERY: Argument = string("query");
@@ -12,6 +15,8 @@ const OPTIONS: Argument = string("option").optional().multiple();
 const FIELDS: Argument = string("field").token("SCHEMA").multiple();
 
 const ARGUMENTS: &[Argument] = &[string("argument").multiple()];
+
+const READ: &[KeySpec] = &[KeySpec::at(1, "RO access")];
 
 const O_MATCHES: &str = "O(N) for N matching documents";
 
@@ -169,6 +174,62 @@ pub const COMMANDS: &[Spec] = &[
         "O(N) for N words",
         "Returns the words of a spelling dictionary.",
     ),
+    query("ft.get", 3)
+        .arguments(&[INDEX, string("document")])
+        .docs("1.0.0", "O(1)", "Returns the fields of an indexed hash.")
+        .deprecated("2.0.0", "`HGETALL`"),
+    query("ft.mget", -3)
+        .arguments(&[INDEX, string("document").multiple()])
+        .docs("1.0.0", "O(N) for N documents", "Returns the fields of indexed hashes.")
+        .deprecated("2.0.0", "`HGETALL`"),
+    Spec::new("ft.del", -3)
+        .run(keys::del_document)
+        .flags("write")
+        .keys(&[KeySpec::at(2, "RM delete")])
+        .arguments(&[INDEX, KEY, token("delete-document", "DD").optional()])
+        .docs("1.0.0", "O(1)", "Deletes a document's key.")
+        .deprecated("2.0.0", "`DEL`"),
+    Spec::new("ft.sugadd", -4)
+        .run(suggestions::add)
+        .flags("write denyoom")
+        .keys(&[KeySpec::at(1, "RW insert")])
+        .arguments(&[
+            KEY,
+            string("string"),
+            double("score"),
+            token("increment", "INCR").optional(),
+            string("payload").token("PAYLOAD").optional(),
+        ])
+        .docs("1.0.0", "O(log N) for N suggestions", "Adds a suggestion to a dictionary."),
+    Spec::new("ft.sugget", -3)
+        .run(suggestions::get)
+        .flags("readonly")
+        .keys(READ)
+        .arguments(&[
+            KEY,
+            string("prefix"),
+            token("fuzzy", "FUZZY").optional(),
+            token("withscores", "WITHSCORES").optional(),
+            token("withpayloads", "WITHPAYLOADS").optional(),
+            integer("max").token("MAX").optional(),
+        ])
+        .docs(
+            "1.0.0",
+            "O(N) for N suggestions with the prefix, or all with FUZZY",
+            "Returns the best completions of a prefix.",
+        ),
+    Spec::new("ft.sugdel", 3)
+        .run(suggestions::del)
+        .flags("write")
+        .keys(&[KeySpec::at(1, "RW delete")])
+        .arguments(&[KEY, string("string")])
+        .docs("1.0.0", "O(log N) for N suggestions", "Removes a suggestion from a dictionary."),
+    Spec::new("ft.suglen", 2)
+        .run(suggestions::len)
+        .flags("readonly")
+        .keys(READ)
+        .arguments(&[KEY])
+        .docs("1.0.0", "O(1)", "Returns the number of suggestions in a dictionary."),
     row("ft.config", -3, SearchCommand::Config)
         .flags("admin noscript")
         .arguments(&[
