@@ -82,6 +82,16 @@ impl Catalog {
         self.stamp
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.indexes.is_empty() && self.dictionaries.is_empty()
+    }
+
+    /// Returns the catalog after a flush. It is a later one, or other shards would restore this.
+    pub fn flushed(&self) -> Catalog {
+        let version = self.stamp.version.saturating_add(u64::from(!self.is_empty()));
+        Catalog { stamp: Stamp { version, ..self.stamp }, ..Catalog::default() }
+    }
+
     pub fn definitions(&self) -> impl ExactSizeIterator<Item = &Arc<Definition>> {
         self.indexes.values().map(|entry| &entry.definition)
     }
@@ -132,6 +142,8 @@ impl Catalog {
                 (definition, outcome.skips_scan) = Definition::parse(name, words.rest())?;
                 self.define(definition, Arc::default(), origin)?;
             }
+            // Redis sends this with migrated slots, for an index that their target normally has.
+            "RESTORE" if matches!(origin, Origin::Trusted) => return Err(INDEX_EXISTS),
             "ALTER" => self.alter(words, origin)?,
             "DROP" | "DROPINDEX" => {
                 outcome.deletes = self.drop_index(words, name == "DROP", origin)?

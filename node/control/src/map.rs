@@ -142,7 +142,8 @@ impl SlotMap {
 
     /// Whether this node has all keys of the cluster, as their primary or as a replica.
     pub fn reads_all_slots(&self) -> bool {
-        self.served.len() == SLOTS || self.copied.len() == SLOTS && self.service != Service::Nothing
+        let has_copy = self.copied.len() == SLOTS && self.leaving.is_empty();
+        self.served.len() == SLOTS || has_copy && self.service != Service::Nothing
     }
 
     /// Returns the slots that this node may read: those with all their keys here, those that are

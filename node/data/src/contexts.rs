@@ -296,8 +296,8 @@ impl ringfort_migration::Host<DataNode> for Worker {
         outgoing::ask(worker, &target, words.iter().copied(), timeout_ms as u64).await
     }
 
-    async fn prepare_target(worker: &WorkerHandle, host: &str, port: u16) {
-        crate::search::cluster::give_catalog(worker, host, port).await;
+    async fn prepare_target(worker: &WorkerHandle, host: &str, port: u16) -> Result<(), String> {
+        crate::search::cluster::give_catalog(worker, host, port).await
     }
 
     async fn begin_log(worker: &WorkerHandle) {

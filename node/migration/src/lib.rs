@@ -104,8 +104,13 @@ pub trait Host<N>: Sized {
         words: &[&[u8]],
     ) -> impl Future<Output = Result<Value, OutgoingError>>;
 
-    /// Gives the target of an export what it needs besides the keys to serve their slots.
-    fn prepare_target(cx: &Handle<Self>, host: &str, port: u16) -> impl Future<Output = ()>;
+    /// Gives the target of an export what it needs besides the keys to serve their slots. It is
+    /// called first, and again once writes are paused.
+    fn prepare_target(
+        cx: &Handle<Self>,
+        host: &str,
+        port: u16,
+    ) -> impl Future<Output = Result<(), String>>;
 
     /// Starts the replication log, if it is not active.
     fn begin_log(cx: &Handle<Self>) -> impl Future<Output = ()>;

@@ -68,7 +68,6 @@ pub async fn begin_export<C: Context>(
     let handle = cx.task_handle();
     cx.spawn(async move {
         let send = async {
-            C::prepare_target(&handle, &destination.host, destination.port).await;
             if let Err(why) = destination.send_all(&handle, slots).await {
                 destination.export.fail(why);
             }
@@ -131,7 +130,10 @@ impl Destination {
         loop {
             let signals = cx.borrow_mut().migrations_mut().signals();
             match handover.next_step(monotonic_us() / 1000, signals) {
-                Step::SendSnapshot => self.send_keys(cx, slots.clone()).await?,
+                Step::SendSnapshot => {
+                    self.prepare(cx).await?;
+                    self.send_keys(cx, slots.clone()).await?;
+                }
                 Step::CatchUp => self.catch_up(cx).await?,
                 Step::RequestTurn => {
                     let request =
@@ -150,10 +152,17 @@ impl Destination {
                 Step::ConfirmCommit => {
                     C::confirm(cx, period).await.map_err(|_| ExportError::Uncommitted)?;
                 }
-                Step::SendReady => drop(self.ask(cx, &[b"READY", name.as_bytes()]).await?),
+                Step::SendReady => {
+                    self.prepare(cx).await?;
+                    self.ask(cx, &[b"READY", name.as_bytes()]).await?;
+                }
                 Step::Grant { until_ms } => return self.grant(cx, until_ms).await,
             }
         }
+    }
+
+    async fn prepare<C: Context>(&self, cx: &Handle<C>) -> Result<(), ExportError> {
+        C::prepare_target(cx, &self.host, self.port).await.map_err(ExportError::Refused)
     }
 
     async fn send_keys<C: Context>(

@@ -197,7 +197,10 @@ pub async fn run<N, R: Shards<N>>(
         let Err(error) = &result else { return result };
         // A query that seems invalid may be valid for a newer definition.
         let may_be_outdated = was_known && error.kind() == ringfort_resp::error::ErrorKind::Syntax;
-        if !may_be_outdated && !error.0.starts_with("TRYAGAIN") || monotonic_us() > until_us {
+        if !may_be_outdated && !error.0.starts_with("TRYAGAIN")
+            || monotonic_us() > until_us
+            || call.budget.is_over()
+        {
             return result;
         }
         if !was_known {

@@ -128,10 +128,11 @@ fn the_commands_of_a_redis_primary_are_applied() {
     assert!(node.log().contains("GEOSHAPE is not supported"));
 }
 
-/// The file has the indexes of [`define_all`] and 50 documents.
+/// The file has the indexes of [`define_all`] with their graph, 50 documents and a suggestion.
 #[test]
 fn a_released_file_is_loaded() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("released/modules/search.rdb");
     let node = Server::Ours(2).start().with_file("dump.rdb", &std::fs::read(path).unwrap()).node();
     assert_has_all(&node, 50);
+    assert_eq!(node.connect().run("FT.SUGGET suggestions he WITHPAYLOADS").texts(), ["hello", "p"]);
 }

@@ -12,13 +12,20 @@ fn redisvl_searches_and_caches() {
 fn check_with_redis_py(protocol: u8) {
     let node = Node::ringfort(4);
     let url = format!("redis://{}/0", node.address());
-    let classes = ["TestScorers", "TestAggregations", "TestSearchWithJsonIndex"];
+    let classes = [
+        "TestAggregations",
+        "TestSearchWithJsonIndex",
+        "TestSearchLanguages",
+        "TestBaseSearchFunctionality::test_client",
+        "TestBaseSearchFunctionality::test_auto_complete",
+    ];
     let tests = classes.map(|class| format!("tests/test_search.py::{class}")).join(" ");
     let line = format!(
         "/usr/bin/python3 -m pytest {tests} -q -rsfE --tb=short -o filterwarnings= \
          --protocol={protocol} --redis-url={url} --redis-mod-url={url}"
     );
     let printed = run_in(&copy_of("redis-py"), &line);
+    // The skipped tests need a server that reports version 8.
     assert!(printed.contains("XX passed"), "{printed}");
 }
 

@@ -53,7 +53,18 @@ fn found(client: &mut Client, query: &str) -> BTreeSet<String> {
 }
 
 fn assert_equals_keys(client: &mut Client) {
-    assert_eq!(found(client, "common"), run(client, "KEYS d:*").texts().into_iter().collect());
+    count(client, "*");
+    // Eviction could come between two commands.
+    ["MULTI", "FT.SEARCH i common NOCONTENT LIMIT 0 99999", "KEYS d:*"]
+        .iter()
+        .for_each(|line| _ = run(client, line));
+    let reply = run(client, "EXEC");
+    let [found, keys] = reply.members() else { panic!("{reply}") };
+    let sorted = |all: &[Reply]| BTreeSet::from_iter(all.iter().map(Reply::text));
+    assert!(
+        sorted(&found.members()[1..]) == sorted(keys.members()),
+        "the index differs from the keys"
+    );
 }
 
 fn assert_is_own_nearest(client: &mut Client, number: usize) {

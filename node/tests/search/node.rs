@@ -6,7 +6,7 @@ use std::thread;
 use super::{INDEX, assert_equals_keys, assert_is_own_nearest, count, found, run, write};
 use crate::common::client::transcript;
 use crate::common::replication::{Server, config_set, number};
-use crate::common::{Client, Node, eventually};
+use crate::common::{Client, Node, eventually, field_in};
 
 fn indexed(documents: usize) -> (Node, Client) {
     let node = Server::Ours(4).node();
@@ -220,4 +220,16 @@ fn what_is_not_supported_is_named() {
         > FT.CREATE j SCHEMA s TEXT
         -Cannot create index on db != 0"#,
     );
+}
+
+#[test]
+fn writes_to_keys_of_another_type_free_no_memory() {
+    let (node, mut client) = indexed(2000);
+    count(&mut client, "*");
+    let before = number(&node, "used_memory");
+    let mut commands = vec![vec!["FT.SUGADD", "d:words", "word", "1"]; 2000];
+    commands.push(vec!["INFO", "memory"]);
+    let info = client.pipeline(&commands).pop().unwrap().text();
+    let during: i64 = field_in(&info, "used_memory").unwrap().parse().unwrap();
+    assert!(during > before - number(&node, "search_used_memory_indexes") / 2, "{before} {during}");
 }

@@ -83,8 +83,8 @@ fn a_later_shard_gets_the_index_and_migrations_change_no_result() {
     };
     wait_until_agreed();
     while_querying(&[&nodes[0], &nodes[2], &proxy], || {
-        for (from, to) in [(0, 2), (2, 1), (1, 0), (0, 2)] {
-            begin_move(&nodes[from], &nodes[to], 0, 4000);
+        for (from, to, last) in [(0, 2, 4000), (2, 1, 2000), (1, 0, 2000), (0, 2, 2000)] {
+            begin_move(&nodes[from], &nodes[to], 0, last);
             assert_eq!(outcome(&nodes[from]).0, "success");
             wait_until_agreed();
         }
@@ -144,5 +144,61 @@ fn a_proxy_answers_while_slots_move_between_its_groups() {
                 .contains("slots 0-1023: at group 1")
                 .then_some(())
         });
+    });
+}
+
+#[test]
+fn a_flush_of_one_shard_drops_the_indexes_of_all() {
+    let nodes = cluster(&[Server::Ours(1), Server::Ours(2)], &[]);
+    run(&mut nodes[0].connect(), INDEX);
+    run(&mut nodes[0].connect(), "FLUSHALL");
+    assert_eq!(nodes[1].connect().run("FT.SEARCH i *").error(), "Unknown index name");
+    assert_eq!(nodes[1].info("search_number_of_indexes"), "0");
+}
+
+/// Starts a cluster of one shard with a replica, and a primary without slots.
+fn single_shard() -> Vec<Node> {
+    let mut nodes = cluster(&[Server::Ours(2)], &[(Server::Ours(1), 0)]);
+    fill(&nodes[0]);
+    nodes.push(member(Server::Ours(2)).node());
+    meet(&nodes[2], &nodes[0]);
+    let knows_all = |node: &Node| {
+        let known = node.connect().run("CLUSTER NODES").text();
+        nodes.iter().all(|it| known.contains(&id(it))) && slots(node) == slots(&nodes[0])
+    };
+    eventually("the nodes have met", || nodes.iter().all(knows_all).then_some(()));
+    nodes
+}
+
+#[test]
+fn all_nodes_answer_while_the_first_slot_of_a_second_shard_migrates() {
+    let nodes = single_shard();
+    let (mut source, mut target) = (nodes[0].connect(), nodes[2].connect());
+    let page = run(&mut target, "FT.AGGREGATE i * WITHCURSOR COUNT 1");
+    let slot = run(&mut source, "CLUSTER KEYSLOT d:0").integer();
+    run(&mut target, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", id(&nodes[0])));
+    run(&mut source, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", id(&nodes[2])));
+    run(&mut source, &format!("MIGRATE {} {} d:0 0 9000", nodes[2].ip(), nodes[2].port()));
+    wait_until_caught_up(&nodes[0], &nodes[1]);
+    nodes.iter().for_each(|node| assert_finds_all(&mut node.connect()));
+    run(&mut target, &format!("FT.CURSOR READ i {}", page.members()[1].integer()));
+}
+
+#[test]
+fn definitions_survive_the_migration_of_all_slots() {
+    let nodes = single_shard();
+    let mut source = nodes[0].connect();
+    while_querying(&[&nodes[0]], || {
+        begin_move(&nodes[0], &nodes[2], 0, 16383);
+        let mut names = vec!["i".to_owned()];
+        while slots(&nodes[0])[0].contains(&nodes[0].port().to_string()) && names.len() < 50 {
+            names.push(format!("n{:02}", names.len()));
+            let reply = source
+                .run(&format!("FT.CREATE {} PREFIX 1 none SCHEMA t TEXT", names[names.len() - 1]));
+            // The source becomes a replica.
+            names.truncate(names.len() - usize::from(reply.is_error()));
+        }
+        assert_eq!(outcome(&nodes[0]).0, "success");
+        assert_eq!(run(&mut nodes[2].connect(), "FT._LIST").texts(), names);
     });
 }

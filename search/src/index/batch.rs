@@ -36,7 +36,9 @@ impl Batch {
         self.changes.is_empty() && !self.is_reset && !self.ends_scan
     }
 
-    pub fn push(&mut self, change: Change, hasher: &Hasher) {
+    /// Returns whether it is the key's first change.
+    pub fn push(&mut self, change: Change, hasher: &Hasher) -> bool {
+        let len = self.changes.len();
         self.bytes += bytes_of(&change);
         let position = self.positions.entry(hasher.hash(&change.0)).or_insert(usize::MAX);
         match self.changes.get_mut(*position).filter(|earlier| earlier.0 == change.0) {
@@ -46,6 +48,7 @@ impl Batch {
                 self.changes.push(change);
             }
         }
+        self.changes.len() > len
     }
 
     /// Keeps `released` until the batch has been applied.

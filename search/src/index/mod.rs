@@ -161,17 +161,24 @@ impl Index {
         Contents::new(Arc::clone(&self.definition), self.hasher.clone())
     }
 
-    /// Queues the changes of one atomic unit.
-    pub fn push(&self, changes: Vec<Change>, released: Option<&Arc<ReleasedBytes>>) -> Backlog {
+    /// Queues the changes of one atomic unit. A key without a document `is_removed`, or has
+    /// another type.
+    pub fn push(
+        &self,
+        changes: Vec<Change>,
+        released: Option<&Arc<ReleasedBytes>>,
+        is_removed: impl Fn(&[u8]) -> bool,
+    ) -> Backlog {
         let mut queue = lock(&self.queue);
-        // Eviction must see at once what a removal will free, or it would evict further keys.
         let Statistics { documents, document_bytes, inverted_bytes, .. } = queue.statistics;
-        let removals = changes.iter().filter(|change| change.1.is_none()).count();
-        queue
-            .pending
-            .freed
-            .add(removals.min(documents) * ((document_bytes + inverted_bytes) / documents.max(1)));
-        changes.into_iter().for_each(|change| queue.pending.push(change, &self.hasher));
+        let (bytes, batch) = (document_bytes + inverted_bytes, &mut queue.pending);
+        for change in changes {
+            // Eviction must see at once what a removal will free, or it would evict further keys.
+            let frees = change.1.is_none() && is_removed(&change.0);
+            if batch.push(change, &self.hasher) && frees && batch.freed.get() < bytes {
+                batch.freed.add(bytes / documents.max(1));
+            }
+        }
         released.inspect(|released| queue.pending.release(released));
         queue.backlog()
     }
@@ -221,7 +228,7 @@ impl Index {
             return;
         };
         let (changes, cursor) = step(slots.clone(), cursor);
-        self.push(changes, None);
+        self.push(changes, None, |_| false);
         let mut queue = lock(&self.queue);
         queue.unscanned[0].1 = cursor;
         if cursor >= Cursor::at_slot(slots.end) {

@@ -261,7 +261,12 @@ impl<'a> Parser<'a> {
                 is_phonetic: true,
             }))
         };
+        let is_split = |word: &[u8]| language.terms(word.to_vec()).ne([word]);
+        let in_chinese = || unsupported("a wildcard or fuzzy word in Chinese");
         if let Some(pattern) = self.wildcard()? {
+            if is_split(&pattern) {
+                return Err(in_chinese());
+            }
             return Ok(node(Pattern::Wildcard(lower_case(pattern)), false));
         }
         let distance = (0..3).take_while(|_| self.scanner.accept_adjacent("%")).count();
@@ -273,14 +278,29 @@ impl<'a> Parser<'a> {
             _ => self.parameter()?.map_or_else(|| self.scanner.word(), Ok)?,
         });
         if distance > 0 {
+            if is_split(&word) {
+                return Err(in_chinese());
+            }
             self.scanner.expect(&"%%%"[..distance])?;
             return Ok(node(Pattern::Fuzzy(word, distance), false));
         }
-        let pattern = Pattern::affix(has_star_before, word, self.scanner.accept_adjacent("*"));
+        let has_star_after = self.scanner.accept_adjacent("*");
+        let pattern = Pattern::affix(has_star_before, word, has_star_after);
         let is_kept = |word: &Vec<u8>| self.keeps_stop_words || !self.definition.is_stop_word(word);
         let phrase_of = |words: Vec<Vec<u8>>| {
-            let terms = words.into_iter().flat_map(|word| language.terms(word)).filter(is_kept);
-            let nodes = terms.map(|word| node(Pattern::Exact(word), false));
+            let terms: Vec<_> =
+                words.into_iter().flat_map(|word| language.terms(word)).filter(is_kept).collect();
+            let count = terms.len();
+            let nodes = (1..).zip(terms).map(|(number, term)| {
+                node(
+                    Pattern::affix(
+                        has_star_before && number == 1,
+                        term,
+                        has_star_after && number == count,
+                    ),
+                    false,
+                )
+            });
             joined(nodes.collect(), |children| Test::And { children, proximity: Proximity::PHRASE })
         };
         Ok(match (pattern, quoted) {
@@ -292,9 +312,7 @@ impl<'a> Parser<'a> {
             (Pattern::Exact(_), Some(phrase)) => phrase_of(
                 text::words(phrase).map(|range| text::normalized(&phrase[range])).collect(),
             ),
-            (pattern, _) if language.terms(pattern.text().to_vec()).count() > 1 => {
-                phrase_of(vec![pattern.text().to_vec()])
-            }
+            (pattern, _) if is_split(pattern.text()) => phrase_of(vec![pattern.text().to_vec()]),
             (Pattern::Exact(word), None) => {
                 Some(word).filter(is_kept).and_then(|it| node(Pattern::Exact(it), true))
             }

@@ -91,7 +91,12 @@ impl Request {
             "FT.AGGREGATE" => Kind::Aggregate(Aggregate::parse(words, &mut options, is_profiled)?),
             "FT.HYBRID" => Kind::Hybrid(Box::new(Hybrid::parse(words, &mut options)?)),
             "FT.GET" | "FT.MGET" if !is_profiled => Kind::Documents(Documents {
-                keys: words.rest().iter().map(|key| key.to_vec()).collect(),
+                keys: words
+                    .rest()
+                    .iter()
+                    .take(if name == "FT.GET" { 1 } else { usize::MAX })
+                    .map(|key| key.to_vec())
+                    .collect(),
                 is_list: name == "FT.MGET",
             }),
             "FT.TAGVALS" if !is_profiled => {

@@ -18,7 +18,7 @@ use crate::query::{Test, geo_area, numeric_bound};
 use crate::schema::{Definition, KeyType};
 use crate::source::JsonStyle;
 use crate::text::markup::{self, Summary, Tags};
-use crate::text::normalized;
+use crate::text::{normalized, sound};
 use crate::value::{Part, Row, Value};
 use crate::words::{Words, invalid, shown, unsupported};
 
@@ -110,9 +110,6 @@ fn marked_fields(definition: &Definition, words: &mut Words) -> Result<Vec<usize
     if definition.key_type == KeyType::Json {
         return Err(unsupported("HIGHLIGHT or SUMMARIZE on JSON"));
     }
-    if definition.language.is_chinese() {
-        return Err(unsupported("HIGHLIGHT or SUMMARIZE in Chinese"));
-    }
     let (mut list, mut fields) =
         (if words.accept("FIELDS") { words.list("FIELDS")? } else { Words::new(&[]) }, Vec::new());
     while !list.is_empty() {
@@ -194,6 +191,11 @@ impl Search {
             return Err(invalid(format!("LIMIT exceeds maximum of {RESULTS_MAX}")));
         }
         let mut selection = options.select(text)?;
+        if (layout.highlight.is_some() || layout.summary.is_some())
+            && (selection.language.is_chinese() || definition.language.is_chinese())
+        {
+            return Err(unsupported("HIGHLIGHT or SUMMARIZE in Chinese"));
+        }
         selection.query.restrict(filters);
         layout.has_content &= returned.is_none_or(|it| !it.is_empty());
         layout.loads_all = layout.has_content && returned.is_none();
@@ -339,7 +341,9 @@ impl Search {
                         .stem(&word)
                         .filter(|_| definition.fields[field].kind.is_stemmed())
                 };
+                let sound = || definition.fields[field].kind.is_phonetic().then(|| sound(&word))?;
                 matches.has_term(&word, field)
+                    || sound().is_some_and(|it| matches.has_term(&it, field))
                     || stem().is_some_and(|stem| matches.has_term(&stem, field))
             };
             budget.spend(text.len(), 200)?;

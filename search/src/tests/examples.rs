@@ -120,6 +120,9 @@ fn chinese_words_match_without_spaces() {
             "FT.SEARCH i 编程 NOCONTENT => 1 a
         FT.SEARCH i rust NOCONTENT => 1 a
         FT.SEARCH i 喜欢rust NOCONTENT => 1 a
+        FT.SEARCH i 我。 NOCONTENT => 1 a
+        FT.SEARCH i 欢ru* NOCONTENT => 1 a
+        FT.SEARCH i %编程% => -ERR a wildcard or fuzzy
         FT.SEARCH i 我欢 => 0",
         );
 }
@@ -131,6 +134,7 @@ fn phonetic_fields_match_by_sound() {
     fixture.check(
         "FT.SEARCH i jon NOCONTENT => 1 a
         FT.SEARCH i jon=>{$phonetic:false} => 0
+        FT.SEARCH i jon HIGHLIGHT => 1 a [p <b>John</b>]
         FT.SEARCH i @t:jon => 0
         FT.MGET i b none => [t John] nil",
     );

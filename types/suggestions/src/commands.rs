@@ -1,10 +1,12 @@
 //! The `FT.SUG*` commands. As in Redis, they have no keyspace events.
 
+use std::borrow::Cow;
+
 use ringfort_core::command::context::Cx;
 use ringfort_core::command::cost;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::args::Args;
-use ringfort_resp::error::{CommandResult, Error};
+use ringfort_resp::error::{CommandResult, Error, ErrorKind};
 use ringfort_resp::text::number::{parse_count, parse_double};
 
 use crate::{Dictionary, Suggestion, folded, head, place};
@@ -13,13 +15,13 @@ use crate::{Dictionary, Suggestion, folded, head, place};
 const TEXT_LEN_MAX: usize = 255;
 const PREFIX_LEN_MAX: usize = 99;
 
-fn text<'a>(args: &Args<'a>, len_max: usize) -> Result<&'a str, Error> {
-    let bytes = Some(args.at(2)).filter(|it| it.len() <= 4 * len_max);
-    let text =
-        bytes.and_then(|it| str::from_utf8(it).ok()).filter(|it| it.chars().count() <= len_max);
-    text.ok_or_else(|| {
-        Error::text(format!("ERR the text must be UTF-8 of at most {len_max} characters"))
-    })
+const INVALID_TEXT: Error = Error::new("ERR a suggestion must be 1 to 255 characters of UTF-8")
+    .with_kind(ErrorKind::PrimaryOnlySyntax);
+
+/// Returns the text unless it is too long. Redis also accepts, and replicates, invalid UTF-8.
+fn text<'a>(args: &Args<'a>, len_max: usize) -> Option<Cow<'a, str>> {
+    let bytes = Some(args.at(2)).filter(|it| it.len() <= 4 * len_max)?;
+    Some(String::from_utf8_lossy(bytes)).filter(|it| it.chars().count() <= len_max)
 }
 
 /// Implements `FT.SUGADD key string score [INCR] [PAYLOAD payload]`.
@@ -34,7 +36,14 @@ pub fn add(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     let score = parse_double(args.at(3)).ok_or(Error::syntax("ERR invalid score"))? as f32;
     let exists = cx.keys.write_extension::<Dictionary>(&key)?.is_some();
-    let text = text(args, TEXT_LEN_MAX)?;
+    let text = text(args, TEXT_LEN_MAX).filter(|it| !it.is_empty());
+    if !matches!(text, Some(Cow::Borrowed(_))) && !cx.keys.caller.is_primary {
+        return Err(INVALID_TEXT);
+    }
+    let Some(text) = text.as_deref() else {
+        cx.reply.int(0);
+        return Ok(());
+    };
     cost::check_bytes(payload.len())?;
     if !exists {
         cx.keys.create_extension(&key, Box::<Dictionary>::default());
@@ -57,9 +66,8 @@ pub fn add(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Implements `FT.SUGDEL key string`.
 pub fn del(cx: &mut Cx, args: &Args) -> CommandResult {
-    let key = cx.keys.key(args.at(1));
-    let dictionary =
-        cx.keys.write_extension::<Dictionary>(&key)?.zip(text(args, TEXT_LEN_MAX).ok());
+    let (key, text) = (cx.keys.key(args.at(1)), text(args, TEXT_LEN_MAX));
+    let dictionary = cx.keys.write_extension::<Dictionary>(&key)?.zip(text.as_deref());
     let found = dictionary.filter(|(it, text)| it.all.get(place(text)).is_some());
     let found = found.map(|(it, text)| (it.all.len(), text));
     if let Some((len, text)) = found {
@@ -106,7 +114,8 @@ pub fn get(cx: &mut Cx, args: &Args) -> CommandResult {
         }
         at += 1;
     }
-    let ([is_fuzzy, with_scores, with_payloads], given) = (flags, text(args, PREFIX_LEN_MAX)?);
+    let ([is_fuzzy, with_scores, with_payloads], given) =
+        (flags, &*text(args, PREFIX_LEN_MAX).ok_or(Error::syntax("Invalid query length"))?);
     let (key, prefix) = (cx.keys.key(args.at(1)), Vec::from_iter(folded(given)));
     let start = if is_fuzzy { "" } else { given };
     let places = (head(start, 0), 0)..=(head(start, u8::MAX), u128::MAX);

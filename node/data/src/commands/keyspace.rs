@@ -248,8 +248,7 @@ async fn flush(
         snapshot::cancel_background_save(&mut *client.worker.borrow_mut());
     }
     if database.is_none_or(|database| database == 0) {
-        // As in Redis, the indexes go with their keys.
-        define::install(&client.worker, &locked, Default::default(), false).await;
+        define::flush(&client.worker, &locked).await;
     }
     let is_script = client.caller.is_script;
     let flush = move |worker: &mut Worker| {

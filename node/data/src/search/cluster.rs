@@ -12,7 +12,7 @@ use ringfort_queries::coordinator::{self, Layout, Placement, Shards};
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_resp::value::Value;
-use ringfort_search::catalog::Catalog;
+use ringfort_search::catalog::{Catalog, Stamp};
 use ringfort_search::indexes::Blueprint;
 use ringfort_search::shards::{self, Header, Holdings, OTHER_CATALOG, Slots};
 use ringfort_search::words::Words;
@@ -29,6 +29,8 @@ const SLOTS_CHANGED: Error = Error::new("TRYAGAIN the shard's slots have changed
 pub struct Spreading {
     /// The primaries that the last attempt was for.
     addresses: BTreeSet<String>,
+    /// The catalog that this node had then.
+    stamp: Stamp,
     is_running: bool,
 }
 
@@ -124,7 +126,7 @@ pub async fn answer_as_shard(client: &Client, mut call: Call<'_>) -> Result<Vec<
 }
 
 /// Whether this node's catalog counts when the shards' are compared.
-fn owns_slots(worker: &Worker) -> bool {
+pub fn owns_slots(worker: &Worker) -> bool {
     worker.node().cluster.as_ref().is_none_or(|cluster| cluster.map.owns_any())
 }
 
@@ -147,7 +149,7 @@ pub async fn install(client: &Client, call: &Call<'_>) -> Result<Vec<u8>, Error>
         let (own, given) = (indexes.catalog.stamp(), catalog.stamp());
         let is_accepted = match () {
             _ if client.caller.is_primary => true,
-            _ if must_be_next => given.version > own.version,
+            _ if must_be_next => given.version > own.version && owns_slots(&client.worker.borrow()),
             _ => given > own || given != own && !owns_slots(&client.worker.borrow()),
         };
         let blueprint = Blueprint::of(catalog, has("skipinitialscan"));
@@ -168,9 +170,13 @@ pub fn spread_catalog(worker: &mut Worker) {
         return;
     }
     let Ok(Layout { addresses, .. }) = worker.layout() else { return };
+    // Only this node may know of a target that has no slots yet, so changes do not reach that.
+    let mut primaries = worker.node().cluster.iter().flat_map(|it| &it.map.primaries);
+    let (has_target, stamp) = (primaries.any(|it| it.is_importing), search.indexes.catalog.stamp());
     let spreading = &mut worker.node_mut().search.spreading;
-    let has_new = !addresses.is_subset(&spreading.addresses) && addresses.len() > 1;
-    *spreading = Spreading { addresses, is_running: has_new };
+    let has_new = !addresses.is_subset(&spreading.addresses) && addresses.len() > 1
+        || has_target && stamp != spreading.stamp;
+    *spreading = Spreading { addresses, stamp, is_running: has_new };
     if has_new {
         let handle = worker.server().handle();
         worker.server_mut().spawn(async move {
@@ -187,16 +193,18 @@ pub fn spread_catalog(worker: &mut Worker) {
 
 /// Gives the catalog to the target of a slot migration. [`spread_catalog`] would be too late if the
 /// target is to get all slots, since only the catalogs of slot owners count.
-pub async fn give_catalog(worker: &WorkerHandle, host: &str, port: u16) {
+pub async fn give_catalog(worker: &WorkerHandle, host: &str, port: u16) -> Result<(), String> {
     let catalog = worker.borrow().catalog();
     if catalog.stamp().version == 0 {
-        return;
+        return Ok(());
     }
     let words = [b"_FT.INSTALL", &catalog.encode()[..]];
     match <Worker as ringfort_migration::Host<_>>::ask(worker, host, port, &words).await {
-        Ok(Value::Integer(_)) => {}
-        other => {
-            ringfort_server::warning!("{host}:{port} did not accept the search indexes: {other:?}")
+        // Another server can take the slots once the indexes are gone.
+        _ if catalog.is_empty() => Ok(()),
+        Ok(Value::Error(text)) => {
+            Err(format!("it does not take the indexes: {:.80}", String::from_utf8_lossy(&text)))
         }
+        answer => answer.map(drop).map_err(|error| error.to_string()),
     }
 }

@@ -60,6 +60,12 @@ pub async fn install(
     feed::start_scans(&mut borrowed);
 }
 
+/// Drops all definitions, which go with the keys as in Redis.
+pub async fn flush(worker: &WorkerHandle, locked: &TaskGuard) {
+    let catalog = worker.borrow().node().search.indexes.catalog.flushed();
+    install(worker, locked, Blueprint::of(catalog, false), false).await;
+}
+
 /// Frees a dropped index on another thread, once no worker could be left with its last reference.
 async fn free(worker: WorkerHandle, index: Arc<Index>) {
     let mut pause_ms = 1;
@@ -101,6 +107,11 @@ pub async fn change(client: &Client, call: Call<'_>) -> Result<Vec<u8>, Error> {
         }
         // The documents' deletions are logged on their own.
         logged = OwnedArgs::new([b"FT.DROPINDEX", args.at(1)]);
+    }
+    if args.at(0).to_ascii_lowercase().ends_with(b"restoreifnx") && client.caller.is_primary {
+        ringfort_server::warning!(
+            "The definition of an index that came with migrated slots is ignored"
+        );
     }
     let outcome = update(client, |indexes| {
         let (catalog, outcome) = call.changed(&indexes.catalog)?;

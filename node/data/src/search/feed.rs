@@ -65,6 +65,8 @@ pub fn observe(
 ) {
     let (released, mut fullest) =
         ((released.get() > 0).then(|| Arc::new(released)), Backlog::Small);
+    let database = &worker.keyspace().databases[0];
+    let is_removed = |key: &[u8]| database.get(&database.hasher().key(key)).is_none();
     for index in worker.node().search.indexes.iter() {
         if is_replaced {
             index.rebuild();
@@ -75,7 +77,7 @@ pub fn observe(
         }
         let changes = values_of(worker, &index.definition, &keys);
         if !changes.is_empty() {
-            fullest = fullest.max(index.push(changes, released.as_ref()));
+            fullest = fullest.max(index.push(changes, released.as_ref(), is_removed));
         }
     }
     worker.node_mut().search.is_behind |= fullest == Backlog::Full;

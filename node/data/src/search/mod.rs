@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use ringfort_commands::table::spec::KeyFlags;
 use ringfort_commands::table::{NodeCommand, SearchCommand};
-use ringfort_engine::locks::lock;
+use ringfort_engine::locks::lock_unless_busy;
 use ringfort_persistence::load::is_data_partial;
 use ringfort_process::reconfigure;
 use ringfort_queries::{coordinator, settings};
@@ -60,7 +60,7 @@ async fn settle(client: &Client) -> Result<(), Error> {
     if client.inside || !worker.borrow().node().search.is_unsettled {
         return Ok(());
     }
-    lock(worker, NumberSet::of(0)).await.use_once(worker, |worker| {
+    lock_unless_busy(worker, NumberSet::of(0), client.caller).await?.use_once(worker, |worker| {
         if is_data_partial(worker) && !client.caller.is_primary {
             return Err(Error::LOADING);
         }
@@ -132,7 +132,9 @@ pub fn run_periodic_work(worker: &mut Worker) {
         let (shared, indexes) =
             (Arc::clone(&worker.node().shared), Arc::clone(&worker.node().search.indexes));
         indexes.iter().for_each(|index| index.wake());
-        let is_defined = |it: &Definition| indexes.get(&it.name).is_ok();
+        // A node without slots may lack the catalog of the shards that it has asked.
+        let has_catalog = cluster::owns_slots(worker);
+        let is_defined = |it: &Definition| !has_catalog || indexes.get(&it.name).is_ok();
         shared.queries.drop_obsolete_cursors(worker, is_defined);
         cluster::spread_catalog(worker);
     }

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use ringfort_commands::table::SearchCommand;
 use ringfort_engine::locks::all_stripes;
+use ringfort_queries::coordinator;
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::SLOTS;
 use ringfort_search::budget::TIMED_OUT;
@@ -12,7 +14,7 @@ use ringfort_search::index::{CatchUp, Index};
 use ringfort_search::request::describe::IndexState;
 use ringfort_store::Cursor;
 
-use super::{Call, feed, indexes_of, settle};
+use super::{Call, cluster, feed, indexes_of, settle};
 use crate::worker::Client;
 
 const BEING_BUILT: Error = Error::new("Timeout limit was reached while the index is being built");
@@ -109,6 +111,10 @@ pub async fn answer(client: &Client, mut call: Call<'_>) -> Result<Vec<u8>, Erro
             Err(_) if index.is_retired() => continue,
             contents => contents?,
         };
+        // Slots may have left during the wait.
+        if cluster::involves_others(client, SearchCommand::Query)? {
+            return coordinator::run(call, SearchCommand::Query).await;
+        }
         index.count_use();
         let (now, protocol) = (now(client), client.protocol);
         return call.reply(

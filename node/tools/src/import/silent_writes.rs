@@ -16,8 +16,8 @@ const GLOBAL_COMMANDS: [&str; 7] = [
     "function|restore",
 ];
 
-/// Commands that change a filter or a sketch. Only a scan finds the key.
-const FILTER_COMMANDS: [&str; 24] = [
+/// Commands that change a filter, a sketch or suggestions. Only a scan finds the key.
+const FILTER_COMMANDS: [&str; 26] = [
     "bf.reserve",
     "bf.add",
     "bf.madd",
@@ -42,6 +42,8 @@ const FILTER_COMMANDS: [&str; 24] = [
     "tdigest.reset",
     "tdigest.add",
     "tdigest.merge",
+    "ft.sugadd",
+    "ft.sugdel",
 ];
 
 /// Commands that change the definitions of search. A cluster's shards get the last one instead.

@@ -266,6 +266,8 @@ pub const INTERNAL: &[Spec] = &[
     replicated("_ft.synupdate"),
     replicated("_ft.dictadd"),
     replicated("_ft.dictdel"),
+    replicated("_ft._restoreifnx"),
+    replicated("ft._restoreifnx"),
     replicated("ft._createifnx"),
     replicated("ft._alterifnx"),
     replicated("ft._dropindexifx"),
