@@ -76,12 +76,19 @@ class Server:
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        # Fails if the port is in use, so that another server never receives the load.
-        socket.create_server(("127.0.0.1", self.port)).close()
+        # Another server must never receive the load. A killed one's io_uring closes its port late.
+        wait_until(self.has_free_port, f"port {self.port} to be free")
         with self.log.open("wb") as log:
             self.process = subprocess.Popen(self.command, stdout=log, stderr=log)
         wait_until(self.connect, "the server to start")
         wait_until(lambda: self.info("loading") == "0", "the server to load its data")
+
+    def has_free_port(self) -> bool:
+        try:
+            socket.create_server(("127.0.0.1", self.port)).close()
+        except OSError:
+            return False
+        return True
 
     def connect(self) -> bool:
         if self.process is None or self.process.poll() is not None:

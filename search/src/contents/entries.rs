@@ -58,6 +58,10 @@ impl Entries {
         size_of_val(&*self.0)
     }
 
+    pub fn first(&self) -> u32 {
+        self.0.first().copied().unwrap_or(0)
+    }
+
     /// Iterates over the sections, with their fields.
     #[inline]
     pub fn sections(&self) -> impl Iterator<Item = (usize, &[u32])> {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ringfort_heap::Scope;
 use ringfort_vectors::{Done, SavedGraph, VectorIndex, Work};
 
 use super::{Contents, ValueIndex};
@@ -70,7 +71,7 @@ impl Contents {
 
     /// Takes this index's graphs from `saved`. It must have no documents yet.
     pub(crate) fn restore_graphs(&mut self, saved: &mut SavedGraphs) {
-        let definition = Arc::clone(&self.definition);
+        let (definition, _scope) = (Arc::clone(&self.definition), Scope::data());
         for (field, vectors) in self.vectors_mut() {
             if let FieldKind::Vector(options) = &definition.fields[field].kind
                 && let Some(graph) = options.graph()

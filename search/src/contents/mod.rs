@@ -137,6 +137,24 @@ impl Contents {
         self.documents.get(number)
     }
 
+    /// Iterates over `numbers`, and reads the documents ahead in groups. Their cache misses then
+    /// overlap.
+    pub(crate) fn read_ahead(
+        &self,
+        mut numbers: impl Iterator<Item = u32>,
+    ) -> impl Iterator<Item = u32> {
+        let groups = std::iter::from_fn(move || {
+            let group: Vec<_> = numbers.by_ref().take(32).collect();
+            let documents = || group.iter().map(|number| self.document(*number));
+            std::hint::black_box(documents().fold(0, |all, it| all ^ it.length));
+            std::hint::black_box(documents().fold(0, |all, it| {
+                all ^ it.entries.first() ^ u32::from(it.key.first().copied().unwrap_or(0))
+            }));
+            (!group.is_empty()).then_some(group)
+        });
+        groups.flatten()
+    }
+
     pub(crate) fn reader(&self, number: u32, now: i64) -> Reader<'_> {
         Reader { source: &self.document(number).source, hasher: &self.hasher, now }
     }

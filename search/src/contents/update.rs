@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ringfort_collections::cow::SharedSlice;
+use ringfort_heap::Scope;
 use ringfort_resp::error::Error;
 use roaring::RoaringBitmap;
 
@@ -30,6 +31,8 @@ impl Contents {
         while changes.len() > 0 {
             let next: Vec<_> = changes.by_ref().take(CHUNK * threads).collect();
             let analyzed = self.analyze_all(&next, threads);
+            // Queries read an index at random, so it needs that heap's huge pages.
+            let _scope = Scope::data();
             next.into_iter()
                 .zip(analyzed)
                 .for_each(|(change, analyzed)| self.store(change, analyzed));

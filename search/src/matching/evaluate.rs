@@ -130,7 +130,7 @@ impl Evaluator<'_> {
         test: impl Fn(u32) -> bool,
     ) -> Result<Documents, Error> {
         let mut passed = Vec::new();
-        for document in documents {
+        for document in self.contents.read_ahead(documents.iter()) {
             self.budget.spend(factor, self.contents.tokens_ns(document))?;
             passed.extend(test(document).then_some(document));
         }

@@ -101,7 +101,7 @@ impl<'a> Evaluator<'a> {
         let mut best = Best::new(count, &|one: &(u32, f64), other| {
             Value::Number(one.1).compare(&Value::Number(other.1))
         });
-        for document in candidates {
+        for document in self.contents.read_ahead(candidates.iter()) {
             let (mut nodes, mut nearest) = (0, f64::NAN);
             for node in self.contents.document(document).entries.words(clause.field) {
                 (nodes, nearest) = (nodes + 1, nearest.min(vectors.distance(&probe, node)));

@@ -285,14 +285,16 @@ impl Search {
             };
             let (mut best, load) =
                 (Best::new(end, &compare), &self.columns[self.order.column()].load);
-            for document in &*documents {
+            for document in view.contents.read_ahead(documents.iter()) {
                 budget.spend(1, 20)?;
                 best.push((loader.value(load, document, budget)?, document));
             }
             best.into_sorted().into_iter().map(|it| it.1).collect()
         };
         let (mut rows, names) = (Vec::new(), names_bytes(&self.columns));
-        for document in numbers.into_iter().skip(self.skipped_early(extent)) {
+        for document in
+            view.contents.read_ahead(numbers.into_iter().skip(self.skipped_early(extent)))
+        {
             let mut row = loader.row(&self.columns, *loads_all, document, budget)?;
             self.mark(&mut row, &loader.matches, budget)?;
             budget.hold(row.memory_bytes() + names)?;
