@@ -17,10 +17,10 @@ fn dictionary() -> TestKeyspace {
 #[test]
 fn completions_are_ranked_by_score_length_and_edits() {
     dictionary().check(&[
-        ("FT.SUGGET k hE WITHSCORES WITHPAYLOADS MAX 1", r#"["Hello", "2", "p"]"#),
-        ("FT.SUGGET k hel", r#"["Hello", "help"]"#),
-        ("FT.SUGGET k help FUZZY", r#"["help", "Hello"]"#),
-        ("FT.SUGGET k ello FUZZY", r#"["yellow", "Hello"]"#),
+        ("FT.SUGGET k hE WITHSCORES WITHPAYLOADS MAX 1", r#"["Hello" "2" "p"]"#),
+        ("FT.SUGGET k hel", r#"["Hello" "help"]"#),
+        ("FT.SUGGET k help FUZZY", r#"["help" "Hello"]"#),
+        ("FT.SUGGET k ello FUZZY", r#"["yellow" "Hello"]"#),
         ("FT.SUGGET k \"äöü and more than sixty\"", "[]"),
         ("FT.SUGGET none a", "[]"),
     ]);

@@ -230,6 +230,10 @@ impl<'n> Pair<'n> {
             if is_refused || got.to_string().ends_with("has cluster support disabled") {
                 continue;
             }
+            // Indexes need Ringfort on all backends.
+            if !self.is_cluster && got.to_string().contains("unknown command '_FT.CATALOG'") {
+                continue;
+            }
             let is_known =
                 !self.clients[0][1].call(&["COMMAND", "INFO", &name]).members()[0].is_nothing();
             // Only the cluster's backends are Ringfort nodes.

@@ -26,7 +26,7 @@ fn check_with_redis_py(protocol: u8) {
     );
     let printed = run_in(&copy_of("redis-py"), &line);
     // The skipped tests need a server that reports version 8.
-    assert!(printed.contains("XX passed"), "{printed}");
+    assert!(printed.contains("26 passed, 12 skipped"), "{printed}");
 }
 
 #[test]
