@@ -5,11 +5,11 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent.parent / "suites" / "redisvl"))
 
-from redisvl.extensions.cache.llm import SemanticCache  # noqa: E402
-from redisvl.index import SearchIndex  # noqa: E402
-from redisvl.query import CountQuery, TextQuery, VectorQuery  # noqa: E402
-from redisvl.query.filter import Num, Tag  # noqa: E402
-from redisvl.utils.vectorize import CustomVectorizer  # noqa: E402
+from redisvl.extensions.cache.llm import SemanticCache
+from redisvl.index import SearchIndex
+from redisvl.query import CountQuery, TextQuery, VectorQuery
+from redisvl.query.filter import Num, Tag
+from redisvl.utils.vectorize import CustomVectorizer
 
 url = f"redis://127.0.0.1:{sys.argv[1]}"
 vector = {"algorithm": "hnsw", "dims": 2, "distance_metric": "cosine", "datatype": "float32"}

@@ -1,4 +1,4 @@
-//! A node's part in search across shards: as a [coordinator](ringfort_queries::coordinator), and as
+//! A node's part in search across shards: as a [coordinator], and as
 //! a shard that a coordinator asks.
 
 use std::collections::BTreeSet;
