@@ -188,15 +188,17 @@ fn all_nodes_answer_while_the_first_slot_of_a_second_shard_migrates() {
 fn definitions_survive_the_migration_of_all_slots() {
     let nodes = single_shard();
     let mut source = nodes[0].connect();
+    // Otherwise the source becomes a replica, and refuses queries during its full sync.
+    run(&mut source, "CONFIG SET cluster-allow-replica-migration no");
     while_querying(&[&nodes[0]], || {
         begin_move(&nodes[0], &nodes[2], 0, 16383);
         let mut names = vec!["i".to_owned()];
         while slots(&nodes[0])[0].contains(&nodes[0].port().to_string()) && names.len() < 50 {
             names.push(format!("n{:02}", names.len()));
-            let reply = source
-                .run(&format!("FT.CREATE {} PREFIX 1 none SCHEMA t TEXT", names[names.len() - 1]));
-            // The source becomes a replica.
-            names.truncate(names.len() - usize::from(reply.is_error()));
+            run(
+                &mut source,
+                &format!("FT.CREATE {} PREFIX 1 none SCHEMA t TEXT", names[names.len() - 1]),
+            );
         }
         assert_eq!(outcome(&nodes[0]).0, "success");
         assert_eq!(run(&mut nodes[2].connect(), "FT._LIST").texts(), names);
