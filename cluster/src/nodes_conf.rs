@@ -60,13 +60,27 @@ pub fn write(state: &ClusterState) -> String {
         text.push_str(" awaitsSync 1");
     }
     if let Some((from, slots)) = &state.taken {
-        let ranges = slots.ranges();
-        let ranges = ranges.map(|(first, last)| format!("{}-{}", first.number(), last.number()));
-        let ranges = ranges.collect::<Vec<_>>().join(",");
-        write!(text, " takenFrom {from}:{ranges}").expect("writing to a String cannot fail");
+        text += &format!(" takenFrom {from}:{}", ranges_text(slots));
+    }
+    if !state.given.is_empty() {
+        text += &format!(" givenSlots {}", ranges_text(&state.given));
     }
     text.push('\n');
     text
+}
+
+fn ranges_text(slots: &SlotSet) -> String {
+    let ranges =
+        slots.ranges().map(|(first, last)| format!("{}-{}", first.number(), last.number()));
+    ranges.collect::<Vec<_>>().join(",")
+}
+
+fn parse_ranges(text: &str) -> Parsed<SlotSet> {
+    let mut slots = SlotSet::default();
+    for range in text.split(',') {
+        slot_range(range)?.for_each(|slot| slots.insert(slot));
+    }
+    Ok(slots)
 }
 
 /// A `Display` wrapper that writes a node's host name and auxiliary fields (such as `shard-id=…`)
@@ -143,6 +157,7 @@ struct Vars {
     forgotten: BTreeSet<NodeId>,
     gives_slots: bool,
     taken: Option<(NodeId, SlotSet)>,
+    given: SlotSet,
     awaits_sync: bool,
 }
 
@@ -230,7 +245,7 @@ impl ParsedFile {
         state.last_vote_epoch = vars.last_vote_epoch;
         state.forgotten = vars.forgotten;
         state.gives_slots = vars.gives_slots;
-        state.taken = vars.taken;
+        (state.taken, state.given) = (vars.taken, vars.given);
         state.awaits_sync = vars.awaits_sync;
         (state.migrating, state.importing) = (self.migrating, self.importing);
         for (id, (node, slots)) in self.nodes {
@@ -254,12 +269,9 @@ fn vars(pairs: &[&str]) -> Parsed<Vars> {
             }
             ["takenFrom", value] => {
                 let (from, ranges) = value.split_once(':').ok_or_else(|| wrong(value, "move"))?;
-                let mut slots = SlotSet::default();
-                for range in ranges.split(',') {
-                    slot_range(range)?.for_each(|slot| slots.insert(slot));
-                }
-                vars.taken = Some((node_id(from)?, slots));
+                vars.taken = Some((node_id(from)?, parse_ranges(ranges)?));
             }
+            ["givenSlots", ranges] => vars.given = parse_ranges(ranges)?,
             ["awaitsSync", value] => vars.awaits_sync = value == "1",
             ["givesSlots", value] => vars.gives_slots = value == "1",
             [_, _] => {}

@@ -34,6 +34,10 @@ pub struct ClusterState {
     /// confirmed. Stored in nodes.conf as `takenFrom <id>:<first>-<last>[,…]`: a node that restarts
     /// in this state has lost the keys, and has accepted no writes to them.
     pub taken: Option<(NodeId, SlotSet)>,
+    /// The migrated slots whose target has not reported that its claim is confirmed. Stored in
+    /// nodes.conf as `givenSlots <first>-<last>[,…]`, because this node must take back even those
+    /// without keys if the target returns them.
+    pub given: SlotSet,
     /// Whether this replica has yet to finish its first sync with its shard. Stored in nodes.conf
     /// as `awaitsSync 1`, because the data on its disk may belong to another shard.
     pub awaits_sync: bool,
@@ -199,6 +203,7 @@ impl ClusterState {
             forgotten: BTreeSet::new(),
             gives_slots: false,
             taken: None,
+            given: SlotSet::default(),
             awaits_sync: false,
             migrating: BTreeMap::new(),
             importing: BTreeMap::new(),

@@ -20,7 +20,7 @@ impl Machine {
         let myself = self.my_id();
         self.state.assign_all(slots, Some(myself));
         self.disclaimed = self.disclaimed.without(slots);
-        self.strays.remove(slots);
+        self.forget_strays(slots);
         self.todo.persist = true;
         self.todo.health = true;
         self.todo.slots_changed = true;
@@ -269,7 +269,16 @@ impl Machine {
     /// is now confirmed, becomes its replica. This needs replica migration to be allowed, or the
     /// node to belong to this shard, which may take a while to learn.
     fn follow_heir(&mut self, sender: NodeId, header: &Header) {
-        if self.heir != Some(sender) || header.is_unconfirmed {
+        let shard_of = |id| self.state.node(&id).map(|node| node.shard_id);
+        // The node may have failed for good before its claim was confirmed.
+        let has_replaced = |heir| {
+            header.primary.is_none()
+                && !header.slots.is_empty()
+                && shard_of(heir) == shard_of(sender)
+        };
+        if !self.heir.is_some_and(|heir| heir == sender || has_replaced(heir))
+            || header.is_unconfirmed
+        {
             return;
         }
         if header.primary.is_some() {
@@ -445,7 +454,7 @@ impl Machine {
             self.state.migrating.clear();
             self.state.importing.clear();
             self.begin_copy();
-            self.strays = StrayKeys::default();
+            (self.strays, self.state.given) = (StrayKeys::default(), SlotSet::default());
         }
         let myself = self.state.myself_mut();
         myself.flags -= NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO;
@@ -525,6 +534,24 @@ mod tests {
         machine.follow_heir(old, &Header { sender: old, primary: Some(new), ..machine.header() });
         machine.follow_heir(new, &Header { sender: new, primary: None, ..machine.header() });
         assert_eq!(machine.myself().primary, Some(new));
+    }
+
+    /// Regression: the same if that node is never heard of again.
+    #[test]
+    fn emptied_primary_follows_the_successor_of_a_dead_node_but_no_other_shard() {
+        let [myself, old, new, other] =
+            [1, 2, 3, 4].map(|number| NodeId::from_random([number; 20]));
+        let mut state = ClusterState::new(node(myself, NodeFlags::PRIMARY, myself, None));
+        for (id, shard) in [(old, old), (new, old), (other, other)] {
+            state.insert(node(id, NodeFlags::PRIMARY, shard, None));
+        }
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
+        machine.heir = Some(old);
+        for (sender, expected) in [(other, None), (new, Some(new))] {
+            let slots = Slot::new(0).into_iter().collect();
+            machine.follow_heir(sender, &Header { sender, slots, ..machine.header() });
+            assert_eq!(machine.myself().primary, expected);
+        }
     }
 
     /// Regression: migrating and importing slots follow a failover of the other shard, even if the

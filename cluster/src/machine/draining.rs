@@ -45,7 +45,7 @@ impl Machine {
     /// deleted, it is not reclaimed while it has no owner, and this primary stays one.
     pub(super) fn keep_keys_if_open(&mut self, slot: Slot) {
         if self.is_open(slot) {
-            self.strays.remove(&SlotSet::from_iter([slot]));
+            self.forget_strays(&SlotSet::from_iter([slot]));
             let is_primary = self.myself().is_primary();
             self.heir.take_if(|_| is_primary);
         }

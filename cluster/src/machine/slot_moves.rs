@@ -719,9 +719,14 @@ impl Machine {
         let now_ms = self.now_ms;
         let each = self.move_mut(name).expect("the migration exists");
         (each.stage, each.updated_ms, each.doubt) = (MigrationStage::Claimed, now_ms, None);
+        let slots = each.slots.clone();
         if std::mem::take(&mut each.is_withheld) {
             self.push(Action::SlotsChanged);
         }
+        // The message with the claim may also have confirmed it.
+        self.state.given =
+            self.state.given.with(&slots.without(&slots.without(self.strays.lost())));
+        self.todo.write = true;
         self.push(Action::EndCopy { name });
         self.todo.moves = true;
     }
@@ -734,6 +739,7 @@ impl Machine {
         let names: Vec<NodeId> = under_way.map(|each| each.name).collect();
         names.into_iter().for_each(|name| self.fail_move(name, "This node was reset"));
         self.claimed_ms = None;
+        self.state.given = SlotSet::default();
     }
 
     pub(super) fn fail_move(&mut self, name: NodeId, why: &str) {

@@ -110,6 +110,7 @@ impl Machine {
         if self.myself().is_replica() || self.is_unelected() {
             return self.settle();
         }
+        self.strays.find(&self.state.given.without(self.myself().slots()));
         let strange = slots.without(self.myself().slots());
         let (unowned, others): (Vec<Slot>, Vec<Slot>) = strange
             .iter()
@@ -178,7 +179,7 @@ impl Machine {
                 unclaimed.insert(slot);
             }
         }
-        self.strays.remove(&settled);
+        self.forget_strays(&settled);
         if self.myself().is_replica() {
             return;
         }
@@ -211,6 +212,13 @@ impl Machine {
         if must_outrank {
             self.take_new_epoch();
         }
+    }
+
+    pub(super) fn forget_strays(&mut self, slots: &SlotSet) {
+        self.strays.remove(slots);
+        let given = self.state.given.without(slots);
+        self.todo.write |= given != self.state.given;
+        self.state.given = given;
     }
 
     fn reclaim(&mut self, slots: &SlotSet) {

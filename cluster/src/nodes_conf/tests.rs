@@ -215,6 +215,7 @@ prop_compose! {
             set.insert(Slot::new(slot).unwrap(), id);
         }
         (state.gives_slots, state.awaits_sync) = (forgotten.len() == 1, forgotten.len() > 1);
+        state.given = Slot::new(7).filter(|_| forgotten.len() == 1).into_iter().collect();
         state.taken = forgotten.first().map(|id| (*id, [3, 4, 9].into_iter().filter_map(Slot::new).collect()));
         state.forgotten = forgotten;
         let greatest = nodes.iter().map(|node| node.config_epoch).max();
@@ -234,7 +235,7 @@ proptest! {
         prop_assert_eq!(&again.forgotten, &state.forgotten);
         prop_assert_eq!(again.gives_slots, state.gives_slots);
         prop_assert_eq!(again.awaits_sync, state.awaits_sync);
-        prop_assert_eq!(&again.taken, &state.taken);
+        prop_assert_eq!((&again.taken, &again.given), (&state.taken, &state.given));
         prop_assert_eq!(&again.migrating, &state.migrating);
         let coming = state.importing.iter().filter(|(slot, _)| !state.migrating.contains_key(slot));
         prop_assert!(again.importing.iter().eq(coming));

@@ -244,6 +244,28 @@ fn target_that_restarts_after_claiming_returns_the_slots() {
     world.check_data();
 }
 
+/// Regression: no node served the slots if the source had restarted too, and had no keys in them.
+#[test]
+fn restarted_source_takes_back_returned_slots_that_are_empty() {
+    let mut world = migrating();
+    world.step_until(|world| world.owner(1, 0) == Some(world.id(1)));
+    // The target hears no confirmation.
+    world.network.partitions.blocked.extend([(0, 1), (2, 1)]);
+    world.step_until(|world| {
+        world.hosts[0].disk.owner(Slot::new(0).unwrap()).unwrap().id == world.id(1)
+    });
+    for host in [0, 1] {
+        world.kill(host);
+        world.hosts[host].data = Default::default();
+    }
+    world.run_ms(300);
+    world.network.partitions.heal();
+    world.start_all();
+    world.run_until_converged();
+    assert_eq!(world.owner(1, 0), Some(world.id(0)));
+    assert!(world.machine(0).state().given.is_empty());
+}
+
 /// Returns a simulated cluster in which host 1 has claimed a slot migrated from host 0, and is
 /// partitioned before any node hears of it. Host `i` has host `i + 3` as its replica.
 fn claimed_unheard() -> World {
