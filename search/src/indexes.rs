@@ -18,6 +18,8 @@ use crate::schema::redis_rdb;
 pub struct Indexes {
     pub catalog: Arc<Catalog>,
     live: BTreeMap<String, Arc<Index>>,
+    /// The queries of the indexes that no longer exist.
+    dropped_uses: u64,
 }
 
 /// What new [`Indexes`] are made from.
@@ -49,7 +51,18 @@ impl Indexes {
             };
             (definition.name.clone(), kept.cloned().unwrap_or_else(new))
         });
-        Indexes { live: live.collect(), catalog: Arc::new(catalog) }
+        let live: BTreeMap<_, _> = live.collect();
+        let is_kept = |index: &&Arc<Index>| {
+            live.get(&index.definition.name).is_some_and(|it| Arc::ptr_eq(it, index))
+        };
+        let dropped_uses = self.dropped_uses
+            + self.iter().filter(|it| !is_kept(it)).map(|it| it.uses()).sum::<u64>();
+        Indexes { live, catalog: Arc::new(catalog), dropped_uses }
+    }
+
+    /// Returns the number of queries since the node's start.
+    pub fn uses(&self) -> u64 {
+        self.dropped_uses + self.iter().map(|it| it.uses()).sum::<u64>()
     }
 
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Index>> {

@@ -27,6 +27,7 @@ pub mod indexes;
 mod matching;
 mod pipeline;
 mod query;
+mod replies;
 pub mod request;
 pub mod schema;
 pub mod shards;

@@ -42,8 +42,12 @@ pub(crate) enum JsonStyle {
     Text,
     /// The first match, with numbers that can be computed with.
     Typed,
+    /// The same, but an array stands for its first item.
+    Item,
     /// All matches as a JSON array, as in dialect 3.
     Array,
+    /// The same, but one scalar is returned as it is, as dialect 3 does for a SORTABLE field.
+    ArrayOrScalar,
 }
 
 impl Source {
@@ -128,17 +132,22 @@ impl<'a> Reader<'a> {
         let Some(matches) = self.matches(path)? else {
             return Ok(self.field(path, |bytes| Value::text(bytes)).unwrap_or_default());
         };
-        let Some(first) = matches.first() else { return Ok(Value::Missing) };
+        let first = matches.first().and_then(|first| match style {
+            JsonStyle::Item if first.is_array() => first.items().next().map(|item| item.value),
+            _ => Some(*first),
+        });
+        let Some(first) = first else { return Ok(Value::Missing) };
+        let is_scalar = matches.len() == 1 && !first.is_array();
         Ok(match first.kind() {
-            _ if style == JsonStyle::Array => {
+            _ if style == JsonStyle::Array || style == JsonStyle::ArrayOrScalar && !is_scalar => {
                 let texts: Vec<_> = matches.into_iter().map(read::text).collect();
                 Value::text([&b"["[..], &texts.join(&b','), b"]"].concat())
             }
             Kind::Null => Value::Null,
-            Kind::Boolean(is_true) => Value::boolean(is_true),
-            Kind::Number(number) if style == JsonStyle::Typed => Value::Number(number.to_float()),
+            Kind::Boolean(is_true) if style != JsonStyle::ArrayOrScalar => Value::boolean(is_true),
+            Kind::Number(number) if style != JsonStyle::Text => Value::Number(number.to_float()),
             Kind::String(bytes) => Value::text(bytes),
-            _ => Value::text(read::text(*first)),
+            _ => Value::text(read::text(first)),
         })
     }
 

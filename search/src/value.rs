@@ -95,13 +95,14 @@ impl Value {
             }
     }
 
-    /// A total order: numbers, then texts, lists and absent values.
+    /// A total order: null, then numbers, texts, lists and missing values.
     pub fn compare(&self, other: &Value) -> Ordering {
         let rank = |value: &Value| match value {
-            Value::Number(number) => u8::from(number.is_nan()),
-            Value::Text(_) => 2,
-            Value::List(_) => 3,
-            Value::Missing | Value::Null => 4,
+            Value::Null => 0,
+            Value::Number(number) => 1 + u8::from(number.is_nan()),
+            Value::Text(_) => 3,
+            Value::List(_) => 4,
+            Value::Missing => 5,
         };
         let within_type = match (self, other) {
             (Value::Number(one), Value::Number(other)) => one.partial_cmp(other),
@@ -115,9 +116,9 @@ impl Value {
         within_type.unwrap_or_else(|| rank(self).cmp(&rank(other)))
     }
 
-    /// The order of SORTBY, in which absent values come last in both directions.
+    /// The order of SORTBY, in which missing values come last in both directions.
     pub fn sort_order(&self, other: &Value, is_descending: bool) -> Ordering {
-        let is_reversed = is_descending && !self.is_absent() && !other.is_absent();
+        let is_reversed = is_descending && *self != Value::Missing && *other != Value::Missing;
         if is_reversed { other.compare(self) } else { self.compare(other) }
     }
 

@@ -128,6 +128,20 @@ fn the_commands_of_a_redis_primary_are_applied() {
     assert!(node.log().contains("GEOSHAPE is not supported"));
 }
 
+/// Redis 8.8 has saved the file, with an index on hashes that uses most options, and one on JSON.
+#[test]
+fn the_definitions_in_a_file_of_redis_are_loaded() {
+    let rdb = include_bytes!("../foreign/redis14_search.rdb");
+    let node = Server::Ours(2).start().with_file("dump.rdb", rdb).node();
+    let client = &mut node.connect();
+    assert_eq!(run(client, "FT._LIST").texts(), ["books", "docs"]);
+    // An alias, a synonym, and a filter that excludes the other hash.
+    assert_eq!(run(client, "FT.SEARCH al car|none NOCONTENT").to_string(), "[:1, \"b:1\"]");
+    assert_eq!(run(client, "FT.SEARCH docs @tags:{b} NOCONTENT").to_string(), "[:1, \"j:1\"]");
+    assert_eq!(run(client, "FT.DICTDUMP pets").texts(), ["cat", "dog"]);
+    assert_eq!(run(client, "FT.SUGGET sg he").texts(), ["hello", "help"]);
+}
+
 /// The file has the indexes of [`define_all`] with their graph, 50 documents and a suggestion.
 #[test]
 fn a_released_file_is_loaded() {

@@ -233,3 +233,12 @@ fn writes_to_keys_of_another_type_free_no_memory() {
     let during: i64 = field_in(&info, "used_memory").unwrap().parse().unwrap();
     assert!(during > before - number(&node, "search_used_memory_indexes") / 2, "{before} {during}");
 }
+
+#[test]
+fn the_count_of_queries_outlives_an_index() {
+    let node = Server::Ours(2).node();
+    for line in [INDEX, "FT.SEARCH i *", "FT.DROPINDEX i", INDEX, "FT.SEARCH i *", "FLUSHALL"] {
+        run(&mut node.connect(), line);
+    }
+    assert_eq!(number(&node, "search_total_queries_processed"), 2);
+}

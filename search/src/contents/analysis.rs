@@ -164,12 +164,10 @@ impl Analyzer<'_> {
     }
 
     fn words(&mut self, field: &Field, text: &[u8], is_stemmed: bool) -> Vec<(Vec<u8>, bool)> {
-        let mut terms =
-            Vec::from_iter((text.is_empty() && field.indexes_empty).then(|| (Vec::new(), false)));
-        let language = self.language;
-        for word in
-            text::words(text).flat_map(|range| language.terms(text::normalized(&text[range])))
-        {
+        let (language, mut terms) = (self.language, Vec::new());
+        let words =
+            text::words(text).flat_map(|range| language.terms(text::normalized(&text[range])));
+        for word in words.chain((text.is_empty() && field.indexes_empty).then(Vec::new)) {
             if self.definition.is_stop_word(&word) {
                 continue;
             }

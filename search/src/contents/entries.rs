@@ -88,7 +88,7 @@ impl Entries {
     pub fn tokens(&self, is_text: impl Fn(usize) -> bool, mut visit: impl FnMut(Token)) {
         let (mut position, mut previous) = (0u32, usize::MAX);
         for (field, words) in self.sections().filter(|it| is_text(it.0)) {
-            position = position.wrapping_add(if field == previous { VALUE_GAP } else { 0 });
+            position = position.wrapping_add(if field == previous { VALUE_GAP - 1 } else { 0 });
             previous = field;
             for word in words {
                 let is_stem = word & STEM != 0;

@@ -213,6 +213,13 @@ impl Contents {
         self.total_length as f64 / self.documents.len().max(1) as f64
     }
 
+    pub(crate) fn tags(&self, field: usize) -> &Dictionary {
+        let ValueIndex::Tags(tags) = &self.fields[field].values else {
+            unreachable!("a TAG field")
+        };
+        tags
+    }
+
     pub(crate) fn vectors(&self, field: usize) -> Option<&VectorIndex> {
         let ValueIndex::Vectors(vectors) = &self.fields[field].values else { return None };
         Some(vectors)

@@ -44,17 +44,15 @@ impl Evaluator<'_> {
         let contents = self.contents;
         let all = within.unwrap_or(&contents.all);
         self.budget.spend(1, 300)?;
-        let (documents, kind) = match &node.test {
+        let result = match &node.test {
             Test::All => (Arc::clone(all), MatchedKind::All),
             Test::Nothing => (Documents::default(), MatchedKind::Filter),
             Test::Text { pattern, scope, is_expanded, is_phonetic } => {
                 self.text(pattern, scope, *is_expanded, *is_phonetic, within)?
             }
             Test::Tags { field, patterns } => {
-                let ValueIndex::Tags(tags) = &contents.fields[*field].values else {
-                    unreachable!("a TAG field")
-                };
-                let (documents, terms) = self.look_up(tags, patterns, false, within)?;
+                let (documents, terms) =
+                    self.look_up(contents.tags(*field), patterns, false, within)?;
                 (documents, MatchedKind::Tags(*field, terms))
             }
             Test::Range { field, low, high } => {
@@ -64,7 +62,7 @@ impl Evaluator<'_> {
                     Bound::Unbounded => open,
                 };
                 let keys = key(low, 0, 1)..=key(high, u64::MAX, -1);
-                (self.numbers(*field, &[keys], |_| true, within)?, MatchedKind::Filter)
+                (self.numbers(*field, &[keys], |_| true, within)?, MatchedKind::Range)
             }
             Test::Area { field, shape } => {
                 let cells: Vec<_> = cover(shape)
@@ -74,7 +72,7 @@ impl Evaluator<'_> {
                     .collect();
                 let is_inside =
                     |score| shape.distance_within(Position::of_score(score as f64)).is_some();
-                (self.numbers(*field, &cells, is_inside, within)?, MatchedKind::Filter)
+                (self.numbers(*field, &cells, is_inside, within)?, MatchedKind::Range)
             }
             Test::Missing { field } => (
                 self.restricted(Arc::clone(&contents.fields[*field].missing), within)?,
@@ -100,9 +98,17 @@ impl Evaluator<'_> {
                 (Arc::clone(all), MatchedKind::Or(vec![self.evaluate(child, within)?]))
             }
         };
+        self.matched(result, node.weight)
+    }
+
+    fn matched(
+        &mut self,
+        (documents, kind): (Documents, MatchedKind),
+        weight: f64,
+    ) -> Result<Matched, Error> {
         let is_new = Arc::strong_count(&documents) == 1;
         self.budget.keep(if is_new { documents.serialized_size() } else { 0 })?;
-        Ok(Matched { documents, weight: node.weight, kind, terms: Default::default() })
+        Ok(Matched { documents, weight, kind, terms: Default::default() })
     }
 
     fn spend_on(&mut self, documents: &RoaringBitmap) -> Result<(), Error> {
@@ -160,7 +166,8 @@ impl Evaluator<'_> {
         let documents =
             self.union(numbers.iter().map(|number| dictionary.term(number).documents()).collect())?;
         let list = numbers.iter().map(|number| (number, dictionary.term(number).count())).collect();
-        Ok((self.restricted(documents, within)?, Terms { list, scope: None }))
+        let are_alternatives = !matches!(patterns, [Pattern::Exact(_), ..] | [_, _, ..]);
+        Ok((self.restricted(documents, within)?, Terms { list, scope: None, are_alternatives }))
     }
 
     fn text(
@@ -171,33 +178,48 @@ impl Evaluator<'_> {
         is_phonetic: bool,
         within: Within,
     ) -> Result<(Documents, MatchedKind), Error> {
-        let (contents, selection) = (self.contents, self.selection);
-        let fields = &contents.definition.fields;
-        let is_in_scope = |field: &usize| {
-            [scope, &selection.scope].into_iter().flatten().all(|it| it.contains(field))
-        };
-        let texts = || {
-            (0..fields.len())
-                .filter(|field| fields[*field].kind.is_text() && fields[*field].is_indexed)
+        let (fields, selection) = (&self.contents.definition.fields, self.selection);
+        self.budget.spend(fields.len() + selection.synonyms.len(), 20)?;
+        let is_in_scope = |field: usize| {
+            [scope, &selection.scope].into_iter().flatten().all(|it| it.contains(&field))
         };
         let mut patterns = vec![pattern.clone()];
-        self.budget.spend(fields.len() + selection.synonyms.len(), 20)?;
-        if is_expanded {
-            let is_stemmed =
-                texts().filter(is_in_scope).any(|field| fields[field].kind.is_stemmed());
-            patterns.extend(
-                selection.expansions(pattern.text(), is_stemmed).into_iter().map(Pattern::Exact),
-            );
-            if is_phonetic
-                && !selection.is_verbatim
-                && texts().any(|it| fields[it].kind.is_phonetic())
-            {
-                patterns.extend(sound(pattern.text()).map(Pattern::Exact));
-            }
+        if !is_expanded {
+            return self.words(&patterns, is_in_scope, within);
         }
-        let (mut documents, mut terms) = self.look_up(&contents.words, &patterns, true, within)?;
-        if !texts().all(|field| is_in_scope(&field)) {
-            terms.scope = Some(texts().filter(is_in_scope).collect());
+        let [synonyms, stems] =
+            selection.expansions(pattern.text()).map(|it| it.into_iter().map(Pattern::Exact));
+        patterns.extend(synonyms);
+        if is_phonetic && !selection.is_verbatim && fields.iter().any(|it| it.kind.is_phonetic()) {
+            patterns.extend(sound(pattern.text()).map(Pattern::Exact));
+        }
+        // As in Redis, a stem also matches in a NOSTEM field unless the query names that.
+        let is_stemmed = |field: usize| fields[field].kind.is_stemmed();
+        if scope.as_ref().is_none_or(|it| it.iter().copied().all(is_stemmed)) {
+            patterns.extend(stems);
+            return self.words(&patterns, is_in_scope, within);
+        }
+        let parts = [
+            self.words(&patterns, is_in_scope, within)?,
+            self.words(&Vec::from_iter(stems), |it| is_in_scope(it) && is_stemmed(it), within)?,
+        ];
+        let documents = self.union(parts.iter().map(|it| Arc::clone(&it.0)).collect())?;
+        let children = parts.into_iter().map(|part| self.matched(part, 1.0));
+        Ok((documents, MatchedKind::Or(children.collect::<Result<_, _>>()?)))
+    }
+
+    fn words(
+        &mut self,
+        patterns: &[Pattern],
+        is_in_scope: impl Fn(usize) -> bool,
+        within: Within,
+    ) -> Result<(Documents, MatchedKind), Error> {
+        let (contents, fields) = (self.contents, &self.contents.definition.fields);
+        let texts =
+            (0..fields.len()).filter(|it| fields[*it].kind.is_text() && fields[*it].is_indexed);
+        let (mut documents, mut terms) = self.look_up(&contents.words, patterns, true, within)?;
+        if !texts.clone().all(&is_in_scope) {
+            terms.scope = Some(texts.filter(|it| is_in_scope(*it)).collect());
             documents = self.filter(&documents, 1, |document| {
                 let mut is_there = false;
                 contents.tokens(document, |token| is_there |= terms.has(token));

@@ -67,6 +67,8 @@ enum MatchedKind {
     All,
     /// It adds nothing to a score.
     Filter,
+    /// A range or an area, which only the older scorers count.
+    Range,
     Words(Terms),
     Tags(usize, Terms),
     And(Vec<Matched>),
@@ -78,6 +80,8 @@ struct Terms {
     /// Their numbers in ascending order, each with the number of documents that have it.
     list: Vec<(u32, u64)>,
     scope: Scope,
+    /// Whether they match a pattern. Only one of those counts for a document's score.
+    are_alternatives: bool,
 }
 
 impl Terms {
@@ -91,8 +95,12 @@ impl Terms {
 
     #[inline]
     fn has(&self, token: Token) -> bool {
-        self.position(token.term).is_some()
-            && self.scope.as_ref().is_none_or(|it| it.contains(&token.field))
+        self.position(token.term).is_some() && self.is_in_scope(token)
+    }
+
+    #[inline]
+    fn is_in_scope(&self, token: Token) -> bool {
+        self.scope.as_ref().is_none_or(|it| it.contains(&token.field))
     }
 }
 
@@ -128,22 +136,17 @@ impl View {
 }
 
 impl Selection {
-    /// Returns the terms other than itself that `word` matches: its synonyms and its stem.
-    pub fn expansions(&self, word: &[u8], is_stemmed: bool) -> Vec<Vec<u8>> {
-        let mut others = Vec::new();
+    /// Returns the terms other than itself that `word` matches: its synonyms, and its stem.
+    pub fn expansions(&self, word: &[u8]) -> [Vec<Vec<u8>>; 2] {
         if self.is_verbatim {
-            return others;
+            return Default::default();
         }
-        if let Some(groups) = self.synonyms.get(word) {
-            let related =
-                self.synonyms.iter().filter(|it| *it.0 != word && !it.1.is_disjoint(groups));
-            others.extend(related.map(|it| it.0.clone()));
-        }
-        if let Some(stem) = self.language.stem(word).filter(|_| is_stemmed) {
-            let bare = Some(stem[1..].to_vec()).filter(|bare| bare != word);
-            others.extend([Some(stem), bare].into_iter().flatten());
-        }
-        others
+        let synonyms = self.synonyms.get(word).into_iter().flat_map(|groups| {
+            self.synonyms.iter().filter(|it| *it.0 != word && !it.1.is_disjoint(groups))
+        });
+        let stem = self.language.stem(word);
+        let bare = stem.as_ref().map(|stem| stem[1..].to_vec()).filter(|bare| bare != word);
+        [synonyms.map(|it| it.0.clone()).collect(), stem.into_iter().chain(bare).collect()]
     }
 
     pub fn run(&self, view: &View, budget: &mut Budget) -> Result<Matches, Error> {
@@ -168,10 +171,24 @@ impl Selection {
 }
 
 impl Matches {
-    /// Whether the query has a word that matches `term` in `field`.
-    pub fn has_term(&self, term: &[u8], field: usize) -> bool {
-        let token = |term| Token { term, field, is_stem: false, position: 0 };
-        self.view.contents.words.find(term).is_some_and(|term| self.tree.has(token(term)))
+    /// Returns the terms of the words that make a document match, in any field.
+    pub fn terms_of(&self, document: u32, budget: &mut Budget) -> Result<HashSet<u32>, Error> {
+        let (mut nodes, mut found) = (vec![&self.tree], HashSet::new());
+        while let Some(node) = nodes.pop() {
+            budget.spend(1, 20)?;
+            match &node.kind {
+                _ if !node.documents.contains(document) => {}
+                MatchedKind::And(children) | MatchedKind::Or(children) => nodes.extend(children),
+                MatchedKind::Words(terms) => {
+                    budget.spend(1, self.view.contents.tokens_ns(document))?;
+                    self.view
+                        .contents
+                        .tokens(document, |it| found.extend(terms.has(it).then_some(it.term)));
+                }
+                _ => {}
+            }
+        }
+        Ok(found)
     }
 }
 
@@ -187,10 +204,10 @@ impl Matched {
 
     fn add_terms(&self, all: &mut HashSet<(u32, Option<usize>)>) {
         match &self.kind {
-            MatchedKind::Words(Terms { list, scope: None }) => {
+            MatchedKind::Words(Terms { list, scope: None, .. }) => {
                 all.extend(list.iter().map(|it| (it.0, None)))
             }
-            MatchedKind::Words(Terms { list, scope: Some(fields) }) => {
+            MatchedKind::Words(Terms { list, scope: Some(fields), .. }) => {
                 fields
                     .iter()
                     .for_each(|field| all.extend(list.iter().map(|it| (it.0, Some(*field)))));

@@ -4,6 +4,7 @@ use ringfort_resp::error::Error;
 
 use super::{Matched, MatchedKind, Matches, Terms, proximity};
 use crate::budget::Budget;
+use crate::contents::dictionary::Dictionary;
 use crate::source::JsonStyle;
 use crate::words::{choice, invalid, shown};
 
@@ -42,6 +43,10 @@ impl Scorer {
         ];
         choice(name, &NAMES).ok_or_else(|| invalid(format!("No such scorer {}", shown(name))))
     }
+
+    fn is_standard(self) -> bool {
+        matches!(self, Scorer::Bm25Std | Scorer::Bm25StdTanh | Scorer::Bm25StdNorm)
+    }
 }
 
 /// The options that decide the scores.
@@ -50,9 +55,10 @@ pub struct Scoring {
     pub scorer: Scorer,
     /// What HAMMING compares each document's payload with.
     pub payload: Vec<u8>,
-    /// In FT.HYBRID, a tag only filters.
-    pub ignores_tags: bool,
 }
+
+/// A term, its frequency in one field, and whether that field is in the node's scope.
+type Occurrence = (usize, u32, bool);
 
 /// Computes the scores of one query.
 pub struct Scores {
@@ -60,8 +66,8 @@ pub struct Scores {
     documents: f64,
     average_length: f64,
     divisor: f64,
-    /// The terms of one node that a document has, each with how much it occurs.
-    found: Vec<(usize, u32)>,
+    /// The occurrences of one node's terms in a document.
+    found: Vec<Occurrence>,
     /// Some numbers of documents with a term, each with its inverse document frequency.
     idfs: [(u64, f64); 16],
 }
@@ -97,7 +103,8 @@ impl Scores {
             _ => false,
         };
         let definition = &matches.view.contents.definition;
-        definition.score_field.is_none()
+        self.scoring.scorer.is_standard()
+            && definition.score_field.is_none()
             && definition.payload_field.is_none()
             && !matches.tree.any(&varies)
             && (self.average_length == 0.0 || !matches.tree.any(&depends_on_length))
@@ -136,6 +143,7 @@ impl Scores {
                     self.found.push((
                         it.term as usize,
                         contents.definition.fields[it.field].kind.frequency(it.is_stem),
+                        true,
                     ));
                 });
                 self.found.sort_unstable();
@@ -179,8 +187,8 @@ impl Scores {
         let (stored, takes_best) =
             (contents.document(document), self.scoring.scorer == Scorer::DisMax);
         let sum = match &node.kind {
-            MatchedKind::Filter => 0.0,
-            MatchedKind::Tags(..) if self.scoring.ignores_tags => 0.0,
+            MatchedKind::Range if !self.scoring.scorer.is_standard() => self.term(1.0, 1, 0),
+            MatchedKind::Filter | MatchedKind::Range => 0.0,
             MatchedKind::All => {
                 budget.spend(1, 30)?;
                 self.term(1.0, 1, stored.length)
@@ -190,27 +198,29 @@ impl Scores {
                 self.found.clear();
                 contents.tokens(document, |token| {
                     if let Some(position) = terms.position(token.term) {
+                        let kind = &contents.definition.fields[token.field].kind;
                         self.found.push((
                             position,
-                            contents.definition.fields[token.field].kind.frequency(token.is_stem),
+                            kind.frequency(token.is_stem),
+                            terms.is_in_scope(token),
                         ));
                     }
                 });
-                self.terms(terms, stored.length, u32::MAX)
+                self.terms(terms, &contents.words, stored.length, u32::MAX)
             }
             MatchedKind::Tags(field, terms) => {
                 budget.spend(1, 50)?;
                 self.found.clear();
                 match terms.list.len() {
-                    1 => self.found.push((0, 1)),
+                    1 => self.found.push((0, 1, true)),
                     _ => self.found.extend(
                         stored
                             .entries
                             .words(*field)
-                            .filter_map(|it| Some((terms.position(it)?, 1))),
+                            .filter_map(|it| Some((terms.position(it)?, 1, true))),
                     ),
                 }
-                self.terms(terms, stored.length, 1)
+                self.terms(terms, contents.tags(*field), stored.length, 1)
             }
             MatchedKind::And(children) | MatchedKind::Or(children) => {
                 let (is_union, mut sum) = (matches!(node.kind, MatchedKind::Or(_)), 0.0f64);
@@ -228,10 +238,20 @@ impl Scores {
     }
 
     /// Adds up the scores of the terms in `self.found`.
-    fn terms(&mut self, terms: &Terms, length: u32, frequency_max: u32) -> f64 {
+    fn terms(
+        &mut self,
+        terms: &Terms,
+        dictionary: &Dictionary,
+        length: u32,
+        frequency_max: u32,
+    ) -> f64 {
         let (mut found, mut sum) = (std::mem::take(&mut self.found), 0.0f64);
         found.sort_unstable();
-        for (position, frequency) in frequencies(&found) {
+        let text = |it: &(usize, u32)| &dictionary.term(terms.list[it.0].0).text;
+        let first = terms.are_alternatives.then(|| frequencies(&found).min_by_key(text)).flatten();
+        for (position, frequency) in
+            frequencies(&found).filter(|it| first.is_none_or(|first| first == *it))
+        {
             let idf = self.idf(terms.list[position].1);
             let score = self.term(idf, frequency.min(frequency_max), length);
             sum = if self.scoring.scorer == Scorer::DisMax { sum.max(score) } else { sum + score };
@@ -270,8 +290,9 @@ impl Scores {
     }
 }
 
-/// Adds up the occurrences of each term in a sorted list.
-fn frequencies(found: &[(usize, u32)]) -> impl Iterator<Item = (usize, u32)> {
-    let groups = found.chunk_by(|one, other| one.0 == other.0);
+/// Adds up the occurrences of each term in a sorted list. If one is in scope, all count.
+fn frequencies(found: &[Occurrence]) -> impl Iterator<Item = (usize, u32)> {
+    let groups =
+        found.chunk_by(|one, other| one.0 == other.0).filter(|group| group.iter().any(|it| it.2));
     groups.map(|group| (group[0].0, group.iter().fold(0, |sum: u32, it| sum.saturating_add(it.1))))
 }

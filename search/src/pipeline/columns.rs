@@ -9,7 +9,8 @@ use crate::budget::Budget;
 use crate::contents::entries::number_of;
 use crate::matching::Matches;
 use crate::matching::score::{Scores, Scoring};
-use crate::schema::{Definition, FieldKind};
+use crate::replies::Keys;
+use crate::schema::{Definition, FieldKind, KeyType};
 use crate::source::JsonStyle;
 use crate::text::lower_case;
 use crate::value::{Row, Value};
@@ -33,6 +34,9 @@ pub enum Load {
     Path(String),
     /// The same to be computed with. Even dialect 3 then takes only a JSON path's first match.
     First(String),
+    /// A SORTABLE field of a JSON document, as it is stored and to be computed with.
+    Sortable(String),
+    Item(String),
     /// A NUMERIC field.
     Number(usize),
     /// A field in lower case.
@@ -46,8 +50,23 @@ impl Load {
         match field.kind {
             FieldKind::Numeric => Load::Number(number),
             _ if as_sorted && field.is_folded => Load::Folded(field.path.clone()),
-            _ if as_sorted => Load::First(field.path.clone()),
-            _ => Load::Path(field.path.clone()),
+            _ => match Load::stored(definition, &field.name) {
+                Load::Path(path) if as_sorted => Load::First(path),
+                Load::Sortable(path) if as_sorted => Load::Item(path),
+                load => load,
+            },
+        }
+    }
+
+    /// Returns how a field of the schema, or any other field or path, is loaded for a reply.
+    pub fn stored(definition: &Definition, name: &str) -> Load {
+        let path = definition.path_of(name).to_owned();
+        let is_sortable = |field: usize| definition.fields[field].flags.contains(&"SORTABLE");
+        let is_sortable = definition.field_named(name.as_bytes()).is_some_and(is_sortable);
+        match definition.key_type {
+            _ if path == "__key" => Load::Key,
+            KeyType::Json if is_sortable => Load::Sortable(path),
+            _ => Load::Path(path),
         }
     }
 }
@@ -85,7 +104,10 @@ impl Loader {
             }
             reader.try_value(path, style)
         };
-        let first = if self.style == JsonStyle::Array { JsonStyle::Typed } else { self.style };
+        let (first, sortable) = match self.style {
+            JsonStyle::Array => (JsonStyle::Item, JsonStyle::ArrayOrScalar),
+            style => (style, style),
+        };
         Ok(match load {
             Load::Nothing => Value::Missing,
             Load::Key => Value::text(&view.contents.document(document).key),
@@ -95,6 +117,8 @@ impl Loader {
                 .map_or(Value::Missing, |it| Value::Number(*it)),
             Load::Path(path) => stored(path, self.style, budget)?,
             Load::First(path) => stored(path, first, budget)?,
+            Load::Sortable(path) => stored(path, sortable, budget)?,
+            Load::Item(path) => stored(path, JsonStyle::Item, budget)?,
             Load::Number(number) => {
                 budget.spend(1, 50)?;
                 let field = &view.contents.definition.fields[*number];
@@ -106,7 +130,7 @@ impl Loader {
                         .numbers(*number)
                         .next()
                         .map(number_of),
-                    false => stored(&field.path, JsonStyle::Typed, budget)?.to_number(),
+                    false => stored(&field.path, JsonStyle::Item, budget)?.to_number(),
                 };
                 number.map_or(Value::Missing, Value::Number)
             }
@@ -195,13 +219,13 @@ pub fn write_results(
         return rows.iter().for_each(|row| write(reply, row));
     }
     reply.map(5);
-    reply.field("attributes").array(0);
-    reply.field("format").simple("STRING");
-    reply.field("results").array_of(rows, |reply, row| {
+    reply.key("attributes").array(0);
+    reply.key("format").simple("STRING");
+    reply.key("results").array_of(rows, |reply, row| {
         reply.map(parts + 1);
         write(reply, row);
-        reply.field("values").array(0);
+        reply.key("values").array(0);
     });
-    reply.field("total_results").int(total as i64);
-    reply.field("warning").array(0);
+    reply.key("total_results").int(total as i64);
+    reply.key("warning").array(0);
 }

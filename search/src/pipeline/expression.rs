@@ -29,7 +29,7 @@ pub enum Expression {
     Call(&'static Function, Vec<Expression>),
 }
 
-/// The binary operators, from the loosest. `!` comes after `&&`.
+/// The binary operators, from the loosest. `!` applies to a whole comparison.
 const LEVELS: [&[&str]; 6] =
     [&["||"], &["&&"], &["==", "!=", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%"], &["^"]];
 const COMPARISON: usize = 2;
@@ -73,9 +73,6 @@ impl Parser<'_> {
 
     fn level(&mut self, level: usize) -> Result<Expression, Error> {
         let Some(operators) = LEVELS.get(level) else { return self.atom() };
-        if level == COMPARISON && self.accept("!") {
-            return Ok(Expression::Not(Box::new(self.nested(level)?)));
-        }
         let (first, mut rest) = (self.level(level + 1)?, Vec::new());
         while let Some(operator) = operators.iter().find(|it| self.accept(it)) {
             rest.push((
@@ -94,6 +91,9 @@ impl Parser<'_> {
         self.nodes += 1;
         if self.nodes > NODES_MAX {
             return Err(invalid("ERR the expression is too long"));
+        }
+        if self.accept("!") {
+            return Ok(Expression::Not(Box::new(self.nested(COMPARISON)?)));
         }
         if self.accept("(") {
             let inner = self.nested(0)?;

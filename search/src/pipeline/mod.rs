@@ -118,7 +118,7 @@ impl Pipeline {
             _ => Err(invalid(format!("Property `{name}` not loaded nor in schema"))),
         })?;
         let load = &mut self.column_mut(position).load;
-        if let Load::Path(path) = load {
+        if let Load::Path(path) | Load::Sortable(path) = load {
             *load = Load::First(std::mem::take(path));
         }
         Ok(position)
@@ -216,8 +216,7 @@ impl Pipeline {
             let load = match (earlier, definition.field_named(path.as_bytes())) {
                 (Some(column), _) => column.load.clone(),
                 (None, Some(field)) => Load::of_field(definition, field, false),
-                (None, None) if path == "__key" => Load::Key,
-                (None, None) => Load::Path(path.to_owned()),
+                (None, None) => Load::stored(definition, path),
             };
             self.shown_column(name, load)?;
         }

@@ -9,7 +9,7 @@ use ringfort_resp::text::number::{parse_count, parse_double};
 
 use super::parse::{Parsed, Parser, check_empty};
 use super::scanner::Scanner;
-use super::{Node, Test, VectorClause, scope_of};
+use super::{Node, Scope, Test, VectorClause, scope_of};
 use crate::schema::FieldKind;
 use crate::text::pattern::Pattern;
 use crate::text::{lower_case, normalized_tag, unescaped};
@@ -85,7 +85,7 @@ impl Parser<'_> {
         }
     }
 
-    pub(super) fn field_clause(&mut self) -> Parsed {
+    pub(super) fn field_clause(&mut self, outer: &Scope) -> Parsed {
         let start = self.scanner;
         let mut fields = vec![self.field()?];
         while self.scanner.accept_adjacent("|") {
@@ -101,8 +101,9 @@ impl Parser<'_> {
         } else {
             let typed =
                 fields.into_iter().filter_map(|field| self.typed(field, "TEXT", start).transpose());
-            let scope = Some(scope_of(typed.collect::<Result<Vec<_>, _>>()?));
-            return self.scoped(&scope);
+            let mut fields = typed.collect::<Result<Vec<_>, _>>()?;
+            fields.retain(|field| outer.as_ref().is_none_or(|it| it.contains(field)));
+            return self.scoped(&Some(scope_of(fields)));
         };
         Ok(Some(test.into()))
     }

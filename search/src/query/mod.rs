@@ -118,6 +118,17 @@ impl Node {
         }
     }
 
+    /// Makes tags only filter, except the optional ones.
+    pub fn unweight_tags(&mut self) {
+        match &mut self.test {
+            Test::Tags { .. } => self.weight = 0.0,
+            Test::And { children, .. } | Test::Or(children) => {
+                children.iter_mut().for_each(Node::unweight_tags)
+            }
+            _ => {}
+        }
+    }
+
     /// Returns the words and patterns that add to a score.
     pub fn words(&self) -> Vec<&Pattern> {
         match &self.test {

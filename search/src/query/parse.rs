@@ -2,10 +2,16 @@
 //!
 //! | dialect | order |
 //! | --- | --- |
-//! | 1 | adjacent plain words; union; intersection; `@field:`; `-` and `~` |
+//! | 1 | adjacent plain words; union; `@field:`; intersection; `-` and `~` |
 //! | 2 and later | `@field:`; `-` and `~`; intersection; union |
 //!
-//! A stop word is no node. An operator without operands is none either.
+//! Redis's grammars have exceptions, on which results depend. In dialect 1, the operand of `-` ends
+//! before `-`, `~` or a phrase, that of `~` before `~`, and a list of words before a number. In
+//! dialect 2, the operand of all three prefixes includes the patterns, numbers and parameters that
+//! follow it, and `a|b|c @f:d` means `(a|b|c) @f:d` if the union has three or more texts.
+//!
+//! A stop word is no node, and an operator without operands is none either. In quotes or as a
+//! parameter it matches nothing, so that it does not remove a filter.
 
 use ringfort_resp::error::Error;
 
@@ -30,6 +36,7 @@ pub(super) struct Parser<'a> {
     keeps_stop_words: bool,
     language: Language,
     depth: usize,
+    field_clauses: usize,
 }
 
 pub(super) type Parsed = Result<Option<Node>, Error>;
@@ -59,6 +66,7 @@ impl Query {
             keeps_stop_words,
             language,
             depth: 0,
+            field_clauses: 0,
         };
         let root = match parser.peek() {
             None => None,
@@ -69,8 +77,16 @@ impl Query {
         if parser.peek().is_some() {
             return Err(parser.scanner.syntax_error());
         }
-        Ok(Query { root: root.unwrap_or(Test::Nothing.into()), nearest, yields: parser.yields })
+        let root = root.unwrap_or(if has_knn { Test::All } else { Test::Nothing }.into());
+        Ok(Query { root, nearest, yields: parser.yields })
     }
+}
+
+/// Whether dialect 2 adds the operand at `next` to that of a preceding `-`, `~` or `@field:`.
+fn binds_tightly(next: Scanner) -> bool {
+    next.is_at_number()
+        || next.is_at_affix()
+        || matches!(next.rest(), [b'%' | b'$', ..] | [b'w', b'\'', ..])
 }
 
 fn joined(nodes: Vec<Option<Node>>, join: impl FnOnce(Vec<Node>) -> Test) -> Option<Node> {
@@ -124,28 +140,41 @@ impl<'a> Parser<'a> {
     }
 
     fn expression(&mut self, scope: &Scope) -> Parsed {
-        match self.is_dialect_1 {
-            true => self.intersection(scope, b""),
-            false => self.union(|parser| parser.intersection(scope, b"")),
-        }
-    }
-
-    fn union(&mut self, mut operand: impl FnMut(&mut Self) -> Parsed) -> Parsed {
-        let mut nodes = vec![operand(self)?];
-        while self.peek() == Some(b'|') && self.scanner.accept("|") {
-            nodes.push(operand(self)?);
+        let (clauses, mut nodes) = (self.field_clauses, vec![self.intersection(scope, |_| true)?]);
+        while self.accept_bar() {
+            let is_list_of_texts = nodes.len() >= 2 && self.field_clauses == clauses;
+            let continues: fn(Scanner) -> bool =
+                if is_list_of_texts { |next| next.rest()[0] != b'@' } else { |_| true };
+            nodes.push(self.intersection(scope, continues)?);
+            if self.peek() == Some(b'@') {
+                let operands = vec![joined(nodes, Test::Or), self.intersection(scope, |_| true)?];
+                nodes = vec![joined(operands, all_of)];
+            }
         }
         Ok(joined(nodes, Test::Or))
     }
 
-    /// Parses operands until one would start with any of `ends`.
-    fn intersection(&mut self, scope: &Scope, ends: &[u8]) -> Parsed {
+    fn accept_bar(&mut self) -> bool {
+        self.peek() == Some(b'|') && self.scanner.accept("|")
+    }
+
+    /// Parses a union of dialect 1.
+    fn word_lists(&mut self, scope: &Scope) -> Parsed {
+        let mut nodes = vec![self.word_list(scope)?];
+        while self.accept_bar() {
+            nodes.push(self.word_list(scope)?);
+        }
+        Ok(joined(nodes, Test::Or))
+    }
+
+    /// Parses one operand, and more while `continues` accepts the text that they start.
+    fn intersection(&mut self, scope: &Scope, continues: fn(Scanner) -> bool) -> Parsed {
         let mut nodes = Vec::new();
         while nodes.is_empty()
-            || self.peek().is_some_and(|it| !b")|=".contains(&it) && !ends.contains(&it))
+            || self.peek().is_some_and(|it| !b")|=".contains(&it)) && continues(self.scanner)
         {
             nodes.push(match self.is_dialect_1 {
-                true => self.union(|parser| parser.word_list(scope))?,
+                true => self.word_lists(scope)?,
                 false => self.unary(scope)?,
             });
         }
@@ -153,19 +182,22 @@ impl<'a> Parser<'a> {
     }
 
     fn word_list(&mut self, scope: &Scope) -> Parsed {
-        let is_at_word =
-            |parser: &mut Self| parser.peek().is_some() && word_len(parser.scanner.rest()) > 0;
+        let is_at_word = |parser: &mut Self| {
+            parser.peek().is_some()
+                && word_len(parser.scanner.rest()) > 0
+                && !parser.scanner.is_at_affix()
+        };
         let (is_list, mut nodes) = (is_at_word(self), vec![self.unary(scope)?]);
-        while is_list && is_at_word(self) {
+        while is_list && is_at_word(self) && (nodes.len() < 2 || !self.scanner.is_at_number()) {
             nodes.push(self.unary(scope)?);
         }
         Ok(joined(nodes, all_of))
     }
 
     fn unary(&mut self, scope: &Scope) -> Parsed {
-        let operator = match self.peek() {
-            Some(b'-') if self.scanner.number_len() == 0 => Test::Not,
-            Some(b'~') => Test::Optional,
+        let is_negation = match self.peek() {
+            Some(b'-') if self.scanner.number_len() == 0 => true,
+            Some(b'~') => false,
             _ => {
                 let mut node = self.nested(|parser| parser.atom(scope))?;
                 if self.scanner.accept_all(&["=>", "{"]) {
@@ -176,10 +208,18 @@ impl<'a> Parser<'a> {
             }
         };
         self.scanner.at += 1;
-        let child = self.nested(|parser| {
-            if parser.is_dialect_1 { parser.expression(scope) } else { parser.unary(scope) }
-        })?;
-        Ok(child.map(|child| operator(Box::new(child)).into()))
+        let continues: fn(Scanner) -> bool = match (self.is_dialect_1, is_negation) {
+            (true, true) => |next| !b"-~\"".contains(&next.rest()[0]),
+            (true, false) => |next| next.rest()[0] != b'~',
+            (false, _) => binds_tightly,
+        };
+        let child = self.nested(|parser| parser.intersection(scope, continues))?;
+        Ok(child.map(|child| match child.test {
+            // Its words then add to the score.
+            Test::Not(inner) if is_negation => *inner,
+            _ if is_negation => Test::Not(Box::new(child)).into(),
+            _ => Test::Optional(Box::new(child)).into(),
+        }))
     }
 
     fn atom(&mut self, scope: &Scope) -> Parsed {
@@ -190,9 +230,11 @@ impl<'a> Parser<'a> {
             return self.scanner.expect(")").map(|()| node);
         }
         if first == Some(b'@') && (scope.is_none() || self.is_dialect_1) {
-            return self.field_clause();
+            self.field_clauses += 1;
+            return self.field_clause(scope);
         }
         if !self.is_dialect_1 && self.scanner.accept_all(&["ismissing", "("]) {
+            self.field_clauses += 1;
             return self.missing_clause();
         }
         let mut ahead = self.scanner;
@@ -213,7 +255,7 @@ impl<'a> Parser<'a> {
 
     /// Parses what follows `@field:` for TEXT fields.
     pub(super) fn scoped(&mut self, scope: &Scope) -> Parsed {
-        if self.is_dialect_1 { self.intersection(scope, b"@-~") } else { self.unary(scope) }
+        self.intersection(scope, if self.is_dialect_1 { |_| false } else { binds_tightly })
     }
 
     fn value_of(&mut self, name: &[u8]) -> Result<&'a [u8], Error> {
@@ -271,6 +313,7 @@ impl<'a> Parser<'a> {
         }
         let distance = (0..3).take_while(|_| self.scanner.accept_adjacent("%")).count();
         let has_star_before = distance == 0 && self.scanner.accept_adjacent("*");
+        let is_parameter = !self.is_dialect_1 && self.scanner.rest().starts_with(b"$");
         let quoted = self.scanner.quoted();
         let word = lower_case(match (quoted, self.scanner.number_len()) {
             (Some(text), _) => unescaped(text),
@@ -301,7 +344,8 @@ impl<'a> Parser<'a> {
                     false,
                 )
             });
-            joined(nodes.collect(), |children| Test::And { children, proximity: Proximity::PHRASE })
+            let phrase = |children| Test::And { children, proximity: Proximity::PHRASE };
+            joined(nodes.collect(), phrase).or(Some(Test::Nothing.into()))
         };
         Ok(match (pattern, quoted) {
             (Pattern::Exact(word), _) if word.is_empty() => {
@@ -313,9 +357,9 @@ impl<'a> Parser<'a> {
                 text::words(phrase).map(|range| text::normalized(&phrase[range])).collect(),
             ),
             (pattern, _) if is_split(pattern.text()) => phrase_of(vec![pattern.text().to_vec()]),
-            (Pattern::Exact(word), None) => {
-                Some(word).filter(is_kept).and_then(|it| node(Pattern::Exact(it), true))
-            }
+            (Pattern::Exact(word), None) => Some(word)
+                .filter(|it| is_parameter || is_kept(it))
+                .and_then(|it| node(Pattern::Exact(it), true)),
             (pattern, _) => node(pattern, false),
         })
     }

@@ -72,6 +72,15 @@ impl<'a> Scanner<'a> {
         }
     }
 
+    /// Whether a word with `*` at its start or end follows directly.
+    pub fn is_at_affix(&self) -> bool {
+        self.rest().get(word_len(self.rest())) == Some(&b'*')
+    }
+
+    pub fn is_at_number(&self) -> bool {
+        self.number_len() >= word_len(self.rest()).max(1)
+    }
+
     /// Returns the length of the number that follows directly, or 0.
     pub fn number_len(&self) -> usize {
         let text = self.rest();

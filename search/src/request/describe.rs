@@ -8,6 +8,7 @@ use super::search::Search;
 use crate::catalog::Catalog;
 use crate::contents::{Failures, Statistics};
 use crate::index::Index;
+use crate::replies::Keys;
 use crate::schema::{Definition, Field, FieldKind, KeyType};
 use crate::text::Language;
 use crate::value::{Row, Value};
@@ -47,9 +48,9 @@ pub fn write(
         return Ok(());
     }
     let selection = Search::parse(words, &mut Options::new(entry, defaults))?.selection;
-    let mut lines = selection
-        .query
-        .explain(&entry.definition, &|word, is_stemmed| selection.expansions(word, is_stemmed))?;
+    let mut lines = selection.query.explain(&entry.definition, &|word, is_stemmed| {
+        selection.expansions(word)[..1 + usize::from(is_stemmed)].concat()
+    })?;
     lines.push(String::new());
     match name.as_str() {
         "FT.EXPLAIN" => reply.text(&lines.join("\n")),
@@ -155,26 +156,26 @@ impl IndexState {
                 + averages.len()
                 + usize::from(definition.stop_words.is_some()),
         );
-        reply.field("index_name").simple_line(definition.name.as_bytes());
+        reply.key("index_name").simple_line(definition.name.as_bytes());
         reply
-            .field("index_options")
+            .key("index_options")
             .array_of(&definition.options, |reply, option| reply.simple(option));
-        write_definition(reply.field("index_definition"), definition);
-        reply.field("attributes").array_of(&definition.fields, write_field);
-        counts.into_iter().for_each(|(name, count)| reply.field(name).int(count as i64));
+        write_definition(reply.key("index_definition"), definition);
+        reply.key("attributes").array_of(&definition.fields, write_field);
+        counts.into_iter().for_each(|(name, count)| reply.key(name).int(count as i64));
         sizes
             .into_iter()
-            .for_each(|(name, bytes)| reply.field(name).double(bytes as f64 / f64::from(1 << 20)));
-        averages.into_iter().for_each(|(name, average)| reply.field(name).double(average));
+            .for_each(|(name, bytes)| reply.key(name).double(bytes as f64 / f64::from(1 << 20)));
+        averages.into_iter().for_each(|(name, average)| reply.key(name).double(average));
         if let Some(words) = &definition.stop_words {
-            reply.field("stopwords_list").array_of(words, |reply, word| reply.bulk(word));
+            reply.key("stopwords_list").array_of(words, |reply, word| reply.bulk(word));
         }
         let (key, reason) =
             failures.last.as_ref().map_or((&b"N/A"[..], "N/A"), |(key, reason)| (key, reason));
-        reply.field("Index Errors").map(3);
-        reply.field("indexing failures").int(failures.count as i64);
-        reply.field("last indexing error").text(reason);
-        reply.field("last indexing error key").bulk(key);
+        reply.key("Index Errors").map(3);
+        reply.key("indexing failures").int(failures.count as i64);
+        reply.key("last indexing error").text(reason);
+        reply.key("last indexing error key").bulk(key);
     }
 }
 
@@ -191,35 +192,35 @@ fn write_definition(reply: &mut Reply, definition: &Definition) {
     ];
     let texts = texts.into_iter().filter_map(|(name, text)| Some((name, text?)));
     reply.map(3 + texts.clone().count());
-    reply.field("key_type").simple(if definition.key_type == KeyType::Hash {
+    reply.key("key_type").simple(if definition.key_type == KeyType::Hash {
         "HASH"
     } else {
         "JSON"
     });
-    reply.field("prefixes").array_of(&definition.prefixes, |reply, prefix| reply.bulk(prefix));
-    texts.for_each(|(name, text)| reply.field(name).text(text));
-    reply.field("default_score").double(definition.score.into());
+    reply.key("prefixes").array_of(&definition.prefixes, |reply, prefix| reply.bulk(prefix));
+    texts.for_each(|(name, text)| reply.key(name).text(text));
+    reply.key("default_score").double(definition.score.into());
 }
 
 fn write_field(reply: &mut Reply, field: &Field) {
     let header = reply.deferred();
-    reply.field("identifier").text(&field.path);
-    reply.field("attribute").text(&field.name);
-    reply.field("type").simple(field.kind.name());
+    reply.key("identifier").text(&field.path);
+    reply.key("attribute").text(&field.name);
+    reply.key("type").simple(field.kind.name());
     let options = match &field.kind {
         FieldKind::Text { weight, .. } => {
-            reply.field("WEIGHT").double(*weight);
+            reply.key("WEIGHT").double(*weight);
             1
         }
         FieldKind::Tag { separator, .. } => {
-            reply.field("SEPARATOR").bulk(separator.as_slice());
+            reply.key("SEPARATOR").bulk(separator.as_slice());
             1
         }
         FieldKind::Vector(vector) => vector.describe(reply),
         FieldKind::Numeric | FieldKind::Geo | FieldKind::Shape => 0,
     };
     if reply.is_resp3() {
-        reply.field("flags").array_of(&field.flags, |reply, flag| reply.simple(flag));
+        reply.key("flags").array_of(&field.flags, |reply, flag| reply.simple(flag));
         reply.finish_map(header, 4 + options);
     } else {
         field.flags.iter().for_each(|flag| reply.simple(flag));

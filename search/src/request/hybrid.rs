@@ -16,6 +16,7 @@ use crate::pipeline::Pipeline;
 use crate::pipeline::columns::{Column, Load, Loader, write_row};
 use crate::pipeline::run::Running;
 use crate::query::{Test, VectorClause, parameter};
+use crate::replies::Keys;
 use crate::schema::FieldKind;
 use crate::source::JsonStyle;
 use crate::value::{Part, Row, Value};
@@ -211,12 +212,13 @@ impl Hybrid {
         ]);
         pipeline.parse(options.definition(), Words::new(&steps))?;
         pipeline.limit_by_default(10);
-        let ((vector, metric), text) =
+        let ((vector, metric), mut text) =
             (similarity.select(options)?, without_vectors(options.select(text)?)?);
+        text.query.root.unweight_tags();
         Ok(Hybrid {
             text,
             vector,
-            scoring: Scoring { ignores_tags: true, ..options.scoring.clone() },
+            scoring: options.scoring.clone(),
             metric,
             fusion,
             window,
@@ -297,12 +299,12 @@ impl Hybrid {
         let mut running = Running::of_rows(self.pipeline.clone(), rows);
         let rows = running.take(usize::MAX, budget)?;
         reply.map(4);
-        reply.field("total_results").int(running.total as i64);
+        reply.key("total_results").int(running.total as i64);
         reply
-            .field("results")
+            .key("results")
             .array_of(&rows, |reply, row| write_row(reply, self.pipeline.output(), row));
-        reply.field("warnings").array(0);
-        reply.field("execution_time").double(budget.elapsed_ms());
+        reply.key("warnings").array(0);
+        reply.key("execution_time").double(budget.elapsed_ms());
         Ok(())
     }
 }

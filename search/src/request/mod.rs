@@ -28,6 +28,7 @@ use crate::catalog::Catalog;
 use crate::contents::Contents;
 use crate::cursors::Page;
 use crate::matching::View;
+use crate::replies::Keys;
 use crate::schema::Definition;
 use crate::value::Part;
 use crate::words::{Words, invalid};
@@ -205,10 +206,10 @@ impl Request {
                 reply.simple("Profile");
             }
             reply.map(2);
-            reply.field("Shards").array(1);
+            reply.key("Shards").array(1);
             reply.map(1);
-            reply.field("Total profile time").double(budget.elapsed_ms());
-            reply.field("Coordinator").map(0);
+            reply.key("Total profile time").double(budget.elapsed_ms());
+            reply.key("Coordinator").map(0);
         }
         Ok(page.map_or(Answer::Complete(out), Answer::Page))
     }

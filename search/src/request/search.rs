@@ -258,8 +258,7 @@ impl Search {
             .into_iter()
             .filter(|(_, name)| self.layout.has_content && seen.insert(*name))
             .map(|(path, name)| {
-                let load = distance(path)
-                    .unwrap_or_else(|| Load::Path(definition.path_of(path).to_owned()));
+                let load = distance(path).unwrap_or_else(|| Load::stored(definition, path));
                 Column { name: name.to_owned(), load, is_shown: true }
             });
         Ok(hidden.into_iter().chain(shown).collect())
@@ -319,6 +318,10 @@ impl Search {
         if highlight.is_none() && summary.is_none() {
             return Ok(());
         }
+        let terms = matches.terms_of(row.number, budget)?;
+        let is_found = |term: &[u8]| {
+            matches.view.contents.words.find(term).is_some_and(|it| terms.contains(&it))
+        };
         let paths = self.columns.iter().map(|column| match &column.load {
             Load::Path(path) if column.is_shown => Some(path.as_bytes()),
             _ => None,
@@ -344,9 +347,9 @@ impl Search {
                         .filter(|_| definition.fields[field].kind.is_stemmed())
                 };
                 let sound = || definition.fields[field].kind.is_phonetic().then(|| sound(&word))?;
-                matches.has_term(&word, field)
-                    || sound().is_some_and(|it| matches.has_term(&it, field))
-                    || stem().is_some_and(|stem| matches.has_term(&stem, field))
+                is_found(&word)
+                    || sound().is_some_and(|it| is_found(&it))
+                    || stem().is_some_and(|it| is_found(&it))
             };
             budget.spend(text.len(), 200)?;
             *value = Value::text(markup::apply(text, tags, summary, is_match));

@@ -9,9 +9,9 @@ use ringfort_resp::error::Error;
 use super::options::Options;
 use crate::budget::Budget;
 use crate::catalog::Catalog;
-use crate::contents::ValueIndex;
 use crate::contents::dictionary::Dictionary;
 use crate::matching::View;
+use crate::replies::Keys;
 use crate::schema::{Definition, FieldKind};
 use crate::text::STEM_PREFIX;
 use crate::text::pattern::Pattern;
@@ -54,9 +54,7 @@ impl TagValues {
     }
 
     pub fn gather(&self, view: &View, budget: &mut Budget) -> Result<Part, Error> {
-        let ValueIndex::Tags(tags) = &view.contents.fields[self.0].values else {
-            unreachable!("a TAG field")
-        };
+        let tags = view.contents.tags(self.0);
         Ok(Part { total: 0, rows: rows_of(tags, &Pattern::Prefix(Vec::new()), view, budget)? })
     }
 
@@ -142,7 +140,7 @@ impl Spellcheck {
         let is_resp3 = reply.is_resp3();
         if is_resp3 {
             reply.map(1);
-            reply.field("results").map(unknown.len());
+            reply.key("results").map(unknown.len());
         } else {
             reply.array(unknown.len());
         }

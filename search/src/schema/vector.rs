@@ -4,6 +4,7 @@ use ringfort_resp::Reply;
 use ringfort_resp::error::Error;
 use ringfort_vectors::{ElementType, HnswOptions, Metric, Space};
 
+use crate::replies::Keys;
 use crate::words::{Words, bad_value, invalid};
 
 /// In the order of their numbers in Redis's RDB files, as are the metrics.
@@ -107,10 +108,10 @@ impl VectorField {
 
     /// Writes the options for FT.INFO, and returns their number.
     pub(crate) fn describe(&self, reply: &mut Reply) -> usize {
-        reply.field("algorithm").simple(name_of(&ALGORITHMS, self.algorithm));
-        reply.field("data_type").simple(name_of(&ELEMENT_TYPES, self.space.element));
-        reply.field("dim").int(self.space.dimension as i64);
-        reply.field("distance_metric").simple(name_of(&METRICS, self.space.metric));
+        reply.key("algorithm").simple(name_of(&ALGORITHMS, self.algorithm));
+        reply.key("data_type").simple(name_of(&ELEMENT_TYPES, self.space.element));
+        reply.key("dim").int(self.space.dimension as i64);
+        reply.key("distance_metric").simple(name_of(&METRICS, self.space.metric));
         let HnswOptions { m, ef_construction } = self.graph;
         let options: &[_] = match self.algorithm {
             Algorithm::Flat => &[],
@@ -119,7 +120,7 @@ impl VectorField {
                 &[("graph_max_degree", 2 * m), ("construction_window_size", ef_construction)]
             }
         };
-        options.iter().for_each(|(name, value)| reply.field(name).int(*value as i64));
+        options.iter().for_each(|(name, value)| reply.key(name).int(*value as i64));
         4 + options.len()
     }
 }

@@ -1,6 +1,8 @@
-//! Queries with their replies. The replies follow Redis's documentation and source.
+//! Queries with their replies. `recorded` compares many more with Redis's.
 
-use super::Fixture;
+use ringfort_commands::testing::words;
+
+use super::{Fixture, unlimited};
 
 fn shop() -> Fixture {
     Fixture::new(
@@ -28,6 +30,10 @@ fn words_match_by_stem_phrase_affix_and_distance() {
         FT.SEARCH i "%mop% | w'w?l*'" NOCONTENT SORTBY price => 2 b c
         FT.SEARCH i shoes NOCONTENT INFIELDS 1 about => 1 c
         FT.SEARCH i the => 0
+        FT.SEARCH i "(the)=>[KNN 1 @v $q]" NOCONTENT PARAMS 2 q "\x02\x01" => 1 b
+        FT.SEARCH i "(@name:$w)=>[KNN 1 @v $q]" PARAMS 4 w the q "\x02\x01" => 0
+        FT.SEARCH i "bike \"the\"" => 0
+        FT.SEARCH i "bike | \"road map\"" RETURN 1 name HIGHLIGHT => 1 b [name Road <b>bike</b>]
         FT.SEARCH i bike RETURN 1 name HIGHLIGHT => 1 b [name Road <b>bike</b>]"#,
     );
 }
@@ -42,6 +48,32 @@ fn the_dialects_differ_in_precedence() {
         FT.SEARCH i @none:road DIALECT 1 => 0
         FT.SEARCH i @none:road DIALECT 2 => -Unknown field"#,
     );
+}
+
+/// The groupings are those of Redis 8.8's FT.EXPLAIN.
+#[test]
+fn the_exceptions_to_precedence_are_those_of_redis() {
+    let fixture = Fixture::new("SCHEMA t TEXT g TAG INDEXMISSING");
+    let explained = |query: &str, dialect: u8| {
+        let line = format!("FT.EXPLAIN i {query:?} VERBATIM DIALECT {dialect}");
+        fixture.try_run(&words(&line), &mut unlimited()).unwrap()
+    };
+    for (dialect, query, grouped) in [
+        (1, "-x -y", "(-x) (-y)"),
+        (1, "-x @g:{y} -z", "(-(x @g:{y})) (-z)"),
+        (1, r#"-x "y""#, r#"(-x) "y""#),
+        (1, "~x -y ~z", "(~(x -y)) (~z)"),
+        (1, "@t:x y z*", "(@t:(x y)) z*"),
+        (1, "@t:x y 7", "(@t:(x y)) (7)"),
+        (1, "@t:(x) y", "(@t:x) y"),
+        (2, "@t:x y* z", "(@t:(x y*)) z"),
+        (2, "-x 7", "-(x 7)"),
+        (2, "x|y @g:{z}", "x|(y @g:{z})"),
+        (2, "w|ismissing(@g)|y @g:{z}", "w|ismissing(@g)|(y @g:{z})"),
+        (2, "w|x|y @g:{z}", "(w|x|y) @g:{z}"),
+    ] {
+        assert_eq!(explained(query, dialect), explained(grouped, 2), "{query}");
+    }
 }
 
 #[test]

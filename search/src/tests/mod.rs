@@ -3,6 +3,7 @@
 mod examples;
 mod limits;
 mod model;
+mod recorded;
 
 use std::sync::Arc;
 

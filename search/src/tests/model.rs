@@ -46,14 +46,14 @@ impl Query {
             |all: &[Query], with| all.iter().map(Query::text).collect::<Vec<_>>().join(with);
         match self {
             Query::Word(word) => word.to_string(),
-            Query::InField(field, word) => format!("@t{field}:{word}"),
+            Query::InField(field, word) => format!("(@t{field}:{word})"),
             Query::Prefix(start) => format!("{start}*"),
             Query::Suffix(end) => format!("*{end}"),
-            Query::Phrase(field, [one, other]) => format!("@t{field}:\"{one} {other}\""),
+            Query::Phrase(field, [one, other]) => format!("(@t{field}:\"{one} {other}\")"),
             Query::Tag(tag) => format!("@g:{{{tag}}}"),
             Query::Range(low, high) => format!("@n:[({low} {high}]"),
             Query::Missing => "ismissing(@n)".to_owned(),
-            Query::Not(child) => format!("-({})", child.text()),
+            Query::Not(child) => format!("(-({}))", child.text()),
             Query::And(children) => format!("({})", joined(children, " ")),
             Query::Or(children) => format!("({})", joined(children, " | ")),
         }

@@ -32,7 +32,7 @@ pub async fn install(
         return;
     }
     let new = Arc::new(if is_load {
-        Indexes::default().with(blueprint, &hasher)
+        old.with(Blueprint::default(), &hasher).with(blueprint, &hasher)
     } else {
         old.with(blueprint, &hasher)
     });

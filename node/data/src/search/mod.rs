@@ -26,7 +26,6 @@ use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_search::catalog::UNKNOWN_INDEX;
 use ringfort_search::contents::Statistics;
-use ringfort_search::index::Index;
 use ringfort_search::indexes::Indexes;
 use ringfort_search::schema::Definition;
 use ringfort_server::fields;
@@ -153,7 +152,7 @@ pub fn write_info(worker: &Worker, text: &mut String) {
         "search_used_memory_vector_index": sum(|it| it.vector_bytes),
         "search_unlinked_vectors": sum(|it| it.unlinked_vectors),
         "search_errors_indexing_failures": sum(|it| it.failures.count as usize),
-        "search_total_queries_processed": indexes.iter().map(|it| Index::uses(it)).sum::<u64>(),
+        "search_total_queries_processed": indexes.uses(),
         "search_global_total": worker.node().shared.queries.cursors.count(),
     );
 }

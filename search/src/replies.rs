@@ -1,0 +1,15 @@
+//! What the replies of all commands share.
+
+use ringfort_resp::Reply;
+
+pub trait Keys {
+    /// Writes a map's key. Unlike Redis itself, its search module sends those as simple strings.
+    fn key(&mut self, name: &str) -> &mut Self;
+}
+
+impl Keys for Reply<'_> {
+    fn key(&mut self, name: &str) -> &mut Self {
+        self.simple(name);
+        self
+    }
+}
