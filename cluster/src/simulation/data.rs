@@ -319,6 +319,22 @@ impl World {
         }
     }
 
+    /// Stops the simulation from requiring the writes that a migration's source has lost in a crash,
+    /// once the target has crashed too. That returns the slots, even if its file has more of them.
+    pub(super) fn forgive_returned(&mut self) {
+        let keeps = |it: &Process, slot| match &it.machine {
+            Some(machine) => machine.state().myself().slots().contains(slot),
+            None => it.disk.myself().slots().contains(slot) && it.disk.taken.is_none(),
+        };
+        for source in self.hosts.iter().map(|it| &it.disk) {
+            let is_returned = |slot: &Slot| !self.hosts.iter().any(|it| keeps(it, *slot));
+            for slot in source.given.iter().filter(is_returned) {
+                let left = self.surviving_write(slot, Some(source.myself().shard_id));
+                self.writes.confirmed.set(slot, left);
+            }
+        }
+    }
+
     /// Asserts, if the simulation is strict, that every confirmed write still has a copy. `what`
     /// describes the preceding event, in which no process died, for the failure message.
     pub(super) fn check_copies(&self, what: &str) {

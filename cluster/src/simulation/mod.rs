@@ -331,6 +331,7 @@ impl World {
         self.clock.trace(|| format!("{host} dies"));
         (self.hosts[host].machine, self.hosts[host].writing) = (None, None);
         self.forgive_owned(host);
+        self.forgive_returned();
         self.forgive_lost();
         let links = std::mem::take(&mut self.hosts[host].links);
         links.into_values().for_each(|(socket, side)| self.hang_up(socket, side));
