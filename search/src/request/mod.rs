@@ -91,14 +91,13 @@ impl Request {
             "FT.SEARCH" => Kind::Search(Search::parse(words, &mut options)?),
             "FT.AGGREGATE" => Kind::Aggregate(Aggregate::parse(words, &mut options, is_profiled)?),
             "FT.HYBRID" => Kind::Hybrid(Box::new(Hybrid::parse(words, &mut options)?)),
-            "FT.GET" | "FT.MGET" if !is_profiled => Kind::Documents(Documents {
-                keys: words
-                    .rest()
-                    .iter()
-                    .take(if name == "FT.GET" { 1 } else { usize::MAX })
-                    .map(|key| key.to_vec())
-                    .collect(),
-                is_list: name == "FT.MGET",
+            "FT.GET" if !is_profiled => Kind::Documents(Documents {
+                keys: vec![words.bytes("the key")?.to_vec()],
+                is_list: false,
+            }),
+            "FT.MGET" if !is_profiled => Kind::Documents(Documents {
+                keys: words.rest().iter().map(|key| key.to_vec()).collect(),
+                is_list: true,
             }),
             "FT.TAGVALS" if !is_profiled => {
                 Kind::TagValues(TagValues::parse(words, &entry.definition)?)
