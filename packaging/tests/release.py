@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 import redis
 from control_plane import ControlPlaneTest
 from image import build_image
-from kubelet import Kubelet
+from kubelet import SUFFIX, Kubelet
 from support import SOURCE, commands_of, eventually
 
 HELM = SOURCE / ".tools/bin/helm"
@@ -81,6 +81,10 @@ class ReleaseTest(ControlPlaneTest):
     def install(self, **values):
         """Also runs the commands that the chart's notes suggest."""
         notes = self.helm("install", "--wait", **values).splitlines()
+        # Helm waits for the pods, and the Service follows them a moment later.
+        eventually(
+            "the Service has an address", lambda: f"ringfort{SUFFIX}" in self.kubelet.records
+        )
         commands = [line for line in notes if line.startswith("  kubectl ")]
         printed = self.sh("\n".join([KUBECTL, *commands]))
         self.assertEqual(printed, f"{self.password() or ''}PONG".strip())
