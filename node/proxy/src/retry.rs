@@ -79,10 +79,14 @@ impl Proxy {
         }
         let code = RemoteError::of(&error[1..]);
         let is_refusal = match self.places {
+            // READONLY means that there is a new primary. A cluster node can reply so just before it
+            // starts to redirect.
             RoutingTable::Cluster { .. } => {
-                matches!(code, TryAgain | ClusterDown | Loading | PrimaryDown | RoleChanged)
+                matches!(
+                    code,
+                    TryAgain | ClusterDown | ReadOnly | Loading | PrimaryDown | RoleChanged
+                )
             }
-            // READONLY means that the group has a new primary.
             RoutingTable::Groups(..) => {
                 matches!(code, ReadOnly | Loading | PrimaryDown | RoleChanged)
             }

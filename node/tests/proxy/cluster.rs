@@ -155,6 +155,16 @@ fn script_runs_once_whatever_error_it_returns() {
     assert!(stranger.accept().is_err(), "the proxy followed a redirection forged by a script");
 }
 
+/// Regression: the proxy passed on this error during a failover. The script stands in for the node.
+#[test]
+fn a_write_that_a_former_primary_refuses_is_sent_again() {
+    let nodes = cluster(&[OURS], &[]);
+    let proxy = proxy_for_cluster(&nodes, &["timeout 60000"]);
+    let script = "return redis.call('INCR', KEYS[1]) == 1 and redis.error_reply(ARGV[1]) or 'done'";
+    let refusal = "READONLY You can't write against a read only replica.";
+    assert_eq!(proxy.connect().call(&["EVAL", script, "1", "runs", refusal]).text(), "done");
+}
+
 fn move_slots(kind: Server) {
     let nodes = cluster(&[kind; 3], &[]);
     let proxy = proxy_for_cluster(&nodes[..1], &["timeout 60000"]);
