@@ -61,6 +61,11 @@ impl SlotSet {
         SlotSet(Arc::new(std::array::from_fn(|at| self.0[at] & !others.0[at])))
     }
 
+    /// Returns the intersection of both sets.
+    pub fn within(&self, others: &SlotSet) -> SlotSet {
+        SlotSet(Arc::new(std::array::from_fn(|at| self.0[at] & others.0[at])))
+    }
+
     /// Returns the union of both sets.
     pub fn with(&self, others: &SlotSet) -> SlotSet {
         if others.is_empty() {

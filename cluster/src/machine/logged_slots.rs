@@ -108,7 +108,7 @@ impl Machine {
         self.state.taken.iter().for_each(|(source, slots)| logged.add_undecided(*source, slots));
         let strays = self.strays.claimable().without(self.myself().slots());
         for node in self.state.nodes().filter(|_| !strays.is_empty()) {
-            logged.add_undecided(node.id, &strays.without(&strays.without(node.slots())));
+            logged.add_undecided(node.id, &strays.within(node.slots()));
         }
         Some((period, logged.encode()))
     }

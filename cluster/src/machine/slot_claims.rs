@@ -94,7 +94,7 @@ impl Machine {
         }
         let Some((source, slots)) = self.state.taken.take() else { return };
         self.claimed_ms = None;
-        let ours = slots.without(&slots.without(self.myself().slots()));
+        let ours = slots.within(self.myself().slots());
         let claimed = self.slot_moves.iter_mut().find(|each| each.slots == slots);
         if let Some(claimed) = claimed {
             (claimed.stage, claimed.message) =

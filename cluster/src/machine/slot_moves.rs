@@ -724,8 +724,7 @@ impl Machine {
             self.push(Action::SlotsChanged);
         }
         // The message with the claim may also have confirmed it.
-        self.state.given =
-            self.state.given.with(&slots.without(&slots.without(self.strays.lost())));
+        self.state.given = self.state.given.with(&slots.within(self.strays.lost()));
         self.todo.write = true;
         self.push(Action::EndCopy { name });
         self.todo.moves = true;
