@@ -1,4 +1,4 @@
-//! What the replies of all commands share.
+//! Writes the keys of the maps in replies.
 
 use ringfort_resp::Reply;
 

@@ -42,7 +42,7 @@ pub(crate) enum JsonStyle {
     Text,
     /// The first match, with numbers that can be computed with.
     Typed,
-    /// The same, but an array stands for its first item.
+    /// The same, but for an array its first item is used.
     Item,
     /// All matches as a JSON array, as in dialect 3.
     Array,

@@ -155,7 +155,7 @@ fn script_runs_once_whatever_error_it_returns() {
     assert!(stranger.accept().is_err(), "the proxy followed a redirection forged by a script");
 }
 
-/// Regression: the proxy passed on this error during a failover. The script stands in for the node.
+/// Regression: the proxy passed on this error during a failover. A script simulates the refusal.
 #[test]
 fn a_write_that_a_former_primary_refuses_is_sent_again() {
     let nodes = cluster(&[OURS], &[]);

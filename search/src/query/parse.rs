@@ -10,8 +10,8 @@
 //! dialect 2, the operand of all three prefixes includes the patterns, numbers and parameters that
 //! follow it, and `a|b|c @f:d` means `(a|b|c) @f:d` if the union has three or more texts.
 //!
-//! A stop word is no node, and an operator without operands is none either. In quotes or as a
-//! parameter it matches nothing, so that it does not remove a filter.
+//! Stop words are dropped, and so are operators left without operands. A stop word in quotes or in
+//! a parameter matches nothing instead, so that it does not remove a filter.
 
 use ringfort_resp::error::Error;
 
