@@ -20,7 +20,7 @@ DURATION ?= 3600
 # The fuzz target that `make fuzz-parsers` runs, and for how long.
 TARGET ?= resp
 SECONDS ?= 180
-# The searches of `make model`: quick, all, or names from replication/model/searches.txt.
+# The searches of `make model`: quick, all, or names from {replication,cluster}/model/searches.txt.
 SEARCHES ?= quick
 
 # Cargo's target directory, which its environment and configuration can change.
@@ -35,7 +35,11 @@ export NEXTEST_TEST_THREADS ?= $(shell echo $$((2 * $$(nproc))))
 SHORT = RINGFORT_SHORT=1 SEEDS=$${SEEDS:-16} PROPTEST_CASES=$${PROPTEST_CASES:-24}
 # The searches of `make test`: the protocol with each kind of fault, and a flaw for each property.
 SHORT_SEARCHES = crash_and_wipe grow_and_crash installs commit_alone read_uncommitted keep_own_log_order \
-	leases_and_outage overwrite_holder
+	leases_and_outage overwrite_holder handover_failovers delete_on_old_claim claim_copy_on_timer
+# Each model gets its own names from SEARCHES. The replication model also reports unknown ones.
+CLUSTER_NAMES = $(shell grep -o '^[a-z_]\+' cluster/model/searches.txt)
+CLUSTER_SEARCHES = $(filter quick large all $(CLUSTER_NAMES),$(or $(SEARCHES),quick))
+REPLICATION_SEARCHES = $(filter-out $(CLUSTER_NAMES),$(or $(SEARCHES),quick))
 
 # Cargo unifies features over the selected packages. Selecting them all lets targets share their builds.
 INTEGRATION = --workspace --test node
@@ -143,9 +147,10 @@ test-valkey: tools build ## run Valkey's test suite, and compare it with the kno
 loom: ## run only the model-checked tests of shared memory (also part of `make unit`)
 	$(CARGO) test -p ringfort-core -p ringfort-store -p ringfort-net -p ringfort-replication --lib model
 
-model: ## model-check the design of synchronous replication with Spin; SEARCHES=all adds the large ones
+model: ## model-check synchronous replication and the slot handover with Spin; SEARCHES=all adds the large ones
 	command -v spin >/dev/null || scripts/install-packages spin
-	replication/model/check $(SEARCHES)
+	$(if $(REPLICATION_SEARCHES),replication/model/check $(REPLICATION_SEARCHES))
+	$(if $(CLUSTER_SEARCHES),cluster/model/check $(CLUSTER_SEARCHES))
 
 sim: ## run SEEDS cluster simulations, or trace one with SEED=…
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib a_thousand_clusters -- --nocapture
