@@ -53,16 +53,17 @@ impl StreamCursor {
         }
     }
 
-    /// Passes the applied bytes to `log`, and returns whether there were any. No started command
-    /// may still be running.
-    pub fn log_applied(&mut self, log: impl FnOnce(&[u8])) -> bool {
-        let bytes = self.whole.saturating_sub(self.logged) as usize;
+    /// Passes the applied bytes to `log`, and returns whether there were any. Only the last command
+    /// that has started can still be running.
+    pub fn log_applied(&mut self, is_last_running: bool, log: impl FnOnce(&[u8])) -> bool {
+        let applied = if is_last_running { self.whole_before_last } else { self.whole };
+        let bytes = applied.saturating_sub(self.logged) as usize;
         if bytes > 0 {
             log(&self.unlogged[..bytes]);
             self.unlogged.drain(..bytes);
             // One long command must not keep its memory for as long as the link lasts.
             self.unlogged.shrink_to(4 << 20);
-            self.logged = self.whole;
+            self.logged = applied;
         }
         bytes > 0
     }
@@ -107,7 +108,7 @@ mod tests {
 
     fn applied(cursor: &mut StreamCursor) -> String {
         let mut text = String::new();
-        cursor.log_applied(|bytes| text = String::from_utf8_lossy(bytes).into_owned());
+        cursor.log_applied(false, |bytes| text = String::from_utf8_lossy(bytes).into_owned());
         text
     }
 

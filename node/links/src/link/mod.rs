@@ -241,14 +241,14 @@ pub fn note_begun<C: Context>(cx: &mut C, connection: &mut Connection<C>, bytes:
 /// a pending GETACK. Runs at the end of an event loop iteration. Returns false if the link is
 /// closing and its connection can now be removed.
 pub fn settle_link<C: Context>(cx: &mut C, connection: &mut Connection<C>) -> bool {
-    // A command that runs as a task may not have been applied yet.
+    // A command that runs as a task may not have been applied yet, but all earlier ones have.
     let is_settled = is_drained(connection);
     if is_settled {
         break_link_after_error(cx, connection);
     }
     let database = connection.session().database;
     let Some(link) = connection.kind_mut().link_mut() else { return true };
-    if is_settled && link.cursor.log_applied(|bytes| log_applied(cx, bytes, database)) {
+    if link.cursor.log_applied(!is_settled, |bytes| log_applied(cx, bytes, database)) {
         update_follower(cx, |follower, _| follower.handle_applied());
         // The primary's clients wait for a synchronous replica, so it does not wait to be asked.
         if link.is_synchronous {
