@@ -61,8 +61,8 @@ pub struct Header {
     /// Whether the sender is a restarted primary that serves nothing until a majority confirms it.
     /// A replica with a higher offset should take over. Bit 0 of the third flags byte.
     pub is_returning: bool,
-    /// Whether the sender has a slot claim that a majority has not yet confirmed, so that it may
-    /// lose the slots again. Bit 1 of the third flags byte.
+    /// Whether the sender's slots may be wrong, because a majority has not confirmed them or its
+    /// synchronous shard has not committed them. Bit 1 of the third flags byte.
     pub is_unconfirmed: bool,
     /// Whether the sender has voted in a failover election whose epoch is at least that of the
     /// receiver's unconfirmed slot claim, so that the winner may own the same slots. Set in the

@@ -185,7 +185,7 @@ impl Machine {
         if self.myself().is_primary() && !data.is_empty {
             return error("CLUSTER RESET can't be called with master nodes containing keys");
         }
-        self.abandon_slot_moves();
+        self.abandon_slot_moves("This node was reset");
         let others: Vec<NodeId> =
             self.state.nodes().map(|node| node.id).filter(|id| *id != self.my_id()).collect();
         others.into_iter().for_each(|id| self.remove_node(id));
@@ -211,7 +211,7 @@ impl Machine {
         let peer = self.peers.pop_first().expect("a node knows itself").1;
         self.peers.insert(state.myself().id, peer);
         self.state = state;
-        (self.disclaimed, self.strays) = Default::default();
+        (self.disclaimed, self.strays, self.decisions) = Default::default();
         self.membership_events.clear();
         (self.doubt, self.primary_lost_data) = (None, false);
         // Inbound links have no node until their senders are members again.

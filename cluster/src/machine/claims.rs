@@ -259,7 +259,7 @@ impl Machine {
         if won_without_slots || lost_the_last && is_same_group && !self.has_given_to(claimant) {
             return self.follow(claimant);
         }
-        self.strays.add_lost(&lost);
+        self.strays.add_lost(&lost, self.epoch_of(self.my_id()));
         if lost_the_last {
             self.heir = successor.or(Some(claimant));
         }
@@ -337,7 +337,7 @@ impl Machine {
     /// Sends an UPDATE for each newer owner of slots that the sender still claims. It goes on the
     /// link that the message came on, ahead of our reply, so that the reply cannot confirm an
     /// outdated claim.
-    fn correct_claims(&mut self, link: LinkId, sender: NodeId, header: &Header) {
+    pub(super) fn correct_claims(&mut self, link: LinkId, sender: NodeId, header: &Header) {
         let owned = self.state.node(&sender).expect("a member").slots();
         let foreign = header.slots.without(owned);
         let mut told: Vec<NodeId> = Vec::new();
@@ -474,13 +474,10 @@ impl Machine {
             Level::Notice,
             format!("Configuration change detected. Reconfiguring myself as a replica of {named}"),
         );
-        // The waiting reads of a synchronous member resume as soon as it follows.
-        if self.facts.period.is_some() {
-            self.push(Action::SlotsChanged);
-        }
-        self.follow_at_its_address(primary, keeps_history);
-        // When paused writes resume, they must already see this node as a replica.
+        // Clients must be redirected before the data side refuses their writes, and without waiting
+        // for the commands that delay its change of role.
         self.push(Action::SlotsChanged);
+        self.follow_at_its_address(primary, keeps_history);
         self.end_manual_failover();
     }
 }

@@ -121,7 +121,7 @@ impl Machine {
         if let Some(claimed_ms) = self.claimed_ms.filter(|_| node.may_vote()) {
             return peer.answered_ms.is_none_or(|asked_ms| asked_ms < claimed_ms);
         }
-        let doubt = self.doubt.or_else(|| self.doubt_of_moves());
+        let doubt = self.doubt.or_else(|| self.doubt_after_refusal());
         let Some(doubt) = doubt.filter(|_| node.may_vote() || node.primary == Some(self.my_id()))
         else {
             return false;

@@ -260,7 +260,9 @@ impl Machine {
             reads_extensions: true,
             is_ringfort: true,
             is_returning: !self.feeds_replicas(),
-            is_unconfirmed: self.is_unconfirmed() || self.is_unelected(),
+            is_unconfirmed: self.is_unconfirmed()
+                || self.doubt.is_some()
+                || myself.is_primary() && !self.has_committed_slots(),
             outvotes: false,
         }
     }

@@ -1,82 +1,19 @@
 //! The slots of a synchronous shard follow its log.
 //!
-//! The primary logs its slots and migrations before it serves clients under them. A node that the
-//! cluster has promoted may have missed any of that. So its claim counts as unconfirmed, and no node
-//! deletes keys because of it, until the shard has elected it and it has adopted the logged slots.
-//!
-//! The text is `slots@`, the primary's config epoch, and a list of entries, each after a comma:
-//!
-//! | Entry | Meaning |
-//! | --- | --- |
-//! | `first-last` | The shard owns these slots |
-//! | `slot>id`, `slot<id` | The slot is MIGRATING to that node, or IMPORTING from it |
-//! | `first-last?id` | The shard has keys of these slots, and either it or that node's shard owns them |
+//! The primary logs its slots ([`SlotRecord`]) before it serves clients under them. A node that the
+//! cluster has promoted may have missed any of that, and adopts the logged slots once the shard has
+//! elected it. Its heartbeats count as unconfirmed unless they agree with its committed log, so no
+//! node deletes keys or takes slots because of a state that a failover can undo.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use ringfort_resp::slot::Slot;
 
+use super::slot_record::{Loss, SlotRecord};
+use super::strays::StrayKeys;
 use super::{Action, Level, Machine};
 use crate::id::NodeId;
-use crate::slots::{SlotSet, parse_slot};
-
-#[derive(Debug, Default, PartialEq)]
-struct LoggedSlots {
-    config_epoch: u64,
-    owned: SlotSet,
-    migrating: BTreeMap<Slot, NodeId>,
-    importing: BTreeMap<Slot, NodeId>,
-    undecided: BTreeMap<NodeId, SlotSet>,
-}
-
-impl LoggedSlots {
-    fn add_undecided(&mut self, other: NodeId, slots: &SlotSet) {
-        if !slots.is_empty() {
-            self.owned = self.owned.without(slots);
-            let undecided = self.undecided.entry(other).or_default();
-            *undecided = undecided.with(slots);
-        }
-    }
-
-    fn encode(&self) -> String {
-        let mut text = format!("slots@{}", self.config_epoch);
-        let undecided = self.undecided.iter().map(|(other, slots)| (slots, format!("?{other}")));
-        for (slots, suffix) in [(&self.owned, String::new())].into_iter().chain(undecided) {
-            for (first, last) in slots.ranges() {
-                let _ = write!(text, ",{}-{}{suffix}", first.number(), last.number());
-            }
-        }
-        for (sign, open) in [('>', &self.migrating), ('<', &self.importing)] {
-            open.iter().for_each(|(slot, id)| _ = write!(text, ",{}{sign}{id}", slot.number()));
-        }
-        text
-    }
-
-    fn decode(text: &str) -> Option<LoggedSlots> {
-        let slot = |text: &str| parse_slot(text.as_bytes()).ok();
-        let id = |text: &str| NodeId::parse(text.as_bytes());
-        let range = |text: &str| -> Option<SlotSet> {
-            let (first, last) = text.split_once('-')?;
-            Some((slot(first)?.number()..=slot(last)?.number()).filter_map(Slot::new).collect())
-        };
-        let mut entries = text.strip_prefix("slots@")?.split_terminator(',');
-        let config_epoch = entries.next()?.parse().ok()?;
-        let mut logged = LoggedSlots { config_epoch, ..LoggedSlots::default() };
-        for entry in entries {
-            if let Some((number, other)) = entry.split_once('>') {
-                logged.migrating.insert(slot(number)?, id(other)?);
-            } else if let Some((number, other)) = entry.split_once('<') {
-                logged.importing.insert(slot(number)?, id(other)?);
-            } else if let Some((slots, other)) = entry.split_once('?') {
-                logged.add_undecided(id(other)?, &range(slots)?);
-            } else {
-                logged.owned = logged.owned.with(&range(entry)?);
-            }
-        }
-        Some(logged)
-    }
-}
+use crate::slots::SlotSet;
 
 impl Machine {
     pub(super) fn is_elected(&self) -> bool {
@@ -90,27 +27,52 @@ impl Machine {
         self.myself().is_primary() && self.facts.period.is_some() && !self.is_elected()
     }
 
+    /// Whether this primary may act on something that its successors must know too: its committed
+    /// log `contains` it, or its shard is asynchronous.
+    pub(super) fn has_committed(&self, contains: impl FnOnce(&SlotRecord) -> bool) -> bool {
+        self.facts.period.is_none()
+            || self.is_elected() && self.committed.as_ref().is_some_and(contains)
+    }
+
+    /// Whether this primary's config epoch and slots are those of its committed log.
+    pub(super) fn has_committed_slots(&self) -> bool {
+        let myself = self.myself();
+        self.has_committed(|record| {
+            let offered = record.offer.as_ref().map(|offer| offer.slots.clone());
+            record.config_epoch == myself.config_epoch
+                && record.owned == myself.slots().without(&offered.unwrap_or_default())
+        })
+    }
+
     /// Returns the period of this elected primary, and the text that its log must have before the
-    /// current slots are used.
+    /// current slots are used. Call [`Machine::handle_slots_committed`] once that is committed.
     pub fn logged_slots(&self) -> Option<(u64, String)> {
         let period = self.elected_in.filter(|_| self.is_elected())?;
-        let mut logged = LoggedSlots {
+        let offer = self.offer();
+        let offered = offer.as_ref().map(|offer| offer.slots.clone()).unwrap_or_default();
+        let mut record = SlotRecord {
             config_epoch: self.myself().config_epoch,
-            owned: self.myself().slots().clone(),
+            owned: self.myself().slots().without(&offered),
             migrating: self.state.migrating.clone(),
             importing: self.state.importing.clone(),
-            undecided: BTreeMap::new(),
+            offer,
+            decisions: self.decisions.clone(),
+            ..SlotRecord::default()
         };
-        for each in self.slot_moves.iter().filter(|each| !each.stage.has_ended()) {
-            let other = if each.source == self.my_id() { each.target } else { each.source };
-            logged.add_undecided(other, &each.slots);
+        if let Some((_, unaccepted)) = &self.state.taken {
+            record.owned = record.owned.without(unaccepted);
         }
-        self.state.taken.iter().for_each(|(source, slots)| logged.add_undecided(*source, slots));
-        let strays = self.strays.claimable().without(self.myself().slots());
-        for node in self.state.nodes().filter(|_| !strays.is_empty()) {
-            logged.add_undecided(node.id, &strays.within(node.slots()));
+        for slot in self.strays.lost().without(&offered).iter() {
+            match self.state.owner(slot).filter(|owner| !self.is_in_own_shard(owner.id)) {
+                Some(claimant) => {
+                    let owned_epoch = self.strays.owned_epoch(slot).unwrap_or_default();
+                    let loss = Loss { claimant: claimant.id, owned_epoch };
+                    record.lost.entry(loss).or_default().insert(slot);
+                }
+                None => record.owned.insert(slot),
+            }
         }
-        Some((period, logged.encode()))
+        Some((period, record.encode()))
     }
 
     /// Has a change of [`Machine::logged_slots`] logged before the next action.
@@ -120,79 +82,139 @@ impl Machine {
         }
     }
 
+    /// Handles the commit of `slots`, which [`Machine::logged_slots`] has returned with `period`.
+    pub fn handle_slots_committed(&mut self, now_ms: u64, period: u64, slots: &str) {
+        self.advance_to(now_ms);
+        if self.elected_in != Some(period) {
+            return;
+        }
+        let was_committed = self.has_committed_slots();
+        self.committed = SlotRecord::decode(slots);
+        self.todo.tell_all |= !was_committed && self.has_committed_slots();
+        self.settle();
+        self.send_grant();
+    }
+
     /// Handles an election that this node has won in its synchronous shard, which begins `period`.
     /// The log has no `slots` if the shard is new, or its last primary ran an earlier release.
     pub fn handle_elected(&mut self, now_ms: u64, period: u64, slots: Option<&str>) {
         self.advance_to(now_ms);
-        (self.elected_in, self.facts.period) = (Some(period), Some(period));
+        self.elected_in = Some(period);
+        self.facts.period = Some(period);
+        self.committed = None;
         let has_taken_over = std::mem::take(&mut self.has_taken_over);
-        if let Some(logged) = slots.and_then(LoggedSlots::decode).filter(|_| self.is_elected()) {
-            self.adopt(logged, !has_taken_over);
+        if let Some(record) = slots.and_then(SlotRecord::decode).filter(|_| self.is_elected()) {
+            self.adopt(record, !has_taken_over);
         }
-        (self.todo.slots_changed, self.todo.tell_all) = (true, true);
+        self.todo.slots_changed = true;
+        self.todo.tell_all = true;
         self.settle();
     }
 
-    /// Makes this node's slots those of its log. `is_verified` says that a majority has had no
-    /// objection to its claim, which settles the slots whose migration may have ended.
-    fn adopt(&mut self, logged: LoggedSlots, is_verified: bool) {
-        let LoggedSlots { config_epoch, owned, migrating, importing, undecided } = logged;
-        let current = |(slot, id): (Slot, NodeId)| Some((slot, self.primary_of_shard(id)?));
-        let migrating: BTreeMap<_, _> = migrating.into_iter().filter_map(current).collect();
-        let mut importing: BTreeMap<_, _> = importing.into_iter().filter_map(current).collect();
-        let undecided = undecided.iter().flat_map(|(id, slots)| slots.iter().map(|it| (it, *id)));
-        let undecided: BTreeMap<_, _> = undecided.filter_map(current).collect();
-        let (claimed, mut returned) = (self.myself().slots().clone(), SlotSet::default());
-        let mut foreign = SlotSet::default();
-        for slot in Slot::all().filter(|slot| !owned.contains(*slot)) {
-            let arriving = undecided.get(&slot).or(importing.get(&slot)).copied();
-            let other = arriving.or(migrating.get(&slot).copied());
-            if other.is_none() {
-                foreign.insert(slot);
+    /// Makes this node's slots and migrations those of its log. `is_verified` says that a majority
+    /// has had no objection to its claim.
+    fn adopt(&mut self, record: SlotRecord, is_verified: bool) {
+        self.abandon_slot_moves("The shard has had an election");
+        self.state.taken = None;
+        self.strays = StrayKeys::default();
+        self.decisions = record.decisions.clone();
+        // Otherwise a late heartbeat of the former primary could outrank this node's next grant.
+        let config_epoch = self.myself().config_epoch.max(record.config_epoch);
+        self.state.myself_mut().config_epoch = config_epoch;
+        self.state.current_epoch = self.state.current_epoch.max(config_epoch);
+        self.state.migrating = self.with_latest_primaries(record.migrating.clone());
+        self.state.importing = self.with_latest_primaries(record.importing.clone());
+        let removed = self.return_unlogged_slots(&record, is_verified);
+        let added = self.claim_logged_slots(&record);
+        self.import_sources.extend(&self.state.importing);
+        if let Some(offer) = record.offer {
+            self.resume_offer(offer);
+        }
+        if added > 0 || removed > 0 {
+            let text = format!("Adopting the slots in the log: {added} more and {removed} fewer");
+            self.log(Level::Warning, text);
+        }
+        self.todo.persist = true;
+        self.todo.health = true;
+    }
+
+    /// Gives up the claims to slots that the shard does not own, and returns their number.
+    fn return_unlogged_slots(&mut self, record: &SlotRecord, is_verified: bool) -> usize {
+        let mut complete = BTreeMap::new();
+        let offered = record.offer.iter().map(|offer| {
+            (Loss { claimant: offer.target, owned_epoch: offer.owned_epoch }, &offer.slots)
+        });
+        for (loss, slots) in record.lost.iter().map(|(loss, slots)| (*loss, slots)).chain(offered) {
+            self.strays.add_lost(slots, loss.owned_epoch);
+            complete.extend(slots.iter().map(|slot| (slot, loss.claimant)));
+        }
+        let complete = self.with_latest_primaries(complete);
+        let undecided = record.undecided.iter();
+        let undecided = undecided.flat_map(|(id, slots)| slots.iter().map(|slot| (slot, *id)));
+        let undecided = self.with_latest_primaries(undecided.collect());
+        let mut returned = SlotSet::default();
+        let mut leftovers = SlotSet::default();
+        for slot in Slot::all().filter(|slot| !record.owned.contains(*slot)) {
+            let is_lost = self.strays.lost().contains(slot);
+            let arriving = undecided.get(&slot).or(self.state.importing.get(&slot)).copied();
+            // The log does not show the end of such a migration, but a majority knows the claim.
+            if is_verified && arriving.is_some() && !is_lost && self.myself().slots().contains(slot)
+            {
+                let source = self.state.importing.remove(&slot);
+                self.import_sources.extend(source.map(|source| (slot, source)));
+                continue;
             }
-            if claimed.contains(slot) && is_verified && arriving.is_some() {
-                importing.remove(&slot).map(|source| self.import_sources.insert(slot, source));
-            } else if self.state.owner(slot).is_some_and(|it| self.is_in_own_shard(it.id)) {
-                self.state.assign(slot, other);
+            if !is_lost && !self.is_open(slot) {
+                leftovers.insert(slot);
+            }
+            if self.state.owner(slot).is_some_and(|owner| self.is_in_own_shard(owner.id)) {
+                let leaving = self.state.migrating.get(&slot).copied();
+                self.state.assign(slot, complete.get(&slot).copied().or(arriving).or(leaving));
                 returned.insert(slot);
             }
         }
-        let (mut missing, mut outranked) = (SlotSet::default(), SlotSet::default());
-        for slot in owned.without(&claimed).iter() {
-            match self.state.owner(slot).filter(|it| !self.is_in_own_shard(it.id)) {
+        self.strays.add_leftovers(&leftovers);
+        self.strays.find(&returned);
+        returned.len()
+    }
+
+    /// Claims the shard's slots that this node has not inherited, and returns their number.
+    fn claim_logged_slots(&mut self, record: &SlotRecord) -> usize {
+        let mut missing = SlotSet::default();
+        let mut outranked = SlotSet::default();
+        for slot in record.owned.without(self.myself().slots()).iter() {
+            match self.state.owner(slot).filter(|owner| !self.is_in_own_shard(owner.id)) {
                 // The target of a migrating slot may have claimed it since.
-                Some(_) if migrating.contains_key(&slot) => {}
+                Some(_) if self.state.migrating.contains_key(&slot) => {}
                 // The owner may have accepted writes since, so neither shard's keys are deleted.
-                Some(owner) if owner.config_epoch > config_epoch => {
-                    importing.insert(slot, owner.primary.unwrap_or(owner.id));
+                Some(owner) if owner.config_epoch > record.config_epoch => {
+                    self.state.importing.insert(slot, owner.primary.unwrap_or(owner.id));
                     outranked.insert(slot);
                 }
                 _ => missing.insert(slot),
             }
         }
-        self.strays.add_lost(&outranked);
-        self.import_sources.extend(&importing);
-        (self.state.migrating, self.state.importing) = (migrating, importing);
-        self.strays.set_foreign(foreign);
-        let unsettled = returned.with(&undecided.into_keys().collect());
-        self.strays.find(&unsettled.without(self.myself().slots()));
+        self.strays.add_lost(&outranked, record.config_epoch);
         if !missing.is_empty() {
             self.take_slots(&missing);
             self.take_new_epoch();
         }
-        if !returned.is_empty() || !missing.is_empty() {
-            let (added, removed) = (missing.len(), returned.len());
-            let text = format!("Adopting the slots in the log: {added} more and {removed} fewer");
-            self.log(Level::Warning, text);
-        }
-        (self.todo.persist, self.todo.health) = (true, true);
+        missing.len()
     }
 
-    /// Returns the latest primary in the shard of node `id`.
-    fn primary_of_shard(&self, id: NodeId) -> Option<NodeId> {
-        let shard_id = self.state.node(&id)?.shard_id;
+    /// Replaces each node with the latest primary of its shard, and omits the unknown ones.
+    fn with_latest_primaries(&self, nodes: BTreeMap<Slot, NodeId>) -> BTreeMap<Slot, NodeId> {
+        let replace = |(slot, id): (Slot, NodeId)| {
+            let shard_id = self.state.node(&id)?.shard_id;
+            Some((slot, self.latest_primary_of(shard_id).unwrap_or(id)))
+        };
+        nodes.into_iter().filter_map(replace).collect()
+    }
+
+    /// Returns the primary with the highest config epoch in a shard.
+    pub(super) fn latest_primary_of(&self, shard_id: NodeId) -> Option<NodeId> {
         let primaries = self.state.nodes().filter(|it| it.shard_id == shard_id && it.is_primary());
-        Some(primaries.max_by_key(|it| it.config_epoch).map_or(id, |it| it.id))
+        primaries.max_by_key(|node| node.config_epoch).map(|node| node.id)
     }
 }
 
@@ -208,10 +230,11 @@ mod tests {
     }
 
     /// Elects node 1, which claims slots 0 and 1, with `logged` slots. `B` stands for node 2, which
-    /// owns slot 2 under config epoch 5. Returns the slots that node 1 then logs. A text without a
+    /// owns slot 2 under config epoch 5, and `E` for config epoch 4. Returns the slots that node 1 then logs. A text without a
     /// config epoch has the same.
     fn elect(has_taken_over: bool, logged: &str) -> String {
         let logged = logged.replace("slots,", "slots@5,").replace('B', id(2).as_str());
+        let logged = logged.replace('E', &format!("{:040}", 4));
         let mut state = ClusterState::new(Node::new(id(1), NodeFlags::PRIMARY));
         let mut other = Node::new(id(2), NodeFlags::PRIMARY);
         other.config_epoch = 5;
@@ -227,23 +250,39 @@ mod tests {
         let import = machine.receive_slots(1, id(9), id(2), Slot::new(2).into_iter().collect());
         assert!(format!("{import:?}").contains("has not elected it"), "{import:?}");
         machine.handle_elected(1, 3, Some(&logged));
+        let (period, text) = machine.logged_slots().unwrap();
+        assert!(machine.header().is_unconfirmed);
+        machine.doubt = None;
+        machine.handle_slots_committed(1, period, &text);
         assert!(!machine.header().is_unconfirmed);
-        let text = machine.logged_slots().unwrap().1.replace(id(2).as_str(), "B");
+        let text = text.replace(id(2).as_str(), "B").replace(&format!("{:040}", 4), "E");
         format!("slots,{}", text.split_once(',').unwrap_or_default().1)
     }
 
     #[test]
     fn the_log_decides_which_slots_are_owned_and_open() {
-        for logged in ["slots,0-0", "slots,0-2", "slots,0-1,1>B,2<B", "slots,0-1,2-2?B", "slots,"] {
+        for logged in ["slots,0-0", "slots,0-2", "slots,0-1,1>B,2<B", "slots,"] {
+            assert_eq!([elect(false, logged), elect(true, logged)], [logged; 2]);
+        }
+    }
+
+    /// The offered and the lost slot are among those that the node has inherited.
+    #[test]
+    fn offers_and_decisions_survive_any_kind_of_failover() {
+        let offered = "slots,0-0,1-1?B,6-0?E,1-0?B,2-0?B";
+        for logged in [offered, "slots,0-0,1-1?B,6-0?E,3-0?B", "slots,0-1,1-0?B,4-0?B,1-0?B,5-0?B"]
+        {
             assert_eq!([elect(false, logged), elect(true, logged)], [logged; 2]);
         }
     }
 
     #[test]
-    fn only_a_vote_settles_a_migration_that_may_have_ended() {
-        for logged in ["slots,0-0,1-1?B", "slots,0-0,1<B"] {
+    fn only_a_vote_settles_a_migration_whose_end_is_not_logged() {
+        for (logged, after_takeover) in
+            [("slots,0-0,1-1?B", "slots,0-0"), ("slots,0-0,1<B", "slots,0-0,1<B")]
+        {
             assert_eq!(elect(false, logged), "slots,0-1");
-            assert!(elect(true, logged).starts_with("slots,0-0,1-1?B"), "{logged}");
+            assert_eq!(elect(true, logged), after_takeover);
         }
     }
 
@@ -255,7 +294,7 @@ mod tests {
     /// An operator may have reassigned the slot while the shard was down.
     #[test]
     fn a_slot_is_not_taken_back_from_a_later_owner() {
-        assert_eq!(elect(false, "slots@4,0-2"), "slots,0-1,2-2?B,2<B");
+        assert_eq!(elect(false, "slots@4,0-2"), "slots,0-1,2-2?B,6-0?E,3-0?B,2<B");
     }
 
     /// Regression: both nodes stayed primaries, and neither could serve the slot.
@@ -273,7 +312,7 @@ mod tests {
         let mut header = machine.header();
         (header.config_epoch, header.is_unconfirmed) = (5, true);
         header.slots.insert(slot);
-        machine.strays.add_lost(&header.slots);
+        machine.strays.add_lost(&header.slots, 0);
         for (now_ms, owner) in [(1000, 2), (5999, 2), (6000, 1)] {
             machine.advance_to(now_ms);
             machine.settle_strays(id(2), &header);

@@ -17,9 +17,10 @@
 //! | `election`, `manual_failover` | automatic failover, CLUSTER FAILOVER |
 //! | `confirmation` | a returning primary accepts no writes until a majority confirms it |
 //! | `migration` | replica migration |
-//! | `slot_moves`, `slot_claims` | CLUSTER MIGRATESLOTS, at the source and at the target |
+//! | `slot_moves` | CLUSTER MIGRATESLOTS |
+//! | `slot_grants`, `slot_claims` | its handover, at the source and at the target |
 //! | `strays` | keys on this node whose slots another node owns |
-//! | `logged_slots` | the slots in the log of a synchronous shard, which its elected primary adopts |
+//! | `logged_slots`, `slot_record` | the slots in the log of a synchronous shard, which its elected primary adopts |
 //! | `streamed` | cluster commands in the primary's replication stream |
 //! | `admin` | CLUSTER subcommands that change state |
 //!
@@ -46,7 +47,9 @@ mod logged_slots;
 mod manual_failover;
 mod migration;
 mod slot_claims;
+mod slot_grants;
 mod slot_moves;
+mod slot_record;
 mod strays;
 mod streamed;
 mod voters;
@@ -64,7 +67,9 @@ use links::Link;
 pub use links::{LinkId, number_of};
 use manual_failover::ManualFailover;
 use ringfort_resp::slot::Slot;
+use slot_claims::ClaimedMove;
 pub use slot_moves::{MigrationStage, SlotMove};
+use slot_record::{Decisions, SlotRecord};
 use strays::StrayKeys;
 use voters::FailureReports;
 
@@ -125,6 +130,8 @@ pub struct Machine {
     /// When this node claimed migrated slots, while a majority of primaries has yet to confirm the
     /// claim. `None` if no claim is pending.
     claimed_ms: Option<u64>,
+    claimed_move: Option<ClaimedMove>,
+    decisions: Decisions,
     /// Whether this node has learned its own IP address since it started. The address in nodes.conf
     /// may be outdated.
     has_learnt_ip: bool,
@@ -135,6 +142,8 @@ pub struct Machine {
     needs_primary_ms: Option<u64>,
     /// The [`DataFacts::period`] of the last synchronous election that this node has won.
     elected_in: Option<u64>,
+    /// The last slots that have been committed since that election.
+    committed: Option<SlotRecord>,
     /// This node has claimed its primary's slots without a vote, so its view may have been outdated.
     has_taken_over: bool,
     /// Nodes that were recently removed by CLUSTER FORGET (`true`) or readmitted by CLUSTER MEET
@@ -321,10 +330,12 @@ impl Machine {
         state.health = Health::Failed(FailReason::Starting);
         let is_known = state.taken.as_ref().is_some_and(|(from, _)| state.node(from).is_some());
         state.taken.take_if(|_| !is_known);
+        let mut strays = StrayKeys::default();
         if let Some((from, slots)) = state.taken.clone() {
             // No majority confirmed this claim, so return the slots to their previous owner, which
             // still has the keys.
             state.assign_all(&slots, Some(from));
+            strays.add_leftovers(&slots);
             // The claim may still be in flight. A newer config epoch will supersede it.
             state.gives_slots = true;
         }
@@ -350,7 +361,7 @@ impl Machine {
             reports: BTreeMap::new(),
             suspects_len: 0,
             disclaimed: SlotSet::default(),
-            strays: StrayKeys::default(),
+            strays,
             import_sources,
             migrated_from: BTreeMap::new(),
             heir: None,
@@ -361,10 +372,13 @@ impl Machine {
             doubt: PendingConfirmation::at_start(&state, now_ms),
             slot_moves: Vec::new(),
             claimed_ms: None,
+            claimed_move: None,
+            decisions: Decisions::default(),
             has_learnt_ip: false,
             primary_lost_data: false,
             needs_primary_ms: None,
             elected_in: None,
+            committed: None,
             has_taken_over: false,
             membership_events: BTreeMap::new(),
             last_link: 0,
@@ -468,11 +482,11 @@ impl Machine {
             (Body::AuthAck, Some(sender)) => self.handle_auth_ack(sender, header.current_epoch),
             (Body::AuthNack { epoch, .. }, Some(sender)) => self.handle_auth_nack(sender, epoch),
             (Body::ManualFailoverStart, Some(sender)) => self.handle_manual_failover_start(sender),
-            (Body::GrantSlots { name, epoch }, Some(sender)) => {
-                self.handle_grant(link, sender, name, epoch)
+            (Body::GrantSlots { name, epoch }, Some(_)) => {
+                self.handle_grant(link, &header, name, epoch)
             }
-            (Body::EndMove { name, epoch }, Some(sender)) => {
-                self.handle_end_of_move(sender, name, epoch)
+            (Body::EndMove { name, epoch }, Some(_)) => {
+                self.handle_end_of_move(&header, name, epoch)
             }
             (body @ (Body::Publish { .. } | Body::PublishShard { .. }), Some(_)) => {
                 self.deliver(body)
@@ -492,6 +506,7 @@ impl Machine {
             self.check_manual_failover_timeout();
             self.check_replica_migration();
             self.check_slot_moves();
+            self.warn_of_unserved_strays();
             self.todo.health |= self.state.health != Health::Ok || self.doubt.is_some();
             self.todo.persist |= std::mem::take(&mut self.todo.save);
         }

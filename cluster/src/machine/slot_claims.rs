@@ -1,41 +1,60 @@
-//! The target's side of a slot migration: it claims the slots that the source has granted. Either a
-//! majority confirms the claim, or the slots go back to the source.
+//! The target's side of a slot migration, which decides who owns the slots.
 //!
-//! A claim can be lost until a majority has heard of it: the target may fail, or a node that does
-//! not know of the claim may win an election. If the source then revoked its grant, two nodes would
-//! own the slots. So the target pauses its writes until the claim is confirmed. If it restarts
-//! before that, it returns the slots.
+//! The target claims the slots that the source has granted. A claim can be lost until a majority has
+//! heard of it: the target may fail, or a node that does not know of the claim may win an election.
+//! So the target pauses its writes until a majority has confirmed the claim, and only then *accepts*
+//! the slots. If it restarts before that, it returns them.
+//!
+//! Only the node that has received the keys can accept them. Any primary of its shard *refuses* a
+//! migration that has not been accepted, and that it cannot accept. In a synchronous shard, both
+//! decisions are in the log, and the source hears of them once they are committed. A deposed primary
+//! therefore decides nothing.
+
+use std::collections::BTreeSet;
 
 use super::heartbeat::HeartbeatKind;
 use super::slot_moves::MigrationStage;
 use super::{Level, LinkId, Machine, Peer};
 use crate::id::NodeId;
-use crate::message::Body;
+use crate::message::{Body, Header};
 use crate::slots::SlotSet;
 
+/// A migration whose slots the target has claimed, but not accepted yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClaimedMove {
+    name: NodeId,
+    source_shard: NodeId,
+}
+
 impl Machine {
-    /// At the target of slot migration `name`: handles the source's permission to claim the slots
-    /// under config epoch `epoch`. If they cannot be claimed, refuses, so that the source resumes
-    /// serving them.
-    pub(super) fn handle_grant(&mut self, link: LinkId, sender: NodeId, name: NodeId, epoch: u64) {
+    /// Handles the source's permission to claim the slots of migration `name` under config epoch
+    /// `epoch`, or its question about the outcome.
+    pub(super) fn handle_grant(&mut self, link: LinkId, header: &Header, name: NodeId, epoch: u64) {
+        if self.myself().is_replica() || self.is_unelected() {
+            return;
+        }
+        let sender = header.sender;
         let known = self.slot_moves.iter().find(|each| each.name == name && each.source == sender);
         let known = known.map(|each| (each.stage, each.updated_ms, each.slots.clone()));
         let patience_ms = self.config.node_timeout_ms / 2;
+        let is_claimed = self.claimed_move.is_some_and(|claimed| claimed.name == name);
         match known {
+            // The source has not heard of the claim, or of its confirmation.
+            _ if is_claimed || self.decisions.has_accepted(name) => {
+                self.send_heartbeat(link, HeartbeatKind::Pong);
+            }
             // Two nodes have granted each other slots and each waits for the other's claim. The one
             // with the smaller ID yields.
             Some((MigrationStage::Ready, ..))
-                if self.my_id() < sender && self.has_granted_to(sender) =>
+                if self.my_id() < sender && self.has_granted() && self.has_given_to(sender) =>
             {
                 self.fail_move(name, "Slots were granted to the source as well");
-                self.send(link, Body::EndMove { name, epoch });
+                self.refuse_grant(link, header, name, epoch);
             }
             // The claim's newer epoch would undo this node's own grant, or another claim must be
             // confirmed first. The source will retry.
             Some((MigrationStage::Ready, ..))
                 if self.has_granted() || self.state.taken.is_some() => {}
-            // The source has not heard of our claim.
-            Some((MigrationStage::Done, ..)) => self.send_heartbeat(link, HeartbeatKind::Pong),
             Some((stage, since_ms, slots))
                 if stage == MigrationStage::Ready && self.now_ms - since_ms <= patience_ms
                     || self.takes_too_much() =>
@@ -54,9 +73,37 @@ impl Machine {
             }
             _ => {
                 self.fail_move(name, "The source granted the slots too late");
-                self.send(link, Body::EndMove { name, epoch });
+                self.refuse_grant(link, header, name, epoch);
             }
         }
+    }
+
+    /// Records that migration `name` will never be accepted. Answers its grant if that is committed,
+    /// and otherwise one of the repetitions.
+    fn refuse_grant(&mut self, link: LinkId, header: &Header, name: NodeId, epoch: u64) {
+        if !self.decisions.has_refused(name) {
+            self.forget_old_decisions();
+            self.decisions.refused.insert(self.shard_of(header.sender), name);
+            self.log_slots();
+        }
+        if self.has_committed(|record| record.decisions.has_refused(name)) {
+            // An asynchronous shard may have accepted the slots, passed them on, and forgotten that.
+            self.correct_claims(link, header.sender, header);
+            self.send(link, Body::EndMove { name, epoch });
+        }
+    }
+
+    fn shard_of(&self, id: NodeId) -> NodeId {
+        self.state.node(&id).map_or(id, |node| node.shard_id)
+    }
+
+    /// Forgets the decisions for shards that have left the cluster.
+    fn forget_old_decisions(&mut self) {
+        // A node's shard ID is its own ID until it has announced another.
+        let known: BTreeSet<NodeId> =
+            self.state.nodes().flat_map(|node| [node.id, node.shard_id]).collect();
+        self.decisions.accepted.retain(|shard, _| known.contains(shard));
+        self.decisions.refused.retain(|shard, _| known.contains(shard));
     }
 
     /// Whether the injected bug of claiming slots without their keys is active. Always false
@@ -76,6 +123,7 @@ impl Machine {
         self.claimed_ms = Some(self.now_ms);
         let source = self.move_mut(name).expect("the migration exists").source;
         self.state.taken = Some((source, slots.clone()));
+        self.claimed_move = Some(ClaimedMove { name, source_shard: self.shard_of(source) });
         self.end_move(name, MigrationStage::Done, "");
     }
 
@@ -95,8 +143,7 @@ impl Machine {
         let Some((source, slots)) = self.state.taken.take() else { return };
         self.claimed_ms = None;
         let ours = slots.within(self.myself().slots());
-        let claimed = self.slot_moves.iter_mut().find(|each| each.slots == slots);
-        if let Some(claimed) = claimed {
+        if let Some(claimed) = self.claimed_move.take().and_then(|it| self.move_mut(it.name)) {
             (claimed.stage, claimed.message) =
                 (MigrationStage::Failed, "Outvoted by an election".to_owned());
         }
@@ -104,6 +151,7 @@ impl Machine {
         if self.state.node(&source).is_some() {
             self.state.assign_all(&ours, Some(source));
         }
+        self.strays.add_leftovers(&ours);
         self.strays.find(&ours);
         self.todo.persist = true;
         self.todo.health = true;
@@ -125,19 +173,30 @@ impl Machine {
             self.claimed_ms = None;
             self.todo.persist = true;
             self.todo.slots_changed = true;
+            self.accept_claimed_move();
             match self.state.taken.take() {
-                // The source keeps the keys until it learns of the confirmation.
-                Some((source, slots)) => {
-                    self.migrated_from.values_mut().for_each(|it| *it = it.without(&slots));
-                    let from_source = self.migrated_from.entry(source).or_default();
-                    *from_source = from_source.with(&slots);
-                    self.send_heartbeat_to(source, HeartbeatKind::Pong);
-                }
+                Some((source, slots)) => self.confirm_import(source, &slots),
                 // The slots were reclaimed (see `strays`). Supersede any claims of former owners
                 // that are still in flight.
                 None if !self.has_granted() => self.take_new_epoch(),
                 None => {}
             }
         }
+    }
+
+    /// Records the decision that this shard owns the slots of the pending claim.
+    fn accept_claimed_move(&mut self) {
+        if let Some(ClaimedMove { name, source_shard }) = self.claimed_move.take() {
+            self.forget_old_decisions();
+            self.decisions.accepted.insert(source_shard, name);
+        }
+    }
+
+    /// Tells the `source` of `slots`, which keeps its keys until then, that the claim is confirmed.
+    fn confirm_import(&mut self, source: NodeId, slots: &SlotSet) {
+        self.migrated_from.values_mut().for_each(|it| *it = it.without(slots));
+        let from_source = self.migrated_from.entry(source).or_default();
+        *from_source = from_source.with(slots);
+        self.send_heartbeat_to(source, HeartbeatKind::Pong);
     }
 }

@@ -1,28 +1,20 @@
 //! Slot migration (CLUSTER MIGRATESLOTS): whole slots move atomically to another primary. This is
-//! the state machine for both ends. The data side, `node/migration`, copies the keys.
+//! the list of migrations at both ends. The data side, `node/migration`, copies the keys.
 //!
 //! 1. The source sends the keys, and then the changes to them. Several migrations from one node run
 //!    in sequence.
 //! 2. When little is left to send, the source pauses writes. The target confirms that it has
 //!    everything.
-//! 3. The source *grants* the slots, with a new config epoch that it has reserved for this.
-//! 4. The target claims the slots under this config epoch, like the winner of an election, and all
-//!    nodes accept the claim for the same reason. The claim must then be confirmed (see
-//!    `slot_claims`).
-//! 5. The source learns of the claim like any other node, and redirects clients to the target. It
-//!    keeps the keys until the claim is confirmed (see `strays`).
+//! 3. The source *grants* the slots, with a new config epoch that it has reserved for this. From
+//!    then on only the target can end the migration (see `slot_grants`).
+//! 4. The target claims the slots under this config epoch, like the winner of an election. It
+//!    *accepts* them once a majority has seen the claim, or it *refuses* them (see `slot_claims`).
+//! 5. The source deletes its keys when it learns of the confirmed claim (see `strays`), and serves
+//!    them again after a refusal.
 //!
-//! After the grant, the source does not know who owns the slots. It keeps writes paused briefly,
-//! and then replies TRYAGAIN until one of the following happens:
-//!
-//! - It learns of the claim.
-//! - The target declines the slots. The source keeps them.
-//! - The target has failed, and a majority has seen no claim. The source takes a newer config epoch
-//!   and keeps the slots.
-//!
-//! The target accepts a grant only while it is waiting for one, and waits for less time than it
-//! takes to be marked as failed. So the slots always have one owner with all their keys, or the
-//! migration never happened.
+//! Steps 3 to 5 are a commit between two shards. In synchronous ones, the grant and the decision are
+//! committed before the other shard hears of them, so any successor continues from there.
+//! `cluster/model` checks that.
 //!
 //! Only Ringfort nodes understand these messages. Source of the commands, their messages and the
 //! stage names: Valkey 9.1 `src/cluster_migrateslots.c`.
@@ -36,7 +28,7 @@ use super::admin::{Reply, error, parse_slot, text};
 use super::confirmation::PendingConfirmation;
 use super::{Action, Level, Machine};
 use crate::id::NodeId;
-use crate::message::Body;
+use crate::message::{Body, Header};
 use crate::slots::SlotSet;
 use crate::state::Node;
 
@@ -47,6 +39,8 @@ pub struct SlotMove {
     pub slots: SlotSet,
     pub source: NodeId,
     pub target: NodeId,
+    /// The target's shard, which outlasts the target.
+    pub(super) target_shard: NodeId,
     pub stage: MigrationStage,
     /// Why the slot migration failed. Empty unless it has failed.
     pub message: String,
@@ -59,13 +53,14 @@ pub struct SlotMove {
     pub waiting_bytes: u64,
     /// The config epoch under which the source of a slot migration has allowed the target to claim
     /// the slots.
-    epoch: u64,
-    /// Set if a slot migration's target failed after it was allowed to claim the slots, while the
-    /// source asks a majority whether it has seen such a claim.
-    doubt: Option<PendingConfirmation>,
-    /// Whether a slot migration's target is overdue in claiming the slots handed to it, so that
-    /// clients get TRYAGAIN.
-    is_withheld: bool,
+    pub(super) epoch: u64,
+    /// Set once the target has refused the slots, while the source asks a majority whether it is
+    /// still a primary.
+    pub(super) doubt: Option<PendingConfirmation>,
+    /// Whether the target's answer is overdue, so that clients get TRYAGAIN.
+    pub(super) is_withheld: bool,
+    /// Whether the log has told the operator that the target does not answer.
+    pub(super) has_warned: bool,
 }
 
 /// The stage of a slot migration. The source's and the target's stages are each listed in order.
@@ -80,8 +75,8 @@ pub enum MigrationStage {
     /// At the source of a slot migration: writes are paused before the slots are handed over.
     Holding,
     Granted,
-    /// At the source: the target has claimed the slots. Their keys are kept until it reports that a
-    /// majority has confirmed the claim (see `strays`).
+    /// At the source: it no longer claims the slots, because the target does or a former primary
+    /// has granted them. Their keys are kept until the target has decided.
     Claimed,
     /// At the target of a slot migration: receiving the snapshot of the slots.
     Receiving,
@@ -132,41 +127,10 @@ const HOME_TICKS: u64 = 10;
 /// one starts concurrently. It normally finishes within milliseconds.
 const LINGER_MS: u64 = 100;
 
-/// How long a slot migration's source keeps writes paused after allowing the target to claim the
-/// slots. After that, clients get TRYAGAIN.
-const WITHHOLD_MS: u64 = 200;
-
 impl Machine {
     /// Returns the current and recent slot migrations, newest first.
     pub fn slot_moves(&self) -> &[SlotMove] {
         &self.slot_moves
-    }
-
-    /// Returns this node's slots that a migration's target is overdue in claiming. It may already
-    /// have claimed them, so they must not be served.
-    pub fn withheld(&self) -> SlotSet {
-        let withheld = self.slot_moves.iter().filter(|each| each.is_withheld);
-        withheld.flat_map(|each| each.slots.iter()).collect()
-    }
-
-    /// Whether this node has allowed a migration's target to claim slots (a grant) and has no
-    /// answer yet. Meanwhile it must not take a newer config epoch, which would reclaim those
-    /// slots.
-    pub(super) fn has_granted(&self) -> bool {
-        self.slot_moves.iter().any(|each| each.stage == MigrationStage::Granted)
-    }
-
-    /// Whether this node has allowed `target` to claim slots in a migration that is still in
-    /// progress.
-    pub(super) fn has_given_to(&self, target: NodeId) -> bool {
-        let mut given = self.slot_moves.iter().filter(|each| each.stage.is_given());
-        given.any(|each| self.is_source(each) && each.target == target)
-    }
-
-    pub(super) fn has_granted_to(&self, target: NodeId) -> bool {
-        self.slot_moves
-            .iter()
-            .any(|each| each.stage == MigrationStage::Granted && each.target == target)
     }
 
     fn is_source(&self, each: &SlotMove) -> bool {
@@ -307,7 +271,7 @@ impl Machine {
         if ranges.is_empty() { error("No slot ranges specified") } else { Ok((slots, at)) }
     }
 
-    fn remember(
+    pub(super) fn remember(
         &mut self,
         name: NodeId,
         slots: SlotSet,
@@ -321,6 +285,7 @@ impl Machine {
             slots,
             source,
             target,
+            target_shard: self.state.node(&target).map_or(target, |node| node.shard_id),
             stage,
             message: String::new(),
             created_ms: now_ms,
@@ -330,9 +295,9 @@ impl Machine {
             epoch: 0,
             doubt: None,
             is_withheld: false,
+            has_warned: false,
         };
         self.slot_moves.insert(0, new);
-        self.log_slots();
         self.forget_old_moves();
     }
 
@@ -442,49 +407,6 @@ impl Machine {
         self.settle();
     }
 
-    /// At the source of slot migration `name`: reports that the target has all data and writes are
-    /// paused, and allows the target to claim the slots. Fails the migration if the target has
-    /// failed.
-    pub fn slots_copied(&mut self, now_ms: u64, name: NodeId) {
-        self.advance_to(now_ms);
-        if let Some(each) = self.move_mut(name).filter(|each| !each.stage.has_ended()) {
-            (each.stage, each.updated_ms) = (MigrationStage::Granted, now_ms);
-            let target = each.target;
-            // Only a failure that happens after the grant would be noticed later.
-            if self.state.node(&target).is_none_or(|node| node.has_failed()) {
-                self.fail_move(name, "The target is marked as failed");
-            } else {
-                self.grant(name);
-            }
-            self.settle();
-        }
-    }
-
-    /// Allows the target of slot migration `name` to claim the slots, under a config epoch that no
-    /// node is known to have used.
-    fn grant(&mut self, name: NodeId) {
-        let (current_epoch, own_epoch) = (self.state.current_epoch, self.myself().config_epoch);
-        let vote_epoch = self.state.last_vote_epoch;
-        let each = self.move_mut(name).expect("the migration exists");
-        let is_out_of_date =
-            each.epoch < current_epoch || each.epoch == own_epoch || each.epoch <= vote_epoch;
-        if is_out_of_date {
-            each.epoch = current_epoch + 1;
-        }
-        let (target, epoch) = (each.target, each.epoch);
-        self.state.current_epoch = epoch;
-        self.todo.persist |= is_out_of_date;
-        self.send_grant(target, name, epoch);
-    }
-
-    /// Sends `target` the permission to claim the slots of migration `name` under config epoch
-    /// `epoch`, unless a replica of this node may have won an election and so own them.
-    fn send_grant(&mut self, target: NodeId, name: NodeId, epoch: u64) {
-        if !self.may_have_successor() {
-            self.send_to(target, Body::GrantSlots { name, epoch });
-        }
-    }
-
     /// At the target: registers an incoming slot migration, or returns why it is refused.
     pub fn receive_slots(
         &mut self,
@@ -533,6 +455,9 @@ impl Machine {
             Level::Notice,
             format!("Slot migration {name}: {} slots from {source}", slots.len()),
         );
+        // The import replaces any earlier keys.
+        self.forget_strays(&slots);
+        self.strays.add_leftovers(&slots);
         self.remember(name, slots, source, self.my_id(), MigrationStage::Receiving);
         Ok(())
     }
@@ -548,32 +473,14 @@ impl Machine {
         }
     }
 
-    /// Handles an `EndMove` message: the other node has abandoned slot migration `name`, or refuses
-    /// to claim its slots under config epoch `epoch`. The migration fails, unless that epoch was
-    /// merely outdated, in which case a newer one is offered.
-    pub(super) fn handle_end_of_move(&mut self, sender: NodeId, name: NodeId, epoch: u64) {
-        if self.move_mut(name).is_some_and(|each| each.source == sender) {
-            return self.fail_move(name, "The source abandoned the migration");
-        }
-        let current_epoch = self.state.current_epoch;
-        let granted = self
-            .move_mut(name)
-            .filter(|each| each.stage == MigrationStage::Granted && each.target == sender);
-        // Ignore answers to earlier grants.
-        let Some(each) = granted.filter(|each| each.epoch == epoch) else { return };
-        if each.epoch < current_epoch {
-            self.grant(name);
+    /// Handles an `EndMove` message: the source has abandoned slot migration `name`, or the target
+    /// does not claim its slots under config epoch `epoch`.
+    pub(super) fn handle_end_of_move(&mut self, header: &Header, name: NodeId, epoch: u64) {
+        if self.move_mut(name).is_some_and(|each| each.source == header.sender) {
+            self.fail_move(name, "The source abandoned the migration");
         } else {
-            self.fail_move(name, "The target declined the slots");
+            self.handle_refusal(header, name, epoch);
         }
-    }
-
-    /// Fails slot migration `name` with the reason `why`, and takes a new config epoch, which
-    /// revokes the target's permission to claim the slots. They stay on this node.
-    fn keep_granted(&mut self, name: NodeId, why: &str) {
-        // The new epoch supersedes any claim that the target has made.
-        self.take_new_epoch();
-        self.fail_move(name, why);
     }
 
     pub(super) fn check_slot_moves(&mut self) {
@@ -594,39 +501,7 @@ impl Machine {
         if self.slot_moves.iter().any(|each| each.stage == MigrationStage::Waiting) {
             self.start_next_move();
         }
-        let granted = self.slot_moves.iter().filter(|each| each.stage == MigrationStage::Granted);
-        let granted: Vec<SlotMove> = granted.cloned().collect();
-        for each in granted {
-            let SlotMove { name, target, epoch, .. } = each;
-            #[cfg(test)]
-            if self.has_fault(super::InjectedBug::GrantForgotten) && now_ms > each.updated_ms + 300
-            {
-                self.fail_move(name, "");
-                continue;
-            }
-            // Resend the grant in case it was lost.
-            self.send_grant(target, name, epoch);
-            if !each.is_withheld && now_ms - each.updated_ms >= WITHHOLD_MS {
-                self.move_mut(name).expect("just seen").is_withheld = true;
-                self.push(Action::SlotsChanged);
-                self.push(Action::EndCopy { name });
-            }
-            // A target that is merely partitioned keeps serving until it notices, which takes at
-            // most one more node timeout.
-            let patience_ms = self.config.node_timeout_ms;
-            let is_gone = self.state.node(&target).is_none_or(|node| {
-                node.has_failed() && node.failed_ms.is_some_and(|ms| now_ms > ms + patience_ms)
-            });
-            match each.doubt {
-                Some(doubt) if is_gone && self.is_confirmed(doubt) => {
-                    self.keep_granted(name, "The target has failed");
-                }
-                doubt => {
-                    let doubt = doubt.or_else(|| Some(PendingConfirmation::begin(now_ms)));
-                    self.move_mut(name).expect("just seen").doubt = doubt.filter(|_| is_gone);
-                }
-            }
-        }
+        self.check_grant();
     }
 
     /// Migrates this node's remaining slots to the replica that has replaced it. This happens if
@@ -665,13 +540,6 @@ impl Machine {
         self.start_next_move();
     }
 
-    /// Returns the state of a pending check, in which the source of a slot migration asks a
-    /// majority of primaries whether the failed target has claimed the slots. `None` if there is
-    /// none.
-    pub(super) fn doubt_of_moves(&self) -> Option<PendingConfirmation> {
-        self.slot_moves.iter().find_map(|each| each.doubt)
-    }
-
     /// Advances, completes or fails slot migrations after slot owners or roles have changed.
     pub(super) fn review_slot_moves(&mut self) {
         let under_way = self.slot_moves.iter().filter(|each| !each.stage.has_ended());
@@ -692,7 +560,7 @@ impl Machine {
                     (MigrationStage::Failed, "This node is no longer a primary")
                 }
                 true if each.stage == MigrationStage::Claimed && owns(each.source) => {
-                    (MigrationStage::Failed, "The target failed before its claim was confirmed")
+                    (MigrationStage::Failed, "The slots were assigned to this node again")
                 }
                 _ if owns(each.source) => return None,
                 true if each.stage == MigrationStage::Granted => (MigrationStage::Claimed, ""),
@@ -713,31 +581,15 @@ impl Machine {
         }
     }
 
-    /// At the source of slot migration `name`: handles the target's claim to the slots. Clients are
-    /// redirected to the target from now on.
-    fn handle_target_claim(&mut self, name: NodeId) {
-        let now_ms = self.now_ms;
-        let each = self.move_mut(name).expect("the migration exists");
-        (each.stage, each.updated_ms, each.doubt) = (MigrationStage::Claimed, now_ms, None);
-        let slots = each.slots.clone();
-        if std::mem::take(&mut each.is_withheld) {
-            self.push(Action::SlotsChanged);
-        }
-        // The message with the claim may also have confirmed it.
-        self.state.given = self.state.given.with(&slots.within(self.strays.lost()));
-        self.todo.write = true;
-        self.push(Action::EndCopy { name });
-        self.todo.moves = true;
-    }
-
     /// Fails all migrations and drops any unconfirmed claim, because this node is leaving its
-    /// cluster.
-    pub(super) fn abandon_slot_moves(&mut self) {
+    /// cluster or continues from its log.
+    pub(super) fn abandon_slot_moves(&mut self, why: &str) {
         // End the newest first, so that no waiting migration starts when a running one ends.
         let under_way = self.slot_moves.iter().filter(|each| !each.stage.has_ended());
         let names: Vec<NodeId> = under_way.map(|each| each.name).collect();
-        names.into_iter().for_each(|name| self.fail_move(name, "This node was reset"));
+        names.into_iter().for_each(|name| self.fail_move(name, why));
         self.claimed_ms = None;
+        self.claimed_move = None;
         self.state.given = SlotSet::default();
     }
 

@@ -5,14 +5,14 @@
 //! - The keys were loaded from a file.
 //! - A slot migration was in progress when this node took over from its primary.
 //!
-//! The keys are deleted when the owner itself reports that it owns the slots and that a majority
-//! has confirmed this. Until then the owner may fail or be replaced, and this node may have the
-//! only copy. The keys of a migrating or importing slot are [kept](super::draining).
+//! The keys are deleted when the owner itself reports that it owns the slots and that this is
+//! confirmed. Until then the owner may fail or be replaced, and this node may have the only copy.
+//! The keys of a migrating or importing slot are [kept](super::draining).
 //!
-//! If no node claims the slots, this node claims them under its existing config epoch, so that a
-//! node that knows a newer owner can object. It accepts no writes until a majority has answered
-//! without objecting. The shard that last owned the slots claims them first, because it has all
-//! their keys.
+//! Only the shard that last owned the slots is known to have all their keys. If their new owner
+//! gives them up, it claims them again under its existing config epoch, so that a node that knows a
+//! newer owner can object. It accepts no writes until a majority has answered without objecting.
+//! Any other keys may be incomplete, so they wait for an owner or an operator.
 //!
 //! Source for keys that were loaded from a file: Valkey 9.1 `src/cluster_legacy.c`
 //! (`verifyClusterConfigWithData`).
@@ -30,62 +30,77 @@ use crate::slots::SlotSet;
 #[derive(Debug, Default)]
 pub(super) struct StrayKeys {
     /// Slots that this node's shard owned until another node claimed them. This node has all their
-    /// keys, so it reclaims them without delay. A replica keeps this set in case it takes over.
+    /// keys. A replica keeps this set in case it takes over.
     lost: SlotSet,
-    /// The slots of other nodes in which this node has found keys, other than those it handed over.
-    /// Each has the time since which no node claims it, or `None` while one does.
-    found: BTreeMap<Slot, Option<u64>>,
-    /// The slots that the log of this node's synchronous shard does not mention. Keys there are
-    /// leftovers, and no reason to claim them.
-    foreign: SlotSet,
+    /// The config epoch under which the shard last owned each of those. A claim that is not newer
+    /// is a late message of an earlier owner.
+    owned_epochs: BTreeMap<Slot, u64>,
+    /// The other slots of other nodes in which this node has found keys.
+    found: SlotSet,
+    /// The slots in which any keys are known to be leftovers, such as those of an interrupted
+    /// import. They are not claimed even if they are unassigned.
+    leftovers: SlotSet,
+    /// Since when an unelected primary of this node's synchronous shard has claimed lost slots.
+    contested_ms: Option<u64>,
+    /// Since when some of the slots have had no working owner.
+    unserved_ms: Option<u64>,
+    has_warned: bool,
 }
 
-/// How long this node waits before claiming a slot for which it may have only some of the keys, so
-/// that a node with all of them claims it first.
-const UNCLAIMED_MS: u64 = 5000;
+/// How long an elected primary leaves its slots to another member that claims them, so that the
+/// member can be elected. It may never be, if it is a former primary.
+const CONTEST_MS: u64 = 5000;
 
 impl StrayKeys {
+    fn all(&self) -> SlotSet {
+        self.lost.with(&self.found)
+    }
+
     fn is_empty(&self) -> bool {
         self.lost.is_empty() && self.found.is_empty()
     }
 
-    pub(super) fn remove(&mut self, slots: &SlotSet) {
+    fn remove(&mut self, slots: &SlotSet) {
         self.lost = self.lost.without(slots);
-        self.found.retain(|slot, _| !slots.contains(*slot));
+        self.owned_epochs.retain(|slot, _| !slots.contains(*slot));
+        self.found = self.found.without(slots);
+        if self.lost.is_empty() {
+            self.contested_ms = None;
+        }
     }
 
-    /// Records that another node has claimed these slots from this node's shard.
-    pub(super) fn add_lost(&mut self, slots: &SlotSet) {
+    /// Records that another node has claimed these slots, which this node's shard has owned under
+    /// the config epoch `owned_epoch`.
+    pub(super) fn add_lost(&mut self, slots: &SlotSet, owned_epoch: u64) {
+        self.owned_epochs.extend(slots.without(&self.lost).iter().map(|slot| (slot, owned_epoch)));
         self.lost = self.lost.with(slots);
-        self.foreign = self.foreign.without(slots);
+        self.leftovers = self.leftovers.without(slots);
     }
 
-    /// Forgets in which foreign slots this node has found keys, because it is becoming a replica
-    /// and its primary now determines its keys.
+    /// Returns the config epoch under which the shard last owned a lost slot.
+    pub(super) fn owned_epoch(&self, slot: Slot) -> Option<u64> {
+        self.owned_epochs.get(&slot).copied()
+    }
+
+    /// Forgets the keys that this node has found, because it is becoming a replica and its primary
+    /// now determines its keys.
     pub(super) fn forget_found(&mut self) {
-        self.found.clear();
-        self.foreign = SlotSet::default();
+        self.found = SlotSet::default();
+        self.leftovers = SlotSet::default();
     }
 
-    pub(super) fn set_foreign(&mut self, slots: SlotSet) {
-        self.remove(&slots);
-        self.foreign = slots;
+    pub(super) fn add_leftovers(&mut self, slots: &SlotSet) {
+        self.remove(slots);
+        self.leftovers = self.leftovers.with(slots);
     }
 
     pub(super) fn lost(&self) -> &SlotSet {
         &self.lost
     }
 
-    /// Returns the slots that this node claims if their owners do not.
-    pub(super) fn claimable(&self) -> SlotSet {
-        self.lost.with(&self.found.keys().copied().collect::<SlotSet>().without(&self.foreign))
-    }
-
     /// Records that this node has keys in these slots, which other nodes own.
     pub(super) fn find(&mut self, slots: &SlotSet) {
-        for slot in slots.without(&self.lost).iter() {
-            self.found.entry(slot).or_default();
-        }
+        self.found = self.found.with(slots);
     }
 
     /// Whether another node has taken any of `slots` from this node's shard, and its keys may not
@@ -96,6 +111,12 @@ impl StrayKeys {
 }
 
 impl Machine {
+    /// Tells the state machine that this node's former primary had not finished importing `slots`.
+    /// Call it before [`Machine::keys_found`].
+    pub fn imports_interrupted(&mut self, slots: &SlotSet) {
+        self.strays.add_leftovers(&slots.without(self.strays.lost()));
+    }
+
     /// Tells the cluster state machine which slots have keys on this node. It claims the unassigned
     /// ones, and marks the keys in other nodes' slots for deletion once their owners confirm. Call
     /// it after loading the data at startup, and after this node takes over from its primary. A
@@ -110,14 +131,15 @@ impl Machine {
         if self.myself().is_replica() || self.is_unelected() {
             return self.settle();
         }
-        self.strays.find(&self.state.given.without(self.myself().slots()));
-        let strange = slots.without(self.myself().slots());
+        // nodes.conf does not have the config epoch of the grant.
+        self.strays.add_lost(&self.state.given.without(self.myself().slots()), 0);
+        let strange = slots.without(self.myself().slots()).without(&self.offered_slots());
         let (unowned, others): (Vec<Slot>, Vec<Slot>) = strange
             .iter()
             .filter(|slot| !self.state.importing.contains_key(slot))
             .filter(|slot| !self.is_open(*slot) || self.state.owner(*slot).is_none())
             .partition(|slot| {
-                self.state.owner(*slot).is_none() && !self.strays.foreign.contains(*slot)
+                self.state.owner(*slot).is_none() && !self.strays.leftovers.contains(*slot)
             });
         if !unowned.is_empty() {
             self.log(
@@ -147,71 +169,119 @@ impl Machine {
         if self.strays.is_empty() || self.is_unelected() {
             return;
         }
-        let myself = self.my_id();
+        // A replica repeats its primary's former slots until another node claims them.
+        let claimed = match header.primary {
+            None => self.strays.all().within(&header.slots),
+            Some(_) => SlotSet::default(),
+        };
+        let owned: SlotSet =
+            claimed.iter().filter(|slot| self.primary_for(*slot) == Some(sender)).collect();
+        let is_confirmed = !header.is_unconfirmed;
+        #[cfg(test)]
+        let is_confirmed = is_confirmed || self.has_fault(super::InjectedBug::KeysRemovedAtClaim);
+        // Another member's keys come from the same log, or will be replaced with this node's.
+        let is_member = self.is_elected() && self.is_in_own_shard(sender);
+        if is_member && !is_confirmed {
+            self.contest(&owned);
+        } else if !is_member && is_confirmed {
+            let is_newer = |slot: &Slot| self.strays.owned_epoch(*slot) < Some(header.config_epoch);
+            self.drop_strays(&owned.iter().filter(is_newer).collect());
+        }
         // The message may predate the sender's later claims.
         let known_epoch = self.state.node(&sender).map_or(0, |node| node.config_epoch);
         let is_latest = header.primary.is_some() || header.config_epoch >= known_epoch;
-        let may_be_lost = header.is_unconfirmed;
-        #[cfg(test)]
-        let may_be_lost = may_be_lost && !self.has_fault(super::InjectedBug::KeysRemovedAtClaim);
-        let (mut settled, mut unclaimed) = (SlotSet::default(), SlotSet::default());
-        // Its keys would be replaced with this node's.
-        let is_deposed = self.is_elected() && self.is_in_own_shard(sender);
-        if is_deposed && header.primary.is_none() && header.is_unconfirmed {
-            // The sender gets some time to be elected. It may never be, if it is a former primary.
-            let kept = self.strays.lost.without(&header.slots);
-            let taken = std::mem::replace(&mut self.strays.lost, kept);
-            self.strays.find(&taken);
+        if self.myself().is_replica() || !is_latest {
+            return;
         }
-        let found = self.strays.found.keys().copied();
-        for slot in self.strays.lost.iter().chain(found) {
-            let owner = self.state.owner(slot);
-            let claims = header.primary.is_none() && header.slots.contains(slot);
-            // A replica owns no slots, so only its primary's claim counts.
-            let head = owner.map(|owner| owner.primary.unwrap_or(owner.id));
-            if claims && head == Some(sender) {
-                if is_deposed && self.strays.found.contains_key(&slot) {
-                    unclaimed.insert(slot);
-                } else if !may_be_lost {
-                    settled.insert(slot);
-                }
-            } else if is_latest && head.is_none_or(|head| head == sender || head == myself) {
-                unclaimed.insert(slot);
-            }
+        let is_given_up = |slot: &Slot| match self.primary_for(*slot) {
+            Some(primary) if primary == sender => is_confirmed || is_member,
+            primary => primary.is_none_or(|primary| primary == self.my_id()),
+        };
+        // Only the target's decision returns offered slots.
+        let unclaimed = self.strays.lost.without(&claimed).without(&self.offered_slots());
+        let given_up: SlotSet = unclaimed.iter().filter(is_given_up).collect();
+        if !given_up.is_empty() && self.knows_all_owners() {
+            self.reclaim(&given_up);
         }
-        self.forget_strays(&settled);
+    }
+
+    /// Whether every working primary has told this node its slots since it started. Otherwise slots
+    /// that seem given up may have been passed on.
+    fn knows_all_owners(&self) -> bool {
+        let myself = self.my_id();
+        let mut members = self.state.nodes().zip(self.peers.values());
+        members.all(|(node, peer)| {
+            node.id == myself
+                || node.is_replica()
+                || node.is_suspect()
+                || peer.answered_ms.is_some()
+        })
+    }
+
+    /// Returns the slot's owner, or its primary if it has become a replica.
+    fn primary_for(&self, slot: Slot) -> Option<NodeId> {
+        self.state.owner(slot).map(|owner| owner.primary.unwrap_or(owner.id))
+    }
+
+    /// Deletes the keys of `slots`, whose owner is confirmed.
+    fn drop_strays(&mut self, slots: &SlotSet) {
+        if slots.is_empty() {
+            return;
+        }
+        self.forget_strays(slots);
         if self.myself().is_replica() {
             return;
         }
-        self.todo.moves |= !settled.is_empty();
-        let obsolete: SlotSet = settled.iter().filter(|slot| !self.is_open(*slot)).collect();
-        if !settled.is_empty() {
-            self.log_slots();
-        }
+        self.todo.moves = true;
+        self.log_slots();
+        let obsolete: SlotSet = slots.iter().filter(|slot| !self.is_open(*slot)).collect();
         if !obsolete.is_empty() {
             self.push(Action::DropKeys(obsolete));
         }
-        let now_ms = self.now_ms;
-        // Ignore replicas, which repeat their primary's former slots until another node claims
-        // them.
-        let is_claim = |slot: Slot| header.primary.is_none() && header.slots.contains(slot);
-        let early = self.strays.found.iter_mut().filter_map(|(slot, since_ms)| {
-            if !unclaimed.contains(*slot) {
-                since_ms.take_if(|_| is_claim(*slot));
-                return None;
-            }
-            let since_ms = *since_ms.get_or_insert(now_ms);
-            (now_ms < since_ms + UNCLAIMED_MS).then_some(*slot)
-        });
-        let due = unclaimed.without(&early.collect()).without(&self.strays.foreign);
-        let must_outrank = is_deposed && known_epoch >= self.myself().config_epoch;
-        if due.is_empty() || must_outrank && self.has_granted() {
+    }
+
+    /// Takes this shard's slots back from a member that has `claimed` them, but is not elected.
+    fn contest(&mut self, claimed: &SlotSet) {
+        let slots = claimed.within(&self.strays.lost).without(&self.offered_slots());
+        if slots.is_empty() {
             return;
         }
-        self.reclaim(&due);
-        if must_outrank {
+        let since_ms = *self.strays.contested_ms.get_or_insert(self.now_ms);
+        if self.now_ms >= since_ms + CONTEST_MS && !self.has_granted() {
+            self.reclaim(&slots);
             self.take_new_epoch();
         }
+    }
+
+    /// Tells the operator, once, about keys here whose slots have had no working owner for a while.
+    pub(super) fn warn_of_unserved_strays(&mut self) {
+        let is_unserved = |slot: &Slot| match self.state.owner(*slot) {
+            Some(owner) if owner.has_failed() => self.strays.lost.contains(*slot),
+            Some(_) => self.disclaimed.contains(*slot),
+            None => true,
+        };
+        let mut unserved = SlotSet::default();
+        if !self.strays.is_empty() && self.myself().is_primary() {
+            let strays = self.strays.all().without(&self.offered_slots());
+            unserved = strays.iter().filter(is_unserved).collect();
+        }
+        if unserved.is_empty() {
+            self.strays.unserved_ms = None;
+            self.strays.has_warned = false;
+            return;
+        }
+        let since_ms = *self.strays.unserved_ms.get_or_insert(self.now_ms);
+        if self.strays.has_warned || self.now_ms <= since_ms + self.config.node_timeout_ms {
+            return;
+        }
+        self.strays.has_warned = true;
+        let text = format!(
+            "No working node serves the slots {unserved:?}. Their keys here are kept, but may be \
+             incomplete or outdated. Restart or replace their last owner. If it is lost for good, \
+             serve these keys with CLUSTER SETSLOT <slot> NODE {} and CLUSTER BUMPEPOCH",
+            self.my_id()
+        );
+        self.log(Level::Warning, text);
     }
 
     pub(super) fn forget_strays(&mut self, slots: &SlotSet) {
@@ -291,7 +361,7 @@ mod tests {
     }
 
     /// Regression: after a claim is withdrawn, the slot is reclaimed even though the claimant's
-    /// replicas still advertise it.
+    /// replicas still advertise it. Keys that may be incomplete never claim theirs.
     #[test]
     fn slots_advertised_only_by_replicas_are_reclaimed() {
         let node = |number: u8, role| Node::new(NodeId::from_random([number; 20]), role);
@@ -300,16 +370,18 @@ mod tests {
         let mut state = ClusterState::new(node(1, NodeFlags::PRIMARY));
         state.assign_all(&slots(&[1]), Some(state.myself().id));
         [&claimant, &replica].into_iter().for_each(|node| state.insert(node.clone()));
-        state.assign_all(&slots(&[2]), Some(claimant.id));
+        state.assign_all(&slots(&[2, 3]), Some(claimant.id));
+        state.given = slots(&[2]);
         let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
-        machine.keys_found(1, &slots(&[1, 2]));
+        machine.keys_found(1, &slots(&[1, 2, 3]));
         let say = |node: &Node, slots: SlotSet| {
             let state = ClusterState::new(node.clone());
             let header =
                 Machine::new(state, Config::default(), DataFacts::default(), 2, 0).header();
             Header { slots, primary: node.primary, ..header }
         };
-        let told = [say(&claimant, SlotSet::default()), say(&replica, slots(&[2]))];
+        let told = [say(&claimant, SlotSet::default()), say(&replica, slots(&[2, 3]))];
+        machine.peer_mut(claimant.id).answered_ms = Some(0);
         let ip = std::net::IpAddr::from([127, 0, 0, 1]);
         let links = [0; 2].map(|now_ms| machine.accept(now_ms, ip, ip));
         for second in 1..8 {
@@ -319,5 +391,9 @@ mod tests {
             }
         }
         assert_eq!(*machine.state().myself().slots(), slots(&[1, 2]));
+        (8..30).for_each(|second| machine.tick(second * 1000));
+        let actions: Vec<Action> = std::iter::from_fn(|| machine.poll_action()).collect();
+        assert!(!actions.iter().any(|action| matches!(action, Action::DropKeys(_))));
+        assert_eq!(format!("{actions:?}").matches("serves the slots [3..=3]").count(), 1);
     }
 }
