@@ -12,6 +12,7 @@ use ringfort_server::conditions::until;
 use ringfort_server::{ConnectionId, Flow};
 use ringfort_store::number_set::NumberSet;
 
+use crate::admission::restriction;
 use crate::execute::Context;
 use crate::locks::{TaskGuard, lock_unless_busy};
 use crate::node::Node;
@@ -143,6 +144,31 @@ impl<N: Node> Client<N> {
     /// logged.
     pub fn check_role(&self, writes: bool) -> Result<(), Error> {
         N::check_role(&self.worker.borrow(), self.caller, writes)
+    }
+
+    /// Returns the reply that replaces that of a unit which has written, if a failover has made its
+    /// writes obsolete or may have. The connection is then closed, so that the client looks for the
+    /// new primary. Call this before the first await after the unit's end.
+    pub(crate) fn refuse_to_acknowledge(&self) -> Option<Vec<u8>> {
+        let worker = self.worker.borrow();
+        let cause = if self.caller.is_primary {
+            return None;
+        } else if N::is_deposed(&worker) {
+            "This node is no longer the primary"
+        } else if worker.shared().restrictions.has(restriction::BUSY_FOR_SENTINELS) {
+            "A busy script makes this node look failed to its sentinels"
+        } else {
+            return None;
+        };
+        drop(worker);
+        self.with_connection(|_, connection| connection.close_after_reply());
+        let text = format!("UNCOMMITTED {cause}. The outcome of this command is unknown");
+        Some(self.error(Error::text(text)))
+    }
+
+    /// Returns the `reply` of a unit, or its replacement; see [`Client::refuse_to_acknowledge`].
+    pub(crate) fn acknowledge(&self, has_written: bool, reply: Vec<u8>) -> Vec<u8> {
+        if has_written { self.refuse_to_acknowledge().unwrap_or(reply) } else { reply }
     }
 
     /// Holds back this client's CLIENT TRACKING invalidations for later key changes until after its

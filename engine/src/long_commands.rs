@@ -60,7 +60,7 @@ pub fn start<N: Node>(
     let (handle, context) = (worker.server().handle(), admitted.context);
     let (grant, granted) = oneshot::channel();
     let commands: Rc<[_]> = Rc::new([OwnedCommand::from(admitted.command)]);
-    let flow = worker.start_task(index, connection, move |_| async move {
+    let flow = worker.start_task(index, connection, move |client| async move {
         let Ok(guard) = granted.await else { unreachable!("it has been sent") };
         let (mut unit, command) =
             (Unit::new(&handle, guard, Rc::clone(&commands)), commands[0].get());
@@ -72,7 +72,7 @@ pub fn start<N: Node>(
             reply
         });
         guard.release(&handle);
-        reply
+        client.refuse_to_acknowledge().unwrap_or(reply)
     });
     let stripes = worker.stripes_of(&admitted.command);
     let _ = grant.send(TaskGuard::park(worker, stripes));

@@ -28,7 +28,7 @@ pub trait Node: Sized + 'static {
     type Link: 'static;
     type Replica: Default + 'static;
     type PeerHandler: PeerHandler<Worker<Self>>;
-    type SlotMap: SlotMap;
+    type SlotMap: SlotMap + Clone + 'static;
 
     /// Runs a command that concerns the whole node, such as INFO or FLUSHALL, and returns its
     /// reply.
@@ -96,6 +96,10 @@ pub trait Node: Sized + 'static {
 
     /// Fails if a task that `writes` has locked its stripes only after the node became read-only.
     fn check_role(worker: &Worker<Self>, caller: Caller, writes: bool) -> Result<(), Error>;
+
+    /// Returns whether the node has been replaced as a primary while commands that it admitted as one
+    /// may still be running. Their writes will be lost.
+    fn is_deposed(worker: &Worker<Self>) -> bool;
 
     /// Returns the host and port of this node's primary, or `None` if it has none.
     fn primary_address(worker: &Worker<Self>) -> Option<(String, u16)>;

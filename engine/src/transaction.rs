@@ -331,7 +331,11 @@ fn start<N: Node>(
     spawn(worker, index, connection, exec, Ticks::now(), async move |client, feed| {
         let queue = transaction.queued;
         let may_write = |worker: &Worker<N>| queue.iter().any(|it| worker.may_write(&it.get()));
-        match client.enter_late_if(all_stripes(), may_write).await {
+        // Sentinels begin with REPLICAOF, which must not wait for running commands. The transaction
+        // locks all stripes after it.
+        let needs_no_locks = queue.first().is_some_and(is_replicaof) && watched.is_empty();
+        let stripes = if needs_no_locks { NumberSet::default() } else { all_stripes() };
+        match client.enter_late_if(stripes, may_write).await {
             Ok(locked) => run_task(client, queue, locked, watched, feed, out_of_memory).await,
             Err(error) => {
                 let (watcher, stripes) = (Watcher(client.id), stripes_of(&watched));
@@ -425,10 +429,9 @@ pub(crate) async fn run_task<N: Node>(
     }
     let commands = || queue.iter().map(OwnedCommand::get);
     let (database, caller) = (client.database, client.caller);
-    let admitted = client.check_role(writes(&queue)).and_then(|()| {
-        locked.with(&worker, |worker| worker.admit_all(commands(), database, caller))
-    });
-    let permit = match admitted {
+    // A cluster redirection takes precedence over READONLY.
+    let admitted = locked.with(&worker, |worker| worker.admit_all(commands(), database, caller));
+    let permit = match admitted.and_then(|it| client.check_role(writes(&queue)).map(|()| it)) {
         Ok(permit) => Some(permit),
         Err(error) => {
             locked.release(&worker);
@@ -459,7 +462,9 @@ async fn run_rest<N: Node>(
     let (worker, mut since) = (client.worker.clone(), Ticks::now());
     client.now = progress.now;
     for command in &queue[progress.next..] {
-        if is_time_up(&worker.borrow(), since) {
+        // See `start`.
+        let is_unlocked = is_replicaof(command) && unit.guard().stripes().is_empty();
+        if !is_unlocked && is_time_up(&worker.borrow(), since) {
             unit.narrow();
             next_iteration().await;
             since = Ticks::now();
@@ -468,6 +473,9 @@ async fn run_rest<N: Node>(
         let is_long = std::mem::take(&mut progress.is_long);
         if let Err(error) = enforce_permissions(&client, &command.get()) {
             progress.add_reply(&client, client.error(error));
+            if is_unlocked {
+                unit = lock_again(&mut client, queue, &mut progress).await;
+            }
             continue;
         }
         let spec = command.spec;
@@ -499,10 +507,7 @@ async fn run_rest<N: Node>(
                 client.leave(unit.into_guard());
                 client.run_outside();
                 let answer = run_for_node(&client, which, command.clone()).await;
-                unit = Unit::new(&worker, lock_all(&worker).await, Rc::clone(queue));
-                // The slots may belong to another node by now.
-                progress.permit = None;
-                client.now = worker.borrow().server().now().wall_ms;
+                unit = lock_again(&mut client, queue, &mut progress).await;
                 answer
             }
             Handler::Node(which) => run_for_node(&client, which, command.clone()).await,
@@ -529,8 +534,30 @@ async fn run_rest<N: Node>(
         unit.narrow();
         feed.tell(&client).await;
     }
+    let has_written = writes(queue) || !client.propagated.borrow().is_empty();
     client.leave(unit.into_guard());
+    if has_written && let Some(error) = client.refuse_to_acknowledge() {
+        return error;
+    }
     progress.into_reply(&client).await
+}
+
+fn is_replicaof(command: &OwnedCommand) -> bool {
+    matches!(command.spec.handler, Handler::Node(NodeCommand::Replicaof))
+}
+
+/// Locks all stripes for the part of a transaction that follows a change of role.
+async fn lock_again<N: Node>(
+    client: &mut Client<N>,
+    queue: &Rc<[OwnedCommand]>,
+    progress: &mut Progress,
+) -> Unit<N> {
+    let worker = client.worker.clone();
+    let unit = Unit::new(&worker, lock_all(&worker).await, Rc::clone(queue));
+    // The slots may belong to another node by now.
+    progress.permit = None;
+    client.now = worker.borrow().server().now().wall_ms;
+    unit
 }
 
 async fn run_long<N: Node>(

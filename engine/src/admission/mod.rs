@@ -25,7 +25,7 @@ use ringfort_store::Key;
 
 use super::execute::Context;
 use super::worker::{Connection, Worker};
-use crate::node::Node;
+use crate::node::{Node, SlotMap};
 
 /// A key command that has passed the checks before execution, such as those for cluster
 /// redirection. The stripes of its keys are locked, unless it is a point read.
@@ -104,6 +104,20 @@ impl<N: Node> Worker<N> {
         Ok(Permit(()))
     }
 
+    /// Like [`Worker::admit_all`], for one command of a script that began to write under `map`.
+    #[cold]
+    pub(crate) fn admit_under(
+        &self,
+        map: &dyn SlotMap,
+        command: Command,
+        context: Context,
+    ) -> Result<Permit, Error> {
+        let commands = std::iter::once(command);
+        self.check_slots_in(map, commands.clone(), context.caller)?;
+        self.check_open_slot(map, commands, context.database, context.caller)?;
+        Ok(Permit(()))
+    }
+
     /// Fails if the node's state, such as read-only or stale, forbids any script among a
     /// transaction's `commands`, judged by its declared flags. So the transaction runs completely
     /// or not at all.
@@ -174,6 +188,9 @@ impl<N: Node> Worker<N> {
         let caller = connection.session().caller;
         let queued = connection.session().queued_for(spec);
         let busy = self.busy_with_script(command).filter(|_| !caller.is_primary);
+        if busy.is_some() && connection.session().is_sentinel() {
+            self.note_busy_for_sentinels();
+        }
         let refused = || {
             if matches!(spec.handler, Handler::Session(SessionCommand::Ping))
                 && self
@@ -187,8 +204,10 @@ impl<N: Node> Worker<N> {
             self.check_restrictions_of_scripts(queued.clone(), caller)
         };
         let error = busy.or_else(|| refused().err())?;
-        let is_temporary =
-            error.kind() == ErrorKind::Loading || self.server().pause().is_by(PauseBy::Quorum);
+        let pause = self.server().pause();
+        let is_temporary = error.kind() == ErrorKind::Loading
+            || pause.is_by(PauseBy::Quorum)
+            || pause.is_by(PauseBy::Takeover);
         if is_temporary && pause::holds(self, command, connection) {
             // Let the command wait with the paused clients: a load or an election may finish in a
             // moment.

@@ -39,6 +39,8 @@ pub mod restriction {
     pub const MEMBER: u32 = 2048;
     /// The node answers some sentinels' PING with an error, so that they promote another member.
     pub const LOOKS_FAILED: u32 = 4096;
+    /// The node has answered a sentinel with BUSY, and a script is still busy.
+    pub const BUSY_FOR_SENTINELS: u32 = 8192;
 
     /// The mask of the node's restriction flags that affect only write commands.
     pub const OF_WRITES: u32 = READ_ONLY | FEW_REPLICAS | REPLICA | NO_QUORUM | MEMBER;

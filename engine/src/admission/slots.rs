@@ -76,7 +76,7 @@ impl<N: Node> Worker<N> {
         }
         // If another worker holds the stripe's lock, the check is left to EXEC.
         let worker = self.lock(&self.stripes_of(command));
-        worker.map_or(Ok(()), |it| it.check_open_slot(std::iter::once(*command), 0, caller))
+        worker.map_or(Ok(()), |it| it.check_keys(std::iter::once(*command), 0, caller))
     }
 
     /// Fails with a cluster error or redirection unless this node can serve the keys of `commands`:
@@ -88,8 +88,9 @@ impl<N: Node> Worker<N> {
         database: usize,
         caller: Caller,
     ) -> Result<(), Error> {
-        self.check_slots(commands.clone(), caller)?;
-        self.check_open_slot(commands, database, caller)
+        let Some(map) = self.slot_map() else { return Ok(()) };
+        self.check_slots_in(map, commands.clone(), caller)?;
+        self.check_open_slot(map, commands, database, caller)
     }
 
     /// Checks that all keys of `commands`, which run atomically, are in one slot that this node
@@ -101,9 +102,18 @@ impl<N: Node> Worker<N> {
         commands: impl Iterator<Item = Command<'a>>,
         caller: Caller,
     ) -> Result<(), Error> {
-        let Some(map) = self.slot_map().filter(|_| !caller.is_primary) else {
+        self.slot_map().map_or(Ok(()), |map| self.check_slots_in(map, commands, caller))
+    }
+
+    pub(super) fn check_slots_in<'a>(
+        &self,
+        map: &(impl SlotMap + ?Sized),
+        commands: impl Iterator<Item = Command<'a>>,
+        caller: Caller,
+    ) -> Result<(), Error> {
+        if caller.is_primary {
             return Ok(());
-        };
+        }
         let mut slot = None;
         for command in commands {
             if let Some(error) = refused_in_clusters(&command, self.settings().databases) {
@@ -136,13 +146,13 @@ impl<N: Node> Worker<N> {
     /// `database`. The check passes if the slot's stripe is not locked: the code that runs the
     /// commands locks it and checks again.
     #[cold]
-    fn check_open_slot<'a>(
+    pub(super) fn check_open_slot<'a>(
         &self,
+        map: &(impl SlotMap + ?Sized),
         commands: impl Iterator<Item = Command<'a>>,
         mut database: usize,
         caller: Caller,
     ) -> Result<(), Error> {
-        let Some(map) = self.slot_map() else { return Ok(()) };
         if caller.is_primary {
             return Ok(());
         }

@@ -22,7 +22,7 @@ use super::running::RunningScript;
 use super::undo::Undo;
 use crate::admission::Permit;
 use crate::execute::Context;
-use crate::node::Node;
+use crate::node::{Node, SlotMap};
 use crate::pubsub::{home_of, published_kind};
 use crate::unit::Unit;
 use crate::worker::Worker;
@@ -44,6 +44,9 @@ pub struct ScriptState {
     pub flags: Option<FunctionFlags>,
     pub reads_only: bool,
     pub has_written: bool,
+    /// The slot map at the first write of a script that has been suspended since. A later map must
+    /// not leave it half done.
+    pub slot_map: Option<Box<dyn SlotMap>>,
     /// Where the script's next writes go (`redis.set_repl`).
     pub targets: Targets,
     /// `maxmemory` was exceeded when the script started, so commands that may allocate are
@@ -189,10 +192,13 @@ impl<N: Node> ScriptHost<'_, N> {
             })?;
         }
         let Context { database, caller, .. } = progress.context;
-        let permit =
-            worker.admit_all(std::iter::once(command), database, caller).map_err(|_| {
-                Error::new("ERR Script attempted to access a non local key in a cluster node")
-            })?;
+        let admitted = match &progress.slot_map {
+            Some(map) => worker.admit_under(&**map, command, progress.context),
+            None => worker.admit_all(std::iter::once(command), database, caller),
+        };
+        let permit = admitted.map_err(|_| {
+            Error::new("ERR Script attempted to access a non local key in a cluster node")
+        })?;
         if worker.is_clustered() {
             self.check_cross_slot(&command)?;
         }

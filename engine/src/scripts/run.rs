@@ -161,9 +161,10 @@ async fn resume_as_task<N: Node>(
     // The writes of commands that the task ran come first, in order.
     end_propagated(client, &mut progress);
     progress.propagated = client.propagated.take();
+    let has_written = progress.has_written;
     client.worker.borrow_mut().publish_script(progress);
     locked.release(&client.worker);
-    reply
+    reply.map(|reply| client.acknowledge(has_written, reply))
 }
 
 /// Adds the last propagated commands of a script that runs as a task to the client's. If there are
@@ -197,8 +198,9 @@ async fn run_with_all<N: Node>(
     client.hold_invalidations();
     let mut unit = Unit::new(&client.worker, locked, Rc::clone(&commands));
     let reply = run_locked(&client, &mut unit, which, command, before).await;
+    let has_written = !client.propagated.borrow().is_empty();
     client.leave(unit.into_guard());
-    reply
+    client.acknowledge(has_written, reply)
 }
 
 /// Runs a script inside an exclusive unit, such as a transaction, and returns its

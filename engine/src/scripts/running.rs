@@ -114,11 +114,24 @@ impl<N: Node> Worker<N> {
         let mut all = lock(&self.shared().running);
         all.retain(|running| !Arc::ptr_eq(running, &ended));
         let is_busy = all.iter().any(|running| running.is_busy.load(Relaxed));
-        self.shared().restrictions.set(restriction::BUSY, is_busy);
+        if !is_busy {
+            self.shared()
+                .restrictions
+                .set(restriction::BUSY | restriction::BUSY_FOR_SENTINELS, false);
+        }
+    }
+
+    /// Records that a sentinel has been told BUSY, which it counts as no answer.
+    pub(crate) fn note_busy_for_sentinels(&self) {
+        // The last busy script cannot end meanwhile.
+        let _running = lock(&self.shared().running);
+        let restrictions = &self.shared().restrictions;
+        restrictions.set(restriction::BUSY_FOR_SENTINELS, restrictions.has(restriction::BUSY));
     }
 
     /// Returns a BUSY error if the command needs stripes held by a script that has exceeded
-    /// `busy-reply-threshold`.
+    /// `busy-reply-threshold`. Outside a cluster, so does any write: PING gets BUSY too, so the
+    /// sentinels may replace this node.
     #[cold]
     pub(crate) fn busy_with_script(&self, command: &Command) -> Option<Error> {
         if command.spec.flags.contains(Flags::ALLOW_BUSY)
@@ -127,6 +140,7 @@ impl<N: Node> Worker<N> {
             return None;
         }
         let needs = match command.spec.handler {
+            Handler::Keys(_) if command.spec.may_write() && !self.is_clustered() => all_stripes(),
             Handler::Keys(_) if command.waits_for_keys() => self.stripes_of(command),
             Handler::Keys(_) => match self.without_hosted(command, self.stripes_of(command)) {
                 needs if needs.is_empty() && command.keys().len() > 0 => return None,

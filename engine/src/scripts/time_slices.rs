@@ -193,6 +193,7 @@ impl<N: Node> Worker<N> {
             flags,
             reads_only: reads_only || has(FunctionFlags::NO_WRITES),
             has_written: false,
+            slot_map: None,
             targets: Targets::BOTH,
             out_of_memory,
             slot,
@@ -353,6 +354,9 @@ impl<N: Node> Worker<N> {
         match narrowed {
             Some(unit) => unit.enter(self, settle),
             None => settle(self),
+        }
+        if outcome.is_none() && progress.has_written && progress.slot_map.is_none() {
+            progress.slot_map = self.slot_map().map(|map| Box::new(map.clone()) as _);
         }
         match outcome {
             None => SliceOutcome::Yielded,

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, ToSocketAddrs};
 use std::sync::Arc;
 
-use ringfort_cluster::machine::{Action, Level, Machine};
+use ringfort_cluster::machine::{Action, Level, Machine, missed_after_ms};
 use ringfort_cluster::nodes_conf;
 use ringfort_server::tasks::{Handle, blocking, sleep_ms};
 
@@ -32,6 +32,7 @@ impl<D: Data> Control<D> {
     pub(super) fn queue_actions(&mut self) {
         while let Some(action) = self.machine.poll_action() {
             self.follows_ordered += usize::from(matches!(action, Action::Follow { .. }));
+            self.has_new_map |= action == Action::SlotsChanged;
             self.actions.push_back(action);
         }
     }
@@ -44,6 +45,23 @@ impl<D: Data> Control<D> {
             && let Some(action) = self.actions.pop_front()
         {
             self.do_one(action);
+        }
+        if self.writing.holds_actions {
+            self.restrict_while_held();
+        }
+    }
+
+    /// Keeps the data workers from acknowledging writes that may be lost while a slow disk holds
+    /// the actions back. No heartbeats leave meanwhile, so the node soon looks failed.
+    fn restrict_while_held(&mut self) {
+        if self.has_new_map {
+            self.announce_map();
+        }
+        let limit_ms = missed_after_ms(self.machine.config().node_timeout_ms);
+        let now_ms = self.now_ms();
+        if self.writing.held_since_ms.take_if(|since_ms| now_ms >= *since_ms + limit_ms).is_some() {
+            D::order(self, Order::HoldWrites);
+            self.actions.push_back(Action::SlotsChanged);
         }
     }
 
@@ -64,6 +82,8 @@ impl<D: Data> Control<D> {
             }
             Action::Disconnect(link) => self.close_link(link),
             Action::Send { link, message } => self.send_on(link, message),
+            // A map shows the current state, so it must not precede a promotion. Another follows it.
+            Action::SlotsChanged if self.actions.contains(&Action::BecomePrimary) => {}
             Action::SlotsChanged => self.order_map(),
             // The two nodes find out from their replication IDs whether they share a history.
             Action::Follow { ip, ports, keeps_history, .. } => {
@@ -74,7 +94,8 @@ impl<D: Data> Control<D> {
             Action::BecomePrimary => D::order(self, Order::BecomePrimary),
             Action::PauseWrites { until_ms } => {
                 let for_ms = until_ms.saturating_sub(self.now_ms());
-                D::order(self, Order::PauseWrites { for_ms });
+                self.pauses_ordered += 1;
+                D::order(self, Order::PauseWrites { number: self.pauses_ordered, for_ms });
             }
             Action::ResumeWrites => D::order(self, Order::ResumeWrites),
             Action::DropKeys(slots) => D::order(self, Order::DropKeys(slots)),
@@ -111,23 +132,35 @@ impl<D: Data> Control<D> {
         }
     }
 
-    pub(super) fn order_map(&mut self) {
-        self.maps.0 += 1;
-        let map = SlotMap::new(self.maps.0, &self.machine, &self.view());
-        D::order(self, Order::Map(Arc::new(map)));
+    /// Announces the next slot map to the data workers, and returns it.
+    fn announce_map(&mut self) -> Arc<SlotMap> {
+        let map = Arc::new(SlotMap::new(self.maps.0 + 1, &self.machine, &self.view()));
+        self.has_new_map = false;
+        D::announce(self, &map);
+        map
+    }
+
+    fn order_map(&mut self) {
+        let map = self.announce_map();
+        self.maps.0 = map.number;
+        D::order(self, Order::Map(map));
     }
 
     /// Runs the cluster state machine and sends the data workers a fresh slot map, when they ask
     /// whether theirs is still valid.
     pub fn confirm_map(&mut self) {
         self.advance();
-        self.order_map();
+        self.actions.push_back(Action::SlotsChanged);
+        self.carry_out();
     }
 
     /// Starts writing nodes.conf in the background, or queues the write if one is running. If
     /// `synced` is set, later cluster actions wait until the file is fsynced.
     pub(super) fn write_state(&mut self, synced: bool) {
-        self.writing.holds_actions |= synced;
+        if synced && !self.writing.holds_actions {
+            self.writing.holds_actions = true;
+            self.writing.held_since_ms = Some(self.now_ms());
+        }
         self.writing.next = Some(synced || self.writing.next == Some(true));
         self.write_next();
     }

@@ -164,6 +164,16 @@ impl<D: Data> Control<D> {
         self.with_machine(|machine, now_ms| machine.handle_elected(now_ms, period, slots));
     }
 
+    /// See [`machine::Machine::handle_slots_committed`].
+    pub fn slots_committed(&mut self, period: u64, slots: &str) {
+        self.with_machine(|machine, now_ms| machine.handle_slots_committed(now_ms, period, slots));
+    }
+
+    /// See [`machine::Machine::imports_interrupted`].
+    pub fn imports_interrupted(&mut self, slots: &SlotSet) {
+        self.machine.imports_interrupted(slots);
+    }
+
     pub fn slots_drained(&mut self, slots: &SlotSet) {
         self.with_machine(|machine, now_ms| machine.slots_drained(now_ms, slots));
     }
@@ -199,10 +209,13 @@ impl<D: Data> Control<D> {
         self.wake_settled_waiters();
     }
 
-    /// Tells the cluster state machine that the data workers have paused writes for a manual
-    /// failover, at this replication offset.
-    pub fn writes_paused(&mut self, offset: u64) {
-        self.with_machine(|machine, now_ms| machine.writes_paused(now_ms, offset));
+    /// Tells the cluster state machine that the data workers have carried out the pause `number` for
+    /// a manual failover, at this replication offset. The offset of an earlier pause is outdated.
+    pub fn writes_paused(&mut self, number: u64, offset: u64) {
+        let is_pause = |action: &Action| matches!(action, Action::PauseWrites { .. });
+        if number == self.pauses_ordered && !self.actions.iter().any(is_pause) {
+            self.with_machine(|machine, now_ms| machine.writes_paused(now_ms, offset));
+        }
     }
 
     pub(super) fn wake_settled_waiters(&mut self) {

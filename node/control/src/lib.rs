@@ -64,11 +64,14 @@ pub enum Order {
     },
     BecomePrimary,
     /// Pause writes for a manual failover, for at most `for_ms`. Then call
-    /// [`Control::writes_paused`] with the replication offset.
+    /// [`Control::writes_paused`] with `number` and the replication offset.
     PauseWrites {
+        number: u64,
         for_ms: u64,
     },
     ResumeWrites,
+    /// Pause writes until the next [`Order::Map`], because this node may be replaced meanwhile.
+    HoldWrites,
     DropKeys(SlotSet),
     DropAllKeys,
     /// Send the keys of these slots to a node, for the slot migration whose ID is `name`. Report
@@ -92,6 +95,10 @@ pub trait Data: Sized + 'static {
 
     fn order(control: &mut Control<Self>, order: Order);
 
+    /// Makes every data worker refuse what `map` forbids, without waiting for earlier orders. An
+    /// [`Order::Map`] with the same number follows.
+    fn announce(control: &mut Control<Self>, map: &Arc<SlotMap>);
+
     /// Delivers a Pub/Sub message from another node to this node's subscribers.
     fn deliver(control: &mut Control<Self>, channel: Vec<u8>, message: Vec<u8>, is_sharded: bool);
 }
@@ -106,6 +113,8 @@ struct StateFileWrites {
     /// Whether the cluster state machine's actions are blocked until an fsynced write of nodes.conf
     /// completes.
     holds_actions: bool,
+    /// Since when they have been blocked. `None` once that has paused the node's writes.
+    held_since_ms: Option<u64>,
 }
 
 impl StateFileWrites {
@@ -148,6 +157,10 @@ pub struct Control<D: Data> {
     /// The number of queued or running requests to the data workers to replicate from another
     /// primary. Until they are done, the reported sync state refers to the previous primary.
     follows_ordered: usize,
+    /// The number of pauses for a manual failover that have been ordered.
+    pauses_ordered: u64,
+    /// Whether the slot map has changed since the data workers were last told.
+    has_new_map: bool,
     /// The size of the published messages in `actions`.
     held_message_bytes: usize,
     next_drop_warning_ms: u64,
@@ -181,6 +194,8 @@ impl<D: Data> Control<D> {
             traffic: BusStats::default(),
             maps: (0, 0),
             follows_ordered: 0,
+            pauses_ordered: 0,
+            has_new_map: false,
             held_message_bytes: 0,
             next_drop_warning_ms: 0,
             settled_waiters: Vec::new(),
@@ -214,7 +229,7 @@ impl<D: Data> Control<D> {
         self.advance();
         if self.endpoint != was_told {
             // The slot map contains the redirection addresses.
-            self.order_map();
+            self.confirm_map();
         }
     }
 

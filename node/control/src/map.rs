@@ -44,6 +44,8 @@ pub struct SlotMap {
     /// have less data than they do.
     pub feeds_replicas: bool,
     pub is_primary: bool,
+    /// Whether the cluster knows another node of this node's shard.
+    pub has_shard_peers: bool,
     /// See [`Machine::logged_slots`].
     pub logged_slots: Option<(u64, Arc<str>)>,
     service: Service,
@@ -82,6 +84,10 @@ impl SlotMap {
     pub fn new(number: u64, machine: &Machine, view: &View) -> SlotMap {
         let state = view.state;
         let (myself, service) = (state.myself(), machine.service());
+        let is_shard_peer = |node: &Node| {
+            node.id != myself.id
+                && (node.shard_id == myself.shard_id || node.primary == Some(myself.id))
+        };
         let mut map = SlotMap {
             number,
             served: SlotSet::default(),
@@ -93,6 +99,7 @@ impl SlotMap {
             holds_writes: machine.is_unconfirmed() && service == Service::Everything,
             feeds_replicas: machine.feeds_replicas(),
             is_primary: !myself.is_replica(),
+            has_shard_peers: state.nodes().any(is_shard_peer),
             logged_slots: machine.logged_slots().map(|(period, text)| (period, text.into())),
             service,
             owners: Box::new([NOBODY; SLOTS]),
@@ -255,8 +262,7 @@ impl ringfort_engine::SlotMap for SlotMap {
         }
         if self.own.contains(slot)
             || caller.reads_copies && !writes && self.copied.contains(slot)
-            || caller.asking && self.coming.contains(slot)
-            || caller.asking && self.is_primary && self.leaving.contains_key(&slot)
+            || caller.asking && self.is_primary && self.is_open(slot)
         {
             return None;
         }

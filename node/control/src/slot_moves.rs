@@ -1,7 +1,7 @@
 //! Passes the data workers' slot migration reports and queries to the state machine.
 
 use ringfort_cluster::id::NodeId;
-use ringfort_cluster::machine::MigrationStage;
+use ringfort_cluster::machine::{MigrationStage, SlotMove};
 use ringfort_cluster::slots::SlotSet;
 use ringfort_resp::error::Error;
 
@@ -43,6 +43,11 @@ impl<D: Data> Control<D> {
         slots: SlotSet,
     ) -> Result<(), Error> {
         self.with_machine(|machine, now_ms| machine.receive_slots(now_ms, name, source, slots))
+    }
+
+    /// Returns the current and recent slot migrations, newest first.
+    pub fn slot_moves(&self) -> &[SlotMove] {
+        self.machine.slot_moves()
     }
 
     /// Whether the slot migration `name` is still in progress.

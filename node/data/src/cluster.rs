@@ -1,5 +1,5 @@
 //! The data side of a cluster node. Every worker checks commands against the slot map
-//! ([`SlotMap`]). Worker 0 executes the control thread's orders ([`Order`]).
+//! ([`Routing`]). Worker 0 executes the control thread's orders ([`Order`]).
 //!
 //! A command is checked when it runs, not when it arrives, because the map may change while the
 //! command waits. If this node serves the slot, the check tests a single bit.
@@ -18,7 +18,7 @@ use ringfort_core::keyspace::scan;
 use ringfort_core::tracking::parts_of;
 use ringfort_engine::locks::{lock, lock_all, write_with, writes_settled};
 use ringfort_engine::pubsub::{MESSAGE_OVERHEAD_BYTES, home_of};
-use ringfort_engine::{Context, Permit, SlotMap as _, restriction};
+use ringfort_engine::{Context, Permit, restriction};
 use ringfort_links::publish::replicate_set_slot;
 use ringfort_links::synchronous::driver::step;
 use ringfort_links::synchronous::slots;
@@ -38,6 +38,7 @@ use ringfort_server::{Message, Scheduler, Service, WorkerId};
 use ringfort_store::number_set::NumberSet;
 
 use crate::commands::leave_channels;
+use crate::routing::Routing;
 use crate::shared::Shared;
 use crate::worker::{Worker, WorkerHandle};
 
@@ -50,7 +51,7 @@ const BUS_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// One worker's cluster state.
 pub struct WorkerCluster {
     pub control: WorkerId<Control>,
-    pub map: Arc<SlotMap>,
+    pub routing: Routing,
     /// Worker 0 only: pending instructions from the cluster's control thread, such as to install a
     /// slot map. `is_executing_orders` is set while one is being executed.
     orders: VecDeque<Order>,
@@ -58,9 +59,6 @@ pub struct WorkerCluster {
     /// Worker 0 only: the slots whose keys are being deleted, one set per task. A new slot map that
     /// assigns such a slot to this node is not applied until the deletion ends.
     removals: Vec<Rc<SlotSet>>,
-    /// This node may have been replaced as primary, so writes are paused until the next slot map
-    /// arrives.
-    is_in_doubt: bool,
     /// Slots of other nodes that have keys here, either because the keys are being deleted or
     /// because a replica received them before it serves the slots. They are hidden, so that no key
     /// is counted on two nodes.
@@ -97,6 +95,14 @@ impl Data for NodeData {
         control.send(0, Message::post(move |worker: &mut Worker| take_order(worker, order)));
     }
 
+    fn announce(control: &mut Control, map: &Arc<SlotMap>) {
+        for id in 0..control.server().workers() {
+            let map = Arc::clone(map);
+            let announce = move |worker: &mut Worker| take_announced_map(worker, map);
+            control.send(id, Message::post(announce));
+        }
+    }
+
     fn deliver(control: &mut Control, channel: Vec<u8>, message: Vec<u8>, is_sharded: bool) {
         let NodeData { shared, excess_message_bytes } = &mut control.data;
         let engine = &shared.engine;
@@ -127,35 +133,36 @@ impl WorkerCluster {
     pub fn new(control: WorkerId<Control>, map: Arc<SlotMap>) -> WorkerCluster {
         WorkerCluster {
             control,
-            map,
+            routing: Routing::new(map),
             orders: VecDeque::new(),
             is_executing_orders: false,
             removals: Vec::new(),
-            is_in_doubt: false,
             gone: SlotSet::default(),
         }
+    }
+
+    pub fn map(&self) -> &Arc<SlotMap> {
+        self.routing.installed()
     }
 }
 
 /// Returns whether this node or its primary owns the slot. False outside cluster mode.
 pub fn holds(worker: &Worker, slot: Slot) -> bool {
-    worker.node().cluster.as_ref().is_some_and(|cluster| !cluster.map.has_left(slot))
+    worker.node().cluster.as_ref().is_some_and(|cluster| !cluster.map().has_left(slot))
 }
 
 /// Stops this worker from serving a slot that is about to change owner, so that it gets no new
 /// keys before the next slot map arrives.
 pub fn close_slot(worker: &mut Worker, slot: Slot) {
-    if let Some(cluster) =
-        worker.node_mut().cluster.as_mut().filter(|cluster| cluster.map.serves(slot))
-    {
-        Arc::make_mut(&mut cluster.map).withhold(slot);
+    if let Some(cluster) = &mut worker.node_mut().cluster {
+        cluster.routing.withhold(slot);
     }
 }
 
 pub fn set_hidden(worker: &mut Worker, slots: &SlotSet, is_hidden: bool) {
     if let Some(cluster) = &mut worker.node_mut().cluster {
         cluster.gone = match is_hidden {
-            true => cluster.map.without_held(&cluster.gone.with(slots)),
+            true => cluster.map().without_held(&cluster.gone.with(slots)),
             false => cluster.gone.without(slots),
         };
     }
@@ -289,11 +296,9 @@ fn removes_from(worker: &Worker, map: &SlotMap) -> bool {
 /// paused until the control thread sends a new map.
 pub fn distrust_map_after_freeze(worker: &mut Worker, frozen_ms: u64) {
     let timeout_ms = worker.node().config.cluster.cluster_node_timeout_ms.max(1) as u64;
-    let Some(cluster) = &mut worker.node_mut().cluster else { return };
-    if frozen_ms < missed_after_ms(timeout_ms) {
+    if worker.node().cluster.is_none() || frozen_ms < missed_after_ms(timeout_ms) {
         return;
     }
-    cluster.is_in_doubt = true;
     hold_writes_in_doubt(worker);
     tell_control(worker, Control::confirm_map);
 }
@@ -304,23 +309,39 @@ fn hold_writes_in_doubt(worker: &mut Worker) {
     pause::start(worker, PauseBy::Doubt, u64::MAX, PauseMode::Write);
 }
 
+fn take_announced_map(worker: &mut Worker, map: Arc<SlotMap>) {
+    let Some(cluster) = &mut worker.node_mut().cluster else { return };
+    cluster.routing.announce(map);
+    apply_routing(worker);
+}
+
+/// Applies a change of this worker's slot maps to the clients that wait.
+fn apply_routing(worker: &mut Worker) {
+    let Some(cluster) = &worker.node().cluster else { return };
+    if cluster.routing.is_taking_over() {
+        pause::start(worker, PauseBy::Takeover, u64::MAX, PauseMode::All);
+    } else if worker.server().pause().is_by(PauseBy::Takeover) {
+        pause::end(worker, PauseBy::Takeover);
+    }
+    worker.redirect_waiters();
+}
+
 fn take_map(worker: &mut Worker, map: Arc<SlotMap>) {
     let node = worker.node_mut();
     let Some(cluster) = &mut node.cluster else { return };
     if let Some(slots) = &mut node.usage.slots {
         // A slot that returns to this shard starts without its earlier statistics.
-        slots.reset_where(|slot| cluster.map.has_left(slot));
+        slots.reset_where(|slot| cluster.map().has_left(slot));
     }
-    let lost = cluster.map.lost_to(&map).without(&map.draining());
+    let lost = cluster.map().lost_to(&map).without(&map.draining());
     cluster.gone = map.without_held(&cluster.gone.with(&lost));
-    cluster.map = Arc::clone(&map);
-    let was_in_doubt = std::mem::replace(&mut cluster.is_in_doubt, map.holds_writes);
+    cluster.routing.install(Arc::clone(&map));
     if map.holds_writes {
         hold_writes_in_doubt(worker);
-    } else if was_in_doubt {
+    } else if worker.server().pause().is_by(PauseBy::Doubt) {
         pause::end(worker, PauseBy::Doubt);
     }
-    worker.redirect_waiters();
+    apply_routing(worker);
     leave_channels(worker, |channel| map.has_left(slot_of(channel)));
 }
 
@@ -347,30 +368,7 @@ async fn execute_orders(worker: WorkerHandle) {
         let next = next_order(&mut worker.borrow_mut());
         let Some(order) = next else { return report_drained_slots(&mut worker.borrow_mut()) };
         match order {
-            Order::Map(map) => {
-                let number = map.number;
-                let new = Arc::clone(&map);
-                until(&worker, move |worker| !removes_from(worker, &new)).await;
-                let logged = map.logged_slots.clone();
-                if let Some((period, text)) = logged.clone() {
-                    slots::log(&worker, period, Slots(text)).await;
-                }
-                complete_imports(&worker, |_, slots| map.owns(slots)).await;
-                let unseen =
-                    worker.borrow().node().cluster.as_ref().map(|it| it.map.unseen_in(&map));
-                on_all_workers(&worker, move |worker| take_map(worker, Arc::clone(&map))).await;
-                if let Some((period, _)) = logged {
-                    slots::note_in_force(&worker, period).await;
-                }
-                let tracks = worker.borrow().keyspace().tracking.is_on();
-                if let Some(slots) = unseen.filter(|slots| tracks && !slots.is_empty()) {
-                    worker
-                        .borrow_mut()
-                        .server_mut()
-                        .spawn(invalidate_slots(Rc::clone(&worker), slots));
-                }
-                tell_control(&mut worker.borrow_mut(), move |control| control.map_in_force(number));
-            }
+            Order::Map(map) => install_map(&worker, map).await,
             Order::Follow { host, port, changes_shard } => {
                 if changes_shard {
                     log_replaced_keys(&worker).await;
@@ -391,18 +389,17 @@ async fn execute_orders(worker: WorkerHandle) {
                     after_promotion(&worker).await;
                 }
             }
-            Order::PauseWrites { for_ms } => {
+            Order::PauseWrites { number, for_ms } => {
                 let until_ms = ringfort_net::clock::monotonic_us() / 1000 + for_ms;
                 let start = move |worker: &mut Worker| {
                     pause::start(worker, PauseBy::Failover, until_ms, PauseMode::Write);
                 };
                 on_all_workers(&worker, start).await;
-                writes_settled(&worker).await;
-                let offset = worker.borrow().node().shared.history.log.end();
-                tell_control(&mut worker.borrow_mut(), move |control| {
-                    control.writes_paused(offset)
-                });
+                // A script may outlast the failover, whose end must not wait for it.
+                let report = report_paused_offset(Rc::clone(&worker), number);
+                worker.borrow_mut().server_mut().spawn(report);
             }
+            Order::HoldWrites => _ = on_all_workers(&worker, hold_writes_in_doubt).await,
             Order::ResumeWrites => {
                 on_all_workers(&worker, |worker| pause::end(worker, PauseBy::Failover)).await;
             }
@@ -428,6 +425,49 @@ async fn execute_orders(worker: WorkerHandle) {
     }
 }
 
+/// Prepares the log and the data for `map`, and then makes all workers use it.
+async fn install_map(worker: &WorkerHandle, map: Arc<SlotMap>) {
+    let Some(before) = worker.borrow().node().cluster.as_ref().map(|it| Arc::clone(it.map()))
+    else {
+        return;
+    };
+    let next = Arc::clone(&map);
+    until(worker, move |worker| !removes_from(worker, &next)).await;
+    if let Some((period, text)) = map.logged_slots.clone() {
+        slots::log(worker, period, Slots(text)).await;
+    }
+    complete_imports(worker, |_, slots| map.owns(slots)).await;
+    let next = Arc::clone(&map);
+    on_all_workers(worker, move |worker| take_map(worker, Arc::clone(&next))).await;
+    if let Some((period, text)) = map.logged_slots.clone() {
+        slots::note_in_force(worker, period).await;
+        if map.logged_slots != before.logged_slots {
+            let report = report_committed_slots(Rc::clone(worker), period, text);
+            worker.borrow_mut().server_mut().spawn(report);
+        }
+    }
+    let unseen = before.unseen_in(&map);
+    if worker.borrow().keyspace().tracking.is_on() && !unseen.is_empty() {
+        let invalidation = invalidate_slots(Rc::clone(worker), unseen);
+        worker.borrow_mut().server_mut().spawn(invalidation);
+    }
+    let number = map.number;
+    tell_control(&mut worker.borrow_mut(), move |control| control.map_in_force(number));
+}
+
+async fn report_committed_slots(worker: WorkerHandle, period: u64, text: Arc<str>) {
+    if slots::wait_for_commit(&worker, period, Slots(Arc::clone(&text))).await {
+        let report = move |control: &mut Control| control.slots_committed(period, &text);
+        tell_control(&mut worker.borrow_mut(), report);
+    }
+}
+
+async fn report_paused_offset(worker: WorkerHandle, number: u64) {
+    writes_settled(&worker).await;
+    let offset = worker.borrow().node().shared.history.log.end();
+    tell_control(&mut worker.borrow_mut(), move |control| control.writes_paused(number, offset));
+}
+
 /// Sends CLUSTER SETSLOT for each migrating or importing slot to all replicas again, because a
 /// replica that has just finished a full sync does not know these states.
 pub fn repeat_open_slots(worker: &mut Worker) {
@@ -447,7 +487,9 @@ pub fn repeat_open_slots(worker: &mut Worker) {
 /// Cleans up after the slot migrations of the former primary, which may have left keys in other
 /// nodes' slots.
 pub async fn after_promotion(worker: &WorkerHandle) {
-    on_worker(worker, 0, |worker| worker.node_mut().migrations.forget_those_at_primary()).await;
+    let forget = |worker: &mut Worker| worker.node_mut().migrations.forget_those_at_primary();
+    let unfinished = on_worker(worker, 0, forget).await;
+    tell_control(&mut worker.borrow_mut(), move |control| control.imports_interrupted(&unfinished));
     report_slots_with_keys(worker).await;
 }
 
@@ -469,7 +511,7 @@ pub async fn report_slots_with_keys(worker: &WorkerHandle) {
 pub fn report_drained_slots(worker: &mut Worker) {
     // Other workers may still use an earlier map, and add keys under it.
     let cluster = worker.node().cluster.as_ref().filter(|it| !it.is_executing_orders);
-    let Some(draining) = cluster.map(|cluster| cluster.map.draining()) else { return };
+    let Some(draining) = cluster.map(|cluster| cluster.map().draining()) else { return };
     let is_drained = |slot: &Slot| {
         let locked = worker.lock(&NumberSet::of(slot.stripe()));
         locked.is_some_and(|it| it.keyspace().slot_len(*slot) == 0 && !is_data_partial(&*it))

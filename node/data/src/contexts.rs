@@ -194,6 +194,14 @@ impl ringfort_links::Host<DataNode> for Worker {
         Worker::hold_deletions(self, holds);
     }
 
+    fn note_deposed(&mut self) {
+        self.unblock_key_waits();
+        // Outside a cluster, FAILOVER may still be aborted, and the paused writes may then run.
+        if self.node().cluster.is_some() {
+            pause::retry_waiters(self);
+        }
+    }
+
     fn note_demoted(&mut self) {
         self.unblock_key_waits();
         merge_all_imports(self);
@@ -208,11 +216,15 @@ impl ringfort_links::Host<DataNode> for Worker {
     }
 
     fn feeds_replicas(&self) -> bool {
-        self.node().cluster.as_ref().is_none_or(|cluster| cluster.map.feeds_replicas)
+        self.node().cluster.as_ref().is_none_or(|cluster| cluster.map().feeds_replicas)
     }
 
     fn is_confirmed_primary(&self) -> bool {
-        self.feeds_replicas() && self.node().cluster.as_ref().is_none_or(|it| it.map.is_primary)
+        self.feeds_replicas() && self.node().cluster.as_ref().is_none_or(|it| it.map().is_primary)
+    }
+
+    fn is_alone_in_cluster_shard(&self) -> bool {
+        self.node().cluster.as_ref().is_some_and(|cluster| !cluster.map().has_shard_peers)
     }
 
     async fn cluster_node_id(worker: &WorkerHandle) -> Option<NodeId> {
@@ -251,7 +263,7 @@ impl ringfort_migration::Host<DataNode> for Worker {
     }
 
     fn keeps(&self, slots: &SlotSet) -> bool {
-        self.node().cluster.as_ref().is_some_and(|cluster| cluster.map.keeps(slots))
+        self.node().cluster.as_ref().is_some_and(|cluster| cluster.map().keeps(slots))
     }
 
     fn set_hidden(&mut self, slots: &SlotSet, is_hidden: bool) {
@@ -278,6 +290,12 @@ impl ringfort_migration::Host<DataNode> for Worker {
         match until_ms {
             Some(until_ms) => pause::start(self, PauseBy::SlotMove, until_ms, PauseMode::Write),
             None => pause::end(self, PauseBy::SlotMove),
+        }
+    }
+
+    fn pause_reads(&mut self) {
+        if self.node().replication.is_synchronous_primary() {
+            pause::start(self, PauseBy::SlotMove, u64::MAX, PauseMode::All);
         }
     }
 

@@ -10,6 +10,7 @@ mod contexts;
 mod cron;
 mod maxmemory_warnings;
 mod restrictions;
+mod routing;
 mod search;
 mod settings;
 mod shared;

@@ -121,7 +121,7 @@ pub fn check_restrictions_of_script(
 /// it has local writes. Tasks call this after locking their stripes: the node may have become a
 /// replica while the command waited, and the write would not be logged.
 pub fn check_role(worker: &Worker, caller: Caller, writes: bool) -> Result<(), Error> {
-    if writes && !caller.is_primary && worker.node().shared.history.is_replica() {
+    if writes && !caller.is_primary && is_replica(worker) {
         if worker.node().config.replication.replica_read_only
             || worker.node().shared.replication.synchronous().is_member()
         {
@@ -130,4 +130,18 @@ pub fn check_role(worker: &Worker, caller: Caller, writes: bool) -> Result<(), E
         worker.node().shared.history.note_local_write();
     }
     Ok(())
+}
+
+/// Returns whether new commands must treat this node as a replica.
+fn is_replica(worker: &Worker) -> bool {
+    let is_replaced = worker.node().cluster.as_ref().is_some_and(|it| !it.routing.is_primary());
+    is_replaced || worker.node().shared.history.is_replica()
+}
+
+/// Returns whether this asynchronous primary is becoming a replica, which waits for the running
+/// commands. A synchronous one knows by its commit offset which of their writes will last.
+pub fn is_deposed(worker: &Worker) -> bool {
+    is_replica(worker)
+        && !worker.keyspace().settings.is_replica
+        && !worker.node().shared.replication.synchronous().is_member()
 }

@@ -9,7 +9,6 @@ use ringfort_apply::errors::{note_primary_error, note_primary_key_error};
 use ringfort_apply::{Stream, eviction};
 use ringfort_commands::table::{Command, NodeCommand, SessionCommand, Spec};
 use ringfort_config::Config;
-use ringfort_control::SlotMap;
 use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_engine::{AccountedMemory, Context, Prepared};
@@ -33,6 +32,7 @@ use ringfort_store::KeyChanges;
 
 use crate::cluster::{WorkerCluster, distrust_map_after_freeze, publish_on_bus};
 use crate::cron::run_periodic_work;
+use crate::routing::Routing;
 use crate::search::{WorkerSearch, feed};
 use crate::shared::Shared;
 use crate::shutdown::signalled;
@@ -70,7 +70,7 @@ impl ringfort_engine::Node for DataNode {
     type Link = PrimaryLink;
     type Replica = ReplicaSession;
     type PeerHandler = ringfort_links::Peers;
-    type SlotMap = SlotMap;
+    type SlotMap = Routing;
 
     async fn run_command(
         client: Client,
@@ -193,6 +193,10 @@ impl ringfort_engine::Node for DataNode {
         restrictions::check_role(worker, caller, writes)
     }
 
+    fn is_deposed(worker: &Worker) -> bool {
+        restrictions::is_deposed(worker)
+    }
+
     fn primary_address(worker: &Worker) -> Option<(String, u16)> {
         let (host, port) = worker.node().config.replication.replicaof.0.as_ref()?;
         Some((host.to_string(), *port))
@@ -265,8 +269,8 @@ impl ringfort_engine::Node for DataNode {
     }
 
     #[inline]
-    fn slot_map(worker: &Worker) -> Option<&SlotMap> {
-        worker.node().cluster.as_ref().map(|cluster| &*cluster.map)
+    fn slot_map(worker: &Worker) -> Option<&Routing> {
+        worker.node().cluster.as_ref().map(|cluster| &cluster.routing)
     }
 
     #[inline]

@@ -102,6 +102,10 @@ pub trait Host<N>: Service {
     /// Stops or resumes expiry and eviction.
     fn hold_deletions(&mut self, holds: bool);
 
+    /// Answers the waiting clients, because the node has stopped accepting writes. Commands that had
+    /// begun may still be running.
+    fn note_deposed(&mut self);
+
     /// Fails the commands that are blocked on keys and ends the imports of slots, because the node
     /// has become a replica. All stripes are locked.
     fn note_demoted(&mut self);
@@ -116,6 +120,9 @@ pub trait Host<N>: Service {
     /// Returns whether the cluster has this node as a primary that cannot have been replaced during
     /// a restart. Always true outside cluster mode.
     fn is_confirmed_primary(&self) -> bool;
+
+    /// Returns whether this node is in cluster mode, and its cluster knows no other node of its shard.
+    fn is_alone_in_cluster_shard(&self) -> bool;
 
     fn cluster_node_id(cx: &Handle<Self>) -> impl Future<Output = Option<NodeId>>;
 

@@ -235,35 +235,49 @@ pub(super) async fn follow_locked<C: Context>(
     step_locked(cx, |machine, _| machine.handle_follow(primary, may_leave)).await;
     // A replica keeps its sub-replicas until its data or replid changes: the new primary may never
     // answer, or may share the same history.
-    if shared.history.is_replica() {
+    let was_replica = shared.history.is_replica();
+    if was_replica {
         stop_following(cx).await;
     } else {
-        demote(cx).await;
+        begin_demotion(cx).await;
     }
     shared.follower().set_primary(host.clone(), port, monotonic_us() / 1000);
     remember_primary(cx, Some((host, port))).await;
+    if !was_replica {
+        finish_demotion(cx).await;
+    }
     update_restrictions(&*cx.borrow());
     let asks_takeover = how == Follow::WithTakeover;
     let start = move |cx: &mut C| update_follower(cx, |it, _| it.start(asks_takeover));
     on_worker(cx, 0, start).await;
 }
 
-/// Makes this primary a replica without a link, and disconnects its replicas. It stops logging its
-/// writes while all stripes are locked, and keeps its log so that it can request a partial
-/// resynchronization.
-pub(super) async fn demote<C: Context>(cx: &Handle<C>) {
+/// Makes this primary a replica without a link.
+pub(super) async fn demote(cx: &Handle<impl Context>) {
+    begin_demotion(cx).await;
+    finish_demotion(cx).await;
+}
+
+/// Makes this primary a replica for all new commands, without waiting for the running ones. Their
+/// writes still go into this primary's log.
+async fn begin_demotion<C: Context>(cx: &Handle<C>) {
     let shared = Arc::clone(&cx.borrow().replication().shared);
     ringfort_server::notice!(
         "Before turning into a replica, using my own master parameters to synthesize a cached master: I may be able \
          to synchronize with the new master with just a partial transfer."
     );
-    // Clients cannot start new writes from here on. Writes already started still go into this
-    // primary's log.
     let has_keys = cx.borrow().counters().iter().any(|it| it.keys.load(Relaxed) > 0);
     shared.history.update(|it| it.demote(has_keys));
     update_restrictions(&*cx.borrow());
     // Otherwise clients in WAIT would block forever.
     wake_ack_waiters(&mut *cx.borrow_mut());
+    on_all_workers(cx, C::note_deposed).await;
+}
+
+/// Waits for the running commands, and disconnects the replicas. The node stops logging its writes
+/// while all stripes are locked, and keeps its log so that it can request a partial
+/// resynchronization.
+async fn finish_demotion<C: Context>(cx: &Handle<C>) {
     writes_settled(cx).await;
     let locked = lock_all(cx).await;
     let end = |cx: &mut C| {

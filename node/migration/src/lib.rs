@@ -52,6 +52,7 @@ use ringfort_resp::error::Error;
 use ringfort_server::outgoing::OutgoingError;
 use ringfort_server::pause::{Pause, PauseBy};
 use ringfort_server::{Handle, Message, OutputLimit, WorkerId};
+use target::MigrationNotice;
 pub use target::sync_slots;
 
 /// A slot migration sends values of at least this many bytes in parts.
@@ -92,6 +93,10 @@ pub trait Host<N>: Sized {
 
     /// Pauses writes on this worker until the given monotonic time, or resumes them.
     fn pause_writes(&mut self, until_ms: Option<u64>);
+
+    /// Extends the pause to reads if they must be linearizable, because another node may accept
+    /// writes to the slots from now on.
+    fn pause_reads(&mut self);
 
     /// Resumes the writers that an export has delayed. They wait again if it is still behind.
     fn retry_throttled(&mut self);
@@ -152,9 +157,9 @@ pub struct Migrations {
     /// Worker 0 only: the slots of the outgoing migrations whose end has not been announced to the
     /// replicas, by migration name.
     announced: BTreeMap<NodeId, SlotSet>,
-    /// Worker 0 of a replica only: the slots of the migrations to and from its primary that were
-    /// announced and have not ended, by migration name.
-    at_primary: BTreeMap<NodeId, SlotSet>,
+    /// Worker 0 of a replica only: the migrations to and from its primary that were announced and
+    /// have not ended, by name.
+    at_primary: BTreeMap<NodeId, MigrationNotice>,
 }
 
 impl Migrations {
@@ -173,8 +178,10 @@ impl Migrations {
     }
 
     /// Forgets the migrations that the former primary announced, after this node is promoted.
-    pub fn forget_those_at_primary(&mut self) {
-        self.at_primary.clear();
+    /// Returns the slots whose import had not ended.
+    pub fn forget_those_at_primary(&mut self) -> SlotSet {
+        let imports = std::mem::take(&mut self.at_primary).into_values().filter(|it| it.arrives);
+        imports.fold(SlotSet::default(), |slots, import| slots.with(&import.slots))
     }
 
     fn signals(&self) -> Signals {
@@ -205,13 +212,14 @@ impl Migrations {
         self.imports.slots(name).cloned().unwrap_or_default()
     }
 
-    /// Records on a replica the start (`Some`) or end (`None`) of one of its primary's slot
-    /// migrations. Returns the slots previously recorded for it.
-    fn note_at_primary(&mut self, name: NodeId, slots: Option<SlotSet>) -> Option<SlotSet> {
-        match slots {
-            Some(slots) => self.at_primary.insert(name, slots),
-            None => self.at_primary.remove(&name),
-        }
+    /// Records on a replica the start or end of one of its primary's slot migrations. Returns the
+    /// slots previously recorded for it.
+    fn note_at_primary(&mut self, notice: MigrationNotice) -> Option<SlotSet> {
+        let before = match notice.arrives || notice.leaves {
+            true => self.at_primary.insert(notice.name, notice),
+            false => self.at_primary.remove(&notice.name),
+        };
+        before.map(|notice| notice.slots)
     }
 }
 

@@ -400,5 +400,8 @@ fn hold_writes_for_grant(cx: &mut impl Context, name: NodeId, until_ms: u64) -> 
     }
     hold_writes(cx, name, u64::MAX);
     let id = cx.id();
-    cx.migrations_mut().outgoing(name).map(|outgoing| outgoing.export.exporter(id).end()).is_some()
+    let Some(outgoing) = cx.migrations_mut().outgoing(name) else { return false };
+    outgoing.export.exporter(id).end();
+    cx.pause_reads();
+    true
 }

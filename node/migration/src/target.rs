@@ -33,14 +33,13 @@ pub async fn sync_slots<C: Context>(
 ) -> Result<Option<usize>, Error> {
     if is_from_primary {
         let notice = if args.is(2, "conf") { parse_task(args) } else { Some(parse_event(args)?) };
-        let Some(MigrationNotice { name, slots, arrives, leaves }) = notice else {
+        let Some(notice) = notice else {
             // Redis primaries send other configuration too, which a replica can ignore.
             return Ok(None);
         };
-        let known = (arrives || leaves).then(|| slots.clone());
-        let ended = cx.borrow_mut().migrations_mut().note_at_primary(name, known);
         // Hides keys whose slots another node still owns.
-        let (hidden, shown) = (arrives.then_some(slots), ended.unwrap_or_default());
+        let hidden = notice.arrives.then(|| notice.slots.clone());
+        let shown = cx.borrow_mut().migrations_mut().note_at_primary(notice).unwrap_or_default();
         on_all_workers(cx, move |cx| match &hidden {
             Some(slots) => cx.set_hidden(slots, true),
             None => cx.set_hidden(&shown, false),
@@ -76,11 +75,11 @@ pub async fn sync_slots<C: Context>(
 
 /// A primary's announcement of a slot migration to its replicas. If neither `arrives` nor `leaves`
 /// is set, the migration has ended.
-struct MigrationNotice {
-    name: NodeId,
-    slots: SlotSet,
-    arrives: bool,
-    leaves: bool,
+pub(crate) struct MigrationNotice {
+    pub name: NodeId,
+    pub slots: SlotSet,
+    pub arrives: bool,
+    pub leaves: bool,
 }
 
 /// Parses the CLUSTER SYNCSLOTS command with which a Valkey or Ringfort primary announces the start

@@ -79,8 +79,8 @@ impl Proxy {
         }
         let code = RemoteError::of(&error[1..]);
         let is_refusal = match self.places {
-            // READONLY means that there is a new primary. A cluster node can reply so just before it
-            // starts to redirect.
+            // READONLY means that there is a new primary. A cluster node of an earlier release can
+            // reply so just before it starts to redirect.
             RoutingTable::Cluster { .. } => {
                 matches!(
                     code,

@@ -26,6 +26,9 @@ pub struct Facts {
     /// False while the cluster has not confirmed that this node is a primary.
     pub may_lead: bool,
     pub is_in_cluster: bool,
+    /// Whether the cluster knows no other node of this node's shard. The members of a synchronous
+    /// shard are then in another cluster, or in another of its shards.
+    pub is_alone_in_cluster_shard: bool,
     /// False while a failing disk makes the node refuse writes.
     pub can_write: bool,
     /// Whether a member is waiting for a full sync from this node, or is loading it.
@@ -59,6 +62,7 @@ impl Default for Facts {
             is_stream_held: false,
             may_lead: true,
             is_in_cluster: false,
+            is_alone_in_cluster_shard: false,
             can_write: true,
             is_sending_snapshot: false,
             is_receiving_snapshot: false,

@@ -22,6 +22,13 @@ pub fn end<R: Role>(role: &mut R, by: PauseBy) {
     ended(role, waiters.unwrap_or_default());
 }
 
+/// Makes the paused connections repeat their checks, which may now refuse their commands.
+pub fn retry_waiters<R: Role>(role: &mut R) {
+    for index in role.server_mut().pause_mut().take_waiters() {
+        role.server_mut().end_wait(index, Wait::Paused);
+    }
+}
+
 pub(crate) fn end_if_due<R: Role>(role: &mut R) {
     let now_ms = role.server().now().mono_ms();
     if let Some(waiters) = role.server_mut().pause_mut().end_due(now_ms) {

@@ -26,7 +26,8 @@ pub enum PauseBy {
     /// Writes are paused because this node was frozen and may have been replaced in its cluster
     /// meanwhile.
     Doubt,
-    /// Writes are paused because slots are being handed over to another node.
+    /// Writes are paused because slots are being handed over to another node. A synchronous
+    /// primary also pauses reads of the dataset during the last step.
     SlotMove,
     /// Clients are paused while a replica replaces its data. Their commands would otherwise get
     /// LOADING errors.
@@ -37,10 +38,13 @@ pub enum PauseBy {
     /// Commands on the dataset wait briefly for an election or a quorum of synchronous replicas,
     /// before they get errors.
     Quorum,
+    /// Commands on the dataset wait while a replica that its cluster has promoted changes its role.
+    /// They would otherwise be redirected to the former primary.
+    Takeover,
 }
 
 impl PauseBy {
-    const ALL: [PauseBy; 8] = [
+    const ALL: [PauseBy; 9] = [
         PauseBy::Client,
         PauseBy::Failover,
         PauseBy::Shutdown,
@@ -49,13 +53,14 @@ impl PauseBy {
         PauseBy::Loading,
         PauseBy::Promotion,
         PauseBy::Quorum,
+        PauseBy::Takeover,
     ];
 
     /// Returns the `paused_reason` of INFO, which is Valkey's word where it has one.
     pub(crate) fn reason(self) -> &'static str {
         match self {
             PauseBy::Client => "client_pause",
-            PauseBy::Failover | PauseBy::Promotion => "failover_in_progress",
+            PauseBy::Failover | PauseBy::Promotion | PauseBy::Takeover => "failover_in_progress",
             PauseBy::Shutdown => "shutdown_in_progress",
             PauseBy::Doubt => "role_unconfirmed",
             PauseBy::SlotMove => "slot_migration_in_progress",
@@ -96,6 +101,10 @@ impl Pause {
         self.waiters.push(index);
     }
 
+    pub(crate) fn take_waiters(&mut self) -> Vec<ConnectionId> {
+        std::mem::take(&mut self.waiters)
+    }
+
     /// Ends the pauses for which `is_over` returns true, given their cause's index and their end.
     /// Returns the waiting connections, or `None` if nothing has changed.
     fn end_where(&mut self, is_over: impl Fn(usize, u64) -> bool) -> Option<Vec<ConnectionId>> {
@@ -104,7 +113,7 @@ impl Pause {
             has_changed |= pause.take_if(|(until_ms, _)| is_over(by, *until_ms)).is_some();
         }
         self.is_active = self.by.iter().any(Option::is_some);
-        has_changed.then(|| std::mem::take(&mut self.waiters))
+        has_changed.then(|| self.take_waiters())
     }
 
     /// Ends the pause with this cause. Returns the waiting connections, if there was one.
@@ -162,39 +171,38 @@ impl Pause {
         now_ms: u64,
         may_write: &dyn Fn(&Command) -> bool,
     ) -> bool {
-        let spec = command.spec;
-        let mut pauses = self.by;
-        if matches!(spec.handler, Handler::Node(NodeCommand::Cluster)) {
-            // Otherwise two nodes that migrate slots to each other would each delay the other's
-            // commands.
-            pauses[PauseBy::SlotMove as usize] = None;
-        }
         if connection.session().caller.is_primary || !connection.kind().is_client() {
             return false;
         }
+        let handler = command.spec.handler;
         let concerns =
             |test: &dyn Fn(&Command) -> bool| connection.session().runs_any(command, test);
-        let continues = |(until, _): &(u64, PauseMode)| now_ms < *until;
-        let loading = pauses[PauseBy::Loading as usize].take();
-        if loading.is_some_and(|pause| continues(&pause))
-            && concerns(&|command| !command.spec.flags.contains(Flags::LOADING))
-        {
-            return true;
-        }
-        if let Some((_, mode)) = pauses[PauseBy::Quorum as usize].take().filter(continues)
-            && concerns(&|it| it.spec.uses_data() && (mode == PauseMode::All || may_write(it)))
-        {
-            return true;
-        }
-        let modes = pauses.into_iter().flatten().filter(continues).map(|(_, mode)| mode);
-        match modes.max() {
-            None => false,
-            Some(PauseMode::Write) => concerns(may_write),
-            // CLIENT UNPAUSE must run, or the pause could not be ended.
-            Some(PauseMode::All) => {
-                !matches!(spec.handler, Handler::Node(NodeCommand::ClientUnpause))
+        PauseBy::ALL.into_iter().any(|by| {
+            let active = self.by[by as usize].filter(|(until_ms, _)| now_ms < *until_ms);
+            let Some((_, mode)) = active else { return false };
+            match (by, mode) {
+                // Otherwise two nodes that migrate slots to each other would each delay the other's
+                // commands.
+                (PauseBy::SlotMove, _)
+                    if matches!(handler, Handler::Node(NodeCommand::Cluster)) =>
+                {
+                    false
+                }
+                (PauseBy::Loading, _) => concerns(&|it| !it.spec.flags.contains(Flags::LOADING)),
+                (PauseBy::Quorum, PauseMode::Write) => {
+                    concerns(&|it| it.spec.uses_data() && may_write(it))
+                }
+                (PauseBy::Quorum, PauseMode::All) => concerns(&|it| it.spec.uses_data()),
+                (PauseBy::SlotMove | PauseBy::Takeover, PauseMode::All) => {
+                    concerns(&|it| it.spec.uses_data() || may_write(it))
+                }
+                (_, PauseMode::Write) => concerns(may_write),
+                // CLIENT UNPAUSE must run, or the pause could not be ended.
+                (_, PauseMode::All) => {
+                    !matches!(handler, Handler::Node(NodeCommand::ClientUnpause))
+                }
             }
-        }
+        })
     }
 }
 

@@ -105,7 +105,7 @@ async fn scan_served(
 /// Fails with MOVED or another cluster error unless the client may read `slot` on this node.
 fn check_served(client: &Client, slot: Slot) -> Result<(), Error> {
     let worker = client.worker.borrow();
-    let map = &worker.node().cluster.as_ref().ok_or(Error::NO_CLUSTER)?.map;
+    let map = &worker.node().cluster.as_ref().ok_or(Error::NO_CLUSTER)?.routing;
     // A slot that is being imported has only some of its keys here.
     map.refusal(slot, false, Caller { asking: false, ..client.caller }).map_or(Ok(()), Err)
 }

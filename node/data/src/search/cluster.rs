@@ -36,7 +36,7 @@ pub struct Spreading {
 
 impl Shards<DataNode> for Worker {
     fn layout(&self) -> Result<Layout, Error> {
-        let primaries = self.node().cluster.iter().flat_map(|cluster| &cluster.map.primaries);
+        let primaries = self.node().cluster.iter().flat_map(|cluster| &cluster.map().primaries);
         let is_tls = self.node().config.tls.tls_replication;
         Ok(Layout {
             addresses: primaries.map(|it| it.address(is_tls)).collect(),
@@ -59,8 +59,8 @@ pub fn involves_others(client: &Client, which: SearchCommand) -> Result<bool, Er
     let Some(cluster) = worker.node().cluster.as_ref().filter(|_| !client.caller.is_primary) else {
         return Ok(false);
     };
-    let is_alone = cluster.map.reads_all_slots()
-        && (which != SearchCommand::Define || cluster.map.primaries.len() == 1);
+    let is_alone = cluster.map().reads_all_slots()
+        && (which != SearchCommand::Define || cluster.map().primaries.len() == 1);
     match (is_alone, client.inside) {
         (false, true) => {
             Err(Error::new("ERR a transaction or script cannot use the indexes of several shards"))
@@ -78,14 +78,14 @@ fn holdings(worker: &Worker) -> Holdings {
         };
         return Holdings { whole, ..Holdings::default() };
     };
-    let [whole, leaving, arriving] = cluster.map.holdings().map(|set: SlotSet| {
+    let [whole, leaving, arriving] = cluster.map().holdings().map(|set: SlotSet| {
         let mut slots = Slots::new();
         set.ranges().for_each(|(first, last)| {
             _ = slots.insert_range(u32::from(first.number())..=last.number().into())
         });
         slots
     });
-    let primaries = cluster.map.primaries.iter().filter(|it| it.is_importing);
+    let primaries = cluster.map().primaries.iter().filter(|it| it.is_importing);
     let targets =
         primaries.map(|it| it.address(worker.node().config.tls.tls_replication)).collect();
     Holdings { whole, leaving, arriving, targets }
@@ -127,7 +127,7 @@ pub async fn answer_as_shard(client: &Client, mut call: Call<'_>) -> Result<Vec<
 
 /// Whether this node's catalog counts when the shards' are compared.
 pub fn owns_slots(worker: &Worker) -> bool {
-    worker.node().cluster.as_ref().is_none_or(|cluster| cluster.map.owns_any())
+    worker.node().cluster.as_ref().is_none_or(|cluster| cluster.map().owns_any())
 }
 
 /// Runs _FT.CATALOG.
@@ -171,7 +171,7 @@ pub fn spread_catalog(worker: &mut Worker) {
     }
     let Ok(Layout { addresses, .. }) = worker.layout() else { return };
     // Only this node may know of a target that has no slots yet, so changes do not reach that.
-    let mut primaries = worker.node().cluster.iter().flat_map(|it| &it.map.primaries);
+    let mut primaries = worker.node().cluster.iter().flat_map(|it| &it.map().primaries);
     let (has_target, stamp) = (primaries.any(|it| it.is_importing), search.indexes.catalog.stamp());
     let spreading = &mut worker.node_mut().search.spreading;
     let has_new = !addresses.is_subset(&spreading.addresses) && addresses.len() > 1

@@ -90,6 +90,7 @@ pub fn with_facts<T>(cx: &impl Context, look: impl FnOnce(&mut Machine, &Facts) 
         is_stream_held: cx.pause().holds_stream(),
         may_lead: cx.is_confirmed_primary(),
         is_in_cluster: cx.config().cluster.cluster_enabled,
+        is_alone_in_cluster_shard: cx.is_alone_in_cluster_shard(),
         can_write: !history.restrictions.has(restriction::UNSAVED | restriction::UNWRITTEN),
         is_sending_snapshot,
         is_receiving_snapshot,

@@ -6,6 +6,7 @@ use ringfort_resp::error::Error;
 use ringfort_server::Handle;
 
 use crate::Context;
+use crate::ack::next_ack;
 use crate::synchronous::commit;
 use crate::synchronous::driver::step;
 
@@ -24,6 +25,31 @@ pub async fn note_in_force(cx: &Handle<impl Context>, period: u64) {
     let synchronous = cx.borrow().replication().shared.synchronous.clone();
     if is_current() && synchronous.machine().awaits_slots() {
         step(cx, |machine, _| is_current().then(|| machine.handle_slots_in_force())).await;
+    }
+}
+
+/// Waits for as long as it takes to commit `slots`, which are logged and in force. Returns false
+/// if other slots are logged first, or `period` ends.
+pub async fn wait_for_commit(cx: &Handle<impl Context>, period: u64, slots: Slots) -> bool {
+    /// No acknowledgement announces the end of the wait if the operator makes the node the only
+    /// member.
+    const RECHECK_MS: u64 = 100;
+    let synchronous = cx.borrow().replication().shared.synchronous.clone();
+    let end = cx.borrow().history().log.end();
+    loop {
+        let deadline_ms = ringfort_net::clock::monotonic_us() / 1000 + RECHECK_MS;
+        let ack = next_ack(cx, Some(deadline_ms));
+        // The offset is read first, so that it cannot belong to a later term.
+        let is_committed = synchronous.commit.offset() >= end;
+        if synchronous.period() != period || synchronous.machine().slots() != Some(&slots) {
+            return false;
+        }
+        if is_committed {
+            return true;
+        }
+        if let Some(ack) = ack {
+            ack.arrives().await;
+        }
     }
 }
 

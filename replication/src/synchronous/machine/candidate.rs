@@ -61,6 +61,7 @@ impl Machine {
 
     pub(super) fn tick_candidate(&mut self, facts: &Facts) {
         let (own, now_ms) = (self.report(facts), facts.now_ms);
+        let has_other_members = !addresses(Some(&self.state.membership), self.state.id).is_empty();
         let Role::Candidate(election) = &mut self.role else { return };
         if let Some(address) = election.successor(now_ms) {
             let reason = format!("another node has been elected, according to {address}");
@@ -69,6 +70,12 @@ impl Machine {
         let is_fresh = election.is_fresh(now_ms);
         match &mut election.phase {
             Phase::Resting { until_ms } if now_ms < *until_ms => {}
+            // As the winner, it would take the shard's slots out of their cluster.
+            Phase::Resting { .. } if facts.is_alone_in_cluster_shard && has_other_members => {
+                let reason = "the other members are not in this node's cluster shard; restore its \
+                              cluster config file, or delete its files and add it as a new node";
+                self.rest(reason.to_owned(), now_ms)
+            }
             Phase::Resting { .. } if !facts.may_lead && !is_fresh => {
                 self.rest("the cluster has not confirmed this primary".to_owned(), now_ms)
             }

@@ -151,6 +151,10 @@ impl Machine {
         if !self.is_blank || !has_commits || !matches!(self.role, Role::Leader(_)) {
             return;
         }
+        // The node has lost its cluster identity too, and only has the former primary's address.
+        if facts.is_alone_in_cluster_shard {
+            return;
+        }
         self.leave_shard(false);
         (self.state.shard, self.state.term) = (request.shard, join.term);
         self.state.membership = join.membership.clone();
