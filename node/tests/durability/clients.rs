@@ -24,7 +24,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_millis(2 * COMMIT_TIMEOUT_MS);
 const PAUSE_MS: i64 = 50;
 
 /// The error codes which promise that a command did not run.
-const REFUSALS: [&str; 9] = [
+const REFUSALS: [&str; 11] = [
     "NOREPLICAS",
     "CLUSTERDOWN",
     "READONLY",
@@ -34,7 +34,13 @@ const REFUSALS: [&str; 9] = [
     "EXECABORT",
     "ASK",
     "TRYAGAIN",
+    "BUSY",
+    NON_LOCAL_KEY,
 ];
+
+/// The error of a script whose slot has moved since it began. It counts as a refusal, because a
+/// script that has written must not get it.
+const NON_LOCAL_KEY: &str = "ERR Script attempted to access a non local key";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Habit {
@@ -227,6 +233,9 @@ impl RecordingClient {
         if self.habit == Habit::Reader || self.habit == Habit::Pinned && self.random.one_in(3) {
             return self.keys.read(&mut self.random);
         }
+        if self.random.one_in(6) {
+            return self.keys.rewrite(&mut self.random);
+        }
         self.last_value += 1;
         self.keys.write(self.last_value, &mut self.random)
     }
@@ -236,6 +245,7 @@ impl RecordingClient {
     fn record(&mut self, intent: Intent, call: Call, reply: Option<Reply>) -> bool {
         let result = match &reply {
             None => Err("no reply"),
+            Some(Reply::Error(text)) if text.starts_with(NON_LOCAL_KEY) => Err(NON_LOCAL_KEY),
             Some(Reply::Error(text)) => match text.split(' ').next().unwrap_or_default() {
                 code if code == "UNCOMMITTED" || REFUSALS.contains(&code) => Err(code),
                 _ => panic!("unexpected error from host {}: {text}", call.node),
@@ -268,6 +278,13 @@ impl RecordingClient {
                 }
                 Ok(None) => ("reads ignored, from a replica".to_owned(), false),
                 Err(code) => (format!("reads failed, {code}"), false),
+            },
+            Intent::Rewrite(key) => match result.map(|reply| keys::length(key, reply)) {
+                Ok(length) => {
+                    self.history.reads.push(Read { call, key, length, last: None });
+                    ("rewrites checked".to_owned(), true)
+                }
+                Err(code) => (format!("rewrites failed, {code}"), false),
             },
         };
         *self.tally.entry(label).or_default() += 1;

@@ -227,7 +227,7 @@ fn member_settings(k: usize, kind: u64) -> (usize, String) {
     let settings = format!(
         "{storage}\nsave 86400 1\nshutdown-timeout 1\nrepl-diskless-sync-delay 0\n\
          maxmemory 6mb\nmaxmemory-policy volatile-lru\nrepl-backlog-size 256kb\n\
-         repl-ping-replica-period 1\nmin-sync-replicas {k}\n\
+         repl-ping-replica-period 1\nlong-command-threshold 0\nmin-sync-replicas {k}\n\
          min-sync-replicas-timeout {COMMIT_TIMEOUT_MS}\n"
     );
     (workers, settings)

@@ -14,7 +14,7 @@ use super::history::{History, Value};
 use super::keys::Keys;
 use super::migrator::Migrator;
 use super::schedule::Round;
-use crate::common::Random;
+use crate::common::{Random, field_in};
 
 /// A round's keys must survive this many further rounds. They are then deleted, to bound memory.
 const KEPT_ROUNDS: usize = 4;
@@ -24,6 +24,10 @@ const REPORT_ROUNDS: u64 = 50;
 
 /// A recovery that takes longer is reported with its causes.
 const SLOW_RECOVERY: Duration = Duration::from_secs(5);
+
+/// One in this many rounds has the default `long-command-threshold`, which no command of the workload
+/// reaches. The other rounds set it to 0, as do the members' configuration files.
+const DEFAULT_THRESHOLD_ROUNDS: u64 = 3;
 
 /// The values of each key of a round.
 type Contents = Vec<Vec<Value>>;
@@ -92,6 +96,7 @@ impl Run {
             }
             _ => None,
         };
+        self.set_long_command_threshold();
         let hosts = MEMBERS + usize::from(migrator.is_some());
         let mut workload = Workload::start(&self.deployment, hosts, keys, &mut self.random);
         // In the other rounds, the backlog is large enough for partial syncs.
@@ -108,6 +113,7 @@ impl Run {
         self.wait_for_recovery(round);
         workload.progress.wait_for_write("the shard serves again", |_| true);
         let history = workload.finish(&mut self.tally);
+        self.count_long_commands();
 
         let (shard, mut contents) = wait_until("the keys can be read", || self.fetch(keys));
         self.injector.note(&format!("host {} leads term {}", shard.primary, shard.term));
@@ -124,6 +130,32 @@ impl Run {
             println!("{}", self.headline());
         }
         Ok(())
+    }
+
+    /// Sets this round's threshold on all members, and resets their counts of long commands.
+    fn set_long_command_threshold(&self) {
+        let is_default = self.rounds.is_multiple_of(DEFAULT_THRESHOLD_ROUNDS);
+        let threshold_us = if is_default { 1000 } else { 0 };
+        let set = format!("CONFIG SET long-command-threshold {threshold_us}");
+        for member in 0..MEMBERS {
+            for command in [&set, "CONFIG RESETSTAT"] {
+                wait_until("the threshold is set", || {
+                    self.deployment.ask(member, command).ok_or(format!("host {member}: {command}"))
+                });
+            }
+        }
+    }
+
+    /// Adds the members' long commands to the tally. A restart has reset a member's count.
+    fn count_long_commands(&mut self) {
+        for member in 0..MEMBERS {
+            let count: u64 = wait_until("the long commands are counted", || {
+                let stats = self.deployment.ask(member, "INFO everything");
+                let stats = stats.ok_or(format!("host {member} does not answer"))?.text();
+                Ok(field_in(&stats, "long_commands").expect("a count").parse().expect("a number"))
+            });
+            *self.tally.entry("long commands".to_owned()).or_default() += count;
+        }
     }
 
     fn wait_for_recovery(&mut self, round: &Round) {
@@ -178,7 +210,13 @@ impl Run {
     /// Asserts that the run has tested something.
     pub fn assert_progress(&self) {
         assert!(self.shard.term > self.first_term, "there was no election");
-        for outcome in ["writes acknowledged", "reads checked", "writes to the full cache"] {
+        for outcome in [
+            "writes acknowledged",
+            "reads checked",
+            "rewrites checked",
+            "long commands",
+            "writes to the full cache",
+        ] {
             assert!(self.tally.get(outcome) > Some(&0), "there were no {outcome}");
         }
     }
