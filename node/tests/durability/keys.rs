@@ -3,9 +3,9 @@
 //! Even keys are lists, and odd keys are strings of fixed-width values. RPUSH and APPEND both reply
 //! with the new length, which is the position of the write.
 //!
-//! With `long-command-threshold 0`, APPEND, GETRANGE and the *rewrites* are long commands, alone and
-//! in transactions and scripts. A rewrite stores a key's value under the same name. If it is not
-//! atomic, it drops or restores an appended value, which the checker finds.
+//! With `long-command-threshold 0`, APPEND, GETRANGE and the *rewrites* are long commands, alone
+//! and in transactions and scripts. A rewrite stores a key's value under the same name. If it is
+//! not atomic, it drops or restores an appended value, which the checker finds.
 
 use super::deployment::Topology;
 use super::history::{Key, Value};

@@ -25,8 +25,8 @@ const REPORT_ROUNDS: u64 = 50;
 /// A recovery that takes longer is reported with its causes.
 const SLOW_RECOVERY: Duration = Duration::from_secs(5);
 
-/// One in this many rounds has the default `long-command-threshold`, which no command of the workload
-/// reaches. The other rounds set it to 0, as do the members' configuration files.
+/// One in this many rounds has the default `long-command-threshold`, which no command of the
+/// workload reaches. The other rounds set it to 0, as do the members' configuration files.
 const DEFAULT_THRESHOLD_ROUNDS: u64 = 3;
 
 /// The values of each key of a round.
