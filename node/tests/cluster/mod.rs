@@ -9,6 +9,7 @@ mod mixed;
 mod new_replica;
 mod partition;
 mod redirections;
+mod replaced_primary;
 mod resharding;
 mod scan;
 mod shard_ports;

@@ -24,6 +24,7 @@ pub mod hash_commands;
 pub mod http;
 pub mod key_commands;
 pub mod list_commands;
+pub mod long_running;
 pub mod newer_commands;
 pub mod newer_peers;
 pub mod node;

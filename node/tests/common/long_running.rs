@@ -1,0 +1,147 @@
+//! Scripts and long writes that keep running until the test ends them.
+
+use std::net::TcpListener;
+
+use super::client::{Client, frame, words};
+use super::node::{Node, eventually};
+use super::replication::{config_set, number};
+use super::reply::Reply;
+
+/// The line that each script logs once it has locked its keys.
+const STARTED: &str = "the script has started";
+
+/// The line that a [`HeldScript`] logs after its last write.
+const ENDED: &str = "the script has ended";
+
+/// Sends `request`, and waits until its script has logged [`STARTED`].
+fn start_script(node: &Node, request: &[u8]) -> Client {
+    let count = || node.log().matches(STARTED).count();
+    let before = count();
+    let mut client = node.connect();
+    client.send(request);
+    eventually("the script starts", || (count() > before).then_some(()));
+    client
+}
+
+/// Starts a script that locks `keys`, writes nothing, and runs until [`kill_script`].
+pub fn start_endless_script(node: &Node, keys: &[&str]) -> Client {
+    let source = format!("redis.log(redis.LOG_WARNING, '{STARTED}') while true do end");
+    let count = keys.len().to_string();
+    start_script(node, &frame(&[&["EVAL", &source, &count], keys].concat()))
+}
+
+pub fn kill_script(node: &Node) {
+    // A script can log before the node has registered it as running.
+    eventually("the script is killed", || {
+        match node.connect().try_call(&["SCRIPT", "KILL"]) {
+            Ok(reply) => (reply == Reply::ok()).then_some(()),
+            // A sentinel's CLIENT KILL runs as soon as the script has ended.
+            Err(_) => Some(()),
+        }
+    });
+}
+
+/// A script that has decremented `{b}from`, and increments `{b}to` when it is released.
+///
+/// Other clients cannot change the script's keys, so it waits for a setting: OBJECT FREQ fails
+/// until the eviction policy is LFU. CONFIG SET must not get BUSY, so `busy-reply-threshold` is
+/// turned off.
+pub struct HeldScript<'a> {
+    node: &'a Node,
+    client: Client,
+}
+
+impl<'a> HeldScript<'a> {
+    pub fn start(node: &'a Node) -> HeldScript<'a> {
+        HeldScript { node, client: start_script(node, &HeldScript::prepare(node)) }
+    }
+
+    /// Starts the script as the only command of a transaction.
+    pub fn start_in_transaction(node: &'a Node) -> HeldScript<'a> {
+        let request = [frame(&["MULTI"]), HeldScript::prepare(node), frame(&["EXEC"])].concat();
+        let mut client = start_script(node, &request);
+        assert_eq!([client.read().text(), client.read().text()], ["OK", "QUEUED"]);
+        HeldScript { node, client }
+    }
+
+    /// Configures the node, and returns the script's command.
+    fn prepare(node: &Node) -> Vec<u8> {
+        config_set(node, "busy-reply-threshold", "0");
+        config_set(node, "maxmemory-policy", "noeviction");
+        let source = format!(
+            "redis.call('DECR', KEYS[1])
+            redis.log(redis.LOG_WARNING, '{STARTED}')
+            repeat
+                local reply = redis.pcall('OBJECT', 'FREQ', KEYS[1])
+            until type(reply) ~= 'table' or not reply.err:find('LFU')
+            redis.call('INCR', KEYS[2])
+            redis.log(redis.LOG_WARNING, '{ENDED}')
+            return redis.status_reply('OK')"
+        );
+        frame(&["EVAL", &source, "2", "{b}from", "{b}to"])
+    }
+
+    /// Lets the script continue, and returns its connection with the reply unread.
+    pub fn release(self) -> Client {
+        config_set(self.node, "maxmemory-policy", "volatile-lfu");
+        self.client
+    }
+
+    /// Releases the script on a node that is no longer the primary. Asserts that the script runs to
+    /// its end, but is not acknowledged.
+    #[track_caller]
+    pub fn assert_ends_uncommitted(self) {
+        let node = self.node;
+        let mut client = self.release();
+        let reply = client.read();
+        assert!(reply.to_string().starts_with("-UNCOMMITTED"), "the script got {reply}");
+        assert_eq!(client.read_to_close(), b"");
+        let has_ended = |log: String| log.rfind(ENDED) > log.rfind(STARTED);
+        eventually("the script runs to its end", || has_ended(node.log()).then_some(()));
+    }
+}
+
+/// A long write: a MIGRATE whose mock target has not answered yet.
+pub struct HeldMigrate {
+    client: Client,
+    target: Client,
+}
+
+impl HeldMigrate {
+    /// Starts to migrate `key`, which must exist.
+    pub fn start(node: &Node, key: &str) -> HeldMigrate {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        listener.set_nonblocking(true).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let mut client = node.connect();
+        client.send_command(&words(&format!("MIGRATE 127.0.0.1 {port} {key} 0 600000")));
+        let (stream, _) = eventually("MIGRATE connects", || listener.accept().ok());
+        let mut target = Client::over(stream).unwrap();
+        while !target.read().members()[0].text().starts_with("RESTORE") {
+            target.send(b"+OK\r\n");
+        }
+        HeldMigrate { client, target }
+    }
+
+    /// Lets MIGRATE delete its key, and returns its connection with the reply unread.
+    pub fn release(mut self) -> Client {
+        self.target.send(b"+OK\r\n");
+        self.client
+    }
+}
+
+/// Returns a client that waits in BLPOP for the missing `key`. No other client may be blocked.
+pub fn start_blocked_client(node: &Node, key: &str) -> Client {
+    let mut client = node.connect();
+    client.send_command(&["BLPOP", key, "0"]);
+    eventually("the client blocks", || (number(node, "blocked_clients") == 1).then_some(()));
+    client
+}
+
+/// Repeats a command until it fails, and returns the error.
+pub fn first_error(client: &mut Client, line: &str) -> String {
+    eventually(&format!("{line} is refused"), || match client.run(line) {
+        Reply::Error(text) => Some(text),
+        _ => None,
+    })
+}
