@@ -1,8 +1,10 @@
 //! Lua scripts and functions.
 
 mod atomicity;
+mod busy_primary;
 mod eviction;
 mod in_clients;
 mod pause;
 mod replication;
 mod run_once;
+mod slot_map_changes;
