@@ -24,7 +24,7 @@ fn single_shard() -> [Node; 3] {
 }
 
 /// Starts a cluster of a synchronous shard with two replicas, and two primaries of kind `voters`.
-fn shard_with_voters(voters: Server) -> ([Node; 3], [Node; 2]) {
+pub fn shard_with_voters(voters: Server) -> ([Node; 3], [Node; 2]) {
     let nodes = [node(1), member(voters).node(), member(voters).node(), node(4), node(1)];
     join(&nodes, &[0, 0]);
     let [primary, first_voter, second_voter, one, other] = nodes;

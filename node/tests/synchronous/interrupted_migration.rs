@@ -1,0 +1,53 @@
+//! A slot stays with its source if the migration ends before the handover.
+
+use super::shard::{assert_keys, synchronous, wait_for_leader, wait_for_members, write_keys};
+use crate::common::append_only::{kill, run_all};
+use crate::common::cluster::{OURS, address, begin_move, join, member};
+use crate::common::replication::Server;
+use crate::common::{Node, Reply, eventually};
+
+/// The slot of the keys that `write_keys` sets.
+const SLOT: u16 = 3300;
+
+/// Returns `None` while the node refuses to count.
+fn keys_in_slot(node: &Node) -> Option<i64> {
+    let reply = node.connect().run(&format!("CLUSTER COUNTKEYSINSLOT {SLOT}"));
+    (!reply.is_error()).then(|| reply.integer())
+}
+
+/// Regression: after both primaries of a migration have failed, and a replica of the source has
+/// taken over, the target's successor must not claim the slot with its outdated copy.
+#[test]
+fn a_takeover_at_the_source_keeps_the_keys_of_an_unfinished_migration() {
+    let node = |workers| synchronous(member(Server::Ours(workers))).node();
+    let nodes = [node(4), node(4), member(OURS).node(), node(4), node(1), node(4), node(1)];
+    join(&nodes, &[0, 0, 1, 1]);
+    let [mut source, mut target, _voter, successor, source_replica, one, other] = nodes;
+    wait_for_members(&[&source, &successor, &source_replica]);
+    wait_for_members(&[&target, &one, &other]);
+    write_keys(&source, "copied");
+    let count = keys_in_slot(&source);
+
+    run_all(&mut source.connect(), &["DEBUG SLOTMIGRATION PREVENT-PAUSE 1"]);
+    begin_move(&source, &target, SLOT, SLOT);
+    for replica in [&one, &other] {
+        eventually("the keys are copied", || (keys_in_slot(replica) == count).then_some(()));
+    }
+    // The source must not notice the target's failure, or it would cancel the migration.
+    target.signal(libc::SIGSTOP);
+    write_keys(&source, "later");
+    kill(&mut source);
+    kill(&mut target);
+    run_all(&mut successor.connect(), &["CLUSTER FAILOVER TAKEOVER"]);
+
+    let target_successor = wait_for_leader(&[&one, &other]);
+    eventually("one shard deletes its copy", || {
+        [&successor, target_successor].into_iter().find(|node| keys_in_slot(node) == Some(0))
+    });
+    assert_keys(&successor, "later");
+    let moved = Reply::Error(format!("MOVED {SLOT} {}", address(&successor)));
+    eventually("the target's shard redirects to the source's", || {
+        (target_successor.connect().run("GET {b}0") == moved).then_some(())
+    });
+    assert_eq!(keys_in_slot(&successor), count);
+}
