@@ -2,11 +2,13 @@
 
 mod bad_peers;
 mod chain;
+mod demotion;
 mod documented_writes;
 mod errors;
 mod foreign_commands;
 mod full_sync;
 mod interleaved;
+mod long_writes;
 mod newer_data;
 mod parallel_apply;
 mod partial_resync;

@@ -1,0 +1,115 @@
+//! REPLICAOF takes effect at once. Only its reply waits for the commands that are running.
+
+use std::net::TcpListener;
+use std::time::Duration;
+
+use crate::common::append_only::run_all;
+use crate::common::client::{frame, words};
+use crate::common::cluster::wait_until_replica_of;
+use crate::common::long_running::{
+    HeldScript, first_error, kill_script, start_blocked_client, start_endless_script,
+};
+use crate::common::replication::{Server, assert_same_data, config_set, number, promote};
+use crate::common::{Client, Node, Reply, eventually};
+
+const OURS: Server = Server::Ours(4);
+
+/// How long a poll waits for a reply.
+const POLL: Duration = Duration::from_millis(1);
+
+/// Starts two primaries. The first has a configuration file, which CONFIG REWRITE needs.
+fn start_primaries() -> [Node; 2] {
+    [OURS.start().configuration("").node(), OURS.node()]
+}
+
+/// Sends REPLICAOF, alone or in a transaction like a sentinel's. Returns the connection with the
+/// last reply unread.
+fn demote(old: &Node, new: &Node, is_in_transaction: bool) -> Client {
+    let mut admin = old.connect();
+    let command = format!("REPLICAOF 127.0.0.1 {}", new.port());
+    if is_in_transaction {
+        for line in ["MULTI", &command, "CONFIG REWRITE", "CLIENT KILL TYPE pubsub"] {
+            let reply = admin.run(line);
+            assert!(!reply.is_error(), "{line}: {reply}");
+        }
+        admin.send(&frame(&["EXEC"]));
+    } else {
+        admin.send_command(&words(&command));
+    }
+    admin
+}
+
+fn assert_follows(old: &Node, new: &Node, mut admin: Client) {
+    let reply = admin.read().to_string();
+    assert!(reply == "+OK" || reply == "[+OK, +OK, :0]", "REPLICAOF got {reply}");
+    wait_until_replica_of(old, new);
+    assert_same_data(&[new, old]);
+}
+
+/// Regression: a demoted primary refuses writes and releases its blocked clients while a script is
+/// still running. It does not acknowledge the script, whose writes are lost.
+#[test]
+fn replicaof_takes_effect_while_a_script_runs() {
+    for is_in_transaction in [false, true] {
+        let [old, new] = start_primaries();
+        let mut blocked = start_blocked_client(&old, "{a}queue");
+        let mut writer = old.connect();
+        let script = HeldScript::start(&old);
+        let admin = demote(&old, &new, is_in_transaction);
+        assert!(first_error(&mut writer, "INCR {a}count").starts_with("READONLY"));
+        assert!(blocked.read().error().starts_with("UNBLOCKED"));
+        script.assert_ends_uncommitted();
+        assert_follows(&old, &new, admin);
+    }
+}
+
+/// Regression: a long write that ends after the demotion is lost, so it is not acknowledged.
+#[test]
+fn a_long_write_that_outlasts_the_demotion_is_uncommitted() {
+    const FILL: &str = "EVAL \"for i = 1, 5e4 do redis.call('ZADD', KEYS[1], i, i) end\" 1 source";
+    let node = OURS.node();
+    // A primary that never answers, so that the node keeps its data.
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let replicaof = format!("REPLICAOF 127.0.0.1 {}", silent.local_addr().unwrap().port());
+    let mut admin = node.connect();
+    run_all(&mut admin, &[FILL]);
+    // A busy machine may need several attempts to fit REPLICAOF in.
+    let error = eventually("a demotion interrupts the write", || {
+        promote(&node);
+        run_all(&mut admin, &["DEL copy"]);
+        let before = number(&node, "long_commands");
+        let mut writer = node.connect();
+        writer.send_command(&["ZUNIONSTORE", "copy", "2", "source", "source"]);
+        eventually("the write starts", || (number(&node, "long_commands") > before).then_some(()));
+        run_all(&mut admin, &[&replicaof]);
+        let Reply::Error(text) = writer.read() else { return None };
+        assert_eq!(writer.read_to_close(), b"");
+        Some(text)
+    });
+    assert!(error.starts_with("UNCOMMITTED"), "{error}");
+    assert_eq!(admin.run("ZCARD copy"), admin.run("ZCARD source"));
+}
+
+/// Regression: a sentinel can demote a primary whose script is busy, so that the node does not
+/// accept writes again when the script ends.
+#[test]
+fn replicaof_is_accepted_while_a_script_is_busy() {
+    for is_in_transaction in [false, true] {
+        let [old, new] = start_primaries();
+        config_set(&old, "busy-reply-threshold", "10");
+        let mut blocked = start_blocked_client(&old, "{a}queue");
+        let mut writer = old.connect();
+        let mut script = start_endless_script(&old, &["{b}key"]);
+        assert!(first_error(&mut writer, "PING").starts_with("BUSY"));
+        let mut admin = demote(&old, &new, is_in_transaction);
+        let unblocked = eventually("the blocked client is released", || {
+            assert_eq!(admin.read_within(POLL), None, "REPLICAOF waits for the script");
+            blocked.read_within(POLL)
+        });
+        assert!(unblocked.error().starts_with("UNBLOCKED"));
+        kill_script(&old);
+        assert!(script.read().is_error());
+        assert!(writer.run("INCR {a}count").is_error());
+        assert_follows(&old, &new, admin);
+    }
+}
