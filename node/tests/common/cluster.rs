@@ -16,9 +16,13 @@ const NODE_TIMEOUT_MS: &str = "4000";
 
 /// Configures a node in cluster mode that has not joined a cluster yet.
 pub fn member(kind: Server) -> Start {
+    in_cluster_mode(kind.start())
+}
+
+/// Like [`member`], for any server.
+pub fn in_cluster_mode(start: Start) -> Start {
     let bus_port = free_port().to_string();
-    let start =
-        kind.start().words(&["--cluster-enabled", "yes"]).option("--cluster-port", &bus_port);
+    let start = start.words(&["--cluster-enabled", "yes"]).option("--cluster-port", &bus_port);
     // Redis omits a replica from CLUSTER SLOTS until it has received some replication data.
     let start = start.option("--repl-ping-replica-period", "1").in_memory();
     start.option("--cluster-node-timeout", NODE_TIMEOUT_MS)
