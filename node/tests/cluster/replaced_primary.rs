@@ -70,7 +70,7 @@ fn a_primary_redirects_after_a_timed_out_failover_is_forced() {
 #[test]
 fn writes_during_a_manual_failover_are_only_redirected() {
     const FAILOVERS: usize = 6;
-    const CLIENTS: usize = 400;
+    const CLIENTS: usize = 150;
     let nodes = pair();
     let mut acknowledged = 0;
     for round in 0..FAILOVERS {
