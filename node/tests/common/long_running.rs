@@ -30,14 +30,15 @@ pub fn start_endless_script(node: &Node, keys: &[&str]) -> Client {
     start_script(node, &frame(&[&["EVAL", &source, &count], keys].concat()))
 }
 
+/// Kills the node's only script, and waits until it has ended.
 pub fn kill_script(node: &Node) {
     // A script can log before the node has registered it as running.
-    eventually("the script is killed", || {
-        match node.connect().try_call(&["SCRIPT", "KILL"]) {
-            Ok(reply) => (reply == Reply::ok()).then_some(()),
-            // A sentinel's CLIENT KILL runs as soon as the script has ended.
-            Err(_) => Some(()),
-        }
+    let mut is_killed = false;
+    eventually("the script is killed and ends", || {
+        // A sentinel's CLIENT KILL can close the connection.
+        let reply = node.connect().try_call(&["SCRIPT", "KILL"]).ok();
+        is_killed |= reply.as_ref().is_none_or(|reply| !reply.is_error());
+        (is_killed && reply?.to_string().starts_with("-NOTBUSY")).then_some(())
     });
 }
 

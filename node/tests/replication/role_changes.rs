@@ -145,14 +145,10 @@ fn check_case(start: &Start, change: RoleChange, case: Case) {
     let late_keys = write_late(old);
     let activity_client = activity_client.or_else(end_activity);
 
-    // A script stays busy for a moment after SCRIPT KILL has replied.
-    eventually("the role change is accepted", || {
-        if !is_refused_as_busy(&mut admin) {
-            return Some(());
-        }
+    if is_refused_as_busy(&mut admin) {
         admin = change.request(old, new, sentinel.as_ref());
-        None
-    });
+        assert!(!is_refused_as_busy(&mut admin));
+    }
     wait_until_follows(old, new.port());
     let activity_reply = activity_client.and_then(|mut client| client.try_read().ok());
     let name = thread::current().name().expect("a name").to_owned();
