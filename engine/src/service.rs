@@ -112,7 +112,8 @@ impl<N: Node> Service for Worker<N> {
                 }
             }
             ServiceEvent::SessionEnded(connection) => self.forget_session(connection),
-            ServiceEvent::Frozen { .. }
+            ServiceEvent::InputCollected
+            | ServiceEvent::Frozen { .. }
             | ServiceEvent::CommandMeasured { .. }
             | ServiceEvent::PrimaryCommandFailed { .. } => {}
         }

@@ -96,10 +96,10 @@ impl Data for NodeData {
     }
 
     fn announce(control: &mut Control, map: &Arc<SlotMap>) {
+        control.data.shared.announcements.publish(Arc::clone(map));
+        // An idle worker may have blocked clients.
         for id in 0..control.server().workers() {
-            let map = Arc::clone(map);
-            let announce = move |worker: &mut Worker| take_announced_map(worker, map);
-            control.send(id, Message::post(announce));
+            control.send(id, Message::post(take_announced_map));
         }
     }
 
@@ -309,10 +309,15 @@ fn hold_writes_in_doubt(worker: &mut Worker) {
     pause::start(worker, PauseBy::Doubt, u64::MAX, PauseMode::Write);
 }
 
-fn take_announced_map(worker: &mut Worker, map: Arc<SlotMap>) {
-    let Some(cluster) = &mut worker.node_mut().cluster else { return };
-    cluster.routing.announce(map);
-    apply_routing(worker);
+#[inline]
+pub fn take_announced_map(worker: &mut Worker) {
+    let node = worker.node_mut();
+    if let Some(cluster) = &mut node.cluster
+        && cluster.routing.has_news(&node.shared.announcements)
+    {
+        cluster.routing.take_news(&node.shared.announcements);
+        apply_routing(worker);
+    }
 }
 
 /// Applies a change of this worker's slot maps to the clients that wait.

@@ -4,34 +4,59 @@
 //! example to merge imported keys or to change the role. A command must pass both maps, so whatever
 //! the new one forbids ends at once, and whatever it allows begins when the data is ready.
 
-use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex};
 
 use ringfort_control::SlotMap;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::Slot;
+use ringfort_server::lock;
+
+/// The control thread's latest map. Workers look here before they run new input, so that none serves
+/// a request that a client has sent after another worker's redirection.
+#[derive(Default)]
+pub struct Announcements {
+    count: AtomicU64,
+    latest: Mutex<Option<Arc<SlotMap>>>,
+}
+
+impl Announcements {
+    pub fn publish(&self, map: Arc<SlotMap>) {
+        let mut latest = lock(&self.latest);
+        *latest = Some(map);
+        self.count.fetch_add(1, SeqCst);
+    }
+}
 
 #[derive(Clone)]
 pub struct Routing {
     installed: Arc<SlotMap>,
     /// The latest map, until it is installed.
     announced: Option<Arc<SlotMap>>,
+    announcements_seen: u64,
 }
 
 impl Routing {
     pub fn new(installed: Arc<SlotMap>) -> Routing {
-        Routing { installed, announced: None }
+        Routing { installed, announced: None, announcements_seen: 0 }
     }
 
     pub fn installed(&self) -> &Arc<SlotMap> {
         &self.installed
     }
 
-    /// Both steps come from different threads, so a map may be installed before it is announced.
-    pub fn announce(&mut self, map: Arc<SlotMap>) {
-        if map.number > self.installed.number {
-            self.announced = Some(map);
-        }
+    #[inline]
+    pub fn has_news(&self, announcements: &Announcements) -> bool {
+        announcements.count.load(SeqCst) != self.announcements_seen
+    }
+
+    pub fn take_news(&mut self, announcements: &Announcements) {
+        let latest = lock(&announcements.latest);
+        self.announcements_seen = announcements.count.load(SeqCst);
+        // The map may have been installed meanwhile.
+        self.announced = latest.clone().filter(|map| map.number > self.installed.number);
     }
 
     pub fn install(&mut self, map: Arc<SlotMap>) {

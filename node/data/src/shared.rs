@@ -11,6 +11,7 @@ use ringfort_process::Signals;
 use ringfort_queries::Queries;
 use ringfort_server::facts::Fact;
 
+use crate::routing::Announcements;
 use crate::shutdown::Shutdown;
 use crate::usage::hot_keys::HotKeySession;
 
@@ -29,6 +30,7 @@ pub struct Shared {
     /// The current or last HOTKEYS session.
     pub hot_keys: Mutex<Option<Arc<HotKeySession>>>,
     pub queries: Queries,
+    pub announcements: Announcements,
 }
 
 impl Shared {
@@ -78,6 +80,7 @@ impl Shared {
             hot_keys: Mutex::default(),
             queries: Queries::new(workers),
             signals,
+            announcements: Announcements::default(),
         })
     }
 }

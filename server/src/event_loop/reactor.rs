@@ -78,6 +78,7 @@ impl<R: Role> EventLoop<R> {
             server.stats_mut().iterations += 1;
             server.sockets_mut().iterate()?;
             self.maintenance.note_freeze(role);
+            role.handle(ServiceEvent::InputCollected);
             serve_sockets(role);
             output::close_truncated_clients(role);
             serve_mailbox(role);

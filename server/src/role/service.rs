@@ -52,6 +52,8 @@ pub enum ServiceEvent<'a, R: Peers> {
     /// The worker was frozen for this long, because the process or its machine was stopped. Input
     /// that arrived meanwhile has not run yet.
     Frozen { ms: u64 },
+    /// The driver has collected this iteration's input, none of which has run yet.
+    InputCollected,
     /// A connection's input has run as far as it can.
     InputRan,
     /// Periodic work is due, about ten times per second.
