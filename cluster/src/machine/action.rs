@@ -39,8 +39,8 @@ pub enum Action {
         primary: NodeId,
         ip: IpOrName,
         ports: Ports,
-        /// Whether this node and its new primary were already in the same shard, so that a partial
-        /// sync may work. Otherwise their replication histories are unrelated, and equal offsets
+        /// Whether this node's data is from its new primary's shard, so that a partial sync may
+        /// work. Otherwise their replication histories are unrelated, and equal offsets
         /// mean nothing.
         keeps_history: bool,
     },

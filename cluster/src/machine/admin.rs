@@ -383,6 +383,7 @@ impl Machine {
         }
         self.state.myself_mut().config_epoch = epoch;
         self.state.current_epoch = self.state.current_epoch.max(epoch);
+        self.todo.slots_changed |= self.is_elected();
         self.todo.persist = true;
         Ok(Reply::Ok)
     }

@@ -259,7 +259,9 @@ impl Machine {
         if won_without_slots || lost_the_last && is_same_group && !self.has_given_to(claimant) {
             return self.follow(claimant);
         }
-        self.strays.add_lost(&lost, self.epoch_of(self.my_id()));
+        // A claim with a lower epoch gets the slots that a replica's primary has given up.
+        let owned_epoch = self.epoch_of(self.my_id()).min(config_epoch.saturating_sub(1));
+        self.strays.add_lost(&lost, owned_epoch);
         if lost_the_last {
             self.heir = successor.or(Some(claimant));
         }
@@ -422,6 +424,8 @@ impl Machine {
     pub(super) fn take_new_epoch(&mut self) {
         self.state.current_epoch += 1;
         self.state.myself_mut().config_epoch = self.state.current_epoch;
+        // The logged slots include it.
+        self.todo.slots_changed |= self.is_elected();
         self.todo.persist = true;
         self.todo.tell_all = true;
     }
@@ -477,7 +481,7 @@ impl Machine {
         // Clients must be redirected before the data side refuses their writes, and without waiting
         // for the commands that delay its change of role.
         self.push(Action::SlotsChanged);
-        self.follow_at_its_address(primary, keeps_history);
+        self.follow_at_its_address(primary);
         self.end_manual_failover();
     }
 }
@@ -549,6 +553,47 @@ mod tests {
             machine.follow_heir(sender, &Header { sender, slots, ..machine.header() });
             assert_eq!(machine.myself().primary, expected);
         }
+    }
+
+    /// Regression: the same after a restart, but only once that node claims the slots.
+    #[test]
+    fn restarted_source_follows_the_owner_of_its_last_slots() {
+        let [myself, target] = [1, 2].map(|number| NodeId::from_random([number; 20]));
+        let mut state = ClusterState::new(node(myself, NodeFlags::PRIMARY, myself, None));
+        state.insert(node(target, NodeFlags::PRIMARY, target, None));
+        let given: SlotSet = Slot::new(0).into_iter().collect();
+        state.assign_all(&given, Some(target));
+        state.given = given.clone();
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
+        for (slots, expected) in [(SlotSet::default(), None), (given, Some(target))] {
+            machine.follow_heir(target, &Header { sender: target, slots, ..machine.header() });
+            assert_eq!(machine.myself().primary, expected);
+        }
+    }
+
+    /// Regression: a node that has changed its shard may leave its synchronous one, even if the new
+    /// shard fails over before the first sync.
+    #[test]
+    fn a_change_of_shard_lasts_until_the_first_sync() {
+        let [myself, old, new] = [1, 2, 3].map(|number| NodeId::from_random([number; 20]));
+        let mut state = ClusterState::new(node(myself, NodeFlags::PRIMARY, myself, None));
+        for id in [old, new] {
+            let mut primary = node(id, NodeFlags::PRIMARY, old, None);
+            primary.ip = Some([127, 0, 0, 1].into());
+            state.insert(primary);
+        }
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
+        let keeps_history_with = |machine: &mut Machine, primary| {
+            machine.follow(primary);
+            std::iter::from_fn(|| machine.poll_action()).find_map(|action| match action {
+                Action::Follow { keeps_history, .. } => Some(keeps_history),
+                _ => None,
+            })
+        };
+        assert_eq!(keeps_history_with(&mut machine, old), Some(false));
+        assert_eq!(keeps_history_with(&mut machine, new), Some(false));
+        machine.set_facts(1, DataFacts { in_step_ms: Some(1), ..DataFacts::default() });
+        assert_eq!(keeps_history_with(&mut machine, old), Some(true));
     }
 
     /// Regression: migrating and importing slots follow a failover of the other shard, even if the

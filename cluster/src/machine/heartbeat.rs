@@ -488,7 +488,7 @@ impl Machine {
             self.connect(id);
         }
         if self.myself().primary == Some(id) {
-            self.follow_at_its_address(id, true);
+            self.follow_at_its_address(id);
         }
     }
 
@@ -513,8 +513,10 @@ impl Machine {
     }
 
     /// Tells the data workers to replicate from `primary` if its address is known. Called again
-    /// once the address becomes known. `keeps_history` says whether a partial sync may work.
-    pub(super) fn follow_at_its_address(&mut self, primary: NodeId, keeps_history: bool) {
+    /// once the address becomes known.
+    pub(super) fn follow_at_its_address(&mut self, primary: NodeId) {
+        // Until its first sync, the data is of the node's former shard.
+        let keeps_history = !self.state.awaits_sync;
         if let Some((ip, ports)) =
             self.state.node(&primary).and_then(|node| Some((node.ip?, node.ports)))
         {

@@ -286,6 +286,25 @@ mod tests {
         }
     }
 
+    /// A deposed primary can take a new config epoch, but must not make others delete keys with it.
+    #[test]
+    fn a_new_config_epoch_is_unconfirmed_until_it_is_committed() {
+        let state = ClusterState::new(Node::new(id(1), NodeFlags::PRIMARY));
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
+        machine.handle_elected(1, 3, None);
+        for _ in 0..2 {
+            let actions: Vec<Action> = std::iter::from_fn(|| machine.poll_action()).collect();
+            assert!(actions.contains(&Action::SlotsChanged) && machine.header().is_unconfirmed);
+            let (period, text) = machine.logged_slots().unwrap();
+            machine.handle_slots_committed(1, period - 2, &text);
+            assert!(machine.header().is_unconfirmed);
+            machine.handle_slots_committed(1, period, &text);
+            assert!(!machine.header().is_unconfirmed);
+            machine.take_new_epoch();
+            machine.settle();
+        }
+    }
+
     #[test]
     fn a_migrating_slot_is_not_taken_back_from_its_target() {
         assert_eq!(elect(false, "slots,0-2,2>B"), "slots,0-1,2>B");

@@ -339,6 +339,10 @@ impl Machine {
             // The claim may still be in flight. A newer config epoch will supersede it.
             state.gives_slots = true;
         }
+        let given = state.given.without(state.myself().slots());
+        // nodes.conf does not have the config epoch of the grant.
+        strays.add_lost(&given, 0);
+        let heir = given.iter().next().and_then(|slot| state.owner(slot)).map(|owner| owner.id);
         let mut random = Random::new(seed);
         let numbered = ids.iter().zip(0..);
         let peers = numbered.map(|(id, number)| {
@@ -364,7 +368,7 @@ impl Machine {
             strays,
             import_sources,
             migrated_from: BTreeMap::new(),
-            heir: None,
+            heir: heir.filter(|_| state.myself().slots_len() == 0),
             candidacy: Candidacy::None,
             voted_for_own_replica_ms: None,
             ballots: BTreeMap::new(),
@@ -394,7 +398,7 @@ impl Machine {
         };
         machine.set_config(config);
         match machine.state.myself().primary {
-            Some(primary) => machine.follow_at_its_address(primary, true),
+            Some(primary) => machine.follow_at_its_address(primary),
             None => machine.push(Action::BecomePrimary),
         }
         machine
@@ -430,7 +434,7 @@ impl Machine {
         if config.tls_replication != self.config.tls_replication
             && let Some(primary) = before.primary
         {
-            self.follow_at_its_address(primary, true);
+            self.follow_at_its_address(primary);
         }
         self.config = config;
         self.forget_old_moves();

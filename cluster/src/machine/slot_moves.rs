@@ -458,6 +458,7 @@ impl Machine {
         // The import replaces any earlier keys.
         self.forget_strays(&slots);
         self.strays.add_leftovers(&slots);
+        self.log_slots();
         self.remember(name, slots, source, self.my_id(), MigrationStage::Receiving);
         Ok(())
     }

@@ -131,8 +131,6 @@ impl Machine {
         if self.myself().is_replica() || self.is_unelected() {
             return self.settle();
         }
-        // nodes.conf does not have the config epoch of the grant.
-        self.strays.add_lost(&self.state.given.without(self.myself().slots()), 0);
         let strange = slots.without(self.myself().slots()).without(&self.offered_slots());
         let (unowned, others): (Vec<Slot>, Vec<Slot>) = strange
             .iter()
@@ -184,7 +182,10 @@ impl Machine {
         if is_member && !is_confirmed {
             self.contest(&owned);
         } else if !is_member && is_confirmed {
-            let is_newer = |slot: &Slot| self.strays.owned_epoch(*slot) < Some(header.config_epoch);
+            let is_newer = |slot: &Slot| {
+                self.myself().is_replica()
+                    || self.strays.owned_epoch(*slot) < Some(header.config_epoch)
+            };
             self.drop_strays(&owned.iter().filter(is_newer).collect());
         }
         // The message may predate the sender's later claims.
@@ -358,6 +359,23 @@ mod tests {
     fn primary_drops_stray_keys_and_claims_unassigned_slots() {
         assert_eq!(outcome(NodeFlags::PRIMARY), (Some(slots(&[2])), slots(&[1, 4])));
         assert_eq!(outcome(NodeFlags::REPLICA), (None, slots(&[1])));
+    }
+
+    /// A late heartbeat of the previous owner is no proof that it has the keys.
+    #[test]
+    fn only_a_newer_claim_deletes_the_keys_of_a_lost_slot() {
+        let node = |number: u8| Node::new(NodeId::from_random([number; 20]), NodeFlags::PRIMARY);
+        for (config_epoch, is_dropped) in [(3, false), (4, false), (5, true)] {
+            let mut state = ClusterState::new(node(1));
+            state.insert(node(2));
+            state.assign_all(&slots(&[2]), Some(node(2).id));
+            let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
+            machine.strays.add_lost(&slots(&[2]), 4);
+            let header = Header { config_epoch, slots: slots(&[2]), ..machine.header() };
+            machine.settle_strays(node(2).id, &header);
+            let mut actions = std::iter::from_fn(|| machine.poll_action());
+            assert_eq!(actions.any(|it| it == Action::DropKeys(slots(&[2]))), is_dropped);
+        }
     }
 
     /// Regression: after a claim is withdrawn, the slot is reclaimed even though the claimant's

@@ -266,6 +266,65 @@ fn restarted_source_takes_back_returned_slots_that_are_empty() {
     assert!(world.machine(0).state().given.is_empty());
 }
 
+/// Returns three primaries, of which host 1 has died just before it could hear host 0's grant.
+fn granted_to_a_dead_target() -> World {
+    let mut world = migrating();
+    world.is_strict = true;
+    world.step_until(|world| world.stage(0) == Some(MigrationStage::Granted));
+    world.kill(1);
+    world.run_ms(60_000);
+    assert_eq!(world.stage(0), Some(MigrationStage::Granted));
+    assert!(!world.hosts[0].data.served.contains(Slot::new(0).unwrap()));
+    world
+}
+
+/// No timeout can tell the source whether the target has accepted writes.
+#[test]
+fn source_waits_until_the_target_refuses() {
+    let mut world = granted_to_a_dead_target();
+    world.start(1);
+    world.run_until("the move fails", |world| world.stage(0) == Some(MigrationStage::Failed));
+    world.run_until_converged();
+    assert_eq!(world.owner(1, 0), Some(world.id(0)));
+    world.check_data();
+}
+
+#[test]
+fn source_takes_its_slots_back_from_a_forgotten_shard() {
+    let mut world = granted_to_a_dead_target();
+    world.command(0, &format!("CLUSTER FORGET {}", world.id(1))).unwrap();
+    let slot = Slot::new(0).unwrap();
+    world.run_until("the source serves", |world| world.hosts[0].data.served.contains(slot));
+    let last = world.hosts[0].data.now.keys.last(slot);
+    world.writes.check_confirmed(slot, last, format_args!("the source serves"));
+}
+
+/// Regression: if both ends crash before the claim is confirmed, the source gets the slot, whichever
+/// restarts first. Their timers used to race.
+#[test]
+fn source_gets_the_slot_after_both_ends_crash() {
+    for order in [[0, 1], [1, 0]] {
+        let mut world = migrating();
+        world.step_until(|world| world.owner(1, 0) == Some(world.id(1)));
+        world.network.partitions.blocked.extend([(0, 1), (2, 1)]);
+        world.step_until(|world| !world.hosts[0].disk.given.is_empty());
+        for host in [0, 1] {
+            world.hosts[host].data.save();
+            world.kill(host);
+        }
+        world.network.partitions.heal();
+        for host in order {
+            world.run_ms(10_000);
+            world.start(host);
+        }
+        world.run_until("the source claims it", |world| world.owner(2, 0) == Some(world.id(0)));
+        world.run_until_converged();
+        world.run_ms(3000);
+        assert_eq!(world.owner(1, 0), Some(world.id(0)));
+        world.check_data();
+    }
+}
+
 /// Returns a simulated cluster in which host 1 has claimed a slot migrated from host 0, and is
 /// partitioned before any node hears of it. Host `i` has host `i + 3` as its replica.
 fn claimed_unheard() -> World {

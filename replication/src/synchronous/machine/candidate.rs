@@ -73,7 +73,8 @@ impl Machine {
             // As the winner, it would take the shard's slots out of their cluster.
             Phase::Resting { .. } if facts.is_alone_in_cluster_shard && has_other_members => {
                 let reason = "the other members are not in this node's cluster shard; restore its \
-                              cluster config file, or delete its files and add it as a new node";
+                              cluster config file if that was lost, or else delete its files and \
+                              add it as a new node";
                 self.rest(reason.to_owned(), now_ms)
             }
             Phase::Resting { .. } if !facts.may_lead && !is_fresh => {

@@ -43,6 +43,10 @@ impl Following {
             watch,
         }
     }
+
+    pub fn may_leave_for(&self, primary: &Address) -> bool {
+        self.may_leave && self.primary == *primary
+    }
 }
 
 impl Machine {
@@ -159,5 +163,29 @@ impl Machine {
         self.store();
         self.actions.push_back(Action::Resume);
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::synchronous::action::Facts;
+    use crate::synchronous::state::State;
+    use crate::synchronous::term::{MemberId, ShardId};
+    use crate::synchronous::testing::{address, membership, term};
+
+    /// Regression: a restarted node that the cluster had moved to another shard never left its own.
+    #[test]
+    fn a_repeated_order_keeps_the_permission_to_leave() {
+        for (repeated, leaves) in [(4, true), (5, false)] {
+            let (shard, membership) = (Some(ShardId(1)), Some(membership(1, &[1, 2, 3])));
+            let state = State { shard, term: term(9), membership, ..State::new(MemberId(1)) };
+            let mut machine = Machine::new(Some(state), None, 1, 0);
+            machine.handle_follow(address(4), true);
+            machine.handle_loaded(&Facts::default());
+            machine.handle_follow(address(repeated), false);
+            let join = machine.handle_join_reply(Reply::Stranger);
+            assert_eq!(matches!(join, Join::Proceed(None)), leaves);
+        }
     }
 }
