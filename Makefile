@@ -52,7 +52,7 @@ AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
 .PHONY: help run cluster build dist package test test-full tools lint unit debug-binary audit test-oldest-rust test-aarch64 test-chart test-shipping test-valkey loom model sim sim-fleets \
-	sim-sentinels sim-large sim-node sim-replication sim-cluster-nodes sim-sentinel-nodes sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare compare-search \
+	sim-sentinels sim-large sim-node sim-replication sim-cluster-nodes sim-handover sim-slot-moves sim-sentinel-nodes sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare compare-search \
 	instructions contention flamegraph clean
 
 help: ## list the targets
@@ -158,6 +158,9 @@ sim: ## run SEEDS cluster simulations, or trace one with SEED=…
 sim-fleets: ## the same with data: nodes fail while clients write and slots migrate
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib confirmed_writes_survive -- --nocapture
 
+sim-slot-moves: ## the same for migrations whose sources and targets crash together
+	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib migrating_slots_keep -- --nocapture
+
 sim-sentinels: ## the same for groups of sentinels
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib a_thousand_sentinels -- --nocapture
 
@@ -172,6 +175,10 @@ sim-replication: ## the same for real primaries and replicas, with broken links,
 
 sim-cluster-nodes: ## the same for real nodes in cluster mode, with slot migrations and failovers
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-data-role --lib every_cluster_passes -- --nocapture
+
+sim-handover: SEEDS = 984
+sim-handover: ## the same for a migration between synchronous shards, with each failure at each step
+	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-data-role --lib every_handover_passes -- --nocapture
 
 sim-sentinel-nodes: ## the same for real synchronous members under a sentinel
 	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-data-role --lib every_watched_shard_passes -- --nocapture

@@ -82,8 +82,8 @@ impl Devices for HostDevices {
 
 pub struct Host {
     number: usize,
-    directory: PathBuf,
-    workers: usize,
+    pub directory: PathBuf,
+    pub workers: usize,
     /// The directives that never change, and those that the last node had when it stopped.
     fixed: String,
     rewritten: String,

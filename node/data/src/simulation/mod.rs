@@ -60,10 +60,12 @@ enum Kind {
     Overload,
     Cluster,
     Sentinel,
+    Handover,
+    Races,
 }
 
 /// Each kind in the order of declaration, with its make target and its usual number of seeds.
-const KINDS: [(Kind, &str, u64); 7] = [
+const KINDS: [(Kind, &str, u64); 9] = [
     (Kind::Node, "sim-node", 320),
     (Kind::ReplicaSet, "sim-replication", 240),
     (Kind::Synchronous, "sim-replication", 40),
@@ -71,6 +73,8 @@ const KINDS: [(Kind, &str, u64); 7] = [
     (Kind::Overload, "sim-node", 48),
     (Kind::Cluster, "sim-cluster-nodes", 40),
     (Kind::Sentinel, "sim-sentinel-nodes", 40),
+    (Kind::Handover, "sim-handover", deployment::handover::CASES),
+    (Kind::Races, "sim-handover", 24),
 ];
 
 /// Runs one seed in a child process, and returns its trace, as the error if it fails. A node needs
@@ -123,6 +127,8 @@ fn child_process() {
         Kind::Restarts => restarts::run(random),
         Kind::Cluster => deployment::cluster::run(random),
         Kind::Sentinel => deployment::sentinel::run(random),
+        Kind::Handover => deployment::handover::run(seed, random),
+        Kind::Races => deployment::races::run(seed, random),
         Kind::Overload => overload::run(seed, random),
     }
     eprintln!("{PASSED}");
@@ -158,6 +164,7 @@ macro_rules! test_in_parts {
 
 test_in_parts!(every_seed_passes, Node);
 test_in_parts!(every_cluster_passes, Cluster);
+test_in_parts!(every_handover_passes, Handover);
 test_in_parts!(every_watched_shard_passes, Sentinel);
 test_in_parts!(every_replica_set_passes, ReplicaSet);
 test_in_parts!(every_replica_set_passes_synchronously, Synchronous);
@@ -167,6 +174,11 @@ test_in_parts!(every_replica_set_passes_synchronously, Synchronous);
 #[test]
 fn every_seed_passes_with_restarts() {
     (0..PARTS).for_each(|part| run_part(Kind::Restarts, part));
+}
+
+#[test]
+fn every_handover_passes_with_races() {
+    (0..PARTS).for_each(|part| run_part(Kind::Races, part));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! Workers take turns by event loop iteration. In addition, a worker that is about to unlock may be
 //! preempted: others then run while it holds its stripes and has not logged its writes.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::atomic::AtomicBool;
@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 use std::task::{Context, Wake, Waker};
 
+use ringfort_cluster::machine::MigrationStage;
 use ringfort_config::{ConfigSource, Loader};
 use ringfort_control::{Member, SlotMap};
 use ringfort_core::tracking::InFlightBytes;
@@ -22,6 +23,7 @@ use ringfort_net::{Backend, mesh};
 use ringfort_persistence::PersistenceError;
 use ringfort_persistence::load::is_data_partial;
 use ringfort_replication::identity::Replid;
+use ringfort_server::pause::PauseBy;
 use ringfort_server::reactor::EventLoop;
 use ringfort_server::{Role, listeners};
 use ringfort_store::swap_thread_dataset_bytes;
@@ -176,7 +178,46 @@ impl Node {
 
     pub fn slot_map(&self) -> Arc<SlotMap> {
         let worker = self.workers[0].handle.borrow();
-        Arc::clone(&worker.node().cluster.as_ref().expect("cluster mode is on").map)
+        Arc::clone(worker.node().cluster.as_ref().expect("cluster mode is on").map())
+    }
+
+    /// Describes the parts of the node's state that a slot migration changes step by step.
+    pub fn migration_state(&self) -> String {
+        let map = self.slot_map().number;
+        let logged = self.shared.replication.synchronous().machine().slots().cloned();
+        let mut worker = self.workers[0].handle.borrow_mut();
+        let is_paused = worker.server().pause().is_active();
+        let migrations = &mut worker.node_mut().migrations;
+        let has_exports = migrations.has_exports();
+        let imports: Vec<bool> = migrations.imported_keys().map(|keys| keys.len() > 0).collect();
+        format!("{map} {logged:?} {is_paused} {has_exports} {imports:?}")
+    }
+
+    /// Returns this node's line of CLUSTER NODES, with a space after each field. Unlike the slot map,
+    /// it shows changes that are not on disk yet.
+    pub fn own_cluster_line(&self) -> String {
+        let nodes = self.control().nodes(false);
+        format!("{} ", nodes.lines().find(|line| line.contains("myself")).expect("it is listed"))
+    }
+
+    pub fn has_granted_slots(&self) -> bool {
+        self.control().slot_moves().iter().any(|each| each.stage == MigrationStage::Granted)
+    }
+
+    fn control(&self) -> Ref<'_, Control> {
+        self.control.as_ref().expect("cluster mode is on").handle.borrow()
+    }
+
+    pub fn is_importing(&self) -> bool {
+        self.workers[0].handle.borrow_mut().node_mut().migrations.imported_keys().next().is_some()
+    }
+
+    pub fn is_paused_for_failover(&self) -> bool {
+        self.workers[0].handle.borrow().server().pause().is_by(PauseBy::Failover)
+    }
+
+    pub fn is_migrating(&self) -> bool {
+        self.control().slot_moves().iter().any(|each| !each.stage.has_ended())
     }
 
     /// Returns true once, when the node has loaded its files.

@@ -28,7 +28,7 @@ maxmemory-policy volatile-lru
 repl-backlog-size 16kb";
 
 /// The hash tags of the keys. The first two shards start with one each.
-const TAGS: [&str; 2] = ["{b}", "{c}"];
+pub const TAGS: [&str; 2] = ["{b}", "{c}"];
 const SLOT_RANGES: [&str; 3] = ["0 5000", "5001 16382", "16383 16383"];
 
 /// The room for evictable keys that a node gets in each episode.
@@ -40,18 +40,8 @@ pub fn run(mut random: Random) {
         [Mode::Asynchronous, Mode::Synchronous, Mode::Synchronous, Mode::Durable, Mode::Durable];
     let (mode, evicts) = (random.pick(&modes), random.percent(40));
     eprintln!("mode: {mode:?}, evicts: {evicts}");
-    // A slow disk can make an asynchronous primary look failed, and replacing it loses writes.
-    let no_failover = if mode == Mode::Asynchronous { "yes" } else { "no" };
-    let mut run = Run::new(&SHARDS, mode, random, |host| {
-        format!(
-            "{CONFIGURATION}\ncluster-announce-port {}\ncluster-replica-no-failover {no_failover}\n",
-            port_of(host)
-        )
-    });
-    run.create_cluster();
-    let keys = TAGS.iter().flat_map(|tag| (0..3).map(move |number| format!("{tag}{number}")));
-    run.counters = keys.map(|key| Counter::new(key, evicts)).collect();
-    run.recover();
+    let mut run = Run::of_cluster(mode, random);
+    run.start_cluster(evicts);
     for _ in 0..3 {
         if evicts {
             run.limit_memory(|counted_bytes| counted_bytes + CACHE_BYTES);
@@ -63,16 +53,36 @@ pub fn run(mut random: Random) {
     }
 }
 
-/// One migration, and the two nodes that its faults affect.
+/// One migration, and the nodes that its faults affect.
 struct Episode {
     slot: Slot,
     /// The shard that owns the slot. The other shard with keys is the target.
     source: usize,
-    victims: Victims,
+    /// Those of one shard, or of both.
+    victims: Vec<Victims>,
     may_fail_over: bool,
 }
 
 impl Run {
+    pub(super) fn of_cluster(mode: Mode, random: Random) -> Run {
+        // A slow disk can make an asynchronous primary look failed, and replacing it loses writes.
+        let no_failover = if mode == Mode::Asynchronous { "yes" } else { "no" };
+        Run::new(&SHARDS, mode, random, |host| {
+            format!(
+                "{CONFIGURATION}\ncluster-announce-port {}\ncluster-replica-no-failover {no_failover}\n",
+                port_of(host)
+            )
+        })
+    }
+
+    /// Starts a healthy cluster and its clients. If it `evicts`, they also write evictable keys.
+    pub(super) fn start_cluster(&mut self, evicts: bool) {
+        self.create_cluster();
+        let keys = TAGS.iter().flat_map(|tag| (0..3).map(move |number| format!("{tag}{number}")));
+        self.counters = keys.map(|key| Counter::new(key, evicts)).collect();
+        self.recover();
+    }
+
     fn create_cluster(&mut self) {
         (0..HOSTS).for_each(|host| self.fleet.start(host));
         for host in 0..HOSTS {
@@ -95,7 +105,7 @@ impl Run {
     }
 
     /// Returns whether a primary of `shard` serves `slot` without redirections.
-    fn serves(&self, shard: usize, slot: Slot) -> bool {
+    pub(super) fn serves(&self, shard: usize, slot: Slot) -> bool {
         let mut primaries = self.primaries(shard).into_iter().filter_map(|it| self.fleet.node(it));
         primaries.any(|node| node.slot_map().serves(slot))
     }
@@ -105,11 +115,12 @@ impl Run {
         self.retry("one shard serves the slot", |run| {
             run.serves(0, slot) != run.serves(1, slot) && (0..2).all(|it| run.is_healthy(it))
         });
-        let (shard, is_atomic) = (self.random.within(0..=1), self.random.percent(50));
+        let shards = self.random.pick(&[&[0][..], &[1], &[0, 1]]);
+        let is_atomic = self.random.percent(50);
         let episode = &mut Episode {
             slot,
             source: usize::from(self.serves(1, slot)),
-            victims: self.choose_victims(shard),
+            victims: shards.iter().map(|shard| self.choose_victims(*shard)).collect(),
             may_fail_over: is_atomic || self.mode != Mode::Asynchronous,
         };
         self.disturb(episode, 70);
@@ -130,17 +141,22 @@ impl Run {
         }
     }
 
-    /// Injects a fault with a chance of `percent`, and lets some time pass.
+    /// Lets some time pass, and injects a fault in each affected shard with a chance of `percent`.
     fn disturb(&mut self, episode: &mut Episode, percent: usize) {
         run_for(self.random.below_one_of(&[1, 30_001, 300_001]), || self.step());
-        if !self.random.percent(percent) {
-            return;
+        for victims in &mut episode.victims {
+            if self.random.percent(percent) {
+                self.disturb_shard(victims, episode.may_fail_over);
+            }
         }
-        let (replica, may_fail_over) = (episode.victims.replica, episode.may_fail_over);
+    }
+
+    fn disturb_shard(&mut self, victims: &mut Victims, may_fail_over: bool) {
+        let replica = victims.replica;
         let is_synchronous = self.mode != Mode::Asynchronous;
         match self.random.within(0..=8) {
             // An asynchronous replica must not fail once it may have become the primary.
-            0..=4 if is_synchronous || !may_fail_over => self.inject_fault(&mut episode.victims),
+            0..=4 if is_synchronous || !may_fail_over => self.inject_fault(victims),
             5 if is_synchronous => drop(self.call(replica, "CLUSTER FAILOVER FORCE")),
             6 if is_synchronous => drop(self.call(replica, "CLUSTER FAILOVER TAKEOVER")),
             0..=7 if may_fail_over => drop(self.call(replica, "CLUSTER FAILOVER")),
@@ -155,10 +171,14 @@ impl Run {
     }
 
     fn migrate_atomically(&mut self, episode: &Episode) -> Option<()> {
-        let ((source, target), slot) = (self.ends(episode)?, episode.slot.number());
-        let line =
-            format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {}", self.ids[target]);
+        let (source, target) = self.ends(episode)?;
+        let line = self.migration_command(episode.slot, target);
         self.call(source, &line).map(drop)
+    }
+
+    pub(super) fn migration_command(&self, slot: Slot, target: usize) -> String {
+        let number = slot.number();
+        format!("CLUSTER MIGRATESLOTS SLOTSRANGE {number} {number} NODE {}", self.ids[target])
     }
 
     fn set_slot(&mut self, host: usize, slot: Slot, state: &str, other: usize) -> Option<Frame> {
@@ -190,8 +210,7 @@ impl Run {
     /// remaining keys move. Those are unreachable in between, so the clients pause.
     fn fix(&mut self, episode: &Episode) {
         self.retry("the slot is open", |run| run.migrate_keys(episode, 0).is_some());
-        self.counters.iter_mut().for_each(|it| it.is_paused = true);
-        self.retry("the clients pause", |run| run.counters.iter().all(Counter::is_idle));
+        self.pause_clients();
         let ((source, target), slot) = (self.ends(episode).expect("it is healed"), episode.slot);
         self.insist(
             target,
@@ -200,7 +219,7 @@ impl Run {
         let node = self.node(source);
         self.retry("the source learns of the claim", |_| node.slot_map().has_left(slot));
         self.retry("the keys move", |run| run.move_keys(episode, 1_000_000).is_some());
-        self.counters.iter_mut().for_each(|it| it.is_paused = false);
+        self.resume_clients();
     }
 
     fn finish_key_migration(&mut self, episode: &Episode) -> Option<()> {

@@ -12,7 +12,7 @@ const OUTAGE_US_MAX: u64 = 20_000_000;
 /// The members of one shard that an episode's faults affect.
 pub struct Victims {
     shard: usize,
-    primary: usize,
+    pub primary: usize,
     pub replica: usize,
     /// Without `appendfsync always`, a shard survives the crash of one member.
     may_crash: bool,
@@ -27,16 +27,16 @@ impl Run {
     }
 
     /// Returns all hosts, and the number that stands for the sentinel.
-    fn everyone(&self) -> Vec<usize> {
+    pub(super) fn everyone(&self) -> Vec<usize> {
         (0..=self.hosts().end).collect()
     }
 
-    fn partition(&mut self, host: usize, others: Vec<usize>) {
+    pub(super) fn partition(&mut self, host: usize, others: Vec<usize>) {
         trace(host, format_args!("is partitioned from {others:?}"));
         self.partitions.isolate(host, others);
     }
 
-    fn crash(&mut self, host: usize, loses_power: bool) {
+    pub(super) fn crash(&mut self, host: usize, loses_power: bool) {
         if self.fleet.node(host).is_some() {
             self.fleet.stop(host, loses_power);
         }

@@ -1,4 +1,5 @@
-//! Simulations of real nodes with automatic failover: in a [`cluster`], and under a [`sentinel`].
+//! Simulations of real nodes with automatic failover: in a [`cluster`], during a slot's
+//! [`handover`], and under a [`sentinel`].
 //!
 //! Clients keep incrementing and reading [counters](counter). No acknowledged increment may be lost,
 //! no read may be stale, and after each episode of faults the healed nodes must serve every key
@@ -7,6 +8,8 @@
 pub mod cluster;
 mod counter;
 mod faults;
+pub mod handover;
+pub mod races;
 mod request;
 pub mod sentinel;
 
@@ -168,6 +171,15 @@ impl Run {
                 self.insist(host, &format!("CONFIG SET maxmemory {limit}"));
             }
         }
+    }
+
+    fn pause_clients(&mut self) {
+        self.counters.iter_mut().for_each(|it| it.is_paused = true);
+        self.retry("the clients pause", |run| run.counters.iter().all(Counter::is_idle));
+    }
+
+    fn resume_clients(&mut self) {
+        self.counters.iter_mut().for_each(|it| it.is_paused = false);
     }
 
     /// Returns a test of whether each counter has been incremented `count` times from now on.
