@@ -13,6 +13,7 @@ use ringfort_server::{Client, Connection, Unblock, lock};
 
 use crate::ack::{replicas_at, replicas_synced_at, request_acks};
 use crate::failover::is_failing_over;
+use crate::role::{Follow, follow_locked};
 use crate::{Context, NextAck, next_ack};
 
 pub async fn run(
@@ -56,21 +57,19 @@ async fn replica_of<C: Context>(client: &Client<C>, args: &OwnedArgs) -> Result<
     let port = number::int32(args.at(2)).ok().and_then(|port| u16::try_from(port).ok());
     let port = port.ok_or(Error::new("ERR Invalid master port"))?;
     let host = String::from_utf8_lossy(args.at(1)).into_owned();
-    {
-        let link = shared.follower().report().clone();
-        let is_same = link.host.eq_ignore_ascii_case(&host) && link.port == port;
-        // Repeating the command on a replica that has given up makes it retry.
-        if shared.history.restrictions.shows_replica() && is_same && link.refused.is_none() {
-            ringfort_server::notice!(
-                "REPLICAOF would result into synchronization with the master we are already connected with. No operation performed."
-            );
-            return Ok(
-                client.reply(|reply| reply.simple("OK Already connected to specified master"))
-            );
-        }
+    // An earlier REPLICAOF NO ONE may still be waiting for a script.
+    let _alone = shared.role_changes.lock().await;
+    let link = shared.follower().report().clone();
+    let is_same = link.host.eq_ignore_ascii_case(&host) && link.port == port;
+    // Repeating the command on a replica that has given up makes it retry.
+    if shared.history.restrictions.shows_replica() && is_same && link.refused.is_none() {
+        ringfort_server::notice!(
+            "REPLICAOF would result into synchronization with the master we are already connected with. No operation performed."
+        );
+        return Ok(client.reply(|reply| reply.simple("OK Already connected to specified master")));
     }
     ringfort_server::notice!("REPLICAOF {host}:{port} enabled (user request from '{user}')");
-    crate::follow(&client.worker, host, port, crate::Follow::Plain).await;
+    follow_locked(&client.worker, host, port, Follow::Plain).await;
     Ok(client.reply(|reply| reply.ok()))
 }
 

@@ -1,7 +1,6 @@
 //! REPLICAOF takes effect at once. Only its reply waits for the commands that are running.
 
 use std::net::TcpListener;
-use std::time::Duration;
 
 use crate::common::append_only::run_all;
 use crate::common::client::{frame, words};
@@ -9,13 +8,12 @@ use crate::common::cluster::wait_until_replica_of;
 use crate::common::long_running::{
     HeldScript, first_error, kill_script, start_blocked_client, start_endless_script,
 };
-use crate::common::replication::{Server, assert_same_data, config_set, number, promote};
+use crate::common::replication::{
+    Server, assert_same_data, config_set, number, promote, replica_of,
+};
 use crate::common::{Client, Node, Reply, eventually};
 
 const OURS: Server = Server::Ours(4);
-
-/// How long a poll waits for a reply.
-const POLL: Duration = Duration::from_millis(1);
 
 /// Starts two primaries. The first has a configuration file, which CONFIG REWRITE needs.
 fn start_primaries() -> [Node; 2] {
@@ -90,26 +88,39 @@ fn a_long_write_that_outlasts_the_demotion_is_uncommitted() {
     assert_eq!(admin.run("ZCARD copy"), admin.run("ZCARD source"));
 }
 
-/// Regression: a sentinel can demote a primary whose script is busy, so that the node does not
-/// accept writes again when the script ends.
+/// Starts a replica whose promotion waits for a script. Returns it with the connection that has sent
+/// REPLICAOF NO ONE.
+fn start_delayed_promotion(primary: &Node) -> (Node, Client) {
+    let replica = replica_of(primary, OURS);
+    config_set(&replica, "busy-reply-threshold", "0");
+    start_endless_script(&replica, &["key"]);
+    let mut admin = replica.connect();
+    admin.send_command(&["REPLICAOF", "NO", "ONE"]);
+    let is_paused = |node: &Node| node.connect().run("INFO clients").text().contains("failover_in");
+    eventually("the promotion pauses writes", || is_paused(&replica).then_some(()));
+    (replica, admin)
+}
+
+/// Regression: such a write got READONLY, although it followed REPLICAOF NO ONE.
 #[test]
-fn replicaof_is_accepted_while_a_script_is_busy() {
-    for is_in_transaction in [false, true] {
-        let [old, new] = start_primaries();
-        config_set(&old, "busy-reply-threshold", "10");
-        let mut blocked = start_blocked_client(&old, "{a}queue");
-        let mut writer = old.connect();
-        let mut script = start_endless_script(&old, &["{b}key"]);
-        assert!(first_error(&mut writer, "PING").starts_with("BUSY"));
-        let mut admin = demote(&old, &new, is_in_transaction);
-        let unblocked = eventually("the blocked client is released", || {
-            assert_eq!(admin.read_within(POLL), None, "REPLICAOF waits for the script");
-            blocked.read_within(POLL)
-        });
-        assert!(unblocked.error().starts_with("UNBLOCKED"));
-        kill_script(&old);
-        assert!(script.read().is_error());
-        assert!(writer.run("INCR {a}count").is_error());
-        assert_follows(&old, &new, admin);
-    }
+fn a_write_waits_for_a_promotion_that_a_script_delays() {
+    let primary = OURS.node();
+    let (replica, mut admin) = start_delayed_promotion(&primary);
+    let mut writer = replica.connect();
+    writer.send_command(&["SET", "other", "value"]);
+    eventually("the write waits", || (number(&replica, "blocked_clients") > 0).then_some(()));
+    kill_script(&replica);
+    assert_eq!([admin.read(), writer.read()], [Reply::ok(), Reply::ok()]);
+}
+
+/// Regression: the second command reported that the node was already connected, and the first then
+/// made it a primary.
+#[test]
+fn replicaof_undoes_a_promotion_that_a_script_delays() {
+    let primary = OURS.node();
+    let (replica, mut promoter) = start_delayed_promotion(&primary);
+    let admin = demote(&replica, &primary, false);
+    kill_script(&replica);
+    assert_eq!(promoter.read(), Reply::ok());
+    assert_follows(&replica, &primary, admin);
 }
