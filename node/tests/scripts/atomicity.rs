@@ -240,15 +240,19 @@ fn long_script_causes_busy_until_killed_with_four_workers() {
 }
 
 #[test]
-fn long_script_does_not_block_unrelated_keys() {
+fn long_script_does_not_block_reads_of_unrelated_keys() {
     let mut node = soon_busy(4);
     let (mut running, mut client) = (node.connect(), node.connect());
     running.send_command(&["EVAL", "while true do redis.call('GET', KEYS[1]) end", "1", "key:0"]);
     wait_until_busy(&mut node);
     assert_eq!(client.run("GET key:0").error(), BUSY_EVAL);
-    let answers = (0..32).map(|number| client.run(&format!("INCR key:{number}")));
+    let answers = (0..32).map(|number| client.run(&format!("GET key:{number}")));
     let refused = answers.filter(Reply::is_error).count();
     assert!((1..32).contains(&refused), "{refused} of 32 keys refused");
+    // The node looks failed to sentinels, so it may be replaced.
+    for number in 0..32 {
+        assert_eq!(client.run(&format!("INCR key:{number}")).error(), BUSY_EVAL);
+    }
     assert_eq!(client.run("SCRIPT KILL"), Reply::ok());
     assert!(running.read().is_error());
 }

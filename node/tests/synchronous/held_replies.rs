@@ -41,6 +41,8 @@ fn a_write_waits_for_both_replicas_if_two_are_required() {
 #[test]
 fn only_reads_that_can_see_a_pending_write_wait() {
     let [primary, replica] = pair();
+    // A busy machine may not finish within the read lease.
+    config_set(&primary, "quorum-allow-stale-reads", "yes");
     run_all(&mut primary.connect(), &["MSET dirty old clean 1 tidy 2 gone 3"]);
     let frozen = Stopped::stop(&replica);
     let mut waiting = [

@@ -121,6 +121,19 @@ mod tests {
         assert_eq!(applied(&mut cursor), "(bc)d");
     }
 
+    /// Regression: commands are logged even if the next one starts before the link is idle.
+    #[test]
+    fn only_the_running_command_or_transaction_is_held_back() {
+        for running in ["b", "(bc)"] {
+            let mut cursor = StreamCursor::default();
+            run(&mut cursor, "a", false);
+            run(&mut cursor, running, false);
+            assert!(cursor.log_applied(true, |bytes| assert_eq!(bytes, b"a")));
+            assert!(!cursor.log_applied(true, |_| {}));
+            assert_eq!(applied(&mut cursor), running);
+        }
+    }
+
     #[test]
     fn a_failed_command_or_transaction_is_never_logged() {
         for input in ["ab", "a(bc)"] {
