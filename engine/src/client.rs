@@ -161,9 +161,22 @@ impl<N: Node> Client<N> {
             return None;
         };
         drop(worker);
+        Some(self.close_uncommitted(cause))
+    }
+
+    /// Like [`Client::refuse_to_acknowledge`], for a transaction that has read. A replica may have
+    /// admitted it and then become a candidate, so that ROLE has passed stale data off as a
+    /// primary's.
+    pub(crate) fn refuse_to_answer_unelected(&self) -> Option<Vec<u8>> {
+        let is_unelected = self.worker.borrow().shared().restrictions.has(restriction::UNELECTED);
+        let refuses = is_unelected && !self.caller.is_primary;
+        refuses.then(|| self.close_uncommitted("This node waits for an election"))
+    }
+
+    fn close_uncommitted(&self, cause: &str) -> Vec<u8> {
         self.with_connection(|_, connection| connection.close_after_reply());
         let text = format!("UNCOMMITTED {cause}. The outcome of this command is unknown");
-        Some(self.error(Error::text(text)))
+        self.error(Error::text(text))
     }
 
     /// Returns the `reply` of a unit, or its replacement; see [`Client::refuse_to_acknowledge`].

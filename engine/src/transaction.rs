@@ -539,6 +539,10 @@ async fn run_rest<N: Node>(
     if has_written && let Some(error) = client.refuse_to_acknowledge() {
         return error;
     }
+    let has_read = queue.iter().any(|it| it.spec.uses_data());
+    if has_read && let Some(error) = client.refuse_to_answer_unelected() {
+        return error;
+    }
     progress.into_reply(&client).await
 }
 

@@ -2,9 +2,10 @@
 
 use super::shard::{
     assert_error, assert_keys, field, lock_out_members, member, pair, run_when_served, shard_of,
-    trio, wait_for_status, with_member_user, write_keys,
+    submit, trio, wait_for_status, with_member_user, write_keys,
 };
 use crate::common::append_only::{kill, run_all};
+use crate::common::long_running::{kill_script, start_endless_script};
 use crate::common::replication::{Stopped, config_set, offset, promote};
 use crate::common::{Reply, eventually};
 
@@ -63,4 +64,20 @@ fn a_primary_that_gets_no_lease_confirms_its_reads_through_the_log() {
         (offset(&primary) > before).then_some(())
     });
     assert_eq!(field(&primary, "quorum_status"), "ok");
+}
+
+/// Regression: a client that checks ROLE in its transaction took a replica's data for a primary's.
+#[test]
+fn a_transaction_fails_if_its_replica_becomes_a_candidate() {
+    let [_primary, replica, _other] = trio();
+    config_set(&replica, "busy-reply-threshold", "0");
+    let _script = start_endless_script(&replica, &["key"]);
+    let mut reader = replica.connect();
+    submit(&replica, &mut reader, &["MULTI", "ROLE", "GET key", "EXEC"]);
+    let mut admin = replica.connect();
+    admin.send_command(&["REPLICAOF", "NO", "ONE"]);
+    eventually("the node is nominated", || (field(&replica, "role") == "master").then_some(()));
+    kill_script(&replica);
+    let [.., result] = [(); 4].map(|()| reader.read());
+    assert_error(&result, "UNCOMMITTED");
 }
