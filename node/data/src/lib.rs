@@ -8,6 +8,7 @@ mod cluster;
 mod commands;
 mod contexts;
 mod cron;
+mod freeze;
 mod maxmemory_warnings;
 mod restrictions;
 mod routing;

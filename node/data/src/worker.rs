@@ -30,9 +30,7 @@ use ringfort_server::tasks::Tasks;
 use ringfort_server::{ConnectionId, Flow, ServiceEvent};
 use ringfort_store::KeyChanges;
 
-use crate::cluster::{
-    WorkerCluster, distrust_map_after_freeze, publish_on_bus, take_announced_map,
-};
+use crate::cluster::{WorkerCluster, publish_on_bus, take_announced_map};
 use crate::cron::run_periodic_work;
 use crate::routing::Routing;
 use crate::search::{WorkerSearch, feed};
@@ -104,7 +102,7 @@ impl ringfort_engine::Node for DataNode {
     #[inline(always)]
     fn handle(worker: &mut Worker, event: ServiceEvent<Worker>) {
         match event {
-            ServiceEvent::Frozen { ms } => distrust_map_after_freeze(worker, ms),
+            ServiceEvent::Frozen { ms } => crate::freeze::resume(worker, ms),
             ServiceEvent::InputCollected => take_announced_map(worker),
             ServiceEvent::PeriodicWork => run_periodic_work(worker),
             ServiceEvent::Work => {

@@ -8,9 +8,9 @@ use crate::common::long_running::{
     HeldScript, first_error, kill_script, start_blocked_client, start_endless_script,
 };
 use crate::common::replication::{
-    Server, assert_same_data, config_set, replication_field, wait_until_caught_up,
+    Server, Stopped, assert_same_data, config_set, replication_field, wait_until_caught_up,
 };
-use crate::common::{Client, Node, Reply};
+use crate::common::{Client, Node, Reply, eventually};
 
 const WORKERS: usize = 4;
 
@@ -138,5 +138,25 @@ fn a_former_target_of_an_open_slot_redirects_despite_asking() {
     for line in ["GET {b}key", "SET {b}key other"] {
         run_all(&mut client, &["ASKING"]);
         assert_eq!(client.run(line), moved(SLOT_B, source), "{line}");
+    }
+}
+
+/// Regression: after a freeze shorter than the node timeout, the workers ran writes before the
+/// control thread had read the successor's claim.
+#[test]
+fn a_frozen_primary_redirects_writes_that_follow_its_replacement() {
+    let nodes = cluster(&[Server::Ours(WORKERS), OURS], &[(OURS, 0)]);
+    let (old, other, new) = (&nodes[0], &nodes[1], &nodes[2]);
+    nodes.iter().for_each(|node| config_set(node, "cluster-node-timeout", "600000"));
+    let mut writers = [(); 2 * WORKERS].map(|()| old.connect());
+    writers.iter_mut().for_each(|writer| run_all(writer, &["SET {b}key old"]));
+    let frozen = Stopped::freeze(old);
+    run_all(&mut new.connect(), &["CLUSTER FAILOVER TAKEOVER"]);
+    let is_announced = || other.connect().run("GET {b}key") == moved(SLOT_B, new);
+    eventually("the successor has sent its claim", || is_announced().then_some(()));
+    writers.iter_mut().for_each(|writer| writer.send_command(&["SET", "{b}key", "lost"]));
+    drop(frozen);
+    for mut writer in writers {
+        assert_eq!(writer.read(), moved(SLOT_B, new));
     }
 }

@@ -406,6 +406,14 @@ impl Stopped {
         eventually("all threads stop", || has_stopped(node.pid()).then_some(()));
         Stopped { pid: node.pid() }
     }
+
+    /// Like [`Stopped::stop`], but returns only when the node will notice that it was frozen.
+    pub fn freeze(node: &Node) -> Stopped {
+        let stopped = Stopped::stop(node);
+        let since = std::time::Instant::now();
+        eventually("the freeze is notable", || (since.elapsed().as_millis() > 400).then_some(()));
+        stopped
+    }
 }
 
 impl Drop for Stopped {

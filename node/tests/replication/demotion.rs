@@ -9,7 +9,7 @@ use crate::common::long_running::{
     HeldScript, first_error, kill_script, start_blocked_client, start_endless_script,
 };
 use crate::common::replication::{
-    Server, assert_same_data, config_set, number, promote, replica_of,
+    Server, Stopped, assert_same_data, config_set, number, promote, replica_of,
 };
 use crate::common::{Client, Node, Reply, eventually};
 
@@ -123,4 +123,24 @@ fn replicaof_undoes_a_promotion_that_a_script_delays() {
     kill_script(&replica);
     assert_eq!(promoter.read(), Reply::ok());
     assert_follows(&replica, &primary, admin);
+}
+
+/// Regression: after a freeze, other workers ran writes before the REPLICAOF that preceded them.
+#[test]
+fn a_frozen_primary_refuses_writes_that_follow_replicaof() {
+    for workers in [1, 4] {
+        let old = Server::Ours(workers).node();
+        let new = replica_of(&old, OURS);
+        let [mut admin, mut writers @ ..] = [(); 9].map(|()| old.connect());
+        writers.iter_mut().for_each(|writer| run_all(writer, &["SET key old"]));
+        let frozen = Stopped::freeze(&old);
+        promote(&new);
+        admin.send_command(&["REPLICAOF", "127.0.0.1", &new.port().to_string()]);
+        writers.iter_mut().for_each(|writer| writer.send_command(&["SET", "key", "lost"]));
+        drop(frozen);
+        for mut writer in writers {
+            assert!(writer.read().is_error(), "{workers} workers");
+        }
+        assert_follows(&old, &new, admin);
+    }
 }

@@ -26,6 +26,8 @@ pub enum PauseBy {
     /// Writes are paused because this node was frozen and may have been replaced in its cluster
     /// meanwhile.
     Doubt,
+    /// Writes are paused until the node has run the other input that arrived while it was frozen.
+    Freeze,
     /// Writes are paused because slots are being handed over to another node. A synchronous
     /// primary also pauses reads of the dataset during the last step.
     SlotMove,
@@ -44,11 +46,12 @@ pub enum PauseBy {
 }
 
 impl PauseBy {
-    const ALL: [PauseBy; 9] = [
+    const ALL: [PauseBy; 10] = [
         PauseBy::Client,
         PauseBy::Failover,
         PauseBy::Shutdown,
         PauseBy::Doubt,
+        PauseBy::Freeze,
         PauseBy::SlotMove,
         PauseBy::Loading,
         PauseBy::Promotion,
@@ -62,7 +65,7 @@ impl PauseBy {
             PauseBy::Client => "client_pause",
             PauseBy::Failover | PauseBy::Promotion | PauseBy::Takeover => "failover_in_progress",
             PauseBy::Shutdown => "shutdown_in_progress",
-            PauseBy::Doubt => "role_unconfirmed",
+            PauseBy::Doubt | PauseBy::Freeze => "role_unconfirmed",
             PauseBy::SlotMove => "slot_migration_in_progress",
             PauseBy::Loading => "loading",
             PauseBy::Quorum => "awaiting_quorum",
