@@ -189,7 +189,7 @@ impl Node {
         let is_paused = worker.server().pause().is_active();
         let migrations = &mut worker.node_mut().migrations;
         let has_exports = migrations.has_exports();
-        let imports: Vec<bool> = migrations.imported_keys().map(|keys| keys.len() > 0).collect();
+        let imports: Vec<bool> = migrations.imported_keys().map(|keys| !keys.is_empty()).collect();
         format!("{map} {logged:?} {is_paused} {has_exports} {imports:?}")
     }
 
