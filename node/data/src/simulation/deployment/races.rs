@@ -41,6 +41,9 @@ fn import_ends_at_a_snapshot_point(run: &mut Run, slot: Slot) {
         let persistence = &target.shared.persistence;
         persistence.aof().synced().is_some() && !persistence.is_snapshot_running()
     });
+    // A client's locks would keep the snapshot from getting its own.
+    run.recover();
+    run.pause_clients();
     run.migrate_up_to_the_grant(slot);
     // The snapshot locks all stripes and waits for this worker, and the import for the snapshot.
     target.frozen_worker.set(Some(WORKERS - 1));
