@@ -188,8 +188,7 @@ impl<N: Node> Worker<N> {
         let caller = connection.session().caller;
         let queued = connection.session().queued_for(spec);
         let busy = self.busy_with_script(command).filter(|_| !caller.is_primary);
-        let is_busy = busy.is_some();
-        if is_busy && connection.session().is_sentinel() {
+        if busy.is_some() && connection.session().is_sentinel() {
             self.note_busy_for_sentinels();
         }
         let refused = || {
@@ -208,11 +207,10 @@ impl<N: Node> Worker<N> {
         let pause = self.server().pause();
         let is_temporary = error.kind() == ErrorKind::Loading
             || pause.is_by(PauseBy::Quorum)
-            || pause.is_by(PauseBy::Takeover)
-            || pause.is_by(PauseBy::Promotion) && !is_busy;
+            || pause.is_by(PauseBy::Takeover);
         if is_temporary && pause::holds(self, command, connection) {
-            // Let the command wait with the paused clients: a load, an election or a promotion may
-            // finish in a moment.
+            // Let the command wait with the paused clients: a load or an election may finish in a
+            // moment.
             return None;
         }
         // A cluster redirection takes precedence over a local restriction.

@@ -101,18 +101,6 @@ fn start_delayed_promotion(primary: &Node) -> (Node, Client) {
     (replica, admin)
 }
 
-/// Regression: such a write got READONLY, although it followed REPLICAOF NO ONE.
-#[test]
-fn a_write_waits_for_a_promotion_that_a_script_delays() {
-    let primary = OURS.node();
-    let (replica, mut admin) = start_delayed_promotion(&primary);
-    let mut writer = replica.connect();
-    writer.send_command(&["SET", "other", "value"]);
-    eventually("the write waits", || (number(&replica, "blocked_clients") > 0).then_some(()));
-    kill_script(&replica);
-    assert_eq!([admin.read(), writer.read()], [Reply::ok(), Reply::ok()]);
-}
-
 /// Regression: the second command reported that the node was already connected, and the first then
 /// made it a primary.
 #[test]
