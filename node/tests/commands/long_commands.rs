@@ -235,7 +235,7 @@ fn a_script_yields_between_its_commands() {
     config_set(&node, "busy-reply-threshold", "1");
     runner.send_command(&["EVAL", SCRIPT, "1", "{t}list"]);
     eventually("the script is busy", || other.run("LLEN {t}list").is_error().then_some(()));
-    use_other_keys(&mut other);
+    assert_eq!(other.run("GET elsewhere"), Reply::NullBulk);
     assert_eq!(other.run("SCRIPT KILL"), Reply::ok());
     assert!(runner.read().error().contains("Script killed by user"));
 }
