@@ -14,7 +14,7 @@
 //! failed primaries by half seconds, and waits four node timeouts after a lost election. Here the
 //! next election follows within the time that a vote takes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ringfort_resp::slot::Slot;
 
@@ -36,7 +36,8 @@ pub(super) enum Candidacy {
     Asking {
         epoch: u64,
         since_ms: u64,
-        refusals: BTreeSet<NodeId>,
+        /// The voters that have not answered, and the link on which each was asked.
+        awaited: BTreeMap<NodeId, LinkId>,
     },
 }
 
@@ -130,12 +131,10 @@ impl Machine {
                     self.ask_for_votes(cause);
                 }
             }
-            Candidacy::Asking { epoch, since_ms, refusals } => {
+            Candidacy::Asking { epoch, since_ms, awaited } => {
                 let votes = self.ballots.get(epoch).map_or(0, |ballot| ballot.votes.len());
                 let is_over = self.now_ms >= since_ms + open_ms;
-                if is_over
-                    || votes + self.votes_to_come(*epoch, *since_ms, refusals) < self.quorum()
-                {
+                if is_over || votes + self.votes_to_come(awaited) < self.quorum() {
                     self.explain(format!("received {votes} of the {} votes needed", self.quorum()));
                     // Add jitter, so that two candidates that split the votes do not collide again.
                     let random_ms = self.random.below(VOTES_MS / 2);
@@ -199,18 +198,12 @@ impl Machine {
         (2 * self.config.node_timeout_ms).max(OPEN_MS_MIN)
     }
 
-    /// Counts the voters that were asked in the failover election for `epoch`, which began at
-    /// `since_ms`, and may still grant their vote: they are reachable, have not voted for this node
-    /// yet, and are not in `refusals`.
-    fn votes_to_come(&self, epoch: u64, since_ms: u64, refusals: &BTreeSet<NodeId>) -> usize {
-        let voters = self.state.nodes().zip(self.peers.values());
-        let asked = voters.filter(|(node, peer)| {
-            let link = peer.link.and_then(|link| self.links.get(&link));
-            let was_asked = link.is_some_and(|link| link.is_up && link.since_ms <= since_ms);
-            node.may_vote() && !node.is_suspect() && was_asked && !refusals.contains(&node.id)
-        });
-        let votes = self.ballots.get(&epoch).map(|ballot| &ballot.votes);
-        asked.filter(|(node, _)| votes.is_none_or(|votes| !votes.contains(&node.id))).count()
+    /// Counts the `awaited` voters that may still grant their vote. An answer returns on the link of
+    /// its request.
+    fn votes_to_come(&self, awaited: &BTreeMap<NodeId, LinkId>) -> usize {
+        let connected = awaited.iter().filter(|(_, link)| self.links.contains_key(link));
+        let voters = connected.filter_map(|(id, _)| self.state.node(id));
+        voters.filter(|node| node.may_vote() && !node.is_suspect()).count()
     }
 
     fn explain(&mut self, reason: String) {
@@ -312,14 +305,19 @@ impl Machine {
         let force_ack = cause != ElectionCause::PrimaryFailed || self.is_best();
         let ballot = Ballot { asked_ms: self.now_ms, votes: BTreeSet::new() };
         self.ballots.insert(epoch, ballot);
-        self.candidacy =
-            Candidacy::Asking { epoch, since_ms: self.now_ms, refusals: BTreeSet::new() };
-        let voters =
-            self.state.nodes().zip(self.peers.values()).filter(|(node, _)| node.may_vote());
-        let links: Vec<LinkId> = voters.filter_map(|(_, peer)| peer.link).collect();
-        for link in links {
-            self.send_with(link, Body::AuthRequest, |header| header.force_ack = force_ack);
+        let awaited = self.links_to_voters();
+        for link in awaited.values() {
+            self.send_with(*link, Body::AuthRequest, |header| header.force_ack = force_ack);
         }
+        self.candidacy = Candidacy::Asking { epoch, since_ms: self.now_ms, awaited };
+    }
+
+    /// Returns the outbound links to voters that are up.
+    fn links_to_voters(&self) -> BTreeMap<NodeId, LinkId> {
+        let nodes = self.state.nodes().zip(self.peers.values());
+        let voters = nodes.filter(|(node, _)| node.may_vote());
+        let links = voters.filter_map(|(node, peer)| Some((node.id, peer.link?)));
+        links.filter(|(_, link)| self.links[link].is_up).collect()
     }
 
     /// Handles a replica's request for this node's failover vote, if this node is a voter. Grants
@@ -422,15 +420,15 @@ impl Machine {
             ballot.votes.insert(voter);
             self.todo.election = true;
         }
+        self.stop_awaiting(voter, epoch);
     }
 
-    pub(super) fn handle_auth_nack(&mut self, voter: NodeId, epoch: u64) {
-        let may_vote = self.state.node(&voter).is_some_and(|node| node.may_vote());
-        if let Candidacy::Asking { epoch: asked, refusals, .. } = &mut self.candidacy
+    /// Records that `voter` has answered in the election for `epoch`, with a vote or a refusal.
+    pub(super) fn stop_awaiting(&mut self, voter: NodeId, epoch: u64) {
+        if let Candidacy::Asking { epoch: asked, awaited, .. } = &mut self.candidacy
             && *asked == epoch
-            && may_vote
         {
-            refusals.insert(voter);
+            awaited.remove(&voter);
             self.todo.election = true;
         }
     }
@@ -498,5 +496,42 @@ impl Machine {
         self.todo.slots_changed = true;
         self.todo.tell_all = true;
         self.push(Action::BecomePrimary);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::{Config, DataFacts};
+    use crate::state::ClusterState;
+
+    fn actions(machine: &mut Machine) -> Vec<Action> {
+        std::iter::from_fn(|| machine.poll_action()).collect()
+    }
+
+    /// Regression: a link that came up in the millisecond of the request counted as asked, and the
+    /// replica waited two node timeouts for that vote.
+    #[test]
+    fn a_voter_that_connects_after_the_request_is_asked_in_the_next_election() {
+        let [replica, primary] = [1, 2].map(|number| NodeId::from_random([number; 20]));
+        let mut myself = Node::new(replica, NodeFlags::REPLICA);
+        myself.primary = Some(primary);
+        let mut state = ClusterState::new(myself);
+        let mut voter = Node::new(primary, NodeFlags::PRIMARY);
+        voter.ip = Some(std::net::IpAddr::from([127, 0, 0, 1]).into());
+        state.insert(voter);
+        state.assign_all(&Slot::all().collect(), Some(primary));
+        let facts = DataFacts { is_whole: true, ..DataFacts::default() };
+        let mut machine = Machine::new(state, Config::default(), facts, 1, 0);
+        machine.tick(100);
+        let link = machine.peers[&primary].link.expect("it is connecting");
+        machine.start_taking_over(true);
+        machine.settle();
+        assert!(matches!(machine.candidacy, Candidacy::Asking { .. }));
+        machine.link_up(100, link, [127, 0, 0, 1].into());
+        actions(&mut machine);
+        (2..=5).for_each(|tick| machine.tick(tick * 100));
+        let is_request = |action: &Action| matches!(action, Action::Send { message, .. } if message.body == Body::AuthRequest);
+        assert!(actions(&mut machine).iter().any(is_request));
     }
 }

@@ -342,7 +342,9 @@ impl Machine {
         let given = state.given.without(state.myself().slots());
         // nodes.conf does not have the config epoch of the grant.
         strays.add_lost(&given, 0);
-        let heir = given.iter().next().and_then(|slot| state.owner(slot)).map(|owner| owner.id);
+        let is_empty = state.myself().slots_len() == 0;
+        let given_slot = given.iter().next().filter(|_| is_empty);
+        let heir = given_slot.and_then(|slot| state.owner(slot)).map(|owner| owner.id);
         let mut random = Random::new(seed);
         let numbered = ids.iter().zip(0..);
         let peers = numbered.map(|(id, number)| {
@@ -368,7 +370,7 @@ impl Machine {
             strays,
             import_sources,
             migrated_from: BTreeMap::new(),
-            heir: heir.filter(|_| state.myself().slots_len() == 0),
+            heir,
             candidacy: Candidacy::None,
             voted_for_own_replica_ms: None,
             ballots: BTreeMap::new(),
@@ -484,7 +486,7 @@ impl Machine {
             }
             (Body::AuthRequest, Some(sender)) => self.handle_auth_request(link, sender, &header),
             (Body::AuthAck, Some(sender)) => self.handle_auth_ack(sender, header.current_epoch),
-            (Body::AuthNack { epoch, .. }, Some(sender)) => self.handle_auth_nack(sender, epoch),
+            (Body::AuthNack { epoch, .. }, Some(sender)) => self.stop_awaiting(sender, epoch),
             (Body::ManualFailoverStart, Some(sender)) => self.handle_manual_failover_start(sender),
             (Body::GrantSlots { name, epoch }, Some(_)) => {
                 self.handle_grant(link, &header, name, epoch)
