@@ -164,16 +164,14 @@ impl<N: Node> Client<N> {
         Some(self.close_uncommitted(cause))
     }
 
-    /// Like [`Client::refuse_to_acknowledge`], for a transaction that has read. A replica may have
-    /// admitted it and then become a candidate, so that ROLE has passed stale data off as a
-    /// primary's.
-    pub(crate) fn refuse_to_answer_unelected(&self) -> Option<Vec<u8>> {
-        let is_unelected = self.worker.borrow().shared().restrictions.has(restriction::UNELECTED);
-        let refuses = is_unelected && !self.caller.is_primary;
-        refuses.then(|| self.close_uncommitted("This node waits for an election"))
+    /// Whether the node's data may be stale for this client, because it waits for an election.
+    pub(crate) fn is_unelected(&self) -> bool {
+        let worker = self.worker.borrow();
+        !self.caller.is_primary && worker.shared().restrictions.has(restriction::UNELECTED)
     }
 
-    fn close_uncommitted(&self, cause: &str) -> Vec<u8> {
+    /// Returns the error for a unit whose outcome is unknown, and closes the connection after it.
+    pub(crate) fn close_uncommitted(&self, cause: &str) -> Vec<u8> {
         self.with_connection(|_, connection| connection.close_after_reply());
         let text = format!("UNCOMMITTED {cause}. The outcome of this command is unknown");
         self.error(Error::text(text))

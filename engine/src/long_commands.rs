@@ -72,7 +72,7 @@ pub fn start<N: Node>(
             reply
         });
         guard.release(&handle);
-        client.refuse_to_acknowledge().unwrap_or(reply)
+        client.acknowledge(true, reply)
     });
     let stripes = worker.stripes_of(&admitted.command);
     let _ = grant.send(TaskGuard::park(worker, stripes));

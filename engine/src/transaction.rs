@@ -431,7 +431,8 @@ pub(crate) async fn run_task<N: Node>(
     let (database, caller) = (client.database, client.caller);
     // A cluster redirection takes precedence over READONLY.
     let admitted = locked.with(&worker, |worker| worker.admit_all(commands(), database, caller));
-    let permit = match admitted.and_then(|it| client.check_role(writes(&queue)).map(|()| it)) {
+    let role = client.check_role(writes(&queue));
+    let permit = match admitted.and_then(|permit| role.and(Ok(permit))) {
         Ok(permit) => Some(permit),
         Err(error) => {
             locked.release(&worker);
@@ -539,9 +540,10 @@ async fn run_rest<N: Node>(
     if has_written && let Some(error) = client.refuse_to_acknowledge() {
         return error;
     }
-    let has_read = queue.iter().any(|it| it.spec.uses_data());
-    if has_read && let Some(error) = client.refuse_to_answer_unelected() {
-        return error;
+    // A replica may have admitted the transaction and then become a candidate, so that ROLE has
+    // passed stale data off as a primary's.
+    if client.is_unelected() && queue.iter().any(|it| it.spec.uses_data()) {
+        return client.close_uncommitted("This node waits for an election");
     }
     progress.into_reply(&client).await
 }

@@ -103,7 +103,10 @@ impl Machine {
         self.facts.period = Some(period);
         self.committed = None;
         let has_taken_over = std::mem::take(&mut self.has_taken_over);
-        if let Some(record) = slots.and_then(SlotRecord::decode).filter(|_| self.is_elected()) {
+        let record = slots.and_then(SlotRecord::decode);
+        if let Some(record) = record
+            && self.is_elected()
+        {
             self.adopt(record, !has_taken_over);
         }
         self.todo.slots_changed = true;
@@ -230,8 +233,8 @@ mod tests {
     }
 
     /// Elects node 1, which claims slots 0 and 1, with `logged` slots. `B` stands for node 2, which
-    /// owns slot 2 under config epoch 5, and `E` for config epoch 4. Returns the slots that node 1 then logs. A text without a
-    /// config epoch has the same.
+    /// owns slot 2 under config epoch 5, and `E` for config epoch 4. The log's config epoch is 5
+    /// unless it names one. Returns the slots that node 1 then logs.
     fn elect(has_taken_over: bool, logged: &str) -> String {
         let logged = logged.replace("slots,", "slots@5,").replace('B', id(2).as_str());
         let logged = logged.replace('E', &format!("{:040}", 4));

@@ -112,9 +112,7 @@ impl<N: Node> Worker<N> {
         command: Command,
         context: Context,
     ) -> Result<Permit, Error> {
-        let commands = std::iter::once(command);
-        self.check_slots_in(map, commands.clone(), context.caller)?;
-        self.check_open_slot(map, commands, context.database, context.caller)?;
+        self.check_keys_in(map, std::iter::once(command), context.database, context.caller)?;
         Ok(Permit(()))
     }
 

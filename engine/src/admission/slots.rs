@@ -89,6 +89,16 @@ impl<N: Node> Worker<N> {
         caller: Caller,
     ) -> Result<(), Error> {
         let Some(map) = self.slot_map() else { return Ok(()) };
+        self.check_keys_in(map, commands, database, caller)
+    }
+
+    pub(super) fn check_keys_in<'a>(
+        &self,
+        map: &(impl SlotMap + ?Sized),
+        commands: impl Iterator<Item = Command<'a>> + Clone,
+        database: usize,
+        caller: Caller,
+    ) -> Result<(), Error> {
         self.check_slots_in(map, commands.clone(), caller)?;
         self.check_open_slot(map, commands, database, caller)
     }
@@ -105,7 +115,7 @@ impl<N: Node> Worker<N> {
         self.slot_map().map_or(Ok(()), |map| self.check_slots_in(map, commands, caller))
     }
 
-    pub(super) fn check_slots_in<'a>(
+    fn check_slots_in<'a>(
         &self,
         map: &(impl SlotMap + ?Sized),
         commands: impl Iterator<Item = Command<'a>>,
@@ -146,7 +156,7 @@ impl<N: Node> Worker<N> {
     /// `database`. The check passes if the slot's stripe is not locked: the code that runs the
     /// commands locks it and checks again.
     #[cold]
-    pub(super) fn check_open_slot<'a>(
+    fn check_open_slot<'a>(
         &self,
         map: &(impl SlotMap + ?Sized),
         commands: impl Iterator<Item = Command<'a>>,
