@@ -256,7 +256,7 @@ impl Machine {
             node.shard_id == myself.shard_id && node.slots_len() > 0 && node.is_primary()
         });
         let successor = successor.map(|node| node.id);
-        if won_without_slots || lost_the_last && is_same_group && !self.has_given_to(claimant) {
+        if won_without_slots || lost_the_last && self.is_successor(claimant) {
             return self.follow(claimant);
         }
         // A claim with a lower epoch gets the slots that a replica's primary has given up.
@@ -265,6 +265,12 @@ impl Machine {
         if lost_the_last {
             self.heir = successor.or(Some(claimant));
         }
+    }
+
+    /// Whether the primary `id` got its slots by a failover in this shard. It is followed before its
+    /// claim is confirmed, because it may need this node to commit that claim.
+    fn is_successor(&self, id: NodeId) -> bool {
+        self.is_in_own_shard(id) && !self.has_given_to(id)
     }
 
     /// Handles a heartbeat from `sender`: if that node took this shard's last slots and its claim
@@ -278,9 +284,10 @@ impl Machine {
                 && !header.slots.is_empty()
                 && shard_of(heir) == shard_of(sender)
         };
-        if !self.heir.is_some_and(|heir| heir == sender || has_replaced(heir))
-            || header.is_unconfirmed
-        {
+        if !self.heir.is_some_and(|heir| heir == sender || has_replaced(heir)) {
+            return;
+        }
+        if header.is_unconfirmed && !self.is_successor(sender) {
             return;
         }
         if header.primary.is_some() {
@@ -555,7 +562,26 @@ mod tests {
         }
     }
 
-    /// Regression: the same after a restart, but only once that node claims the slots.
+    /// Regression: the successor could not commit its claim without this replica, which waited for
+    /// that, because another shard had taken the former primary's last slot.
+    #[test]
+    fn replica_follows_an_unconfirmed_successor_but_no_other_shard() {
+        let [myself, old, new, other] =
+            [1, 2, 3, 4].map(|number| NodeId::from_random([number; 20]));
+        let mut state = ClusterState::new(node(myself, NodeFlags::REPLICA, old, Some(old)));
+        for (id, shard) in [(old, old), (new, old), (other, other)] {
+            state.insert(node(id, NodeFlags::PRIMARY, shard, None));
+        }
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
+        for (sender, expected) in [(other, old), (new, new)] {
+            machine.heir = Some(sender);
+            let header = Header { sender, primary: None, is_unconfirmed: true, ..machine.header() };
+            machine.follow_heir(sender, &header);
+            assert_eq!(machine.myself().primary, Some(expected));
+        }
+    }
+
+    /// Regression: an emptied primary that restarts follows the new owner, once that claims the slots.
     #[test]
     fn restarted_source_follows_the_owner_of_its_last_slots() {
         let [myself, target] = [1, 2].map(|number| NodeId::from_random([number; 20]));
