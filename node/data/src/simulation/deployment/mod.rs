@@ -207,8 +207,10 @@ impl Run {
             let (machine, follower) =
                 (shared.replication.synchronous().machine(), shared.replication.follower());
             let follows = follower.is_up() && follower.report().port == port_of(primary);
+            // Until the third member's addition is committed, both of the others are needed.
+            let membership = machine.state().membership.as_ref();
             let is_member = machine.is_complete()
-                && machine.members().len() == 3
+                && membership.is_some_and(|it| it.current.members().len() == 3)
                 && machine.is_stored()
                 && (self.mode != Mode::Durable
                     || machine.survives_crash() && shared.persistence.aof().synced().is_some());
