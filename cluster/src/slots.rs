@@ -46,11 +46,16 @@ impl SlotSet {
     }
 
     pub fn len(&self) -> usize {
-        self.0.iter().map(|byte| byte.count_ones() as usize).sum()
+        self.words().iter().map(|word| u64::from_le_bytes(*word).count_ones() as usize).sum()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.iter().all(|byte| *byte == 0)
+        *self == *EMPTY
+    }
+
+    /// Returns the bitmap in groups of 64 slots, which are faster to scan than bytes.
+    fn words(&self) -> &[[u8; 8]] {
+        self.0.as_chunks().0
     }
 
     /// Returns the slots of this set that are not in `others`.
@@ -76,11 +81,7 @@ impl SlotSet {
 
     /// Iterates over the slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = Slot> {
-        let bytes = self.0.iter().enumerate().filter(|(_, byte)| **byte != 0);
-        bytes.flat_map(|(at, byte)| {
-            let bits = (0..8).filter(move |bit| byte & 1 << bit != 0);
-            bits.filter_map(move |bit| Slot::new((at * 8 + bit) as u16))
-        })
+        self.ranges().flat_map(|(first, last)| first.number()..=last.number()).filter_map(Slot::new)
     }
 
     /// Returns the first and last slot of each contiguous range.
@@ -96,13 +97,14 @@ impl SlotSet {
     /// Returns the first slot number at or after `from` whose membership equals `is_in`, or `SLOTS`
     /// if there is none.
     fn next(&self, from: usize, is_in: bool) -> usize {
-        let unwanted = if is_in { 0 } else { 0xff };
-        let mut mask = 0xff << (from % 8);
-        for at in from / 8..SET_BYTES {
-            let wanted = (self.0[at] ^ unwanted) & std::mem::replace(&mut mask, 0xff);
+        let unwanted = if is_in { 0 } else { u64::MAX };
+        let mut mask = u64::MAX << (from % 64);
+        for (at, word) in self.words().iter().enumerate().skip(from / 64) {
+            let wanted = (u64::from_le_bytes(*word) ^ unwanted) & mask;
             if wanted != 0 {
-                return at * 8 + wanted.trailing_zeros() as usize;
+                return at * 64 + wanted.trailing_zeros() as usize;
             }
+            mask = u64::MAX;
         }
         SLOTS
     }
@@ -132,6 +134,19 @@ pub fn parse_slot(text: &[u8]) -> Result<Slot, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn a_set_has_the_slots_of_its_ranges(
+            ranges in proptest::collection::vec((0..SLOTS as u16, 0..200u16), 0..8),
+        ) {
+            let numbers = ranges.iter().flat_map(|(first, len)| *first..first + len);
+            let model: std::collections::BTreeSet<Slot> = numbers.filter_map(Slot::new).collect();
+            let set: SlotSet = model.iter().copied().collect();
+            assert!(set.iter().eq(model.iter().copied()));
+            assert_eq!((set.len(), set.is_empty()), (model.len(), model.is_empty()));
+        }
+    }
 
     #[test]
     fn ranges_have_inclusive_bounds() {
