@@ -14,6 +14,8 @@ CASES ?= 20000
 SEEDS ?= 100
 # The seed of the one simulation that `make sim` traces. If empty, it runs SEEDS simulations.
 SEED ?=
+# The Cargo profile of the simulations. `simulation` needs a build of its own, but runs faster.
+PROFILE ?= test
 PRIMARIES ?= 500
 # The seconds that `make soak` runs. Its SEED is the current time unless one is given.
 DURATION ?= 3600
@@ -46,6 +48,7 @@ INTEGRATION = --workspace --test node
 CRATE_NAME = $(or $(shell sed -n '2s/^name = "\(.*\)"/\1/p' $(CRATE)/Cargo.toml),$(error CRATE=$(CRATE) is not the directory of a crate))
 TESTS = $(if $(CRATE),$(if $(filter node node/tests,$(CRATE:/=)),$(INTEGRATION),--package $(CRATE_NAME) --tests),--workspace --tests)
 NEXTEST = $(CARGO) nextest run
+SIMULATE = SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test --profile $(PROFILE)
 AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner = "sudo --preserve-env"')
 
 # Cargo uses all CPUs already.
@@ -153,38 +156,38 @@ model: ## model-check synchronous replication and the slot handover with Spin; S
 	$(if $(CLUSTER_SEARCHES),cluster/model/check $(CLUSTER_SEARCHES))
 
 sim: ## run SEEDS cluster simulations, or trace one with SEED=…
-	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib a_thousand_clusters -- --nocapture
+	$(SIMULATE) -p ringfort-cluster --lib a_thousand_clusters -- --nocapture
 
 sim-fleets: ## the same with data: nodes fail while clients write and slots migrate
-	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib confirmed_writes_survive -- --nocapture
+	$(SIMULATE) -p ringfort-cluster --lib confirmed_writes_survive -- --nocapture
 
 sim-slot-moves: ## the same for migrations whose sources and targets crash together
-	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib migrating_slots_keep -- --nocapture
+	$(SIMULATE) -p ringfort-cluster --lib migrating_slots_keep -- --nocapture
 
 sim-sentinels: ## the same for groups of sentinels
-	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib a_thousand_sentinels -- --nocapture
+	$(SIMULATE) -p ringfort-cluster --lib a_thousand_sentinels -- --nocapture
 
 sim-large: ## simulate 1,000 nodes that lose a third of their primaries (minutes, 6 GB); PRIMARIES=500
 	PRIMARIES=$(PRIMARIES) $(CARGO) test --profile dist -p ringfort-cluster --lib a_thousand_nodes -- --ignored --nocapture --test-threads 1
 
 sim-node: ## run SEEDS simulations of a whole node, or trace one with SEED=…
-	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-data-role --lib every_seed_passes -- --nocapture
+	$(SIMULATE) -p ringfort-data-role --lib every_seed_passes -- --nocapture
 
 sim-replication: ## the same for real primaries and replicas, with broken links, restarts and failing disks
-	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-data-role --lib every_replica_set_passes -- --nocapture
+	$(SIMULATE) -p ringfort-data-role --lib every_replica_set_passes -- --nocapture
 
 sim-cluster-nodes: ## the same for real nodes in cluster mode, with slot migrations and failovers
-	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-data-role --lib every_cluster_passes -- --nocapture
+	$(SIMULATE) -p ringfort-data-role --lib every_cluster_passes -- --nocapture
 
 sim-handover: SEEDS = 984
 sim-handover: ## the same for a migration between synchronous shards, with each failure at each step
-	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-data-role --lib every_handover_passes -- --nocapture
+	$(SIMULATE) -p ringfort-data-role --lib every_handover_passes -- --nocapture
 
 sim-sentinel-nodes: ## the same for real synchronous members under a sentinel
-	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-data-role --lib every_watched_shard_passes -- --nocapture
+	$(SIMULATE) -p ringfort-data-role --lib every_watched_shard_passes -- --nocapture
 
 sim-synchronous: ## the same for synchronous replication, in a cluster and under sentinels
-	SEED=$(SEED) SEEDS=$(SEEDS) $(CARGO) test -p ringfort-cluster --lib ::synchronous_shard -- --nocapture --test-threads 1
+	$(SIMULATE) -p ringfort-cluster --lib ::synchronous_shard -- --nocapture --test-threads 1
 
 soak: debug-binary ## check synchronous replication with real processes under random faults; DURATION=3600 SEED=…
 	RINGFORT_SOAK_SECONDS=$(DURATION) RINGFORT_SOAK_SEED=$(or $(SEED),$$(date +%s)) $(CARGO) test $(INTEGRATION) -- \
