@@ -1,5 +1,5 @@
-//! Regression tests for races between a slot migration and other work. Each holds a node back until
-//! the race is certain, so it does not depend on the schedule of one seed.
+//! Regression tests for races in a cluster, mostly with a slot migration. Each holds a node back
+//! until the race is certain, so it does not depend on the schedule of one seed.
 
 use ringfort_resp::slot::{Slot, slot_of};
 
@@ -19,10 +19,11 @@ const VOTER: usize = 6;
 
 const WORKERS: usize = 4;
 
-const RACES: [fn(&mut Run, Slot); 3] = [
+const RACES: [fn(&mut Run, Slot); 4] = [
     import_ends_at_a_snapshot_point,
     claim_is_withdrawn_during_an_fsync,
     failover_pauses_a_deletion,
+    slow_fsync_pauses_writes,
 ];
 
 /// Runs and checks one seed on the current thread, in an empty current directory.
@@ -109,6 +110,21 @@ fn failover_pauses_a_deletion(run: &mut Run, slot: Slot) {
     // The pause would last for ten seconds.
     run.retry_for(2_000_000, "the source follows", |_| source.shared.history.is_replica());
     assert!(!source.slot_map().has_left(slot), "the successor does not claim the slot");
+}
+
+/// A primary sends no heartbeats while it waits for nodes.conf, so it may be replaced unawares.
+fn slow_fsync_pauses_writes(run: &mut Run, _: Slot) {
+    let write = format!("SET {}key 1", TAGS[0]);
+    run.insist(SOURCE, "CONFIG SET save  appendonly no");
+    run_for(2_000_000, || run.step());
+    run.fleet.hosts[SOURCE].set_disk(Disk::Stalled);
+    assert!(run.call(SOURCE, &write).is_some(), "the write itself needs the disk");
+    // Every node stores the new epoch.
+    run.insist(TARGET, "CLUSTER BUMPEPOCH");
+    run_for(1_000_000, || run.step());
+    assert_eq!(run.call(SOURCE, &write), None);
+    run.fleet.hosts[SOURCE].set_disk(Disk::Healthy);
+    run.recover();
 }
 
 impl Run {
