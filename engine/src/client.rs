@@ -178,7 +178,7 @@ impl<N: Node> Client<N> {
     }
 
     /// Returns the `reply` of a unit, or its replacement; see [`Client::refuse_to_acknowledge`].
-    pub(crate) fn acknowledge(&self, has_written: bool, reply: Vec<u8>) -> Vec<u8> {
+    pub fn acknowledge(&self, has_written: bool, reply: Vec<u8>) -> Vec<u8> {
         if has_written { self.refuse_to_acknowledge().unwrap_or(reply) } else { reply }
     }
 

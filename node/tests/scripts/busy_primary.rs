@@ -2,7 +2,7 @@
 
 use crate::common::append_only::run_all;
 use crate::common::cluster::cluster;
-use crate::common::long_running::{first_error, kill_script, start_endless_script};
+use crate::common::long_running::{HeldMigrate, first_error, kill_script, start_endless_script};
 use crate::common::replication::{Server, config_set};
 use crate::common::{Client, Node, Reply};
 
@@ -44,6 +44,21 @@ fn a_primary_that_looks_failed_to_sentinels_refuses_all_writes() {
     kill_script(&node);
     assert!(script.read().is_error());
     assert_eq!(clients[0].run("INCR {a}count"), Reply::Integer(2));
+}
+
+/// The write was admitted before the script became busy, so only its reply can be refused.
+#[test]
+fn a_long_write_is_not_acknowledged_once_a_sentinel_has_been_told_busy() {
+    for (name, expected) in [("application", "OK"), ("sentinel-01234567-cmd", "UNCOMMITTED")] {
+        let node = Node::ringfort(WORKERS);
+        let mut observer = node.connect();
+        run_all(&mut observer, &["SET {a}moved 1", &format!("CLIENT SETNAME {name}")]);
+        let migrate = HeldMigrate::start(&node, "{a}moved");
+        let _script = start_busy_script(&node);
+        assert!(observer.run("PING").error().starts_with("BUSY"));
+        let reply = migrate.release().read().to_string();
+        assert!(reply.contains(expected), "{name}: {reply}");
+    }
 }
 
 /// The cluster bus keeps answering, so the node does not look failed.

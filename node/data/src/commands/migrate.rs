@@ -104,7 +104,10 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let found = migrate(&client, &unit, command, &order).await;
     client.leave(unit.into_guard());
     let found = found?;
-    Ok(client.reply(|reply| if found { reply.ok() } else { reply.simple("NOKEY") }))
+    let reply = client.reply(|reply| if found { reply.ok() } else { reply.simple("NOKEY") });
+    // An enclosing transaction or script checks its own reply.
+    let has_deleted = found && !order.keeps && !client.inside;
+    Ok(client.acknowledge(has_deleted, reply))
 }
 
 /// Performs MIGRATE: sends the keys to the target with RESTORE and, without COPY, deletes those
