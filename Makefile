@@ -15,7 +15,8 @@ SEEDS ?= 100
 # The seed of the one simulation that `make sim` traces. If empty, it runs SEEDS simulations.
 SEED ?=
 # The Cargo profile of the simulations. `simulation` needs a build of its own, but runs faster.
-PROFILE ?= test
+# Only the command line sets it, because other programs export a variable of this name.
+PROFILE = test
 PRIMARIES ?= 500
 # The seconds that `make soak` runs. Its SEED is the current time unless one is given.
 DURATION ?= 3600
