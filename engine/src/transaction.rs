@@ -431,8 +431,11 @@ pub(crate) async fn run_task<N: Node>(
     let (database, caller) = (client.database, client.caller);
     // A cluster redirection takes precedence over READONLY.
     let admitted = locked.with(&worker, |worker| worker.admit_all(commands(), database, caller));
-    let role = client.check_role(writes(&queue));
-    let permit = match admitted.and_then(|permit| role.and(Ok(permit))) {
+    let admitted = admitted.and_then(|permit| {
+        client.check_role(writes(&queue))?;
+        Ok(permit)
+    });
+    let permit = match admitted {
         Ok(permit) => Some(permit),
         Err(error) => {
             locked.release(&worker);

@@ -273,9 +273,9 @@ impl Machine {
         self.is_in_own_shard(id) && !self.has_given_to(id)
     }
 
-    /// Handles a heartbeat from `sender`: if that node took this shard's last slots and its claim
-    /// is now confirmed, becomes its replica. This needs replica migration to be allowed, or the
-    /// node to belong to this shard, which may take a while to learn.
+    /// Handles a heartbeat from `sender`: if that node took this shard's last slots, becomes its
+    /// replica. This needs its claim to be confirmed and replica migration to be allowed, unless the
+    /// node is a successor in this shard, which may take a while to learn.
     fn follow_heir(&mut self, sender: NodeId, header: &Header) {
         let shard_of = |id| self.state.node(&id).map(|node| node.shard_id);
         // The node may have failed for good before its claim was confirmed.

@@ -342,9 +342,10 @@ impl Machine {
         let given = state.given.without(state.myself().slots());
         // nodes.conf does not have the config epoch of the grant.
         strays.add_lost(&given, 0);
-        let is_empty = state.myself().slots_len() == 0;
-        let given_slot = given.iter().next().filter(|_| is_empty);
-        let heir = given_slot.and_then(|slot| state.owner(slot)).map(|owner| owner.id);
+        let heir = match given.iter().next() {
+            Some(slot) if state.myself().slots_len() == 0 => state.owner(slot).map(|it| it.id),
+            _ => None,
+        };
         let mut random = Random::new(seed);
         let numbered = ids.iter().zip(0..);
         let peers = numbered.map(|(id, number)| {
