@@ -161,7 +161,7 @@ impl<N: Node> Worker<N> {
         let keys = context.keys(keyspace, *first);
         let mut cx = Cx::new(keys, Reply::new(out, context.protocol));
         let scope = Scope::data_if(writes);
-        let result = handler(&mut cx, &command.args);
+        let result = cx.run(*handler, &command.args);
         drop(scope);
         if may_omit {
             omission::end_write(cx.keys.keyspace, context.database, command);

@@ -114,7 +114,7 @@ impl Job {
         let keys = Keys { keyspace: &mut keyspace, database, now, caller, first: None };
         let mut cx = Cx::new(keys, reply);
         let scope = Scope::data_if(writes);
-        let result = cost::unlimited(|| handler(&mut cx, &command.args));
+        let result = cost::unlimited(|| cx.run(handler, &command.args));
         drop(scope);
         assert!(cx.wait.is_none(), "a long command has data");
         if let Err(error) = &result {

@@ -89,7 +89,7 @@ impl TestKeyspace {
         };
         let mut cx = Cx::new(keys, Reply::new(&mut out, self.protocol));
         let outcome = Command::of(args.args()).and_then(|command| match command.spec.handler {
-            Handler::Keys(function) => function(&mut cx, &command.args),
+            Handler::Keys(function) => cx.run(function, &command.args),
             other => Err(Error::text(format!("ERR {other:?} is not a data command"))),
         });
         // Tests cannot block, so reply as inside a transaction.

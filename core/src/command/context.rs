@@ -3,6 +3,8 @@
 
 use bytes::Bytes;
 use ringfort_resp::Reply;
+use ringfort_resp::args::Args;
+use ringfort_resp::error::CommandResult;
 
 use crate::keyspace::keys::Keys;
 use crate::maintenance::eviction::CountedUses;
@@ -46,6 +48,19 @@ impl<'a> Cx<'a> {
         };
         keys.keyspace.counted_uses = CountedUses::default();
         Cx { keys, reply: reply.limited(bytes_max), wait: None }
+    }
+
+    /// Runs a command's handler, and makes the commands that it propagates one atomic group.
+    #[inline(always)]
+    pub fn run(
+        &mut self,
+        handler: impl FnOnce(&mut Cx, &Args) -> CommandResult,
+        args: &Args,
+    ) -> CommandResult {
+        let first = self.keys.keyspace.propagated.len();
+        let result = handler(self, args);
+        self.keys.keyspace.propagated.join_from(first);
+        result
     }
 
     /// Writes a long string as a bulk string, by reference if the reply's destination allows that.

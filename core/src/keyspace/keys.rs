@@ -682,15 +682,14 @@ impl<'a> Keys<'a> {
         self.keyspace.propagated.optional(self.database, parts);
     }
 
-    /// Propagates commands that recreate the current value of `key`, or a DEL if it is missing, as
-    /// one atomic group. Used instead of the client's command if that has options that older
-    /// replicas do not know.
+    /// Propagates commands that recreate the current value of `key`, or a DEL if it is missing.
+    /// Used instead of the client's command if that has options that older replicas do not know.
     pub fn propagate_value(&mut self, key: &Key) {
         let Keyspace { databases, propagated, .. } = &mut *self.keyspace;
         if !propagated.enabled {
             return;
         }
-        let (database, first) = (self.database, propagated.len());
+        let database = self.database;
         let entry = databases[database].get(key);
         if entry.is_none_or(|entry| entry.value_type() != Type::String) {
             propagated.command(database, &[b"DEL", key.bytes]);
@@ -699,7 +698,6 @@ impl<'a> Keys<'a> {
             let propagate = |words: &[&[u8]]| propagated.command(database, words);
             recreate::each_command(key.bytes, &entry.value(), entry.expire_at(), propagate);
         }
-        propagated.join_from(first);
     }
 
     /// Propagates the removal of `key`: as UNLINK if `lazy` is set, otherwise as DEL.

@@ -11,6 +11,8 @@
 //! - It uses only commands and options that Redis 7.0 knows, except for TTLs of hash fields and
 //!   [optional](PropagatedCommands::optional) commands.
 //! - A command that changed nothing is not propagated.
+//! - If a command is propagated as several, they are [joined](PropagatedCommands::join_from). A
+//!   crash or a failover between them would otherwise leave a state that no client has written.
 //!
 //! The tests in `handlers/replay.rs` run random commands on one key space and their propagated
 //! commands on another, and compare the two.
@@ -201,9 +203,25 @@ impl PropagatedCommands {
 
     /// Marks the buffered propagated commands from index `first` onward as a group that a replica
     /// must apply atomically, because a single client command produced them.
+    #[inline]
     pub fn join_from(&mut self, first: usize) {
         if self.len() > first + 1 {
-            self.joined.push(first..self.len());
+            self.join_several(first);
+        }
+    }
+
+    /// Leaves out the expiries that precede the write, which are valid without it, and optional
+    /// commands, which would make an older server discard the group.
+    #[cold]
+    fn join_several(&mut self, first: usize) {
+        let is_expiry = |(_, targets, _): &&(u32, Targets, usize)| *targets == Targets::FORCED;
+        let mut start = first + self.ends[first..].iter().take_while(is_expiry).count();
+        let optional = self.optional.iter().copied().filter(|index| *index >= first);
+        for end in optional.chain([self.ends.len()]) {
+            if end > start + 1 {
+                self.joined.push(start..end);
+            }
+            start = end + 1;
         }
     }
 
@@ -245,6 +263,7 @@ impl PropagatedCommands {
     }
 
     /// Returns the number of propagated commands in the buffer.
+    #[inline]
     pub fn len(&self) -> usize {
         self.ends.len()
     }
@@ -354,5 +373,19 @@ mod tests {
             }
         }
         assert!(propagated.take().iter().eq(expected.iter()));
+    }
+
+    #[test]
+    fn a_group_leaves_out_earlier_expiries_and_optional_commands() {
+        let mut propagated = PropagatedCommands { enabled: true, ..Default::default() };
+        propagated.command(0, &[b"SET", b"earlier", b"1"]);
+        propagated.expiry(0, &[b"DEL", b"expired"]);
+        propagated.command(0, &[b"DEL", b"list"]);
+        propagated.command(0, &[b"RPUSH", b"list", b"1"]);
+        propagated.optional(0, &[b"NEWER"]);
+        propagated.command(0, &[b"DEL", b"list"]);
+        propagated.command(0, &[b"RPUSH", b"list", b"2"]);
+        propagated.join_from(1);
+        assert_eq!(propagated.joined(), [2..4, 5..7]);
     }
 }

@@ -3,6 +3,7 @@
 
 use std::thread;
 
+use crate::common::append_only::run_all;
 use crate::common::replication::{Server, assert_same_data, replica_of, wait_until_caught_up};
 use crate::common::words::words;
 use crate::common::{Client, Node, Random, Reply, eventually};
@@ -175,5 +176,37 @@ fn replicas_converge_when_all_workers_write_the_same_keys() {
         });
         assert!(primary.connect().run("DBSIZE") != Reply::Integer(0));
         assert_same_data(&[&primary, &replicas[0], &replicas[1]]);
+    }
+}
+
+/// Regression: a crash between the DEL and the RPUSH of a SORT with STORE lost the list.
+#[test]
+fn a_command_that_is_propagated_as_several_is_logged_atomically() {
+    for threshold_us in ["-1", "0"] {
+        let primary = PRIMARY.start().option("--long-command-threshold", threshold_us).node();
+        let replica = replica_of(&primary, Server::Ours(1));
+        let mut client = primary.connect();
+        let setup = [
+            "RPUSH list 2 1",
+            "XADD stream 1-1 field value",
+            "XADD stream 2-1 field value",
+            "XGROUP CREATE stream group 0",
+        ];
+        run_all(&mut client, &setup);
+        wait_until_caught_up(&primary, &replica);
+        let monitor = monitor(&replica);
+        run_all(
+            &mut client,
+            &["SORT list STORE list", "XREADGROUP GROUP group c STREAMS stream >"],
+        );
+        wait_until_caught_up(&primary, &replica);
+        let mut writes = 0;
+        for_each_line(&replica, monitor, |name, inside| {
+            if ["del", "rpush", "xclaim"].contains(&name) {
+                assert!(inside, "{name} is outside a transaction");
+                writes += 1;
+            }
+        });
+        assert_eq!(writes, 4);
     }
 }

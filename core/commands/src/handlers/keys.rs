@@ -183,12 +183,10 @@ pub fn move_key(cx: &mut Cx, args: &Args) -> CommandResult {
     keys.in_database(target_database).notify(&key, EventClasses::GENERIC, "move_to");
     keys.in_database(target_database).notify_replaced(&key, replaced);
     keys.keyspace.stats.dirty += 1;
-    let first = keys.keyspace.propagated.len();
     if is_taken {
         keys.in_database(target_database).propagate_removal(&key, false);
     }
     keys.propagate(&[args.at(0), key.bytes, args.at(2)]);
-    keys.keyspace.propagated.join_from(first);
     cx.reply.int(1);
     Ok(())
 }

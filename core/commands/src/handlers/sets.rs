@@ -195,11 +195,9 @@ fn spop_many(cx: &mut Cx, args: &Args) -> CommandResult {
         /// The maximum number of members in each SREM that SPOP with a count propagates. A replica
         /// rejects a command that exceeds its `client-query-buffer-limit`.
         const MEMBERS_MAX: usize = 1024;
-        let first_propagated = cx.keys.keyspace.propagated.len();
         for members in chosen.chunks(MEMBERS_MAX) {
             cx.keys.propagate_list(&[b"SREM", key.bytes], members.iter().map(Vec::as_slice));
         }
-        cx.keys.keyspace.propagated.join_from(first_propagated);
     }
     cx.reply.set(count);
     for member in &chosen {

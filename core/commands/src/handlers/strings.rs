@@ -279,12 +279,10 @@ pub fn msetex(cx: &mut Cx, args: &Args) -> CommandResult {
             return Ok(());
         }
     }
-    let first_propagated = cx.keys.keyspace.propagated.len();
     for at in pairs {
         let key = cx.keys.key(args.at(at));
         set_until(cx, &key, args.at(at + 1), expire_at, options.keep_ttl);
     }
-    cx.keys.keyspace.propagated.join_from(first_propagated);
     cx.reply.int(1);
     Ok(())
 }

@@ -347,9 +347,8 @@ pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Propagates the `parts` of a JSON.MSET as one atomic group.
+/// Propagates the `parts` of a JSON.MSET.
 fn propagate_mset(keys: &mut Keys, args: &Args, parts: &[(Key, Propagation)]) {
-    let first = keys.keyspace.propagated.len();
     let is_verbatim = parts.iter().all(|(_, it)| it.effects.is_none());
     if is_verbatim {
         keys.propagate_verbatim(args);
@@ -362,7 +361,6 @@ fn propagate_mset(keys: &mut Keys, args: &Args, parts: &[(Key, Propagation)]) {
         }
         propagation.restore_expiry(keys, key);
     }
-    keys.keyspace.propagated.join_from(first);
 }
 
 pub fn del(cx: &mut Cx, args: &Args) -> CommandResult {

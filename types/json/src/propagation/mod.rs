@@ -24,16 +24,14 @@ pub struct Propagation {
 }
 
 impl Propagation {
-    /// Propagates the write `args` as one atomic group.
+    /// Propagates the write `args`.
     #[inline]
     pub fn send(&self, keys: &mut Keys, key: &Key, args: &Args) {
-        let first = keys.keyspace.propagated.len();
         match &self.effects {
             None => keys.propagate_verbatim(args),
             Some(effects) => effects.iter().for_each(|it| it.send(keys, key)),
         }
         self.restore_expiry(keys, key);
-        keys.keyspace.propagated.join_from(first);
     }
 
     pub fn restore_expiry(&self, keys: &mut Keys, key: &Key) {

@@ -119,7 +119,7 @@ fn propagate_fields<'p>(
 /// Propagates the fields and values `pairs` that were just set as HSET, and each field's TTL as
 /// HPEXPIREAT.
 fn propagate_without_hsetex(keys: &mut Keys, key: &Key, pairs: &[&[u8]]) {
-    let (first, hasher) = (keys.keyspace.propagated.len(), keys.keyspace.hasher.clone());
+    let hasher = keys.keyspace.hasher.clone();
     keys.propagate_list(&[b"HSET", key.bytes], pairs.iter().copied());
     for name in pairs.iter().step_by(2) {
         let hash = keys.peek(key).and_then(|entry| HashView::whole(entry.value()));
@@ -128,5 +128,4 @@ fn propagate_without_hsetex(keys: &mut Keys, key: &Key, pairs: &[&[u8]]) {
             keys.propagate(&[b"HPEXPIREAT", key.bytes, at.as_bytes(), b"FIELDS", b"1", name]);
         }
     }
-    keys.keyspace.propagated.join_from(first);
 }

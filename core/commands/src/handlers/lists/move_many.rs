@@ -133,11 +133,9 @@ fn propagate(
     if !keys.keyspace.propagated.enabled {
         return;
     }
-    let first = keys.keyspace.propagated.len();
     keys.propagate(&[pop_name(options.from), source.bytes, pushed.len().to_string().as_bytes()]);
     let name: &[u8] = if options.to == End::Left { b"LPUSH" } else { b"RPUSH" };
     for elements in pushed.chunks(ELEMENTS_PER_COMMAND) {
         keys.propagate_list(&[name, target.bytes], elements.iter().map(Vec::as_slice));
     }
-    keys.keyspace.propagated.join_from(first);
 }

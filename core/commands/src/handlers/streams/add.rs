@@ -111,16 +111,14 @@ fn propagate_effects(
     adopted: Option<ProducerLimits>,
     trimmed: &TrimPlan,
 ) {
-    let (mut first, text) = (keys.keyspace.propagated.len(), id.to_string());
+    let text = id.to_string();
     keys.propagate_list(&[b"XADD", key.bytes, text.as_bytes()], pairs.iter());
     if let Some(message) = message {
         // An optional command is cheaper outside a transaction. It precedes the trim, because Redis
         // requires the entry to exist.
         idempotence::propagate_record(keys, key, adopted, message, id);
-        first = keys.keyspace.propagated.len();
     }
     propagation::trim(keys, key, trimmed);
-    keys.keyspace.propagated.join_from(first);
 }
 
 /// Propagates XADD or XTRIM in a deterministic form. `id` is the position of the ID argument and

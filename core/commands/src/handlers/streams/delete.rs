@@ -81,7 +81,6 @@ fn delete_listed(cx: &mut Cx, args: &Args, group: Option<&[u8]>) -> CommandResul
         });
     })?;
     let (keys, Deletions { deleted, acknowledged }) = (&mut cx.keys, changes);
-    let first = keys.keyspace.propagated.len();
     for (name, ids) in acknowledged {
         count_group_changes(keys, &key, ids.len());
         propagation::with_ids(keys, &[b"XACK", key.bytes, &name], &ids);
@@ -90,7 +89,6 @@ fn delete_listed(cx: &mut Cx, args: &Args, group: Option<&[u8]>) -> CommandResul
         keys.changed_many(&key, EventClasses::STREAM, "xdel", deleted.len() as u64);
         propagation::with_ids(keys, &[b"XDEL", key.bytes], &deleted);
     }
-    keys.keyspace.propagated.join_from(first);
     Ok(())
 }
 

@@ -135,7 +135,6 @@ fn release(
     })?;
     count_group_changes(keys, key, released.len());
     wake_readers(keys, key);
-    let first = keys.keyspace.propagated.len();
     for (id, deliveries) in &released {
         let (id, deliveries) = (id.to_string(), deliveries.to_string());
         let [consumer, min_idle] = CLAIM_MARK;
@@ -154,6 +153,5 @@ fn release(
             b"JUSTID",
         ]);
     }
-    keys.keyspace.propagated.join_from(first);
     Ok(released.len())
 }

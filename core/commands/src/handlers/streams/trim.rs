@@ -27,9 +27,7 @@ pub fn xtrim(cx: &mut Cx, args: &Args) -> CommandResult {
     if removed > 0 {
         cx.keys.changed_many(&key, EventClasses::STREAM, "xtrim", removed);
         if options.has_newer_option() {
-            let first = cx.keys.keyspace.propagated.len();
             propagation::trim(&mut cx.keys, &key, &plan);
-            cx.keys.keyspace.propagated.join_from(first);
         } else {
             add::propagate(&mut cx.keys, args, None, settled);
         }
