@@ -1,0 +1,96 @@
+//! A connection's activity, counters and measured memory.
+
+use ringfort_net::Sockets;
+
+use super::Connection;
+use crate::connection::peer_handler::Peers;
+use crate::support::activity::Activity;
+
+impl<R: Peers> Connection<R> {
+    #[inline]
+    pub fn created_ms(&self) -> u64 {
+        self.created_ms
+    }
+
+    #[inline]
+    pub fn active_ms(&self) -> u64 {
+        self.active_ms
+    }
+
+    #[inline]
+    pub fn input_bytes(&self) -> u64 {
+        self.input_bytes
+    }
+
+    pub(crate) fn output_bytes(&self) -> u64 {
+        self.output_bytes
+    }
+
+    /// Returns the number of commands that have started. One that had to wait counts once.
+    pub(crate) fn started_commands(&self) -> u64 {
+        self.commands.saturating_sub(self.retries)
+    }
+
+    /// Records that the last command has to wait, and will be dispatched again.
+    pub(crate) fn note_retry(&mut self) {
+        self.retries += 1;
+    }
+
+    #[inline]
+    pub fn last_command(&self) -> &'static str {
+        self.last_command
+    }
+
+    #[inline]
+    pub(crate) fn has_run_command(&self) -> bool {
+        self.commands > 0
+    }
+
+    #[inline]
+    pub(crate) fn note_command(&mut self, name: &'static str) {
+        self.commands += 1;
+        self.last_command = name;
+    }
+
+    #[inline]
+    pub(crate) fn note_active(&mut self, now_ms: u64) {
+        self.active_ms = now_ms;
+    }
+
+    #[inline]
+    pub(crate) fn note_received(
+        &mut self,
+        bytes: usize,
+        now_ms: u64,
+        activity: &mut Activity,
+        sockets: &mut Sockets,
+    ) {
+        self.input_bytes += bytes as u64;
+        self.active_ms = now_ms;
+        // A replica must keep up with its primary, whatever its clients do.
+        if activity.note_received(&mut self.activity, bytes) && self.kind.is_client() {
+            sockets.read_in_steps(self.slot);
+        }
+    }
+
+    /// Counts the connection as active if its peer has received more of the send in flight.
+    pub(crate) fn note_send_progress(&mut self, progress: u64, now_ms: u64) {
+        if std::mem::replace(&mut self.send_progress, progress) != progress {
+            self.active_ms = now_ms;
+        }
+    }
+
+    #[inline]
+    pub(crate) fn measured_bytes(&self) -> usize {
+        self.measured_bytes
+    }
+
+    pub(crate) fn set_measured_bytes(&mut self, bytes: usize) {
+        self.measured_bytes = bytes;
+    }
+
+    /// Returns the previous value.
+    pub(crate) fn replace_deferred_input_bytes(&mut self, bytes: usize) -> usize {
+        std::mem::replace(&mut self.deferred_input_bytes, bytes)
+    }
+}
