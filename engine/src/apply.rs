@@ -6,11 +6,10 @@ use ringfort_server::monitor;
 use crate::admission::Permit;
 use crate::client::Client;
 use crate::execute::Context;
-use crate::locks::lock_all;
 use crate::node::Node;
 use crate::prepare::Prepared;
-use crate::transaction::{MonitorFeed, run_for_node, run_task};
 use crate::worker::{Worker, WorkerHandle};
+use crate::{node_commands, transaction};
 
 /// What MONITOR shows in place of a client's address.
 const MONITOR_LABEL: &str = "replay";
@@ -54,9 +53,8 @@ pub async fn apply_unit<N: Node>(
         && let Handler::Node(which) = only.spec.handler
     {
         worker.borrow_mut().show_applied(context.database, &only.get());
-        return drop(run_for_node(&client, which, commands.remove(0)).await);
+        return drop(node_commands::run(client, which, commands.remove(0)).await);
     }
     let label = worker.borrow().server().has_monitors().then(|| MONITOR_LABEL.into());
-    let (feed, locked) = (MonitorFeed::new(label, None), lock_all(worker).await);
-    run_task(client, commands, locked, Default::default(), feed, false).await;
+    transaction::apply(client, commands, label).await;
 }

@@ -1,38 +1,52 @@
-//! The client handle of a command that runs as a task, with its locks and propagated commands.
+//! The client handle of a command that runs as a task, with the effects that it has yet to commit.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell, RefMut};
 use std::ops::{Deref, DerefMut};
 use std::rc::Rc;
+use std::sync::Arc;
 
+use ringfort_core::keyspace::effects::Effects;
 use ringfort_core::keyspace::guards::Loan;
-use ringfort_core::propagation::commands::PropagatedCommands;
+use ringfort_core::keyspace::keys::Caller;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_server::conditions::until;
 use ringfort_server::{ConnectionId, Flow};
 use ringfort_store::number_set::NumberSet;
 
-use crate::admission::restriction;
+use crate::admission::{Admission, restriction};
 use crate::execute::Context;
 use crate::locks::{TaskGuard, lock_unless_busy};
 use crate::node::Node;
 use crate::worker::{Connection, Worker, WorkerHandle};
 
-/// A handle to the client whose command runs as an async task, with the writes that the task has
-/// yet to propagate.
+/// A handle to the client whose command runs as an async task.
 pub struct Client<N: Node> {
     client: ringfort_server::Client<Worker<N>>,
-    /// The commands to propagate, in order. They are logged atomically before the stripes are
-    /// unlocked.
-    pub propagated: Rc<RefCell<PropagatedCommands>>,
+    outcome: Rc<Outcome>,
     /// The locks of the enclosing transaction or script, if there is one.
     enclosing: Option<Loan>,
+    pub(crate) admission: Option<Rc<Admission>>,
+}
+
+/// What the command has done so far. All copies of its client share it.
+#[derive(Default)]
+struct Outcome {
+    effects: RefCell<Effects>,
+    /// Whether it has written since its last commit. Without a log, its effects do not show that.
+    has_written: Cell<bool>,
+    /// Why a failover may undo the command, or may have made its reply stale.
+    doubt: Cell<Option<&'static str>>,
 }
 
 impl<N: Node> Clone for Client<N> {
     fn clone(&self) -> Self {
-        let (client, propagated) = (self.client.clone(), Rc::clone(&self.propagated));
-        Client { client, propagated, enclosing: self.enclosing.clone() }
+        Client {
+            client: self.client.clone(),
+            outcome: Rc::clone(&self.outcome),
+            enclosing: self.enclosing.clone(),
+            admission: self.admission.clone(),
+        }
     }
 }
 
@@ -64,7 +78,48 @@ impl<N: Node> Client<N> {
             now: context.now,
             inside: false,
         };
-        Client { client, propagated: Rc::default(), enclosing: None }
+        Client::new(client)
+    }
+
+    fn new(client: ringfort_server::Client<Worker<N>>) -> Client<N> {
+        Client { client, outcome: Rc::default(), enclosing: None, admission: None }
+    }
+
+    /// Runs `work` on the client's connection, and adopts the changes of its session. If the client
+    /// is gone, `work` gets a connection without a socket that has the same session.
+    pub(crate) fn with_session<T>(
+        &mut self,
+        work: impl FnOnce(&mut Worker<N>, ConnectionId, &mut Connection<N>) -> T,
+    ) -> T {
+        let client = &mut self.client;
+        let worker = &mut *client.worker.borrow_mut();
+        let is_open = worker.server_mut().connection_of(client.index, client.generation).is_some();
+        let own = if is_open { worker.server_mut().take_connection(client.index) } else { None };
+        let index = if own.is_some() { client.index } else { ConnectionId::NONE };
+        let mut connection = own.unwrap_or_else(|| {
+            let mut connection = Box::new(Connection::detached());
+            let session = connection.session_mut();
+            session.database = client.database;
+            session.protocol = client.protocol;
+            // Another client may have the tracker's ID by now.
+            session.caller = Caller { tracker: None, ..client.caller };
+            client.user.iter().for_each(|user| session.set_user(Arc::clone(user)));
+            connection
+        });
+        let user_before = connection.session().user().map(Arc::as_ptr);
+        let result = work(worker, index, &mut connection);
+        let session = connection.session();
+        client.database = session.database;
+        client.protocol = session.protocol;
+        client.caller = session.caller;
+        // A change by another client must not apply to a running transaction.
+        if session.user().map(Arc::as_ptr) != user_before {
+            client.user = session.user().cloned();
+        }
+        if index != ConnectionId::NONE {
+            worker.server_mut().put_connection(index, connection);
+        }
+        result
     }
 
     pub fn context(&self) -> Context {
@@ -80,10 +135,6 @@ impl<N: Node> Client<N> {
     /// Makes the client's next commands part of the transaction or script that holds `locked`.
     pub fn run_inside(&mut self, locked: &TaskGuard) {
         (self.client.inside, self.enclosing) = (true, Some(locked.loan()));
-    }
-
-    pub fn run_outside(&mut self) {
-        (self.client.inside, self.enclosing) = (false, None);
     }
 
     /// Locks `stripes`, unless the enclosing transaction already holds them. Fails with BUSY if a
@@ -139,47 +190,90 @@ impl<N: Node> Client<N> {
         }
     }
 
-    /// Fails if the command `writes` and the node is a read-only replica. Call this after locking:
-    /// the node may have become a replica while the command waited, and the write would not be
-    /// logged.
+    /// Fails if the command `writes` and the node is a read-only replica, unless its unit has been
+    /// admitted to write. Call this after locking: the node may have become a replica while the
+    /// command waited, and the write would not be logged.
     pub fn check_role(&self, writes: bool) -> Result<(), Error> {
-        N::check_role(&self.worker.borrow(), self.caller, writes)
+        let result = N::check_role(&self.worker.borrow(), self.caller, writes);
+        if self.admission.as_ref().is_some_and(|it| it.writes.is_ok()) { Ok(()) } else { result }
     }
 
-    /// Returns the reply that replaces that of a unit which has written, if a failover has made its
-    /// writes obsolete or may have. The connection is then closed, so that the client looks for the
-    /// new primary. Call this before the first await after the unit's end.
-    pub(crate) fn refuse_to_acknowledge(&self) -> Option<Vec<u8>> {
-        let worker = self.worker.borrow();
-        let cause = if self.caller.is_primary {
-            return None;
-        } else if N::is_deposed(&worker) {
-            "This node is no longer the primary"
-        } else if worker.shared().restrictions.has(restriction::BUSY_FOR_SENTINELS) {
-            "A busy script makes this node look failed to its sentinels"
-        } else {
-            return None;
-        };
-        drop(worker);
-        Some(self.close_uncommitted(cause))
+    pub(crate) fn effects(&self) -> RefMut<'_, Effects> {
+        self.outcome.effects.borrow_mut()
     }
 
-    /// Whether the node's data may be stale for this client, because it waits for an election.
-    pub(crate) fn is_unelected(&self) -> bool {
-        let worker = self.worker.borrow();
-        !self.caller.is_primary && worker.shared().restrictions.has(restriction::UNELECTED)
+    /// Runs `work` with access to the `locked` stripes. Its effects wait for [`Client::leave`].
+    pub fn record<T>(&self, locked: &TaskGuard, work: impl FnOnce(&mut Worker<N>) -> T) -> T {
+        let mut worker = self.worker.borrow_mut();
+        worker.record(&mut self.effects(), |worker| locked.loan().with(worker, work))
     }
 
-    /// Returns the error for a unit whose outcome is unknown, and closes the connection after it.
-    pub(crate) fn close_uncommitted(&self, cause: &str) -> Vec<u8> {
+    /// Adds what the command has caused on another worker.
+    pub fn add_effects(&self, effects: Effects) {
+        self.worker.borrow_mut().record(&mut self.effects(), |worker| {
+            worker.keyspace_mut().add_effects(effects);
+        });
+    }
+
+    /// Records that the command has written, so that its reply acknowledges a write.
+    pub fn note_write(&self) {
+        self.outcome.has_written.set(true);
+    }
+
+    /// Records a write, and propagates the command verbatim to replicas and the AOF.
+    pub fn add_propagated(&self, args: &Args) {
+        self.note_write();
+        let propagated = &mut self.effects().propagated;
+        propagated.enabled = self.worker.borrow().keyspace().propagated.enabled;
+        propagated.verbatim(self.database, args);
+    }
+
+    /// Commits the command's effects, and unlocks the stripes that [`Client::enter`] has locked. Does
+    /// nothing if an enclosing transaction holds them.
+    pub fn leave(&self, locked: TaskGuard) {
+        if locked.is_owner() {
+            let effects = self.end_unit();
+            locked.loan().with(&mut *self.worker.borrow_mut(), |it| it.commit_unit(effects));
+            locked.release(&self.worker);
+        }
+    }
+
+    /// Takes the effects of a unit that still holds its locks, and decides whether its writes may be
+    /// acknowledged. A change of role completes only after it has unlocked.
+    pub(crate) fn end_unit(&self) -> Effects {
+        let effects = self.outcome.effects.take();
+        let has_written = self.outcome.has_written.take() || !effects.propagated.is_empty();
+        if has_written && !self.caller.is_primary {
+            self.with_connection(|_, connection| connection.note_writes(false, true));
+            let worker = self.worker.borrow();
+            if N::is_deposed(&worker) {
+                self.doubt("This node is no longer the primary");
+            } else if worker.shared().restrictions.has(restriction::BUSY_FOR_SENTINELS) {
+                self.doubt("A busy script makes this node look failed to its sentinels");
+            }
+        }
+        effects
+    }
+
+    /// Records that the node's data may be stale for this client, if it waits for an election.
+    pub(crate) fn doubt_if_unelected(&self) {
+        let is_unelected = self.worker.borrow().shared().restrictions.has(restriction::UNELECTED);
+        if is_unelected && !self.caller.is_primary {
+            self.doubt("This node waits for an election");
+        }
+    }
+
+    fn doubt(&self, cause: &'static str) {
+        self.outcome.doubt.set(self.outcome.doubt.get().or(Some(cause)));
+    }
+
+    /// Returns the reply that replaces the command's if a failover may undo it. The connection is
+    /// then closed, so that the client looks for the new primary.
+    pub(crate) fn uncommitted_error(&self) -> Option<Vec<u8>> {
+        let cause = self.outcome.doubt.take()?;
         self.with_connection(|_, connection| connection.close_after_reply());
         let text = format!("UNCOMMITTED {cause}. The outcome of this command is unknown");
-        self.error(Error::text(text))
-    }
-
-    /// Returns the `reply` of a unit, or its replacement; see [`Client::refuse_to_acknowledge`].
-    pub fn acknowledge(&self, has_written: bool, reply: Vec<u8>) -> Vec<u8> {
-        if has_written { self.refuse_to_acknowledge().unwrap_or(reply) } else { reply }
+        Some(self.error(Error::text(text)))
     }
 
     /// Holds back this client's CLIENT TRACKING invalidations for later key changes until after its
@@ -189,25 +283,6 @@ impl<N: Node> Client<N> {
             // The connection closed while waiting, and its tracker ID may have been reused.
             self.caller.tracker = None;
         }
-    }
-
-    /// Appends the command's writes to the replication log, then unlocks the stripes that
-    /// [`Client::enter`] locked. Does nothing if an enclosing transaction holds them.
-    pub fn leave(&self, locked: TaskGuard) {
-        locked.release_with(&self.worker, &mut self.propagated.borrow_mut());
-    }
-
-    /// Queues the command verbatim for propagation to replicas and the AOF.
-    pub fn add_propagated(&self, args: &Args) {
-        let mut propagated = self.propagated.borrow_mut();
-        propagated.enabled = self.worker.borrow().keyspace().propagated.enabled;
-        propagated.verbatim(self.database, args);
-    }
-
-    /// Queues `propagated`, the writes that this client's command has made, for propagation to
-    /// replicas and the AOF.
-    pub fn add_all_propagated(&self, propagated: PropagatedCommands) {
-        self.propagated.borrow_mut().append_all(propagated);
     }
 }
 
@@ -224,8 +299,6 @@ impl<N: Node> Worker<N> {
         F: FnOnce(Client<N>) -> T,
         T: Future<Output = Vec<u8>> + 'static,
     {
-        ringfort_server::start_task(self, index, connection, |client| {
-            task(Client { client, propagated: Rc::default(), enclosing: None })
-        })
+        ringfort_server::start_task(self, index, connection, |client| task(Client::new(client)))
     }
 }

@@ -117,9 +117,7 @@ impl<N: Node> Worker<N> {
         background::queue_for_missed_stripes(self, BackgroundWork::Expiry, |worker, loan| {
             worker.run_active_expiry(Some(loan));
         });
-        if !self.keyspace().events.list.is_empty() {
-            self.publish_key_events();
-        }
+        self.publish_key_events();
     }
 
     /// Suspends or resumes expiry and eviction, as a pause of clients does.

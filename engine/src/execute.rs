@@ -15,7 +15,7 @@ use ringfort_store::Key;
 
 use crate::admission::Admitted;
 use crate::node::Node;
-use crate::scripts::Effects;
+use crate::scripts::Reports;
 use crate::worker::{Connection, Worker};
 
 /// The client state and time that a command runs with.
@@ -115,21 +115,21 @@ impl<N: Node> Worker<N> {
         has_run
     }
 
-    /// Like [`Worker::run_if_short`], but records a script's command in `effects` instead of the
+    /// Like [`Worker::run_if_short`], but records a script's command in `reports` instead of the
     /// statistics.
     #[must_use]
     pub(crate) fn run_for_script(
         &mut self,
         admitted: &Admitted,
         out: &mut Vec<u8>,
-        effects: &mut Effects,
+        reports: &mut Reports,
     ) -> bool {
-        match self.attempt_recording(admitted, out, Some(effects)) {
+        match self.attempt_recording(admitted, out, Some(reports)) {
             Attempted::Done => {}
             Attempted::Long => return false,
             Attempted::Blocked(wait) => {
                 wait.timeout_reply.write(&mut Reply::new(out, admitted.context.protocol));
-                effects.ran(self, &admitted.command, false);
+                reports.ran(self, &admitted.command, false);
             }
         }
         true
@@ -142,13 +142,13 @@ impl<N: Node> Worker<N> {
         self.attempt_recording(admitted, out, None)
     }
 
-    /// Always inlined, so that commands outside scripts do not test `effects`.
+    /// Always inlined, so that commands outside scripts do not test `reports`.
     #[inline(always)]
     fn attempt_recording(
         &mut self,
         admitted: &Admitted,
         out: &mut Vec<u8>,
-        mut effects: Option<&mut Effects>,
+        mut reports: Option<&mut Reports>,
     ) -> Attempted {
         let Admitted { command, handler, context, first, .. } = admitted;
         let keyspace = self.keyspace_mut();
@@ -174,11 +174,11 @@ impl<N: Node> Worker<N> {
             Ok(()) => false,
             Err(error) if error.kind() == ErrorKind::Long => {
                 out.truncate(reply_start);
-                return self.give_up(admitted, out, effects);
+                return self.give_up(admitted, out, reports);
             }
             Err(error) => {
                 cx.reply.error(&error);
-                self.count_error(command, context, &error, effects.as_deref_mut());
+                self.count_error(command, context, &error, reports.as_deref_mut());
                 true
             }
         };
@@ -191,7 +191,7 @@ impl<N: Node> Worker<N> {
             self.close_on_output_limit(*context);
         }
         let reply_bytes = out.len() - reply_start + self.keyspace().insertions.bytes();
-        self.conclude(command, context, failed, reply_bytes, effects);
+        self.conclude(command, context, failed, reply_bytes, reports);
         Attempted::Done
     }
 
@@ -201,7 +201,7 @@ impl<N: Node> Worker<N> {
         &mut self,
         admitted: &Admitted,
         out: &mut Vec<u8>,
-        effects: Option<&mut Effects>,
+        reports: Option<&mut Reports>,
     ) -> Attempted {
         let Admitted { command, context, .. } = admitted;
         // The attempt may have found expired or missing keys.
@@ -211,7 +211,7 @@ impl<N: Node> Worker<N> {
         {
             return Attempted::Long;
         }
-        cost::unlimited(|| self.attempt_recording(admitted, out, effects))
+        cost::unlimited(|| self.attempt_recording(admitted, out, reports))
     }
 
     #[cold]
@@ -220,11 +220,11 @@ impl<N: Node> Worker<N> {
         command: &Command,
         context: &Context,
         error: &Error,
-        effects: Option<&mut Effects>,
+        reports: Option<&mut Reports>,
     ) {
         let text = error.0.as_bytes();
-        match effects {
-            Some(effects) => effects.error(text),
+        match reports {
+            Some(reports) => reports.error(text),
             None => self.server_mut().command_stats_mut().error(text),
         }
         // A script may expect the error, which also occurred on the primary.
@@ -241,15 +241,13 @@ impl<N: Node> Worker<N> {
         context: &Context,
         failed: bool,
         reply_bytes: usize,
-        effects: Option<&mut Effects>,
+        reports: Option<&mut Reports>,
     ) {
-        match effects {
-            Some(effects) => effects.ran(self, command, failed),
+        match reports {
+            Some(reports) => reports.ran(self, command, failed),
             None => self.count_answered(command, context.client, failed, reply_bytes),
         }
-        if !self.keyspace().events.list.is_empty() {
-            self.publish_key_events();
-        }
+        self.publish_key_events();
     }
 
     /// Disconnects the client whose reply was truncated at the output buffer limit. Does nothing if

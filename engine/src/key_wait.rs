@@ -8,7 +8,7 @@
 //! 3. **Serve.** A command that changes a key with waiters records that key. After the command, and
 //!    before unlocking, its worker runs the commands of the waiters that can be served, in FIFO
 //!    order ([`Worker::serve_waiters`]). Each is propagated in its non-blocking form, such as LPOP
-//!    for BLPOP. The reply is sent to the home worker. If a waiter needs another stripe that is
+//!    for BLPOP. The reply is sent to the home worker. If a waiter needs another key that is
 //!    locked, its stripes stay reserved until it is served, so that no later command takes its
 //!    data.
 //! 4. **End.** The wait ends without data on a timeout, CLIENT UNBLOCK, a change of role or
@@ -132,7 +132,7 @@ pub fn start<N: Node>(
     handler: KeysHandler,
 ) -> Flow {
     let stripes = worker.stripes_of(command);
-    let Some(mut worker) = worker.lock(&stripes) else {
+    let Some(mut worker) = worker.lock_keys(&stripes, command.keys()) else {
         return worker.wait_for_stripes(index, &stripes);
     };
     connection.invalidate_before_reply();
@@ -141,18 +141,17 @@ pub fn start<N: Node>(
         Ok(admitted) => admitted,
         Err(error) => return worker.reject(connection, command.spec, error),
     };
+    let attempted = worker.attempt(&admitted, connection.reply_buffer());
+    if matches!(attempted, Attempted::Long) {
+        return long_commands::start(worker, index, connection, &admitted);
+    }
     worker.server_mut().feed_monitors(connection, command);
-    let wait_for = match worker.attempt(&admitted, connection.reply_buffer()) {
-        Attempted::Done => return Flow::Next,
-        Attempted::Long => return long_commands::start(worker, index, connection, &admitted),
-        Attempted::Blocked(wait_for) => wait_for,
-    };
+    let Attempted::Blocked(wait_for) = attempted else { return Flow::Next };
     let parked = worker.park_client(&admitted, wait_for, connection.inbox().cloned());
     // A timeout reply reflects the keys' current state, so track them for client-side caching.
     worker.remember_keys(command, &context, None);
     // XREADGROUP may have created its consumer.
-    let events = std::mem::take(&mut worker.keyspace_mut().events.list);
-    worker.publish_events(events);
+    worker.publish_key_events();
     connection.block_on(parked.ended_call);
     worker.start_task(index, connection, move |client| wait(client, parked))
 }
@@ -201,7 +200,7 @@ async fn serve_when_due<N: Node>(client: &Client<N>, blocked: &Arc<Blocked>) {
         let mut worker = client.worker.borrow_mut();
         let stripes = worker.stripes_of(&command);
         // If a stripe is locked, the next check tries again.
-        if let Some(mut worker) = worker.lock(&stripes) {
+        if let Some(mut worker) = worker.lock_keys(&stripes, command.keys()) {
             let _ = blocked.sources().try_for_each(|name| worker.serve(blocked, name));
         }
     }
@@ -293,7 +292,6 @@ impl<N: Node> Worker<N> {
         while self.keyspace().has_touched() {
             for (database, name) in self.keyspace_mut().take_touched() {
                 if let Err(stripes) = self.serve_key(database, &name) {
-                    self.retry_when_free(&stripes);
                     needed = needed.union(stripes);
                     left.push((database, name));
                 }
@@ -311,10 +309,8 @@ impl<N: Node> Worker<N> {
     /// Serves the clients blocked on one key, in order. If a lock is unavailable, such as that of
     /// BLMOVE's destination, stops and returns the stripes that the next client needs.
     fn serve_key(&mut self, database: usize, name: &[u8]) -> Result<(), NumberSet> {
-        let stripe = slot_of(name).stripe();
-        if !self.keyspace().lock_set().try_lock(stripe) {
-            return Err(NumberSet::of(stripe));
-        }
+        let stripe = NumberSet::of(slot_of(name).stripe());
+        self.add_keys(&stripe, std::iter::once(name), None).map_err(|_| stripe)?;
         self.keyspace().followers.waiters_of(database, name).into_iter().try_for_each(|waiter| {
             let blocked = lock(&self.shared().key_waits.blocked).get(&waiter).cloned();
             blocked.map_or(Ok(()), |blocked| self.serve(&blocked, name))
@@ -326,9 +322,6 @@ impl<N: Node> Worker<N> {
     fn serve(&mut self, blocked: &Arc<Blocked>, name: &[u8]) -> Result<(), NumberSet> {
         let context = Context { now: self.server().now().wall_ms, ..blocked.context };
         let command = blocked.command.get();
-        if self.is_forbidden_to_guest(&command) {
-            return Err(self.stripes_of(&command));
-        }
         let key: Key = self.keyspace().hasher.key(name);
         let mut keys = context.keys(self.keyspace_mut(), None);
         // An expired key cannot serve the client. Do not delete it, since no command has accessed
@@ -341,9 +334,7 @@ impl<N: Node> Worker<N> {
             return Ok(());
         }
         let stripes = self.stripes_of(&command);
-        if !stripes.iter().all(|stripe| self.keyspace().lock_set().try_lock(stripe)) {
-            return Err(stripes);
-        }
+        self.add_keys(&stripes, command.keys(), None).map_err(|_| stripes)?;
         let Some(reply_to) = blocked.claim() else { return Ok(()) };
         self.remove_waiter(blocked);
         if let Some(inbox) = &blocked.inbox {

@@ -1,8 +1,8 @@
 //! The engine of a data node: it runs commands on the key space that its workers share.
 //!
 //! The event loop passes a command through `service` to `route`, which locks the stripes of its
-//! keys ([`locks`]), checks it (`admission`) and runs it (`execute`). Transactions, blocked
-//! clients, pub/sub, scripts, expiry and eviction are here too.
+//! keys ([`locks`]), checks it (`admission`), runs it (`execute`) and commits it (`commit`).
+//! Transactions, blocked clients, pub/sub, scripts, expiry and eviction are here too.
 //!
 //! Replication, persistence and the cluster are not. The engine calls them through [`Node`], and
 //! they reach keys through [`KeyAccess`].
@@ -12,11 +12,11 @@ mod allowance;
 mod apply;
 pub mod background;
 mod client;
+mod commit;
 mod cron;
 mod defrag;
 mod execute;
 mod key_access;
-mod key_locks;
 mod key_wait;
 pub mod locks;
 mod long_commands;
@@ -26,7 +26,6 @@ mod node;
 mod node_commands;
 mod point_read;
 mod prepare;
-mod propagation;
 pub mod pubsub;
 mod route;
 pub mod scripts;
@@ -49,5 +48,5 @@ pub use node::{Node, SlotMap};
 pub use prepare::Prepared;
 pub use settings::{DefragSettings, Settings};
 pub use shared::Shared;
-pub use unit::Unit;
+pub use unit::{Locks, Unit};
 pub use worker::{Connection, Worker, WorkerHandle, WorkerStats};

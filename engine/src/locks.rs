@@ -2,15 +2,17 @@
 //!
 //! A command locks the stripes of its keys and runs under their guard ([`Worker::lock`]). If a lock
 //! is not available after a short spin, the connection waits and the worker serves the next one;
-//! see [`LockQueue`]. A task holds a [`TaskGuard`]: its stripes stay locked across awaits, and it
+//! see [`LockQueue`]. If a suspended unit has locked other keys of a stripe, the command runs there as
+//! a guest ([`Worker::lock_keys`]). A task holds a [`TaskGuard`]: its stripes stay locked across awaits, and it
 //! can lend each stripe to its owner worker. Parking all stripes stops all key access on the node.
+
+use std::sync::Arc;
 
 use futures_channel::oneshot;
 use ringfort_commands::table::Command;
-use ringfort_core::keyspace::guards::{Loan, LockHolder, ParkedStripes, StripeGuard};
+use ringfort_core::keyspace::guards::{Loan, LockHolder, LockedKeys, ParkedStripes, StripeGuard};
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::{STRIPES, slot_of};
 use ringfort_server::conditions::until;
@@ -19,14 +21,14 @@ use ringfort_server::tasks::{on_all_workers, on_worker, task_on_worker};
 use ringfort_server::{ConnectionId, Flow, Handle, Scheduler, Wait, input};
 use ringfort_store::lock_queue::{LockQueue, Place};
 use ringfort_store::number_set::NumberSet;
-use ringfort_store::{KeyChanges, Priority};
+use ringfort_store::{KeyChanges, KeyLockId, KeySet, Priority, Refusal};
 
 use crate::key_access::KeyAccess;
 use crate::node::Node;
+use crate::unit::Exclusive;
 use crate::worker::{Worker, WorkerHandle};
 
-/// A worker that holds the locks of one atomic unit. Dropping it serves the clients blocked on the
-/// unit's keys, logs its writes, and then unlocks.
+/// A worker that holds the locks of one atomic unit. Dropping it commits the unit, and then unlocks.
 pub type Locked<'a, N> = StripeGuard<'a, Worker<N>>;
 
 impl<N: Node> LockHolder for Worker<N> {
@@ -37,19 +39,13 @@ impl<N: Node> LockHolder for Worker<N> {
 
     #[inline]
     fn before_unlock(&mut self) {
-        /// A single worker logs all writes of an iteration together, unless they exceed this size,
-        /// because the buffer keeps its capacity.
-        const UNLOGGED_BYTES_MAX: usize = 64 << 10;
+        // Another worker would block if it needed the visited stripes.
         #[cfg(feature = "simulation")]
-        ringfort_net::simulation::preempt();
-        self.serve_waiters();
-        self.stripe_waits_mut().commands_together = 0;
-        if self.server().workers() > 1
-            || self.keyspace().propagated.bytes_len() > UNLOGGED_BYTES_MAX
-        {
-            self.publish_propagated();
+        if !self.keyspace().lock_set().is_visiting() {
+            ringfort_net::simulation::preempt();
         }
-        self.publish_own_changes();
+        self.stripe_waits_mut().commands_together = 0;
+        self.commit();
     }
 
     fn publish_changes(&mut self, changes: KeyChanges) {
@@ -66,8 +62,11 @@ pub fn end_command<N: Node>(mut worker: Locked<N>) {
         && worker.stripe_waits().commands_together < COMMANDS_TOGETHER
     {
         worker.serve_waiters();
-        worker.stripe_waits_mut().commands_together += 1;
-        worker.keep();
+        // Serving may have begun a visit, and the next command would not check for locked keys.
+        if !worker.keyspace().lock_set().is_visiting() {
+            worker.stripe_waits_mut().commands_together += 1;
+            worker.keep();
+        }
     }
 }
 
@@ -106,6 +105,11 @@ pub fn all_stripes() -> NumberSet {
     NumberSet::all(STRIPES)
 }
 
+#[inline]
+pub(crate) fn stripes_of_keys<'k>(keys: impl Iterator<Item = &'k [u8]>) -> NumberSet {
+    keys.map(|key| slot_of(key).stripe()).collect()
+}
+
 impl<N: Node> Worker<N> {
     /// Returns the stripes that contain a command's keys, or all stripes for SORT with BY or GET
     /// patterns.
@@ -113,16 +117,22 @@ impl<N: Node> Worker<N> {
         if command.has_pattern_keys() {
             return all_stripes();
         }
-        command.keys().map(|key| slot_of(key).stripe()).collect()
+        stripes_of_keys(command.keys())
     }
 
-    /// Publishes the change feed of the commands that this worker has finished. Their stripes must
-    /// still be locked.
-    #[inline]
-    pub(crate) fn publish_own_changes(&mut self) {
-        if let Some(changes) = self.keyspace_mut().observed().take_changes() {
-            N::on_keys_changed(self, changes);
-        }
+    /// Returns what a suspended unit with these keys locks.
+    pub fn key_set<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> KeySet {
+        let mut set = KeySet::default();
+        set.extend(keys.map(|name| self.keyspace().hasher.key(name).fingerprint()));
+        set
+    }
+
+    pub(crate) fn try_exclusive(&self) -> Option<Exclusive> {
+        Arc::clone(&self.shared().exclusive).try_lock_owned().ok()
+    }
+
+    pub(crate) fn exclusive_with_all_stripes(&self) -> Exclusive {
+        self.try_exclusive().expect("no other unit holds a lock")
     }
 
     /// Returns a guard without stripes, for background work that locks them as it goes.
@@ -139,6 +149,54 @@ impl<N: Node> Worker<N> {
         let priority = self.stripe_waits().priority;
         StripeGuard::try_lock(self, stripes)
             .filter(|worker| worker.keyspace().lock_set().is_turn_of(stripes, priority))
+    }
+
+    /// Like [`Worker::lock`], but is a guest in the stripes in which only other `keys` are locked.
+    #[inline]
+    pub(crate) fn lock_keys<'k>(
+        &mut self,
+        stripes: &NumberSet,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> Option<Locked<'_, N>> {
+        self.unlock_kept();
+        let mut worker = self.guard();
+        let priority = worker.stripe_waits().priority;
+        let locks = worker.keyspace().lock_set();
+        let is_locked = locks.try_lock_all(stripes)
+            || locks.is_any_parked(stripes) && worker.add_keys(stripes, keys, None).is_ok();
+        (is_locked && worker.keyspace().lock_set().is_turn_of(stripes, priority)).then_some(worker)
+    }
+
+    /// Like [`Worker::lock_keys`], for a transaction or script.
+    #[inline]
+    pub(crate) fn lock_unit<'k>(
+        &mut self,
+        stripes: &NumberSet,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> Option<Locked<'_, N>> {
+        if self.admits_unit(stripes) { self.lock_keys(stripes, keys) } else { None }
+    }
+
+    #[inline]
+    pub(crate) fn admits_unit(&self, stripes: &NumberSet) -> bool {
+        self.keyspace().lock_set().admits_unit(stripes, self.stripe_waits().priority)
+    }
+
+    /// Adds `keys`, which are in `stripes`, to the current guard. It ignores reservations, and the
+    /// key lock `own`. After a failure, the lock queue is woken when another attempt may succeed.
+    #[inline(never)]
+    pub(crate) fn add_keys<'k>(
+        &mut self,
+        stripes: &NumberSet,
+        keys: impl Iterator<Item = &'k [u8]>,
+        own: Option<KeyLockId>,
+    ) -> Result<(), Refusal> {
+        let hashes = keys.map(|key| self.keyspace().hasher.hash(key));
+        let result = self.keyspace().lock_set().try_lock_keys(stripes, hashes, own);
+        if result == Err(Refusal::Busy) {
+            self.wake_lock_queue();
+        }
+        result
     }
 
     /// Tries to lock a single stripe. Returns `None` if it is locked or reserved.
@@ -179,7 +237,15 @@ impl<N: Node> Worker<N> {
     #[cold]
     pub(crate) fn wait_for_stripes(&mut self, index: ConnectionId, stripes: &NumberSet) -> Flow {
         self.stats_mut().lock_waits += 1;
-        self.enqueue(Request::Connection(index), *stripes);
+        self.enqueue(Request::Connection(index), *stripes, false);
+        Flow::Wait(Wait::Stripes)
+    }
+
+    /// Like [`Worker::wait_for_stripes`], for a transaction, script or long write.
+    #[cold]
+    pub(crate) fn wait_as_unit(&mut self, index: ConnectionId, stripes: &NumberSet) -> Flow {
+        self.stats_mut().lock_waits += 1;
+        self.enqueue(Request::Connection(index), *stripes, true);
         Flow::Wait(Wait::Stripes)
     }
 
@@ -191,10 +257,10 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    fn enqueue(&mut self, request: Request, stripes: NumberSet) {
+    fn enqueue(&mut self, request: Request, stripes: NumberSet, is_unit: bool) {
         let now_us = self.server().now().mono_us;
         let (waits, locks) = self.stripe_waits_and_locks();
-        waits.queue.push(request, stripes, locks, now_us);
+        waits.queue.push(request, stripes, is_unit, locks, now_us);
     }
 
     /// Keeps other commands away from `stripes` until the ready blocked clients that need them have
@@ -207,12 +273,6 @@ impl<N: Node> Worker<N> {
         if waits.queue.reserve_for_blocked_clients(reserved, locks) {
             self.post_all(Worker::wake_lock_queue);
         }
-    }
-
-    /// Schedules another attempt to serve blocked clients, for when `stripes` may be free.
-    pub(crate) fn retry_when_free(&mut self, stripes: &NumberSet) {
-        let (waits, locks) = self.stripe_waits_and_locks();
-        waits.queue.wake_for(stripes, locks);
     }
 
     /// Makes the waiting connections, tasks and blocked clients retry their locks in the next event
@@ -313,27 +373,23 @@ impl<N: Node> Worker<N> {
         Some(Ok(TaskGuard::park(worker, *stripes)))
     }
 
-    /// Runs `work` on the stripes of `loan`, as part of a task's atomic unit. Blocked clients are
-    /// not served until the unit ends. `work` must take any propagated commands that are to be
-    /// logged with the unit.
+    /// Runs `work` on the stripes of `loan`, and logs its writes. Blocked clients are not served
+    /// until the stripes are unlocked.
     pub fn inside<T>(&mut self, loan: &Loan, work: impl FnOnce(&mut Worker<N>) -> T) -> T {
         loan.with(self, |worker| {
             let result = worker.as_part_of_unit(work);
             worker.publish_propagated();
+            worker.publish_key_events();
             result
         })
     }
 
-    /// Unlocks a task's stripes after serving the clients blocked on their keys.
+    /// Commits what a task has done in its stripes, and unlocks them.
     pub(crate) fn unlock_parked(&mut self, parked: ParkedStripes) {
-        self.publish_logged_events();
-        if self.keyspace().has_touched() {
-            parked.loan().with(self, |worker| {
-                worker.serve_waiters();
-                worker.publish_propagated();
-            });
-        }
         parked.publish_changes(self);
+        if self.keyspace().has_touched() {
+            parked.loan().with(self, Worker::commit);
+        }
         if parked.unlock(self.keyspace_mut()) {
             self.post_all(Worker::wake_lock_queue);
         }
@@ -388,7 +444,7 @@ pub(crate) async fn lock_or_refuse<N: Node>(
             return outcome;
         }
         let (grant, granted) = oneshot::channel();
-        worker.enqueue(Request::Task { grant, is_refusable }, stripes);
+        worker.enqueue(Request::Task { grant, is_refusable }, stripes, false);
         granted
     };
     granted.await.expect("the worker keeps a request until it is answered")
@@ -429,11 +485,16 @@ pub async fn write_importing_slots<W: KeyAccess, T: Send + 'static>(
     task_on_worker(worker, to, run).await
 }
 
+impl From<ParkedStripes> for TaskGuard {
+    fn from(parked: ParkedStripes) -> TaskGuard {
+        TaskGuard { loan: parked.loan(), parked: Some(parked) }
+    }
+}
+
 impl TaskGuard {
     /// Hands `stripes`, which `worker` holds, over to a task.
     pub fn park<N: Node>(worker: Locked<N>, stripes: NumberSet) -> TaskGuard {
-        let parked = worker.park(stripes);
-        TaskGuard { loan: parked.loan(), parked: Some(parked) }
+        worker.park(stripes).into()
     }
 
     /// Borrows `stripes` from the enclosing transaction or script. Releasing the guard does
@@ -455,22 +516,9 @@ impl TaskGuard {
         self.parked.is_some()
     }
 
-    /// Unlocks all but the `kept` stripes. Earlier loans end.
-    pub(crate) fn keep_only<N: Node>(&mut self, worker: &mut Worker<N>, kept: NumberSet) {
-        let parked = self.parked.take().expect("the guard owns its locks");
-        let [kept, rest] = parked.split(worker.keyspace(), kept);
-        *self = TaskGuard { loan: kept.loan(), parked: Some(kept) };
-        rest.publish_changes(worker);
-        if rest.unlock(worker.keyspace_mut()) {
-            worker.post_all(Worker::wake_lock_queue);
-        }
-    }
-
-    /// Takes over the stripes of `other`. Earlier loans end.
-    pub(crate) fn extend<N: Node>(&mut self, worker: &Worker<N>, other: TaskGuard) {
-        let (own, added) = self.parked.take().zip(other.parked).expect("both own their locks");
-        let parked = own.join(worker.keyspace(), added);
-        *self = TaskGuard { loan: parked.loan(), parked: Some(parked) };
+    /// See [`ParkedStripes::narrow`].
+    pub(crate) fn narrow<N: Node>(self, worker: &mut Worker<N>, keys: KeySet) -> LockedKeys {
+        self.parked.expect("the guard owns its locks").narrow(worker, keys)
     }
 
     /// Runs `work` on the task's worker with access to the locked stripes.
@@ -508,20 +556,6 @@ impl TaskGuard {
     ) -> Vec<T> {
         let loan = self.loan();
         on_all_workers(worker, move |worker| with_lent(worker, &loan, &job)).await
-    }
-
-    /// Appends `propagated` to the replication log as one transaction, then unlocks the stripes, so
-    /// that later writes follow it in the log. Does nothing if the stripes belong to an enclosing
-    /// transaction.
-    pub fn release_with<N: Node>(
-        self,
-        worker: &WorkerHandle<N>,
-        propagated: &mut PropagatedCommands,
-    ) {
-        if self.parked.is_some() {
-            worker.borrow_mut().publish_transaction(propagated);
-            self.release(worker);
-        }
     }
 
     /// Unlocks the stripes, unless they belong to an enclosing transaction.

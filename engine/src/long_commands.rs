@@ -1,46 +1,54 @@
 //! Runs the commands whose handlers have found them long ([`cost`](ringfort_commands::cost)), each
 //! as a [`Job`] on a thread of its own.
 //!
-//! - A **read** shares its values under the lock, and is ordered at that moment. Its reply is
-//!   produced as the client reads it.
+//! - A **read** waits for its [turn](ringfort_server::compute), then shares its values under the lock,
+//!   and is ordered at that moment. Its reply is produced as the client reads it.
 //! - A **write** keeps its keys locked ([`Unit`]), and is ordered and logged when it ends. It ends
 //!   even if its client has gone.
 //! - In a transaction or script, the enclosing unit waits for the job.
 
 use std::cell::Cell;
-use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
 use ringfort_commands::job::{Job, Outcome};
 use ringfort_commands::table::{Command, OwnedCommand};
 use ringfort_net::Ticks;
+use ringfort_resp::error::Error;
 use ringfort_resp::{Protocol, Reply};
-use ringfort_server::{ConnectionId, Flow, LongReply, lock};
+use ringfort_server::compute::{ReadTurn, Reader, Turn, Work};
+use ringfort_server::tasks::executor;
+use ringfort_server::{ConnectionId, Flow, LongReply, Wait, input, lock};
 use ringfort_store::{epoch, garbage, thread_dataset_bytes};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::admission::Admitted;
-use crate::client::Client;
 use crate::execute::Context;
-use crate::locks::{Locked, TaskGuard};
+use crate::locks::Locked;
 use crate::node::Node;
-use crate::scripts::Effects;
-use crate::unit::Unit;
+use crate::scripts::Reports;
+use crate::unit::{Locks, Unit};
 use crate::worker::{Connection, Worker, WorkerHandle};
 
+const TOO_MANY_READERS: Error =
+    Error::new("ERR Too many clients have stopped reading their long replies. Try again later");
+
 /// A job that has ended.
-pub struct Finished {
+struct Finished {
     outcome: Outcome,
     /// The part of the reply that has not been sent.
     reply: Vec<u8>,
     reply_bytes: usize,
     /// The running time, without waits for the client.
     ns: u64,
-    /// The size of the entries that the job has taken out of the database.
-    entry_bytes: isize,
 }
 
-/// Starts the task of a connection's long command, whose stripes are locked.
+/// The client of a read whose reply is sent in parts.
+struct Recipient<'a, N: Node> {
+    reply: &'a LongReply<Worker<N>>,
+    reader: Option<Reader>,
+}
+
+/// Starts the task of a connection's long command, whose keys are locked, or makes it wait.
 #[cold]
 pub fn start<N: Node>(
     mut worker: Locked<N>,
@@ -48,72 +56,95 @@ pub fn start<N: Node>(
     connection: &mut Connection<N>,
     admitted: &Admitted,
 ) -> Flow {
-    if !admitted.command.spec.may_write() {
+    let Admitted { command, context, .. } = *admitted;
+    if !command.spec.may_write() {
         return start_read(&mut worker, index, connection, admitted);
     }
+    let stripes = worker.stripes_of(&command);
+    if !worker.admits_unit(&stripes) {
+        return worker.wait_as_unit(index, &stripes);
+    }
+    worker.server_mut().feed_monitors(connection, &command);
     connection.hold_invalidations();
     connection.hold_pushes();
-    // Earlier commands of the pipeline may have used the same stripes.
-    worker.serve_waiters();
-    worker.publish_propagated();
-    worker.publish_own_changes();
-    let (handle, context) = (worker.server().handle(), admitted.context);
-    let (grant, granted) = oneshot::channel();
-    let commands: Rc<[_]> = Rc::new([OwnedCommand::from(admitted.command)]);
-    let flow = worker.start_task(index, connection, move |client| async move {
-        let Ok(guard) = granted.await else { unreachable!("it has been sent") };
-        let (mut unit, command) =
-            (Unit::new(&handle, guard, Rc::clone(&commands)), commands[0].get());
-        let finished = run_in_unit(&handle, &mut unit, command, context).await;
-        let guard = unit.into_guard();
-        let reply = guard.loan().with(&mut *handle.borrow_mut(), |worker| {
-            let reply = worker.finish_job(&command, context, finished, None);
-            worker.publish_propagated();
-            reply
-        });
-        guard.release(&handle);
-        client.acknowledge(true, reply)
-    });
-    let stripes = worker.stripes_of(&admitted.command);
-    let _ = grant.send(TaskGuard::park(worker, stripes));
-    flow
+    // Earlier commands of the pipeline may have used the same keys.
+    worker.commit();
+    let keys = worker.key_set(command.keys());
+    let locks = Locks::Keys(worker.lock_keys(keys));
+    let command = OwnedCommand::from(command);
+    worker.start_task(index, connection, move |client| async move {
+        let mut unit = Unit::new(&client, locks);
+        let reply = run_in_unit(&mut unit, command.get(), context, None).await;
+        client.note_write();
+        unit.commit();
+        client.uncommitted_error().unwrap_or(reply)
+    })
 }
 
-/// Like [`start`], for a command that does not write.
-pub fn start_read<N: Node>(
+fn start_read<N: Node>(
     worker: &mut Worker<N>,
     index: ConnectionId,
     connection: &mut Connection<N>,
     admitted: &Admitted,
 ) -> Flow {
-    let (command, context) = (OwnedCommand::from(admitted.command), admitted.context);
+    let offered = worker.offered_turn_mut().take();
+    let turn = offered.or_else(|| worker.server().shared().executor.try_read_turn());
+    let Some(ReadTurn { turn, reader }) = turn else { return wait_for_turn(worker, index) };
+    let Admitted { command, context, .. } = *admitted;
+    worker.server_mut().feed_monitors(connection, &command);
     connection.hold_invalidations();
     connection.hold_pushes();
-    let job = worker.begin_job(&admitted.command, context);
+    let job = worker.begin_job(&command, context);
+    let command = OwnedCommand::from(command);
     // A reply that exceeds a hard limit must not be sent even in part.
     let is_streamed = worker.server().settings().reply_bytes_max(connection) == usize::MAX;
-    worker.start_task(index, connection, move |client: Client<N>| async move {
-        let parts = client.long_reply();
-        let finished =
-            run(&client.worker, job, context.protocol, is_streamed.then_some(&parts)).await;
+    worker.start_task(index, connection, move |client| async move {
+        let reply = client.long_reply();
+        let recipient = is_streamed.then_some(Recipient { reply: &reply, reader });
+        let finished = run(&client.worker, job, turn, context.protocol, recipient).await;
         let rest = client.worker.borrow_mut().finish_job(&command.get(), context, finished, None);
-        parts.end(rest).await
+        reply.end(rest).await
     })
 }
 
-/// Runs a long command of `unit`. The caller passes the result to [`Worker::finish_job`].
+/// Makes a connection repeat its long read when that can compute. Until then it retains no values,
+/// and a client that leaves costs nothing.
+fn wait_for_turn<N: Node>(worker: &mut Worker<N>, index: ConnectionId) -> Flow {
+    let handle = worker.server().handle();
+    let generation = worker.server().generation(index);
+    worker.server_mut().spawn(async move {
+        let turn = executor(&handle).read_turn().await;
+        let worker = &mut *handle.borrow_mut();
+        let Some(connection) = worker.server_mut().connection_of(index, generation) else { return };
+        connection.set_wait(Wait::None);
+        *worker.offered_turn_mut() = Some(turn);
+        input::resumed(worker, index);
+        *worker.offered_turn_mut() = None;
+    });
+    Flow::Wait(Wait::Turn)
+}
+
+/// Runs a long command as part of `unit`, and returns its reply. A script passes its `reports`.
 pub async fn run_in_unit<N: Node>(
-    worker: &WorkerHandle<N>,
     unit: &mut Unit<N>,
     command: Command<'_>,
     context: Context,
-) -> Finished {
+    reports: Option<&mut Reports>,
+) -> Vec<u8> {
     unit.narrow();
-    let before = thread_dataset_bytes();
-    let job = unit.with(|worker| worker.begin_job(&command, context));
-    let entry_bytes = before - thread_dataset_bytes();
+    let worker = &unit.client.worker;
+    let turn = executor(worker).turn(Work::Command).await;
+    let (job, entry_bytes) = unit.with(|worker| {
+        let before = thread_dataset_bytes();
+        let job = worker.begin_job(&command, context);
+        (job, before - thread_dataset_bytes())
+    });
     worker.borrow_mut().memory_use_mut().job_entry_bytes += entry_bytes;
-    Finished { entry_bytes, ..run(worker, job, context.protocol, None).await }
+    let finished = run(worker, job, turn, context.protocol, None).await;
+    unit.with(|worker| {
+        worker.memory_use_mut().job_entry_bytes -= entry_bytes;
+        worker.finish_job(&command, context, finished, reports)
+    })
 }
 
 impl<N: Node> Worker<N> {
@@ -125,44 +156,41 @@ impl<N: Node> Worker<N> {
 
     /// Applies and counts a job's command, and returns the rest of its reply. The stripes of a
     /// write must be locked.
-    pub(crate) fn finish_job(
+    fn finish_job(
         &mut self,
         command: &Command,
         context: Context,
         finished: Finished,
-        mut effects: Option<&mut Effects>,
+        mut reports: Option<&mut Reports>,
     ) -> Vec<u8> {
-        let Finished { outcome, reply, reply_bytes, ns, entry_bytes } = finished;
+        let Finished { outcome, reply, reply_bytes, ns } = finished;
         outcome.changes.install(&mut context.keys(self.keyspace_mut(), None));
-        self.memory_use_mut().job_entry_bytes -= entry_bytes;
         if let Err(error) = &outcome.result {
-            self.count_error(command, &context, error, effects.as_deref_mut());
+            self.count_error(command, &context, error, reports.as_deref_mut());
         }
         if outcome.is_cut {
             self.close_on_output_limit(context);
         }
         self.server_mut().clock_mut().time_since(Ticks::now().minus_ns(ns));
-        self.conclude(command, &context, outcome.result.is_err(), reply_bytes, effects);
+        self.conclude(command, &context, outcome.result.is_err(), reply_bytes, reports);
         if outcome.is_cut && !context.caller.is_script { Vec::new() } else { reply }
     }
 }
 
-/// Runs `job` on a new thread, once a slot is free. Sends the parts of its reply to `client`, if
-/// there is one.
+/// Runs `job` on a new thread. Sends the parts of its reply to `client`, if there is one.
 async fn run<N: Node>(
     worker: &WorkerHandle<N>,
     job: Job,
+    turn: Turn,
     protocol: Protocol,
-    client: Option<&LongReply<Worker<N>>>,
+    client: Option<Recipient<'_, N>>,
 ) -> Finished {
-    let shared = Arc::clone(worker.borrow().shared());
-    let slot = shared.job_slots.acquire().await;
     let retaining = Arc::clone(&worker.borrow().memory_use().jobs);
     worker.borrow().publish_memory_use();
     let is_threaded = !is_simulated(worker).await;
     let (sender, mut parts) = mpsc::channel(if is_threaded { 1 } else { usize::MAX >> 4 });
     let part_bytes = worker.borrow().server().settings().reply_part_bytes();
-    let sender = client.map(|_| (sender, part_bytes));
+    let sender = client.is_some().then_some((sender, part_bytes));
     let (done, finished) = oneshot::channel();
     // If no thread can be started, the worker gets the job back and runs it itself.
     let handed = Arc::new(Mutex::new(Some((job, done))));
@@ -178,22 +206,37 @@ async fn run<N: Node>(
     {
         let _ = done.send(execute(job, protocol, None));
     }
-    let mut next = parts.recv().await;
-    let mut finished = finished;
-    // A job that sends no parts computes until its end. Any other is now paced by its client.
-    let ended = if next.is_none() { Some((&mut finished).await) } else { None };
-    drop((slot, retaining));
-    while let Some((part, client)) = next.zip(client)
-        && client.send(&part).await
-    {
-        next = parts.recv().await;
+    // A job that sends no parts computes until its end. Any other is then paced by its client.
+    let (Some(first), Some(client)) = (parts.recv().await, client) else {
+        return finished.await.expect("the job has not panicked");
+    };
+    drop((turn, retaining));
+    let is_refused = client.reader.is_none();
+    let is_wanted = client.send_all(first, parts).await;
+    let mut finished = finished.await.expect("the job has not panicked");
+    if !is_wanted {
+        // The reply is incomplete, but no output limit has cut it.
+        finished.outcome.is_cut = false;
+        finished.reply.clear();
     }
-    drop(parts);
-    match ended {
-        Some(ended) => ended,
-        None => finished.await,
+    if is_refused {
+        Reply::new(&mut finished.reply, protocol).error(&TOO_MANY_READERS);
+        finished.outcome.result = Err(TOO_MANY_READERS);
     }
-    .expect("the job has not panicked")
+    finished
+}
+
+impl<N: Node> Recipient<'_, N> {
+    /// Sends `first` and all further `parts`. Returns `false` if the client does not get them all.
+    async fn send_all(self, first: Vec<u8>, mut parts: mpsc::Receiver<Vec<u8>>) -> bool {
+        let Some(mut reader) = self.reader else { return false };
+        let mut part = first;
+        while self.reply.send_paced(&part, |is_stalled| reader.set_stalled(is_stalled)).await {
+            let Some(next) = parts.recv().await else { return true };
+            part = next;
+        }
+        false
+    }
 }
 
 /// Starts a thread that runs `work`, and then frees the values that it has deleted and drops
@@ -242,5 +285,5 @@ fn execute(
         }
     };
     let ns = Ticks::now().since_ns(started).saturating_sub(waited_ns.get());
-    Finished { outcome, reply_bytes: sent_bytes.get() + reply.len(), reply, ns, entry_bytes: 0 }
+    Finished { outcome, reply_bytes: sent_bytes.get() + reply.len(), reply, ns }
 }

@@ -225,9 +225,7 @@ impl<N: Node> Worker<N> {
         }
         drop(worker);
         // Events hold copies of the evicted keys, which would count in the next step.
-        if !self.keyspace().events.list.is_empty() {
-            self.publish_key_events();
-        }
+        self.publish_key_events();
         done.is_some()
     }
 }

@@ -159,9 +159,6 @@ pub trait Node: Sized + 'static {
     /// Observes the change feed. It is called once for each atomic unit that has changed observed
     /// keys, while their stripes are still locked.
     fn on_keys_changed(worker: &mut Worker<Self>, changes: KeyChanges);
-
-    /// Called when a script's writes to `key` have been rolled back.
-    fn on_rolled_back(worker: &mut Worker<Self>, database: usize, key: &[u8]);
 }
 
 /// Which slots a cluster node serves.

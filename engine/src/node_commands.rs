@@ -30,7 +30,10 @@ pub fn start<N: Node>(
     if command.spec.flags.contains(Flags::WRITE) {
         connection.hold_invalidations();
     }
-    worker.start_task(index, connection, move |client| run(client, which, command))
+    worker.start_task(index, connection, move |client| async move {
+        let reply = run(client.clone(), which, command).await;
+        client.uncommitted_error().unwrap_or(reply)
+    })
 }
 
 /// Runs a node-wide command such as INFO or FLUSHALL, records it in the statistics, and returns its

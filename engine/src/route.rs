@@ -109,44 +109,28 @@ impl<N: Node> Worker<N> {
             // This never fails for a primary.
             let _ = self.make_room_for(caller);
         }
-        let mut worker = if self.keyspace().lock_set().has_everything() {
+        let worker = if self.keyspace().lock_set().has_everything() {
             self.guard()
         } else if self.run_unlocked(connection, command, prepared, Attempt::BeforeLocking) {
             return Flow::Next;
         } else {
-            let Some(worker) = self.lock_keys(command, prepared) else {
+            let Some(worker) = self.lock_stripes_of(command, prepared) else {
                 return self.run_unlocked_or_wait(index, connection, command, prepared, handler);
             };
             worker
         };
-        connection.invalidate_before_reply();
-        let context = worker.context_of(connection);
-        match worker.admit(*command, handler, context, prepared.first_key_of(command)) {
-            Ok(admitted) => {
-                worker.server_mut().feed_monitors(connection, command);
-                if !worker.run_for_connection(&admitted, connection) {
-                    return long_commands::start(worker, index, connection, &admitted);
-                }
-                end_command(worker);
-                Flow::Next
-            }
-            Err(error) => {
-                end_command(worker);
-                self.reject(connection, spec, error)
-            }
-        }
+        run_locked(worker, index, connection, command, prepared, handler, end_command)
     }
 
-    /// Tries to lock the stripes of a command's keys.
     #[inline]
-    fn lock_keys(&mut self, command: &Command, prepared: &Prepared) -> Option<Locked<'_, N>> {
+    fn lock_stripes_of(&mut self, command: &Command, prepared: &Prepared) -> Option<Locked<'_, N>> {
         match command.spec.only_key() {
             Some(_) => self.lock_one(prepared.slot.stripe()),
             None => self.lock(&self.stripes_of(command)),
         }
     }
 
-    /// Handles a command whose locks are not available.
+    /// Handles a command whose stripes are not available.
     #[cold]
     fn run_unlocked_or_wait(
         &mut self,
@@ -160,23 +144,13 @@ impl<N: Node> Worker<N> {
             return Flow::Next;
         }
         let stripes = self.stripes_of(command);
-        let flow = self.as_guest(command, &stripes, |worker| {
-            connection.invalidate_before_reply();
-            let admitted =
-                match worker.admit(*command, handler, worker.context_of(connection), None) {
-                    Ok(admitted) => admitted,
-                    Err(error) => return Some(worker.reject(connection, command.spec, error)),
-                };
-            let flow = match worker.run_for_connection(&admitted, connection) {
-                true => Flow::Next,
-                // A long write needs the stripes for itself.
-                false if command.spec.may_write() => return None,
-                false => long_commands::start_read(worker, index, connection, &admitted),
-            };
-            worker.server_mut().feed_monitors(connection, command);
-            Some(flow)
-        });
-        flow.flatten().unwrap_or_else(|| self.wait_for_stripes(index, &stripes))
+        if self.keyspace().lock_set().is_any_parked(&stripes)
+            && !command.has_pattern_keys()
+            && let Some(worker) = self.lock_keys(&stripes, command.keys())
+        {
+            return run_locked(worker, index, connection, command, prepared, handler, drop);
+        }
+        self.wait_for_stripes(index, &stripes)
     }
 
     /// Queues a command for EXEC and replies QUEUED. Rejects it if it is not allowed, the node is
@@ -210,4 +184,29 @@ impl<N: Node> Worker<N> {
         }
         Flow::Next
     }
+}
+
+/// Admits and runs a key command whose keys are locked, and passes the guard to `end`.
+#[inline(always)]
+fn run_locked<'w, N: Node>(
+    mut worker: Locked<'w, N>,
+    index: ConnectionId,
+    connection: &mut Connection<N>,
+    command: &Command,
+    prepared: &Prepared,
+    handler: KeysHandler,
+    end: impl FnOnce(Locked<'w, N>),
+) -> Flow {
+    connection.invalidate_before_reply();
+    let context = worker.context_of(connection);
+    let admitted = match worker.admit(*command, handler, context, prepared.first_key_of(command)) {
+        Ok(admitted) => admitted,
+        Err(error) => return worker.reject(connection, command.spec, error),
+    };
+    if !worker.run_for_connection(&admitted, connection) {
+        return long_commands::start(worker, index, connection, &admitted);
+    }
+    worker.server_mut().feed_monitors(connection, command);
+    end(worker);
+    Flow::Next
 }

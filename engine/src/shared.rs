@@ -7,11 +7,9 @@ use crossbeam_utils::CachePadded;
 use ringfort_core::keyspace::view::SharedKeyspace;
 use ringfort_replication::log::Log;
 use ringfort_server::facts::Fact;
-use tokio::sync::Semaphore;
 
 use crate::admission::Restrictions;
 use crate::allowance::SharedFill;
-use crate::key_locks::KeyLocks;
 use crate::key_wait::KeyWaits;
 use crate::memory_use::PublishedUse;
 use crate::pubsub::MessageBacklog;
@@ -60,9 +58,8 @@ pub struct Shared {
     /// The databases that all workers share. Empty with a single worker, which keeps its own.
     pub(crate) databases: SharedKeyspace,
     pub key_waits: KeyWaits,
-    pub(crate) key_locks: KeyLocks,
-    /// Limits how many long commands compute at once, and with that their temporary memory.
-    pub(crate) job_slots: Semaphore,
+    /// See [`Exclusive`](crate::unit::Exclusive).
+    pub(crate) exclusive: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Shared {
@@ -93,8 +90,7 @@ impl Shared {
             hash_seeds,
             databases: SharedKeyspace::new(if workers > 1 { databases } else { 0 }),
             key_waits: KeyWaits::default(),
-            key_locks: KeyLocks::default(),
-            job_slots: Semaphore::new(workers.max(2)),
+            exclusive: Arc::default(),
         }
     }
 }

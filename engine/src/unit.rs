@@ -1,79 +1,75 @@
-//! The locks of an atomic unit that runs as a task: a long write, a transaction or a script.
+//! An atomic unit that runs as a task: a long write, a transaction or a script.
 //!
-//! Before a unit lets its worker continue, it **narrows** its locks to the keys that it has declared
-//! ([`key_locks`](crate::key_locks)), unless it has used others.
+//! While it is suspended, a unit holds only its keys ([`LockedKeys`]), unless it concerns the whole
+//! node. One that began with all stripes **narrows** its locks before it first yields.
 //!
-//! A unit that began with all stripes is **exclusive**: it has no undo log, so it cannot restart.
-//! If it needs another key after narrowing, it **widens** instead: it waits for all stripes while it
-//! holds its own. That is two-phase locking. It cannot deadlock, because no other task waits while
-//! it holds stripes, and no second unit can get all stripes while this one keeps any.
+//! A script may need a key that another unit has locked. It is then rolled back, unless it is
+//! [`Exclusive`]. That one **widens**: it waits for all stripes while it holds its keys. This cannot
+//! deadlock, because no other unit waits while it holds any.
 
-use std::collections::HashSet;
-use std::rc::Rc;
-
-use ringfort_commands::table::{Handler, NodeCommand, OwnedCommand};
-use ringfort_core::keyspace::guards::StripeGuard;
-use ringfort_core::keyspace::notify::KeyEvent;
+use ringfort_commands::table::{NodeCommand, OwnedCommand};
+use ringfort_core::keyspace::guards::LockedKeys;
 use ringfort_server::Scheduler;
 use ringfort_server::tasks::sleep_ms;
 use ringfort_store::number_set::NumberSet;
+use ringfort_store::{Fingerprint, KeySet};
 
-use crate::key_locks::Invitation;
-use crate::locks::{TaskGuard, all_stripes};
+use crate::client::Client;
+use crate::locks::{Locked, TaskGuard, all_stripes};
 use crate::node::Node;
-use crate::worker::{Worker, WorkerHandle};
+use crate::node_commands;
+use crate::worker::Worker;
 
+/// The right to wait for further locks, and so to do without an undo log. One unit has it at a time.
+/// It takes it while it holds a lock, and drops it before its last one, so a unit that holds all
+/// stripes can always get it.
+pub type Exclusive = tokio::sync::OwnedMutexGuard<()>;
+
+pub enum Locks {
+    /// Whole stripes. The keys to which they can be narrowed are `None` if the unit needs them all.
+    Stripes(TaskGuard, Option<KeySet>),
+    Keys(LockedKeys),
+}
+
+impl Locks {
+    /// Takes over the locks of a unit that has to continue as a task: `keys`, or else all stripes.
+    pub(crate) fn keep<N: Node>(mut locked: Locked<N>, keys: Option<KeySet>) -> Locks {
+        let Some(keys) = keys else {
+            return Locks::Stripes(TaskGuard::park(locked, all_stripes()), None);
+        };
+        Locks::Keys(locked.lock_keys(keys))
+    }
+}
+
+/// A unit's locks, and its client, which has its effects.
 pub struct Unit<N: Node> {
-    worker: WorkerHandle<N>,
-    /// Set while the unit is narrowed. It is dropped before `guard`.
-    invitation: Option<Invitation>,
-    guard: TaskGuard,
-    /// The commands that declare the unit's keys. `None` if it needs all of its stripes.
-    commands: Option<Rc<[OwnedCommand]>>,
-    watched: Vec<Box<[u8]>>,
-    is_exclusive: bool,
+    pub client: Client<N>,
+    /// `None` only while the locks change.
+    locks: Option<Locks>,
     /// Whether it has let its worker continue while it kept all keys locked.
     has_stopped_node: bool,
-    /// See [`Worker::publish_logged_events`].
-    unlogged_events: Vec<KeyEvent>,
 }
 
 impl<N: Node> Unit<N> {
-    /// Creates a unit that uses the keys of `commands`, which `guard` has locked.
-    pub fn new(worker: &WorkerHandle<N>, guard: TaskGuard, commands: Rc<[OwnedCommand]>) -> Self {
-        let is_exclusive = guard.stripes() == all_stripes();
-        let names_its_keys = |command: &OwnedCommand| match command.spec.handler {
-            // On its own, MIGRATE uses its keys only through the unit.
-            Handler::Node(which) => which == NodeCommand::Migrate && !is_exclusive,
-            _ => !command.get().has_pattern_keys(),
-        };
-        Unit {
-            worker: Rc::clone(worker),
-            invitation: None,
-            is_exclusive,
-            commands: Some(commands).filter(|it| guard.is_owner() && it.iter().all(names_its_keys)),
-            guard,
-            watched: Vec::new(),
-            has_stopped_node: false,
-            unlogged_events: Vec::new(),
+    pub fn new(client: &Client<N>, locks: Locks) -> Self {
+        if matches!(locks, Locks::Keys(_)) {
+            // Older requests must learn that a unit has passed them.
+            client.worker.borrow_mut().post_all(Worker::wake_lock_queue);
         }
+        Unit { client: client.clone(), locks: Some(locks), has_stopped_node: false }
     }
 
-    /// Adds the keys that a transaction watches.
-    pub(crate) fn watching(self, watched: Vec<Box<[u8]>>) -> Self {
-        Unit { watched, ..self }
+    fn locks(&self) -> &Locks {
+        self.locks.as_ref().expect("a unit has its locks")
     }
 
-    pub(crate) fn guard(&self) -> &TaskGuard {
-        &self.guard
-    }
-
-    pub(crate) fn is_exclusive(&self) -> bool {
-        self.is_exclusive
-    }
-
-    pub(crate) fn is_narrowed(&self) -> bool {
-        self.invitation.is_some()
+    pub(crate) fn stripes(&self) -> NumberSet {
+        match self.locks() {
+            Locks::Stripes(guard, _) => guard.stripes(),
+            Locks::Keys(keys) => {
+                self.client.worker.borrow().keyspace().lock_set().stripes_of(keys.id())
+            }
+        }
     }
 
     pub(crate) fn has_stopped_node(&self) -> bool {
@@ -82,10 +78,7 @@ impl<N: Node> Unit<N> {
 
     /// Runs `work` with access to the unit's keys. Guests wait meanwhile, so it must be short.
     pub fn with<T>(&self, work: impl FnOnce(&mut Worker<N>) -> T) -> T {
-        let worker = &mut *self.worker.borrow_mut();
-        // A single worker may have other clients' writes pending, which are not part of the unit.
-        worker.publish_propagated();
-        self.enter(worker, work)
+        self.enter(&mut self.client.worker.borrow_mut(), work)
     }
 
     /// Like [`Unit::with`], for a caller that has borrowed the worker.
@@ -94,84 +87,110 @@ impl<N: Node> Unit<N> {
         worker: &mut Worker<N>,
         work: impl FnOnce(&mut Worker<N>) -> T,
     ) -> T {
-        let inside = || worker.inside(&self.guard.loan(), work);
-        match &self.invitation {
-            Some(invitation) => invitation.between_guests(inside),
-            None => inside(),
-        }
+        self.record(worker, |worker, keys| match keys {
+            Some(keys) => keys.with(worker, work),
+            None => work(worker),
+        })
     }
 
-    /// Records that the unit has used a key that it has not declared. It must not be narrowed.
-    pub(crate) fn note_undeclared_key(&mut self) {
-        self.commands = None;
+    /// Runs `work` as part of the unit. If the unit holds only keys, `work` gets their guard, and
+    /// decides when to keep guests out.
+    pub(crate) fn record<T>(
+        &self,
+        worker: &mut Worker<N>,
+        work: impl FnOnce(&mut Worker<N>, Option<&LockedKeys>) -> T,
+    ) -> T {
+        worker.record(&mut self.client.effects(), |worker| match self.locks() {
+            Locks::Stripes(guard, _) => guard.loan().with(worker, |worker| work(worker, None)),
+            Locks::Keys(keys) => work(worker, Some(keys)),
+        })
+    }
+
+    /// Adds `used` to the keys that the unit keeps when it narrows. `None` keeps all stripes.
+    pub(crate) fn note_used(&mut self, used: Option<impl Iterator<Item = Fingerprint>>) {
+        if let Some(Locks::Stripes(_, kept)) = &mut self.locks {
+            match (kept.as_mut(), used) {
+                (Some(kept), Some(used)) => kept.extend(used),
+                _ => *kept = None,
+            }
+        }
     }
 
     /// Lets other clients use the keys that the unit does not need. Call it before an await.
     pub fn narrow(&mut self) {
-        let worker = &mut *self.worker.borrow_mut();
-        self.unlogged_events.append(worker.unlogged_events_mut());
-        let Some(commands) = &self.commands else {
-            self.has_stopped_node |= self.is_exclusive;
-            return;
+        let worker = &mut *self.client.worker.borrow_mut();
+        self.locks = match self.locks.take() {
+            Some(Locks::Stripes(guard, Some(keys))) if guard.is_owner() => {
+                let keys = guard.narrow(worker, keys);
+                worker.post_all(Worker::wake_lock_queue);
+                Some(Locks::Keys(keys))
+            }
+            locks => locks,
         };
-        if self.invitation.is_some() {
-            return;
-        }
-        let (mut stripes, mut hashes) = (NumberSet::default(), HashSet::new());
-        let declared = commands.iter().flat_map(|command| command.get().keys());
-        for name in declared.chain(self.watched.iter().map(|name| &**name)) {
-            let key = worker.keyspace().hasher.key(name);
-            stripes.insert(key.slot.stripe());
-            hashes.insert(key.hash);
-        }
-        // Keep one stripe, so that locking all stripes waits for this unit.
-        if stripes.is_empty() {
-            stripes = self.guard.stripes().iter().take(1).collect();
-        }
-        self.guard.keep_only(worker, stripes);
-        self.invitation = Some(Invitation::new(worker, self.guard.loan(), hashes));
+        self.has_stopped_node |= matches!(self.locks, Some(Locks::Stripes(..)));
     }
 
-    /// Locks all stripes again, for good.
+    /// Locks all stripes, for good. The unit must be [`Exclusive`].
     pub(crate) async fn widen(&mut self) {
-        assert!(self.is_exclusive, "only an exclusive unit waits while it holds locks");
-        self.unlogged_events.append(self.worker.borrow_mut().unlogged_events_mut());
-        let missing = all_stripes().without(&self.guard.stripes());
-        let mut ticket = self.worker.borrow().keyspace().lock_set().reservations().urgent_ticket();
-        let mut held_by_tasks = NumberSet::default();
-        loop {
-            {
-                let worker = &mut *self.worker.borrow_mut();
-                // Reservations are ignored, because their owners may be waiting for this unit.
-                let added = StripeGuard::try_lock(worker, &missing).map(|mut locked| {
-                    locked.publish_propagated();
-                    TaskGuard::park(locked, missing)
-                });
-                if let Some(added) = added {
-                    (self.invitation, self.commands) = (None, None);
-                    self.guard.extend(worker, added);
-                    drop(ticket);
-                    return worker.post_all(Worker::wake_lock_queue);
-                }
-                let locks = worker.keyspace().lock_set();
-                let parked: NumberSet = missing.iter().filter(|it| locks.is_parked(*it)).collect();
-                held_by_tasks = held_by_tasks.union(parked);
-                if ticket.reserve(if parked.is_empty() { missing } else { held_by_tasks }) {
-                    worker.post_all(Worker::wake_lock_queue);
+        let own = self.stripes();
+        let handle = self.client.worker.clone();
+        let mut ticket = handle.borrow().keyspace().lock_set().reservations().urgent_ticket();
+        ticket.wait_for(all_stripes());
+        while let Some(Locks::Keys(keys)) = self.locks.take_if(|it| matches!(it, Locks::Keys(_))) {
+            // Reservations are ignored, because their owners may be waiting for this unit.
+            let widened = keys.try_widen(&mut *handle.borrow_mut());
+            match widened {
+                Ok(parked) => self.locks = Some(Locks::Stripes(parked.into(), None)),
+                Err(keys) => {
+                    self.locks = Some(Locks::Keys(keys));
+                    // Another unit may run for long, and must not stop single commands.
+                    if handle.borrow().keyspace().lock_set().shared() == own {
+                        ticket.reserve(all_stripes().without(&own));
+                    }
+                    sleep_ms(&handle, 1).await;
                 }
             }
-            sleep_ms(&self.worker, 1).await;
         }
+        drop(ticket);
+        handle.borrow_mut().post_all(Worker::wake_lock_queue);
     }
 
-    /// Ends the visits of guests. The caller then logs the unit's writes and releases the guard,
-    /// without an await.
-    pub fn into_guard(mut self) -> TaskGuard {
-        let mut worker = self.worker.borrow_mut();
-        let later = std::mem::take(worker.unlogged_events_mut());
-        self.unlogged_events.extend(later);
-        *worker.unlogged_events_mut() = self.unlogged_events;
-        drop(self.invitation);
-        self.guard
+    /// Runs a command such as INFO or FLUSHALL as part of the unit, which must hold all stripes.
+    /// `client` is a copy of the unit's client.
+    pub(crate) async fn run_node_command(
+        &mut self,
+        mut client: Client<N>,
+        which: NodeCommand,
+        command: OwnedCommand,
+    ) -> Vec<u8> {
+        let Some(Locks::Stripes(guard, kept)) = &mut self.locks else {
+            unreachable!("a command that concerns the node has all stripes")
+        };
+        *kept = None;
+        client.run_inside(guard);
+        {
+            // Earlier events precede the command's messages. A synchronous primary can hold an event
+            // back only if its write is in the log.
+            let worker = &mut *client.worker.borrow_mut();
+            if !N::is_synchronous_primary(worker) {
+                worker.keyspace_mut().events.list.append(&mut client.effects().events);
+                worker.publish_key_events();
+            }
+        }
+        node_commands::run(client, which, command).await
+    }
+
+    /// Commits the unit's effects and unlocks, unless an enclosing transaction holds its locks.
+    pub fn commit(self) {
+        let client = self.client;
+        match self.locks.expect("a unit has its locks") {
+            Locks::Stripes(guard, _) => client.leave(guard),
+            Locks::Keys(keys) => {
+                let effects = client.end_unit();
+                let worker = &mut *client.worker.borrow_mut();
+                keys.unlock(worker).commit_unit(effects);
+                worker.post_all(Worker::wake_lock_queue);
+            }
+        }
     }
 }

@@ -10,6 +10,7 @@ use ringfort_commands::cost;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_net::Mailbox;
 use ringfort_server::Message;
+use ringfort_server::compute::ReadTurn;
 use ringfort_server::{Server, tasks};
 use ringfort_store::{Hasher, LockSet, OwnedStripes};
 
@@ -18,7 +19,6 @@ use crate::allowance::{Allowance, SharedFill};
 use crate::background::QueuedWork;
 use crate::cron::CronState;
 use crate::defrag::DefragSchedule;
-use crate::key_locks::KeyLock;
 use crate::locks::StripeWaits;
 use crate::memory_use::MemoryUse;
 use crate::node::Node;
@@ -55,8 +55,8 @@ pub struct Worker<N: Node> {
     /// Whether commands have appended to the replication log in this event loop iteration.
     has_appended: bool,
     stripe_waits: StripeWaits,
-    /// The key locks whose stripes the running command is visiting.
-    hosts: Vec<Arc<KeyLock>>,
+    /// The turn that a long read has waited for, while its connection resumes.
+    offered_turn: Option<ReadTurn>,
     queued_work: QueuedWork,
     pubsub: PubSub,
     cron: CronState,
@@ -93,7 +93,7 @@ impl<N: Node> Worker<N> {
             is_inside: false,
             has_appended: false,
             stripe_waits: StripeWaits::default(),
-            hosts: Vec::new(),
+            offered_turn: None,
             queued_work: QueuedWork::default(),
             pubsub: PubSub::default(),
             cron: CronState::default(),
@@ -152,7 +152,9 @@ impl<N: Node> Worker<N> {
         self.is_inside
     }
 
-    /// Runs `work` as part of an atomic unit: it serves no blocked clients and logs no writes.
+    /// Runs `work` as part of an atomic unit: it serves no blocked clients, logs no writes and
+    /// publishes no events.
+    #[inline]
     pub(crate) fn as_part_of_unit<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
         let was_inside = std::mem::replace(&mut self.is_inside, true);
         let result = work(self);
@@ -289,8 +291,8 @@ impl<N: Node> Worker<N> {
     }
 
     #[inline]
-    pub(crate) fn hosts_mut(&mut self) -> &mut Vec<Arc<KeyLock>> {
-        &mut self.hosts
+    pub(crate) fn offered_turn_mut(&mut self) -> &mut Option<ReadTurn> {
+        &mut self.offered_turn
     }
 
     /// Returns the parts that the node's code needs at the same time.

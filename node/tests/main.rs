@@ -27,6 +27,7 @@ mod synchronous;
 mod tls;
 mod tools;
 mod tracking;
+mod units;
 
 use std::fs;
 use std::path::Path;

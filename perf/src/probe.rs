@@ -66,24 +66,36 @@ impl Probe {
         server: &Server,
         next_key: impl Fn(&mut Random, &mut Vec<u8>) + Send + 'static,
     ) -> Result<Probe, Failure> {
+        Probe::start_requests(server, b"", move |random, request| {
+            let mut key = Vec::new();
+            next_key(random, &mut key);
+            encode_command(request, &[b"GET", &key]);
+        })
+    }
+
+    /// Starts measuring the latency of the pipelines that `next_request` writes. The replies to each
+    /// must be `earlier_replies`, followed by a bulk string.
+    pub fn start_requests(
+        server: &Server,
+        earlier_replies: &'static [u8],
+        next_request: impl Fn(&mut Random, &mut Vec<u8>) + Send + 'static,
+    ) -> Result<Probe, Failure> {
         let mut socket = TimestampedSocket::connect(server.port).map_err(probing())?;
         let times = Arc::new(Mutex::new(ProbeSamples::default()));
         let found = Arc::clone(&times);
         let task = BackgroundTask::start(move |stop| {
             machine::set_realtime_priority();
             let mut random = Random::new(19);
-            let (mut key, mut request) = (Vec::new(), Vec::new());
+            let mut request = Vec::new();
             let mut due = SystemTime::now();
             let mut last_arrived = due;
             while !stop.load(Ordering::Relaxed) {
                 due += INTERVAL;
                 thread::sleep(since(SystemTime::now(), due));
-                key.clear();
-                next_key(&mut random, &mut key);
                 request.clear();
-                encode_command(&mut request, &[b"GET", &key]);
+                next_request(&mut random, &mut request);
                 let sent = SystemTime::now();
-                let arrived = socket.ask(&request).map_err(probing())?;
+                let arrived = socket.ask(&request, earlier_replies).map_err(probing())?;
                 let at_client = since(due, SystemTime::now());
                 // Shift the schedule by the probe's own delay, which is not the server's fault.
                 due += since(due.max(last_arrived), sent);
@@ -130,14 +142,18 @@ impl TimestampedSocket {
         Ok(TimestampedSocket { stream, reply: Vec::new() })
     }
 
-    /// Sends a request and reads its bulk string reply. Returns the kernel's timestamp of when the
-    /// reply's last byte reached the socket, or the current time if there is none.
-    fn ask(&mut self, request: &[u8]) -> io::Result<SystemTime> {
+    /// Sends a request and reads its `earlier` replies and a bulk string. Returns the kernel's
+    /// timestamp of when the last byte reached the socket, or the current time if there is none.
+    fn ask(&mut self, request: &[u8], earlier: &[u8]) -> io::Result<SystemTime> {
         self.stream.write_all(request)?;
         self.reply.clear();
         loop {
             let stamp = self.receive()?;
-            if is_complete_bulk_string(&self.reply)? {
+            let (front, last) = self.reply.split_at(earlier.len().min(self.reply.len()));
+            if !earlier.starts_with(front) {
+                return Err(invalid(&format!("the probe got {}", front.escape_ascii())));
+            }
+            if is_complete_bulk_string(last)? {
                 // Timestamps only start some time after the socket option is set.
                 return Ok(stamp.unwrap_or_else(SystemTime::now));
             }

@@ -68,7 +68,7 @@ pub use support::clock::{Clock, Now};
 pub use support::message::{Message, WorkerId};
 pub use support::mutex::lock;
 pub use support::os_error::{OsError, os_error_text};
-pub use support::{calls, listeners, log, process};
+pub use support::{calls, compute, listeners, log, process};
 
 /// The Redis version that is reported to clients and whose behaviour is implemented. redis-py
 /// refuses client-side caching below 7.4.

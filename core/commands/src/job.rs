@@ -6,18 +6,18 @@
 //! - A read takes copies, which share their parts with the originals. It sees the keys as they were
 //!   at that moment, and needs no lock afterwards.
 //! - A write removes the entries, so that it changes them in place. The keys must stay locked until
-//!   [`Changes::install`] has put them back.
+//!   [`Changes::install`] has put them back. Empty strings stand in for them, so that INFO still
+//!   counts the keys.
 //!
 //! The handler has already run up to its [`cost`] check, which has counted its hits and misses.
 
 use std::collections::HashSet;
 
-use ringfort_core::clients::waiters::WaitedKey;
 use ringfort_core::clients::watch::Watcher;
+use ringfort_core::keyspace::effects::Effects;
 use ringfort_core::keyspace::keys::{Caller, Keys};
-use ringfort_core::keyspace::notify::{EventClasses, KeyEvent};
+use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::keyspace::view::{Keyspace, KeyspaceSettings, KeyspaceStats};
-use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_heap::Scope;
 use ringfort_resp::Reply;
 use ringfort_resp::error::CommandResult;
@@ -51,13 +51,12 @@ pub struct Outcome {
 /// What a job has done to its keys. Empty for a read.
 #[derive(Default)]
 pub struct Changes {
+    /// The command's keys, and the entries of those that exist.
+    names: Vec<Box<[u8]>>,
     entries: Vec<OwnedEntry>,
     /// The keys that count as changed for WATCH.
     touched: Vec<Box<[u8]>>,
-    /// The keys whose blocked clients may have become ready.
-    ready: Vec<WaitedKey>,
-    events: Vec<KeyEvent>,
-    propagated: PropagatedCommands,
+    effects: Effects,
     stats: KeyspaceStats,
 }
 
@@ -76,7 +75,13 @@ impl Job {
         let writes = command.spec.may_write();
         let entries = distinct_keys(&command.get()).filter_map(|name| {
             let (key, database) = (keyspace.hasher.key(name), &mut keyspace.databases[database]);
-            if writes { database.remove(&key) } else { Some(database.get(&key)?.copy_as(name)) }
+            if !writes {
+                return Some(database.get(&key)?.copy_as(name));
+            }
+            let entry = database.remove(&key)?;
+            let _scope = Scope::data();
+            database.insert(&key, OwnedEntry::string(name, b"", entry.get().expire_at(), 0));
+            Some(entry)
         });
         let entries = entries.collect();
         let mut settings = keyspace.settings.clone();
@@ -144,12 +149,13 @@ impl Changes {
                 touched.push(Box::from(*name));
             }
         }
+        let mut effects = Effects::default();
+        keyspace.swap_effects(&mut effects);
         Changes {
+            names: names.iter().map(|name| Box::from(*name)).collect(),
             entries,
             touched,
-            ready: keyspace.take_touched(),
-            events: std::mem::take(&mut keyspace.events.list),
-            propagated: keyspace.propagated.take(),
+            effects,
             stats: KeyspaceStats { keyspace_hits: 0, keyspace_misses: 0, ..keyspace.stats },
         }
     }
@@ -157,6 +163,10 @@ impl Changes {
     /// Applies the changes, as if the command had just run on `keys`.
     pub fn install(self, keys: &mut Keys) {
         let _scope = Scope::data();
+        for name in &self.names {
+            let key = keys.key(name);
+            keys.keyspace.databases[keys.database].remove(&key);
+        }
         for entry in self.entries {
             let (name, is_stream) =
                 (entry.get().key().to_vec(), entry.get().value_type() == Type::Stream);
@@ -170,10 +180,7 @@ impl Changes {
         for name in &self.touched {
             keys.touch(&keys.key(name));
         }
-        let keyspace = &mut *keys.keyspace;
-        self.ready.iter().for_each(|(database, name)| keyspace.note_touched(*database, name));
-        keyspace.events.list.extend(self.events);
-        keyspace.propagated.append_all(self.propagated);
-        keyspace.stats.add(&self.stats);
+        keys.keyspace.add_effects(self.effects);
+        keys.keyspace.stats.add(&self.stats);
     }
 }

@@ -6,6 +6,7 @@
 //!   for example, leaves its stripes to the outer one.
 //! - [`ParkedStripes`] stay locked while a task is suspended. The task uses them through a
 //!   [`Loan`], which it can also send to other workers.
+//! - [`LockedKeys`] do the same for single keys.
 //!
 //! The change feed is published when stripes are unlocked. Parked stripes collect the changes that
 //! are made through their loans, so the observer gets those of an atomic unit together.
@@ -24,12 +25,15 @@
 
 #![expect(clippy::disallowed_methods, reason = "these are the guards")]
 
+mod locked_keys;
+
 use std::mem::ManuallyDrop;
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+pub use locked_keys::LockedKeys;
 use ringfort_store::number_set::NumberSet;
 use ringfort_store::{KeyChanges, Reservations, SavedLockSet};
 
@@ -75,6 +79,7 @@ impl<'a, H: LockHolder> StripeGuard<'a, H> {
     /// Leaves the stripes to the worker's next guard, which the caller must create soon.
     #[inline]
     pub fn keep(self) {
+        debug_assert!(!self.0.keyspace_mut().lock_set().is_visiting(), "a visit is never kept");
         ManuallyDrop::new(self).0.keyspace_mut().lock_set().close_guard();
     }
 
@@ -166,25 +171,6 @@ impl ParkedStripes {
 
     pub fn loan(&self) -> Loan {
         Loan { parked: Arc::downgrade(&self.0), stripes: self.0.stripes }
-    }
-
-    /// Splits off the `kept` stripes, and returns them and the rest. Existing loans end.
-    ///
-    /// # Panics
-    /// If a loan is in use.
-    pub fn split(self, keyspace: &Keyspace, kept: NumberSet) -> [ParkedStripes; 2] {
-        let (all, mut changes) = self.into_parts();
-        assert!(all.has_all(&kept), "only parked stripes can be kept");
-        let others = changes.split_off_outside(&kept);
-        [(kept, changes), (all.without(&kept), others)]
-            .map(|(stripes, changes)| ParkedStripes::new(keyspace, stripes, changes))
-    }
-
-    /// Joins the stripes of two guards of one worker, with the same effects on loans.
-    pub fn join(self, keyspace: &Keyspace, other: ParkedStripes) -> ParkedStripes {
-        let ((own, mut changes), (added, more)) = (self.into_parts(), other.into_parts());
-        changes.append(more);
-        ParkedStripes::new(keyspace, own.union(added), changes)
     }
 
     fn into_parts(self) -> (NumberSet, KeyChanges) {

@@ -2,6 +2,7 @@
 
 pub mod debug;
 pub mod digest;
+pub mod effects;
 mod extensions;
 pub mod flush;
 pub mod guards;

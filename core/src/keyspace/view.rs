@@ -249,7 +249,7 @@ pub struct Keyspace {
     pub followers: Arc<KeyObservers>,
     pub tracking: Tracking,
     /// Modified keys that have blocked clients, in order of modification and without duplicates.
-    touched: Vec<WaitedKey>,
+    pub(super) touched: Vec<WaitedKey>,
     /// The state of the xorshift generator used for sampling, random keys and LFU.
     pub random: u64,
     /// The database and cursor at which active expiry continues.

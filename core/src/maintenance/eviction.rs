@@ -15,7 +15,7 @@ use ringfort_store::access_clock::{
 use ringfort_store::random::{below, next_random};
 use ringfort_store::rdb::AccessHint;
 use ringfort_store::{EntryRef, Key};
-use sampler::Sampler;
+use sampler::{Sampler, is_locked};
 
 use crate::keyspace::keys::Keys;
 use crate::keyspace::notify::EventClasses;
@@ -233,7 +233,7 @@ impl Evictor {
                 self.pool.offer(&hasher, entry_score(&entry, settings, now), database, entry.key());
             })?;
             while let Some(Candidate { score, database, key }) = self.pool.pop() {
-                if !self.sampler.lock(keyspace, key.slot.stripe())? {
+                if !self.sampler.lock(keyspace, key.slot.stripe())? || is_locked(keyspace, key) {
                     continue;
                 }
                 let settings = &keyspace.settings;

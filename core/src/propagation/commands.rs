@@ -106,6 +106,7 @@ impl PropagatedCommands {
     }
 
     /// Copies the string that the buffer refers to, if any, into its command.
+    #[inline]
     pub fn copy_reference(&mut self) {
         let Some((at, value)) = self.reference.take() else { return };
         self.bytes = [&self.bytes[..at], &value, &self.bytes[at..]].concat();
@@ -296,6 +297,7 @@ impl PropagatedCommands {
         self.ends.extend(later.ends.iter().map(|&(db, targets, end)| (db, targets, start + end)));
     }
 
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
     }

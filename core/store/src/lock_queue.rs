@@ -9,6 +9,9 @@
 //!   The set only grows, so eventually no new task can get in its way.
 //! - Otherwise the holders are running commands that end soon, and it reserves all its stripes.
 //!
+//! A transaction, script or long write may become such a task. It therefore also waits for older
+//! requests that have not reserved its stripes, unless [`LockSet::admits_unit`].
+//!
 //! The worker retries its requests in **rounds**, oldest first. A request behind a reservation of
 //! its own worker takes no ticket, and shares the turn of the request in front. Otherwise the
 //! clients of a hot key would be served one at a time, with a wake-up between workers for each.
@@ -26,6 +29,8 @@ const PATIENCE_US: u64 = 1000;
 /// The stripes that a waiting request needs, and the state of its reservation.
 pub struct Place {
     stripes: NumberSet,
+    /// Whether the request is a transaction, script or long write.
+    is_unit: bool,
     since_us: u64,
     /// The stripes that suspended tasks have held since the request got its ticket.
     held_by_tasks: NumberSet,
@@ -39,6 +44,12 @@ impl Place {
 
     fn priority(&self) -> Priority {
         self.ticket.as_ref().map_or(Priority::LAST, Ticket::priority)
+    }
+
+    /// Whether the request is a unit that must not pass an older request. The end of that request,
+    /// or of the unit that has passed it, wakes the queue.
+    fn must_yield(&self, locks: &LockSet) -> bool {
+        self.is_unit && !locks.admits_unit(&self.stripes, self.priority())
     }
 }
 
@@ -59,11 +70,18 @@ impl<R> Default for LockQueue<R> {
 
 impl<R> LockQueue<R> {
     /// Adds a request that has just failed to lock `stripes`.
-    pub fn push(&mut self, request: R, stripes: NumberSet, locks: &LockSet, now_us: u64) {
-        let ahead = locks.reservations().ahead_of(&stripes, Priority::LAST);
-        self.is_due |= !locks.want(&stripes) && ahead.is_empty();
+    pub fn push(
+        &mut self,
+        request: R,
+        stripes: NumberSet,
+        is_unit: bool,
+        locks: &LockSet,
+        now_us: u64,
+    ) {
         let held_by_tasks = NumberSet::default();
-        let place = Place { stripes, since_us: now_us, held_by_tasks, ticket: None };
+        let place = Place { stripes, is_unit, since_us: now_us, held_by_tasks, ticket: None };
+        let ahead = locks.reservations().ahead_of(&stripes, Priority::LAST);
+        self.is_due |= !locks.want(&stripes) && ahead.is_empty() && !place.must_yield(locks);
         self.waiting.push((request, place));
     }
 
@@ -73,6 +91,7 @@ impl<R> LockQueue<R> {
     pub fn pop_if(&mut self, place: &mut Place, is_meant: impl FnOnce(&R) -> bool) -> Option<R> {
         let (request, again) = self.waiting.pop_if(|(request, _)| is_meant(request))?;
         place.stripes = again.stripes;
+        place.is_unit = again.is_unit;
         Some(request)
     }
 
@@ -106,6 +125,7 @@ impl<R> LockQueue<R> {
         let round = Round {
             still_waiting: Vec::new(),
             reserved: NumberSet::default(),
+            awaited: NumberSet::default(),
             used_tickets: Vec::new(),
             shared_turn: Priority::LAST,
             must_poll: false,
@@ -136,11 +156,6 @@ impl<R> LockQueue<R> {
         let issue = || locks.reservations().ticket(TicketKind::BlockedClients);
         self.blocked_clients.get_or_insert_with(issue).reserve(stripes)
     }
-
-    /// Schedules a round for when `stripes` may be free, without adding a request.
-    pub fn wake_for(&mut self, stripes: &NumberSet, locks: &LockSet) {
-        self.is_due |= !locks.want(stripes);
-    }
 }
 
 /// The state of one pass over a worker's waiting requests.
@@ -148,6 +163,8 @@ pub struct Round<R> {
     still_waiting: Vec<(R, Place)>,
     /// The stripes that the requests in `still_waiting` reserve.
     reserved: NumberSet,
+    /// The stripes that those with a ticket need.
+    awaited: NumberSet,
     /// The tickets of the requests that have left. They keep their reservations until the round
     /// ends, and the best of their priorities is `shared_turn`.
     used_tickets: Vec<Ticket>,
@@ -186,19 +203,25 @@ impl<R> Round<R> {
     /// Reports that a request has failed again, and updates its reservation.
     pub fn keep(&mut self, request: R, mut place: Place, locks: &LockSet, now_us: u64) {
         let has_waited_long = now_us >= place.since_us + PATIENCE_US;
-        if place.ticket.is_none() && has_waited_long && !place.stripes.meets(&self.reserved) {
+        let parked: NumberSet = place.stripes.iter().filter(|it| locks.is_parked(*it)).collect();
+        // Behind a request that waits for a task, new units could still take the other stripes.
+        let is_covered = parked.is_empty() || self.awaited.has_all(&place.stripes);
+        let is_behind = place.stripes.meets(&self.reserved) && is_covered;
+        if place.ticket.is_none() && has_waited_long && !is_behind {
             place.ticket = Some(locks.reservations().ticket(TicketKind::Request));
         }
-        let parked: NumberSet = place.stripes.iter().filter(|it| locks.is_parked(*it)).collect();
         let ahead = locks.reservations().ahead_of(&place.stripes, place.priority());
-        self.must_poll |= !locks.want(&parked) && ahead.is_empty();
+        let must_yield = place.must_yield(locks);
+        self.must_poll |= !locks.want(&parked) && ahead.is_empty() && !must_yield;
         if let Some(ticket) = &mut place.ticket {
+            ticket.wait_for(place.stripes);
+            self.awaited = self.awaited.union(place.stripes);
             // A task that holds most of the node leaves no other task behind when it ends, and
             // remembering its stripes would stop everything behind the next slow task.
             if parked.len() <= STRIPES / 2 {
                 place.held_by_tasks = place.held_by_tasks.union(parked);
             }
-            let stripes = match parked.is_empty() && ahead.is_empty() {
+            let stripes = match parked.is_empty() && ahead.is_empty() && !must_yield {
                 true => place.stripes,
                 false => place.held_by_tasks.union(parked).union(ahead),
             };

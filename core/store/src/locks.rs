@@ -8,6 +8,8 @@
 //! know that spinning is useless, and can ask to be woken when the stripes are unlocked
 //! ([`LockSet::want`]).
 //!
+//! A suspended command, transaction or script locks only its [`keys`] instead, if it can.
+//!
 //! Requests that fail to lock wait in a [`lock_queue`](super::lock_queue), which makes locking
 //! fair.
 //!
@@ -21,6 +23,8 @@ use std::cell::Cell;
 use std::hint::spin_loop;
 use std::sync::Arc;
 
+use keys::KeyLocks;
+pub use keys::{KeyLockId, KeySet, Refusal};
 pub(super) use lock::{StripeLock, Version};
 use ringfort_resp::slot::STRIPES;
 
@@ -28,6 +32,7 @@ use super::prefetch::{prefetch, prefetch_to_write};
 use super::reservations::{Priority, Reservations};
 use crate::number_set::{NumberCells, NumberSet};
 
+mod keys;
 mod lock;
 mod sync {
     pub(super) use std::sync::atomic::{AtomicU8, AtomicU64, Ordering, fence};
@@ -42,12 +47,13 @@ mod model;
 pub struct StripeLocks {
     stripes: Box<[StripeLock]>,
     reservations: Arc<Reservations>,
+    key_locks: Arc<KeyLocks>,
 }
 
 impl Default for StripeLocks {
     fn default() -> StripeLocks {
         let stripes = (0..STRIPES).map(|_| StripeLock::new()).collect();
-        StripeLocks { stripes, reservations: Arc::default() }
+        StripeLocks { stripes, reservations: Arc::default(), key_locks: Arc::default() }
     }
 }
 
@@ -57,7 +63,11 @@ pub struct LockSet {
     /// stripes except those that its suspended tasks keep locked (have parked).
     locks: Option<Arc<StripeLocks>>,
     reservations: Arc<Reservations>,
+    key_locks: Arc<KeyLocks>,
     has: NumberCells,
+    /// The shared stripes among `has`, and whether there are any.
+    visiting: NumberCells,
+    is_visiting: Cell<bool>,
     /// Whether this is the only worker and no stripe is parked. Cached, because every command asks.
     is_unrestricted: Cell<bool>,
     /// Whether [`LockSet::exclude_point_reads`] has covered all held stripes.
@@ -85,7 +95,10 @@ impl LockSet {
         LockSet {
             locks: None,
             reservations: Arc::default(),
+            key_locks: Arc::default(),
             has: NumberCells::new(NumberSet::all(STRIPES)),
+            visiting: NumberCells::default(),
+            is_visiting: Cell::new(false),
             is_unrestricted: Cell::new(true),
             has_excluded_reads: Cell::new(false),
             missed: NumberCells::default(),
@@ -98,8 +111,11 @@ impl LockSet {
     pub fn new(locks: Arc<StripeLocks>) -> LockSet {
         LockSet {
             reservations: Arc::clone(&locks.reservations),
+            key_locks: Arc::clone(&locks.key_locks),
             locks: Some(locks),
             has: NumberCells::default(),
+            visiting: NumberCells::default(),
+            is_visiting: Cell::new(false),
             is_unrestricted: Cell::new(false),
             has_excluded_reads: Cell::new(false),
             missed: NumberCells::default(),
@@ -122,7 +138,7 @@ impl LockSet {
     fn set_held(&self, stripes: NumberSet) {
         self.has.set(stripes);
         self.has_excluded_reads.set(false);
-        self.is_unrestricted.set(self.locks.is_none() && stripes == NumberSet::FULL);
+        self.is_unrestricted.set(self.locks.is_none() && self.holds_node());
     }
 
     pub fn held(&self) -> NumberSet {
@@ -175,10 +191,15 @@ impl LockSet {
     }
 
     /// Whether a request with `priority` may keep `stripes`, which it has just locked, because none
-    /// is reserved for an earlier request.
+    /// is reserved for an earlier request. A guest delays no such request, so only the reservations
+    /// for blocked clients apply to it.
     #[inline]
     pub fn is_turn_of(&self, stripes: &NumberSet, priority: Priority) -> bool {
-        self.reservations.is_empty() || self.reservations.ahead_of(stripes, priority).is_empty()
+        let may_use = |stripe| match self.visiting.contains(stripe) {
+            true => !self.reservations.is_for_blocked_clients(stripe),
+            false => self.reservations.allow(stripe, priority),
+        };
+        self.reservations.is_empty() || stripes.iter().all(may_use)
     }
 
     pub fn has_all(&self, stripes: &NumberSet) -> bool {
@@ -204,6 +225,10 @@ impl LockSet {
     pub fn is_parked(&self, stripe: usize) -> bool {
         !self.has(stripe)
             && self.locks.as_ref().is_none_or(|locks| locks.stripes[stripe].is_parked())
+    }
+
+    pub fn is_any_parked(&self, stripes: &NumberSet) -> bool {
+        stripes.iter().any(|stripe| self.is_parked(stripe))
     }
 
     /// Tries to lock a stripe, spinning briefly if another worker holds it. Returns whether this
@@ -283,6 +308,9 @@ impl LockSet {
     /// them.
     #[inline]
     pub fn unlock(&self) {
+        if self.is_visiting() {
+            self.end_visit();
+        }
         if let Some(locks) = &self.locks {
             self.has.drain(|stripe| locks.stripes[stripe].unlock());
         }
@@ -292,6 +320,7 @@ impl LockSet {
     /// locked while the task is suspended, and even this worker cannot use them outside that task.
     pub fn park(&self, stripes: &NumberSet) {
         assert!(self.has_all(stripes) && self.has_one_guard(), "only a holder parks stripes");
+        assert!(!self.is_visiting(), "a shared stripe is parked already");
         if let Some(locks) = &self.locks {
             stripes.iter().for_each(|stripe| locks.stripes[stripe].park());
         }
@@ -302,6 +331,7 @@ impl LockSet {
     /// [`LockSet::leave`] restores the returned state. Used while the task runs, or when the task
     /// has lent the stripes to this worker.
     pub fn enter(&self, stripes: &NumberSet) -> SavedLockSet {
+        assert!(!self.is_visiting(), "a visit must not outlast the loan that follows it");
         let has = self.has.get();
         self.set_held(has.union(*stripes));
         self.open_guard();
@@ -309,12 +339,16 @@ impl LockSet {
     }
 
     pub fn leave(&self, before: &SavedLockSet) {
+        let visited = self.visiting.get();
+        if self.is_visiting() {
+            self.end_visit();
+        }
         // Unlock the stripes that were locked since `enter`.
         let taken = self.has.get().without(&before.has).without(&before.entered);
         if let Some(locks) = &self.locks {
             taken.iter().for_each(|stripe| locks.stripes[stripe].unlock());
         }
-        self.set_held(before.has);
+        self.set_held(before.has.without(&visited));
         self.close_guard();
     }
 

@@ -142,6 +142,12 @@ impl NumberSet {
         }
         self
     }
+
+    /// Returns the numbers that are also in `other`.
+    #[inline]
+    pub fn within(self, other: &NumberSet) -> NumberSet {
+        self.without(&self.without(other))
+    }
 }
 
 impl FromIterator<usize> for NumberSet {

@@ -39,6 +39,8 @@ pub struct Reservations {
     first: [AtomicU64; STRIPES],
     /// The stripes of each ticket that reserves any.
     all: Mutex<BTreeMap<Priority, NumberSet>>,
+    /// The stripes that each ticket's request needs. It may reserve fewer.
+    awaited: Mutex<BTreeMap<Priority, NumberSet>>,
 }
 
 impl Default for Reservations {
@@ -48,6 +50,7 @@ impl Default for Reservations {
             issued: AtomicU64::new(0),
             first: [const { AtomicU64::new(Priority::LAST.0) }; STRIPES],
             all: Mutex::default(),
+            awaited: Mutex::default(),
         }
     }
 }
@@ -77,6 +80,26 @@ impl Reservations {
         stripes.iter().filter(|stripe| !self.allow(*stripe, priority)).collect()
     }
 
+    /// Returns the requests ahead of `priority` that need some of `stripes`, with all that they need.
+    pub(super) fn waiting_ahead_of(
+        &self,
+        stripes: &NumberSet,
+        priority: Priority,
+    ) -> Vec<(Priority, NumberSet)> {
+        let all = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        let ahead = all.range(..priority).filter(|(_, awaited)| awaited.meets(stripes));
+        ahead.map(|(ticket, awaited)| (*ticket, *awaited)).collect()
+    }
+
+    /// Returns a priority that ranks after all tickets so far.
+    pub(super) fn next_priority(&self) -> Priority {
+        self.issue(TicketKind::Request)
+    }
+
+    fn issue(&self, kind: TicketKind) -> Priority {
+        Priority((kind as u64) << 62 | self.issued.fetch_add(1, Relaxed))
+    }
+
     /// Issues a ticket that ranks before all requests, for a unit that waits while it holds locks.
     pub fn urgent_ticket(self: &Arc<Self>) -> Ticket {
         self.ticket(TicketKind::BlockedClients)
@@ -85,8 +108,12 @@ impl Reservations {
     /// Issues a ticket that ranks after all others of its kind, and reserves nothing yet.
     pub(super) fn ticket(self: &Arc<Self>, kind: TicketKind) -> Ticket {
         self.tickets.fetch_add(1, Relaxed);
-        let priority = Priority((kind as u64) << 62 | self.issued.fetch_add(1, Relaxed));
-        Ticket { reservations: Arc::clone(self), priority, stripes: NumberSet::default() }
+        Ticket {
+            reservations: Arc::clone(self),
+            priority: self.issue(kind),
+            stripes: NumberSet::default(),
+            awaited: NumberSet::default(),
+        }
     }
 }
 
@@ -95,11 +122,25 @@ pub struct Ticket {
     reservations: Arc<Reservations>,
     priority: Priority,
     stripes: NumberSet,
+    awaited: NumberSet,
 }
 
 impl Ticket {
     pub(super) fn priority(&self) -> Priority {
         self.priority
+    }
+
+    /// Tells newer units which stripes the request needs; see
+    /// [`LockSet::admits_unit`](crate::LockSet::admits_unit).
+    pub fn wait_for(&mut self, stripes: NumberSet) {
+        if std::mem::replace(&mut self.awaited, stripes) == stripes {
+            return;
+        }
+        let mut all = self.reservations.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        match stripes.is_empty() {
+            true => all.remove(&self.priority),
+            false => all.insert(self.priority, stripes),
+        };
     }
 
     /// Reserves exactly `stripes` from now on. Returns whether that released any, in which case the
@@ -133,6 +174,7 @@ impl Ticket {
 impl Drop for Ticket {
     fn drop(&mut self) {
         self.reserve(NumberSet::default());
+        self.wait_for(NumberSet::default());
         self.reservations.tickets.fetch_sub(1, Relaxed);
     }
 }

@@ -9,16 +9,23 @@
 //!
 //! The result is an [`Admitted`] command, the only kind that [`Worker::attempt`] runs. A command
 //! that had to wait repeats all checks, because their results may have changed.
+//!
+//! A transaction or script must not fail halfway because the node's state changes while it is
+//! suspended. It keeps its user and the result of the memory check, and its key commands have a
+//! [`Permit`]. Scripts and commands that concern the node are checked against an [`Admission`].
 
 mod redirect;
 mod restrictions;
 mod slots;
+
+use std::rc::Rc;
 
 pub use restrictions::{Restrictions, restriction};
 use ringfort_commands::table::spec::KeysHandler;
 use ringfort_commands::table::{Command, Flags, Handler, NodeCommand, SessionCommand, Spec};
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_resp::error::{Error, ErrorKind};
+use ringfort_script::FunctionFlags;
 use ringfort_server::pause::PauseBy;
 use ringfort_server::{Flow, Role, abort_exec, discard_transaction, pause};
 use ringfort_store::Key;
@@ -71,7 +78,24 @@ impl Permit {
     }
 }
 
+/// The node's state when a transaction began, or a script first wrote.
+pub struct Admission {
+    /// Whether the unit may write.
+    pub(crate) writes: Result<(), Error>,
+    slot_map: Option<Box<dyn SlotMap>>,
+}
+
 impl<N: Node> Worker<N> {
+    /// Records the node's state for a unit of `caller`, which has been `admitted_to_write` or not.
+    pub(crate) fn admission(&self, caller: Caller, admitted_to_write: bool) -> Rc<Admission> {
+        let writes = match admitted_to_write {
+            true => Ok(()),
+            false => N::check_restrictions_of_script(self, FunctionFlags::empty(), caller),
+        };
+        let slot_map = self.slot_map().map(|map| Box::new(map.clone()) as _);
+        Rc::new(Admission { writes, slot_map })
+    }
+
     /// Admits a single client command, or returns the cluster error or redirection for its keys.
     /// `first` is its first key, if already hashed.
     #[inline]
@@ -104,16 +128,20 @@ impl<N: Node> Worker<N> {
         Ok(Permit(()))
     }
 
-    /// Like [`Worker::admit_all`], for one command of a script that began to write under `map`.
-    #[cold]
+    /// Like [`Worker::admit_all`], for a script or one of its commands.
+    #[inline]
     pub(crate) fn admit_under(
         &self,
-        map: &dyn SlotMap,
+        admission: Option<&Admission>,
         command: Command,
-        context: Context,
+        database: usize,
+        caller: Caller,
     ) -> Result<Permit, Error> {
-        self.check_keys_in(map, std::iter::once(command), context.database, context.caller)?;
-        Ok(Permit(()))
+        let commands = std::iter::once(command);
+        match admission.and_then(|it| it.slot_map.as_deref()) {
+            Some(map) => self.check_keys_in(map, commands, database, caller).map(|()| Permit(())),
+            None => self.admit_all(commands, database, caller),
+        }
     }
 
     /// Fails if the node's state, such as read-only or stale, forbids any script among a

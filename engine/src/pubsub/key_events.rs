@@ -18,22 +18,21 @@ use crate::node::Node;
 use crate::worker::Worker;
 
 impl<N: Node> Worker<N> {
-    /// Publishes this worker's pending keyspace events, oldest first. Leaves them pending while a
-    /// transaction or script collects them, and drops them if the node has no subscribers.
+    /// Publishes this worker's pending keyspace events, oldest first, unless they belong to an
+    /// unfinished unit.
+    #[inline]
     pub(crate) fn publish_key_events(&mut self) {
-        if self.pubsub().collects_events {
-            return;
+        if !self.keyspace().events.list.is_empty() && !self.is_inside() {
+            self.route_key_events();
         }
+    }
+
+    fn route_key_events(&mut self) {
         // Many nodes have events enabled but no subscribers. An event then costs only its record
         // and this check.
         if self.shared().subscriptions.load(Relaxed) == 0 {
             self.keyspace_mut().events.list.clear();
             return;
-        }
-        // A synchronous primary can hold back an event only if its write is in the log.
-        if N::is_synchronous_primary(self) && self.is_inside() {
-            let mut events = std::mem::take(&mut self.keyspace_mut().events.list);
-            return self.pubsub_mut().unlogged_events.append(&mut events);
         }
         let classes = self.keyspace().settings.notify;
         for event in std::mem::take(&mut self.keyspace_mut().events.list) {
@@ -48,18 +47,6 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Publishes the keyspace events that have waited for a task's writes to be logged. They
-    /// belong to the task that is unlocking, because a task that writes and then awaits must hold
-    /// all stripes, or keep its events meanwhile.
-    pub(crate) fn publish_logged_events(&mut self) {
-        let events = std::mem::take(&mut self.pubsub_mut().unlogged_events);
-        self.publish_events(events);
-    }
-
-    pub(crate) fn unlogged_events_mut(&mut self) -> &mut Vec<KeyEvent> {
-        &mut self.pubsub_mut().unlogged_events
-    }
-
     /// Tells the node which of this worker's clients have received an event on `channel`.
     #[cold]
     pub(super) fn report_event_receivers(&mut self, home: usize, channel: &[u8]) {
@@ -69,18 +56,6 @@ impl<N: Node> Worker<N> {
         for subscriber in by_name.chain(by_pattern).collect::<Vec<_>>() {
             N::on_key_event(self, Token(subscriber.0));
         }
-    }
-
-    /// Runs `work`, a part of a transaction or script, and returns its keyspace events instead of
-    /// publishing them. The caller publishes them when the whole unit is complete.
-    pub(crate) fn collect_key_events(
-        &mut self,
-        work: impl FnOnce(&mut Worker<N>),
-    ) -> Vec<KeyEvent> {
-        self.pubsub_mut().collects_events = true;
-        work(self);
-        self.pubsub_mut().collects_events = false;
-        std::mem::take(&mut self.keyspace_mut().events.list)
     }
 
     fn route_event(&mut self, channel: &[u8], message: &[u8]) {

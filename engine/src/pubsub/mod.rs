@@ -16,7 +16,6 @@ pub use backlog::{MESSAGE_OVERHEAD_BYTES, MessageBacklog};
 pub use home::{by_home, home_of, homes_of};
 use ringfort_commands::table::{Command, NodeCommand};
 use ringfort_core::clients::pubsub::{ChannelDirectory, Subscribers, SubscriptionKind};
-use ringfort_core::keyspace::notify::KeyEvent;
 use ringfort_core::tracking::InFlightBytes;
 use ringfort_resp::args::Args;
 use ringfort_server::session::ReplyMode;
@@ -25,15 +24,11 @@ use ringfort_server::{ConnectionId, Flow, Role, Scheduler, subscribe};
 use crate::node::Node;
 use crate::worker::{Connection, Worker};
 
-/// One worker's subscription registries and pending keyspace events.
+/// One worker's subscription registries.
 #[derive(Debug, Default)]
 pub struct PubSub {
     pub directory: ChannelDirectory,
     pub subscribers: Subscribers,
-    /// Keyspace events are being collected, not published: see [`Worker::collect_key_events`].
-    collects_events: bool,
-    /// The keyspace events of a task whose writes are not in the log yet.
-    unlogged_events: Vec<KeyEvent>,
     /// The connections that wait for room in the [`MessageBacklog`].
     backlogged: Vec<ConnectionId>,
     are_events_backlogged: bool,

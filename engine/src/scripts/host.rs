@@ -1,36 +1,41 @@
 //! The [`Host`] of running scripts: looks up, checks and runs the commands that they call, and
 //! tells them when to yield or abort.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use ringfort_acl::{DenialReason, User};
 use ringfort_commands::table::{
     Command, Flags, Handler, NodeCommand, OwnedCommand, ProcessRole, SessionCommand,
 };
-use ringfort_core::keyspace::notify::KeyEvent;
-use ringfort_core::propagation::commands::{PropagatedCommands, Targets};
+use ringfort_core::keyspace::guards::LockedKeys;
+use ringfort_core::propagation::commands::Targets;
 use ringfort_net::Ticks;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_resp::slot::{Slot, slot_of};
 use ringfort_resp::{Protocol, Reply};
 use ringfort_script::{FunctionFlags, Host, HostCallStatus, LogLevel, TickAction};
-use ringfort_store::number_set::NumberSet;
+use ringfort_store::{Fingerprint, Refusal};
 
-use super::effects::Effects;
+use super::reports::Reports;
 use super::running::RunningScript;
 use super::undo::Undo;
-use crate::admission::Permit;
+use crate::admission::{Admission, Permit};
 use crate::execute::Context;
-use crate::node::{Node, SlotMap};
+use crate::node::Node;
 use crate::pubsub::{home_of, published_kind};
-use crate::unit::Unit;
+use crate::unit::Exclusive;
 use crate::worker::Worker;
 
 /// A script's first time slice, in nanoseconds. It is long enough that few scripts become tasks.
 const FIRST_TURN_NS: u32 = 1_000_000;
 /// Each later time slice. Another client's command waits for up to two of them.
 pub const TURN_NS: u32 = 200_000;
+
+/// A script that has locked this many keys one by one locks all stripes instead. That bounds the
+/// memory of its locks, and the time that their table takes to grow.
+const LOCKED_KEYS_MAX: usize = 1 << 20;
 
 /// The state of a running script, kept across time slices.
 pub struct ScriptState {
@@ -44,9 +49,8 @@ pub struct ScriptState {
     pub flags: Option<FunctionFlags>,
     pub reads_only: bool,
     pub has_written: bool,
-    /// The slot map at the first write of a script that has been suspended since. A later map must
-    /// not leave it half done.
-    pub slot_map: Option<Box<dyn SlotMap>>,
+    /// Set for a script in a transaction, and for one that has written and been suspended since.
+    pub admission: Option<Rc<Admission>>,
     /// Where the script's next writes go (`redis.set_repl`).
     pub targets: Targets,
     /// `maxmemory` was exceeded when the script started, so commands that may allocate are
@@ -57,16 +61,15 @@ pub struct ScriptState {
     pub slot: Option<Slot>,
     /// When the current time slice ends.
     pub turn_ends: Ticks,
-    /// The undo log for rolling back the script's writes. `None` if the script has locked all
-    /// stripes and is never rolled back.
+    /// The undo log for rolling back the script's writes. `None` if the script or its transaction
+    /// holds all stripes or is [`Exclusive`].
     pub undo: Option<Undo>,
-    /// Whether the script needs more stripe locks than it holds. It is then aborted, rolled back,
-    /// and restarted with all stripes locked.
+    pub exclusive: Option<Exclusive>,
+    /// Whether the script is being aborted and rolled back, to restart with all stripes locked.
     pub needs_all_stripes: bool,
-    /// The stripes that the script has locked, if it has an undo log.
-    pub stripes: NumberSet,
-    /// Whether it has called a command that may use keys which it has not declared.
-    pub uses_other_keys: bool,
+    /// The undeclared keys that it has used and must keep when it is suspended. `None` once it has
+    /// called a command that concerns the whole node.
+    pub other_keys: Option<Vec<Fingerprint>>,
     /// The index of the declared key that it has used last.
     pub last_key: usize,
     /// The suspended script's request to its task.
@@ -76,10 +79,7 @@ pub struct ScriptState {
     /// The script's shared state for SCRIPT KILL and BUSY errors. `None` until it has run for
     /// longer than a time slice.
     pub running: Option<Arc<RunningScript>>,
-    /// The script's propagated commands so far. They and its `events` are published when it ends.
-    pub propagated: PropagatedCommands,
-    pub events: Vec<KeyEvent>,
-    pub effects: Effects,
+    pub reports: Reports,
 }
 
 impl ScriptState {
@@ -92,7 +92,7 @@ impl ScriptState {
 
 pub enum Asked {
     Command(DeferredCommand),
-    /// See [`Unit::widen`].
+    /// See [`Unit::widen`](crate::unit::Unit::widen).
     AllStripes,
 }
 
@@ -108,13 +108,13 @@ pub struct ScriptHost<'t, N: Node> {
     pub progress: &'t mut ScriptState,
     /// The script's declared keys.
     pub keys: Args<'t>,
-    /// The script's unit, if it is narrowed. It then has its stripes only during each command.
-    pub narrowed: Option<&'t Unit<N>>,
+    /// The script's locks, if it holds only keys. It then visits their stripes for each command.
+    pub narrowed: Option<&'t LockedKeys>,
 }
 
 /// Why a script's command has not run.
 enum NotRun {
-    /// It needs more stripes or other workers, or could not be rolled back.
+    /// It needs other workers or the client's connection, or could not be rolled back.
     NeedsMore,
     Long,
 }
@@ -137,6 +137,48 @@ impl<N: Node> ScriptHost<'_, N> {
             (Handler::Node(_), _) => false,
             (Handler::Session(_) | Handler::Script(_) | Handler::Container, _) => true,
         }
+    }
+
+    /// Locks the undeclared keys of `command`, or else returns how the script continues.
+    fn lock_more(&mut self, command: &Command) -> Result<(), HostCallStatus> {
+        let worker = &mut *self.worker;
+        let holds_node = self.progress.undo.is_none() && worker.keyspace().lock_set().holds_node();
+        if matches!(command.spec.handler, Handler::Node(_)) || command.has_pattern_keys() {
+            if !holds_node {
+                return Err(self.ask_for_all_stripes());
+            }
+            self.progress.other_keys = None;
+            return Ok(());
+        }
+        if !holds_node {
+            let stripes = worker.stripes_of(command);
+            let locked = worker.add_keys(&stripes, command.keys(), self.narrowed.map(|it| it.id()));
+            let reservations = worker.keyspace().lock_set().reservations();
+            match locked {
+                // Their holders wait for nothing, and end soon.
+                Err(Refusal::Busy | Refusal::Parked) => return Err(HostCallStatus::Again),
+                Ok(()) if !stripes.iter().any(|it| reservations.is_for_blocked_clients(it)) => {}
+                Ok(()) | Err(Refusal::Locked) => return Err(self.ask_for_all_stripes()),
+            }
+        }
+        let keyspace = worker.keyspace();
+        let keys = command.keys().map(|name| keyspace.hasher.key(name).fingerprint());
+        let Some(own) = self.narrowed else {
+            if let Some(other_keys) = &mut self.progress.other_keys {
+                other_keys.extend(keys);
+            }
+            return Ok(());
+        };
+        let count = keyspace.lock_set().lock_more_keys(own.id(), &keys.collect::<Vec<_>>());
+        if count > LOCKED_KEYS_MAX { Err(self.ask_for_all_stripes()) } else { Ok(()) }
+    }
+
+    fn ask_for_all_stripes(&mut self) -> HostCallStatus {
+        if self.progress.undo.is_some() {
+            return self.restart();
+        }
+        self.progress.asked = Some(Asked::AllStripes);
+        HostCallStatus::Again
     }
 
     /// Checks that a script may run the command `found`, which is `None` if unknown: its arity and
@@ -167,7 +209,7 @@ impl<N: Node> ScriptHost<'_, N> {
             && let Err(denial) =
                 worker.server().check_permissions(user, &command, progress.context.database)
         {
-            progress.effects.denied(&command, progress.context.database);
+            progress.reports.denied(&command, progress.context.database);
             return Err(match denial.reason {
                 DenialReason::SortPattern => denial.error(user, &command),
                 _ => denial.error_in_script(user, &command),
@@ -177,13 +219,18 @@ impl<N: Node> ScriptHost<'_, N> {
         if progress.reads_only && (writes || spec.flags.contains(Flags::MAY_REPLICATE)) {
             return Err(Error::new("ERR Write commands are not allowed from read-only scripts."));
         }
+        let Context { database, caller, .. } = progress.context;
         // Once a script has written, it must not be rejected, or it would be left half done.
         if !progress.has_written {
             if progress.out_of_memory && spec.flags.contains(Flags::DENYOOM) {
                 return Err(Error::OUT_OF_MEMORY);
             }
-            let allowed =
-                N::check_restrictions(worker, progress.context.caller, spec, std::iter::empty());
+            let allowed = N::check_restrictions(worker, caller, spec, std::iter::empty());
+            let allowed = match &progress.admission {
+                Some(admission) if admission.writes.is_ok() => Ok(()),
+                Some(admission) if writes => allowed.and(admission.writes.clone()),
+                _ => allowed,
+            };
             allowed.map_err(|error| match error.kind() {
                 ErrorKind::PrimaryDown => {
                     Error::new("ERR Can not execute the command on a stale replica")
@@ -191,11 +238,7 @@ impl<N: Node> ScriptHost<'_, N> {
                 _ => error,
             })?;
         }
-        let Context { database, caller, .. } = progress.context;
-        let admitted = match &progress.slot_map {
-            Some(map) => worker.admit_under(&**map, command, progress.context),
-            None => worker.admit_all(std::iter::once(command), database, caller),
-        };
+        let admitted = worker.admit_under(progress.admission.as_deref(), command, database, caller);
         let permit = admitted.map_err(|_| {
             Error::new("ERR Script attempted to access a non local key in a cluster node")
         })?;
@@ -206,10 +249,10 @@ impl<N: Node> ScriptHost<'_, N> {
         Ok((command, permit))
     }
 
-    /// Publishes the script's effects early if they take too much memory.
-    fn limit_effects(&mut self) {
-        if self.progress.effects.is_full() {
-            self.worker.publish_effects(self.progress);
+    /// Publishes the script's reports early if they take too much memory.
+    fn limit_reports(&mut self) {
+        if self.progress.reports.is_full() {
+            self.worker.publish_reports(self.progress);
         }
     }
 
@@ -243,23 +286,14 @@ impl<N: Node> ScriptHost<'_, N> {
         let mut failed = false;
         match command.spec.handler {
             Handler::Keys(handler) => {
-                if progress.undo.is_some()
-                    && progress.uses_other_keys
-                    && !progress.stripes.has_all(&worker.stripes_of(command))
-                {
-                    return Err(NotRun::NeedsMore);
-                }
-                if let Some(undo) = &mut progress.undo {
-                    let so_far =
-                        (&progress.propagated, &progress.events[..], context.database, context.now);
-                    if !undo.prepare(worker, so_far, command) {
-                        return Err(NotRun::NeedsMore);
-                    }
+                if progress.undo.as_mut().is_some_and(|it| !it.prepare(worker, command, context)) {
+                    progress.exclusive = Some(worker.try_exclusive().ok_or(NotRun::NeedsMore)?);
+                    progress.undo = None;
                 }
                 worker.server_mut().clock_mut().start_timing();
                 let propagated = worker.keyspace().propagated.len();
                 let admitted = permit.admit(*command, handler, context);
-                let has_run = worker.run_for_script(&admitted, reply, &mut progress.effects);
+                let has_run = worker.run_for_script(&admitted, reply, &mut progress.reports);
                 worker.keyspace_mut().propagated.restrict_from(propagated, progress.targets);
                 return if has_run { Ok(()) } else { Err(NotRun::Long) };
             }
@@ -271,7 +305,7 @@ impl<N: Node> ScriptHost<'_, N> {
                         reply.ok();
                     }
                     Err(error) => {
-                        progress.effects.error(error.0.as_bytes());
+                        progress.reports.error(error.0.as_bytes());
                         failed = true;
                         reply.error(&error);
                     }
@@ -282,7 +316,6 @@ impl<N: Node> ScriptHost<'_, N> {
             }
             Handler::Node(which @ NodeCommand::Publish)
                 if worker.slot_map().is_none()
-                    && progress.undo.is_none()
                     && !worker.is_publishing_backlogged()
                     && home_of(&args[1], worker.server().workers()) == worker.server().id() =>
             {
@@ -296,7 +329,7 @@ impl<N: Node> ScriptHost<'_, N> {
             _ => return Err(NotRun::NeedsMore),
         }
         worker.server_mut().clock_mut().start_timing();
-        progress.effects.ran(worker, command, failed);
+        progress.reports.ran(worker, command, failed);
         Ok(())
     }
 
@@ -305,7 +338,7 @@ impl<N: Node> ScriptHost<'_, N> {
         HostCallStatus::Never
     }
 
-    /// Checks and runs a command, or hands it to the script's task. The stripes are accessible.
+    /// Checks and runs a command, or hands it to the script's task. The script's keys are accessible.
     #[inline(always)]
     fn admit_and_run(
         &mut self,
@@ -313,13 +346,19 @@ impl<N: Node> ScriptHost<'_, N> {
         protocol: Protocol,
         reply: &mut Vec<u8>,
     ) -> HostCallStatus {
+        if let Some(command) = &found
+            && !self.stays_within_keys(command)
+            && let Err(status) = self.lock_more(command)
+        {
+            return status;
+        }
         let (command, permit) = match self.admit(found) {
             Ok(admitted) => admitted,
             Err(error) => {
                 if let Some(Command { spec, .. }) = found {
-                    self.progress.effects.rejected(spec);
+                    self.progress.reports.rejected(spec);
                 }
-                self.progress.effects.error(error.0.as_bytes());
+                self.progress.reports.error(error.0.as_bytes());
                 Reply::new(reply, protocol).error(&error);
                 return HostCallStatus::Done;
             }
@@ -332,7 +371,7 @@ impl<N: Node> ScriptHost<'_, N> {
         }
         let database = self.progress.context.database;
         if let Some(line) = self.worker.server().monitor_line_of_script(database, &command) {
-            self.progress.effects.monitor(line);
+            self.progress.reports.monitor(line);
         }
         match self.run(&command, permit, protocol, reply) {
             Ok(()) => HostCallStatus::Done,
@@ -348,23 +387,16 @@ impl<N: Node> ScriptHost<'_, N> {
     #[cold]
     fn call_narrowed(
         &mut self,
-        unit: &Unit<N>,
+        own: &LockedKeys,
         found: Option<Command>,
         protocol: Protocol,
         reply: &mut Vec<u8>,
     ) -> HostCallStatus {
-        if !self.progress.uses_other_keys {
-            let (progress, keys) = (&mut *self.progress, self.keys);
-            return unit.enter(self.worker, |worker| {
-                ScriptHost { worker, progress, keys, narrowed: None }
-                    .admit_and_run(found, protocol, reply)
-            });
-        }
-        if self.progress.undo.is_some() {
-            return self.restart();
-        }
-        self.progress.asked = Some(Asked::AllStripes);
-        HostCallStatus::Again
+        let ScriptHost { worker, progress, keys, .. } = self;
+        own.with(*worker, |worker| {
+            ScriptHost { worker, progress, keys: *keys, narrowed: Some(own) }
+                .admit_and_run(found, protocol, reply)
+        })
     }
 }
 
@@ -374,15 +406,12 @@ impl<N: Node> Host for ScriptHost<'_, N> {
         if self.worker.server().clock().timed_since() >= self.progress.turn_ends {
             return HostCallStatus::Again;
         }
-        self.limit_effects();
+        self.limit_reports();
         let meant = self.worker.server().settings().resolve_rename(args);
         let found = meant.command(ProcessRole::OfData, *args);
-        if let Some(command) = found.as_ref().filter(|_| !self.progress.uses_other_keys) {
-            self.progress.uses_other_keys = !self.stays_within_keys(command);
-        }
         match self.narrowed {
             None => self.admit_and_run(found, protocol, reply),
-            Some(unit) => self.call_narrowed(unit, found, protocol, reply),
+            Some(own) => self.call_narrowed(own, found, protocol, reply),
         }
     }
 
@@ -428,7 +457,7 @@ impl<N: Node> Host for ScriptHost<'_, N> {
     }
 
     fn log(&mut self, level: LogLevel, text: &str) {
-        self.limit_effects();
-        self.progress.effects.log(level, text);
+        self.limit_reports();
+        self.progress.reports.log(level, text);
     }
 }

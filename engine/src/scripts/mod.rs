@@ -9,16 +9,16 @@
 //! | [`time_slices`] | runs one script from start to end, in time slices |
 //! | [`host`] | the commands that a script calls |
 //! | [`undo`] | rolls back a script that has to restart |
-//! | [`effects`] | keeps a restart from repeating its other side effects |
+//! | [`reports`] | keeps a restart from repeating its log lines and statistics |
 //! | [`running`] | long-running scripts: BUSY and SCRIPT KILL |
 
 mod cache;
 mod compiled;
-mod effects;
 mod error;
 mod host;
 mod libraries;
 mod loaded;
+mod reports;
 mod run;
 mod running;
 mod time_slices;
@@ -26,10 +26,10 @@ mod undo;
 
 pub use cache::{Cache, Source, digest, read_digest, write_digest};
 pub use compiled::Scripts;
-pub use effects::Effects;
 pub use error::SourceError;
 pub use libraries::{Functions, Library, LibraryPolicy};
 pub use loaded::{StatefulLibraries, check_library};
+pub use reports::Reports;
 pub use run::{run_inside, start};
 pub use running::{BUSY_EVAL, Running};
 

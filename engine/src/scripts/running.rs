@@ -141,11 +141,18 @@ impl<N: Node> Worker<N> {
         }
         let needs = match command.spec.handler {
             Handler::Keys(_) if command.spec.may_write() && !self.is_clustered() => all_stripes(),
-            Handler::Keys(_) if command.waits_for_keys() => self.stripes_of(command),
-            Handler::Keys(_) => match self.without_hosted(command, self.stripes_of(command)) {
-                needs if needs.is_empty() && command.keys().len() > 0 => return None,
-                needs => needs,
-            },
+            Handler::Keys(_) if command.has_pattern_keys() || command.keys().len() == 0 => {
+                all_stripes()
+            }
+            Handler::Keys(_) => {
+                let locks = self.keyspace().lock_set();
+                let stripes = self.stripes_of(command);
+                let hashes = command.keys().map(|key| self.keyspace().hasher.hash(key));
+                match locks.is_any_locked(&stripes, hashes) {
+                    true => stripes,
+                    false => Some(stripes.without(&locks.shared())).filter(|it| !it.is_empty())?,
+                }
+            }
             _ => all_stripes(),
         };
         self.busy_error_for(&needs)

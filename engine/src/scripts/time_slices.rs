@@ -1,14 +1,12 @@
 //! Runs one script from start to end, in time slices, on the worker whose Lua interpreter it uses.
-//!
-//! Its propagated commands and keyspace events are buffered in [`ScriptState`] until it ends. The
-//! commands are then logged as one transaction, and the events are published
-//! ([`Worker::publish_script`]).
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use ringfort_acl::User;
 use ringfort_commands::table::{Command, Flags, Handler, ScriptCommand};
-use ringfort_core::propagation::commands::{PropagatedCommands, Targets};
+use ringfort_core::keyspace::guards::LockedKeys;
+use ringfort_core::propagation::commands::Targets;
 use ringfort_net::Ticks;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
@@ -20,15 +18,15 @@ use ringfort_server::{Role, Scheduler};
 use ringfort_store::number_set::NumberSet;
 
 use super::cache::{Digest, Source, digest, read_digest};
-use super::effects::Effects;
 use super::host::{ScriptHost, ScriptState};
 use super::libraries::Functions;
 use super::loaded::LoadedLibraries;
+use super::reports::Reports;
 use super::running::{KillState, RunningScript};
 use super::undo::Undo;
+use crate::admission::Admission;
 use crate::execute::Context;
 use crate::node::Node;
-use crate::unit::Unit;
 use crate::worker::Worker;
 
 /// A client's request to run a script or function.
@@ -39,9 +37,9 @@ pub struct Request<'a> {
     pub context: Context,
     /// The ACL user whose permissions apply to the script. `None` if it is unrestricted.
     pub user: Option<&'a Arc<User>>,
-    /// The stripes that are locked for the script.
-    pub stripes: NumberSet,
-    /// Whether it has begun with all stripes, or its transaction has; see [`Unit`].
+    /// The admission of the script's transaction, if it is in one.
+    pub admission: Option<&'a Rc<Admission>>,
+    /// Whether it needs no undo log, because it holds all stripes or its transaction is exclusive.
     pub is_exclusive: bool,
     /// Whether the node stayed over `maxmemory` after evicting for the script
     /// ([`Worker::make_room_for`]), which happens before the stripes are locked.
@@ -117,8 +115,7 @@ impl<N: Node> Worker<N> {
     /// run. Fails if it is missing or invalid, or if its flags, its keys or the node's state forbid
     /// running it. Returns `None` if it can run only with all stripes locked.
     pub(crate) fn begin_script(&mut self, request: &Request) -> Result<Option<ScriptRun>, Error> {
-        let Request { which, command, context, user, stripes, is_exclusive, out_of_memory } =
-            request;
+        let Request { which, command, context, user, admission, is_exclusive, .. } = request;
         let index = self.scripts_mut().free_index();
         let args = &command.args;
         let started = Ticks::now();
@@ -156,11 +153,14 @@ impl<N: Node> Worker<N> {
             // A script whose flags allow writes cannot run on a replica of the slot.
             caller.reads_copies &=
                 reads_only || flags.is_none_or(|flags| flags.contains(FunctionFlags::NO_WRITES));
-            self.check_keys(std::iter::once(*command), context.database, caller)?;
+            self.admit_under(admission.map(Rc::as_ref), *command, context.database, caller)?;
         }
-        let out_of_memory = self.admit_script(flags, reads_only, *context, *out_of_memory)?;
+        let out_of_memory = self.admit_script(request, flags, reads_only)?;
+        // The stateful libraries have one interpreter, whose state cannot be rolled back.
+        let mut exclusive = None;
         if is_stateful && !is_exclusive {
-            return Ok(None);
+            let Some(own) = self.try_exclusive() else { return Ok(None) };
+            exclusive = Some(own);
         }
         let call = ScriptInvocation {
             name: name.clone(),
@@ -193,25 +193,21 @@ impl<N: Node> Worker<N> {
             flags,
             reads_only: reads_only || has(FunctionFlags::NO_WRITES),
             has_written: false,
-            slot_map: None,
+            admission: admission.cloned(),
             targets: Targets::BOTH,
             out_of_memory,
             slot,
             turn_ends: started,
-            undo: (!is_exclusive).then(Undo::default),
-            stripes: *stripes,
-            uses_other_keys: false,
+            undo: (!is_exclusive && !is_stateful).then(Undo::default),
+            exclusive,
+            other_keys: Some(Vec::new()),
             last_key: 0,
             needs_all_stripes: false,
             asked: None,
             answer: Vec::new(),
             running: None,
-            propagated: PropagatedCommands::default(),
-            events: Vec::new(),
-            effects: Effects::default(),
+            reports: Reports::default(),
         };
-        // This worker's earlier writes are not part of the script's transaction.
-        self.publish_propagated();
         Ok(Some(ScriptRun { machine, home, progress, name, started }))
     }
 
@@ -292,24 +288,24 @@ impl<N: Node> Worker<N> {
     }
 
     /// Fails if a script with these declared flags may not run now. `reads_only` marks an `_RO`
-    /// command, and `out_of_memory` a node over `maxmemory`. Otherwise returns true if the script's
-    /// allocating commands must be rejected for lack of memory.
+    /// command. Otherwise returns true if the script's allocating commands must be rejected for lack
+    /// of memory.
     fn admit_script(
         &self,
+        request: &Request,
         flags: Option<FunctionFlags>,
         reads_only: bool,
-        context: Context,
-        out_of_memory: bool,
     ) -> Result<bool, Error> {
-        let Some(flags) = flags else {
-            // A script without flags is checked again when it first writes.
-            N::check_restrictions_of_script(self, FunctionFlags::NO_WRITES, context.caller)?;
-            return Ok(out_of_memory);
-        };
-        if self.is_clustered() && flags.contains(FunctionFlags::NO_CLUSTER) {
+        let Request { context, admission, out_of_memory, .. } = *request;
+        if self.is_clustered() && flags.is_some_and(|it| it.contains(FunctionFlags::NO_CLUSTER)) {
             return Err(Error::new("ERR Can not run script on cluster, 'no-cluster' flag is set."));
         }
-        N::check_restrictions_of_script(self, flags, context.caller)?;
+        // A script without flags is checked again when it first writes.
+        if admission.is_none_or(|it| it.writes.is_err()) {
+            let flags = flags.unwrap_or(FunctionFlags::NO_WRITES);
+            N::check_restrictions_of_script(self, flags, context.caller)?;
+        }
+        let Some(flags) = flags else { return Ok(out_of_memory) };
         if flags.contains(FunctionFlags::NO_WRITES) {
             return Ok(false);
         }
@@ -326,61 +322,41 @@ impl<N: Node> Worker<N> {
         Ok(false)
     }
 
-    /// Runs a script until it ends or yields. Rolls it back if it needs more locks. Its stripes must
-    /// be accessible, unless its unit is `narrowed`.
+    /// Runs a script until it ends or yields, and rolls it back if it needs all stripes. The caller
+    /// records its effects. Its keys must be accessible, unless it passes their guard as `narrowed`.
     pub(crate) fn step(
         &mut self,
         run: &mut ScriptRun,
         command: &Command,
-        narrowed: Option<&Unit<N>>,
+        narrowed: Option<&LockedKeys>,
     ) -> SliceOutcome {
         let ScriptRun { machine, home, progress, .. } = run;
         let count = number::parse_count(command.args.at(2)).expect("the script has begun");
-        let (keys, mut outcome) = (command.args.from(3).first(count), None);
+        let keys = command.args.from(3).first(count);
         progress.turn_ends = Ticks::now().plus_ns(progress.turn_ns());
-        self.as_part_of_script(progress, |worker, progress| {
-            outcome = machine.resume(&mut ScriptHost { worker, progress, keys, narrowed });
-        });
+        let counters = self.key_counters();
+        let outcome = machine.resume(&mut ScriptHost { worker: self, progress, keys, narrowed });
+        self.hold_key_counters(counters, &mut progress.reports);
         self.count_interpreter(machine, home);
-        let is_restarted = outcome.is_some() && progress.needs_all_stripes;
-        let mut settle = |worker: &mut Worker<N>| {
-            if !worker.keyspace().propagated.is_empty() {
-                progress.propagated.append_all(worker.take_propagated());
-            }
-            if is_restarted {
-                worker.take_back(progress);
-            }
-        };
-        match narrowed {
-            Some(unit) => unit.enter(self, settle),
-            None => settle(self),
-        }
-        if outcome.is_none() && progress.has_written && progress.slot_map.is_none() {
-            progress.slot_map = self.slot_map().map(|map| Box::new(map.clone()) as _);
+        if !progress.needs_all_stripes {
+            self.publish_reports(progress);
         }
         match outcome {
-            None => SliceOutcome::Yielded,
-            Some(_) if is_restarted => SliceOutcome::NeedsAllStripes,
+            None => {
+                if progress.has_written && progress.admission.is_none() {
+                    progress.admission = Some(self.admission(progress.context.caller, true));
+                }
+                SliceOutcome::Yielded
+            }
+            Some(_) if progress.needs_all_stripes => {
+                match narrowed {
+                    Some(keys) => keys.with(self, |worker| worker.take_back(progress)),
+                    None => self.take_back(progress),
+                }
+                SliceOutcome::NeedsAllStripes
+            }
             Some(outcome) => SliceOutcome::Ended(outcome),
         }
-    }
-
-    /// Runs `work` for a script, and collects the events and effects that it causes.
-    #[inline]
-    pub(super) fn as_part_of_script(
-        &mut self,
-        progress: &mut ScriptState,
-        work: impl FnOnce(&mut Self, &mut ScriptState),
-    ) {
-        self.as_part_of_unit(|worker| {
-            let counters = worker.key_counters();
-            let events = worker.collect_key_events(|worker| work(worker, progress));
-            worker.hold_key_counters(counters, &mut progress.effects);
-            if !progress.needs_all_stripes {
-                worker.publish_effects(progress);
-            }
-            progress.events.extend(events);
-        });
     }
 
     /// Registers a script that has run for longer than a time slice, so that SCRIPT KILL finds it.
@@ -406,13 +382,10 @@ impl<N: Node> Worker<N> {
         self.refuse_waiters_of(&running, elapsed_ms);
     }
 
-    /// Ends a script and gives its interpreter back. The result holds the writes and
-    /// events that are yet to be published.
-    pub(crate) fn finish_script(&mut self, run: ScriptRun) -> ScriptState {
+    /// Ends a script and gives its interpreter back. Call this before its keys are unlocked.
+    pub(crate) fn finish_script(&mut self, run: ScriptRun) {
         self.give_back(run.machine, run.home);
-        let mut progress = run.progress;
-        self.end_running(progress.running.take());
-        progress
+        self.end_running(run.progress.running);
     }
 
     /// Records a finished script in the command and error statistics. Also disconnects the client
@@ -443,11 +416,5 @@ impl<N: Node> Worker<N> {
     pub(crate) fn note_stopped_node(&mut self, run: &ScriptRun) {
         let ns = self.server().clock().timed_since().since_ns(run.started);
         self.server_mut().annotate_slow_command(ns, "locked all keys");
-    }
-
-    /// Logs a script's writes as one transaction, then publishes its keyspace events.
-    pub(crate) fn publish_script(&mut self, mut progress: ScriptState) {
-        self.publish_transaction(&mut progress.propagated);
-        self.publish_events(progress.events);
     }
 }

@@ -1,4 +1,4 @@
-//! Rolls back a script that needs more stripes than it has locked.
+//! Rolls back a script that needs the whole node, or a key that another unit has locked.
 //!
 //! Before the script first changes a key, the key's entry is copied; the copy shares the parts of
 //! large collections. A rollback restores these copies and drops the propagated commands and events
@@ -7,11 +7,10 @@
 
 use ahash::{HashMap, HashSet};
 use ringfort_commands::table::{Command, OtherDatabase};
-use ringfort_core::keyspace::notify::KeyEvent;
-use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_store::OwnedEntry;
 
 use super::host::ScriptState;
+use crate::execute::Context;
 use crate::node::Node;
 use crate::worker::Worker;
 
@@ -36,24 +35,21 @@ struct UndoEntry {
 }
 
 /// Entries of more than this many bytes are not copied to a script's undo log. A script that would
-/// change one restarts with all stripes locked, and then needs no undo log.
+/// change one has to become [`Exclusive`](crate::unit::Exclusive), and then needs no undo log.
 const COPIED_BYTES_MAX: usize = 64 << 10;
 
-/// A script whose undo log would exceed this size restarts in the same way.
+/// A script whose undo log would exceed this size does the same.
 const LOG_BYTES_MAX: usize = 4 << 20;
 
 impl Undo {
-    /// Saves the entries that a script's key command may change in the undo log. `progress` holds
-    /// the script's propagated commands and events so far, its database and its time. Call this
-    /// before the command, with its stripes locked. Returns false if the command could not be
-    /// undone.
+    /// Saves the entries that a script's key command may change in the undo log. Call this before the
+    /// command, with its keys locked. Returns false if the command could not be undone.
     pub fn prepare<N: Node>(
         &mut self,
         worker: &Worker<N>,
-        progress: (&PropagatedCommands, &[KeyEvent], usize, i64),
         command: &Command,
+        Context { database, now, .. }: Context,
     ) -> bool {
-        let (propagated, events, database, now) = progress;
         let writes = command.spec.may_write();
         if !writes && self.first_write.is_none() {
             return true;
@@ -62,11 +58,8 @@ impl Undo {
             // The key may be in another database.
             return false;
         }
-        if self.first_write.is_none() {
-            let propagated = propagated.len() + worker.keyspace().propagated.len();
-            self.first_write =
-                Some((propagated, events.len() + worker.keyspace().events.list.len()));
-        }
+        let keyspace = worker.keyspace();
+        self.first_write.get_or_insert((keyspace.propagated.len(), keyspace.events.list.len()));
         for bytes in command.keys() {
             let known = self.known.entry(database).or_default();
             if known.contains(bytes) {
@@ -101,21 +94,21 @@ impl<N: Node> Worker<N> {
     /// that they would have propagated.
     pub fn take_back(&mut self, progress: &mut ScriptState) {
         let Some(undo) = progress.undo.take() else { return };
+        let keyspace = self.keyspace_mut();
         if let Some((propagated, events)) = undo.first_write {
-            progress.propagated.truncate(propagated);
-            progress.events.truncate(events);
+            keyspace.propagated.truncate(propagated);
+            keyspace.events.list.truncate(events);
         }
         // The earlier events stay for the expiries that they report, which are not undone. The
         // script's next attempt repeats its misses.
-        progress.events.retain(|event| event.name != "keymiss");
+        keyspace.events.list.retain(|event| event.name != "keymiss");
         for UndoEntry { database, key, entry } in undo.entries {
-            let hashed = self.keyspace().hasher.key(&key);
-            let keys = &mut self.keyspace_mut().databases[database];
+            let hashed = keyspace.hasher.key(&key);
+            let keys = &mut keyspace.databases[database];
             match entry {
                 Some(entry) => drop(keys.insert(&hashed, entry)),
                 None => drop(keys.remove(&hashed)),
             }
-            N::on_rolled_back(self, database, &key);
         }
     }
 }

@@ -78,7 +78,7 @@ impl Shared {
             config,
             shutdown: Mutex::default(),
             hot_keys: Mutex::default(),
-            queries: Queries::new(workers),
+            queries: Queries::default(),
             signals,
             announcements: Announcements::default(),
         })

@@ -44,13 +44,13 @@ pub async fn shutdown(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Erro
     if how.failover && client.worker.borrow().node().cluster.is_none() {
         return Err(Error::new("ERR SHUTDOWN FAILOVER is only supported in cluster mode."));
     }
-    if let Some(running) = lock(&client.worker.borrow().shared().running).first() {
-        if !how.nosave {
-            return Err(running.busy());
-        }
-        // Do not wait for replicas: the script's writes reach them only if it ends, and it blocks
-        // its worker.
+    let has_script = !lock(&client.worker.borrow().shared().running).is_empty();
+    if has_script && how.nosave {
+        // Do not wait for replicas: the script's writes reach them only if it ends.
         how.now = true;
+    } else if has_script {
+        // This fails once the script is busy.
+        client.leave(client.enter(all_stripes()).await?);
     }
     if !shut_down(&client.worker, how).await {
         return Err(Error::new("ERR Errors trying to SHUTDOWN. Check logs."));

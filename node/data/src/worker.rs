@@ -17,7 +17,7 @@ use ringfort_links::{
     PrimaryLink, ReplicaSession, Replication, barrier, buffer_limits, link, publish, requests,
     role, serve,
 };
-use ringfort_migration::{Migrations, follow_propagated, follow_undone};
+use ringfort_migration::{Migrations, follow_propagated};
 use ringfort_net::Token;
 use ringfort_persistence::{Persistence, load, snapshot};
 use ringfort_resp::args::{Args, OwnedArgs};
@@ -290,10 +290,6 @@ impl ringfort_engine::Node for DataNode {
 
     fn on_keys_changed(worker: &mut Worker, changes: KeyChanges) {
         feed::observe(worker, changes);
-    }
-
-    fn on_rolled_back(worker: &mut Worker, database: usize, key: &[u8]) {
-        follow_undone(worker, database, key);
     }
 }
 

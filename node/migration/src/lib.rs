@@ -41,7 +41,6 @@ pub use export::Export;
 use ringfort_cluster::handover::{Halts, Signals};
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::slots::SlotSet;
-use ringfort_commands::migration::SlotExporter;
 use ringfort_control::Control;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::propagation::commands::PropagatedCommands;
@@ -238,20 +237,11 @@ pub fn stops_key_removal(pause: &Pause) -> bool {
 /// the commands are moved elsewhere and before their stripes are unlocked.
 #[inline]
 pub fn follow_propagated(cx: &mut impl Context) {
-    record_change(cx, |exporter, keyspace| exporter.follow(keyspace, &keyspace.propagated));
-}
-
-fn record_change(cx: &impl Context, change: impl Fn(&mut SlotExporter, &Keyspace)) {
+    let keyspace = cx.keyspace();
     for OutgoingMigration { export, .. } in &cx.migrations().leaving {
         let limit_bytes = cx.output_limit().hard_bytes;
-        export.record(limit_bytes, |exporter| change(exporter, cx.keyspace()));
+        export.record(limit_bytes, |exporter| exporter.follow(keyspace, &keyspace.propagated));
     }
-}
-
-/// Tells the outgoing slot migrations that a script's writes to this key, which were already
-/// reported to them, have been rolled back.
-pub fn follow_undone(cx: &mut impl Context, database: usize, key: &[u8]) {
-    record_change(cx, |exporter, keyspace| exporter.take_back(keyspace, database, key));
 }
 
 #[cfg(test)]

@@ -18,16 +18,11 @@ use super::{Client, Proxy};
 
 const INCOMPLETE: Error = Error::new("TRYAGAIN not all backends are known and in use");
 
+#[derive(Default)]
 pub struct Search {
     pub queries: Queries,
     /// The last catalog that all backends had.
     catalog: Mutex<Arc<Catalog>>,
-}
-
-impl Search {
-    pub fn new(workers: usize) -> Search {
-        Search { queries: Queries::new(workers), catalog: Mutex::default() }
-    }
 }
 
 impl Shards<Proxy> for Proxy {

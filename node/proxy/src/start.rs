@@ -71,7 +71,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
         BackendTopology::Cluster(_) | BackendTopology::Ring { .. } => None,
     };
     let shared = Arc::new(Shared {
-        search: super::search::Search::new(workers),
+        search: super::search::Search::default(),
         connection_name: groups.as_ref().map(Groups::connection_name),
         backends,
         config: Arc::new(Fact::new(config.clone())),

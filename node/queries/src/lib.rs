@@ -23,9 +23,9 @@ use ringfort_search::cursors::{Cursors, Page};
 use ringfort_search::request::{Answer, Defaults, Request, describe};
 use ringfort_search::schema::Definition;
 use ringfort_search::words::Words;
-use ringfort_server::tasks::{blocking, sleep_ms};
+use ringfort_server::compute::{Turn, Work};
+use ringfort_server::tasks::{blocking, executor, sleep_ms};
 use ringfort_server::{Client, Role};
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 const NO_PERMISSION: Error =
     Error::new("NOPERM User does not have the required permissions to query the index");
@@ -34,21 +34,17 @@ const NO_PERMISSION: Error =
 pub struct Queries {
     pub cursors: Cursors,
     next_cursor: AtomicU64,
-    /// Limits how many long queries run at once, and with that their memory.
-    threads: Semaphore,
+}
+
+impl Default for Queries {
+    fn default() -> Queries {
+        // A cursor's number is unlikely to be one from before a restart, and is exact as a double.
+        let next_cursor = AtomicU64::new((wall_clock_ms() as u64) << 10 | 1);
+        Queries { cursors: Cursors::default(), next_cursor }
+    }
 }
 
 impl Queries {
-    pub fn new(workers: usize) -> Queries {
-        // A cursor's number is unlikely to be one from before a restart, and is exact as a double.
-        let next_cursor = AtomicU64::new((wall_clock_ms() as u64) << 10 | 1);
-        Queries {
-            cursors: Cursors::default(),
-            next_cursor,
-            threads: Semaphore::new(workers.max(2)),
-        }
-    }
-
     /// Frees the cursors that have been idle for too long, or whose index is not `is_defined`.
     pub fn drop_obsolete_cursors<R: Role>(
         &self,
@@ -137,20 +133,21 @@ impl<'a, R: Role> Call<'a, R> {
         work: impl FnOnce(&mut Budget) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         // A transaction or script must not wait for other queries, as it holds all locks.
-        let _thread = if self.client.inside { None } else { Some(self.wait_for_thread().await?) };
+        let _turn = if self.client.inside { None } else { Some(self.wait_for_turn().await?) };
         let (_retention, mut budget) = (self.retention.upgrade(), self.budget);
         let result = blocking(&self.client.worker, move || work(&mut budget)).await;
         result
             .map_err(|error| Error::text(format!("ERR the query cannot start a thread: {error}")))?
     }
 
-    async fn wait_for_thread(&self) -> Result<SemaphorePermit<'a>, Error> {
+    async fn wait_for_turn(&self) -> Result<Turn, Error> {
         const CHECK_MS: u64 = 50;
-        let mut acquired = pin!(self.queries.threads.acquire());
+        let executor = executor(&self.client.worker);
+        let mut acquired = pin!(executor.turn(Work::Query));
         while !self.budget.is_over() {
             let pause = pin!(sleep_ms(&self.client.worker, CHECK_MS));
-            if let Either::Left((permit, _)) = select(&mut acquired, pause).await {
-                return Ok(permit.expect("the semaphore is never closed"));
+            if let Either::Left((turn, _)) = select(&mut acquired, pause).await {
+                return Ok(turn);
             }
         }
         Err(TIMED_OUT)

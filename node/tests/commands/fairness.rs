@@ -1,6 +1,7 @@
 //! No client can starve another, whether through stripe locks or through its worker's time.
 
 use std::net::TcpListener;
+use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread;
@@ -61,6 +62,44 @@ fn overlapping_scripts_do_not_starve_requests_for_all_stripes() {
             replica = Some(replica_of(&node, Server::Ours(2)));
         });
         assert_same_data(&[&node, &replica.unwrap()]);
+    }
+}
+
+/// Regression: scripts kept starting on the stripes that the request had not reserved yet.
+#[test]
+fn a_request_for_all_stripes_is_passed_by_few_later_scripts() {
+    const KEYS_PER_CLIENT: usize = 40;
+    const LOG_START: &str =
+        "local function now() local t = redis.call('TIME') return t[1] * 1e6 + t[2] end
+        local start = now() while now() < start + 15000 do end
+        return redis.call('RPUSH', KEYS[1], string.format('%d', start))";
+    let microseconds =
+        |time: &Reply| time.members()[0].number() * 1_000_000 + time.members()[1].number();
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
+        let keys = |client| (0..KEYS_PER_CLIENT).map(move |number| format!("{client}:{number}"));
+        let load = |client| keys(client).map(|key| line(&["EVAL", LOG_START, "1", &key])).collect();
+        let mut client = node.connect();
+        let mut waits = Vec::new();
+        under_load(&node, load, || {
+            for _ in 0..5 {
+                let replies =
+                    client.pipeline(&[vec!["TIME"], vec!["FUNCTION", "FLUSH"], vec!["TIME"]]);
+                waits.push(microseconds(&replies[0])..microseconds(&replies[2]));
+            }
+        });
+        let mut starts = Vec::new();
+        for key in (0..LOAD_CLIENTS).flat_map(keys) {
+            starts.extend(
+                client.run(&format!("LRANGE {key} 0 -1")).members().iter().map(Reply::number),
+            );
+        }
+        let count = |wait: &Range<i64>| starts.iter().filter(|start| wait.contains(start)).count();
+        let mut started: Vec<_> = waits.iter().map(count).collect();
+        started.sort_unstable();
+        // Each client may have had a script waiting, and may start one before the reply. A descheduled
+        // worker can let more pass, so the median counts.
+        assert!(started[2] <= 2 * LOAD_CLIENTS, "{started:?} scripts started during the wait");
     }
 }
 

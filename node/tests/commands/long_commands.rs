@@ -264,7 +264,7 @@ fn a_script_delays_only_clients_of_its_declared_keys() {
 }
 
 /// Scripts move units between two accounts for many time slices, and then between two that they have
-/// not declared. On one worker they then widen their locks; on several they restart.
+/// not declared. They meet each other there, and then widen their locks or restart.
 #[test]
 fn scripts_stay_atomic_when_they_reach_for_undeclared_keys() {
     const TRANSFER: &str = "redis.call('DECR', KEYS[1]) for i = 1, 300000 do end
@@ -307,12 +307,12 @@ fn scripts_stay_atomic_when_they_reach_for_undeclared_keys() {
 
 #[test]
 fn the_slow_log_marks_a_script_that_has_locked_all_keys() {
-    const SCRIPT: &str = "redis.call('GET', 'key') for i = 1, 3000000 do end";
+    const SCRIPT: &str = "redis.call(unpack(ARGV)) for i = 1, 3000000 do end";
     for workers in [1, 4] {
         let node = Start::ringfort(workers).option("--slowlog-log-slower-than", "1000").node();
         let mut client = node.connect();
-        for (keys, last) in [(&["1", "key"][..], "key"), (&["0"], "... (locked all keys)")] {
-            client.call(&[&["EVAL", SCRIPT], keys].concat());
+        for (call, last) in [(&["GET", "key"][..], "key"), (&["DBSIZE"], "... (locked all keys)")] {
+            client.call(&[&["EVAL", SCRIPT, "0"], call].concat());
             let entry = client.run("SLOWLOG GET 1").members()[0].clone();
             assert_eq!(entry.members()[3].texts().last().unwrap(), last);
         }

@@ -59,9 +59,18 @@ impl<'a> HeldScript<'a> {
 
     /// Starts the script as the only command of a transaction.
     pub fn start_in_transaction(node: &'a Node) -> HeldScript<'a> {
-        let request = [frame(&["MULTI"]), HeldScript::prepare(node), frame(&["EXEC"])].concat();
+        HeldScript::start_in_transaction_before(node, &[])
+    }
+
+    /// Starts the script as the first command of a transaction, followed by the `later` ones.
+    pub fn start_in_transaction_before(node: &'a Node, later: &[&str]) -> HeldScript<'a> {
+        let mut request = [frame(&["MULTI"]), HeldScript::prepare(node)].concat();
+        for line in later.iter().chain(&["EXEC"]) {
+            request.extend(frame(&words(line)));
+        }
         let mut client = start_script(node, &request);
-        assert_eq!([client.read().text(), client.read().text()], ["OK", "QUEUED"]);
+        assert_eq!(client.read().text(), "OK");
+        (0..=later.len()).for_each(|_| assert_eq!(client.read().text(), "QUEUED"));
         HeldScript { node, client }
     }
 
@@ -86,6 +95,12 @@ impl<'a> HeldScript<'a> {
     pub fn release(self) -> Client {
         config_set(self.node, "maxmemory-policy", "volatile-lfu");
         self.client
+    }
+
+    /// Lets the script continue on a node that may then exit before it has confirmed that.
+    pub fn release_unchecked(self) {
+        let _ =
+            self.node.connect().try_call(&["CONFIG", "SET", "maxmemory-policy", "volatile-lfu"]);
     }
 
     /// Releases the script on a node that is no longer the primary. Asserts that the script runs to

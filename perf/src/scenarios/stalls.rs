@@ -1,4 +1,5 @@
-//! How long one client's long command delays another client's GET of other keys.
+//! How long one client's long command delays another client's GET, transaction, script or blocking
+//! command on other keys.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread::sleep;
@@ -30,7 +31,7 @@ const FILLERS: [&str; 6] = [
 
 /// Each operation's part for `--only`, its name, and its commands, of which the last is measured.
 /// `|` separates commands, `_` stands for a space, and `@` for the previous reply.
-const OPERATIONS: [(&str, &str, &str); 30] = [
+const OPERATIONS: [(&str, &str, &str); 35] = [
     ("keys", "KEYS nomatch*", "KEYS nomatch*"),
     ("keys", "KEYS *", "KEYS *"),
     ("keys", "SCAN with a large COUNT", "SCAN 0 MATCH nomatch* COUNT 100000000"),
@@ -46,6 +47,7 @@ const OPERATIONS: [(&str, &str, &str); 30] = [
     ("reads", "DUMP", "DUMP hash"),
     ("writes", "SUNIONSTORE", "SUNIONSTORE out set set"),
     ("writes", "ZUNIONSTORE", "ZUNIONSTORE out 1 zset"),
+    ("writes", "ZRANGESTORE", "ZRANGESTORE out zset 0 -1"),
     ("writes", "SORT STORE", "SORT list ALPHA STORE out"),
     ("writes", "COPY", "COPY zset out"),
     ("writes", "RESTORE", "DUMP set|RESTORE out 0 @"),
@@ -65,7 +67,28 @@ const OPERATIONS: [(&str, &str, &str); 30] = [
     ),
     ("scripts", "EVAL of SUNIONSTORE", "EVAL redis.call('SUNIONSTORE',KEYS[1],KEYS[2]) 2 out set"),
     ("scripts", "EXEC of ZUNIONSTORE", "MULTI|ZUNIONSTORE out 1 zset|EXEC"),
+    (
+        "scripts",
+        "EVAL of GETs of undeclared keys",
+        "EVAL for_i=1,300000_do_redis.call('GET',i)_end 0",
+    ),
+    ("exceptions", "EVAL of KEYS", "EVAL redis.call('KEYS','nomatch*') 0"),
+    ("exceptions", "EXEC of KEYS", "MULTI|KEYS nomatch*|EXEC"),
+    ("exceptions", "SORT BY a pattern", "SORT list BY weight:* LIMIT 0 1"),
 ];
+
+/// A list with one element, `x`, in the stripe of the operations' destination.
+const RING: &[u8] = b"{out}ring";
+
+/// A transaction, a script and a blocking command on [`RING`], and their replies except the last.
+const UNITS: [&[&[u8]]; 5] = [
+    &[b"MULTI"],
+    &[b"RPOPLPUSH", RING, RING],
+    &[b"EXEC"],
+    &[b"EVAL", b"return redis.call('RPOPLPUSH', KEYS[1], KEYS[1])", b"1", RING],
+    &[b"BRPOPLPUSH", RING, RING, b"0"],
+];
+const UNIT_REPLIES: &[u8] = b"+OK\r\n+QUEUED\r\n*1\r\n$1\r\nx\r\n$1\r\nx\r\n";
 
 /// The bulk writer's pipeline depth and value size.
 const BULK: (usize, usize) = (1000, 1000);
@@ -83,7 +106,7 @@ impl Scenario for Stalls {
     const TITLE: &str = "Stalls";
     const ROUNDS: (usize, usize) = (3, 1);
     const SECONDS: (f64, f64) = (3.0, 1.0);
-    const PARTS: &[&str] = &["keys", "reads", "writes", "strings", "scripts", "bulk"];
+    const PARTS: &[&str] = &["keys", "reads", "writes", "strings", "scripts", "exceptions", "bulk"];
 
     fn method(&self, setup: &Setup) -> String {
         let (keys, elements) = (setup.pick(KEYS.0, KEYS.1), setup.pick(ELEMENTS.0, ELEMENTS.1));
@@ -91,8 +114,10 @@ impl Scenario for Stalls {
             "The servers run on CPUs {:?}, and the clients on CPU {}. Each server has {keys} small \
              keys, collections of {elements} elements and a string of {} bytes. While one client runs \
              an operation, another sends a GET of a small key every millisecond, timed until the \
-             reply reaches its socket. *Wait* is the longest of these times, and *time* that of the \
-             operation until its reply has been parsed. The bulk writer sends pipelines of {} SETs of \
+             reply reaches its socket. *Wait* is the longest of these times. *Unit wait* is the same for \
+             a third client, which sends a transaction, a script and a blocking command on another key \
+             with the hash tag of the operations' destination. *Time* is that of the operation until \
+             its reply has been parsed. The bulk writer sends pipelines of {} SETs of \
              {} bytes for {} s. *Idle* shows the machine's own noise.",
             self.cpus(setup),
             setup.load_cpu,
@@ -122,14 +147,20 @@ impl Stalls {
             fill_collections(&mut client, setup.pick(ELEMENTS.0, ELEMENTS.1))?;
         }
         let probe = Probe::start(&server, keys)?;
+        succeeded(client.command(&[b"RPUSH", RING, b"x"]).map_err(Failure::io("RPUSH"))?)?;
+        let units = Probe::start_requests(&server, UNIT_REPLIES, |_, request| {
+            UNITS.iter().for_each(|command| encode_command(request, command));
+        })?;
         sleep(Duration::from_secs(1));
         let idle = Latencies::of(probe.take().at_socket)?;
         let mut figures = vec![Figure::context("idle: wait, ms", 1, idle.max_us / 1e3)];
         for (_, name, commands) in OPERATIONS.iter().filter(|it| setup.includes(it.0)) {
-            let (wait_ms, time_ms) = run(&mut client, &probe, commands)?;
+            let ([wait_ms, unit_wait_ms], time_ms) = run(&mut client, [&probe, &units], commands)?;
             figures.push(Figure::cost(format!("{name}: wait, ms"), 1, wait_ms));
+            figures.push(Figure::cost(format!("{name}: unit wait, ms"), 1, unit_wait_ms));
             figures.push(Figure::cost(format!("{name}: time, ms"), 1, time_ms));
         }
+        units.stop()?;
         if setup.includes("bulk") {
             figures.extend(beside_bulk_writer(&server, &probe, setup.window())?);
         }
@@ -168,8 +199,12 @@ fn succeeded(reply: Reply) -> Result<Reply, Failure> {
     }
 }
 
-/// Runs an operation. Returns the longest wait of a GET and its own time, in milliseconds.
-fn run(client: &mut Client, probe: &Probe, commands: &str) -> Result<(f64, f64), Failure> {
+/// Runs an operation. Returns the longest wait of each probe and its own time, in milliseconds.
+fn run(
+    client: &mut Client,
+    probes: [&Probe; 2],
+    commands: &str,
+) -> Result<([f64; 2], f64), Failure> {
     /// Time for a server to free values, and for a delayed GET to be answered.
     const PAUSE: Duration = Duration::from_millis(100);
     succeeded(ask(client, &["DEL", "out"])?)?;
@@ -182,13 +217,14 @@ fn run(client: &mut Client, probe: &Probe, commands: &str) -> Result<(f64, f64),
         let words: Vec<_> = words.collect();
         let words: Vec<_> = words.iter().map(Vec::as_slice).collect();
         sleep(PAUSE);
-        probe.take();
+        probes.iter().for_each(|probe| drop(probe.take()));
         let started = Instant::now();
         previous = succeeded(client.command(&words).map_err(Failure::io(command))?)?;
         time = started.elapsed();
     }
     sleep(PAUSE);
-    Ok((Latencies::of(probe.take().at_socket)?.max_us / 1e3, time.as_secs_f64() * 1e3))
+    let [first, second] = probes.map(|probe| Latencies::of(probe.take().at_socket));
+    Ok(([first?.max_us / 1e3, second?.max_us / 1e3], time.as_secs_f64() * 1e3))
 }
 
 fn beside_bulk_writer(server: &Server, probe: &Probe, window: Duration) -> Measurement {

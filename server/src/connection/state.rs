@@ -41,6 +41,8 @@ pub enum Wait {
     /// The connection waits because of backpressure, such as a full mailbox of another worker or a
     /// lagging slot migration.
     Backlog,
+    /// The connection's next command is a long read, and waits for its turn to compute.
+    Turn,
     /// The connection has used up its time for this event loop iteration.
     NextIteration,
 }

@@ -14,6 +14,9 @@ use crate::connection::state::Connection;
 /// that the limits can close a client that has stopped reading.
 const PATIENCE_US: u64 = 10_000;
 
+/// A client that takes no part of its reply for this long has stopped reading.
+const STALL_US: u64 = 1_000_000;
+
 /// The reply to the command for which a connection waits.
 pub struct LongReply<R: Role> {
     pub(super) worker: Handle<R>,
@@ -24,15 +27,21 @@ pub struct LongReply<R: Role> {
 impl<R: Role> LongReply<R> {
     /// Sends the next bytes of the reply. Returns `false` if no client wants them.
     pub async fn send(&self, bytes: &[u8]) -> bool {
+        self.send_paced(bytes, |_| ()).await
+    }
+
+    /// Like [`LongReply::send`]. Tells `on_stall` when the client stops reading, and when it resumes.
+    pub async fn send_paced(&self, bytes: &[u8], mut on_stall: impl FnMut(bool)) -> bool {
         let Some(is_limited) = self.begin() else { return false };
         let part_bytes = self.worker.borrow().server().settings().reply_part_bytes();
         for part in bytes.chunks(part_bytes) {
             let has_room = self.closed_or(|it| it.output().is_empty());
-            if is_limited {
-                let deadline_us = ringfort_net::clock::monotonic_us() + PATIENCE_US;
-                until_or_deadline(&self.worker, deadline_us, has_room).await;
-            } else {
-                until(&self.worker, has_room).await;
+            let patience_us = if is_limited { PATIENCE_US } else { STALL_US };
+            let deadline_us = ringfort_net::clock::monotonic_us() + patience_us;
+            if !until_or_deadline(&self.worker, deadline_us, has_room).await && !is_limited {
+                on_stall(true);
+                until(&self.worker, self.closed_or(|it| it.output().is_empty())).await;
+                on_stall(false);
             }
             let mut role = self.worker.borrow_mut();
             let server = role.server_mut();

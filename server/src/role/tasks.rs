@@ -13,6 +13,7 @@ use std::cell::RefCell;
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_channel::oneshot;
@@ -23,6 +24,7 @@ use crate::connection::id::ConnectionId;
 use crate::connection::state::Connection;
 use crate::role::operations::Role;
 use crate::role::scheduler::Scheduler;
+use crate::support::compute::Executor;
 pub use crate::support::executor::{Tasks, next_iteration};
 use crate::support::message::{Message, WorkerId};
 use crate::support::os_error::OsError;
@@ -115,6 +117,11 @@ pub async fn blocking<R: Scheduler, T: Send + 'static>(
 ) -> std::io::Result<T> {
     let waker = own_waker(worker);
     Ok(ringfort_net::blocking::run(&waker, "ringfort-blocks", work)?.await)
+}
+
+/// Returns the executor, from which work that computes on another thread needs a turn.
+pub fn executor<R: Role>(worker: &Handle<R>) -> Arc<Executor> {
+    Arc::clone(&worker.borrow().server().shared().executor)
 }
 
 /// Runs blocking I/O on a separate thread.

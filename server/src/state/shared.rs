@@ -4,7 +4,7 @@
 use std::fmt::Debug;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
-use std::sync::{Mutex, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 
 use ringfort_net::{Backend, Drivers, RingError};
 
@@ -12,6 +12,7 @@ use crate::state::balancer::Load;
 use crate::state::certificates::Certificates;
 use crate::state::transit::{MoveBlock, Transit};
 use crate::stats::acl_log::Log;
+use crate::support::compute::Executor;
 use crate::support::mutex::lock;
 use crate::support::warning_limiter::WarningLimiter;
 
@@ -49,6 +50,7 @@ pub(crate) struct HttpRequests {
 pub struct Shared {
     pub workers: Vec<WorkerCounters>,
     pub drivers: Drivers,
+    pub executor: Arc<Executor>,
     /// The bytes allocated by non-worker threads before the workers started.
     pub base_memory_bytes: AtomicI64,
     pub next_client: AtomicU64,
@@ -87,6 +89,7 @@ impl Shared {
     pub fn new(workers: usize, backend: Backend, run_id: String) -> Result<Self, RingError> {
         Ok(Shared {
             drivers: Drivers::select(backend, workers)?,
+            executor: Arc::new(Executor::new(workers)),
             workers: (0..workers).map(|_| WorkerCounters::default()).collect(),
             base_memory_bytes: AtomicI64::new(0),
             next_client: AtomicU64::new(1),

@@ -4,6 +4,7 @@ pub mod activity;
 pub mod buffer_pool;
 pub mod calls;
 pub mod clock;
+pub mod compute;
 pub mod executor;
 pub mod info_text;
 pub mod listeners;

@@ -208,15 +208,6 @@ impl SlotExporter {
         }
     }
 
-    /// Resends the current state of a key, if the slot migration's target already has it. Call it
-    /// when writes passed to [`SlotExporter::follow`] were rolled back.
-    pub fn take_back(&mut self, keyspace: &Keyspace, database: usize, key: &[u8]) {
-        let key = keyspace.hasher.key(key);
-        if self.has_sent(database, &key) {
-            self.send_current_state(keyspace, database, &key);
-        }
-    }
-
     fn send_current_state(&mut self, keyspace: &Keyspace, database: usize, key: &Key<'_>) {
         match keyspace.databases[database].get(key) {
             Some(entry) => self.send(key.slot, database, entry),

@@ -7,8 +7,11 @@
 //! Other workers write the counters that the weights come from, so reading them for each eviction
 //! would be slow. Each worker caches the weights, and refreshes them before much can have changed.
 
-use ringfort_store::EntryRef;
+use std::cell::LazyCell;
+
+use ringfort_store::number_set::NumberSet;
 use ringfort_store::random::below;
+use ringfort_store::{EntryRef, Fingerprint, Refusal};
 
 use crate::keyspace::view::{Keyspace, KeyspaceSettings};
 
@@ -27,8 +30,8 @@ const DRAWS_WHILE_PARKED: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Sampler {
-    /// The stripes that eviction samples from: those that have evictable keys and are not locked by
-    /// a suspended task.
+    /// The stripes that eviction samples from: those that have evictable keys and are not locked as
+    /// a whole by a suspended task.
     stripes: Vec<WeightedStripe>,
     /// The cached number of keys that `maxmemory-policy` may evict, summed over the stripes that
     /// eviction samples from.
@@ -52,6 +55,13 @@ struct WeightedStripe {
     stripe: u32,
 }
 
+/// Whether a suspended unit has locked `key`, whose stripe this worker holds.
+pub(super) fn is_locked(keyspace: &Keyspace, key: Fingerprint) -> bool {
+    let locks = keyspace.lock_set();
+    locks.is_visiting()
+        && locks.is_any_locked(&NumberSet::of(key.slot.stripe()), std::iter::once(key.hash))
+}
+
 impl Sampler {
     pub(super) fn begin_eviction(&mut self) {
         self.busy_stripes = 0;
@@ -60,10 +70,18 @@ impl Sampler {
     /// Tries to lock a stripe for eviction sampling, and returns `Some` of whether that succeeded.
     /// Returns `None` if too many stripes were busy and the eviction must give up.
     pub(super) fn lock(&mut self, keyspace: &Keyspace, stripe: usize) -> Option<bool> {
-        if keyspace.lock_set().try_lock(stripe) {
+        let locks = keyspace.lock_set();
+        if locks.try_lock(stripe) {
             return Some(true);
         }
-        if keyspace.lock_set().is_parked(stripe) {
+        // An outer guard's code would not check for locked keys.
+        if locks.is_parked(stripe) && locks.has_one_guard() {
+            match locks.try_lock_keys(&NumberSet::of(stripe), std::iter::empty(), None) {
+                Ok(()) => return Some(true),
+                Err(Refusal::Busy) => self.busy_stripes += 1,
+                Err(Refusal::Parked | Refusal::Locked) => self.draws_left = 0,
+            }
+        } else if locks.is_parked(stripe) {
             self.draws_left = 0;
         } else {
             self.busy_stripes += 1;
@@ -125,13 +143,22 @@ impl Sampler {
         }
         let random = keyspace.next_random();
         let volatile = keyspace.settings.maxmemory_policy.is_volatile();
-        let visit = |entry| f(&keyspace.settings, database, entry);
+        let mut locked = 0;
+        let visit = |entry: EntryRef<'_>| {
+            let key = || keyspace.hasher.key(entry.key()).fingerprint();
+            match keyspace.lock_set().is_visiting() && is_locked(keyspace, key()) {
+                true => locked += 1,
+                false => f(&keyspace.settings, database, entry),
+            }
+        };
         let visited =
             keyspace.databases[database].sample_stripe(stripe, random, limit, volatile, visit);
         if visited == 0 {
             self.draws_left = 0;
+        } else if visited == locked {
+            self.busy_stripes += 1;
         }
-        Some(visited)
+        (self.busy_stripes < BUSY_STRIPES_MAX).then_some(visited - locked)
     }
 
     fn refresh(&mut self, keyspace: &Keyspace, now: i64, window: usize) {
@@ -139,9 +166,10 @@ impl Sampler {
         self.stripes.clear();
         (self.keys, self.window, self.refreshed_at) = (0, window, now);
         let (mut weight_sum, mut has_parked) = (0, false);
+        let shared = LazyCell::new(|| keyspace.lock_set().shared());
         for (number, database) in keyspace.databases.iter().enumerate() {
             for (stripe, len) in database.stripe_lens(volatile) {
-                if keyspace.lock_set().is_parked(stripe) {
+                if keyspace.lock_set().is_parked(stripe) && !shared.contains(stripe) {
                     has_parked = true;
                     continue;
                 }

@@ -82,7 +82,7 @@ impl Node {
             if !self.try_lock(number, Priority::LAST) {
                 self.clients[number].1 = State::Waiting { since: self.step };
                 let (locks, queue) = &mut self.workers[worker];
-                queue.push(number, stripes, locks, now_us);
+                queue.push(number, stripes, false, locks, now_us);
             }
         }
         for worker in 0..self.workers.len() {
@@ -167,10 +167,10 @@ fn requests_for_all_stripes_behind_an_endless_task_delay_nobody_else() {
 #[test]
 fn a_request_reserves_the_stripes_of_its_last_attempt() {
     let (locks, mut queue) = (LockSet::of_all(), LockQueue::default());
-    queue.push((), NumberSet::of(1), &locks, 0);
+    queue.push((), NumberSet::of(1), false, &locks, 0);
     let (mut round, mut waiting) = queue.begin_round();
     let ((), mut place) = waiting.remove(0);
-    queue.push((), NumberSet::of(2), &locks, PATIENCE_US);
+    queue.push((), NumberSet::of(2), false, &locks, PATIENCE_US);
     assert_eq!(queue.pop_if(&mut place, |()| true), Some(()));
     round.keep((), place, &locks, PATIENCE_US);
     let reserved = locks.reservations().ahead_of(&NumberSet::FULL, Priority::LAST);

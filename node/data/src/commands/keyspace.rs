@@ -3,12 +3,11 @@
 use std::ops::Range;
 
 use ringfort_commands::table::NodeCommand;
+use ringfort_core::keyspace::effects::Effects;
 use ringfort_core::keyspace::flush;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::scan::{self, KeyNames, ScanFilter, ScanProgress};
-use ringfort_core::propagation::commands::PropagatedCommands;
 use ringfort_engine::locks::{TaskGuard, all_stripes};
-use ringfort_links::publish::publish_apart;
 use ringfort_persistence::load::is_data_partial;
 use ringfort_persistence::snapshot;
 use ringfort_resp::Reply;
@@ -133,22 +132,11 @@ pub(super) fn scan_locked(
     progress: &mut ScanProgress,
 ) {
     let now = expiry_clock(client.caller, client.now);
-    let propagated = locked.with(&client.worker, |worker| {
-        let keyspace = worker.keyspace_mut();
-        scan::scan_part(keyspace, client.database, now, slots, filter, progress);
-        worker.take_propagated()
-    });
-    propagate_expiries(client, propagated);
-}
-
-/// Propagates the deletions of the expired keys that a read has found.
-fn propagate_expiries(client: &Client, propagated: PropagatedCommands) {
-    if client.inside {
-        client.add_all_propagated(propagated);
-    } else {
-        // They need not be propagated as a transaction.
-        publish_apart(&mut *client.worker.borrow_mut(), &propagated);
-    }
+    let scan = |worker: &mut Worker| {
+        scan::scan_part(worker.keyspace_mut(), client.database, now, slots, filter, progress);
+    };
+    // The deletions of expired keys need not be a transaction of their own.
+    if client.inside { client.record(locked, scan) } else { locked.with(&client.worker, scan) }
 }
 
 /// Draws a key for RANDOMKEY with a single lock: picks a stripe, weighted by its number of keys,
@@ -198,14 +186,17 @@ async fn draw_key(client: &Client, locked: &TaskGuard) -> Option<Vec<u8>> {
         keys_so_far += size;
         drawn < keys_so_far
     })?;
+    let is_inside = client.inside;
     // If all keys of the chosen worker have expired, try the next worker.
     for owner in (first..sizes.len()).chain(0..first) {
         let draw = move |worker: &mut Worker| {
-            let key = scan::random_key_part(worker.keyspace_mut(), database, now);
-            (key, worker.take_propagated())
+            let mut effects = Effects::default();
+            let draw = |it: &mut Worker| scan::random_key_part(it.keyspace_mut(), database, now);
+            let key = if is_inside { worker.record(&mut effects, draw) } else { draw(worker) };
+            (key, effects)
         };
-        let (key, propagated) = locked.on_worker(&client.worker, owner, draw).await;
-        propagate_expiries(client, propagated);
+        let (key, effects) = locked.on_worker(&client.worker, owner, draw).await;
+        client.add_effects(effects);
         if key.is_some() {
             return key;
         }

@@ -8,16 +8,16 @@
 use ringfort_commands::handlers::dump;
 use ringfort_commands::table::Command;
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_engine::Unit;
+use ringfort_engine::{Locks, Unit};
 use ringfort_links::synchronous::commit;
 use ringfort_resp::Value;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::slot_of;
 use ringfort_resp::text::number;
+use ringfort_server::compute::Work;
 use ringfort_server::outgoing::{OutgoingError, Target, ask};
-use ringfort_server::tasks::blocking;
-use ringfort_server::tasks::join_all;
+use ringfort_server::tasks::{blocking, executor, join_all};
 
 use crate::cluster::delete;
 use crate::worker::{Client, DataNode};
@@ -99,15 +99,12 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let command = Command::of(args.args())?;
     let stripes = order.keys.iter().map(|key| slot_of(key).stripe()).collect();
     let locks = client.enter_late(stripes).await?;
-    let mut unit = Unit::new(&client.worker, locks, [command.into()].into());
+    let keys = client.worker.borrow().key_set(order.keys.iter().map(|key| &**key));
+    let mut unit = Unit::new(&client, Locks::Stripes(locks, Some(keys)));
     unit.narrow();
     let found = migrate(&client, &unit, command, &order).await;
-    client.leave(unit.into_guard());
-    let found = found?;
-    let reply = client.reply(|reply| if found { reply.ok() } else { reply.simple("NOKEY") });
-    // An enclosing transaction or script checks its own reply.
-    let has_deleted = found && !order.keeps && !client.inside;
-    Ok(client.acknowledge(has_deleted, reply))
+    unit.commit();
+    found.map(|found| client.reply(|reply| if found { reply.ok() } else { reply.simple("NOKEY") }))
 }
 
 /// Performs MIGRATE: sends the keys to the target with RESTORE and, without COPY, deletes those
@@ -120,9 +117,11 @@ async fn migrate(
     order: &MigrateRequest,
 ) -> Result<bool, Error> {
     // The slot's owner and this node's role may have changed while the command waited for its
-    // locks. Keys of an open slot may go either way.
-    let caller = Caller { asking: true, ..client.caller };
-    client.worker.borrow().check_slots(std::iter::once(command), caller)?;
+    // locks. Keys of an open slot may go either way. A transaction or script has been admitted.
+    if !client.inside {
+        let caller = Caller { asking: true, ..client.caller };
+        client.worker.borrow().check_slots(std::iter::once(command), caller)?;
+    }
     client.check_role(!order.keeps)?;
     // The target must not get a value that a failover here can take back.
     let period = commit::period(&*client.worker.borrow());
@@ -146,13 +145,12 @@ async fn migrate(
             break;
         }
     }
-    // No await follows, so the deletion is logged before its keyspace events are published.
     if !order.keeps && !restored.is_empty() {
         client.check_role(true)?;
-        client.add_all_propagated(unit.with(|worker| {
+        client.note_write();
+        unit.with(|worker| {
             restored.chunks(KEYS_TOGETHER).for_each(|keys| delete(worker, client.database, keys));
-            worker.take_propagated()
-        }));
+        });
     }
     if let Some(error) = lost {
         return Err(lost_error(&error));
@@ -187,11 +185,11 @@ impl<'a> KeyDump<'a> {
         let Some((entry, ttl_ms, settings)) = found else { return Ok(None) };
         let is_long = dump::check_cost(&entry.get()).is_err();
         let dump = move || settings.dump(&entry.get());
-        let payload = match is_long {
-            true => blocking(&client.worker, dump)
-                .await
-                .map_err(|it| Error::text(format!("ERR {it}")))?,
-            false => dump(),
+        let payload = if is_long {
+            let _turn = executor(&client.worker).turn(Work::Command).await;
+            blocking(&client.worker, dump).await.map_err(|it| Error::text(format!("ERR {it}")))?
+        } else {
+            dump()
         };
         Ok(Some(KeyDump { key, ttl_ms, payload }))
     }

@@ -45,8 +45,11 @@ pub async fn script(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> 
         }
         b"flush" => {
             check_flush_mode(&args, "SCRIPT FLUSH only support SYNC|ASYNC option")?;
+            // A running transaction may have an EVALSHA to come.
+            let locked = client.enter(all_stripes()).await?;
             client.worker.borrow().shared().scripts.clear();
             on_all_workers(&client.worker, |worker| worker.scripts_mut().forget_all()).await;
+            client.leave(locked);
             Ok(client.reply(|reply| reply.ok()))
         }
         b"kill" => kill(&client, false),

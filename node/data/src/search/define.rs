@@ -144,7 +144,8 @@ pub async fn delete_documents(
             let locked = client.enter_late(NumberSet::of(stripe)).await?;
             let allowed = client.check_role(true);
             if allowed.is_ok() {
-                client.add_all_propagated(locked.with(&client.worker, |worker| {
+                client.note_write();
+                client.record(&locked, |worker| {
                     // A key may have become another type since. One DEL must not span slots.
                     for (key, _) in feed::values_of(worker, &index.definition, keys)
                         .iter()
@@ -152,8 +153,7 @@ pub async fn delete_documents(
                     {
                         cluster::delete(worker, 0, &[key]);
                     }
-                    worker.take_propagated()
-                }));
+                });
             }
             client.leave(locked);
             allowed?;

@@ -14,7 +14,8 @@ use ringfort_search::contents::Change;
 use ringfort_search::index::{Backlog, Index};
 use ringfort_search::schema::Definition;
 use ringfort_search::source::Source;
-use ringfort_server::tasks::{Steps, blocking};
+use ringfort_server::compute::Work;
+use ringfort_server::tasks::{Steps, blocking, executor};
 use ringfort_store::number_set::NumberSet;
 use ringfort_store::{Cursor, KeyChanges, epoch};
 
@@ -135,17 +136,25 @@ pub fn start_indexer(worker: &mut Worker) {
         return;
     }
     search.has_indexer = true;
-    let (indexes, threads, handle) =
-        (Arc::clone(&search.indexes), worker.server().workers(), worker.server().handle());
-    let work = move || {
-        let until_us = monotonic_us() + TURN_US;
-        while indexes.iter().filter(|index| index.work(threads)).count() > 0
-            && monotonic_us() < until_us
-        {}
-        epoch::collect();
-    };
+    let indexes = Arc::clone(&search.indexes);
+    let workers = worker.server().workers();
+    let handle = worker.server().handle();
     worker.server_mut().spawn(async move {
+        let executor = executor(&handle);
+        let mut turns = vec![executor.turn(Work::Indexing).await];
+        if indexes.iter().any(|index| index.backlog() > Backlog::Small) {
+            turns.extend((1..workers).map_while(|_| executor.try_turn(Work::Indexing)));
+        }
+        let threads = turns.len();
+        let work = move || {
+            let until_us = monotonic_us() + TURN_US;
+            while indexes.iter().filter(|index| index.work(threads)).count() > 0
+                && monotonic_us() < until_us
+            {}
+            epoch::collect();
+        };
         let has_run = blocking(&handle, work).await.is_ok();
+        drop(turns);
         let worker = &mut *handle.borrow_mut();
         worker.node_mut().search.has_indexer = false;
         // If no thread could be started, the periodic work tries again.

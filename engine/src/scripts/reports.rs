@@ -1,9 +1,9 @@
-//! A script's side effects apart from its writes: log lines, MONITOR lines, statistics, and entries
+//! What a script reports about itself: log lines, MONITOR lines, statistics, and entries
 //! of the slow log and ACL LOG.
 //!
-//! A script that restarts must be seen to run once. Its effects are held back until the end of a
+//! A script that restarts must be seen to run once. Its reports are held back until the end of a
 //! time slice, and dropped if it is rolled back first. Holding them longer would hide what a stuck
-//! script is doing. A script that restarts after several slices therefore skips as many effects of
+//! script is doing. A script that restarts after several slices therefore skips as many reports of
 //! each kind as its first attempt has published.
 
 use ringfort_commands::table::{Command, OwnedCommand, Spec};
@@ -15,10 +15,10 @@ use super::host::ScriptState;
 use crate::node::Node;
 use crate::worker::Worker;
 
-/// The memory for held effects, beyond which they are published before the time slice ends.
+/// The memory for held reports, beyond which they are published before the time slice ends.
 const HELD_BYTES_MAX: usize = 1 << 20;
 
-enum Effect {
+enum Report {
     Log(LogLevel, Box<str>),
     Monitor(Box<[u8]>),
     Ran { spec: &'static Spec, ns: u64, failed: bool },
@@ -28,55 +28,55 @@ enum Effect {
     Denied { command: Box<OwnedCommand>, database: usize },
 }
 
-impl Effect {
-    /// Returns the index of this effect's kind in [`EffectCounts`].
+impl Report {
+    /// Returns the index of this report's kind in [`ReportCounts`].
     fn kind(&self) -> usize {
         match self {
-            Effect::Log(..) => 0,
-            Effect::Monitor(_) => 1,
-            Effect::Ran { .. } => 2,
-            Effect::Slow { .. } => 3,
-            Effect::Rejected(_) => 4,
-            Effect::Error(_) => 5,
-            Effect::Denied { .. } => 6,
+            Report::Log(..) => 0,
+            Report::Monitor(_) => 1,
+            Report::Ran { .. } => 2,
+            Report::Slow { .. } => 3,
+            Report::Rejected(_) => 4,
+            Report::Error(_) => 5,
+            Report::Denied { .. } => 6,
         }
     }
 }
 
-/// The amount of each kind of effect.
+/// The amount of each kind of report.
 #[derive(Clone, Copy, Default)]
-pub struct EffectCounts {
+pub struct ReportCounts {
     kinds: [u64; 7],
     keys: KeyCounters,
 }
 
-/// The effects of a running script.
+/// The reports of a running script.
 #[derive(Default)]
-pub struct Effects {
-    held: Vec<Effect>,
+pub struct Reports {
+    held: Vec<Report>,
     held_bytes: usize,
     counters: KeyCounters,
-    published: EffectCounts,
+    published: ReportCounts,
     /// What an earlier attempt has published, less what this one has skipped so far.
-    skipped: EffectCounts,
+    skipped: ReportCounts,
 }
 
 /// The counters of the key space that a rollback must not leave changed.
 #[derive(Clone, Copy, Default)]
 pub struct KeyCounters([u64; 3]);
 
-impl Effects {
-    fn push(&mut self, effect: Effect, owned_bytes: usize) {
-        self.held.push(effect);
-        self.held_bytes += size_of::<Effect>() + owned_bytes;
+impl Reports {
+    fn push(&mut self, report: Report, owned_bytes: usize) {
+        self.held.push(report);
+        self.held_bytes += size_of::<Report>() + owned_bytes;
     }
 
-    pub fn published(&self) -> EffectCounts {
+    pub fn published(&self) -> ReportCounts {
         self.published
     }
 
-    /// Skips the effects that an earlier attempt of the script has `published`.
-    pub fn skip(&mut self, published: EffectCounts) {
+    /// Skips the reports that an earlier attempt of the script has `published`.
+    pub fn skip(&mut self, published: ReportCounts) {
         self.skipped = published;
     }
 
@@ -85,36 +85,36 @@ impl Effects {
     }
 
     pub fn log(&mut self, level: LogLevel, text: &str) {
-        self.push(Effect::Log(level, text.into()), text.len());
+        self.push(Report::Log(level, text.into()), text.len());
     }
 
     pub fn monitor(&mut self, line: Vec<u8>) {
         let bytes = line.len();
-        self.push(Effect::Monitor(line.into()), bytes);
+        self.push(Report::Monitor(line.into()), bytes);
     }
 
     /// Records a command that has just run on `worker`.
     pub fn ran<N: Node>(&mut self, worker: &mut Worker<N>, command: &Command, failed: bool) {
         let ns = worker.server_mut().clock_mut().end_timing();
-        self.push(Effect::Ran { spec: command.spec, ns, failed }, 0);
+        self.push(Report::Ran { spec: command.spec, ns, failed }, 0);
         if worker.server().is_slow(ns) {
-            self.push(Effect::Slow { command: Box::new((*command).into()), ns }, bytes_of(command));
+            self.push(Report::Slow { command: Box::new((*command).into()), ns }, bytes_of(command));
         }
     }
 
     pub fn rejected(&mut self, spec: &'static Spec) {
-        self.push(Effect::Rejected(spec), 0);
+        self.push(Report::Rejected(spec), 0);
     }
 
     /// Records an error reply.
     pub fn error(&mut self, text: &[u8]) {
-        self.push(Effect::Error(text.into()), text.len());
+        self.push(Report::Error(text.into()), text.len());
     }
 
     /// Records that the script's user was denied `command` in `database`.
     pub fn denied(&mut self, command: &Command, database: usize) {
-        let effect = Effect::Denied { command: Box::new((*command).into()), database };
-        self.push(effect, bytes_of(command));
+        let report = Report::Denied { command: Box::new((*command).into()), database };
+        self.push(report, bytes_of(command));
     }
 }
 
@@ -139,18 +139,18 @@ impl<N: Node> Worker<N> {
         KeyCounters(self.key_counters_mut().map(|counter| *counter))
     }
 
-    /// Moves the increase of the key counters since they were `before` into `effects`.
-    pub(crate) fn hold_key_counters(&mut self, before: KeyCounters, effects: &mut Effects) {
+    /// Moves the increase of the key counters since they were `before` into `reports`.
+    pub(crate) fn hold_key_counters(&mut self, before: KeyCounters, reports: &mut Reports) {
         let counters = self.key_counters_mut().into_iter().zip(before.0);
-        for ((counter, before), held) in counters.zip(&mut effects.counters.0) {
+        for ((counter, before), held) in counters.zip(&mut reports.counters.0) {
             *held += std::mem::replace(counter, before) - before;
         }
     }
 
-    /// Publishes the effects that a script has held back. Its stripes must still be locked, which
+    /// Publishes the reports that a script has held back. Its stripes must still be locked, which
     /// orders its MONITOR lines.
-    pub(crate) fn publish_effects(&mut self, script: &mut ScriptState) {
-        let Effects { held, held_bytes, counters, published, skipped } = &mut script.effects;
+    pub(crate) fn publish_reports(&mut self, script: &mut ScriptState) {
+        let Reports { held, held_bytes, counters, published, skipped } = &mut script.reports;
         *held_bytes = 0;
         for (at, sum) in self.key_counters_mut().into_iter().enumerate() {
             let new = unskipped(std::mem::take(&mut counters.0[at]), &mut skipped.keys.0[at]);
@@ -158,20 +158,20 @@ impl<N: Node> Worker<N> {
             published.keys.0[at] += new;
         }
         let client = script.context.client;
-        for effect in held.drain(..) {
-            if unskipped(1, &mut skipped.kinds[effect.kind()]) == 0 {
+        for report in held.drain(..) {
+            if unskipped(1, &mut skipped.kinds[report.kind()]) == 0 {
                 continue;
             }
-            published.kinds[effect.kind()] += 1;
+            published.kinds[report.kind()] += 1;
             let server = self.server_mut();
-            match effect {
-                Effect::Log(level, text) => super::log(level, &text),
-                Effect::Monitor(line) => server.tell_monitors(&line),
-                Effect::Ran { spec, ns, failed } => server.count(spec, ns, failed),
-                Effect::Slow { command, ns } => note_slow_command(self, &command.get(), client, ns),
-                Effect::Rejected(spec) => server.command_stats_mut().rejected(spec),
-                Effect::Error(text) => server.command_stats_mut().error(&text),
-                Effect::Denied { command, database } => {
+            match report {
+                Report::Log(level, text) => super::log(level, &text),
+                Report::Monitor(line) => server.tell_monitors(&line),
+                Report::Ran { spec, ns, failed } => server.count(spec, ns, failed),
+                Report::Slow { command, ns } => note_slow_command(self, &command.get(), client, ns),
+                Report::Rejected(spec) => server.command_stats_mut().rejected(spec),
+                Report::Error(text) => server.command_stats_mut().error(&text),
+                Report::Denied { command, database } => {
                     let Some(user) = &script.user else { continue };
                     let (sender, context) = (Sender::Client(client), access::Context::Script);
                     // The check is repeated for its entry in ACL LOG. The script has had the error.

@@ -1,0 +1,378 @@
+//! The loop over a transaction's commands. It can stop after any command, and continue in a task.
+//!
+//! Permissions are checked again for each command. They may have changed since it was queued, even
+//! through an earlier command of the same transaction.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use ringfort_acl::User;
+use ringfort_commands::table::{Command, Flags, Handler, OwnedCommand, SessionCommand};
+use ringfort_core::clients::watch::Watcher;
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_net::Ticks;
+use ringfort_resp::error::Error;
+use ringfort_server::access::{self, Sender};
+use ringfort_server::session::{Session, Transaction, WatchedKeys};
+use ringfort_server::{ConnectionId, monitor};
+use ringfort_store::KeySet;
+
+use super::Contents;
+use crate::admission::{Admission, Permit, restriction};
+use crate::client::Client;
+use crate::execute::Context;
+use crate::locks::{TaskGuard, stripes_of_keys};
+use crate::node::Node;
+use crate::unit::{Exclusive, Locks, Unit};
+use crate::worker::{Connection, Worker};
+
+/// How often a transaction checks the time. Each command is shorter than a time slice.
+const COMMANDS_PER_CHECK: usize = 4;
+
+/// Why the loop has stopped.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Step {
+    Done,
+    TimeIsUp,
+    /// The command [`Execution::stopped_at`] is long, a script, or one that concerns the node.
+    NeedsTask,
+}
+
+/// A transaction that is running, or waits for its locks.
+pub(super) struct Execution {
+    queue: Vec<OwnedCommand>,
+    pub contents: Contents,
+    /// The index of the next command.
+    next: usize,
+    /// The client's ID, and its user if that is restricted.
+    client: u64,
+    user: Option<Arc<User>>,
+    watched: WatchedKeys,
+    is_aborted: bool,
+    pub now: i64,
+    /// `None` if the cluster checks must be repeated for each command.
+    permit: Option<Permit>,
+    /// Set if a command may check the node's state itself.
+    pub admission: Option<Rc<Admission>>,
+    /// Set if the transaction has a script.
+    pub exclusive: Option<Exclusive>,
+    /// The reply before the last stop, in parts of a size that can be sent at once.
+    parts: Vec<Vec<u8>>,
+    /// How much the reply may still grow under the client's output limit. Once it has exceeded that,
+    /// the transaction runs to its end without a reply, and the client is disconnected.
+    room_bytes: Option<usize>,
+    /// `None` if there were no monitors when the transaction began.
+    feed: Option<Box<MonitorFeed>>,
+}
+
+/// The MONITOR output of a transaction, which is sent at its end.
+struct MonitorFeed {
+    label: Box<str>,
+    lines: Vec<u8>,
+    exec: Option<OwnedCommand>,
+}
+
+/// Whether the time slice that began at `since` was over when the last command ended.
+pub(super) fn is_time_up<N: Node>(worker: &Worker<N>, since: Ticks) -> bool {
+    let server = worker.server();
+    server.clock().timed_since().since_ns(since) > server.settings().long_command_ns as u64
+}
+
+impl Execution {
+    /// Takes over the transaction and the watches of `connection`.
+    #[inline]
+    pub fn new<N: Node>(
+        worker: &Worker<N>,
+        connection: &mut Connection<N>,
+        exec: &Command,
+        transaction: Transaction,
+        contents: Contents,
+    ) -> Execution {
+        connection.note_writes(true, contents.writes());
+        let mut execution = Execution::of(transaction.queued, contents, connection.id());
+        execution.user = connection.session().restricted_user().cloned();
+        execution.watched = std::mem::take(&mut connection.session_mut().watched);
+        execution.room_bytes = Some(worker.server().settings().reply_bytes_max(connection));
+        if let Some(label) = worker.server().monitor_label(connection) {
+            let exec = Some((*exec).into());
+            execution.feed = Some(Box::new(MonitorFeed { label, lines: Vec::new(), exec }));
+        }
+        execution
+    }
+
+    pub fn without_connection(
+        queue: Vec<OwnedCommand>,
+        client: u64,
+        label: Option<Box<str>>,
+    ) -> Execution {
+        let contents = Contents::of(&queue);
+        let feed =
+            label.map(|label| Box::new(MonitorFeed { label, lines: Vec::new(), exec: None }));
+        Execution { feed, ..Execution::of(queue, contents, client) }
+    }
+
+    #[inline]
+    fn of(queue: Vec<OwnedCommand>, contents: Contents, client: u64) -> Execution {
+        Execution {
+            queue,
+            contents,
+            next: 0,
+            client,
+            user: None,
+            watched: WatchedKeys::default(),
+            is_aborted: false,
+            now: 0,
+            permit: None,
+            admission: None,
+            exclusive: None,
+            parts: Vec::new(),
+            room_bytes: None,
+            feed: None,
+        }
+    }
+
+    pub fn commands(&self) -> impl Iterator<Item = Command<'_>> + Clone {
+        self.queue.iter().map(OwnedCommand::get)
+    }
+
+    pub fn stopped_at(&self) -> &OwnedCommand {
+        &self.queue[self.next - 1]
+    }
+
+    pub fn has_written(&self) -> bool {
+        self.contents.writes() && !self.is_aborted
+    }
+
+    /// Returns the keys that the transaction keeps while it is suspended, or `None` for all stripes.
+    pub fn key_set<N: Node>(&self, worker: &Worker<N>) -> Option<KeySet> {
+        let keys = self.commands().flat_map(|command| command.keys()).chain(self.watched.keys());
+        (!self.contents.needs_node).then(|| worker.key_set(keys))
+    }
+
+    /// Returns the unit of a transaction that has waited for its stripes.
+    pub fn unit_of<N: Node>(&mut self, client: &Client<N>, locked: TaskGuard) -> Unit<N> {
+        let keys = self.key_set(&client.worker.borrow());
+        if self.contents.has_script && !locked.stripes().is_empty() {
+            self.exclusive = Some(client.worker.borrow().exclusive_with_all_stripes());
+        }
+        Unit::new(client, Locks::Stripes(locked, keys))
+    }
+
+    pub fn renew_user<N: Node>(&mut self, client: &mut Client<N>) {
+        client.renew_user();
+        self.user = client.restricted_user().cloned();
+    }
+
+    /// Admits the transaction, whose keys are locked, and ends its watches. `role` is the result of a
+    /// check over which a cluster redirection takes precedence.
+    #[inline]
+    pub fn begin<N: Node>(
+        &mut self,
+        worker: &mut Worker<N>,
+        session: &Session,
+        role: Result<(), Error>,
+    ) -> Result<(), Error> {
+        worker.server_mut().clock_mut().start_timing();
+        self.now = worker.server().now().wall_ms;
+        if !self.watched.is_empty() {
+            self.is_aborted = self.has_watch_failed(worker);
+            self.unwatch(worker);
+        }
+        self.permit = Some(worker.admit_all(self.commands(), session.database, session.caller)?);
+        if self.contents.has_script || self.contents.needs_node {
+            self.admission = Some(worker.admission(session.caller, self.contents.writes()));
+        }
+        role
+    }
+
+    /// Continues after a change of role, for which the transaction has unlocked. The slots may belong
+    /// to another node by now.
+    pub fn begin_second_part<N: Node>(&mut self, worker: &Worker<N>, caller: Caller) {
+        self.now = worker.server().now().wall_ms;
+        self.permit = None;
+        self.admission = Some(worker.admission(caller, false));
+    }
+
+    /// Whether a watched key has changed or expired.
+    fn has_watch_failed<N: Node>(&self, worker: &Worker<N>) -> bool {
+        let keyspace = worker.keyspace();
+        let has_expired = |database: usize, key: &[u8]| {
+            let entry = keyspace.databases[database].get(&keyspace.hasher.key(key));
+            entry.and_then(|entry| entry.expire_at()).is_some_and(|at| self.now > at)
+        };
+        let stripes = stripes_of_keys(self.watched.keys());
+        !keyspace.followers.is_clean(Watcher(self.client), &stripes, has_expired)
+    }
+
+    pub fn unwatch<N: Node>(&self, worker: &Worker<N>) {
+        let stripes = stripes_of_keys(self.watched.keys());
+        worker.keyspace().followers.unwatch(Watcher(self.client), &stripes);
+    }
+
+    /// Like [`Execution::run`], in a task.
+    pub fn resume<N: Node>(&mut self, unit: &mut Unit<N>, since: Ticks) -> Step {
+        let mut client = unit.client.clone();
+        let step = client.with_session(|worker, index, connection| {
+            let start = connection.reply_buffer().len();
+            worker.server_mut().clock_mut().start_timing();
+            let step = unit.enter(worker, |worker| self.run(worker, index, connection, since));
+            self.keep_reply(worker, connection.reply_buffer().split_off(start));
+            step
+        });
+        unit.client = client;
+        step
+    }
+
+    /// Runs commands until the time slice that began at `since` is over, or one needs a task. Their
+    /// replies stay in the connection's buffer only if the transaction is done.
+    pub fn run<N: Node>(
+        &mut self,
+        worker: &mut Worker<N>,
+        index: ConnectionId,
+        connection: &mut Connection<N>,
+        since: Ticks,
+    ) -> Step {
+        let start = connection.reply_buffer().len();
+        if self.is_aborted {
+            connection.reply().null_array();
+            return Step::Done;
+        }
+        if self.next == 0 {
+            connection.reply().array(self.queue.len());
+        }
+        while self.next < self.queue.len() {
+            let context =
+                Context { now: self.now, client: self.client, ..worker.context_of(connection) };
+            let has_run = self.run_next(worker, index, connection, context);
+            if self.room_bytes.is_none_or(|room| connection.reply_buffer().len() - start > room) {
+                self.discard_reply(worker, context);
+                connection.reply_buffer().truncate(start);
+            }
+            let step = match has_run {
+                false => Step::NeedsTask,
+                true if self.next == self.queue.len() => break,
+                true if !self.next.is_multiple_of(COMMANDS_PER_CHECK) => continue,
+                true if !is_time_up(worker, since) => continue,
+                true => Step::TimeIsUp,
+            };
+            self.keep_reply(worker, connection.reply_buffer().split_off(start));
+            return step;
+        }
+        Step::Done
+    }
+
+    /// Checks the next command, and runs it unless it needs a task. Returns whether it has replied.
+    #[inline]
+    fn run_next<N: Node>(
+        &mut self,
+        worker: &mut Worker<N>,
+        index: ConnectionId,
+        connection: &mut Connection<N>,
+        context: Context,
+    ) -> bool {
+        let command = self.queue[self.next].get();
+        self.next += 1;
+        let permit = match self.admit(worker, connection, command, context) {
+            Ok(permit) => permit,
+            Err(error) => {
+                worker.server_mut().command_stats_mut().error(error.0.as_bytes());
+                connection.reply().error(&error);
+                return true;
+            }
+        };
+        let has_run = match command.spec.handler {
+            Handler::Keys(handler) => {
+                let admitted = permit.admit(command, handler, context);
+                worker.run_if_short(&admitted, connection.reply_buffer())
+            }
+            // It would register a replica that is gone.
+            Handler::Session(SessionCommand::Replconf) if index == ConnectionId::NONE => true,
+            Handler::Session(which) => {
+                worker.session_command_timed(index, connection, which, &command);
+                if matches!(which, SessionCommand::Auth | SessionCommand::Hello) {
+                    self.user = connection.session().restricted_user().cloned();
+                }
+                true
+            }
+            Handler::Node(_) | Handler::Script(_) | Handler::Container => false,
+        };
+        if let Some(feed) = &mut self.feed {
+            let database = connection.session().database;
+            monitor::write_line(&mut feed.lines, database, &feed.label, &command);
+        }
+        has_run
+    }
+
+    #[inline]
+    fn admit<N: Node>(
+        &self,
+        worker: &mut Worker<N>,
+        connection: &Connection<N>,
+        command: Command,
+        context: Context,
+    ) -> Result<Permit, Error> {
+        let Context { database, caller, .. } = context;
+        if let Some(user) = &self.user {
+            let sender = Sender::Here(connection);
+            worker.server_mut().enforce(sender, user, &command, database, access::Context::Exec)?;
+        }
+        match (self.permit, command.spec.handler) {
+            (Some(permit), _) => Ok(permit),
+            (None, Handler::Keys(_))
+                if command.spec.flags.contains(Flags::WRITE)
+                    && worker.shared().restrictions.has(restriction::MEMBER) =>
+            {
+                Err(Error::READ_ONLY)
+            }
+            (None, Handler::Keys(_)) => {
+                worker.admit_all(std::iter::once(command), database, caller)
+            }
+            (None, _) => Ok(Permit::OF_NODE),
+        }
+    }
+
+    /// Adds the reply of a command that the task has run.
+    pub fn add_reply<N: Node>(&mut self, worker: &mut Worker<N>, context: Context, reply: Vec<u8>) {
+        match self.room_bytes {
+            Some(room) if reply.len() <= room => self.keep_reply(worker, reply),
+            _ => self.discard_reply(worker, context),
+        }
+    }
+
+    #[cold]
+    fn keep_reply<N: Node>(&mut self, worker: &Worker<N>, reply: Vec<u8>) {
+        self.room_bytes = self.room_bytes.map(|room| room.saturating_sub(reply.len()));
+        let part_bytes = worker.server().settings().reply_part_bytes();
+        match self.parts.last_mut() {
+            Some(last) if last.len() + reply.len() <= part_bytes => last.extend_from_slice(&reply),
+            _ => self.parts.push(reply),
+        }
+    }
+
+    #[cold]
+    fn discard_reply<N: Node>(&mut self, worker: &mut Worker<N>, context: Context) {
+        if self.room_bytes.take().is_some() {
+            self.parts.clear();
+            worker.close_on_output_limit(context);
+        }
+    }
+
+    pub async fn into_reply<N: Node>(mut self, client: &Client<N>) -> Vec<u8> {
+        let long_reply = client.long_reply();
+        let last = self.parts.pop().unwrap_or_default();
+        for part in self.parts {
+            long_reply.send(&part).await;
+        }
+        long_reply.end(last).await
+    }
+
+    /// Returns the transaction's MONITOR lines, if it has any. Send them before unlocking.
+    #[inline]
+    pub fn monitor_lines(&mut self, database: usize) -> Option<Vec<u8>> {
+        let mut feed = self.feed.take()?;
+        if let Some(exec) = &feed.exec {
+            monitor::write_line(&mut feed.lines, database, &feed.label, &exec.get());
+        }
+        Some(feed.lines)
+    }
+}

@@ -1,0 +1,341 @@
+//! EXEC: locks what the transaction needs, then runs its commands in order ([`execution`]).
+//!
+//! Key and session commands run at once. If they take long, or a command needs a task, the rest runs
+//! as a [`Unit`]. A transaction with a command that concerns the whole node is a task from the start,
+//! and locks all stripes.
+
+mod execution;
+
+use execution::{Execution, Step};
+use ringfort_commands::table::{Command, Flags, Handler, NodeCommand, OwnedCommand};
+use ringfort_core::clients::watch::Watcher;
+use ringfort_core::keyspace::effects::Effects;
+use ringfort_net::Ticks;
+use ringfort_resp::error::Error;
+use ringfort_server::access::changes_users;
+use ringfort_server::session::Transaction;
+use ringfort_server::tasks::next_iteration;
+use ringfort_server::{ConnectionId, Flow, Role, Service, monitor};
+use ringfort_store::number_set::NumberSet;
+
+use crate::client::Client;
+use crate::locks::{TaskGuard, all_stripes, lock_all, stripes_of_keys};
+use crate::node::Node;
+use crate::unit::{Locks, Unit};
+use crate::worker::{Connection, Worker};
+use crate::{long_commands, node_commands, scripts};
+
+/// Handles EXEC: runs the connection's queued transaction.
+pub fn exec<N: Node>(
+    worker: &mut Worker<N>,
+    index: ConnectionId,
+    connection: &mut Connection<N>,
+    command: &Command,
+) -> Flow {
+    let Some(transaction) = connection.session_mut().transaction.take() else {
+        worker.server_mut().feed_monitors(connection, command);
+        return worker.fail(connection, command, Error::EXEC_WITHOUT_MULTI);
+    };
+    if transaction.failed {
+        worker.unwatch(connection);
+        worker.server_mut().feed_monitors(connection, command);
+        return worker.fail(connection, command, Error::EXEC_ABORT);
+    }
+    let contents = Contents::of(&transaction.queued);
+    // The transaction is all-or-nothing, so check memory once, up front.
+    let wants_memory = contents.flags.contains(Flags::DENYOOM);
+    let room = match wants_memory || contents.has_script {
+        true => worker.make_room_for(connection.session().caller),
+        false => Ok(()),
+    };
+    if wants_memory && let Err(error) = &room {
+        worker.unwatch(connection);
+        worker.server_mut().feed_monitors(connection, command);
+        return worker.reject(connection, command.spec, Error::exec_abort(&error.0));
+    }
+    let commands = transaction.queued.iter().map(OwnedCommand::get);
+    if worker.is_clustered()
+        && let Err(error) = worker.check_slots(commands.clone(), connection.session().caller)
+    {
+        worker.unwatch(connection);
+        return worker.reject(connection, command.spec, error);
+    }
+    let contents = Contents { is_out_of_memory: room.is_err(), ..contents };
+    let keys = || {
+        let named = commands.clone().flat_map(|command| command.keys());
+        named.chain(connection.session().watched.keys())
+    };
+    let stripes = stripes_of_keys(keys());
+    if contents.needs_node || contents.has_script && stripes.is_empty() {
+        return start_with_all(worker, index, connection, command, *transaction, contents);
+    }
+    let Some(mut locked) = worker.lock_unit(&stripes, keys()) else {
+        connection.session_mut().transaction = Some(transaction);
+        return worker.wait_as_unit(index, &stripes);
+    };
+    // A transaction has no undo log, so its scripts cannot be rolled back.
+    let exclusive = if contents.has_script { locked.try_exclusive() } else { None };
+    if contents.has_script && exclusive.is_none() {
+        drop(locked);
+        return start_with_all(worker, index, connection, command, *transaction, contents);
+    }
+    connection.invalidate_before_reply();
+    // The transaction may become a task.
+    connection.hold_invalidations();
+    let mut execution = Execution::new(&locked, connection, command, *transaction, contents);
+    execution.exclusive = exclusive;
+    if let Err(error) = execution.begin(&mut locked, connection.session(), Ok(())) {
+        drop(execution);
+        return locked.reject(connection, command.spec, error);
+    }
+    let started = locked.server().clock().timed_since();
+    let mut effects = Effects::default();
+    let step = locked.record(&mut effects, |it| execution.run(it, index, connection, started));
+    if step != Step::Done {
+        let keys = execution.key_set(&locked);
+        let locks = Locks::keep(locked, keys);
+        return spawn(worker, index, connection, command, started, async move |client| {
+            *client.effects() = effects;
+            finish(Unit::new(&client, locks), execution, step).await
+        });
+    }
+    if let Some(lines) = execution.monitor_lines(connection.session().database) {
+        locked.server_mut().tell_monitors(&lines);
+    }
+    execution.exclusive = None;
+    locked.commit_unit(effects);
+    drop(locked);
+    worker.server_mut().clock_mut().time_since(started);
+    worker.count_command(command, connection.id(), false);
+    Flow::Next
+}
+
+/// What a transaction's commands need.
+#[derive(Clone, Copy)]
+struct Contents {
+    /// The union of their flags.
+    flags: Flags,
+    has_script: bool,
+    /// Whether one may use any key, or other workers.
+    needs_node: bool,
+    /// Whether the node has stayed over `maxmemory` after evicting for the transaction.
+    is_out_of_memory: bool,
+}
+
+impl Contents {
+    fn of(queue: &[OwnedCommand]) -> Contents {
+        let flags = Flags::empty();
+        let mut contents =
+            Contents { flags, has_script: false, needs_node: false, is_out_of_memory: false };
+        for command in queue {
+            contents.flags |= command.spec.flags;
+            match command.spec.handler {
+                Handler::Script(_) => contents.has_script = true,
+                Handler::Node(_) => contents.needs_node = true,
+                _ => contents.needs_node |= command.get().has_pattern_keys(),
+            }
+        }
+        contents
+    }
+
+    fn writes(&self) -> bool {
+        self.flags.contains(Flags::WRITE)
+    }
+}
+
+/// Starts a task that locks all stripes and then runs the transaction.
+#[cold]
+fn start_with_all<N: Node>(
+    worker: &mut Worker<N>,
+    index: ConnectionId,
+    connection: &mut Connection<N>,
+    exec: &Command,
+    transaction: Transaction,
+    contents: Contents,
+) -> Flow {
+    // Sentinels begin with REPLICAOF, which must not wait for running commands. The transaction locks
+    // all stripes after it.
+    let session = connection.session();
+    let is_allowed = |command: Command| {
+        let check = |user| worker.server().check_permissions(user, &command, session.database);
+        session.restricted_user().is_none_or(|user| check(user).is_ok())
+    };
+    let needs_no_locks = session.watched.is_empty()
+        && transaction.queued.first().is_some_and(|first| {
+            matches!(first.spec.handler, Handler::Node(NodeCommand::Replicaof))
+                && is_allowed(first.get())
+        });
+    let stripes = if needs_no_locks { NumberSet::default() } else { all_stripes() };
+    let mut execution = Execution::new(worker, connection, exec, transaction, contents);
+    spawn(worker, index, connection, exec, Ticks::now(), async move |mut client| {
+        let may_write = |worker: &Worker<N>| execution.commands().any(|it| worker.may_write(&it));
+        let locked = match client.enter_late_if(stripes, may_write).await {
+            Ok(locked) => locked,
+            Err(error) => {
+                execution.unwatch(&client.worker.borrow());
+                return client.error(Error::exec_abort(&error.0));
+            }
+        };
+        if !needs_no_locks {
+            execution.renew_user(&mut client);
+        }
+        run_locked(client, execution, locked).await
+    })
+}
+
+/// Runs the commands of a transaction from a primary or an AOF, which belong to no connection.
+pub(crate) async fn apply<N: Node>(
+    client: Client<N>,
+    queue: Vec<OwnedCommand>,
+    monitor_label: Option<Box<str>>,
+) {
+    let execution = Execution::without_connection(queue, client.id, monitor_label);
+    let locked = lock_all(&client.worker).await;
+    run_locked(client, execution, locked).await;
+}
+
+/// Runs `work` as the task of an EXEC that began at `started`, and counts that.
+#[cold]
+fn spawn<N: Node>(
+    worker: &mut Worker<N>,
+    index: ConnectionId,
+    connection: &mut Connection<N>,
+    exec: &Command,
+    started: Ticks,
+    work: impl AsyncFnOnce(Client<N>) -> Vec<u8> + 'static,
+) -> Flow {
+    // Messages that the transaction publishes to its own client follow its reply.
+    connection.hold_pushes();
+    let exec = OwnedCommand::from(*exec);
+    let has_opted = connection.session().has_opted();
+    worker.stats_mut().transactions += 1;
+    worker.start_task(index, connection, move |client| async move {
+        // ASKING and CLIENT CACHING last until the end of the transaction, but the dispatch of EXEC
+        // has ended them.
+        let set_flags = |is_asking, has_opted| {
+            client.with_connection(|_, connection| {
+                connection.session_mut().caller.asking = is_asking;
+                connection.session_mut().set_opted(has_opted);
+            });
+        };
+        set_flags(client.caller.asking, has_opted);
+        let reply = work(client.clone()).await;
+        set_flags(false, false);
+        let mut worker = client.worker.borrow_mut();
+        worker.server_mut().clock_mut().time_since(started);
+        worker.count_command(&exec.get(), client.id, false);
+        reply
+    })
+}
+
+/// Runs a whole transaction, whose stripes are `locked`.
+async fn run_locked<N: Node>(
+    mut client: Client<N>,
+    mut execution: Execution,
+    locked: TaskGuard,
+) -> Vec<u8> {
+    client.hold_invalidations();
+    let mut unit = execution.unit_of(&client, locked);
+    let role = client.check_role(execution.contents.writes());
+    let begun = client.with_session(|worker, _, connection| {
+        unit.enter(worker, |worker| execution.begin(worker, connection.session(), role))
+    });
+    if let Err(error) = begun {
+        execution.exclusive = None;
+        unit.commit();
+        return client.error(error);
+    }
+    let step = execution.resume(&mut unit, Ticks::now());
+    finish(unit, execution, step).await
+}
+
+/// Runs the rest of a transaction that has stopped with `step`, commits it, and returns its reply.
+async fn finish<N: Node>(mut unit: Unit<N>, mut execution: Execution, mut step: Step) -> Vec<u8> {
+    let handle = unit.client.worker.clone();
+    let mut since = Ticks::now();
+    while step != Step::Done {
+        if step == Step::NeedsTask {
+            unit.client.now = execution.now;
+            unit.client.admission = execution.admission.clone();
+            let answer;
+            (unit, answer) = run_in_task(unit, &mut execution).await;
+            execution.add_reply(&mut handle.borrow_mut(), unit.client.context(), answer);
+        }
+        if step == Step::TimeIsUp || execution::is_time_up(&handle.borrow(), since) {
+            unit.narrow();
+            next_iteration().await;
+            since = Ticks::now();
+        }
+        step = execution.resume(&mut unit, since);
+    }
+    let client = unit.client.clone();
+    if let Some(lines) = execution.monitor_lines(client.database) {
+        unit.narrow();
+        let workers = handle.borrow().server().workers();
+        monitor::feed_alone(&handle, 0..workers, &lines).await;
+    }
+    if execution.has_written() {
+        client.note_write();
+    }
+    execution.exclusive = None;
+    unit.commit();
+    // A replica may have admitted the transaction and then become a candidate, so that ROLE has
+    // passed stale data off as a primary's.
+    if execution.commands().any(|it| it.spec.uses_data()) {
+        client.doubt_if_unelected();
+    }
+    match client.uncommitted_error() {
+        Some(error) => error,
+        None => execution.into_reply(&client).await,
+    }
+}
+
+/// Runs the command at which the transaction has stopped, and returns its reply.
+async fn run_in_task<N: Node>(mut unit: Unit<N>, execution: &mut Execution) -> (Unit<N>, Vec<u8>) {
+    let command = execution.stopped_at().clone();
+    let mut client = unit.client.clone();
+    let answer = match command.spec.handler {
+        Handler::Keys(_) => {
+            long_commands::run_in_unit(&mut unit, command.get(), client.context(), None).await
+        }
+        Handler::Script(which) => {
+            let is_out_of_memory = execution.contents.is_out_of_memory;
+            scripts::run_inside(&mut unit, which, &command.get(), is_out_of_memory).await
+        }
+        Handler::Node(
+            which @ (NodeCommand::Replicaof | NodeCommand::Failover | NodeCommand::Cluster),
+        ) => {
+            // A role change waits for in-flight work of the link and the other workers, which needs
+            // the locks; cluster orders may too. So split the transaction in two, before and after
+            // the change. As in Redis, later writes still run even if the node is now a replica.
+            execution.exclusive = None;
+            unit.commit();
+            client.admission = None;
+            let answer = node_commands::run(client.clone(), which, command).await;
+            unit = execution.unit_of(&client, lock_all(&client.worker).await);
+            execution.begin_second_part(&client.worker.borrow(), client.caller);
+            answer
+        }
+        Handler::Node(which) => {
+            let answer = unit.run_node_command(client.clone(), which, command).await;
+            // Only its own changes apply to a transaction, so that it cannot fail halfway.
+            if changes_users(which) {
+                execution.renew_user(&mut unit.client);
+            } else if which == NodeCommand::ConfigSet {
+                execution.admission = Some(client.worker.borrow().admission(client.caller, false));
+            }
+            answer
+        }
+        Handler::Session(_) | Handler::Container => unreachable!("it needs no task"),
+    };
+    (unit, answer)
+}
+
+impl<N: Node> Worker<N> {
+    /// Removes all of the connection's watched keys, as UNWATCH does.
+    pub(crate) fn unwatch(&mut self, connection: &mut Connection<N>) {
+        let stripes = stripes_of_keys(connection.session().watched.keys());
+        connection.session_mut().watched.clear();
+        self.keyspace().followers.unwatch(Watcher(connection.id()), &stripes);
+    }
+}

@@ -1,0 +1,181 @@
+//! A suspended unit delays only the clients of its keys. All keys with `{t}` share a stripe.
+
+use std::net::TcpListener;
+use std::time::Duration;
+
+use crate::common::append_only::run_all;
+use crate::common::long_running::{
+    HeldMigrate, kill_script, start_blocked_client, start_endless_script,
+};
+use crate::common::replication::{Server, assert_same_data, config_set, number, replica_of};
+use crate::common::{Client, Node, Reply, Start, eventually};
+
+const WORKERS: [usize; 2] = [1, 4];
+
+fn node(workers: usize) -> Node {
+    Start::ringfort(workers).option("--busy-reply-threshold", "0").node()
+}
+
+/// Runs `lines` as a transaction, and returns the reply to EXEC.
+fn exec(client: &mut Client, lines: &[&str]) -> Reply {
+    run_all(client, &["MULTI"]);
+    run_all(client, lines);
+    client.run("EXEC")
+}
+
+/// Sends `line` on a new connection, and returns that once the command waits for a lock.
+fn start_waiting(node: &Node, line: &[&str]) -> Client {
+    let waits = number(node, "claim_waits");
+    let mut client = node.connect();
+    client.send_command(line);
+    eventually("the command waits", || (number(node, "claim_waits") > waits).then_some(()));
+    assert_eq!(client.read_within(Duration::from_millis(1)), None);
+    client
+}
+
+/// Regression: these waited for any long write in their stripe.
+#[test]
+fn units_on_other_keys_of_the_stripe_do_not_wait() {
+    const INCREMENT: &str = "EVAL \"return redis.call('INCR', KEYS[1])\" 1 {t}counter";
+    const UNDECLARED: &str = "EVAL \"return redis.call('INCR', '{t}counter')\" 0";
+    const SLOW: &str =
+        "EVAL \"for i = 1, 3e6 do end return redis.call('INCR', KEYS[1])\" 1 {t}counter";
+    const LARGE: &str = "EVAL \"return redis.call('APPEND', KEYS[1], 'x')\" 1 {t}large";
+    for workers in WORKERS {
+        let node = node(workers);
+        let replica = replica_of(&node, Server::Ours(workers));
+        let mut client = node.connect();
+        run_all(&mut client, &["SET {t}locked 1", "SETRANGE {t}large 99999 x", "SADD {t}set a b"]);
+        let holder = HeldMigrate::start(&node, "{t}locked");
+        let mut waiter = start_waiting(&node, &["INCR", "{t}locked"]);
+
+        assert_eq!(client.run("WATCH {t}counter"), Reply::ok());
+        assert_eq!(exec(&mut client, &["INCR {t}counter"]).members(), [Reply::Integer(1)]);
+        assert_eq!(client.run(INCREMENT), Reply::Integer(2));
+        assert_eq!(client.run(UNDECLARED), Reply::Integer(3));
+        assert_eq!(exec(&mut client, &[INCREMENT]).members(), [Reply::Integer(4)]);
+        assert_eq!(client.run(SLOW), Reply::Integer(5));
+        assert_eq!(client.run(LARGE), Reply::Integer(100_001));
+
+        let mut blocked = start_blocked_client(&node, "{t}list");
+        assert!(!exec(&mut client, &["RPUSH {t}list first second"]).is_error());
+        assert_eq!(blocked.read().texts(), ["{t}list", "first"]);
+        assert_eq!(blocked.run("BLPOP {t}list 0").texts(), ["{t}list", "second"]);
+
+        config_set(&node, "long-command-threshold", "0");
+        assert_eq!(client.run("SUNIONSTORE {t}copy {t}set"), Reply::Integer(2));
+        assert_eq!(number(&node, "long_commands"), 1);
+
+        assert_eq!(holder.release().read(), Reply::ok());
+        assert_eq!(waiter.read(), Reply::Integer(1));
+        assert_same_data(&[&node, &replica]);
+    }
+}
+
+#[test]
+fn a_script_that_meets_a_locked_key_waits_and_runs_once() {
+    const SCRIPT: &str = "redis.call('INCR', KEYS[1]) return redis.call('INCR', '{t}locked')";
+    for workers in WORKERS {
+        let node = node(workers);
+        let replica = replica_of(&node, Server::Ours(workers));
+        let mut client = node.connect();
+        client.run("SET {t}locked 10");
+        let holder = HeldMigrate::start(&node, "{t}locked");
+        let tasks = number(&node, "multi_shard_commands");
+        client.send_command(&["EVAL", SCRIPT, "1", "{t}counter"]);
+        let has_restarted = || number(&node, "multi_shard_commands") > tasks;
+        eventually("the script restarts", || has_restarted().then_some(()));
+        assert_eq!(node.connect().run("GET {t}counter"), Reply::NullBulk);
+        assert_eq!(holder.release().read(), Reply::ok());
+        assert_eq!(client.read(), Reply::Integer(1));
+        assert_eq!(client.run("GET {t}counter").number(), 1);
+        assert_same_data(&[&node, &replica]);
+    }
+}
+
+/// Regression: such a script stopped all other clients.
+#[test]
+fn a_script_locks_only_the_undeclared_keys_that_it_uses() {
+    const SCRIPT: &str =
+        "redis.call('GET', 'early') for i = 1, 3e6 do end redis.call('GET', 'late')
+        redis.log(redis.LOG_WARNING, 'both keys are read') while true do end";
+    for workers in WORKERS {
+        let mut node = node(workers);
+        let mut runner = node.connect();
+        runner.send_command(&["EVAL", SCRIPT, "0"]);
+        assert!(node.wait_for_log("both keys are read"));
+        let mut client = node.connect();
+        assert!(!exec(&mut client, &["INCR {early}other", "INCR {late}other"]).is_error());
+        let waiters = ["early", "late"].map(|key| start_waiting(&node, &["INCR", key]));
+        kill_script(&node);
+        for mut waiter in waiters {
+            assert_eq!(waiter.read(), Reply::Integer(1));
+        }
+    }
+}
+
+/// Regression: nothing was evicted from the stripes of a suspended unit.
+#[test]
+fn guests_evict_other_keys_but_no_locked_one() {
+    const VALUE_BYTES: i64 = 100_000;
+    for workers in WORKERS {
+        let node = node(workers);
+        let replica = replica_of(&node, Server::Ours(2));
+        let mut client = node.connect();
+        client.run("SET {t}locked oldest");
+        let limit = number(&node, "used_memory") + 50 * VALUE_BYTES;
+        config_set(&node, "maxmemory-policy", "allkeys-random");
+        config_set(&node, "maxmemory", &limit.to_string());
+        let mut script = start_endless_script(&node, &["{t}locked"]);
+        for key in 0..500 {
+            client.run(&format!("SETRANGE {{t}}{key} {VALUE_BYTES} x")).integer();
+        }
+        assert!(number(&node, "evicted_keys") >= 400);
+        config_set(&node, "maxmemory", "0");
+        kill_script(&node);
+        assert!(script.read().is_error());
+        assert_eq!(client.run("GET {t}locked").text(), "oldest");
+        assert_same_data(&[&node, &replica]);
+    }
+}
+
+/// Regression: MIGRATE stopped the node if it had a key in every stripe.
+#[test]
+fn migrate_of_keys_in_all_stripes_delays_no_other_key() {
+    for workers in WORKERS {
+        let node = node(workers);
+        let target = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = target.local_addr().unwrap().port();
+        let (mut mover, mut other) = (node.connect(), node.connect());
+        other.run("SET key0 value");
+        let keys: Vec<_> = (0..5000).map(|number| format!("key{number}")).collect();
+        let line = format!("MIGRATE 127.0.0.1 {port} \"\" 0 600000 KEYS {}", keys.join(" "));
+        mover.send_command(&crate::common::client::words(&line));
+        let migration = target.accept().unwrap();
+        assert_eq!(other.run("SET other value"), Reply::ok());
+        drop((migration, target));
+        assert!(mover.read().is_error());
+    }
+}
+
+/// Regression: a long write took its keys out of INFO's counts.
+#[test]
+fn info_counts_the_keys_of_a_long_write() {
+    for workers in WORKERS {
+        let node = node(workers);
+        let (mut writer, mut other) = (node.connect(), node.connect());
+        let fill = "for n = 1, 100000 do redis.call('ZADD', KEYS[1], n, n) end";
+        writer.call(&["EVAL", fill, "1", "source"]);
+        run_all(&mut writer, &["EXPIRE source 1000", "SET out old"]);
+        eventually("INFO runs during the write", || {
+            let before = number(&node, "long_commands");
+            writer.send_command(&["ZUNIONSTORE", "out", "1", "source"]);
+            eventually("it starts", || (number(&node, "long_commands") > before).then_some(()));
+            let keyspace = other.run("INFO keyspace").text();
+            let early = writer.read_within(Duration::from_millis(1));
+            let is_during = early.is_none();
+            assert_eq!(early.unwrap_or_else(|| writer.read()), Reply::Integer(100_000));
+            is_during.then_some(()).filter(|()| keyspace.contains("db0:keys=2,expires=1,"))
+        });
+    }
+}

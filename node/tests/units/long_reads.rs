@@ -1,0 +1,80 @@
+//! Long reads take a bounded number of threads and copies, whatever their clients do.
+
+use crate::common::client::frame;
+use crate::common::replication::{config_set, number};
+use crate::common::{Client, Node, Reply, Start, eventually};
+
+const READERS_MAX: usize = 128;
+
+fn node(workers: usize) -> Node {
+    Start::ringfort(workers).option("--long-command-threshold", "0").node()
+}
+
+/// Starts a read whose reply never ends.
+fn start_endless_read(node: &Node) -> Client {
+    let mut client = node.connect();
+    client.send_command(&["SRANDMEMBER", "set", "-1000000000000"]);
+    client
+}
+
+/// Regression: an unwanted reply counted as one that had exceeded the output limit.
+#[test]
+fn a_long_read_without_a_reply_keeps_its_connection() {
+    let node = node(1);
+    let mut client = node.connect();
+    client.call(&[&["RPUSH", "list"][..], &["element"; 5000]].concat());
+    client.run("CONFIG RESETSTAT");
+    for mode in ["OFF", "SKIP"] {
+        let lines = [&["CLIENT", "REPLY", mode][..], &["LRANGE", "list", "0", "-1"]];
+        client.send(&lines.map(frame).concat());
+        assert_eq!(client.run("CLIENT REPLY ON"), Reply::ok());
+        assert_eq!(client.run("LLEN list"), Reply::Integer(5000));
+    }
+    assert_eq!(number(&node, "long_commands"), 2);
+}
+
+/// Regression: each such client kept a thread.
+#[test]
+fn only_a_bounded_number_of_clients_may_stop_reading() {
+    let node = node(2);
+    let mut client = node.connect();
+    client.call(&["SADD", "set", &"member".repeat(10_000)]);
+    client.run("CONFIG RESETSTAT");
+    let mut stalled: Vec<_> = (0..READERS_MAX).map(|_| start_endless_read(&node)).collect();
+    let are_started = || number(&node, "long_commands") == READERS_MAX as i64;
+    eventually("all reads start", || are_started().then_some(()));
+
+    let error = start_endless_read(&node).read();
+    assert!(error.error().starts_with("ERR Too many clients have stopped reading"), "{error}");
+    assert_eq!(client.run("SINTERCARD 1 set"), Reply::Integer(1));
+    assert_eq!(client.run("SUNIONSTORE copy set"), Reply::Integer(1));
+
+    stalled.pop();
+    let members = eventually("a reader is free", || {
+        Some(client.run("SRANDMEMBER set -100")).filter(|reply| !reply.is_error())
+    });
+    assert_eq!(members.members().len(), 100);
+}
+
+/// Regression: each waiting read retained its own version of a value that was being changed.
+#[test]
+fn a_read_takes_its_copy_when_its_turn_comes() {
+    const READS: usize = 20;
+    let node = Node::ringfort(1);
+    let mut client = node.connect();
+    client.run("SETRANGE string 4999 x");
+    config_set(&node, "long-command-threshold", "0");
+    let mut readers: Vec<_> = (0..READS).map(|_| node.connect()).collect();
+    for reader in &mut readers {
+        reader.send_command(&["LCS", "string", "string", "LEN"]);
+    }
+    let has_received = || {
+        let clients = client.run("CLIENT LIST").text();
+        (clients.matches("cmd=lcs").count() == READS).then_some(())
+    };
+    eventually("the node has received all reads", has_received);
+    assert_eq!(client.run("SET string short"), Reply::ok());
+    let lengths: Vec<_> = readers.iter_mut().map(|reader| reader.read().integer()).collect();
+    assert!(lengths.contains(&5000) && lengths.contains(&5), "{lengths:?}");
+    assert!(lengths.iter().all(|length| [5, 5000].contains(length)), "{lengths:?}");
+}

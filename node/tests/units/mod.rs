@@ -1,0 +1,6 @@
+//! Transactions, scripts and long commands that are suspended while other clients continue.
+
+mod guests;
+mod long_reads;
+mod sessions;
+mod state_changes;

@@ -1,0 +1,163 @@
+//! Bounds the threads that compute in the background: long commands, queries and indexing.
+//!
+//! Work waits for a [`Turn`], and then gets a thread, which ends with it. A pool's idle threads would
+//! keep their allocator caches, which count against `maxmemory`. Starting a thread takes a few
+//! percent of the shortest work that needs one.
+//!
+//! Each [`Work`] has one turn of its own, so that no kind can stop another. The rest are shared.
+//!
+//! A long read whose reply is paced by its client gives its turn back, but keeps its thread. It
+//! holds a [`Reader`] for that.
+
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures_util::future::{Either, select};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+/// How many long reads may send their replies in parts at once. Each takes up to 2 MB.
+pub const READERS_MAX: usize = 128;
+
+/// The kinds of work, each with its own queue.
+#[derive(Clone, Copy, Debug)]
+pub enum Work {
+    Command,
+    Query,
+    Indexing,
+}
+
+/// The right to compute on one thread, until it is dropped.
+#[must_use]
+pub struct Turn {
+    _permit: OwnedSemaphorePermit,
+}
+
+/// The right to keep a thread waiting for a client, until it is dropped.
+pub struct Reader {
+    _permit: OwnedSemaphorePermit,
+    stalled: watch::Sender<usize>,
+    is_stalled: bool,
+}
+
+/// What a long read needs before it copies its values.
+pub struct ReadTurn {
+    pub turn: Turn,
+    /// `None` if all are held for clients that have stopped reading.
+    pub reader: Option<Reader>,
+}
+
+#[derive(Debug)]
+pub struct Executor {
+    own: [Arc<Semaphore>; 3],
+    shared: Arc<Semaphore>,
+    readers: Arc<Semaphore>,
+    /// The number of readers whose clients have stopped reading.
+    stalled: watch::Sender<usize>,
+}
+
+impl Executor {
+    /// Creates an executor in which one kind of work can use `workers` threads, but at least two.
+    pub fn new(workers: usize) -> Executor {
+        let semaphore = |permits| Arc::new(Semaphore::new(permits));
+        Executor {
+            own: [1; 3].map(semaphore),
+            shared: semaphore(workers.max(2) - 1),
+            readers: semaphore(READERS_MAX),
+            stalled: watch::Sender::new(0),
+        }
+    }
+
+    /// Returns a turn, if one is free and no other work is waiting for it.
+    pub fn try_turn(&self, work: Work) -> Option<Turn> {
+        let permit = try_acquire(&self.own[work as usize]).or_else(|| try_acquire(&self.shared))?;
+        Some(Turn { _permit: permit })
+    }
+
+    /// Waits for a turn, after the earlier work of the same kind.
+    pub async fn turn(&self, work: Work) -> Turn {
+        let own = pin!(acquire(&self.own[work as usize]));
+        let shared = pin!(acquire(&self.shared));
+        Turn { _permit: select(own, shared).await.factor_first().0 }
+    }
+
+    pub fn try_read_turn(&self) -> Option<ReadTurn> {
+        let reader = self.reader(try_acquire(&self.readers)?);
+        Some(ReadTurn { turn: self.try_turn(Work::Command)?, reader: Some(reader) })
+    }
+
+    /// Waits for a reader, unless none may ever be free, and then for a turn.
+    pub async fn read_turn(&self) -> ReadTurn {
+        let mut stalled = self.stalled.subscribe();
+        let all_stalled = async move {
+            let _ = stalled.wait_for(|count| *count == READERS_MAX).await;
+        };
+        let reader = match select(pin!(acquire(&self.readers)), pin!(all_stalled)).await {
+            Either::Left((permit, _)) => Some(self.reader(permit)),
+            Either::Right(_) => None,
+        };
+        ReadTurn { turn: self.turn(Work::Command).await, reader }
+    }
+
+    fn reader(&self, permit: OwnedSemaphorePermit) -> Reader {
+        Reader { _permit: permit, stalled: self.stalled.clone(), is_stalled: false }
+    }
+}
+
+fn try_acquire(semaphore: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
+    Arc::clone(semaphore).try_acquire_owned().ok()
+}
+
+async fn acquire(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+    Arc::clone(semaphore).acquire_owned().await.expect("the semaphore is never closed")
+}
+
+impl Reader {
+    /// Records whether the client has stopped reading.
+    pub fn set_stalled(&mut self, is_stalled: bool) {
+        if std::mem::replace(&mut self.is_stalled, is_stalled) != is_stalled {
+            self.stalled.send_modify(|count| if is_stalled { *count += 1 } else { *count -= 1 });
+        }
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.set_stalled(false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn one_kind_of_work_cannot_take_every_turn() {
+        let executor = Executor::new(4);
+        let mut commands: Vec<_> =
+            std::iter::from_fn(|| executor.try_turn(Work::Command)).collect();
+        assert_eq!(commands.len(), 4);
+        let query = executor.try_turn(Work::Query);
+        assert!(query.is_some());
+        let mut next_query = pin!(executor.turn(Work::Query));
+        assert!((&mut next_query).now_or_never().is_none());
+        commands.pop();
+        assert!(executor.try_turn(Work::Command).is_none(), "the query was first");
+        assert!(next_query.now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_read_waits_for_a_reader_unless_all_have_stalled() {
+        let executor = Executor::new(1);
+        let mut readers: Vec<_> = std::iter::from_fn(|| executor.try_read_turn()?.reader).collect();
+        assert_eq!(readers.len(), READERS_MAX);
+        let mut read = pin!(executor.read_turn());
+        readers[1..].iter_mut().for_each(|reader| reader.set_stalled(true));
+        assert!((&mut read).now_or_never().is_none());
+        readers[0].set_stalled(true);
+        assert!(read.now_or_never().unwrap().reader.is_none());
+        readers.pop();
+        assert!(executor.read_turn().now_or_never().unwrap().reader.is_some());
+    }
+}
