@@ -16,13 +16,15 @@ use crate::state::ClusterState;
 
 impl Machine {
     /// Tells the state machine that this node has no keys in `slots`. Those that were draining are
-    /// no longer open.
+    /// no longer open, once their new owner has confirmed its claim. Until then this node may reclaim
+    /// them, and would serve the keys that have moved as missing.
     pub fn slots_drained(&mut self, now_ms: u64, slots: &SlotSet) {
         self.advance_to(now_ms);
         let primary = self.myself().primary.unwrap_or(self.my_id());
         for slot in slots.iter() {
             let has_left = self.state.owner(slot).is_some_and(|owner| owner.id != primary);
-            if has_left && self.state.migrating.remove(&slot).is_some() {
+            let may_return = self.strays.lost().contains(slot);
+            if has_left && !may_return && self.state.migrating.remove(&slot).is_some() {
                 self.todo.write = true;
                 self.todo.slots_changed = true;
             }

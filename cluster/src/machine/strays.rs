@@ -378,6 +378,27 @@ mod tests {
         }
     }
 
+    /// Regression: a stale UPDATE took a slot whose keys had all moved, but whose target did not claim
+    /// it yet. The source closed the slot, reclaimed it, and created the keys anew.
+    #[test]
+    fn a_reclaimed_slot_is_still_migrating() {
+        let node = |number: u8| Node::new(NodeId::from_random([number; 20]), NodeFlags::PRIMARY);
+        let (target, slot) = (node(2).id, Slot::new(2).unwrap());
+        let mut state = ClusterState::new(node(1));
+        state.insert(node(2));
+        state.assign_all(&slots(&[1, 2]), Some(node(1).id));
+        state.migrating.insert(slot, target);
+        let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
+        machine.peer_mut(target).answered_ms = Some(0);
+        machine.handle_update(target, 5, &slots(&[2]));
+        assert_eq!(*machine.state().myself().slots(), slots(&[1]));
+        machine.slots_drained(1, &slots(&[2]));
+        let header = Header { config_epoch: 5, slots: SlotSet::default(), ..machine.header() };
+        machine.settle_strays(target, &Header { is_unconfirmed: false, ..header });
+        assert_eq!(*machine.state().myself().slots(), slots(&[1, 2]));
+        assert_eq!(machine.state().migrating.get(&slot), Some(&target));
+    }
+
     /// Regression: after a claim is withdrawn, the slot is reclaimed even though the claimant's
     /// replicas still advertise it. Keys that may be incomplete never claim theirs.
     #[test]
