@@ -23,6 +23,12 @@ const AGE_MS_MAX: u64 = 100;
 /// free stripes instead would spare a busy stripe, however cold its keys are.
 const BUSY_STRIPES_MAX: usize = 8;
 
+/// After this many windows with only locked keys, an eviction makes do with the samples that it has.
+const LOCKED_WINDOWS: usize = 8;
+/// It gives up after this many, which take about a millisecond. The unlocked keys are then so few that
+/// they cannot exceed `maxmemory` by much.
+const LOCKED_WINDOWS_MAX: usize = 2048;
+
 /// The number of eviction samples between refreshes of the cached per-stripe key counts, while a
 /// suspended task keeps non-empty stripes locked. It is low because the task may release them at
 /// any time.
@@ -44,6 +50,8 @@ pub(super) struct Sampler {
     /// The number of times that the current eviction failed to lock a stripe because another worker
     /// was using it.
     busy_stripes: usize,
+    /// The number of windows in which the current eviction has found only locked keys.
+    locked_windows: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -65,6 +73,7 @@ pub(super) fn is_locked(keyspace: &Keyspace, key: Fingerprint) -> bool {
 impl Sampler {
     pub(super) fn begin_eviction(&mut self) {
         self.busy_stripes = 0;
+        self.locked_windows = 0;
     }
 
     /// Tries to lock a stripe for eviction sampling, and returns `Some` of whether that succeeded.
@@ -102,7 +111,7 @@ impl Sampler {
         mut f: impl FnMut(&KeyspaceSettings, usize, EntryRef<'_>),
     ) -> Option<()> {
         let mut visited = 0;
-        while visited < count {
+        while visited == 0 || visited < count && self.locked_windows < LOCKED_WINDOWS {
             let is_old = now.abs_diff(self.refreshed_at) >= AGE_MS_MAX;
             if self.draws_left == 0 || is_old || window != self.window {
                 self.refresh(keyspace, now, window);
@@ -156,9 +165,9 @@ impl Sampler {
         if visited == 0 {
             self.draws_left = 0;
         } else if visited == locked {
-            self.busy_stripes += 1;
+            self.locked_windows += 1;
         }
-        (self.busy_stripes < BUSY_STRIPES_MAX).then_some(visited - locked)
+        (self.locked_windows < LOCKED_WINDOWS_MAX).then_some(visited - locked)
     }
 
     fn refresh(&mut self, keyspace: &Keyspace, now: i64, window: usize) {
