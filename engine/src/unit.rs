@@ -11,8 +11,8 @@ use ringfort_commands::table::{NodeCommand, OwnedCommand};
 use ringfort_core::keyspace::guards::LockedKeys;
 use ringfort_server::Scheduler;
 use ringfort_server::tasks::sleep_ms;
+use ringfort_store::KeySet;
 use ringfort_store::number_set::NumberSet;
-use ringfort_store::{Fingerprint, KeySet};
 
 use crate::client::Client;
 use crate::locks::{Locked, TaskGuard, all_stripes};
@@ -106,13 +106,10 @@ impl<N: Node> Unit<N> {
         })
     }
 
-    /// Adds `used` to the keys that the unit keeps when it narrows. `None` keeps all stripes.
-    pub(crate) fn note_used(&mut self, used: Option<impl Iterator<Item = Fingerprint>>) {
+    /// Keeps a unit that holds whole stripes from narrowing.
+    pub(crate) fn keep_stripes(&mut self) {
         if let Some(Locks::Stripes(_, kept)) = &mut self.locks {
-            match (kept.as_mut(), used) {
-                (Some(kept), Some(used)) => kept.extend(used),
-                _ => *kept = None,
-            }
+            *kept = None;
         }
     }
 

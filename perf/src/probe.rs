@@ -273,7 +273,7 @@ mod tests {
                 let before = SystemTime::now();
                 server.write_all(b"ab\r\n").unwrap();
                 let after = SystemTime::now();
-                let arrived = socket.ask(b"request").unwrap();
+                let arrived = socket.ask(b"request", b"").unwrap();
                 assert_eq!(socket.reply, b"$2\r\nab\r\n");
                 if (before..=after).contains(&arrived) {
                     return;

@@ -330,7 +330,7 @@ impl<'a> EntryRef<'a> {
 
     /// Returns the earliest field expiry time, if the value is a large hash with field TTLs.
     #[inline]
-    pub(super) fn next_field_expiry(&self) -> Option<i64> {
+    pub fn next_field_expiry(&self) -> Option<i64> {
         if StorageKind::from_bits(self.header() >> KIND_SHIFT) != StorageKind::Hash {
             return None;
         }

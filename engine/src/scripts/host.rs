@@ -16,7 +16,7 @@ use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_resp::slot::{Slot, slot_of};
 use ringfort_resp::{Protocol, Reply};
 use ringfort_script::{FunctionFlags, Host, HostCallStatus, LogLevel, TickAction};
-use ringfort_store::{Fingerprint, Refusal};
+use ringfort_store::{EntryRef, Fingerprint, Refusal, Type};
 
 use super::reports::Reports;
 use super::running::RunningScript;
@@ -36,6 +36,10 @@ pub const TURN_NS: u32 = 200_000;
 /// A script that has locked this many keys one by one locks all stripes instead. That bounds the
 /// memory of its locks, and the time that their table takes to grow.
 const LOCKED_KEYS_MAX: usize = 1 << 20;
+
+/// A script's clock is frozen. A key that it locks this much later may have been written at a time
+/// that the script would notice as its future.
+const LATE_MS: i64 = 5;
 
 /// The state of a running script, kept across time slices.
 pub struct ScriptState {
@@ -67,9 +71,12 @@ pub struct ScriptState {
     pub exclusive: Option<Exclusive>,
     /// Whether the script is being aborted and rolled back, to restart with all stripes locked.
     pub needs_all_stripes: bool,
-    /// The undeclared keys that it has used and must keep when it is suspended. `None` once it has
-    /// called a command that concerns the whole node.
+    /// The undeclared keys that it has used while it was not narrowed. `None` once it has called a
+    /// command that concerns the whole node.
     pub other_keys: Option<Vec<Fingerprint>>,
+    /// Whether it has read a key that it has locked [late](LATE_MS). It must then not write, because
+    /// its expiry times would be too early.
+    pub has_late_keys: bool,
     /// The index of the declared key that it has used last.
     pub last_key: usize,
     /// The suspended script's request to its task.
@@ -110,6 +117,11 @@ pub struct ScriptHost<'t, N: Node> {
     pub keys: Args<'t>,
     /// The script's locks, if it holds only keys. It then visits their stripes for each command.
     pub narrowed: Option<&'t LockedKeys>,
+}
+
+/// Whether reading `entry` may reveal or depend on the time.
+fn has_times(entry: EntryRef) -> bool {
+    entry.expires() || entry.next_field_expiry().is_some() || entry.value_type() == Type::Stream
 }
 
 /// Why a script's command has not run.
@@ -162,18 +174,29 @@ impl<N: Node> ScriptHost<'_, N> {
             }
         }
         let keyspace = worker.keyspace();
-        let keys = command.keys().map(|name| keyspace.hasher.key(name).fingerprint());
+        let keys = || command.keys().map(|name| keyspace.hasher.key(name));
+        let fingerprints = keys().map(|key| key.fingerprint());
         let Some(own) = self.narrowed else {
             if let Some(other_keys) = &mut self.progress.other_keys {
-                other_keys.extend(keys);
+                other_keys.extend(fingerprints);
             }
             return Ok(());
         };
-        let count = keyspace.lock_set().lock_more_keys(own.id(), &keys.collect::<Vec<_>>());
+        let Context { database, now, .. } = self.progress.context;
+        if worker.server().now().wall_ms > now + LATE_MS {
+            let has_time = |key| keyspace.databases[database].get(&key).is_some_and(has_times);
+            let reads_access_clock = command.spec.name.starts_with("object");
+            if self.progress.has_written || reads_access_clock || keys().any(has_time) {
+                return Err(self.ask_for_all_stripes());
+            }
+            self.progress.has_late_keys = true;
+        }
+        let count = keyspace.lock_set().lock_more_keys(own.id(), &fingerprints.collect::<Vec<_>>());
         if count > LOCKED_KEYS_MAX { Err(self.ask_for_all_stripes()) } else { Ok(()) }
     }
 
     fn ask_for_all_stripes(&mut self) -> HostCallStatus {
+        self.progress.has_late_keys = false;
         if self.progress.undo.is_some() {
             return self.restart();
         }
@@ -226,9 +249,13 @@ impl<N: Node> ScriptHost<'_, N> {
                 return Err(Error::OUT_OF_MEMORY);
             }
             let allowed = N::check_restrictions(worker, caller, spec, std::iter::empty());
+            let is_loading = allowed.as_ref().is_err_and(|it| it.kind() == ErrorKind::Loading);
+            let has_waited = progress.running.is_some() || progress.admission.is_some();
             let allowed = match &progress.admission {
                 Some(admission) if admission.writes.is_ok() => Ok(()),
                 Some(admission) if writes => allowed.and(admission.writes.clone()),
+                // A load that has begun since waits for the script's keys.
+                _ if is_loading && !writes && has_waited => Ok(()),
                 _ => allowed,
             };
             allowed.map_err(|error| match error.kind() {
@@ -351,6 +378,11 @@ impl<N: Node> ScriptHost<'_, N> {
             && let Err(status) = self.lock_more(command)
         {
             return status;
+        }
+        if self.progress.has_late_keys
+            && found.is_some_and(|it| it.spec.flags.contains(Flags::WRITE))
+        {
+            return self.ask_for_all_stripes();
         }
         let (command, permit) = match self.admit(found) {
             Ok(admitted) => admitted,

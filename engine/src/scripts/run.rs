@@ -2,7 +2,7 @@
 //!
 //! 1. A script runs on the worker that received it, with its declared keys locked ([`start`]). It
 //!    locks other keys as it uses them.
-//! 2. If it needs the whole node, or a key that another unit holds, it is rolled back
+//! 2. If it needs the whole node, or a key that it cannot lock now, it is rolled back
 //!    ([`undo`](super::undo)) and restarted with all stripes locked.
 //! 3. A script that runs for longer than a time slice becomes a task ([`Unit`]). It yields after each
 //!    slice, so that its worker can serve other connections.
@@ -115,8 +115,9 @@ pub fn start<N: Node>(
         locked.commit_unit(effects);
         return locked.start_task(index, connection, |it| run_with_all(it, command, attempt));
     }
-    if is_exclusive {
+    if is_exclusive && !run.allow_restart() {
         run.progress.exclusive = Some(locked.exclusive_with_all_stripes());
+        run.progress.other_keys.take_if(|other_keys| !other_keys.is_empty());
     }
     let keys = run.progress.other_keys.as_mut().map(|other_keys| {
         let mut keys = locked.key_set(command.get().keys());
@@ -212,7 +213,11 @@ async fn run_exclusive<N: Node>(
 fn step<N: Node>(unit: &mut Unit<N>, run: &mut ScriptRun, command: &Command) -> SliceOutcome {
     let worker = &unit.client.worker;
     let outcome = unit.record(&mut worker.borrow_mut(), |it, keys| it.step(run, command, keys));
-    unit.note_used(run.progress.other_keys.as_mut().map(|keys| keys.drain(..)));
+    if !run.stays_within_keys() {
+        // A script that cannot restart would soon have to wait for all stripes again.
+        run.progress.other_keys = None;
+        unit.keep_stripes();
+    }
     outcome
 }
 

@@ -55,6 +55,23 @@ pub struct ScriptRun {
     started: Ticks,
 }
 
+impl ScriptRun {
+    /// Gives a script that has begun without an undo log an empty one, if it has nothing to undo.
+    pub(super) fn allow_restart(&mut self) -> bool {
+        let progress = &mut self.progress;
+        let is_stateless = matches!(self.home, Home::Worker(_));
+        if is_stateless && !progress.has_written && progress.other_keys.is_some() {
+            progress.undo = Some(Undo::default());
+        }
+        progress.undo.is_some()
+    }
+
+    /// Whether the script has used nothing but its declared keys.
+    pub(super) fn stays_within_keys(&self) -> bool {
+        self.progress.other_keys.as_ref().is_some_and(Vec::is_empty)
+    }
+}
+
 /// Where a running script's interpreter belongs.
 enum Home {
     /// The index among the worker's interpreters.
@@ -201,6 +218,7 @@ impl<N: Node> Worker<N> {
             undo: (!is_exclusive && !is_stateful).then(Undo::default),
             exclusive,
             other_keys: Some(Vec::new()),
+            has_late_keys: false,
             last_key: 0,
             needs_all_stripes: false,
             asked: None,

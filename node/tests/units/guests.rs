@@ -114,6 +114,35 @@ fn a_script_locks_only_the_undeclared_keys_that_it_uses() {
     }
 }
 
+/// Regression: a script's clock is frozen, so it saw keys that had expired before a write that it saw.
+#[test]
+fn a_script_that_locks_a_key_late_sees_no_earlier_time() {
+    const AT_GATE: &str = "redis.log(redis.LOG_WARNING, 'at the gate')
+        repeat
+            local reply = redis.pcall('OBJECT', 'FREQ', KEYS[1])
+        until type(reply) ~= 'table' or not reply.err:find('LFU')";
+    const ENDINGS: [&str; 2] = [
+        "return redis.call('PTTL', 'lease') <= 100010",
+        "redis.call('GET', 'marker') redis.call('SET', KEYS[1], 1, 'PX', 100000)
+        return redis.call('PEXPIRETIME', KEYS[1]) >= tonumber(redis.call('GET', 'marker'))",
+    ];
+    for (workers, ending) in WORKERS.into_iter().flat_map(|it| ENDINGS.map(|ending| (it, ending))) {
+        let mut node = node(workers);
+        let (mut runner, mut client) = (node.connect(), node.connect());
+        client.run("SET gate 1");
+        runner.send_command(&["EVAL", &format!("{AT_GATE} {ending}"), "1", "gate"]);
+        assert!(node.wait_for_log("at the gate"));
+        client.run("SET timer 1 PX 20");
+        eventually("time passes", || client.run("GET timer").is_nothing().then_some(()));
+        client.run("SET lease 1 PX 100000");
+        let expiry = client.run("PEXPIRETIME lease").integer();
+        // Each worker's clock may be a few milliseconds old.
+        client.run(&format!("SET marker {}", expiry - 10));
+        config_set(&node, "maxmemory-policy", "volatile-lfu");
+        assert_eq!(runner.read(), Reply::Integer(1), "{workers} workers: {ending}");
+    }
+}
+
 /// Regression: nothing was evicted from the stripes of a suspended unit.
 #[test]
 fn guests_evict_other_keys_but_no_locked_one() {
@@ -122,11 +151,14 @@ fn guests_evict_other_keys_but_no_locked_one() {
         let node = node(workers);
         let replica = replica_of(&node, Server::Ours(2));
         let mut client = node.connect();
-        client.run("SET {t}locked oldest");
+        // Most keys are locked, so that sampling has to search for the others.
+        let locked: Vec<_> = (0..3000).map(|number| format!("{{t}}locked{number}")).collect();
+        let locked: Vec<_> = locked.iter().map(String::as_str).collect();
+        client.pipeline(&locked.iter().map(|key| vec!["SET", key, "old"]).collect::<Vec<_>>());
         let limit = number(&node, "used_memory") + 50 * VALUE_BYTES;
-        config_set(&node, "maxmemory-policy", "allkeys-random");
+        let mut script = start_endless_script(&node, &locked);
+        config_set(&node, "maxmemory-policy", "allkeys-lru");
         config_set(&node, "maxmemory", &limit.to_string());
-        let mut script = start_endless_script(&node, &["{t}locked"]);
         for key in 0..500 {
             client.run(&format!("SETRANGE {{t}}{key} {VALUE_BYTES} x")).integer();
         }
@@ -134,7 +166,7 @@ fn guests_evict_other_keys_but_no_locked_one() {
         config_set(&node, "maxmemory", "0");
         kill_script(&node);
         assert!(script.read().is_error());
-        assert_eq!(client.run("GET {t}locked").text(), "oldest");
+        assert_eq!(client.call(&[&["EXISTS"], &locked[..]].concat()), Reply::Integer(3000));
         assert_same_data(&[&node, &replica]);
     }
 }

@@ -2,8 +2,8 @@
 //! like one that runs at once.
 
 use crate::common::append_only::run_all;
-use crate::common::long_running::HeldScript;
-use crate::common::replication::number;
+use crate::common::long_running::{HeldScript, first_error};
+use crate::common::replication::{Server, config_set, follow, number, replica_of};
 use crate::common::{Node, Reply, Start, eventually};
 
 /// Regression: the commands after HELLO kept the former protocol.
@@ -63,4 +63,26 @@ fn shutdown_waits_for_a_script_that_is_not_busy() {
         node.start_again();
         assert_eq!(node.connect().run("MGET {b}from {b}to").texts(), ["-1", "1"]);
     }
+}
+
+/// Regression: the script's next read got LOADING.
+#[test]
+fn a_full_sync_does_not_fail_a_script_that_is_reading() {
+    const SCRIPT: &str = "redis.log(redis.LOG_WARNING, 'the script has started')
+        repeat
+            local reply = redis.pcall('OBJECT', 'FREQ', KEYS[1])
+        until type(reply) ~= 'table' or not reply.err:find('LFU')
+        return redis.call('GET', KEYS[1])";
+    let [first, second] = [(); 2].map(|()| Server::Ours(1).node());
+    first.connect().run("SET key old");
+    let mut replica = replica_of(&first, Server::Ours(2));
+    config_set(&replica, "busy-reply-threshold", "0");
+    config_set(&replica, "repl-diskless-load", "flush-before-load");
+    let mut client = replica.connect();
+    client.send_command(&["EVAL_RO", SCRIPT, "1", "key"]);
+    assert!(replica.wait_for_log("the script has started"));
+    follow(&replica, &second);
+    assert!(first_error(&mut replica.connect(), "GET other").starts_with("LOADING"));
+    config_set(&replica, "maxmemory-policy", "volatile-lfu");
+    assert_eq!(client.read(), Reply::bulk("old"));
 }

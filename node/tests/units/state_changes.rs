@@ -146,6 +146,17 @@ fn run_with_change(node: &Node, unit: &Unit, change: &Change) -> Reply {
     reply
 }
 
+/// Runs the script `unit` on the initial data after `change`, without long commands. Returns its reply
+/// and the digest of the data.
+fn run_after_change(node: &Node, unit: &Unit, change: &Change) -> (Reply, String) {
+    let mut client = node.connect();
+    run_all(&mut client, &SETUP);
+    run_all(&mut client, &["CONFIG SET long-command-threshold -1", &change.command]);
+    let reply = client.call(&unit.requests[0]);
+    run_all(&mut client, &["CONFIG SET long-command-threshold 0", &change.undo]);
+    (reply, digest(node))
+}
+
 /// Checks one random unit for each of `seeds`. The first of `nodes` runs them.
 fn check(nodes: &[&Node], changes: &[Change], seeds: std::ops::Range<u64>) {
     let control = Start::ringfort(1).option("--long-command-threshold", "-1");
@@ -174,7 +185,13 @@ fn check(nodes: &[&Node], changes: &[Change], seeds: std::ops::Range<u64>) {
         } else if reply.is_error() {
             // Only a script that has not written, or has been rolled back, meets the new state.
             assert_eq!(unit.requests.len(), 1, "{case}");
-            assert_eq!(digest(node), initial, "{case}");
+            let found = digest(node);
+            if found != initial {
+                // As in Redis, a script fails halfway at a missing key of a slot that is migrating.
+                assert!(change.command.contains("MIGRATING"), "{case}");
+                assert_eq!(run_after_change(node, &unit, change), (reply, found), "{case}");
+                wait_until_settled(nodes);
+            }
         } else {
             assert_eq!(reply, expected, "{case}");
             assert_eq!(digest(node), digest(&control), "{case}");
