@@ -15,7 +15,7 @@ use ringfort_commands::table::{Command, OwnedCommand};
 use ringfort_net::Ticks;
 use ringfort_resp::error::Error;
 use ringfort_resp::{Protocol, Reply};
-use ringfort_server::compute::{ReadTurn, Reader, Turn, Work};
+use ringfort_server::compute::{ComputePermit, ReadPermit, Reader, Work};
 use ringfort_server::tasks::executor;
 use ringfort_server::{ConnectionId, Flow, LongReply, Wait, input, lock};
 use ringfort_store::{epoch, garbage, thread_dataset_bytes};
@@ -89,7 +89,7 @@ fn start_read<N: Node>(
 ) -> Flow {
     let offered = worker.offered_turn_mut().take();
     let turn = offered.or_else(|| worker.server().shared().executor.try_read_turn());
-    let Some(ReadTurn { turn, reader }) = turn else { return wait_for_turn(worker, index) };
+    let Some(ReadPermit { turn, reader }) = turn else { return wait_for_turn(worker, index) };
     let Admitted { command, context, .. } = *admitted;
     worker.server_mut().feed_monitors(connection, &command);
     connection.hold_invalidations();
@@ -121,7 +121,7 @@ fn wait_for_turn<N: Node>(worker: &mut Worker<N>, index: ConnectionId) -> Flow {
         input::resumed(worker, index);
         *worker.offered_turn_mut() = None;
     });
-    Flow::Wait(Wait::Turn)
+    Flow::Wait(Wait::Executor)
 }
 
 /// Runs a long command as part of `unit`, and returns its reply. A script passes its `reports`.
@@ -181,7 +181,7 @@ impl<N: Node> Worker<N> {
 async fn run<N: Node>(
     worker: &WorkerHandle<N>,
     job: Job,
-    turn: Turn,
+    turn: ComputePermit,
     protocol: Protocol,
     client: Option<Recipient<'_, N>>,
 ) -> Finished {

@@ -10,7 +10,7 @@ use ringfort_commands::cost;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_net::Mailbox;
 use ringfort_server::Message;
-use ringfort_server::compute::ReadTurn;
+use ringfort_server::compute::ReadPermit;
 use ringfort_server::{Server, tasks};
 use ringfort_store::{Hasher, LockSet, OwnedStripes};
 
@@ -56,7 +56,7 @@ pub struct Worker<N: Node> {
     has_appended: bool,
     stripe_waits: StripeWaits,
     /// The turn that a long read has waited for, while its connection resumes.
-    offered_turn: Option<ReadTurn>,
+    offered_turn: Option<ReadPermit>,
     queued_work: QueuedWork,
     pubsub: PubSub,
     cron: CronState,
@@ -291,7 +291,7 @@ impl<N: Node> Worker<N> {
     }
 
     #[inline]
-    pub(crate) fn offered_turn_mut(&mut self) -> &mut Option<ReadTurn> {
+    pub(crate) fn offered_turn_mut(&mut self) -> &mut Option<ReadPermit> {
         &mut self.offered_turn
     }
 

@@ -23,7 +23,7 @@ use ringfort_search::cursors::{Cursors, Page};
 use ringfort_search::request::{Answer, Defaults, Request, describe};
 use ringfort_search::schema::Definition;
 use ringfort_search::words::Words;
-use ringfort_server::compute::{Turn, Work};
+use ringfort_server::compute::{ComputePermit, Work};
 use ringfort_server::tasks::{blocking, executor, sleep_ms};
 use ringfort_server::{Client, Role};
 
@@ -140,7 +140,7 @@ impl<'a, R: Role> Call<'a, R> {
             .map_err(|error| Error::text(format!("ERR the query cannot start a thread: {error}")))?
     }
 
-    async fn wait_for_turn(&self) -> Result<Turn, Error> {
+    async fn wait_for_turn(&self) -> Result<ComputePermit, Error> {
         const CHECK_MS: u64 = 50;
         let executor = executor(&self.client.worker);
         let mut acquired = pin!(executor.turn(Work::Query));

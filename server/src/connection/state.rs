@@ -42,7 +42,7 @@ pub enum Wait {
     /// lagging slot migration.
     Backlog,
     /// The connection's next command is a long read, and waits for its turn to compute.
-    Turn,
+    Executor,
     /// The connection has used up its time for this event loop iteration.
     NextIteration,
 }

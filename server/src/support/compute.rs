@@ -1,8 +1,7 @@
 //! Bounds the threads that compute in the background: long commands, queries and indexing.
 //!
-//! Work waits for a [`Turn`], and then gets a thread, which ends with it. A pool's idle threads would
-//! keep their allocator caches, which count against `maxmemory`. Starting a thread takes a few
-//! percent of the shortest work that needs one.
+//! Work waits for its turn ([`ComputePermit`]), and then gets a thread, which ends with it. A pool of
+//! fixed size would not do, because a long read keeps its thread while it waits for its client.
 //!
 //! Each [`Work`] has one turn of its own, so that no kind can stop another. The rest are shared.
 //!
@@ -28,7 +27,7 @@ pub enum Work {
 
 /// The right to compute on one thread, until it is dropped.
 #[must_use]
-pub struct Turn {
+pub struct ComputePermit {
     _permit: OwnedSemaphorePermit,
 }
 
@@ -40,8 +39,8 @@ pub struct Reader {
 }
 
 /// What a long read needs before it copies its values.
-pub struct ReadTurn {
-    pub turn: Turn,
+pub struct ReadPermit {
+    pub turn: ComputePermit,
     /// `None` if all are held for clients that have stopped reading.
     pub reader: Option<Reader>,
 }
@@ -68,25 +67,25 @@ impl Executor {
     }
 
     /// Returns a turn, if one is free and no other work is waiting for it.
-    pub fn try_turn(&self, work: Work) -> Option<Turn> {
+    pub fn try_turn(&self, work: Work) -> Option<ComputePermit> {
         let permit = try_acquire(&self.own[work as usize]).or_else(|| try_acquire(&self.shared))?;
-        Some(Turn { _permit: permit })
+        Some(ComputePermit { _permit: permit })
     }
 
     /// Waits for a turn, after the earlier work of the same kind.
-    pub async fn turn(&self, work: Work) -> Turn {
+    pub async fn turn(&self, work: Work) -> ComputePermit {
         let own = pin!(acquire(&self.own[work as usize]));
         let shared = pin!(acquire(&self.shared));
-        Turn { _permit: select(own, shared).await.factor_first().0 }
+        ComputePermit { _permit: select(own, shared).await.factor_first().0 }
     }
 
-    pub fn try_read_turn(&self) -> Option<ReadTurn> {
+    pub fn try_read_turn(&self) -> Option<ReadPermit> {
         let reader = self.reader(try_acquire(&self.readers)?);
-        Some(ReadTurn { turn: self.try_turn(Work::Command)?, reader: Some(reader) })
+        Some(ReadPermit { turn: self.try_turn(Work::Command)?, reader: Some(reader) })
     }
 
     /// Waits for a reader, unless none may ever be free, and then for a turn.
-    pub async fn read_turn(&self) -> ReadTurn {
+    pub async fn read_turn(&self) -> ReadPermit {
         let mut stalled = self.stalled.subscribe();
         let all_stalled = async move {
             let _ = stalled.wait_for(|count| *count == READERS_MAX).await;
@@ -95,7 +94,7 @@ impl Executor {
             Either::Left((permit, _)) => Some(self.reader(permit)),
             Either::Right(_) => None,
         };
-        ReadTurn { turn: self.turn(Work::Command).await, reader }
+        ReadPermit { turn: self.turn(Work::Command).await, reader }
     }
 
     fn reader(&self, permit: OwnedSemaphorePermit) -> Reader {
