@@ -265,7 +265,7 @@ fn user_supplied_names_cannot_forge_series() {
 fn metrics_are_served_during_a_busy_script_and_client_pause() {
     let node = Start::ringfort(2).option("--busy-reply-threshold", "10").node();
     let (mut looping, mut admin) = (node.connect(), node.connect());
-    looping.send_command(&["EVAL", "redis.call('get', 'undeclared') while true do end", "0"]);
+    looping.send_command(&["EVAL", "redis.call('dbsize') while true do end", "0"]);
     eventually("it is busy", || admin.run("GET a").is_error().then_some(()));
     assert_eq!(Metrics::of(&node).sum("redis_up"), 1.0);
     assert_eq!(admin.run("SCRIPT KILL"), Reply::ok());
