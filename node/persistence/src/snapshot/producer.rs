@@ -62,7 +62,7 @@ impl Producer {
 
 /// Serializes the next chunk of this worker's keys for the running snapshot and sends it to the
 /// merging worker, or reports that none are left. Call this only if
-/// [`WorkerSnapshot::has_work`] is true.
+/// [`WorkerSnapshot::has_work`](super::WorkerSnapshot::has_work) is true.
 #[cold]
 pub fn produce_chunk(cx: &mut impl Context) {
     /// The chunks per turn in the lock queue. They take about a millisecond.
