@@ -208,7 +208,7 @@ impl<N: Node> Client<N> {
         worker.record(&mut self.effects(), |worker| locked.loan().with(worker, work))
     }
 
-    /// Adds what the command has caused on another worker.
+    /// Adds the effects that the command has had on another worker.
     pub fn add_effects(&self, effects: Effects) {
         self.worker.borrow_mut().record(&mut self.effects(), |worker| {
             worker.keyspace_mut().add_effects(effects);

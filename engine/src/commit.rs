@@ -38,7 +38,7 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Runs `work` as part of a unit, and adds what it causes to `effects`.
+    /// Runs `work` as part of a unit, and collects its effects in `effects`.
     #[inline]
     pub fn record<T>(&mut self, effects: &mut Effects, work: impl FnOnce(&mut Self) -> T) -> T {
         // A single worker may have earlier writes pending, on which the unit can depend.

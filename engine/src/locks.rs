@@ -3,8 +3,9 @@
 //! A command locks the stripes of its keys and runs under their guard ([`Worker::lock`]). If a lock
 //! is not available after a short spin, the connection waits and the worker serves the next one;
 //! see [`LockQueue`]. If a suspended unit has locked other keys of a stripe, the command runs there as
-//! a guest ([`Worker::lock_keys`]). A task holds a [`TaskGuard`]: its stripes stay locked across awaits, and it
-//! can lend each stripe to its owner worker. Parking all stripes stops all key access on the node.
+//! a guest ([`Worker::lock_keys`]). A task holds a [`TaskGuard`]: its stripes stay locked across
+//! awaits, and it can lend each stripe to its owner worker. Parking all stripes stops all key access
+//! on the node.
 
 use std::sync::Arc;
 
@@ -236,16 +237,18 @@ impl<N: Node> Worker<N> {
     /// Suspends a connection until the stripes that its next command needs may be free.
     #[cold]
     pub(crate) fn wait_for_stripes(&mut self, index: ConnectionId, stripes: &NumberSet) -> Flow {
-        self.stats_mut().lock_waits += 1;
-        self.enqueue(Request::Connection(index), *stripes, false);
-        Flow::Wait(Wait::Stripes)
+        self.suspend(index, stripes, false)
     }
 
     /// Like [`Worker::wait_for_stripes`], for a transaction, script or long write.
     #[cold]
     pub(crate) fn wait_as_unit(&mut self, index: ConnectionId, stripes: &NumberSet) -> Flow {
+        self.suspend(index, stripes, true)
+    }
+
+    fn suspend(&mut self, index: ConnectionId, stripes: &NumberSet, is_unit: bool) -> Flow {
         self.stats_mut().lock_waits += 1;
-        self.enqueue(Request::Connection(index), *stripes, true);
+        self.enqueue(Request::Connection(index), *stripes, is_unit);
         Flow::Wait(Wait::Stripes)
     }
 
@@ -384,7 +387,7 @@ impl<N: Node> Worker<N> {
         })
     }
 
-    /// Commits what a task has done in its stripes, and unlocks them.
+    /// Commits a task's changes, and unlocks its stripes.
     pub(crate) fn unlock_parked(&mut self, parked: ParkedStripes) {
         parked.publish_changes(self);
         if self.keyspace().has_touched() {

@@ -1,4 +1,4 @@
-//! What a script reports about itself: log lines, MONITOR lines, statistics, and entries
+//! A script's reports: log lines, MONITOR lines, statistics, and entries
 //! of the slow log and ACL LOG.
 //!
 //! A script that restarts must be seen to run once. Its reports are held back until the end of a

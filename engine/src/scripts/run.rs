@@ -89,7 +89,8 @@ pub fn start<N: Node>(
     let mut run = match locked.begin_script(&request) {
         Ok(Some(run)) => run,
         Ok(None) => {
-            let (command, attempt) = ((*command).into(), attempt(ReportCounts::default()));
+            let command = OwnedCommand::from(*command);
+            let attempt = attempt(ReportCounts::default());
             return locked.start_task(index, connection, |it| run_with_all(it, command, attempt));
         }
         Err(error) => return locked.fail(connection, command, error),
@@ -222,7 +223,7 @@ fn step<N: Node>(unit: &mut Unit<N>, run: &mut ScriptRun, command: &Command) -> 
 }
 
 /// Runs the rest of a script whose last time slice has ended with `outcome`, and returns its reply.
-/// If it has been rolled back and must restart, returns what it has reported.
+/// If it has been rolled back and must restart, returns the counts of its published reports.
 async fn finish<N: Node>(
     unit: &mut Unit<N>,
     mut run: ScriptRun,

@@ -1,4 +1,4 @@
-//! EXEC: locks what the transaction needs, then runs its commands in order ([`execution`]).
+//! EXEC: locks the transaction's keys, then runs its commands in order ([`execution`]).
 //!
 //! Key and session commands run at once. If they take long, or a command needs a task, the rest runs
 //! as a [`Unit`]. A transaction with a command that concerns the whole node is a task from the start,
@@ -110,7 +110,7 @@ pub fn exec<N: Node>(
     Flow::Next
 }
 
-/// What a transaction's commands need.
+/// A summary of a transaction's commands, which decides its locks and checks.
 #[derive(Clone, Copy)]
 struct Contents {
     /// The union of their flags.
