@@ -113,6 +113,7 @@ impl<N: Node> Worker<N> {
         self.keyspace.settings.active_expire = old.active_expire;
         self.keyspace.settings.is_replica = old.is_replica;
         self.keyspace.settings.dialect = old.dialect;
+        self.keyspace.settings.is_dialect_of_file = old.is_dialect_of_file;
         self.keyspace.settings.writes_held = old.writes_held;
         self.keyspace.tracking.set_limit(self.settings.tracked_keys_max);
         (self.cron.eviction_is_due, self.cron.unevicted_bytes) = (true, None);

@@ -1,12 +1,14 @@
 //! Which replication stream a node's data belongs to, and how exactly.
 //!
-//! Only a [`History`] changes the node's role and replication IDs, and starts or stops its log. It
-//! keeps one rule: a replication ID and an offset name one state of the data, on every node that
-//! has not [diverged](Condition::has_diverged). Partial resynchronizations rely on that.
+//! Only a [`History`] changes the node's role, replication IDs and dialect, and starts or stops its
+//! log. It keeps one rule: a replication ID and an offset name one state of the data, on every node
+//! that has not [diverged](Condition::has_diverged). Partial resynchronizations rely on that.
 //!
 //! The node uses it from one thread at a time. Each `new` argument is a fresh random ID.
 
 use std::sync::Arc;
+
+use ringfort_core::propagation::dialect::Dialect;
 
 use crate::identity::{Identity, Replid};
 use crate::log::Log;
@@ -49,17 +51,33 @@ impl SyncPoint {
     }
 }
 
+/// The dialect of the log's commands from the offset `since` onwards.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogDialect {
+    pub dialect: Dialect,
+    pub since: u64,
+}
+
+/// What an accepted partial resynchronization has changed. This node's replicas must learn of both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StreamChanges {
+    pub replid: Option<Replid>,
+    pub dialect: Option<Dialect>,
+}
+
 #[derive(Debug)]
 pub struct History {
     log: Arc<Log>,
     identity: Identity,
     condition: Condition,
+    dialect: LogDialect,
 }
 
 impl History {
     /// Creates the history of an empty primary.
     pub fn new(new: Replid, log: Arc<Log>) -> History {
-        History { log, identity: Identity::new(new), condition: Condition::default() }
+        let identity = Identity::new(new);
+        History { log, identity, condition: Condition::default(), dialect: LogDialect::default() }
     }
 
     pub fn identity(&self) -> &Identity {
@@ -68,6 +86,20 @@ impl History {
 
     pub fn condition(&self) -> Condition {
         self.condition
+    }
+
+    pub fn log_dialect(&self) -> LogDialect {
+        self.dialect
+    }
+
+    /// Sets the dialect of the commands that follow the data of a file.
+    pub fn load_dialect(&mut self, dialect: Dialect) {
+        self.dialect = LogDialect { dialect, since: 0 };
+    }
+
+    /// Returns to the log's dialect after a file has been loaded without a change of history.
+    pub fn restore_dialect(&mut self, dialect: LogDialect) {
+        self.dialect = dialect;
     }
 
     pub fn start_as_replica(&mut self) {
@@ -126,13 +158,23 @@ impl History {
         self.identity.replid2()
     }
 
-    /// Handles `+CONTINUE`, which may name the primary's ID. Returns that ID if it is a new one.
-    pub fn continue_stream(&mut self, replid: Option<Replid>) -> Option<Replid> {
+    /// Handles `+CONTINUE`, which may name the primary's ID. `dialect` is the primary's, if known.
+    pub fn continue_stream(
+        &mut self,
+        replid: Option<Replid>,
+        dialect: Option<Dialect>,
+    ) -> StreamChanges {
+        let dialect = dialect.filter(|it| *it != self.dialect.dialect);
+        if let Some(dialect) = dialect {
+            self.dialect = LogDialect { dialect, since: self.log.end() };
+            self.log.annotate_aof(dialect.annotation());
+        }
         if !self.log.is_active() {
             self.log.start(self.log.end());
         }
         self.mark_whole();
-        replid.filter(|replid| self.identity.adopt(*replid, self.log.end()))
+        let replid = replid.filter(|replid| self.identity.adopt(*replid, self.log.end()));
+        StreamChanges { replid, dialect }
     }
 
     /// Records that the data is about to be flushed, to make room for a full sync.
@@ -142,7 +184,8 @@ impl History {
 
     /// Adopts the position of the RDB that has replaced the data. `is_member` says whether the node
     /// is in a synchronous shard. Only then does it accept no further local writes.
-    pub fn install_sync(&mut self, point: SyncPoint, is_member: bool) {
+    pub fn install_sync(&mut self, point: SyncPoint, dialect: Dialect, is_member: bool) {
+        self.load_dialect(dialect);
         self.identity.replace(point.replid);
         self.log.start(point.offset);
         self.condition.is_whole = !point.is_partial();

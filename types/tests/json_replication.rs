@@ -11,6 +11,8 @@ use ringfort_resp::args::OwnedArgs;
 use serde_json::{Value, json};
 
 const UNCERTAIN: &str = "-ERR Valkey's result for this JSON write is not known";
+const RELEASES_DIFFER: &str =
+    "-ERR the result of this JSON write differs between the releases of Redis";
 
 fn replica(dialect: Dialect) -> TestKeyspace {
     let mut test = TestKeyspace::default();
@@ -50,14 +52,28 @@ fn is_same(one: &str, other: &str) -> bool {
             && matches!((parse(one), parse(other)), (Ok(one), Ok(other)) if equals(&one, &other))
 }
 
-/// Replays what `record_stream.py` has taken from Valkey. `RINGFORT_TRANSCRIPTS` names another
-/// directory than `recorded`.
 #[test]
 fn a_replica_of_valkey_reaches_its_documents_or_refuses_the_write() {
+    let (applied, refused) = replay("valkey-json.txt", Dialect::Valkey, &[UNCERTAIN]);
+    assert!(applied >= 500 && refused * 30 < applied);
+}
+
+/// Regression: some of these writes left other documents, and the link stayed up.
+#[test]
+fn a_replica_of_redis_stack_reaches_its_documents_or_refuses_the_write() {
+    // Redis 8.8 has a stricter syntax, and an error of that kind ends the stream too.
+    let refusals = [RELEASES_DIFFER, "-trailing characters", "-ERR wrong number of arguments"];
+    let (applied, refused) = replay("redis-stack-json.txt", Dialect::RedisStack, &refusals);
+    assert!(applied >= 500 && refused * 10 < applied);
+}
+
+/// Replays what `record_stream.py` has taken from a server, and returns the numbers of applied and
+/// refused writes. `RINGFORT_TRANSCRIPTS` names another directory than `recorded`.
+fn replay(file: &str, dialect: Dialect, refusals: &[&str]) -> (usize, usize) {
     let recorded = Path::new(env!("CARGO_MANIFEST_DIR")).join("recorded");
     let directory = std::env::var_os("RINGFORT_TRANSCRIPTS").map_or(recorded, Into::into);
-    let text = std::fs::read_to_string(directory.join("valkey-json.txt")).unwrap();
-    let (mut test, mut expected) = (replica(Dialect::Valkey), [String::new(), String::new()]);
+    let text = std::fs::read_to_string(directory.join(file)).unwrap();
+    let (mut test, mut expected) = (replica(dialect), [String::new(), String::new()]);
     let (mut applied, mut refused, mut differences) = (0, 0, Vec::new());
     // The link would be broken, so the rest of an episode is skipped.
     let mut is_stopped = false;
@@ -74,13 +90,13 @@ fn a_replica_of_valkey_reaches_its_documents_or_refuses_the_write() {
         let reply = test.run(fields[0]);
         let found = ["a", "b"].map(|key| state(&mut test, key));
         is_stopped = true;
-        if reply == UNCERTAIN && found == before {
+        if refusals.iter().any(|it| reply.starts_with(it)) && found == before {
             println!("{number}: refused {}", fields[0]);
             refused += 1;
         } else if reply.starts_with('-') || !found.iter().zip(&expected).all(|(a, b)| is_same(a, b))
         {
             differences.push(format!(
-                "{number}: {} -> {reply}\n  before: {before:?}\n  Valkey: {expected:?}\n  ours:   {found:?}",
+                "{number}: {} -> {reply}\n  before: {before:?}\n  theirs: {expected:?}\n  ours:   {found:?}",
                 fields[0]
             ));
         } else {
@@ -90,7 +106,7 @@ fn a_replica_of_valkey_reaches_its_documents_or_refuses_the_write() {
     let shown = differences[..differences.len().min(30)].join("\n");
     assert!(differences.is_empty(), "{} differences:\n{shown}", differences.len());
     println!("{applied} writes applied, {refused} refused");
-    assert!(applied >= 500 && refused * 30 < applied);
+    (applied, refused)
 }
 
 #[test]
@@ -269,12 +285,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 500, ..ProptestConfig::default() })]
 
     #[test]
-    fn propagated_commands_give_the_same_document_in_both_dialects(
+    fn propagated_commands_give_the_same_document_in_all_dialects(
         members in vec((select(NAMES), values()), 0..8), writes in vec(writes(), 1..12)
     ) {
         let mut primary = with_document(&Value::from_iter(members));
         primary.run("EXPIRE k 9");
-        let mut replicas = [Dialect::Redis, Dialect::Valkey].map(replica);
+        let mut replicas = Dialect::ALL.map(replica);
         let mut commands = primary.take_propagated();
         for write in writes {
             primary.run_words(&write);

@@ -1,8 +1,10 @@
-"""Records seeded random JSON writes that Valkey replicates, with the documents that result.
+"""Records seeded random JSON writes that a server replicates, with the documents that result.
 
 Usage: record_stream.py PORT WRITES SEED > recorded/valkey-json.txt
+       record_stream.py PORT WRITES SEED > recorded/redis-stack-json.txt
 
-It deletes the keys a and b of the server on this machine's PORT, which must have valkey-json.
+It deletes the keys a and b of the server on this machine's PORT, which must be Valkey with
+valkey-json, or Redis with RedisJSON 2.
 A line holds a command, then the documents a and b, separated by tabs. A document is `=` if it is
 unchanged, and starts with `+` if its key expires.
 """
@@ -60,7 +62,9 @@ def replicated_writes(session):
 def main():
     port, writes, seed = map(int, sys.argv[1:])
     session, states = Session(port, seed), {}
-    generate.condition, generate.wild_step = condition, wild_step
+    is_valkey = b"valkey_version" in session.ask("INFO", "server")
+    if is_valkey:
+        generate.condition, generate.wild_step = condition, wild_step
     r = session.random
 
     def write(*words):
@@ -72,7 +76,7 @@ def main():
             for key in "ab"
         }
         fields = ["=" if states.get(key) == it else quote(it) for key, it in new.items()]
-        # A write that fails half-way is not replicated, so even Valkey's replicas diverge.
+        # A write that fails half-way is not replicated, so even the server's own replicas diverge.
         if not is_replicated:
             return fields == ["=", "="]
         print(" ".join(map(quote, words)), *fields, sep="\t")
@@ -91,9 +95,14 @@ def main():
             documents = {key: json.loads(it.lstrip(b"+")) for key, it in states.items() if it}
             words = generate.command(r, documents)
             is_read = READS.search(words[0]) and words[0] != "JSON.FORGET"
-            if is_read or "c" in words[1::3] or is_unsafe(session, words):
+            if is_read or "c" in words[1::3] or (is_valkey and is_unsafe(session, words)):
                 continue
-            if not write(*words):
+            try:
+                if not write(*words):
+                    break
+            except ConnectionError:
+                # Some writes crash RedisJSON 2, so run it in a loop that restarts it.
+                session.connect()
                 break
 
 

@@ -17,6 +17,7 @@ use crate::clients::watch::Presence;
 use crate::keyspace::notify::{EventClasses, KeyEvent};
 use crate::keyspace::view::Keyspace;
 use crate::maintenance::eviction;
+use crate::propagation::dialect::Dialect;
 use crate::propagation::recreate;
 use crate::tracking::TrackerId;
 
@@ -525,6 +526,12 @@ impl<'a> Keys<'a> {
             self.notify(key, EventClasses::NEW, "new");
         }
         self.keyspace.databases[self.database].resize_string(key, len, access)
+    }
+
+    /// Returns the dialect in which this caller's commands are evaluated.
+    #[inline]
+    pub fn dialect(&self) -> Dialect {
+        if self.caller.is_primary { self.keyspace.settings.dialect } else { Dialect::default() }
     }
 
     /// Returns the maximum length, in bytes, of a string that this caller may create.

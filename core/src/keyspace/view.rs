@@ -60,6 +60,8 @@ pub struct KeyspaceSettings {
     pub is_replica: bool,
     /// The dialect of the commands from the primary or an AOF.
     pub dialect: Dialect,
+    /// Whether those commands are from an AOF.
+    pub is_dialect_of_file: bool,
     /// Writes are paused (CLIENT PAUSE), so expired keys are hidden but not deleted.
     pub writes_held: bool,
     /// `import-mode`: a tool is importing data, so keys are neither evicted nor deleted on expiry.
@@ -125,6 +127,7 @@ impl Default for KeyspaceSettings {
             dump_compress: true,
             is_replica: false,
             dialect: Dialect::Redis,
+            is_dialect_of_file: false,
             writes_held: false,
             import_mode: false,
             active_expire: true,

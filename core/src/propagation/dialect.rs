@@ -1,29 +1,58 @@
 //! Which family of servers wrote a stream of commands.
 //!
-//! Redis and Valkey replicate JSON writes as the client sent them, and evaluate some differently.
-//! Ringfort propagates only forms that mean the same in both dialects. A node therefore keeps its
-//! primary's dialect when it is promoted, for the replicas that still lack that primary's writes.
+//! Redis and Valkey replicate the writes of their modules as the client sent them, and their
+//! releases evaluate some differently. Ringfort propagates only forms that mean the same in all
+//! dialects. A node therefore keeps its primary's dialect when it is promoted, for the replicas that
+//! still lack that primary's writes.
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Dialect {
+    /// Redis 8.8 and later, whose behaviour Ringfort's clients get.
     #[default]
     Redis,
+    /// Redis 8.0 to 8.6.
+    EarlyRedis8,
+    /// Redis before 8, with version 2 of its modules.
+    RedisStack,
     Valkey,
 }
 
 impl Dialect {
+    /// In the order of the discriminants.
+    pub const ALL: [Dialect; 4] =
+        [Dialect::Redis, Dialect::EarlyRedis8, Dialect::RedisStack, Dialect::Valkey];
+
     /// The RDB field that names the dialect of the stream after the snapshot, unless it is Redis's.
     pub const AUX_FIELD: &str = "ringfort-dialect";
+
+    /// Returns the dialect of a Redis whose version is `text`, such as `7.4.1`.
+    pub fn of_redis_version(text: &[u8]) -> Option<Dialect> {
+        let mut numbers = str::from_utf8(text).ok()?.split('.');
+        let major: u32 = numbers.next()?.parse().ok()?;
+        let minor: u32 = numbers.next()?.parse().ok()?;
+        Some(match (major, minor) {
+            (..8, _) => Dialect::RedisStack,
+            (8, ..8) => Dialect::EarlyRedis8,
+            _ => Dialect::Redis,
+        })
+    }
+
+    /// Whether this is a Redis before 8.8.
+    pub fn is_earlier_redis(self) -> bool {
+        matches!(self, Dialect::EarlyRedis8 | Dialect::RedisStack)
+    }
 
     pub fn name(self) -> &'static str {
         match self {
             Dialect::Redis => "redis",
+            Dialect::EarlyRedis8 => "redis-8.0",
+            Dialect::RedisStack => "redis-stack",
             Dialect::Valkey => "valkey",
         }
     }
 
     pub fn named(name: &[u8]) -> Option<Dialect> {
-        [Dialect::Redis, Dialect::Valkey].into_iter().find(|it| it.name().as_bytes() == name)
+        Dialect::ALL.into_iter().find(|it| it.name().as_bytes() == name)
     }
 
     /// Returns the line that names the dialect of an AOF's following commands.
@@ -33,5 +62,33 @@ impl Dialect {
 
     pub fn in_annotation(line: &[u8]) -> Option<Dialect> {
         Dialect::named(line.strip_prefix(b"#DIALECT:")?.trim_ascii_end())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_version_of_redis_has_a_dialect() {
+        for (version, dialect) in [
+            ("6.2.14", Some(Dialect::RedisStack)),
+            ("7.4.1", Some(Dialect::RedisStack)),
+            ("8.0.0", Some(Dialect::EarlyRedis8)),
+            ("8.6.2", Some(Dialect::EarlyRedis8)),
+            ("8.8.0", Some(Dialect::Redis)),
+            ("8.10.0", Some(Dialect::Redis)),
+            ("255.255.255", Some(Dialect::Redis)),
+            ("unknown", None),
+        ] {
+            assert_eq!(Dialect::of_redis_version(version.as_bytes()), dialect, "{version}");
+        }
+    }
+
+    #[test]
+    fn a_discriminant_is_an_index_into_all_dialects() {
+        for dialect in Dialect::ALL {
+            assert_eq!(Dialect::ALL[dialect as usize], dialect);
+        }
     }
 }

@@ -165,7 +165,8 @@ pub fn take_fatal(
 
 fn unsupported(spec: &Spec, text: &str) -> String {
     format!(
-        "the command '{}' cannot be applied, probably because a newer server wrote it: {text}",
+        "the command '{}' cannot be applied, probably because another release or kind of server \
+         wrote it: {text}",
         spec.name
     )
 }

@@ -30,9 +30,12 @@ use ringfort_resp::slot::Slot;
 
 use crate::Context;
 
-/// Commands of newer Redis versions that are skipped, because they set metadata that this node does
-/// not store: eviction exemptions.
-const IGNORED_COMMANDS: [&str; 1] = ["bless"];
+/// Commands of other servers that are skipped, because they set metadata that this node does
+/// not store: eviction exemptions, and the indexes of a Valkey cluster.
+const IGNORED_COMMANDS: [&str; 2] = ["bless", VALKEY_INDEX_UPDATE];
+
+/// The command with which a Valkey cluster creates or drops an index, in a format of its own.
+const VALKEY_INDEX_UPDATE: &str = "ft.internal_update";
 
 pub enum Action {
     /// Also for an unknown command, which may have been renamed.
@@ -51,7 +54,12 @@ pub fn classify(
     is_file: bool,
     in_transaction: bool,
 ) -> Result<Action, String> {
-    let Some(spec) = spec else { return Ok(classify_unknown(args, in_transaction)) };
+    let Some(spec) = spec else {
+        if let Some(loss) = lost_index(args) {
+            ringfort_server::warning!("{loss}");
+        }
+        return Ok(classify_unknown(args, in_transaction));
+    };
     if is_file && is_for_replicas_only(spec) {
         return Ok(Action::Skip(spec.name));
     }
@@ -69,6 +77,18 @@ pub fn classify(
         ));
     }
     classify_known(spec)
+}
+
+/// If the command defines an index that a node leaves out, returns a message for the operator.
+pub fn lost_index(args: &Args) -> Option<String> {
+    if !args.is(0, VALKEY_INDEX_UPDATE) {
+        return None;
+    }
+    Some(format!(
+        "Ignoring a change of the index \"{}\", because a Valkey cluster's format is not \
+         supported. If the index is needed, create it with FT.CREATE",
+        args.get(1)?.escape_ascii()
+    ))
 }
 
 /// Returns why a stream ends at a command that is unknown or has the wrong number of arguments.

@@ -2,8 +2,8 @@
 //! stores it with the data. Commands read copies of its flags, which [`History::update`] derives.
 
 use std::ops::Deref;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU8};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use ringfort_core::propagation::dialect::Dialect;
@@ -23,18 +23,18 @@ pub struct History {
     is_whole: AtomicBool,
     has_local_writes: AtomicBool,
     has_evicted: AtomicBool,
-    dialect: Mutex<LogDialect>,
-}
-
-/// The dialect of the log's commands from the offset `since` onwards.
-#[derive(Clone, Copy, Default)]
-pub struct LogDialect {
-    pub dialect: Dialect,
-    pub since: u64,
+    /// An index into [`Dialect::ALL`].
+    dialect: AtomicU8,
 }
 
 /// Excludes transitions, so the log's offsets belong to these IDs for as long as it exists.
 pub struct IdentityGuard<'a>(MutexGuard<'a, history::History>);
+
+impl IdentityGuard<'_> {
+    pub fn log_dialect(&self) -> history::LogDialect {
+        self.0.log_dialect()
+    }
+}
 
 impl Deref for IdentityGuard<'_> {
     type Target = Identity;
@@ -55,7 +55,7 @@ impl History {
             is_whole: AtomicBool::new(false),
             has_local_writes: AtomicBool::new(false),
             has_evicted: AtomicBool::new(false),
-            dialect: Mutex::default(),
+            dialect: AtomicU8::new(Dialect::default() as u8),
         }
     }
 
@@ -64,6 +64,7 @@ impl History {
         let mut machine = lock(&self.machine);
         let result = transition(&mut machine);
         self.publish(machine.condition());
+        self.dialect.store(machine.log_dialect().dialect as u8, Relaxed);
         result
     }
 
@@ -118,31 +119,8 @@ impl History {
         !self.has_evicted() && self.update(|it| it.note_eviction())
     }
 
-    pub fn log_dialect(&self) -> LogDialect {
-        *lock(&self.dialect)
-    }
-
     pub fn dialect(&self) -> Dialect {
-        self.log_dialect().dialect
-    }
-
-    /// Sets the dialect of the commands that follow loaded data.
-    pub fn load_dialect(&self, dialect: Dialect) {
-        self.restore_dialect(LogDialect { dialect, since: 0 });
-    }
-
-    pub fn restore_dialect(&self, dialect: LogDialect) {
-        *lock(&self.dialect) = dialect;
-    }
-
-    /// Sets the dialect from the end of the log onwards, and returns whether it is another one.
-    pub fn switch_dialect(&self, dialect: Dialect) -> bool {
-        let is_new = self.dialect() != dialect;
-        if is_new {
-            self.restore_dialect(LogDialect { dialect, since: self.log.end() });
-            self.log.annotate_aof(dialect.annotation());
-        }
-        is_new
+        Dialect::ALL[usize::from(self.dialect.load(Relaxed))]
     }
 
     /// Starts the replication log, if it is not active.
@@ -181,6 +159,7 @@ pub fn adopt_role(cx: &mut impl Context) {
 /// Copies the stream's dialect to this worker, which is about to apply commands of that stream.
 pub fn adopt_dialect(cx: &mut impl Context) {
     cx.keyspace_mut().settings.dialect = cx.history().dialect();
+    cx.keyspace_mut().settings.is_dialect_of_file = cx.stream().shared.is_file.load(Relaxed);
 }
 
 /// Enables propagation of this worker's writes to the replication log if the node is a primary

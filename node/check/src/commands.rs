@@ -1,9 +1,9 @@
 //! Counts the commands of an AOF and finds the first one that a node would reject. Writes are
 //! validated by running them on an empty database.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use ringfort_apply::filter::validate_stored;
+use ringfort_apply::filter::{lost_index, validate_stored};
 use ringfort_commands::handlers::dry_run::DryRun;
 use ringfort_commands::table::{Command, Handler, NodeCommand, SearchCommand};
 use ringfort_data_role::check_stored;
@@ -38,7 +38,10 @@ pub struct Commands {
     /// The first well-formed command that a node would reject, which makes its startup fail.
     pub refused: Option<AofDamage>,
     by_name: BTreeMap<&'static str, u64>,
+    database: u32,
     highest_database: u32,
+    /// A message for each change of an index that a node ignores.
+    lost_indexes: BTreeSet<String>,
     dry_run: DryRun,
     /// What this file's commands define for search.
     catalog: Catalog,
@@ -103,6 +106,7 @@ impl Commands {
     /// highest database selected. Returns the command's name, or the reason a node would reject it.
     fn judge(&mut self, args: &Args) -> Result<&'static str, String> {
         let spec = validate_stored(args, self.transaction_at.is_some())?;
+        self.lost_indexes.extend(lost_index(args));
         if let Some(spec) = spec {
             let checked = match spec.handler {
                 Handler::Node(NodeCommand::Search(which)) => self.define(which, args),
@@ -115,8 +119,8 @@ impl Commands {
         let name = spec.map_or("other", |spec| spec.name);
         if name == "select" {
             let database = number::int32(args.at(1)).ok().and_then(|it| u32::try_from(it).ok());
-            let database = database.ok_or("invalid database number")?;
-            self.highest_database = self.highest_database.max(database);
+            self.database = database.ok_or("invalid database number")?;
+            self.highest_database = self.highest_database.max(self.database);
         }
         Ok(name)
     }
@@ -124,6 +128,12 @@ impl Commands {
     fn define(&mut self, which: SearchCommand, args: &Args) -> Result<(), Error> {
         if which == SearchCommand::Install {
             self.catalog = Catalog::decode(args.at(1))?;
+        } else if self.database != 0 && args.is(0, "ft.create") {
+            self.lost_indexes.insert(format!(
+                "Ignoring the index {} in database {}, because only database 0 can have indexes",
+                quoted(args.at(1)),
+                self.database
+            ));
         } else if which == SearchCommand::Define {
             let changed = self.catalog.change(&args.iter().collect::<Vec<_>>(), &Origin::Trusted);
             // The command may refer to an index of an earlier file.
@@ -139,6 +149,11 @@ impl Commands {
         let all = if self.count == 0 { names } else { format!("{}: {names}", self.count) };
         report.add("commands", all);
         report.add_indexes(&self.catalog);
+        report.warnings.extend(self.lost_indexes.iter().map(|loss| format!("{loss}.")));
+        if self.by_name.keys().any(|name| name.starts_with("json.")) {
+            // A node can still refuse one that Valkey or a Redis before 8.8 has written.
+            report.add("JSON writes", "checked only for their syntax");
+        }
         if let Some((name, at)) = self.last_good.filter(|_| is_damaged) {
             report.add("last valid", format!("{name} at offset {at}"));
         }

@@ -14,6 +14,7 @@ use ringfort_replication::rdb::{Entry, RdbError, RdbItem, Reader};
 use ringfort_resp::text::number::parse_integer;
 use ringfort_search::indexes::Blueprint;
 use ringfort_store::Hasher;
+use ringfort_store::extension::UNKNOWN_VERSION;
 use ringfort_store::rdb::module::INDEXES_AUX_FIELD;
 use ringfort_store::rdb::{DecodeContext, DecodeError, RdbFlavor};
 
@@ -25,6 +26,9 @@ use super::report::{Damage, NAME_BYTES_MAX, Report, counted, listed, moment, quo
 const REMEMBERED_KEYS_MAX: usize = 1_800_000;
 const DATABASES_SHOWN_MAX: usize = 32;
 const LARGEST_SHOWN: usize = 5;
+
+/// Redis Enterprise writes this opcode before some keys (redis/librdb, `src/lib/defines.h`).
+const ENTERPRISE_OPCODE: u8 = 107;
 
 const REPLACE: &str = "A node does not start with this file, and an RDB cannot be repaired. Keep \
                        a copy, then restore a backup or sync from a replica or primary.";
@@ -331,7 +335,9 @@ fn damage_of(error: RdbError) -> Damage {
         RdbErrorKind::Version(_)
         | RdbErrorKind::Unsupported(_)
         | RdbErrorKind::ModuleKey { .. }
-        | RdbErrorKind::Decode(DecodeError::NotSupported { .. }) => CONVERT,
+        | RdbErrorKind::Opcode(ENTERPRISE_OPCODE)
+        | RdbErrorKind::Decode(DecodeError::NotSupported { .. })
+        | RdbErrorKind::Decode(DecodeError::Malformed { reason: UNKNOWN_VERSION, .. }) => CONVERT,
         _ => REPLACE,
     };
     Damage::new(error.to_string(), advice)

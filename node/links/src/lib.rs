@@ -55,6 +55,7 @@ pub use peers::Peers;
 use ringfort_apply::history::History;
 use ringfort_cluster::id::NodeId;
 use ringfort_config::Config;
+use ringfort_core::propagation::dialect::Dialect;
 use ringfort_engine::{KeyAccess, Prepared};
 use ringfort_replication::append_only::marks::Mark;
 use ringfort_replication::barrier::OutputBarrier;
@@ -214,6 +215,8 @@ pub struct Replication {
     /// The second connection to the primary, which receives only a snapshot.
     channel_index: Option<ConnectionId>,
     incoming: Option<Box<link::IncomingSync>>,
+    /// The dialect that the last handshake has found.
+    primary_dialect: Option<Dialect>,
     /// The records in the commands that have been applied, but are not in the log yet.
     records: Vec<Record>,
     /// Whether a task will resume the link when the stream is no longer held.
@@ -236,6 +239,7 @@ impl Replication {
             link_index: None,
             channel_index: None,
             incoming: None,
+            primary_dialect: None,
             records: Vec::new(),
             awaits_release: false,
         }

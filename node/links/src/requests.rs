@@ -86,10 +86,17 @@ pub fn replconf<C: Context>(
     }
     if request.answered {
         let replica = has_version.then(|| connection.kind_mut().announced()).flatten();
-        let dialect = replica.and_then(|it| it.dialect);
+        let dialect = replica.and_then(|it| named_dialect(it));
         connection.reply().simple(dialect.map_or("OK", Dialect::name));
     }
     Ok(Flow::Next)
+}
+
+/// Returns the dialect to name to a replica. Earlier releases take an unknown name for Valkey's.
+fn named_dialect(replica: &ReplicaSession) -> Option<Dialect> {
+    let dialect = replica.dialect?;
+    let is_unknown = dialect.is_earlier_redis() && !replica.capabilities.redis_dialects;
+    Some(if is_unknown { Dialect::Redis } else { dialect })
 }
 
 fn announce(
@@ -355,7 +362,7 @@ fn find_in_backlog(
         0 => log.first(),
         limit_bytes => log.first().max(log.end().saturating_sub(limit_bytes as u64)),
     };
-    let current = shared.history.log_dialect();
+    let current = identity.log_dialect();
     let first = match dialect {
         None => first,
         Some(dialect) if dialect == current.dialect => first.max(current.since),

@@ -127,8 +127,30 @@ pub struct StreamPosition {
     pub offset: Option<u64>,
     pub database: Option<u32>,
     pub log_summary: Option<LogSummary>,
-    /// The dialect of the commands that follow.
-    pub dialect: Dialect,
+    /// The dialect of the commands that follow, if the RDB is Valkey's or names one.
+    pub named_dialect: Option<Dialect>,
+    /// The dialect of the Redis release that the RDB names as its writer.
+    writer_dialect: Option<Dialect>,
+    is_aof_base: bool,
+}
+
+impl StreamPosition {
+    /// Returns the dialect of the commands that follow the RDB in a file.
+    pub fn dialect(&self) -> Dialect {
+        // Ringfort's own RDBs name a Redis release too, but are never marked as the base of an AOF.
+        let of_writer = if self.is_aof_base { self.writer_dialect } else { None };
+        self.named_dialect.or(of_writer).unwrap_or_default()
+    }
+
+    fn note_writer(&mut self, name: &[u8], value: &[u8]) {
+        match name {
+            b"valkey-ver" => self.named_dialect = Some(Dialect::Valkey),
+            b"redis-ver" => self.writer_dialect = Dialect::of_redis_version(value),
+            // The second name is that of Redis 6.
+            b"aof-base" | b"aof-preamble" => self.is_aof_base = value == b"1",
+            _ => {}
+        }
+    }
 }
 
 /// Parses an RDB stream and distributes its entries to the workers.
@@ -330,9 +352,7 @@ impl Loader {
 
     fn note_aux(&mut self, name: &[u8], value: &[u8]) {
         let number = || ringfort_resp::text::number::parse_integer(value);
-        if name == b"valkey-ver" {
-            self.position.dialect = Dialect::Valkey;
-        }
+        self.position.note_writer(name, value);
         match name {
             b"repl-id" => self.position.replid = Replid::parse(value),
             b"repl-offset" => self.position.offset = number().and_then(|n| u64::try_from(n).ok()),
@@ -343,7 +363,7 @@ impl Loader {
                 self.position.log_summary = LogSummary::decode(value)
             }
             _ if name == Dialect::AUX_FIELD.as_bytes() => {
-                self.position.dialect = Dialect::named(value).unwrap_or_default()
+                self.position.named_dialect = Dialect::named(value)
             }
             _ if self.verifies_only => {}
             b"redis-ver" | b"valkey-ver" => {

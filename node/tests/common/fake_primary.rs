@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
+use super::client::frame;
 use super::node::{Node, eventually};
 use super::replication::{Server, follow_port, replication_field, wait_for_link};
 use super::reply::Reply;
@@ -67,6 +68,8 @@ type Script = Box<dyn FnMut(usize, &PsyncArguments) -> MockPsyncReply + Send>;
 pub struct Info {
     replid: Mutex<String>,
     asked: AtomicUsize,
+    /// If set, the handshake is that of this release of Redis, and otherwise Valkey's.
+    redis_version: Mutex<Option<&'static str>>,
 }
 
 /// A mock primary with scripted PSYNC replies. It stops when dropped.
@@ -89,8 +92,11 @@ impl FakePrimary {
         let asked = Arc::new(Mutex::new(Vec::new()));
         let link = Arc::new(Mutex::new(None));
         let stop = Arc::new(AtomicBool::new(false));
-        let info =
-            Arc::new(Info { replid: Mutex::new(REPLID.to_owned()), asked: AtomicUsize::new(0) });
+        let info = Arc::new(Info {
+            replid: Mutex::new(REPLID.to_owned()),
+            asked: AtomicUsize::new(0),
+            redis_version: Mutex::new(None),
+        });
         let their_info = Arc::clone(&info);
         let (their_asked, their_link, their_stop) =
             (Arc::clone(&asked), Arc::clone(&link), Arc::clone(&stop));
@@ -134,6 +140,10 @@ impl FakePrimary {
         *self.info.replid.lock().unwrap() = replid.to_owned();
     }
 
+    pub fn become_redis(&self, version: &'static str) {
+        *self.info.redis_version.lock().unwrap() = Some(version);
+    }
+
     /// Sends replication stream bytes to the connected replica.
     pub fn send(&self, bytes: &[u8]) {
         let mut link = self.link.lock().unwrap();
@@ -168,7 +178,12 @@ fn serve(
     stream.set_read_timeout(Some(super::client::TIMEOUT))?;
     let mut reader = BufReader::new(stream.try_clone()?);
     while let Some(words) = read_command(&mut reader)? {
+        let redis_version = *info.redis_version.lock().unwrap();
         match words[0].to_ascii_uppercase().as_str() {
+            "REPLCONF" if redis_version.is_some() && words[1] == "version" => {
+                stream.write_all(b"-ERR Unrecognized REPLCONF option: version\r\n")?;
+            }
+            "HELLO" => stream.write_all(&frame(&["version", redis_version.unwrap_or_default()]))?,
             "PING" => stream.write_all(b"+PONG\r\n")?,
             "INFO" => {
                 let text =

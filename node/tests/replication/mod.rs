@@ -13,6 +13,7 @@ mod newer_data;
 mod parallel_apply;
 mod partial_resync;
 mod promotion;
+mod redis_stack;
 mod role_changes;
 mod roles;
 mod second_channel;

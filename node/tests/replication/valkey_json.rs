@@ -15,14 +15,14 @@ use crate::common::{Node, Reply, eventually};
 const CLEARED: &str = r#"[""]"#;
 const KEPT: &str = r#"["text"]"#;
 
-fn valkey_snapshot() -> Vec<u8> {
+pub fn valkey_snapshot() -> Vec<u8> {
     let mut rdb = snapshot();
     rdb.splice(9..9, *b"\xfa\x0avalkey-ver\x059.1.2");
     rdb
 }
 
 /// Starts a mock primary that sends `rdb`, and continues on later links. Its handshake is Valkey's.
-fn primary_with(rdb: Vec<u8>) -> FakePrimary {
+pub fn primary_with(rdb: Vec<u8>) -> FakePrimary {
     FakePrimary::start(move |_, (replid, _)| {
         MockPsyncReply::KeepOpen(if replid == REPLID {
             b"+CONTINUE\r\n".into()
@@ -32,7 +32,7 @@ fn primary_with(rdb: Vec<u8>) -> FakePrimary {
     })
 }
 
-fn link(replica: &Node, primary: &FakePrimary) {
+pub fn link(replica: &Node, primary: &FakePrimary) {
     follow_port(replica, primary.port);
     wait_for_link(replica);
     eventually("the mock keeps the link", || primary.link.lock().unwrap().as_ref().map(drop));

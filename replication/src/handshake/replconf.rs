@@ -37,6 +37,8 @@ pub struct ReplicaCapabilities {
     pub rdb_14: bool,
     /// The replica can be a member in [synchronous replication](crate::synchronous).
     pub quorum: bool,
+    /// The replica knows the names of the dialects of earlier Redis releases.
+    pub redis_dialects: bool,
 }
 
 impl ReplicaCapabilities {
@@ -50,6 +52,7 @@ impl ReplicaCapabilities {
             interleaved: self.interleaved || other.interleaved,
             rdb_14: self.rdb_14 || other.rdb_14,
             quorum: self.quorum || other.quorum,
+            redis_dialects: self.redis_dialects || other.redis_dialects,
         }
     }
 
@@ -63,6 +66,7 @@ impl ReplicaCapabilities {
             interleaved: is("ringfort-interleaved"),
             rdb_14: is("ringfort-rdb-14"),
             quorum: is("ringfort-quorum"),
+            redis_dialects: is("ringfort-redis-dialects"),
         }
     }
 
@@ -75,6 +79,7 @@ impl ReplicaCapabilities {
             "ringfort-interleaved",
             "ringfort-rdb-14",
             "ringfort-quorum",
+            "ringfort-redis-dialects",
         ];
         all.into_iter().filter(move |name| self.with(Self::named(name.as_bytes())) == self)
     }

@@ -17,8 +17,9 @@
 //! | `+RDBCHANNELSYNC` (Redis 8) | a second connection asks for the RDB; the log arrives on the first |
 //! | `+DUALCHANNELSYNC` (Valkey) | the same, but the first must ask for the log ([`Handshake::join`]) |
 //!
-//! The reply to `REPLCONF version` tells the [`Dialect`] of the stream: Redis rejects that option,
-//! Valkey replies `+OK`, and Ringfort replies with the dialect's name.
+//! The reply to `REPLCONF version` tells the [`Dialect`] of the stream: Valkey replies `+OK`, and
+//! Ringfort with the dialect's name. Redis rejects that option, and is then asked for its release
+//! with HELLO, which unlike INFO needs no permission.
 //!
 //! The socket, timeouts and acting on the outcome are up to the caller.
 //!
@@ -28,8 +29,8 @@
 use std::collections::VecDeque;
 
 use ringfort_core::propagation::dialect::Dialect;
-use ringfort_resp::RemoteError;
 use ringfort_resp::text::number::parse_integer;
+use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
 
 use super::ReplicaCapabilities;
 use crate::identity::Replid;
@@ -40,6 +41,9 @@ use crate::synchronous::{Ticket, Words};
 const LINE_BYTES_MAX: usize = 1024;
 
 const VERSION: &str = "REPLCONF version";
+
+/// The reply to HELLO lists each module with its path and arguments.
+const HELLO_LIMITS: ReplyLimits = ReplyLimits { bytes_max: 1 << 20, depth_max: 8 };
 
 /// The replica's credentials and the details it announces in the handshake. Not `Debug`, because it
 /// holds a password.
@@ -153,6 +157,7 @@ enum Command {
     Replconf(&'static str),
     /// A REPLCONF without which the request makes no sense.
     Required(&'static str),
+    Hello,
     Psync,
 }
 
@@ -162,6 +167,7 @@ impl Command {
             Command::Ping => "PING",
             Command::Auth => "AUTH",
             Command::Replconf(name) | Command::Required(name) => name,
+            Command::Hello => "HELLO",
             Command::Psync => "PSYNC",
         }
     }
@@ -176,7 +182,8 @@ pub struct Handshake {
     send: Vec<u8>,
     ignored: VecDeque<IgnoredAnswer>,
     outcome: Option<HandshakeOutcome>,
-    dialect: Dialect,
+    dialect: Option<Dialect>,
+    hello: ReplyParser,
 }
 
 impl Handshake {
@@ -188,7 +195,8 @@ impl Handshake {
             send: Vec::new(),
             ignored: VecDeque::new(),
             outcome: None,
-            dialect: Dialect::Redis,
+            dialect: None,
+            hello: ReplyParser::new(HELLO_LIMITS),
         };
         handshake.command(Command::Ping, &["PING"]);
         handshake
@@ -219,8 +227,9 @@ impl Handshake {
         self.outcome.take()
     }
 
-    /// Returns the dialect of the primary's stream. It is known once there is an outcome.
-    pub fn dialect(&self) -> Dialect {
+    /// Returns the dialect of the primary's stream, once there is an outcome. It is `None` if the
+    /// primary refuses HELLO.
+    pub fn dialect(&self) -> Option<Dialect> {
         self.dialect
     }
 
@@ -236,7 +245,16 @@ impl Handshake {
     pub fn receive(&mut self, bytes: &[u8]) -> Result<usize, HandshakeError> {
         let mut taken = 0;
         while let Some(&awaited) = self.awaited.front() {
-            let rest = &bytes[taken..];
+            let mut rest = &bytes[taken..];
+            if awaited == Command::Hello {
+                let reply = self.hello.next(&mut rest).map_err(|error| {
+                    HandshakeError::Unexpected { to: awaited.name(), answer: error.to_string() }
+                })?;
+                taken = bytes.len() - rest.len();
+                let Some(reply) = reply else { break };
+                self.handle_hello(&reply);
+                continue;
+            }
             let end = memchr::memchr(b'\n', &rest[..rest.len().min(LINE_BYTES_MAX)]);
             let Some(end) = end else {
                 if rest.len() >= LINE_BYTES_MAX {
@@ -254,6 +272,16 @@ impl Handshake {
             self.handle_answer(awaited, line)?;
         }
         Ok(taken)
+    }
+
+    fn handle_hello(&mut self, reply: &Value) {
+        let mut fields = reply.members().chunks_exact(2);
+        let version = fields.find(|field| field[0].bytes() == Some(b"version"));
+        self.dialect = version.and_then(|field| Dialect::of_redis_version(field[1].bytes()?));
+        self.awaited.pop_front();
+        if self.awaited.is_empty() {
+            self.ask();
+        }
     }
 
     fn handle_answer(&mut self, to: Command, line: &[u8]) -> Result<(), HandshakeError> {
@@ -291,13 +319,17 @@ impl Handshake {
             Command::Replconf(name) | Command::Required(name) => {
                 if is_error {
                     self.ignored.push_back(IgnoredAnswer { to: name, answer: text() });
+                }
+                if name == VERSION && is_error {
+                    self.command(Command::Hello, &["HELLO", "2"]);
                 } else if name == VERSION {
-                    self.dialect = Dialect::named(&line[1..]).unwrap_or(Dialect::Valkey);
+                    self.dialect = Some(Dialect::named(&line[1..]).unwrap_or(Dialect::Valkey));
                 }
                 if self.awaited.is_empty() {
                     self.ask();
                 }
             }
+            Command::Hello => unreachable!("its reply is not a line"),
             Command::Psync if is_error => self.handle_refusal(line, text())?,
             Command::Psync => {
                 let outcome = parse_outcome(line).filter(|outcome| self.is_expected(*outcome));
@@ -536,11 +568,28 @@ mod tests {
 
     #[test]
     fn the_reply_to_the_version_tells_the_dialect() {
-        use Dialect::{Redis, Valkey};
-        let answers = [("-ERR no", Redis), ("+OK", Valkey), ("+redis", Redis), ("+valkey", Valkey)];
-        for (answer, dialect) in answers {
+        for (answer, dialect) in [
+            ("+OK", Dialect::Valkey),
+            ("+valkey", Dialect::Valkey),
+            ("+redis", Dialect::Redis),
+            ("+redis-stack", Dialect::RedisStack),
+        ] {
             let (handshake, _) = introduced(config(), &format!("+OK\r\n+OK\r\n{answer}\r\n"));
-            assert_eq!(handshake.dialect(), dialect, "{answer}");
+            assert_eq!(handshake.dialect(), Some(dialect), "{answer}");
+        }
+    }
+
+    #[test]
+    fn redis_is_asked_for_its_release() {
+        let hello = "*4\r\n$7\r\nmodules\r\n*1\r\n*0\r\n$7\r\nversion\r\n$5\r\n7.4.1\r\n";
+        for (reply, dialect) in [(hello, Some(Dialect::RedisStack)), ("-ERR unknown\r\n", None)] {
+            let (mut handshake, request) = introduced(config(), "+OK\r\n+OK\r\n-ERR no\r\n");
+            assert_eq!(request, "HELLO 2");
+            for byte in reply.bytes() {
+                assert_eq!(handshake.receive(&[byte]), Ok(1));
+            }
+            assert_eq!(sent(&mut handshake), "PSYNC ? -1");
+            assert_eq!(handshake.dialect(), dialect);
         }
     }
 
@@ -575,8 +624,8 @@ mod tests {
         assert_eq!(handshake.receive(b"+OK\r\n+OK\r\n+OK\r\n+OK\r\n"), Ok(20));
         assert_eq!(sent(&mut handshake), "");
         assert_eq!(handshake.receive(b"-ERR Unrecognized REPLCONF option: version\r\n"), Ok(44));
-        assert_eq!(sent(&mut handshake), "");
-        assert_eq!(handshake.receive(b"+OK\r\n"), Ok(5));
+        assert_eq!(sent(&mut handshake), "HELLO 2");
+        assert_eq!(handshake.receive(b"+OK\r\n*0\r\n"), Ok(9));
         let ignored = handshake.poll_ignored().unwrap();
         assert_eq!(ignored.to, "REPLCONF version");
         assert_eq!(sent(&mut handshake), format!("PSYNC {ID} 1"));

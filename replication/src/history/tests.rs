@@ -31,10 +31,26 @@ fn promotion_keeps_the_previous_id_unless_the_data_has_diverged() {
 #[test]
 fn only_a_changed_id_is_reported_after_a_partial_resynchronization() {
     let mut history = replica();
-    assert_eq!(history.continue_stream(None), None);
-    assert_eq!(history.continue_stream(Some(replid(1))), None);
-    assert_eq!(history.continue_stream(Some(replid(2))), Some(replid(2)));
+    assert_eq!(history.continue_stream(None, None).replid, None);
+    assert_eq!(history.continue_stream(Some(replid(1)), None).replid, None);
+    assert_eq!(history.continue_stream(Some(replid(2)), None).replid, Some(replid(2)));
     assert_eq!(history.identity().replid2(), Some((replid(1), 101)));
+}
+
+#[test]
+fn a_dialect_holds_from_the_resynchronization_that_names_it_until_the_next() {
+    let mut history = replica();
+    let stack = Some(Dialect::RedisStack);
+    assert_eq!(history.continue_stream(None, stack).dialect, stack);
+    history.log.append_raw(b"w");
+    assert_eq!(history.continue_stream(None, stack).dialect, None);
+    assert_eq!(history.continue_stream(None, None).dialect, None);
+    history.promote(replid(2));
+    assert_eq!(history.log_dialect(), LogDialect { dialect: Dialect::RedisStack, since: 100 });
+
+    let point = SyncPoint { replid: replid(3), offset: 7, consistent_at: 7 };
+    history.install_sync(point, Dialect::Valkey, false);
+    assert_eq!(history.log_dialect(), LogDialect { dialect: Dialect::Valkey, since: 0 });
 }
 
 #[test]
@@ -42,7 +58,7 @@ fn data_with_omitted_keys_is_whole_only_after_the_log_has_restored_them() {
     let (mut history, point) =
         (replica(), SyncPoint { replid: replid(2), offset: 7, consistent_at: 8 });
     history.mark_inconsistent();
-    history.install_sync(point, false);
+    history.install_sync(point, Dialect::Redis, false);
     assert_eq!(history.condition(), Condition { is_replica: true, ..Condition::default() });
     history.log.append_raw(b"w");
     history.complete_sync(point);
@@ -54,8 +70,8 @@ fn a_full_sync_clears_the_local_writes_only_of_a_member() {
     for is_member in [false, true] {
         let mut history = replica();
         history.note_local_write();
-        history
-            .install_sync(SyncPoint { replid: replid(2), offset: 7, consistent_at: 7 }, is_member);
+        let point = SyncPoint { replid: replid(2), offset: 7, consistent_at: 7 };
+        history.install_sync(point, Dialect::Redis, is_member);
         assert_eq!(history.condition().has_diverged(), !is_member);
     }
 }
@@ -121,14 +137,14 @@ impl Node {
         if let PsyncDecision::Continue { from } =
             identity.decide(&asked, Some(log.first()..=offset))
         {
-            self.history.continue_stream(Some(identity.replid()));
+            self.history.continue_stream(Some(identity.replid()), None);
             for write in &primary.data[primary.data.len() - (offset - from) as usize..] {
                 self.data.push(*write);
                 self.history.log.append_raw(b"w");
             }
         } else {
             let point = SyncPoint { replid: identity.replid(), offset, consistent_at: offset };
-            self.history.install_sync(point, is_member);
+            self.history.install_sync(point, Dialect::Redis, is_member);
             self.data.clone_from(&primary.data);
         }
     }

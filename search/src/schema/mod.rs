@@ -39,6 +39,10 @@ pub struct Definition {
     /// Options such as NOFREQS, which save memory in Redis and change nothing here.
     pub(crate) options: Vec<String>,
     pub(crate) is_temporary: bool,
+    /// Valkey's NOSTEM for the whole index.
+    pub(crate) stems_nothing: bool,
+    /// An option of Valkey that changes how words are found, and has no effect here.
+    pub(crate) ignored_option: Option<String>,
     pub(crate) fields: Vec<Field>,
 }
 
@@ -160,6 +164,9 @@ impl Definition {
     pub fn check_supported(&self) -> Result<(), Error> {
         if self.is_temporary {
             return Err(unsupported("TEMPORARY"));
+        }
+        if let Some(option) = &self.ignored_option {
+            return Err(unsupported(option));
         }
         if !self.language.is_supported() {
             return Err(unsupported(&format!("LANGUAGE {}", self.language.name())));

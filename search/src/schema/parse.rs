@@ -1,12 +1,14 @@
 //! Parses the arguments of FT.CREATE.
 
+use std::collections::BTreeSet;
+
 use ringfort_json::read::check_path;
 use ringfort_resp::error::{Error, ErrorKind};
 
 use super::{Definition, Field, FieldKind, KeyFilter, KeyType, VectorField};
 use crate::pipeline::expression::Expression;
 use crate::text::{Language, lower_case};
-use crate::words::{Words, invalid, shown, unknown_argument};
+use crate::words::{Words, invalid, is, shown, unknown_argument};
 
 /// A document's entries have ten bits for the number of a field.
 const FIELDS_MAX: usize = 1024;
@@ -38,7 +40,10 @@ impl Definition {
             return Err(invalid("Fields arguments are missing"));
         }
         while !words.is_empty() {
-            let field = Field::parse(&mut words, definition.key_type)?;
+            let mut field = Field::parse(&mut words, definition.key_type)?;
+            if let FieldKind::Text { is_stemmed, .. } = &mut field.kind {
+                *is_stemmed &= !definition.stems_nothing;
+            }
             if definition.field_named(field.name.as_bytes()).is_some() {
                 let text = format!("Duplicate field in schema - {}", field.name);
                 return Err(Error::text(text).with_kind(ErrorKind::State));
@@ -98,6 +103,14 @@ impl Definition {
             "MAXTEXTFIELDS" | "NOOFFSETS" | "NOHL" | "NOFIELDS" | "NOFREQS" => {
                 self.options.push(option.to_owned())
             }
+            // The remaining options are Valkey's.
+            "WITHOFFSETS" => {}
+            "NOSTOPWORDS" => self.stop_words = Some(BTreeSet::new()),
+            "NOSTEM" => self.stems_nothing = true,
+            "MINSTEMSIZE" | "PUNCTUATION" => {
+                words.bytes(option)?;
+                self.ignored_option = Some(option.to_owned());
+            }
             _ => return Err(unknown_argument(option.as_bytes())),
         }
         Ok(())
@@ -141,7 +154,7 @@ impl Field {
             None => return Err(invalid(format!("Field `{name}` does not have a type"))),
         };
         let mut given = Vec::new();
-        loop {
+        while !starts_with_flag_as_name(words.rest()) {
             let applies = |types: &str| types.split(' ').any(|it| it == kind.name());
             if let Some((flag, _)) =
                 FLAGS.iter().find(|(flag, types)| applies(types) && words.accept(flag))
@@ -179,17 +192,28 @@ impl Field {
     }
 }
 
+/// Whether `word` is one that follows the name of a field: a type, or the start of an alias.
+fn follows_name(word: &&[u8]) -> bool {
+    ["TEXT", "TAG", "NUMERIC", "GEO", "VECTOR", "GEOSHAPE", "AS"].iter().any(|it| is(word, it))
+}
+
+/// Whether `words` start with a field that is named like a flag, as in `unf TAG`. Redis reads most
+/// flags only in a certain order, so its indexes can have such fields. In `UNF tag TAG`, the first
+/// word is a flag.
+fn starts_with_flag_as_name(words: &[&[u8]]) -> bool {
+    let [name, second, rest @ ..] = words else { return false };
+    let is_always_flag = is(name, "SORTABLE") || is(name, "NOINDEX");
+    !is_always_flag && follows_name(second) && !rest.first().is_some_and(follows_name)
+}
+
 impl FieldKind {
     /// Takes an option that has a value. Returns whether there was one.
     fn parse_option(&mut self, words: &mut Words) -> Result<bool, Error> {
-        // A field may be called `weight`, but then a type or an alias follows.
-        let starts_field = |word: &&[u8]| {
-            ["TEXT", "TAG", "NUMERIC", "GEO", "VECTOR", "GEOSHAPE", "AS"]
-                .iter()
-                .any(|it| crate::words::is(word, it))
-        };
         match self {
-            _ if words.rest().get(1).is_some_and(starts_field) => return Ok(false),
+            // Valkey's name for the default.
+            FieldKind::Text { .. } if words.accept("NOSUFFIXTRIE") => {}
+            // A field may be called `weight`, but then a type or an alias follows.
+            _ if words.rest().get(1).is_some_and(follows_name) => return Ok(false),
             FieldKind::Text { weight, .. } if words.accept("WEIGHT") => {
                 *weight = words.number("weight")?
             }

@@ -71,7 +71,7 @@ impl VectorField {
                     graph.m = (count(1..=usize::MAX)? / 2).clamp(2, 256)
                 }
                 ("EF_CONSTRUCTION", Hnsw) | ("CONSTRUCTION_WINDOW_SIZE", Vamana) => {
-                    graph.ef_construction = count(1..=1 << 16)?;
+                    graph.ef_construction = count(1..=usize::MAX)?;
                 }
                 ("EF_RUNTIME", Hnsw) | ("SEARCH_WINDOW_SIZE", Vamana) => {
                     ef_runtime = count(1..=usize::MAX)?

@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use ringfort_commands::table::spec::KeyFlags;
 use ringfort_commands::table::{NodeCommand, SearchCommand};
+use ringfort_core::propagation::dialect::Dialect;
 use ringfort_engine::locks::lock_unless_busy;
 use ringfort_persistence::load::is_data_partial;
 use ringfort_process::reconfigure;
@@ -68,6 +69,11 @@ async fn settle(client: &Client) -> Result<(), Error> {
     })
 }
 
+fn is_from_valkey(client: &Client) -> bool {
+    client.caller.is_primary
+        && client.worker.borrow().node().shared.history.dialect() == Dialect::Valkey
+}
+
 pub async fn run(
     client: &Client,
     which: SearchCommand,
@@ -92,6 +98,17 @@ pub async fn run(
                 &settings::as_config_set(&args.args())?,
             )
             .await
+        }
+        // Each database of Valkey has its own indexes, so this must not change those of database 0.
+        Define if client.database != 0 && is_from_valkey(client) => {
+            ringfort_server::warning!(
+                "Ignoring {} of the index \"{}\" in database {}, because only database 0 can have \
+                 indexes",
+                args.args().at(0).escape_ascii(),
+                args.args().at(1).escape_ascii(),
+                client.database
+            );
+            Ok(client.reply(|reply| reply.ok()))
         }
         _ if client.database != 0 && args.args().is(0, "ft.create") => {
             Err(Error::state("Cannot create index on db != 0"))

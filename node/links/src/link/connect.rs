@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringfort_apply::history::History;
-use ringfort_core::propagation::dialect::Dialect;
 use ringfort_net::Stream;
 use ringfort_replication::bulk::BulkReader;
 use ringfort_replication::handshake::{
@@ -86,7 +85,11 @@ fn handshake_config(cx: &impl Context, ask: SyncRequest) -> ReplicaHandshakeConf
         announce_ip: text(&settings.replica_announce_ip.to_string()),
         version: ANNOUNCED_VERSION,
         cluster_node_id: None,
-        offers: ReplicaCapabilities { rdb_14: true, ..ReplicaCapabilities::default() },
+        offers: ReplicaCapabilities {
+            rdb_14: true,
+            redis_dialects: true,
+            ..ReplicaCapabilities::default()
+        },
         ask,
         failover: false,
         ticket: None,
@@ -145,6 +148,7 @@ fn main_config(
         dual_channel: config.valkey.dual_channel_replication && ticket.is_none(),
         rdb_14: true,
         quorum: true,
+        redis_dialects: true,
         ..ReplicaCapabilities::default()
     };
     ReplicaHandshakeConfig {
@@ -220,6 +224,7 @@ pub(super) fn advance_handshake<C: Context>(
     link.output.extend(pending.handshake.poll_send().unwrap_or_default());
     let Some(outcome) = pending.handshake.poll_outcome() else { return Some(used) };
     update_follower(cx, |follower, _| follower.handle_accepted());
+    cx.replication_mut().primary_dialect = pending.handshake.dialect();
     let bulk = || Framing::Bulk(BulkReader::new());
     link.phase = match outcome {
         // A small snapshot may have been installed already.
@@ -228,7 +233,7 @@ pub(super) fn advance_handshake<C: Context>(
             LinkPhase::Buffering
         }
         HandshakeOutcome::Continue { replid } if pending.is_at_joined_point(cx.history()) => {
-            continue_history(cx, replid, pending.handshake.dialect());
+            continue_history(cx, replid);
             become_streaming(cx, index, connection);
             return Some(used);
         }
@@ -320,15 +325,15 @@ fn join_main(cx: &mut impl Context, replid: Replid, offset: u64, client_id: u64)
 }
 
 /// Handles an accepted partial resynchronization. `replid` is the primary's current ID.
-fn continue_history(cx: &mut impl Context, replid: Option<Replid>, dialect: Dialect) {
+fn continue_history(cx: &mut impl Context, replid: Option<Replid>) {
     ringfort_server::notice!("Successful partial resynchronization with master.");
     let shared = Arc::clone(&cx.replication().shared);
-    let has_new_dialect = shared.history.switch_dialect(dialect);
-    let new_replid = shared.history.update(|it| it.continue_stream(replid));
-    if let Some(replid) = new_replid {
+    let dialect = cx.replication().primary_dialect;
+    let changes = shared.history.update(|it| it.continue_stream(replid, dialect));
+    if let Some(replid) = changes.replid {
         ringfort_server::notice!("Master replication ID changed to {replid}");
     }
-    if has_new_dialect || new_replid.is_some() {
+    if changes.dialect.is_some() || changes.replid.is_some() {
         shared.note_new_history();
         cx.post_all(close_replicas);
     }

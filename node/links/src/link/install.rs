@@ -253,9 +253,11 @@ async fn take_over(
             shared.persistence.set_loading_mode(Loading::REFUSING);
         }
         shared.persistence.aof().close();
-        shared.history.update(|it| it.install_sync(point, shared.synchronous.is_member()));
+        // Only the handshake tells an earlier Redis from Ringfort, whose RDB names such a release.
+        let announced = cx.replication().primary_dialect.filter(|it| it.is_earlier_redis());
+        let dialect = position.named_dialect.or(announced).unwrap_or_default();
+        shared.history.update(|it| it.install_sync(point, dialect, shared.synchronous.is_member()));
         shared.synchronous.machine().handle_replaced(position.log_summary.clone(), point.offset);
-        shared.history.load_dialect(position.dialect);
         cx.stream_mut().database = position.database.unwrap_or(0) as usize;
         cx.post_all(close_replicas);
     })

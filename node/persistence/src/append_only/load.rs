@@ -84,10 +84,10 @@ pub async fn reload(cx: &Handle<impl Context>) -> Result<(), PersistenceError> {
     shared.begin_loading(Loading::REFUSING, 0, now_s);
     locked.on_all_workers(cx, |cx| cx.keyspace_mut().propagated.enabled = false).await;
     locked.release(cx);
-    let dialect = shared.history.log_dialect();
-    shared.history.load_dialect(Dialect::default());
+    let dialect = shared.history.identity().log_dialect();
+    shared.history.update(|it| it.load_dialect(Dialect::default()));
     let result = reload_files(cx, &load_guard, &directory).await;
-    shared.history.restore_dialect(dialect);
+    shared.history.update(|it| it.restore_dialect(dialect));
     adopt_dialect(&mut *cx.borrow_mut());
     let locked = lock_all(cx).await;
     locked.on_all_workers(cx, log_own_writes).await;
@@ -177,7 +177,7 @@ async fn load_one(
         ringfort_server::notice!("Reading RDB base file on AOF loading...");
         let (position, end) = load::read_file(cx, &file, load_guard, false, false).await?;
         from = end.offset;
-        cx.borrow().history().load_dialect(position.dialect);
+        cx.borrow().history().update(|it| it.load_dialect(position.dialect()));
         load::commit(cx, load_guard, Duplicates::Refuse, |_| ()).await?;
     }
     let run = run_commands(cx, &file, from, marks).await?;
@@ -282,7 +282,7 @@ async fn run_commands<C: Context>(
                     place = line.and_then(|line| {
                         marks.handle_annotation(&line);
                         if let Some(dialect) = Dialect::in_annotation(&line) {
-                            shared.history.load_dialect(dialect);
+                            shared.history.update(|it| it.load_dialect(dialect));
                         }
                         Some((AofPosition::parse(&line)?, scanner.offset() - line.len() as u64))
                     });

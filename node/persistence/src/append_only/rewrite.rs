@@ -250,8 +250,9 @@ impl Rewrite {
     ) -> Result<(), PersistenceError> {
         let reader = reader.ok_or(PersistenceError::LogEnded)?;
         let mut output = IncrementWriter::new(file, 0, reader);
-        // A base of commands does not name the dialect.
-        if let dialect @ Dialect::Valkey = cx.history().dialect() {
+        // Neither a base of commands nor the RDB of a Redis primary names the dialect.
+        let dialect = cx.history().dialect();
+        if dialect != Dialect::default() {
             output.add(dialect.annotation());
         }
         // A primary's log emits SELECT by itself. A replica's stream continues in its current

@@ -5,8 +5,9 @@ use std::ops::RangeInclusive;
 use ringfort_core::command::context::Cx;
 use ringfort_core::command::cost;
 use ringfort_core::keyspace::keys::Keys;
+use ringfort_core::propagation::dialect::Dialect;
 use ringfort_resp::Reply;
-use ringfort_resp::args::Args;
+use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number::parse_double;
 use ringfort_resp::text::printf;
@@ -23,7 +24,7 @@ const TOO_LARGE: &str = "ERR Insufficient memory to create filter";
 
 const CAPACITIES: RangeInclusive<u64> = 1..=1 << 30;
 const EXPANSIONS: RangeInclusive<u64> = 0..=32768;
-/// Higher error rates are accepted, and lowered to this.
+/// Higher error rates are accepted, and lowered to this, except by Redis Stack.
 const ERROR_RATE_MAX: f64 = 0.25;
 
 /// The parameters of a new filter.
@@ -42,7 +43,7 @@ impl Parameters {
     fn build(self, keys: &Keys) -> Result<Bloom, Error> {
         let is_scaling = self.is_scaling && self.expansion != 0;
         // The error rates of all layers add up to at most twice that of the first.
-        let error_rate = self.error_rate.min(ERROR_RATE_MAX) / if is_scaling { 2.0 } else { 1.0 };
+        let error_rate = self.error_rate / if is_scaling { 2.0 } else { 1.0 };
         let shape = Shape::new(self.capacity, error_rate, true);
         let shape = shape.ok_or(Error::new("ERR could not create filter"))?;
         limits::check_new_array(keys, shape.bytes(), TOO_LARGE)?;
@@ -59,6 +60,23 @@ fn is_error_rate(rate: &f64) -> bool {
     *rate > 0.0 && *rate < 1.0
 }
 
+/// Redis Stack has no upper limit.
+fn capacities(keys: &Keys) -> RangeInclusive<u64> {
+    if keys.dialect() == Dialect::RedisStack { 1..=i64::MAX as u64 } else { CAPACITIES }
+}
+
+/// If `error_rate` must be lowered, returns the command with the highest rate at `index`. That
+/// command runs and is propagated instead, because it means the same in all dialects.
+fn with_lowered_rate(keys: &Keys, args: &Args, error_rate: f64, index: usize) -> Option<OwnedArgs> {
+    if error_rate <= ERROR_RATE_MAX || keys.dialect() == Dialect::RedisStack {
+        return None;
+    }
+    let highest = ERROR_RATE_MAX.to_string();
+    let mut words: Vec<&[u8]> = args.iter().collect();
+    words[index] = highest.as_bytes();
+    Some(OwnedArgs::new(words))
+}
+
 /// Implements `BF.RESERVE key error_rate capacity [EXPANSION expansion] [NONSCALING]`.
 pub fn reserve(cx: &mut Cx, args: &Args) -> CommandResult {
     if args.len() > 7 {
@@ -68,9 +86,15 @@ pub fn reserve(cx: &mut Cx, args: &Args) -> CommandResult {
     if !is_error_rate(&error_rate) {
         return Err(Error::syntax("ERR error rate must be in the range (0.000000, 1.000000)"));
     }
+    if let Some(lowered) = with_lowered_rate(&cx.keys, args, error_rate, 2) {
+        return reserve(cx, &lowered.args());
+    }
     let capacity = integer(args.at(3), "ERR bad capacity")?;
-    let capacity =
-        in_range(capacity, CAPACITIES, "ERR capacity must be in the range [1, 1073741824]")?;
+    let capacity = in_range(
+        capacity,
+        capacities(&cx.keys),
+        "ERR capacity must be in the range [1, 1073741824]",
+    )?;
     let is_scaling = find(args, "nonscaling").is_none();
     let mut parameters = Parameters { error_rate, capacity, is_scaling, ..DEFAULTS };
     if let Some(index) = find(args, "expansion") {
@@ -109,18 +133,23 @@ pub fn madd(cx: &mut Cx, args: &Args) -> CommandResult {
 /// [NONSCALING] ITEMS item [item ...]`.
 pub fn insert(cx: &mut Cx, args: &Args) -> CommandResult {
     let (mut parameters, mut may_create) = (DEFAULTS, true);
-    let mut words = args.from(2).iter();
-    let mut next = || words.next().ok_or_else(|| Error::arity("bf.insert"));
+    let mut error_rate_index = 0;
+    let mut words = args.iter().enumerate().skip(2);
+    let mut next_with_index = || words.next().ok_or_else(|| Error::arity("bf.insert"));
     loop {
-        let word = next()?;
+        let (index, word) = next_with_index()?;
+        let mut next = || next_with_index().map(|(_, value)| value);
         match letter(word, 0) {
             Some(b'i') => break,
             Some(b'e') if letter(word, 1) == Some(b'r') => {
                 let rate = parse_double(next()?).filter(is_error_rate);
                 parameters.error_rate = rate.ok_or(Error::syntax("Bad error rate"))?;
+                error_rate_index = index + 1;
             }
             Some(b'e') => parameters.expansion = integer_in(next()?, EXPANSIONS, "Bad expansion")?,
-            Some(b'c') => parameters.capacity = integer_in(next()?, CAPACITIES, "Bad capacity")?,
+            Some(b'c') => {
+                parameters.capacity = integer_in(next()?, capacities(&cx.keys), "Bad capacity")?;
+            }
             Some(b'n') if letter(word, 2) == Some(b'c') => may_create = false,
             Some(b'n') => parameters.is_scaling = false,
             _ => return Err(Error::syntax("Unknown argument received")),
@@ -129,6 +158,11 @@ pub fn insert(cx: &mut Cx, args: &Args) -> CommandResult {
     let items = args.from(args.len() - words.len());
     if items.is_empty() {
         return Err(Error::arity("bf.insert"));
+    }
+    if let Some(lowered) =
+        with_lowered_rate(&cx.keys, args, parameters.error_rate, error_rate_index)
+    {
+        return insert(cx, &lowered.args());
     }
     let parameters = may_create.then_some(parameters);
     write(cx, args, parameters, |filter, reply| insert_all(filter, &items, reply))

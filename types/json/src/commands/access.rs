@@ -13,6 +13,7 @@ use ringfort_store::Key;
 use crate::document::Document;
 use crate::draft::{Draft, Edits, Limits};
 use crate::float::FloatType;
+use crate::path::earlier::EarlierSource;
 use crate::path::{Path, Search, order_of_changes};
 use crate::propagation::common;
 use crate::value::{Change, Node, Value, packed};
@@ -64,7 +65,13 @@ pub fn operand(argument: &[u8]) -> Result<Value, Error> {
 }
 
 pub fn search(keys: &Keys) -> Search {
-    Search::new(!keys.caller.is_primary)
+    if !keys.dialect().is_earlier_redis() {
+        Search::new(!keys.caller.is_primary)
+    } else if keys.keyspace.settings.is_dialect_of_file {
+        Search::of_earlier_redis(EarlierSource::File)
+    } else {
+        Search::of_earlier_redis(EarlierSource::Primary)
+    }
 }
 
 pub fn limits(keys: &Keys) -> Limits {

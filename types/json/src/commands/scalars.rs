@@ -8,6 +8,7 @@ use ringfort_resp::error::{CommandResult, Error};
 use super::access::{self, Update, expected};
 use super::replies;
 use crate::draft::TOO_LARGE;
+use crate::path::earlier;
 use crate::propagation::common;
 use crate::value::{Change, Kind, Number, Value};
 use crate::{print, valkey};
@@ -57,6 +58,7 @@ fn calculate(
     is_common: fn(&Args, &Change) -> bool,
 ) -> CommandResult {
     let (path, is_from_primary) = (access::path(args, 2)?, cx.keys.caller.is_primary);
+    let is_from_earlier_redis = cx.keys.dialect().is_earlier_redis();
     // An invalid operand is an error only if there is a number to change.
     let operand = access::operand(args.at(3)).and_then(|it| match it.node().kind() {
         Kind::Number(number) => Ok(number),
@@ -75,6 +77,10 @@ fn calculate(
             (Number::Integer(a), Number::Integer(b)) => {
                 let exact = with_integers(a.into(), b.into());
                 let signed = exact.and_then(|it| it.try_into().ok()).map(Number::Integer);
+                // An earlier Redis wraps around, or fails.
+                if signed.is_none() && is_from_earlier_redis {
+                    return Err(earlier::UNCERTAIN);
+                }
                 // Redis allows this in an array of integers, and its replica must follow.
                 let unsigned = exact.and_then(|it| it.try_into().ok()).filter(|_| is_from_primary);
                 signed

@@ -8,6 +8,7 @@ use ringfort_core::command::context::Cx;
 use ringfort_core::command::cost;
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::notify::EventClasses;
+use ringfort_core::propagation::dialect::Dialect;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_sort::ColdSort;
@@ -17,7 +18,7 @@ use super::access::{self, NO_PATH};
 use crate::document::Document;
 use crate::draft::{self, CHANGE_NS, Draft, Limits, TOO_LARGE};
 use crate::float::FloatType;
-use crate::path::{Addition, Hop, Path, Query, Search, order_of_changes};
+use crate::path::{Addition, Hop, Match, Path, Query, Search, earlier, order_of_changes};
 use crate::propagation::{Effect, Propagation, common};
 use crate::valkey;
 use crate::value::{Change, DEPTH_MAX, Kind, Large, Node, Number, Packer, Value};
@@ -44,7 +45,20 @@ fn outermost<'a>(
     search: &mut Search,
     root: Node<'a>,
 ) -> Result<Vec<Vec<Hop<'a>>>, Error> {
-    without_nested(query.matches(search, root)?.into_iter().map(|it| it.hops).collect())
+    without_nested(replaced(query, search, root)?.into_iter().map(|it| it.hops).collect())
+}
+
+/// Returns the selected values of a command that replaces or removes them.
+fn replaced<'a>(
+    query: &Query,
+    search: &mut Search,
+    root: Node<'a>,
+) -> Result<Vec<Match<'a>>, Error> {
+    let matches = query.matches(search, root)?;
+    if search.earlier_source().is_some() {
+        earlier::check_distinct_spellings(&matches)?;
+    }
+    Ok(matches)
 }
 
 pub(crate) fn without_nested(mut all: Vec<Vec<Hop>>) -> Result<Vec<Vec<Hop>>, Error> {
@@ -234,7 +248,7 @@ pub fn set(cx: &mut Cx, args: &Args) -> CommandResult {
 pub fn merge(cx: &mut Cx, args: &Args) -> CommandResult {
     store_with(cx, args, "json.merge", |draft, search, path, _, patch| {
         let (query, root) = (path.parse()?, draft.original());
-        let matches = query.matches(search, root)?;
+        let matches = replaced(&query, search, root)?;
         if matches.is_empty() {
             return new_target(query, search, root)?.store(draft, patch);
         }
@@ -370,6 +384,7 @@ pub fn del(cx: &mut Cx, args: &Args) -> CommandResult {
     let (path, key) = (access::path(args, 2)?, cx.keys.key(args.at(1)));
     let (mut search, limits) = (access::search(&cx.keys), access::limits(&cx.keys));
     let is_propagated = cx.keys.keyspace.propagated.enabled;
+    let keeps_empty = cx.keys.dialect() == Dialect::RedisStack;
     let Some(root) = access::write(&mut cx.keys, &key)? else {
         cx.reply.int(0);
         return Ok(());
@@ -384,7 +399,8 @@ pub fn del(cx: &mut Cx, args: &Args) -> CommandResult {
         draft.change(parents, |parent| {
             let position = last.follow(parent).map(|(position, _)| position);
             deleted += i64::from(position.is_some());
-            is_emptied |= position.is_some() && parents.is_empty() && parent.len() == 1;
+            let is_last = position.is_some() && parents.is_empty() && parent.len() == 1;
+            is_emptied |= is_last && !keeps_empty;
             Ok((position.map(Change::Remove), ()))
         })?;
     }

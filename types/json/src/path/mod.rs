@@ -1,5 +1,6 @@
 //! JSONPath in Redis's dialect, and the older paths that do not start with `$`.
 
+pub mod earlier;
 mod filter;
 mod parse;
 mod regex;
@@ -25,7 +26,10 @@ pub struct Path<'a> {
 }
 
 /// A parsed path.
-pub struct Query<'a>(Vec<Step<'a>>);
+pub struct Query<'a> {
+    text: &'a str,
+    steps: Vec<Step<'a>>,
+}
 
 /// Where JSON.SET may add a value that does not exist yet.
 pub enum Addition<'a> {
@@ -47,17 +51,15 @@ impl<'a> Path<'a> {
     }
 
     pub fn parse(self) -> Result<Query<'a>, Error> {
-        Ok(Query(if self.is_root() {
-            Vec::new()
-        } else {
-            parse::steps(self.text, self.is_legacy)?
-        }))
+        let steps =
+            if self.is_root() { Vec::new() } else { parse::steps(self.text, self.is_legacy)? };
+        Ok(Query { text: self.text, steps })
     }
 }
 
 impl<'p> Query<'p> {
     pub fn nodes<'a>(&self, search: &mut Search, root: Node<'a>) -> Result<Vec<Node<'a>>, Error> {
-        search.nodes(&self.0, root)
+        search.nodes(&self.steps, root)
     }
 
     pub fn matches<'a>(
@@ -65,15 +67,20 @@ impl<'p> Query<'p> {
         search: &mut Search,
         root: Node<'a>,
     ) -> Result<Vec<Match<'a>>, Error> {
-        search.matches(&self.0, root)
+        let matches = search.matches(&self.steps, root)?;
+        if let Some(source) = search.earlier_source() {
+            source.check_escapes(self.text)?;
+            earlier::check_disjoint(&matches)?;
+        }
+        Ok(matches)
     }
 
     /// Returns `None` unless each step is one name or index.
     pub fn into_addition(mut self) -> Option<Addition<'p>> {
-        if !self.0.iter().all(|it| matches!(it, Step::Name(_) | Step::Index(_))) {
+        if !self.steps.iter().all(|it| matches!(it, Step::Name(_) | Step::Index(_))) {
             return None;
         }
-        Some(match self.0.pop_if(|it| matches!(it, Step::Name(_))) {
+        Some(match self.steps.pop_if(|it| matches!(it, Step::Name(_))) {
             Some(Step::Name(name)) => Addition::Member(self, name),
             _ => Addition::Element(self),
         })

@@ -5,9 +5,10 @@ use std::borrow::Cow;
 use ringfort_core::command::cost;
 use ringfort_resp::error::{CommandResult, Error};
 
+use super::earlier::{EarlierSource, UNCERTAIN};
 use super::filter::{self, Context};
 use super::regex::Regexes;
-use super::steps::Step;
+use super::steps::{Filter, Step};
 use crate::value::{Item, Node};
 
 /// The work that one command may spend on paths. A unit is about one visited value.
@@ -54,6 +55,8 @@ pub struct Search {
     /// Up to here, the work needs no check.
     unchecked_max: usize,
     is_limited: bool,
+    /// Set for a write that a Redis before 8.8 has run.
+    earlier_source: Option<EarlierSource>,
     regexes: Regexes,
 }
 
@@ -76,7 +79,22 @@ impl Search {
     /// A replica must not refuse what its primary has run, so its searches are not limited.
     pub fn new(is_limited: bool) -> Search {
         let unchecked_max = cost::steps_max(UNIT_NS).min(WORK_MAX);
-        Search { work: 0, unchecked_max, is_limited, regexes: Regexes::default() }
+        Search {
+            work: 0,
+            unchecked_max,
+            is_limited,
+            earlier_source: None,
+            regexes: Regexes::default(),
+        }
+    }
+
+    /// Returns a search that fails where a Redis before 8.8 may have found other values.
+    pub fn of_earlier_redis(source: EarlierSource) -> Search {
+        Search { earlier_source: Some(source), ..Search::new(false) }
+    }
+
+    pub fn earlier_source(&self) -> Option<EarlierSource> {
+        self.earlier_source
     }
 
     #[inline]
@@ -115,7 +133,12 @@ impl Search {
 
 impl<'a> Context<'a> for Walk<'_, 'a> {
     fn select(&mut self, steps: &[Step], start: Option<Node<'a>>) -> Result<Vec<Node<'a>>, Error> {
-        self.search.nodes(steps, start.unwrap_or(self.root))
+        let nodes = self.search.nodes(steps, start.unwrap_or(self.root))?;
+        // To an earlier Redis, several values are none.
+        if nodes.len() > 1 && self.search.earlier_source.is_some() {
+            return Err(UNCERTAIN);
+        }
+        Ok(nodes)
     }
 
     fn spend(&mut self, work: usize) -> CommandResult {
@@ -200,11 +223,31 @@ impl<'a> Walk<'_, 'a> {
                 }
             }
             Step::Filter(filter) => {
+                if self.search.earlier_source.is_some() {
+                    self.check_earlier_filter(filter, node)?;
+                }
                 for (position, item) in node.items().enumerate() {
                     if filter::holds(self, filter, item.value)? {
                         enter(self, rest, position, item.value)?;
                     }
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// An earlier Redis tests a scalar itself, and before 8.4 cannot change the members of an object
+    /// that a filter selects.
+    #[cold]
+    fn check_earlier_filter(&mut self, filter: &Filter, node: Node<'a>) -> CommandResult {
+        let tested: Vec<Node> = match (node.is_array(), node.is_object()) {
+            (true, _) => return Ok(()),
+            (_, true) => node.items().map(|it| it.value).collect(),
+            _ => vec![node],
+        };
+        for value in tested {
+            if filter::holds(self, filter, value)? {
+                return Err(UNCERTAIN);
             }
         }
         Ok(())

@@ -43,10 +43,11 @@ fn after_step(path: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Appends the step to the member `name`, unless it has no spelling that both families read.
+/// Appends the step to the member `name`, unless it has no spelling that all dialects read.
 pub fn push_name(path: &mut Vec<u8>, name: &[u8]) -> Option<()> {
-    // Valkey would take the quotation mark after a backslash for an escaped one.
-    let is_unreadable = name.starts_with(b" ") || name.ends_with(b"\\") || name.contains(&0);
+    // Redis before 8.6 misreads every escape.
+    let quote = [b'\'', b'"'].into_iter().find(|quote| !name.contains(quote))?;
+    let is_unreadable = name.starts_with(b" ") || name.contains(&b'\\') || name.contains(&0);
     if is_unreadable || path.len() + 2 * name.len() > PATH_BYTES_MAX {
         return None;
     }
@@ -55,12 +56,9 @@ pub fn push_name(path: &mut Vec<u8>, name: &[u8]) -> Option<()> {
         path.extend_from_slice(name);
         return Some(());
     }
-    path.extend_from_slice(b"['");
-    for byte in name {
-        path.extend(matches!(byte, b'\'' | b'\\').then_some(b'\\'));
-        path.push(*byte);
-    }
-    path.extend_from_slice(b"']");
+    path.extend_from_slice(&[b'[', quote]);
+    path.extend_from_slice(name);
+    path.extend_from_slice(&[quote, b']']);
     Some(())
 }
 

@@ -23,7 +23,7 @@ const UNCERTAIN: Error = Error::syntax("ERR Valkey's result for this JSON write 
 /// Whether the command comes from a stream in Valkey's dialect.
 #[inline]
 pub fn is_caller(cx: &Cx) -> bool {
-    cx.keys.caller.is_primary && cx.keys.keyspace.settings.dialect == Dialect::Valkey
+    cx.keys.dialect() == Dialect::Valkey
 }
 
 pub fn run(
