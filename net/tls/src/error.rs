@@ -27,6 +27,27 @@ pub enum TlsError {
     Protocol(Box<Error>),
 }
 
+impl TlsError {
+    /// Whether either side has rejected the other's certificate, or demanded one.
+    pub fn is_about_certificate(&self) -> bool {
+        use AlertDescription::*;
+        let TlsError::Protocol(error) = self else { return false };
+        matches!(
+            **error,
+            Error::InvalidCertificate(_)
+                | Error::AlertReceived(
+                    BadCertificate
+                        | CertificateExpired
+                        | CertificateRequired
+                        | CertificateRevoked
+                        | CertificateUnknown
+                        | UnknownCA
+                        | UnsupportedCertificate
+                )
+        )
+    }
+}
+
 impl From<Error> for TlsError {
     fn from(error: Error) -> TlsError {
         TlsError::Protocol(Box::new(error))

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ringfort_resp::encode::write_command;
 use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
 
-use crate::transport::Transport;
+use crate::transport::{NO_REPLY, Transport};
 use crate::{Access, Address};
 
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +37,7 @@ pub struct Info(String);
 impl Connection {
     /// Connects and authenticates.
     pub fn open(address: &Address, access: &Access) -> Result<Connection, Failure> {
-        let transport = Transport::open(address, access.tls.as_ref())?;
+        let transport = Transport::open(address, access)?;
         let parser = ReplyParser::new(ReplyLimits::default());
         let mut server = Connection { transport, parser, replies: VecDeque::new() };
         let password = access.password.as_deref();
@@ -52,9 +52,12 @@ impl Connection {
             Some(_) => "if the server requires a client certificate, use --cert and --key",
             None => "if the server requires TLS, use rediss://",
         };
-        let replies = server.pipeline(&[greeting]);
-        let reply = replies.map_err(|it| Failure::Fatal(format!("{it}; {hint}")))?.remove(0);
-        match reply {
+        let replies = server.pipeline(&[greeting]).map_err(|failure| match failure {
+            Failure::Fatal(text) if text.starts_with(NO_REPLY) => Failure::Fatal(text),
+            Failure::Denied(text) => Failure::Denied(format!("{text}; {hint}")),
+            _ => Failure::Fatal(format!("{failure}; {hint}")),
+        });
+        match replies?.remove(0) {
             Value::Error(error) if RemoteError::of(&error) == RemoteError::NoAuth => {
                 let text = "the server requires a password; put it in the URL, or see --help";
                 Err(Failure::Denied(text.to_owned()))
@@ -64,6 +67,10 @@ impl Connection {
                 Err(Failure::Denied(error_text(&error)))
             }
             Value::Error(error) => Err(Failure::Fatal(error_text(&error))),
+            // Redis before 7.2 refuses this command.
+            _ if access.keeps_idle_times => {
+                server.pipeline(&[vec![b"CLIENT", b"NO-TOUCH", b"ON"]]).map(|_| server)
+            }
             _ => Ok(server),
         }
     }
@@ -108,7 +115,7 @@ impl Connection {
             if let Some(reply) = self.replies.pop_front() {
                 return Ok(reply);
             }
-            let received = self.transport.receive().map_err(Failure::Fatal)?;
+            let received = self.transport.receive()?;
             let mut rest = &received[..];
             while let Some(reply) = self.parser.next(&mut rest).map_err(invalid)? {
                 self.replies.push_back(reply);
@@ -124,7 +131,7 @@ impl Connection {
     /// Waits for input that is not RESP, such as a snapshot. All replies must have been received.
     /// The result may be empty.
     pub fn receive_bytes(&mut self) -> Result<Vec<u8>, Failure> {
-        self.transport.receive().map_err(Failure::Fatal)
+        self.transport.receive()
     }
 
     pub fn peer_ip(&self) -> IpAddr {
@@ -135,6 +142,11 @@ impl Connection {
 impl Info {
     pub fn of(reply: &Value) -> Info {
         Info(text(reply).into_owned())
+    }
+
+    /// Whether the server has not sent even the heading of a section.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Iterates over the names and values of the fields.

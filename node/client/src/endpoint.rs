@@ -5,6 +5,7 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use ringfort_tls::Identity;
 
@@ -14,6 +15,7 @@ use crate::Address;
 const SCHEMES: [(&str, bool); 4] =
     [("redis://", false), ("rediss://", true), ("valkey://", false), ("valkeys://", true)];
 const DEFAULT_PORT: u16 = 6379;
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A server that the user has named.
 #[derive(Clone)]
@@ -29,6 +31,16 @@ pub struct Access {
     pub user: Option<Vec<u8>>,
     pub password: Option<Vec<u8>>,
     pub(crate) tls: Option<TlsSettings>,
+    /// The time limit for connecting, and for each read or write.
+    pub(crate) timeout: Duration,
+    /// Whether to ask the server to keep the access times of the keys that are read.
+    pub keeps_idle_times: bool,
+}
+
+impl Access {
+    pub fn with_timeout(&self, timeout: Duration) -> Access {
+        Access { timeout, ..self.clone() }
+    }
 }
 
 #[derive(Clone)]
@@ -123,6 +135,8 @@ impl Endpoint {
             user: Some(percent_decoded(user)?).filter(|user| !user.is_empty()),
             password: Some(percent_decoded(password)?).filter(|password| !password.is_empty()),
             tls: (is_tls || has_tls_scheme).then_some(tls),
+            timeout: DEFAULT_TIMEOUT,
+            keeps_idle_times: false,
         };
         Ok(Endpoint { address: Address { host: host.to_owned(), port }, database, access })
     }

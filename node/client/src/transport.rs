@@ -16,12 +16,12 @@ use rustix::io::Errno;
 use rustix::net::{SendFlags, send};
 
 use crate::endpoint::TlsSettings;
-use crate::{Address, Failure};
-
-/// The time limit for connecting, and for each read or write.
-const TIMEOUT: Duration = Duration::from_secs(30);
+use crate::{Access, Address, Failure};
 
 const CLOSED: &str = "the server closed the connection";
+
+/// The start of the message for a timeout.
+pub const NO_REPLY: &str = "no reply within";
 
 /// The CA bundles of Debian, Red Hat, SUSE and Alpine.
 const SYSTEM_BUNDLES: [&str; 4] = [
@@ -36,20 +36,22 @@ pub struct Transport {
     socket: TcpStream,
     cipher: Option<Cipher>,
     peer_ip: IpAddr,
+    timeout: Duration,
     /// The bytes that arrived with the end of the handshake, or while a send was waiting.
     unread: Vec<u8>,
 }
 
 impl Transport {
-    pub fn open(address: &Address, tls: Option<&TlsSettings>) -> Result<Transport, Failure> {
+    pub fn open(address: &Address, access: &Access) -> Result<Transport, Failure> {
+        let tls = access.tls.as_ref();
         let context = tls.map(load_context).transpose().map_err(Failure::Denied)?;
-        let mut transport = Transport::connect(address).map_err(|error| {
+        let mut transport = Transport::connect(address, access.timeout).map_err(|error| {
             Failure::Fatal(format!("cannot connect: {}", os_error_text(&error)))
         })?;
         let Some((context, tls)) = context.zip(tls) else { return Ok(transport) };
         let Established { cipher, unread, peer } =
             shake_hands(&context, &address.host, &mut transport.socket)
-                .map_err(|error| Failure::Fatal(format!("the TLS handshake failed: {error}")))?;
+                .map_err(|error| tls_failure("the TLS handshake failed", &error))?;
         // Anyone can get a certificate from a public CA, so only its name identifies the server. A
         // private CA is trusted for any name, as between nodes and in redis-cli.
         let hosts = [&address.host, &tls.named_host];
@@ -62,13 +64,13 @@ impl Transport {
         Ok(transport)
     }
 
-    fn connect(address: &Address) -> io::Result<Transport> {
-        let socket = TcpStream::from(connect(&address.host, address.port, None, TIMEOUT)?);
-        socket.set_read_timeout(Some(TIMEOUT))?;
-        socket.set_write_timeout(Some(TIMEOUT))?;
+    fn connect(address: &Address, timeout: Duration) -> io::Result<Transport> {
+        let socket = TcpStream::from(connect(&address.host, address.port, None, timeout)?);
+        socket.set_read_timeout(Some(timeout))?;
+        socket.set_write_timeout(Some(timeout))?;
         socket.set_nodelay(true)?;
         let peer_ip = socket.peer_addr()?.ip();
-        Ok(Transport { socket, cipher: None, peer_ip, unread: Vec::new() })
+        Ok(Transport { socket, cipher: None, peer_ip, timeout, unread: Vec::new() })
     }
 
     pub fn peer_ip(&self) -> IpAddr {
@@ -89,12 +91,14 @@ impl Transport {
         while !bytes.is_empty() {
             match send(&self.socket, bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL) {
                 Ok(sent) => bytes = &bytes[sent..],
-                Err(Errno::AGAIN) => match self.wait_for(PollFlags::IN | PollFlags::OUT, TIMEOUT) {
-                    ready if ready.is_empty() => return Err(describe(Errno::AGAIN.into())),
-                    ready if ready.contains(PollFlags::IN) => self.read()?,
-                    _ => {}
-                },
-                Err(error) => return Err(describe(error.into())),
+                Err(Errno::AGAIN) => {
+                    match self.wait_for(PollFlags::IN | PollFlags::OUT, self.timeout) {
+                        ready if ready.is_empty() => return Err(self.describe(Errno::AGAIN)),
+                        ready if ready.contains(PollFlags::IN) => self.read()?,
+                        _ => {}
+                    }
+                }
+                Err(error) => return Err(self.describe(error)),
             }
         }
         Ok(())
@@ -118,14 +122,21 @@ impl Transport {
         match rustix::io::read(&self.socket, spare_capacity(&mut self.unread)) {
             Ok(0) => Err(CLOSED.to_owned()),
             Ok(_) | Err(Errno::INTR) => Ok(()),
-            Err(error) => Err(describe(error.into())),
+            Err(error) => Err(self.describe(error)),
+        }
+    }
+
+    fn describe(&self, error: Errno) -> String {
+        match error {
+            Errno::AGAIN => format!("{NO_REPLY} {} seconds", self.timeout.as_secs()),
+            _ => os_error_text(&error.into()).to_string(),
         }
     }
 
     /// Waits for input and returns it. The result is empty if a TLS record is still incomplete.
-    pub fn receive(&mut self) -> Result<Vec<u8>, String> {
+    pub fn receive(&mut self) -> Result<Vec<u8>, Failure> {
         if self.unread.is_empty() {
-            self.read()?;
+            self.read().map_err(Failure::Fatal)?;
         }
         let mut received = std::mem::take(&mut self.unread);
         let Some(cipher) = &mut self.cipher else { return Ok(received) };
@@ -133,8 +144,8 @@ impl Transport {
         let mut plain = opened.joined.map_or_else(Vec::new, |(record, at)| record[at].to_vec());
         plain.extend_from_slice(&received[opened.in_place]);
         match opened.end {
-            Some(InputEnd::Failed(error)) => Err(format!("TLS failed: {error}")),
-            Some(InputEnd::Closed) if plain.is_empty() => Err(CLOSED.to_owned()),
+            Some(InputEnd::Failed(error)) => Err(tls_failure("TLS failed", &error)),
+            Some(InputEnd::Closed) if plain.is_empty() => Err(Failure::Fatal(CLOSED.to_owned())),
             _ => Ok(plain),
         }
     }
@@ -170,9 +181,7 @@ fn shake_hands(
     }
 }
 
-fn describe(error: io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::WouldBlock => format!("no reply within {} seconds", TIMEOUT.as_secs()),
-        _ => os_error_text(&error).to_string(),
-    }
+fn tls_failure(subject: &str, error: &TlsError) -> Failure {
+    let text = format!("{subject}: {error}");
+    if error.is_about_certificate() { Failure::Denied(text) } else { Failure::Fatal(text) }
 }
