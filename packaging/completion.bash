@@ -15,7 +15,7 @@ _ringfort() {
       [[ ${words[1]} == cluster && $cword -gt 2 ]] && tool+=("${words[2]}")
       choices=$("$1" "${tool[@]}" -h 2>/dev/null | sed -n 's/^ *\(-h, \)\?\(--[a-z-]*\).*/\2/p')
     elif [[ $prev == cluster ]]; then
-      choices='create add remove rebalance check'
+      choices='create add remove rebalance move-back check'
     else
       _filedir
       return

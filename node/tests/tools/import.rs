@@ -292,3 +292,14 @@ fn a_replica_that_has_not_synced_is_no_source() {
     run(&format!("{} --mirror --wait 0", import(&source, &target))).is(1, &["has not synced"]);
     assert_eq!(keys_len(&target), 1);
 }
+
+/// Regression: a wrong or missing certificate was tried again until `--wait` had ended.
+#[test]
+fn a_rejected_certificate_is_not_waited_for() {
+    let [certificates, others] = [(); 2].map(|()| CertificateDirectory::create());
+    let node = Start::ringfort(1).with_tls(&certificates).node();
+    for authority in [&certificates, &others] {
+        let options = format!("--cacert {} --wait 100000", authority.path("ca.crt"));
+        run(&format!("cluster check rediss://{} {options}", node.address())).is(1, &["ertificate"]);
+    }
+}

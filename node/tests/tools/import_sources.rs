@@ -18,6 +18,17 @@ use crate::common::{Node, Start};
 /// Starts a relay that gives its connections to `nodes` in turn, and empties the `hidden` sections
 /// of their INFO.
 fn relay(nodes: &[&Node], hidden: &'static [&str]) -> SocketAddr {
+    rewriting_relay(nodes, move |words| {
+        if words[0] == b"INFO" && hidden.iter().any(|it| it.as_bytes() == words[1]) {
+            words[1] = b"nothing".to_vec();
+        }
+    })
+}
+
+pub fn rewriting_relay(
+    nodes: &[&Node],
+    rewrite: impl Fn(&mut Vec<Vec<u8>>) + Copy + Send + 'static,
+) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let backends: Vec<SocketAddr> = nodes.iter().map(|node| node.address()).collect();
@@ -32,9 +43,7 @@ fn relay(nodes: &[&Node], hidden: &'static [&str]) -> SocketAddr {
             thread::spawn(move || io::copy(&mut replies, &mut client));
             thread::spawn(move || {
                 while let Some(mut words) = read_command(&mut requests) {
-                    if words[0] == b"INFO" && hidden.iter().any(|it| it.as_bytes() == words[1]) {
-                        words[1] = b"nothing".to_vec();
-                    }
+                    rewrite(&mut words);
                     server.write_all(&frame(&words))?;
                 }
                 server.shutdown(Shutdown::Both)

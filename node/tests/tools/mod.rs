@@ -1,10 +1,11 @@
-//! `ringfort cluster`, `import`, `backup` and `restore`.
+//! `ringfort cluster`, `import`, `backup`, `restore` and `pod`.
 
 mod backup;
 mod cluster;
 mod follow;
 mod import;
 mod import_deletions;
+mod import_proofs;
 mod import_sources;
 mod import_values;
 mod indexes;

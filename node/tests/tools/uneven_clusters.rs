@@ -105,20 +105,66 @@ fn slots_move_to_a_shard_without_room_only_with_consent() {
     run(&format!("{remove} --allow-eviction")).is(0, &["Done"]);
 }
 
+/// Regression: the migration stopped at the first such key, and left its slot open.
+#[test]
+fn no_slot_moves_to_a_node_that_cannot_hold_one_of_its_keys() {
+    let nodes = cluster(&[OURS, Server::Redis], &[]);
+    let remove = format!("cluster remove {} {}", nodes[1].address(), nodes[0].address());
+    // `{b}` is in slot 3300, which the first node owns.
+    for (lines, message) in [
+        (&["JSON.SET {b}key $ 1"][..], "has the type ReJSON-RL"),
+        (&["BF.ADD {b}key a"], "has the type MBbloom--"),
+        (&["HSET {b}key a 1", "HEXPIRE {b}key 1000 FIELDS 1 a"], "has field TTLs"),
+    ] {
+        run_all(&mut nodes[0].connect(), lines);
+        run(&remove).is(1, &["{b}key", message]).lacks("Move");
+        run_all(&mut nodes[0].connect(), &["DEL {b}key"]);
+    }
+    run(&format!("{remove} --dry-run")).is(0, &["Move 8192 slots"]);
+}
+
+/// Opens slot 3300, which has the keys with the tag `{b}`, and moves `{b}moved`.
+fn interrupt_migration(from: &Node, to: &Node) {
+    run_all(&mut from.connect(), &["SET {b}moved 1", "JSON.SET {b}document $ 1"]);
+    run_all(&mut to.connect(), &[&format!("CLUSTER SETSLOT 3300 IMPORTING {}", id(from))]);
+    let open = format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(to));
+    let migrate = format!("MIGRATE 127.0.0.1 {} {{b}}moved 0 5000", to.port());
+    run_all(&mut from.connect(), &[&open, &migrate]);
+}
+
 /// Regression: no message named the key that kept a slot open.
 #[test]
 fn a_key_that_cannot_move_is_named() {
     let nodes = cluster(&[OURS, Server::Redis], &[]);
-    // `{b}` is in slot 3300, which the first node owns.
-    let open = |node: &Node, state: &str, other: &Node| {
-        run_all(&mut node.connect(), &[&format!("CLUSTER SETSLOT 3300 {state} {}", id(other))]);
-    };
-    run_all(&mut nodes[0].connect(), &["SET {b}string 1", "JSON.SET {b}document $ 1"]);
-    open(&nodes[1], "IMPORTING", &nodes[0]);
-    open(&nodes[0], "MIGRATING", &nodes[1]);
+    interrupt_migration(&nodes[0], &nodes[1]);
     let rebalance = format!("cluster rebalance {} --threshold 5", nodes[0].address());
-    run(&rebalance).is(1, &["{b}document", "cannot move"]);
+    run(&rebalance).is(1, &["{b}document", "cannot move", "move-back"]);
     run_all(&mut nodes[0].connect(), &["DEL {b}document"]);
     run(&rebalance).is(0, &["Done"]);
-    assert_eq!(nodes[1].connect().run("GET {b}string").text(), "1");
+    assert_eq!(nodes[1].connect().run("GET {b}moved").text(), "1");
+}
+
+/// Regression: every command retried the migration that had failed, so the slot stayed open.
+#[test]
+fn an_open_slot_moves_back_without_overwriting_a_key() {
+    let nodes = cluster(&[OURS, Server::Redis], &[]);
+    run_all(&mut nodes[0].connect(), &["SET {b}both owner"]);
+    interrupt_migration(&nodes[0], &nodes[1]);
+    run_all(&mut nodes[1].connect(), &["ASKING", "SET {b}both other"]);
+    let seed = nodes[0].address();
+    run(&format!("cluster move-back {seed}")).is(1, &["both have 1 key", "{b}both"]);
+    assert_eq!(nodes[0].connect().run("MGET {b}moved {b}both").texts(), ["1", "owner"]);
+    run_all(&mut nodes[1].connect(), &["ASKING", "DEL {b}both"]);
+    run(&format!("cluster move-back {seed}")).is(0, &["Done"]);
+    run(&format!("cluster check {seed}")).is(0, &[]);
+    assert_eq!(nodes.iter().map(keys_len).collect::<Vec<_>>(), [3, 0]);
+}
+
+/// Regression: a scale-down failed while one particular pod was down.
+#[test]
+fn a_seed_that_is_down_is_replaced_by_a_listed_node() {
+    let mut nodes = cluster(&[OURS], &[(OURS, 0)]);
+    kill(&mut nodes[1]);
+    run(&format!("cluster remove {} --except {}", nodes[1].address(), listed(&nodes, ",")))
+        .is(0, &["Nothing to change"]);
 }

@@ -142,10 +142,12 @@ impl Deployment {
         &self.members
     }
 
+    /// Returns the number of keys in the database that the URL selects, or else in each.
     pub fn keys_by_database(&mut self) -> Result<BTreeMap<u32, u64>> {
+        let only = self.endpoint.database;
         let mut totals = BTreeMap::new();
         for primary in self.primaries() {
-            for (database, keys) in primary.keys_by_database()? {
+            for (database, keys) in primary.probe_databases(only)? {
                 *totals.entry(database).or_default() += keys;
             }
         }

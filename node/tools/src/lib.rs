@@ -1,4 +1,4 @@
-//! `ringfort cluster`, `import`, `backup` and `restore`.
+//! `ringfort cluster`, `import`, `backup`, `restore` and `pod`.
 //!
 //! These tools are ordinary clients of Ringfort, Redis and Valkey, and use blocking sockets. Their
 //! plans and results go to standard output, and their progress and errors to standard error.
@@ -16,6 +16,7 @@ mod error;
 mod import;
 mod members;
 mod progress;
+mod replies;
 mod server;
 mod target;
 

@@ -3,13 +3,29 @@
 //! A command whose connection fails is not repeated, because it may have run. Errors name the
 //! server and the command, but no arguments, which may be secret.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use ringfort_client::{Access, Address, Connection, Failure, Info, attribute, error_text, text};
+use ringfort_client::{
+    Access, Address, Connection, Failure, Info, attribute, error_text, field, text,
+};
 use ringfort_resp::{RemoteError, Value};
 
 use crate::error::{Error, Result};
 use crate::members::{self, Member};
+
+/// Ends the search for databases on a server that accepts every SELECT.
+const PROBED_DATABASES_MAX: u32 = 1024;
+
+/// The code of each function library, by its name.
+pub type Libraries = BTreeMap<String, Vec<u8>>;
+
+/// A server's answer to the question for its function libraries.
+pub enum LibraryList {
+    Listed(Libraries),
+    /// The server lacks the command.
+    Unsupported,
+    Refused(Error),
+}
 
 pub struct Server {
     pub address: Address,
@@ -45,9 +61,13 @@ impl Server {
 
     /// Hands the connection over to a new value. This one connects again when it is used.
     pub fn split_off(&mut self) -> Server {
-        let node_id = self.node_id.clone();
-        let unconnected = Server { node_id, ..Server::new(&self.address, &self.access) };
+        let unconnected = self.with_access(&self.access);
         std::mem::replace(self, unconnected)
+    }
+
+    /// Returns the same server, which is reached with `access`, without a connection.
+    pub fn with_access(&self, access: &Access) -> Server {
+        Server { node_id: self.node_id.clone(), ..Server::new(&self.address, access) }
     }
 
     pub fn is_connected(&self) -> bool {
@@ -117,6 +137,7 @@ impl Server {
         Ok(Info::of(&self.call(&["INFO", section])?))
     }
 
+    /// Returns the number of keys of each database of a cluster node that has any.
     pub fn keys_by_database(&mut self) -> Result<BTreeMap<u32, u64>> {
         let mut databases = self.listed_databases()?;
         // Some servers and proxies list no database although they have keys.
@@ -135,6 +156,88 @@ impl Server {
             return Err(Error::in_progress(format!("{} is loading its data", self.address)));
         }
         Ok(self.info("keyspace")?.keys_by_database())
+    }
+
+    /// Returns the number of keys in the database `only`, or else in database 0 and in all others
+    /// that have keys. Asks for each database if INFO lists none.
+    pub fn probe_databases(&mut self, only: Option<u32>) -> Result<BTreeMap<u32, u64>> {
+        let mut sizes = self.listed_databases()?;
+        // Some servers have no keyspace section, and a proxy leaves out its slow backends.
+        if sizes.is_empty() && only.is_none() {
+            for database in 1..PROBED_DATABASES_MAX {
+                // A proxy may accept a database that its backends lack.
+                match self.select(database).and_then(|()| self.selected_size()) {
+                    Ok(size) => sizes.insert(database, size),
+                    Err(error) if error.is_temporary() => return Err(error),
+                    Err(_) => break,
+                };
+            }
+        }
+        sizes.retain(|database, keys| *keys > 0 && only.is_none_or(|it| it == *database));
+        let default = only.unwrap_or(0);
+        self.select(default)?;
+        let size = match sizes.get(&default) {
+            Some(listed) => *listed,
+            None => self.selected_size()?,
+        };
+        sizes.insert(default, size);
+        Ok(sizes)
+    }
+
+    fn selected_size(&mut self) -> Result<u64> {
+        match self.call(&["DBSIZE"]) {
+            Ok(Value::Integer(size @ 0..)) => Ok(size as u64),
+            Ok(_) => Err(Error::new(format!("{}: invalid reply to DBSIZE", self.address))),
+            // The user may not be allowed to count, but the section lists every database with keys.
+            Err(error) if !error.is_temporary() && !self.info("keyspace")?.is_empty() => Ok(0),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the number of keys without a TTL in the database `only`, or else in all that INFO
+    /// lists.
+    pub fn persistent_keys(&mut self, only: Option<u32>) -> Result<u64> {
+        let count = |stats, name| attribute(stats, name)?.parse::<u64>().ok();
+        let of_database = |(name, stats): (&str, _)| {
+            let database: u32 = name.strip_prefix("db")?.parse().ok()?;
+            let keys = count(stats, "keys")?.saturating_sub(count(stats, "expires")?);
+            only.is_none_or(|it| it == database).then_some(keys)
+        };
+        let keyspace = self.info("keyspace")?;
+        Ok(keyspace.fields().filter_map(of_database).sum())
+    }
+
+    pub fn libraries(&mut self) -> Result<LibraryList> {
+        let subject = format!("{}: FUNCTION LIST", self.address);
+        let list = match self.ask(&["FUNCTION", "LIST", "WITHCODE"])? {
+            Value::Error(error) if is_unknown_command(&error) => {
+                return Ok(LibraryList::Unsupported);
+            }
+            Value::Error(error) if is_unavailable(&error) => return Err(refusal(&subject, &error)),
+            Value::Error(error) => return Ok(LibraryList::Refused(refusal(&subject, &error))),
+            list => list,
+        };
+        let parse = |library: &Value| {
+            let name = text(field(library, "library_name")?).into_owned();
+            Some((name, field(library, "library_code")?.bytes()?.to_vec()))
+        };
+        let libraries: Option<Libraries> = list.members().iter().map(parse).collect();
+        libraries.map(LibraryList::Listed).ok_or(Error::new(format!("{subject}: invalid reply")))
+    }
+
+    /// Returns the versions of the server and its modules, which decide what data it can hold.
+    pub fn versions(&mut self) -> Result<BTreeSet<String>> {
+        let server = self.info("server")?;
+        let mut versions = BTreeSet::new();
+        for name in ["redis_version", "valkey_version", "ringfort_version"] {
+            versions.extend(server.field(name).map(|version| format!("{name} {version}")));
+        }
+        let modules = Info::of(&self.ask(&["INFO", "modules"])?);
+        for (_, module) in modules.fields().filter(|(name, _)| *name == "module") {
+            let facts = ["name", "ver"].map(|name| attribute(module, name).unwrap_or_default());
+            versions.insert(facts.join(" "));
+        }
+        Ok(versions)
     }
 
     pub fn is_ringfort(&mut self) -> Result<bool> {
@@ -162,6 +265,10 @@ pub fn is_unavailable(error: &[u8]) -> bool {
         RemoteError::of(error),
         Busy | ClusterDown | Loading | NoPrimaryLink | PrimaryDown | TryAgain
     )
+}
+
+pub fn is_unknown_command(error: &[u8]) -> bool {
+    RemoteError::of(error) == RemoteError::UnknownCommand
 }
 
 /// Converts an error reply. `subject` names the server and the command.

@@ -31,9 +31,7 @@ pub fn check_usable(target: &mut Deployment, databases: &[u32]) -> Result<()> {
 
 /// Fails if the target has keys: in the database that its URL selects, or else in any.
 pub fn check_empty(target: &mut Deployment, advice: &str) -> Result<()> {
-    let mut databases = target.keys_by_database()?;
-    databases.retain(|database, _| target.endpoint().database.is_none_or(|it| it == *database));
-    match databases.values().sum() {
+    match target.keys_by_database()?.values().sum() {
         0 => Ok(()),
         keys => {
             Err(Error::new(format!("the target has {} already", counted(keys, "key"))).and(advice))

@@ -13,7 +13,7 @@ use crate::error::{Error, Result, retry};
 use crate::progress::note;
 use crate::server::Server;
 
-/// How long a replica may take to reach its primary's offset, before the primary is used instead.
+/// How long a replica may take to answer, and to reach its primary's offset. Then it is skipped.
 const CATCH_UP: Duration = Duration::from_secs(5);
 
 /// The least that creating a key adds to the replication stream: an empty name, as `$0\r\n\r\n`.
@@ -35,8 +35,7 @@ pub struct Witness {
 /// What decides which data a server can hold and store.
 #[derive(PartialEq)]
 struct Software {
-    /// The versions of the server and its modules.
-    versions: Vec<String>,
+    versions: BTreeSet<String>,
     /// Empty unless it is Ringfort. `None` if the user may not read it.
     rdb_compat: Option<String>,
 }
@@ -52,6 +51,7 @@ pub fn choose(deployment: &mut Deployment, at: usize) -> Result<Source> {
             primary.address
         ));
     }
+    let access = deployment.endpoint().access.clone();
     let usable = |replica: Result<Server>| {
         let mut replica = replica?;
         if software.rdb_compat.is_none() || Software::of(&mut replica)? != software {
@@ -61,6 +61,9 @@ pub fn choose(deployment: &mut Deployment, at: usize) -> Result<Source> {
             )));
         }
         retry(CATCH_UP, || check_caught_up(&mut replica, &before))?;
+        // The start of a snapshot can take longer.
+        let mut replica = replica.with_access(&access);
+        check_caught_up(&mut replica, &before)?;
         Ok(replica)
     };
     let skipped = |error: &Error| note(format!("Skipping a replica: {error}"));
@@ -84,7 +87,7 @@ pub fn choose(deployment: &mut Deployment, at: usize) -> Result<Source> {
 
 /// Returns the healthy replicas of the deployment's primary `at`, whose state is `replication`.
 fn replicas_of(deployment: &Deployment, at: usize, replication: &Info) -> Vec<Result<Server>> {
-    let access = &deployment.endpoint().access;
+    let access = &deployment.endpoint().access.with_timeout(CATCH_UP);
     if let Some(primary) = deployment.members().get(at) {
         let members = deployment.members().iter();
         let healthy =
@@ -114,16 +117,8 @@ fn check_caught_up(replica: &mut Server, primary: &Info) -> Result<()> {
 
 impl Software {
     fn of(server: &mut Server) -> Result<Software> {
-        const NAMES: [&str; 3] = ["redis_version", "valkey_version", "ringfort_version"];
-        let info = server.info("server")?;
-        let mut versions = NAMES.map(|name| info.field(name).unwrap_or("").to_owned()).to_vec();
-        let modules = Info::of(&server.ask(&["INFO", "modules"])?);
-        let modules = modules.fields().filter(|(name, _)| *name == "module");
-        let named = modules.map(|(_, it)| (attribute(it, "name"), attribute(it, "ver")));
-        // Servers list their modules in any order.
-        let sorted: BTreeSet<_> = named.collect();
-        versions.extend(sorted.iter().map(|module| format!("{module:?}")));
-        if info.field("ringfort_version").is_none() {
+        let versions = server.versions()?;
+        if !server.is_ringfort()? {
             return Ok(Software { versions, rdb_compat: Some(String::new()) });
         }
         let reply = server.ask(&["CONFIG", "GET", "rdb-compat"])?;
@@ -140,18 +135,12 @@ impl Witness {
     pub fn check(mut self, replica: &Address, entries: u64) -> Result<()> {
         // The connection may have been idle for longer than the server's `timeout`.
         self.primary.split_off();
-        let keyspace = self.primary.info("keyspace")?;
+        let persistent = self.primary.persistent_keys(None)?;
         let after = self.primary.info("replication")?;
         if after.field("master_replid") != self.before.field("master_replid") {
             let primary = &self.primary.address;
             return Err(Error::new(format!("{primary} has restarted or failed over meanwhile")));
         }
-        let count =
-            |stats, name| attribute(stats, name).and_then(|it| it.parse().ok()).unwrap_or(0);
-        let databases = keyspace.fields().filter(|(name, _)| name.starts_with("db"));
-        let persistent: u64 = databases
-            .map(|(_, it)| u64::saturating_sub(count(it, "keys"), count(it, "expires")))
-            .sum();
         let stream_bytes = after
             .number("master_repl_offset")
             .saturating_sub(self.before.number("master_repl_offset"));

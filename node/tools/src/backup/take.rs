@@ -61,8 +61,11 @@ pub fn take(arguments: &BackupArguments) -> Result<()> {
     let (deployment, slot_map, sources, keys) = retry(wait, || {
         let mut deployment =
             Deployment::open(&resolve(&endpoint, arguments.primary_name.as_deref())?, wait)?;
-        let (slot_map, keys) =
-            (deployment.slot_map()?, deployment.keys_by_database()?.values().sum());
+        let slot_map = deployment.slot_map()?;
+        let mut keys = 0;
+        for primary in deployment.primaries() {
+            keys += primary.listed_databases()?.values().sum::<u64>();
+        }
         let sources = (0..deployment.primaries().len()).map(|at| choose(&mut deployment, at));
         let sources = sources.collect::<Result<Vec<_>>>()?;
         Ok((deployment, slot_map, sources, keys))

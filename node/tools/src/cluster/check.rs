@@ -6,11 +6,11 @@ use ringfort_resp::slot::SLOTS;
 use ringfort_sort::ColdSort;
 
 use super::placement::shared_hosts;
-use super::receivers::libraries;
 use super::session::Session;
 use crate::error::{Error, Result, retry};
 use crate::members::Member;
 use crate::progress::report;
+use crate::server::{LibraryList, Server};
 
 pub fn run(session: &mut Session) -> Result<()> {
     let survey = retry(session.wait, || session.survey())?;
@@ -64,9 +64,12 @@ pub fn run(session: &mut Session) -> Result<()> {
 fn other_libraries(session: &mut Session, primaries: &[&Member]) -> Result<Vec<String>> {
     let mut found = Vec::new();
     for primary in primaries.iter().filter(|it| !it.slots.is_empty()) {
-        match libraries(session, primary) {
-            Ok(Ok(libraries)) => found.push((primary, libraries)),
-            Ok(Err(error)) => return Ok(vec![format!("functions are not compared: {error}")]),
+        match session.server(primary).and_then(Server::libraries) {
+            Ok(LibraryList::Listed(libraries)) => found.push((primary, libraries)),
+            Ok(LibraryList::Unsupported) => found.push((primary, Default::default())),
+            Ok(LibraryList::Refused(error)) => {
+                return Ok(vec![format!("functions are not compared: {error}")]);
+            }
             // The check of its state reports that.
             Err(error) if error.is_temporary() => {}
             Err(error) => return Err(error),

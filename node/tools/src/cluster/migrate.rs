@@ -5,10 +5,12 @@ use ringfort_client::{field, text};
 use ringfort_cluster::balance::ranges;
 use ringfort_resp::Value;
 
+use super::move_back;
 use super::session::{Session, refused_for_now};
 use crate::error::{Error, Result, retry};
 use crate::members::Member;
 use crate::progress::{Progress, Unit};
+use crate::replies::Words;
 use crate::server::{Server, integer};
 
 /// The limits of one atomic migration, which an interruption may undo.
@@ -17,7 +19,7 @@ const PART_SLOTS_MAX: usize = 1024;
 const ATTEMPTS_MAX: usize = 3;
 
 /// The keys and the timeout of one MIGRATE. The timeout is below the connection's own.
-const MIGRATE_KEYS: &str = "100";
+const MIGRATE_KEYS: usize = 100;
 const MIGRATE_TIMEOUT_MS: &str = "20000";
 
 /// The work of moving an empty slot, in bytes of data that take as long.
@@ -69,7 +71,9 @@ pub fn all(session: &mut Session, migrations: &[&Migration]) -> Result<()> {
 }
 
 fn is_atomic(session: &mut Session, from: &Member, to: &Member) -> Result<bool> {
+    let view = session.view()?;
     let mut is_able = |node| -> Result<bool> {
+        let node = &current_primary(&view, node)?;
         let is_ringfort = session.server(node)?.is_ringfort()?;
         // Keys of an open slot are on both nodes already.
         Ok(is_ringfort && session.own_view(node)?.open_slots().next().is_none())
@@ -118,36 +122,10 @@ fn move_keys(session: &mut Session, from: &Member, to: &Member, slot: u16) -> Re
     let set_slot = |session: &mut Session, node: &Member, state: &str, other: &Member| {
         session.server(node)?.call(&["CLUSTER", "SETSLOT", number, state, &other.id])
     };
-    let target = session.own_view(to)?;
-    if !target.owns(slot) {
+    if !session.own_view(to)?.owns(slot) {
         set_slot(session, to, "IMPORTING", from)?;
         set_slot(session, from, "MIGRATING", to)?;
-        let (port, access) = (target.port.to_string(), session.access.clone());
-        let source = session.server(from)?;
-        for database in source.keys_by_database()?.into_keys() {
-            source.select(database)?;
-            let database = database.to_string();
-            // The source serves a key while it has it, so its copy is newer than any on the target.
-            let words =
-                ["MIGRATE", &target.ip, &port, "", &database, MIGRATE_TIMEOUT_MS, "REPLACE"];
-            let mut words = words.map(str::as_bytes).to_vec();
-            match (&access.user, &access.password) {
-                (Some(user), password) => {
-                    words.extend([b"AUTH2", &user[..], password.as_deref().unwrap_or_default()])
-                }
-                (None, Some(password)) => words.extend([b"AUTH", &password[..]]),
-                (None, None) => {}
-            }
-            words.push(b"KEYS");
-            loop {
-                let keys = source.call(&["CLUSTER", "GETKEYSINSLOT", number, MIGRATE_KEYS])?;
-                if keys.members().is_empty() {
-                    break;
-                }
-                let keys: Vec<&[u8]> = keys.members().iter().filter_map(Value::bytes).collect();
-                migrate_keys(source, &words, &keys)?;
-            }
-        }
+        KeyMover::new(session, to, slot)?.move_all(session.server(from)?)?;
         // The source deletes what is left once the target claims the slot.
         if has_keys(session, from, slot)? {
             return Err(Error::temporary(format!("{from} still has keys in slot {slot}")));
@@ -161,22 +139,89 @@ fn move_keys(session: &mut Session, from: &Member, to: &Member, slot: u16) -> Re
     }
 }
 
-/// Runs the MIGRATE that begins with `words`. If the target refuses a key, the error names it.
-fn migrate_keys(source: &mut Server, words: &[&[u8]], keys: &[&[u8]]) -> Result<()> {
+/// Moves the keys of one slot to one node.
+pub struct KeyMover {
+    slot: String,
+    ip: String,
+    port: String,
+    /// The arguments with which MIGRATE authenticates.
+    credentials: Vec<Vec<u8>>,
+}
+
+impl KeyMover {
+    pub fn new(session: &mut Session, to: &Member, slot: u16) -> Result<KeyMover> {
+        let target = session.own_view(to)?;
+        let credentials = match (session.access.user.clone(), session.access.password.clone()) {
+            (Some(user), password) => vec![b"AUTH2".to_vec(), user, password.unwrap_or_default()],
+            (None, Some(password)) => vec![b"AUTH".to_vec(), password],
+            (None, None) => Vec::new(),
+        };
+        Ok(KeyMover {
+            slot: slot.to_string(),
+            ip: target.ip,
+            port: target.port.to_string(),
+            credentials,
+        })
+    }
+
+    /// The owner serves a key while it has it, so its copy replaces any on the target.
+    fn move_all(&self, owner: &mut Server) -> Result<()> {
+        self.move_keys(owner, &[b"REPLACE"]).map(drop).map_err(|error| match error.is_temporary() {
+            true => error,
+            false => error.and(move_back::ADVICE),
+        })
+    }
+
+    /// Returns the keys that stay, because the target has them too.
+    pub fn move_unless_present(&self, source: &mut Server) -> Result<Words> {
+        self.move_keys(source, &[])
+    }
+
+    fn move_keys(&self, source: &mut Server, options: &[&[u8]]) -> Result<Words> {
+        let mut all_conflicts = Vec::new();
+        for database in source.keys_by_database()?.into_keys() {
+            source.select(database)?;
+            let database = database.to_string();
+            let words = ["MIGRATE", &self.ip, &self.port, "", &database, MIGRATE_TIMEOUT_MS];
+            let mut words = [&words.map(str::as_bytes), options].concat();
+            words.extend(self.credentials.iter().map(Vec::as_slice));
+            words.push(b"KEYS");
+            let mut conflicts = Words::new();
+            loop {
+                let count = (MIGRATE_KEYS + conflicts.len()).to_string();
+                let listed = source.call(&["CLUSTER", "GETKEYSINSLOT", &self.slot, &count])?;
+                let mut keys: Vec<&[u8]> =
+                    listed.members().iter().filter_map(Value::bytes).collect();
+                keys.retain(|key| conflicts.iter().all(|it| it != key));
+                if keys.is_empty() {
+                    break;
+                }
+                conflicts.extend(migrate_keys(source, &words, &keys)?);
+            }
+            all_conflicts.extend(conflicts);
+        }
+        Ok(all_conflicts)
+    }
+}
+
+/// Runs the MIGRATE that begins with `words`, and returns the keys that the target has already. If
+/// it refuses a key for another reason, the error names that key.
+fn migrate_keys(source: &mut Server, words: &[&[u8]], keys: &[&[u8]]) -> Result<Words> {
     match source.call(&[words, keys].concat()) {
         Err(error) if !error.is_temporary() => {}
-        outcome => return outcome.map(drop),
+        outcome => return outcome.map(|_| Vec::new()),
     }
+    let mut conflicts = Vec::new();
     for key in keys {
-        source.call(&[words, &[key]].concat()).map_err(|error| {
-            error.and(&format!(
-                "The key {} cannot move, and its slot stays open. If the target lacks its type or \
-                 its field TTLs, delete or convert it",
-                quoted(key)
-            ))
-        })?;
+        match source.call(&[words, &[key]].concat()) {
+            Ok(_) => {}
+            Err(error) if error.to_string().contains("BUSYKEY") => conflicts.push(key.to_vec()),
+            Err(error) => {
+                return Err(error.and(&format!("The key {} cannot move", quoted(key))));
+            }
+        }
     }
-    Ok(())
+    Ok(conflicts)
 }
 
 pub fn has_keys(session: &mut Session, node: &Member, slot: u16) -> Result<bool> {

@@ -3,16 +3,18 @@
 //! No subcommand keeps any state. Each one compares the cluster with what is asked for and plans
 //! the difference, so running it again continues after an interruption.
 
+mod capabilities;
 mod check;
 mod join;
 mod measure;
 mod migrate;
+mod move_back;
 mod placement;
-mod plan;
+pub mod plan;
 mod rebalance;
 mod receivers;
 mod remove;
-mod session;
+pub mod session;
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -76,6 +78,11 @@ enum Action {
         #[command(flatten)]
         goal: rebalance::Goal,
     },
+    /// Return the keys of slots that were left open to their owners
+    MoveBack {
+        /// Any node of the cluster
+        cluster: OsString,
+    },
     /// Show the shards, and fail if the cluster has a problem
     Check {
         /// Any node of the cluster
@@ -102,6 +109,7 @@ pub fn run(arguments: &ClusterArguments) -> Result<()> {
         Action::Add { cluster, .. }
         | Action::Remove { cluster, .. }
         | Action::Rebalance { cluster, .. }
+        | Action::MoveBack { cluster }
         | Action::Check { cluster } => connection.endpoint(cluster)?,
     };
     let mut session = Session::new(&first, connection.wait());
@@ -115,6 +123,7 @@ pub fn run(arguments: &ClusterArguments) -> Result<()> {
             remove::plan(&mut session, &addresses(nodes)?.concat(), *except, *ignore_unknown)?
         }
         Action::Rebalance { goal, .. } => rebalance::plan(&mut session, goal)?,
+        Action::MoveBack { .. } => move_back::plan(&mut session)?,
         Action::Check { .. } => return check::run(&mut session),
     };
     receivers::prepare(&mut session, &mut plan, *allow_eviction)?;

@@ -11,10 +11,11 @@ use ringfort_cluster::balance::ranges;
 use ringfort_resp::Value;
 
 use super::migrate::{self, Migration};
+use super::move_back;
 use super::session::{Session, refused_for_now};
 use crate::error::{Error, Result, retry};
 use crate::members::{Member, slot_ranges};
-use crate::progress::{Progress, Unit, report};
+use crate::progress::{Progress, Unit, note, report};
 
 #[derive(Default)]
 pub struct Plan {
@@ -39,17 +40,27 @@ pub enum Step {
         slots: Vec<u16>,
         members_len: usize,
     },
-    /// Closes a slot that is marked as migrating or importing, but has no keys to move.
+    /// Removes a node's mark that a slot is migrating or importing.
     Close {
         node: Member,
         slot: u16,
     },
     LoadLibrary {
         primary: Member,
-        name: Vec<u8>,
+        name: String,
         code: Vec<u8>,
     },
     Migrate(Migration),
+    /// Returns the keys of a slot that is being imported to its owner.
+    MoveBack {
+        from: Member,
+        to: Member,
+        slot: u16,
+    },
+    /// Lets clients learn from a drained node where its slots are, which it forgets in a reset.
+    AwaitClients {
+        node: Member,
+    },
     FailOver {
         replica: Member,
     },
@@ -77,12 +88,16 @@ impl fmt::Display for Step {
             }
             Step::Close { node, slot } => write!(out, "Close slot {slot} on {node}"),
             Step::LoadLibrary { primary, name, .. } => {
-                write!(out, "Load the function library {} on {primary}", quoted(name))
+                write!(out, "Load the function library {} on {primary}", quoted(name.as_bytes()))
             }
             Step::Migrate(it) => {
                 let (slots, bytes) = (described(&it.slots), HumanBytes(it.bytes.iter().sum()));
                 write!(out, "Move {slots} with about {bytes} from {} to {}", it.from, it.to)
             }
+            Step::MoveBack { from, to, slot } => {
+                write!(out, "Move the keys of slot {slot} back from {from} to {to}")
+            }
+            Step::AwaitClients { node } => write!(out, "Wait for the clients to leave {node}"),
             Step::FailOver { replica } => write!(out, "Fail over to {replica}"),
             Step::Reset { node } => write!(out, "Reset {node}"),
             Step::Forget { node } => write!(out, "Forget {node} ({})", node.id),
@@ -145,6 +160,8 @@ fn change_all(session: &mut Session, steps: &[Step]) -> Result<()> {
             }
             Step::Close { node, slot } => close(session, node, *slot),
             Step::LoadLibrary { primary, code, .. } => load_library(session, primary, code),
+            Step::MoveBack { from, to, slot } => move_back::run(session, from, to, *slot),
+            Step::AwaitClients { node } => await_clients(session, node),
             Step::FailOver { replica } => fail_over(session, replica, &mut failover_began),
             Step::Reset { node } => reset(session, node),
             Step::Forget { node } => forget(session, node),
@@ -230,7 +247,30 @@ fn fail_over(session: &mut Session, replica: &Member, began: &mut Option<Instant
     Err(Error::temporary(format!("{replica} has not taken over")))
 }
 
+/// Waits until the node has sent no redirection for a moment.
+fn await_clients(session: &mut Session, node: &Member) -> Result<()> {
+    const QUIET: Duration = Duration::from_secs(1);
+    const INTERVALS_MAX: usize = 10;
+    let mut previous = None;
+    for _ in 0..INTERVALS_MAX {
+        // A node that is down has no clients.
+        let Ok(errors) = session.server(node).and_then(|it| it.info("errorstats")) else { break };
+        let redirections = Some(errors.field("errorstat_MOVED").map(str::to_owned));
+        if redirections == previous {
+            break;
+        }
+        previous = redirections;
+        std::thread::sleep(QUIET);
+    }
+    Ok(())
+}
+
 fn reset(session: &mut Session, node: &Member) -> Result<()> {
+    let has_failed = |it: &Member| it.id == node.id && it.has_failed && it.slots.is_empty();
+    if session.view()?.iter().any(has_failed) {
+        note(format!("Warning: {}", not_reset(node)));
+        return Ok(());
+    }
     let own = session.own_view(node)?;
     if own.id != node.id {
         return Ok(());
@@ -260,6 +300,10 @@ fn reset(session: &mut Session, node: &Member) -> Result<()> {
         let is_member = session.replication(primary)?.fields().any(|(_, value)| value.contains(id));
         if is_member { order(session, primary, &["QUORUM", "FORGET", id]) } else { Ok(()) }
     })
+}
+
+pub fn not_reset(node: &Member) -> String {
+    format!("{node} is unavailable, so it is not reset; do not start it with its old files")
 }
 
 fn forget(session: &mut Session, node: &Member) -> Result<()> {

@@ -149,7 +149,7 @@ pub fn finish_open_slots(
             // Only an operator can tell whether such keys are newer than the owner's.
             if owner == Some(at) || migrate::has_keys(session, node, slot)? {
                 return Err(Error::new(format!(
-                    "slot {slot} is open on {node}, but not as part of a migration that can continue; run 'redis-cli --cluster fix'"
+                    "slot {slot} is open on {node}, but not as part of a migration that can continue; run 'ringfort cluster move-back'"
                 )));
             }
             steps.push(Step::Close { node: node.clone(), slot });

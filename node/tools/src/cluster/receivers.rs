@@ -4,21 +4,17 @@ use std::collections::BTreeMap;
 
 use indicatif::HumanBytes;
 use ringfort_client::terminal::quoted;
-use ringfort_client::{error_text, field};
-use ringfort_resp::Value;
 
+use super::capabilities;
 use super::migrate::Migration;
 use super::plan::{Plan, Step};
 use super::session::Session;
 use crate::error::{Error, Result, retry};
 use crate::members::Member;
-use crate::server::{is_unavailable, refusal};
+use crate::server::{Libraries, LibraryList};
 
-/// The code of each function library, by its name.
-pub type Libraries = BTreeMap<Vec<u8>, Vec<u8>>;
-
-/// Puts the steps that copy function libraries before those of `plan`. Fails if a shard lacks the
-/// memory for its new slots, unless it evicts keys and the user `allows_eviction`.
+/// Puts the steps that copy function libraries before those of `plan`. Fails if a shard cannot hold
+/// the keys of its new slots. It may lack the memory if it evicts keys and the user `allows_eviction`.
 pub fn prepare(session: &mut Session, plan: &mut Plan, allows_eviction: bool) -> Result<()> {
     let mut by_receiver: BTreeMap<&str, Vec<&Migration>> = BTreeMap::new();
     for step in &plan.steps {
@@ -31,10 +27,12 @@ pub fn prepare(session: &mut Session, plan: &mut Plan, allows_eviction: bool) ->
         let receiver = &migrations[0].to;
         let bytes = migrations.iter().flat_map(|it| &it.bytes).sum();
         retry(session.wait, || check_memory(session, receiver, bytes, allows_eviction))?;
-        match retry(session.wait, || library_steps(session, migrations))? {
-            Ok(steps) => loads.extend(steps),
-            Err(refusal) => plan.warnings.push(format!("functions are not copied: {refusal}")),
+        for migration in migrations {
+            retry(session.wait, || capabilities::check(session, migration))?;
         }
+        loads.extend(retry(session.wait, || {
+            library_steps(session, migrations, &mut plan.warnings)
+        })?);
     }
     plan.steps.splice(..0, loads);
     Ok(())
@@ -63,30 +61,36 @@ fn check_memory(
     Err(error.and(if evicts { "Raise that, or use --allow-eviction" } else { "Raise that first" }))
 }
 
-/// Returns the steps that give the receiver of `migrations` the libraries of their sources. The
-/// inner error is a node's refusal to list them.
-fn library_steps(session: &mut Session, migrations: &[&Migration]) -> Result<Result<Vec<Step>>> {
-    let receiver = &migrations[0].to;
-    let mut present = match libraries(session, receiver)? {
-        Ok(present) => present,
-        Err(refusal) => return Ok(Err(refusal)),
+/// Returns the steps that give the receiver of `migrations` the libraries of their sources.
+fn library_steps(
+    session: &mut Session,
+    migrations: &[&Migration],
+    warnings: &mut Vec<String>,
+) -> Result<Vec<Step>> {
+    let mut list = |node| -> Result<Option<Libraries>> {
+        Ok(match session.server(node)?.libraries()? {
+            LibraryList::Listed(libraries) => Some(libraries),
+            LibraryList::Unsupported => Some(Libraries::new()),
+            LibraryList::Refused(refusal) => {
+                warnings.push(format!("functions are not copied: {refusal}"));
+                None
+            }
+        })
     };
+    let receiver = &migrations[0].to;
+    let Some(mut present) = list(receiver)? else { return Ok(Vec::new()) };
     // Those of a node without slots are left over from its earlier use, and no client calls them.
     let leftovers =
         if receiver.slots.is_empty() { std::mem::take(&mut present) } else { Libraries::new() };
     let mut steps = Vec::new();
     for Migration { from, .. } in migrations {
-        let needed = match libraries(session, from)? {
-            Ok(needed) => needed,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
-        for (name, code) in needed {
+        for (name, code) in list(from)?.unwrap_or_default() {
             match present.insert(name.clone(), code.clone()) {
                 Some(other) if other != code => {
                     return Err(Error::new(format!(
                         "the function library {} of {from} differs from that of another shard; \
                          load the same code on all primaries",
-                        quoted(&name)
+                        quoted(name.as_bytes())
                     )));
                 }
                 None if leftovers.get(&name) != Some(&code) => {
@@ -96,25 +100,5 @@ fn library_steps(session: &mut Session, migrations: &[&Migration]) -> Result<Res
             }
         }
     }
-    Ok(Ok(steps))
-}
-
-/// Returns a node's libraries. The inner error is its refusal to list them.
-pub fn libraries(session: &mut Session, node: &Member) -> Result<Result<Libraries>> {
-    let list = match session.server(node)?.ask(&["FUNCTION", "LIST", "WITHCODE"])? {
-        Value::Error(error) if is_unavailable(&error) => {
-            return Err(refusal(&format!("{node}: FUNCTION LIST"), &error));
-        }
-        Value::Error(error) => {
-            return Ok(Err(Error::new(format!("{node}: FUNCTION LIST: {}", error_text(&error)))));
-        }
-        list => list,
-    };
-    let parse = |library: &Value| {
-        let name = field(library, "library_name")?.bytes()?;
-        let code = field(library, "library_code")?.bytes()?;
-        Some((name.to_vec(), code.to_vec()))
-    };
-    let libraries: Option<Libraries> = list.members().iter().map(parse).collect();
-    libraries.map(Ok).ok_or_else(|| Error::new(format!("{node}: invalid reply to FUNCTION LIST")))
+    Ok(steps)
 }

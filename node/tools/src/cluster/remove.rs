@@ -10,7 +10,7 @@ use ringfort_resp::slot::SLOTS;
 use ringfort_sort::ColdSort;
 
 use super::measure;
-use super::plan::{Plan, Step};
+use super::plan::{Plan, Step, not_reset};
 use super::rebalance::{finish_open_slots, loads, migrations};
 use super::session::{Session, Survey};
 use crate::error::{Error, Result, retry};
@@ -67,6 +67,11 @@ pub fn plan(
     }
     plan.steps =
         drain(session, &mut survey, |primary| successors.iter().all(|(id, _)| *id != primary.id))?;
+    let last_drained = plan.steps.iter().rev().find_map(|step| match step {
+        Step::Migrate(migration) => Some(migration.from.clone()),
+        _ => None,
+    });
+    plan.steps.extend(last_drained.map(|node| Step::AwaitClients { node }));
     let promoted = successors.iter().filter(|(id, successor)| *id != successor.id);
     plan.steps.extend(promoted.map(|(_, replica)| Step::FailOver { replica: replica.clone() }));
 
@@ -74,30 +79,32 @@ pub fn plan(
     reachable.cold_sort_by_key(|it| it.primary.is_some());
     plan.steps.extend(reachable.into_iter().map(|node| Step::Reset { node: node.clone() }));
     for (node, _) in survey.absent.iter().filter(|(it, _)| leaves(it) && !it.is_replaced) {
-        plan.warnings.push(format!(
-            "{node} is unavailable, so it is not reset; do not start it with its old files"
-        ));
+        plan.warnings.push(not_reset(node));
     }
     plan.steps.extend(survey.all().into_iter().filter(leaves).map(|node| Step::Forget { node }));
     Ok(plan)
 }
 
-/// Returns the members of the cluster. The seed may have lost its files, so if it is alone, the
-/// first of the `others` that knows of slots takes its place.
+/// Returns the members of the cluster. If the seed is down or has lost its files, the first of the
+/// `others` that knows of slots takes its place.
 fn find_cluster(session: &mut Session, others: &[Address]) -> Result<Vec<Member>> {
     let has_slots = |view: &[Member]| view.iter().any(|it| !it.slots.is_empty());
-    let view = retry(session.wait, || session.view())?;
-    if view.len() > 1 || has_slots(&view) {
-        return Ok(view);
-    }
-    for address in others {
-        if Server::new(address, &session.access).members().is_ok_and(|it| has_slots(&it)) {
-            session.use_seed(address);
-            return retry(session.wait, || session.view());
+    retry(session.wait, || {
+        let error = match session.view() {
+            Ok(view) if view.len() > 1 || has_slots(&view) => return Ok(view),
+            Ok(view) => Error::new(format!("{} is not in a cluster", view[0]))
+                .and("If it has been removed or has lost its files, name a node that is"),
+            Err(error) if error.is_temporary() => error,
+            Err(error) => return Err(error),
+        };
+        for address in others {
+            if Server::new(address, &session.access).members().is_ok_and(|it| has_slots(&it)) {
+                session.use_seed(address);
+                return session.view();
+            }
         }
-    }
-    let error = Error::new(format!("{} is not in a cluster", view[0]));
-    Err(error.and("If it has been removed or has lost its files, name a node that is"))
+        Err(error)
+    })
 }
 
 /// Returns those of `members` that can hold all data of `primary`. Another server that follows

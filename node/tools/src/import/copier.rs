@@ -6,30 +6,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringfort_client::terminal::quoted;
-use ringfort_client::{field, text};
+use ringfort_client::text;
 use ringfort_resp::Value;
 
-use super::parts::{self, ExpiryCommand, SIZE_SAMPLES, Words, is_unknown_command};
+use super::ledger::Ledger;
+use super::parts::{self, ExpiryCommand, Part, SIZE_SAMPLES};
 use super::rebuild::Rebuild;
 use super::scan::Scan;
 use super::throttle::Throttle;
 use crate::deployment::{Batch, Deployment, SentBatch};
 use crate::error::Result;
 use crate::progress::{Progress, Unit, note};
-use crate::server::{integer, refusal};
+use crate::replies::Words;
+use crate::server::{Libraries, LibraryList, integer};
 use crate::target::{self, WHOLE_BYTES_MAX};
-
-/// Shorter strings are read without asking for their size first.
-const SHORT_BYTES: usize = 16 << 10;
 
 /// The most bytes of values that one batch of DUMPs reads.
 const BATCH_BYTES: usize = 8 << 20;
 
 /// A key with its database at the source.
 pub type Key = (u32, Vec<u8>);
-
-/// A reply, with the expiry time of its key.
-type Expiring = (Vec<u8>, Option<i64>);
 
 pub struct Copier {
     pub source: Deployment,
@@ -42,6 +38,9 @@ pub struct Copier {
     pub failed: BTreeSet<Key>,
     /// The streams seen so far, if the caller has asked for that.
     pub streams: Option<BTreeSet<Key>>,
+    /// The keys that were copied since the caller last took them, if it has asked for that.
+    pub copied: Option<BTreeSet<Key>>,
+    pub ledger: Ledger,
     /// Whether the last batch had only short strings. Asking for the types then is a waste.
     expects_strings: bool,
 }
@@ -58,6 +57,8 @@ impl Copier {
             sent: None,
             failed: BTreeSet::new(),
             streams: None,
+            copied: None,
+            ledger: Ledger::default(),
         })
     }
 
@@ -71,6 +72,9 @@ impl Copier {
         if !self.failed.is_empty() {
             keys.iter().for_each(|key| _ = self.failed.remove(&(database, key.clone())));
         }
+        if let Some(copied) = &mut self.copied {
+            copied.extend(keys.iter().map(|key| (database, key.clone())));
+        }
         let (mut writes, keys_len) = (Batch::new(self.target_database(database)), keys.len());
         if self.expects_strings {
             keys = self.read_short_strings(database, keys, &mut writes)?;
@@ -82,6 +86,7 @@ impl Copier {
                 (b"string", _) if !self.expects_strings => strings.push(key),
                 (b"none", streams) => {
                     writes.push(&key, &[b"UNLINK", &key]);
+                    self.ledger.forget(database, &key);
                     streams.as_mut().map(|it| it.remove(&(database, key)));
                 }
                 (b"stream", Some(streams)) => {
@@ -104,16 +109,15 @@ impl Copier {
         keys: Words,
         writes: &mut Batch,
     ) -> Result<Words> {
-        let (last, mut others) = ((SHORT_BYTES - 1).to_string(), Vec::new());
-        let values =
-            self.read_with_expiry(database, &keys, b"GETRANGE", &[b"0", last.as_bytes()])?;
+        let mut others = Vec::new();
+        let values = parts::read_short_strings(&mut self.source, self.expiry, database, &keys)?;
         for (key, value) in keys.into_iter().zip(values) {
             match value {
-                // A key that does not exist has an empty range too.
-                Some((bytes, expire_at)) if (1..SHORT_BYTES).contains(&bytes.len()) => {
+                Some((bytes, expire_at)) => {
                     target::push_string(writes, &key, &bytes, expire_at);
+                    self.ledger.record(database, &key, expire_at);
                 }
-                _ => others.push(key),
+                None => others.push(key),
             }
         }
         Ok(others)
@@ -138,12 +142,19 @@ impl Copier {
             groups.last_mut().expect("not empty").push(key);
         }
         for keys in groups.into_iter().filter(|keys| !keys.is_empty()) {
-            let payloads = self.read_with_expiry(database, &keys, b"DUMP", &[])?;
+            let payloads = parts::read_with_expiry(
+                &mut self.source,
+                self.expiry,
+                database,
+                &keys,
+                (b"DUMP", &[]),
+            )?;
             let mut writes = Batch::new(self.target_database(database));
             for (key, payload) in keys.into_iter().zip(payloads) {
                 match payload {
                     Some((payload, expire_at)) => {
-                        target::push_payload(&mut writes, &key, &payload, expire_at)
+                        target::push_payload(&mut writes, &key, &payload, expire_at);
+                        self.ledger.record(database, &key, expire_at);
                     }
                     None => remaining.push(key),
                 }
@@ -174,28 +185,6 @@ impl Copier {
         self.source.run(batch)
     }
 
-    /// Returns each key's reply to `verb` and its expiry time, or `None` if either is missing.
-    fn read_with_expiry(
-        &mut self,
-        database: u32,
-        keys: &[Vec<u8>],
-        verb: &[u8],
-        arguments: &[&[u8]],
-    ) -> Result<Vec<Option<Expiring>>> {
-        let (mut batch, mut words) = (Batch::new(database), [&[verb, b""], arguments].concat());
-        for key in keys {
-            words[1] = key;
-            batch.push(key, &words);
-            batch.push(key, &[self.expiry.name().as_bytes(), key]);
-        }
-        let mut replies = self.source.run(batch)?.into_iter();
-        let value = |_| match (replies.next()?, replies.next()?) {
-            (Value::Bulk(bytes), Value::Integer(time)) => Some((bytes, self.expiry.parse(time)?)),
-            _ => None,
-        };
-        Ok(keys.iter().map(value).collect())
-    }
-
     fn write(&mut self, database: u32, writes: Batch) -> Result<()> {
         self.flush()?;
         let bytes = writes.bytes();
@@ -219,12 +208,20 @@ impl Copier {
     fn copy_in_parts(&mut self, database: u32, keys: &[Vec<u8>]) -> Result<()> {
         let mut rebuild = Rebuild::new(self.target_database(database), keys);
         parts::read(&mut self.source, self.expiry, database, keys, &mut |parts| {
+            for (at, part) in &parts {
+                match part {
+                    Part::Begin(_) => self.ledger.forget(database, &keys[*at]),
+                    Part::End(expire_at) => self.ledger.record(database, &keys[*at], *expire_at),
+                    _ => {}
+                }
+            }
             rebuild.write(&mut self.target, &mut self.throttle, &parts)
         })?;
         for (at, reason) in rebuild.finish(&mut self.target)? {
             let key = &keys[at];
             note(format!("Cannot copy the key {} of database {database}: {reason}", quoted(key)));
             self.failed.insert((database, key.clone()));
+            self.ledger.forget(database, key);
         }
         Ok(())
     }
@@ -283,27 +280,20 @@ impl Copier {
     }
 }
 
+pub fn by_database(keys: Vec<Key>) -> BTreeMap<u32, Words> {
+    let mut databases: BTreeMap<u32, Words> = BTreeMap::new();
+    keys.into_iter().for_each(|(database, key)| databases.entry(database).or_default().push(key));
+    databases
+}
+
 /// Returns the code of each function library by name, or `None` if the server does not tell.
-pub fn libraries(deployment: &mut Deployment) -> Result<Option<BTreeMap<String, Vec<u8>>>> {
-    let server = &mut deployment.primaries()[0];
-    match server.ask(&["FUNCTION", "LIST", "WITHCODE"])? {
-        Value::Error(error) if is_unknown_command(&error) => Ok(None),
-        Value::Error(error) => {
-            let refusal = refusal(&format!("{}: FUNCTION LIST", server.address), &error);
-            if refusal.is_temporary() {
-                return Err(refusal);
-            }
+pub fn libraries(deployment: &mut Deployment) -> Result<Option<Libraries>> {
+    Ok(match deployment.primaries()[0].libraries()? {
+        LibraryList::Listed(libraries) => Some(libraries),
+        LibraryList::Unsupported => None,
+        LibraryList::Refused(refusal) => {
             note(format!("Warning: function libraries are left out: {refusal}"));
-            Ok(None)
+            None
         }
-        reply => {
-            let library = |it| {
-                Some((
-                    text(field(it, "library_name")?).into_owned(),
-                    field(it, "library_code")?.bytes()?.to_vec(),
-                ))
-            };
-            Ok(Some(reply.members().iter().filter_map(library).collect()))
-        }
-    }
+    })
 }

@@ -1,9 +1,8 @@
 //! Copies the keys that change at the source, and knows up to which time the target is complete.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::copier::{Copier, Key};
+use super::copier::{Copier, Key, by_database};
 use super::events::{self, EventSetting, Events};
 use super::silent_writes::{Counters, Detector, SilentWrites};
 use crate::error::Result;
@@ -99,6 +98,14 @@ impl Follower {
         Ok(())
     }
 
+    /// Does the work that is due between two batches of a scan.
+    pub fn keep_up(&mut self, copier: &mut Copier) -> Result<()> {
+        if self.is_poll_due() {
+            self.poll(copier)?;
+        }
+        self.catch_up(copier, Duration::ZERO)
+    }
+
     /// Copies one batch of changed keys, and waits up to `wait` if there are none.
     pub fn catch_up(&mut self, copier: &mut Copier, wait: Duration) -> Result<()> {
         let changes = self.events.take(copier.throttle.batch_keys(), wait)?;
@@ -126,10 +133,7 @@ impl Follower {
 
     fn copy(&mut self, copier: &mut Copier, keys: Vec<Key>) -> Result<()> {
         self.copied += keys.len() as u64;
-        let mut by_database: BTreeMap<u32, Vec<Vec<u8>>> = BTreeMap::new();
-        keys.into_iter()
-            .for_each(|(database, key)| by_database.entry(database).or_default().push(key));
-        for (database, keys) in by_database {
+        for (database, keys) in by_database(keys) {
             copier.copy(database, keys)?;
             copier.flush()?;
         }

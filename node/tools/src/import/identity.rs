@@ -45,6 +45,18 @@ impl DataSet {
     }
 }
 
+/// Fails if writing to the target would change the source.
+pub fn check_distinct(source: &mut Deployment, target: &mut Deployment) -> Result<()> {
+    // A replica has its primary's replication ID.
+    let is_replicated = !replication_ids(source)?.is_disjoint(&replication_ids(target)?);
+    if is_replicated || share_a_process(source, target)? {
+        return Err(Error::new(
+            "the source and the target are the same server, or one replicates the other",
+        ));
+    }
+    Ok(())
+}
+
 /// Whether one process is a primary of both deployments.
 pub fn share_a_process(one: &mut Deployment, other: &mut Deployment) -> Result<bool> {
     Ok(!process_names(one)?.is_disjoint(&process_names(other)?))
@@ -87,6 +99,14 @@ fn process_names(deployment: &mut Deployment) -> Result<BTreeSet<String>> {
         names.extend(run_id(primary)?);
     }
     Ok(names)
+}
+
+fn replication_ids(deployment: &mut Deployment) -> Result<BTreeSet<String>> {
+    let mut ids = BTreeSet::new();
+    for primary in deployment.primaries() {
+        ids.extend(id_in(&primary.info("replication")?, "master_replid"));
+    }
+    Ok(ids)
 }
 
 fn run_id(server: &mut Server) -> Result<Option<String>> {

@@ -2,9 +2,12 @@
 //! that refuse replication.
 
 mod copier;
+mod digest;
 mod events;
 mod follower;
 mod identity;
+mod json;
+mod ledger;
 mod parts;
 mod probes;
 mod rebuild;
@@ -25,7 +28,7 @@ use copier::Copier;
 use identity::DataSet;
 use ringfort_client::terminal::counted;
 use ringfort_client::{AccessOptions, Endpoint};
-use run::{Import, advice_on_extra_keys, check_distinct};
+use run::{Import, advice_on_extra_keys};
 use state::State;
 use throttle::Throttle;
 
@@ -50,8 +53,8 @@ pub struct ImportArguments {
     /// Keep copying the keys that change, until Ctrl-C. The source needs 'notify-keyspace-events EA'
     #[arg(long)]
     follow: bool,
-    /// Copy nothing, but compare both sides and list the differences
-    #[arg(long, conflicts_with_all = ["follow", "merge", "mirror"])]
+    /// Copy nothing, but list the differences. With --follow, compare while copying, so that few keys remain after Ctrl-C
+    #[arg(long, conflicts_with = "merge")]
     verify: bool,
     /// Allow a target that has keys. Those with the same names are overwritten
     #[arg(long, conflicts_with_all = ["follow", "mirror"])]
@@ -126,7 +129,7 @@ impl ImportArguments {
             certificate: self.target_cert.clone(),
             key: self.target_key.clone(),
         };
-        let source = Endpoint::parse(&self.source, &source)
+        let mut source = Endpoint::parse(&self.source, &source)
             .map_err(|it| Error::new(format!("source: {it}")))?;
         let mut target = Endpoint::parse(&self.target, &target)
             .map_err(|it| Error::new(format!("target: {it}")))?;
@@ -136,6 +139,8 @@ impl ImportArguments {
             ));
         }
         target.database = target.database.or(source.database);
+        // Otherwise the source could no longer tell its cold keys from its hot ones.
+        source.access.keeps_idle_times = true;
         Ok((source, target))
     }
 }
@@ -151,7 +156,10 @@ pub fn run(arguments: &ImportArguments) -> Result<()> {
             throttle.clone(),
         )
     };
-    if arguments.verify {
+    if arguments.verify && !arguments.follow {
+        if arguments.mirror {
+            return Err(Error::new("--verify changes nothing without --follow, so omit --mirror"));
+        }
         let mut copier = retry(wait, open)?;
         let is_same_database = source.database == target.database;
         if is_same_database && identity::share_a_process(&mut copier.source, &mut copier.target)? {
@@ -163,10 +171,10 @@ pub fn run(arguments: &ImportArguments) -> Result<()> {
     let mut saved = State::load(&arguments.state, &source, &target)?;
     let mut copier = retry(wait, || {
         let mut copier = open()?;
-        check_distinct(&mut copier)?;
+        identity::check_distinct(&mut copier.source, &mut copier.target)?;
         let databases = match target.database {
             Some(database) => vec![database],
-            None => probes::keys_by_database(&mut copier.source)?.into_keys().collect(),
+            None => copier.source.keys_by_database()?.into_keys().collect(),
         };
         target::check_usable(&mut copier.target, &databases)?;
         if let Some(state) = &saved
@@ -180,7 +188,7 @@ pub fn run(arguments: &ImportArguments) -> Result<()> {
             saved = None;
         }
         if saved.is_none() && !arguments.merge && !arguments.mirror {
-            check_empty(&mut copier.target, arguments.follow)?;
+            target::check_empty(&mut copier.target, advice_on_extra_keys(arguments.follow))?;
         }
         probes::warn_of_unreadable_data(&mut copier.source)?;
         probes::warn_of_hidden_evictions(&mut copier.target)?;
@@ -219,6 +227,7 @@ pub fn run(arguments: &ImportArguments) -> Result<()> {
         prunes,
         follows: arguments.follow,
         mirrors: arguments.mirror,
+        verifies: arguments.verify,
         has_scanned: false,
         deleted: 0,
         refused_definitions: 0,
@@ -232,20 +241,11 @@ fn describes_target(state: &State, target: &mut Deployment) -> Result<bool> {
     Ok(is_same_data && state.target_flushes() == Some(target::flushes(target)?))
 }
 
-fn check_empty(target: &mut Deployment, follows: bool) -> Result<()> {
-    let keys = probes::keys_by_database(target)?.values().sum();
-    if keys > 0 {
-        let error = Error::new(format!("the target has {} already", counted(keys, "key")));
-        return Err(error.and(advice_on_extra_keys(follows)));
-    }
-    Ok(())
-}
-
 fn report_plan(copier: &mut Copier, prunes: bool) -> Result<()> {
     // This fails for a replica that has not synced, whose counts would be wrong.
     copier.source.processes()?;
-    let copied = probes::keys_by_database(&mut copier.source)?.values().sum();
-    let present: u64 = probes::keys_by_database(&mut copier.target)?.values().sum();
+    let copied = copier.source.keys_by_database()?.values().sum();
+    let present: u64 = copier.target.keys_by_database()?.values().sum();
     let extra = copier.count_extra_keys(&mut |_| Ok(()))?;
     let deleted = if prunes { extra } else { 0 };
     report(format!(

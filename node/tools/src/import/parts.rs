@@ -12,10 +12,11 @@ use ringfort_client::{error_text, text};
 use ringfort_net::clock;
 use ringfort_resp::{RemoteError, Value};
 
-use super::stream;
+use super::{json, stream};
 use crate::deployment::{Batch, Deployment};
 use crate::error::Result;
-use crate::server::integer;
+use crate::replies::{Words, into_bytes, into_page, into_words};
+use crate::server::{integer, is_unknown_command};
 
 /// The approximate size of one round's replies, and the limits of one key's share.
 const ROUND_BYTES: usize = 8 << 20;
@@ -27,7 +28,8 @@ const PART_ELEMENTS_MAX: usize = 4096;
 /// many nodes of the default size exceed the limit for DUMP, so an estimate below that is exact.
 pub const SIZE_SAMPLES: [&[u8]; 2] = [b"SAMPLES", b"1024"];
 
-pub type Words = Vec<Vec<u8>>;
+/// Shorter strings are read without asking for their size first.
+const SHORT_BYTES: usize = 16 << 10;
 
 pub enum Part {
     /// The start of a value, with the name of its type, or `none`. It is repeated if the type
@@ -98,8 +100,47 @@ impl ExpiryCommand {
     }
 }
 
-pub fn is_unknown_command(error: &[u8]) -> bool {
-    RemoteError::of(error) == RemoteError::UnknownCommand
+/// A reply, with the expiry time of its key.
+pub type Expiring = (Vec<u8>, Option<i64>);
+
+/// Returns each key's reply to `verb` and its expiry time, or `None` if either is missing.
+pub fn read_with_expiry(
+    deployment: &mut Deployment,
+    expiry: ExpiryCommand,
+    database: u32,
+    keys: &[Vec<u8>],
+    (verb, arguments): (&[u8], &[&[u8]]),
+) -> Result<Vec<Option<Expiring>>> {
+    let mut batch = Batch::new(database);
+    let mut words = [&[verb, b""], arguments].concat();
+    for key in keys {
+        words[1] = key;
+        batch.push(key, &words);
+        batch.push(key, &[expiry.name().as_bytes(), key]);
+    }
+    let mut replies = deployment.run(batch)?.into_iter();
+    let value = |_| match (replies.next()?, replies.next()?) {
+        (Value::Bulk(bytes), Value::Integer(time)) => Some((bytes, expiry.parse(time)?)),
+        _ => None,
+    };
+    Ok(keys.iter().map(value).collect())
+}
+
+/// Returns the value of each key that is a short string, but not an empty one.
+pub fn read_short_strings(
+    deployment: &mut Deployment,
+    expiry: ExpiryCommand,
+    database: u32,
+    keys: &[Vec<u8>],
+) -> Result<Vec<Option<Expiring>>> {
+    let last = (SHORT_BYTES - 1).to_string();
+    let command: (&[u8], &[&[u8]]) = (b"GETRANGE", &[b"0", last.as_bytes()]);
+    let mut values = read_with_expiry(deployment, expiry, database, keys, command)?;
+    for value in &mut values {
+        // A key that does not exist has an empty range too.
+        value.take_if(|(bytes, _)| !(1..SHORT_BYTES).contains(&bytes.len()));
+    }
+    Ok(values)
 }
 
 /// Reads `keys`, and passes each round's parts to `consume`, with the indices of their keys.
@@ -218,6 +259,7 @@ impl<'a> KeyReader<'a> {
             "zset" => self.scan("ZSCAN").await?,
             "hash" => self.scan("HSCAN").await?,
             "stream" => stream::read(self).await?,
+            json::TYPE_NAME => json::read(self).await?,
             _ => {
                 if let Value::Bulk(payload) = self.ask("DUMP", &[]).await? {
                     self.emit(Part::Payload(payload));
@@ -336,25 +378,4 @@ impl<'a> KeyReader<'a> {
             self.emit(Part::Elements { verb, width, words });
         }
     }
-}
-
-fn into_bytes(reply: Value) -> Vec<u8> {
-    if let Value::Bulk(bytes) = reply { bytes } else { Vec::new() }
-}
-
-fn into_members(reply: Value) -> Vec<Value> {
-    if let Value::Array(members) = reply { members } else { Vec::new() }
-}
-
-fn into_words(reply: Value) -> Words {
-    into_members(reply).into_iter().map(into_bytes).collect()
-}
-
-/// Returns the next cursor and the elements of a reply to SCAN or one of its variants.
-pub fn into_page(reply: Value) -> (Vec<u8>, Words) {
-    let mut members = into_members(reply).into_iter();
-    (
-        members.next().map(into_bytes).unwrap_or_default(),
-        members.next().map(into_words).unwrap_or_default(),
-    )
 }

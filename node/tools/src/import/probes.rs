@@ -1,60 +1,11 @@
-//! Asks a server directly for facts that its INFO may leave out.
-
-use std::collections::BTreeMap;
+//! Warns of what a server does not let the import read or check.
 
 use ringfort_client::error_text;
 use ringfort_resp::Value;
 
 use crate::deployment::Deployment;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::progress::note;
-use crate::server::{Server, integer};
-
-/// Ends the search for databases on a server that accepts every SELECT.
-const PROBED_DATABASES_MAX: u32 = 1024;
-
-/// Returns the number of keys in the database `only`, or else in database 0 and in all others that
-/// have keys.
-pub fn databases(server: &mut Server, only: Option<u32>) -> Result<BTreeMap<u32, u64>> {
-    let mut sizes = server.listed_databases()?;
-    // Some servers have no keyspace section, and a proxy leaves out its slow backends.
-    if sizes.is_empty() && only.is_none() {
-        for database in 1..PROBED_DATABASES_MAX {
-            // A proxy may accept a database that its backends lack.
-            match server.select(database).and_then(|()| selected_size(server)) {
-                Ok(size) => sizes.insert(database, size),
-                Err(error) if error.is_temporary() => return Err(error),
-                Err(_) => break,
-            };
-        }
-    }
-    sizes.retain(|database, keys| *keys > 0 && only.is_none_or(|it| it == *database));
-    let default = only.unwrap_or(0);
-    server.select(default)?;
-    let size = match sizes.get(&default) {
-        Some(listed) => *listed,
-        None => selected_size(server)?,
-    };
-    sizes.insert(default, size);
-    Ok(sizes)
-}
-
-/// Returns the sum of [`databases`] over all primaries, for the database that the URL selects.
-pub fn keys_by_database(deployment: &mut Deployment) -> Result<BTreeMap<u32, u64>> {
-    let only = deployment.endpoint().database;
-    let mut totals = BTreeMap::new();
-    for primary in deployment.primaries() {
-        for (database, keys) in databases(primary, only)? {
-            *totals.entry(database).or_default() += keys;
-        }
-    }
-    Ok(totals)
-}
-
-fn selected_size(server: &mut Server) -> Result<u64> {
-    let size = integer(&server.call(&["DBSIZE"])?).and_then(|it| u64::try_from(it).ok());
-    size.ok_or_else(|| Error::new(format!("{}: invalid reply to DBSIZE", server.address)))
-}
 
 /// Warns if the target does not count the keys that it evicts.
 pub fn warn_of_hidden_evictions(target: &mut Deployment) -> Result<()> {

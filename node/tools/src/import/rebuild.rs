@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use ringfort_client::error_text;
 use ringfort_resp::Value;
 
-use super::parts::{Part, Words};
+use super::parts::Part;
 use super::throttle::Throttle;
 use crate::deployment::{Batch, Deployment};
 use crate::error::Result;
+use crate::replies::Words;
 use crate::target;
 
 /// The codes of errors that one value can cause. Others, such as OOM, would affect all later keys.

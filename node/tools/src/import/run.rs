@@ -15,11 +15,11 @@ use signal_hook::flag;
 
 use super::copier::Copier;
 use super::follower::Follower;
-use super::identity::DataSet;
+use super::identity::{DataSet, check_distinct};
 use super::scan::Scan;
 use super::state::State;
+use super::verify::Verifier;
 use crate::definitions::{Definitions, check_none_missing};
-use crate::deployment::Deployment;
 use crate::error::{Error, Result, retry};
 use crate::progress::{Progress, Unit, note, report};
 use crate::target;
@@ -31,6 +31,8 @@ const FAILURES_MAX: u32 = 5;
 
 /// A server with several threads may send an event shortly after the answer to a later PING.
 const STOP_MARGIN: Duration = Duration::from_millis(200);
+
+const FOLLOWING: &str = "Following the source's changes; Ctrl-C copies the last ones and stops";
 
 const RESUME_ADVICE: &str = "Run the same command again to continue";
 
@@ -44,6 +46,8 @@ pub struct Import<'a> {
     pub follows: bool,
     /// Whether the user has agreed to delete any key that the source lacks.
     pub mirrors: bool,
+    /// Whether an import that follows also compares both sides.
+    pub verifies: bool,
     /// Whether this run has finished a scan.
     pub has_scanned: bool,
     /// How many keys the scans of this run have deleted.
@@ -101,15 +105,18 @@ impl Import<'_> {
         let old = &self.copier;
         let wait = if self.follows { Duration::MAX } else { self.wait };
         std::thread::sleep(Duration::from_millis(100));
-        self.copier = retry(wait, || {
+        let mut copier = retry(wait, || {
             check_not_stopped(stop)?;
             let mut copier =
                 Copier::new(old.source.reopen()?, old.target.reopen()?, old.throttle.clone())?;
-            check_distinct(&mut copier)?;
+            check_distinct(&mut copier.source, &mut copier.target)?;
             layout(&mut copier)?;
             Ok(copier)
         })?;
-        self.copier.failed = self.state.failed.clone();
+        copier.failed = self.state.failed.clone();
+        // Writes that the target had not confirmed are in it too, but the next scan repeats those.
+        copier.ledger = std::mem::take(&mut self.copier.ledger);
+        self.copier = copier;
         Ok(())
     }
 
@@ -140,11 +147,24 @@ impl Import<'_> {
     fn copy_once(&mut self) -> Result<String> {
         let began = Instant::now();
         let keys = counted(self.scan(&mut |_| Ok(()))?, "key");
+        self.check_ledger()?;
         let summary = format!("Copied {keys} in {:.1} s", began.elapsed().as_secs_f64());
         if self.deleted == 0 {
             return Ok(summary);
         }
         Ok(format!("{summary}, and deleted {}", counted(self.deleted, "key")))
+    }
+
+    /// Fails if the target has lost keys that this run has written.
+    fn check_ledger(&mut self) -> Result<()> {
+        let Copier { ledger, source, expiry, target, .. } = &mut self.copier;
+        let Some(loss) = ledger.find_loss(source, *expiry, target)? else { return Ok(()) };
+        if self.state.is_merged {
+            // The target is in use, so its clients may have deleted them.
+            note(format!("Warning: {loss}"));
+            return Ok(());
+        }
+        Err(loss.and("Find what has deleted them, and run the same command again"))
     }
 
     /// Continues the saved scan if it is still valid, or else makes a new one. Calls `between` after
@@ -193,6 +213,7 @@ impl Import<'_> {
         }
         self.check_layout()?;
         self.save(None)?;
+        scan.check_complete(&mut self.copier.source)?;
         target::check_evictions(&mut self.copier.target, self.state.evictions)?;
         Ok(scan.done)
     }
@@ -255,68 +276,136 @@ impl Import<'_> {
 
     fn follow(&mut self, stop: &AtomicBool) -> Result<String> {
         self.state.scan = None;
-        let (mut follower, mut stopped) = (Follower::begin(&mut self.copier)?, None);
+        let mut follower = Follower::begin(&mut self.copier)?;
+        let mut stop = Stop { is_requested: stop, noticed: None };
         loop {
             let scan_began = Instant::now();
-            let is_first_scan = !self.has_scanned;
-            let scanned = self.scan(&mut |copier| {
-                // A later scan must finish, because a switch-over can begin at any time.
-                if is_first_scan {
-                    check_not_stopped(stop)?;
-                } else if stopped.is_none() && stop.load(Relaxed) {
-                    stopped = Some(Instant::now());
-                    note("Finishing the scan first; a second Ctrl-C abandons it");
-                }
-                if follower.is_poll_due() {
-                    follower.poll(copier)?;
-                }
-                follower.catch_up(copier, Duration::ZERO)
-            });
-            // From now on, the target may have keys whose deletion was missed.
-            self.prunes = true;
-            let keys = counted(scanned?, "key");
-            self.has_scanned = true;
-            if stopped.is_none() {
-                note(format!(
-                    "Copied {keys}. Following the source's changes; Ctrl-C copies the last ones and stops"
-                ));
+            self.scan_while_following(&mut follower, &mut stop)?;
+            let mut verifier = self.compare_while_following(&mut follower, &mut stop)?;
+            self.follow_changes(&mut follower, &mut stop, verifier.as_mut())?;
+            if follower.lacks_counters && stop.noticed.is_some_and(|at| scan_began < at) {
+                follower.scan_reason.get_or_insert("the source may have had writes without events");
             }
-            let progress = Progress::new("Following", Unit::Work, 0);
-            while follower.scan_reason.is_none() {
-                stopped = stopped.or_else(|| stop.load(Relaxed).then(Instant::now));
-                if let Some(at) = stopped
-                    && follower.complete_until >= at + STOP_MARGIN
-                {
-                    if follower.lacks_counters && scan_began < at {
-                        follower.scan_reason =
-                            Some("the source may have had writes without events");
-                        break;
-                    }
-                    follower.finish(&mut self.copier)?;
-                    self.check_layout()?;
-                    target::check_evictions(&mut self.copier.target, self.state.evictions)?;
-                    return Ok(
-                        "The target has every write that the source acknowledged before the stop"
-                            .to_owned(),
-                    );
-                }
-                if follower.is_poll_due() {
-                    self.copier.flush()?;
-                    follower.poll(&mut self.copier)?;
-                    self.check_layout()?;
-                    target::check_evictions(&mut self.copier.target, self.state.evictions)?;
-                }
-                follower.catch_up(&mut self.copier, Duration::from_millis(50))?;
-                let lag = follower.complete_until.elapsed().as_secs_f64();
-                progress.show(&format!(
-                    "lag {lag:.1} s, {} keys waiting, {} copied",
-                    follower.waiting, follower.copied
-                ));
+            match follower.scan_reason.take() {
+                Some(reason) => note(format!("Scanning again, because {reason}")),
+                None => return self.finish_following(&mut follower, verifier),
             }
-            note(format!(
-                "Scanning again, because {}",
-                follower.scan_reason.take().unwrap_or_default()
-            ));
+        }
+    }
+
+    fn scan_while_following(&mut self, follower: &mut Follower, stop: &mut Stop) -> Result<()> {
+        let is_first_scan = !self.has_scanned;
+        self.copier.copied = None;
+        let scanned = self.scan(&mut |copier| {
+            // A later scan must finish, because a switch-over can begin at any time.
+            if is_first_scan {
+                check_not_stopped(stop.is_requested)?;
+            } else {
+                stop.postpone("scan");
+            }
+            follower.keep_up(copier)
+        });
+        // From now on, the target may have keys whose deletion was missed.
+        self.prunes = true;
+        let keys = counted(scanned?, "key");
+        self.has_scanned = true;
+        if self.verifies {
+            note(format!("Copied {keys}"));
+        } else if stop.noticed.is_none() {
+            note(format!("Copied {keys}. {FOLLOWING}"));
+        }
+        Ok(())
+    }
+
+    /// Compares all keys, if the user has asked for that and no further scan is due.
+    fn compare_while_following(
+        &mut self,
+        follower: &mut Follower,
+        stop: &mut Stop,
+    ) -> Result<Option<Verifier>> {
+        if !self.verifies || follower.scan_reason.is_some() {
+            return Ok(None);
+        }
+        let mut verifier = Verifier::new(&mut self.copier)?;
+        self.copier.copied = Some(Default::default());
+        verifier.compare_all(&mut self.copier, &mut |_, copier| {
+            stop.postpone("comparison");
+            follower.keep_up(copier)
+        })?;
+        if stop.noticed.is_none() {
+            note(format!("Compared {}. {FOLLOWING}", counted(verifier.scanned, "key")));
+        }
+        Ok(Some(verifier))
+    }
+
+    /// Copies changes until a scan is due, or the target has all writes from before the stop.
+    fn follow_changes(
+        &mut self,
+        follower: &mut Follower,
+        stop: &mut Stop,
+        mut verifier: Option<&mut Verifier>,
+    ) -> Result<()> {
+        let progress = Progress::new("Following", Unit::Work, 0);
+        while follower.scan_reason.is_none() {
+            if stop.time().is_some_and(|at| follower.complete_until >= at + STOP_MARGIN) {
+                break;
+            }
+            if follower.is_poll_due() {
+                self.copier.flush()?;
+                follower.poll(&mut self.copier)?;
+                self.check_layout()?;
+                target::check_evictions(&mut self.copier.target, self.state.evictions)?;
+            }
+            follower.catch_up(&mut self.copier, Duration::from_millis(50))?;
+            let lag = follower.complete_until.elapsed().as_secs_f64();
+            let mut status = format!(
+                "lag {lag:.1} s, {} keys waiting, {} copied",
+                follower.waiting, follower.copied
+            );
+            if let Some(verifier) = &mut verifier {
+                verifier.advance(&mut self.copier, follower.complete_until)?;
+                status += &format!(", {} to compare", verifier.pending(&self.copier));
+            }
+            progress.show(&status);
+        }
+        Ok(())
+    }
+
+    fn finish_following(
+        &mut self,
+        follower: &mut Follower,
+        verifier: Option<Verifier>,
+    ) -> Result<String> {
+        const COMPLETE: &str =
+            "The target has every write that the source acknowledged before the stop";
+        follower.finish(&mut self.copier)?;
+        self.check_layout()?;
+        target::check_evictions(&mut self.copier.target, self.state.evictions)?;
+        self.check_ledger()?;
+        let Some(verifier) = verifier else { return Ok(COMPLETE.to_owned()) };
+        verifier.finish(&mut self.copier)?;
+        Ok(format!("{COMPLETE}, and the comparison found no differences"))
+    }
+}
+
+/// The user's request to end an import that follows.
+struct Stop<'a> {
+    is_requested: &'a AtomicBool,
+    noticed: Option<Instant>,
+}
+
+impl Stop<'_> {
+    fn time(&mut self) -> Option<Instant> {
+        if self.noticed.is_none() && self.is_requested.load(Relaxed) {
+            self.noticed = Some(Instant::now());
+        }
+        self.noticed
+    }
+
+    /// Tells the user of a new request that `work` must finish first.
+    fn postpone(&mut self, work: &str) {
+        if self.noticed.is_none() && self.time().is_some() {
+            note(format!("Finishing the {work} first; a second Ctrl-C abandons it"));
         }
     }
 }
@@ -341,28 +430,5 @@ pub fn advice_on_extra_keys(follows: bool) -> &'static str {
         "Add --mirror to delete those that the source lacks"
     } else {
         "Use --merge to keep them, or --mirror to delete those that the source lacks"
-    }
-}
-
-/// Fails if writing to the target would change the source.
-pub fn check_distinct(copier: &mut Copier) -> Result<()> {
-    let identities = |deployment: &mut Deployment| -> Result<Vec<String>> {
-        let mut ids = Vec::new();
-        for primary in deployment.primaries() {
-            ids.push(primary.address.to_string());
-            // A replica has its primary's replication ID.
-            for (section, name) in [("server", "run_id"), ("replication", "master_replid")] {
-                ids.extend(primary.info(section)?.field(name).map(str::to_owned));
-            }
-        }
-        Ok(ids)
-    };
-    let (source, target) = (identities(&mut copier.source)?, identities(&mut copier.target)?);
-    // Hosted services may report zeros instead.
-    match source.iter().any(|id| target.contains(id) && id.chars().any(|digit| digit != '0')) {
-        true => Err(Error::new(
-            "the source and the target are the same server, or one replicates the other",
-        )),
-        false => Ok(()),
     }
 }

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use ringfort_client::{field, text};
 use ringfort_resp::Value;
 
-use super::parts::{KeyReader, Part, Refusal, Words};
+use super::parts::{KeyReader, Part, Refusal};
+use crate::replies::Words;
 use crate::server::integer;
 
 const PENDING_PER_PART: usize = 1000;
