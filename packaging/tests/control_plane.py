@@ -96,14 +96,14 @@ class Api:
         )
 
     def request(self, method, path, body=None):
-        """Returns the response, or None if the object is gone or has been replaced."""
+        """Returns the response, or None if the object is gone, replaced or must not be evicted."""
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": "Bearer secret", "Content-Type": kind}
         with self.lock:
             self.connection.request(method, path, body and json.dumps(body), headers)
             response = self.connection.getresponse()
             text = response.read()
-        if response.status in (404, 409) or (response.status == 422 and b"metadata.uid" in text):
+        if response.status in (404, 409, 429) or (response.status == 422 and b"metadata.uid" in text):
             return None
         assert response.status < 300, f"{method} {path}: {text}"
         return json.loads(text)

@@ -18,6 +18,7 @@ from support import SOURCE, commands_of, eventually
 HELM = SOURCE / ".tools/bin/helm"
 HOSTS = ["host-a", "host-b", "host-c"]
 SERVERS = "in (node,sentinel,proxy)"
+STATEFUL = "in (node,sentinel)"
 # For a whole installation or rolling update.
 ROLLOUT_S = 400
 
@@ -184,6 +185,25 @@ class ReleaseTest(ControlPlaneTest):
         """Deletes the pod gracefully, and waits for its replacement."""
         self.sh(f"kubectl delete pod {pod} --wait=false")
         self.wait_for_rollout()
+
+    def replace_every_host(self):
+        """Evicts each host's pods as the disruption budgets allow, and deletes their volumes."""
+        hosts = {name: pod["spec"]["nodeName"] for name, pod in self.pods(STATEFUL).items()}
+        with self.writer():
+            for name in sorted(hosts, key=hosts.get):
+                old = self.kubelet.pods[name]
+                self.kubelet.held.add(name)
+                eventually(f"{name} is evicted", lambda name=name: self.evict(name), ROLLOUT_S)
+                eventually(f"{name} has stopped", lambda old=old: old.has_ended, ROLLOUT_S)
+                shutil.rmtree(self.home / "claims" / f"data-{name}")
+                self.kubelet.held.remove(name)
+            self.wait_for_rollout()
+
+    def evict(self, pod):
+        """Whether the pod's disruption budget has allowed its eviction."""
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
+        path = f"/api/v1/namespaces/default/pods/{pod}/eviction"
+        return self.api.request("POST", path, eviction) is not None
 
     def uninstall(self):
         """Also checks that no primary waits for a successor, which would take longer."""

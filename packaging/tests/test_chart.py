@@ -260,7 +260,7 @@ class Chart(unittest.TestCase):
         for mode in MODES:
             settings = f"mode={mode},auth.password=secret,{EVERYTHING}"
             objects = self.render(settings, chart=chart)
-            self.assertNotIn("\r", "".join(objects["ConfigMap/ringfort"]["data"].values()))
+            self.assertNotIn("\r", "".join(objects["ConfigMap/ringfort-files"]["data"].values()))
             self.assertEqual(objects, self.render(settings))
 
     def test_git_checks_the_chart_out_with_lf_endings(self):
@@ -282,7 +282,7 @@ class Chart(unittest.TestCase):
     def test_appendfsync_no_needs_no_quotes(self):
         """Regression: YAML's false, which an unquoted `no` is, selects that policy."""
         values = self.values_file("persistence: {appendfsync: no}")
-        files = self.render(options=[values])["ConfigMap/ringfort"]["data"]
+        files = self.render(options=[values])["ConfigMap/ringfort-files"]["data"]
         self.assertIn("appendfsync no", files["node.conf"].splitlines())
 
     def test_a_numeric_image_tag_keeps_its_digits(self):
@@ -406,7 +406,7 @@ class Chart(unittest.TestCase):
             for name, script in stubs.items():
                 (home / name).write_text(f"#!/bin/sh\n{script}\n")
                 (home / name).chmod(0o755)
-            for name in objects["ConfigMap/ringfort"]["data"] if has_files else []:
+            for name in objects["ConfigMap/ringfort-files"]["data"] if has_files else []:
                 (home / name).touch()
             done = subprocess.run(
                 [it.replace("/etc/ringfort", str(home)) for it in container["command"]],
@@ -428,7 +428,9 @@ class Chart(unittest.TestCase):
         drain = pod_templates(objects)["Job/ringfort-drain"]
         (container,) = drain["spec"]["containers"]
         self.assertEqual(container["command"][:3], ["ringfort", "cluster", "remove"])
-        self.assertFalse(any(it.get("optional") for it in sources(drain)))
+        # It reads none of those files, which an upgrade from an earlier chart has yet to create.
+        optional = [it.get("name") for it in sources(drain) if it.get("optional")]
+        self.assertEqual(optional, ["ringfort-files"])
 
     def test_a_resize_evicts_keys_only_with_consent(self):
         for allows in [False, True]:

@@ -91,17 +91,21 @@ class Cluster(ReleaseTest):
         self.lose(*self.pods())
         self.assert_layout(3, 2)
 
-        # A pod that has lost its identity joins at the next upgrade.
+        # A pod that has lost its identity joins by itself.
         self.write()
         primary = self.primary_of(2)
         self.kubelet.held.add(primary)
         self.lose(primary, with_volumes=True)
         eventually("its replica has taken over", lambda: len(self.primaries()) == 3)
         self.kubelet.held.clear()
-        self.upgrade()
         self.assert_layout(3, 2)
 
         self.uninstall()
+
+    def test_every_host_is_replaced_with_its_volumes(self):
+        self.install(**CLUSTER, members=2)
+        self.replace_every_host()
+        self.assert_layout(3, 2)
 
     def test_a_synchronous_cluster_loses_no_write_in_any_failure(self):
         self.install(**CLUSTER, synchronous=True)

@@ -110,6 +110,25 @@ class Replicated(ReleaseTest):
         self.assert_recovers()
         self.assertNotEqual(self.primary(), primary)
 
+    def test_every_host_is_replaced_with_its_volumes(self):
+        self.install()
+        self.replace_every_host()
+        self.assert_recovers()
+
+    def test_the_newest_replica_replaces_a_primary_without_its_volume(self):
+        """Regression: the first replica was promoted, although it had missed writes."""
+        self.install()
+        self.write()
+        self.kubelet.held = {"ringfort-1"}
+        self.lose("ringfort-1")
+        self.write()
+        self.kubelet.held |= {"ringfort-0", "ringfort-2"}
+        self.lose("ringfort-0", "ringfort-2")
+        self.lose("ringfort-0", with_volumes=True)
+        self.kubelet.held.clear()
+        self.assert_recovers()
+        self.assertEqual(self.primary(), "ringfort-2")
+
     def test_a_pod_can_get_the_address_of_a_missing_one(self):
         """Regression: the sentinels do not promote a node under the name that its address once had."""
         self.install(**NO_PERSISTENCE)

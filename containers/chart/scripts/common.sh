@@ -12,58 +12,28 @@ log() {
   echo "$*" >&2
 }
 
-# Logs the reason for a wait when it changes, and pauses before the next attempt.
-wait_because() {
-  [ "$*" = "${last_reason:-}" ] || log "Waiting: $*"
-  last_reason=$*
-  sleep 1
-}
-
-# ask HOST PORT COMMAND...: prints the reply. Fails on an error reply, or without a timely one.
-ask() {
-  timeout 3 redis-cli "${tls[@]}" -e -h "$1" -p "$2" "${@:3}" 2>/dev/null | tr -d '\r'
-}
-
-ask_node() {
-  ask "$1" 6379 "${@:2}"
-}
-
-ask_sentinel() {
-  ask "$1" 26379 "${@:2}"
-}
-
-# has_line TEXT PATTERN: whether a whole line matches the extended regular expression.
-has_line() {
-  grep -Eqx "$2" <<<"$1"
-}
-
-# Prints the host names of the data nodes in replicated mode. The number is in a file, because
-# changing a variable would restart the pods.
+# Prints the host names of this shard's nodes. Their number is in a file, because changing a
+# variable would restart the pods.
 members() {
-  seq -f "$RELEASE-%g.$DOMAIN" 0 $(($(</etc/ringfort/members) - 1))
+  local prefix=$RELEASE
+  [ "$MODE" != cluster ] || prefix=${POD%-*}
+  seq -f "$prefix-%g.$DOMAIN" 0 $(($(</etc/ringfort/members) - 1))
 }
 
 sentinels() {
   seq -f "$RELEASE-sentinel-%g.$DOMAIN" 0 2
 }
 
-# Prints "EPOCH HOST" of the primary for each sentinel that answers, the latest epoch first. Fails
-# while one of them runs a failover.
-sentinel_views() {
-  local sentinel reply
-  for sentinel in $(sentinels); do
-    reply=$(ask_sentinel "$sentinel" sentinel master main | paste -d ' ' - -) || continue
-    ! has_line "$reply" 'flags .*failover_in_progress.*' || exit 1
-    echo "$(sed -n 's/^config-epoch //p' <<<"$reply") $(sed -n 's/^ip //p' <<<"$reply")"
-  done | sort -rn
-}
-
-# Prints the primary's host name. Fails unless a majority of the sentinels names the latest one.
-agreed_primary() {
-  local views
-  mapfile -t views < <(sentinel_views || echo failover)
-  [[ ${#views[@]} -ge 2 && ${views[0]} == "${views[1]}" && ${views[-1]} != failover ]] || return 1
-  echo "${views[0]#* }"
+# pod ROLE ARGUMENT...: runs `ringfort pod` for this pod's node or sentinel.
+pod() {
+  local port=6379 options=("${tls[@]}")
+  [ "$1" != sentinel ] || port=26379
+  [ "$MODE" = standalone ] || options+=(--members "$(members | paste -sd ,)")
+  [ "$MODE" != replicated ] || options+=(--sentinels "$(sentinels | sed 's/$/:26379/' | paste -sd ,)")
+  [ "$MODE" != cluster ] || options+=(--seeds "$(seq -s , -f "$RELEASE-shard-%g-0.$DOMAIN" 0 2)")
+  [ "${PERSISTENT:-}" != true ] || options+=(--volume /data)
+  [ "${SYNCHRONOUS:-}" != true ] || options+=(--synchronous)
+  ringfort pod "$POD.$DOMAIN:$port" "${options[@]}" "${@:2}"
 }
 
 # Prints each argument as a directive that takes the password. Every byte is escaped, so that the

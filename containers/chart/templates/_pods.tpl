@@ -1,7 +1,7 @@
 {{/*
 The parts that pods share. Each template takes a dictionary with `root`, `component` (node, sentinel,
 proxy or job) and, for one shard of a cluster, `shard`. With `mayPrecedeRelease`, the pod starts even if
-its ConfigMap and Secrets do not exist.
+its Secrets do not exist.
 */}}
 
 {{- define "ringfort.podMetadata" -}}
@@ -163,7 +163,8 @@ lifecycle:
 {{- define "ringfort.volumes" -}}
 {{- $optional := empty .mayPrecedeRelease | ternary "" ", optional: true" -}}
 - name: configuration
-  configMap: {name: {{ include "ringfort.name" .root }}{{ $optional }}}
+  {{- /* The upgrade that follows a pre-hook may have yet to create it. */}}
+  configMap: {name: {{ include "ringfort.name" .root }}-files{{ if .isPreHook }}, optional: true{{ end }}}
 {{- if .root.Values.tls.enabled }}
 - name: tls
   secret: {secretName: {{ quote .root.Values.tls.existingSecret }}, defaultMode: 288{{ $optional }}} # 0440

@@ -54,7 +54,8 @@
 {{- end }}
 
 {{- /* Old and new pods could not work together after these changes. Without access to Kubernetes, `lookup` finds nothing. */}}
-{{- with (lookup "v1" "ConfigMap" .Release.Namespace $name).data }}
+{{- $files := lookup "v1" "ConfigMap" .Release.Namespace (print $name "-files") }}
+{{- with ($files | default (lookup "v1" "ConfigMap" .Release.Namespace $name)).data }}
 {{- $installed := fromYaml .installed }}
 {{- range $key, $value := include "ringfort.installed" $ | fromYaml }}
 {{- if and (ne $value (get $installed $key)) (not (and (eq $key "synchronous") $value)) }}

@@ -1,11 +1,15 @@
 apiVersion: v1
 kind: ConfigMap
-metadata: {{- include "ringfort.metadata" (dict "root" .) | nindent 2 }}
+{{- /*
+Earlier releases of the chart had no suffix here. While such a release is upgraded, its pods must keep
+their own scripts, because their image lacks `ringfort pod`. A pod keeps the files of a deleted ConfigMap.
+*/}}
+metadata: {{- include "ringfort.metadata" (dict "root" . "suffix" "files") | nindent 2 }}
 data:
   installed: | {{- include "ringfort.installed" . | nindent 4 }}
   node.conf: | {{- include "ringfort.node.conf" . | nindent 4 }}
-  {{- if eq .Values.mode "replicated" }}
   members: {{ int .Values.members | quote }}
+  {{- if eq .Values.mode "replicated" }}
   sentinel.conf: | {{- include "ringfort.sentinel.conf" . | nindent 4 }}
   {{- end }}
   {{- if include "ringfort.hasProxy" . }}

@@ -33,7 +33,7 @@ Usage: ringfort [/path/to/redis.conf] [--option value ...] [-]
        ringfort /path/to/sentinel.conf --sentinel
        ringfort proxy [/path/to/proxy.conf] [--option value ...]
        ringfort check [--fix | --truncate-to-timestamp SECONDS] FILE
-       ringfort cluster | import | backup | restore ...
+       ringfort cluster | import | backup | restore | pod ...
        ringfort --version | --help
 
 Every configuration directive is also an option. Options override the file. The argument - reads
@@ -74,6 +74,7 @@ Tools for running servers (each has its own --help):
   ringfort import SOURCE TARGET     copy all keys from a server that refuses replication
   ringfort backup URL DIRECTORY     take a verified snapshot of a server or cluster
   ringfort restore DIRECTORY URL    load a backup into a server or cluster
+  ringfort pod ...                  start and stop a server of the Helm chart safely
 
 Examples:
   ringfort --port 7777 --maxmemory 128mb

@@ -9,5 +9,6 @@ mod import_proofs;
 mod import_sources;
 mod import_values;
 mod indexes;
+mod pod;
 mod support;
 mod uneven_clusters;

@@ -15,6 +15,7 @@ mod deployment;
 mod error;
 mod import;
 mod members;
+mod pod;
 mod progress;
 mod replies;
 mod server;
@@ -40,6 +41,7 @@ enum Tool {
     Import(import::ImportArguments),
     Backup(backup::BackupArguments),
     Restore(backup::RestoreArguments),
+    Pod(pod::PodArguments),
 }
 
 /// Runs the tool that the command line names, and returns its exit code. `args` includes the
@@ -66,6 +68,7 @@ pub fn run(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
         Tool::Import(arguments) => import::run(&arguments),
         Tool::Backup(arguments) => backup::take(&arguments),
         Tool::Restore(arguments) => backup::restore(&arguments),
+        Tool::Pod(arguments) => pod::run(&arguments),
     };
     let Err(error) = outcome else { return Some(ExitCode::SUCCESS) };
     complain(without_credentials(&format!("ringfort {name}: {error}"), &args));
