@@ -177,6 +177,7 @@ pub fn psync<C: Context>(
     let replid = shared.history.identity().replid();
     let is_linked = shared.follower().is_up();
     let is_confirmed = cx.feeds_replicas();
+    let is_stranger = session.member.is_some() && cx.is_alone_in_cluster_shard();
     // The gate does not hold a replica's output.
     let has_pending_output = !connection.output().is_empty()
         && (connection.waiting_output_bytes() > OUTPUT_MAX
@@ -187,6 +188,7 @@ pub fn psync<C: Context>(
         is_linked,
         is_failing_over,
         is_confirmed,
+        is_stranger,
         has_pending_output,
     };
     if facts.admit(requester, args)? == Admission::TakeOver {

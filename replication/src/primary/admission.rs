@@ -41,6 +41,9 @@ pub struct PsyncFacts {
     pub is_failing_over: bool,
     /// False for a restarted primary that its cluster may have replaced.
     pub is_confirmed: bool,
+    /// The requester is a cluster node, but this node's cluster knows no other node of its shard.
+    /// This node may then have taken the address of the requester's primary.
+    pub is_stranger: bool,
     /// The connection has earlier replies that cannot be sent ahead of the stream.
     pub has_pending_output: bool,
 }
@@ -64,6 +67,9 @@ impl PsyncFacts {
             }
             Requester::Asynchronous if !self.is_confirmed => {
                 "NOMASTERLINK Can't SYNC while the cluster has not confirmed that this is still a primary"
+            }
+            Requester::Asynchronous if self.is_stranger => {
+                "NOMASTERLINK Can't SYNC with a cluster node that is not known to be in this shard"
             }
             _ if self.has_pending_output => "ERR SYNC and PSYNC are invalid with pending output",
             _ => return Ok(Admission::Serve),
@@ -104,6 +110,7 @@ mod tests {
         is_linked: false,
         is_failing_over: false,
         is_confirmed: true,
+        is_stranger: false,
         has_pending_output: false,
     };
     const UNLINKED: PsyncFacts = PsyncFacts { is_replica: true, ..PRIMARY };
