@@ -109,6 +109,27 @@ fn replay(file: &str, dialect: Dialect, refusals: &[&str]) -> (usize, usize) {
     (applied, refused)
 }
 
+/// Regression: a write that was nested too deeply for Ringfort was skipped without an error.
+#[test]
+fn a_write_that_depends_on_the_release_of_redis_changes_nothing() {
+    let deep = "[".repeat(126) + &"]".repeat(126);
+    for dialect in [Dialect::RedisStack, Dialect::EarlyRedis8] {
+        let mut test = replica(dialect);
+        test.run(r#"JSON.SET k $ {"a":{"b":[0,1,2,3,4,5,6,7,8,9,10]}}"#);
+        let before = test.contents();
+        for line in [
+            "JSON.DEL k $.a.b[1,10]",
+            &format!("JSON.SET k $.a.b {deep}"),
+            &format!("JSON.MSET k $.c 1 k $.a.new {deep}"),
+            &format!("JSON.MERGE k $.a.b {deep}"),
+            &format!("JSON.ARRAPPEND k $.a.b {deep}"),
+        ] {
+            assert_eq!(test.run(line), RELEASES_DIFFER, "{line:.50}");
+        }
+        assert_eq!(test.contents(), before);
+    }
+}
+
 #[test]
 fn a_replica_follows_valkey_where_it_differs_from_redis() {
     for (document, line, expected) in [

@@ -11,9 +11,9 @@ use ringfort_sort::ColdSort;
 use ringfort_store::Key;
 
 use crate::document::Document;
-use crate::draft::{Draft, Edits, Limits};
+use crate::draft::{Draft, Edits, Limits, TOO_DEEP};
 use crate::float::FloatType;
-use crate::path::earlier::EarlierSource;
+use crate::path::earlier::{EarlierSource, UNCERTAIN};
 use crate::path::{Path, Search, order_of_changes};
 use crate::propagation::common;
 use crate::value::{Change, Node, Value, packed};
@@ -124,7 +124,10 @@ pub fn update<R>(
     let is_propagated = cx.keys.keyspace.propagated.enabled;
     let root = write(&mut cx.keys, &key)?.ok_or(NO_KEY)?;
     let mut draft = Draft::new(root, limits).recording(is_propagated);
-    let result = plan(&mut draft, &mut search)?;
+    let result = match plan(&mut draft, &mut search) {
+        Err(error) if error == TOO_DEEP && search.earlier_source().is_some() => Err(UNCERTAIN),
+        result => result,
+    }?;
     let (edits, propagation) = draft.finish_write(is_common)?;
     if commit(&mut cx.keys, &key, edits, event) {
         propagation.send(&mut cx.keys, &key, args);

@@ -127,6 +127,18 @@ impl Targets<'_> {
         }
     }
 
+    /// Fails if an earlier Redis has stored `value` in a place that is too deep for it here.
+    fn check_depth(&self, search: &Search, value: &Value) -> CommandResult {
+        if search.earlier_source().is_none() {
+            return Ok(());
+        }
+        let above = match self {
+            Targets::Member(hops, _) => hops.len() + 1,
+            Targets::Values(all) => all.iter().map(Vec::len).max().unwrap_or(0),
+        };
+        earlier::check_depth(search, above + value.node().depth())
+    }
+
     fn into_owned(self) -> Targets<'static> {
         let own = |hops: Vec<Hop>| hops.into_iter().map(Hop::into_owned).collect();
         match self {
@@ -241,7 +253,9 @@ pub fn set(cx: &mut Cx, args: &Args) -> CommandResult {
         if path.is_root() && condition == Some(Condition::Missing) {
             return Ok(false);
         }
-        targets(path, search, draft.original(), condition)?.store(draft, value)
+        let targets = targets(path, search, draft.original(), condition)?;
+        targets.check_depth(search, value)?;
+        targets.store(draft, value)
     })
 }
 
@@ -250,10 +264,13 @@ pub fn merge(cx: &mut Cx, args: &Args) -> CommandResult {
         let (query, root) = (path.parse()?, draft.original());
         let matches = replaced(&query, search, root)?;
         if matches.is_empty() {
-            return new_target(query, search, root)?.store(draft, patch);
+            let target = new_target(query, search, root)?;
+            target.check_depth(search, patch)?;
+            return target.store(draft, patch);
         }
         let (mut is_merged, depth) = (false, patch.node().depth());
         for mut found in matches {
+            earlier::check_depth(search, found.hops.len() + depth)?;
             if found.hops.len() + depth <= DEPTH_MAX {
                 is_merged |= merge_at(draft, &mut found.hops, patch.node())?;
             }
@@ -322,6 +339,7 @@ pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
             None => return Err(NOT_THE_ROOT),
         };
         let value = access::value(argument(2)?, None)?;
+        targets.check_depth(&search, &value)?;
         let places = if let Targets::Values(all) = &targets { all.len() } else { 1 };
         changes += places;
         added_bytes = added_bytes.saturating_add(places * value.node().memory_bytes());

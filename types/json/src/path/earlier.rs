@@ -9,7 +9,8 @@
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_sort::ColdSort;
 
-use super::search::{Hop, Match};
+use super::search::{Hop, Match, Search};
+use crate::value::DEPTH_MAX;
 
 pub const UNCERTAIN: Error =
     Error::syntax("ERR the result of this JSON write differs between the releases of Redis");
@@ -29,6 +30,11 @@ impl EarlierSource {
         let may_be_ours = self == EarlierSource::File && !path.contains("[\"");
         if path.contains('\\') && !may_be_ours { Err(UNCERTAIN) } else { Ok(()) }
     }
+}
+
+/// Before 8.6, a document can be nested more deeply than Ringfort's.
+pub fn check_depth(search: &Search, depth: usize) -> CommandResult {
+    if depth > DEPTH_MAX && search.earlier_source().is_some() { Err(UNCERTAIN) } else { Ok(()) }
 }
 
 /// The order of changes matters if one value is selected twice, or contains another.
