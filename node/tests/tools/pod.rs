@@ -3,7 +3,7 @@
 use super::support::{await_line, keys_len, listed, run, spawn_in, write_lines, write_strings};
 use crate::common::append_only::{appending, kill, run_all};
 use crate::common::check::{CheckDirectory, CheckOutput};
-use crate::common::cluster::{OURS, follows, id, is_primary, join, member};
+use crate::common::cluster::{OURS, id, is_primary, join, member, wait_until_replica_of};
 use crate::common::replication::{config_set, follow, number, wait_for_link, wait_until_caught_up};
 use crate::common::sentinel::{Settings, watch};
 use crate::common::{Node, Start, eventually};
@@ -80,7 +80,7 @@ fn each_member_of_a_shard_can_be_replaced_in_turn() {
         cluster.lose_volume(lost);
         cluster.run(lost, "ready").is(1, &["has lost its volume"]);
         cluster.run(lost, "join").is(0, &["Done"]);
-        assert!(follows(&cluster.nodes[lost], &cluster.nodes[other]));
+        wait_until_replica_of(&cluster.nodes[lost], &cluster.nodes[other]);
         eventually("it has the keys", || (keys_len(&cluster.nodes[lost]) == keys).then_some(()));
         eventually("it is ready", || (cluster.run(lost, "ready").status == 0).then_some(()));
     }
@@ -104,6 +104,39 @@ fn the_replacement_of_a_failed_primary_waits_for_the_failover() {
     assert_eq!(keys_len(&cluster.nodes[0]), keys);
 }
 
+/// Regression: the replica synced from the empty node that had its primary's address.
+#[test]
+fn a_replica_keeps_its_keys_if_its_primary_returns_empty_at_the_same_address() {
+    let mut cluster = Cluster::start(1);
+    write_strings(&cluster.nodes, 300);
+    wait_until_caught_up(&cluster.nodes[0], &cluster.nodes[3]);
+    let keys = keys_len(&cluster.nodes[0]);
+    config_set(&cluster.nodes[3], "cluster-replica-no-failover", "yes");
+    kill(&mut cluster.nodes[0]);
+    std::fs::remove_file(cluster.nodes[0].directory().join("nodes.conf")).unwrap();
+    cluster.nodes[0].start_again();
+    assert!(cluster.nodes[3].wait_for_log("not known to be in this shard"));
+    run_all(&mut cluster.nodes[3].connect(), &["CLUSTER FAILOVER TAKEOVER"]);
+    cluster.run(0, "join").is(0, &[]);
+    wait_for_link(&cluster.nodes[0]);
+    assert_eq!([0, 3].map(|at| keys_len(&cluster.nodes[at])), [keys; 2]);
+}
+
+/// Regression: it claimed the slots of its old keys, and ended as a primary without slots.
+#[test]
+fn a_node_that_has_lost_only_its_cluster_state_becomes_a_replica() {
+    let mut cluster = Cluster::start(1);
+    write_strings(&cluster.nodes, 300);
+    run_all(&mut cluster.nodes[0].connect(), &["SAVE"]);
+    cluster.run(0, "stop").is(0, &[]);
+    kill(&mut cluster.nodes[0]);
+    std::fs::remove_file(cluster.nodes[0].directory().join("nodes.conf")).unwrap();
+    cluster.nodes[0].start_again();
+    config_set(&cluster.nodes[0], "cluster-allow-replica-migration", "no");
+    cluster.run(0, "join").is(0, &[]);
+    wait_until_replica_of(&cluster.nodes[0], &cluster.nodes[3]);
+}
+
 /// Regression: the cluster stayed down, and every later upgrade failed.
 #[test]
 fn a_shard_that_has_lost_all_its_volumes_serves_its_slots_again() {
@@ -120,8 +153,7 @@ fn a_shard_that_has_lost_all_its_volumes_serves_its_slots_again() {
     let mut second = spawn_in(&directory, &cluster.line(3, "join"));
     cluster.run(0, "join").is(0, &["has lost all its volumes"]);
     assert!(second.wait().success(), "{}", second.log());
-    assert!(follows(&cluster.nodes[3], &cluster.nodes[0]));
-    wait_for_link(&cluster.nodes[3]);
+    wait_until_replica_of(&cluster.nodes[3], &cluster.nodes[0]);
     eventually("the cluster is up", || {
         (run(&format!("cluster check {}", cluster.nodes[1].address())).status == 0).then_some(())
     });

@@ -17,8 +17,17 @@ const AOF_DIRECTORY: &str = "appendonlydir";
 const NOTE: &str = "unsynced-data-time";
 const NAME_PREFIX: &str = "ringfort-pod:data-time:";
 
+/// A node loads only the files that a manifest lists.
 pub fn has_data(volume: &Path) -> bool {
-    volume.join(AOF_DIRECTORY).is_dir()
+    let mut entries = fs::read_dir(volume.join(AOF_DIRECTORY)).into_iter().flatten().flatten();
+    entries.any(|entry| {
+        is_loaded(&entry) && entry.path().extension().is_some_and(|it| it == "manifest")
+    })
+}
+
+/// The files of an unfinished rewrite are not loaded.
+fn is_loaded(entry: &fs::DirEntry) -> bool {
+    !entry.file_name().as_encoded_bytes().starts_with(b"temp-")
 }
 
 /// Notes the time, unless an earlier start has.
@@ -65,8 +74,7 @@ fn last_write_ms(directory: &Path) -> io::Result<u64> {
     let mut latest = UNIX_EPOCH;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        // An unfinished rewrite is not loaded.
-        if !entry.file_name().as_encoded_bytes().starts_with(b"temp-") {
+        if is_loaded(&entry) {
             latest = latest.max(entry.metadata()?.modified()?);
         }
     }
@@ -84,13 +92,15 @@ mod tests {
         let volume = tempfile::tempdir().unwrap();
         let volume = volume.path();
         fs::create_dir(volume.join(AOF_DIRECTORY)).unwrap();
+        // Regression: an empty directory counted as data, so an empty primary wiped its replicas.
+        assert!(!has_data(volume));
         let write_at = |name: &str, time_ms| {
             let file = fs::File::create(volume.join(AOF_DIRECTORY).join(name)).unwrap();
             file.set_modified(UNIX_EPOCH + Duration::from_millis(time_ms)).unwrap();
             record(volume).unwrap();
             read(volume)
         };
-        assert_eq!(write_at("appendonly.aof.1.incr.aof", 1000), Some(1000));
+        assert_eq!(write_at("appendonly.aof.manifest", 1000), Some(1000));
         assert_eq!(write_at("appendonly.aof.1.incr.aof", 2000), Some(1000));
         clear(volume).unwrap();
         assert_eq!(write_at("temp-appendonly.aof.rewrite", 3000), Some(2000));

@@ -40,7 +40,10 @@ impl<'a> Situation<'a> {
                 false => Decision::AwaitPrimary,
             };
         }
-        if self.own.primary.is_some() || !self.own.slots.is_empty() {
+        // A node that has lost only its cluster state claims the slots of its keys, so its own view of
+        // those does not count.
+        let is_owner = self.cluster.iter().any(|it| it.id == self.own.id && !it.slots.is_empty());
+        if self.own.primary.is_some() || is_owner {
             return Decision::OnlyForget;
         }
         let running = || {
