@@ -302,3 +302,19 @@ fn a_restore_fails_if_the_target_loses_keys_meanwhile() {
         assert!(!tool.wait().success() && tool.log().contains(error), "{}", tool.log());
     }
 }
+
+/// Regression: one such key ended the restore, whose advice was to repeat it.
+#[test]
+fn a_key_that_the_target_refuses_is_named_and_the_others_are_restored() {
+    let source = [OURS.node()];
+    let target = Server::Redis.node();
+    let directory = CheckDirectory::new();
+    write_strings(&source, 5000);
+    let lines = ["HSET hash a 1", "HEXPIRE hash 1000 FIELDS 1 a", "JSON.SET document $ 1"];
+    write_lines(&source, lines.map(String::from));
+    run_in(&directory, &format!("backup {} backup", source[0].address())).is(0, &[]);
+    run_in(&directory, &format!("restore backup {}", target.address()))
+        .is(1, &["hash", "document", "refused 2 keys"])
+        .lacks("--merge");
+    assert_eq!(keys_len(&target), 5000);
+}

@@ -2,6 +2,7 @@
 
 use super::import::hosted;
 use super::support::*;
+use crate::common::append_only::run_all;
 use crate::common::check::CheckDirectory;
 use crate::common::cluster::{OURS, cluster, fail_over_to};
 use crate::common::node::Process;
@@ -30,6 +31,14 @@ pub fn stop(mut tool: Process, source: &[Node], target: &[Node]) -> String {
     tool.log()
 }
 
+/// Also deletes the writer's HyperLogLogs, whose cached counts PFCOUNT changes without an event.
+pub fn stop_writing(writer: Writer, source: &Node) {
+    writer.stop();
+    for database in 0..16 {
+        run_all(&mut source.connect(), &[&format!("SELECT {database}"), "DEL hll hll:2 {tag}hll"]);
+    }
+}
+
 fn check_random_writes(start: Start) {
     // These would cause new scans, which would hide any change that the events miss.
     let start = start.option("--notify-keyspace-events", "EA");
@@ -44,7 +53,7 @@ fn check_random_writes(start: Start) {
     );
     await_line(&mut tool, "Copied");
     writer.wait_for_more(5000);
-    writer.stop();
+    stop_writing(writer, &source[0]);
     stop(tool, &source, &target);
 }
 

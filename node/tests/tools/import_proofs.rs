@@ -1,6 +1,6 @@
 //! What `ringfort import` checks before it reports success.
 
-use super::follow::{FOLLOWING, follow, stop, with_events};
+use super::follow::{FOLLOWING, follow, stop, stop_writing, with_events};
 use super::import::{hosted, import};
 use super::import_sources::rewriting_relay;
 use super::support::*;
@@ -8,6 +8,7 @@ use crate::common::append_only::run_all;
 use crate::common::check::CheckDirectory;
 use crate::common::client::words;
 use crate::common::cluster::OURS;
+use crate::common::newer_peers::NewerPeer;
 use crate::common::replication::{Server, Writer};
 use crate::common::{Start, eventually};
 
@@ -79,7 +80,7 @@ fn a_comparison_while_following_covers_the_writes_until_the_stop() {
     let mut tool = spawn_in(&directory, &line);
     await_line(&mut tool, FOLLOWING);
     writer.wait_for_more(3000);
-    writer.stop();
+    stop_writing(writer, &source[0]);
     assert!(stop(tool, &source, &target).contains("found no differences"));
 }
 
@@ -133,4 +134,86 @@ fn the_source_keeps_its_idle_times() {
     });
     run(&import(&source, &target)).is(0, &[]);
     assert!(client.run("OBJECT IDLETIME cold").integer() > 1);
+}
+
+/// Regression: a large key was deleted and rebuilt while it was being read through the proxy.
+#[test]
+fn a_proxy_is_not_copied_onto_its_own_backend() {
+    let backend = [OURS.node()];
+    let proxy = Start::proxy(&[format!("server {}", backend[0].address())]).node();
+    run_all(&mut proxy.connect(), &["SET key value"]);
+    let before = keys_len(&backend[0]);
+    for (source, target) in [(&proxy, &backend[0]), (&backend[0], &proxy)] {
+        run(&format!("{} --mirror", import(source, target))).is(1, &["behind a proxy"]);
+    }
+    assert_eq!(keys_len(&backend[0]), before);
+}
+
+/// Regression: such a hash counted as lost, although it was gone from the source too.
+#[test]
+fn a_hash_whose_fields_have_all_expired_does_not_exist() {
+    let Some(redis) = NewerPeer::Redis.start() else { return };
+    let source = redis.node();
+    let target = OURS.node();
+    let lines =
+        ["DEBUG SET-ACTIVE-EXPIRE 0", "HSET hash field 1", "HPEXPIRE hash 1 FIELDS 1 field"];
+    run_all(&mut source.connect(), &lines);
+    eventually("the field has expired", || {
+        source.connect().run("HKEYS hash").members().is_empty().then_some(())
+    });
+    for option in ["", "--verify"] {
+        run(&format!("{} {option}", import(&source, &target))).is(0, &[]);
+    }
+}
+
+/// Regression: a released entry was given to a new consumer without a name.
+#[test]
+fn an_entry_that_was_released_has_no_consumer_after_a_copy_in_parts() {
+    let source = [hosted(Start::ringfort(1), &["DUMP"])];
+    let target = [OURS.node()];
+    let lines = [
+        "XADD stream 1-1 a 1",
+        "XADD stream 2-1 a 2",
+        "XGROUP CREATE stream readers 0",
+        "XREADGROUP GROUP readers me STREAMS stream >",
+        "XNACK stream readers FAIL IDS 1 1-1",
+    ];
+    run_all(&mut source[0].connect(), &lines);
+    run(&import(&source[0], &target[0])).is(0, &[]);
+    assert_same_contents(&source, &target);
+}
+
+/// Regression: the second run counted the keys of the first, although the target had lost some.
+#[test]
+fn a_resumed_import_copies_the_keys_that_the_target_has_lost_since() {
+    let source = [OURS.node()];
+    let target = [OURS.node()];
+    let directory = CheckDirectory::new();
+    write_strings(&source, 3000);
+    let line = import(&source[0], &target[0]);
+    let mut tool = spawn_in(&directory, &format!("{line} --rate 300"));
+    await_keys(&target[0], 700);
+    tool.signal(libc::SIGKILL);
+    tool.wait();
+    let mut client = target[0].connect();
+    for key in client.run("KEYS key:*7").texts() {
+        client.call(&["DEL", &key]);
+    }
+    run_in(&directory, &line).is(0, &["Resuming", "that the target lacked"]);
+    assert_same_contents(&source, &target);
+}
+
+/// Regression: they were deleted without a word, even for the import of one database.
+#[test]
+fn the_targets_own_function_libraries_are_deleted_only_by_a_whole_mirror() {
+    let source = OURS.node();
+    let target = OURS.node();
+    target.connect().call(&["FUNCTION", "LOAD", LIBRARY]);
+    let one_database = format!("import {}/3 {}/1", source.address(), target.address());
+    for option in ["--mirror", "--verify"] {
+        run(&format!("{one_database} {option}")).is(0, &[]).lacks("library");
+    }
+    let whole = format!("{} --mirror", import(&source, &target));
+    run(&format!("{whole} --dry-run")).is(0, &["Would delete the function library"]);
+    run(&whole).is(0, &["Deleting the function library"]);
 }

@@ -2,8 +2,11 @@
 
 use super::support::{LIBRARY, keys_len, listed, run, write_lines, write_strings};
 use crate::common::append_only::{kill, run_all};
-use crate::common::cluster::{OURS, cluster, id, is_primary, members};
-use crate::common::replication::{Server, config_set, number};
+use crate::common::cluster::{
+    OURS, cluster, fail_over_to, id, in_cluster_mode, is_primary, join, member, members,
+};
+use crate::common::newer_peers::NewerPeer;
+use crate::common::replication::{Server, config_set, number, wait_until_caught_up};
 use crate::common::{Node, Reply, eventually};
 
 /// Waits until the line of the node `id` in the view of `viewer` contains `text`.
@@ -167,4 +170,77 @@ fn a_seed_that_is_down_is_replaced_by_a_listed_node() {
     kill(&mut nodes[1]);
     run(&format!("cluster remove {} --except {}", nodes[1].address(), listed(&nodes, ",")))
         .is(0, &["Nothing to change"]);
+}
+
+/// Regression: the owner closed the slot first, so keys that it could not hold became unreachable.
+#[test]
+fn a_slot_moves_back_only_to_an_owner_that_can_hold_its_keys() {
+    let nodes = cluster(&[Server::Redis, OURS], &[]);
+    let [owner, receiver] = [0, 1].map(|at| id(&nodes[at]));
+    let import = format!("CLUSTER SETSLOT 3300 IMPORTING {owner}");
+    run_all(&mut nodes[1].connect(), &[&import, "ASKING", "JSON.SET {b}document $ 1"]);
+    run_all(&mut nodes[0].connect(), &[&format!("CLUSTER SETSLOT 3300 MIGRATING {receiver}")]);
+    let move_back = format!("cluster move-back {}", nodes[0].address());
+    run(&move_back).is(1, &["{b}document", "ReJSON-RL"]);
+
+    run_all(&mut nodes[1].connect(), &["ASKING", "SETRANGE {b}document2 9000000 x"]);
+    let limit = number(&nodes[0], "used_memory") + (2 << 20);
+    config_set(&nodes[0], "maxmemory", &limit.to_string());
+    run(&move_back).is(1, &["left below its maxmemory"]);
+    assert!(nodes[0].connect().run("EXISTS {b}document").error().starts_with("ASK"));
+}
+
+/// Regression: keys on a receiver that had lost its mark were left behind, and then deleted.
+#[test]
+fn keys_that_a_receiver_no_longer_imports_are_not_lost() {
+    let nodes = cluster(&[OURS, Server::Redis], &[]);
+    interrupt_migration(&nodes[0], &nodes[1]);
+    let close = |node: &Node| run_all(&mut node.connect(), &["CLUSTER SETSLOT 3300 STABLE"]);
+    nodes.iter().for_each(close);
+    let seed = nodes[0].address();
+    run(&format!("cluster remove {seed} {} --wait 0", nodes[1].address()))
+        .is(1, &["has keys in slot 3300"]);
+    run_all(
+        &mut nodes[0].connect(),
+        &[&format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(&nodes[1]))],
+    );
+    run(&format!("cluster move-back {seed}")).is(0, &["Done"]);
+    assert_eq!(nodes[0].connect().run("GET {b}moved").text(), "1");
+}
+
+/// Regression: a failover to that replica would have lost the document.
+#[test]
+fn no_slot_moves_to_a_shard_whose_successor_cannot_hold_its_keys() {
+    let nodes = cluster(&[OURS; 2], &[(Server::Redis, 1)]);
+    run_all(&mut nodes[0].connect(), &["JSON.SET {b}document $ 1"]);
+    let remove = format!("cluster remove {} {} --dry-run", nodes[1].address(), nodes[0].address());
+    run(&remove).is(1, &["{b}document", "would be lost"]);
+    config_set(&nodes[2], "cluster-replica-no-failover", "yes");
+    wait_for_line(&nodes[1], &id(&nodes[2]), "nofailover");
+    run(&remove).is(0, &["Move 8192 slots"]);
+}
+
+/// Regression: the first MIGRATE failed, and left its slot open.
+#[test]
+fn no_slot_moves_to_a_server_that_cannot_read_its_payloads() {
+    let Some(newer) = NewerPeer::Redis.start() else { return };
+    let nodes = [in_cluster_mode(newer).node(), member(Server::Redis).node()];
+    join(&nodes, &[]);
+    run_all(&mut nodes[0].connect(), &["SET {b}string 1"]);
+    run(&format!("cluster remove {} {}", nodes[1].address(), nodes[0].address()))
+        .is(1, &["{b}string", "is sent in RDB version"]);
+}
+
+/// Regression: the keys were asked of the former receiver, which had become a replica.
+#[test]
+fn a_slot_moves_back_from_the_successor_of_its_receiver() {
+    let nodes = cluster(&[OURS; 2], &[(OURS, 1)]);
+    interrupt_migration(&nodes[0], &nodes[1]);
+    wait_until_caught_up(&nodes[1], &nodes[2]);
+    fail_over_to(&nodes[2]);
+    run(&format!("cluster move-back {}", nodes[0].address())).is(0, &["Done"]);
+    assert_eq!(nodes[0].connect().run("GET {b}moved").text(), "1");
+    eventually("no slot is open", || {
+        (run(&format!("cluster check {}", nodes[0].address())).status == 0).then_some(())
+    });
 }

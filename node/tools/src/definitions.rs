@@ -128,6 +128,7 @@ impl Definitions {
     pub fn remove_others(&self, target: &mut Deployment, own: &BTreeSet<String>) -> Result<()> {
         let present = Definitions::of_target(target)?;
         for name in (&present.indexes - &self.indexes).difference(own) {
+            note(format!("Dropping the search index {}", quoted(name.as_bytes())));
             change(target, "FT.DROPINDEX", &[name.clone().into_bytes()])?;
         }
         let is_other = |it: &&Command| self.commands.is_some() && !own.contains(&name_in(it));

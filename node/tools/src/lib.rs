@@ -77,8 +77,14 @@ pub fn run(args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
 
 /// Hides the credentials of a URL that a message quotes, because it was given in the wrong place.
 fn without_credentials(message: &str, args: &[OsString]) -> String {
+    const PASSWORD_OPTION: &str = "password=";
     args.iter().fold(message.to_owned(), |message, arg| {
         let arg = arg.to_string_lossy();
+        // Other clients take a password as an option after the host.
+        let message = match arg.find(PASSWORD_OPTION).map(|at| &arg[at..]) {
+            Some(option) => message.replace(option, &format!("{PASSWORD_OPTION}***")),
+            None => message,
+        };
         let start = arg.find("://").map_or(0, |at| at + 3);
         match arg.rfind('@').filter(|end| *end > start) {
             Some(end) => message.replace(&arg[start..=end], "***@"),
@@ -96,5 +102,16 @@ mod tests {
     #[test]
     fn the_definitions_of_the_arguments_are_consistent() {
         CommandLine::command().debug_assert();
+    }
+
+    /// Regression: a password after the host was printed.
+    #[test]
+    fn a_misplaced_url_is_quoted_without_its_password() {
+        for url in
+            ["redis://user:secret@host", "redis://host?password=secret", "host,password=secret"]
+        {
+            let message = without_credentials(&format!("unexpected '{url}'"), &[url.into()]);
+            assert!(message.contains("host") && !message.contains("secret"), "{message}");
+        }
     }
 }

@@ -113,6 +113,17 @@ impl Server {
         Ok(self.with(|connection| connection.pipeline(&[words]))?.remove(0))
     }
 
+    /// Runs `commands` on keys. If the server `is_importing` their slot, it must be asked for each.
+    pub fn ask_all(&mut self, commands: Vec<Vec<&[u8]>>, is_importing: bool) -> Result<Vec<Value>> {
+        if !is_importing {
+            return self.with(|connection| connection.pipeline(&commands));
+        }
+        let asking: Vec<_> =
+            commands.into_iter().flat_map(|it| [vec![&b"ASKING"[..]], it]).collect();
+        let replies = self.with(|connection| connection.pipeline(&asking))?;
+        Ok(replies.into_iter().skip(1).step_by(2).collect())
+    }
+
     /// Runs a command, and fails if the reply is an error.
     pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Result<Value> {
         match self.ask(words)? {

@@ -91,6 +91,12 @@ pub fn push_payload(batch: &mut Batch, key: &[u8], payload: &[u8], expire_at: Op
     batch.push(key, &ringfort_core::propagation::recreate::restore(key, time, payload));
 }
 
+/// Whether one value can have caused `error`. Others, such as OOM, would affect all later keys.
+pub fn is_about_value(error: &[u8]) -> bool {
+    const CODES: [&[u8]; 4] = [b"ERR ", b"WRONGTYPE ", b"BUSYGROUP ", b"NOGROUP "];
+    CODES.iter().any(|code| error.starts_with(code))
+}
+
 /// Fails if `reply`, to a command on `key`, is an error.
 pub fn check_written(key: &[u8], reply: &Value) -> Result<()> {
     match reply {

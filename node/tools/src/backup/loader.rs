@@ -1,10 +1,11 @@
 //! Writes the items of a backup to the target, in batches. The target works on one batch while the
 //! next is read.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 
-use ringfort_client::terminal::counted;
+use ringfort_client::error_text;
+use ringfort_client::terminal::{counted, quoted};
 use ringfort_core::propagation::recreate;
 use ringfort_replication::rdb::{Entry, RdbItem};
 use ringfort_store::rdb::{dump, value};
@@ -14,6 +15,7 @@ use ringfort_store::{Type, Value};
 use super::manifest::Shard;
 use crate::deployment::{Batch, Deployment, SentBatch};
 use crate::error::Result;
+use crate::progress::note;
 use crate::target::{self, WHOLE_BYTES_MAX};
 
 const BATCH_COMMANDS: usize = 2000;
@@ -36,11 +38,13 @@ pub struct LoadCounts {
     pub persistent: u64,
     expired: u64,
     of_proxies: u64,
+    /// The keys that the target has refused, with their databases.
+    pub refused: BTreeSet<(u32, Vec<u8>)>,
 }
 
 impl fmt::Display for LoadCounts {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "Restored {}", counted(self.restored, "key"))?;
+        write!(out, "Restored {}", counted(self.restored - self.refused.len() as u64, "key"))?;
         if self.expired > 0 {
             write!(out, ", and skipped {} that had expired", self.expired)?;
         }
@@ -177,7 +181,21 @@ impl Loader<'_> {
     fn confirm(&mut self) -> Result<()> {
         let Some(sent) = self.sent.take() else { return Ok(()) };
         let (batch, replies) = self.target.finish(sent)?;
-        let mut replies = replies.iter().enumerate();
-        replies.try_for_each(|(at, reply)| target::check_written(batch.key(at), reply))
+        for (at, reply) in replies.iter().enumerate() {
+            let key = batch.key(at);
+            match reply {
+                ringfort_resp::Value::Error(error) if target::is_about_value(error) => {
+                    if self.counts.refused.insert((batch.database(), key.to_vec())) {
+                        note(format!(
+                            "The target refused the key {}: {}",
+                            quoted(key),
+                            error_text(error)
+                        ));
+                    }
+                }
+                reply => target::check_written(key, reply)?,
+            }
+        }
+        Ok(())
     }
 }

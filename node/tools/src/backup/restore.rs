@@ -18,7 +18,7 @@ use super::manifest::{Manifest, Shard, hex};
 use super::rdb::{CHECKSUM_BYTES, Verifier, decode_context};
 use crate::arguments::ConnectionArguments;
 use crate::definitions::{Definitions, check_none_missing};
-use crate::deployment::Deployment;
+use crate::deployment::{Batch, Deployment};
 use crate::error::{Error, Result, retry};
 use crate::progress::{Progress, Unit, note, report};
 use crate::server::integer;
@@ -129,10 +129,27 @@ pub fn restore(arguments: &RestoreArguments) -> Result<()> {
     target::check_evictions(&mut target, before.evictions)?;
     // Clients of a target that was in use may have deleted some keys.
     if !arguments.merge {
-        check_count(&mut target, &databases, counts.persistent)?;
+        delete_fragments(&mut target, &counts.refused)?;
+        let keys_min = counts.persistent.saturating_sub(counts.refused.len() as u64);
+        check_count(&mut target, &databases, keys_min)?;
     }
     report(counts.to_string());
+    if !counts.refused.is_empty() {
+        let keys = counted(counts.refused.len() as u64, "key");
+        let state = if arguments.merge { "may be missing or incomplete" } else { "left out" };
+        return Err(Error::new(format!("the target refused {keys} ({state}), and has all others")));
+    }
     check_none_missing(refused + unreadable.len() as u64)
+}
+
+/// Deletes what the target has accepted of the `refused` keys, such as fields without their TTLs.
+fn delete_fragments(target: &mut Deployment, refused: &BTreeSet<(u32, Vec<u8>)>) -> Result<()> {
+    for (database, key) in refused {
+        let mut batch = Batch::new(*database);
+        batch.push(key, &[b"UNLINK", key]);
+        target::check_written(key, &target.run(batch)?[0])?;
+    }
+    Ok(())
 }
 
 /// Fails unless the target's `databases` have `keys_min` keys together. Unlike the other checks,

@@ -2,21 +2,22 @@
 //!
 //! A slot moves to such a node key by key, so a key that it rejects would leave the slot open.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use ringfort_client::terminal::quoted;
-use ringfort_client::{attribute, text};
-use ringfort_resp::Value;
-use ringfort_resp::slot::slot_of;
+use ringfort_client::text;
+use ringfort_store::rdb::dump::VALKEY_VERSIONS;
 
+use super::contents::{ContentScan, Example, KeyKind, payload_version};
 use super::migrate::Migration;
+use super::move_back;
 use super::session::Session;
 use crate::error::{Error, Result};
-use crate::replies::into_page;
-use crate::server::{Server, integer, refusal};
+use crate::members::Member;
+use crate::server::Server;
 
 /// Every supported server has these types.
-const BASIC_TYPES: [&str; 7] = ["none", "string", "list", "set", "zset", "hash", "stream"];
+const BASIC_TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
 
 /// The other types, each with a command that a server has if it can load them. Valkey's BF commands
 /// have a type of their own, so a command that only Redis's module has stands for Bloom filters.
@@ -32,43 +33,84 @@ const COMMANDS_BY_TYPE: [(&str, &str); 9] = [
     ("vectorset", "vadd"),
 ];
 
-const FIELD_TTL_COMMAND: &str = "hexpire";
+/// The last RDB version that Redis and Valkey share.
+const SHARED_VERSION_MAX: u16 = 11;
 
-/// The attributes in INFO with which Redis and Valkey count the hashes that have field TTLs.
-const FIELD_TTL_COUNTERS: [&str; 2] = ["subexpiry", "keys_with_volatile_items"];
-
-const SCAN_KEYS: &str = "1000";
-
-/// What a receiver can hold.
-struct Capabilities {
-    types: BTreeSet<&'static str>,
-    has_field_ttls: bool,
-}
-
-/// Fails if the receiver of `migration` lacks an index of its source, or cannot hold one of its keys.
+/// Fails if the shard that receives `migration` lacks an index of its source, or cannot hold one of
+/// its keys.
 pub fn check(session: &mut Session, migration: &Migration) -> Result<()> {
     let Migration { from, to, slots, .. } = migration;
-    if session.server(from)?.versions()? == session.server(to)?.versions()? {
+    let versions = session.server(from)?.versions()?;
+    let is_other_server = session.server(to)?.versions()? != versions;
+    let replicas = successors_with_other_versions(session, to, &versions)?;
+    if !is_other_server && replicas.is_empty() {
         return Ok(());
     }
-    let are_ringfort = session.server(from)?.is_ringfort()? && session.server(to)?.is_ringfort()?;
+    let is_importing = !from.importing.is_empty();
+    let examples = ContentScan { server: session.server(from)?, is_importing }.run(slots)?;
+    if is_other_server {
+        check_indexes(session, from, to)?;
+        let is_open = from.migrating.iter().any(|(slot, _)| slots.contains(slot));
+        let advice = if is_open {
+            move_back::ADVICE
+        } else {
+            "Delete or convert such keys, or upgrade that node"
+        };
+        for (kind, example) in &examples {
+            let receiver = session.server(to)?;
+            let obstacle = match missing_feature(receiver, kind)? {
+                None => unreadable_version(receiver, example)?,
+                missing => missing,
+            };
+            if let Some(obstacle) = obstacle {
+                let key = quoted(&example.key);
+                let error =
+                    format!("the key {key} {obstacle}, so it cannot move from {from} to {to}");
+                return Err(Error::new(error).and(advice));
+            }
+        }
+    }
+    for replica in &replicas {
+        for (kind, example) in &examples {
+            if let Some(obstacle) = missing_feature(session.server(replica)?, kind)? {
+                let key = quoted(&example.key);
+                let error = format!(
+                    "the key {key} {obstacle}, so it would be lost if {replica} took over from {to}"
+                );
+                return Err(Error::new(error)
+                    .and("Remove that replica, or give it 'cluster-replica-no-failover yes'"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the running replicas of `primary` that may take over, and do not have these `versions`.
+fn successors_with_other_versions(
+    session: &mut Session,
+    primary: &Member,
+    versions: &BTreeSet<String>,
+) -> Result<Vec<Member>> {
+    let mut replicas = session.view()?;
+    replicas.retain(|it| it.primary.as_ref() == Some(&primary.id));
+    replicas.retain(|it| !it.refuses_failover && !it.has_failed && !it.is_replaced);
+    // A replica that is down does not hold up a migration.
+    replicas
+        .retain(|it| session.server(it).and_then(Server::versions).is_ok_and(|it| it != *versions));
+    Ok(replicas)
+}
+
+fn check_indexes(session: &mut Session, from: &Member, to: &Member) -> Result<()> {
+    // Ringfort nodes pass their definitions on.
+    if session.server(from)?.is_ringfort()? && session.server(to)?.is_ringfort()? {
+        return Ok(());
+    }
     let needed = indexes(session.server(from)?)?;
     let present = indexes(session.server(to)?)?;
-    // Ringfort nodes pass their definitions on.
-    if !are_ringfort && let Some(name) = needed.difference(&present).next() {
-        let name = quoted(name.as_bytes());
-        let error = Error::new(format!("{to} lacks the search index {name} of {from}"));
-        return Err(error.and("Create it there, or drop it"));
-    }
-    let capabilities = Capabilities::of(session.server(to)?)?;
-    let Some(obstacle) = capabilities.find_obstacle(session.server(from)?, slots)? else {
-        return Ok(());
-    };
-    let error = Error::new(format!("{obstacle}, so it cannot move from {from} to {to}"));
-    if slots.iter().any(|slot| from.open_slots().any(|open| open == *slot)) {
-        return Err(error.and(super::move_back::ADVICE));
-    }
-    Err(error.and("Delete or convert such keys, or give that shard no slots"))
+    let Some(name) = needed.difference(&present).next() else { return Ok(()) };
+    let error =
+        Error::new(format!("{to} lacks the search index {} of {from}", quoted(name.as_bytes())));
+    Err(error.and("Create it there, or drop it"))
 }
 
 /// A server without search has no indexes.
@@ -78,92 +120,39 @@ fn indexes(server: &mut Server) -> Result<BTreeSet<String>> {
     Ok(names.members().iter().map(|name| text(name).into_owned()).collect())
 }
 
-impl Capabilities {
-    fn of(server: &mut Server) -> Result<Capabilities> {
-        let mut has_command = |name| -> Result<bool> {
-            let reply = server.call(&["COMMAND", "INFO", name])?;
-            Ok(reply.members().iter().any(|command| !command.members().is_empty()))
-        };
-        let mut types = BTreeSet::from(BASIC_TYPES);
-        for (type_name, command) in COMMANDS_BY_TYPE {
-            if has_command(command)? {
-                types.insert(type_name);
-            }
-        }
-        Ok(Capabilities { types, has_field_ttls: has_command(FIELD_TTL_COMMAND)? })
+/// Says what a key of this `kind` has that `server` does not support.
+fn missing_feature(server: &mut Server, kind: &KeyKind) -> Result<Option<String>> {
+    let KeyKind { database, type_name, has_field_ttls } = kind;
+    match server.select(*database) {
+        Err(error) if error.is_temporary() => return Err(error),
+        Err(_) => return Ok(Some(format!("is in database {database}"))),
+        Ok(()) => {}
     }
-
-    /// Describes the first key of `source` in the ascending `slots` that cannot be held.
-    fn find_obstacle(&self, source: &mut Server, slots: &[u16]) -> Result<Option<String>> {
-        let checks_fields = !self.has_field_ttls && may_have_field_ttls(source)?;
-        for database in source.keys_by_database()?.into_keys() {
-            source.select(database)?;
-            let mut cursor = b"0".to_vec();
-            loop {
-                let page = source.call(&[b"SCAN", &cursor[..], b"COUNT", SCAN_KEYS.as_bytes()])?;
-                let (next, mut keys) = into_page(page);
-                keys.retain(|key| slots.binary_search(&slot_of(key).number()).is_ok());
-                for (type_name, keys) in by_type(source, &keys)? {
-                    if !self.types.contains(&*type_name) {
-                        let key = quoted(keys[0]);
-                        return Ok(Some(format!("the key {key} has the type {type_name}")));
-                    }
-                    if checks_fields
-                        && type_name == "hash"
-                        && let Some(key) = first_with_field_ttl(source, &keys)?
-                    {
-                        return Ok(Some(format!("the hash {} has field TTLs", quoted(key))));
-                    }
-                }
-                if next == b"0" {
-                    break;
-                }
-                cursor = next;
-            }
-        }
-        Ok(None)
-    }
-}
-
-fn may_have_field_ttls(server: &mut Server) -> Result<bool> {
-    let keyspace = server.info("keyspace")?;
-    let has_some = |stats| {
-        FIELD_TTL_COUNTERS.iter().any(|name| attribute(stats, name).is_some_and(|it| it != "0"))
+    let has_type = match COMMANDS_BY_TYPE.iter().find(|(name, _)| name == type_name) {
+        Some((_, command)) => has_command(server, command)?,
+        None => BASIC_TYPES.contains(&type_name.as_str()),
     };
-    Ok(keyspace.fields().any(|(_, stats)| has_some(stats)))
+    if !has_type {
+        return Ok(Some(format!("has the type {type_name}")));
+    }
+    let lacks_field_ttls = *has_field_ttls && !has_command(server, "hexpire")?;
+    Ok(lacks_field_ttls.then(|| "has field TTLs".to_owned()))
 }
 
-fn by_type<'k>(
-    server: &mut Server,
-    keys: &'k [Vec<u8>],
-) -> Result<BTreeMap<String, Vec<&'k [u8]>>> {
-    let commands: Vec<_> = keys.iter().map(|key| vec![&b"TYPE"[..], key]).collect();
-    let replies = server.with(|connection| connection.pipeline(&commands))?;
-    let mut types: BTreeMap<String, Vec<&[u8]>> = BTreeMap::new();
-    for (key, reply) in keys.iter().zip(&replies) {
-        match reply {
-            // The key has been deleted from an open slot.
-            Value::Error(error) if error.starts_with(b"ASK ") => {}
-            Value::Error(error) => {
-                return Err(refusal(&format!("{}: TYPE", server.address), error));
-            }
-            name => types.entry(text(name).into_owned()).or_default().push(key),
-        }
-    }
-    Ok(types)
+fn has_command(server: &mut Server, name: &str) -> Result<bool> {
+    let reply = server.call(&["COMMAND", "INFO", name])?;
+    Ok(reply.members().iter().any(|command| !command.members().is_empty()))
 }
 
-fn first_with_field_ttl<'k>(server: &mut Server, hashes: &[&'k [u8]]) -> Result<Option<&'k [u8]>> {
-    for key in hashes {
-        let fields = server.ask(&[b"HKEYS", *key])?;
-        let count = fields.members().len().to_string();
-        let mut words = vec![b"HPTTL", *key, b"FIELDS", count.as_bytes()];
-        words.extend(fields.members().iter().filter_map(Value::bytes));
-        // An error means that the hash has been deleted since it was listed.
-        let times = server.ask(&words)?;
-        if times.members().iter().any(|time| integer(time) >= Some(0)) {
-            return Ok(Some(key));
-        }
+/// Says why `server` would reject the payload of `example`. Ringfort reads every version.
+fn unreadable_version(server: &mut Server, example: &Example) -> Result<Option<String>> {
+    if server.is_ringfort()? {
+        return Ok(None);
     }
-    Ok(None)
+    // Unlike DUMP, this needs no key.
+    let own = payload_version(&server.ask(&["FUNCTION", "DUMP"])?);
+    let Some((version, own)) = example.version.zip(own) else { return Ok(None) };
+    let is_same_family = VALKEY_VERSIONS.contains(&version) == VALKEY_VERSIONS.contains(&own);
+    let is_readable = version <= own && (is_same_family || version <= SHARED_VERSION_MAX);
+    Ok((!is_readable).then(|| format!("is sent in RDB version {version}")))
 }

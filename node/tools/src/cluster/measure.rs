@@ -23,11 +23,13 @@ pub fn bytes(session: &mut Session, primaries: &[&Member]) -> Result<Vec<u64>> {
     let progress = Progress::new("Measuring", Unit::Count("slots"), total);
     let mut bytes = vec![0; SLOTS];
     for primary in primaries {
+        let is_importing = !primary.importing.is_empty();
         let databases = retry(session.wait, || session.server(primary)?.keys_by_database())?;
         for slots in primary.slots.chunks(BATCH_SLOTS) {
             for database in databases.keys() {
-                let sizes =
-                    retry(session.wait, || sample(session.server(primary)?, *database, slots))?;
+                let sizes = retry(session.wait, || {
+                    sample(session.server(primary)?, *database, slots, is_importing)
+                })?;
                 slots.iter().zip(sizes).for_each(|(slot, size)| bytes[usize::from(*slot)] += size);
             }
             progress.advance(slots.len() as u64);
@@ -36,7 +38,12 @@ pub fn bytes(session: &mut Session, primaries: &[&Member]) -> Result<Vec<u64>> {
     Ok(bytes)
 }
 
-fn sample(server: &mut Server, database: u32, slots: &[u16]) -> Result<Vec<u64>> {
+fn sample(
+    server: &mut Server,
+    database: u32,
+    slots: &[u16],
+    is_importing: bool,
+) -> Result<Vec<u64>> {
     server.select(database)?;
     let (numbers, limit) =
         (slots.iter().map(u16::to_string).collect::<Vec<_>>(), SAMPLE_KEYS.to_string());
@@ -56,7 +63,7 @@ fn sample(server: &mut Server, database: u32, slots: &[u16]) -> Result<Vec<u64>>
             commands.push(vec![b"CLUSTER", b"COUNTKEYSINSLOT", slot.as_bytes()]);
         }
     }
-    let mut replies = server.with(|connection| connection.pipeline(&commands))?.into_iter();
+    let mut replies = server.ask_all(commands, is_importing)?.into_iter();
     let mut next_or =
         |default| replies.next().as_ref().and_then(integer).map_or(default, |it| it as u64);
     let estimate = |sample: &Value| {

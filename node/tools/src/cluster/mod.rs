@@ -5,6 +5,7 @@
 
 mod capabilities;
 mod check;
+mod contents;
 mod join;
 mod measure;
 mod migrate;
@@ -123,7 +124,7 @@ pub fn run(arguments: &ClusterArguments) -> Result<()> {
             remove::plan(&mut session, &addresses(nodes)?.concat(), *except, *ignore_unknown)?
         }
         Action::Rebalance { goal, .. } => rebalance::plan(&mut session, goal)?,
-        Action::MoveBack { .. } => move_back::plan(&mut session)?,
+        Action::MoveBack { .. } => move_back::plan(&mut session, *dry_run)?,
         Action::Check { .. } => return check::run(&mut session),
     };
     receivers::prepare(&mut session, &mut plan, *allow_eviction)?;

@@ -3,10 +3,12 @@
 //! An owner accepts keys only once it has closed the slot, and from then on it no longer redirects
 //! clients to the keys that are still away. So this runs only on request, and never overwrites a key.
 
-use ringfort_client::terminal::{counted, listed, quoted};
-use ringfort_sort::ColdSort;
+use std::collections::BTreeSet;
 
-use super::migrate::{KeyMover, has_keys};
+use ringfort_client::terminal::{counted, listed, quoted};
+
+use super::measure;
+use super::migrate::{KeyMover, Migration, has_keys};
 use super::plan::{Plan, Step};
 use super::session::Session;
 use crate::error::{Error, Result};
@@ -15,37 +17,68 @@ use crate::members::Member;
 pub const ADVICE: &str =
     "Its slot stays open. Delete or convert the key, or run 'ringfort cluster move-back'";
 
-pub fn plan(session: &mut Session) -> Result<Plan> {
+pub fn plan(session: &mut Session, is_dry_run: bool) -> Result<Plan> {
     let survey = session.settled()?;
     let mut plan = Plan::default();
-    for node in &survey.members {
-        let migrating = node.migrating.iter().map(|(slot, _)| *slot);
-        plan.steps.extend(migrating.map(|slot| Step::Close { node: node.clone(), slot }));
+    for owner in &survey.members {
+        for (slot, target) in &owner.migrating {
+            if successor(target, &survey.members).is_none_or(|it| it.id == owner.id) {
+                plan.warnings.push(format!(
+                    "the node that slot {slot} was moving to is gone, with any keys that it had"
+                ));
+                plan.steps.push(Step::Close { node: owner.clone(), slot: *slot });
+            }
+        }
     }
-    for node in &survey.members {
-        for (slot, _) in &node.importing {
-            let owner = survey.members.iter().find(|it| it.owns(*slot));
+    for node in survey.primaries() {
+        for slot in received_slots(node, &survey.members) {
+            let owner = survey.members.iter().find(|it| it.owns(slot));
             let owner = owner.ok_or_else(|| Error::new(format!("slot {slot} has no owner")))?;
-            if has_keys(session, node, *slot)? {
+            let importing = vec![(slot, owner.id.clone())];
+            let from = Member { slots: vec![slot], importing, ..node.clone() };
+            // It may have lost its mark in a restart, and shows the keys only with it.
+            if node.open_slots().all(|it| it != slot) && !is_dry_run {
+                set_slot(session, node, slot, &["IMPORTING", &owner.id])?;
+            }
+            if has_keys(session, node, slot)? {
                 plan.warnings.push(format!(
                     "clients do not find the keys of slot {slot} that {node} has until those arrive"
                 ));
             }
-            plan.steps.push(Step::MoveBack { from: node.clone(), to: owner.clone(), slot: *slot });
+            let bytes = measure::bytes(session, &[&from])?;
+            plan.steps.push(Step::MoveBack(Migration::new(&from, owner, vec![slot], &bytes)));
         }
     }
-    // Each slot's keys must follow its closing at once.
-    plan.steps.cold_sort_by_key(|step| match step {
-        Step::Close { slot, .. } => (*slot, 0),
-        Step::MoveBack { slot, .. } => (*slot, 1),
-        _ => unreachable!("this plan has no other steps"),
-    });
     Ok(plan)
 }
 
-/// Moves the keys of `slot` from the importing node to the owner, and ends the import.
-pub fn run(session: &mut Session, from: &Member, to: &Member, slot: u16) -> Result<()> {
-    let conflicts = KeyMover::new(session, to, slot)?.move_unless_present(session.server(from)?)?;
+/// Returns the node `id`, or its primary if it has failed over.
+fn successor<'a>(id: &str, members: &'a [Member]) -> Option<&'a Member> {
+    let node = members.iter().find(|it| it.id == id)?;
+    members.iter().find(|it| it.id == node.shard())
+}
+
+/// Returns the slots that `node` is importing, in its own view or in that of their owners.
+fn received_slots(node: &Member, members: &[Member]) -> BTreeSet<u16> {
+    let is_own = |id: &str| successor(id, members).is_some_and(|it| it.id == node.id);
+    let sent = members.iter().flat_map(|it| &it.migrating).filter(|(_, id)| is_own(id));
+    sent.chain(&node.importing).map(|(slot, _)| *slot).filter(|slot| !node.owns(*slot)).collect()
+}
+
+/// Moves the keys of the migration's one slot from the importing node to the owner.
+pub fn run(session: &mut Session, migration: &Migration) -> Result<()> {
+    let Migration { from, to, slots, .. } = migration;
+    let slot = slots[0];
+    let mover = KeyMover::new(session, to, slot)?;
+    let was_open = session.own_view(to)?.open_slots().any(|it| it == slot);
+    set_slot(session, to, slot, &["STABLE"])?;
+    let conflicts = match mover.move_unless_present(session.server(from)?) {
+        Err(error) if was_open && !error.is_temporary() => {
+            set_slot(session, to, slot, &["MIGRATING", &from.id])?;
+            return Err(error.and("The slot is open again, so clients find all its keys"));
+        }
+        outcome => outcome?,
+    };
     if !conflicts.is_empty() {
         let error = Error::new(format!(
             "{from} and {to} both have {} of slot {slot}: {}",
@@ -56,5 +89,10 @@ pub fn run(session: &mut Session, from: &Member, to: &Member, slot: u16) -> Resu
             "Clients get those of {to}. Delete one copy of each; on {from}, send ASKING first"
         )));
     }
-    session.server(from)?.call(&["CLUSTER", "SETSLOT", &slot.to_string(), "STABLE"]).map(drop)
+    set_slot(session, from, slot, &["STABLE"])
+}
+
+fn set_slot(session: &mut Session, node: &Member, slot: u16, state: &[&str]) -> Result<()> {
+    let number = slot.to_string();
+    session.server(node)?.call(&[&["CLUSTER", "SETSLOT", &number], state].concat()).map(drop)
 }

@@ -52,11 +52,7 @@ pub enum Step {
     },
     Migrate(Migration),
     /// Returns the keys of a slot that is being imported to its owner.
-    MoveBack {
-        from: Member,
-        to: Member,
-        slot: u16,
-    },
+    MoveBack(Migration),
     /// Lets clients learn from a drained node where its slots are, which it forgets in a reset.
     AwaitClients {
         node: Member,
@@ -94,8 +90,8 @@ impl fmt::Display for Step {
                 let (slots, bytes) = (described(&it.slots), HumanBytes(it.bytes.iter().sum()));
                 write!(out, "Move {slots} with about {bytes} from {} to {}", it.from, it.to)
             }
-            Step::MoveBack { from, to, slot } => {
-                write!(out, "Move the keys of slot {slot} back from {from} to {to}")
+            Step::MoveBack(Migration { from, to, slots, .. }) => {
+                write!(out, "Move the keys of slot {} back from {from} to {to}", slots[0])
             }
             Step::AwaitClients { node } => write!(out, "Wait for the clients to leave {node}"),
             Step::FailOver { replica } => write!(out, "Fail over to {replica}"),
@@ -160,7 +156,7 @@ fn change_all(session: &mut Session, steps: &[Step]) -> Result<()> {
             }
             Step::Close { node, slot } => close(session, node, *slot),
             Step::LoadLibrary { primary, code, .. } => load_library(session, primary, code),
-            Step::MoveBack { from, to, slot } => move_back::run(session, from, to, *slot),
+            Step::MoveBack(migration) => move_back::run(session, migration),
             Step::AwaitClients { node } => await_clients(session, node),
             Step::FailOver { replica } => fail_over(session, replica, &mut failover_began),
             Step::Reset { node } => reset(session, node),

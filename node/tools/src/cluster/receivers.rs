@@ -18,7 +18,7 @@ use crate::server::{Libraries, LibraryList};
 pub fn prepare(session: &mut Session, plan: &mut Plan, allows_eviction: bool) -> Result<()> {
     let mut by_receiver: BTreeMap<&str, Vec<&Migration>> = BTreeMap::new();
     for step in &plan.steps {
-        if let Step::Migrate(migration) = step {
+        if let Step::Migrate(migration) | Step::MoveBack(migration) = step {
             by_receiver.entry(&migration.to.id).or_default().push(migration);
         }
     }

@@ -15,7 +15,7 @@ use super::rebalance::{finish_open_slots, loads, migrations};
 use super::session::{Session, Survey};
 use crate::error::{Error, Result, retry};
 use crate::members::{Member, named};
-use crate::server::Server;
+use crate::server::{Server, integer};
 
 pub fn plan(
     session: &mut Session,
@@ -33,6 +33,10 @@ pub fn plan(
     let staying = survey.members.iter().find(|it| !leaves(it)).ok_or_else(no_shard_left)?;
     let seed = session.server(staying)?.address.clone();
     session.use_seed(&seed);
+
+    for primary in survey.primaries().filter(|it| leaves(it)) {
+        retry(session.wait, || check_no_stranded_keys(session, primary, &survey.members))?;
+    }
 
     let mut plan = Plan::default();
     // The primary of each shard that stays, by the ID of its current one.
@@ -157,6 +161,30 @@ fn choose(
         listed.contains(it) != keeps_named || it.slots.is_empty() && it.is_obsolete(view.iter())
     };
     Ok(view.iter().filter(leaves).map(|it| it.id.clone()).collect())
+}
+
+/// Fails if `node` has keys in another's slot that no migration would move. They may be the only
+/// copies. The error is temporary, because a node deletes the keys of a slot after it has moved.
+fn check_no_stranded_keys(session: &mut Session, node: &Member, members: &[Member]) -> Result<()> {
+    let open: Vec<u16> = members.iter().flat_map(Member::open_slots).collect();
+    let is_foreign = |slot: &u16| !node.owns(*slot) && !open.contains(slot);
+    let slots: Vec<String> =
+        (0..SLOTS as u16).filter(is_foreign).map(|it| it.to_string()).collect();
+    let server = session.server(node)?;
+    for database in server.keys_by_database()?.into_keys() {
+        server.select(database)?;
+        let count = |slot| vec![&b"CLUSTER"[..], b"COUNTKEYSINSLOT", String::as_bytes(slot)];
+        let counts = server.ask_all(slots.iter().map(count).collect(), false)?;
+        if let Some((slot, _)) = slots.iter().zip(&counts).find(|(_, it)| integer(it) > Some(0)) {
+            let error =
+                Error::temporary(format!("{node} has keys in slot {slot}, which it does not own"));
+            return Err(error.and(&format!(
+                "Run CLUSTER SETSLOT {slot} IMPORTING with the owner's ID on it. Then delete them \
+                 after ASKING, or keep them with 'ringfort cluster move-back'"
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn no_shard_left() -> Error {

@@ -109,7 +109,10 @@ impl Session {
             };
             match view {
                 Ok(view) => {
-                    let Member { migrating, importing, .. } = view[0].clone();
+                    // A replica repeats its primary's marks, but takes no part in the migration.
+                    let own =
+                        if member.primary.is_none() { view[0].clone() } else { Member::default() };
+                    let Member { migrating, importing, .. } = own;
                     survey.obstacles.extend(self.check_no_migration(&member).err());
                     survey.members.push(Member { migrating, importing, ..member });
                     views.push(view);

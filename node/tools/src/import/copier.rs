@@ -9,7 +9,7 @@ use ringfort_client::terminal::quoted;
 use ringfort_client::text;
 use ringfort_resp::Value;
 
-use super::ledger::Ledger;
+use super::ledger::{Ledger, missing_from};
 use super::parts::{self, ExpiryCommand, Part, SIZE_SAMPLES};
 use super::rebuild::Rebuild;
 use super::scan::Scan;
@@ -261,22 +261,49 @@ impl Copier {
         Ok(count)
     }
 
+    /// Copies the keys that the target lacks, and returns their number.
+    pub fn copy_missing(&mut self) -> Result<u64> {
+        let mut scan = Scan::begin(&mut self.source)?;
+        let progress = Progress::new("Checking", Unit::Count("keys"), scan.total);
+        let mut count = 0;
+        while let Some((database, keys)) =
+            scan.next(&mut self.source, self.throttle.batch_keys())?
+        {
+            self.flush()?;
+            progress.advance(keys.len() as u64);
+            let names: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
+            let Some(missing) = missing_from(&mut self.target, database, &names)? else { break };
+            count += missing.len() as u64;
+            self.copy(database, missing)?;
+        }
+        self.flush().map(|()| count)
+    }
+
     /// Copies the function libraries. With `deletes_others`, the target keeps only its `own` too.
     pub fn copy_libraries(&mut self, deletes_others: bool, own: &BTreeSet<String>) -> Result<()> {
         self.flush()?;
         let Some(wanted) = libraries(&mut self.source)? else { return Ok(()) };
         wanted.values().try_for_each(|code| target::load_library(&mut self.target, code))?;
-        let present = if deletes_others { libraries(&mut self.target)? } else { None };
-        for name in present
-            .iter()
-            .flat_map(BTreeMap::keys)
-            .filter(|name| !wanted.contains_key(*name) && !own.contains(*name))
-        {
+        if !deletes_others {
+            return Ok(());
+        }
+        for name in self.extra_libraries(&wanted)?.difference(own) {
+            note(format!("Deleting the function library {}", quoted(name.as_bytes())));
             for primary in self.target.primaries() {
                 primary.ask(&["FUNCTION", "DELETE", name])?;
             }
         }
         Ok(())
+    }
+
+    /// Returns the names of the target's libraries that are not `wanted`. If only one database is
+    /// imported, there are none, because the other databases may use them.
+    pub fn extra_libraries(&mut self, wanted: &Libraries) -> Result<BTreeSet<String>> {
+        if self.target.endpoint().database.is_some() {
+            return Ok(BTreeSet::new());
+        }
+        let present = libraries(&mut self.target)?.unwrap_or_default();
+        Ok(present.into_keys().filter(|name| !wanted.contains_key(name)).collect())
     }
 }
 

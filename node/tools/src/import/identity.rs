@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 
 use ringfort_client::{Access, Info};
+use ringfort_process::random;
 use serde::{Deserialize, Serialize};
 
-use crate::deployment::Deployment;
+use crate::deployment::{Batch, Deployment};
 use crate::error::{Error, Result};
-use crate::server::Server;
+use crate::server::{Server, integer};
 
 /// A load balancer picks a server for each connection, so a later attempt may reach the right one.
 const CONNECTION_ATTEMPTS_MAX: usize = 32;
@@ -53,6 +54,30 @@ pub fn check_distinct(source: &mut Deployment, target: &mut Deployment) -> Resul
         return Err(Error::new(
             "the source and the target are the same server, or one replicates the other",
         ));
+    }
+    Ok(())
+}
+
+/// Fails if keys that are written to the target appear in the source. No ID reveals a server behind
+/// a proxy, and copying a large key onto itself would truncate it.
+pub fn check_writes_stay_apart(source: &mut Deployment, target: &mut Deployment) -> Result<()> {
+    /// Enough to reach each backend of a proxy.
+    const KEYS: usize = 256;
+    let prefix = format!("ringfort-import:{}", random::hex());
+    let keys: Vec<String> = (0..KEYS).map(|number| format!("{prefix}:{number}")).collect();
+    let run = |deployment: &mut Deployment, verb: &[u8], arguments: &[&[u8]]| {
+        let mut batch = Batch::new(deployment.endpoint().database.unwrap_or(0));
+        for key in keys.iter().map(String::as_bytes) {
+            batch.push(key, &[&[verb, key], arguments].concat());
+        }
+        deployment.run(batch)
+    };
+    // They expire by themselves if the import is interrupted.
+    run(target, b"SET", &[b"", b"PX", b"60000"])?;
+    let found = run(source, b"EXISTS", &[])?;
+    run(target, b"UNLINK", &[])?;
+    if found.iter().any(|reply| integer(reply) == Some(1)) {
+        return Err(Error::new("the source and the target share a server behind a proxy"));
     }
     Ok(())
 }

@@ -118,7 +118,11 @@ impl Ledger {
 
 /// Returns those of `keys`, from the source's `database`, that the target lacks. Returns `None`
 /// after a warning if the target refuses to say.
-fn missing_from(target: &mut Deployment, database: u32, keys: &[&[u8]]) -> Result<Option<Words>> {
+pub fn missing_from(
+    target: &mut Deployment,
+    database: u32,
+    keys: &[&[u8]],
+) -> Result<Option<Words>> {
     let mut batch = Batch::new(target.endpoint().database.unwrap_or(database));
     keys.iter().for_each(|key| batch.push(key, &[b"EXISTS", key]));
     let replies = target.run(batch)?;
@@ -144,7 +148,10 @@ fn lasting_at(
         for (at, part) in parts {
             match part {
                 Part::End(_) => exists[at] = true,
-                Part::Command { words, .. } => has_field_ttls[at] |= words[0] == b"HPEXPIREAT",
+                // A field that has expired since it was read is deleted.
+                Part::Command { words, .. } => {
+                    has_field_ttls[at] |= matches!(&words[0][..], b"HPEXPIREAT" | b"HDEL");
+                }
                 _ => {}
             }
         }

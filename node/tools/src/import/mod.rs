@@ -26,7 +26,7 @@ use std::time::Duration;
 use clap::{Args, value_parser};
 use copier::Copier;
 use identity::DataSet;
-use ringfort_client::terminal::counted;
+use ringfort_client::terminal::{counted, quoted};
 use ringfort_client::{AccessOptions, Endpoint};
 use run::{Import, advice_on_extra_keys};
 use state::State;
@@ -206,7 +206,11 @@ pub fn run(arguments: &ImportArguments) -> Result<()> {
         if arguments.follow {
             events::check_source(&mut copier.source)?;
         }
-        return report_plan(&mut copier, prunes);
+        return report_plan(&mut copier, prunes, arguments.mirror);
+    }
+    // An empty target has no key that the source could lose.
+    if arguments.merge || arguments.mirror {
+        identity::check_writes_stay_apart(&mut copier.source, &mut copier.target)?;
     }
     let is_new = saved.is_none();
     let mut state = saved.unwrap_or_else(|| State::new(&source, &target));
@@ -241,18 +245,36 @@ fn describes_target(state: &State, target: &mut Deployment) -> Result<bool> {
     Ok(is_same_data && state.target_flushes() == Some(target::flushes(target)?))
 }
 
-fn report_plan(copier: &mut Copier, prunes: bool) -> Result<()> {
+fn report_plan(copier: &mut Copier, prunes: bool, mirrors: bool) -> Result<()> {
     // This fails for a replica that has not synced, whose counts would be wrong.
     copier.source.processes()?;
     let copied = copier.source.keys_by_database()?.values().sum();
     let present: u64 = copier.target.keys_by_database()?.values().sum();
     let extra = copier.count_extra_keys(&mut |_| Ok(()))?;
     let deleted = if prunes { extra } else { 0 };
+    if mirrors {
+        report_other_deletions(copier)?;
+    }
     report(format!(
         "Dry run: the import would copy {}, overwrite {} and delete {}. Nothing was changed",
         counted(copied, "key"),
         present.saturating_sub(extra),
         deleted
     ));
+    Ok(())
+}
+
+fn report_other_deletions(copier: &mut Copier) -> Result<()> {
+    if let Some(wanted) = copier::libraries(&mut copier.source)? {
+        for name in copier.extra_libraries(&wanted)? {
+            report(format!("Would delete the function library {}", quoted(name.as_bytes())));
+        }
+    }
+    if let Some(wanted) = Definitions::of_source(&mut copier.source)? {
+        for name in Definitions::of_target(&mut copier.target)?.indexes.difference(&wanted.indexes)
+        {
+            report(format!("Would drop the search index {}", quoted(name.as_bytes())));
+        }
+    }
     Ok(())
 }

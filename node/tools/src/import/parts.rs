@@ -185,6 +185,8 @@ pub struct KeyReader<'a> {
     part_bytes: Cell<usize>,
     /// The size of an element in the last part.
     element_bytes: Cell<usize>,
+    /// Whether any element has been read.
+    has_elements: Cell<bool>,
     request: Cell<Words>,
     reply: Cell<Option<Value>>,
     parts: RefCell<Vec<Part>>,
@@ -199,6 +201,7 @@ impl<'a> KeyReader<'a> {
             key,
             part_bytes: Cell::new(0),
             element_bytes: Cell::new(0),
+            has_elements: Cell::new(false),
             request: Cell::default(),
             reply: Cell::new(None),
             parts: RefCell::default(),
@@ -265,6 +268,11 @@ impl<'a> KeyReader<'a> {
                     self.emit(Part::Payload(payload));
                 }
             }
+        }
+        // Redis keeps a hash whose fields have all expired until its next expiry cycle.
+        if type_name == "hash" && !self.has_elements.take() {
+            self.emit(Part::Begin("none".to_owned()));
+            return Ok(());
         }
         let expire_at = expiry.parse(integer(&self.ask(expiry.name(), &[]).await?).unwrap_or(-2));
         self.emit(expire_at.map_or(Part::Begin("none".to_owned()), Part::End));
@@ -375,6 +383,7 @@ impl<'a> KeyReader<'a> {
     fn emit_elements(&self, verb: &'static str, width: usize, words: Words) {
         self.note_size(&words, words.len() / width);
         if !words.is_empty() {
+            self.has_elements.set(true);
             self.emit(Part::Elements { verb, width, words });
         }
     }

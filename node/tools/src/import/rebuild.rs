@@ -12,9 +12,6 @@ use crate::error::Result;
 use crate::replies::Words;
 use crate::target;
 
-/// The codes of errors that one value can cause. Others, such as OOM, would affect all later keys.
-const VALUE_ERROR_CODES: [&[u8]; 4] = [b"ERR ", b"WRONGTYPE ", b"BUSYGROUP ", b"NOGROUP "];
-
 pub struct Rebuild<'a> {
     database: u32,
     keys: &'a [Vec<u8>],
@@ -65,7 +62,7 @@ impl<'a> Rebuild<'a> {
         throttle.spend(0, writes.bytes());
         for (origin, reply) in origins.into_iter().zip(target.run(writes)?) {
             match &reply {
-                Value::Error(error) if VALUE_ERROR_CODES.iter().any(|it| error.starts_with(it)) => {
+                Value::Error(error) if target::is_about_value(error) => {
                     let what =
                         if origin.is_payload { "does not accept its type" } else { "refused it" };
                     let reason = format!("the target {what}: {}", error_text(error));

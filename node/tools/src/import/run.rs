@@ -171,9 +171,11 @@ impl Import<'_> {
     /// each batch. Returns the number of keys.
     fn scan(&mut self, between: &mut dyn FnMut(&mut Copier) -> Result<()>) -> Result<u64> {
         let layout = layout(&mut self.copier)?;
+        let mut is_resumed = false;
         let mut scan = match self.state.scan.clone() {
             Some(scan) if layout == self.state.layout => {
                 note(format!("Resuming after {}", counted(scan.done, "key")));
+                is_resumed = true;
                 scan
             }
             saved => {
@@ -208,6 +210,13 @@ impl Import<'_> {
         }
         drop(progress);
         self.save(Some(&scan))?;
+        // The ledger lacks the keys of an earlier run.
+        if is_resumed && let missing @ 1.. = self.copier.copy_missing()? {
+            note(format!(
+                "Copied {} that the target lacked after the scan",
+                counted(missing, "key")
+            ));
+        }
         if self.prunes {
             self.prune(between)?;
         }

@@ -99,8 +99,10 @@ async fn read_groups(
         let compared = words.len();
         push_option(&mut words, "ENTRIESREAD", group, "entries-read");
         parts.push(Part::Command { words, compared });
+        let mut has_unnamed_consumer = false;
         for consumer in reader.ask("XINFO CONSUMERS", &[&name]).await?.members() {
             let consumer = field(consumer, "name").map(word).ok_or_else(malformed)?;
+            has_unnamed_consumer |= consumer.is_empty();
             let words = reader.words("XGROUP CREATECONSUMER", &[&name, &consumer]);
             parts.push(Part::Command { words, compared: usize::MAX });
         }
@@ -114,23 +116,14 @@ async fn read_groups(
                     return Err(malformed());
                 };
                 let (consumer, deliveries) = (word(consumer), word(deliveries));
-                let idle_ms = integer(idle_ms).unwrap_or(0).max(0).to_string();
-                let words = reader.words(
-                    "XCLAIM",
-                    &[
-                        &name,
-                        &consumer,
-                        b"0",
-                        &word(id),
-                        b"FORCE",
-                        b"JUSTID",
-                        b"RETRYCOUNT",
-                        &deliveries,
-                        b"IDLE",
-                        idle_ms.as_bytes(),
-                    ],
-                );
-                parts.push(Part::Command { compared: words.len() - 1, words });
+                let idle_ms = integer(idle_ms).unwrap_or(0);
+                let id_text = word(id);
+                // An entry that XNACK has released has neither a consumer nor an idle time.
+                parts.push(if consumer.is_empty() && (idle_ms < 0 || !has_unnamed_consumer) {
+                    release(reader, &name, &id_text, &deliveries)
+                } else {
+                    claim(reader, [&name, &consumer, &id_text, &deliveries], idle_ms.max(0))
+                });
                 let id = parse_id(id).ok_or_else(malformed)?;
                 pending.insert(id);
                 next = (id < last && entries.members().len() == PENDING_PER_PART).then(|| id + 1);
@@ -138,6 +131,19 @@ async fn read_groups(
         }
     }
     Ok((parts, pending))
+}
+
+fn claim(reader: &KeyReader, [group, consumer, id, deliveries]: [&[u8]; 4], idle_ms: i64) -> Part {
+    let idle_ms = idle_ms.to_string();
+    let options =
+        [&b"FORCE"[..], b"JUSTID", b"RETRYCOUNT", deliveries, b"IDLE", idle_ms.as_bytes()];
+    let words = reader.words("XCLAIM", &[&[group, consumer, b"0", id], &options[..]].concat());
+    Part::Command { compared: words.len() - 1, words }
+}
+
+fn release(reader: &KeyReader, group: &[u8], id: &[u8], deliveries: &[u8]) -> Part {
+    let arguments = [group, b"FAIL", b"IDS", b"1", id, b"RETRYCOUNT", deliveries, b"FORCE"];
+    Part::Command { words: reader.words("XNACK", &arguments), compared: usize::MAX }
 }
 
 struct Entries {

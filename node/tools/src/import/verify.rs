@@ -235,8 +235,9 @@ fn list_other_differences(copier: &mut Copier) -> Result<u64> {
     let mut differences = 0;
     if let Some(source) = libraries(&mut copier.source)? {
         let target = libraries(&mut copier.target)?.unwrap_or_default();
-        let names: BTreeSet<&String> = source.keys().chain(target.keys()).collect();
-        for name in names.into_iter().filter(|name| source.get(*name) != target.get(*name)) {
+        let extra = copier.extra_libraries(&source)?;
+        let differing = source.keys().filter(|name| source.get(*name) != target.get(*name));
+        for name in differing.chain(&extra) {
             report(format!("The function library {name} differs"));
             differences += 1;
         }
