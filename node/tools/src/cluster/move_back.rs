@@ -1,7 +1,7 @@
 //! `ringfort cluster move-back`: undoes the key-by-key migrations that have not finished.
 //!
 //! An owner accepts keys only once it has closed the slot, and from then on it no longer redirects
-//! clients to the keys that are still away. So this runs only on request, and never overwrites a key.
+//! clients to the keys that are still away. So this runs only on request, and overwrites no key.
 
 use std::collections::BTreeSet;
 

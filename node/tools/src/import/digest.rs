@@ -3,10 +3,10 @@
 //! Values are read with ordinary commands, and not with DUMP as the copy reads them, so a fault in
 //! either server's serialization shows as a difference.
 
-use std::collections::HashSet;
 use std::ops::Range;
 
 use ringfort_core::propagation::recreate;
+use ringfort_sort::ColdSort;
 use ringfort_store::rdb::{StoredValue, dump, value};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed};
 
@@ -31,8 +31,8 @@ pub struct Digest {
     /// The hash of a string's bytes or a list's elements so far, and its result at their end.
     hasher: Option<Box<Xxh3Default>>,
     ordered: Option<u64>,
-    /// The hashes of other elements. A scan may return one twice.
-    unordered: HashSet<u64>,
+    /// The hashes of other elements, which are sorted at their end.
+    unordered: Vec<u64>,
     expire_at: Option<i64>,
     failure: Option<String>,
 }
@@ -67,16 +67,19 @@ impl Digest {
                     {
                         element[0] = (score + 0.0).to_le_bytes().to_vec();
                     }
-                    self.unordered.insert(hash(element));
+                    self.unordered.push(hash(element));
                 }
             }
             Part::Command { words, compared } => {
-                self.unordered.insert(hash(&words[..compared.min(words.len())]));
+                self.unordered.push(hash(&words[..compared.min(words.len())]));
             }
-            Part::Payload(payload) => _ = self.unordered.insert(payload_hash(&payload)),
+            Part::Payload(payload) => self.unordered.push(payload_hash(&payload)),
             Part::End(expire_at) => {
                 self.ordered = self.hasher.take().map(|it| it.digest());
                 self.expire_at = expire_at;
+                self.unordered.cold_sort();
+                // A scan may return an element twice.
+                self.unordered.dedup();
             }
             Part::Failed(reason) => self.failure = Some(reason),
         }

@@ -1,6 +1,6 @@
 //! Decides how a cluster node that has lost its volume returns to its shard.
 //!
-//! Such a node has a new ID. The cluster still lists its *predecessor*, which has the same host name.
+//! Such a node has a new ID. The cluster still lists its *predecessor*, with the same host name.
 
 use crate::members::Member;
 
@@ -40,8 +40,8 @@ impl<'a> Situation<'a> {
                 false => Decision::AwaitPrimary,
             };
         }
-        // A node that has lost only its cluster state claims the slots of its keys, so its own view of
-        // those does not count.
+        // A node that has lost only its cluster state claims the slots of its keys, so its own view
+        // of those does not count.
         let is_owner = self.cluster.iter().any(|it| it.id == self.own.id && !it.slots.is_empty());
         if self.own.primary.is_some() || is_owner {
             return Decision::OnlyForget;
@@ -55,8 +55,8 @@ impl<'a> Situation<'a> {
         let listed = |id: &str| self.cluster.iter().find(|it| it.id == id);
         let mut former_primaries = self.predecessors().map(|it| listed(it.shard()));
         if former_primaries.clone().any(|it| it.is_none()) {
-            // The node that takes the slots has had its predecessor forgotten. If it is synchronous,
-            // it needs a replica before it can have slots.
+            // The node that takes the slots has had its predecessor forgotten. If it is
+            // synchronous, it needs a replica before it can have slots.
             let is_heir = |node: &&Member| {
                 node.primary.is_none() && !self.cluster.iter().any(|it| is_predecessor(it, node))
             };
