@@ -107,6 +107,11 @@ class Cluster(ReleaseTest):
         self.replace_every_host()
         self.assert_layout(3, 2)
 
+    def test_every_host_of_a_synchronous_cluster_is_replaced_with_its_volumes(self):
+        self.install(**CLUSTER, synchronous=True)
+        self.replace_every_host()
+        self.assert_layout(3, 3)
+
     def test_a_synchronous_cluster_loses_no_write_in_any_failure(self):
         self.install(**CLUSTER, synchronous=True)
         self.assertEqual(self.node(self.primary_of(0)).info()["quorum_connected_members"], 3)

@@ -115,6 +115,11 @@ class Replicated(ReleaseTest):
         self.replace_every_host()
         self.assert_recovers()
 
+    def test_every_host_of_a_synchronous_shard_is_replaced_with_its_volumes(self):
+        self.install(synchronous=True)
+        self.replace_every_host()
+        self.assert_recovers()
+
     def test_the_newest_replica_replaces_a_primary_without_its_volume(self):
         """Regression: the first replica was promoted, although it had missed writes."""
         self.install()
