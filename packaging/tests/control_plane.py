@@ -103,7 +103,9 @@ class Api:
             self.connection.request(method, path, body and json.dumps(body), headers)
             response = self.connection.getresponse()
             text = response.read()
-        if response.status in (404, 409, 429) or (response.status == 422 and b"metadata.uid" in text):
+        if response.status in (404, 409, 429) or (
+            response.status == 422 and b"metadata.uid" in text
+        ):
             return None
         assert response.status < 300, f"{method} {path}: {text}"
         return json.loads(text)
