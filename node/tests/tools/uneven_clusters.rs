@@ -1,7 +1,10 @@
 //! `ringfort cluster` with nodes that differ in their server, settings, functions or past.
 
-use super::support::{LIBRARY, keys_len, listed, run, write_lines, write_strings};
+use super::support::{
+    LIBRARY, await_line, keys_len, listed, run, spawn_in, write_lines, write_strings,
+};
 use crate::common::append_only::{kill, run_all};
+use crate::common::check::CheckDirectory;
 use crate::common::cluster::{
     OURS, cluster, fail_over_to, id, in_cluster_mode, is_primary, join, member, members,
 };
@@ -243,4 +246,24 @@ fn a_slot_moves_back_from_the_successor_of_its_receiver() {
     eventually("no slot is open", || {
         (run(&format!("cluster check {}", nodes[0].address())).status == 0).then_some(())
     });
+}
+
+/// Regression: the tool waited for the dead primary, although its replica had taken over.
+#[test]
+fn a_shard_is_removed_although_its_primary_dies_meanwhile() {
+    let mut nodes = cluster(&[OURS; 4], &[(OURS, 3)]);
+    write_strings(&nodes, 400);
+    wait_until_caught_up(&nodes[3], &nodes[4]);
+    let directory = CheckDirectory::new();
+    // The receivers cannot take a slot until the primary has died.
+    let pause = |node: &Node, line: &str| run_all(&mut node.connect(), &[line]);
+    nodes[..3].iter().for_each(|node| pause(node, "CLIENT PAUSE 100000 WRITE"));
+    let line = format!("cluster remove {} {}", nodes[0].address(), listed(&nodes[3..], " "));
+    let mut tool = spawn_in(&directory, &line);
+    await_line(&mut tool, "Wait for the clients to leave");
+    kill(&mut nodes[3]);
+    nodes[..3].iter().for_each(|node| pause(node, "CLIENT UNPAUSE"));
+    assert!(tool.wait().success(), "{}", tool.log());
+    assert!(tool.log().contains("so it is not reset"), "{}", tool.log());
+    assert_eq!(nodes[..3].iter().map(keys_len).sum::<i64>(), 400);
 }

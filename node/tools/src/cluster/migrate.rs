@@ -73,7 +73,7 @@ pub fn all(session: &mut Session, migrations: &[&Migration]) -> Result<()> {
 fn is_atomic(session: &mut Session, from: &Member, to: &Member) -> Result<bool> {
     let view = session.view()?;
     let mut is_able = |node| -> Result<bool> {
-        let node = &current_primary(&view, node)?;
+        let node = &session.current_primary(&view, node)?;
         let is_ringfort = session.server(node)?.is_ringfort()?;
         // Keys of an open slot are on both nodes already.
         Ok(is_ringfort && session.own_view(node)?.open_slots().next().is_none())
@@ -81,18 +81,12 @@ fn is_atomic(session: &mut Session, from: &Member, to: &Member) -> Result<bool> 
     Ok(is_able(from)? && is_able(to)?)
 }
 
-/// Returns the primary of the shard that `node` was the primary of when the plan was made.
-fn current_primary(view: &[Member], node: &Member) -> Result<Member> {
-    let find = |id: &str| view.iter().find(|it| it.id == id);
-    let primary = find(&node.id).and_then(|it| find(it.shard())).filter(|it| it.primary.is_none());
-    primary.cloned().ok_or_else(|| Error::temporary(format!("the shard of {node} has no primary")))
-}
-
 fn move_atomically(session: &mut Session, from: &Member, to: &Member, slots: &[u16]) -> Result<()> {
     let mut attempts = 0;
     retry(session.wait, || {
         let view = session.view()?;
-        let (source, target) = (current_primary(&view, from)?, current_primary(&view, to)?);
+        let source = session.current_primary(&view, from)?;
+        let target = session.current_primary(&view, to)?;
         session.check_no_migration(&source)?;
         let owned = session.own_view(&target)?;
         if slots.iter().all(|slot| owned.owns(*slot)) {

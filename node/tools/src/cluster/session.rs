@@ -17,6 +17,8 @@ pub struct Session {
     pub wait: Duration,
     /// By node ID.
     servers: HashMap<String, Server>,
+    /// The first primary that each node was seen to replicate, by their IDs.
+    first_primaries: HashMap<String, String>,
 }
 
 /// The state of a cluster.
@@ -32,7 +34,13 @@ pub struct Survey {
 impl Session {
     pub fn new(seed: &Endpoint, wait: Duration) -> Session {
         let access = seed.access.clone();
-        Session { seed: Server::new(&seed.address, &access), access, wait, servers: HashMap::new() }
+        Session {
+            seed: Server::new(&seed.address, &access),
+            access,
+            wait,
+            servers: HashMap::new(),
+            first_primaries: HashMap::new(),
+        }
     }
 
     pub fn use_seed(&mut self, address: &Address) {
@@ -41,7 +49,26 @@ impl Session {
 
     /// Returns the members as the seed sees them, with the seed first.
     pub fn view(&mut self) -> Result<Vec<Member>> {
-        self.seed.members()
+        let view = self.seed.members()?;
+        for member in &view {
+            if let Some(primary) = &member.primary {
+                self.first_primaries.entry(member.id.clone()).or_insert_with(|| primary.clone());
+            }
+        }
+        Ok(view)
+    }
+
+    /// Returns the primary of the shard that `node` was the primary of when the plan was made.
+    pub fn current_primary(&self, view: &[Member], node: &Member) -> Result<Member> {
+        let find = |id: &str| view.iter().find(|it| it.id == id);
+        let mut primary = find(&node.id).and_then(|it| find(it.shard()));
+        // A failed primary stays one in the view, so only its former replicas lead to its successor.
+        if primary.is_some_and(|it| it.has_failed && it.slots.is_empty()) {
+            let has_replicated = |it: &&Member| self.first_primaries.get(&it.id) == Some(&node.id);
+            primary = view.iter().filter(has_replicated).find(|it| it.primary.is_none());
+        }
+        let primary = primary.filter(|it| it.primary.is_none()).cloned();
+        primary.ok_or_else(|| Error::temporary(format!("the shard of {node} has no primary")))
     }
 
     pub fn server(&mut self, member: &Member) -> Result<&mut Server> {
