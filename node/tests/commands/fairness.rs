@@ -118,8 +118,16 @@ fn background_work_reaches_a_stripe_that_is_never_free() {
         let load = |_| vec![line(&["EVAL", SLOW_SCRIPT, "1", "{hot}counter"]); 2];
         let mut replica = None;
         under_load(&node, load, || {
-            assert_eq!(client.run("SET {hot}expiring value PX 1"), Reply::ok());
-            eventually("the key expires", || (number(&node, "expired_keys") == 1).then_some(()));
+            // A key with a TTL can be evicted before it expires, so each eviction calls for another.
+            let mut evicted_before = None;
+            eventually("a key expires", || {
+                let evicted = number(&node, "evicted_keys");
+                if evicted_before.replace(evicted) != Some(evicted) {
+                    let set = format!("SET {{hot}}expiring:{evicted} value PX 1");
+                    assert_eq!(client.run(&set), Reply::ok());
+                }
+                (number(&node, "expired_keys") > 0).then_some(())
+            });
             assert_eq!(client.run("SAVE"), Reply::ok());
             replica = Some(replica_of(&node, Server::Ours(2)));
         });
