@@ -168,3 +168,26 @@ fn a_field_may_be_named_like_a_flag_and_a_graph_may_have_any_beam() {
         node.connect().call(&["FT.SEARCH", "i", "@unf:{x} @nostem:{y} @text:z", "NOCONTENT"]);
     assert_eq!(found.members()[0], Reply::Integer(1));
 }
+
+/// Regression: the command broke the link.
+#[test]
+fn redis_stack_may_create_a_filter_of_any_capacity() {
+    let primary = redis("7.4.1");
+    let replica = Server::Ours(1).node();
+    link(&replica, &primary);
+    send(&primary, &replica, &frames(&["BF.RESERVE large 0.99 1073741825 NONSCALING"]));
+    assert!(exists(&replica, "large"));
+}
+
+/// Regression: `check` advised restoring a backup, although these files are intact.
+#[test]
+fn a_file_of_redis_enterprise_or_of_redisjson_1_is_not_called_corrupt() {
+    const ENTERPRISE_OPCODE: &[u8] = &[107, 0];
+    // A module value, its key, the 64-bit ID of `ReJSON-RL` in encoding 0, and no fields.
+    const EARLY_DOCUMENT: &[u8] = b"\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x00\x00";
+    for (bytes, message) in [(ENTERPRISE_OPCODE, "107"), (EARLY_DOCUMENT, "encoding version")] {
+        let mut file = snapshot();
+        file.splice(11..11, bytes.iter().copied());
+        CheckDirectory::new().check("dump.rdb", &file).is(1, &[message, "may be intact"]);
+    }
+}

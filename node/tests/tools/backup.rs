@@ -11,7 +11,7 @@ use crate::common::newer_peers::NewerPeer;
 use crate::common::node::ringfort_binary;
 use crate::common::proxy::proxy_for_groups;
 use crate::common::replication::{
-    Server, assert_same_data, config_set, follow_port, number, replica_of,
+    Server, Stopped, assert_same_data, config_set, follow_port, number, replica_of,
 };
 use crate::common::throttled_relay::ThrottledRelay;
 use crate::common::{Node, Reply, eventually, sentinel};
@@ -317,4 +317,15 @@ fn a_key_that_the_target_refuses_is_named_and_the_others_are_restored() {
         .is(1, &["hash", "document", "refused 2 keys"])
         .lacks("--merge");
     assert_eq!(keys_len(&target), 5000);
+}
+
+/// Regression: the wait took 30 s, and the message blamed TLS.
+#[test]
+fn a_frozen_replica_is_skipped_with_the_real_reason() {
+    let primary = OURS.node();
+    let replica = replica_of(&primary, OURS);
+    let _frozen = Stopped::stop(&replica);
+    run(&format!("backup {} backup", primary.address()))
+        .is(0, &["Skipping a replica", "no reply within 5 seconds"])
+        .lacks("TLS");
 }
