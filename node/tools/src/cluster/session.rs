@@ -58,16 +58,10 @@ impl Session {
         Ok(view)
     }
 
-    /// Returns the primary of the shard that `node` was the primary of when the plan was made.
+    /// Returns the primary of the shard that `node` was the primary of when the plan was made. A
+    /// shard that has given away its last slot follows the receiver, which is then returned.
     pub fn current_primary(&self, view: &[Member], node: &Member) -> Result<Member> {
-        let find = |id: &str| view.iter().find(|it| it.id == id);
-        let mut primary = find(&node.id).and_then(|it| find(it.shard()));
-        // A failed primary stays one in the view, so only its former replicas lead to its successor.
-        if primary.is_some_and(|it| it.has_failed && it.slots.is_empty()) {
-            let has_replicated = |it: &&Member| self.first_primaries.get(&it.id) == Some(&node.id);
-            primary = view.iter().filter(has_replicated).find(|it| it.primary.is_none());
-        }
-        let primary = primary.filter(|it| it.primary.is_none()).cloned();
+        let primary = find_primary(view, node, &self.first_primaries).cloned();
         primary.ok_or_else(|| Error::temporary(format!("the shard of {node} has no primary")))
     }
 
@@ -190,8 +184,54 @@ impl Survey {
     }
 }
 
+fn find_primary<'a>(
+    view: &'a [Member],
+    node: &Member,
+    first_primaries: &HashMap<String, String>,
+) -> Option<&'a Member> {
+    let find = |id: &str| view.iter().find(|it| it.id == id);
+    let is_dead = |it: &Member| it.has_failed && it.slots.is_empty();
+    let mut primary = find(&node.id).and_then(|it| find(it.shard()));
+    // A failed primary stays one in the view, so only its former replicas lead to its successor.
+    if primary.is_some_and(is_dead) {
+        let has_replicated = |it: &&Member| first_primaries.get(&it.id) == Some(&node.id);
+        let primaries = view.iter().filter(has_replicated).filter_map(|it| find(it.shard()));
+        // One that has taken over is better than one that has moved to another shard.
+        primary = primaries.filter(|it| !is_dead(it)).max_by_key(has_replicated);
+    }
+    primary.filter(|it| it.primary.is_none())
+}
+
 /// Converts an error reply that may only mean that the node has not caught up with the others.
 pub fn refused_for_now(node: &Member, command: &str, error: &[u8]) -> Error {
     let text = format!("{node}: {command}: {}", error_text(error));
     if RemoteError::of(error).is_denial() { Error::new(text) } else { Error::temporary(text) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the current primary for "dead", whose replica "heir" now follows `followed`.
+    fn primary_after_death(followed: Option<&str>) -> Option<String> {
+        let member = |id: &str| Member { id: id.to_owned(), ..Member::default() };
+        let dead = Member { has_failed: true, ..member("dead") };
+        let heir = Member { primary: followed.map(str::to_owned), ..member("heir") };
+        let receiver = Member { slots: vec![0], ..member("receiver") };
+        let first_primaries = HashMap::from([(heir.id.clone(), dead.id.clone())]);
+        let view = [dead.clone(), heir, receiver];
+        find_primary(&view, &dead, &first_primaries).map(|primary| primary.id.clone())
+    }
+
+    #[test]
+    fn a_dead_primary_leads_to_its_successor() {
+        assert_eq!(primary_after_death(None).as_deref(), Some("heir"));
+        assert_eq!(primary_after_death(Some("dead")), None);
+    }
+
+    /// Regression: a drain ends although the successor follows the receiver of its last slot.
+    #[test]
+    fn a_drained_successor_leads_to_the_receiver() {
+        assert_eq!(primary_after_death(Some("receiver")).as_deref(), Some("receiver"));
+    }
 }
