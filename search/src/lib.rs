@@ -2,7 +2,7 @@
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | [`catalog`], [`schema`] | what is defined: indexes, aliases, synonyms, dictionaries |
+//! | [`catalog`], [`schema`] | what is defined, and how the definitions of shards are merged |
 //! | [`indexes`], [`index`] | an index's queue of changed keys, and the work that empties it |
 //! | [`contents`], [`source`], `text` | an index at one time; its documents; their words |
 //! | `query`, `matching` | the query language; finding and scoring its matches |

@@ -23,6 +23,7 @@ pub enum RemoteError {
     /// An old server's request for AUTH, which has no code of its own.
     NotPermitted,
     PrimaryDown,
+    QueryTimeout,
     ReadOnly,
     /// A blocking command has ended without effect, because its server has become a replica.
     RoleChanged,
@@ -54,6 +55,7 @@ impl RemoteError {
             b"TRYAGAIN" => Self::TryAgain,
             b"WRONGPASS" => Self::WrongPassword,
             b"WRONGTYPE" => Self::WrongType,
+            _ if text.starts_with(b"Timeout limit was reached") => Self::QueryTimeout,
             _ if text.starts_with(b"UNBLOCKED force unblock") => Self::RoleChanged,
             _ if text.starts_with(b"ERR operation not permitted") => Self::NotPermitted,
             _ if text.starts_with(b"ERR unknown command")

@@ -30,6 +30,10 @@ use ringfort_server::{Client, Role};
 const NO_PERMISSION: Error =
     Error::new("NOPERM User does not have the required permissions to query the index");
 
+fn no_thread(error: std::io::Error) -> Error {
+    Error::text(format!("ERR the query cannot start a thread: {error}"))
+}
+
 /// The state that the workers of a process share.
 pub struct Queries {
     pub cursors: Cursors,
@@ -136,8 +140,7 @@ impl<'a, R: Role> Call<'a, R> {
         let _turn = if self.client.inside { None } else { Some(self.wait_for_turn().await?) };
         let (_retention, mut budget) = (self.retention.upgrade(), self.budget);
         let result = blocking(&self.client.worker, move || work(&mut budget)).await;
-        result
-            .map_err(|error| Error::text(format!("ERR the query cannot start a thread: {error}")))?
+        result.map_err(no_thread)?
     }
 
     async fn wait_for_turn(&self) -> Result<ComputePermit, Error> {

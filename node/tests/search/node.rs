@@ -48,7 +48,10 @@ fn every_kind_of_change_reaches_the_index() {
     eventually("both expire", || (count(&mut client, "common") == 28).then_some(()));
     assert_is_own_nearest(&mut client, 20);
     assert_eq!(run(&mut client, "FT.INFO i").field("hash_indexing_failures").number(), 1);
-    transcript(&mut client, "> FLUSHDB\n+OK\n> FT._LIST\n[]\n> FT.SEARCH i *\n-Unknown index name");
+    transcript(
+        &mut client,
+        "> FLUSHDB\n+OK\n> FT._LIST\n[]\n> FT.SEARCH i *\n-Unknown index name...",
+    );
 }
 
 #[test]
@@ -241,4 +244,15 @@ fn the_count_of_queries_outlives_an_index() {
         run(&mut node.connect(), line);
     }
     assert_eq!(number(&node, "search_total_queries_processed"), 2);
+}
+
+#[test]
+fn errors_for_a_missing_index_have_the_words_that_libraries_look_for() {
+    let node = Node::ringfort(1);
+    let mut client = node.connect();
+    assert!(client.run("FT.SEARCH none *").error().contains("no such index"), "LangGraph.js");
+    let of_info = client.run("FT.INFO none").error().to_lowercase();
+    assert!(of_info.contains("not found"), "mem0");
+    assert!(of_info.contains("unknown index name"), "RedisVL");
+    assert_eq!(client.run("FT.DROPINDEX none").error(), "Unknown index name", "redis-om");
 }

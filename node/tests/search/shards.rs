@@ -148,12 +148,44 @@ fn a_proxy_answers_while_slots_move_between_its_groups() {
 }
 
 #[test]
-fn a_flush_of_one_shard_drops_the_indexes_of_all() {
+fn the_indexes_last_until_all_shards_are_flushed() {
     let nodes = cluster(&[Server::Ours(1), Server::Ours(2)], &[]);
     run(&mut nodes[0].connect(), INDEX);
     run(&mut nodes[0].connect(), "FLUSHALL");
-    assert_eq!(nodes[1].connect().run("FT.SEARCH i *").error(), "Unknown index name");
-    assert_eq!(nodes[1].info("search_number_of_indexes"), "0");
+    assert_eq!(count(&mut nodes[1].connect(), "*"), 0);
+    assert_eq!(nodes[0].info("search_number_of_indexes"), "1");
+    nodes.iter().for_each(|node| _ = run(&mut node.connect(), "FLUSHALL"));
+    assert!(nodes[1].connect().run("FT.SEARCH i *").error().starts_with("Unknown index name"));
+}
+
+/// Regression: a server with a past must not remove or replace the indexes of those that it joins.
+#[test]
+fn a_backend_that_was_used_elsewhere_gets_the_indexes() {
+    let mut live = Node::ringfort(1);
+    let mut spare = Node::ringfort(4);
+    run(&mut live.connect(), INDEX);
+    write(&mut live.connect(), 0..10);
+    for line in [INDEX, "FLUSHALL", "FT.CREATE i SCHEMA x TAG", "FT.CREATE trial SCHEMA x TAG"] {
+        run(&mut spare.connect(), line);
+    }
+    let proxy = proxy_for_servers(&[&live, &spare], &[]);
+    assert_eq!(count(&mut proxy.connect(), "common"), 10);
+    assert_eq!(run(&mut live.connect(), "FT._LIST").texts(), ["i", "trial"]);
+    assert!(live.wait_for_log("Another node has created the index \"trial\""));
+    assert!(spare.wait_for_log("Another node has changed the index \"i\""));
+}
+
+#[test]
+fn a_backend_that_has_missed_a_drop_does_not_bring_the_index_back() {
+    let mut nodes = [Node::ringfort(1), Node::ringfort(2)];
+    let of_both = proxy_for_servers(&[&nodes[0], &nodes[1]], &[]);
+    let of_first = proxy_for_servers(&[&nodes[0]], &[]);
+    run(&mut of_both.connect(), INDEX);
+    run(&mut of_first.connect(), "FT.DROPINDEX i");
+    // The tombstone is stored with the data.
+    run(&mut nodes[0].connect(), "DEBUG RELOAD");
+    assert_eq!(run(&mut of_both.connect(), "FT._LIST").to_string(), "[]");
+    assert!(nodes[1].wait_for_log("Another node has dropped the index \"i\""));
 }
 
 /// Starts a cluster of one shard with a replica, and a primary without slots.

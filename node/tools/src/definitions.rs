@@ -58,9 +58,10 @@ impl Definitions {
             let encoded = reply.members().get(1).and_then(Value::bytes);
             catalogs.extend(encoded.and_then(|it| Catalog::decode(it).ok()));
         }
-        // A shard that has missed a change has a lower stamp.
-        if let Some(catalog) = catalogs.iter().max_by_key(|it| it.stamp()) {
-            return Ok(Ok(Some(Definitions::of(catalog))));
+        // A shard may have missed a change.
+        if !catalogs.is_empty() {
+            let catalog = Catalog::merged(&catalogs.iter().collect::<Vec<_>>());
+            return Ok(Ok(Some(Definitions::of(&catalog))));
         }
         let server = &mut deployment.primaries()[0];
         Ok(match ask(server, 0, &["FT._LIST"])? {

@@ -179,7 +179,7 @@ impl Evaluator<'_> {
         within: Within,
     ) -> Result<(Documents, MatchedKind), Error> {
         let (fields, selection) = (&self.contents.definition.fields, self.selection);
-        self.budget.spend(fields.len() + selection.synonyms.len(), 20)?;
+        self.budget.spend(fields.len() + 10 * selection.synonyms.count_of(pattern.text()), 20)?;
         let is_in_scope = |field: usize| {
             [scope, &selection.scope].into_iter().flatten().all(|it| it.contains(&field))
         };

@@ -28,7 +28,7 @@ pub struct Selection {
     pub query: Query,
     pub is_verbatim: bool,
     pub language: Language,
-    pub synonyms: Arc<Synonyms>,
+    pub synonyms: Synonyms,
     /// For the intersections that have none of their own.
     pub proximity: Proximity,
     /// INFIELDS
@@ -141,12 +141,9 @@ impl Selection {
         if self.is_verbatim {
             return Default::default();
         }
-        let synonyms = self.synonyms.get(word).into_iter().flat_map(|groups| {
-            self.synonyms.iter().filter(|it| *it.0 != word && !it.1.is_disjoint(groups))
-        });
         let stem = self.language.stem(word);
         let bare = stem.as_ref().map(|stem| stem[1..].to_vec()).filter(|bare| bare != word);
-        [synonyms.map(|it| it.0.clone()).collect(), stem.into_iter().chain(bare).collect()]
+        [self.synonyms.of(word), stem.into_iter().chain(bare).collect()]
     }
 
     pub fn run(&self, view: &View, budget: &mut Budget) -> Result<Matches, Error> {

@@ -33,15 +33,15 @@ pub fn write(
     }
     if name == "FT.DICTDUMP" {
         let all = catalog.dictionary(words.bytes("the dictionary")?).cloned().unwrap_or_default();
-        reply.set(all.len());
+        reply.set(all.size());
         all.iter().for_each(|word| reply.bulk(word));
         return Ok(());
     }
     let entry = catalog.find(words.bytes("the index")?)?;
     check(&entry.definition)?;
     if name == "FT.SYNDUMP" {
-        reply.map(entry.synonyms.len());
-        for (word, groups) in entry.synonyms.iter() {
+        reply.map(entry.synonyms.by_word().len());
+        for (word, groups) in entry.synonyms.by_word() {
             reply.bulk(word);
             reply.array_of(groups, |reply, group| reply.bulk(group));
         }

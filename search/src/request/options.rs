@@ -1,7 +1,5 @@
 //! The options that the commands with a query have in common.
 
-use std::sync::Arc;
-
 use ringfort_resp::error::Error;
 
 use crate::catalog::Entry;
@@ -135,7 +133,7 @@ impl<'a> Options<'a> {
             )?,
             is_verbatim: self.is_verbatim,
             language: self.language,
-            synonyms: Arc::clone(&self.entry.synonyms),
+            synonyms: self.entry.synonyms.clone(),
             proximity: self.proximity,
             scope: self.scope.clone(),
             keys: self.keys.clone(),

@@ -8,7 +8,7 @@ use ringfort_resp::error::Error;
 
 use super::options::Options;
 use crate::budget::Budget;
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, WordSet};
 use crate::contents::dictionary::Dictionary;
 use crate::matching::View;
 use crate::replies::Keys;
@@ -68,7 +68,7 @@ impl TagValues {
 pub struct Spellcheck {
     /// A fuzzy pattern for each word of the query that no dictionary excludes.
     patterns: Vec<Pattern>,
-    included: Vec<Arc<BTreeSet<Vec<u8>>>>,
+    included: Vec<WordSet>,
 }
 
 impl Spellcheck {
@@ -97,8 +97,7 @@ impl Spellcheck {
                     let dictionary = catalog
                         .dictionary(name)
                         .ok_or_else(|| invalid(format!("Dict does not exist: {}", shown(name))))?;
-                    if includes { &mut included } else { &mut excluded }
-                        .push(Arc::clone(dictionary));
+                    if includes { &mut included } else { &mut excluded }.push(dictionary.clone());
                 }
                 _ => options.parse(&keyword, &mut words)?,
             }
@@ -126,7 +125,7 @@ impl Spellcheck {
     }
 
     pub fn finish(&self, part: Part, reply: &mut Reply, budget: &mut Budget) -> Result<(), Error> {
-        budget.spend(self.included.iter().map(|it| it.len()).sum(), 100)?;
+        budget.spend(self.included.iter().map(WordSet::size).sum(), 100)?;
         let mut shares: BTreeMap<&[u8], f64> =
             self.included.iter().flat_map(|it| it.iter()).map(|it| (&it[..], 0.0)).collect();
         for row in &part.rows {

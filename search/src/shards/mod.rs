@@ -73,8 +73,8 @@ impl Header {
 
     pub fn parse(words: &mut Words) -> Result<Header, Error> {
         const NAME: &str = "the header";
+        let stamp = Stamp::parse(words)?;
         let mut number = || words.text(NAME)?.parse::<u64>().map_err(|_| bad_value(NAME));
-        let stamp = Stamp { version: number()?, digest: number()? };
         let defaults = Defaults { dialect: number()? as usize, timeout_ms: number()? };
         let open = wire::parse_slots(words.bytes(NAME)?).ok_or_else(|| bad_value(NAME))?;
         Ok(Header { stamp, defaults, open })

@@ -1,6 +1,7 @@
 //! Tests of whole commands, without a server.
 
 mod examples;
+mod fleet;
 mod limits;
 mod model;
 mod recorded;

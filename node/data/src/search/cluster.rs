@@ -8,10 +8,14 @@ use ringfort_cluster::slots::SlotSet;
 use ringfort_commands::table::SearchCommand;
 use ringfort_commands::table::spec::KeyFlags;
 use ringfort_links::link;
+use ringfort_persistence::load::is_data_partial;
 use ringfort_queries::coordinator::{self, Layout, Placement, Shards};
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_resp::value::Value;
+use ringfort_search::catalog::installation::Installation;
+use ringfort_search::catalog::merge::Difference;
+use ringfort_search::catalog::reconcile::{Reconciled, Report};
 use ringfort_search::catalog::{Catalog, Stamp};
 use ringfort_search::indexes::Blueprint;
 use ringfort_search::shards::{self, Header, Holdings, OTHER_CATALOG, Slots};
@@ -23,6 +27,10 @@ use super::{Call, define, indexes_of, query};
 use crate::worker::{Client, DataNode, Worker, WorkerHandle};
 
 const SLOTS_CHANGED: Error = Error::new("TRYAGAIN the shard's slots have changed during the query");
+
+/// Estimated times for a catalog.
+const ENCODING_WORD_NS: usize = 100;
+const DECODING_BYTE_NS: usize = 100;
 
 /// Worker 0's state of giving the catalog to new shards.
 #[derive(Default)]
@@ -125,37 +133,77 @@ pub async fn answer_as_shard(client: &Client, mut call: Call<'_>) -> Result<Vec<
     .await
 }
 
-/// Whether this node's catalog counts when the shards' are compared.
+/// Whether this node serves any slot, which one outside a cluster always does.
 pub fn owns_slots(worker: &Worker) -> bool {
     worker.node().cluster.as_ref().is_none_or(|cluster| cluster.map().owns_any())
 }
 
-/// Runs _FT.CATALOG.
-pub fn catalog(client: &Client) -> Vec<u8> {
-    client.reply(|reply| {
-        reply.array(2);
-        reply.int(owns_slots(&client.worker.borrow()).into());
-        reply.bulk(&indexes_of(client).catalog.encode());
-    })
+/// Returns the number of keys that indexes can cover, or `None` if this node has no slots.
+fn served_keys(worker: &Worker) -> Option<usize> {
+    if owns_slots(worker) { Some(worker.keyspace().databases[0].total_len()) } else { None }
 }
 
-/// Runs _FT.INSTALL, whose reply says whether it has replaced the catalog.
-pub async fn install(client: &Client, call: &Call<'_>) -> Result<Vec<u8>, Error> {
-    let args = call.args.args();
+/// Runs _FT.CATALOG.
+pub async fn report(client: &Client, call: &Call<'_>) -> Result<Vec<u8>, Error> {
     call.check(&[Box::default()], KeyFlags::ACCESS)?;
-    let has = |option| (2..args.len()).any(|at| args.is(at, option));
-    let (catalog, must_be_next) = (Catalog::decode(args.at(1))?, has("next"));
-    let is_installed = define::update(client, |indexes| {
-        let (own, given) = (indexes.catalog.stamp(), catalog.stamp());
-        let is_accepted = match () {
-            _ if client.caller.is_primary => true,
-            _ if must_be_next => given.version > own.version && owns_slots(&client.worker.borrow()),
-            _ => given > own || given != own && !owns_slots(&client.worker.borrow()),
-        };
-        let blueprint = Blueprint::of(catalog, has("skipinitialscan"));
-        Ok((is_accepted.then(|| (blueprint, OwnedArgs::clone(&call.args))), is_accepted))
+    let catalog = client.worker.borrow().catalog();
+    let keys = served_keys(&client.worker.borrow());
+    let report = call.compute(move |budget| {
+        budget.spend(catalog.words_len(), ENCODING_WORD_NS)?;
+        Ok(Report::new(&catalog, keys))
     });
-    is_installed.await.map(|is_installed| client.reply(|reply| reply.int(is_installed.into())))
+    let report = report.await?;
+    Ok(client.reply(|reply| report.write(reply)))
+}
+
+/// Runs _FT.INSTALL, whose reply says whether the node now has that catalog.
+pub async fn install(client: &Client, call: &Call<'_>) -> Result<Vec<u8>, Error> {
+    call.check(&[Box::default()], KeyFlags::ACCESS)?;
+    let installation = Installation::parse(Words::new(&call.words()[2..]))?;
+    let catalog = decode_catalog(client, call).await?;
+    let given = catalog.stamp();
+    let is_installed = define::update(client, |indexes| {
+        let own = indexes.catalog.stamp();
+        let owns_slots = owns_slots(&client.worker.borrow());
+        if !client.caller.is_primary && !installation.is_accepted(own, given, owns_slots) {
+            // Another coordinator may have come to the same result.
+            return Ok((None, own == given && !installation.is_first));
+        }
+        log_differences(client, &catalog, &indexes.catalog);
+        let blueprint = Blueprint::of(catalog, installation.skips_scan);
+        Ok((Some((blueprint, OwnedArgs::clone(&call.args))), true))
+    });
+    let is_installed = is_installed.await?;
+    Ok(client.reply(|reply| reply.int(is_installed.into())))
+}
+
+async fn decode_catalog(client: &Client, call: &Call<'_>) -> Result<Catalog, Error> {
+    // A command of the primary must not fail for lack of a thread or of time.
+    if client.caller.is_primary {
+        return Catalog::decode(call.args.args().at(1));
+    }
+    let args = Arc::clone(&call.args);
+    let decoded = call.compute(move |budget| {
+        let encoded = args.args().at(1);
+        budget.spend(encoded.len(), DECODING_BYTE_NS)?;
+        Catalog::decode(encoded)
+    });
+    decoded.await
+}
+
+fn log_differences(client: &Client, catalog: &Catalog, before: &Catalog) {
+    // The log had them before the restart.
+    if is_data_partial(&*client.worker.borrow()) {
+        return;
+    }
+    for (item, difference) in catalog.differences(before) {
+        let verb = match difference {
+            Difference::Created => "created",
+            Difference::Changed => "changed",
+            Difference::Dropped => "dropped",
+        };
+        ringfort_server::notice!("Another node has {verb} the {item}");
+    }
 }
 
 /// Gives the catalog to the primaries that have joined the cluster. A query would do so too, but the
@@ -192,19 +240,49 @@ pub fn spread_catalog(worker: &mut Worker) {
 }
 
 /// Gives the catalog to the target of a slot migration. [`spread_catalog`] would be too late if the
-/// target is to get all slots, since only the catalogs of slot owners count.
+/// target is to get all slots, since a node without slots is not asked for its catalog.
 pub async fn give_catalog(worker: &WorkerHandle, host: &str, port: u16) -> Result<(), String> {
-    let catalog = worker.borrow().catalog();
-    if catalog.stamp().version == 0 {
+    /// [`spread_catalog`] and clients can change the target's catalog meanwhile.
+    const ATTEMPTS: usize = 10;
+    // Another server can take the slots once the indexes are gone.
+    if worker.borrow().catalog().is_empty() {
         return Ok(());
     }
-    let words = [b"_FT.INSTALL", &catalog.encode()[..]];
-    match <Worker as ringfort_migration::Host<_>>::ask(worker, host, port, &words).await {
-        // Another server can take the slots once the indexes are gone.
-        _ if catalog.is_empty() => Ok(()),
+    for _ in 0..ATTEMPTS {
+        if try_to_give_catalog(worker, host, port).await? {
+            return Ok(());
+        }
+    }
+    Err("its indexes keep changing".to_owned())
+}
+
+/// Returns whether the target has taken the merge of its catalog and this node's.
+async fn try_to_give_catalog(worker: &WorkerHandle, host: &str, port: u16) -> Result<bool, String> {
+    let reply = ask_target(worker, host, port, &[b"_FT.CATALOG"]).await?;
+    let of_target = Report::parse(&reply).ok_or("its reply to _FT.CATALOG is invalid")?;
+    let own = Report::new(&worker.borrow().catalog(), served_keys(&worker.borrow()));
+    let merged = coordinator::merge(worker, vec![own, of_target]).await;
+    let Reconciled { catalog, encoded, stamps } = merged.map_err(|error| error.0)?;
+    let replaced = stamps[1];
+    if replaced == catalog.stamp() {
+        return Ok(true);
+    }
+    let options = Installation::replacing(replaced).words();
+    let mut words = vec![&b"_FT.INSTALL"[..], &encoded];
+    words.extend(options.iter().map(String::as_bytes));
+    Ok(ask_target(worker, host, port, &words).await? == Value::Integer(1))
+}
+
+async fn ask_target(
+    worker: &WorkerHandle,
+    host: &str,
+    port: u16,
+    words: &[&[u8]],
+) -> Result<Value, String> {
+    match <Worker as ringfort_migration::Host<_>>::ask(worker, host, port, words).await {
         Ok(Value::Error(text)) => {
             Err(format!("it does not take the indexes: {:.80}", String::from_utf8_lossy(&text)))
         }
-        answer => answer.map(drop).map_err(|error| error.to_string()),
+        answer => answer.map_err(|error| error.to_string()),
     }
 }

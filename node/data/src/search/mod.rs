@@ -127,9 +127,7 @@ pub async fn run(
         Info => query::info(client, call).await,
         Describe => call.describe(Arc::clone(&indexes_of(client).catalog)).await,
         Shard => cluster::answer_as_shard(client, call).await,
-        Catalog => {
-            call.check(&[Box::default()], KeyFlags::ACCESS).map(|()| cluster::catalog(client))
-        }
+        Catalog => cluster::report(client, &call).await,
         Install => cluster::install(client, &call).await,
         Purge => {
             let name = String::from_utf8_lossy(args.args().at(1));

@@ -70,7 +70,7 @@ struct Contents {
     keys: u64,
     /// The databases that have keys.
     databases: BTreeSet<u32>,
-    /// The latest of the shards' catalogs, and the reasons for the definitions that it lacks.
+    /// The merge of the shards' catalogs, and the reasons for the definitions that it lacks.
     catalog: Catalog,
     unreadable: BTreeSet<String>,
 }
@@ -253,9 +253,7 @@ fn verify_all(files: &[BackupFile]) -> Result<Contents> {
         contents.keys += verifier.keys;
         contents.databases.extend(verifier.databases);
         contents.unreadable.extend(verifier.unreadable);
-        if verifier.blueprint.catalog.stamp() > contents.catalog.stamp() {
-            contents.catalog = verifier.blueprint.catalog;
-        }
+        contents.catalog = Catalog::merged(&[&contents.catalog, &verifier.blueprint.catalog]);
     }
     Ok(contents)
 }

@@ -1,0 +1,123 @@
+//! Sends internal commands to shards, and classifies their failures.
+
+use std::cell::RefCell;
+
+use ringfort_resp::error::Error;
+use ringfort_resp::{RemoteError, Value};
+use ringfort_server::Handle;
+use ringfort_server::outgoing::{self, Target};
+use ringfort_server::tasks::join_all;
+
+use super::Shards;
+
+/// How long a shard may take to answer, beyond the timeout of a query.
+pub const ANSWER_MS: u64 = 10_000;
+
+/// The time limit for a command that has none.
+pub const NO_TIMEOUT_MS: u64 = 24 * 3600 * 1000;
+
+/// How many connections a worker has to each shard.
+const CHANNELS: usize = 16;
+
+/// Why a shard has not given the expected reply.
+pub enum ShardError {
+    /// Its slots or its catalog are changing, so a retry may succeed.
+    Unsettled(String),
+    /// The query has reached its timeout there.
+    TimedOut(String),
+    Refused {
+        address: String,
+        reply: String,
+    },
+    Unreachable {
+        address: String,
+        reason: String,
+    },
+}
+
+impl From<ShardError> for Error {
+    fn from(error: ShardError) -> Error {
+        Error::text(match error {
+            ShardError::Unsettled(reply) | ShardError::TimedOut(reply) => reply,
+            ShardError::Refused { address, reply } => {
+                format!("ERR the shard {address} has answered: {reply}")
+            }
+            ShardError::Unreachable { address, reason } => {
+                format!("ERR the shard {address} is unreachable: {reason}")
+            }
+        })
+    }
+}
+
+impl ShardError {
+    fn of_reply(address: &str, reply: &[u8]) -> ShardError {
+        let text = String::from_utf8_lossy(reply).into_owned();
+        match RemoteError::of(reply) {
+            RemoteError::TryAgain => ShardError::Unsettled(text),
+            RemoteError::QueryTimeout => ShardError::TimedOut(text),
+            _ => ShardError::Refused { address: address.to_owned(), reply: text },
+        }
+    }
+}
+
+/// The use of one of a worker's connections to each shard. A shard answers a connection's commands
+/// in order, so a slow query would delay all others on a single one.
+pub struct Channel(usize);
+
+thread_local! {
+    static CHANNEL_USERS: RefCell<[usize; CHANNELS]> = RefCell::default();
+}
+
+impl Channel {
+    pub fn least_used() -> Channel {
+        CHANNEL_USERS.with_borrow_mut(|users| {
+            let number = (0..CHANNELS).min_by_key(|number| users[*number]).unwrap_or(0);
+            users[number] += 1;
+            Channel(number)
+        })
+    }
+
+    /// Sends a command to the shard at `address`, which is `host:port`.
+    pub async fn ask<N, R: Shards<N>>(
+        &self,
+        worker: &Handle<R>,
+        address: &str,
+        words: &[&[u8]],
+        timeout_ms: u64,
+    ) -> Result<Value, ShardError> {
+        let unreachable = |reason| ShardError::Unreachable { address: address.to_owned(), reason };
+        let Some((host, port)) = split_address(address) else {
+            return Err(unreachable("its address is invalid".to_owned()));
+        };
+        let target = worker.borrow().target(host, port);
+        let target = Target { is_for_clients: true, lane: 1 + self.0, ..target };
+        match outgoing::ask(worker, &target, words.iter().copied(), timeout_ms).await {
+            Ok(Value::Error(reply)) => Err(ShardError::of_reply(address, &reply)),
+            Ok(value) => Ok(value),
+            Err(error) => Err(unreachable(error.to_string())),
+        }
+    }
+}
+
+impl Drop for Channel {
+    fn drop(&mut self) {
+        CHANNEL_USERS.with_borrow_mut(|users| users[self.0] -= 1);
+    }
+}
+
+/// Sends a command to several shards at once, and returns their answers in the same order.
+pub async fn ask_each<'a, N, R: Shards<N>>(
+    worker: &Handle<R>,
+    addresses: impl IntoIterator<Item = &'a String>,
+    words: &[&[u8]],
+    timeout_ms: u64,
+) -> Vec<Result<Value, ShardError>> {
+    let channel = Channel::least_used();
+    let ask = |address: &'a String| channel.ask(worker, address, words, timeout_ms);
+    join_all(addresses.into_iter().map(ask)).await
+}
+
+fn split_address(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    Some((host, port.parse().ok()?))
+}

@@ -1,0 +1,236 @@
+//! Merges the catalogs of several shards, item by item, as in an observed-remove set.
+//!
+//! An item that a coordinator has shared has a **lineage**: a random ID, and a count of its changes.
+//! Dropping it through a coordinator leaves a **tombstone** with that ID. Only a tombstone removes an
+//! item from other shards. So a node that lacks an item, whatever its past, cannot remove it, and
+//! neither can one that has dropped another item of the same name.
+//!
+//! A flush, or a drop on a node that acts alone, leaves no tombstone. That node cannot know whether
+//! the item is still in use elsewhere.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::{Catalog, Stamp};
+
+/// A shard that has missed more drops than this brings the oldest of those items back.
+const TOMBSTONES_MAX: usize = 256;
+
+/// The name of an index, alias or dictionary.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Item {
+    pub(super) kind: ItemKind,
+    pub(super) name: Vec<u8>,
+}
+
+/// Indexes are first, because aliases refer to them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ItemKind {
+    Index,
+    Alias,
+    Dictionary,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Lineage {
+    pub id: u64,
+    pub changes: u64,
+}
+
+/// How an item of one catalog differs from that of an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Difference {
+    Created,
+    Changed,
+    Dropped,
+}
+
+impl ItemKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            ItemKind::Index => "index",
+            ItemKind::Alias => "alias",
+            ItemKind::Dictionary => "dictionary",
+        }
+    }
+
+    pub fn named(name: &[u8]) -> Option<ItemKind> {
+        let all = [ItemKind::Index, ItemKind::Alias, ItemKind::Dictionary];
+        all.into_iter().find(|kind| kind.name().as_bytes() == name)
+    }
+}
+
+impl Item {
+    pub(super) fn new(kind: ItemKind, name: impl AsRef<[u8]>) -> Item {
+        Item { kind, name: name.as_ref().to_vec() }
+    }
+
+    /// The name of an index or alias, which is valid UTF-8.
+    fn text(&self) -> &str {
+        str::from_utf8(&self.name).unwrap_or_default()
+    }
+}
+
+impl fmt::Display for Item {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{} \"{}\"", self.kind.name(), self.name.escape_ascii())
+    }
+}
+
+impl Catalog {
+    /// Returns a catalog with the items of all `catalogs`, except those that have a tombstone. Of
+    /// two unrelated items with one name, that of the earlier catalog remains.
+    pub fn merged(catalogs: &[&Catalog]) -> Catalog {
+        let mut merged = Catalog::default();
+        for catalog in catalogs {
+            merged.stamp = merged.stamp.max(catalog.stamp);
+            for (id, version) in &catalog.tombstones {
+                let known = merged.tombstones.entry(*id).or_default();
+                *known = (*known).max(*version);
+            }
+        }
+        for (item, source) in merged.choose_sources(catalogs) {
+            merged.copy_item(item, source);
+        }
+        merged.trim_tombstones();
+        // Reusing the stamp spares the shards that are up to date an installation.
+        let is_same = |catalog: &&Catalog| catalog.encode() == merged.encode();
+        if !catalogs.iter().filter(|catalog| catalog.stamp == merged.stamp).any(is_same) {
+            merged.advance_stamp();
+        }
+        merged
+    }
+
+    /// Returns the catalog that each item is taken from.
+    fn choose_sources<'a>(&self, catalogs: &[&'a Catalog]) -> BTreeMap<Item, &'a Catalog> {
+        let mut sources = BTreeMap::new();
+        for catalog in catalogs {
+            for item in catalog.items() {
+                let lineage = catalog.lineages.get(&item).copied();
+                if lineage.is_some_and(|lineage| self.tombstones.contains_key(&lineage.id)) {
+                    continue;
+                }
+                let source = sources.entry(item.clone()).or_insert(*catalog);
+                if let (Some(lineage), Some(chosen)) = (lineage, source.lineages.get(&item))
+                    && lineage.id == chosen.id
+                    && lineage.changes > chosen.changes
+                {
+                    *source = catalog;
+                }
+            }
+        }
+        sources
+    }
+
+    fn copy_item(&mut self, item: Item, source: &Catalog) {
+        let name = item.text();
+        match item.kind {
+            ItemKind::Index => {
+                self.indexes.insert(name.to_owned(), source.indexes[name].clone());
+            }
+            ItemKind::Alias => {
+                let index = &source.aliases[name];
+                if self.indexes.contains_key(name) || !self.indexes.contains_key(index) {
+                    return;
+                }
+                self.aliases.insert(name.to_owned(), index.clone());
+            }
+            ItemKind::Dictionary => {
+                let words = source.dictionaries[&item.name].clone();
+                self.dictionaries.insert(item.name.clone(), words);
+            }
+        }
+        if let Some(lineage) = source.lineages.get(&item) {
+            self.lineages.insert(item, *lineage);
+        }
+    }
+
+    /// Gives a lineage to each item that has none. No other call may have the same `seed`.
+    pub(crate) fn share(&mut self, seed: u64) {
+        let shared_before = self.lineages.len();
+        self.add_lineages(seed);
+        if self.lineages.len() > shared_before {
+            self.advance_stamp();
+        }
+    }
+
+    fn add_lineages(&mut self, seed: u64) {
+        let mut unshared = self.items();
+        unshared.retain(|item| !self.lineages.contains_key(item));
+        for (position, item) in unshared.into_iter().enumerate() {
+            let id = xxh3_64_with_seed(&position.to_le_bytes(), seed);
+            self.lineages.insert(item, Lineage { id, changes: 0 });
+        }
+    }
+
+    /// Makes the change since `before` apply to all shards. `seed` is as for [`Catalog::share`].
+    pub fn share_change(&mut self, before: &Catalog, seed: u64) {
+        for (item, lineage) in &before.lineages {
+            if !self.lineages.contains_key(item) {
+                self.tombstones.insert(lineage.id, self.stamp.version);
+            }
+        }
+        self.trim_tombstones();
+        self.add_lineages(seed);
+        self.advance_stamp();
+    }
+
+    /// Returns the catalog of a node whose drops must not apply to others.
+    pub(super) fn without_tombstones(self) -> Catalog {
+        Catalog { tombstones: BTreeMap::new(), ..self }
+    }
+
+    fn trim_tombstones(&mut self) {
+        if self.tombstones.len() <= TOMBSTONES_MAX {
+            return;
+        }
+        let mut all: Vec<_> = std::mem::take(&mut self.tombstones).into_iter().collect();
+        all.sort_by_key(|(_, version)| std::cmp::Reverse(*version));
+        all.truncate(TOMBSTONES_MAX);
+        self.tombstones = all.into_iter().collect();
+    }
+
+    /// Two coordinators that come to the same result also give it the same stamp.
+    fn advance_stamp(&mut self) {
+        let digest = xxh3_64(&self.encode_with(Stamp::default()));
+        self.stamp = Stamp { version: self.stamp.version.saturating_add(1), digest };
+    }
+
+    fn items(&self) -> Vec<Item> {
+        let indexes = self.indexes.keys().map(|name| Item::new(ItemKind::Index, name));
+        let aliases = self.aliases.keys().map(|name| Item::new(ItemKind::Alias, name));
+        let dictionaries =
+            self.dictionaries.keys().map(|name| Item::new(ItemKind::Dictionary, name));
+        indexes.chain(aliases).chain(dictionaries).collect()
+    }
+
+    /// Returns the items that differ from those of `before`.
+    pub fn differences(&self, before: &Catalog) -> BTreeMap<Item, Difference> {
+        let mut differences: BTreeMap<_, _> =
+            before.items().into_iter().map(|item| (item, Difference::Dropped)).collect();
+        for item in self.items() {
+            if differences.remove(&item).is_none() {
+                differences.insert(item, Difference::Created);
+            } else if !self.has_same(&item, before) {
+                differences.insert(item, Difference::Changed);
+            }
+        }
+        differences
+    }
+
+    /// Both catalogs must have the item.
+    fn has_same(&self, item: &Item, other: &Catalog) -> bool {
+        let name = item.text();
+        match item.kind {
+            ItemKind::Index => {
+                let own = &self.indexes[name];
+                let other = &other.indexes[name];
+                own.definition.is_same(&other.definition) && own.synonyms == other.synonyms
+            }
+            ItemKind::Alias => self.aliases[name] == other.aliases[name],
+            ItemKind::Dictionary => self.dictionaries[&item.name] == other.dictionaries[&item.name],
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! Everything that is defined for search, and the commands that change it.
+
+mod encoding;
+pub mod installation;
+pub mod merge;
+pub mod reconcile;
+mod synonyms;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use merge::{Item, ItemKind, Lineage};
+use ringfort_resp::Reply;
+use ringfort_resp::error::{Error, ErrorKind};
+pub(crate) use synonyms::{Synonyms, WordSet};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::schema::Definition;
+use crate::text::lower_case;
+use crate::words::{Words, invalid};
+
+/// Client libraries look for the wording of different releases of Redis in this: RedisVL for the
+/// first part, LangGraph.js for "no such index", and mem0 for "not found".
+pub const UNKNOWN_INDEX: Error =
+    Error::state("Unknown index name: no such index, or alias not found");
+
+/// Client libraries compare these two with their whole texts, as redis-om for Node does the first.
+const NO_INDEX_TO_DROP: Error = Error::state("Unknown index name");
+const INDEX_EXISTS: Error = Error::state("Index already exists");
+
+/// The indexes, aliases and dictionaries of a node. A clone takes one step for each of them.
+#[derive(Clone, Default)]
+pub struct Catalog {
+    indexes: BTreeMap<String, Entry>,
+    aliases: BTreeMap<String, String>,
+    dictionaries: BTreeMap<Vec<u8>, WordSet>,
+    /// Of the items that have been shared with other shards.
+    lineages: BTreeMap<Item, Lineage>,
+    /// The IDs of dropped lineages, each with the version of the catalog at the drop.
+    tombstones: BTreeMap<u64, u64>,
+    stamp: Stamp,
+}
+
+/// What a catalog holds for one index.
+#[derive(Clone)]
+pub struct Entry {
+    pub definition: Arc<Definition>,
+    pub(crate) synonyms: Synonyms,
+}
+
+/// Identifies a catalog. Each change makes it greater.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Stamp {
+    /// It is 0 until the first change.
+    pub version: u64,
+    /// A hash, which tells different catalogs of one version apart.
+    pub digest: u64,
+}
+
+/// What a command has done besides changing the catalog.
+#[derive(Default)]
+pub struct Outcome {
+    /// The reply, unless that is OK.
+    pub count: Option<usize>,
+    /// Whether the new index leaves out the keys that already exist.
+    pub skips_scan: bool,
+    /// The dropped index whose documents are to be deleted.
+    pub deletes: Option<Arc<Definition>>,
+}
+
+/// The rules that a change is checked against.
+pub enum Origin<'a> {
+    /// A client, which may use only the indexes that pass this check.
+    Client(&'a dyn Fn(&Definition) -> Result<(), Error>),
+    /// A primary or a file, which may define what [is not supported](Definition::check_supported).
+    Trusted,
+}
+
+impl Outcome {
+    /// Writes the command's reply.
+    pub fn write(&self, reply: &mut Reply) {
+        match self.count {
+            Some(count) => reply.int(count as i64),
+            None => reply.ok(),
+        }
+    }
+}
+
+impl Origin<'_> {
+    fn check_access(&self, definition: &Definition) -> Result<(), Error> {
+        if let Origin::Client(check) = self { check(definition) } else { Ok(()) }
+    }
+}
+
+impl Catalog {
+    /// Two catalogs with the same stamp are equal.
+    pub fn stamp(&self) -> Stamp {
+        self.stamp
+    }
+
+    /// Whether nothing is defined.
+    pub fn is_empty(&self) -> bool {
+        self.indexes.is_empty() && self.dictionaries.is_empty()
+    }
+
+    /// Returns the catalog after a flush.
+    pub fn flushed(&self) -> Catalog {
+        let version = self.stamp.version.saturating_add(u64::from(!self.is_empty()));
+        let stamp = Stamp { version, ..self.stamp };
+        Catalog { stamp, tombstones: self.tombstones.clone(), ..Catalog::default() }
+    }
+
+    /// Iterates over the indexes in the order of their names.
+    pub fn definitions(&self) -> impl ExactSizeIterator<Item = &Arc<Definition>> {
+        self.indexes.values().map(|entry| &entry.definition)
+    }
+
+    /// Looks up an index by its name or an alias.
+    pub fn find(&self, name: &[u8]) -> Result<&Entry, Error> {
+        let name = str::from_utf8(name).map_err(|_| UNKNOWN_INDEX)?;
+        let name = self.aliases.get(name).map_or(name, String::as_str);
+        self.indexes.get(name).ok_or(UNKNOWN_INDEX)
+    }
+
+    pub(crate) fn dictionary(&self, name: &[u8]) -> Option<&WordSet> {
+        self.dictionaries.get(name)
+    }
+
+    /// Runs a command, which changes nothing if it fails. It may have any of the names that Redis
+    /// replicates it with, such as `_FT._CREATEIFNX`.
+    pub fn change(&mut self, command: &[&[u8]], origin: &Origin) -> Result<Outcome, Error> {
+        let mut words = Words::new(command);
+        let name = words.keyword().unwrap_or_default();
+        let name = name.trim_start_matches('_').trim_start_matches("FT.").trim_start_matches('_');
+        let plain_name = name.strip_suffix("IFNX").or(name.strip_suffix("IFX"));
+        let outcome = match self.run(plain_name.unwrap_or(name), words, origin) {
+            Err(error) if plain_name.is_some() && error.kind() == ErrorKind::State => {
+                return Ok(Outcome::default());
+            }
+            result => result?,
+        };
+        // The log has no option of a drop, and a replica must get the same digest.
+        let logged = if name.starts_with("DROP") { &command[1..2] } else { &command[1..] };
+        for word in logged {
+            self.stamp.digest = xxh3_64_with_seed(word, self.stamp.digest);
+        }
+        self.stamp.version = self.stamp.version.saturating_add(1);
+        Ok(outcome)
+    }
+
+    fn run(&mut self, name: &str, words: Words, origin: &Origin) -> Result<Outcome, Error> {
+        let mut outcome = Outcome::default();
+        match name {
+            "CREATE" => outcome.skips_scan = self.create(words, origin)?,
+            // Redis sends this with migrated slots, for an index that their target normally has.
+            "RESTORE" if matches!(origin, Origin::Trusted) => return Err(INDEX_EXISTS),
+            "ALTER" => self.alter(words, origin)?,
+            "DROP" | "DROPINDEX" => {
+                outcome.deletes = self.drop_index(words, name == "DROP", origin)?
+            }
+            "ALIASADD" | "ALIASUPDATE" => self.add_alias(words, name == "ALIASUPDATE", origin)?,
+            "ALIASDEL" => self.delete_alias(words, origin)?,
+            "SYNUPDATE" => self.add_synonyms(words, origin)?,
+            "DICTADD" | "DICTDEL" => {
+                outcome.count = Some(self.change_dictionary(words, name == "DICTADD")?)
+            }
+            _ => return Err(invalid(format!("ERR unknown command 'FT.{name}'"))),
+        }
+        Ok(outcome)
+    }
+
+    /// Returns whether the index leaves out the keys that already exist.
+    fn create(&mut self, mut words: Words, origin: &Origin) -> Result<bool, Error> {
+        let name = words.text("the index")?;
+        if self.find(name.as_bytes()).is_ok() {
+            return Err(INDEX_EXISTS);
+        }
+        let (definition, skips_scan) = Definition::parse(name, words.rest())?;
+        self.define(definition, Synonyms::default(), origin)?;
+        Ok(skips_scan)
+    }
+
+    fn delete_alias(&mut self, mut words: Words, origin: &Origin) -> Result<(), Error> {
+        let alias = words.text("the alias")?;
+        let name = self.aliases.get(alias).ok_or(Error::state("Alias does not exist"))?;
+        origin.check_access(&self.indexes[name].definition)?;
+        self.aliases.remove(alias);
+        self.note_removal(ItemKind::Alias, alias);
+        Ok(())
+    }
+
+    fn add_synonyms(&mut self, mut words: Words, origin: &Origin) -> Result<(), Error> {
+        let mut entry = self.accessible(&mut words, origin)?;
+        let group = words.bytes("the group")?;
+        words.accept("SKIPINITIALSCAN");
+        for word in words.rest() {
+            entry.synonyms.add(group, &lower_case(word.to_vec()));
+        }
+        self.store(entry);
+        Ok(())
+    }
+
+    /// Returns the number of words that have been added or removed.
+    fn change_dictionary(&mut self, mut words: Words, adds: bool) -> Result<usize, Error> {
+        let name = words.bytes("the dictionary")?;
+        let mut dictionary = self.dictionaries.remove(name).unwrap_or_default();
+        let len_before = dictionary.size();
+        for word in words.rest() {
+            if adds {
+                dictionary.insert_mut(word.to_vec());
+            } else {
+                dictionary.remove_mut(*word);
+            }
+        }
+        let count = dictionary.size().abs_diff(len_before);
+        if dictionary.is_empty() {
+            self.note_removal(ItemKind::Dictionary, name);
+        } else {
+            self.dictionaries.insert(name.to_vec(), dictionary);
+            self.note_change(ItemKind::Dictionary, name);
+        }
+        Ok(count)
+    }
+
+    fn accessible(&self, words: &mut Words, origin: &Origin) -> Result<Entry, Error> {
+        let entry = self.find(words.bytes("the index")?)?;
+        origin.check_access(&entry.definition)?;
+        Ok(entry.clone())
+    }
+
+    fn store(&mut self, entry: Entry) {
+        self.note_change(ItemKind::Index, &entry.definition.name);
+        self.indexes.insert(entry.definition.name.clone(), entry);
+    }
+
+    fn define(
+        &mut self,
+        definition: Definition,
+        synonyms: Synonyms,
+        origin: &Origin,
+    ) -> Result<(), Error> {
+        if let Origin::Client(check_access) = origin {
+            check_access(&definition).and(definition.check_supported())?;
+        }
+        self.store(Entry { definition: Arc::new(definition), synonyms });
+        Ok(())
+    }
+
+    fn alter(&mut self, mut words: Words, origin: &Origin) -> Result<(), Error> {
+        let Entry { definition, synonyms } = self.accessible(&mut words, origin)?;
+        words.accept("SKIPINITIALSCAN");
+        if !words.accept("SCHEMA") {
+            return Err(invalid("ALTER must be followed by SCHEMA"));
+        }
+        if !words.accept("ADD") {
+            return Err(invalid("Unknown action passed to ALTER SCHEMA"));
+        }
+        if words.is_empty() {
+            return Err(invalid("No fields provided"));
+        }
+        self.define(definition.with_fields(words.rest())?, synonyms, origin)
+    }
+
+    fn drop_index(
+        &mut self,
+        mut words: Words,
+        is_legacy: bool,
+        origin: &Origin,
+    ) -> Result<Option<Arc<Definition>>, Error> {
+        let entry = self.find(words.bytes("the index")?).map_err(|_| NO_INDEX_TO_DROP)?;
+        let definition = Arc::clone(&entry.definition);
+        origin.check_access(&definition)?;
+        let keeps = words.accept("_FORCEKEEPDOCS")
+            || if is_legacy { words.accept("KEEPDOCS") } else { !words.accept("DD") };
+        // Older clients send an empty word in place of the option.
+        words.accept("");
+        words.end()?;
+        self.indexes.remove(&definition.name);
+        self.note_removal(ItemKind::Index, &definition.name);
+        let aliases = self.aliases.iter().filter(|(_, name)| **name == definition.name);
+        let aliases: Vec<_> = aliases.map(|(alias, _)| alias.clone()).collect();
+        for alias in aliases {
+            self.aliases.remove(&alias);
+            self.note_removal(ItemKind::Alias, alias);
+        }
+        Ok(if keeps { None } else { Some(definition) })
+    }
+
+    fn add_alias(
+        &mut self,
+        mut words: Words,
+        may_replace: bool,
+        origin: &Origin,
+    ) -> Result<(), Error> {
+        let alias = words.text("the alias")?;
+        let name = words.text("the index")?;
+        let entry = self
+            .indexes
+            .get(name)
+            .ok_or(Error::state("Unknown index name (or name is an alias itself)"))?;
+        origin.check_access(&entry.definition)?;
+        if self.indexes.contains_key(alias) {
+            return Err(Error::state("Alias conflicts with an existing index name"));
+        }
+        match self.aliases.get(alias) {
+            Some(_) if !may_replace => return Err(Error::state("Alias already exists")),
+            Some(earlier) => origin.check_access(&self.indexes[earlier].definition)?,
+            None => {}
+        }
+        self.aliases.insert(alias.to_owned(), name.to_owned());
+        self.note_change(ItemKind::Alias, alias);
+        Ok(())
+    }
+
+    /// Counts a change of an item that has been shared.
+    fn note_change(&mut self, kind: ItemKind, name: impl AsRef<[u8]>) {
+        if let Some(lineage) = self.lineages.get_mut(&Item::new(kind, name)) {
+            lineage.changes = lineage.changes.saturating_add(1);
+        }
+    }
+
+    fn note_removal(&mut self, kind: ItemKind, name: impl AsRef<[u8]>) {
+        self.lineages.remove(&Item::new(kind, name));
+    }
+}

@@ -1,0 +1,287 @@
+//! Simulates the catalogs of nodes that join a fleet, leave it, are used elsewhere and return,
+//! while the messages of several coordinators are delayed and lost.
+
+use std::collections::BTreeSet;
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use ringfort_commands::testing::words;
+
+use super::slices;
+use crate::catalog::installation::Installation;
+use crate::catalog::merge::Difference;
+use crate::catalog::reconcile::{Report, reconcile};
+use crate::catalog::{Catalog, Origin};
+
+const NODES: usize = 4;
+const NAMES: usize = 3;
+
+/// The fleet's indexes have the first field, and those from elsewhere the second.
+const OWN_FIELD: &str = "own";
+const FOREIGN_FIELD: &str = "foreign";
+
+#[derive(Clone, Debug)]
+enum Event {
+    /// A coordinator reads the members' catalogs, and sends the merged one.
+    Reconcile,
+    Create {
+        name: usize,
+    },
+    Drop {
+        name: usize,
+    },
+    Deliver {
+        message: usize,
+    },
+    Lose {
+        message: usize,
+    },
+    JoinOrLeave {
+        node: usize,
+    },
+    /// These happen on a node outside the fleet.
+    CreateElsewhere {
+        node: usize,
+        name: usize,
+    },
+    DropElsewhere {
+        node: usize,
+        name: usize,
+    },
+    FlushElsewhere {
+        node: usize,
+    },
+}
+
+struct Message {
+    node: usize,
+    catalog: Catalog,
+    installation: Installation,
+}
+
+/// Node 0 has the most keys, and never leaves.
+struct Fleet {
+    catalogs: Vec<Catalog>,
+    members: BTreeSet<usize>,
+    in_flight: Vec<Message>,
+    seeds: u64,
+    /// The indexes that have been created in the fleet, and not dropped there.
+    expected: BTreeSet<String>,
+    /// The names that have ever been created elsewhere.
+    foreign: BTreeSet<String>,
+}
+
+fn change(catalog: &mut Catalog, line: &str) -> bool {
+    catalog.change(&slices(&words(line)), &Origin::Trusted).is_ok()
+}
+
+fn has_field(catalog: &Catalog, index: &str, field: &str) -> bool {
+    let entry = catalog.find(index.as_bytes());
+    entry.is_ok_and(|entry| entry.definition.field_named(field.as_bytes()).is_some())
+}
+
+impl Fleet {
+    fn new() -> Fleet {
+        Fleet {
+            catalogs: vec![Catalog::default(); NODES],
+            members: BTreeSet::from([0, 1]),
+            in_flight: Vec::new(),
+            seeds: 0,
+            expected: BTreeSet::new(),
+            foreign: BTreeSet::new(),
+        }
+    }
+
+    fn new_seed(&mut self) -> u64 {
+        self.seeds += 1;
+        self.seeds
+    }
+
+    /// Returns the merged catalog, and the messages that install it.
+    fn read_catalogs(&mut self) -> (Catalog, Vec<Message>) {
+        let seed = self.new_seed();
+        let report = |node: &usize| Report::new(&self.catalogs[*node], Some(NODES - node));
+        let reports: Vec<_> = self.members.iter().map(report).collect();
+        let reconciled = reconcile(&reports, seed).unwrap();
+        let catalog = Catalog::decode(&reconciled.encoded).unwrap();
+        let messages = self.members.iter().zip(reconciled.stamps).map(|(node, stamp)| Message {
+            node: *node,
+            catalog: catalog.clone(),
+            installation: Installation::replacing(stamp),
+        });
+        let messages = messages.collect();
+        (catalog, messages)
+    }
+
+    fn deliver(&mut self, Message { node, catalog, installation }: Message) {
+        if installation.is_accepted(self.catalogs[node].stamp(), catalog.stamp(), true) {
+            self.catalogs[node] = catalog;
+        }
+    }
+
+    fn settle(&mut self) -> Catalog {
+        let (catalog, messages) = self.read_catalogs();
+        messages.into_iter().for_each(|message| self.deliver(message));
+        catalog
+    }
+
+    /// Returns whether the command has succeeded. Only node 0 gets the change at once.
+    fn define(&mut self, line: &str) -> bool {
+        let before = self.settle();
+        let mut catalog = before.clone();
+        if !change(&mut catalog, line) {
+            return false;
+        }
+        catalog.share_change(&before, self.new_seed());
+        let installation = Installation::replacing(before.stamp());
+        for node in self.members.iter().skip(1) {
+            self.in_flight.push(Message { node: *node, catalog: catalog.clone(), installation });
+        }
+        self.deliver(Message { node: 0, catalog, installation });
+        true
+    }
+
+    fn take_message(&mut self, number: usize) -> Option<Message> {
+        let position = number.checked_rem(self.in_flight.len())?;
+        Some(self.in_flight.remove(position))
+    }
+
+    fn run(&mut self, event: Event) {
+        match event {
+            Event::Reconcile => {
+                let (_, messages) = self.read_catalogs();
+                self.in_flight.extend(messages);
+            }
+            Event::Create { name } => {
+                if self.define(&format!("FT.CREATE i{name} SCHEMA {OWN_FIELD} TEXT")) {
+                    self.expected.insert(format!("i{name}"));
+                }
+            }
+            Event::Drop { name } => {
+                self.define(&format!("FT.DROPINDEX i{name}"));
+                self.expected.remove(&format!("i{name}"));
+            }
+            Event::Deliver { message } => {
+                if let Some(message) = self.take_message(message) {
+                    self.deliver(message);
+                }
+            }
+            Event::Lose { message } => drop(self.take_message(message)),
+            Event::JoinOrLeave { node } => {
+                if !self.members.remove(&node) {
+                    self.members.insert(node);
+                }
+            }
+            Event::CreateElsewhere { node, name } if !self.members.contains(&node) => {
+                let line = format!("FT.CREATE i{name} SCHEMA {FOREIGN_FIELD} TEXT");
+                change(&mut self.catalogs[node], &line);
+                self.foreign.insert(format!("i{name}"));
+            }
+            Event::DropElsewhere { node, name } if !self.members.contains(&node) => {
+                change(&mut self.catalogs[node], &format!("FT.DROPINDEX i{name}"));
+            }
+            Event::FlushElsewhere { node } if !self.members.contains(&node) => {
+                self.catalogs[node] = self.catalogs[node].flushed();
+            }
+            _ => {}
+        }
+    }
+
+    fn check(&self, catalog: &Catalog) {
+        for name in (0..NAMES).map(|name| format!("i{name}")) {
+            let is_expected = self.expected.contains(&name);
+            assert_eq!(has_field(catalog, &name, OWN_FIELD), is_expected, "the index {name}");
+            if has_field(catalog, &name, FOREIGN_FIELD) {
+                assert!(self.foreign.contains(&name), "{name} has not been created");
+            }
+        }
+    }
+}
+
+fn event() -> impl Strategy<Value = Event> {
+    let node = || 1..NODES;
+    let name = || 0..NAMES;
+    prop_oneof![
+        Just(Event::Reconcile),
+        name().prop_map(|name| Event::Create { name }),
+        name().prop_map(|name| Event::Drop { name }),
+        any::<usize>().prop_map(|message| Event::Deliver { message }),
+        any::<usize>().prop_map(|message| Event::Lose { message }),
+        node().prop_map(|node| Event::JoinOrLeave { node }),
+        (node(), name()).prop_map(|(node, name)| Event::CreateElsewhere { node, name }),
+        (node(), name()).prop_map(|(node, name)| Event::DropElsewhere { node, name }),
+        node().prop_map(|node| Event::FlushElsewhere { node }),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 300, rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn an_index_lasts_from_its_creation_to_its_drop(events in vec(event(), 0..60)) {
+        let mut fleet = Fleet::new();
+        for event in events {
+            fleet.run(event);
+            let (merged, _) = fleet.read_catalogs();
+            fleet.check(&merged);
+        }
+        let settled = fleet.settle();
+        for node in &fleet.members {
+            assert_eq!(fleet.catalogs[*node].encode(), settled.encode(), "node {node}");
+        }
+        assert_eq!(fleet.settle().stamp(), settled.stamp(), "a settled fleet changes");
+    }
+}
+
+fn catalog_of(lines: &[&str]) -> Catalog {
+    let mut catalog = Catalog::default();
+    for line in lines {
+        assert!(change(&mut catalog, line), "{line}");
+    }
+    catalog
+}
+
+fn merged(shards: &[(&Catalog, Option<usize>)]) -> Catalog {
+    let reports: Vec<_> =
+        shards.iter().map(|(catalog, keys)| Report::new(catalog, *keys)).collect();
+    reconcile(&reports, 7).unwrap().catalog
+}
+
+#[test]
+fn the_later_change_of_each_item_remains() {
+    let mut shared = catalog_of(&["FT.CREATE a SCHEMA t TEXT", "FT.DICTADD d one"]);
+    shared.share(1);
+    let mut first = shared.clone();
+    change(&mut first, "FT.DICTADD d two");
+    let mut second = shared.clone();
+    change(&mut second, "FT.SYNUPDATE a group big large");
+    change(&mut second, "FT.ALIASADD alias a");
+    let differences = merged(&[(&first, Some(9)), (&second, Some(1))]).differences(&shared);
+    let listed: Vec<_> = differences.iter().map(|(item, how)| (item.to_string(), *how)).collect();
+    let expected = [
+        (r#"index "a""#, Difference::Changed),
+        (r#"alias "alias""#, Difference::Created),
+        (r#"dictionary "d""#, Difference::Changed),
+    ];
+    assert_eq!(listed, expected.map(|(item, how)| (item.to_owned(), how)));
+}
+
+#[test]
+fn a_drop_in_another_cluster_does_not_follow_a_node_without_slots() {
+    let mut live = catalog_of(&["FT.CREATE a SCHEMA t TEXT"]);
+    live.share(1);
+    let mut returned = live.clone();
+    change(&mut returned, "FT.DROPINDEX a");
+    returned.share_change(&live, 2);
+    assert!(merged(&[(&live, Some(0)), (&returned, None)]).find(b"a").is_ok());
+    assert!(merged(&[(&live, Some(0)), (&returned, Some(0))]).find(b"a").is_err());
+}
+
+#[test]
+fn the_latest_catalog_is_valid_while_a_shard_has_an_earlier_release() {
+    let upgraded = catalog_of(&["FT.CREATE a SCHEMA t TEXT"]);
+    let reply = super::parsed(b"*2\r\n:1\r\n$12\r\n*2\r\n:2\r\n:0\r\n\r\n");
+    let after_drop = Report::parse(&reply).unwrap();
+    let reconciled = reconcile(&[Report::new(&upgraded, Some(5)), after_drop], 7).unwrap();
+    assert!(reconciled.catalog.is_empty());
+}
