@@ -17,7 +17,14 @@ use crate::{cbor, parse, print};
 /// A larger document is saved in parts.
 const SAVED_AT_ONCE_BYTES_MAX: usize = 32 << 10;
 
-pub static TYPE: ExtensionType = ExtensionType { name: "ReJSON-RL", version: 3, load };
+/// JSON text, which may be followed by the name of an index of an early RediSearch.
+const VERSION_TEXT_WITH_INDEX: u16 = 2;
+/// JSON text alone.
+const VERSION_TEXT: u16 = 3;
+/// CBOR, as Redis 8.8 saves it.
+const VERSION_CBOR: u16 = 4;
+
+pub static TYPE: ExtensionType = ExtensionType { name: "ReJSON-RL", version: VERSION_TEXT, load };
 
 #[derive(Debug)]
 pub struct Document {
@@ -25,17 +32,16 @@ pub struct Document {
 }
 
 fn load(version: u16, fields: &mut Fields) -> Result<Box<dyn ExtensionValue>, LoadError> {
-    if !matches!(version, 2..=4) {
+    if !matches!(version, VERSION_TEXT_WITH_INDEX..=VERSION_CBOR) {
         return Err(UNKNOWN_VERSION);
     }
     let bytes = fields.bytes()?;
-    // Version 2 may name an index of an early RediSearch.
-    if version == 2 && fields.integer()? > 0 {
+    if version == VERSION_TEXT_WITH_INDEX && fields.integer()? > 0 {
         fields.bytes()?;
         fields.bytes()?;
     }
     let root = match version {
-        4 => cbor::decode(&bytes),
+        VERSION_CBOR => cbor::decode(&bytes),
         _ => str::from_utf8(&bytes).ok().and_then(|text| parse::parse(text, None).ok()),
     };
     Ok(Box::new(Document { root: root.ok_or("a JSON document is invalid")? }))
@@ -68,10 +74,10 @@ impl ExtensionValue for Document {
     fn save(&self) -> Vec<Saved> {
         match &self.root {
             Value::Large(large) if large.memory_bytes() > SAVED_AT_ONCE_BYTES_MAX => {
-                let mut pieces = Pieces(Vec::new());
+                let mut pieces = Pieces { list: Vec::new() };
                 let mut text = Vec::new();
                 pieces.add(large, &mut text);
-                pieces.0.push(Piece { text, items: Arc::default(), is_object: false });
+                pieces.list.push(Piece { text, items: Arc::default(), is_object: false });
                 vec![Saved::Parts(Box::new(pieces))]
             }
             root => vec![Saved::Field(Field::Bytes(print::text(root.node())))],
@@ -80,14 +86,16 @@ impl ExtensionValue for Document {
 }
 
 impl DropSome for Document {
-    fn drop_some(&mut self, budget: usize) -> bool {
+    fn drop_some(&mut self, mut budget: usize) -> bool {
         let Value::Large(root) = &mut self.root else { return false };
-        Large::drop_some(root, &mut { budget })
+        Large::drop_some(root, &mut budget)
     }
 }
 
 /// The text of a document, as its runs with the punctuation and names between them.
-struct Pieces(Vec<Piece>);
+struct Pieces {
+    list: Vec<Piece>,
+}
 
 struct Piece {
     /// What comes before the items.
@@ -110,7 +118,7 @@ impl Pieces {
                 print::name(text, &run.bytes);
                 self.add(child, text);
             } else {
-                self.0.push(Piece {
+                self.list.push(Piece {
                     text: std::mem::take(text),
                     items: run.bytes.clone(),
                     is_object,
@@ -123,7 +131,7 @@ impl Pieces {
 
 impl Parts for Pieces {
     fn write(&self, index: usize, out: &mut Vec<u8>) -> bool {
-        let Some(piece) = self.0.get(index) else { return false };
+        let Some(piece) = self.list.get(index) else { return false };
         out.extend_from_slice(&piece.text);
         print::items(out, &piece.items, piece.items.len(), piece.is_object);
         true

@@ -74,7 +74,7 @@ impl Edits {
 fn fits(hops: usize, change: &Change) -> bool {
     let above = hops + usize::from(!matches!(change, Change::Replace(_)));
     // The parser has checked a value that becomes the root.
-    above == 0 || change.values().iter().all(|it| above + it.node().depth() <= DEPTH_MAX)
+    above == 0 || change.values().iter().all(|value| above + value.node().depth() <= DEPTH_MAX)
 }
 
 impl<'a> Draft<'a> {
@@ -84,7 +84,8 @@ impl<'a> Draft<'a> {
 
     /// Prepares for [`Draft::finish_write`], if the write `is_propagated`.
     pub fn recording(self, is_propagated: bool) -> Draft<'a> {
-        Draft { effects: is_propagated.then(Effects::default), ..self }
+        let effects = if is_propagated { Some(Effects::default()) } else { None };
+        Draft { effects, ..self }
     }
 
     /// Returns the document as it was before any change.
@@ -165,7 +166,8 @@ impl<'a> Draft<'a> {
         let (change, result) = decide(node)?;
         self.spent_ns += CHANGE_NS;
         if let Some(change) = change {
-            let added: usize = change.values().iter().map(|it| it.node().memory_bytes()).sum();
+            let added: usize =
+                change.values().iter().map(|value| value.node().memory_bytes()).sum();
             self.spent_ns += added;
             self.limits.check_time(self.spent_ns)?;
             if !fits(hops.len(), &change) {
@@ -177,7 +179,7 @@ impl<'a> Draft<'a> {
             }
             let dropped = match &change {
                 Change::Remove(position) => {
-                    node.item(*position).map_or(0, |it| it.value.memory_bytes())
+                    node.item(*position).map_or(0, |item| item.value.memory_bytes())
                 }
                 Change::Keep(range) => {
                     node.memory_bytes() / node.len().max(1) * (node.len() - range.len())

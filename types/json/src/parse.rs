@@ -44,8 +44,12 @@ impl Seed<'_> {
 
     /// Rounds the value at `start` if it is a number, and returns whether it is.
     fn narrow<E: de::Error>(&mut self, start: usize, float_type: FloatType) -> Result<bool, E> {
-        let value = Some(&self.out[start..]).filter(|it| !it.is_empty());
-        let Some(Kind::Number(number)) = value.map(packed::kind) else { return Ok(false) };
+        let value = &self.out[start..];
+        // A large value leaves nothing in the buffer.
+        if value.is_empty() {
+            return Ok(false);
+        }
+        let Kind::Number(number) = packed::kind(value) else { return Ok(false) };
         let Some(number) = float_type.narrow(number.to_float()) else {
             let name = format!("{float_type:?}").to_uppercase();
             return Err(E::custom(format_args!("value out of range for {name}")));

@@ -8,7 +8,10 @@ use crate::value::{Kind, Node, Number};
 
 /// Paths can select a value many times, and indentation multiplies its size.
 const REPLY_BYTES_MAX: usize = 1 << 30;
+/// The time to print a byte of a value.
 const NS_PER_BYTE: usize = 3;
+/// A plain string of up to this packed size is copied with a fixed length.
+const FIXED_COPY_BYTES: usize = 32;
 
 /// Checks a reply that holds `bytes` of values or text.
 pub fn check_reply(bytes: usize) -> CommandResult {
@@ -19,9 +22,15 @@ pub fn check_reply(bytes: usize) -> CommandResult {
 }
 
 pub fn text(node: Node) -> Vec<u8> {
-    let mut out = Vec::with_capacity(node.memory_bytes() * 3 / 2 + 64);
+    let mut out = Vec::with_capacity(text_capacity(node.memory_bytes()));
     value(&mut out, node);
     out
+}
+
+/// Estimates the length of the text of values that take `memory_bytes`.
+#[inline]
+fn text_capacity(memory_bytes: usize) -> usize {
+    memory_bytes * 3 / 2 + 64
 }
 
 pub fn value(out: &mut Vec<u8>, node: Node) {
@@ -82,7 +91,7 @@ pub fn items(out: &mut Vec<u8>, bytes: &[u8], len: usize, is_object: bool) {
     while at < len {
         let (rest, separator) = (&bytes[at..], if is_name { b':' } else { b',' });
         let size = packed::size(rest);
-        match rest.first_chunk::<32>() {
+        match rest.first_chunk::<FIXED_COPY_BYTES>() {
             Some(chunk) if packed::is_plain_string(chunk) && size <= chunk.len() => {
                 let start = out.len();
                 out.extend_from_slice(chunk);
@@ -96,7 +105,8 @@ pub fn items(out: &mut Vec<u8>, bytes: &[u8], len: usize, is_object: bool) {
                 out.push(separator);
             }
         }
-        (at, is_name) = (at + size, is_object && !is_name);
+        at += size;
+        is_name = is_object && !is_name;
     }
     if len > 0 {
         out.pop();
@@ -119,10 +129,10 @@ fn plain_string(out: &mut Vec<u8>, text: &[u8]) {
 
 fn string(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
-    for part in text.split_inclusive(|it| packed::needs_escape(*it)) {
+    for part in text.split_inclusive(|byte| packed::needs_escape(*byte)) {
         let (&last, plain) = part.split_last().expect("parts are not empty");
         out.extend_from_slice(plain);
-        match b"\"\\\x08\x0c\n\r\t".iter().position(|it| *it == last) {
+        match b"\"\\\x08\x0c\n\r\t".iter().position(|byte| *byte == last) {
             Some(index) => out.extend_from_slice(&[b'\\', b"\"\\bfnrt"[index]]),
             None if last < b' ' => out.extend_from_slice(format!("\\u{last:04x}").as_bytes()),
             None => out.push(last),
@@ -186,7 +196,7 @@ impl<'a> Printer<'a> {
     /// Fails if values of `bytes` are too much for a reply.
     pub fn new(layout: Layout<'a>, bytes: usize) -> Result<Printer<'a>, Error> {
         check_reply(bytes)?;
-        Ok(Printer { out: Vec::with_capacity(bytes * 3 / 2 + 64), layout, depth: 0 })
+        Ok(Printer { out: Vec::with_capacity(text_capacity(bytes)), layout, depth: 0 })
     }
 
     pub fn value(&mut self, node: Node) -> CommandResult {
@@ -196,12 +206,15 @@ impl<'a> Printer<'a> {
             value(&mut self.out, node);
             return Ok(());
         }
-        let named = node.items().map(|it| (node.is_object().then(|| it.name()), it.value));
+        let named = node.items().map(|item| {
+            let name = if node.is_object() { Some(item.name()) } else { None };
+            (name, item.value)
+        });
         self.container(node.is_object(), named, Printer::value)
     }
 
     pub fn array(&mut self, nodes: &[Node]) -> CommandResult {
-        self.container(false, nodes.iter().map(|it| (None, *it)), Printer::value)
+        self.container(false, nodes.iter().map(|node| (None, *node)), Printer::value)
     }
 
     pub fn container<'n, T>(

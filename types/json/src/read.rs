@@ -12,17 +12,20 @@ pub use crate::value::{Kind, Node};
 
 /// A document as it was at one time. It shares its memory with the key.
 #[derive(Clone)]
-pub struct SharedDocument(Value);
+pub struct SharedDocument {
+    root: Value,
+}
 
 impl SharedDocument {
     /// Returns `None` unless the value is a document.
     pub fn of(value: StoredValue) -> Option<SharedDocument> {
         let StoredValue::Extension(value) = value else { return None };
-        Some(SharedDocument(value.downcast_ref::<Document>()?.root.clone()))
+        let document = value.downcast_ref::<Document>()?;
+        Some(SharedDocument { root: document.root.clone() })
     }
 
     pub fn root(&self) -> Node<'_> {
-        self.0.node()
+        self.root.node()
     }
 
     pub fn select(&self, path: &str) -> Result<Vec<Node<'_>>, Error> {

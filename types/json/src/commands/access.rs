@@ -23,7 +23,13 @@ pub const NO_KEY: Error =
 pub const NO_PATH: Error = Error::state("ERR Path does not exist");
 pub const OTHER_TYPE: Error = Error::new("Existing key has wrong Redis type");
 
-const PARSE_NS_PER_BYTE: usize = 5;
+/// The time to parse a byte of JSON text.
+pub const PARSE_NS_PER_BYTE: usize = 5;
+/// Rounding to a narrow float type also prints and parses each number.
+const NARROWING_NS_PER_BYTE: usize = 100;
+/// The time of JSON.STRAPPEND per byte of the resulting string.
+pub const APPEND_NS_PER_BYTE: usize = 2;
+/// The most estimated time that the changes of a client's command may take.
 const CHANGES_NS_MAX: usize = 5_000_000_000;
 
 pub fn no_path_or(problem: &str) -> Error {
@@ -44,13 +50,13 @@ pub fn integer(argument: &[u8]) -> Result<i64, Error> {
 
 /// Returns the path at `index`, or the root if there is none.
 pub fn path<'a>(args: &Args<'a>, index: usize) -> Result<Path<'a>, Error> {
-    args.get(index).map_or(Ok(Path::DEFAULT), |it| text(it).map(Path::new))
+    args.get(index).map_or(Ok(Path::DEFAULT), |argument| text(argument).map(Path::new))
 }
 
 /// Parses a value that is to be stored.
 pub fn value(argument: &[u8], float_type: Option<FloatType>) -> Result<Value, Error> {
-    // Rounding to a narrow type prints and parses each number.
-    cost::check(argument.len(), if float_type.is_some() { 100 } else { PARSE_NS_PER_BYTE })?;
+    let ns_per_byte = if float_type.is_some() { NARROWING_NS_PER_BYTE } else { PARSE_NS_PER_BYTE };
+    cost::check(argument.len(), ns_per_byte)?;
     let parsed = crate::parse::parse(text(argument)?, float_type);
     parsed.map_err(|error| Error::text(error.to_string()).with_kind(ErrorKind::Syntax))
 }
@@ -83,7 +89,7 @@ pub fn limits(keys: &Keys) -> Limits {
 pub fn read<'k>(keys: &'k mut Keys, name: &[u8]) -> Result<Option<Node<'k>>, Error> {
     let key = keys.key(name);
     let document = keys.read_extension::<Document>(&key).map_err(|_| OTHER_TYPE)?;
-    Ok(document.map(|it| it.root.node()))
+    Ok(document.map(|document| document.root.node()))
 }
 
 /// Returns the values that `path` selects, or `None` if the key is missing.
@@ -98,7 +104,10 @@ pub fn select<'k>(
 
 /// Looks up a document that is about to be changed.
 pub fn write<'k>(keys: &'k mut Keys, key: &Key) -> Result<Option<&'k Value>, Error> {
-    Ok(keys.write_extension::<Document>(key).map_err(|_| OTHER_TYPE)?.map(|it| &it.root))
+    Ok(keys
+        .write_extension::<Document>(key)
+        .map_err(|_| OTHER_TYPE)?
+        .map(|document| &document.root))
 }
 
 /// Makes the changes of a draft, and returns whether there were any.
@@ -106,7 +115,7 @@ pub fn commit(keys: &mut Keys, key: &Key, edits: Edits, event: &'static str) -> 
     if edits.is_empty() {
         return false;
     }
-    keys.edit_extension_untouched(key, |it: &mut Document| edits.commit(&mut it.root));
+    keys.edit_extension_untouched(key, |document: &mut Document| edits.commit(&mut document.root));
     keys.changed(key, EventClasses::MODULE, event);
     true
 }
@@ -167,7 +176,7 @@ impl Update<'_> {
             let matches = self.path.parse()?.matches(search, draft.original())?;
             let mut all: Vec<_> = matches.iter().map(|_| None).collect();
             let mut order: Vec<_> =
-                (0..all.len()).filter(|it| (self.applies)(matches[*it].node)).collect();
+                (0..all.len()).filter(|index| (self.applies)(matches[*index].node)).collect();
             if self.moves_elements && order.len() > 1 {
                 order.cold_sort_by(|a, b| order_of_changes(&matches[*a].hops, &matches[*b].hops));
             }
@@ -185,7 +194,7 @@ impl Update<'_> {
 impl<R> Results<R> {
     /// Returns the result that a legacy path reports.
     pub fn into_last(mut self, problem: &str) -> Result<R, Error> {
-        self.last.and_then(|it| self.all[it].take()).ok_or_else(|| no_path_or(problem))
+        self.last.and_then(|index| self.all[index].take()).ok_or_else(|| no_path_or(problem))
     }
 }
 

@@ -13,6 +13,8 @@ use crate::value::{Change, Node, Number, Value};
 use crate::{print, valkey};
 
 const NOT_AN_ARRAY: &str = "not an array";
+/// The fixed cost of parsing one value, as the bytes of text that take the same time.
+const VALUE_OVERHEAD_BYTES: usize = 30;
 
 fn on_arrays<'a>(
     path: Path<'a>,
@@ -20,7 +22,7 @@ fn on_arrays<'a>(
     moves_elements: bool,
     is_common: fn(&Args, &Change) -> bool,
 ) -> Update<'a> {
-    Update { path, event, applies: |it| it.is_array(), moves_elements, is_common }
+    Update { path, event, applies: |node| node.is_array(), moves_elements, is_common }
 }
 
 fn has_common_values(args: &Args, _: &Change) -> bool {
@@ -28,8 +30,8 @@ fn has_common_values(args: &Args, _: &Change) -> bool {
 }
 
 pub(crate) fn values(args: Args) -> Result<Vec<Value>, Error> {
-    cost::check(args.bytes() + 30 * args.len(), 5)?;
-    args.iter().map(|it| access::value(it, None)).collect()
+    cost::check(args.bytes() + VALUE_OVERHEAD_BYTES * args.len(), access::PARSE_NS_PER_BYTE)?;
+    args.iter().map(|text| access::value(text, None)).collect()
 }
 
 /// Counts a negative index from the end, and moves any index into a non-empty array.
@@ -62,7 +64,7 @@ pub fn arrinsert(cx: &mut Cx, args: &Args) -> CommandResult {
             let len = array.len();
             let position = usize::try_from(if index < 0 { index + len as i64 } else { index }).ok();
             let position =
-                position.filter(|it| *it <= len).ok_or(Error::new("ERR index out of bounds"))?;
+                position.filter(|at| *at <= len).ok_or(Error::new("ERR index out of bounds"))?;
             Ok((Some(Change::Insert(position, values.clone())), len + values.len()))
         })?;
     results.reply(cx, path, NOT_AN_ARRAY)
@@ -75,7 +77,8 @@ pub fn arrtrim(cx: &mut Cx, args: &Args) -> CommandResult {
     let path = access::path(args, 2)?;
     let (start, stop) = (access::integer(args.at(3))?, access::integer(args.at(4))?);
     // Valkey does not count these indexes from the end.
-    let is_common = |args: &Args, _: &Change| args.from(3).iter().all(|it| !it.starts_with(b"-"));
+    let is_common =
+        |args: &Args, _: &Change| args.from(3).iter().all(|index| !index.starts_with(b"-"));
     let results = on_arrays(path, "json.arrtrim", true, is_common).run(cx, args, |array| {
         let len = array.len();
         let (first, last) = (clamp(start, len), clamp(stop, len));
@@ -104,18 +107,22 @@ pub fn arrpop(cx: &mut Cx, args: &Args) -> CommandResult {
         }
         _ => {}
     }
-    let index = args.get(path_index + 1).and_then(|it| access::integer(it).ok()).unwrap_or(-1);
+    let index = args.get(path_index + 1).and_then(|text| access::integer(text).ok()).unwrap_or(-1);
     // Replicas run commands in RESP2, where Redis refuses FORMAT.
-    let plain = has_format.then(|| OwnedArgs::new(args.first(2).iter().chain(args.from(4).iter())));
+    let plain = if has_format {
+        Some(OwnedArgs::new(args.first(2).iter().chain(args.from(4).iter())))
+    } else {
+        None
+    };
     let (args, mut bytes) = (&plain.as_ref().map_or(*args, OwnedArgs::args), 0);
     // Valkey refuses the arguments that Redis ignores.
     let is_common = |args: &Args, _: &Change| {
-        args.len() <= 4 && args.get(3).is_none_or(|it| access::integer(it).is_ok())
+        args.len() <= 4 && args.get(3).is_none_or(|text| access::integer(text).is_ok())
     };
     let results = on_arrays(path, "json.arrpop", true, is_common).run(cx, args, |array| {
         let position = clamp(index, array.len());
         let Some(item) = array.item(position) else { return Ok((None, None)) };
-        bytes += 2 * item.value.memory_bytes();
+        bytes += replies::REPLY_BYTES_PER_BYTE * item.value.memory_bytes();
         print::check_reply(bytes)?;
         Ok((Some(Change::Remove(position)), Some(item.value.to_value())))
     })?;
@@ -125,7 +132,7 @@ pub fn arrpop(cx: &mut Cx, args: &Args) -> CommandResult {
     if path.is_legacy {
         write(&mut cx.reply, results.into_last(NOT_AN_ARRAY)?);
     } else {
-        cx.reply.array_of(results.all, |reply, it| write(reply, it.flatten()));
+        cx.reply.array_of(results.all, |reply, popped| write(reply, popped.flatten()));
     }
     Ok(())
 }
@@ -148,14 +155,15 @@ pub fn arrindex(cx: &mut Cx, args: &Args) -> CommandResult {
         let end = if end <= 0 { end.saturating_add(len as i64).max(0) } else { end };
         let mut candidates =
             (clamp(start, len)..end as usize).zip(array.items_from(clamp(start, len)));
-        let found = candidates.find(|(_, it)| it.value.equals(wanted.node(), are_identical));
+        let found = candidates.find(|(_, item)| item.value.equals(wanted.node(), are_identical));
         found.map_or(-1, |(position, _)| position as i64)
     };
-    let mut found = nodes.iter().map(|it| it.is_array().then(|| find(it)));
+    let mut found = nodes.iter().map(|node| if node.is_array() { Some(find(node)) } else { None });
     if path.is_legacy {
         cx.reply.int(found.next().flatten().ok_or_else(|| expected("array"))?);
     } else {
-        cx.reply.array_of(found, |reply, it| reply.or_null(it, |reply, it| reply.int(it)));
+        cx.reply
+            .array_of(found, |reply, index| reply.or_null(index, |reply, index| reply.int(index)));
     }
     Ok(())
 }

@@ -19,19 +19,23 @@ pub fn get(cx: &mut Cx, args: &Args) -> CommandResult {
     while let Some(word) = words.next() {
         let is = |option: &str| word.eq_ignore_ascii_case(option.as_bytes());
         let mut value = || words.next().ok_or_else(|| Error::arity("json.get"));
-        match () {
-            _ if is("indent") => layout.indent = value()?,
-            _ if is("newline") => layout.newline = value()?,
-            _ if is("space") => layout.space = value()?,
-            _ if is("noescape") => {}
-            _ if is("format") && !cx.reply.is_resp3() && paths.is_empty() => {
+        if is("indent") {
+            layout.indent = value()?;
+        } else if is("newline") {
+            layout.newline = value()?;
+        } else if is("space") {
+            layout.space = value()?;
+        } else if is("format") {
+            if !cx.reply.is_resp3() && paths.is_empty() {
                 return Err(FORMAT_IN_RESP2);
             }
-            _ if is("format") => match Format::parse(value()?)? {
-                Format::Strings => return Err(WRONG_FORMAT),
-                chosen => format = if cx.reply.is_resp3() { chosen } else { Format::String },
-            },
-            _ => paths.push(Path::new(access::text(word)?)),
+            let chosen = Format::parse(value()?)?;
+            if chosen == Format::Strings {
+                return Err(WRONG_FORMAT);
+            }
+            format = if cx.reply.is_resp3() { chosen } else { Format::String };
+        } else if !is("noescape") {
+            paths.push(Path::new(access::text(word)?));
         }
     }
     cost::check(args.bytes(), cost::SCAN)?;
@@ -43,19 +47,21 @@ pub fn get(cx: &mut Cx, args: &Args) -> CommandResult {
     };
     match paths {
         _ if format != Format::String => {
-            let lists =
-                paths.iter().map(|it| Ok(select_if_valid(search, root, *it)?.unwrap_or_default()));
+            let lists = paths
+                .iter()
+                .map(|path| Ok(select_if_valid(search, root, *path)?.unwrap_or_default()));
             let lists = lists.collect::<Result<Vec<_>, Error>>()?;
             replies::check_structured(&lists.concat())?;
             let mut printed_bytes = 0;
             let mut prepared = Vec::new();
             for nodes in &lists {
-                let list =
-                    nodes.iter().map(|it| Prepared::new(*it, format, layout, &mut printed_bytes));
+                let list = nodes
+                    .iter()
+                    .map(|node| Prepared::new(*node, format, layout, &mut printed_bytes));
                 prepared.push(list.collect::<Result<Vec<_>, _>>()?);
             }
             cx.reply.array_of(prepared, |reply, list| {
-                reply.array_of(list, |reply, it| it.write(reply))
+                reply.array_of(list, |reply, value| value.write(reply))
             });
         }
         [path] => cx.reply.bulk(&text_of_one(path.parse()?.nodes(search, root)?, *path, layout)?),
@@ -78,16 +84,17 @@ fn text_of_several(
     paths: &[Path],
     layout: Layout,
 ) -> Result<Vec<u8>, Error> {
-    let is_legacy = paths.iter().all(|it| it.is_legacy);
+    let is_legacy = paths.iter().all(|path| path.is_legacy);
     let (mut members, mut seen) = (Vec::new(), HashSet::new());
-    for path in paths.iter().filter(|it| seen.insert(it.text)) {
+    for path in paths.iter().filter(|path| seen.insert(path.text)) {
         let Some(mut nodes) = select_if_valid(search, root, *path)? else { continue };
         if is_legacy {
             nodes = vec![*nodes.first().ok_or(NO_PATH)?];
         }
         members.push((Some(path.text.as_bytes()), nodes));
     }
-    let mut printer = Printer::new(layout, members.iter().map(|it| total_bytes(&it.1)).sum())?;
+    let bytes: usize = members.iter().map(|(_, nodes)| total_bytes(nodes)).sum();
+    let mut printer = Printer::new(layout, bytes)?;
     printer.container(true, members.into_iter(), |printer, nodes| {
         if is_legacy { printer.value(nodes[0]) } else { printer.array(&nodes) }
     })?;
@@ -99,7 +106,7 @@ fn select_if_valid<'a>(
     root: Node<'a>,
     path: Path,
 ) -> Result<Option<Vec<Node<'a>>>, Error> {
-    parse_if_valid(path)?.map(|it| it.nodes(search, root)).transpose()
+    parse_if_valid(path)?.map(|query| query.nodes(search, root)).transpose()
 }
 
 fn parse_if_valid(path: Path<'_>) -> Result<Option<Query<'_>>, Error> {
@@ -116,13 +123,13 @@ pub fn mget(cx: &mut Cx, args: &Args) -> CommandResult {
         let root = access::read(&mut cx.keys, key).unwrap_or(None);
         let nodes =
             root.zip(query.as_ref()).map(|(root, query)| query.nodes(search, root)).transpose()?;
-        let nodes = nodes.filter(|it| !(path.is_legacy && it.is_empty()));
-        let text = nodes.map(|it| text_of_one(it, path, Layout::default())).transpose()?;
+        let nodes = nodes.filter(|nodes| !(path.is_legacy && nodes.is_empty()));
+        let text = nodes.map(|nodes| text_of_one(nodes, path, Layout::default())).transpose()?;
         bytes += text.as_ref().map_or(0, Vec::len);
         print::check_reply(bytes)?;
         texts.push(text);
     }
-    cx.reply.array_of(texts, |reply, text| reply.or_null(text, |reply, it| reply.bulk(&it)));
+    cx.reply.array_of(texts, |reply, text| reply.or_null(text, |reply, text| reply.bulk(&text)));
     Ok(())
 }
 

@@ -12,6 +12,9 @@ use crate::path::Path;
 use crate::print;
 use crate::value::{Kind, Node, Number};
 
+/// The estimated RESP framing of one name in the reply of JSON.OBJKEYS.
+const NAME_FRAMING_BYTES: usize = 8;
+
 /// Like [`access::select`], except that an invalid legacy path selects nothing.
 fn select_leniently<'k>(
     keys: &'k mut ringfort_core::keyspace::keys::Keys,
@@ -41,9 +44,12 @@ pub fn type_of(cx: &mut Cx, args: &Args) -> CommandResult {
     if cx.reply.is_resp3() {
         cx.reply.array(1);
     }
-    cx.reply.or_null(nodes, |reply, nodes| match path.is_legacy {
-        true => reply.or_null(nodes.first(), write),
-        false => reply.array_of(&nodes, write),
+    cx.reply.or_null(nodes, |reply, nodes| {
+        if path.is_legacy {
+            reply.or_null(nodes.first(), write);
+        } else {
+            reply.array_of(&nodes, write);
+        }
     });
     Ok(())
 }
@@ -55,7 +61,8 @@ pub fn strlen(cx: &mut Cx, args: &Args) -> CommandResult {
 }
 
 pub fn arrlen(cx: &mut Cx, args: &Args) -> CommandResult {
-    lengths(cx, args, |node| node.is_array().then(|| node.len()), || no_path_or("not an array"))
+    let len = |node: &Node| if node.is_array() { Some(node.len()) } else { None };
+    lengths(cx, args, len, || no_path_or("not an array"))
 }
 
 fn lengths(
@@ -77,7 +84,7 @@ fn lengths(
 
 pub fn objlen(cx: &mut Cx, args: &Args) -> CommandResult {
     let path = access::path(args, 2)?;
-    let len = |node: &Node| node.is_object().then(|| node.len());
+    let len = |node: &Node| if node.is_object() { Some(node.len()) } else { None };
     let nodes = select_leniently(&mut cx.keys, args.at(1), path)?;
     if !path.is_legacy {
         let nodes = nodes.ok_or_else(|| no_path_or("not an object"))?;
@@ -94,18 +101,23 @@ pub fn objkeys(cx: &mut Cx, args: &Args) -> CommandResult {
     let path = access::path(args, 2)?;
     let nodes = select_leniently(&mut cx.keys, args.at(1), path)?;
     let mut nodes = if path.is_legacy { nodes.unwrap_or_default() } else { nodes.ok_or(NO_KEY)? };
-    nodes.truncate(if path.is_legacy { 1 } else { usize::MAX });
+    if path.is_legacy {
+        nodes.truncate(1);
+    }
     let mut bytes = 0;
-    for object in nodes.iter().filter(|it| it.is_object()) {
+    for object in nodes.iter().filter(|node| node.is_object()) {
         cost::check(object.len(), cost::READ)?;
-        bytes += object.items().map(|it| 8 + it.packed_name.len()).sum::<usize>();
+        bytes +=
+            object.items().map(|item| NAME_FRAMING_BYTES + item.packed_name.len()).sum::<usize>();
         print::check_reply(bytes)?;
     }
     let write = |reply: &mut Reply, node: &Node| {
-        reply.or_null(node.is_object().then(|| node.len()), |reply, len| {
-            reply.array(len);
-            node.items().for_each(|it| reply.bulk(it.name()));
-        });
+        if node.is_object() {
+            reply.array(node.len());
+            node.items().for_each(|item| reply.bulk(item.name()));
+        } else {
+            reply.null();
+        }
     };
     match nodes.first() {
         _ if !path.is_legacy => cx.reply.array_of(&nodes, write),
@@ -123,7 +135,7 @@ pub fn debug_memory(cx: &mut Cx, args: &Args) -> CommandResult {
             cx.reply.int(nodes.first().ok_or(NO_PATH)?.memory_bytes() as i64)
         }
         nodes => {
-            let sizes = nodes.unwrap_or_default().into_iter().map(|it| Some(it.memory_bytes()));
+            let sizes = nodes.unwrap_or_default().into_iter().map(|node| Some(node.memory_bytes()));
             replies::counts(&mut cx.reply, sizes);
         }
     }

@@ -6,6 +6,9 @@ use ringfort_resp::error::{CommandResult, Error};
 use crate::print::{self, Layout, Printer};
 use crate::value::{Kind, Node, Number};
 
+/// The estimated bytes of a reply with RESP types, per byte of the values' memory.
+pub const REPLY_BYTES_PER_BYTE: usize = 2;
+
 /// The argument of FORMAT.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Format {
@@ -34,11 +37,13 @@ impl Format {
 }
 
 pub fn total_bytes(nodes: &[Node]) -> usize {
-    nodes.iter().map(|it| it.memory_bytes()).sum()
+    nodes.iter().map(|node| node.memory_bytes()).sum()
 }
 
 pub fn counts(reply: &mut Reply, counts: impl ExactSizeIterator<Item = Option<usize>>) {
-    reply.array_of(counts, |reply, count| reply.or_null(count, |reply, it| reply.int(it as i64)));
+    reply.array_of(counts, |reply, count| {
+        reply.or_null(count, |reply, count| reply.int(count as i64))
+    });
 }
 
 pub fn number(reply: &mut Reply, number: Number) {
@@ -62,9 +67,10 @@ impl<'a> Prepared<'a> {
 
     /// The caller must have checked the value's size.
     pub fn plain(node: Node<'a>, format: Format) -> Prepared<'a> {
-        match Prepared::is_expanded(node, format) {
-            true => Prepared::Expanded(node),
-            false => Prepared::Text(print::text(node)),
+        if Prepared::is_expanded(node, format) {
+            Prepared::Expanded(node)
+        } else {
+            Prepared::Text(print::text(node))
         }
     }
 
@@ -95,7 +101,7 @@ impl<'a> Prepared<'a> {
 
 /// Checks the size of a reply that has these values as RESP types.
 pub fn check_structured(nodes: &[Node]) -> CommandResult {
-    print::check_reply(2 * total_bytes(nodes))
+    print::check_reply(REPLY_BYTES_PER_BYTE * total_bytes(nodes))
 }
 
 /// Writes a value with RESP3's maps and booleans if `is_native`, and otherwise as JSON.RESP does.
@@ -107,16 +113,17 @@ pub fn structured(reply: &mut Reply, node: Node, is_native: bool) {
         Kind::Number(it) => number(reply, it),
         Kind::String(text) => reply.bulk(text),
         Kind::Array | Kind::Object => {
-            match (is_native, node.is_object()) {
-                (true, true) => reply.map(node.len()),
-                (true, false) => reply.array(node.len()),
-                (false, is_object) => {
-                    reply.array(1 + node.len() * (1 + usize::from(is_object)));
-                    reply.simple(if is_object { "{" } else { "[" });
-                }
+            let is_object = node.is_object();
+            if !is_native {
+                reply.array(1 + node.len() * (1 + usize::from(is_object)));
+                reply.simple(if is_object { "{" } else { "[" });
+            } else if is_object {
+                reply.map(node.len());
+            } else {
+                reply.array(node.len());
             }
             for item in node.items() {
-                if node.is_object() {
+                if is_object {
                     reply.bulk(item.name());
                 }
                 structured(reply, item.value, is_native);

@@ -5,7 +5,7 @@ use ringfort_core::command::cost;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 
-use super::access::{self, Update, expected};
+use super::access::{self, APPEND_NS_PER_BYTE, Update, expected};
 use super::replies;
 use crate::draft::TOO_LARGE;
 use crate::path::earlier;
@@ -60,14 +60,14 @@ fn calculate(
     let (path, is_from_primary) = (access::path(args, 2)?, cx.keys.caller.is_primary);
     let is_from_earlier_redis = cx.keys.dialect().is_earlier_redis();
     // An invalid operand is an error only if there is a number to change.
-    let operand = access::operand(args.at(3)).and_then(|it| match it.node().kind() {
+    let operand = access::operand(args.at(3)).and_then(|value| match value.node().kind() {
         Kind::Number(number) => Ok(number),
         _ => Err(Error::syntax("bad input number")),
     });
     let update = Update {
         path,
         event,
-        applies: |it| matches!(it.kind(), Kind::Number(_)),
+        applies: |node| matches!(node.kind(), Kind::Number(_)),
         moves_elements: false,
         is_common,
     };
@@ -76,13 +76,18 @@ fn calculate(
         let new = match (old, operand.clone()?) {
             (Number::Integer(a), Number::Integer(b)) => {
                 let exact = with_integers(a.into(), b.into());
-                let signed = exact.and_then(|it| it.try_into().ok()).map(Number::Integer);
+                let signed =
+                    exact.and_then(|result| i64::try_from(result).ok()).map(Number::Integer);
                 // An earlier Redis wraps around, or fails.
                 if signed.is_none() && is_from_earlier_redis {
                     return Err(earlier::UNCERTAIN);
                 }
                 // Redis allows this in an array of integers, and its replica must follow.
-                let unsigned = exact.and_then(|it| it.try_into().ok()).filter(|_| is_from_primary);
+                let unsigned = if is_from_primary {
+                    exact.and_then(|result| u64::try_from(result).ok())
+                } else {
+                    None
+                };
                 signed
                     .or(unsigned.map(Number::Unsigned))
                     .ok_or(Error::new("ERR numeric overflow"))?
@@ -95,7 +100,7 @@ fn calculate(
         Ok((Some(Change::Replace(Value::of(Kind::Number(new)))), new))
     })?;
     if cx.reply.is_resp3() {
-        cx.reply.array_of(results.all, |reply, it| reply.or_null(it, replies::number));
+        cx.reply.array_of(results.all, |reply, number| reply.or_null(number, replies::number));
         return Ok(());
     }
     let mut text = Vec::new();
@@ -104,7 +109,9 @@ fn calculate(
     } else {
         text.push(b'[');
         for (index, result) in results.all.into_iter().enumerate() {
-            text.extend_from_slice(if index > 0 { b"," } else { b"" });
+            if index > 0 {
+                text.push(b',');
+            }
             match result {
                 Some(number) => print::number(&mut text, number),
                 None => text.extend_from_slice(b"null"),
@@ -124,7 +131,7 @@ pub fn toggle(cx: &mut Cx, args: &Args) -> CommandResult {
     let update = Update {
         path,
         event,
-        applies: |it| matches!(it.kind(), Kind::Boolean(_)),
+        applies: |node| matches!(node.kind(), Kind::Boolean(_)),
         moves_elements: false,
         is_common: |_, _| true,
     };
@@ -153,7 +160,7 @@ pub fn strappend(cx: &mut Cx, args: &Args) -> CommandResult {
     let update = Update {
         path,
         event,
-        applies: |it| matches!(it.kind(), Kind::String(_)),
+        applies: |node| matches!(node.kind(), Kind::String(_)),
         moves_elements: false,
         is_common: |args, change| {
             let new = change.values()[0].node().kind();
@@ -169,7 +176,7 @@ pub fn strappend(cx: &mut Cx, args: &Args) -> CommandResult {
         if len > bytes_max {
             return Err(TOO_LARGE);
         }
-        cost::check(len, 2)?;
+        cost::check(len, APPEND_NS_PER_BYTE)?;
         Ok((Some(Change::Replace(Value::of(Kind::String(&[old, suffix].concat())))), len))
     })?;
     results.reply(cx, path, "not a string")

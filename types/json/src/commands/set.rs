@@ -25,6 +25,33 @@ use crate::value::{Change, DEPTH_MAX, Kind, Large, Node, Number, Packer, Value};
 
 const NOT_THE_ROOT: Error = Error::state("ERR new objects must be created at the root");
 
+/// The estimated time of JSON.MSET per byte that it stores.
+const MSET_NS_PER_BYTE: usize = 5;
+
+/// The commands that store one value, and share their handling of the key and the options.
+#[derive(Clone, Copy, PartialEq)]
+enum StoreCommand {
+    Set,
+    Merge,
+}
+
+impl StoreCommand {
+    /// Returns the name in lower case, which is also that of its keyspace event.
+    fn name(self) -> &'static str {
+        match self {
+            StoreCommand::Set => "json.set",
+            StoreCommand::Merge => "json.merge",
+        }
+    }
+}
+
+/// The options of JSON.SET.
+struct SetOptions {
+    condition: Option<Condition>,
+    /// The argument of FPHA, to which arrays of numbers are rounded.
+    float_type: Option<FloatType>,
+}
+
 /// NX or XX.
 #[derive(Clone, Copy, PartialEq)]
 enum Condition {
@@ -45,7 +72,7 @@ fn outermost<'a>(
     search: &mut Search,
     root: Node<'a>,
 ) -> Result<Vec<Vec<Hop<'a>>>, Error> {
-    without_nested(replaced(query, search, root)?.into_iter().map(|it| it.hops).collect())
+    without_nested(replaced(query, search, root)?.into_iter().map(|found| found.hops).collect())
 }
 
 /// Returns the selected values of a command that replaces or removes them.
@@ -113,9 +140,13 @@ impl Targets<'_> {
                     Change::Add(name, _) => node.is_object() && node.member(name).is_none(),
                     _ => true,
                 };
-                Ok((is_possible.then_some(change), is_possible))
+                if is_possible { Ok((Some(change), true)) } else { Ok((None, false)) }
             });
-            if made == Err(draft::TOO_DEEP) { Ok(false) } else { made.map(|it| it == Some(true)) }
+            if made == Err(draft::TOO_DEEP) {
+                Ok(false)
+            } else {
+                made.map(|is_made| is_made == Some(true))
+            }
         };
         match self {
             Targets::Member(hops, name) => {
@@ -157,14 +188,14 @@ pub(crate) fn create(
     is_common: impl FnOnce() -> bool,
 ) -> Propagation {
     let needs_effects = keys.keyspace.propagated.enabled && !is_common();
-    let effects = needs_effects.then(|| vec![Effect::set_root(root.node())]);
+    let effects = if needs_effects { Some(vec![Effect::set_root(root.node())]) } else { None };
     keys.create_extension(key, Box::new(Document { root }));
     keys.changed(key, EventClasses::MODULE, event);
     Propagation { effects, replaces_root: false }
 }
 
-/// The options of JSON.SET. JSON.MERGE has only FORMAT.
-fn options(args: &Args, is_set: bool) -> Result<(Option<Condition>, Option<FloatType>), Error> {
+/// Parses the arguments after the value. JSON.MERGE has only FORMAT.
+fn options(args: &Args, command: StoreCommand) -> Result<SetOptions, Error> {
     const CONDITIONS: &[(&str, Condition)] =
         &[("nx", Condition::Missing), ("xx", Condition::Present)];
     const FLOAT_TYPES: &[(&str, FloatType)] = &[
@@ -173,10 +204,12 @@ fn options(args: &Args, is_set: bool) -> Result<(Option<Condition>, Option<Float
         ("fp32", FloatType::F32),
         ("fp64", FloatType::F64),
     ];
-    let (mut condition, mut float_type, mut index) = (None, None, 4);
+    let is_set = command == StoreCommand::Set;
+    let mut condition = None;
+    let mut float_type = None;
+    let mut index = 4;
     while index < args.len() {
-        let name = if is_set { "json.set" } else { "json.merge" };
-        let value = || args.get(index + 1).ok_or_else(|| Error::arity(name));
+        let value = || args.get(index + 1).ok_or_else(|| Error::arity(command.name()));
         if args.is(index, "format") {
             match value()? {
                 b"JSON" | b"STRING" => index += 1,
@@ -189,30 +222,31 @@ fn options(args: &Args, is_set: bool) -> Result<(Option<Condition>, Option<Float
             float_type = Some(
                 args.choice(index, FLOAT_TYPES).ok_or(Error::syntax("ERR invalid FPHA type"))?,
             );
+        } else if is_set && condition.is_none() {
+            condition = Some(args.choice(index, CONDITIONS).ok_or(Error::SYNTAX)?);
         } else {
-            let is_allowed = is_set && condition.is_none();
-            condition =
-                Some(args.choice(index, CONDITIONS).filter(|_| is_allowed).ok_or(Error::SYNTAX)?);
+            return Err(Error::SYNTAX);
         }
         index += 1;
     }
-    Ok((condition, float_type))
+    Ok(SetOptions { condition, float_type })
 }
 
 /// Runs JSON.SET or JSON.MERGE. `plan` returns whether it has stored the value in a document.
 fn store_with(
     cx: &mut Cx,
     args: &Args,
-    event: &'static str,
+    command: StoreCommand,
     plan: impl FnOnce(&mut Draft, &mut Search, Path, Option<Condition>, &Value) -> Result<bool, Error>,
 ) -> CommandResult {
-    let (path, (condition, float_type)) =
-        (access::path(args, 2)?, options(args, event == "json.set")?);
+    let event = command.name();
+    let path = access::path(args, 2)?;
+    let SetOptions { condition, float_type } = options(args, command)?;
     let key = cx.keys.key(args.at(1));
     let (mut search, limits) = (access::search(&cx.keys), access::limits(&cx.keys));
     let is_propagated = cx.keys.keyspace.propagated.enabled;
     // Valkey has neither JSON.MERGE nor options besides NX and XX.
-    let is_plain = event == "json.set" && args.len() <= 5;
+    let is_plain = command == StoreCommand::Set && args.len() <= 5;
     let root = access::write(&mut cx.keys, &key)?;
     let value = access::value(args.at(3), float_type)?;
     let is_stored = match root {
@@ -249,7 +283,7 @@ pub fn set(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::set);
     }
-    store_with(cx, args, "json.set", |draft, search, path, condition, value| {
+    store_with(cx, args, StoreCommand::Set, |draft, search, path, condition, value| {
         if path.is_root() && condition == Some(Condition::Missing) {
             return Ok(false);
         }
@@ -260,7 +294,7 @@ pub fn set(cx: &mut Cx, args: &Args) -> CommandResult {
 }
 
 pub fn merge(cx: &mut Cx, args: &Args) -> CommandResult {
-    store_with(cx, args, "json.merge", |draft, search, path, _, patch| {
+    store_with(cx, args, StoreCommand::Merge, |draft, search, path, _, patch| {
         let (query, root) = (path.parse()?, draft.original());
         let matches = replaced(&query, search, root)?;
         if matches.is_empty() {
@@ -283,10 +317,15 @@ pub fn merge(cx: &mut Cx, args: &Args) -> CommandResult {
 fn merge_at(draft: &mut Draft, hops: &mut Vec<Hop>, patch: Node) -> Result<bool, Error> {
     let cleaned = |patch| Value::with(|out| without_nulls(out, patch));
     let is_recursive = draft.change(hops, |node| {
-        let is_recursive = node.is_object() && patch.is_object();
-        Ok(((!is_recursive).then(|| Change::Replace(cleaned(patch))), is_recursive))
+        if node.is_object() && patch.is_object() {
+            return Ok((None, true));
+        }
+        Ok((Some(Change::Replace(cleaned(patch))), false))
     })?;
-    for item in patch.items().take_while(|_| is_recursive == Some(true)) {
+    if is_recursive != Some(true) {
+        return Ok(is_recursive.is_some());
+    }
+    for item in patch.items() {
         let is_nested = draft.change(hops, |object| {
             Ok(match (object.member(item.name()), item.value.kind()) {
                 (member, Kind::Null) => {
@@ -302,7 +341,7 @@ fn merge_at(draft: &mut Draft, hops: &mut Vec<Hop>, patch: Node) -> Result<bool,
             hops.pop();
         }
     }
-    Ok(is_recursive.is_some())
+    Ok(true)
 }
 
 fn without_nulls(out: &mut Vec<u8>, patch: Node) -> Option<Arc<Large>> {
@@ -310,12 +349,19 @@ fn without_nulls(out: &mut Vec<u8>, patch: Node) -> Option<Arc<Large>> {
         return Packer::append(out, patch);
     }
     let mut packer = Packer::new(out, true);
-    for item in patch.items().filter(|it| it.value.kind() != Kind::Null) {
+    for item in patch.items().filter(|item| item.value.kind() != Kind::Null) {
         out.extend_from_slice(item.packed_name);
         let large = without_nulls(out, item.value);
         packer.end_item(out, large);
     }
     packer.finish(out)
+}
+
+/// One key, path and value of JSON.MSET, after its checks.
+struct PlannedWrite<'a> {
+    key: Key<'a>,
+    targets: Targets<'static>,
+    value: Value,
 }
 
 /// Evaluates all paths before it changes anything, as Redis does.
@@ -343,8 +389,10 @@ pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
         let places = if let Targets::Values(all) = &targets { all.len() } else { 1 };
         changes += places;
         added_bytes = added_bytes.saturating_add(places * value.node().memory_bytes());
-        limits.check_time(added_bytes.saturating_mul(5).saturating_add(changes * CHANGE_NS))?;
-        writes.push((key, targets, value));
+        limits.check_time(
+            added_bytes.saturating_mul(MSET_NS_PER_BYTE).saturating_add(changes * CHANGE_NS),
+        )?;
+        writes.push(PlannedWrite { key, targets, value });
     }
     // No write may fail once another has been made, so this assumes that all go to one document.
     if document_bytes > 0 && document_bytes.saturating_add(added_bytes) > limits.bytes_max {
@@ -353,9 +401,10 @@ pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
     let is_propagated = cx.keys.keyspace.propagated.enabled;
     // Valkey evaluates each path after the earlier changes.
     let mut names = HashSet::new();
-    let has_distinct_keys = is_propagated && writes.iter().all(|it| names.insert(it.0.bytes));
+    let has_distinct_keys =
+        is_propagated && writes.iter().all(|write| names.insert(write.key.bytes));
     let mut propagations = Vec::new();
-    for ((key, targets, value), index) in writes.into_iter().zip((1..).step_by(3)) {
+    for (PlannedWrite { key, targets, value }, index) in writes.into_iter().zip((1..).step_by(3)) {
         let (path, text) = (args.at(index + 1), args.at(index + 2));
         let Some(root) = access::write(&mut cx.keys, &key).expect("the type has been checked")
         else {
@@ -381,7 +430,7 @@ pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Propagates the `parts` of a JSON.MSET.
 fn propagate_mset(keys: &mut Keys, args: &Args, parts: &[(Key, Propagation)]) {
-    let is_verbatim = parts.iter().all(|(_, it)| it.effects.is_none());
+    let is_verbatim = parts.iter().all(|(_, propagation)| propagation.effects.is_none());
     if is_verbatim {
         keys.propagate_verbatim(args);
     }
@@ -389,7 +438,7 @@ fn propagate_mset(keys: &mut Keys, args: &Args, parts: &[(Key, Propagation)]) {
         match &propagation.effects {
             None if is_verbatim => {}
             None => keys.propagate_list(&[b"JSON.SET"], args.from(index).first(3).iter()),
-            Some(effects) => effects.iter().for_each(|it| it.send(keys, key)),
+            Some(effects) => effects.iter().for_each(|effect| effect.send(keys, key)),
         }
         propagation.restore_expiry(keys, key);
     }
@@ -411,7 +460,8 @@ pub fn del(cx: &mut Cx, args: &Args) -> CommandResult {
     let (mut deleted, mut is_emptied) = (0, false);
     for hops in outermost(&path.parse()?, &mut search, root.node())? {
         let Some((last, parents)) = hops.split_last() else {
-            (deleted, is_emptied) = (1, true);
+            deleted = 1;
+            is_emptied = true;
             break;
         };
         draft.change(parents, |parent| {

@@ -39,13 +39,13 @@ pub fn check_depth(search: &Search, depth: usize) -> CommandResult {
 
 /// The order of changes matters if one value is selected twice, or contains another.
 pub(super) fn check_disjoint(matches: &[Match]) -> CommandResult {
-    check_no_prefix(matches.iter().map(|it| spelling(&it.hops, b",")))
+    check_no_prefix(matches.iter().map(|found| spelling(&found.hops, b",")))
 }
 
 /// JSON.SET, JSON.MERGE and JSON.DEL skip the values that are inside another. Before 8.4, they
 /// compare texts for that, and so take the element 10 for a part of the element 1.
 pub fn check_distinct_spellings(matches: &[Match]) -> CommandResult {
-    check_no_prefix(matches.iter().map(|it| spelling(&it.hops, b"")))
+    check_no_prefix(matches.iter().map(|found| spelling(&found.hops, b"")))
 }
 
 /// Joins the names and indexes with commas, and appends `end`.

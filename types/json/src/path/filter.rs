@@ -11,6 +11,13 @@ use ringfort_resp::error::{CommandResult, Error};
 use super::steps::{Condition, Filter, Operator, Step, Term};
 use crate::value::{Kind, Node, Number};
 
+/// The work to test one condition, besides its searches and comparisons.
+const CONDITION_WORK: usize = 2;
+/// The bytes of a value that one unit of work compares.
+const COMPARED_BYTES_PER_WORK: usize = 16;
+/// The bytes of a string count this many times less than those of a container.
+const STRING_DISCOUNT: usize = 16;
+
 /// What a filter needs from the search that it is part of.
 pub trait Context<'a> {
     /// Follows `steps` from `start`, or else from the root.
@@ -19,8 +26,23 @@ pub trait Context<'a> {
     fn is_match(&mut self, pattern: &[u8], text: &[u8]) -> Result<bool, Error>;
 }
 
-/// A literal has no node.
-type Operand<'a> = (Kind<'a>, Option<Node<'a>>);
+/// One side of a comparison.
+#[derive(Clone, Copy)]
+struct Operand<'a> {
+    kind: Kind<'a>,
+    /// `None` for a literal.
+    node: Option<Node<'a>>,
+}
+
+impl Operand<'_> {
+    /// Returns the size for which a comparison is charged.
+    fn charged_bytes(self) -> usize {
+        match self.kind {
+            Kind::String(text) => text.len() / STRING_DISCOUNT,
+            _ => self.node.map_or(0, Node::memory_bytes),
+        }
+    }
+}
 
 pub fn holds<'a>(
     cx: &mut impl Context<'a>,
@@ -29,7 +51,7 @@ pub fn holds<'a>(
 ) -> Result<bool, Error> {
     'alternatives: for conditions in filter {
         for condition in conditions {
-            cx.spend(2)?;
+            cx.spend(CONDITION_WORK)?;
             let is_met = match condition {
                 Condition::Group(filter) => holds(cx, filter, node)?,
                 Condition::Exists(term) => {
@@ -68,7 +90,9 @@ fn operands<'t>(term: &'t Term, selected: &'t [Node]) -> impl Iterator<Item = Op
         Term::Number(it) => Some(Kind::Number(*it)),
         Term::String(it) => Some(Kind::String(it.as_bytes())),
     };
-    literal.map(|it| (it, None)).into_iter().chain(selected.iter().map(|it| (it.kind(), Some(*it))))
+    let literal = literal.map(|kind| Operand { kind, node: None });
+    let selected = selected.iter().map(|node| Operand { kind: node.kind(), node: Some(*node) });
+    literal.into_iter().chain(selected)
 }
 
 fn compare<'a>(
@@ -100,26 +124,32 @@ fn pair_holds<'a>(
     operator: Operator,
     other: Operand,
 ) -> Result<bool, Error> {
-    let [bytes, other_bytes] = [one, other].map(|operand| match operand {
-        (Kind::String(text), _) => text.len() / 16,
-        (_, node) => node.map_or(0, Node::memory_bytes),
-    });
-    cx.spend(1 + bytes.min(other_bytes) / 16)?;
-    let accepts = match (operator, one, other) {
-        (Operator::Matches, (Kind::String(text), Some(_)), (Kind::String(pattern), _)) => {
-            return cx.is_match(pattern, text);
+    let bytes = one.charged_bytes().min(other.charged_bytes());
+    cx.spend(1 + bytes / COMPARED_BYTES_PER_WORK)?;
+    let accepts: fn(Ordering) -> bool = match operator {
+        Operator::Matches => {
+            if one.node.is_some()
+                && let Kind::String(text) = one.kind
+                && let Kind::String(pattern) = other.kind
+            {
+                return cx.is_match(pattern, text);
+            }
+            return Ok(false);
         }
-        (Operator::Matches, ..) => return Ok(false),
-        (Operator::Equal | Operator::NotEqual, (_, Some(one)), (_, Some(other))) => {
-            return Ok(one.equals(other, are_equal));
+        Operator::Equal | Operator::NotEqual => {
+            if let Some(one) = one.node
+                && let Some(other) = other.node
+            {
+                return Ok(one.equals(other, are_equal));
+            }
+            Ordering::is_eq
         }
-        (Operator::Equal | Operator::NotEqual, ..) => Ordering::is_eq,
-        (Operator::Less, ..) => Ordering::is_lt,
-        (Operator::LessOrEqual, ..) => Ordering::is_le,
-        (Operator::Greater, ..) => Ordering::is_gt,
-        (Operator::GreaterOrEqual, ..) => Ordering::is_ge,
+        Operator::Less => Ordering::is_lt,
+        Operator::LessOrEqual => Ordering::is_le,
+        Operator::Greater => Ordering::is_gt,
+        Operator::GreaterOrEqual => Ordering::is_ge,
     };
-    let order = match (one.0, other.0) {
+    let order = match (one.kind, other.kind) {
         (Kind::Null, Kind::Null) => Some(Ordering::Equal),
         (Kind::Boolean(one), Kind::Boolean(other)) => Some(one.cmp(&other)),
         (Kind::String(one), Kind::String(other)) => Some(one.cmp(other)),
@@ -134,10 +164,13 @@ fn pair_holds<'a>(
 
 /// Compares without rounding an integer.
 fn are_equal(one: Number, other: Number) -> bool {
+    /// No 64-bit integer reaches this magnitude.
+    const BEYOND_INTEGERS: f64 = 1e20;
     let whole = |number| match number {
         Number::Integer(it) => Some(i128::from(it)),
         Number::Unsigned(it) => Some(i128::from(it)),
-        Number::Float(it) => (it.fract() == 0.0 && it.abs() < 1e20).then_some(it as i128),
+        Number::Float(it) if it.fract() == 0.0 && it.abs() < BEYOND_INTEGERS => Some(it as i128),
+        Number::Float(_) => None,
     };
-    one == other || whole(one).is_some_and(|it| whole(other) == Some(it))
+    one == other || whole(one).is_some_and(|integer| whole(other) == Some(integer))
 }

@@ -77,10 +77,10 @@ impl<'p> Query<'p> {
 
     /// Returns `None` unless each step is one name or index.
     pub fn into_addition(mut self) -> Option<Addition<'p>> {
-        if !self.steps.iter().all(|it| matches!(it, Step::Name(_) | Step::Index(_))) {
+        if !self.steps.iter().all(|step| matches!(step, Step::Name(_) | Step::Index(_))) {
             return None;
         }
-        Some(match self.steps.pop_if(|it| matches!(it, Step::Name(_))) {
+        Some(match self.steps.pop_if(|step| matches!(step, Step::Name(_))) {
             Some(Step::Name(name)) => Addition::Member(self, name),
             _ => Addition::Element(self),
         })
@@ -94,11 +94,11 @@ pub fn order_of_changes(one: &[Hop], other: &[Hop]) -> Ordering {
         match hop {
             Hop::Index(index) => (Some(std::cmp::Reverse(*index)), &[]),
             Hop::Name(name) => {
-                let number = str::from_utf8(name).ok().and_then(|it| it.parse().ok());
+                let number = str::from_utf8(name).ok().and_then(|text| text.parse().ok());
                 (number.map(std::cmp::Reverse), name)
             }
         }
     }
     let mut orders = one.iter().zip(other).map(|(one, other)| rank(one).cmp(&rank(other)));
-    orders.find(|it| it.is_ne()).unwrap_or(other.len().cmp(&one.len()))
+    orders.find(|order| order.is_ne()).unwrap_or(other.len().cmp(&one.len()))
 }

@@ -56,14 +56,14 @@ impl<'a> Parser<'a> {
 
     #[inline]
     fn skip_spaces(&mut self) {
-        self.take_while(|it| it == b' ');
+        self.take_while(|byte| byte == b' ');
     }
 
     /// `accepts` must treat all bytes above 127 alike.
     #[inline]
     fn take_while(&mut self, accepts: impl Fn(u8) -> bool) -> &'a str {
-        let (taken, rest) =
-            self.rest.split_at(self.rest.bytes().take_while(|it| accepts(*it)).count());
+        let len = self.rest.bytes().take_while(|byte| accepts(*byte)).count();
+        let (taken, rest) = self.rest.split_at(len);
         self.rest = rest;
         taken
     }
@@ -71,7 +71,9 @@ impl<'a> Parser<'a> {
     #[inline]
     fn eat(&mut self, token: &str) -> bool {
         self.skip_spaces();
-        self.rest.strip_prefix(token).map(|rest| self.rest = rest).is_some()
+        let Some(rest) = self.rest.strip_prefix(token) else { return false };
+        self.rest = rest;
+        true
     }
 
     fn expect(&mut self, token: &str) -> Result<(), Error> {
@@ -91,11 +93,14 @@ impl<'a> Parser<'a> {
 
     fn bare_selector(&mut self) -> Option<Step<'a>> {
         self.skip_spaces();
-        let name = self.take_while(|it| it.is_ascii_alphanumeric() || b"-_`~+#%$^/:".contains(&it));
-        if name.is_empty() {
-            self.eat("*").then_some(Step::All)
-        } else {
+        let name =
+            self.take_while(|byte| byte.is_ascii_alphanumeric() || b"-_`~+#%$^/:".contains(&byte));
+        if !name.is_empty() {
             Some(Step::Name(name.into()))
+        } else if self.eat("*") {
+            Some(Step::All)
+        } else {
+            None
         }
     }
 
@@ -127,10 +132,11 @@ impl<'a> Parser<'a> {
         let index = self.index();
         if self.eat(":") {
             let (start, end) = (index.unwrap_or(0), self.index().unwrap_or(i64::MAX));
-            return match if self.eat(":") { self.index().unwrap_or(1) } else { 1 } {
-                stride @ 1.. => Ok(Step::Slice { start, end, stride: stride as usize }),
-                _ => self.fail("a positive step"),
-            };
+            let stride = if self.eat(":") { self.index().unwrap_or(1) } else { 1 };
+            if stride < 1 {
+                return self.fail("a positive step");
+            }
+            return Ok(Step::Slice { start, end, stride: stride as usize });
         }
         let first = match index {
             Some(index) => Step::Index(index),
@@ -141,11 +147,13 @@ impl<'a> Parser<'a> {
         }
         let mut union = vec![first];
         loop {
-            union.push(match index.and_then(|_| self.index()) {
-                Some(index) => Step::Index(index),
-                None if index.is_some() => return self.fail("an index"),
-                None => Step::Name(self.string("a string")?),
-            });
+            // The first part decides whether the union has indexes or names.
+            if index.is_some() {
+                let Some(next) = self.index() else { return self.fail("an index") };
+                union.push(Step::Index(next));
+            } else {
+                union.push(Step::Name(self.string("a string")?));
+            }
             if !self.eat(",") {
                 return Ok(Step::Union(union));
             }
@@ -172,14 +180,14 @@ impl<'a> Parser<'a> {
     }
 
     fn string(&mut self, expected: &str) -> Result<Cow<'a, str>, Error> {
-        let Some(quote) = ["'", "\""].into_iter().find(|it| self.eat(it)) else {
+        let Some(quote) = ["'", "\""].into_iter().find(|quote| self.eat(quote)) else {
             return self.fail(expected);
         };
         // Redis drops spaces even here.
         self.skip_spaces();
         let start = self.rest;
         loop {
-            self.take_while(|it| it != b'\\' && it != quote.as_bytes()[0]);
+            self.take_while(|byte| byte != b'\\' && byte != quote.as_bytes()[0]);
             match self.rest.strip_prefix('\\') {
                 Some(rest) if rest.starts_with(quote) || rest.starts_with('\\') => {
                     self.rest = &rest[1..]

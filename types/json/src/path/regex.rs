@@ -18,9 +18,20 @@ const COMPILE_WORK: usize = 50;
 /// The work to add the other case to a range, which may span all of Unicode.
 const FOLD_WORK: usize = 100_000;
 
-/// An invalid pattern matches nothing, as in Redis. A valid one comes with its number of states.
+/// The states that one unit of work advances by a byte of the text.
+const STATES_PER_WORK: usize = 8;
+
 #[derive(Default)]
-pub struct Regexes(BTreeMap<Vec<u8>, Option<(Regex, usize)>>);
+pub struct Regexes {
+    /// `None` for an invalid pattern, which matches nothing, as in Redis.
+    by_pattern: BTreeMap<Vec<u8>, Option<Compiled>>,
+}
+
+struct Compiled {
+    regex: Regex,
+    /// An estimate of the number of states of its automaton.
+    states: usize,
+}
 
 impl Regexes {
     pub fn is_match(
@@ -29,41 +40,42 @@ impl Regexes {
         text: &[u8],
         mut spend: impl FnMut(usize) -> CommandResult,
     ) -> Result<bool, Error> {
-        if !self.0.contains_key(pattern) {
+        if !self.by_pattern.contains_key(pattern) {
             spend(PARSE_WORK * (1 + pattern.len()) + FOLD_WORK * wide_ranges_max(pattern))?;
-            let parsed = str::from_utf8(pattern).ok().and_then(|it| regex_syntax::parse(it).ok());
+            let parsed =
+                str::from_utf8(pattern).ok().and_then(|source| regex_syntax::parse(source).ok());
             let ranges = |class: &Class| match class {
                 Class::Unicode(class) => class.ranges().len(),
                 Class::Bytes(class) => class.ranges().len(),
             };
-            spend(parsed.as_ref().map_or(0, |it| size(it, &ranges)).saturating_mul(COMPILE_WORK))?;
+            let compiled_size = parsed.as_ref().map_or(0, |hir| size(hir, &ranges));
+            spend(compiled_size.saturating_mul(COMPILE_WORK))?;
             // With groups, a search would need memory for each of them in each state.
             let config = Regex::config().which_captures(WhichCaptures::Implicit);
-            let compile = |it: Hir| {
-                Some((
-                    Regex::builder().configure(config).build_from_hir(&it).ok()?,
-                    size(&it, &|_| 1),
-                ))
+            let compile = |hir: Hir| {
+                let regex = Regex::builder().configure(config).build_from_hir(&hir).ok()?;
+                let states = size(&hir, &|_| 1);
+                Some(Compiled { regex, states })
             };
-            self.0.insert(pattern.to_vec(), parsed.and_then(compile));
+            self.by_pattern.insert(pattern.to_vec(), parsed.and_then(compile));
         }
-        let Some((regex, states)) = &self.0[pattern] else { return Ok(false) };
-        spend((1 + text.len()).saturating_mul(1 + states / 8))?;
+        let Some(Compiled { regex, states }) = &self.by_pattern[pattern] else { return Ok(false) };
+        spend((1 + text.len()).saturating_mul(1 + states / STATES_PER_WORK))?;
         Ok(regex.is_match(text))
     }
 }
 
 /// Returns an upper bound on the case-insensitive ranges that reach beyond ASCII.
 fn wide_ranges_max(pattern: &[u8]) -> usize {
-    let has_flags = pattern.windows(2).any(|it| it == b"(?") && pattern.contains(&b'i');
-    let is_wide = |it: &&[u8]| {
-        matches!(it, [b'-', b'\\' | 0x80..] | [b'\\', b'p' | b'P' | b'W' | b'S' | b'D'])
+    let has_flags = pattern.windows(2).any(|pair| pair == b"(?") && pattern.contains(&b'i');
+    let is_wide = |pair: &&[u8]| {
+        matches!(pair, [b'-', b'\\' | 0x80..] | [b'\\', b'p' | b'P' | b'W' | b'S' | b'D'])
     };
     if has_flags { pattern.windows(2).filter(is_wide).count() } else { 0 }
 }
 
 fn size(pattern: &Hir, class_size: &impl Fn(&Class) -> usize) -> usize {
-    let parts = pattern.kind().subs().iter().map(|it| size(it, class_size));
+    let parts = pattern.kind().subs().iter().map(|part| size(part, class_size));
     let parts = parts.fold(1, usize::saturating_add);
     match pattern.kind() {
         HirKind::Literal(literal) => literal.0.len(),

@@ -16,6 +16,13 @@ const WORK_MAX: usize = 20_000_000;
 const UNIT_NS: usize = 25;
 /// A match takes memory, so it counts for more than its time.
 const MATCH_WORK: usize = 4;
+/// Finding an item scans up to one run.
+const SCANNED_BYTES_MAX: usize = 1024;
+const SCANNED_BYTES_PER_WORK: usize = 64;
+/// The bytes of a name that one unit of work looks up in an object.
+const LOOKUP_BYTES_PER_WORK: usize = 32;
+/// The bytes of the names that lead to a match, which are copied or compared, per unit of work.
+const HOP_BYTES_PER_WORK: usize = 16;
 
 pub const TOO_COSTLY: Error = Error::state("ERR the JSONPath takes too much work on this document");
 
@@ -180,12 +187,11 @@ impl<'a> Walk<'_, 'a> {
             Ok(index) => index,
             Err(_) => node.len().saturating_sub(index.unsigned_abs() as usize),
         };
-        // Finding an item scans up to one run.
-        let scan_work = node.memory_bytes().min(1024) / 64;
+        let scan_work = node.memory_bytes().min(SCANNED_BYTES_MAX) / SCANNED_BYTES_PER_WORK;
         self.search.spend(1)?;
         match step {
             Step::Name(name) if node.is_object() => {
-                self.search.spend(scan_work + name.len() / 32)?;
+                self.search.spend(scan_work + name.len() / LOOKUP_BYTES_PER_WORK)?;
                 if let Some((position, child)) = node.member(name.as_bytes()) {
                     enter(self, rest, position, child)?;
                 }
@@ -240,10 +246,13 @@ impl<'a> Walk<'_, 'a> {
     /// that a filter selects.
     #[cold]
     fn check_earlier_filter(&mut self, filter: &Filter, node: Node<'a>) -> CommandResult {
-        let tested: Vec<Node> = match (node.is_array(), node.is_object()) {
-            (true, _) => return Ok(()),
-            (_, true) => node.items().map(|it| it.value).collect(),
-            _ => vec![node],
+        if node.is_array() {
+            return Ok(());
+        }
+        let tested: Vec<Node> = if node.is_object() {
+            node.items().map(|item| item.value).collect()
+        } else {
+            vec![node]
         };
         for value in tested {
             if filter::holds(self, filter, value)? {
@@ -256,17 +265,20 @@ impl<'a> Walk<'_, 'a> {
     fn found(&mut self, node: Node<'a>, trail: Option<&Trail<'_, 'a>>) -> CommandResult {
         self.nodes.push(node);
         let Some(all_hops) = &mut self.hops else { return self.search.spend(MATCH_WORK) };
-        let hop = |trail: &Trail<'_, 'a>| match trail.container.is_object() {
-            true => Hop::Name(
-                trail.container.item(trail.position).as_ref().map_or(&[][..], Item::name).into(),
-            ),
-            false => Hop::Index(trail.position),
+        let hop = |trail: &Trail<'_, 'a>| {
+            if trail.container.is_object() {
+                let member = trail.container.item(trail.position);
+                Hop::Name(member.as_ref().map_or(&[][..], Item::name).into())
+            } else {
+                Hop::Index(trail.position)
+            }
         };
-        let mut hops: Vec<_> = std::iter::successors(trail, |it| it.parent).map(hop).collect();
+        let mut hops: Vec<_> =
+            std::iter::successors(trail, |trail| trail.parent).map(hop).collect();
         hops.reverse();
-        // A name is copied or compared for each match.
         let name_bytes = |hop: &Hop| if let Hop::Name(name) = hop { name.len() } else { 0 };
-        let work = MATCH_WORK * (1 + hops.len()) + hops.iter().map(name_bytes).sum::<usize>() / 16;
+        let hop_bytes: usize = hops.iter().map(name_bytes).sum();
+        let work = MATCH_WORK * (1 + hops.len()) + hop_bytes / HOP_BYTES_PER_WORK;
         all_hops.push(hops);
         self.search.spend(work)
     }

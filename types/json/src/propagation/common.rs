@@ -15,7 +15,7 @@ pub fn is_path(path: &[u8]) -> bool {
         b"$" | b"." => return true,
         [b'$', rest @ ..] => rest,
         [] => return false,
-        _ => &path[path.iter().take_while(|it| is_bare(it)).count()..],
+        _ => &path[path.iter().take_while(|byte| is_bare(byte)).count()..],
     };
     while let Some(after) = after_step(rest) {
         rest = after;
@@ -25,8 +25,8 @@ pub fn is_path(path: &[u8]) -> bool {
 
 fn after_step(path: &[u8]) -> Option<&[u8]> {
     fn after_some(text: &[u8], accepts: impl Fn(&u8) -> bool) -> Option<&[u8]> {
-        let count = text.iter().take_while(|it| accepts(it)).count();
-        (count > 0).then(|| &text[count..])
+        let count = text.iter().take_while(|byte| accepts(byte)).count();
+        if count > 0 { Some(&text[count..]) } else { None }
     }
     match path {
         [b'.', rest @ ..] => after_some(rest, is_bare),
@@ -35,7 +35,7 @@ fn after_step(path: &[u8]) -> Option<&[u8]> {
         // Redis drops the spaces at the start of a name.
         [b'[', b'\'' | b'"', b' ', ..] => None,
         [b'[', quote @ (b'\'' | b'"'), rest @ ..] => {
-            let is_plain = |it: &u8| *it >= b' ' && !matches!(it, b'\'' | b'"' | b'\\');
+            let is_plain = |byte: &u8| *byte >= b' ' && !matches!(byte, b'\'' | b'"' | b'\\');
             after_some(rest, is_plain)?.strip_prefix(&[*quote, b']'])
         }
         [b'[', rest @ ..] => after_some(rest, u8::is_ascii_digit)?.strip_prefix(b"]"),
@@ -64,7 +64,7 @@ pub fn push_name(path: &mut Vec<u8>, name: &[u8]) -> Option<()> {
 
 /// Valkey reads the name of a new member as a part of a JSON Pointer.
 pub fn is_new_name(name: &[u8]) -> bool {
-    !name.iter().any(|it| matches!(it, b'/' | b'~'))
+    !name.iter().any(|byte| matches!(byte, b'/' | b'~'))
 }
 
 /// Whether Valkey makes the same change as Redis for a JSON.SET with a common path and this `text`.
@@ -76,9 +76,9 @@ pub fn is_set(change: &Change, text: &[u8]) -> bool {
 pub fn is_value(text: &[u8]) -> bool {
     let is_long_exponent_of_zero = |at: usize| {
         let exponent = text[at + 2..].strip_prefix(b"+").unwrap_or(&text[at + 2..]);
-        exponent.first_chunk::<3>().is_some_and(|it| it.iter().all(u8::is_ascii_digit))
-            && (text[..at].iter().rfind(|it| !matches!(it, b'0' | b'.' | b'-')))
-                .is_none_or(|it| b"[,:".contains(it) || it.is_ascii_whitespace())
+        exponent.first_chunk::<3>().is_some_and(|digits| digits.iter().all(u8::is_ascii_digit))
+            && (text[..at].iter().rfind(|byte| !matches!(byte, b'0' | b'.' | b'-')))
+                .is_none_or(|before| b"[,:".contains(before) || before.is_ascii_whitespace())
     };
     text.len() < b"0e309".len()
         || [b"0e", b"0E"]

@@ -35,7 +35,7 @@ impl Effect {
     }
 
     fn with_indexes(name: &'static str, path: Vec<u8>, indexes: &[usize]) -> Effect {
-        let arguments = indexes.iter().map(|it| it.to_string().into_bytes()).collect();
+        let arguments = indexes.iter().map(|index| index.to_string().into_bytes()).collect();
         Effect { name, path, arguments }
     }
 
@@ -70,12 +70,12 @@ impl Effects {
         if self.is_incomplete {
             return Ok(());
         }
-        let added: usize = change.values().iter().map(|it| it.node().memory_bytes()).sum();
+        let added: usize = change.values().iter().map(|value| value.node().memory_bytes()).sum();
         cost::check(self.list_bytes + added, PRINT_NS_PER_BYTE)?;
         if let Some((parent, change)) = widened(root, positions, change) {
             return self.record(root, parent, &change);
         }
-        let (path, node, depth) = locate(root, positions);
+        let Located { path, node, depth } = locate(root, positions);
         let first = self.list.len();
         self.is_incomplete = depth < positions.len() || self.push(path, node, change).is_none();
         self.list_bytes += self.list[first..].iter().map(Effect::bytes).sum::<usize>();
@@ -93,7 +93,7 @@ impl Effects {
             },
             Change::Insert(position, values) => {
                 let mut effect = Effect::with_indexes("JSON.ARRINSERT", path, &[*position]);
-                effect.arguments.extend(values.iter().map(|it| print::text(it.node())));
+                effect.arguments.extend(values.iter().map(|value| print::text(value.node())));
                 effect
             }
             Change::Keep(range) => {
@@ -140,31 +140,42 @@ impl Effects {
     }
 
     pub fn finish(mut self, result: Node) -> Result<Propagation, Error> {
-        if let Some(positions) = self.enclosing.as_ref().filter(|_| self.needs_result()) {
-            let (path, node, _) = locate(result, positions);
+        if let Some(positions) = &self.enclosing
+            && self.needs_result()
+        {
+            let Located { path, node, .. } = locate(result, positions);
             if self.is_incomplete || node.memory_bytes() < self.list_bytes {
                 cost::check(node.memory_bytes(), PRINT_NS_PER_BYTE)?;
                 self.list = vec![Effect::set(path, node)];
             }
         }
-        let replaces_root = self.list.iter().any(|it| it.name == "JSON.SET" && it.path == b"$");
+        let replaces_root =
+            self.list.iter().any(|effect| effect.name == "JSON.SET" && effect.path == b"$");
         Ok(Propagation { effects: Some(self.list), replaces_root })
     }
 }
 
-/// Follows `positions` as far as a common path can. Returns that path, its value and its length.
-fn locate<'a>(root: Node<'a>, positions: &[usize]) -> (Vec<u8>, Node<'a>, usize) {
+/// A value with its path in the common subset.
+struct Located<'a> {
+    path: Vec<u8>,
+    node: Node<'a>,
+    /// The number of steps in `path`.
+    depth: usize,
+}
+
+/// Follows `positions` as far as a common path can.
+fn locate<'a>(root: Node<'a>, positions: &[usize]) -> Located<'a> {
     let (mut path, mut node) = (b"$".to_vec(), root);
     for (depth, position) in positions.iter().enumerate() {
         let item = node.item(*position).expect("a valid path");
         if node.is_array() {
             path.extend_from_slice(format!("[{position}]").as_bytes());
         } else if common::push_name(&mut path, item.name()).is_none() {
-            return (path, node, depth);
+            return Located { path, node, depth };
         }
         node = item.value;
     }
-    (path, node, positions.len())
+    Located { path, node, depth: positions.len() }
 }
 
 /// Redis 8.8.0 crashes if JSON.SET replaces an array's only number by a value of another type.
@@ -176,7 +187,7 @@ fn widened<'p>(
 ) -> Option<(&'p [usize], Change)> {
     let (Change::Replace(value), [parent @ .., 0]) = (change, positions) else { return None };
     let is_number = |node: Node| matches!(node.kind(), Kind::Number(_));
-    let array = parent.iter().try_fold(root, |node, it| Some(node.item(*it)?.value))?;
+    let array = parent.iter().try_fold(root, |node, position| Some(node.item(*position)?.value))?;
     let is_single = array.is_array() && array.item(1).is_none();
     if !is_single || !is_number(array.item(0)?.value) || is_number(value.node()) {
         return None;
@@ -189,6 +200,9 @@ fn widened<'p>(
 /// Returns the suffix, if `new` is the long string `old` with one.
 fn appended(old: Node, new: Node) -> Option<Value> {
     let (Kind::String(old), Kind::String(new)) = (old.kind(), new.kind()) else { return None };
-    let suffix = new.strip_prefix(old).filter(|_| old.len() >= APPENDED_TO_BYTES_MIN)?;
-    common::is_appendable(new).then(|| Value::of(Kind::String(suffix)))
+    let suffix = new.strip_prefix(old)?;
+    if old.len() < APPENDED_TO_BYTES_MIN || !common::is_appendable(new) {
+        return None;
+    }
+    Some(Value::of(Kind::String(suffix)))
 }

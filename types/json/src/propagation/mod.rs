@@ -29,7 +29,7 @@ impl Propagation {
     pub fn send(&self, keys: &mut Keys, key: &Key, args: &Args) {
         match &self.effects {
             None => keys.propagate_verbatim(args),
-            Some(effects) => effects.iter().for_each(|it| it.send(keys, key)),
+            Some(effects) => effects.iter().for_each(|effect| effect.send(keys, key)),
         }
         self.restore_expiry(keys, key);
     }

@@ -66,14 +66,15 @@ pub fn steps(path: &str) -> Vec<Step<'_>> {
     if path.contains('\0') {
         return vec![Step::Unknown];
     }
-    let after_root = path.strip_prefix('$').or(path.strip_prefix('.').filter(|it| it.is_empty()));
+    let after_root =
+        path.strip_prefix('$').or(path.strip_prefix('.').filter(|rest| rest.is_empty()));
     let (mut parser, mut steps) =
         (Parser { rest: after_root.unwrap_or(path), depth: 0 }, Vec::new());
     while !parser.rest.is_empty() {
         let follows_star = path[..path.len() - parser.rest.len()].ends_with('*');
         if steps.len() > STEPS_MAX || parser.step(&mut steps, follows_star).is_none() {
             // What follows a wildcard can change its meaning.
-            steps.pop_if(|it| matches!(it, Step::All));
+            steps.pop_if(|step| matches!(step, Step::All));
             steps.push(Step::Unknown);
             break;
         }
@@ -88,7 +89,9 @@ struct Parser<'a> {
 
 impl<'a> Parser<'a> {
     fn eat(&mut self, token: &str) -> bool {
-        self.rest.strip_prefix(token).map(|rest| self.rest = rest).is_some()
+        let Some(rest) = self.rest.strip_prefix(token) else { return false };
+        self.rest = rest;
+        true
     }
 
     fn eat_spaced(&mut self, token: &str) -> bool {
@@ -97,7 +100,7 @@ impl<'a> Parser<'a> {
     }
 
     fn expect(&mut self, token: &str) -> Option<()> {
-        self.eat_spaced(token).then_some(())
+        if self.eat_spaced(token) { Some(()) } else { None }
     }
 
     fn skip_spaces(&mut self) {
@@ -105,9 +108,9 @@ impl<'a> Parser<'a> {
     }
 
     fn take_while(&mut self, accepts: impl Fn(char) -> bool) -> &'a str {
-        let taken;
-        (taken, self.rest) =
-            self.rest.split_at(self.rest.find(|it| !accepts(it)).unwrap_or(self.rest.len()));
+        let len = self.rest.find(|character| !accepts(character)).unwrap_or(self.rest.len());
+        let (taken, rest) = self.rest.split_at(len);
+        self.rest = rest;
         taken
     }
 
@@ -125,11 +128,25 @@ impl<'a> Parser<'a> {
             self.expect("]")?;
             // `[*][?…]` is the filter alone.
             let is_filter = matches!(step, Step::All) && self.eat("[?");
-            if is_filter { self.filter_step().filter(|_| self.eat_spaced("]"))? } else { step }
+            if is_filter {
+                let filter = self.filter_step()?;
+                self.expect("]")?;
+                filter
+            } else {
+                step
+            }
         } else if self.eat("*") {
             // So is `*[?…]`.
             let is_filter = self.eat("[?") || self.eat(".[?");
-            if is_filter { self.filter_step().filter(|_| self.eat("]"))? } else { Step::All }
+            if is_filter {
+                let filter = self.filter_step()?;
+                if !self.eat("]") {
+                    return None;
+                }
+                filter
+            } else {
+                Step::All
+            }
         } else if self.rest.starts_with('$') && may_restart {
             return None;
         } else {
@@ -140,7 +157,8 @@ impl<'a> Parser<'a> {
     }
 
     fn bare_name(&mut self) -> Option<&'a str> {
-        Some(self.take_while(|it| !".[]()<>=!'\" |&".contains(it))).filter(|it| !it.is_empty())
+        let name = self.take_while(|character| !".[]()<>=!'\" |&".contains(character));
+        if name.is_empty() { None } else { Some(name) }
     }
 
     fn bracketed(&mut self) -> Option<Step<'a>> {
@@ -165,7 +183,10 @@ impl<'a> Parser<'a> {
         if self.eat_spaced(":") {
             let end = self.optional_index(i64::MAX)?;
             let stride = if self.eat_spaced(":") { self.optional_index(1)? } else { 1 };
-            return (stride != 0).then_some(Step::Slice { start: first, end, stride });
+            if stride == 0 {
+                return None;
+            }
+            return Some(Step::Slice { start: first, end, stride });
         }
         let mut indexes = Vec::new();
         while self.eat_spaced(",") {
@@ -181,7 +202,11 @@ impl<'a> Parser<'a> {
     fn index(&mut self) -> Option<i64> {
         self.skip_spaces();
         let text = self.take_while(|it| it.is_ascii_digit() || it == '-' || it == '+');
-        text.parse().ok().filter(|_| text.trim_start_matches(['-', '+']).len() <= INDEX_DIGITS_MAX)
+        let digits = text.trim_start_matches(['-', '+']);
+        if digits.len() > INDEX_DIGITS_MAX {
+            return None;
+        }
+        text.parse().ok()
     }
 
     fn optional_index(&mut self, default: i64) -> Option<i64> {
@@ -192,10 +217,10 @@ impl<'a> Parser<'a> {
     /// Takes a string with its quotation marks. It ends at the first one after no backslash.
     fn quoted(&mut self) -> Option<&'a str> {
         let bytes = self.rest.as_bytes();
-        let quote = *bytes.first().filter(|it| matches!(it, b'\'' | b'"'))?;
-        let end = bytes.windows(2).position(|it| it[1] == quote && it[0] != b'\\')? + 2;
-        let quoted;
-        (quoted, self.rest) = self.rest.split_at(end);
+        let quote = *bytes.first().filter(|byte| matches!(byte, b'\'' | b'"'))?;
+        let end = bytes.windows(2).position(|pair| pair[1] == quote && pair[0] != b'\\')? + 2;
+        let (quoted, rest) = self.rest.split_at(end);
+        self.rest = rest;
         Some(quoted)
     }
 
@@ -207,7 +232,7 @@ impl<'a> Parser<'a> {
         let mut rest = &quoted[1..quoted.len() - 1];
         let mut name = Cow::Borrowed("");
         while let Some((plain, escaped)) = rest.split_once('\\') {
-            let known = escaped.chars().next().and_then(|it| "\\'tbfnr".find(it));
+            let known = escaped.chars().next().and_then(|letter| "\\'tbfnr".find(letter));
             name += plain;
             name += known.map_or("\\", |at| &"\\'\t\x08\x0c\n\r"[at..=at]);
             rest = &escaped[usize::from(known.is_some())..];
@@ -218,7 +243,7 @@ impl<'a> Parser<'a> {
     /// Takes a name in a place where Valkey may drop the spaces at its start.
     fn later_name(&mut self) -> Option<Cow<'a, str>> {
         self.skip_spaces();
-        self.quoted_name().filter(|it| !it.starts_with(' '))
+        self.quoted_name().filter(|name| !name.starts_with(' '))
     }
 
     fn filter_step(&mut self) -> Option<Step<'a>> {
@@ -236,7 +261,7 @@ impl<'a> Parser<'a> {
                 alternatives.push(std::mem::take(&mut conditions));
                 if !self.eat("||") {
                     self.depth -= 1;
-                    return self.eat(")").then_some(alternatives);
+                    return if self.eat(")") { Some(alternatives) } else { None };
                 }
             }
         }
@@ -254,12 +279,11 @@ impl<'a> Parser<'a> {
         let subject = self.subject()?;
         Some(match subject {
             Subject::Member(name) if self.eat("[?(") => {
-                let test = match self.eat("@") {
-                    true => self.test()?,
-                    false => match self.reversed_comparison()? {
-                        (Subject::Itself, test) => test,
-                        _ => return None,
-                    },
+                let test = if self.eat("@") {
+                    self.test()?
+                } else {
+                    let (Subject::Itself, test) = self.reversed_comparison()? else { return None };
+                    test
                 };
                 self.expect(")]")?;
                 Condition::Compare(Subject::Element(name, None), test)
@@ -274,7 +298,9 @@ impl<'a> Parser<'a> {
     /// Takes what follows `@`.
     fn subject(&mut self) -> Option<Subject<'a>> {
         let name = if self.eat(".[") || self.eat("[") {
-            self.later_name().filter(|_| self.eat_spaced("]"))?
+            let name = self.later_name()?;
+            self.expect("]")?;
+            name
         } else if self.eat(".") {
             self.bare_name()?.into()
         } else {
@@ -284,7 +310,7 @@ impl<'a> Parser<'a> {
             return Some(Subject::Member(name));
         }
         let index = self.index()?;
-        self.eat("]").then_some(Subject::Element(name, Some(index)))
+        if self.eat("]") { Some(Subject::Element(name, Some(index))) } else { None }
     }
 
     fn test(&mut self) -> Option<Test<'a>> {
@@ -322,7 +348,10 @@ impl<'a> Parser<'a> {
             let path = self.take_while(|it| !"()<>=! |&".contains(it));
             return Some(Operand::Path(steps(path)));
         } else if self.rest.starts_with('\'') {
-            let quoted = self.quoted().filter(|it| !it.contains(|it| it < ' ' || it == '\\'))?;
+            let quoted = self.quoted()?;
+            if quoted.contains(|character: char| character < ' ' || character == '\\') {
+                return None;
+            }
             let string = &quoted.as_bytes()[1..quoted.len() - 1];
             return Some(Operand::Literal(Value::of(Kind::String(string))));
         } else if self.rest.starts_with('"') {

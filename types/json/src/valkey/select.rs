@@ -15,7 +15,10 @@ use super::parse::{self, Condition, Filter, Operand, Step, Subject, Test};
 use crate::path::{Hop, Match};
 use crate::value::{Item, Kind, Node, Number};
 
+/// The time to apply one step or condition to one value.
 const VISIT_NS: usize = 50;
+/// A match counts as this many visits, and so does each hop that leads to it.
+const MATCH_VISITS: usize = 4;
 
 /// What a path is for. It decides what a missing member means.
 #[derive(Clone, Copy, PartialEq)]
@@ -46,15 +49,16 @@ fn search<'a>(
     purpose: Purpose,
     visits: &mut usize,
 ) -> Result<Selection<'a>, Error> {
-    let may_add = purpose == Purpose::Set && !steps.iter().any(|it| matches!(it, Step::Descend));
-    let has_indexes = steps.iter().any(|it| matches!(it, Step::Indexes(_)));
+    let may_add =
+        purpose == Purpose::Set && !steps.iter().any(|step| matches!(step, Step::Descend));
+    let has_indexes = steps.iter().any(|step| matches!(step, Step::Indexes(_)));
     let found = Selection::default();
     let mut walk = Walk { root, purpose, may_add, has_indexes, hops: Vec::new(), visits, found };
     let has_failed = !walk.steps(steps, root)?;
     let mut found = Selection { has_failed, ..walk.found };
     if found.matches.len() > 1 {
         let mut seen = HashSet::new();
-        found.matches.retain(|it| seen.insert(it.hops.clone()));
+        found.matches.retain(|matched| seen.insert(matched.hops.clone()));
     }
     Ok(found)
 }
@@ -79,7 +83,10 @@ fn from_start(index: i64, array: Node) -> i64 {
 }
 
 fn element(array: Node<'_>, index: i64) -> Option<(usize, Item<'_>)> {
-    let position = usize::try_from(from_start(index, array)).ok().filter(|_| array.is_array())?;
+    if !array.is_array() {
+        return None;
+    }
+    let position = usize::try_from(from_start(index, array)).ok()?;
     Some((position, array.item(position)?))
 }
 
@@ -116,7 +123,7 @@ impl<'a> Walk<'a, '_> {
 
     fn steps(&mut self, steps: &[Step], node: Node<'a>) -> Walked {
         let Some((step, rest)) = steps.split_first() else {
-            self.visit(4 * (1 + self.hops.len()))?;
+            self.visit(MATCH_VISITS * (1 + self.hops.len()))?;
             self.found.matches.push(Match { node, hops: self.hops.clone() });
             return Ok(true);
         };
@@ -140,9 +147,9 @@ impl<'a> Walk<'a, '_> {
                 element(node, *index).map_or(Ok(false), |(at, item)| self.enter(rest, at, item))
             }
             Step::Indexes(_) | Step::Slice { .. } if !node.is_array() => Ok(false),
-            Step::Indexes(indexes) if node.len() == 0 => Ok(indexes.iter().all(|it| *it < 0)),
+            Step::Indexes(indexes) if node.len() == 0 => Ok(indexes.iter().all(|index| *index < 0)),
             Step::Indexes(indexes) => {
-                for (position, item) in indexes.iter().filter_map(|it| element(node, *it)) {
+                for (position, item) in indexes.iter().filter_map(|index| element(node, *index)) {
                     if !self.enter(rest, position, item)? {
                         return Ok(false);
                     }
@@ -151,7 +158,8 @@ impl<'a> Walk<'a, '_> {
             }
             Step::Slice { start, end, stride } => {
                 let len = node.len() as i64;
-                let [mut at, end] = [*start, *end].map(|it| from_start(it, node).clamp(0, len));
+                let mut at = from_start(*start, node).clamp(0, len);
+                let end = from_start(*end, node).clamp(0, len);
                 while (end - at).signum() == stride.signum() {
                     if let Some((position, item)) = element(node, at) {
                         self.enter(rest, position, item)?;
@@ -194,7 +202,7 @@ impl<'a> Walk<'a, '_> {
             }
             _ if self.may_add => Ok(false),
             // Whether this fails depends on whether the search has been at a `..` before.
-            _ if self.has_indexes && rest.iter().any(|it| matches!(it, Step::Descend)) => {
+            _ if self.has_indexes && rest.iter().any(|step| matches!(step, Step::Descend)) => {
                 Err(UNCERTAIN)
             }
             _ => Ok(true),
@@ -215,7 +223,7 @@ impl<'a> Walk<'a, '_> {
 
     fn meets(&mut self, condition: &Condition, candidate: Node<'a>, is_element: bool) -> Walked {
         self.visit(1)?;
-        let member = |name: &Cow<str>| candidate.member(name.as_bytes()).map(|it| it.1);
+        let member = |name: &Cow<str>| candidate.member(name.as_bytes()).map(|(_, value)| value);
         let (subject, test) = match condition {
             Condition::Group(filter) => return self.holds(filter, candidate, is_element),
             Condition::Has(name) => return Ok(member(name).is_some()),
@@ -231,14 +239,17 @@ impl<'a> Walk<'a, '_> {
             Subject::Itself => passes(candidate),
             Subject::Member(name) => member(name).is_some_and(passes),
             Subject::Element(name, index) => {
-                let Some(array) = member(name).filter(|it| it.is_array() && is_element) else {
+                let Some(array) = member(name).filter(|value| value.is_array() && is_element)
+                else {
                     return Ok(false);
                 };
                 match index {
-                    Some(index) => element(array, *index).is_some_and(|it| passes(it.1.value)),
+                    Some(index) => {
+                        element(array, *index).is_some_and(|(_, item)| passes(item.value))
+                    }
                     None => {
                         self.visit(array.len())?;
-                        array.items().any(|it| passes(it.value))
+                        array.items().any(|item| passes(item.value))
                     }
                 }
             }
@@ -270,7 +281,7 @@ fn passes(node: Node, orders: &[Ordering], operand: Node) -> bool {
         (Kind::Number(one), Kind::Number(other)) => compare(one, other),
         _ => None,
     };
-    order.is_some_and(|it| orders.contains(&it))
+    order.is_some_and(|order| orders.contains(&order))
 }
 
 /// Valkey compares integers as signed ones if either is negative.

@@ -12,7 +12,7 @@ use ringfort_sort::ColdSort;
 
 use super::UNCERTAIN;
 use super::select::{Purpose, Selection, select};
-use crate::commands::access::{self, NO_KEY};
+use crate::commands::access::{self, APPEND_NS_PER_BYTE, NO_KEY};
 use crate::commands::arrays::{clamp, values};
 use crate::commands::set::{create, without_nested};
 use crate::document::Document;
@@ -39,7 +39,8 @@ fn update(
 
 /// Valkey does not replicate a write whose search has failed.
 fn complete<'a>(path: Path, root: Node<'a>, purpose: Purpose) -> Result<Selection<'a>, Error> {
-    Some(select(path.text, root, purpose)?).filter(|it| !it.has_failed).ok_or(UNCERTAIN)
+    let found = select(path.text, root, purpose)?;
+    if found.has_failed { Err(UNCERTAIN) } else { Ok(found) }
 }
 
 /// Refuses the options of a later version.
@@ -49,7 +50,7 @@ fn check_arguments(args: &Args, count_max: usize) -> CommandResult {
 
 /// Valkey finds a value again by a JSON Pointer, which may end at a zero byte.
 fn check_names(hops: &[Hop]) -> CommandResult {
-    let has_zero = hops.iter().any(|it| matches!(it, Hop::Name(name) if name.contains(&0)));
+    let has_zero = hops.iter().any(|hop| matches!(hop, Hop::Name(name) if name.contains(&0)));
     if has_zero { Err(UNCERTAIN) } else { Ok(()) }
 }
 
@@ -80,7 +81,7 @@ fn install(keys: &mut Keys, name: &[u8], replacement: Replacement, event: &'stat
     if keys.peek(&key).is_none() {
         create(keys, &key, root, event, || true);
     } else {
-        keys.edit_extension_untouched(&key, |it: &mut Document| it.root = root);
+        keys.edit_extension_untouched(&key, |document: &mut Document| document.root = root);
         if is_new {
             keys.set_expiry(&key, None);
         }
@@ -110,8 +111,10 @@ fn store(draft: &mut Draft, found: Selection, value: &Value) -> CommandResult {
         check_names(&hops)?;
         let name = decoded_name(&name).ok_or(UNCERTAIN)?.into_bytes();
         let existing = draft.change(&hops, |object| {
-            let is_new = object.member(&name).is_none();
-            Ok((is_new.then(|| Change::Add(name.clone(), value.clone())), !is_new))
+            if object.member(&name).is_some() {
+                return Ok((None, true));
+            }
+            Ok((Some(Change::Add(name.clone(), value.clone())), false))
         })?;
         if existing == Some(true) {
             let hops = [&hops[..], &[Hop::Name(name.into())]].concat();
@@ -129,7 +132,7 @@ fn adapt_hops(hops: &mut [Hop], mut node: Node) {
                 *hop = Hop::Name(index.to_string().into_bytes().into());
             }
             Hop::Name(name) if node.is_array() => {
-                let index = access::integer(name).ok().and_then(|it| it.try_into().ok());
+                let index = access::integer(name).ok().and_then(|index| index.try_into().ok());
                 *hop = Hop::Index(index.unwrap_or(usize::MAX));
             }
             _ => {}
@@ -142,8 +145,11 @@ fn adapt_hops(hops: &mut [Hop], mut node: Node) {
 /// Valkey reads the name of a new member as a part of a JSON Pointer. Returns `None` unless that is
 /// one valid step.
 fn decoded_name(name: &str) -> Option<String> {
-    let is_valid = name.split('~').skip(1).all(|it| it.starts_with(['0', '1']));
-    (is_valid && !name.contains(['/', '\0'])).then(|| name.replace("~1", "/").replace("~0", "~"))
+    let is_valid = name.split('~').skip(1).all(|escaped| escaped.starts_with(['0', '1']));
+    if !is_valid || name.contains(['/', '\0']) {
+        return None;
+    }
+    Some(name.replace("~1", "/").replace("~0", "~"))
 }
 
 /// Evaluates each path after the earlier changes, and skips one that fails by then.
@@ -196,11 +202,14 @@ pub fn del(keys: &mut Keys, args: &Args) -> CommandResult {
     }
     update(keys, args, "json.del", |draft| {
         let matches = complete(path, draft.original(), Purpose::Delete)?.matches;
-        let inner = matches.into_iter().map(|it| it.hops).filter(|it| !it.is_empty());
+        let inner = matches.into_iter().map(|found| found.hops).filter(|hops| !hops.is_empty());
         for hops in without_nested(inner.collect())? {
             check_names(&hops)?;
             let (last, parents) = hops.split_last().expect("it is not the root");
-            draft.change(parents, |it| Ok((last.follow(it).map(|it| Change::Remove(it.0)), ())))?;
+            draft.change(parents, |parent| {
+                let removal = last.follow(parent).map(|(position, _)| Change::Remove(position));
+                Ok((removal, ()))
+            })?;
         }
         Ok(())
     })
@@ -211,7 +220,7 @@ pub fn clear(keys: &mut Keys, args: &Args) -> CommandResult {
     let path = access::path(args, 2)?;
     update(keys, args, "json.clear", |draft| {
         let matches = complete(path, draft.original(), Purpose::Update)?.matches;
-        for hops in without_nested(matches.into_iter().map(|it| it.hops).collect())? {
+        for hops in without_nested(matches.into_iter().map(|found| found.hops).collect())? {
             draft.change(&hops, |node| {
                 let empty = match node.kind() {
                     Kind::Boolean(_) => Kind::Boolean(false),
@@ -225,7 +234,9 @@ pub fn clear(keys: &mut Keys, args: &Args) -> CommandResult {
                     kind => kind,
                 };
                 let is_changed = empty != node.kind() || node.items().next().is_some();
-                Ok((is_changed.then(|| Change::Replace(Value::of(empty))), ()))
+                let change =
+                    if is_changed { Some(Change::Replace(Value::of(empty))) } else { None };
+                Ok((change, ()))
             })?;
         }
         Ok(())
@@ -271,7 +282,7 @@ pub fn strappend(keys: &mut Keys, args: &Args) -> CommandResult {
             if old.len() + suffix.len() > packed::STRING_BYTES_MAX {
                 return Err(TOO_LARGE);
             }
-            cost::check(old.len() + suffix.len(), 2)?;
+            cost::check(old.len() + suffix.len(), APPEND_NS_PER_BYTE)?;
             Ok(Some(Value::of(Kind::String(&[before_zero(old), before_zero(suffix)].concat()))))
         })
     })
@@ -307,8 +318,11 @@ fn calculate(
     update(keys, args, event, |draft| {
         replace_scalars(draft, complete(path, draft.original(), Purpose::Update)?, |kind| {
             let Kind::Number(old) = kind else { return Ok(None) };
-            let new = Some(operation(old, operand)).filter(|it| it.to_float().is_finite());
-            Ok(Some(Value::of(Kind::Number(new.ok_or(UNCERTAIN)?))))
+            let new = operation(old, operand);
+            if !new.to_float().is_finite() {
+                return Err(UNCERTAIN);
+            }
+            Ok(Some(Value::of(Kind::Number(new))))
         })
     })
 }
@@ -324,7 +338,7 @@ fn change_arrays(
     update(keys, args, event, |draft| {
         let mut matches = complete(path, draft.original(), Purpose::Update)?.matches;
         check_stable(&matches)?;
-        matches.retain(|it| it.node.is_array());
+        matches.retain(|found| found.node.is_array());
         matches.cold_sort_by(|a, b| order_of_changes(&a.hops, &b.hops));
         for found in matches {
             draft.change(&found.hops, |array| Ok((decide(array.len())?, ())))?;
@@ -339,12 +353,15 @@ fn check_stable(matches: &[Match]) -> CommandResult {
     if matches.len() < 2 {
         return Ok(());
     }
-    let parents: HashSet<_> =
-        matches.iter().filter_map(|it| Some(it.hops.split_last()?.1)).collect();
+    let parents: HashSet<_> = matches
+        .iter()
+        .filter_map(|found| found.hops.split_last())
+        .map(|(_, parent)| parent)
+        .collect();
     let is_unstable = |found: &Match| {
         found.node.is_array()
             && parents.contains(&found.hops[..])
-            && found.node.items().any(|it| it.value.is_array())
+            && found.node.items().any(|item| item.value.is_array())
     };
     if matches.iter().any(is_unstable) { Err(UNCERTAIN) } else { Ok(()) }
 }
@@ -362,7 +379,7 @@ pub fn arrinsert(keys: &mut Keys, args: &Args) -> CommandResult {
             ..0 => index + len as i64,
             _ => index,
         };
-        let position = usize::try_from(position).ok().filter(|it| *it <= len).ok_or(UNCERTAIN)?;
+        let position = usize::try_from(position).ok().filter(|at| *at <= len).ok_or(UNCERTAIN)?;
         Ok(Some(Change::Insert(position, values.clone())))
     })
 }
@@ -371,7 +388,7 @@ pub fn arrpop(keys: &mut Keys, args: &Args) -> CommandResult {
     check_arguments(args, 4)?;
     let index = args.get(3).map_or(Ok(-1), access::integer)?;
     change_arrays(keys, args, "json.arrpop", |len| {
-        Ok((len > 0).then(|| Change::Remove(clamp(index, len))))
+        if len == 0 { Ok(None) } else { Ok(Some(Change::Remove(clamp(index, len)))) }
     })
 }
 
@@ -379,8 +396,8 @@ pub fn arrpop(keys: &mut Keys, args: &Args) -> CommandResult {
 pub fn arrtrim(keys: &mut Keys, args: &Args) -> CommandResult {
     let (start, stop) = (access::integer(args.at(3))?, access::integer(args.at(4))?);
     change_arrays(keys, args, "json.arrtrim", |len| {
-        let [start, end] =
-            [start, stop.saturating_add(1)].map(|it| it.clamp(0, len as i64) as usize);
+        let start = start.clamp(0, len as i64) as usize;
+        let end = stop.saturating_add(1).clamp(0, len as i64) as usize;
         Ok(Some(Change::Keep(start.min(end)..end)))
     })
 }

@@ -10,6 +10,11 @@ use super::{Item, Kind, Large, Node, Run};
 /// counts, a full run takes 1 KiB.
 pub const RUN_BYTES: usize = 1008;
 
+/// The size of the Bloom filter that finds repeated names, in 64-bit words.
+const FILTER_WORDS: usize = 16;
+/// The filter hashes a name's length and this many bytes at its end.
+const HASHED_TAIL_BYTES: usize = 3;
+
 /// For each item, the caller appends the name (in an object) and the value to the buffer, and calls
 /// [`Packer::end_item`].
 pub struct Packer {
@@ -113,9 +118,10 @@ impl Packer {
         }
         let object = object.to_value();
         out.truncate(start);
-        let mut last: HashMap<_, _> = object.node().items().map(|it| (it.name(), it)).collect();
+        let mut last: HashMap<_, _> =
+            object.node().items().map(|item| (item.name(), item)).collect();
         let mut packer = Packer::new(out, true);
-        for item in object.node().items().filter_map(|it| last.remove(it.name())) {
+        for item in object.node().items().filter_map(|item| last.remove(item.name())) {
             packer.push(out, item);
         }
         packer.finish(out)
@@ -129,12 +135,12 @@ fn repeats_a_name(object: Node) -> bool {
         return large.indexed_len() < large.len();
     }
     // A one-hash Bloom filter saves most of the searches.
-    let mut seen = [0u64; 16];
+    let mut seen = [0u64; FILTER_WORDS];
     object.items().enumerate().any(|(position, item)| {
         let name = item.name();
-        let tail = &name[name.len().saturating_sub(3)..];
+        let tail = &name[name.len().saturating_sub(HASHED_TAIL_BYTES)..];
         let hash = tail.iter().fold(name.len(), |hash, byte| hash * 31 + usize::from(*byte));
-        let (word, bit) = (&mut seen[hash / 64 % 16], 1 << (hash % 64));
+        let (word, bit) = (&mut seen[hash / 64 % FILTER_WORDS], 1 << (hash % 64));
         let is_seen = *word & bit != 0;
         *word |= bit;
         is_seen && object.member(name).is_some_and(|(first, _)| first < position)

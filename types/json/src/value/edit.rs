@@ -46,7 +46,8 @@ impl Value {
             Change::Replace(value) if path.is_empty() => *self = value,
             Change::Replace(value) => self.edit(path, Edit::Replace(value.node())),
             Change::Insert(position, values) => {
-                let items = values.iter().map(|it| Item { packed_name: &[], value: it.node() });
+                let items =
+                    values.iter().map(|value| Item { packed_name: &[], value: value.node() });
                 splice(self, position..position, &items.collect::<Vec<_>>());
             }
             Change::Keep(range) => {
@@ -75,7 +76,8 @@ impl Value {
     }
 
     fn at(&self, path: &[usize]) -> Node<'_> {
-        path.iter().fold(self.node(), |node, it| node.item(*it).expect("a valid path").value)
+        path.iter()
+            .fold(self.node(), |node, position| node.item(*position).expect("a valid path").value)
     }
 
     fn edit(&mut self, path: &[usize], edit: Edit) {
@@ -90,7 +92,7 @@ fn edit_large(large: &mut Large, path: &[usize], edit: Edit) {
     match (path, edit) {
         ([], Edit::Splice { start, end, items }) => {
             large.splice(start..end, false, |_, packer, out| {
-                items.iter().for_each(|it| packer.push(out, *it));
+                items.iter().for_each(|item| packer.push(out, *item));
             })
         }
         ([], Edit::Replace(_)) => unreachable!("a value is replaced in its parent"),
@@ -115,14 +117,14 @@ fn rewrite(out: &mut Vec<u8>, node: Node, path: &[usize], edit: Edit) -> Option<
     };
     let mut packer = Packer::new(out, node.is_object());
     let mut old = node.items();
-    old.by_ref().take(start).for_each(|it| packer.push(out, it));
+    old.by_ref().take(start).for_each(|item| packer.push(out, item));
     if let ([], Edit::Splice { items, .. }) = (path, edit) {
-        items.iter().for_each(|it| packer.push(out, *it));
+        items.iter().for_each(|item| packer.push(out, *item));
         old = old.skipping(end - start);
     } else {
         rewrite_item(&mut packer, out, old.next().expect("a valid path"), &path[1..], edit);
     }
-    old.for_each(|it| packer.push(out, it));
+    old.for_each(|item| packer.push(out, item));
     packer.finish(out)
 }
 

@@ -17,7 +17,10 @@ impl Model {
         match self {
             Model::Scalar(text) => text.clone(),
             Model::Container(false, items) => {
-                format!("[{}]", items.iter().map(|it| it.1.text()).collect::<Vec<_>>().join(","))
+                format!(
+                    "[{}]",
+                    items.iter().map(|(_, element)| element.text()).collect::<Vec<_>>().join(",")
+                )
             }
             Model::Container(true, items) => {
                 let members = items.iter().map(|(name, it)| format!("\"{name}\":{}", it.text()));
@@ -46,20 +49,30 @@ fn model() -> impl Strategy<Value = Model> {
 
 /// Checks the lookups and the memory count of every container.
 fn check(node: Node) {
-    assert_eq!(node.len(), node.items().count());
+    assert_eq!(node.len(), node.items().count(), "the length differs from the number of items");
     for (position, item) in node.items().enumerate() {
         if node.is_object() {
-            assert_eq!(node.member(item.name()).unwrap().0, position);
+            let (found_at, _) = node.member(item.name()).expect("a member is found by its name");
+            assert_eq!(found_at, position, "the lookup by name found another member");
         }
-        assert_eq!(node.item(position).unwrap().value.memory_bytes(), item.value.memory_bytes());
+        let found = node.item(position).expect("an item is found by its position");
+        assert_eq!(
+            found.value.memory_bytes(),
+            item.value.memory_bytes(),
+            "the lookup of position {position} found another item"
+        );
         check(item.value);
     }
     if let Node::Large(large) = node {
         let rebuilt = Large::new(large.is_object(), large.runs().to_vec());
         if large.is_indexed() {
-            assert_eq!(large.indexed_len(), large.len());
+            assert_eq!(large.indexed_len(), large.len(), "the index must hold each member once");
         } else {
-            assert_eq!(large.memory_bytes(), rebuilt.memory_bytes());
+            assert_eq!(
+                large.memory_bytes(),
+                rebuilt.memory_bytes(),
+                "the memory count has drifted"
+            );
         }
     }
 }
@@ -74,14 +87,16 @@ proptest! {
     ) {
         let mut value = root.value();
         for (number, ([depth, turn, choice, a, b], new)) in changes.into_iter().enumerate() {
-            let copy = (number % 2 == 0).then(|| (value.clone(), root.text()));
+            let copy = if number % 2 == 0 { Some((value.clone(), root.text())) } else { None };
             let (mut target, mut path) = (&mut root, Vec::new());
             while path.len() < usize::from(depth % 3)
                 && matches!(target, Model::Container(_, items) if !items.is_empty())
             {
                 let Model::Container(_, items) = target else { unreachable!() };
-                path.push(usize::from(turn) % items.len());
-                target = &mut items[path[path.len() - 1]].1;
+                let position = usize::from(turn) % items.len();
+                path.push(position);
+                let (_, child) = &mut items[position];
+                target = child;
             }
             let change = match (&mut *target, choice % 8) {
                 (Model::Container(is_object, items), 0..3) if !items.is_empty() => {
@@ -109,10 +124,10 @@ proptest! {
                 }
             };
             value.apply(&path, change);
-            prop_assert_eq!(print::text(value.node()), root.text().into_bytes());
+            prop_assert_eq!(print::text(value.node()), root.text().into_bytes(), "the edited value");
             check(value.node());
             if let Some((copy, text)) = copy {
-                prop_assert_eq!(print::text(copy.node()), text.into_bytes());
+                prop_assert_eq!(print::text(copy.node()), text.into_bytes(), "the earlier copy");
             }
         }
     }
@@ -139,8 +154,10 @@ fn an_edit_of_a_copy_shares_all_other_runs() {
     let mut copy = original.clone();
     copy.apply(&[0, 10_000, 0], Change::Replace(Value::of(Kind::Null)));
     let Node::Large(rows) = copy.at(&[0]) else { panic!("the array is packed") };
-    assert!(rows.runs().len() > 400);
-    assert_eq!(rows.runs().iter().filter(|it| Arc::strong_count(&it.bytes) == 1).count(), 1);
+    let runs = rows.runs();
+    assert!(runs.len() > 400, "the array has only {} runs", runs.len());
+    let unshared = runs.iter().filter(|run| Arc::strong_count(&run.bytes) == 1).count();
+    assert_eq!(unshared, 1, "the edit must copy exactly one run");
 }
 
 #[test]
@@ -153,7 +170,8 @@ fn repeated_insertions_leave_no_short_runs() {
                 Change::Insert(position_of(len), vec![Value::of(Kind::String(b"123456789"))]),
             );
         }
-        assert!(array.node().memory_bytes() < 3000 * 10 * 5 / 4, "{}", array.node().memory_bytes());
+        let bytes = array.node().memory_bytes();
+        assert!(bytes < 3000 * 10 * 5 / 4, "3000 elements of 10 bytes take {bytes} bytes");
     }
 }
 

@@ -12,6 +12,8 @@ use super::{Items, Node, Packer};
 
 /// An object with more members has an index.
 const UNINDEXED_MAX: usize = 32;
+/// An index that takes this much memory per member, after removals, is dropped or built again.
+const INDEX_BYTES_PER_MEMBER_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default)]
 pub struct Large {
@@ -34,7 +36,7 @@ pub struct Run {
 
 impl Run {
     fn memory_bytes(&self) -> usize {
-        let child_bytes = self.child.as_ref().map_or(0, |it| it.memory_bytes());
+        let child_bytes = self.child.as_ref().map_or(0, |child| child.memory_bytes());
         size_of::<Run>() + COUNTS_BYTES + self.bytes.len() + child_bytes
     }
 
@@ -65,7 +67,9 @@ impl Large {
     pub fn drop_some(this: &mut Arc<Large>, budget: &mut usize) -> bool {
         let Some(large) = Arc::get_mut(this) else { return false };
         while let Some(run) = large.runs.last_mut() {
-            if run.child.as_mut().is_some_and(|it| Large::drop_some(it, budget)) || *budget == 0 {
+            if run.child.as_mut().is_some_and(|child| Large::drop_some(child, budget))
+                || *budget == 0
+            {
                 return true;
             }
             large.runs.pop();
@@ -79,7 +83,7 @@ impl Large {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        let index_bytes = self.names.as_ref().map_or(0, |it| it.memory_bytes());
+        let index_bytes = self.names.as_ref().map_or(0, |names| names.memory_bytes());
         COUNTS_BYTES + size_of::<Large>() + self.run_bytes + index_bytes
     }
 
@@ -88,7 +92,7 @@ impl Large {
     }
 
     fn run_at(&self, position: usize) -> usize {
-        self.runs.partition_point(|it| it.end <= position)
+        self.runs.partition_point(|run| run.end <= position)
     }
 
     pub(super) fn items_from(&self, position: usize) -> Items<'_> {
@@ -102,13 +106,13 @@ impl Large {
     }
 
     pub(super) fn indexed_len(&self) -> usize {
-        self.names.as_ref().map_or(0, |it| it.len())
+        self.names.as_ref().map_or(0, |names| names.len())
     }
 
     pub(super) fn indexed_member(&self, name: &[u8]) -> Option<(usize, Node<'_>)> {
         self.names.as_ref()?.candidates(name).find_map(|position| {
             let item = self.items_from(position).next()?;
-            (item.name() == name).then_some((position, item.value))
+            if item.name() == name { Some((position, item.value)) } else { None }
         })
     }
 
@@ -118,8 +122,9 @@ impl Large {
         }
         let mut names = Names::with_capacity(self.len());
         for (position, item) in self.items_from(0).enumerate() {
-            let is_at =
-                |other| self.items_from(other).next().is_some_and(|it| it.name() == item.name());
+            let is_at = |other| {
+                self.items_from(other).next().is_some_and(|found| found.name() == item.name())
+            };
             names.insert(item.name(), position, is_at);
         }
         self.names = Some(Arc::new(names));
@@ -147,18 +152,22 @@ impl Large {
         let mut first = self.run_at(range.start);
         let mut last = if range.end == 0 { 0 } else { self.run_at(range.end - 1) + 1 };
         // Taking in neighbours with room keeps runs from getting ever shorter.
-        first -= usize::from(first > 0 && self.runs[first - 1].has_room());
-        last += usize::from(self.runs.get(last).is_some_and(Run::has_room));
+        if first > 0 && self.runs[first - 1].has_room() {
+            first -= 1;
+        }
+        if self.runs.get(last).is_some_and(Run::has_room) {
+            last += 1;
+        }
         let (start, end) = (self.start_of(first), self.start_of(last));
 
         let out = &mut Vec::with_capacity(2 * RUN_BYTES);
         let mut packer = Packer::new(out, self.is_object);
-        self.items_from(start).take(range.start - start).for_each(|it| packer.push(out, it));
+        self.items_from(start).take(range.start - start).for_each(|item| packer.push(out, item));
         write(self, &mut packer, out);
-        self.items_from(range.end).take(end - range.end).for_each(|it| packer.push(out, it));
+        self.items_from(range.end).take(end - range.end).for_each(|item| packer.push(out, item));
         let mut runs = packer.into_runs(out);
         runs.iter_mut().for_each(|run| run.end += start);
-        let new_end = runs.last().map_or(start, |it| it.end);
+        let new_end = runs.last().map_or(start, |run| run.end);
 
         let names = if keeps_names { None } else { self.names.take() };
         let names = names.map(|mut names| {
@@ -172,12 +181,13 @@ impl Large {
         }
         self.run_bytes += runs.iter().map(Run::memory_bytes).sum::<usize>();
         self.run_bytes -=
-            self.runs.splice(first..last, runs).map(|it| it.memory_bytes()).sum::<usize>();
+            self.runs.splice(first..last, runs).map(|run| run.memory_bytes()).sum::<usize>();
         if self.runs.len() < self.runs.capacity() / 4 {
             self.runs.shrink_to_fit();
         }
-        // An index that has become too large is built again.
-        if let Some(mut names) = names.filter(|it| it.memory_bytes() < 64 * self.len()) {
+        if let Some(mut names) = names
+            && names.memory_bytes() < INDEX_BYTES_PER_MEMBER_MAX * self.len()
+        {
             let added = range.start..range.end + new_end - end;
             for (position, item) in added.zip(self.items_from(range.start)) {
                 Arc::make_mut(&mut names).insert(item.name(), position, |_| false);
@@ -190,7 +200,7 @@ impl Large {
     pub fn defragment(this: &mut Arc<Large>, mover: &mut Mover) {
         let Some(large) = Arc::get_mut(this) else { return };
         mover.parts(large.runs.iter_mut(), |mover, run| _ = mover.arc_slice(&mut run.bytes));
-        for child in large.runs.iter_mut().filter_map(|it| it.child.as_mut()) {
+        for child in large.runs.iter_mut().filter_map(|run| run.child.as_mut()) {
             Large::defragment(child, mover);
         }
         mover.parts(std::iter::once(this), |mover, this| {

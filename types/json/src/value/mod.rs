@@ -182,12 +182,20 @@ impl<'a> Node<'a> {
 
     /// Returns the position and the value of an object's member.
     pub fn member(self, name: &[u8]) -> Option<(usize, Node<'a>)> {
-        match self {
-            _ if !self.is_object() => None,
-            Node::Large(large) if large.is_indexed() => large.indexed_member(name),
-            _ => (self.items().enumerate())
-                .find_map(|(position, it)| (it.name() == name).then_some((position, it.value))),
+        if !self.is_object() {
+            return None;
         }
+        if let Node::Large(large) = self
+            && large.is_indexed()
+        {
+            return large.indexed_member(name);
+        }
+        for (position, item) in self.items().enumerate() {
+            if item.name() == name {
+                return Some((position, item.value));
+            }
+        }
+        None
     }
 
     /// Returns the nesting of containers, which is 0 for a scalar.
@@ -195,7 +203,7 @@ impl<'a> Node<'a> {
         if !self.is_array() && !self.is_object() {
             return 0;
         }
-        1 + self.items().map(|it| it.value.depth()).max().unwrap_or(0)
+        1 + self.items().map(|item| item.value.depth()).max().unwrap_or(0)
     }
 
     /// Compares the contents, whatever the order of members.
@@ -209,9 +217,8 @@ impl<'a> Node<'a> {
             }
             (Kind::Object, Kind::Object) => {
                 let is_in_other = |item: Item| {
-                    other
-                        .member(item.name())
-                        .is_some_and(|it| it.1.equals(item.value, numbers_equal))
+                    let member = other.member(item.name());
+                    member.is_some_and(|(_, value)| value.equals(item.value, numbers_equal))
                 };
                 self.len() == other.len() && self.items().all(is_in_other)
             }

@@ -8,7 +8,9 @@ use hashbrown::HashTable;
 static HASHER: LazyLock<std::hash::RandomState> = LazyLock::new(Default::default);
 
 #[derive(Clone, Debug, Default)]
-pub struct Names(HashTable<Slot>);
+pub struct Names {
+    table: HashTable<Slot>,
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Slot {
@@ -28,37 +30,37 @@ fn widen(hash: u32) -> u64 {
 
 impl Names {
     pub fn with_capacity(names: usize) -> Names {
-        Names(HashTable::with_capacity(names))
+        Names { table: HashTable::with_capacity(names) }
     }
 
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.table.len()
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.0.allocation_size()
+        self.table.allocation_size()
     }
 
     /// Returns the positions at which `name` may be.
     pub fn candidates(&self, name: &[u8]) -> impl Iterator<Item = usize> + use<'_> {
         let hash = hash_of(name);
-        self.0
+        self.table
             .iter_hash(widen(hash))
-            .filter(move |it| it.hash == hash)
-            .map(|it| it.position as usize)
+            .filter(move |slot| slot.hash == hash)
+            .map(|slot| slot.position as usize)
     }
 
     /// Adds a name, unless `is_at` finds it at another position.
     pub fn insert(&mut self, name: &[u8], position: usize, is_at: impl Fn(usize) -> bool) {
         let hash = hash_of(name);
-        let is_same = |it: &Slot| it.hash == hash && is_at(it.position as usize);
+        let is_same = |slot: &Slot| slot.hash == hash && is_at(slot.position as usize);
         let slot = Slot { hash, position: position as u32 };
-        self.0.entry(widen(hash), is_same, |it| widen(it.hash)).or_insert(slot);
+        self.table.entry(widen(hash), is_same, |slot| widen(slot.hash)).or_insert(slot);
     }
 
     pub fn remove(&mut self, name: &[u8], position: usize) {
         let hash = hash_of(name);
-        let is_same = |it: &Slot| it.hash == hash && it.position as usize == position;
-        self.0.find_entry(widen(hash), is_same).expect("every member is indexed").remove();
+        let is_same = |slot: &Slot| slot.hash == hash && slot.position as usize == position;
+        self.table.find_entry(widen(hash), is_same).expect("every member is indexed").remove();
     }
 }

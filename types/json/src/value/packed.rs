@@ -7,8 +7,9 @@ use super::{Kind, Number};
 
 /// Up to this, the tag is the length of a string that JSON can quote without escapes.
 const SHORT_STRING_MAX: u8 = 0x7f;
-/// Plus an integer below 64.
+/// Plus a non-negative integer below `SMALL_END`.
 const SMALL: u8 = 0x80;
+const SMALL_END: i64 = 64;
 /// Plus the number of bytes, less one, of a signed integer.
 const INTEGER: u8 = 0xc0;
 const UNSIGNED: u8 = 0xc8;
@@ -25,6 +26,11 @@ pub const OBJECT: u8 = 0xd1;
 /// A float that is a short decimal, such as a price or a coordinate. Three bits hold the number of
 /// decimal places, and the lowest two the bytes of its digits as a signed integer, each less one.
 const DECIMAL: u8 = 0xe0;
+const DECIMAL_BYTES_MASK: u8 = 0b11;
+const DECIMAL_PLACES_SHIFT: u8 = 2;
+const DECIMAL_PLACES_MASK: u8 = 0b111;
+/// A float of a smaller magnitude is printed with an exponent, so it is not stored as a decimal.
+const DECIMAL_MAGNITUDE_MIN: f64 = 1e-5;
 
 pub const STRING_BYTES_MAX: usize = u32::MAX as usize;
 pub const CONTAINER_HEAD_BYTES: usize = 3;
@@ -41,7 +47,7 @@ static SIZES: [u8; 256] = {
             SMALL..INTEGER | NULL | FALSE | TRUE => 1,
             tag @ INTEGER..UNSIGNED => 2 + (tag - INTEGER),
             UNSIGNED | FLOAT => 9,
-            tag @ DECIMAL.. => 2 + (tag & 3),
+            tag @ DECIMAL.. => 2 + (tag & DECIMAL_BYTES_MASK),
             _ => 0,
         };
         index += 1;
@@ -94,7 +100,13 @@ pub fn is_plain_string(value: &[u8]) -> bool {
 /// Returns the digits and the decimal places of a float that is stored as those.
 #[inline]
 pub fn decimal(value: &[u8]) -> Option<(i64, usize)> {
-    (value[0] >= DECIMAL).then(|| (signed(&value[1..]), usize::from(value[0] >> 2 & 7) + 1))
+    let tag = value[0];
+    if tag < DECIMAL {
+        return None;
+    }
+    let digits = signed(&value[1..]);
+    let places = usize::from((tag >> DECIMAL_PLACES_SHIFT) & DECIMAL_PLACES_MASK) + 1;
+    Some((digits, places))
 }
 
 /// Returns the items of a container, or nothing for a scalar.
@@ -115,7 +127,7 @@ pub fn push(out: &mut Vec<u8>, kind: Kind) {
     match kind {
         Kind::Null => out.push(NULL),
         Kind::Boolean(is_true) => out.push(if is_true { TRUE } else { FALSE }),
-        Kind::Number(Number::Integer(number @ 0..64)) => out.push(SMALL + number as u8),
+        Kind::Number(Number::Integer(number @ 0..SMALL_END)) => out.push(SMALL + number as u8),
         Kind::Number(Number::Integer(number)) => push_signed(out, INTEGER, number),
         Kind::Number(Number::Unsigned(number)) => push_word(out, UNSIGNED, number),
         Kind::Number(Number::Float(number)) => push_float(out, number),
@@ -158,13 +170,13 @@ fn push_signed(out: &mut Vec<u8>, tag: u8, number: i64) {
 }
 
 fn push_float(out: &mut Vec<u8>, number: f64) {
-    // A smaller number is printed with an exponent.
-    if number.abs() >= 1e-5 {
-        for (places, power) in (0..).zip(POWERS_OF_TEN) {
+    if number.abs() >= DECIMAL_MAGNITUDE_MIN {
+        for (places, power) in (0u8..).zip(POWERS_OF_TEN) {
             let digits = (number * power + 0.5f64.copysign(number)) as i32;
             // Division rounds as a parser does, so the digits are a spelling of this very float.
             if f64::from(digits) / power == number {
-                return push_signed(out, DECIMAL + (places << 2), digits.into());
+                let tag = DECIMAL + (places << DECIMAL_PLACES_SHIFT);
+                return push_signed(out, tag, digits.into());
             }
         }
     }
