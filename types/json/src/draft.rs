@@ -127,9 +127,8 @@ impl<'a> Draft<'a> {
     }
 
     fn record_pending(&mut self) -> CommandResult {
-        let (Some(effects), Some((path, change))) = (&mut self.effects, &self.edits.pending) else {
-            return Ok(());
-        };
+        let Some(effects) = &mut self.effects else { return Ok(()) };
+        let Some((path, change)) = &self.edits.pending else { return Ok(()) };
         effects.record(self.edits.copy.as_ref().unwrap_or(self.original).node(), path, change)
     }
 
@@ -157,7 +156,8 @@ impl<'a> Draft<'a> {
         }
         let Edits { copy, pending } = &mut self.edits;
         let root = copy.as_ref().unwrap_or(self.original).node();
-        let (mut node, mut path) = (root, Vec::with_capacity(hops.len()));
+        let mut node = root;
+        let mut path = Vec::with_capacity(hops.len());
         for hop in hops {
             let Some((position, child)) = hop.follow(node) else { return Ok(None) };
             path.push(position);

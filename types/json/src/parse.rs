@@ -109,7 +109,8 @@ impl<'de> Visitor<'de> for Seed<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(mut self, mut elements: A) -> Built<A::Error> {
         let mut packer = Packer::new(self.out, false);
-        let (mut start, mut float_type) = (self.out.len(), self.float_type);
+        let mut start = self.out.len();
+        let mut float_type = self.float_type;
         while let Some(large) = elements.next_element_seed(self.nested())? {
             if let Some(narrow_type) = float_type
                 && !self.narrow(start, narrow_type)?

@@ -87,9 +87,11 @@ pub fn brackets(is_object: bool) -> [u8; 2] {
 /// Writes the packed items in the first `len` of `bytes`, with commas between them. The other bytes
 /// let a short string be copied with a fixed length, which takes no call.
 pub fn items(out: &mut Vec<u8>, bytes: &[u8], len: usize, is_object: bool) {
-    let (mut at, mut is_name) = (0, is_object);
+    let mut at = 0;
+    let mut is_name = is_object;
     while at < len {
-        let (rest, separator) = (&bytes[at..], if is_name { b':' } else { b',' });
+        let rest = &bytes[at..];
+        let separator = if is_name { b':' } else { b',' };
         let size = packed::size(rest);
         match rest.first_chunk::<FIXED_COPY_BYTES>() {
             Some(chunk) if packed::is_plain_string(chunk) && size <= chunk.len() => {
@@ -155,7 +157,9 @@ pub fn number(out: &mut Vec<u8>, number: Number) {
 #[inline(always)]
 fn decimal(out: &mut Vec<u8>, digits: i64, places: usize) {
     const END: usize = 24;
-    let (mut text, mut start, mut rest) = ([0; 2 * END], END, digits.unsigned_abs());
+    let mut text = [0; 2 * END];
+    let mut start = END;
+    let mut rest = digits.unsigned_abs();
     let mut prepend = |byte| {
         start -= 1;
         text[start] = byte;

@@ -129,7 +129,9 @@ pub fn update<R>(
     is_common: impl FnOnce(&Change) -> bool,
     plan: impl FnOnce(&mut Draft, &mut Search) -> Result<R, Error>,
 ) -> Result<R, Error> {
-    let (key, mut search, limits) = (cx.keys.key(args.at(1)), search(&cx.keys), limits(&cx.keys));
+    let key = cx.keys.key(args.at(1));
+    let mut search = search(&cx.keys);
+    let limits = limits(&cx.keys);
     let is_propagated = cx.keys.keyspace.propagated.enabled;
     let root = write(&mut cx.keys, &key)?.ok_or(NO_KEY)?;
     let mut draft = Draft::new(root, limits).recording(is_propagated);

@@ -44,7 +44,8 @@ pub fn arrappend(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::arrappend);
     }
-    let (path, values) = (access::path(args, 2)?, values(args.from(3))?);
+    let path = access::path(args, 2)?;
+    let values = values(args.from(3))?;
     let results =
         on_arrays(path, "json.arrappend", false, has_common_values).run(cx, args, |array| {
             let len = array.len();
@@ -57,7 +58,8 @@ pub fn arrinsert(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::arrinsert);
     }
-    let (path, index) = (access::path(args, 2)?, access::integer(args.at(3))?);
+    let path = access::path(args, 2)?;
+    let index = access::integer(args.at(3))?;
     let values = values(args.from(4))?;
     let results =
         on_arrays(path, "json.arrinsert", true, has_common_values).run(cx, args, |array| {
@@ -75,13 +77,15 @@ pub fn arrtrim(cx: &mut Cx, args: &Args) -> CommandResult {
         return valkey::run(cx, args, valkey::arrtrim);
     }
     let path = access::path(args, 2)?;
-    let (start, stop) = (access::integer(args.at(3))?, access::integer(args.at(4))?);
+    let start = access::integer(args.at(3))?;
+    let stop = access::integer(args.at(4))?;
     // Valkey does not count these indexes from the end.
     let is_common =
         |args: &Args, _: &Change| args.from(3).iter().all(|index| !index.starts_with(b"-"));
     let results = on_arrays(path, "json.arrtrim", true, is_common).run(cx, args, |array| {
         let len = array.len();
-        let (first, last) = (clamp(start, len), clamp(stop, len));
+        let first = clamp(start, len);
+        let last = clamp(stop, len);
         let kept =
             if len == 0 || start >= len as i64 || first > last { 0..0 } else { first..last + 1 };
         Ok((Some(Change::Keep(kept.clone())), kept.len()))
@@ -114,7 +118,8 @@ pub fn arrpop(cx: &mut Cx, args: &Args) -> CommandResult {
     } else {
         None
     };
-    let (args, mut bytes) = (&plain.as_ref().map_or(*args, OwnedArgs::args), 0);
+    let args = &plain.as_ref().map_or(*args, OwnedArgs::args);
+    let mut bytes = 0;
     // Valkey refuses the arguments that Redis ignores.
     let is_common = |args: &Args, _: &Change| {
         args.len() <= 4 && args.get(3).is_none_or(|text| access::integer(text).is_ok())
@@ -140,7 +145,8 @@ pub fn arrpop(cx: &mut Cx, args: &Args) -> CommandResult {
 pub fn arrindex(cx: &mut Cx, args: &Args) -> CommandResult {
     let path = access::path(args, 2)?;
     let bound = |index| args.get(index).map_or(Ok(0), access::integer);
-    let (start, end) = (bound(4)?, bound(5)?);
+    let start = bound(4)?;
+    let end = bound(5)?;
     if args.len() > 6 {
         return Err(Error::arity("json.arrindex"));
     }

@@ -14,7 +14,9 @@ use crate::print::{self, Layout, Printer};
 use crate::value::Node;
 
 pub fn get(cx: &mut Cx, args: &Args) -> CommandResult {
-    let (mut paths, mut layout, mut format) = (Vec::new(), Layout::default(), Format::String);
+    let mut paths = Vec::new();
+    let mut layout = Layout::default();
+    let mut format = Format::String;
     let mut words = args.from(2).iter();
     while let Some(word) = words.next() {
         let is = |option: &str| word.eq_ignore_ascii_case(option.as_bytes());
@@ -85,7 +87,8 @@ fn text_of_several(
     layout: Layout,
 ) -> Result<Vec<u8>, Error> {
     let is_legacy = paths.iter().all(|path| path.is_legacy);
-    let (mut members, mut seen) = (Vec::new(), HashSet::new());
+    let mut members = Vec::new();
+    let mut seen = HashSet::new();
     for path in paths.iter().filter(|path| seen.insert(path.text)) {
         let Some(mut nodes) = select_if_valid(search, root, *path)? else { continue };
         if is_legacy {
@@ -117,8 +120,11 @@ fn parse_if_valid(path: Path<'_>) -> Result<Option<Query<'_>>, Error> {
 }
 
 pub fn mget(cx: &mut Cx, args: &Args) -> CommandResult {
-    let (path, search) = (access::path(args, args.len() - 1)?, &mut access::search(&cx.keys));
-    let (query, mut texts, mut bytes) = (parse_if_valid(path)?, Vec::new(), 0);
+    let path = access::path(args, args.len() - 1)?;
+    let search = &mut access::search(&cx.keys);
+    let query = parse_if_valid(path)?;
+    let mut texts = Vec::new();
+    let mut bytes = 0;
     for key in args.first(args.len() - 1).from(1).iter() {
         let root = access::read(&mut cx.keys, key).unwrap_or(None);
         let nodes =

@@ -57,7 +57,8 @@ fn calculate(
     with_floats: fn(f64, f64) -> f64,
     is_common: fn(&Args, &Change) -> bool,
 ) -> CommandResult {
-    let (path, is_from_primary) = (access::path(args, 2)?, cx.keys.caller.is_primary);
+    let path = access::path(args, 2)?;
+    let is_from_primary = cx.keys.caller.is_primary;
     let is_from_earlier_redis = cx.keys.dialect().is_earlier_redis();
     // An invalid operand is an error only if there is a number to change.
     let operand = access::operand(args.at(3)).and_then(|value| match value.node().kind() {
@@ -127,7 +128,8 @@ pub fn toggle(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::toggle);
     }
-    let (path, event) = (access::path(args, 2)?, "json.toggle");
+    let path = access::path(args, 2)?;
+    let event = "json.toggle";
     let update = Update {
         path,
         event,
@@ -155,8 +157,9 @@ pub fn strappend(cx: &mut Cx, args: &Args) -> CommandResult {
         Some(suffix) => (access::path(args, 2)?, suffix),
         None => (crate::path::Path::DEFAULT, args.at(2)),
     };
-    let (suffix, bytes_max, event) =
-        (access::operand(suffix), access::limits(&cx.keys).bytes_max, "json.strappend");
+    let suffix = access::operand(suffix);
+    let bytes_max = access::limits(&cx.keys).bytes_max;
+    let event = "json.strappend";
     let update = Update {
         path,
         event,
@@ -169,9 +172,8 @@ pub fn strappend(cx: &mut Cx, args: &Args) -> CommandResult {
     };
     let results = update.run(cx, args, |node| {
         let suffix = suffix.as_ref().map_err(Error::clone)?.node();
-        let (Kind::String(old), Kind::String(suffix)) = (node.kind(), suffix.kind()) else {
-            return Err(expected("string"));
-        };
+        let Kind::String(old) = node.kind() else { return Err(expected("string")) };
+        let Kind::String(suffix) = suffix.kind() else { return Err(expected("string")) };
         let len = old.len() + suffix.len();
         if len > bytes_max {
             return Err(TOO_LARGE);

@@ -243,7 +243,8 @@ fn store_with(
     let path = access::path(args, 2)?;
     let SetOptions { condition, float_type } = options(args, command)?;
     let key = cx.keys.key(args.at(1));
-    let (mut search, limits) = (access::search(&cx.keys), access::limits(&cx.keys));
+    let mut search = access::search(&cx.keys);
+    let limits = access::limits(&cx.keys);
     let is_propagated = cx.keys.keyspace.propagated.enabled;
     // Valkey has neither JSON.MERGE nor options besides NX and XX.
     let is_plain = command == StoreCommand::Set && args.len() <= 5;
@@ -295,14 +296,16 @@ pub fn set(cx: &mut Cx, args: &Args) -> CommandResult {
 
 pub fn merge(cx: &mut Cx, args: &Args) -> CommandResult {
     store_with(cx, args, StoreCommand::Merge, |draft, search, path, _, patch| {
-        let (query, root) = (path.parse()?, draft.original());
+        let query = path.parse()?;
+        let root = draft.original();
         let matches = replaced(&query, search, root)?;
         if matches.is_empty() {
             let target = new_target(query, search, root)?;
             target.check_depth(search, patch)?;
             return target.store(draft, patch);
         }
-        let (mut is_merged, depth) = (false, patch.node().depth());
+        let mut is_merged = false;
+        let depth = patch.node().depth();
         for mut found in matches {
             earlier::check_depth(search, found.hops.len() + depth)?;
             if found.hops.len() + depth <= DEPTH_MAX {
@@ -369,8 +372,12 @@ pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::mset);
     }
-    let (mut search, limits) = (access::search(&cx.keys), access::limits(&cx.keys));
-    let (mut writes, mut changes, mut added_bytes, mut document_bytes) = (Vec::new(), 0, 0usize, 0);
+    let mut search = access::search(&cx.keys);
+    let limits = access::limits(&cx.keys);
+    let mut writes = Vec::new();
+    let mut changes = 0;
+    let mut added_bytes = 0usize;
+    let mut document_bytes = 0;
     for index in (1..args.len()).step_by(3) {
         let argument = |offset| args.get(index + offset).ok_or_else(|| Error::arity("json.mset"));
         let key = cx.keys.key(args.at(index));
@@ -405,7 +412,8 @@ pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
         is_propagated && writes.iter().all(|write| names.insert(write.key.bytes));
     let mut propagations = Vec::new();
     for (PlannedWrite { key, targets, value }, index) in writes.into_iter().zip((1..).step_by(3)) {
-        let (path, text) = (args.at(index + 1), args.at(index + 2));
+        let path = args.at(index + 1);
+        let text = args.at(index + 2);
         let Some(root) = access::write(&mut cx.keys, &key).expect("the type has been checked")
         else {
             let is_common = || common::is_value(text);
@@ -448,8 +456,10 @@ pub fn del(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::del);
     }
-    let (path, key) = (access::path(args, 2)?, cx.keys.key(args.at(1)));
-    let (mut search, limits) = (access::search(&cx.keys), access::limits(&cx.keys));
+    let path = access::path(args, 2)?;
+    let key = cx.keys.key(args.at(1));
+    let mut search = access::search(&cx.keys);
+    let limits = access::limits(&cx.keys);
     let is_propagated = cx.keys.keyspace.propagated.enabled;
     let keeps_empty = cx.keys.dialect() == Dialect::RedisStack;
     let Some(root) = access::write(&mut cx.keys, &key)? else {
@@ -457,7 +467,8 @@ pub fn del(cx: &mut Cx, args: &Args) -> CommandResult {
         return Ok(());
     };
     let mut draft = Draft::new(root, limits).recording(is_propagated);
-    let (mut deleted, mut is_emptied) = (0, false);
+    let mut deleted = 0;
+    let mut is_emptied = false;
     for hops in outermost(&path.parse()?, &mut search, root.node())? {
         let Some((last, parents)) = hops.split_last() else {
             deleted = 1;

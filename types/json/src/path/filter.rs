@@ -106,7 +106,8 @@ fn compare<'a>(
     if operator == Operator::Matches && matches!(right, Term::String(Cow::Owned(_))) {
         return Ok(false);
     }
-    let (lefts, rights) = (select(cx, left, node)?, select(cx, right, node)?);
+    let lefts = select(cx, left, node)?;
+    let rights = select(cx, right, node)?;
     for one in operands(left, &lefts) {
         for other in operands(right, &rights) {
             if pair_holds(cx, one, operator, other)? {

@@ -131,7 +131,8 @@ impl<'a> Parser<'a> {
         }
         let index = self.index();
         if self.eat(":") {
-            let (start, end) = (index.unwrap_or(0), self.index().unwrap_or(i64::MAX));
+            let start = index.unwrap_or(0);
+            let end = self.index().unwrap_or(i64::MAX);
             let stride = if self.eat(":") { self.index().unwrap_or(1) } else { 1 };
             if stride < 1 {
                 return self.fail("a positive step");
@@ -204,7 +205,8 @@ impl<'a> Parser<'a> {
     }
 
     fn filter(&mut self) -> Result<Filter<'a>, Error> {
-        let (mut alternatives, mut conditions) = (Vec::new(), Vec::new());
+        let mut alternatives = Vec::new();
+        let mut conditions = Vec::new();
         loop {
             conditions.push(self.condition()?);
             if !self.eat("&&") {

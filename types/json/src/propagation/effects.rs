@@ -165,7 +165,8 @@ struct Located<'a> {
 
 /// Follows `positions` as far as a common path can.
 fn locate<'a>(root: Node<'a>, positions: &[usize]) -> Located<'a> {
-    let (mut path, mut node) = (b"$".to_vec(), root);
+    let mut path = b"$".to_vec();
+    let mut node = root;
     for (depth, position) in positions.iter().enumerate() {
         let item = node.item(*position).expect("a valid path");
         if node.is_array() {
@@ -185,7 +186,8 @@ fn widened<'p>(
     positions: &'p [usize],
     change: &Change,
 ) -> Option<(&'p [usize], Change)> {
-    let (Change::Replace(value), [parent @ .., 0]) = (change, positions) else { return None };
+    let Change::Replace(value) = change else { return None };
+    let [parent @ .., 0] = positions else { return None };
     let is_number = |node: Node| matches!(node.kind(), Kind::Number(_));
     let array = parent.iter().try_fold(root, |node, position| Some(node.item(*position)?.value))?;
     let is_single = array.is_array() && array.item(1).is_none();
@@ -199,7 +201,8 @@ fn widened<'p>(
 
 /// Returns the suffix, if `new` is the long string `old` with one.
 fn appended(old: Node, new: Node) -> Option<Value> {
-    let (Kind::String(old), Kind::String(new)) = (old.kind(), new.kind()) else { return None };
+    let Kind::String(old) = old.kind() else { return None };
+    let Kind::String(new) = new.kind() else { return None };
     let suffix = new.strip_prefix(old)?;
     if old.len() < APPENDED_TO_BYTES_MIN || !common::is_appendable(new) {
         return None;

@@ -68,8 +68,8 @@ pub fn steps(path: &str) -> Vec<Step<'_>> {
     }
     let after_root =
         path.strip_prefix('$').or(path.strip_prefix('.').filter(|rest| rest.is_empty()));
-    let (mut parser, mut steps) =
-        (Parser { rest: after_root.unwrap_or(path), depth: 0 }, Vec::new());
+    let mut parser = Parser { rest: after_root.unwrap_or(path), depth: 0 };
+    let mut steps = Vec::new();
     while !parser.rest.is_empty() {
         let follows_star = path[..path.len() - parser.rest.len()].ends_with('*');
         if steps.len() > STEPS_MAX || parser.step(&mut steps, follows_star).is_none() {
@@ -254,7 +254,8 @@ impl<'a> Parser<'a> {
     /// Takes a filter and its closing parenthesis.
     fn group(&mut self) -> Option<Filter<'a>> {
         self.depth += 1;
-        let (mut alternatives, mut conditions) = (Vec::new(), Vec::new());
+        let mut alternatives = Vec::new();
+        let mut conditions = Vec::new();
         while self.depth <= PARENTHESES_NESTED_MAX {
             conditions.push(self.condition()?);
             if !self.eat_spaced("&&") {

@@ -57,7 +57,8 @@ fn check_names(hops: &[Hop]) -> CommandResult {
 pub fn set(keys: &mut Keys, args: &Args) -> CommandResult {
     // A write with a condition is replicated only if that has held.
     check_arguments(args, 4 + usize::from(args.is(4, "nx") || args.is(4, "xx")))?;
-    let (path, value) = (access::path(args, 2)?, access::value(args.at(3), None)?);
+    let path = access::path(args, 2)?;
+    let value = access::value(args.at(3), None)?;
     if path.is_root() {
         access::write(keys, &keys.key(args.at(1)))?;
         install(keys, args.at(1), Replacement { root: value, is_new: true }, "json.set");
@@ -77,7 +78,8 @@ struct Replacement {
 
 /// The key's type must have been checked.
 fn install(keys: &mut Keys, name: &[u8], replacement: Replacement, event: &'static str) {
-    let (key, Replacement { root, is_new }) = (keys.key(name), replacement);
+    let key = keys.key(name);
+    let Replacement { root, is_new } = replacement;
     if keys.peek(&key).is_none() {
         create(keys, &key, root, event, || true);
     } else {
@@ -159,7 +161,8 @@ pub fn mset(keys: &mut Keys, args: &Args) -> CommandResult {
     }
     let mut documents = HashMap::new();
     for index in (1..args.len()).step_by(3) {
-        let (name, path) = (args.at(index), access::path(args, index + 1)?);
+        let name = args.at(index);
+        let path = access::path(args, index + 1)?;
         let value = access::value(args.at(index + 2), None)?;
         let stored = access::write(keys, &keys.key(name))?;
         if path.is_root() {
@@ -190,7 +193,8 @@ pub fn mset(keys: &mut Keys, args: &Args) -> CommandResult {
 /// Only the root's own path deletes the key.
 pub fn del(keys: &mut Keys, args: &Args) -> CommandResult {
     check_arguments(args, 3)?;
-    let (path, key) = (access::path(args, 2)?, keys.key(args.at(1)));
+    let path = access::path(args, 2)?;
+    let key = keys.key(args.at(1));
     if access::write(keys, &key)?.is_none() {
         return Ok(());
     }
@@ -313,7 +317,8 @@ fn calculate(
     event: &'static str,
     operation: fn(Number, Number) -> Number,
 ) -> CommandResult {
-    let (path, operand) = (access::path(args, 2)?, access::value(args.at(3), None)?);
+    let path = access::path(args, 2)?;
+    let operand = access::value(args.at(3), None)?;
     let Kind::Number(operand) = operand.node().kind() else { return Err(UNCERTAIN) };
     update(keys, args, event, |draft| {
         replace_scalars(draft, complete(path, draft.original(), Purpose::Update)?, |kind| {
@@ -372,7 +377,8 @@ pub fn arrappend(keys: &mut Keys, args: &Args) -> CommandResult {
 }
 
 pub fn arrinsert(keys: &mut Keys, args: &Args) -> CommandResult {
-    let (index, values) = (access::integer(args.at(3))?, values(args.from(4))?);
+    let index = access::integer(args.at(3))?;
+    let values = values(args.from(4))?;
     change_arrays(keys, args, "json.arrinsert", |len| {
         let position = match index {
             ..0 if len == 0 => 0,
@@ -394,7 +400,8 @@ pub fn arrpop(keys: &mut Keys, args: &Args) -> CommandResult {
 
 /// Negative indexes do not count from the end.
 pub fn arrtrim(keys: &mut Keys, args: &Args) -> CommandResult {
-    let (start, stop) = (access::integer(args.at(3))?, access::integer(args.at(4))?);
+    let start = access::integer(args.at(3))?;
+    let stop = access::integer(args.at(4))?;
     change_arrays(keys, args, "json.arrtrim", |len| {
         let start = start.clamp(0, len as i64) as usize;
         let end = stop.saturating_add(1).clamp(0, len as i64) as usize;

@@ -140,7 +140,8 @@ fn repeats_a_name(object: Node) -> bool {
         let name = item.name();
         let tail = &name[name.len().saturating_sub(HASHED_TAIL_BYTES)..];
         let hash = tail.iter().fold(name.len(), |hash, byte| hash * 31 + usize::from(*byte));
-        let (word, bit) = (&mut seen[hash / 64 % FILTER_WORDS], 1 << (hash % 64));
+        let word = &mut seen[hash / 64 % FILTER_WORDS];
+        let bit = 1 << (hash % 64);
         let is_seen = *word & bit != 0;
         *word |= bit;
         is_seen && object.member(name).is_some_and(|(first, _)| first < position)

@@ -56,7 +56,8 @@ impl Value {
                 splice(self, 0..range.start, &[]);
             }
             Change::Add(name, value) => {
-                let (len, mut packed_name) = (self.at(path).len(), Vec::new());
+                let len = self.at(path).len();
+                let mut packed_name = Vec::new();
                 packed::push(&mut packed_name, Kind::String(&name));
                 splice(self, len..len, &[Item { packed_name: &packed_name, value: value.node() }]);
             }
@@ -67,7 +68,8 @@ impl Value {
                     return splice(self, position..position + 1, &[]);
                 }
                 let moved = container.item(last).expect("the object has this member");
-                let (name, value) = (moved.packed_name.to_vec(), moved.value.to_value());
+                let name = moved.packed_name.to_vec();
+                let value = moved.value.to_value();
                 splice(self, last..last + 1, &[]);
                 let moved = Item { packed_name: &name, value: value.node() };
                 splice(self, position..position + 1, &[moved]);
@@ -118,7 +120,9 @@ fn rewrite(out: &mut Vec<u8>, node: Node, path: &[usize], edit: Edit) -> Option<
     let mut packer = Packer::new(out, node.is_object());
     let mut old = node.items();
     old.by_ref().take(start).for_each(|item| packer.push(out, item));
-    if let ([], Edit::Splice { items, .. }) = (path, edit) {
+    if path.is_empty()
+        && let Edit::Splice { items, .. } = edit
+    {
         items.iter().for_each(|item| packer.push(out, *item));
         old = old.skipping(end - start);
     } else {

@@ -88,7 +88,8 @@ proptest! {
         let mut value = root.value();
         for (number, ([depth, turn, choice, a, b], new)) in changes.into_iter().enumerate() {
             let copy = if number % 2 == 0 { Some((value.clone(), root.text())) } else { None };
-            let (mut target, mut path) = (&mut root, Vec::new());
+            let mut target = &mut root;
+            let mut path = Vec::new();
             while path.len() < usize::from(depth % 3)
                 && matches!(target, Model::Container(_, items) if !items.is_empty())
             {

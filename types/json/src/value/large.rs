@@ -158,7 +158,8 @@ impl Large {
         if self.runs.get(last).is_some_and(Run::has_room) {
             last += 1;
         }
-        let (start, end) = (self.start_of(first), self.start_of(last));
+        let start = self.start_of(first);
+        let end = self.start_of(last);
 
         let out = &mut Vec::with_capacity(2 * RUN_BYTES);
         let mut packer = Packer::new(out, self.is_object);
