@@ -47,6 +47,8 @@ const F64_ARRAY: u64 = 86;
 /// Redis's own tag for an array of bfloat16.
 const BF16_ARRAY: u64 = 0x10000;
 
+/// Returns `None` unless `bytes` are exactly one supported item, with finite numbers and nesting up
+/// to [`DEPTH_MAX`].
 pub fn decode(bytes: &[u8]) -> Option<Value> {
     let mut reader = Reader { rest: bytes };
     let value = Value::build(|out| reader.value(out, 0)).ok()?;

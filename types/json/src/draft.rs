@@ -10,8 +10,10 @@ use crate::path::{Hop, TOO_COSTLY};
 use crate::propagation::{Effects, Propagation};
 use crate::value::{Change, DEPTH_MAX, Node, Value};
 
+/// A change would grow a document or a string beyond its limit in bytes.
 pub const TOO_LARGE: Error =
     Error::state("ERR JSON document exceeds maximum allowed size (proto-max-bulk-len)");
+/// A change would nest containers more deeply than [`DEPTH_MAX`].
 pub const TOO_DEEP: Error = Error::new("ERR recursion limit exceeded");
 
 /// The time to rewrite a run.
@@ -21,22 +23,27 @@ const FREED_BYTES_PER_NS: usize = 32;
 /// The time to copy the lists of runs and the indexes of a document, and not the runs themselves.
 const SHARED_BYTES_PER_NS: usize = 32;
 
+/// The bounds on the changes of one command.
 #[derive(Clone, Copy)]
 pub struct Limits {
+    /// The memory to which a change may grow the document.
     pub bytes_max: usize,
-    /// A path can select a large value many times.
+    /// The estimated time of all changes. A path can select a large value many times.
     pub ns_max: usize,
 }
 
 impl Limits {
+    /// Bounds neither size nor time. The limit of nesting and the thread's cost limit still apply.
     pub const NONE: Limits = Limits { bytes_max: usize::MAX, ns_max: usize::MAX };
 
-    /// Checks the estimated time of all changes of a command.
+    /// Checks the estimated time of all changes of a command. Fails with [`TOO_COSTLY`] above
+    /// `ns_max`, and as [`cost::check`] does above the thread's limit.
     pub fn check_time(self, ns: usize) -> CommandResult {
         if ns > self.ns_max { Err(TOO_COSTLY) } else { cost::check(ns, 1) }
     }
 }
 
+/// Collects changes without touching the document. Dropping it discards them.
 pub struct Draft<'a> {
     original: &'a Value,
     edits: Edits,
@@ -55,11 +62,12 @@ pub struct Edits {
 }
 
 impl Edits {
+    /// Whether the draft has recorded no change.
     pub fn is_empty(&self) -> bool {
         self.copy.is_none() && self.pending.is_none()
     }
 
-    /// `root` must be the draft's original.
+    /// Makes the changes in `root`, which must be the draft's original.
     pub fn commit(self, root: &mut Value) {
         if let Some(copy) = self.copy {
             *root = copy;
@@ -78,6 +86,7 @@ fn fits(hops: usize, change: &Change) -> bool {
 }
 
 impl<'a> Draft<'a> {
+    /// Starts a draft that records nothing for propagation. It copies nothing yet.
     pub fn new(original: &'a Value, limits: Limits) -> Draft<'a> {
         Draft { original, edits: Edits::default(), limits, spent_ns: 0, effects: None }
     }
@@ -93,6 +102,7 @@ impl<'a> Draft<'a> {
         self.original.node()
     }
 
+    /// Returns the changes, for a caller that propagates the write by other means.
     pub fn finish(self) -> Edits {
         self.edits
     }
@@ -143,8 +153,9 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    /// Calls `decide` with the value that `hops` now lead to, and records the change that it returns.
-    /// Returns `None` if there is no such value any more.
+    /// Calls `decide` with the value that `hops` now lead to, and records the change that it
+    /// returns. Returns `None` if there is no such value any more. Fails with the error of
+    /// `decide`, [`TOO_DEEP`], [`TOO_LARGE`], or as [`Limits::check_time`] does.
     pub fn change<R>(
         &mut self,
         hops: &[Hop],

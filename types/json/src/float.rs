@@ -17,9 +17,12 @@ const F16_IMPLICIT_ONE: f64 = 1024.0;
 /// The most significant digits with which a 16-bit float is printed.
 const DIGITS_MAX: usize = 5;
 
+/// The precision of an array of numbers, as the FPHA option of JSON.SET or a CBOR tag gives it.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum FloatType {
+    /// bfloat16: the range of `F32`, with 7 bits of fraction.
     Bf16,
+    /// IEEE 754 binary16.
     F16,
     F32,
     F64,
@@ -58,6 +61,7 @@ impl FloatType {
     }
 }
 
+/// Converts an IEEE 754 binary16 exactly, except that an infinity becomes NaN.
 pub fn from_f16_bits(bits: u16) -> f64 {
     let fraction = f64::from(bits & F16_FRACTION_MASK);
     let unit = |exponent: i32| 2f64.powi(exponent - F16_EXPONENT_BIAS - F16_FRACTION_BITS);

@@ -22,4 +22,5 @@ mod value;
 
 use ringfort_store::extension::ExtensionType;
 
+/// The value types that the server must register to load this crate's keys.
 pub const TYPES: &[&ExtensionType] = &[&document::TYPE];

@@ -8,7 +8,9 @@ use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visit
 use crate::float::FloatType;
 use crate::value::{Kind, Large, Number, Packer, Value, packed};
 
-/// Arrays of numbers are rounded to `float_type`.
+/// Parses one JSON value. The numbers of an array, up to its first element of another type, are
+/// rounded to `float_type`. Fails on invalid or too deeply nested text, on a string of 4 GiB or
+/// more, and on a number that overflows `float_type`.
 pub fn parse(text: &str, float_type: Option<FloatType>) -> serde_json::Result<Value> {
     let mut parser = serde_json::Deserializer::from_str(text);
     let value = Value::build(|out| Seed { out, float_type }.deserialize(&mut parser))?;

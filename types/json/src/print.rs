@@ -13,7 +13,8 @@ const NS_PER_BYTE: usize = 3;
 /// A plain string of up to this packed size is copied with a fixed length.
 const FIXED_COPY_BYTES: usize = 32;
 
-/// Checks a reply that holds `bytes` of values or text.
+/// Checks a reply that holds `bytes` of values or text. Fails above 1 GiB, or if printing it would
+/// exceed the thread's cost limit.
 pub fn check_reply(bytes: usize) -> CommandResult {
     if bytes > REPLY_BYTES_MAX {
         return Err(Error::state("ERR the JSON reply would exceed 1 GiB"));
@@ -21,6 +22,7 @@ pub fn check_reply(bytes: usize) -> CommandResult {
     cost::check(bytes, NS_PER_BYTE)
 }
 
+/// Returns a value as JSON text without white space. The caller checks the size.
 pub fn text(node: Node) -> Vec<u8> {
     let mut out = Vec::with_capacity(text_capacity(node.memory_bytes()));
     value(&mut out, node);
@@ -33,6 +35,7 @@ fn text_capacity(memory_bytes: usize) -> usize {
     memory_bytes * 3 / 2 + 64
 }
 
+/// Appends a value as JSON text without white space.
 pub fn value(out: &mut Vec<u8>, node: Node) {
     match node {
         Node::Packed(bytes) => packed_value(out, bytes, bytes.len()),
@@ -80,6 +83,7 @@ fn packed_value(out: &mut Vec<u8>, bytes: &[u8], size: usize) {
     }
 }
 
+/// Returns the opening and the closing bracket of an object or an array.
 pub fn brackets(is_object: bool) -> [u8; 2] {
     if is_object { *b"{}" } else { *b"[]" }
 }
@@ -143,6 +147,7 @@ fn string(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
 }
 
+/// Appends a number. A float gets the shortest spelling that parses to it again.
 #[inline]
 pub fn number(out: &mut Vec<u8>, number: Number) {
     match number {
@@ -184,13 +189,17 @@ fn decimal(out: &mut Vec<u8>, digits: i64, places: usize) {
 /// The white space of JSON.GET.
 #[derive(Clone, Copy, Default)]
 pub struct Layout<'a> {
+    /// Written after `newline`, once per level of nesting.
     pub indent: &'a [u8],
+    /// Written before each item, and before the closing bracket of a container with items.
     pub newline: &'a [u8],
+    /// Written after the colon of a member.
     pub space: &'a [u8],
 }
 
 /// Writes values, and containers of values, in a layout.
 pub struct Printer<'a> {
+    /// The text so far.
     pub out: Vec<u8>,
     layout: Layout<'a>,
     depth: usize,
@@ -203,6 +212,7 @@ impl<'a> Printer<'a> {
         Ok(Printer { out: Vec::with_capacity(text_capacity(bytes)), layout, depth: 0 })
     }
 
+    /// Appends a value. With white space, it can fail as [`check_reply`] does.
     pub fn value(&mut self, node: Node) -> CommandResult {
         let Layout { indent, newline, space } = self.layout;
         if indent.len() + newline.len() + space.len() == 0 || !(node.is_array() || node.is_object())
@@ -217,10 +227,13 @@ impl<'a> Printer<'a> {
         self.container(node.is_object(), named, Printer::value)
     }
 
+    /// Appends `nodes` as one array. Fails as [`check_reply`] does.
     pub fn array(&mut self, nodes: &[Node]) -> CommandResult {
         self.container(false, nodes.iter().map(|node| (None, *node)), Printer::value)
     }
 
+    /// Appends a container whose items `write` prints, each after its name if it has one. Fails as
+    /// `write` or [`check_reply`] does.
     pub fn container<'n, T>(
         &mut self,
         is_object: bool,

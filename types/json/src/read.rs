@@ -24,20 +24,25 @@ impl SharedDocument {
         Some(SharedDocument { root: document.root.clone() })
     }
 
+    /// Borrows the top-level value, in constant time.
     pub fn root(&self) -> Node<'_> {
         self.root.node()
     }
 
+    /// Returns all values that a JSONPath or a legacy path selects. It parses `path` on each call.
+    /// Fails if the path is invalid, or takes more work than a client's command may.
     pub fn select(&self, path: &str) -> Result<Vec<Node<'_>>, Error> {
         cost::unlimited(|| Path::new(path).parse()?.nodes(&mut Search::new(true), self.root()))
     }
 }
 
+/// Fails with a syntax error, which names the position, unless `path` is a valid JSONPath or legacy
+/// path.
 pub fn check_path(path: &str) -> Result<(), Error> {
     cost::unlimited(|| Path::new(path).parse().map(drop))
 }
 
-/// Returns a value as JSON.
+/// Returns a value as JSON text without white space. Its length is not limited.
 pub fn text(node: Node) -> Vec<u8> {
     print::text(node)
 }

@@ -18,9 +18,12 @@ use crate::path::{Path, Search, order_of_changes};
 use crate::propagation::common;
 use crate::value::{Change, Node, Value, packed};
 
+/// The reply of a command that needs an existing document.
 pub const NO_KEY: Error =
     Error::state("ERR could not perform this operation on a key that doesn't exist");
+/// The reply of a command that needs a value where its path selects none.
 pub const NO_PATH: Error = Error::state("ERR Path does not exist");
+/// The key holds no document. The text has no `WRONGTYPE` code.
 pub const OTHER_TYPE: Error = Error::new("Existing key has wrong Redis type");
 
 /// The time to parse a byte of JSON text.
@@ -32,28 +35,35 @@ pub const APPEND_NS_PER_BYTE: usize = 2;
 /// The most estimated time that the changes of a client's command may take.
 const CHANGES_NS_MAX: usize = 5_000_000_000;
 
+/// Returns the error for a path that selects no suitable value. `problem` ends its text, as in "not
+/// an array".
 pub fn no_path_or(problem: &str) -> Error {
     Error::text(format!("ERR Path does not exist or {problem}")).with_kind(ErrorKind::State)
 }
 
+/// Returns the `WRONGTYPE` error for a value that is not of the JSON type `kind`.
 pub fn expected(kind: &str) -> Error {
     Error::text(format!("WRONGTYPE wrong type of path value - expected {kind}"))
 }
 
+/// Fails with a syntax error unless the argument is UTF-8.
 pub fn text(argument: &[u8]) -> Result<&str, Error> {
     str::from_utf8(argument).map_err(|_| Error::syntax("Couldn't parse as UTF-8 string"))
 }
 
+/// Fails with a syntax error unless the argument is a signed 64-bit integer.
 pub fn integer(argument: &[u8]) -> Result<i64, Error> {
     parse_integer(argument).ok_or(Error::syntax("Couldn't parse as integer"))
 }
 
-/// Returns the path at `index`, or the root if there is none.
+/// Returns the path at `index`, or the root if there is none. It checks only that the text is
+/// UTF-8.
 pub fn path<'a>(args: &Args<'a>, index: usize) -> Result<Path<'a>, Error> {
     args.get(index).map_or(Ok(Path::DEFAULT), |argument| text(argument).map(Path::new))
 }
 
-/// Parses a value that is to be stored.
+/// Parses a value that is to be stored. Fails with a syntax error, or if parsing would exceed the
+/// thread's cost limit.
 pub fn value(argument: &[u8], float_type: Option<FloatType>) -> Result<Value, Error> {
     let ns_per_byte = if float_type.is_some() { NARROWING_NS_PER_BYTE } else { PARSE_NS_PER_BYTE };
     cost::check(argument.len(), ns_per_byte)?;
@@ -70,6 +80,7 @@ pub fn operand(argument: &[u8]) -> Result<Value, Error> {
     })
 }
 
+/// Returns a search that suits the caller. Only a client's search has a limit of work.
 pub fn search(keys: &Keys) -> Search {
     if !keys.dialect().is_earlier_redis() {
         Search::new(!keys.caller.is_primary)
@@ -80,12 +91,15 @@ pub fn search(keys: &Keys) -> Search {
     }
 }
 
+/// Returns the bounds on the caller's changes. A primary is bound only by the longest packed
+/// string.
 pub fn limits(keys: &Keys) -> Limits {
     let ns_max = if keys.caller.is_primary { usize::MAX } else { CHANGES_NS_MAX };
     Limits { bytes_max: keys.string_bytes_max().min(packed::STRING_BYTES_MAX), ns_max }
 }
 
-/// Looks up a document for reading.
+/// Looks up a document for reading. Returns `None` for a missing key, and fails with
+/// [`OTHER_TYPE`].
 pub fn read<'k>(keys: &'k mut Keys, name: &[u8]) -> Result<Option<Node<'k>>, Error> {
     let key = keys.key(name);
     let document = keys.read_extension::<Document>(&key).map_err(|_| OTHER_TYPE)?;
@@ -102,7 +116,8 @@ pub fn select<'k>(
     read(keys, name)?.map(|root| path.parse()?.nodes(&mut search, root)).transpose()
 }
 
-/// Looks up a document that is about to be changed.
+/// Looks up a document that is about to be changed. Returns `None` for a missing key, and fails
+/// with [`OTHER_TYPE`].
 pub fn write<'k>(keys: &'k mut Keys, key: &Key) -> Result<Option<&'k Value>, Error> {
     Ok(keys
         .write_extension::<Document>(key)
@@ -110,7 +125,8 @@ pub fn write<'k>(keys: &'k mut Keys, key: &Key) -> Result<Option<&'k Value>, Err
         .map(|document| &document.root))
 }
 
-/// Makes the changes of a draft, and returns whether there were any.
+/// Makes the changes of a draft, and returns whether there were any. If so, it also publishes the
+/// keyspace `event`. The caller propagates the write.
 pub fn commit(keys: &mut Keys, key: &Key, edits: Edits, event: &'static str) -> bool {
     if edits.is_empty() {
         return false;
@@ -120,8 +136,10 @@ pub fn commit(keys: &mut Keys, key: &Key, edits: Edits, event: &'static str) -> 
     true
 }
 
-/// Calls `plan` with a draft of the command's document, and then commits and propagates its changes.
-/// `is_common` tells whether Redis and Valkey both make a change if they get `args`.
+/// Calls `plan` with a draft of the command's document, and then commits and propagates its
+/// changes. `is_common` tells whether Redis and Valkey both make a change if they get `args`. The
+/// key is argument 1, and a missing one fails with [`NO_KEY`]. An error leaves the document
+/// unchanged.
 pub fn update<R>(
     cx: &mut Cx,
     args: &Args,
@@ -149,7 +167,9 @@ pub fn update<R>(
 /// A command that changes each selected value of one type.
 pub struct Update<'a> {
     pub path: Path<'a>,
+    /// The name of the keyspace event.
     pub event: &'static str,
+    /// Whether a selected value has the type that the command changes.
     pub applies: fn(Node) -> bool,
     /// Whether it moves elements, so that the innermost and last values must be changed first.
     pub moves_elements: bool,
@@ -159,12 +179,16 @@ pub struct Update<'a> {
 
 /// The result for each selected value, or `None` for one of another type.
 pub struct Results<R> {
+    /// In the order in which the path selects the values.
     pub all: Vec<Option<R>>,
     /// The index of the value that was changed last.
     last: Option<usize>,
 }
 
 impl Update<'_> {
+    /// Calls `decide` with each selected value of the right type, and makes all the changes that it
+    /// returns, or none on an error. Fails with [`NO_PATH`] if an earlier change has removed a
+    /// selected value or changed its type.
     pub fn run<R>(
         &self,
         cx: &mut Cx,
@@ -194,13 +218,16 @@ impl Update<'_> {
 }
 
 impl<R> Results<R> {
-    /// Returns the result that a legacy path reports.
+    /// Returns the result that a legacy path reports. Fails with [`no_path_or`] if no selected
+    /// value had the right type.
     pub fn into_last(mut self, problem: &str) -> Result<R, Error> {
         self.last.and_then(|index| self.all[index].take()).ok_or_else(|| no_path_or(problem))
     }
 }
 
 impl Results<usize> {
+    /// Replies with the last count for a legacy path, and otherwise with an array of counts and
+    /// nulls. Fails as [`Results::into_last`] does.
     pub fn reply(self, cx: &mut Cx, path: Path, problem: &str) -> CommandResult {
         if path.is_legacy {
             cx.reply.int(self.into_last(problem)? as i64);

@@ -29,6 +29,8 @@ fn has_common_values(args: &Args, _: &Change) -> bool {
     args.from(3).iter().all(common::is_value)
 }
 
+/// Parses each argument as a JSON value. Fails on the first invalid one, or if parsing them all
+/// would exceed the thread's cost limit.
 pub(crate) fn values(args: Args) -> Result<Vec<Value>, Error> {
     cost::check(args.bytes() + VALUE_OVERHEAD_BYTES * args.len(), access::PARSE_NS_PER_BYTE)?;
     args.iter().map(|text| access::value(text, None)).collect()
@@ -40,6 +42,7 @@ pub(crate) fn clamp(index: i64, len: usize) -> usize {
     (index.max(0) as usize).min(len.saturating_sub(1))
 }
 
+/// `JSON.ARRAPPEND key path value [value ...]`: replies with the new lengths.
 pub fn arrappend(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::arrappend);
@@ -54,6 +57,9 @@ pub fn arrappend(cx: &mut Cx, args: &Args) -> CommandResult {
     results.reply(cx, path, NOT_AN_ARRAY)
 }
 
+/// `JSON.ARRINSERT key path index value [value ...]`: inserts before `index`, which counts from the
+/// end if it is negative, and replies with the new lengths. Fails if the index is out of bounds in
+/// any selected array.
 pub fn arrinsert(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::arrinsert);
@@ -72,6 +78,8 @@ pub fn arrinsert(cx: &mut Cx, args: &Args) -> CommandResult {
     results.reply(cx, path, NOT_AN_ARRAY)
 }
 
+/// `JSON.ARRTRIM key path start stop`: keeps the elements from `start` to `stop` inclusive, and
+/// replies with the new lengths. Negative indexes count from the end.
 pub fn arrtrim(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::arrtrim);
@@ -93,6 +101,9 @@ pub fn arrtrim(cx: &mut Cx, args: &Args) -> CommandResult {
     results.reply(cx, path, NOT_AN_ARRAY)
 }
 
+/// `JSON.ARRPOP key [FORMAT format] [path [index]]`: replies with the removed elements, or null for
+/// an empty array. An index out of range means the nearest end, and a missing or invalid one the
+/// last element.
 pub fn arrpop(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::arrpop);
@@ -142,6 +153,8 @@ pub fn arrpop(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
+/// `JSON.ARRINDEX key path value [start [stop]]`: replies with the first position of the value in
+/// each array, or -1. `stop` is exclusive, and 0 means the end. Negative bounds count from the end.
 pub fn arrindex(cx: &mut Cx, args: &Args) -> CommandResult {
     let path = access::path(args, 2)?;
     let bound = |index| args.get(index).map_or(Ok(0), access::integer);

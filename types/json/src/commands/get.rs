@@ -13,6 +13,10 @@ use crate::path::{Path, Query, Search};
 use crate::print::{self, Layout, Printer};
 use crate::value::Node;
 
+/// `JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [FORMAT format] [path ...]`: by default
+/// replies with one JSON text, or null for a missing key. A legacy path gives its first value, a
+/// JSONPath an array, and several paths an object with a member for each. Fails if the reply would
+/// exceed 1 GiB.
 pub fn get(cx: &mut Cx, args: &Args) -> CommandResult {
     let mut paths = Vec::new();
     let mut layout = Layout::default();
@@ -119,6 +123,8 @@ fn parse_if_valid(path: Path<'_>) -> Result<Option<Query<'_>>, Error> {
     }
 }
 
+/// `JSON.MGET key [key ...] path`: replies with a JSON text for each key. It gives null for a
+/// missing key, a key of another type, an invalid path, and a legacy path that selects nothing.
 pub fn mget(cx: &mut Cx, args: &Args) -> CommandResult {
     let path = access::path(args, args.len() - 1)?;
     let search = &mut access::search(&cx.keys);
@@ -139,6 +145,8 @@ pub fn mget(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
+/// `JSON.RESP key [path]`: replies with the values as RESP types. A container becomes an array
+/// whose first element is `[` or `{`. A missing key gives null.
 pub fn resp(cx: &mut Cx, args: &Args) -> CommandResult {
     let path = access::path(args, 2)?;
     match access::select(&mut cx.keys, args.at(1), path)? {

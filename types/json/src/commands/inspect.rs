@@ -27,6 +27,8 @@ fn select_leniently<'k>(
     }
 }
 
+/// `JSON.TYPE key [path]`: replies with the names of the types, where `number` means a float. RESP3
+/// wraps the reply in one more array.
 pub fn type_of(cx: &mut Cx, args: &Args) -> CommandResult {
     let path = access::path(args, 2)?;
     let nodes = select_leniently(&mut cx.keys, args.at(1), path)?;
@@ -54,12 +56,16 @@ pub fn type_of(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
+/// `JSON.STRLEN key [path]`: replies with lengths in bytes. Another type gives null, or an error
+/// for a legacy path.
 pub fn strlen(cx: &mut Cx, args: &Args) -> CommandResult {
     let len =
         |node: &Node| if let Kind::String(text) = node.kind() { Some(text.len()) } else { None };
     lengths(cx, args, len, || expected("string"))
 }
 
+/// `JSON.ARRLEN key [path]`: replies with the numbers of elements. Another type gives null, or an
+/// error for a legacy path.
 pub fn arrlen(cx: &mut Cx, args: &Args) -> CommandResult {
     let len = |node: &Node| if node.is_array() { Some(node.len()) } else { None };
     lengths(cx, args, len, || no_path_or("not an array"))
@@ -82,6 +88,8 @@ fn lengths(
     Ok(())
 }
 
+/// `JSON.OBJLEN key [path]`: replies with the numbers of members. Another type gives null, or an
+/// error for a legacy path.
 pub fn objlen(cx: &mut Cx, args: &Args) -> CommandResult {
     let path = access::path(args, 2)?;
     let len = |node: &Node| if node.is_object() { Some(node.len()) } else { None };
@@ -97,6 +105,8 @@ pub fn objlen(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
+/// `JSON.OBJKEYS key [path]`: replies with the names of each object, in their stored order. Another
+/// type gives null, or an error for a legacy path.
 pub fn objkeys(cx: &mut Cx, args: &Args) -> CommandResult {
     let path = access::path(args, 2)?;
     let nodes = select_leniently(&mut cx.keys, args.at(1), path)?;
@@ -127,6 +137,8 @@ pub fn objkeys(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
+/// `JSON.DEBUG MEMORY key [path]`: replies with the memory of each selected value, in bytes. A
+/// missing key gives an empty array, or 0 for a legacy path.
 pub fn debug_memory(cx: &mut Cx, args: &Args) -> CommandResult {
     let path = access::path(args, 3)?;
     match access::select(&mut cx.keys, args.at(2), path)? {

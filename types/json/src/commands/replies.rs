@@ -18,13 +18,17 @@ pub enum Format {
     Strings,
     /// Numbers, booleans and null as RESP types, and other values as JSON text.
     Expand1,
+    /// All values as RESP types, with maps for objects.
     Expand,
 }
 
+/// The argument of FORMAT is unknown, or does not suit the command.
 pub const WRONG_FORMAT: Error = Error::syntax("ERR wrong reply format");
+/// A client must switch to RESP3 before it uses FORMAT.
 pub const FORMAT_IN_RESP2: Error = Error::state("ERR FORMAT argument is not supported on RESP2");
 
 impl Format {
+    /// Accepts only upper case, and otherwise fails with [`WRONG_FORMAT`].
     pub fn parse(name: &[u8]) -> Result<Format, Error> {
         match name {
             b"STRING" => Ok(Format::String),
@@ -36,16 +40,19 @@ impl Format {
     }
 }
 
+/// Returns the memory of the values, from which the size of their reply is estimated.
 pub fn total_bytes(nodes: &[Node]) -> usize {
     nodes.iter().map(|node| node.memory_bytes()).sum()
 }
 
+/// Writes an array of integers, with a null for each `None`.
 pub fn counts(reply: &mut Reply, counts: impl ExactSizeIterator<Item = Option<usize>>) {
     reply.array_of(counts, |reply, count| {
         reply.or_null(count, |reply, count| reply.int(count as i64))
     });
 }
 
+/// Writes a signed integer as one, and any other number as a double.
 pub fn number(reply: &mut Reply, number: Number) {
     match number {
         Number::Integer(number) => reply.int(number),
@@ -65,7 +72,7 @@ impl<'a> Prepared<'a> {
         format == Format::Expand || format == Format::Expand1 && !is_text
     }
 
-    /// The caller must have checked the value's size.
+    /// Prepares a value without white space. The caller must have checked the value's size.
     pub fn plain(node: Node<'a>, format: Format) -> Prepared<'a> {
         if Prepared::is_expanded(node, format) {
             Prepared::Expanded(node)
@@ -74,7 +81,8 @@ impl<'a> Prepared<'a> {
         }
     }
 
-    /// `printed_bytes` counts the text of all values of the reply.
+    /// Prepares a value in `layout`. `printed_bytes` counts the text of all values of the reply.
+    /// Fails as [`print::check_reply`] does for that total.
     pub fn new(
         node: Node<'a>,
         format: Format,
@@ -91,6 +99,7 @@ impl<'a> Prepared<'a> {
         Ok(Prepared::Text(printer.out))
     }
 
+    /// Writes one element of the reply: a bulk string for text, and otherwise RESP3's types.
     pub fn write(self, reply: &mut Reply) {
         match self {
             Prepared::Text(text) => reply.bulk(&text),

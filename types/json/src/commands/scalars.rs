@@ -13,6 +13,8 @@ use crate::propagation::common;
 use crate::value::{Change, Kind, Number, Value};
 use crate::{print, valkey};
 
+/// `JSON.NUMINCRBY key path number`: replies with the new numbers, as JSON text in RESP2. Two
+/// signed integers give an integer. Fails if that overflows, or if a float is not finite.
 pub fn numincrby(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::numincrby);
@@ -21,6 +23,7 @@ pub fn numincrby(cx: &mut Cx, args: &Args) -> CommandResult {
     calculate(cx, args, "json.numincrby", i128::checked_add, |a, b| a + b, is_common)
 }
 
+/// `JSON.NUMMULTBY key path number`: multiplies, with the replies and errors of [`numincrby`].
 pub fn nummultby(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::nummultby);
@@ -31,6 +34,8 @@ pub fn nummultby(cx: &mut Cx, args: &Args) -> CommandResult {
     calculate(cx, args, "json.nummultby", i128::checked_mul, |a, b| a * b, is_common)
 }
 
+/// `JSON.NUMPOWBY key path number`: raises to a power, with the replies and errors of
+/// [`numincrby`]. A negative integer power of an integer is reported as an overflow.
 pub fn numpowby(cx: &mut Cx, args: &Args) -> CommandResult {
     let with_integers = |a: i128, b: i128| a.checked_pow(b.try_into().ok()?);
     calculate(cx, args, "json.numpowby", with_integers, f64::powf, |_, _| false)
@@ -124,6 +129,8 @@ fn calculate(
     Ok(())
 }
 
+/// `JSON.TOGGLE key path`: negates booleans. Replies with `true` or `false` for a legacy path, and
+/// otherwise with 1, 0 or null for each selected value.
 pub fn toggle(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::toggle);
@@ -149,6 +156,8 @@ pub fn toggle(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
+/// `JSON.STRAPPEND key [path] value`: appends a JSON string, and replies with the new lengths in
+/// bytes. It copies each whole string, and fails if the document would exceed `proto-max-bulk-len`.
 pub fn strappend(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::strappend);

@@ -88,6 +88,8 @@ fn replaced<'a>(
     Ok(matches)
 }
 
+/// Drops the hops that lead inside another listed value, and sorts the rest in the order of
+/// changes. Fails if changing them all would exceed the thread's cost limit.
 pub(crate) fn without_nested(mut all: Vec<Vec<Hop>>) -> Result<Vec<Vec<Hop>>, Error> {
     if all.len() > 1 {
         cost::check(all.len(), CHANGE_NS)?;
@@ -280,6 +282,8 @@ fn store_with(
     Ok(())
 }
 
+/// `JSON.SET key path value [NX | XX] [FPHA type]`: replaces the selected values, or adds the
+/// path's last member. Replies with null if it stores nothing. A new key needs the root's path.
 pub fn set(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::set);
@@ -294,6 +298,8 @@ pub fn set(cx: &mut Cx, args: &Args) -> CommandResult {
     })
 }
 
+/// `JSON.MERGE key path patch`: applies a merge patch (RFC 7396) to each selected value. If the
+/// path selects none, it adds the patch as JSON.SET would.
 pub fn merge(cx: &mut Cx, args: &Args) -> CommandResult {
     store_with(cx, args, StoreCommand::Merge, |draft, search, path, _, patch| {
         let query = path.parse()?;
@@ -367,7 +373,8 @@ struct PlannedWrite<'a> {
     value: Value,
 }
 
-/// Evaluates all paths before it changes anything, as Redis does.
+/// `JSON.MSET key path value [key path value ...]`. Evaluates all paths before it changes anything,
+/// as Redis does. An error leaves every key unchanged.
 pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::mset);
@@ -452,6 +459,9 @@ fn propagate_mset(keys: &mut Keys, args: &Args, parts: &[(Key, Propagation)]) {
     }
 }
 
+/// `JSON.DEL key [path]`, and JSON.FORGET: replies with the number of deleted values, not counting
+/// those inside another. Deleting the root deletes the key. So does deleting the root's last item,
+/// except in the dialect of Redis Stack.
 pub fn del(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::del);
@@ -499,6 +509,8 @@ pub fn del(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
+/// `JSON.CLEAR key [path]`: empties containers and sets numbers to 0. Replies with the number of
+/// values that were not empty or 0 already.
 pub fn clear(cx: &mut Cx, args: &Args) -> CommandResult {
     if valkey::is_caller(cx) {
         return valkey::run(cx, args, valkey::clear);

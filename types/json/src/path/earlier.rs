@@ -12,13 +12,16 @@ use ringfort_sort::ColdSort;
 use super::search::{Hop, Match, Search};
 use crate::value::DEPTH_MAX;
 
+/// Refuses a write of an earlier Redis, whose result there may differ from the one here.
 pub const UNCERTAIN: Error =
     Error::syntax("ERR the result of this JSON write differs between the releases of Redis");
 
 /// Where the write of an earlier Redis comes from.
 #[derive(Clone, Copy, PartialEq)]
 pub enum EarlierSource {
+    /// The replication stream.
     Primary,
+    /// An AOF, which may also hold writes that Ringfort has appended.
     File,
 }
 

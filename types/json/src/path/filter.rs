@@ -20,9 +20,11 @@ const STRING_DISCOUNT: usize = 16;
 
 /// What a filter needs from the search that it is part of.
 pub trait Context<'a> {
-    /// Follows `steps` from `start`, or else from the root.
+    /// Follows `steps` from `start`, or else from the root. Returns the selected values.
     fn select(&mut self, steps: &[Step], start: Option<Node<'a>>) -> Result<Vec<Node<'a>>, Error>;
+    /// Counts units of work, and fails once the search has spent too many.
     fn spend(&mut self, work: usize) -> CommandResult;
+    /// Whether a regular expression matches a part of `text`. An invalid one matches nothing.
     fn is_match(&mut self, pattern: &[u8], text: &[u8]) -> Result<bool, Error>;
 }
 
@@ -44,6 +46,8 @@ impl Operand<'_> {
     }
 }
 
+/// Whether `node`, as `@`, passes the filter. It stops evaluating once the result is known, and
+/// fails only if `cx` does.
 pub fn holds<'a>(
     cx: &mut impl Context<'a>,
     filter: &Filter,

@@ -40,16 +40,21 @@ pub enum Addition<'a> {
 }
 
 impl<'a> Path<'a> {
+    /// The root as a legacy path, for a command that is given no path.
     pub const DEFAULT: Path<'static> = Path { text: ".", is_legacy: true };
 
+    /// Does not check the syntax. Only `$` and a text that starts with `$.` or `$[` are JSONPaths.
     pub fn new(text: &'a str) -> Path<'a> {
         Path { text, is_legacy: !matches!(text.as_bytes(), [b'$'] | [b'$', b'.' | b'[', ..]) }
     }
 
+    /// Whether the text is exactly `$` or `.`.
     pub fn is_root(self) -> bool {
         matches!(self.text, "$" | ".")
     }
 
+    /// Fails with a syntax error that names the position, or if the text is too long for the
+    /// thread's cost limit.
     pub fn parse(self) -> Result<Query<'a>, Error> {
         let steps =
             if self.is_root() { Vec::new() } else { parse::steps(self.text, self.is_legacy)? };
@@ -58,10 +63,14 @@ impl<'a> Path<'a> {
 }
 
 impl<'p> Query<'p> {
+    /// Returns the selected values, which may repeat. Fails if `search` runs out of work, or if an
+    /// earlier Redis may have evaluated a filter differently.
     pub fn nodes<'a>(&self, search: &mut Search, root: Node<'a>) -> Result<Vec<Node<'a>>, Error> {
         search.nodes(&self.steps, root)
     }
 
+    /// Like [`Query::nodes`], with the hops to each value, for a write. For an earlier Redis, it
+    /// also fails on escapes in the path and on matches that overlap.
     pub fn matches<'a>(
         &self,
         search: &mut Search,

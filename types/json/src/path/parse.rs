@@ -24,6 +24,9 @@ const OPERATORS: [(&str, Operator); 7] = [
     ("=~", Operator::Matches),
 ];
 
+/// Parses `text`, which must start with `$` unless it `is_legacy`. Fails with a syntax error for
+/// invalid text and beyond the limits of length and nesting, or if the text is too long for the
+/// thread's cost limit.
 pub fn steps(text: &str, is_legacy: bool) -> Result<Vec<Step<'_>>, Error> {
     let rest = if is_legacy { text } else { &text[1..] };
     let mut parser = Parser { text, rest, filters: 0, parentheses: 0 };

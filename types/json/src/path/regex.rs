@@ -21,6 +21,7 @@ const FOLD_WORK: usize = 100_000;
 /// The states that one unit of work advances by a byte of the text.
 const STATES_PER_WORK: usize = 8;
 
+/// A cache of compiled patterns. It evicts nothing, so the command's budget of work bounds it.
 #[derive(Default)]
 pub struct Regexes {
     /// `None` for an invalid pattern, which matches nothing, as in Redis.
@@ -34,6 +35,8 @@ struct Compiled {
 }
 
 impl Regexes {
+    /// Whether `pattern` matches a part of `text`. It calls `spend` with the work before parsing,
+    /// compiling and matching, and fails only if `spend` does.
     pub fn is_match(
         &mut self,
         pattern: &[u8],

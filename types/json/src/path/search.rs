@@ -24,6 +24,7 @@ const LOOKUP_BYTES_PER_WORK: usize = 32;
 /// The bytes of the names that lead to a match, which are copied or compared, per unit of work.
 const HOP_BYTES_PER_WORK: usize = 16;
 
+/// A client's command has exceeded its limit of work on paths, or of time for changes.
 pub const TOO_COSTLY: Error = Error::state("ERR the JSONPath takes too much work on this document");
 
 /// One step from a container to an item. Unlike a position, a name stays valid through changes.
@@ -34,7 +35,8 @@ pub enum Hop<'a> {
 }
 
 impl Hop<'_> {
-    /// Returns the position and the value of the item.
+    /// Returns the position and the value of the item. Returns `None` if `node` lacks it, or has
+    /// another type.
     pub fn follow<'n>(&self, node: Node<'n>) -> Option<(usize, Node<'n>)> {
         match self {
             Hop::Index(index) if node.is_array() => Some((*index, node.item(*index)?.value)),
@@ -43,6 +45,7 @@ impl Hop<'_> {
         }
     }
 
+    /// Copies a borrowed name, so that the hop outlives changes to the document.
     pub fn into_owned(self) -> Hop<'static> {
         match self {
             Hop::Index(index) => Hop::Index(index),
@@ -51,12 +54,14 @@ impl Hop<'_> {
     }
 }
 
+/// A selected value with its place in the document.
 pub struct Match<'a> {
     pub node: Node<'a>,
+    /// The way from the root, which is empty for the root itself.
     pub hops: Vec<Hop<'a>>,
 }
 
-/// The searches of one command.
+/// The searches of one command. They share one budget of work and the compiled regular expressions.
 pub struct Search {
     work: usize,
     /// Up to here, the work needs no check.
@@ -100,6 +105,7 @@ impl Search {
         Search { earlier_source: Some(source), ..Search::new(false) }
     }
 
+    /// Returns `None` unless the write comes from a Redis before 8.8.
     pub fn earlier_source(&self) -> Option<EarlierSource> {
         self.earlier_source
     }
@@ -116,6 +122,7 @@ impl Search {
         cost::check(self.work, UNIT_NS)
     }
 
+    /// Returns the values that `steps` select, and adds the work to this command's total.
     pub(super) fn nodes<'a>(
         &mut self,
         steps: &[Step],
@@ -126,6 +133,7 @@ impl Search {
         Ok(walk.nodes)
     }
 
+    /// Like [`Search::nodes`], with the hops to each value, which take more work.
     pub(super) fn matches<'a>(
         &mut self,
         steps: &[Step],

@@ -62,7 +62,8 @@ pub fn push_name(path: &mut Vec<u8>, name: &[u8]) -> Option<()> {
     Some(())
 }
 
-/// Valkey reads the name of a new member as a part of a JSON Pointer.
+/// Whether Valkey adds a member under this very name. It reads the name of a new member as a part
+/// of a JSON Pointer.
 pub fn is_new_name(name: &[u8]) -> bool {
     !name.iter().any(|byte| matches!(byte, b'/' | b'~'))
 }

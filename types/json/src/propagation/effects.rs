@@ -26,6 +26,7 @@ pub struct Effect {
 }
 
 impl Effect {
+    /// Returns a JSON.SET of the whole document, which prints all of `value`.
     pub fn set_root(value: Node) -> Effect {
         Effect::set(b"$".to_vec(), value)
     }
@@ -43,6 +44,7 @@ impl Effect {
         COMMAND_BYTES + self.path.len() + self.arguments.iter().map(Vec::len).sum::<usize>()
     }
 
+    /// Propagates the command for `key`.
     pub fn send(&self, keys: &mut Keys, key: &Key) {
         let front = [self.name.as_bytes(), key.bytes, &self.path];
         keys.propagate_list(&front, self.arguments.iter().map(Vec::as_slice));
@@ -61,7 +63,8 @@ pub struct Effects {
 }
 
 impl Effects {
-    /// Records a change that is about to be made to the value at `positions` in `root`.
+    /// Records a change that is about to be made to the value at `positions` in `root`. Fails if
+    /// printing the commands would exceed the thread's cost limit.
     pub fn record(&mut self, root: Node, positions: &[usize], change: &Change) -> CommandResult {
         let enclosing = self.enclosing.get_or_insert_with(|| positions.to_vec());
         enclosing.truncate(enclosing.iter().zip(positions).take_while(|(a, b)| a == b).count());
@@ -139,6 +142,9 @@ impl Effects {
         self.is_incomplete || self.list.len() > 1
     }
 
+    /// Returns the listed commands, or one JSON.SET if they are incomplete or larger. `result` is
+    /// read only if [`Effects::needs_result`]. Fails if printing the value would exceed the
+    /// thread's cost limit.
     pub fn finish(mut self, result: Node) -> Result<Propagation, Error> {
         if let Some(positions) = &self.enclosing
             && self.needs_result()

@@ -34,6 +34,8 @@ impl Propagation {
         self.restore_expiry(keys, key);
     }
 
+    /// Propagates PEXPIREAT if the write has replaced the root of a key with an expiry. Call it
+    /// after propagating the write.
     pub fn restore_expiry(&self, keys: &mut Keys, key: &Key) {
         let database = &keys.keyspace.databases[keys.database];
         if self.replaces_root

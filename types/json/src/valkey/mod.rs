@@ -26,6 +26,8 @@ pub fn is_caller(cx: &Cx) -> bool {
     cx.keys.dialect() == Dialect::Valkey
 }
 
+/// Runs `write` and replies OK. Its errors become syntax errors, except those for a missing key, a
+/// key of another type and a long command.
 pub fn run(
     cx: &mut Cx,
     args: &Args,

@@ -15,28 +15,37 @@ const PARENTHESES_NESTED_MAX: usize = 50;
 /// Valkey's arithmetic on longer indexes can overflow.
 const INDEX_DIGITS_MAX: usize = 9;
 
+/// One selector of a path. Negative indexes and bounds count from the end.
 pub enum Step<'a> {
     Name(Cow<'a, str>),
     Names(Vec<Cow<'a, str>>),
     Index(i64),
     Indexes(Vec<i64>),
+    /// The elements from `start` to before `end`. `stride` is not 0, and goes backwards if it is
+    /// negative.
     Slice {
         start: i64,
         end: i64,
         stride: i64,
     },
+    /// `*`: every element or member.
     All,
     /// The value itself and all its descendants, if they are containers.
     Descend,
+    /// The elements of an array that pass, or any other value if it passes itself.
     Filter(Filter<'a>),
+    /// The rest of the path, which this parser cannot read with certainty.
     Unknown,
 }
 
 /// Alternatives, each of which is a list of conditions that must all hold.
 pub type Filter<'a> = Vec<Vec<Condition<'a>>>;
 
+/// One operand of `&&` in a filter.
 pub enum Condition<'a> {
+    /// A filter in parentheses.
     Group(Filter<'a>),
+    /// The candidate is an object with this member.
     Has(Cow<'a, str>),
     Compare(Subject<'a>, Test<'a>),
 }
@@ -49,18 +58,21 @@ pub enum Subject<'a> {
     Element(Cow<'a, str>, Option<i64>),
 }
 
+/// The operator and the operand of a comparison, as if the subject came first.
 pub struct Test<'a> {
     /// The orders of the subject and the operand that pass.
     pub orders: &'static [Ordering],
     pub operand: Operand<'a>,
 }
 
+/// The value that a subject is compared with.
 pub enum Operand<'a> {
     Literal(Value),
-    /// A path from the root.
+    /// A path from the root. It must select exactly one value.
     Path(Vec<Step<'a>>),
 }
 
+/// Parses a path. It never fails, but the result may end with [`Step::Unknown`].
 pub fn steps(path: &str) -> Vec<Step<'_>> {
     // Valkey ends a path at a zero byte.
     if path.contains('\0') {

@@ -28,6 +28,7 @@ pub enum Purpose {
     Set,
 }
 
+/// The result of a search, which is partial if it `has_failed`.
 #[derive(Default)]
 pub struct Selection<'a> {
     /// Each value once.
@@ -38,6 +39,8 @@ pub struct Selection<'a> {
     pub has_failed: bool,
 }
 
+/// Parses `path` and searches `root`. Fails if Valkey's result is not known, or if the search
+/// exceeds the thread's cost limit.
 pub fn select<'a>(path: &str, root: Node<'a>, purpose: Purpose) -> Result<Selection<'a>, Error> {
     cost::check(path.len(), cost::SCAN)?;
     search(&parse::steps(path), root, purpose, &mut 0)

@@ -54,6 +54,7 @@ fn check_names(hops: &[Hop]) -> CommandResult {
     if has_zero { Err(UNCERTAIN) } else { Ok(()) }
 }
 
+/// JSON.SET. Replacing the root also removes the key's expiry.
 pub fn set(keys: &mut Keys, args: &Args) -> CommandResult {
     // A write with a condition is replicated only if that has held.
     check_arguments(args, 4 + usize::from(args.is(4, "nx") || args.is(4, "xx")))?;
@@ -154,7 +155,7 @@ fn decoded_name(name: &str) -> Option<String> {
     Some(name.replace("~1", "/").replace("~0", "~"))
 }
 
-/// Evaluates each path after the earlier changes, and skips one that fails by then.
+/// JSON.MSET. Evaluates each path after the earlier changes, and skips one that fails by then.
 pub fn mset(keys: &mut Keys, args: &Args) -> CommandResult {
     if args.len() % 3 != 1 {
         return Err(Error::arity("json.mset"));
@@ -190,7 +191,7 @@ pub fn mset(keys: &mut Keys, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Only the root's own path deletes the key.
+/// JSON.DEL. Only the root's own path deletes the key.
 pub fn del(keys: &mut Keys, args: &Args) -> CommandResult {
     check_arguments(args, 3)?;
     let path = access::path(args, 2)?;
@@ -219,6 +220,7 @@ pub fn del(keys: &mut Keys, args: &Args) -> CommandResult {
     })
 }
 
+/// JSON.CLEAR. Unlike Redis, it also clears booleans and strings, and a float stays a float.
 pub fn clear(keys: &mut Keys, args: &Args) -> CommandResult {
     check_arguments(args, 3)?;
     let path = access::path(args, 2)?;
@@ -261,6 +263,7 @@ fn replace_scalars(
     Ok(())
 }
 
+/// JSON.TOGGLE. It skips the selected values that are not booleans.
 pub fn toggle(keys: &mut Keys, args: &Args) -> CommandResult {
     let path = access::path(args, 2)?;
     update(keys, args, "json.toggle", |draft| {
@@ -272,6 +275,7 @@ pub fn toggle(keys: &mut Keys, args: &Args) -> CommandResult {
     })
 }
 
+/// JSON.STRAPPEND. It cuts both the string and the suffix at their first zero byte.
 pub fn strappend(keys: &mut Keys, args: &Args) -> CommandResult {
     fn before_zero(string: &[u8]) -> &[u8] {
         &string[..memchr::memchr(0, string).unwrap_or(string.len())]
@@ -292,6 +296,8 @@ pub fn strappend(keys: &mut Keys, args: &Args) -> CommandResult {
     })
 }
 
+/// JSON.NUMINCRBY. The sum is a float unless both numbers and the result are signed 64-bit
+/// integers.
 pub fn numincrby(keys: &mut Keys, args: &Args) -> CommandResult {
     calculate(keys, args, "json.numincrby", |old, operand| {
         let exact = match (old, operand) {
@@ -302,6 +308,7 @@ pub fn numincrby(keys: &mut Keys, args: &Args) -> CommandResult {
     })
 }
 
+/// JSON.NUMMULTBY. It multiplies as floats, and stores a whole product as an integer if it fits.
 pub fn nummultby(keys: &mut Keys, args: &Args) -> CommandResult {
     calculate(keys, args, "json.nummultby", |old, operand| {
         let product = old.to_float() * operand.to_float();
@@ -371,11 +378,14 @@ fn check_stable(matches: &[Match]) -> CommandResult {
     if matches.iter().any(is_unstable) { Err(UNCERTAIN) } else { Ok(()) }
 }
 
+/// JSON.ARRAPPEND. It skips the selected values that are not arrays.
 pub fn arrappend(keys: &mut Keys, args: &Args) -> CommandResult {
     let values = values(args.from(3))?;
     change_arrays(keys, args, "json.arrappend", |len| Ok(Some(Change::Insert(len, values.clone()))))
 }
 
+/// JSON.ARRINSERT. In an empty array, any negative index means 0. Any other index out of range
+/// fails.
 pub fn arrinsert(keys: &mut Keys, args: &Args) -> CommandResult {
     let index = access::integer(args.at(3))?;
     let values = values(args.from(4))?;
@@ -390,6 +400,7 @@ pub fn arrinsert(keys: &mut Keys, args: &Args) -> CommandResult {
     })
 }
 
+/// JSON.ARRPOP. An index out of range means the nearest end, and an empty array is skipped.
 pub fn arrpop(keys: &mut Keys, args: &Args) -> CommandResult {
     check_arguments(args, 4)?;
     let index = args.get(3).map_or(Ok(-1), access::integer)?;
@@ -398,7 +409,7 @@ pub fn arrpop(keys: &mut Keys, args: &Args) -> CommandResult {
     })
 }
 
-/// Negative indexes do not count from the end.
+/// JSON.ARRTRIM. Negative indexes do not count from the end.
 pub fn arrtrim(keys: &mut Keys, args: &Args) -> CommandResult {
     let start = access::integer(args.at(3))?;
     let stop = access::integer(args.at(4))?;

@@ -28,6 +28,7 @@ pub struct Packer {
 }
 
 impl Packer {
+    /// Starts a container at the end of `out`. Every later call must get the same buffer.
     #[inline]
     pub fn new(out: &mut Vec<u8>, is_object: bool) -> Packer {
         packed::push(out, if is_object { Kind::Object } else { Kind::Array });
@@ -52,6 +53,7 @@ impl Packer {
         self.item_start = out.len();
     }
 
+    /// Appends and ends an item. A large value is shared, not copied.
     #[inline]
     pub fn push(&mut self, out: &mut Vec<u8>, item: Item) {
         out.extend_from_slice(item.packed_name);

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use super::{Item, Kind, Large, Node, Packer, Value, packed};
 
+/// An edit of one value. Positions count from 0.
 #[derive(Clone, Debug)]
 pub enum Change {
+    /// Replaces a value of any type.
     Replace(Value),
     /// Inserts elements into an array, before a position.
     Insert(usize, Vec<Value>),
@@ -37,7 +39,8 @@ enum Edit<'a> {
 }
 
 impl Value {
-    /// `path` must lead to a value that the change suits.
+    /// Changes the value that the positions in `path` lead to. The value must exist and suit the
+    /// change, or this may panic. Copies of `self` are not affected.
     pub fn apply(&mut self, path: &[usize], change: Change) {
         let splice = |this: &mut Value, Range { start, end }, items: &[Item]| {
             this.edit(path, Edit::Splice { start, end, items });

@@ -125,7 +125,7 @@ proptest! {
                 }
             };
             value.apply(&path, change);
-            prop_assert_eq!(print::text(value.node()), root.text().into_bytes(), "the edited value");
+            prop_assert_eq!(print::text(value.node()), root.text().into_bytes(), "the new value");
             check(value.node());
             if let Some((copy, text)) = copy {
                 prop_assert_eq!(print::text(copy.node()), text.into_bytes(), "the earlier copy");

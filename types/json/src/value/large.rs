@@ -15,6 +15,8 @@ const UNINDEXED_MAX: usize = 32;
 /// An index that takes this much memory per member, after removals, is dropped or built again.
 const INDEX_BYTES_PER_MEMBER_MAX: usize = 64;
 
+/// An array or an object that has outgrown one run, or has a large item. It stays in this form when
+/// it shrinks.
 #[derive(Clone, Debug, Default)]
 pub struct Large {
     is_object: bool,
@@ -24,13 +26,15 @@ pub struct Large {
     names: Option<Arc<Names>>,
 }
 
-/// Consecutive items of a container: either packed ones, or one whose value is large.
+/// Consecutive items of a container: either packed ones, or one whose value is large. A clone
+/// shares its memory.
 #[derive(Clone, Debug)]
 pub struct Run {
     /// The position after its last item.
     pub(super) end: usize,
     /// The packed items, or the name of `child`.
     pub bytes: Arc<[u8]>,
+    /// The value of the run's only item, if that is large.
     pub child: Option<Arc<Large>>,
 }
 
@@ -46,6 +50,7 @@ impl Run {
 }
 
 impl Large {
+    /// Takes runs whose `end`s count from the container's start. Indexes a long object.
     pub(super) fn new(is_object: bool, mut runs: Vec<Run>) -> Large {
         runs.shrink_to_fit();
         let run_bytes = runs.iter().map(Run::memory_bytes).sum();
@@ -54,16 +59,19 @@ impl Large {
         large
     }
 
+    /// Whether it is an object rather than an array.
     pub fn is_object(&self) -> bool {
         self.is_object
     }
 
+    /// Returns the runs in the order of their items. None is empty.
     pub fn runs(&self) -> &[Run] {
         &self.runs
     }
 
     /// Frees runs from the end while the `budget` lasts, and returns whether any are left. A shared
-    /// container has nothing to free.
+    /// container has nothing to free. Each run takes 1 from the budget. Afterwards the container is
+    /// only fit to be dropped.
     pub fn drop_some(this: &mut Arc<Large>, budget: &mut usize) -> bool {
         let Some(large) = Arc::get_mut(this) else { return false };
         while let Some(run) = large.runs.last_mut() {
@@ -78,10 +86,12 @@ impl Large {
         false
     }
 
+    /// Returns the number of items, in constant time.
     pub fn len(&self) -> usize {
         self.start_of(self.runs.len())
     }
 
+    /// Returns the memory of the runs, their descendants and the index, in constant time.
     pub fn memory_bytes(&self) -> usize {
         let index_bytes = self.names.as_ref().map_or(0, |names| names.memory_bytes());
         COUNTS_BYTES + size_of::<Large>() + self.run_bytes + index_bytes
@@ -95,20 +105,24 @@ impl Large {
         self.runs.partition_point(|run| run.end <= position)
     }
 
+    /// Finds the run of `position` by binary search, and scans that run.
     pub(super) fn items_from(&self, position: usize) -> Items<'_> {
         let run = self.run_at(position);
         let items = Items { rest: &[], runs: &self.runs[run..], is_object: self.is_object };
         items.skipping(position - self.start_of(run))
     }
 
+    /// Whether it has a hash index of its names, which only an object can.
     pub(super) fn is_indexed(&self) -> bool {
         self.names.is_some()
     }
 
+    /// Returns the number of distinct names in the index, or 0 without one.
     pub(super) fn indexed_len(&self) -> usize {
         self.names.as_ref().map_or(0, |names| names.len())
     }
 
+    /// Returns a member's position and value. Finds nothing without an index.
     pub(super) fn indexed_member(&self, name: &[u8]) -> Option<(usize, Node<'_>)> {
         self.names.as_ref()?.candidates(name).find_map(|position| {
             let item = self.items_from(position).next()?;
@@ -198,6 +212,8 @@ impl Large {
         self.index_if_long();
     }
 
+    /// Offers the runs and the large descendants to `mover`. Skips a container that is shared with
+    /// a copy.
     pub fn defragment(this: &mut Arc<Large>, mover: &mut Mover) {
         let Some(large) = Arc::get_mut(this) else { return };
         mover.parts(large.runs.iter_mut(), |mover, run| _ = mover.arc_slice(&mut run.bytes));

@@ -20,29 +20,38 @@ use large::Run;
 /// The deepest nesting of containers, which is also the deepest that Redis can load.
 pub const DEPTH_MAX: usize = 127;
 
+/// An owned JSON value. A clone takes constant time, and shares the memory.
 #[derive(Clone, Debug)]
 pub enum Value {
+    /// A scalar or a small container, as one byte string.
     Packed(Arc<[u8]>),
+    /// A container that is stored as runs of items.
     Large(Arc<Large>),
 }
 
 /// A borrowed value.
 #[derive(Clone, Copy, Debug)]
 pub enum Node<'a> {
+    /// A scalar or a small container: exactly the bytes of its encoding.
     Packed(&'a [u8]),
+    /// A container that is stored as runs of items.
     Large(&'a Arc<Large>),
 }
 
+/// The type of a value, with its contents if it is a scalar. `==` therefore ignores the items of
+/// containers.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Kind<'a> {
     Null,
     Boolean(bool),
     Number(Number),
+    /// UTF-8, without quotation marks or escapes.
     String(&'a [u8]),
     Array,
     Object,
 }
 
+/// A JSON number. `==` tells an integer from the equal float.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Number {
     Integer(i64),
@@ -53,10 +62,12 @@ pub enum Number {
 }
 
 impl Number {
+    /// Returns an `Integer` if the number fits one, so that each integer has one form.
     pub fn unsigned(number: u64) -> Number {
         i64::try_from(number).map_or(Number::Unsigned(number), Number::Integer)
     }
 
+    /// Rounds an integer of more than 53 bits to the nearest float.
     pub fn to_float(self) -> f64 {
         match self {
             Number::Integer(number) => number as f64,
@@ -75,6 +86,7 @@ pub struct Item<'a> {
 }
 
 impl<'a> Item<'a> {
+    /// Returns a member's name, without escapes. Panics for an element of an array.
     pub fn name(&self) -> &'a [u8] {
         packed::string(self.packed_name)
     }
@@ -102,6 +114,7 @@ impl Value {
         Value::Packed(out.into())
     }
 
+    /// Borrows the value for reading, in constant time.
     pub fn node(&self) -> Node<'_> {
         match self {
             Value::Packed(bytes) => Node::Packed(bytes),
@@ -111,6 +124,7 @@ impl Value {
 }
 
 impl<'a> Node<'a> {
+    /// Decodes the type and a scalar's contents, in constant time.
     #[inline]
     pub fn kind(self) -> Kind<'a> {
         match self {
@@ -120,6 +134,7 @@ impl<'a> Node<'a> {
         }
     }
 
+    /// Like a test of [`Node::kind`], but does not decode a scalar.
     #[inline]
     pub fn is_object(self) -> bool {
         match self {
@@ -128,6 +143,7 @@ impl<'a> Node<'a> {
         }
     }
 
+    /// Like a test of [`Node::kind`], but does not decode a scalar.
     #[inline]
     pub fn is_array(self) -> bool {
         match self {
@@ -136,6 +152,7 @@ impl<'a> Node<'a> {
         }
     }
 
+    /// Copies the bytes of a packed value, and shares a large one.
     pub fn to_value(self) -> Value {
         match self {
             Node::Packed(bytes) => Value::Packed(bytes.into()),
@@ -143,6 +160,8 @@ impl<'a> Node<'a> {
         }
     }
 
+    /// Returns the memory of the value with its descendants, in constant time. Shared memory counts
+    /// in full.
     pub fn memory_bytes(self) -> usize {
         match self {
             Node::Packed(bytes) => bytes.len(),
@@ -150,7 +169,8 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// Returns the number of items, which is 0 for a scalar.
+    /// Returns the number of items, which is 0 for a scalar. A packed container is scanned, and a
+    /// large one knows its length.
     #[expect(clippy::len_without_is_empty, reason = "a scalar is neither empty nor not")]
     pub fn len(self) -> usize {
         match self {
@@ -159,6 +179,7 @@ impl<'a> Node<'a> {
         }
     }
 
+    /// Iterates over the elements or members in their stored order. A scalar has none.
     #[inline]
     pub fn items(self) -> Items<'a> {
         match self {
@@ -169,6 +190,8 @@ impl<'a> Node<'a> {
         }
     }
 
+    /// Like [`Node::items`], without the first `position` items. It scans at most one run to skip
+    /// them, and yields nothing if `position` is past the end.
     pub fn items_from(self, position: usize) -> Items<'a> {
         match self {
             Node::Packed(_) => self.items().skipping(position),
@@ -176,11 +199,13 @@ impl<'a> Node<'a> {
         }
     }
 
+    /// Returns `None` past the end. It scans at most one run.
     pub fn item(self, position: usize) -> Option<Item<'a>> {
         self.items_from(position).next()
     }
 
-    /// Returns the position and the value of an object's member.
+    /// Returns the position and the value of an object's member. Returns `None` for any other type.
+    /// An object without an index is scanned.
     pub fn member(self, name: &[u8]) -> Option<(usize, Node<'a>)> {
         if !self.is_object() {
             return None;
@@ -198,7 +223,7 @@ impl<'a> Node<'a> {
         None
     }
 
-    /// Returns the nesting of containers, which is 0 for a scalar.
+    /// Returns the nesting of containers, which is 0 for a scalar. It visits every descendant.
     pub fn depth(self) -> usize {
         if !self.is_array() && !self.is_object() {
             return 0;
@@ -206,7 +231,8 @@ impl<'a> Node<'a> {
         1 + self.items().map(|item| item.value.depth()).max().unwrap_or(0)
     }
 
-    /// Compares the contents, whatever the order of members.
+    /// Compares the contents, whatever the order of members. `numbers_equal` compares two numbers
+    /// at any depth.
     pub fn equals(self, other: Node, numbers_equal: fn(Number, Number) -> bool) -> bool {
         match (self.kind(), other.kind()) {
             (Kind::Number(one), Kind::Number(other)) => numbers_equal(one, other),
@@ -227,9 +253,12 @@ impl<'a> Node<'a> {
     }
 }
 
+/// An iterator over the items of a container, which allocates nothing.
 #[derive(Clone)]
 pub struct Items<'a> {
+    /// The packed items that remain in the current run.
     rest: &'a [u8],
+    /// The runs after the current one.
     runs: &'a [Run],
     is_object: bool,
 }

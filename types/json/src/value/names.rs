@@ -7,6 +7,7 @@ use hashbrown::HashTable;
 /// Its keys are random, and do not affect the order of members.
 static HASHER: LazyLock<std::hash::RandomState> = LazyLock::new(Default::default);
 
+/// Stores hashes and positions but no names, so the caller must compare the name at a position.
 #[derive(Clone, Debug, Default)]
 pub struct Names {
     table: HashTable<Slot>,
@@ -29,14 +30,17 @@ fn widen(hash: u32) -> u64 {
 }
 
 impl Names {
+    /// Returns an empty index that takes `names` names without growing.
     pub fn with_capacity(names: usize) -> Names {
         Names { table: HashTable::with_capacity(names) }
     }
 
+    /// Returns the number of indexed names.
     pub fn len(&self) -> usize {
         self.table.len()
     }
 
+    /// Returns the size of the table's allocation, including its free capacity.
     pub fn memory_bytes(&self) -> usize {
         self.table.allocation_size()
     }
@@ -58,6 +62,7 @@ impl Names {
         self.table.entry(widen(hash), is_same, |slot| widen(slot.hash)).or_insert(slot);
     }
 
+    /// Panics unless `name` is indexed at `position`.
     pub fn remove(&mut self, name: &[u8], position: usize) {
         let hash = hash_of(name);
         let is_same = |slot: &Slot| slot.hash == hash && slot.position as usize == position;

@@ -20,8 +20,9 @@ const TRUE: u8 = 0xcc;
 /// These two are followed by a 32-bit length.
 const STRING: u8 = 0xcd;
 const PLAIN_STRING: u8 = 0xce;
-/// These two are followed by the 16-bit length of the body.
+/// The tag of an array. Like `OBJECT`, it is followed by the 16-bit length of the body.
 pub const ARRAY: u8 = 0xd0;
+/// The tag of an object, whose items each start with a packed name.
 pub const OBJECT: u8 = 0xd1;
 /// A float that is a short decimal, such as a price or a coordinate. Three bits hold the number of
 /// decimal places, and the lowest two the bytes of its digits as a signed integer, each less one.
@@ -32,7 +33,9 @@ const DECIMAL_PLACES_MASK: u8 = 0b111;
 /// A float of a smaller magnitude is printed with an exponent, so it is not stored as a decimal.
 const DECIMAL_MAGNITUDE_MIN: f64 = 1e-5;
 
+/// A string's length must fit in 32 bits.
 pub const STRING_BYTES_MAX: usize = u32::MAX as usize;
+/// A tag and the 16-bit length of the body.
 pub const CONTAINER_HEAD_BYTES: usize = 3;
 const STRING_HEAD_BYTES: usize = 5;
 const POWERS_OF_TEN: [f64; 8] = [1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8];
@@ -55,7 +58,7 @@ static SIZES: [u8; 256] = {
     sizes
 };
 
-/// Returns the size of the first value in `bytes`.
+/// Returns the size in bytes, with the tag, of the first value in `bytes`.
 #[inline(always)]
 pub fn size(bytes: &[u8]) -> usize {
     match SIZES[usize::from(bytes[0])] {
@@ -67,6 +70,7 @@ pub fn size(bytes: &[u8]) -> usize {
     }
 }
 
+/// Decodes a value. `value` must hold exactly one, without bytes after it.
 #[inline(always)]
 pub fn kind(value: &[u8]) -> Kind<'_> {
     let contents = &value[1..];
@@ -86,6 +90,7 @@ pub fn kind(value: &[u8]) -> Kind<'_> {
     })
 }
 
+/// Returns the contents of `value`, which must be exactly one packed string.
 #[inline(always)]
 pub fn string(value: &[u8]) -> &[u8] {
     &value[if value[0] <= SHORT_STRING_MAX { 1 } else { STRING_HEAD_BYTES }..]
@@ -121,7 +126,7 @@ fn signed(bytes: &[u8]) -> i64 {
     rest.iter().rfold(i64::from(*last as i8), |number, byte| number << 8 | i64::from(*byte))
 }
 
-/// Appends a scalar or an empty container.
+/// Appends a scalar or an empty container. Panics for a string above [`STRING_BYTES_MAX`].
 #[inline]
 pub fn push(out: &mut Vec<u8>, kind: Kind) {
     match kind {
@@ -137,6 +142,7 @@ pub fn push(out: &mut Vec<u8>, kind: Kind) {
     }
 }
 
+/// Whether JSON text must escape this byte in a string.
 #[inline]
 pub fn needs_escape(byte: u8) -> bool {
     byte < b' ' || byte == b'"' || byte == b'\\'
