@@ -3,18 +3,15 @@
 import argparse
 import datetime
 import os
-import platform
 import random
 import re
 import shlex
 import shutil
-import subprocess
-import sys
 import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 from statistics import quantiles
 
@@ -32,10 +29,9 @@ from indexes import (
     create_index,
     wait_until_indexed,
 )
-from process import Server, encode
-from report import Report, rate_at
+from process import Server, encode, on_cpu, output
+from report import PERF, Report, machine, progress, rate_at
 
-PERF = Path(__file__).resolve().parent.parent
 PARTS = ("knn", "restart", "filter", "replace", "text")
 WIDTHS = (10, 15, 20, 30, 40, 60, 80, 120, 160, 240, 360)
 # The widths of the parts other than `knn`.
@@ -128,12 +124,9 @@ class Run:
         with tempfile.TemporaryDirectory() as path, self.server(command, 0, Path(path)) as server:
             yield server
 
-    @contextmanager
-    def on_server_cpu(self) -> Iterator[None]:
+    def on_server_cpu(self) -> AbstractContextManager[None]:
         """Moves this process to the servers' CPU, for the libraries that run in it."""
-        os.sched_setaffinity(0, {self.options.server_cpu})
-        yield
-        os.sched_setaffinity(0, {self.options.load_cpu})
+        return on_cpu(self.options.server_cpu)
 
     def build_ringfort(self, server: Server) -> Ringfort:
         progress("building Ringfort's index")
@@ -332,12 +325,9 @@ def text_queries(sentences: list[str]) -> dict[str, list[str]]:
 
 
 def introduction(options: argparse.Namespace) -> str:
-    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
-    revision = output("git", "-C", str(PERF), "describe", "--always", "--dirty", "--exclude=*")
     return f"""# Search, {datetime.date.today()}
 
-{os.cpu_count()} CPUs ({model[1] if model else platform.machine()}), kernel {platform.release()}; \
-revision {revision or "unknown"}.
+{machine()}
 
 Interleaved rounds: {options.rounds}. Cells show the median (minimum–maximum). Ratios are computed \
 within each round. Each index is built once; a peer's build time is from the run that cached it.
@@ -352,14 +342,6 @@ hnswlib and usearch answer all queries in one library call. The servers receive 
 pipeline, so their times include the protocol. Rates at equal recall are interpolated between the \
 measured values of ef. Tag and text queries are sent one at a time, and return the first ten \
 documents; the documents repeat the same {dataset.SENTENCES:,} sentences."""
-
-
-def output(*command: str) -> str:
-    return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
-
-
-def progress(message: str) -> None:
-    print(message, file=sys.stderr)
 
 
 if __name__ == "__main__":

@@ -2,14 +2,21 @@
 
 import csv
 import math
+import os
+import platform
+import re
+import sys
 from html import escape
 from itertools import pairwise
 from pathlib import Path
 from statistics import median
 
+from process import output
+
 # Pairs of recall and queries per second, by ascending search width.
 Curve = list[tuple[float, float]]
 
+PERF = Path(__file__).resolve().parent.parent
 COLOURS = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9")
 PLOT_RECALL_MIN = 0.85
 
@@ -27,9 +34,9 @@ class Report:
     def median(self, section: str, figure: str, server: str) -> float:
         return median(self.sections[section][figure][server])
 
-    def write(self, directory: Path, introduction: str) -> Path:
+    def write(self, directory: Path, introduction: str, stem: str = "search") -> Path:
         directory.mkdir(parents=True, exist_ok=True)
-        with (directory / "search.csv").open("w", newline="") as file:
+        with (directory / f"{stem}.csv").open("w", newline="") as file:
             writer = csv.writer(file, lineterminator="\n")
             writer.writerow(("section", "figure", "server", "round", "value"))
             for section, figures in self.sections.items():
@@ -39,12 +46,24 @@ class Report:
                             writer.writerow((section, figure, server, number, f"{value:.6g}"))
         parts = [introduction]
         if self.curves:
-            (directory / "search.svg").write_text(plot(self.curves))
-            parts.append("![Queries per CPU second against recall](search.svg)")
+            (directory / f"{stem}.svg").write_text(plot(self.curves))
+            parts.append(f"![Queries per CPU second against recall]({stem}.svg)")
         parts += [f"## {name}\n\n{table(figures)}" for name, figures in self.sections.items()]
-        page = directory / "search.md"
+        page = directory / f"{stem}.md"
         page.write_text("\n\n".join(parts) + "\n")
         return page
+
+
+def machine() -> str:
+    """Returns a sentence that names the CPUs, the kernel and the revision of this checkout."""
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    cpus = f"{os.cpu_count()} CPUs ({model[1] if model else platform.machine()})"
+    revision = output("git", "-C", str(PERF), "describe", "--always", "--dirty", "--exclude=*")
+    return f"{cpus}, kernel {platform.release()}; revision {revision or 'unknown'}."
+
+
+def progress(message: str) -> None:
+    print(message, file=sys.stderr)
 
 
 def rate_at(curve: Curve, recall: float) -> float | None:
