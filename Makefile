@@ -56,7 +56,7 @@ AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner 
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
 .PHONY: help run cluster build dist package test test-full tools lint unit debug-binary audit test-oldest-rust test-aarch64 test-chart test-shipping test-valkey loom model sim sim-fleets \
-	sim-sentinels sim-large sim-node sim-replication sim-cluster-nodes sim-handover sim-slot-moves sim-sentinel-nodes sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare compare-search \
+	sim-sentinels sim-large sim-node sim-replication sim-cluster-nodes sim-handover sim-slot-moves sim-sentinel-nodes sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare compare-search compare-search-text \
 	instructions contention flamegraph clean
 
 help: ## list the targets
@@ -214,8 +214,8 @@ manual: ## regenerate the manual's tables of commands and directives
 bench: ## run the criterion microbenchmarks; ARGS='filter'
 	$(CARGO) bench --profile dist -p ringfort-bench -- $(ARGS)
 
-compare: $(if $(filter search,$(WHAT)),compare-search,dist) ## benchmark against Redis and Valkey; WHAT=basic, or a scenario below; ARGS='--quick'
-	$(if $(filter search,$(WHAT)),,$(CARGO) run --profile dist -p ringfort-perf -- compare $(WHAT) $(ARGS))
+compare: $(if $(filter search search-text,$(WHAT)),compare-$(WHAT),dist) ## benchmark against Redis and Valkey; WHAT=basic, or a scenario below; ARGS='--quick'
+	$(if $(filter search search-text,$(WHAT)),,$(CARGO) run --profile dist -p ringfort-perf -- compare $(WHAT) $(ARGS))
 
 compare-%: dist
 	$(CARGO) run --profile dist -p ringfort-perf -- compare $* $(ARGS)
@@ -240,12 +240,18 @@ compare-tracking: ## WHAT=tracking: client-side caching
 compare-metrics: ## WHAT=metrics: command latency while metrics are scraped
 
 # This scenario is in Python, because two of its peers are Python packages.
-compare-search: SEARCH_CACHE ?= $(TARGET_DIRECTORY)/search
+compare-search compare-search-text: SEARCH_CACHE ?= $(TARGET_DIRECTORY)/search
 compare-search: dist ## WHAT=search: vector search compared with hnswlib, usearch and Redis's vector sets; text queries
 	test -d /usr/share/wordnet || scripts/install-packages wordnet-base
 	test -x "$(SEARCH_CACHE)/venv/bin/pip" || python3 -m venv "$(SEARCH_CACHE)/venv"
 	"$(SEARCH_CACHE)/venv/bin/pip" install --quiet --requirement perf/search/requirements.txt
 	"$(SEARCH_CACHE)/venv/bin/python" -B perf/search/compare.py --cache "$(SEARCH_CACHE)" --ringfort "$(TARGET_DIRECTORY)/dist/ringfort" $(ARGS)
+
+compare-search-text: dist ## WHAT=search-text: only text queries, compared with tantivy; ARGS='--peer NAME=COMMAND --documents N'
+	test -d /usr/share/wordnet || scripts/install-packages wordnet-base
+	test -x "$(SEARCH_CACHE)/venv/bin/pip" || python3 -m venv "$(SEARCH_CACHE)/venv"
+	"$(SEARCH_CACHE)/venv/bin/pip" install --quiet --constraint perf/search/requirements.txt tantivy
+	"$(SEARCH_CACHE)/venv/bin/python" -B perf/search/compare_text.py --ringfort "$(TARGET_DIRECTORY)/dist/ringfort" $(ARGS)
 
 instructions: build ## count the instructions of a GET under different ACL rules; ARGS='OTHER_BINARY'
 	perf/instructions.sh target/release/ringfort $(ARGS)

@@ -7,6 +7,8 @@ import random
 import re
 import shlex
 import shutil
+import subprocess
+import sys
 import tempfile
 import time
 from collections import Counter
@@ -32,7 +34,7 @@ from indexes import (
 from process import Server, encode, on_cpu, output
 from report import PERF, Report, machine, progress, rate_at
 
-PARTS = ("knn", "restart", "filter", "replace", "text")
+PARTS = ("knn", "restart", "filter", "replace", "text", "fulltext")
 WIDTHS = (10, 15, 20, 30, 40, 60, 80, 120, 160, 240, 360)
 # The widths of the parts other than `knn`.
 FEW_WIDTHS = (20, 60, 160)
@@ -43,16 +45,43 @@ TEXT_QUERIES = 200
 
 def main() -> None:
     options = parse_options()
+    directory = options.out or PERF / "out"
+    if set(options.only) != {"fulltext"}:
+        directory = compare_vectors(options)
+    if "fulltext" in options.only and options.ringfort:
+        compare_text(options, directory)
+
+
+def compare_vectors(options: argparse.Namespace) -> Path:
+    """Runs the parts other than `fulltext`, and returns the directory of their report."""
     options.cache.mkdir(parents=True, exist_ok=True)
     data = dataset.load(options.cache)
     run = Run(options, data)
-    if set(options.only) != {"text"}:
+    if set(options.only) - {"text", "fulltext"}:
         run.measure_vectors()
     if "text" in options.only and options.ringfort:
         run.measure_text()
     is_full = options.ringfort and set(options.only) == set(PARTS) and options.rounds >= 3
-    directory = options.out or PERF / ("results" if is_full and run.has_peer_server else "out")
+    default_directory = PERF / ("results" if is_full and run.has_peer_server else "out")
+    directory: Path = options.out or default_directory
     print(run.report.write(directory, introduction(options)).read_text())
+    return directory
+
+
+def compare_text(options: argparse.Namespace, directory: Path) -> None:
+    """Starts a new process, because the vector libraries' threads would count as tantivy's."""
+    # The report quotes this command, and relative paths are valid in any checkout.
+    command = [sys.executable, "-B", os.path.relpath(PERF / "search" / "compare_text.py")]
+    binary = shutil.which(options.ringfort) or options.ringfort
+    command += ["--ringfort", os.path.join(os.curdir, os.path.relpath(binary))]
+    command += ["--out", os.path.relpath(directory)]
+    command += ["--rounds", str(options.rounds)]
+    command += ["--server-cpu", str(options.server_cpu)]
+    command += ["--load-cpu", str(options.load_cpu)]
+    command += shlex.split(options.fulltext_args)
+    status = subprocess.call(command)
+    if status != 0:
+        sys.exit(status)
 
 
 def parse_options() -> argparse.Namespace:
@@ -63,6 +92,7 @@ def parse_options() -> argparse.Namespace:
     add("--peer", metavar="NAME=COMMAND", action="append", default=[], help="a server with VADD")
     add("--only-named-peers", action="store_true", help="ignore redis-server on PATH")
     add("--only", metavar="PARTS", default=",".join(PARTS), help="default: %(default)s")
+    add("--fulltext-args", metavar="ARGS", default="", help="more options for compare_text.py")
     add("--rounds", type=int, default=5, help="default: %(default)s")
     add("--quick", dest="rounds", action="store_const", const=1, help="one round")
     add("--server-cpu", type=int, default=min(os.sched_getaffinity(0)))
