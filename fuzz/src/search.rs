@@ -9,7 +9,7 @@ use ringfort_resp::request::split_words;
 use ringfort_resp::{Protocol, Reply, ReplyFrame};
 use ringfort_search::budget::Budget;
 use ringfort_search::catalog::{Catalog, Origin};
-use ringfort_search::contents::Contents;
+use ringfort_search::contents::{Change, Contents};
 use ringfort_search::request::{Answer, Defaults, Request, describe};
 use ringfort_search::source::Source;
 
@@ -63,8 +63,8 @@ fn query(keys: &FuzzKeyspace, catalog: &Catalog, words: &[&[u8]]) -> Option<Vec<
     let request = Request::parse(words, catalog, defaults, &mut budget).ok()?;
     let mut contents = Contents::new(Arc::clone(&request.definition), decode_context().hasher);
     keys.for_each_entry(|entry| {
-        contents
-            .apply(vec![(entry.key().into(), Source::of(entry, request.definition.key_type))], 1);
+        let source = Source::of(entry, request.definition.key_type);
+        contents.apply(vec![Change { key: entry.key().into(), source }], 1);
     });
     match request.run(&Arc::new(contents), 0, Protocol::Resp3, &mut budget).ok()? {
         Answer::Complete(reply) => Some(reply),

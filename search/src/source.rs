@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use ringfort_collections::Hash;
-use ringfort_collections::cow::SharedSlice;
+use ringfort_collections::cow::{COUNTS_BYTES, SharedSlice};
+use ringfort_heap::rounded_size;
 use ringfort_json::read::{self, Kind, Node, SharedDocument};
 use ringfort_resp::error::Error;
 use ringfort_store::values::hash::HashView;
@@ -64,12 +65,28 @@ impl Source {
         Some(Source { content, expire_at: entry.expire_at().unwrap_or(i64::MAX) })
     }
 
-    /// Returns the size of the value, and the part of it that is not shared with the key.
-    pub(crate) fn bytes(&self) -> (usize, usize) {
+    /// Returns the size of the value.
+    pub(crate) fn value_bytes(&self) -> usize {
         match &self.content {
-            Content::Listpack(bytes) => (bytes.len(), bytes.len()),
-            Content::Hash(hash) => (hash.memory_bytes(), 0),
-            Content::Json(document) => (document.root().memory_bytes(), 0),
+            Content::Listpack(bytes) => bytes.len(),
+            _ => self.shared_bytes(),
+        }
+    }
+
+    /// Returns the memory that it shares with the key.
+    pub(crate) fn shared_bytes(&self) -> usize {
+        match &self.content {
+            Content::Listpack(_) => 0,
+            Content::Hash(hash) => hash.memory_bytes(),
+            Content::Json(document) => document.root().memory_bytes(),
+        }
+    }
+
+    /// Returns the memory that it does not share with the key.
+    pub(crate) fn own_bytes(&self) -> usize {
+        match &self.content {
+            Content::Listpack(bytes) => rounded_size(COUNTS_BYTES + bytes.len()),
+            _ => 0,
         }
     }
 
@@ -163,4 +180,10 @@ impl<'a> Reader<'a> {
         });
         fields
     }
+}
+
+/// Whether the work of a JSON path can far exceed the document's size, as that of a descent, a
+/// filter or a union can.
+pub(crate) fn is_costly_path(path: &str) -> bool {
+    path.contains("..") || path.contains(['?', ','])
 }

@@ -117,9 +117,16 @@ impl Value {
     }
 
     /// The order of SORTBY, in which missing values come last in both directions.
+    #[inline]
     pub fn sort_order(&self, other: &Value, is_descending: bool) -> Ordering {
-        let is_reversed = is_descending && *self != Value::Missing && *other != Value::Missing;
-        if is_reversed { other.compare(self) } else { self.compare(other) }
+        let order = match (self, other) {
+            (Value::Number(one), Value::Number(other)) if one < other => Ordering::Less,
+            (Value::Number(one), Value::Number(other)) if one > other => Ordering::Greater,
+            (Value::Text(one), Value::Text(other)) => one.cmp(other),
+            (Value::Missing, _) | (_, Value::Missing) => return self.compare(other),
+            _ => self.compare(other),
+        };
+        if is_descending { order.reverse() } else { order }
     }
 
     /// Appends bytes that are equal exactly for values that belong to the same group.

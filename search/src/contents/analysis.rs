@@ -6,7 +6,7 @@ use ringfort_json::read::{Kind, Node};
 use ringfort_resp::text::number::parse_double;
 use ringfort_vectors::Space;
 
-use super::entries::number_key;
+use super::entries::{number_key, number_of};
 use crate::schema::{Definition, Field, FieldKind};
 use crate::source::{JsonStyle, Reader};
 use crate::text::{self, Language, STEMMED_BYTES_MIN};
@@ -17,6 +17,8 @@ use crate::words::shown;
 pub struct Analysis {
     /// The values of each field that has any, in the order of the schema.
     pub values: Vec<(usize, Values)>,
+    /// The value of each field that [has a column](Field::has_column).
+    pub columns: Vec<(usize, Value)>,
     /// The number of words, weighted by their fields.
     pub length: u32,
     pub score: f32,
@@ -25,12 +27,18 @@ pub struct Analysis {
 pub enum Values {
     /// The field has INDEXMISSING, and the document lacks it.
     Missing,
-    /// One text's terms, each with whether it is a stem.
-    Words(Vec<(Vec<u8>, bool)>),
+    /// One text's terms.
+    Words(Vec<Word>),
     Tags(Vec<Vec<u8>>),
     /// Keys of numbers, or geohashes.
     Numbers(Vec<u64>),
     Vectors(Vec<SharedSlice>),
+}
+
+/// A term of a text. A stem follows its word.
+pub struct Word {
+    pub text: Vec<u8>,
+    pub is_stem: bool,
 }
 
 /// Why a document cannot be indexed.
@@ -72,7 +80,36 @@ pub fn analyze(
             analyzer.analysis.values.push((number, Values::Missing));
         }
     }
-    Ok(Some(analyzer.analysis))
+    let mut analysis = analyzer.analysis;
+    for (number, field) in definition.fields.iter().enumerate() {
+        if field.has_column() {
+            let value = column_value(&analysis, number, field, reader);
+            analysis.columns.push((number, value));
+        }
+    }
+    Ok(Some(analysis))
+}
+
+/// Returns the value by which a document is sorted: the first, if the field has several.
+fn column_value(analysis: &Analysis, number: usize, field: &Field, reader: Reader) -> Value {
+    let stored = || reader.value(&field.path, JsonStyle::Item);
+    if !matches!(field.kind, FieldKind::Numeric) {
+        return match stored() {
+            Value::Text(text) if field.is_folded => Value::text(text::lower_case(text.to_vec())),
+            other => other,
+        };
+    }
+    if !field.is_indexed {
+        return stored().to_number().map_or(Value::Missing, Value::Number);
+    }
+    // The values are in the order of their fields.
+    let first = analysis.values.partition_point(|(other, _)| *other < number);
+    match analysis.values.get(first) {
+        Some((other, Values::Numbers(keys))) if *other == number => {
+            Value::Number(number_of(keys[0]))
+        }
+        _ => Value::Missing,
+    }
 }
 
 struct Analyzer<'a> {
@@ -163,23 +200,31 @@ impl Analyzer<'_> {
         Ok(())
     }
 
-    fn words(&mut self, field: &Field, text: &[u8], is_stemmed: bool) -> Vec<(Vec<u8>, bool)> {
-        let (language, mut terms) = (self.language, Vec::new());
-        let words =
-            text::words(text).flat_map(|range| language.terms(text::normalized(&text[range])));
-        for word in words.chain((text.is_empty() && field.indexes_empty).then(Vec::new)) {
-            if self.definition.is_stop_word(&word) {
-                continue;
-            }
-            let stem =
-                (is_stemmed && word.len() >= STEMMED_BYTES_MIN).then(|| self.language.stem(&word));
-            let stem = stem.flatten().filter(|stem| stem[1..] != word);
-            let sound = field.kind.is_phonetic().then(|| text::sound(&word)).flatten();
-            terms.push((word, false));
-            terms.extend(stem.into_iter().chain(sound).map(|stem| (stem, true)));
-            self.analysis.length = self.analysis.length.saturating_add(field.kind.frequency(false));
+    fn words(&mut self, field: &Field, text: &[u8], is_stemmed: bool) -> Vec<Word> {
+        let mut found = Vec::new();
+        if text.is_empty() && field.indexes_empty {
+            self.add_word(field, Vec::new(), is_stemmed, &mut found);
         }
-        terms
+        for range in text::words(text) {
+            for word in self.language.terms(text::normalized(&text[range])) {
+                self.add_word(field, word, is_stemmed, &mut found);
+            }
+        }
+        found
+    }
+
+    fn add_word(&mut self, field: &Field, word: Vec<u8>, is_stemmed: bool, found: &mut Vec<Word>) {
+        if self.definition.is_stop_word(&word) {
+            return;
+        }
+        let mut stem = None;
+        if is_stemmed && word.len() >= STEMMED_BYTES_MIN {
+            stem = self.language.stem(&word).filter(|stem| stem[1..] != word);
+        }
+        let sound = if field.kind.is_phonetic() { text::sound(&word) } else { None };
+        found.push(Word { text: word, is_stem: false });
+        found.extend(stem.into_iter().chain(sound).map(|text| Word { text, is_stem: true }));
+        self.analysis.length = self.analysis.length.saturating_add(field.kind.frequency(false));
     }
 }
 

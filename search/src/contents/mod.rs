@@ -1,18 +1,22 @@
 //! An index at one time: its documents, and the structures that find them.
 //!
-//! All parts are copy-on-write. A clone is a snapshot, which costs one step per 4,096 documents.
+//! All parts are copy-on-write. A clone is a snapshot, which costs one step per 1,024 documents.
 
 pub(crate) mod analysis;
+mod column;
 pub(crate) mod dictionary;
 pub(crate) mod entries;
 pub mod graphs;
+pub(crate) mod postings;
 mod slab;
 mod update;
 
 use std::sync::Arc;
 
-use dictionary::{Dictionary, Documents};
+use column::Column;
+use dictionary::Dictionary;
 use entries::{Entries, Token};
+use postings::Documents;
 use ringfort_collections::sorted_chunks::SortedChunks;
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::slot_of;
@@ -23,17 +27,23 @@ use slab::Slab;
 pub use update::Change;
 
 use crate::budget::Budget;
-use crate::schema::{Definition, FieldKind};
+use crate::schema::{Definition, Field, FieldKind};
 use crate::source::{Reader, Source};
+use crate::value::Value;
 
-/// Numbers of documents or terms, each after a value that orders them.
+/// The error of a query that needs a field which FT.ALTER has added, until the keys are scanned.
+pub const FIELD_BEING_BUILT: Error = Error::new("TRYAGAIN a field of the index is being built");
+
+/// Numbers of documents, each after a value that orders them.
 pub(crate) type Pairs = SortedChunks<(u64, u32), (), 128>;
 
+/// The documents of an index at one time.
 #[derive(Clone)]
 pub struct Contents {
     pub(crate) definition: Arc<Definition>,
     hasher: Hasher,
     documents: Slab<Document>,
+    norms: Column<Norm>,
     pub(crate) all: Documents,
     /// The documents' numbers, after the slots and hashes of their keys.
     by_key: SortedChunks<(u16, u32, u32), (), 256>,
@@ -42,9 +52,14 @@ pub struct Contents {
     /// The words and stems of all TEXT fields.
     pub(crate) words: Dictionary,
     pub(crate) fields: Vec<FieldIndex>,
+    /// The fields from this number on lack some documents.
+    built_fields_len: usize,
     total_length: u64,
-    /// The memory that the documents own.
+    /// The memory that the documents own, and that which they share with their keys.
     document_bytes: usize,
+    shared_value_bytes: usize,
+    /// The number of documents that have been removed or replaced.
+    removals: u64,
     failures: Failures,
     /// Whether this is one query's copy, whose changes must not reach the graphs that it shares.
     is_private: bool,
@@ -55,7 +70,13 @@ pub(crate) struct Document {
     pub key: Box<[u8]>,
     pub source: Source,
     pub entries: Entries,
-    /// See [`Analysis`](analysis::Analysis).
+    /// What it has allocated, including its values in the columns.
+    own_bytes: usize,
+}
+
+/// What a score depends on besides the terms. See [`Analysis`](analysis::Analysis).
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Norm {
     pub length: u32,
     pub score: f32,
 }
@@ -65,6 +86,8 @@ pub(crate) struct FieldIndex {
     /// The documents that lack the field, if it has INDEXMISSING.
     pub missing: Documents,
     pub values: ValueIndex,
+    /// The values to sort and group by, if it [has a column](Field::has_column).
+    column: Column<Value>,
 }
 
 #[derive(Clone)]
@@ -83,6 +106,7 @@ pub struct Failures {
     pub last: Option<(Arc<[u8]>, Arc<str>)>,
 }
 
+/// The sizes of an index.
 #[derive(Clone, Default)]
 pub struct Statistics {
     pub documents: usize,
@@ -92,44 +116,94 @@ pub struct Statistics {
     pub document_bytes: usize,
     pub inverted_bytes: usize,
     pub vector_bytes: usize,
+    /// The values that are shared with the keys.
+    pub shared_value_bytes: usize,
+    /// The number of documents that have been removed or replaced since the index was created.
+    pub removals: u64,
     /// The vectors that are not in their graph yet, and that each search therefore compares.
     pub unlinked_vectors: usize,
     pub failures: Failures,
 }
 
 impl Statistics {
+    /// Returns the memory that the index needs besides that of its keys.
     pub fn memory_bytes(&self) -> usize {
         self.document_bytes + self.inverted_bytes + self.vector_bytes
     }
 }
 
+impl FieldIndex {
+    fn new(field: &Field, hasher: &Hasher) -> FieldIndex {
+        let values = match &field.kind {
+            FieldKind::Text { .. } | FieldKind::Shape => ValueIndex::None,
+            FieldKind::Tag { .. } => ValueIndex::Tags(Dictionary::of_tags(hasher.clone())),
+            FieldKind::Numeric | FieldKind::Geo => ValueIndex::Numbers(Pairs::default()),
+            FieldKind::Vector(options) => {
+                ValueIndex::Vectors(VectorIndex::new(options.space, options.graph()))
+            }
+        };
+        FieldIndex { missing: Documents::default(), values, column: Column::default() }
+    }
+}
+
 impl Contents {
+    /// Returns contents without documents. `hasher` must be that of the key space.
     pub fn new(definition: Arc<Definition>, hasher: Hasher) -> Contents {
-        let fields = definition.fields.iter().map(|field| FieldIndex {
-            missing: Documents::default(),
-            values: match &field.kind {
-                FieldKind::Text { .. } | FieldKind::Shape => ValueIndex::None,
-                FieldKind::Tag { .. } => ValueIndex::Tags(Dictionary::new(hasher.clone())),
-                FieldKind::Numeric | FieldKind::Geo => ValueIndex::Numbers(Pairs::default()),
-                FieldKind::Vector(options) => {
-                    ValueIndex::Vectors(VectorIndex::new(options.space, options.graph()))
-                }
-            },
-        });
         Contents {
-            fields: fields.collect(),
-            words: Dictionary::new(hasher.clone()),
+            fields: definition.fields.iter().map(|field| FieldIndex::new(field, &hasher)).collect(),
+            built_fields_len: definition.fields.len(),
+            words: Dictionary::of_words(hasher.clone()),
             definition,
             hasher,
             documents: Slab::default(),
+            norms: Column::default(),
             all: Documents::default(),
             by_key: SortedChunks::default(),
             deadlines: SortedChunks::default(),
             total_length: 0,
             document_bytes: 0,
+            shared_value_bytes: 0,
+            removals: 0,
             failures: Failures::default(),
             is_private: false,
         }
+    }
+
+    /// Returns contents without documents that continue this one's count of removals.
+    pub(crate) fn emptied(&self) -> Contents {
+        let empty = Contents::new(Arc::clone(&self.definition), self.hasher.clone());
+        Contents { removals: self.removals + self.documents.len() as u64, ..empty }
+    }
+
+    /// Adds the further fields of `definition`. No query can use them until all documents have been
+    /// stored again, and [`Contents::note_built`] has been called.
+    pub(crate) fn extend(&mut self, definition: Arc<Definition>) {
+        let added = &definition.fields[self.fields.len()..];
+        self.fields.extend(added.iter().map(|field| FieldIndex::new(field, &self.hasher)));
+        self.definition = definition;
+    }
+
+    /// Records that this many fields have all documents.
+    pub(crate) fn note_built(&mut self, fields_len: usize) {
+        self.built_fields_len = self.built_fields_len.max(fields_len);
+    }
+
+    /// Fails with [`FIELD_BEING_BUILT`] if the field lacks some documents.
+    #[inline]
+    pub(crate) fn check_built(&self, field: usize) -> Result<(), Error> {
+        if field < self.built_fields_len { Ok(()) } else { Err(FIELD_BEING_BUILT) }
+    }
+
+    /// Returns the values of a field that [has a column](Field::has_column).
+    #[inline]
+    pub(crate) fn column(&self, field: usize) -> Result<&Column<Value>, Error> {
+        self.check_built(field)?;
+        Ok(&self.fields[field].column)
+    }
+
+    #[inline]
+    pub(crate) fn norm(&self, number: u32) -> Norm {
+        *self.norms.get(number)
     }
 
     #[inline]
@@ -146,7 +220,7 @@ impl Contents {
         let groups = std::iter::from_fn(move || {
             let group: Vec<_> = numbers.by_ref().take(32).collect();
             let documents = || group.iter().map(|number| self.document(*number));
-            std::hint::black_box(documents().fold(0, |all, it| all ^ it.length));
+            std::hint::black_box(documents().fold(0, |all, it| all ^ it.own_bytes));
             std::hint::black_box(documents().fold(0, |all, it| {
                 all ^ it.entries.first() ^ u32::from(it.key.first().copied().unwrap_or(0))
             }));
@@ -172,6 +246,7 @@ impl Contents {
         50 + self.document(document).entries.memory_bytes()
     }
 
+    /// Iterates over the keys of all documents.
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.all.iter().map(|number| &*self.document(number).key)
     }
@@ -181,9 +256,9 @@ impl Contents {
     }
 
     pub(crate) fn find(&self, key: &[u8]) -> Option<u32> {
-        let first = self.place_of(key, 0);
-        let mut numbers =
-            self.by_key.range(first..=(first.0, first.1, u32::MAX)).map(|(place, ())| place.2);
+        let (slot, hash, _) = self.place_of(key, 0);
+        let same_hash = self.by_key.range((slot, hash, 0)..=(slot, hash, u32::MAX));
+        let mut numbers = same_hash.map(|((_, _, number), ())| number);
         numbers.find(|number| *self.document(*number).key == *key)
     }
 
@@ -193,12 +268,14 @@ impl Contents {
         slots: &RoaringBitmap,
         budget: &mut Budget,
     ) -> Result<RoaringBitmap, Error> {
-        let (mut found, mut slots) = (RoaringBitmap::new(), slots.iter());
+        const DOCUMENT_NS: usize = 50;
+        let mut found = RoaringBitmap::new();
+        let mut slots = slots.iter();
         while let Some(range) = slots.next_range() {
             let places = (*range.start() as u16, 0, 0)..=(*range.end() as u16, u32::MAX, u32::MAX);
-            for (place, ()) in self.by_key.range(places) {
-                budget.spend(1, 50)?;
-                found.insert(place.2);
+            for ((_, _, number), ()) in self.by_key.range(places) {
+                budget.spend(1, DOCUMENT_NS)?;
+                found.insert(number);
             }
         }
         Ok(found)
@@ -225,8 +302,10 @@ impl Contents {
         Some(vectors)
     }
 
+    /// Takes one step for each field.
     pub fn statistics(&self) -> Statistics {
         let tables = self.documents.memory_bytes()
+            + self.norms.memory_bytes()
             + self.by_key.memory_bytes()
             + self.deadlines.memory_bytes();
         let mut sum = Statistics {
@@ -235,10 +314,13 @@ impl Contents {
             postings: self.words.postings(),
             document_bytes: self.document_bytes + tables,
             inverted_bytes: self.words.memory_bytes(),
+            shared_value_bytes: self.shared_value_bytes,
+            removals: self.removals,
             failures: self.failures.clone(),
             ..Statistics::default()
         };
         for field in &self.fields {
+            sum.document_bytes += field.column.memory_bytes();
             match &field.values {
                 ValueIndex::None => {}
                 ValueIndex::Tags(tags) => {

@@ -3,39 +3,55 @@
 use std::sync::Arc;
 
 use ringfort_collections::cow::SharedSlice;
-use ringfort_heap::Scope;
+use ringfort_heap::{Scope, rounded_size};
 use ringfort_resp::error::Error;
 use roaring::RoaringBitmap;
 
-use super::analysis::{Analysis, Failure, Values, analyze};
+use super::analysis::{Analysis, Failure, Values, Word, analyze};
+use super::dictionary::shared_bytes;
 use super::entries::{Entries, EntriesBuilder, STEM};
-use super::{Contents, Document, ValueIndex};
+use super::postings::{FieldMask, Occurrences};
+use super::{Contents, Document, Norm, ValueIndex};
 use crate::budget::Budget;
 use crate::source::{Reader, Source};
+use crate::value::Value;
 
-/// A key with its new value, or `None` if the index has no document for it now.
-pub type Change = (Box<[u8]>, Option<Source>);
+/// A key with its new value.
+pub struct Change {
+    pub key: Box<[u8]>,
+    /// `None` if the key is gone or has another type.
+    pub source: Option<Source>,
+}
 
-/// The number of documents that one thread analyses before they are stored.
-const CHUNK: usize = 256;
+/// The number of documents that one thread analyses before they are stored. Fewer than the minimum
+/// are not worth a thread.
+const CHUNK_LEN_MAX: usize = 256;
+const CHUNK_LEN_MIN: usize = 16;
 
-/// The estimated time to index a byte of a document.
+/// The estimated times to index a byte of a document, and to check whether one has expired.
 const INDEXING_NS: usize = 50;
+const EXPIRY_CHECK_NS: usize = 100;
 
 type Analyzed = Result<Option<Analysis>, Failure>;
+
+/// A document's node in the vector index of a field.
+struct VectorNode {
+    field: usize,
+    node: u32,
+}
 
 impl Contents {
     /// Applies `changes`. Up to `threads` threads analyse the documents.
     pub fn apply(&mut self, changes: Vec<Change>, threads: usize) {
         let mut changes = changes.into_iter();
         while changes.len() > 0 {
-            let next: Vec<_> = changes.by_ref().take(CHUNK * threads).collect();
+            let next: Vec<_> = changes.by_ref().take(CHUNK_LEN_MAX * threads).collect();
             let analyzed = self.analyze_all(&next, threads);
             // Queries read an index at random, so it needs that heap's huge pages.
             let _scope = Scope::data();
-            next.into_iter()
-                .zip(analyzed)
-                .for_each(|(change, analyzed)| self.store(change, analyzed));
+            for (change, analyzed) in next.into_iter().zip(analyzed) {
+                self.store(change, analyzed);
+            }
         }
     }
 
@@ -46,18 +62,26 @@ impl Contents {
         contents
     }
 
+    /// Returns the size of the entries that `changes` would remove, to which that work is
+    /// proportional.
+    pub(crate) fn replaced_bytes(&self, changes: &[Change]) -> usize {
+        let replaced = changes.iter().filter_map(|change| self.find(&change.key));
+        replaced.map(|number| self.document(number).entries.memory_bytes()).sum()
+    }
+
     fn analyze_all(&self, changes: &[Change], threads: usize) -> Vec<Analyzed> {
-        let analyze = |chunk: &[Change]| {
-            chunk.iter().map(|it| self.analyze(it, i64::MIN)).collect::<Vec<_>>()
+        let analyze = |chunk: &[Change]| -> Vec<Analyzed> {
+            chunk.iter().map(|change| self.analyze(change, i64::MIN)).collect()
         };
-        if threads == 1 || changes.len() <= CHUNK {
+        let chunk_len = changes.len().div_ceil(threads).max(CHUNK_LEN_MIN);
+        if changes.len() <= chunk_len {
             return analyze(changes);
         }
         std::thread::scope(|scope| {
             let start = |chunk| {
                 (chunk, std::thread::Builder::new().spawn_scoped(scope, move || analyze(chunk)))
             };
-            let started: Vec<_> = changes.chunks(CHUNK).map(start).collect();
+            let started: Vec<_> = changes.chunks(chunk_len).map(start).collect();
             // If a thread cannot be started, this one does its work.
             let results = started.into_iter().map(|(chunk, thread)| match thread {
                 Ok(thread) => thread.join().expect("an analysis does not panic"),
@@ -67,9 +91,9 @@ impl Contents {
         })
     }
 
-    fn analyze(&self, (key, source): &Change, now: i64) -> Analyzed {
-        let Some(source) = source else { return Ok(None) };
-        analyze(&self.definition, key, Reader { source, hasher: &self.hasher, now })
+    fn analyze(&self, change: &Change, now: i64) -> Analyzed {
+        let Some(source) = &change.source else { return Ok(None) };
+        analyze(&self.definition, &change.key, Reader { source, hasher: &self.hasher, now })
     }
 
     /// Returns the contents as a query at `now` must see them, and the documents that it must hide.
@@ -79,58 +103,47 @@ impl Contents {
         now: i64,
         budget: &mut Budget,
     ) -> Result<(Arc<Contents>, RoaringBitmap), Error> {
-        let (mut contents, mut expired) = (Arc::clone(self), RoaringBitmap::new());
+        let mut contents = Arc::clone(self);
+        let mut expired = RoaringBitmap::new();
         for number in self.due(now) {
-            budget.spend(1, 100)?;
+            budget.spend(1, EXPIRY_CHECK_NS)?;
             let Document { key, source, .. } = self.document(number);
             if source.has_expired(now) || self.reader(number, now).is_empty() {
                 expired.insert(number);
                 continue;
             }
-            budget.spend(source.bytes().0, INDEXING_NS)?;
-            let change = (key.clone(), Some(source.clone()));
+            budget.spend(source.value_bytes(), INDEXING_NS)?;
+            let change = Change { key: key.clone(), source: Some(source.clone()) };
             let analyzed = self.analyze(&change, now);
             contents.private().store(change, analyzed);
         }
         Ok((contents, expired))
     }
 
-    fn store(&mut self, (key, source): Change, analyzed: Analyzed) {
+    fn store(&mut self, Change { key, source }: Change, analyzed: Analyzed) {
         let analysis = analyzed.unwrap_or_else(|reason| {
             self.failures.count += 1;
             self.failures.last = Some((key[..].into(), reason.into()));
             None
         });
-        let (existing, new) = (self.find(&key), source.zip(analysis));
-        let number = existing.unwrap_or_else(|| self.documents.next_number());
+        let existing = self.find(&key);
         let mut old_vectors = existing.map(|number| self.unindex(number)).unwrap_or_default();
-        match (new, existing) {
-            (Some((source, analysis)), _) => {
-                let Analysis { values, length, score } = analysis;
-                let entries = self.index(number, &key, values, &mut old_vectors);
-                let (place, document) =
-                    (self.place_of(&key, number), Document { key, source, entries, length, score });
-                self.total_length += u64::from(length);
-                self.document_bytes += document.memory_bytes();
-                if let Some(at) = document.source.deadline() {
-                    self.deadlines.insert((at, number), ());
-                }
-                if existing.is_some() {
-                    *self.documents.get_mut(number) = document;
-                } else {
-                    self.documents.insert(document);
-                    self.by_key.insert(place, ());
-                    Arc::make_mut(&mut self.all).insert(number);
-                }
+        match (source.zip(analysis), existing) {
+            (Some((source, analysis)), Some(number)) => {
+                let document = self.index(number, key, source, analysis, &mut old_vectors);
+                *self.documents.get_mut(number) = document;
             }
-            (None, Some(_)) => {
-                self.documents.remove(number);
-                self.by_key.remove(self.place_of(&key, number));
-                Arc::make_mut(&mut self.all).remove(number);
+            (Some((source, analysis)), None) => {
+                let number = self.documents.next_number();
+                self.by_key.insert(self.place_of(&key, number), ());
+                Arc::make_mut(&mut self.all).insert(number);
+                let document = self.index(number, key, source, analysis, &mut old_vectors);
+                self.documents.insert(document);
             }
+            (None, Some(number)) => self.remove_document(number),
             (None, None) => {}
         }
-        for (field, node) in old_vectors {
+        for VectorNode { field, node } in old_vectors {
             if let ValueIndex::Vectors(vectors) = &mut self.fields[field].values {
                 if self.is_private {
                     vectors.leave_graph();
@@ -140,92 +153,193 @@ impl Contents {
         }
     }
 
+    fn remove_document(&mut self, number: u32) {
+        let document = self.documents.remove(number);
+        self.by_key.remove(self.place_of(&document.key, number));
+        Arc::make_mut(&mut self.all).remove(number);
+        let end = self.documents.end();
+        self.norms.truncate(end);
+        self.fields.iter_mut().for_each(|index| index.column.truncate(end));
+    }
+
     /// Removes a document from all structures but the vector indexes, and returns its nodes in
     /// those. A vector that the next version also has then keeps its place in the graph.
-    fn unindex(&mut self, number: u32) -> Vec<(usize, u32)> {
-        let (document, mut nodes, mut words) = (self.documents.get(number), Vec::new(), Vec::new());
-        self.total_length -= u64::from(document.length);
-        self.document_bytes -= document.memory_bytes();
-        if let Some(at) = document.source.deadline() {
+    fn unindex(&mut self, number: u32) -> Vec<VectorNode> {
+        let Document { source, entries, own_bytes, .. } = self.documents.get(number);
+        self.total_length -= u64::from(self.norms.get(number).length);
+        self.document_bytes -= own_bytes;
+        self.shared_value_bytes -= source.shared_bytes();
+        self.removals += 1;
+        if let Some(at) = source.deadline() {
             self.deadlines.remove((at, number));
         }
+        let mut nodes = Vec::new();
+        let mut words = Vec::new();
         for (field, index) in self.fields.iter_mut().enumerate() {
             if index.missing.contains(number) {
                 Arc::make_mut(&mut index.missing).remove(number);
             }
+            if *index.column.get(number) != Value::Missing {
+                index.column.set(number, Value::Missing);
+            }
             match &mut index.values {
-                ValueIndex::None => {
-                    words.extend(document.entries.words(field).map(|it| it & !STEM))
-                }
-                ValueIndex::Tags(tags) => tags.remove(document.entries.words(field), number),
+                ValueIndex::None => words.extend(entries.words(field).map(|word| word & !STEM)),
+                ValueIndex::Tags(tags) => tags.remove(entries.words(field).collect(), number),
                 ValueIndex::Numbers(numbers) => {
-                    document
-                        .entries
-                        .numbers(field)
-                        .for_each(|key| _ = numbers.remove((key, number)));
+                    for key in entries.numbers(field) {
+                        numbers.remove((key, number));
+                    }
                 }
                 ValueIndex::Vectors(_) => {
-                    nodes.extend(document.entries.words(field).map(|node| (field, node)))
+                    nodes.extend(entries.words(field).map(|node| VectorNode { field, node }))
                 }
             }
         }
-        self.words.remove(words.into_iter(), number);
+        self.words.remove(words, number);
         nodes
     }
 
+    /// Adds a document to the structures that find it, and returns what is to be stored for it.
     fn index(
+        &mut self,
+        number: u32,
+        key: Box<[u8]>,
+        source: Source,
+        Analysis { values, columns, length, score }: Analysis,
+        old_vectors: &mut Vec<VectorNode>,
+    ) -> Document {
+        let entries = self.index_values(number, &key, values, old_vectors);
+        let mut own_bytes =
+            rounded_size(key.len()) + rounded_size(entries.memory_bytes()) + source.own_bytes();
+        for (field, value) in columns {
+            own_bytes += self.set_column(field, number, value);
+        }
+        self.norms.set(number, Norm { length, score });
+        self.total_length += u64::from(length);
+        self.document_bytes += own_bytes;
+        self.shared_value_bytes += source.shared_bytes();
+        if let Some(at) = source.deadline() {
+            self.deadlines.insert((at, number), ());
+        }
+        Document { key, source, entries, own_bytes }
+    }
+
+    /// Returns the bytes that the value allocates. One that equals a tag shares the tag's text.
+    fn set_column(&mut self, field: usize, number: u32, mut value: Value) -> usize {
+        let index = &mut self.fields[field];
+        let mut bytes = 0;
+        if let Value::Text(text) = &mut value {
+            if let ValueIndex::Tags(tags) = &index.values
+                && let Some(tag) = tags.find(text)
+            {
+                *text = Arc::clone(&tags.term(tag).text);
+            } else {
+                // The analysis has allocated it outside the data heap.
+                *text = text[..].into();
+                bytes = shared_bytes(text);
+            }
+        }
+        index.column.set(number, value);
+        bytes
+    }
+
+    fn index_values(
         &mut self,
         number: u32,
         key: &[u8],
         values: Vec<(usize, Values)>,
-        old_vectors: &mut Vec<(usize, u32)>,
+        old_vectors: &mut Vec<VectorNode>,
     ) -> Entries {
         let mut entries = EntriesBuilder::default();
+        let mut has_words = false;
         for (field, values) in values {
             let index = &mut self.fields[field];
             match (values, &mut index.values) {
                 (Values::Missing, _) => _ = Arc::make_mut(&mut index.missing).insert(number),
-                (Values::Words(terms), _) => {
-                    let add = |(text, is_stem): &(Vec<u8>, bool)| {
-                        self.words.add(text, number) | if *is_stem { STEM } else { 0 }
+                (Values::Words(words), _) => {
+                    let intern = |word: &Word| {
+                        self.words.intern(&word.text) | if word.is_stem { STEM } else { 0 }
                     };
-                    entries.push(field, &terms.iter().map(add).collect::<Vec<_>>());
+                    entries.push(field, &words.iter().map(intern).collect::<Vec<_>>());
+                    has_words = true;
                 }
                 (Values::Tags(list), ValueIndex::Tags(tags)) => {
-                    entries.push(
-                        field,
-                        &list.iter().map(|tag| tags.add(tag, number)).collect::<Vec<_>>(),
-                    );
+                    let terms: Vec<_> = list.iter().map(|tag| tags.intern(tag)).collect();
+                    entries.push(field, &terms);
                 }
                 (Values::Numbers(keys), ValueIndex::Numbers(numbers)) => {
-                    keys.iter().for_each(|key| _ = numbers.insert((*key, number), ()));
+                    for key in &keys {
+                        numbers.insert((*key, number), ());
+                    }
                     entries.push_numbers(field, &keys);
                 }
-                (Values::Vectors(list), ValueIndex::Vectors(vectors)) => {
-                    let add = |vector: SharedSlice| {
-                        let is_same =
-                            |it: &(usize, u32)| it.0 == field && *vectors.vector(it.1) == *vector;
-                        let Some(at) = old_vectors.iter().position(is_same) else {
-                            if self.is_private {
-                                vectors.leave_graph();
-                            }
-                            return vectors.insert_labelled(number, vector, key);
-                        };
-                        let (_, node) = old_vectors.remove(at);
-                        vectors.rebind(node, vector);
-                        node
-                    };
+                (Values::Vectors(list), ValueIndex::Vectors(_)) => {
+                    let add = |vector| self.add_vector(field, number, key, vector, old_vectors);
                     entries.push(field, &list.into_iter().map(add).collect::<Vec<_>>());
                 }
                 _ => unreachable!("a field's values have its type"),
             }
         }
-        entries.finish()
+        let entries = entries.finish();
+        if has_words {
+            self.add_word_postings(number, &entries);
+        }
+        self.add_tag_postings(number, &entries);
+        entries
     }
-}
 
-impl Document {
-    fn memory_bytes(&self) -> usize {
-        self.key.len() + self.entries.memory_bytes() + self.source.bytes().1
+    fn add_word_postings(&mut self, number: u32, entries: &Entries) {
+        let fields = &self.definition.fields;
+        let mut found = Vec::new();
+        entries.tokens(
+            |field| fields[field].kind.is_text(),
+            |token| {
+                let frequency = fields[token.field].kind.frequency(token.is_stem);
+                let fields = FieldMask::of([token.field]);
+                found.push((token.term, Occurrences { frequency, fields }));
+            },
+        );
+        found.sort_unstable_by_key(|(term, _)| *term);
+        for same_term in found.chunk_by(|(one, _), (other, _)| one == other) {
+            let (term, mut sum) = same_term[0];
+            same_term[1..].iter().for_each(|(_, occurrences)| sum.add(*occurrences));
+            self.words.add_posting(term, number, sum);
+        }
+    }
+
+    fn add_tag_postings(&mut self, number: u32, entries: &Entries) {
+        for (field, index) in self.fields.iter_mut().enumerate() {
+            let ValueIndex::Tags(tags) = &mut index.values else { continue };
+            let mut terms: Vec<_> = entries.words(field).collect();
+            terms.sort_unstable();
+            terms.dedup();
+            for term in terms {
+                tags.add_posting(term, number, Occurrences::OF_TAG);
+            }
+        }
+    }
+
+    /// Returns the vector's node, which is one of `old_vectors` if that has the same vector.
+    fn add_vector(
+        &mut self,
+        field: usize,
+        number: u32,
+        key: &[u8],
+        vector: SharedSlice,
+        old_vectors: &mut Vec<VectorNode>,
+    ) -> u32 {
+        let ValueIndex::Vectors(vectors) = &mut self.fields[field].values else {
+            unreachable!("a VECTOR field")
+        };
+        let is_same = |old: &VectorNode| old.field == field && *vectors.vector(old.node) == *vector;
+        if let Some(position) = old_vectors.iter().position(is_same) {
+            let node = old_vectors.remove(position).node;
+            vectors.rebind(node, vector);
+            return node;
+        }
+        if self.is_private {
+            vectors.leave_graph();
+        }
+        vectors.insert_labelled(number, vector, key)
     }
 }

@@ -27,8 +27,8 @@ pub struct Batch {
 
 /// Estimates the work for a change. A very large value is shared with its key, and mostly not
 /// indexed, so it must not fill the queue alone.
-fn bytes_of((key, source): &Change) -> usize {
-    key.len() + source.as_ref().map_or(0, |source| source.bytes().0.min(1 << 20))
+fn bytes_of(Change { key, source }: &Change) -> usize {
+    key.len() + source.as_ref().map_or(0, |source| source.value_bytes().min(1 << 20))
 }
 
 impl Batch {
@@ -40,8 +40,8 @@ impl Batch {
     pub fn push(&mut self, change: Change, hasher: &Hasher) -> bool {
         let len = self.changes.len();
         self.bytes += bytes_of(&change);
-        let position = self.positions.entry(hasher.hash(&change.0)).or_insert(usize::MAX);
-        match self.changes.get_mut(*position).filter(|earlier| earlier.0 == change.0) {
+        let position = self.positions.entry(hasher.hash(&change.key)).or_insert(usize::MAX);
+        match self.changes.get_mut(*position).filter(|earlier| earlier.key == change.key) {
             Some(earlier) => self.bytes -= bytes_of(&std::mem::replace(earlier, change)),
             None => {
                 *position = self.changes.len();

@@ -174,7 +174,7 @@ impl Index {
         let (bytes, batch) = (document_bytes + inverted_bytes, &mut queue.pending);
         for change in changes {
             // Eviction must see at once what a removal will free, or it would evict further keys.
-            let frees = change.1.is_none() && is_removed(&change.0);
+            let frees = change.source.is_none() && is_removed(&change.key);
             if batch.push(change, &self.hasher) && frees && batch.freed.get() < bytes {
                 batch.freed.add(bytes / documents.max(1));
             }

@@ -8,15 +8,26 @@ use ringfort_collections::geo::{Position, cover};
 use ringfort_resp::error::Error;
 use roaring::{MultiOps, RoaringBitmap};
 
-use super::{Matched, MatchedKind, Selection, Terms, proximity};
+use super::{FieldSet, Matched, MatchedKind, Selection, Terms, proximity};
 use crate::budget::Budget;
-use crate::contents::dictionary::{Dictionary, Documents};
+use crate::contents::dictionary::Dictionary;
 use crate::contents::entries::number_key;
+use crate::contents::postings::{Documents, FieldMask, Postings, bitmap_of};
 use crate::contents::{Contents, ValueIndex};
 use crate::query::{Node, Proximity, Scope, Test};
 use crate::text::pattern::Pattern;
-use crate::text::{STEM_PREFIX, sound};
+use crate::text::sound;
 
+/// Estimated times: for a node of the query, to look up a word, to read a term or a synonym, to
+/// begin an operation on bitmaps, to check a field, and for a step through a numeric index.
+const NODE_NS: usize = 300;
+const LOOKUP_NS: usize = 300;
+const TERM_NS: usize = 200;
+const BITMAP_NS: usize = 100;
+const FIELD_NS: usize = 20;
+const NUMBER_NS: usize = 30;
+
+/// The state of one query's evaluation.
 pub struct Evaluator<'a> {
     pub selection: &'a Selection,
     pub contents: &'a Contents,
@@ -39,11 +50,26 @@ fn cost_rank(node: &Node) -> u8 {
     }
 }
 
+/// Returns the keys of the numbers between two bounds.
+fn keys_between(low: Bound<f64>, high: Bound<f64>) -> RangeInclusive<u64> {
+    let first = match low {
+        Bound::Included(number) => number_key(number),
+        Bound::Excluded(number) => number_key(number).wrapping_add(1),
+        Bound::Unbounded => 0,
+    };
+    let last = match high {
+        Bound::Included(number) => number_key(number),
+        Bound::Excluded(number) => number_key(number).wrapping_sub(1),
+        Bound::Unbounded => u64::MAX,
+    };
+    first..=last
+}
+
 impl Evaluator<'_> {
     pub(super) fn evaluate(&mut self, node: &Node, within: Within) -> Result<Matched, Error> {
         let contents = self.contents;
         let all = within.unwrap_or(&contents.all);
-        self.budget.spend(1, 300)?;
+        self.budget.spend(1, NODE_NS)?;
         let result = match &node.test {
             Test::All => (Arc::clone(all), MatchedKind::All),
             Test::Nothing => (Documents::default(), MatchedKind::Filter),
@@ -51,48 +77,41 @@ impl Evaluator<'_> {
                 self.text(pattern, scope, *is_expanded, *is_phonetic, within)?
             }
             Test::Tags { field, patterns } => {
-                let (documents, terms) =
-                    self.look_up(contents.tags(*field), patterns, false, within)?;
+                contents.check_built(*field)?;
+                let tags = contents.tags(*field);
+                let (documents, terms) = self.look_up(tags, patterns, None, within)?;
                 (documents, MatchedKind::Tags(*field, terms))
             }
             Test::Range { field, low, high } => {
-                let key = |bound: &Bound<f64>, open: u64, step: i64| match *bound {
-                    Bound::Included(number) => number_key(number),
-                    Bound::Excluded(number) => number_key(number).wrapping_add_signed(step),
-                    Bound::Unbounded => open,
-                };
-                let keys = key(low, 0, 1)..=key(high, u64::MAX, -1);
+                let keys = keys_between(*low, *high);
                 (self.numbers(*field, &[keys], |_| true, within)?, MatchedKind::Range)
             }
             Test::Area { field, shape } => {
-                let cells: Vec<_> = cover(shape)
-                    .iter()
-                    .map(|cell| cell.scores())
-                    .map(|it| it.0..=it.1 - 1)
-                    .collect();
+                let cells = cover(shape);
+                let scores = cells.iter().map(|cell| cell.scores());
+                let ranges: Vec<_> = scores.map(|(first, end)| first..=end - 1).collect();
                 let is_inside =
                     |score| shape.distance_within(Position::of_score(score as f64)).is_some();
-                (self.numbers(*field, &cells, is_inside, within)?, MatchedKind::Range)
+                (self.numbers(*field, &ranges, is_inside, within)?, MatchedKind::Range)
             }
-            Test::Missing { field } => (
-                self.restricted(Arc::clone(&contents.fields[*field].missing), within)?,
-                MatchedKind::Filter,
-            ),
+            Test::Missing { field } => {
+                contents.check_built(*field)?;
+                let missing = Arc::clone(&contents.fields[*field].missing);
+                (self.restricted(missing, within)?, MatchedKind::Filter)
+            }
             Test::Within { radius, clause } => {
                 (self.within_radius(*radius, clause, all)?, MatchedKind::Filter)
             }
             Test::And { children, proximity } => self.intersection(children, *proximity, within)?,
             Test::Or(children) => {
                 let children = children.iter().map(|child| self.evaluate(child, within));
-                let children = children.collect::<Result<Vec<_>, _>>()?;
-                (
-                    self.union(children.iter().map(|it| Arc::clone(&it.documents)).collect())?,
-                    MatchedKind::Or(children),
-                )
+                let children = children.collect::<Result<_, _>>()?;
+                self.union(children)?
             }
             Test::Not(child) => {
                 self.spend_on(all)?;
-                (Arc::new(&**all - &*self.evaluate(child, within)?.documents), MatchedKind::Filter)
+                let excluded = self.evaluate(child, within)?.documents;
+                (Arc::new(&**all - &*excluded), MatchedKind::Filter)
             }
             Test::Optional(child) => {
                 (Arc::clone(all), MatchedKind::Or(vec![self.evaluate(child, within)?]))
@@ -112,20 +131,21 @@ impl Evaluator<'_> {
     }
 
     fn spend_on(&mut self, documents: &RoaringBitmap) -> Result<(), Error> {
-        self.budget.spend(1, 100 + documents.serialized_size())
+        self.budget.spend(1, BITMAP_NS + documents.serialized_size())
     }
 
     fn restricted(&mut self, documents: Documents, within: Within) -> Result<Documents, Error> {
         let Some(within) = within else { return Ok(documents) };
-        self.spend_on(&documents).map(|()| Arc::new(&*documents & &**within))
+        self.spend_on(&documents)?;
+        Ok(Arc::new(&*documents & &**within))
     }
 
-    fn union(&mut self, mut all: Vec<Documents>) -> Result<Documents, Error> {
-        if all.len() <= 1 {
-            return Ok(all.pop().unwrap_or_default());
+    fn union(&mut self, children: Vec<Matched>) -> Result<(Documents, MatchedKind), Error> {
+        for child in &children {
+            self.spend_on(&child.documents)?;
         }
-        all.iter().try_for_each(|documents| self.spend_on(documents))?;
-        Ok(Arc::new(all.iter().map(|documents| &**documents).union()))
+        let documents = children.iter().map(|child| &*child.documents).union();
+        Ok((Arc::new(documents), MatchedKind::Or(children)))
     }
 
     /// Returns the `documents` that pass `test`, which reads their entries `factor` times.
@@ -138,36 +158,42 @@ impl Evaluator<'_> {
         let mut passed = Vec::new();
         for document in self.contents.read_ahead(documents.iter()) {
             self.budget.spend(factor, self.contents.tokens_ns(document))?;
-            passed.extend(test(document).then_some(document));
+            if test(document) {
+                passed.push(document);
+            }
         }
-        Ok(Arc::new(passed.into_iter().collect()))
+        Ok(Arc::new(bitmap_of(passed)))
     }
 
-    /// Returns the documents that have a term that matches one of `patterns`, and those terms.
+    /// Returns the terms that match one of `patterns`, and the documents that may have one in `scope`.
     fn look_up(
         &mut self,
         dictionary: &Dictionary,
         patterns: &[Pattern],
-        has_stems: bool,
+        scope: Option<FieldSet>,
         within: Within,
     ) -> Result<(Documents, Terms), Error> {
-        let mut numbers = RoaringBitmap::new();
+        let mut numbers = Vec::new();
         for pattern in patterns {
-            self.budget.spend(1, 300)?;
-            let is_word = |number: &u32| {
-                !has_stems
-                    || matches!(pattern, Pattern::Exact(_))
-                    || dictionary.term(*number).text.first() != Some(&STEM_PREFIX)
-            };
-            numbers.extend(dictionary.expand(pattern, self.budget)?.into_iter().filter(is_word));
+            self.budget.spend(1, LOOKUP_NS)?;
+            let expanded = dictionary.expand(pattern, self.budget)?;
+            self.budget.spend(expanded.len(), TERM_NS)?;
+            self.budget.keep(2 * size_of_val(&*expanded))?;
+            numbers.extend(expanded);
         }
-        self.budget.spend(numbers.len() as usize, 200)?;
-        self.budget.keep(numbers.len() as usize * size_of::<(u32, u64)>())?;
-        let documents =
-            self.union(numbers.iter().map(|number| dictionary.term(number).documents()).collect())?;
-        let list = numbers.iter().map(|number| (number, dictionary.term(number).count())).collect();
-        let are_alternatives = !matches!(patterns, [Pattern::Exact(_), ..] | [_, _, ..]);
-        Ok((self.restricted(documents, within)?, Terms { list, scope: None, are_alternatives }))
+        let mut alternatives = None;
+        if matches!(patterns, [only] if !matches!(only, Pattern::Exact(_))) {
+            // They are in order already, except for those with a long common start.
+            numbers.sort_by_key(|number| &dictionary.term(*number).text);
+            alternatives = Some(numbers.clone());
+        }
+        numbers.sort_unstable();
+        numbers.dedup();
+        let mask = scope.as_ref().map(|scope| scope.mask);
+        let lists: Vec<_> = numbers.iter().map(|term| &dictionary.term(*term).postings).collect();
+        self.budget.spend(1, lists.iter().map(|postings| postings.union_ns(mask)).sum())?;
+        let documents = self.restricted(Postings::union(&lists, mask), within)?;
+        Ok((documents, Terms { numbers, scope, alternatives }))
     }
 
     fn text(
@@ -178,34 +204,35 @@ impl Evaluator<'_> {
         is_phonetic: bool,
         within: Within,
     ) -> Result<(Documents, MatchedKind), Error> {
-        let (fields, selection) = (&self.contents.definition.fields, self.selection);
-        self.budget.spend(fields.len() + 10 * selection.synonyms.count_of(pattern.text()), 20)?;
+        let fields = &self.contents.definition.fields;
+        let selection = self.selection;
+        self.budget.spend(fields.len(), FIELD_NS)?;
         let is_in_scope = |field: usize| {
-            [scope, &selection.scope].into_iter().flatten().all(|it| it.contains(&field))
+            [scope, &selection.scope].into_iter().flatten().all(|scope| scope.contains(&field))
         };
         let mut patterns = vec![pattern.clone()];
         if !is_expanded {
             return self.words(&patterns, is_in_scope, within);
         }
-        let [synonyms, stems] =
-            selection.expansions(pattern.text()).map(|it| it.into_iter().map(Pattern::Exact));
-        patterns.extend(synonyms);
-        if is_phonetic && !selection.is_verbatim && fields.iter().any(|it| it.kind.is_phonetic()) {
+        self.budget.spend(selection.synonyms.count_of(pattern.text()), TERM_NS)?;
+        let [synonyms, stems] = selection.expansions(pattern.text());
+        let stems: Vec<_> = stems.into_iter().map(Pattern::Exact).collect();
+        patterns.extend(synonyms.into_iter().map(Pattern::Exact));
+        let has_sounds = fields.iter().any(|field| field.kind.is_phonetic());
+        if is_phonetic && !selection.is_verbatim && has_sounds {
             patterns.extend(sound(pattern.text()).map(Pattern::Exact));
         }
         // As in Redis, a stem also matches in a NOSTEM field unless the query names that.
         let is_stemmed = |field: usize| fields[field].kind.is_stemmed();
-        if scope.as_ref().is_none_or(|it| it.iter().copied().all(is_stemmed)) {
+        if scope.as_ref().is_none_or(|scope| scope.iter().copied().all(is_stemmed)) {
             patterns.extend(stems);
             return self.words(&patterns, is_in_scope, within);
         }
-        let parts = [
-            self.words(&patterns, is_in_scope, within)?,
-            self.words(&Vec::from_iter(stems), |it| is_in_scope(it) && is_stemmed(it), within)?,
-        ];
-        let documents = self.union(parts.iter().map(|it| Arc::clone(&it.0)).collect())?;
-        let children = parts.into_iter().map(|part| self.matched(part, 1.0));
-        Ok((documents, MatchedKind::Or(children.collect::<Result<_, _>>()?)))
+        let of_word = self.words(&patterns, is_in_scope, within)?;
+        let of_stems =
+            self.words(&stems, |field| is_in_scope(field) && is_stemmed(field), within)?;
+        let children = vec![self.matched(of_word, 1.0)?, self.matched(of_stems, 1.0)?];
+        self.union(children)
     }
 
     fn words(
@@ -214,12 +241,24 @@ impl Evaluator<'_> {
         is_in_scope: impl Fn(usize) -> bool,
         within: Within,
     ) -> Result<(Documents, MatchedKind), Error> {
-        let (contents, fields) = (self.contents, &self.contents.definition.fields);
-        let texts =
-            (0..fields.len()).filter(|it| fields[*it].kind.is_text() && fields[*it].is_indexed);
-        let (mut documents, mut terms) = self.look_up(&contents.words, patterns, true, within)?;
-        if !texts.clone().all(&is_in_scope) {
-            terms.scope = Some(texts.filter(|it| is_in_scope(*it)).collect());
+        let contents = self.contents;
+        let mut fields = Vec::new();
+        let mut has_all_fields = true;
+        for (number, field) in contents.definition.fields.iter().enumerate() {
+            if !field.kind.is_text() || !field.is_indexed {
+                continue;
+            }
+            if is_in_scope(number) {
+                contents.check_built(number)?;
+                fields.push(number);
+            } else {
+                has_all_fields = false;
+            }
+        }
+        let mask = FieldMask::of(fields.iter().copied());
+        let scope = if has_all_fields { None } else { Some(FieldSet { fields, mask }) };
+        let (mut documents, terms) = self.look_up(&contents.words, patterns, scope, within)?;
+        if !has_all_fields && !mask.is_exact() {
             documents = self.filter(&documents, 1, |document| {
                 let mut is_there = false;
                 contents.tokens(document, |token| is_there |= terms.has(token));
@@ -240,26 +279,30 @@ impl Evaluator<'_> {
         /// Reading a document takes about as long as this many steps through the index.
         const STEPS_PER_DOCUMENT: usize = 8;
         let contents = self.contents;
+        contents.check_built(field)?;
         let ValueIndex::Numbers(numbers) = &contents.fields[field].values else {
             unreachable!("a NUMERIC or GEO field")
         };
-        let mut found = Vec::new();
         let pairs = ranges
             .iter()
             .flat_map(|keys| numbers.range((*keys.start(), 0)..=(*keys.end(), u32::MAX)));
-        let steps_max = within.map_or(usize::MAX, |it| it.len() as usize * STEPS_PER_DOCUMENT);
+        let steps_max = within.map_or(0, |within| within.len() as usize * STEPS_PER_DOCUMENT);
+        let mut found = Vec::new();
         for (steps, ((key, document), ())) in pairs.enumerate() {
-            if let Some(within) = within.filter(|_| steps == steps_max) {
+            if let Some(within) = within
+                && steps == steps_max
+            {
                 let is_match = |key| ranges.iter().any(|keys| keys.contains(&key)) && test(key);
-                return self.filter(within, 1, |it| {
-                    contents.document(it).entries.numbers(field).any(is_match)
+                return self.filter(within, 1, |document| {
+                    contents.document(document).entries.numbers(field).any(is_match)
                 });
             }
-            self.budget.spend(1, 30)?;
-            found.extend(test(key).then_some(document));
+            self.budget.spend(1, NUMBER_NS)?;
+            if test(key) {
+                found.push(document);
+            }
         }
-        found.sort_unstable();
-        self.restricted(Arc::new(found.into_iter().collect()), within)
+        self.restricted(Arc::new(bitmap_of(found)), within)
     }
 
     fn intersection(
@@ -268,16 +311,17 @@ impl Evaluator<'_> {
         proximity: Proximity,
         within: Within,
     ) -> Result<(Documents, MatchedKind), Error> {
-        let (mut documents, mut children) = (within.cloned(), BTreeMap::new());
-        for rank in 0..=5 {
-            for (position, node) in nodes.iter().enumerate().filter(|it| cost_rank(it.1) == rank) {
-                let child = self.evaluate(node, documents.as_ref())?;
-                documents = Some(Arc::clone(&child.documents));
-                children.insert(position, child);
-            }
+        let mut by_cost: Vec<_> = nodes.iter().enumerate().collect();
+        by_cost.sort_by_key(|(_, node)| cost_rank(node));
+        let mut documents = within.cloned();
+        let mut by_position = BTreeMap::new();
+        for (position, node) in by_cost {
+            let child = self.evaluate(node, documents.as_ref())?;
+            documents = Some(Arc::clone(&child.documents));
+            by_position.insert(position, child);
         }
-        let (mut documents, children) =
-            (documents.unwrap_or_default(), Vec::from_iter(children.into_values()));
+        let mut documents = documents.unwrap_or_default();
+        let children = Vec::from_iter(by_position.into_values());
         let general = self.selection.proximity;
         let proximity = Proximity {
             slop: proximity.slop.or(general.slop),

@@ -18,8 +18,8 @@ use roaring::RoaringBitmap;
 use crate::budget::Budget;
 use crate::catalog::Synonyms;
 use crate::contents::Contents;
-use crate::contents::dictionary::Documents;
 use crate::contents::entries::Token;
+use crate::contents::postings::{Documents, FieldMask, Occurrences};
 use crate::query::{Proximity, Query, Scope};
 use crate::text::Language;
 
@@ -46,6 +46,7 @@ pub struct View {
     pub now: i64,
 }
 
+/// The result of a query on one index.
 pub struct Matches {
     pub view: View,
     pub documents: Documents,
@@ -77,30 +78,50 @@ enum MatchedKind {
 
 /// Terms of which a document has at least one.
 struct Terms {
-    /// Their numbers in ascending order, each with the number of documents that have it.
-    list: Vec<(u32, u64)>,
-    scope: Scope,
-    /// Whether they match a pattern. Only one of those counts for a document's score.
-    are_alternatives: bool,
+    /// In ascending order.
+    numbers: Vec<u32>,
+    /// `None` stands for all TEXT fields.
+    scope: Option<FieldSet>,
+    /// If they match a pattern, the same in the order of their texts. Only the first one that a
+    /// document has counts for its score.
+    alternatives: Option<Vec<u32>>,
+}
+
+struct FieldSet {
+    fields: Vec<usize>,
+    mask: FieldMask,
 }
 
 impl Terms {
     #[inline]
-    fn position(&self, term: u32) -> Option<usize> {
-        match self.list.len() {
-            ..=4 => self.list.iter().position(|it| it.0 == term),
-            _ => self.list.binary_search_by_key(&term, |it| it.0).ok(),
-        }
-    }
-
-    #[inline]
     fn has(&self, token: Token) -> bool {
-        self.position(token.term).is_some() && self.is_in_scope(token)
+        const LINEAR_SEARCH_LEN_MAX: usize = 4;
+        let has_term = if self.numbers.len() <= LINEAR_SEARCH_LEN_MAX {
+            self.numbers.contains(&token.term)
+        } else {
+            self.numbers.binary_search(&token.term).is_ok()
+        };
+        has_term && self.scope.as_ref().is_none_or(|scope| scope.fields.contains(&token.field))
     }
 
+    /// Whether one of the `occurrences` of `term` in a document is in scope. All then count.
     #[inline]
-    fn is_in_scope(&self, token: Token) -> bool {
-        self.scope.as_ref().is_none_or(|it| it.contains(&token.field))
+    fn counts(
+        &self,
+        contents: &Contents,
+        document: u32,
+        term: u32,
+        occurrences: Occurrences,
+    ) -> bool {
+        let Some(scope) = &self.scope else { return true };
+        if scope.mask.meets(occurrences.fields) {
+            return true;
+        }
+        let mut is_there = false;
+        if scope.mask.may_meet(occurrences.fields) {
+            contents.tokens(document, |token| is_there |= token.term == term && self.has(token));
+        }
+        is_there
     }
 }
 
@@ -146,16 +167,16 @@ impl Selection {
         [self.synonyms.of(word), stem.into_iter().chain(bare).collect()]
     }
 
+    /// Finds the matches among the documents of `view`.
     pub fn run(&self, view: &View, budget: &mut Budget) -> Result<Matches, Error> {
+        const KEY_NS: usize = 300;
         let contents = &*view.contents;
-        budget.spend(self.keys.as_ref().map_or(0, Vec::len), 300)?;
-        let given = self
-            .keys
-            .as_ref()
-            .map(|keys| keys.iter().filter_map(|key| contents.find(key)).collect());
-        let within = given
-            .map(|given: RoaringBitmap| Arc::new(given & &**view.all()))
-            .or(view.visible.clone());
+        let mut within = view.visible.clone();
+        if let Some(keys) = &self.keys {
+            budget.spend(keys.len(), KEY_NS)?;
+            let given: RoaringBitmap = keys.iter().filter_map(|key| contents.find(key)).collect();
+            within = Some(Arc::new(given & &**view.all()));
+        }
         let distances = vec![HashMap::new(); self.query.yields.len()];
         let mut evaluator = Evaluator { selection: self, contents, budget, distances };
         let tree = evaluator.evaluate(&self.query.root, within.as_ref())?;
@@ -168,19 +189,34 @@ impl Selection {
 }
 
 impl Matches {
+    /// Iterates over the documents in ascending order, in blocks to be scored.
+    pub fn blocks(&self) -> impl Iterator<Item = Vec<u32>> {
+        let mut documents = self.documents.iter();
+        std::iter::from_fn(move || {
+            let mut block = Vec::with_capacity(documents.len().min(score::BLOCK_LEN));
+            block.extend(documents.by_ref().take(score::BLOCK_LEN));
+            if block.is_empty() { None } else { Some(block) }
+        })
+    }
+
     /// Returns the terms of the words that make a document match, in any field.
     pub fn terms_of(&self, document: u32, budget: &mut Budget) -> Result<HashSet<u32>, Error> {
-        let (mut nodes, mut found) = (vec![&self.tree], HashSet::new());
+        const NODE_NS: usize = 20;
+        let contents = &self.view.contents;
+        let mut nodes = vec![&self.tree];
+        let mut found = HashSet::new();
         while let Some(node) = nodes.pop() {
-            budget.spend(1, 20)?;
+            budget.spend(1, NODE_NS)?;
             match &node.kind {
                 _ if !node.documents.contains(document) => {}
                 MatchedKind::And(children) | MatchedKind::Or(children) => nodes.extend(children),
                 MatchedKind::Words(terms) => {
-                    budget.spend(1, self.view.contents.tokens_ns(document))?;
-                    self.view
-                        .contents
-                        .tokens(document, |it| found.extend(terms.has(it).then_some(it.term)));
+                    budget.spend(1, contents.tokens_ns(document))?;
+                    contents.tokens(document, |token| {
+                        if terms.has(token) {
+                            found.insert(token.term);
+                        }
+                    });
                 }
                 _ => {}
             }
@@ -201,13 +237,13 @@ impl Matched {
 
     fn add_terms(&self, all: &mut HashSet<(u32, Option<usize>)>) {
         match &self.kind {
-            MatchedKind::Words(Terms { list, scope: None, .. }) => {
-                all.extend(list.iter().map(|it| (it.0, None)))
+            MatchedKind::Words(Terms { numbers, scope: None, .. }) => {
+                all.extend(numbers.iter().map(|term| (*term, None)))
             }
-            MatchedKind::Words(Terms { list, scope: Some(fields), .. }) => {
-                fields
-                    .iter()
-                    .for_each(|field| all.extend(list.iter().map(|it| (it.0, Some(*field)))));
+            MatchedKind::Words(Terms { numbers, scope: Some(scope), .. }) => {
+                for field in &scope.fields {
+                    all.extend(numbers.iter().map(|term| (*term, Some(*field))));
+                }
             }
             MatchedKind::And(children) | MatchedKind::Or(children) => {
                 children.iter().for_each(|child| child.add_terms(all));

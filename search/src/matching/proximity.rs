@@ -11,7 +11,11 @@ use crate::query::Proximity;
 pub(super) fn positions(contents: &Contents, nodes: &[Matched], document: u32) -> Vec<Vec<u32>> {
     let lists = nodes.iter().filter(|node| node.documents.contains(document)).map(|node| {
         let mut list = Vec::new();
-        contents.tokens(document, |token| list.extend(node.has(token).then_some(token.position)));
+        contents.tokens(document, |token| {
+            if node.has(token) {
+                list.push(token.position);
+            }
+        });
         list
     });
     lists.filter(|list| !list.is_empty()).collect()

@@ -1,12 +1,35 @@
 //! Scores a query's matches, with the formulas of Redis 8.8.
+//!
+//! It scores a block of documents at once, one term at a time, from the postings. Only the older
+//! scorers read the documents.
 
 use ringfort_resp::error::Error;
 
 use super::{Matched, MatchedKind, Matches, Terms, proximity};
 use crate::budget::Budget;
+use crate::contents::Contents;
 use crate::contents::dictionary::Dictionary;
+use crate::contents::postings::visit_common;
 use crate::source::JsonStyle;
 use crate::words::{choice, invalid, shown};
+
+/// The most documents that are scored at once. Their sums fit in a CPU's cache.
+pub const BLOCK_LEN: usize = 8192;
+
+/// The parameters of BM25. Redis computes with the first in single precision.
+const K1: f32 = 1.2;
+const B: f64 = 0.75;
+
+/// BM25STD.TANH divides a score by this first.
+const TANH_STRETCH: f64 = 4.0;
+
+/// The estimated times to score one posting, to begin with a term, and to read a payload.
+const POSTING_NS: usize = 8;
+const TERM_NS: usize = 100;
+const PAYLOAD_NS: usize = 200;
+
+/// Sorting a document's tokens takes about as long as this many passes over them.
+const SORTING_PASSES: usize = 10;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub enum Scorer {
@@ -23,11 +46,24 @@ pub enum Scorer {
     Hamming,
 }
 
-/// Redis computes with this in single precision.
-const K1: f32 = 1.2;
-const B: f64 = 0.75;
+/// The options that decide the scores.
+#[derive(Clone, Default)]
+pub struct Scoring {
+    pub scorer: Scorer,
+    /// What HAMMING compares each document's payload with.
+    pub payload: Vec<u8>,
+}
+
+/// Computes the scores of one query.
+pub struct Scores {
+    scoring: Scoring,
+    documents_len: f64,
+    average_length: f64,
+    divisor: f64,
+}
 
 impl Scorer {
+    /// Parses the argument of SCORER.
     pub fn named(name: &[u8]) -> Result<Scorer, Error> {
         use Scorer::*;
         const NAMES: [(&str, Scorer); 9] = [
@@ -49,46 +85,24 @@ impl Scorer {
     }
 }
 
-/// The options that decide the scores.
-#[derive(Clone, Default)]
-pub struct Scoring {
-    pub scorer: Scorer,
-    /// What HAMMING compares each document's payload with.
-    pub payload: Vec<u8>,
-}
-
-/// A term, its frequency in one field, and whether that field is in the node's scope.
-type Occurrence = (usize, u32, bool);
-
-/// Computes the scores of one query.
-pub struct Scores {
-    scoring: Scoring,
-    documents: f64,
-    average_length: f64,
-    divisor: f64,
-    /// The occurrences of one node's terms in a document.
-    found: Vec<Occurrence>,
-    /// Some numbers of documents with a term, each with its inverse document frequency.
-    idfs: [(u64, f64); 16],
-}
-
 impl Scores {
+    /// For BM25STD.NORM, this scores all matches.
     pub fn new(scoring: &Scoring, matches: &Matches, budget: &mut Budget) -> Result<Scores, Error> {
         let contents = &matches.view.contents;
-        let (documents, average_length) = (contents.all.len() as f64, contents.average_length());
         let mut scores = Scores {
             scoring: scoring.clone(),
-            documents,
-            average_length,
+            documents_len: contents.all.len() as f64,
+            average_length: contents.average_length(),
             divisor: 1.0,
-            found: Vec::new(),
-            idfs: Default::default(),
         };
         if scoring.scorer == Scorer::Bm25StdNorm {
-            let best = matches.documents.iter().try_fold(0.0, |best: f64, it| {
-                scores.of(matches, it, budget).map(|it| it.max(best))
-            })?;
-            scores.divisor = if best > 0.0 { best } else { 1.0 };
+            let mut best = 0.0;
+            for block in matches.blocks() {
+                best = scores.of(matches, &block, budget)?.into_iter().fold(best, f64::max);
+            }
+            if best > 0.0 {
+                scores.divisor = best;
+            }
         }
         Ok(scores)
     }
@@ -99,7 +113,7 @@ impl Scores {
             |kind: &MatchedKind| matches!(kind, MatchedKind::All | MatchedKind::Tags(..));
         let varies = |kind: &MatchedKind| match kind {
             MatchedKind::Words(_) | MatchedKind::Or(_) => true,
-            MatchedKind::Tags(_, terms) => terms.list.len() > 1,
+            MatchedKind::Tags(_, terms) => terms.numbers.len() > 1,
             _ => false,
         };
         let definition = &matches.view.contents.definition;
@@ -110,189 +124,221 @@ impl Scores {
             && (self.average_length == 0.0 || !matches.tree.any(&depends_on_length))
     }
 
+    /// Returns the scores of `documents`, which are matches in ascending order.
     pub fn of(
-        &mut self,
+        &self,
         matches: &Matches,
-        document: u32,
+        documents: &[u32],
         budget: &mut Budget,
-    ) -> Result<f64, Error> {
-        let contents = &matches.view.contents;
-        let (stored, sum) =
-            (contents.document(document), self.sum(matches, &matches.tree, document, budget)?);
-        let weighted = f64::from(stored.score) * sum;
-        if let MatchedKind::And(children) | MatchedKind::Or(children) = &matches.tree.kind
-            && matches!(self.scoring.scorer, Scorer::Bm25 | Scorer::Tfidf | Scorer::TfidfDocNorm)
-        {
-            budget.spend(2 * children.len(), contents.tokens_ns(document))?;
+    ) -> Result<Vec<f64>, Error> {
+        let contents = &*matches.view.contents;
+        let mut scores = self.sums(contents, &matches.tree, documents, budget)?;
+        if matches!(self.scoring.scorer, Scorer::Bm25Std | Scorer::Bm25StdNorm) {
+            for (score, document) in scores.iter_mut().zip(documents) {
+                *score = f64::from(contents.norm(*document).score) * *score / self.divisor;
+            }
+            return Ok(scores);
         }
-        let penalty = || match &matches.tree.kind {
-            MatchedKind::And(children) | MatchedKind::Or(children) => {
-                proximity::penalty(&proximity::positions(contents, children, document))
-            }
-            _ => 1.0,
-        };
-        let divided = |by: u32| if by == 0 { 0.0 } else { weighted / f64::from(by) / penalty() };
-        Ok(match self.scoring.scorer {
-            Scorer::Bm25Std | Scorer::Bm25StdNorm => weighted / self.divisor,
-            Scorer::Bm25StdTanh => (weighted / 4.0).tanh(),
-            Scorer::Bm25 => weighted / penalty(),
-            Scorer::Tfidf => {
-                budget.spend(10, contents.tokens_ns(document))?;
-                self.found.clear();
-                contents.tokens(document, |it| {
-                    self.found.push((
-                        it.term as usize,
-                        contents.definition.fields[it.field].kind.frequency(it.is_stem),
-                        true,
-                    ));
-                });
-                self.found.sort_unstable();
-                divided(frequencies(&self.found).map(|it| it.1).max().unwrap_or(0))
-            }
-            Scorer::TfidfDocNorm => divided(stored.length),
-            Scorer::DisMax => sum,
-            Scorer::DocScore => stored.score.into(),
-            Scorer::Hamming => {
-                let (field, wanted) =
-                    (contents.definition.payload_field.as_ref(), &self.scoring.payload);
-                let payload = field
-                    .map(|it| {
-                        contents.reader(document, matches.view.now).value(it, JsonStyle::Text)
-                    })
-                    .unwrap_or_default();
-                let payload = payload.to_text();
-                budget.spend(1, 200 + payload.len())?;
-                let bits: u64 = payload
-                    .iter()
-                    .zip(wanted)
-                    .map(|(one, other)| u64::from((one ^ other).count_ones()))
-                    .sum();
-                if wanted.is_empty() || payload.len() != wanted.len() {
-                    0.0
-                } else {
-                    1.0 / (bits + 1) as f64
-                }
-            }
-        })
+        for (score, document) in scores.iter_mut().zip(documents) {
+            *score = self.finish(matches, *document, *score, budget)?;
+        }
+        Ok(scores)
     }
 
-    fn sum(
-        &mut self,
+    /// Returns a document's score, from the `sum` of its terms' scores.
+    fn finish(
+        &self,
         matches: &Matches,
-        node: &Matched,
         document: u32,
+        sum: f64,
         budget: &mut Budget,
     ) -> Result<f64, Error> {
         let contents = &matches.view.contents;
-        let (stored, takes_best) =
-            (contents.document(document), self.scoring.scorer == Scorer::DisMax);
-        let sum = match &node.kind {
-            MatchedKind::Range if !self.scoring.scorer.is_standard() => self.term(1.0, 1, 0),
-            MatchedKind::Filter | MatchedKind::Range => 0.0,
+        let norm = contents.norm(document);
+        let weighted = f64::from(norm.score) * sum;
+        let divisor = match self.scoring.scorer {
+            Scorer::Bm25Std | Scorer::Bm25StdNorm => return Ok(weighted / self.divisor),
+            Scorer::Bm25StdTanh => return Ok((weighted / TANH_STRETCH).tanh()),
+            Scorer::DisMax => return Ok(sum),
+            Scorer::DocScore => return Ok(norm.score.into()),
+            Scorer::Hamming => return self.hamming(matches, document, budget),
+            Scorer::Bm25 => 1,
+            Scorer::Tfidf => highest_frequency(contents, document, budget)?,
+            Scorer::TfidfDocNorm => norm.length,
+        };
+        if divisor == 0 {
+            return Ok(0.0);
+        }
+        Ok(weighted / f64::from(divisor) / distance_penalty(matches, document, budget)?)
+    }
+
+    fn hamming(&self, matches: &Matches, document: u32, budget: &mut Budget) -> Result<f64, Error> {
+        let contents = &matches.view.contents;
+        let Some(field) = &contents.definition.payload_field else { return Ok(0.0) };
+        let payload = contents.reader(document, matches.view.now).value(field, JsonStyle::Text);
+        let payload = payload.to_text();
+        budget.spend(1, PAYLOAD_NS + payload.len())?;
+        let wanted = &self.scoring.payload;
+        if wanted.is_empty() || payload.len() != wanted.len() {
+            return Ok(0.0);
+        }
+        let differences = payload.iter().zip(wanted).map(|(one, other)| one ^ other);
+        let bits: u64 = differences.map(|byte| u64::from(byte.count_ones())).sum();
+        Ok(1.0 / (bits + 1) as f64)
+    }
+
+    /// Returns what `node` adds to the score of each of `documents`, which all match it.
+    fn sums(
+        &self,
+        contents: &Contents,
+        node: &Matched,
+        documents: &[u32],
+        budget: &mut Budget,
+    ) -> Result<Vec<f64>, Error> {
+        budget.spend(1, TERM_NS + documents.len())?;
+        let mut sums = vec![0.0; documents.len()];
+        match &node.kind {
+            MatchedKind::Range if !self.scoring.scorer.is_standard() => {
+                sums.fill(self.term(1.0, 1, 0));
+            }
+            MatchedKind::Filter | MatchedKind::Range => {}
             MatchedKind::All => {
-                budget.spend(1, 30)?;
-                self.term(1.0, 1, stored.length)
+                budget.spend(documents.len(), POSTING_NS)?;
+                for (sum, document) in sums.iter_mut().zip(documents) {
+                    *sum = self.term(1.0, 1, contents.norm(*document).length);
+                }
             }
             MatchedKind::Words(terms) => {
-                budget.spend(1, contents.tokens_ns(document))?;
-                self.found.clear();
-                contents.tokens(document, |token| {
-                    if let Some(position) = terms.position(token.term) {
-                        let kind = &contents.definition.fields[token.field].kind;
-                        self.found.push((
-                            position,
-                            kind.frequency(token.is_stem),
-                            terms.is_in_scope(token),
-                        ));
-                    }
-                });
-                self.terms(terms, &contents.words, stored.length, u32::MAX)
+                self.add_terms(contents, &contents.words, terms, documents, &mut sums, budget)?;
             }
             MatchedKind::Tags(field, terms) => {
-                budget.spend(1, 50)?;
-                self.found.clear();
-                match terms.list.len() {
-                    1 => self.found.push((0, 1, true)),
-                    _ => self.found.extend(
-                        stored
-                            .entries
-                            .words(*field)
-                            .filter_map(|it| Some((terms.position(it)?, 1, true))),
-                    ),
-                }
-                self.terms(terms, contents.tags(*field), stored.length, 1)
+                let tags = contents.tags(*field);
+                self.add_terms(contents, tags, terms, documents, &mut sums, budget)?;
             }
-            MatchedKind::And(children) | MatchedKind::Or(children) => {
-                let (is_union, mut sum) = (matches!(node.kind, MatchedKind::Or(_)), 0.0f64);
-                budget.spend(children.len(), 20)?;
-                for child in
-                    children.iter().filter(|child| !is_union || child.documents.contains(document))
-                {
-                    let score = self.sum(matches, child, document, budget)?;
-                    sum = if is_union && takes_best { sum.max(score) } else { sum + score };
+            MatchedKind::And(children) => {
+                for child in children {
+                    let scores = self.sums(contents, child, documents, budget)?;
+                    sums.iter_mut().zip(scores).for_each(|(sum, score)| *sum += score);
                 }
-                sum
             }
-        };
-        Ok(node.weight * sum)
+            MatchedKind::Or(children) => {
+                for child in children {
+                    self.add_alternative(contents, child, documents, &mut sums, budget)?;
+                }
+            }
+        }
+        sums.iter_mut().for_each(|sum| *sum *= node.weight);
+        Ok(sums)
     }
 
-    /// Adds up the scores of the terms in `self.found`.
-    fn terms(
-        &mut self,
-        terms: &Terms,
+    /// Adds the scores of one operand of a union to the `sums` of the documents that match it.
+    fn add_alternative(
+        &self,
+        contents: &Contents,
+        child: &Matched,
+        documents: &[u32],
+        sums: &mut [f64],
+        budget: &mut Budget,
+    ) -> Result<(), Error> {
+        let mut positions = Vec::new();
+        visit_common(documents, &child.documents, |position| positions.push(position));
+        budget.spend(positions.len(), POSTING_NS)?;
+        let matching: Vec<_> = positions.iter().map(|position| documents[*position]).collect();
+        let scores = self.sums(contents, child, &matching, budget)?;
+        for (position, score) in positions.into_iter().zip(scores) {
+            sums[position] = self.combined(sums[position], score);
+        }
+        Ok(())
+    }
+
+    fn add_terms(
+        &self,
+        contents: &Contents,
         dictionary: &Dictionary,
-        length: u32,
-        frequency_max: u32,
-    ) -> f64 {
-        let (mut found, mut sum) = (std::mem::take(&mut self.found), 0.0f64);
-        found.sort_unstable();
-        let text = |it: &(usize, u32)| &dictionary.term(terms.list[it.0].0).text;
-        let first = terms.are_alternatives.then(|| frequencies(&found).min_by_key(text)).flatten();
-        for (position, frequency) in
-            frequencies(&found).filter(|it| first.is_none_or(|first| first == *it))
-        {
-            let idf = self.idf(terms.list[position].1);
-            let score = self.term(idf, frequency.min(frequency_max), length);
-            sum = if self.scoring.scorer == Scorer::DisMax { sum.max(score) } else { sum + score };
-        }
-        self.found = found;
-        sum
-    }
-
-    fn idf(&mut self, with_term: u64) -> f64 {
-        let known = &mut self.idfs[with_term as usize % 16];
-        if known.0 != with_term {
-            let (all, count) = (self.documents, with_term as f64);
-            let idf = match self.scoring.scorer {
-                Scorer::Bm25 | Scorer::Tfidf | Scorer::TfidfDocNorm => {
-                    (1.0 + (all + 1.0) / count).log2().floor()
+        terms: &Terms,
+        documents: &[u32],
+        sums: &mut [f64],
+        budget: &mut Budget,
+    ) -> Result<(), Error> {
+        let mut is_scored = vec![false; documents.len()];
+        for term in terms.alternatives.as_ref().unwrap_or(&terms.numbers) {
+            let postings = &dictionary.term(*term).postings;
+            let postings_len = postings.len();
+            budget.spend(1, TERM_NS + POSTING_NS * documents.len().min(postings_len as usize))?;
+            let idf = self.idf(postings_len);
+            postings.visit_among(documents, |position, occurrences| {
+                let document = documents[position];
+                if is_scored[position] || !terms.counts(contents, document, *term, occurrences) {
+                    return;
                 }
-                _ => (1.0 + (all - count + 0.5) / (count + 0.5)).ln(),
-            };
-            *known = (with_term, idf);
+                is_scored[position] = terms.alternatives.is_some();
+                let length = contents.norm(document).length;
+                let score = self.term(idf, occurrences.frequency, length);
+                sums[position] = self.combined(sums[position], score);
+            });
         }
-        known.1
+        Ok(())
     }
 
+    #[inline]
+    fn combined(&self, sum: f64, score: f64) -> f64 {
+        if self.scoring.scorer == Scorer::DisMax { sum.max(score) } else { sum + score }
+    }
+
+    /// Returns the inverse document frequency of a term that this many documents have.
+    fn idf(&self, with_term: u64) -> f64 {
+        let with_term = with_term as f64;
+        match self.scoring.scorer {
+            Scorer::Bm25 | Scorer::Tfidf | Scorer::TfidfDocNorm => {
+                (1.0 + (self.documents_len + 1.0) / with_term).log2().floor()
+            }
+            _ => (1.0 + (self.documents_len - with_term + 0.5) / (with_term + 0.5)).ln(),
+        }
+    }
+
+    /// Returns the score of one term in a document of this `length`.
+    #[inline]
     fn term(&self, idf: f64, frequency: u32, length: u32) -> f64 {
-        let (frequency, average, k1) = (f64::from(frequency), self.average_length, f64::from(K1));
+        let frequency = f64::from(frequency);
+        let average = self.average_length;
+        let k1 = f64::from(K1);
         match self.scoring.scorer {
             Scorer::Bm25 => idf * frequency / (frequency + k1 * (0.5 + 0.5 * average)),
             Scorer::Tfidf | Scorer::TfidfDocNorm => idf * frequency,
             Scorer::DisMax => frequency,
             _ => {
                 let relative_length = if average > 0.0 { f64::from(length) / average } else { 1.0 };
-                idf * frequency * f64::from(K1 + 1.0)
-                    / (frequency + k1 * (1.0 - B + B * relative_length))
+                let saturation = k1 * (1.0 - B + B * relative_length);
+                idf * frequency * f64::from(K1 + 1.0) / (frequency + saturation)
             }
         }
     }
 }
 
-/// Adds up the occurrences of each term in a sorted list. If one is in scope, all count.
-fn frequencies(found: &[Occurrence]) -> impl Iterator<Item = (usize, u32)> {
-    let groups =
-        found.chunk_by(|one, other| one.0 == other.0).filter(|group| group.iter().any(|it| it.2));
-    groups.map(|group| (group[0].0, group.iter().fold(0, |sum: u32, it| sum.saturating_add(it.1))))
+/// Returns the divisor with which the older scorers penalise words that are far apart.
+fn distance_penalty(matches: &Matches, document: u32, budget: &mut Budget) -> Result<f64, Error> {
+    let (MatchedKind::And(children) | MatchedKind::Or(children)) = &matches.tree.kind else {
+        return Ok(1.0);
+    };
+    let contents = &matches.view.contents;
+    budget.spend(2 * children.len(), contents.tokens_ns(document))?;
+    Ok(proximity::penalty(&proximity::positions(contents, children, document)))
+}
+
+/// Returns the frequency of a document's most frequent term.
+fn highest_frequency(
+    contents: &Contents,
+    document: u32,
+    budget: &mut Budget,
+) -> Result<u32, Error> {
+    budget.spend(SORTING_PASSES, contents.tokens_ns(document))?;
+    let mut tokens = Vec::new();
+    contents.tokens(document, |token| tokens.push(token));
+    tokens.sort_unstable_by_key(|token| token.term);
+    let fields = &contents.definition.fields;
+    let frequencies = tokens.chunk_by(|one, other| one.term == other.term).map(|same_term| {
+        let each = same_term.iter().map(|token| fields[token.field].kind.frequency(token.is_stem));
+        each.fold(0, u32::saturating_add)
+    });
+    Ok(frequencies.max().unwrap_or(0))
 }

@@ -8,7 +8,7 @@ use roaring::RoaringBitmap;
 
 use super::evaluate::Evaluator;
 use crate::best::Best;
-use crate::contents::dictionary::Documents;
+use crate::contents::postings::Documents;
 use crate::query::VectorClause;
 use crate::value::Value;
 
@@ -35,8 +35,10 @@ impl<'a> Evaluator<'a> {
         clause: &VectorClause,
         candidates: &RoaringBitmap,
     ) -> Result<Documents, Error> {
+        self.contents.check_built(clause.field)?;
         let (vectors, probe) = self.prepare(clause);
-        let (passed, all) = (candidates.len(), self.contents.all.len());
+        let passed = candidates.len();
+        let all = self.contents.all.len();
         // A graph search also visits the nodes that fail the filter.
         let graph_distances =
             (clause.ef.max(count) as u64).saturating_mul(DISTANCES_PER_RESULT).saturating_mul(all)
@@ -64,14 +66,14 @@ impl<'a> Evaluator<'a> {
     ) -> Result<Documents, Error> {
         /// So few documents are compared faster than the index is searched.
         const FEW: u64 = 1000;
+        self.contents.check_built(clause.field)?;
         let (vectors, probe) = self.prepare(clause);
-        let mut found = match candidates.len() <= FEW {
-            true => {
-                self.compare_each(clause, candidates, usize::MAX, |distance| distance <= radius)?
-            }
-            false => self.search(vectors, |proceed| {
+        let mut found = if candidates.len() <= FEW {
+            self.compare_each(clause, candidates, usize::MAX, |distance| distance <= radius)?
+        } else {
+            self.search(vectors, |proceed| {
                 vectors.within(&probe, radius, clause.epsilon, clause.ef, proceed)
-            })?,
+            })?
         };
         found.retain(|(document, _)| candidates.contains(*document));
         self.keep(clause, found)
@@ -98,7 +100,7 @@ impl<'a> Evaluator<'a> {
         is_kept: impl Fn(f64) -> bool,
     ) -> Result<Neighbours, Error> {
         let (vectors, probe) = self.prepare(clause);
-        let mut best = Best::new(count, &|one: &(u32, f64), other| {
+        let mut best = Best::new(count, |one: &(u32, f64), other| {
             Value::Number(one.1).compare(&Value::Number(other.1))
         });
         for document in self.contents.read_ahead(candidates.iter()) {

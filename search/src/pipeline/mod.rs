@@ -3,6 +3,7 @@
 pub mod columns;
 pub mod expression;
 mod functions;
+pub mod ranking;
 mod reducers;
 pub mod run;
 

@@ -135,7 +135,7 @@ impl Puller<'_> {
                     })
                 };
                 let end = offset.saturating_add(count.unwrap_or(SORTED_ROWS));
-                let mut best = Best::new(end, &compare);
+                let mut best = Best::new(end, compare);
                 while let Some(row) = self.next(steps, states)? {
                     self.budget.spend(keys.len(), 200)?;
                     self.budget.hold(if state.seen < end { row.memory_bytes() } else { 0 })?;

@@ -22,7 +22,7 @@ impl Documents {
             budget.spend(1, 300)?;
             if let Some(number) = view.contents.find(key).filter(|it| view.all().contains(*it)) {
                 let reader = view.contents.reader(number, view.now);
-                budget.hold(4 * reader.source.bytes().0)?;
+                budget.hold(4 * reader.source.value_bytes())?;
                 rows.push(Row {
                     key: key[..].into(),
                     fields: reader.all(JsonStyle::Text),

@@ -8,12 +8,12 @@ use ringfort_vectors::Metric;
 
 use super::aggregate::steps_among_options;
 use super::options::Options;
-use crate::best::Best;
 use crate::budget::Budget;
 use crate::matching::score::Scoring;
 use crate::matching::{Selection, View};
 use crate::pipeline::Pipeline;
 use crate::pipeline::columns::{Column, Load, Loader, write_row};
+use crate::pipeline::ranking::{self, Direction};
 use crate::pipeline::run::Running;
 use crate::query::{Test, VectorClause, parameter};
 use crate::replies::Keys;
@@ -239,19 +239,18 @@ impl Hybrid {
         let parts = sides.into_iter().map(|(selection, load, column, window)| {
             let mut loader =
                 Loader::new(selection.run(view, budget)?, &self.scoring, JsonStyle::Typed, budget)?;
-            let compare = |one: &(Value, u32), other: &(Value, u32)| {
-                one.0.sort_order(&other.0, column == TEXT)
-            };
-            let mut best = Best::new(window, &compare);
-            for document in &*loader.matches.documents.clone() {
-                budget.spend(1, 20)?;
-                best.push((loader.value(&load, document, budget)?, document));
+            let direction =
+                if column == TEXT { Direction::BestScoreFirst } else { Direction::Ascending };
+            let chosen = ranking::best(&mut loader, &load, direction, window, budget)?;
+            if column == TEXT {
+                loader.score(chosen.clone(), budget)?;
             }
-            let rows = best.into_sorted().into_iter().map(|(value, document)| {
+            let rows = chosen.into_iter().map(|document| {
                 let mut row =
                     loader.row(self.pipeline.input(), self.pipeline.loads_all, document, budget)?;
-                row.set(column, value);
-                budget.hold(row.memory_bytes()).map(|()| row)
+                row.set(column, loader.value(&load, document, budget)?);
+                budget.hold(row.memory_bytes())?;
+                Ok(row)
             });
             Ok(Part { total: 0, rows: rows.collect::<Result<_, Error>>()? })
         });

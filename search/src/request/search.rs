@@ -1,19 +1,17 @@
 //! FT.SEARCH.
 
-use std::cmp::Ordering;
-
 use ringfort_resp::Reply;
 use ringfort_resp::error::Error;
 use ringfort_resp::text::printf;
 
 use super::Extent;
 use super::options::Options;
-use crate::best::Best;
 use crate::budget::Budget;
 use crate::matching::score::Scoring;
 use crate::matching::{Matches, Selection, View};
 use crate::pipeline::columns::{Column, Load, Loader, names_bytes, write_results, write_row};
 use crate::pipeline::limit;
+use crate::pipeline::ranking::{self, Direction};
 use crate::query::{Test, geo_area, numeric_bound};
 use crate::schema::{Definition, KeyType};
 use crate::source::JsonStyle;
@@ -74,19 +72,18 @@ impl Order {
         }
     }
 
-    /// Orders two matches by their values in [`Order::column`], and then by `tie_order`.
-    fn compare(self, one: &Value, other: &Value, tie_order: Ordering) -> Ordering {
-        let is_reversed = self == Order::Key { is_descending: true };
-        one.sort_order(other, is_reversed || self == Order::Score).then(if is_reversed {
-            tie_order.reverse()
-        } else {
-            tie_order
-        })
+    fn direction(self) -> Direction {
+        match self {
+            Order::Score => Direction::BestScoreFirst,
+            Order::Key { is_descending: true } => Direction::Descending,
+            Order::Key { is_descending: false } | Order::Distance => Direction::Ascending,
+        }
     }
 
     fn sort(self, rows: &mut [Row]) {
+        let column = self.column();
         rows.sort_by(|one, other| {
-            self.compare(one.get(self.column()), other.get(self.column()), one.tie_order(other))
+            self.direction().compare(one.get(column), other.get(column), one.tie_order(other))
         });
     }
 }
@@ -264,42 +261,48 @@ impl Search {
         Ok(hidden.into_iter().chain(shown).collect())
     }
 
+    /// Returns the rows that one index contributes.
     pub fn gather(&self, view: &View, extent: Extent, budget: &mut Budget) -> Result<Part, Error> {
         let matches = self.selection.run(view, budget)?;
-        let (documents, Layout { offset, count, loads_all, .. }) =
-            (matches.documents.clone(), &self.layout);
+        let total = matches.documents.len();
         let mut loader = Loader::new(matches, &self.scoring, self.style, budget)?;
-        let end = offset + count;
-        // The nearest documents of all shards are chosen before any other order applies.
-        let numbers: Vec<_> = if extent == Extent::All || self.selection.query.nearest.is_some() {
-            budget.spend(documents.len() as usize, 5)?;
-            documents.iter().collect()
-        } else if end == 0 || self.order == Order::Score && loader.scores.are_equal(&loader.matches)
-        {
-            budget.spend(end.min(documents.len() as usize), 5)?;
-            documents.iter().take(end).collect()
-        } else {
-            let compare = |one: &(Value, u32), other: &(Value, u32)| {
-                self.order.compare(&one.0, &other.0, one.1.cmp(&other.1))
-            };
-            let (mut best, load) =
-                (Best::new(end, &compare), &self.columns[self.order.column()].load);
-            for document in view.contents.read_ahead(documents.iter()) {
-                budget.spend(1, 20)?;
-                best.push((loader.value(load, document, budget)?, document));
-            }
-            best.into_sorted().into_iter().map(|it| it.1).collect()
-        };
-        let (mut rows, names) = (Vec::new(), names_bytes(&self.columns));
-        for document in
-            view.contents.read_ahead(numbers.into_iter().skip(self.skipped_early(extent)))
-        {
-            let mut row = loader.row(&self.columns, *loads_all, document, budget)?;
+        let chosen = self.choose(&mut loader, extent, budget)?;
+        let loaded = chosen.get(self.skipped_early(extent)..).unwrap_or_default();
+        if matches!(self.columns[SCORE].load, Load::Score) {
+            loader.score(loaded.to_vec(), budget)?;
+        }
+        let names_bytes = names_bytes(&self.columns);
+        let mut rows = Vec::new();
+        for document in view.contents.read_ahead(loaded.iter().copied()) {
+            let mut row = loader.row(&self.columns, self.layout.loads_all, document, budget)?;
             self.mark(&mut row, &loader.matches, budget)?;
-            budget.hold(row.memory_bytes() + names)?;
+            budget.hold(row.memory_bytes() + names_bytes)?;
             rows.push(row);
         }
-        Ok(Part { total: documents.len(), rows })
+        Ok(Part { total, rows })
+    }
+
+    /// Returns the matches that may be in the reply, including those before its offset.
+    fn choose(
+        &self,
+        loader: &mut Loader,
+        extent: Extent,
+        budget: &mut Budget,
+    ) -> Result<Vec<u32>, Error> {
+        const LISTING_NS: usize = 5;
+        let mut count = self.layout.offset + self.layout.count;
+        let has_equal_scores =
+            self.order == Order::Score && loader.scores.are_equal(&loader.matches);
+        // The nearest documents of all shards are chosen before any other order applies.
+        if extent == Extent::All || self.selection.query.nearest.is_some() {
+            count = usize::MAX;
+        } else if count > 0 && !has_equal_scores {
+            let load = &self.columns[self.order.column()].load;
+            return ranking::best(loader, load, self.order.direction(), count, budget);
+        }
+        let documents = &loader.matches.documents;
+        budget.spend(count.min(documents.len() as usize), LISTING_NS)?;
+        Ok(documents.iter().take(count).collect())
     }
 
     /// Returns the number of rows before the offset that need not be loaded.

@@ -9,11 +9,10 @@ use ringfort_resp::error::Error;
 use super::options::Options;
 use crate::budget::Budget;
 use crate::catalog::{Catalog, WordSet};
-use crate::contents::dictionary::Dictionary;
+use crate::contents::dictionary::{Dictionary, Term};
 use crate::matching::View;
 use crate::replies::Keys;
 use crate::schema::{Definition, FieldKind};
-use crate::text::STEM_PREFIX;
 use crate::text::pattern::Pattern;
 use crate::value::{Part, Row, Value};
 use crate::words::{Words, invalid, shown};
@@ -25,21 +24,24 @@ fn rows_of(
     view: &View,
     budget: &mut Budget,
 ) -> Result<Vec<Row>, Error> {
+    const ROW_BYTES: usize = 300;
     let mut rows = Vec::new();
-    for term in
-        dictionary.expand(pattern, budget)?.into_iter().map(|number| dictionary.term(number))
-    {
-        budget.hold(300)?;
-        let count =
-            view.visible.as_ref().map_or(term.count(), |it| it.intersection_len(&term.documents()));
-        rows.extend((count > 0).then(|| Row {
-            key: Arc::clone(&term.text),
-            ..Row::of(vec![Value::Number(count as f64)])
-        }));
+    for number in dictionary.expand(pattern, budget)? {
+        budget.hold(ROW_BYTES)?;
+        let Term { text, postings } = dictionary.term(number);
+        let count = match &view.visible {
+            Some(visible) => postings.count_among(visible),
+            None => postings.len(),
+        };
+        if count > 0 {
+            let row = Row::of(vec![Value::Number(count as f64)]);
+            rows.push(Row { key: Arc::clone(text), ..row });
+        }
     }
     Ok(rows)
 }
 
+/// FT.TAGVALS, with the number of its field.
 pub struct TagValues(usize);
 
 impl TagValues {
@@ -54,6 +56,7 @@ impl TagValues {
     }
 
     pub fn gather(&self, view: &View, budget: &mut Budget) -> Result<Part, Error> {
+        view.contents.check_built(self.0)?;
         let tags = view.contents.tags(self.0);
         Ok(Part { total: 0, rows: rows_of(tags, &Pattern::Prefix(Vec::new()), view, budget)? })
     }
@@ -77,8 +80,10 @@ impl Spellcheck {
         options: &mut Options<'a>,
         catalog: &Catalog,
     ) -> Result<Spellcheck, Error> {
-        let (text, mut distance, mut included, mut excluded) =
-            (words.bytes("the query")?, 1, Vec::new(), Vec::new());
+        let text = words.bytes("the query")?;
+        let mut distance = 1;
+        let mut included = Vec::new();
+        let mut excluded = Vec::new();
         while let Some(keyword) = words.keyword() {
             match keyword.as_str() {
                 "DISTANCE" => {
@@ -90,10 +95,9 @@ impl Spellcheck {
                     })?;
                 }
                 "TERMS" => {
-                    let (includes, name) = (
-                        words.choice(&keyword, &[("INCLUDE", true), ("EXCLUDE", false)])?,
-                        words.bytes(&keyword)?,
-                    );
+                    let includes =
+                        words.choice(&keyword, &[("INCLUDE", true), ("EXCLUDE", false)])?;
+                    let name = words.bytes(&keyword)?;
                     let dictionary = catalog
                         .dictionary(name)
                         .ok_or_else(|| invalid(format!("Dict does not exist: {}", shown(name))))?;
@@ -113,13 +117,15 @@ impl Spellcheck {
     }
 
     pub fn gather(&self, view: &View, budget: &mut Budget) -> Result<Part, Error> {
+        let contents = &view.contents;
+        if let Some(field) = contents.definition.fields.iter().rposition(|it| it.kind.is_text()) {
+            contents.check_built(field)?;
+        }
         let mut terms = BTreeMap::new();
         for pattern in &self.patterns {
-            let rows = rows_of(&view.contents.words, pattern, view, budget)?.into_iter();
-            terms.extend(
-                rows.filter(|row| row.key.first() != Some(&STEM_PREFIX))
-                    .map(|row| (Arc::clone(&row.key), row)),
-            );
+            for row in rows_of(&contents.words, pattern, view, budget)? {
+                terms.insert(Arc::clone(&row.key), row);
+            }
         }
         Ok(Part { total: view.all().len(), rows: terms.into_values().collect() })
     }

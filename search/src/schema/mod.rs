@@ -11,6 +11,7 @@ use ringfort_resp::slot::PROXY_KEY_PREFIX;
 pub use vector::{Algorithm, VectorField};
 
 use crate::pipeline::expression::Expression;
+use crate::source::is_costly_path;
 use crate::text::{DEFAULT_STOP_WORDS, Language};
 use crate::words::unsupported;
 
@@ -86,6 +87,21 @@ pub(crate) enum FieldKind {
     Shape,
 }
 
+impl Field {
+    pub fn is_sortable(&self) -> bool {
+        self.flags.contains(&"SORTABLE")
+    }
+
+    /// Whether the index keeps each document's value for sorting and grouping.
+    pub fn has_column(&self) -> bool {
+        match self.kind {
+            FieldKind::Numeric => true,
+            FieldKind::Vector(_) | FieldKind::Shape => false,
+            _ => self.is_sortable(),
+        }
+    }
+}
+
 impl FieldKind {
     pub fn name(&self) -> &'static str {
         match self {
@@ -131,11 +147,33 @@ impl Definition {
         self.name == other.name && self.words == other.words
     }
 
+    /// Whether this is `other` after FT.ALTER.
+    pub(crate) fn extends(&self, other: &Definition) -> bool {
+        let has_same_start = self.name == other.name && self.words.starts_with(&other.words);
+        if !has_same_start || self.fields.len() <= other.fields.len() {
+            return false;
+        }
+        // The first further word could be an option of the last existing field.
+        let added: Vec<_> = self.words[other.words.len()..].iter().map(Vec::as_slice).collect();
+        let mut pairs = self.fields.iter().zip(&other.fields);
+        other.with_fields(&added).is_ok() && pairs.all(|(one, other)| one.flags == other.flags)
+    }
+
+    /// Whether analysing even a small document can take long.
+    pub(crate) fn has_costly_path(&self) -> bool {
+        let filtered = self.filter.iter().flat_map(|filter| &filter.properties);
+        let special = self.language_field.iter().chain(&self.score_field);
+        let mut paths = self.fields.iter().map(|field| &field.path).chain(filtered).chain(special);
+        self.key_type == KeyType::Json && paths.any(|path| is_costly_path(path))
+    }
+
+    /// Whether `key` has one of the prefixes.
     pub fn covers(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
             && !key.starts_with(PROXY_KEY_PREFIX)
     }
 
+    /// Whether it has an HNSW field.
     pub fn has_graph(&self) -> bool {
         self.fields.iter().any(|field| field.kind.has_graph())
     }

@@ -14,7 +14,7 @@ use ringfort_resp::{Protocol, Reply, ReplyLimits, ReplyParser, Value};
 
 use crate::budget::Budget;
 use crate::catalog::{Catalog, Origin};
-use crate::contents::Contents;
+use crate::contents::{Change, Contents};
 use crate::request::{Answer, Defaults, Request, describe};
 use crate::source::Source;
 
@@ -45,7 +45,7 @@ impl Fixture {
             (&self.keys.keyspace.databases[0], self.contents.definition.key_type);
         let source =
             database.get(&database.hasher().key(key)).and_then(|it| Source::of(it, key_type));
-        Arc::make_mut(&mut self.contents).apply(vec![(key.into(), source)], 1);
+        Arc::make_mut(&mut self.contents).apply(vec![Change { key: key.into(), source }], 1);
     }
 
     fn with(mut self, lines: &[&str]) -> Fixture {

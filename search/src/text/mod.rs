@@ -1,5 +1,6 @@
 //! Splits texts into words and tags, in the same way for documents and queries.
 
+pub mod fuzzy;
 mod language;
 pub mod markup;
 pub mod pattern;

@@ -25,6 +25,7 @@ impl Pattern {
         }
     }
 
+    /// Returns the pattern without its stars or percent signs.
     pub fn text(&self) -> &[u8] {
         let (Pattern::Exact(text)
         | Pattern::Prefix(text)
@@ -45,20 +46,26 @@ impl Pattern {
     }
 
     /// Estimates the time of [`Pattern::matches`].
+    #[inline]
     pub fn cost_ns(&self, term: &[u8]) -> usize {
+        const CALL_NS: usize = 15;
         match self {
-            Pattern::Exact(_) | Pattern::Prefix(_) | Pattern::Suffix(_) => 50,
-            _ => 50 + self.text().len() + term.len() * self.text().len().min(term.len() + 16),
+            Pattern::Exact(_) | Pattern::Prefix(_) | Pattern::Suffix(_) => CALL_NS,
+            Pattern::Infix(text) => CALL_NS + term.len() * text.len().div_ceil(16),
+            _ => CALL_NS + self.text().len() + term.len() * self.text().len().min(term.len() + 16),
         }
     }
 
+    /// Compares the first or last bytes before the others, which spares most calls of `memcmp`.
+    #[inline]
     pub fn matches(&self, term: &[u8]) -> bool {
         match self {
             Pattern::Exact(text) => term == text,
             Pattern::Prefix(text) => term.starts_with(text),
-            Pattern::Suffix(text) => term.ends_with(text),
+            Pattern::Suffix(text) | Pattern::Infix(text) if text.is_empty() => true,
+            Pattern::Suffix(text) => term.last() == text.last() && term.ends_with(text),
             Pattern::Infix(text) => {
-                text.is_empty() || term.windows(text.len()).any(|it| it == text)
+                term.windows(text.len()).any(|part| part[0] == text[0] && part == text)
             }
             Pattern::Wildcard(text) => glob::matches(text, term, Case::Sensitive),
             Pattern::Fuzzy(text, most) => distance(text, term, *most).is_some(),
@@ -72,6 +79,8 @@ fn distance(one: &[u8], other: &[u8], most: usize) -> Option<usize> {
     if one.len().abs_diff(other.len()) > most * 4 || one.len() > BYTES_MAX {
         return (one == other).then_some(0);
     }
-    let (one, other) = (String::from_utf8_lossy(one), String::from_utf8_lossy(other));
-    Some(strsim::levenshtein(&one, &other)).filter(|it| *it <= most)
+    let one = String::from_utf8_lossy(one);
+    let other = String::from_utf8_lossy(other);
+    let distance = strsim::levenshtein(&one, &other);
+    if distance <= most { Some(distance) } else { None }
 }

@@ -147,11 +147,10 @@ pub async fn delete_documents(
                 client.note_write();
                 client.record(&locked, |worker| {
                     // A key may have become another type since. One DEL must not span slots.
-                    for (key, _) in feed::values_of(worker, &index.definition, keys)
-                        .iter()
-                        .filter(|it| it.1.is_some())
-                    {
-                        cluster::delete(worker, 0, &[key]);
+                    for change in feed::values_of(worker, &index.definition, keys) {
+                        if change.source.is_some() {
+                            cluster::delete(worker, 0, &[&change.key]);
+                        }
                     }
                 });
             }

@@ -35,7 +35,7 @@ pub fn values_of(worker: &Worker, definition: &Definition, keys: &[Box<[u8]>]) -
     let mut is_new = |key| keys.len() == 1 || seen.insert(key);
     keys.iter()
         .filter(|key| definition.covers(key) && is_new(*key))
-        .map(|key| (key.clone(), source(key)))
+        .map(|key| Change { key: key.clone(), source: source(key) })
         .collect()
 }
 
@@ -51,7 +51,8 @@ pub fn scan_some(
     let next = worker.keyspace().databases[0].scan_slots(slots, from, limit, |entry| {
         if definition.covers(entry.key()) {
             found.extend(
-                Source::of(entry, definition.key_type).map(|it| (entry.key().into(), Some(it))),
+                Source::of(entry, definition.key_type)
+                    .map(|it| Change { key: entry.key().into(), source: Some(it) }),
             );
         }
     });
