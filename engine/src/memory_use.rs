@@ -1,7 +1,8 @@
 //! Defines which memory counts against `maxmemory`.
 //!
-//! Allocated memory has two parts: the *dataset* (keys, values and their tables) and the *overhead*
-//! (everything else, such as client buffers). Normally both count, as in Redis.
+//! Allocated memory has two parts: the *dataset* (keys, values, their tables and their search
+//! indexes) and the *overhead* (everything else, such as client buffers). Normally both count, as in
+//! Redis.
 //!
 //! At times the overhead holds values that have left the dataset: a snapshot or a slot migration
 //! has yet to send them, a long command is using them, or they are being freed in steps. Evicting a
@@ -167,6 +168,9 @@ impl<N: Node> Worker<N> {
         node.overhead_bytes +=
             control.map(|thread| thread.memory_bytes.load(Relaxed) - queued_bytes()).sum::<i64>();
         node.overhead_bytes += ringfort_heap::bytes_of_other_threads() as i64;
+        let index_bytes = N::index_bytes(self);
+        node.dataset_bytes += index_bytes;
+        node.overhead_bytes -= index_bytes;
         let backlog_bytes = self.settings().backlog_bytes;
         let log = &self.shared().log;
         node.overhead_bytes -= log.header_bytes() as i64;

@@ -69,6 +69,9 @@ pub trait Node: Sized + 'static {
     /// Returns the node's status for metrics and the dashboard.
     fn describe(observer: &impl Observer<Worker<Self>>) -> impl Future<Output = Description>;
 
+    /// See [`Service::unready_reason`](ringfort_server::Service::unready_reason).
+    fn unready_reason(worker: &Worker<Self>) -> Option<&'static str>;
+
     /// Runs REPLCONF, PSYNC or SYNC.
     fn run_replica_command(
         worker: &mut Worker<Self>,
@@ -106,6 +109,9 @@ pub trait Node: Sized + 'static {
 
     /// Returns whether a load has filled only a part of the databases so far.
     fn is_data_partial(worker: &Worker<Self>) -> bool;
+
+    /// Returns the memory of the node's search indexes, which evicting their keys frees.
+    fn index_bytes(worker: &Worker<Self>) -> i64;
 
     /// Returns whether a snapshot is running, or its output is yet to be sent or written.
     fn holds_snapshot_data(worker: &Worker<Self>) -> bool;

@@ -153,6 +153,10 @@ impl<N: Node> Service for Worker<N> {
         (mode, Some(if is_replica { "replica" } else { "master" }))
     }
 
+    fn unready_reason(&self) -> Option<&'static str> {
+        N::unready_reason(self)
+    }
+
     async fn describe(observer: &impl Observer<Self>) -> Description {
         N::describe(observer).await
     }

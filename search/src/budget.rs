@@ -3,9 +3,17 @@
 //! A query first runs on its worker, where it fails with [`ErrorKind::Long`] once its estimated
 //! cost exceeds a time slice. It then starts again on another thread, until its deadline.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
 use ringfort_resp::error::{Error, ErrorKind};
 
+/// The error of a query that has reached its deadline.
 pub const TIMED_OUT: Error = Error::new("Timeout limit was reached");
+
+/// The error of a query whose reply is no longer wanted.
+pub const CANCELLED: Error = Error::new("ERR the query has been cancelled");
 
 const LONG: Error = Error::new("ERR The query takes too long").with_kind(ErrorKind::Long);
 
@@ -15,7 +23,8 @@ const HELD_BYTES_MAX: usize = 1 << 30;
 /// The estimated time between two checks of the limits.
 const CHECK_NS: usize = 20_000;
 
-#[derive(Clone, Copy)]
+/// What a query may spend, and what it has spent.
+#[derive(Clone)]
 pub struct Budget {
     /// A monotonic clock, in microseconds.
     clock: fn() -> u64,
@@ -25,6 +34,7 @@ pub struct Budget {
     checked_ns: usize,
     slice_ns: usize,
     held_bytes: usize,
+    is_cancelled: Option<Arc<AtomicBool>>,
 }
 
 impl Budget {
@@ -38,23 +48,35 @@ impl Budget {
             checked_ns: 0,
             slice_ns: usize::MAX,
             held_bytes: 0,
+            is_cancelled: None,
         }
     }
 
     /// Sets the deadline, from the budget's start. A timeout of 0 sets none.
-    pub fn with_timeout(self, timeout_ms: u64) -> Budget {
-        let deadline_us = self.started_us.saturating_add(timeout_ms.saturating_mul(1000));
-        Budget { deadline_us: if timeout_ms == 0 { u64::MAX } else { deadline_us }, ..self }
+    pub fn with_timeout(&self, timeout_ms: u64) -> Budget {
+        let deadline_us = match timeout_ms {
+            0 => u64::MAX,
+            _ => self.started_us.saturating_add(timeout_ms.saturating_mul(1000)),
+        };
+        Budget { deadline_us, ..self.clone() }
     }
 
-    pub fn with_slice(self, slice_ns: usize) -> Budget {
-        Budget { slice_ns, ..self }
+    /// Returns the budget for an attempt on a worker.
+    pub fn with_slice(&self, slice_ns: usize) -> Budget {
+        Budget { slice_ns, ..self.clone() }
     }
 
+    /// Returns a budget that fails with [`CANCELLED`] once another thread has set the flag.
+    pub fn with_cancellation(&self, is_cancelled: Arc<AtomicBool>) -> Budget {
+        Budget { is_cancelled: Some(is_cancelled), ..self.clone() }
+    }
+
+    /// Whether the deadline has passed.
     pub fn is_over(&self) -> bool {
         (self.clock)() > self.deadline_us
     }
 
+    /// Returns the time since the start, which is never 0.
     pub fn elapsed_ms(&self) -> f64 {
         (self.clock)().saturating_sub(self.started_us).max(1) as f64 / 1000.0
     }
@@ -67,17 +89,21 @@ impl Budget {
     }
 
     /// Accounts for memory that stays in use until the reply, and for the time to fill and send it.
+    #[inline]
     pub fn hold(&mut self, bytes: usize) -> Result<(), Error> {
-        self.keep(bytes).and_then(|()| self.spend(bytes, 1))
+        self.keep(bytes)?;
+        self.spend(bytes, 1)
     }
 
     /// Accounts only for the memory.
+    #[inline]
     pub fn keep(&mut self, bytes: usize) -> Result<(), Error> {
         self.held_bytes += bytes;
         self.check_room(0)
     }
 
     /// Fails unless `bytes` more fit within the limit.
+    #[inline]
     pub fn check_room(&self, bytes: usize) -> Result<(), Error> {
         if self.held_bytes + bytes > HELD_BYTES_MAX { Err(TOO_LARGE) } else { Ok(()) }
     }
@@ -90,10 +116,12 @@ impl Budget {
     #[cold]
     fn check(&mut self) -> Result<(), Error> {
         self.checked_ns = self.spent_ns;
-        match () {
-            _ if self.spent_ns > self.slice_ns => Err(LONG),
-            _ if self.is_over() => Err(TIMED_OUT),
-            _ => Ok(()),
+        if self.spent_ns > self.slice_ns {
+            return Err(LONG);
         }
+        if self.is_cancelled.as_ref().is_some_and(|flag| flag.load(Relaxed)) {
+            return Err(CANCELLED);
+        }
+        if self.is_over() { Err(TIMED_OUT) } else { Ok(()) }
     }
 }

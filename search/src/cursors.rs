@@ -23,19 +23,23 @@ pub(crate) struct CursorOptions {
     pub idle_ms: u64,
 }
 
+/// A paused FT.AGGREGATE.
 pub struct Cursor {
     pub definition: Arc<Definition>,
     pub(crate) rows: Running,
     pub(crate) options: CursorOptions,
+    /// For each part.
     pub timeout_ms: u64,
-    /// What [`Cursors::keep`] was given to hold.
-    pub retention: Option<Arc<()>>,
 }
 
-/// The cursors of a process, each with the time at which it expires. A cursor that is being read is
-/// not here.
+/// The cursors of a process, by their numbers. A cursor that is being read is not here.
 #[derive(Default)]
-pub struct Cursors(Mutex<BTreeMap<u64, (Cursor, u64)>>);
+pub struct Cursors(Mutex<BTreeMap<u64, IdleCursor>>);
+
+struct IdleCursor {
+    cursor: Cursor,
+    expires_ms: u64,
+}
 
 /// A reply that lacks only its cursor's number, with the cursor unless it has ended.
 pub struct Page {
@@ -51,37 +55,40 @@ impl Cursor {
         protocol: Protocol,
         budget: &mut Budget,
     ) -> Result<Page, Error> {
-        self.options.count = count.filter(|it| *it > 0).unwrap_or(self.options.count);
+        if let Some(count @ 1..) = count {
+            self.options.count = count;
+        }
         let mut reply = Vec::new();
         let writer = &mut Reply::new(&mut reply, protocol);
         writer.array(2);
-        let count = self.rows.write(self.options.count, writer, budget)?;
-        Ok(Page { reply, cursor: (count == self.options.count).then(|| Box::new(self)) })
+        let written = self.rows.write(self.options.count, writer, budget)?;
+        let cursor = if written == self.options.count { Some(Box::new(self)) } else { None };
+        Ok(Page { reply, cursor })
+    }
+
+    /// Estimates the memory that closing it would free: its rows, and the documents of its snapshot
+    /// that the index no longer has.
+    pub fn memory_bytes(&self) -> usize {
+        self.rows.memory_bytes()
     }
 }
 
 impl Cursors {
     /// Keeps a page's cursor under the number `id`, and returns the complete reply.
-    pub fn keep(
-        &self,
-        Page { mut reply, cursor }: Page,
-        id: u64,
-        now_ms: u64,
-        retention: Option<Arc<()>>,
-    ) -> Result<Vec<u8>, Error> {
-        reply.extend(format!(":{}\r\n", if cursor.is_some() { id } else { 0 }).as_bytes());
-        if let Some(cursor) = cursor {
-            let mut all = lock(&self.0);
-            if all.values().filter(|it| it.0.definition.name == cursor.definition.name).count()
-                >= PER_INDEX_MAX
-            {
-                return Err(Error::text(format!(
-                    "ERR an index is limited to {PER_INDEX_MAX} cursors"
-                )));
-            }
-            let until_ms = now_ms + cursor.options.idle_ms;
-            all.insert(id, (Cursor { retention, ..*cursor }, until_ms));
+    pub fn keep(&self, page: Page, id: u64, now_ms: u64) -> Result<Vec<u8>, Error> {
+        let Page { mut reply, cursor } = page;
+        let Some(cursor) = cursor else {
+            reply.extend(b":0\r\n");
+            return Ok(reply);
+        };
+        let mut all = lock(&self.0);
+        let name = &cursor.definition.name;
+        let of_index = all.values().filter(|idle| idle.cursor.definition.name == *name);
+        if of_index.count() >= PER_INDEX_MAX {
+            return Err(Error::text(format!("ERR an index is limited to {PER_INDEX_MAX} cursors")));
         }
+        all.insert(id, IdleCursor::new(*cursor, now_ms));
+        reply.extend(format!(":{id}\r\n").as_bytes());
         Ok(reply)
     }
 
@@ -92,8 +99,14 @@ impl Cursors {
         check: impl FnOnce(&Definition) -> Result<(), Error>,
     ) -> Result<Option<Cursor>, Error> {
         let mut all = lock(&self.0);
-        all.get(&id).map(|it| check(&it.0.definition)).transpose()?;
-        Ok(all.remove(&id).map(|it| it.0))
+        let Some(idle) = all.get(&id) else { return Ok(None) };
+        check(&idle.cursor.definition)?;
+        Ok(all.remove(&id).map(|idle| idle.cursor))
+    }
+
+    /// Undoes [`Cursors::take`].
+    pub fn put_back(&self, id: u64, cursor: Cursor, now_ms: u64) {
+        lock(&self.0).insert(id, IdleCursor::new(cursor, now_ms));
     }
 
     /// Takes the cursors that have been idle for too long, or whose index is not `is_defined`.
@@ -102,15 +115,34 @@ impl Cursors {
         now_ms: u64,
         is_defined: impl Fn(&Definition) -> bool,
     ) -> Vec<Cursor> {
-        let mut all = lock(&self.0);
-        let obsolete = all.iter().filter(|(_, (cursor, until_ms))| {
-            now_ms > *until_ms || !is_defined(&cursor.definition)
-        });
-        let ids: Vec<_> = obsolete.map(|(id, _)| *id).collect();
-        ids.iter().filter_map(|id| Some(all.remove(id)?.0)).collect()
+        self.take_all(|idle| now_ms > idle.expires_ms || !is_defined(&idle.cursor.definition))
     }
 
+    /// Whether any cursor keeps more than `bytes_max`.
+    pub fn has_larger_than(&self, bytes_max: usize) -> bool {
+        lock(&self.0).values().any(|idle| idle.cursor.memory_bytes() > bytes_max)
+    }
+
+    /// Takes the cursors that keep more than `bytes_max` each.
+    pub fn take_larger_than(&self, bytes_max: usize) -> Vec<Cursor> {
+        self.take_all(|idle| idle.cursor.memory_bytes() > bytes_max)
+    }
+
+    fn take_all(&self, is_taken: impl Fn(&IdleCursor) -> bool) -> Vec<Cursor> {
+        let mut all = lock(&self.0);
+        let taken = all.iter().filter(|(_, idle)| is_taken(idle));
+        let ids: Vec<_> = taken.map(|(id, _)| *id).collect();
+        ids.iter().filter_map(|id| all.remove(id)).map(|idle| idle.cursor).collect()
+    }
+
+    /// Returns the number of idle cursors.
     pub fn count(&self) -> usize {
         lock(&self.0).len()
+    }
+}
+
+impl IdleCursor {
+    fn new(cursor: Cursor, now_ms: u64) -> IdleCursor {
+        IdleCursor { expires_ms: now_ms + cursor.options.idle_ms, cursor }
     }
 }

@@ -1,23 +1,27 @@
 //! The indexes of a node, and what an RDB holds of them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_resp::error::Error;
+use ringfort_store::Hasher;
 use ringfort_store::extension::{Field, Fields};
 use ringfort_store::rdb::module::INDEXES_AUX_FIELD;
-use ringfort_store::{Hasher, Prefixes};
 
 use crate::catalog::{Catalog, Origin, UNKNOWN_INDEX};
+use crate::contents::Contents;
 use crate::contents::graphs::{self, GraphWriter, SavedGraphs};
-use crate::index::{Index, Progress};
-use crate::schema::redis_rdb;
+use crate::index::{Beginning, Index, MemoryGauge, Progress};
+use crate::routes::Routes;
+use crate::schema::{Definition, redis_rdb};
 
 /// A catalog, with an index for each of its definitions. A change replaces the whole value.
 #[derive(Default)]
 pub struct Indexes {
     pub catalog: Arc<Catalog>,
-    live: BTreeMap<String, Arc<Index>>,
+    /// The indexes are in the order of their names.
+    pub routes: Routes,
+    gauge: MemoryGauge,
     /// The queries of the indexes that no longer exist.
     dropped_uses: u64,
 }
@@ -27,62 +31,81 @@ pub struct Indexes {
 pub struct Blueprint {
     pub catalog: Catalog,
     graphs: SavedGraphs,
-    /// Whether new indexes leave out the keys that already exist.
-    skips_scan: bool,
+    beginning: Beginning,
 }
 
 impl Indexes {
-    /// Returns the indexes of `blueprint`. Those of `self` whose definitions are the same remain.
-    pub fn with(
-        &self,
-        Blueprint { catalog, mut graphs, skips_scan }: Blueprint,
-        hasher: &Hasher,
-    ) -> Indexes {
-        let live = catalog.definitions().map(|definition| {
-            let kept =
-                self.live.get(&definition.name).filter(|it| it.definition.is_same(definition));
-            let new = || {
-                Arc::new(Index::new(
-                    Arc::clone(definition),
-                    hasher.clone(),
-                    &mut graphs,
-                    skips_scan,
-                ))
-            };
-            (definition.name.clone(), kept.cloned().unwrap_or_else(new))
-        });
-        let live: BTreeMap<_, _> = live.collect();
-        let is_kept = |index: &&Arc<Index>| {
-            live.get(&index.definition.name).is_some_and(|it| Arc::ptr_eq(it, index))
+    /// Returns the indexes of `blueprint`. Those of `self` remain if their definitions are the same,
+    /// or have only gained fields. The result must replace `self` before any stripe is unlocked.
+    pub fn with(&self, blueprint: Blueprint, hasher: &Hasher) -> Indexes {
+        let Blueprint { catalog, mut graphs, beginning } = blueprint;
+        let mut live = Vec::new();
+        for definition in catalog.definitions() {
+            if let Some(index) = self.keep(definition) {
+                live.push(Arc::clone(index));
+                continue;
+            }
+            let mut contents = Contents::new(Arc::clone(definition), hasher.clone());
+            contents.restore_graphs(&mut graphs);
+            live.push(Arc::new(Index::new(contents, beginning, Arc::clone(&self.gauge))));
+        }
+        let mut new = Indexes {
+            catalog: Arc::new(catalog),
+            routes: Routes::new(live),
+            gauge: Arc::clone(&self.gauge),
+            dropped_uses: self.dropped_uses,
         };
-        let dropped_uses = self.dropped_uses
-            + self.iter().filter(|it| !is_kept(it)).map(|it| it.uses()).sum::<u64>();
-        Indexes { live, catalog: Arc::new(catalog), dropped_uses }
+        let dropped = self.iter().filter(|index| !new.contains(index));
+        new.dropped_uses += dropped.map(|index| index.uses()).sum::<u64>();
+        new
+    }
+
+    /// Returns the existing index that can serve `definition`, after giving it any new fields.
+    fn keep(&self, definition: &Arc<Definition>) -> Option<&Arc<Index>> {
+        let index = self.get(&definition.name).ok()?;
+        let before = &self.catalog.find(definition.name.as_bytes()).ok()?.definition;
+        if definition.extends(before) {
+            index.extend(definition);
+        } else if !definition.is_same(before) {
+            return None;
+        }
+        Some(index)
     }
 
     /// Returns the number of queries since the node's start.
     pub fn uses(&self) -> u64 {
-        self.dropped_uses + self.iter().map(|it| it.uses()).sum::<u64>()
+        self.dropped_uses + self.iter().map(|index| index.uses()).sum::<u64>()
     }
 
+    /// Returns the memory of all indexes, less what their queued removals will free.
+    #[inline]
+    pub fn memory_bytes(&self) -> i64 {
+        self.gauge.load(Relaxed)
+    }
+
+    /// Iterates over the indexes in the order of their names.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Index>> {
-        self.live.values()
+        self.routes.indexes().iter()
     }
 
     /// Looks up an index by its name, which is not an alias.
     pub fn get(&self, name: &str) -> Result<&Arc<Index>, Error> {
-        self.live.get(name).ok_or(UNKNOWN_INDEX)
+        let all = self.routes.indexes();
+        let position = all.binary_search_by_key(&name, |index| &index.definition.name);
+        Ok(&all[position.map_err(|_| UNKNOWN_INDEX)?])
     }
 
-    /// Returns the prefixes of all indexed keys.
-    pub fn prefixes(&self) -> Prefixes {
-        self.iter().flat_map(|index| index.definition.prefixes.iter().cloned()).collect()
+    /// Whether `index` is one of these.
+    pub fn contains(&self, index: &Arc<Index>) -> bool {
+        self.get(&index.definition.name).is_ok_and(|own| Arc::ptr_eq(own, index))
     }
 }
 
 impl Blueprint {
+    /// With `skips_scan`, new indexes leave out the keys that already exist.
     pub fn of(catalog: Catalog, skips_scan: bool) -> Blueprint {
-        Blueprint { catalog, skips_scan, ..Blueprint::default() }
+        let beginning = if skips_scan { Beginning::Empty } else { Beginning::Scan };
+        Blueprint { catalog, beginning, ..Blueprint::default() }
     }
 
     /// Reads an auxiliary field of an RDB, if it concerns the indexes. An invalid part of a graph is
@@ -126,9 +149,11 @@ pub struct GraphParts {
 }
 
 impl GraphParts {
+    /// Takes no snapshot yet.
     pub fn of(indexes: &Indexes) -> GraphParts {
-        let indexes =
-            indexes.iter().filter(|index| index.definition.has_graph()).cloned().collect();
+        let with_graphs = indexes.catalog.definitions().filter(|definition| definition.has_graph());
+        let indexes = with_graphs.flat_map(|definition| indexes.get(&definition.name));
+        let indexes = indexes.cloned().collect();
         GraphParts { indexes, ..GraphParts::default() }
     }
 
@@ -139,9 +164,11 @@ impl GraphParts {
             self.writer = index.poll_contents(&mut self.awaited).map(GraphWriter::new);
             return Some(Vec::new());
         };
-        writer.next_part().or_else(|| {
-            (self.writer, _) = (None, self.indexes.pop());
-            Some(Vec::new())
-        })
+        if let Some(part) = writer.next_part() {
+            return Some(part);
+        }
+        self.writer = None;
+        self.indexes.pop();
+        Some(Vec::new())
     }
 }

@@ -3,7 +3,7 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | [`catalog`], [`schema`] | what is defined, and how the definitions of shards are merged |
-//! | [`indexes`], [`index`] | an index's queue of changed keys, and the work that empties it |
+//! | [`indexes`], [`routes`], [`index`] | an index's queue of changed keys, and the work that empties it |
 //! | [`contents`], [`source`], `text` | an index at one time; its documents; their words |
 //! | `query`, `matching` | the query language; finding and scoring its matches |
 //! | `pipeline`, [`cursors`] | the steps of FT.AGGREGATE |
@@ -29,6 +29,7 @@ mod pipeline;
 mod query;
 mod replies;
 pub mod request;
+pub mod routes;
 pub mod schema;
 pub mod shards;
 pub mod source;

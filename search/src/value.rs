@@ -78,6 +78,7 @@ impl Value {
     }
 
     /// Returns a list's items, nothing for an absent value, and otherwise the value itself.
+    #[inline]
     pub fn items(&self) -> &[Value] {
         match self {
             Value::Missing | Value::Null => &[],
@@ -173,6 +174,7 @@ impl Row {
         Row { values, ..Row::default() }
     }
 
+    #[inline]
     pub fn get(&self, column: usize) -> &Value {
         self.values.get(column).unwrap_or(&Value::Missing)
     }
@@ -190,7 +192,7 @@ impl Row {
 
     /// The order of rows that are otherwise equal.
     pub fn tie_order(&self, other: &Row) -> Ordering {
-        (self.number, &self.key).cmp(&(other.number, &other.key))
+        self.number.cmp(&other.number).then_with(|| self.key.cmp(&other.key))
     }
 
     pub fn memory_bytes(&self) -> usize {

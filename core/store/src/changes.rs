@@ -12,7 +12,7 @@ use ringfort_resp::slot::{STRIPE_SLOTS, Slot, slot_of};
 use crate::number_set::NumberSet;
 use crate::{Database, EntryRef, Key, Type};
 
-/// The starts of the observed keys' names.
+/// The starts of the observed keys' names, in order. None of them begins with another.
 pub type Prefixes = Arc<[Box<[u8]>]>;
 
 pub(super) struct ChangeFeed {
@@ -79,7 +79,8 @@ impl KeyChanges {
 
 impl ChangeFeed {
     fn covers(&self, key: &[u8]) -> bool {
-        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+        let end = self.prefixes.partition_point(|prefix| **prefix <= *key);
+        self.prefixes[..end].last().is_some_and(|prefix| key.starts_with(prefix))
     }
 
     /// Records a change of `entry`, whose value leaves the database if `is_released`.

@@ -113,6 +113,12 @@ impl<N: Node> Worker<N> {
         frozen.fold(self.server().now().wall_ms, i64::min)
     }
 
+    /// Returns whether the script that has locked all stripes, if there is one, has been killed.
+    pub fn is_exclusive_script_killed(&self) -> bool {
+        let all = lock(&self.shared().running);
+        all.iter().any(|running| running.is_killed() && *lock(&running.stripes) == all_stripes())
+    }
+
     /// Unregisters a script that has ended. `ended` is `None` if it was never registered.
     pub(crate) fn end_running(&self, ended: Option<Arc<RunningScript>>) {
         let Some(ended) = ended else { return };

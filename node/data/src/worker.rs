@@ -156,6 +156,16 @@ impl ringfort_engine::Node for DataNode {
         server.sleep(until_us, tasks, || barrier::has_work_or_waits(replication, aof, id))
     }
 
+    fn unready_reason(worker: &Worker) -> Option<&'static str> {
+        if Self::is_data_partial(worker) {
+            return Some("The node is loading its data.");
+        }
+        if crate::search::restoring_indexes(worker) > 0 {
+            return Some("The node is building its indexes.");
+        }
+        None
+    }
+
     async fn describe(observer: &impl Observer<Worker>) -> Description {
         commands::info::describe(observer).await
     }
@@ -205,6 +215,11 @@ impl ringfort_engine::Node for DataNode {
 
     fn is_data_partial(worker: &Worker) -> bool {
         load::is_data_partial(worker)
+    }
+
+    #[inline]
+    fn index_bytes(worker: &Worker) -> i64 {
+        worker.node().search.indexes.memory_bytes()
     }
 
     #[inline]

@@ -9,9 +9,9 @@ use crate::common::users::set_ann;
 use crate::common::{Node, Reply, Start, eventually};
 
 const DELIBERATE: &str = "X-Ringfort: 1";
-const TARGETS: [&str; 4] = ["/", "/state", "/metrics", "/profile?seconds=1"];
+const TARGETS: [&str; 5] = ["/", "/state", "/metrics", "/ready", "/profile?seconds=1"];
 
-fn statuses(node: &Node, header: &str) -> [u16; 4] {
+fn statuses(node: &Node, header: &str) -> [u16; 5] {
     TARGETS.map(|target| get(node, target, &[DELIBERATE, header]).status)
 }
 

@@ -1,7 +1,9 @@
 //! Indexes and queries in running nodes. The query language has its tests in the `search` crate.
 
+mod availability;
 mod copies;
 mod libraries;
+mod memory;
 mod node;
 mod shards;
 

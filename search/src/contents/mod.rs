@@ -9,9 +9,11 @@ pub(crate) mod entries;
 pub mod graphs;
 pub(crate) mod postings;
 mod slab;
+pub(crate) mod snapshot;
 mod update;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use column::Column;
 use dictionary::Dictionary;
@@ -60,6 +62,7 @@ pub struct Contents {
     shared_value_bytes: usize,
     /// The number of documents that have been removed or replaced.
     removals: u64,
+    removal_counter: Arc<AtomicU64>,
     failures: Failures,
     /// Whether this is one query's copy, whose changes must not reach the graphs that it shares.
     is_private: bool,
@@ -164,6 +167,7 @@ impl Contents {
             document_bytes: 0,
             shared_value_bytes: 0,
             removals: 0,
+            removal_counter: Arc::default(),
             failures: Failures::default(),
             is_private: false,
         }
@@ -172,7 +176,18 @@ impl Contents {
     /// Returns contents without documents that continue this one's count of removals.
     pub(crate) fn emptied(&self) -> Contents {
         let empty = Contents::new(Arc::clone(&self.definition), self.hasher.clone());
-        Contents { removals: self.removals + self.documents.len() as u64, ..empty }
+        let removals = self.removals + self.documents.len() as u64;
+        Contents { removals, removal_counter: self.removal_counter(), ..empty }
+    }
+
+    /// Returns what all snapshots of an index share: its latest number of removals, including the
+    /// queued ones.
+    pub(crate) fn removal_counter(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.removal_counter)
+    }
+
+    pub(crate) fn hasher(&self) -> &Hasher {
+        &self.hasher
     }
 
     /// Adds the further fields of `definition`. No query can use them until all documents have been

@@ -6,6 +6,16 @@ use std::sync::Arc;
 use ringfort_store::{Hasher, ReleasedBytes};
 
 use crate::contents::Change;
+use crate::schema::Definition;
+
+/// The work for any change, in bytes of text that take as long.
+const CHANGE_WORK: usize = 200;
+
+/// A very large value is shared with its key, and mostly not indexed.
+const VALUE_WORK_MAX: usize = 1 << 20;
+
+/// This many bytes are freed in the time that one is indexed.
+const FREED_BYTES_PER_WORK: usize = 8;
 
 #[derive(Default)]
 pub struct Batch {
@@ -14,46 +24,53 @@ pub struct Batch {
     /// The positions in `changes`, by the hashes of the keys. Only a key's last value is indexed,
     /// so a batch never outgrows the data.
     positions: HashMap<u64, usize>,
-    /// The size of the values to index and to free.
-    pub bytes: usize,
+    /// The work to apply it, in bytes of text that take as long.
+    pub work: usize,
     /// Whether the contents are emptied first.
     pub is_reset: bool,
-    /// Whether the batch has the last keys of a scan.
-    pub ends_scan: bool,
-    /// An estimate of the index's own memory that the batch will free.
+    /// The definition after FT.ALTER, which the contents get first.
+    pub extension: Option<Arc<Definition>>,
+    /// If the batch has the last keys of a scan, the number of fields that it was for.
+    pub scanned_fields_len: Option<usize>,
+    /// The number of keys that have been removed.
+    pub removals: u64,
+    /// An estimate of the index's own memory that those will free.
     pub freed: ReleasedBytes,
     released: Vec<Arc<ReleasedBytes>>,
 }
 
-/// Estimates the work for a change. A very large value is shared with its key, and mostly not
-/// indexed, so it must not fill the queue alone.
-fn bytes_of(Change { key, source }: &Change) -> usize {
-    key.len() + source.as_ref().map_or(0, |source| source.value_bytes().min(1 << 20))
+fn work_of(Change { key, source }: &Change) -> usize {
+    let value_bytes = source.as_ref().map_or(0, |source| source.value_bytes());
+    CHANGE_WORK + key.len() + value_bytes.min(VALUE_WORK_MAX)
 }
 
 impl Batch {
     pub fn is_empty(&self) -> bool {
-        self.changes.is_empty() && !self.is_reset && !self.ends_scan
+        self.changes.is_empty()
+            && !self.is_reset
+            && self.extension.is_none()
+            && self.scanned_fields_len.is_none()
     }
 
     /// Returns whether it is the key's first change.
     pub fn push(&mut self, change: Change, hasher: &Hasher) -> bool {
-        let len = self.changes.len();
-        self.bytes += bytes_of(&change);
-        let position = self.positions.entry(hasher.hash(&change.key)).or_insert(usize::MAX);
-        match self.changes.get_mut(*position).filter(|earlier| earlier.key == change.key) {
-            Some(earlier) => self.bytes -= bytes_of(&std::mem::replace(earlier, change)),
-            None => {
-                *position = self.changes.len();
-                self.changes.push(change);
-            }
+        self.work += work_of(&change);
+        let hash = hasher.hash(&change.key);
+        if let Some(&position) = self.positions.get(&hash)
+            && self.changes[position].key == change.key
+        {
+            let earlier = std::mem::replace(&mut self.changes[position], change);
+            self.work -= work_of(&earlier);
+            return false;
         }
-        self.changes.len() > len
+        self.positions.insert(hash, self.changes.len());
+        self.changes.push(change);
+        true
     }
 
     /// Keeps `released` until the batch has been applied.
     pub fn release(&mut self, released: &Arc<ReleasedBytes>) {
-        self.bytes += released.get();
+        self.work += released.get() / FREED_BYTES_PER_WORK;
         self.released.push(Arc::clone(released));
     }
 }

@@ -5,160 +5,130 @@
 //! batches up to the current queue have been applied, and gets a snapshot from between two batches.
 //! It therefore sees every earlier write, and no part of a transaction.
 //!
-//! Existing keys are added by a **scan**, which the node runs. Queries wait for that too.
+//! Existing keys are added by a **scan**, which the node runs. Queries wait for that too, unless it
+//! is only for fields that they do not use.
 
 mod batch;
+mod pace;
+mod queue;
+mod scan;
 
-use std::collections::VecDeque;
-use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use batch::Batch;
-use futures_channel::oneshot;
-use ringfort_resp::slot::{SLOTS, STRIPE_SLOTS, Slot};
+pub use pace::Backlog;
+use queue::Queue;
+pub use queue::{MemoryGauge, Progress};
+use ringfort_resp::slot::Slot;
 use ringfort_store::{Cursor, Hasher, ReleasedBytes};
+pub use scan::ScanPosition;
 
-use crate::contents::graphs::SavedGraphs;
 use crate::contents::{Change, Contents, Statistics};
 use crate::lock;
 use crate::schema::Definition;
 
-/// How full the queue is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Backlog {
-    /// A query applies it on its own worker. No thread is worth waking for it.
-    Small,
-    Medium,
-    /// A scan waits.
-    Large,
-    /// Clients that write the index's keys wait.
-    Full,
-}
-
-/// The number of changes and the bytes at which each level after the first begins.
-const LEVELS: [(Backlog, usize, usize); 3] = [
-    (Backlog::Full, 16_384, 32 << 20),
-    (Backlog::Large, 4096, 8 << 20),
-    (Backlog::Medium, 64, 16 << 10),
-];
-
+/// An index that workers and indexing threads share.
 pub struct Index {
+    /// As it was created. FT.ALTER changes neither the name, the key type nor the prefixes.
     pub definition: Arc<Definition>,
     hasher: Hasher,
+    /// It is locked before `contents`.
     queue: Mutex<Queue>,
-    /// Locked for long only while [`Queue::is_applying`] is set.
+    /// Locked for long only while a batch is being applied.
     contents: Mutex<Arc<Contents>>,
+    /// Whether it came with loaded data, and has not caught up with that yet.
+    is_restoring: AtomicBool,
     uses: AtomicU64,
 }
 
-#[derive(Default)]
-struct Queue {
-    pending: Batch,
-    /// The number of batches that have been taken. `pending` is the next.
-    taken: u64,
-    is_applying: bool,
-    /// The ranges of slots, each within one stripe, and how far the scan has come in them.
-    unscanned: VecDeque<(Range<usize>, Cursor)>,
-    has_scanner: bool,
-    /// Whether the index has been dropped. It then has no work, and keeps nobody waiting.
-    is_retired: bool,
-    waiters: Vec<oneshot::Sender<Applied>>,
-    /// These two are as of the last change of the contents.
-    statistics: Statistics,
-    has_graph_work: bool,
+/// Which existing keys a new index gets.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Beginning {
+    #[default]
+    Scan,
+    /// SKIPINITIALSCAN
+    Empty,
 }
 
-/// The contents after the batch with this number.
-type Applied = (u64, Arc<Contents>);
+/// The fields of an index that a query waits for.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Fields {
+    /// Not those for which FT.ALTER's scan is running.
+    #[default]
+    Built,
+    All,
+}
 
 /// One query's attempts to catch up.
 #[derive(Default)]
 pub struct CatchUp {
+    fields: Fields,
     /// The batch that has the last write before the query.
     needed: Option<u64>,
 }
 
-/// Completes when a batch has been applied, or with [`Index::wake`].
-pub struct Progress(oneshot::Receiver<Applied>);
-
-impl Progress {
-    pub async fn wait(self) {
-        let _ = self.0.await;
-    }
-}
-
 impl CatchUp {
+    /// Begins to wait for these fields.
+    pub fn new(fields: Fields) -> CatchUp {
+        CatchUp { fields, needed: None }
+    }
+
     /// Returns the contents if that needs no wait. Applies a small queue on the calling thread.
     pub fn attempt(&mut self, index: &Index) -> Result<Arc<Contents>, Progress> {
         let mut queue = lock(&index.queue);
-        if queue.unscanned.is_empty() && !queue.is_retired {
-            let last = queue.taken + u64::from(!queue.pending.is_empty());
-            self.needed = self.needed.or(Some(last));
-            if !queue.is_applying && queue.pending.is_empty() {
-                return Ok(Arc::clone(&lock(&index.contents)));
-            }
-            // These two take time in proportion to the contents.
-            let is_long = queue.pending.is_reset || queue.pending.ends_scan && queue.taken > 0;
-            if !queue.is_applying && queue.backlog() == Backlog::Small && !is_long {
-                return Ok(index.apply(queue, 1));
-            }
+        if queue.is_retired() || awaits_scan(&queue, self.fields) {
+            return Err(queue.progress());
         }
-        Err(queue.progress())
+        let has_pending = !queue.pending.is_empty();
+        self.needed.get_or_insert(queue.taken + u64::from(has_pending));
+        if queue.is_applying() {
+            return Err(queue.progress());
+        }
+        if !has_pending {
+            return Ok(Arc::clone(&lock(&index.contents)));
+        }
+        if !index.is_short(&queue) {
+            return Err(queue.progress());
+        }
+        // The pace learns nothing from so small a batch, so no clock is needed.
+        Ok(index.apply(queue, 1, || 0))
     }
 
     /// Waits for `progress`. Returns the contents if they are then recent enough.
     pub async fn wait(&self, progress: Progress) -> Option<Arc<Contents>> {
-        let (number, contents) = progress.0.await.ok()?;
-        (number >= self.needed?).then_some(contents)
+        let applied = progress.0.await.ok()?;
+        if applied.batch_number >= self.needed? { Some(applied.contents) } else { None }
     }
 }
 
-impl Queue {
-    fn backlog(&self) -> Backlog {
-        let is_reached = |it: &&(_, usize, usize)| {
-            self.pending.changes.len() >= it.1 || self.pending.bytes >= it.2
-        };
-        LEVELS.iter().find(is_reached).map_or(Backlog::Small, |it| it.0)
-    }
-
-    fn progress(&mut self) -> Progress {
-        let (sender, receiver) = oneshot::channel();
-        self.waiters.extend((!self.is_retired).then_some(sender));
-        Progress(receiver)
-    }
-
-    fn note_facts(&mut self, contents: &Contents) {
-        (self.statistics, self.has_graph_work) = (contents.statistics(), contents.has_graph_work());
-    }
-
-    fn scan_everything(&mut self) {
-        let starts = (0..SLOTS).step_by(STRIPE_SLOTS);
-        self.unscanned =
-            starts.map(|first| (first..first + STRIPE_SLOTS, Cursor::at_slot(first))).collect();
+fn awaits_scan(queue: &Queue, fields: Fields) -> bool {
+    match fields {
+        Fields::Built => queue.scan.lacks_documents(),
+        Fields::All => !queue.scan.is_done(),
     }
 }
 
 impl Index {
-    pub fn new(
-        definition: Arc<Definition>,
-        hasher: Hasher,
-        graphs: &mut SavedGraphs,
-        skips_scan: bool,
-    ) -> Index {
-        let (mut contents, mut queue) =
-            (Contents::new(Arc::clone(&definition), hasher.clone()), Queue::default());
-        contents.restore_graphs(graphs);
-        if !skips_scan {
-            queue.scan_everything();
+    /// `contents` have no documents yet. The index adds its memory to `gauge` until it is retired.
+    pub(crate) fn new(contents: Contents, beginning: Beginning, gauge: MemoryGauge) -> Index {
+        let mut queue = Queue::new(&contents, gauge);
+        if beginning == Beginning::Scan {
+            queue.scan.restart();
         }
-        let (queue, contents) = (Mutex::new(queue), Mutex::new(Arc::new(contents)));
-        Index { definition, hasher, queue, contents, uses: AtomicU64::new(0) }
+        Index {
+            definition: Arc::clone(&contents.definition),
+            hasher: contents.hasher().clone(),
+            queue: Mutex::new(queue),
+            contents: Mutex::new(Arc::new(contents)),
+            is_restoring: AtomicBool::new(false),
+            uses: AtomicU64::new(0),
+        }
     }
 
     /// Returns contents without documents, which are not connected to this index.
     pub fn empty_contents(&self) -> Contents {
-        Contents::new(Arc::clone(&self.definition), self.hasher.clone())
+        Contents::new(Arc::clone(&lock(&self.queue).definition), self.hasher.clone())
     }
 
     /// Queues the changes of one atomic unit. A key without a document `is_removed`, or has
@@ -170,193 +140,230 @@ impl Index {
         is_removed: impl Fn(&[u8]) -> bool,
     ) -> Backlog {
         let mut queue = lock(&self.queue);
-        let Statistics { documents, document_bytes, inverted_bytes, .. } = queue.statistics;
-        let (bytes, batch) = (document_bytes + inverted_bytes, &mut queue.pending);
         for change in changes {
-            // Eviction must see at once what a removal will free, or it would evict further keys.
-            let frees = change.source.is_none() && is_removed(&change.key);
-            if batch.push(change, &self.hasher) && frees && batch.freed.get() < bytes {
-                batch.freed.add(bytes / documents.max(1));
-            }
+            let is_removed = change.source.is_none() && is_removed(&change.key);
+            queue.push(change, is_removed, &self.hasher);
         }
-        released.inspect(|released| queue.pending.release(released));
+        if let Some(released) = released {
+            queue.pending.release(released);
+        }
         queue.backlog()
     }
 
-    /// Starts again from the keys, which have all been replaced.
+    /// Starts again from the keys, which have all been replaced. All stripes must be locked.
     pub fn rebuild(&self) {
         let mut queue = lock(&self.queue);
-        // A new index has nothing to forget, and must keep its saved graphs.
-        queue.pending = Batch::default();
-        queue.pending.is_reset = queue.taken > 0;
-        queue.scan_everything();
+        queue.reset();
+        queue.scan.restart();
+    }
+
+    /// Adds the further fields of `definition`, for which the keys are scanned again. The graphs
+    /// remain. All stripes must be locked.
+    pub(crate) fn extend(&self, definition: &Arc<Definition>) {
+        let mut queue = lock(&self.queue);
+        queue.definition = Arc::clone(definition);
+        queue.pending.extension = Some(Arc::clone(definition));
+        queue.scan.restart_for_new_fields();
     }
 
     /// Adds the keys of `slots` by a scan.
     pub fn scan_slots(&self, slots: &[Slot]) {
-        let numbers = slots.iter().map(|slot| usize::from(slot.number()));
-        lock(&self.queue).unscanned.extend(numbers.map(|it| (it..it + 1, Cursor::at_slot(it))));
+        lock(&self.queue).scan.add_slots(slots);
     }
 
     /// Returns whether a scan is due, in which case the caller must run it: it calls
-    /// [`Index::next_stripe`] and [`Index::scan`] until the former returns `None`.
+    /// [`Index::scan_position`] and [`Index::add_scanned`] until the former returns `None`.
     pub fn claim_scan(&self) -> bool {
-        let mut queue = lock(&self.queue);
-        !queue.unscanned.is_empty() && !std::mem::replace(&mut queue.has_scanner, true)
+        let scan = &mut lock(&self.queue).scan;
+        let is_due = !scan.is_done() && !scan.has_scanner;
+        scan.has_scanner |= is_due;
+        is_due
     }
 
-    pub fn next_stripe(&self) -> Option<usize> {
+    /// Returns where the scan continues, or ends the caller's claim.
+    pub fn scan_position(&self) -> Option<ScanPosition> {
         let mut queue = lock(&self.queue);
-        queue.has_scanner = !queue.unscanned.is_empty();
-        queue
-            .unscanned
-            .front()
-            .filter(|_| !queue.is_retired)
-            .map(|(slots, _)| slots.start / STRIPE_SLOTS)
+        let position = if queue.is_retired() { None } else { queue.scan.position() };
+        queue.scan.has_scanner = position.is_some();
+        position
     }
 
-    /// Continues the scan in `stripe`, which must be locked. `step` reads some keys of the slots
-    /// from the cursor on, and returns them with the next cursor.
-    pub fn scan(
-        &self,
-        stripe: usize,
-        step: impl FnOnce(Range<usize>, Cursor) -> (Vec<Change>, Cursor),
-    ) {
-        // Only `rebuild` changes the first range otherwise, and its caller holds all stripes.
-        let first = lock(&self.queue).unscanned.front().cloned();
-        let Some((slots, cursor)) = first.filter(|it| it.0.start / STRIPE_SLOTS == stripe) else {
-            return;
-        };
-        let (changes, cursor) = step(slots.clone(), cursor);
-        self.push(changes, None, |_| false);
+    /// Whether the scan continues at `position`. That cannot change while its stripe is locked.
+    pub fn is_scan_at(&self, position: ScanPosition) -> bool {
+        lock(&self.queue).scan.position() == Some(position)
+    }
+
+    /// Queues the documents from the scan's position up to `next`. Their stripe must be locked.
+    pub fn add_scanned(&self, changes: Vec<Change>, next: Cursor) {
         let mut queue = lock(&self.queue);
-        queue.unscanned[0].1 = cursor;
-        if cursor >= Cursor::at_slot(slots.end) {
-            queue.unscanned.pop_front();
+        for change in changes {
+            queue.push(change, false, &self.hasher);
         }
-        if queue.unscanned.is_empty() {
-            queue.pending.ends_scan = true;
-            queue.waiters.clear();
+        queue.scan.advance(next);
+        if queue.scan.is_done() {
+            queue.pending.scanned_fields_len = Some(queue.definition.fields.len());
+            queue.wake();
         }
     }
 
-    pub fn is_scanning(&self) -> bool {
-        !lock(&self.queue).unscanned.is_empty()
+    /// Whether a query for these fields would wait for a scan.
+    pub fn is_scanning(&self, fields: Fields) -> bool {
+        awaits_scan(&lock(&self.queue), fields)
     }
 
     /// Returns the share of the slots that the scan has finished, or `None` if there is no scan.
     pub fn scanned_share(&self) -> Option<f64> {
         let queue = lock(&self.queue);
-        let slots: usize = queue.unscanned.iter().map(|(slots, _)| slots.len()).sum();
-        (slots > 0 || queue.pending.ends_scan)
-            .then(|| 1.0 - slots.clamp(1, SLOTS) as f64 / SLOTS as f64)
+        if queue.is_scanning_or_ending() { Some(queue.scan.finished_share()) } else { None }
+    }
+
+    /// Records that the index comes with data that is being loaded.
+    pub fn begin_restoring(&self) {
+        self.is_restoring.store(true, Relaxed);
+    }
+
+    /// Whether it has not yet caught up since the load. Call this only after the load has ended.
+    pub fn is_restoring(&self) -> bool {
+        if self.is_restoring.load(Relaxed) && lock(&self.queue).has_caught_up() {
+            self.is_restoring.store(false, Relaxed);
+        }
+        self.is_restoring.load(Relaxed)
     }
 
     /// Returns a future for the next batch if the queue has reached `level`.
     pub fn wait_if(&self, level: Backlog) -> Option<Progress> {
         let mut queue = lock(&self.queue);
-        (queue.backlog() >= level).then(|| queue.progress())
+        if queue.backlog() >= level { Some(queue.progress()) } else { None }
     }
 
+    /// Returns how full the queue is.
     pub fn backlog(&self) -> Backlog {
         lock(&self.queue).backlog()
     }
 
     /// Completes all [`Progress`] futures, so that their tasks can check their deadlines.
     pub fn wake(&self) {
-        lock(&self.queue).waiters.clear();
+        lock(&self.queue).wake();
     }
 
     /// Whether [`Index::work`] has something to do.
     pub fn has_work(&self) -> bool {
         let queue = lock(&self.queue);
-        !queue.is_retired
-            && !queue.is_applying
+        !queue.is_retired()
+            && !queue.is_applying()
             && (!queue.pending.is_empty() || queue.has_graph_work)
     }
 
     /// Applies the queue, for which it may start `threads` threads, or else spends a few
     /// milliseconds on a graph. Returns whether there was work. It can block, and any number of
-    /// threads may call it.
-    pub fn work(&self, threads: usize) -> bool {
+    /// threads may call it. `clock` is monotonic, in microseconds.
+    pub fn work(&self, threads: usize, clock: fn() -> u64) -> bool {
         let queue = lock(&self.queue);
-        if queue.is_retired {
+        if queue.is_retired() {
             return false;
         }
-        if !queue.is_applying && !queue.pending.is_empty() {
-            self.apply(queue, threads);
+        if !queue.is_applying() && !queue.pending.is_empty() {
+            self.apply(queue, threads, clock);
             return true;
         }
-        if !queue.has_graph_work {
-            return false;
-        }
+        let has_graph_work = queue.has_graph_work;
         drop(queue);
-        let work = Arc::make_mut(&mut lock(&self.contents)).take_graph_work();
-        let done = work.map(|(field, work)| (field, work.run()));
-        let (mut contents, has_worked) = (lock(&self.contents), done.is_some());
-        if let Some((field, done)) = done {
-            Arc::make_mut(&mut contents).finish_graph_work(field, done);
-        }
-        drop(contents);
-        // The order of the locks is the queue's first. A batch updates the facts when it ends.
-        let mut queue = lock(&self.queue);
-        if !queue.is_applying {
-            queue.note_facts(&lock(&self.contents));
-        }
-        has_worked
+        has_graph_work && self.work_on_graph()
     }
 
-    fn apply(&self, mut queue: MutexGuard<Queue>, threads: usize) -> Arc<Contents> {
-        let (mut batch, is_complete) =
-            (std::mem::take(&mut queue.pending), queue.unscanned.is_empty());
-        (queue.is_applying, queue.taken) = (true, queue.taken + 1);
+    fn work_on_graph(&self) -> bool {
+        let work = Arc::make_mut(&mut lock(&self.contents)).take_graph_work();
+        let has_work = work.is_some();
+        if let Some((field, work)) = work {
+            let done = work.run();
+            Arc::make_mut(&mut lock(&self.contents)).finish_graph_work(field, done);
+        }
+        let mut queue = lock(&self.queue);
+        // A batch does this when it ends.
+        if !queue.is_applying() {
+            queue.note_contents(&lock(&self.contents));
+        }
+        has_work
+    }
+
+    /// Whether the queue can be applied within a worker's time slice. No batch may be in progress.
+    fn is_short(&self, queue: &Queue) -> bool {
+        let batch = &queue.pending;
+        // These two take time in proportion to the contents.
+        if batch.is_reset || batch.scanned_fields_len.is_some() && queue.taken > 0 {
+            return false;
+        }
+        queue.backlog() == Backlog::Small
+            && !queue.definition.has_costly_path()
+            && lock(&self.contents).replaced_bytes(&batch.changes) <= pace::SMALL_WORK_MAX
+    }
+
+    fn apply(
+        &self,
+        mut queue: MutexGuard<Queue>,
+        threads: usize,
+        clock: fn() -> u64,
+    ) -> Arc<Contents> {
+        let mut batch = queue.begin_batch();
         drop(queue);
         let mut locked = lock(&self.contents);
         if batch.is_reset {
-            *locked = Arc::new(self.empty_contents());
+            *locked = Arc::new(locked.emptied());
         }
+        let started_us = clock();
         let contents = Arc::make_mut(&mut locked);
+        if let Some(definition) = batch.extension.take() {
+            contents.extend(definition);
+        }
         contents.apply(std::mem::take(&mut batch.changes), threads);
-        if batch.ends_scan {
+        let elapsed_us = clock() - started_us;
+        if let Some(fields_len) = batch.scanned_fields_len {
+            contents.note_built(fields_len);
             contents.end_restore();
         }
-        drop((locked, batch));
+        drop(locked);
+        drop(batch);
         let mut queue = lock(&self.queue);
         let contents = Arc::clone(&lock(&self.contents));
-        queue.is_applying = false;
-        queue.note_facts(&contents);
-        for waiter in std::mem::take(&mut queue.waiters).into_iter().filter(|_| is_complete) {
-            let _ = waiter.send((queue.taken, Arc::clone(&contents)));
-        }
+        queue.end_batch(&contents, elapsed_us);
         contents
     }
 
     /// Returns the contents without catching up. While a batch is applied, it returns `None`, and
     /// must be called again with the same `awaited`.
     pub fn poll_contents(&self, awaited: &mut Option<Progress>) -> Option<Arc<Contents>> {
-        match awaited.as_mut().map(|progress| progress.0.try_recv()) {
-            Some(Ok(None)) => return None,
-            Some(Ok(Some((_, contents)))) => return awaited.take().and(Some(contents)),
-            _ => {}
+        if let Some(progress) = awaited
+            && let Ok(received) = progress.0.try_recv()
+        {
+            let applied = received?;
+            *awaited = None;
+            return Some(applied.contents);
         }
         let mut queue = lock(&self.queue);
-        *awaited = queue.is_applying.then(|| queue.progress());
-        awaited.is_none().then(|| Arc::clone(&lock(&self.contents)))
+        if queue.is_applying() {
+            *awaited = Some(queue.progress());
+            return None;
+        }
+        *awaited = None;
+        Some(Arc::clone(&lock(&self.contents)))
     }
 
+    /// Marks the index as dropped. Its queries end, and its memory leaves the gauge.
     pub fn retire(&self) {
-        let mut queue = lock(&self.queue);
-        queue.is_retired = true;
-        queue.waiters.clear();
+        lock(&self.queue).retire();
     }
 
+    /// Whether the index has been dropped or replaced.
     pub fn is_retired(&self) -> bool {
-        lock(&self.queue).is_retired
+        lock(&self.queue).is_retired()
     }
 
     /// Whether no query has the current contents.
     pub fn is_unused(&self) -> bool {
-        self.poll_contents(&mut None).is_some_and(|contents| Arc::strong_count(&contents) <= 2)
+        /// The index's own, and the one that is being examined.
+        const OWN_REFERENCES: usize = 2;
+        let contents = self.poll_contents(&mut None);
+        contents.is_some_and(|contents| Arc::strong_count(&contents) <= OWN_REFERENCES)
     }
 
     /// Returns the statistics as of the last batch.
@@ -364,11 +371,13 @@ impl Index {
         lock(&self.queue).statistics.clone()
     }
 
+    /// Counts a query.
     pub fn count_use(&self) {
-        self.uses.fetch_add(1, Ordering::Relaxed);
+        self.uses.fetch_add(1, Relaxed);
     }
 
+    /// Returns the number of queries so far.
     pub fn uses(&self) -> u64 {
-        self.uses.load(Ordering::Relaxed)
+        self.uses.load(Relaxed)
     }
 }

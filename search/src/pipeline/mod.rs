@@ -3,12 +3,14 @@
 pub mod columns;
 pub mod expression;
 mod functions;
+mod groups;
 pub mod ranking;
 mod reducers;
 pub mod run;
 
 use columns::{Column, Load};
 use expression::Expression;
+use groups::{Grouping, Stage};
 use reducers::Reducer;
 use ringfort_resp::error::Error;
 
@@ -30,25 +32,57 @@ pub struct Pipeline {
     steps: Vec<Step>,
 }
 
+/// A pipeline for several shards.
+pub struct Stages {
+    /// What each shard does with its own rows.
+    pub on_shards: Pipeline,
+    /// What is then done with the results of all.
+    pub on_coordinator: Pipeline,
+}
+
 #[derive(Clone)]
 enum Step {
-    /// Stores a value in a column or, without one, filters by it. `bytes` is the length of the
-    /// expression's text, as a measure of its cost.
-    Evaluate {
-        expression: Expression,
-        bytes: usize,
-        column: Option<usize>,
-    },
-    Group(Vec<usize>, Vec<Reducer>),
+    Evaluate(Evaluation),
+    Group(Grouping),
     Arrange(Arrangement),
 }
 
-/// Sorts by columns, each with whether it is descending, and keeps a range.
+/// APPLY or FILTER.
+#[derive(Clone)]
+struct Evaluation {
+    expression: Expression,
+    /// The length of the expression's text, as a measure of its cost.
+    bytes: usize,
+    /// Where the value is stored. Without a column, it filters the rows.
+    column: Option<usize>,
+}
+
+/// Sorts rows, if it has keys, and keeps a range of them.
 #[derive(Clone, Default)]
 struct Arrangement {
-    keys: Vec<(usize, bool)>,
+    keys: Vec<SortKey>,
     offset: usize,
     count: Option<usize>,
+}
+
+#[derive(Clone, Copy)]
+struct SortKey {
+    column: usize,
+    is_descending: bool,
+}
+
+impl Step {
+    fn changes_total(&self) -> bool {
+        matches!(self, Step::Group(_) | Step::Evaluate(Evaluation { column: None, .. }))
+    }
+}
+
+impl Arrangement {
+    /// Returns the number of rows up to the last one that is kept.
+    fn end(&self) -> usize {
+        let default_count = if self.keys.is_empty() { usize::MAX } else { SORTED_ROWS };
+        self.offset.saturating_add(self.count.unwrap_or(default_count))
+    }
 }
 
 /// Parses the arguments of LIMIT.
@@ -71,6 +105,28 @@ impl Pipeline {
 
     pub fn output(&self) -> &[Column] {
         &self.scopes[self.scopes.len() - 1]
+    }
+
+    /// Splits the steps at the first one that needs all rows. Each shard does a part of that step,
+    /// so it returns only its best rows, or one row for each of its groups.
+    pub fn split(&self) -> Stages {
+        let is_evaluation = |step: &&Step| matches!(step, Step::Evaluate(_));
+        let mut first = self.steps.iter().take_while(is_evaluation).cloned().collect::<Vec<_>>();
+        let mut rest = self.steps[first.len()..].to_vec();
+        match rest.first_mut() {
+            Some(Step::Group(grouping)) => {
+                first.push(Step::Group(Grouping { stage: Stage::Partial, ..grouping.clone() }));
+                grouping.stage = Stage::Merge;
+            }
+            Some(Step::Arrange(arrangement)) => {
+                let count = Some(arrangement.end());
+                first.push(Step::Arrange(Arrangement { offset: 0, count, ..arrangement.clone() }));
+            }
+            _ => {}
+        }
+        let with_steps =
+            |steps| Pipeline { scopes: self.scopes.clone(), loads_all: self.loads_all, steps };
+        Stages { on_shards: with_steps(first), on_coordinator: with_steps(rest) }
     }
 
     /// Keeps at most `count` rows, unless the last steps have their own limit.
@@ -128,7 +184,7 @@ impl Pipeline {
     /// Returns the sorting step of the current scope, adding one if needed. As in Redis, SORTBY and
     /// LIMIT are one step, even with others between them.
     fn arrangement(&mut self) -> &mut Arrangement {
-        let last = self.steps.iter().rposition(|step| !matches!(step, Step::Evaluate { .. }));
+        let last = self.steps.iter().rposition(|step| !matches!(step, Step::Evaluate(_)));
         let position =
             last.filter(|it| matches!(self.steps[*it], Step::Arrange(_))).unwrap_or_else(|| {
                 self.steps.push(Step::Arrange(Arrangement::default()));
@@ -169,20 +225,22 @@ impl Pipeline {
                 "GROUPBY" => self.group(definition, &mut words)?,
                 "SORTBY" => self.sort(definition, &mut words)?,
                 "LIMIT" => {
-                    let ((offset, count), arrangement) = (limit(&mut words)?, self.arrangement());
-                    (arrangement.offset, arrangement.count) = (offset, Some(count));
+                    let (offset, count) = limit(&mut words)?;
+                    let arrangement = self.arrangement();
+                    arrangement.offset = offset;
+                    arrangement.count = Some(count);
                 }
                 "APPLY" | "FILTER" => {
                     let text = words.text(&keyword)?;
                     let expression =
                         Expression::parse(text, &mut |name| self.property(definition, name))?;
-                    let column = (keyword == "APPLY")
-                        .then(|| self.shown_column(words.alias()?.unwrap_or(text), Load::Nothing));
-                    self.steps.push(Step::Evaluate {
-                        expression,
-                        bytes: text.len(),
-                        column: column.transpose()?,
-                    });
+                    let mut column = None;
+                    if keyword == "APPLY" {
+                        let name = words.alias()?.unwrap_or(text);
+                        column = Some(self.shown_column(name, Load::Nothing)?);
+                    }
+                    let evaluation = Evaluation { expression, bytes: text.len(), column };
+                    self.steps.push(Step::Evaluate(evaluation));
                 }
                 _ => return Err(invalid(format!("{keyword} must follow GROUPBY"))),
             }
@@ -211,7 +269,11 @@ impl Pipeline {
                 let expression =
                     Expression::Property(self.property(definition, path)?, path.into());
                 let column = Some(self.shown_column(name, Load::Nothing)?);
-                self.steps.push(Step::Evaluate { expression, bytes: path.len(), column });
+                self.steps.push(Step::Evaluate(Evaluation {
+                    expression,
+                    bytes: path.len(),
+                    column,
+                }));
                 continue;
             }
             let load = match (earlier, definition.field_named(path.as_bytes())) {
@@ -225,13 +287,15 @@ impl Pipeline {
     }
 
     fn sort(&mut self, definition: &Definition, words: &mut Words) -> Result<(), Error> {
-        let (mut list, mut keys) = (words.list("SORTBY")?, Vec::new());
+        let mut list = words.list("SORTBY")?;
+        let mut keys = Vec::new();
         while !list.is_empty() {
             let word = list.text("SORTBY")?;
             let name = word
                 .strip_prefix('@')
                 .ok_or_else(|| invalid(format!("MISSING ASC or DESC after sort field ({word})")))?;
-            keys.push((self.property(definition, name)?, list.is_descending()));
+            let column = self.property(definition, name)?;
+            keys.push(SortKey { column, is_descending: list.is_descending() });
         }
         let most = words.accept("MAX").then(|| words.count("MAX")).transpose()?;
         if keys.len() > SORT_KEYS_MAX {
@@ -239,10 +303,10 @@ impl Pipeline {
         }
         self.arrangement();
         let mut later = self.steps.iter().rev().map_while(|step| match step {
-            Step::Evaluate { column, .. } => Some(*column),
+            Step::Evaluate(evaluation) => Some(evaluation.column),
             _ => None,
         });
-        if later.any(|column| keys.iter().any(|key| Some(key.0) == column)) {
+        if later.any(|column| keys.iter().any(|key| Some(key.column) == column)) {
             return Err(invalid("ERR SORTBY cannot use a property that is computed after LIMIT"));
         }
         let arrangement = self.arrangement();
@@ -251,22 +315,26 @@ impl Pipeline {
                 "Multiple SORTBY steps are not allowed. Sort multiple fields in a single step",
             ));
         }
-        (arrangement.keys, arrangement.count) =
-            (keys, most.filter(|it| *it > 0).or(arrangement.count));
+        arrangement.keys = keys;
+        if let Some(most @ 1..) = most {
+            arrangement.count = Some(most);
+        }
         Ok(())
     }
 
     fn group(&mut self, definition: &Definition, words: &mut Words) -> Result<(), Error> {
-        let (mut list, mut names, mut keys, mut reducers) =
-            (words.list("GROUPBY")?, Vec::new(), Vec::new(), Vec::new());
+        let mut list = words.list("GROUPBY")?;
+        let mut names = Vec::new();
+        let mut keys = Vec::new();
+        let mut reducers = Vec::new();
         while !list.is_empty() {
             let name = list.text("GROUPBY")?.trim_start_matches('@');
             keys.push(self.property(definition, name)?);
             names.push(name.to_owned());
         }
         while words.accept("REDUCE") {
-            let (function, arguments) =
-                (words.keyword().unwrap_or_default(), words.list("REDUCE")?);
+            let function = words.keyword().unwrap_or_default();
+            let arguments = words.list("REDUCE")?;
             reducers.push(Reducer::parse(&function, arguments, &mut |name| {
                 self.property(definition, name)
             })?);
@@ -285,7 +353,7 @@ impl Pipeline {
                 return Err(invalid(format!("Property `{name}` specified more than once")));
             }
         }
-        self.steps.push(Step::Group(keys, reducers));
+        self.steps.push(Step::Group(Grouping { keys, reducers, stage: Stage::Whole }));
         Ok(())
     }
 }

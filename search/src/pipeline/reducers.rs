@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use ringfort_resp::error::Error;
 
+use super::SortKey;
 use super::expression::Resolve;
 use crate::value::{Row, Value};
 use crate::words::{Words, bad_value, invalid, unsupported};
@@ -25,8 +26,8 @@ enum Kind {
     Quantile(f64),
     CountDistinct,
     List,
-    /// With the column and the direction that decide which row is first.
-    First(Option<(usize, bool)>),
+    /// With the key that decides which row is first.
+    First(Option<SortKey>),
     Sample(usize),
 }
 
@@ -40,6 +41,29 @@ pub struct Reduction {
     squares: f64,
     values: Vec<Value>,
     seen: HashSet<Vec<u8>>,
+}
+
+impl Reduction {
+    /// Keeps `value` for FIRST_VALUE if its `key` is the first so far.
+    fn offer_first(&mut self, order: Option<SortKey>, key: &Value, value: &Value) {
+        let is_better = |best: &Value| {
+            order.is_some_and(|order| key.sort_order(best, order.is_descending).is_lt())
+        };
+        if self.values.first().is_none_or(is_better) {
+            self.values = vec![key.clone(), value.clone()];
+        }
+    }
+
+    /// Returns the state as one shard sends it to [`Reducer::merge`].
+    pub fn into_value(self) -> Value {
+        Value::List(vec![
+            Value::Number(self.count as f64),
+            Value::Number(self.number),
+            Value::Number(self.squares),
+            Value::List(self.values),
+            Value::List(self.seen.iter().map(Value::text).collect()),
+        ])
+    }
 }
 
 impl Reducer {
@@ -65,7 +89,8 @@ impl Reducer {
             "COUNT_DISTINCT" | "COUNT_DISTINCTISH" => Kind::CountDistinct,
             "TOLIST" => Kind::List,
             "FIRST_VALUE" if words.accept("BY") => {
-                Kind::First(Some((property(&mut words)?, words.is_descending())))
+                let column = property(&mut words)?;
+                Kind::First(Some(SortKey { column, is_descending: words.is_descending() }))
             }
             "FIRST_VALUE" => Kind::First(None),
             "RANDOM_SAMPLE" => Kind::Sample(words.count(name)?),
@@ -79,16 +104,13 @@ impl Reducer {
 
     /// Returns at most how much the state has grown.
     pub fn add(&self, state: &mut Reduction, row: &Row) -> usize {
-        let (value, kept) = (row.get(self.column), state.values.len() + state.seen.len());
+        let value = row.get(self.column);
+        let kept = state.values.len() + state.seen.len();
         match self.kind {
             Kind::Count => state.count += 1,
             Kind::First(order) => {
-                let key = order.map_or(&Value::Null, |(column, _)| row.get(column));
-                let is_better =
-                    |best: &Value| order.is_some_and(|it| key.sort_order(best, it.1).is_lt());
-                if state.values.first().is_none_or(is_better) {
-                    state.values = vec![key.clone(), value.clone()];
-                }
+                let key = order.map_or(&Value::Null, |order| row.get(order.column));
+                state.offer_first(order, key, value);
             }
             _ => value.items().iter().for_each(|item| self.add_item(state, item)),
         }
@@ -136,6 +158,45 @@ impl Reducer {
         }
     }
 
+    /// Adds the rows behind `partial`, which [`Reduction::into_value`] has returned.
+    pub fn merge(&self, state: &mut Reduction, partial: &Value) {
+        use Value::{List, Number};
+        let [Number(count), Number(number), Number(squares), List(values), List(seen)] =
+            partial.items()
+        else {
+            return;
+        };
+        match self.kind {
+            Kind::First(order) => {
+                if let [key, value] = &values[..] {
+                    state.offer_first(order, key, value);
+                }
+            }
+            Kind::CountDistinct => {
+                state.seen.extend(seen.iter().map(|identity| identity.to_text().into_owned()));
+            }
+            Kind::List | Kind::Sample(_) | Kind::Quantile(_) => {
+                values.iter().for_each(|item| self.add_item(state, item));
+            }
+            _ if *count < 1.0 => {}
+            Kind::Minimum | Kind::Maximum => self.add_number(state, *number),
+            // The method of Chan, Golub and LeVeque (1979).
+            Kind::Deviation => {
+                let own_count = state.count as f64;
+                let difference = number - state.number;
+                let share = count / (own_count + count);
+                state.squares += squares + difference * difference * own_count * share;
+                state.number += difference * share;
+                state.count = state.count.saturating_add(*count as u64);
+            }
+            Kind::Count | Kind::Sum | Kind::Average => {
+                state.number += number;
+                state.count = state.count.saturating_add(*count as u64);
+            }
+        }
+    }
+
+    /// Returns the reducer's result for a group.
     pub fn finish(&self, mut state: Reduction) -> Value {
         let count = state.count as f64;
         Value::Number(match self.kind {

@@ -1,23 +1,27 @@
 //! Runs the steps of a pipeline. Each step pulls rows from the one before it, so only SORTBY and
 //! GROUPBY hold more than one row, and a cursor can pause between any two.
 
-use std::collections::HashMap;
+use std::cmp::Ordering;
+use std::collections::VecDeque;
 
 use ringfort_resp::Reply;
 use ringfort_resp::error::Error;
 
-use super::columns::{names_bytes, write_results, write_row};
-use super::reducers::{Reducer, Reduction};
-use super::{Arrangement, Pipeline, SORTED_ROWS, Step};
+use super::columns::{Loader, names_bytes, write_results, write_row};
+use super::groups::{Grouping, Groups};
+use super::{Arrangement, Evaluation, Pipeline, Step};
 use crate::best::Best;
 use crate::budget::Budget;
-use crate::value::{Row, Value};
+use crate::contents::snapshot::SnapshotCost;
+use crate::value::Row;
+
+/// The estimated times for a byte of an expression, and to compare two rows by one key.
+const EXPRESSION_BYTE_NS: usize = 5;
+const SORT_KEY_NS: usize = 50;
 
 type Next = Result<Option<Row>, Error>;
 
-/// Returns the rows that enter the pipeline.
-pub type Input = Box<dyn FnMut(&mut Budget) -> Next + Send>;
-
+/// A pipeline with its input and the states of its steps.
 pub struct Running {
     pub pipeline: Pipeline,
     input: Input,
@@ -26,33 +30,87 @@ pub struct Running {
     pub total: u64,
 }
 
+/// The rows that enter a pipeline.
+enum Input {
+    Rows(Buffer),
+    /// They are loaded when they are needed.
+    Matches(Box<MatchInput>),
+}
+
+struct MatchInput {
+    loader: Loader,
+    documents: roaring::bitmap::IntoIter,
+    cost: SnapshotCost,
+}
+
+/// Rows that are yet to be read.
+#[derive(Default)]
+struct Buffer {
+    rows: VecDeque<Row>,
+    bytes: usize,
+}
+
 #[derive(Default)]
 struct State {
     /// The rest of the step's result, once it has read all its input.
-    rows: Option<std::vec::IntoIter<Row>>,
+    result: Option<Buffer>,
     /// The rows that a limit has read.
     seen: usize,
 }
 
+impl Buffer {
+    fn of(rows: Vec<Row>) -> Buffer {
+        Buffer { bytes: rows.iter().map(Row::memory_bytes).sum(), rows: rows.into() }
+    }
+
+    fn next(&mut self) -> Option<Row> {
+        let row = self.rows.pop_front()?;
+        self.bytes -= row.memory_bytes();
+        Some(row)
+    }
+}
+
 impl Running {
-    pub fn new(pipeline: Pipeline, input: Input, total: u64) -> Running {
+    fn new(pipeline: Pipeline, input: Input, total: u64) -> Running {
         let states = pipeline.steps.iter().map(|_| State::default()).collect();
         Running { pipeline, input, states, total }
     }
 
+    /// Runs `pipeline` on the matches of `loader`, in the order of their documents.
+    pub fn of_matches(pipeline: Pipeline, loader: Loader) -> Running {
+        let total = loader.matches.documents.len();
+        let documents = (*loader.matches.documents).clone().into_iter();
+        let cost = SnapshotCost::of(&loader.matches.view.contents);
+        let input = Input::Matches(Box::new(MatchInput { loader, documents, cost }));
+        Running::new(pipeline, input, total)
+    }
+
+    /// Runs `pipeline` on rows that have been loaded.
     pub fn of_rows(pipeline: Pipeline, rows: Vec<Row>) -> Running {
-        let (total, mut rows) = (rows.len() as u64, rows.into_iter());
-        Running::new(pipeline, Box::new(move |_| Ok(rows.next())), total)
+        let total = rows.len() as u64;
+        Running::new(pipeline, Input::Rows(Buffer::of(rows)), total)
+    }
+
+    /// Estimates the memory that dropping it would free.
+    pub fn memory_bytes(&self) -> usize {
+        let input_bytes = match &self.input {
+            Input::Rows(buffer) => buffer.bytes,
+            Input::Matches(input) => input.cost.outdated_bytes(),
+        };
+        let results = self.states.iter().filter_map(|state| state.result.as_ref());
+        input_bytes + results.map(|buffer| buffer.bytes).sum::<usize>()
     }
 
     /// Returns the next `count` rows, or fewer at the end.
     pub fn take(&mut self, count: usize, budget: &mut Budget) -> Result<Vec<Row>, Error> {
-        let (mut puller, mut rows) =
-            (Puller { input: &mut self.input, total: &mut self.total, budget }, Vec::new());
+        let Running { pipeline, input, states, total } = self;
+        let names_bytes = names_bytes(pipeline.output());
+        let mut puller = Puller { pipeline, input, total, budget };
+        let mut rows = Vec::new();
         while rows.len() < count
-            && let Some(row) = puller.next(&self.pipeline.steps, &mut self.states)?
+            && let Some(row) = puller.next(states)?
         {
-            puller.budget.hold(row.memory_bytes() + names_bytes(self.pipeline.output()))?;
+            puller.budget.hold(row.memory_bytes() + names_bytes)?;
             rows.push(row);
         }
         Ok(rows)
@@ -76,138 +134,121 @@ impl Running {
     }
 }
 
+/// Each method takes the `states` of the first steps, and reads rows from the last of those.
 struct Puller<'a> {
+    pipeline: &'a Pipeline,
     input: &'a mut Input,
     total: &'a mut u64,
     budget: &'a mut Budget,
 }
 
 impl Puller<'_> {
-    /// Returns the next row of the last of `steps`.
-    fn next(&mut self, steps: &[Step], states: &mut [State]) -> Next {
-        let (Some((step, steps)), Some((state, states))) =
-            (steps.split_last(), states.split_last_mut())
-        else {
-            self.budget.spend(1, 50)?;
-            return (self.input)(self.budget);
-        };
-        if let Some(rows) = &mut state.rows {
-            return Ok(rows.next());
+    #[inline]
+    fn next(&mut self, states: &mut [State]) -> Next {
+        match states.split_last_mut() {
+            None => self.next_input(),
+            Some((state, earlier)) => self.next_of_step(state, earlier),
         }
-        let rows = match step {
-            Step::Evaluate { expression, bytes, column } => {
-                while let Some(mut row) = self.next(steps, states)? {
-                    self.budget.spend(*bytes, 5 + row.memory_bytes() / 32)?;
-                    match (expression.evaluate(&row)?, column) {
-                        (value, Some(column)) => row.set(*column, value),
-                        (value, None) if value.is_true() => {}
-                        _ => {
-                            *self.total = self.total.saturating_sub(1);
-                            continue;
-                        }
-                    }
-                    return Ok(Some(row));
-                }
-                return Ok(None);
-            }
-            Step::Arrange(Arrangement { keys, offset, count }) if keys.is_empty() => {
-                let end = offset.saturating_add(count.unwrap_or(usize::MAX));
-                // The total is exact only once these steps have seen all rows.
-                let changes_total =
-                    |it: &Step| matches!(it, Step::Group(..) | Step::Evaluate { column: None, .. });
-                while state.seen < end || steps.iter().any(changes_total) {
-                    let Some(row) = self.next(steps, states)? else { break };
-                    state.seen += 1;
-                    if state.seen > *offset && state.seen <= end {
-                        return Ok(Some(row));
-                    }
-                }
-                return Ok(None);
-            }
-            Step::Arrange(Arrangement { keys, offset, count }) => {
-                let compare = |one: &Row, other: &Row| {
-                    let mut orders = keys.iter().map(|(column, is_descending)| {
-                        one.get(*column).sort_order(other.get(*column), *is_descending)
-                    });
-                    orders.find(|it| it.is_ne()).unwrap_or_else(|| match keys[keys.len() - 1].1 {
-                        true => other.tie_order(one),
-                        false => one.tie_order(other),
-                    })
-                };
-                let end = offset.saturating_add(count.unwrap_or(SORTED_ROWS));
-                let mut best = Best::new(end, compare);
-                while let Some(row) = self.next(steps, states)? {
-                    self.budget.spend(keys.len(), 200)?;
-                    self.budget.hold(if state.seen < end { row.memory_bytes() } else { 0 })?;
-                    state.seen += 1;
-                    best.push(row);
-                }
-                best.into_sorted().into_iter().skip(*offset).collect()
-            }
-            Step::Group(keys, reducers) => {
-                let mut groups =
-                    Groups { keys, reducers, positions: HashMap::new(), list: Vec::new() };
-                while let Some(row) = self.next(steps, states)? {
-                    groups.add(&row, self.budget)?;
-                }
-                *self.total = groups.list.len() as u64;
-                groups.into_rows()
-            }
+    }
+
+    #[inline]
+    fn next_input(&mut self) -> Next {
+        let input = match self.input {
+            Input::Rows(buffer) => return Ok(buffer.next()),
+            Input::Matches(input) => input,
         };
-        Ok(state.rows.insert(rows.into_iter()).next())
+        let Some(document) = input.documents.next() else {
+            // A cursor over sorted rows or groups must not keep the snapshot.
+            *self.input = Input::Rows(Buffer::default());
+            return Ok(None);
+        };
+        let columns = self.pipeline.input();
+        let loads_all = self.pipeline.loads_all;
+        input.loader.row_without_key(columns, loads_all, document, self.budget).map(Some)
+    }
+
+    fn next_of_step(&mut self, state: &mut State, earlier: &mut [State]) -> Next {
+        if let Some(result) = &mut state.result {
+            return Ok(result.next());
+        }
+        let rows = match &self.pipeline.steps[earlier.len()] {
+            Step::Evaluate(evaluation) => return self.evaluate(evaluation, earlier),
+            Step::Arrange(arrangement) if arrangement.keys.is_empty() => {
+                return self.limit(arrangement, &mut state.seen, earlier);
+            }
+            Step::Arrange(arrangement) => self.sort(arrangement, earlier)?,
+            Step::Group(grouping) => self.group(grouping, earlier)?,
+        };
+        Ok(state.result.insert(Buffer::of(rows)).next())
+    }
+
+    fn evaluate(&mut self, evaluation: &Evaluation, states: &mut [State]) -> Next {
+        while let Some(mut row) = self.next(states)? {
+            self.budget.spend(evaluation.bytes, EXPRESSION_BYTE_NS + row.memory_bytes() / 32)?;
+            let value = evaluation.expression.evaluate(&row)?;
+            if let Some(column) = evaluation.column {
+                row.set(column, value);
+            } else if !value.is_true() {
+                *self.total = self.total.saturating_sub(1);
+                continue;
+            }
+            return Ok(Some(row));
+        }
+        Ok(None)
+    }
+
+    fn limit(&mut self, arrangement: &Arrangement, seen: &mut usize, states: &mut [State]) -> Next {
+        let end = arrangement.end();
+        // The total is exact only once these steps have seen all rows.
+        let reads_all = self.pipeline.steps[..states.len()].iter().any(Step::changes_total);
+        while *seen < end || reads_all {
+            let Some(row) = self.next(states)? else { break };
+            *seen += 1;
+            if *seen > arrangement.offset && *seen <= end {
+                return Ok(Some(row));
+            }
+        }
+        Ok(None)
+    }
+
+    fn sort(&mut self, arrangement: &Arrangement, states: &mut [State]) -> Result<Vec<Row>, Error> {
+        let end = arrangement.end();
+        let mut best = Best::new(end, |one: &Row, other: &Row| arrangement.compare(one, other));
+        let mut seen = 0;
+        while let Some(row) = self.next(states)? {
+            self.budget.spend(arrangement.keys.len(), SORT_KEY_NS)?;
+            if seen < end {
+                self.budget.hold(row.memory_bytes())?;
+            }
+            seen += 1;
+            best.push(row);
+        }
+        Ok(best.into_sorted().into_iter().skip(arrangement.offset).collect())
+    }
+
+    fn group(&mut self, grouping: &Grouping, states: &mut [State]) -> Result<Vec<Row>, Error> {
+        let mut groups = Groups::new(grouping);
+        while let Some(row) = self.next(states)? {
+            groups.add(&row, self.budget)?;
+        }
+        let rows = groups.into_rows();
+        *self.total = rows.len() as u64;
+        Ok(rows)
     }
 }
 
-/// The groups in the order of their first rows.
-struct Groups<'a> {
-    keys: &'a [usize],
-    reducers: &'a [Reducer],
-    positions: HashMap<Vec<u8>, usize>,
-    list: Vec<(Vec<Value>, Vec<Reduction>)>,
-}
-
-impl Groups<'_> {
-    /// Adds a row to its group. A row whose keys are lists is in one for each combination.
-    fn add(&mut self, row: &Row, budget: &mut Budget) -> Result<(), Error> {
-        const NULL: &[Value] = &[Value::Null];
-        let lists = || {
-            self.keys.iter().map(|column| {
-                Some(row.get(*column).items()).filter(|it| !it.is_empty()).unwrap_or(NULL)
-            })
-        };
-        for combination in 0..lists().fold(1, |count: usize, list| count.saturating_mul(list.len()))
-        {
-            budget.spend(1 + self.reducers.len(), 50 + row.memory_bytes() / 4)?;
-            let choices = lists().scan(combination, |rest, list| {
-                Some(&list[std::mem::replace(rest, *rest / list.len()) % list.len()])
-            });
-            let (values, mut identity): (Vec<_>, _) = (choices.collect(), Vec::new());
-            values.iter().for_each(|value| value.write_identity(&mut identity));
-            if !self.positions.contains_key(&identity) {
-                budget.hold(
-                    200 + 2 * identity.len() + self.reducers.len() * size_of::<Reduction>(),
-                )?;
-                self.positions.insert(identity.clone(), self.list.len());
-                self.list.push((
-                    values.into_iter().cloned().collect(),
-                    self.reducers.iter().map(|_| Reduction::default()).collect(),
-                ));
-            }
-            let states = &mut self.list[self.positions[&identity]].1;
-            for (reducer, state) in self.reducers.iter().zip(states) {
-                budget.hold(reducer.add(state, row))?;
+impl Arrangement {
+    /// Ties are in the direction of the last key.
+    #[inline]
+    fn compare(&self, one: &Row, other: &Row) -> Ordering {
+        let mut is_descending = false;
+        for key in &self.keys {
+            is_descending = key.is_descending;
+            let order = one.get(key.column).sort_order(other.get(key.column), is_descending);
+            if order.is_ne() {
+                return order;
             }
         }
-        Ok(())
-    }
-
-    fn into_rows(self) -> Vec<Row> {
-        let rows = self.list.into_iter().map(|(mut values, states)| {
-            values.extend(
-                self.reducers.iter().zip(states).map(|(reducer, state)| reducer.finish(state)),
-            );
-            Row::of(values)
-        });
-        rows.collect()
+        if is_descending { other.tie_order(one) } else { one.tie_order(other) }
     }
 }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use ringfort_resp::Reply;
 use ringfort_resp::error::Error;
 
-use super::Request;
 use super::options::Options;
+use super::{Extent, Request};
 use crate::budget::Budget;
 use crate::cursors::{Cursor, CursorOptions, IDLE_MS_MAX, Page};
 use crate::matching::score::Scoring;
 use crate::matching::{Selection, View};
-use crate::pipeline::Pipeline;
 use crate::pipeline::columns::{Column, Load, Loader};
 use crate::pipeline::run::Running;
+use crate::pipeline::{Pipeline, Stages};
 use crate::source::JsonStyle;
 use crate::value::Part;
 use crate::words::{Words, invalid};
@@ -32,11 +32,13 @@ pub(super) fn steps_among_options<'a>(
     mut words: Words<'a>,
     mut other: impl FnMut(&str, &mut Words<'a>) -> Result<(), Error>,
 ) -> Result<Vec<&'a [u8]>, Error> {
-    let (mut steps, mut before) = (Vec::new(), words.rest());
+    let mut steps = Vec::new();
+    let mut before = words.rest();
     while let Some(keyword) = words.keyword() {
-        match Pipeline::skip_step(&keyword, &mut words)? {
-            true => steps.extend(&before[..before.len() - words.rest().len()]),
-            false => other(&keyword, &mut words)?,
+        if Pipeline::skip_step(&keyword, &mut words)? {
+            steps.extend(&before[..before.len() - words.rest().len()]);
+        } else {
+            other(&keyword, &mut words)?;
         }
         before = words.rest();
     }
@@ -46,12 +48,12 @@ pub(super) fn steps_among_options<'a>(
 fn cursor_options(words: &mut Words) -> Result<CursorOptions, Error> {
     let mut options = CursorOptions { count: 1000, idle_ms: IDLE_MS_MAX };
     loop {
-        match () {
-            _ if words.accept("COUNT") => options.count = words.count("COUNT")?.max(1),
-            _ if words.accept("MAXIDLE") => {
-                options.idle_ms = (words.count("MAXIDLE")? as u64).clamp(1, IDLE_MS_MAX)
-            }
-            _ => return Ok(options),
+        if words.accept("COUNT") {
+            options.count = words.count("COUNT")?.max(1);
+        } else if words.accept("MAXIDLE") {
+            options.idle_ms = (words.count("MAXIDLE")? as u64).clamp(1, IDLE_MS_MAX);
+        } else {
+            return Ok(options);
         }
     }
 }
@@ -62,7 +64,9 @@ impl Aggregate {
         options: &mut Options<'a>,
         is_profiled: bool,
     ) -> Result<Aggregate, Error> {
-        let (text, mut adds_scores, mut cursor) = (words.bytes("the query")?, false, None);
+        let text = words.bytes("the query")?;
+        let mut adds_scores = false;
+        let mut cursor = None;
         let steps = steps_among_options(words, |keyword, words| {
             match keyword {
                 "ADDSCORES" => adds_scores = true,
@@ -102,40 +106,59 @@ impl Aggregate {
         Loader::new(self.selection.run(view, budget)?, &self.scoring, self.style, budget)
     }
 
-    pub fn gather(&self, view: &View, budget: &mut Budget) -> Result<Part, Error> {
+    /// Returns the matches as they enter the pipeline and, if the shard does its part of that, the
+    /// result instead, as a second part.
+    pub fn gather(
+        &self,
+        view: &View,
+        extent: Extent,
+        budget: &mut Budget,
+    ) -> Result<Vec<Part>, Error> {
         let mut loader = self.loader(view, budget)?;
+        // The nearest documents of all shards are chosen before any step applies.
+        if extent == Extent::Reduced && self.selection.query.nearest.is_none() {
+            let running = Running::of_matches(self.pipeline.split().on_shards, loader);
+            return Ok(vec![Part::default(), result_of(running, budget)?]);
+        }
         let documents = Arc::clone(&loader.matches.documents);
-        let rows = documents.iter().map(|document| {
+        let mut rows = Vec::new();
+        for document in documents.iter() {
             let row =
                 loader.row(self.pipeline.input(), self.pipeline.loads_all, document, budget)?;
-            budget.hold(row.memory_bytes()).map(|()| row)
-        });
-        Ok(Part { total: documents.len(), rows: rows.collect::<Result<_, _>>()? })
+            budget.hold(row.memory_bytes())?;
+            rows.push(row);
+        }
+        Ok(vec![Part { total: documents.len(), rows }])
     }
 
-    /// Returns the pipeline for the rows of all shards.
-    pub fn merged(&self, Part { mut rows, .. }: Part) -> Running {
+    /// Returns the rest of the pipeline for the two parts that all shards have gathered.
+    pub fn merged(
+        &self,
+        Part { mut rows, .. }: Part,
+        mut reduced: Part,
+        budget: &mut Budget,
+    ) -> Result<Running, Error> {
         if let Some((count, clause)) = &self.selection.query.nearest {
             let column = clause.yields.expect("a KNN clause yields its distances");
             rows.sort_by(|one, other| one.get(column).compare(other.get(column)));
             rows.truncate(*count);
+            return Ok(Running::of_rows(self.pipeline.clone(), rows));
         }
-        Running::of_rows(self.pipeline.clone(), rows)
+        let Stages { on_shards, on_coordinator } = self.pipeline.split();
+        let own = result_of(Running::of_rows(on_shards, rows), budget)?;
+        reduced.rows.extend(own.rows);
+        let mut running = Running::of_rows(on_coordinator, reduced.rows);
+        running.total = reduced.total + own.total;
+        Ok(running)
     }
 
     /// Returns the pipeline for one index, whose documents are loaded when they are needed.
     pub fn stream(&self, view: &View, budget: &mut Budget) -> Result<Running, Error> {
         if self.selection.query.nearest.is_some() {
-            return Ok(self.merged(self.gather(view, budget)?));
+            let nearest = self.gather(view, Extent::Final, budget)?.swap_remove(0);
+            return self.merged(nearest, Part::default(), budget);
         }
-        let mut loader = self.loader(view, budget)?;
-        let (total, mut documents) =
-            (loader.matches.documents.len(), (*loader.matches.documents).clone().into_iter());
-        let (columns, loads_all) = (self.pipeline.input().to_vec(), self.pipeline.loads_all);
-        let input = move |budget: &mut Budget| {
-            documents.next().map(|it| loader.row(&columns, loads_all, it, budget)).transpose()
-        };
-        Ok(Running::new(self.pipeline.clone(), Box::new(input), total))
+        Ok(Running::of_matches(self.pipeline.clone(), self.loader(view, budget)?))
     }
 
     /// Writes the reply, or returns its first part if it has a cursor.
@@ -154,8 +177,12 @@ impl Aggregate {
             rows,
             options,
             timeout_ms: request.timeout_ms,
-            retention: None,
         };
         cursor.read(None, reply.protocol(), budget).map(Some)
     }
+}
+
+fn result_of(mut running: Running, budget: &mut Budget) -> Result<Part, Error> {
+    let rows = running.take(usize::MAX, budget)?;
+    Ok(Part { total: running.total, rows })
 }

@@ -33,6 +33,7 @@ use crate::schema::Definition;
 use crate::value::Part;
 use crate::words::{Words, invalid};
 
+/// A parsed command that reads an index.
 pub struct Request {
     pub definition: Arc<Definition>,
     pub timeout_ms: u64,
@@ -49,6 +50,7 @@ enum Kind {
     Spellcheck(Spellcheck),
 }
 
+/// The reply to a [`Request`].
 pub enum Answer {
     Complete(Vec<u8>),
     /// The first part, for [`Cursors::keep`](crate::cursors::Cursors::keep).
@@ -62,6 +64,8 @@ pub(crate) enum Extent {
     Final,
     /// Those that may be in the reply.
     Best,
+    /// The same, and FT.AGGREGATE also limits, sorts or groups its rows as far as one shard can.
+    Reduced,
     /// All, because another shard may have the same keys, and each must be counted once.
     All,
 }
@@ -128,7 +132,7 @@ impl Request {
     ) -> Result<Vec<Part>, Error> {
         Ok(match &self.kind {
             Kind::Search(search) => vec![search.gather(view, extent, budget)?],
-            Kind::Aggregate(aggregate) => vec![aggregate.gather(view, budget)?],
+            Kind::Aggregate(aggregate) => aggregate.gather(view, extent, budget)?,
             Kind::Hybrid(hybrid) => hybrid.gather(view, budget)?,
             Kind::Documents(documents) => vec![documents.gather(view, budget)?],
             Kind::TagValues(values) => vec![values.gather(view, budget)?],
@@ -144,14 +148,16 @@ impl Request {
         protocol: Protocol,
         budget: &mut Budget,
     ) -> Result<Answer, Error> {
-        budget.spend(parts.iter().map(|part| part.rows.len()).sum(), 300)?;
+        const ROW_NS: usize = 300;
+        budget.spend(parts.iter().map(|part| part.rows.len()).sum(), ROW_NS)?;
         let mut parts = parts.into_iter();
         let mut part = || parts.next().unwrap_or_default();
         self.answer(protocol, budget, |reply, budget| {
             match &self.kind {
                 Kind::Search(search) => search.finish(part(), extent, reply),
                 Kind::Aggregate(aggregate) => {
-                    return aggregate.write(aggregate.merged(part()), self, reply, budget);
+                    let rows = aggregate.merged(part(), part(), budget)?;
+                    return aggregate.write(rows, self, reply, budget);
                 }
                 Kind::Hybrid(hybrid) => hybrid.finish(part(), part(), reply, budget)?,
                 Kind::Documents(documents) => documents.finish(part(), reply),

@@ -32,6 +32,7 @@ pub const OTHER_CATALOG: Error = Error::new("TRYAGAIN the shards' indexes are be
 
 const INVALID_REPLY: Error = Error::new("ERR a shard has sent an invalid reply to a query");
 
+/// Returns the slots 0 to 16,383.
 pub fn all_slots() -> Slots {
     let mut slots = Slots::new();
     slots.insert_range(0..SLOTS as u32);
@@ -44,6 +45,8 @@ pub struct Header {
     pub stamp: Stamp,
     pub defaults: Defaults,
     pub open: Slots,
+    /// Whether a shard may limit, sort and group the rows of FT.AGGREGATE.
+    pub takes_reduced: bool,
 }
 
 /// The slots that a shard has keys of.
@@ -59,25 +62,38 @@ pub struct Holdings {
 }
 
 impl Header {
+    /// Ends the list of open slots if the coordinator takes reduced rows. Earlier releases read it
+    /// as an empty range, and send all rows.
+    const TAKES_REDUCED: &str = "1-0";
+
+    /// Returns the arguments that precede the client's command.
     pub fn words(&self) -> [String; 5] {
-        let (Stamp { version, digest }, Defaults { dialect, timeout_ms }) =
-            (self.stamp, self.defaults);
+        let mut open = wire::slots_text(&self.open);
+        if self.takes_reduced {
+            if !open.is_empty() {
+                open.push(',');
+            }
+            open.push_str(Header::TAKES_REDUCED);
+        }
         [
-            version.to_string(),
-            digest.to_string(),
-            dialect.to_string(),
-            timeout_ms.to_string(),
-            wire::slots_text(&self.open),
+            self.stamp.version.to_string(),
+            self.stamp.digest.to_string(),
+            self.defaults.dialect.to_string(),
+            self.defaults.timeout_ms.to_string(),
+            open,
         ]
     }
 
+    /// The inverse of [`Header::words`].
     pub fn parse(words: &mut Words) -> Result<Header, Error> {
         const NAME: &str = "the header";
         let stamp = Stamp::parse(words)?;
         let mut number = || words.text(NAME)?.parse::<u64>().map_err(|_| bad_value(NAME));
         let defaults = Defaults { dialect: number()? as usize, timeout_ms: number()? };
-        let open = wire::parse_slots(words.bytes(NAME)?).ok_or_else(|| bad_value(NAME))?;
-        Ok(Header { stamp, defaults, open })
+        let ranges = words.text(NAME)?;
+        let open = wire::parse_slots(ranges.as_bytes()).ok_or_else(|| bad_value(NAME))?;
+        let takes_reduced = ranges.rsplit(',').next() == Some(Header::TAKES_REDUCED);
+        Ok(Header { stamp, defaults, open, takes_reduced })
     }
 }
 
@@ -101,11 +117,14 @@ pub fn answer(
     contents: &Arc<Contents>,
     now: i64,
     holdings: &Holdings,
-    open: &Slots,
+    header: &Header,
     budget: &mut Budget,
 ) -> Result<Vec<u8>, Error> {
+    let open = &header.open;
+    let extent = if header.takes_reduced { Extent::Reduced } else { Extent::Best };
     let stable = View::new(contents, now, &(all_slots() - (&holdings.whole - open)), budget)?;
-    let (stable, mut listed) = (request.gather(&stable, Extent::Best, budget)?, Vec::new());
+    let stable = request.gather(&stable, extent, budget)?;
+    let mut listed = Vec::new();
     let held = (&holdings.whole | &holdings.leaving | &holdings.arriving) & open;
     if !held.is_empty() {
         listed =
@@ -119,6 +138,7 @@ pub fn answer_info(state: IndexState, holdings: &Holdings) -> Vec<u8> {
     write_reply(holdings, &[Part { total: 0, rows: vec![state.into_row()] }], &[])
 }
 
+/// A shard's reply, whose rows are still encoded.
 pub struct ShardReply {
     pub holdings: Holdings,
     stable: Vec<Resp>,
@@ -136,6 +156,7 @@ pub enum Coverage {
 }
 
 impl ShardReply {
+    /// Fails if the reply does not have the expected form.
     pub fn parse(reply: Resp) -> Result<ShardReply, Error> {
         let Resp::Array(members) = reply else { return Err(INVALID_REPLY) };
         let Ok([whole, leaving, arriving, targets, Resp::Array(stable), Resp::Array(open)]) =
@@ -167,16 +188,18 @@ pub fn coverage(replies: &[ShardReply], open: &Slots) -> Coverage {
     let union = |of: fn(&Holdings) -> &Slots| {
         replies.iter().fold(Slots::new(), |all, it| all | of(&it.holdings))
     };
-    let (whole, leaving, arriving) =
-        (union(|it| &it.whole), union(|it| &it.leaving), union(|it| &it.arriving));
+    let whole = union(|holdings| &holdings.whole);
+    let leaving = union(|holdings| &holdings.leaving);
+    let arriving = union(|holdings| &holdings.arriving);
     if !leaving.is_subset(open) {
         return Coverage::Opened(leaving | open);
     }
     let claims: u64 = replies.iter().map(|it| it.holdings.whole.difference_len(open)).sum();
     let covered = &whole | (leaving & arriving);
-    match covered == all_slots() && claims == whole.difference_len(open) {
-        true => Coverage::Complete,
-        false => Coverage::Incomplete,
+    if covered == all_slots() && claims == whole.difference_len(open) {
+        Coverage::Complete
+    } else {
+        Coverage::Incomplete
     }
 }
 
@@ -188,7 +211,8 @@ pub fn merge(
     protocol: Protocol,
     budget: &mut Budget,
 ) -> Result<Answer, Error> {
-    let (mut parts, mut listed) = (Vec::<Part>::new(), HashSet::new());
+    let mut parts = Vec::<Part>::new();
+    let mut listed = HashSet::new();
     let open = last.iter().chain(earlier).map(|reply| (&reply.open, true));
     for (encoded, is_open) in last.iter().map(|reply| (&reply.stable, false)).chain(open) {
         parts.resize_with(parts.len().max(encoded.len()), Part::default);

@@ -190,3 +190,19 @@ fn a_vector_has_no_cosine_distance_from_itself() {
         ));
     }
 }
+
+/// The postings have one bit for all fields from the 32nd on.
+#[test]
+fn a_word_is_found_and_scored_only_in_the_named_one_of_many_fields() {
+    let fields: String = (0..40).map(|number| format!(" f{number} TEXT")).collect();
+    let fixture = Fixture::new(&format!("SCHEMA{fields}")).with(&[
+        "HSET a f35 red f36 blue",
+        "HSET b f36 red f35 green",
+        "HSET c f2 red",
+    ]);
+    fixture.check(
+        "FT.SEARCH i @f35:red NOCONTENT => 1 a
+         FT.SEARCH i @f2|f36:red NOCONTENT SCORER DISMAX => 2 b c
+         FT.SEARCH i @f35:*e* NOCONTENT WITHSCORES SCORER DISMAX => 2 a 1 b 1",
+    );
+}

@@ -4,6 +4,8 @@ use ringfort_commands::testing::words;
 use ringfort_resp::error::ErrorKind;
 
 use super::{Fixture, unlimited};
+use crate::index::CatchUp;
+use crate::indexes::{Blueprint, Indexes};
 
 #[test]
 fn oversized_requests_are_refused() {
@@ -60,4 +62,28 @@ fn costly_requests_leave_the_worker() {
     ] {
         assert_eq!(kind(&line), Some(ErrorKind::Long), "{line:.40}");
     }
+}
+
+/// Regression: a short new value can still replace a long document, or have a costly path.
+#[test]
+fn a_query_applies_only_a_short_queue_on_its_worker() {
+    let is_applied = |definition: &str, first: &[&str], second: &[&str]| {
+        let mut fixture = Fixture::new(definition);
+        let blueprint = Blueprint::of(fixture.catalog.clone(), true);
+        let indexes = Indexes::default().with(blueprint, &fixture.keys.keyspace.hasher);
+        let index = indexes.get("i").unwrap();
+        index.push(vec![fixture.change(first)], None, |_| false);
+        assert!(index.work(1, || 0));
+        index.push(vec![fixture.change(second)], None, |_| false);
+        CatchUp::default().attempt(index).is_ok()
+    };
+    let short = ["HSET", "k", "t", "short"];
+    let long_text = "word ".repeat(10_000);
+    let long = ["HSET", "k", "t", &long_text];
+    assert!(is_applied("SCHEMA t TEXT", &short, &short));
+    assert!(!is_applied("SCHEMA t TEXT", &short, &long));
+    assert!(!is_applied("SCHEMA t TEXT", &long, &short));
+    let json = ["JSON.SET", "k", "$", "{}"];
+    assert!(is_applied("ON JSON SCHEMA $.b AS b TAG", &json, &json));
+    assert!(!is_applied("ON JSON SCHEMA $..*..b AS b TAG", &json, &json));
 }

@@ -37,15 +37,21 @@ impl Fixture {
         Fixture { keys, catalog, contents }
     }
 
-    /// Runs a command whose first argument is its key, and indexes that.
-    fn write<W: AsRef<[u8]>>(&mut self, command: &[W]) {
-        let (reply, key) = (self.keys.run_words(command), command[1].as_ref());
+    /// Runs a command whose first argument is its key, and returns that key's change.
+    fn change<W: AsRef<[u8]>>(&mut self, command: &[W]) -> Change {
+        let reply = self.keys.run_words(command);
         assert!(!reply.starts_with('-'), "{reply}");
-        let (database, key_type) =
-            (&self.keys.keyspace.databases[0], self.contents.definition.key_type);
-        let source =
-            database.get(&database.hasher().key(key)).and_then(|it| Source::of(it, key_type));
-        Arc::make_mut(&mut self.contents).apply(vec![Change { key: key.into(), source }], 1);
+        let key = command[1].as_ref();
+        let database = &self.keys.keyspace.databases[0];
+        let entry = database.get(&database.hasher().key(key));
+        let source = entry.and_then(|entry| Source::of(entry, self.contents.definition.key_type));
+        Change { key: key.into(), source }
+    }
+
+    /// Runs such a command, and indexes its key.
+    fn write<W: AsRef<[u8]>>(&mut self, command: &[W]) {
+        let change = self.change(command);
+        Arc::make_mut(&mut self.contents).apply(vec![change], 1);
     }
 
     fn with(mut self, lines: &[&str]) -> Fixture {

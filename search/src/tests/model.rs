@@ -10,9 +10,10 @@ use proptest::sample::select;
 use ringfort_commands::testing::words;
 use ringfort_resp::Protocol;
 
-use super::{Fixture, complete, parsed, shown, unlimited};
+use super::{DEFAULTS, Fixture, complete, parsed, shown, unlimited};
 use crate::contents::Contents;
-use crate::shards::{self, Holdings, ShardReply, Slots};
+use crate::shards::{self, Header, Holdings, ShardReply, Slots};
+use crate::words::Words;
 
 const WORDS: &[&str] = &["xa", "xb", "xab", "yb", "z"];
 
@@ -119,7 +120,8 @@ fn store(fixture: &mut Fixture, key: &str, document: &Document) {
 
 /// Runs a command on two shards that have the same contents. Slots 8000 to 11999 are migrating.
 fn on_shards(fixture: &Fixture, contents: &Arc<Contents>, command: &[Vec<u8>]) -> String {
-    let (request, open) = (fixture.parse(command).unwrap(), Slots::from_iter(8000..12_000));
+    let request = fixture.parse(command).unwrap();
+    let open = Slots::from_iter(8000..12_000);
     let source =
         Holdings { whole: (0..8000).collect(), leaving: open.clone(), ..Holdings::default() };
     let target = Holdings {
@@ -127,13 +129,43 @@ fn on_shards(fixture: &Fixture, contents: &Arc<Contents>, command: &[Vec<u8>]) -
         arriving: open.clone(),
         ..Holdings::default()
     };
-    let replies = [source, target].map(|holdings| {
-        let reply = shards::answer(&request, contents, 0, &holdings, &open, &mut unlimited());
+    let answer = |holdings: &Holdings, takes_reduced| {
+        let stamp = fixture.catalog.stamp();
+        let sent = Header { stamp, defaults: DEFAULTS, open: open.clone(), takes_reduced }.words();
+        let sent = sent.each_ref().map(String::as_bytes);
+        let header = Header::parse(&mut Words::new(&sent)).unwrap();
+        let reply = shards::answer(&request, contents, 0, holdings, &header, &mut unlimited());
         ShardReply::parse(parsed(&reply.unwrap())).unwrap()
-    });
-    shown(&complete(
-        shards::merge(&request, &replies, &replies, Protocol::Resp2, &mut unlimited()).unwrap(),
-    ))
+    };
+    let merged = |replies: &[ShardReply]| {
+        let merged = shards::merge(&request, replies, replies, Protocol::Resp2, &mut unlimited());
+        shown(&complete(merged.unwrap()))
+    };
+    let reply = merged(&[answer(&source, true), answer(&target, true)]);
+    let with_earlier_release = merged(&[answer(&source, true), answer(&target, false)]);
+    assert_eq!(with_earlier_release, reply);
+    reply
+}
+
+/// Pipelines whose results do not depend on the order of their rows.
+const PIPELINES: [&str; 5] = [
+    "LOAD 1 @id SORTBY 4 @n DESC @id ASC LIMIT 1 3",
+    "LOAD 1 @n FILTER exists(@n) APPLY @n*2 AS m SORTBY 1 @id FILTER @m>0",
+    "FILTER exists(@n) LIMIT 0 0",
+    "GROUPBY 1 @n REDUCE COUNT 0 REDUCE COUNT_DISTINCT 1 @g REDUCE FIRST_VALUE 4 @id BY @id DESC \
+     SORTBY 1 @n",
+    "APPLY exists(@n) AS k GROUPBY 1 @k REDUCE SUM 1 @n REDUCE AVG 1 @n REDUCE MIN 1 @n \
+     REDUCE MAX 1 @n REDUCE QUANTILE 2 @n 0.5 REDUCE STDDEV 1 @n AS s \
+     APPLY floor(@s*997+0.3) AS s SORTBY 1 @k",
+];
+
+fn check_pipelines(fixture: &Fixture, query: &Query) {
+    for pipeline in PIPELINES {
+        let start = vec!["FT.AGGREGATE".into(), "i".into(), query.text().into()];
+        let command = [start, words(pipeline)].concat();
+        let alone = shown(&fixture.try_run(&command, &mut unlimited()).unwrap());
+        assert_eq!(on_shards(fixture, &fixture.contents, &command), alone, "{pipeline}");
+    }
 }
 
 fn check(
@@ -183,7 +215,7 @@ proptest! {
         algorithm in select(&["FLAT", "HNSW"][..]),
     ) {
         let mut fixture = Fixture::new(&format!(
-            "SCHEMA id TAG t0 TEXT t1 TEXT g TAG n NUMERIC INDEXMISSING \
+            "SCHEMA id TAG SORTABLE t0 TEXT t1 TEXT g TAG n NUMERIC INDEXMISSING \
              v VECTOR {algorithm} 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2"
         ));
         let (mut model, mut snapshots) = (BTreeMap::new(), Vec::new());
@@ -199,12 +231,15 @@ proptest! {
                 }
             }
             snapshots.push((Arc::clone(&fixture.contents), model.clone()));
+            check_pipelines(&fixture, &query);
             for (contents, model) in &snapshots {
                 check(&fixture, contents, model, &query);
             }
         }
         model.keys().for_each(|key| fixture.write(&["DEL", key]));
         let left = fixture.contents.statistics();
-        assert_eq!((left.documents, left.terms, left.postings), (0, 0, 0));
+        assert_eq!(left.documents, 0);
+        assert_eq!(left.terms, 0);
+        assert_eq!(left.postings, 0);
     }
 }

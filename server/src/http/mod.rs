@@ -1,4 +1,4 @@
-//! HTTP on the client ports: metrics, the dashboard and profiles.
+//! HTTP on the client ports: metrics, readiness, the dashboard and profiles.
 //!
 //! A connection whose first line is an HTTP request gets one response from a task, runs no command,
 //! and is closed. Nothing is collected until it is requested. The workers then do the work in small
@@ -146,6 +146,10 @@ async fn answer<R: Role>(http_client: &HttpClient<R>, method: Method) -> Result<
         Resource::Metrics => {
             (MediaType::Metrics, metrics::write(MonitoringData::gather(http_client).await).await)
         }
+        Resource::Ready => match client.worker.borrow().unready_reason() {
+            Some(reason) => return Err(Refusal::new(Status::Unavailable, reason)),
+            None => (MediaType::Text, vec!["Ready.\n".to_owned()]),
+        },
         Resource::Profile { .. } => (MediaType::Text, stacks),
     };
     send(client, method, media, parts).await;

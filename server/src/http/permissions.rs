@@ -87,7 +87,7 @@ pub(super) fn log_in<R: Role>(
 
 fn command_behind(resource: Resource) -> &'static str {
     match resource {
-        Resource::Page | Resource::State | Resource::Metrics => "INFO",
+        Resource::Page | Resource::State | Resource::Metrics | Resource::Ready => "INFO",
         // No command takes a profile. MONITOR is the closest: it also reveals what all clients do,
         // and slows them down.
         Resource::Profile { .. } => "MONITOR",

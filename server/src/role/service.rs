@@ -231,6 +231,11 @@ pub trait Service: Peers {
         ("standalone", Some("master"))
     }
 
+    /// Returns why clients should not be sent here yet, as a sentence.
+    fn unready_reason(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Returns the role's status for metrics and the dashboard. It must not block a worker for
     /// long; see [`Steps`](crate::tasks::Steps).
     fn describe(_observer: &impl Observer<Self>) -> impl Future<Output = Description> {

@@ -63,6 +63,8 @@ pub enum Resource {
     /// The HTTP resource `/state`: the JSON data that the dashboard displays.
     State,
     Metrics,
+    /// The HTTP resource `/ready`: whether the process can serve its clients.
+    Ready,
     Profile {
         seconds: u64,
     },
@@ -148,6 +150,7 @@ impl Request {
             "/" => Ok(Resource::Page),
             "/state" => Ok(Resource::State),
             "/metrics" => Ok(Resource::Metrics),
+            "/ready" => Ok(Resource::Ready),
             "/profile" => {
                 let given = query.split('&').find_map(|pair| pair.strip_prefix("seconds="));
                 match given.map_or(Ok(PROFILE_SECONDS_DEFAULT), str::parse) {

@@ -13,10 +13,12 @@ use ringfort_queries::coordinator::{self, Layout, Placement, Shards};
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_resp::value::Value;
+use ringfort_search::budget::Budget;
 use ringfort_search::catalog::installation::Installation;
 use ringfort_search::catalog::merge::Difference;
 use ringfort_search::catalog::reconcile::{Reconciled, Report};
 use ringfort_search::catalog::{Catalog, Stamp};
+use ringfort_search::contents::Contents;
 use ringfort_search::indexes::Blueprint;
 use ringfort_search::shards::{self, Header, Holdings, OTHER_CATALOG, Slots};
 use ringfort_search::words::Words;
@@ -26,7 +28,9 @@ use ringfort_server::tasks::sleep_ms;
 use super::{Call, define, indexes_of, query};
 use crate::worker::{Client, DataNode, Worker, WorkerHandle};
 
-const SLOTS_CHANGED: Error = Error::new("TRYAGAIN the shard's slots have changed during the query");
+/// The error of a query that must start again, on the shards that now have the slots.
+pub const SLOTS_CHANGED: Error =
+    Error::new("TRYAGAIN the shard's slots have changed during the query");
 
 /// Estimated times for a catalog.
 const ENCODING_WORD_NS: usize = 100;
@@ -104,8 +108,9 @@ pub async fn answer_as_shard(client: &Client, mut call: Call<'_>) -> Result<Vec<
     let args = Arc::clone(&call.args);
     let all: Vec<_> = args.args().iter().collect();
     let mut words = Words::new(&all[1..]);
-    let (header, indexes, before) =
-        (Header::parse(&mut words)?, indexes_of(client), holdings(&client.worker.borrow()));
+    let header = Header::parse(&mut words)?;
+    let indexes = indexes_of(client);
+    let before = holdings(&client.worker.borrow());
     if header.stamp != indexes.catalog.stamp() {
         return Err(OTHER_CATALOG);
     }
@@ -118,19 +123,20 @@ pub async fn answer_as_shard(client: &Client, mut call: Call<'_>) -> Result<Vec<
     }
     call.defaults = header.defaults;
     let request = call.parse(first, &indexes.catalog).await?;
-    let contents = query::contents(client, &call, index)
-        .await
-        .map_err(|error| if index.is_retired() { OTHER_CATALOG } else { error })?;
-    // The keys of a slot that has left meanwhile may be partly deleted.
-    if holdings(&client.worker.borrow()) != before {
-        return Err(SLOTS_CHANGED);
-    }
-    index.count_use();
-    let now = query::now(client);
-    call.compute(move |budget| {
-        shards::answer(&request, &contents, now, &before, &header.open, budget)
-    })
-    .await
+    let prepare = |worker: &Worker| {
+        // The keys of a slot that has left meanwhile may be partly deleted.
+        let holdings = holdings(worker);
+        if holdings != before {
+            return Err(SLOTS_CHANGED);
+        }
+        let request = Arc::clone(&request);
+        let header = header.clone();
+        Ok(move |contents: &Arc<Contents>, now, budget: &mut Budget| {
+            shards::answer(&request, contents, now, &holdings, &header, budget)
+        })
+    };
+    let result = query::run_on(client, &mut call, index, prepare).await;
+    result.map_err(|error| if index.is_retired() { OTHER_CATALOG } else { error })
 }
 
 /// Whether this node serves any slot, which one outside a cluster always does.

@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfort_engine::locks::{TaskGuard, all_stripes};
+use ringfort_persistence::load::is_data_partial;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::slot_of;
-use ringfort_search::index::Index;
+use ringfort_search::index::{Fields, Index};
 use ringfort_search::indexes::{Blueprint, Indexes};
 use ringfort_server::tasks::{Steps, blocking, sleep_ms};
 use ringfort_store::number_set::NumberSet;
 
-use super::{Call, feed, indexes_of, query};
+use super::{Call, feed, indexes_of, query, scan};
 use crate::cluster;
 use crate::worker::{Client, Worker, WorkerHandle};
 
@@ -24,40 +25,50 @@ pub async fn install(
     blueprint: Blueprint,
     is_load: bool,
 ) {
-    let (old, hasher) = {
-        let worker = worker.borrow();
-        (Arc::clone(&worker.node().search.indexes), worker.keyspace().hasher.clone())
-    };
+    let old = Arc::clone(&worker.borrow().node().search.indexes);
     if old.catalog.stamp() == blueprint.catalog.stamp() && old.iter().len() == 0 {
         return;
     }
+    let hasher = worker.borrow().keyspace().hasher.clone();
     let new = Arc::new(if is_load {
         old.with(Blueprint::default(), &hasher).with(blueprint, &hasher)
     } else {
         old.with(blueprint, &hasher)
     });
-    let (indexes, prefixes) = (Arc::clone(&new), new.prefixes());
+    // An AOF creates indexes with commands.
+    let is_restored = is_load || is_data_partial(&*worker.borrow());
+    for index in new.iter().filter(|index| !old.contains(index)) {
+        if is_restored {
+            index.begin_restoring();
+        }
+    }
+    warn_of_unsupported(&new, &old, is_load);
+    let indexes = Arc::clone(&new);
+    let prefixes = new.routes.prefixes();
     let replace = move |worker: &mut Worker| {
         worker.node_mut().search.indexes = Arc::clone(&indexes);
         worker.node_mut().search.is_unsettled = true;
         worker.keyspace_mut().observed().observe(Arc::clone(&prefixes));
     };
     locked.on_all_workers(worker, replace).await;
-    let is_in = |indexes: &Indexes, index: &Arc<Index>| {
-        indexes.get(&index.definition.name).is_ok_and(|it| Arc::ptr_eq(it, index))
-    };
-    for index in new.iter().filter(|index| !is_in(&old, index)) {
-        if let Err(error) = index.definition.check_supported() {
-            let (name, reason) = (&index.definition.name, error.0.trim_start_matches("ERR "));
-            ringfort_server::warning!("The index {name:?} has been defined, but {reason}");
-        }
-    }
     let mut borrowed = worker.borrow_mut();
-    for index in old.iter().filter(|index| !is_in(&new, index)) {
+    for index in old.iter().filter(|index| !new.contains(index)) {
         index.retire();
         borrowed.server_mut().spawn(free(worker.clone(), Arc::clone(index)));
     }
-    feed::start_scans(&mut borrowed);
+    scan::start(&mut borrowed);
+}
+
+fn warn_of_unsupported(new: &Indexes, old: &Indexes, is_load: bool) {
+    for definition in new.catalog.definitions() {
+        let Err(error) = definition.check_supported() else { continue };
+        let name = &definition.name;
+        let before = old.catalog.find(name.as_bytes());
+        if is_load || !before.is_ok_and(|before| before.definition.is_same(definition)) {
+            let reason = error.0.trim_start_matches("ERR ");
+            ringfort_server::warning!("The index {name:?} has been defined, but {reason}");
+        }
+    }
 }
 
 /// Drops all definitions, which go with the keys as in Redis.
@@ -99,10 +110,11 @@ pub async fn update<T>(
 
 /// Runs a command that changes the catalog, such as FT.CREATE.
 pub async fn change(client: &Client, call: Call<'_>) -> Result<Vec<u8>, Error> {
-    let (mut logged, args) = (OwnedArgs::clone(&call.args), call.args.args());
+    let args = call.args.args();
+    let mut logged = OwnedArgs::clone(&call.args);
     if args.is(0, "ft.drop") || args.is(0, "ft.dropindex") {
-        let deleted = call.changed(&indexes_of(client).catalog)?.1.deletes;
-        if let Some(definition) = deleted {
+        let (_, outcome) = call.changed(&indexes_of(client).catalog)?;
+        if let Some(definition) = outcome.deletes {
             delete_documents(client, call.clone(), &definition.name).await?;
         }
         // The documents' deletions are logged on their own.
@@ -127,13 +139,14 @@ pub async fn delete_documents(
     name: &str,
 ) -> Result<(), Error> {
     const KEYS_PER_STEP: usize = 100;
+    const KEY_NS: usize = 200;
     let index = Arc::clone(indexes_of(client).get(name)?);
     call.budget = call.budget.with_timeout(0);
-    let contents = query::contents(client, &call, &index).await?;
+    let contents = query::contents(client, &call, &index, Fields::Built).await?;
     let by_stripe = call.compute(move |budget| {
         let mut by_stripe: BTreeMap<usize, Vec<Box<[u8]>>> = BTreeMap::new();
         for key in contents.keys() {
-            budget.spend(1, 200)?;
+            budget.spend(1, KEY_NS)?;
             by_stripe.entry(slot_of(key).stripe()).or_default().push(key.into());
         }
         Ok(by_stripe)

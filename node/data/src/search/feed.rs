@@ -1,28 +1,22 @@
-//! Keeps the indexes up to date: queues the changed keys, scans the existing ones, and runs the
-//! threads that empty the queues.
+//! Keeps the indexes up to date: queues the changed keys, and runs the threads that empty the queues.
 //!
 //! Each worker has at most one indexing thread, and only while there is work.
 
-use std::collections::HashSet;
-use std::ops::Range;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use ringfort_commands::table::Command;
-use ringfort_engine::locks::lock;
 use ringfort_net::clock::monotonic_us;
 use ringfort_search::contents::Change;
-use ringfort_search::index::{Backlog, Index};
+use ringfort_search::index::Backlog;
 use ringfort_search::schema::Definition;
 use ringfort_search::source::Source;
 use ringfort_server::compute::Work;
-use ringfort_server::tasks::{Steps, blocking, executor};
-use ringfort_store::number_set::NumberSet;
-use ringfort_store::{Cursor, KeyChanges, epoch};
+use ringfort_server::tasks::{blocking, executor};
+use ringfort_store::{Database, KeyChanges, epoch};
 
-use crate::worker::{Connection, Worker, WorkerHandle};
-
-/// The entries that a scan examines each time it has locked a stripe.
-const SCAN_STEP: usize = 128;
+use super::{memory, scan};
+use crate::worker::{Connection, Worker};
 
 /// After this time, an indexing thread makes way for one that knows the latest indexes.
 const TURN_US: u64 = 100_000;
@@ -30,65 +24,60 @@ const TURN_US: u64 = 100_000;
 /// Returns the current values of those `keys` that the index covers. Their stripes must be locked.
 pub fn values_of(worker: &Worker, definition: &Definition, keys: &[Box<[u8]>]) -> Vec<Change> {
     let database = &worker.keyspace().databases[0];
-    let source = |key| Source::of(database.get(&database.hasher().key(key))?, definition.key_type);
-    let mut seen = HashSet::new();
-    let mut is_new = |key| keys.len() == 1 || seen.insert(key);
-    keys.iter()
-        .filter(|key| definition.covers(key) && is_new(*key))
-        .map(|key| Change { key: key.clone(), source: source(key) })
-        .collect()
+    let covered = distinct(keys).filter(|key| definition.covers(key));
+    covered.map(|key| change_of(database, definition, key)).collect()
 }
 
-/// Returns the documents among the next `limit` keys of `slots`, and the cursor after them.
-pub fn scan_some(
-    worker: &Worker,
-    definition: &Definition,
-    slots: Range<usize>,
-    from: Cursor,
-    limit: usize,
-) -> (Vec<Change>, Cursor) {
-    let mut found = Vec::new();
-    let next = worker.keyspace().databases[0].scan_slots(slots, from, limit, |entry| {
-        if definition.covers(entry.key()) {
-            found.extend(
-                Source::of(entry, definition.key_type)
-                    .map(|it| Change { key: entry.key().into(), source: Some(it) }),
-            );
-        }
-    });
-    (found, next)
+fn distinct(keys: &[Box<[u8]>]) -> impl Iterator<Item = &[u8]> {
+    let mut seen = HashSet::new();
+    keys.iter().map(|key| &**key).filter(move |key| keys.len() == 1 || seen.insert(*key))
+}
+
+fn change_of(database: &Database, definition: &Definition, key: &[u8]) -> Change {
+    let entry = database.get(&database.hasher().key(key));
+    let source = entry.and_then(|entry| Source::of(entry, definition.key_type));
+    Change { key: key.into(), source }
 }
 
 /// Queues the changes of one atomic unit.
 #[cold]
-pub fn observe(
-    worker: &mut Worker,
-    KeyChanges { keys, is_replaced, merged, released }: KeyChanges,
-) {
-    let (released, mut fullest) =
-        ((released.get() > 0).then(|| Arc::new(released)), Backlog::Small);
-    let database = &worker.keyspace().databases[0];
-    let is_removed = |key: &[u8]| database.get(&database.hasher().key(key)).is_none();
-    for index in worker.node().search.indexes.iter() {
-        if is_replaced {
-            index.rebuild();
-            continue;
-        }
-        if !merged.is_empty() {
-            index.scan_slots(&merged);
-        }
-        let changes = values_of(worker, &index.definition, &keys);
-        if !changes.is_empty() {
-            fullest = fullest.max(index.push(changes, released.as_ref(), is_removed));
-        }
+pub fn observe(worker: &mut Worker, changes: KeyChanges) {
+    let indexes = &worker.node().search.indexes;
+    if changes.is_replaced {
+        indexes.iter().for_each(|index| index.rebuild());
+        return scan::start(worker);
     }
+    if !changes.merged.is_empty() {
+        indexes.iter().for_each(|index| index.scan_slots(&changes.merged));
+        scan::start(worker);
+    }
+    let fullest = queue_keys(worker, changes);
     worker.node_mut().search.is_behind |= fullest == Backlog::Full;
-    if is_replaced || !merged.is_empty() {
-        start_scans(worker);
-    }
     if fullest >= Backlog::Large {
         start_indexer(worker);
     }
+    memory::close_large_cursors(worker);
+}
+
+/// Returns the level of the fullest queue that has received a change.
+fn queue_keys(worker: &Worker, KeyChanges { keys, released, .. }: KeyChanges) -> Backlog {
+    let database = &worker.keyspace().databases[0];
+    let routes = &worker.node().search.indexes.routes;
+    let mut by_index: BTreeMap<usize, Vec<Change>> = BTreeMap::new();
+    for key in distinct(&keys) {
+        for number in routes.covering(key) {
+            let change = change_of(database, &routes.indexes()[number].definition, key);
+            by_index.entry(number).or_default().push(change);
+        }
+    }
+    let released = if released.get() > 0 { Some(Arc::new(released)) } else { None };
+    let is_removed = |key: &[u8]| database.get(&database.hasher().key(key)).is_none();
+    let mut fullest = Backlog::Small;
+    for (number, changes) in by_index {
+        let backlog = routes.indexes()[number].push(changes, released.as_ref(), is_removed);
+        fullest = fullest.max(backlog);
+    }
+    fullest
 }
 
 /// Returns whether the write `command` must wait, because an index of its keys is behind.
@@ -100,34 +89,6 @@ pub fn delays(worker: &mut Worker, connection: &Connection, command: &Command) -
     let is_covered = |key: &[u8]| behind.iter().any(|index| index.definition.covers(key));
     connection.session().database == 0
         && connection.session().runs_any(command, |it| it.keys().any(is_covered))
-}
-
-pub fn start_scans(worker: &mut Worker) {
-    let indexes = Arc::clone(&worker.node().search.indexes);
-    for index in indexes.iter().filter(|index| index.claim_scan()) {
-        let task = scan(worker.server().handle(), Arc::clone(index));
-        worker.server_mut().spawn(task);
-    }
-}
-
-async fn scan(worker: WorkerHandle, index: Arc<Index>) {
-    let mut steps = Steps::begin();
-    while let Some(stripe) = index.next_stripe() {
-        if let Some(progress) = index.wait_if(Backlog::Large) {
-            start_indexer(&mut worker.borrow_mut());
-            progress.wait().await;
-            continue;
-        }
-        lock(&worker, NumberSet::of(stripe)).await.use_once(&worker, |worker| {
-            index.scan(stripe, |slots, from| {
-                scan_some(worker, &index.definition, slots, from, SCAN_STEP)
-            });
-        });
-        steps.next().await;
-    }
-    if index.backlog() > Backlog::Small {
-        start_indexer(&mut worker.borrow_mut());
-    }
 }
 
 /// Starts this worker's indexing thread, if there is work for it.
@@ -149,9 +110,13 @@ pub fn start_indexer(worker: &mut Worker) {
         let threads = turns.len();
         let work = move || {
             let until_us = monotonic_us() + TURN_US;
-            while indexes.iter().filter(|index| index.work(threads)).count() > 0
-                && monotonic_us() < until_us
-            {}
+            let mut has_work = true;
+            while has_work && monotonic_us() < until_us {
+                has_work = false;
+                for index in indexes.iter() {
+                    has_work |= index.work(threads, monotonic_us);
+                }
+            }
             epoch::collect();
         };
         let has_run = blocking(&handle, work).await.is_ok();

@@ -3,6 +3,8 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | [`feed`] | keeps the indexes up to date |
+//! | `scan` | reads the existing keys into them |
+//! | `memory` | closes the cursors that would empty the node |
 //! | [`define`] | changes which indexes exist |
 //! | `query` | answers from this node's indexes |
 //! | [`cluster`] | this node's part in a cluster |
@@ -12,7 +14,9 @@
 pub mod cluster;
 pub mod define;
 pub mod feed;
+mod memory;
 mod query;
+mod scan;
 
 use std::sync::Arc;
 
@@ -80,12 +84,11 @@ pub async fn run(
     args: &OwnedArgs,
 ) -> Result<Vec<u8>, Error> {
     use SearchCommand::*;
-    let (shared, config) = {
-        let worker = client.worker.borrow();
-        (Arc::clone(&worker.node().shared), Arc::clone(&worker.node().config))
-    };
+    let shared = Arc::clone(&client.worker.borrow().node().shared);
+    let config = Arc::clone(&client.worker.borrow().node().config);
     let mut call = Call::new(client, args, &shared.queries, &config)?;
     call.retention = Arc::downgrade(&client.worker.borrow().memory_use().jobs);
+    call.is_script_killed = Worker::is_exclusive_script_killed;
     settle(client).await?;
     match which {
         Config if args.args().is(1, "get") => {
@@ -143,15 +146,27 @@ pub async fn run(
 pub fn run_periodic_work(worker: &mut Worker) {
     feed::start_indexer(worker);
     if worker.server().id() == 0 {
-        let (shared, indexes) =
-            (Arc::clone(&worker.node().shared), Arc::clone(&worker.node().search.indexes));
+        let shared = Arc::clone(&worker.node().shared);
+        let indexes = Arc::clone(&worker.node().search.indexes);
         indexes.iter().for_each(|index| index.wake());
+        // An index that has caught up must not count again when a later scan begins.
+        restoring_indexes(worker);
+        memory::close_large_cursors(worker);
         // A node without slots may lack the catalog of the shards that it has asked.
         let has_catalog = cluster::owns_slots(worker);
         let is_defined = |it: &Definition| !has_catalog || indexes.get(&it.name).is_ok();
         shared.queries.drop_obsolete_cursors(worker, is_defined);
         cluster::spread_catalog(worker);
     }
+}
+
+/// Returns the number of indexes that a query would wait for, because the node has loaded its data.
+pub fn restoring_indexes(worker: &Worker) -> usize {
+    let indexes = worker.node().search.indexes.iter();
+    if is_data_partial(worker) {
+        return indexes.len();
+    }
+    indexes.filter(|index| index.is_restoring()).count()
 }
 
 /// Writes INFO's section `search`. It names no index, because INFO needs no access to their keys.
@@ -162,6 +177,7 @@ pub fn write_info(worker: &Worker, text: &mut String) {
     fields!(text,
         "search_number_of_indexes": all.len(),
         "search_number_of_active_indexes_indexing": indexes.iter().filter_map(|it| it.scanned_share()).count(),
+        "search_restoring_indexes": restoring_indexes(worker),
         "search_total_num_docs_in_indexes": sum(|it| it.documents),
         "search_used_memory_indexes": sum(Statistics::memory_bytes),
         "search_used_memory_vector_index": sum(|it| it.vector_bytes),

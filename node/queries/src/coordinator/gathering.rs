@@ -26,7 +26,12 @@ pub async fn query<N, R: Shards<N>>(
 ) -> Result<Vec<u8>, Error> {
     let definition = Arc::clone(&catalog.find(call.args.args().at(1))?.definition);
     call.check_access(&definition)?;
-    let header = Header { stamp: catalog.stamp(), defaults: call.defaults, open: Slots::new() };
+    let header = Header {
+        stamp: catalog.stamp(),
+        defaults: call.defaults,
+        open: Slots::new(),
+        takes_reduced: true,
+    };
     if which == SearchCommand::Info {
         let rounds = gather(call, header, ANSWER_MS).await?;
         let state = shards::merge_info(&rounds.last)?;

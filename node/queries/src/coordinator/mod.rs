@@ -90,6 +90,7 @@ pub async fn run<N, R: Shards<N>>(
         }
         worker.borrow_mut().note_outdated();
         sleep_ms(worker, PAUSE_MS).await;
+        call.check_wanted()?;
     }
 }
 

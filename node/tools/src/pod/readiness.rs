@@ -12,10 +12,11 @@ pub fn check(pod: &Pod) -> Result<()> {
     if pod.is_sentinel() {
         return own.call(&["SENTINEL", "CKQUORUM", PRIMARY_NAME]).map(drop);
     }
-    let info = Info::of(&own.call(&["INFO", "persistence", "replication"])?);
+    let info = Info::of(&own.call(&["INFO", "persistence", "replication", "search"])?);
     let is = |name, value| info.field(name) == Some(value);
     require(is("loading", "0"), "the node is loading its data")?;
     require(is("role", "master") || is("master_link_status", "up"), "the replica has not synced")?;
+    require(info.number("search_restoring_indexes") == 0, "the node is building its indexes")?;
     require(!is("slave_priority", "0"), "the replica cannot be promoted")?;
     if pod.is_in_cluster() {
         let view = own.members()?;

@@ -57,7 +57,7 @@ const REGULAR: &[(&str, MetricKind, &[&str])] = &[
         "full_syncs_suspended", "quorum_connected_members", "quorum_log_complete", "quorum_log_durable",
         "quorum_log_term", "quorum_members",
         "quorum_sync_replicas", "quorum_term",
-        "replication_log_bytes", "search_unlinked_vectors", "shards", "snapshot_handed_over_bytes",
+        "replication_log_bytes", "search_restoring_indexes", "search_unlinked_vectors", "shards", "snapshot_handed_over_bytes",
         "tls_ca_cert_expires_in_seconds", "tls_client_cert_expires_in_seconds", "tls_server_cert_expires_in_seconds",
     ]),
     ("ringfort_*_total", Counter, &[

@@ -1,0 +1,43 @@
+//! Keeps cursors from taking the memory of the keys.
+//!
+//! A cursor's rows and snapshot count against `maxmemory`. Evicting a document that a snapshot has
+//! frees nothing, so eviction would go on until the node is empty. The cursor is closed instead.
+
+use std::sync::Arc;
+
+use ringfort_queries::Queries;
+use ringfort_store::ReleasedBytes;
+
+use crate::worker::Worker;
+
+/// A cursor may keep this part of `maxmemory`, once less than that is free.
+const SHARE_DIVISOR: u64 = 8;
+
+/// Closes the cursors that keep too much memory on a node that is nearly full.
+pub fn close_large_cursors(worker: &mut Worker) {
+    let maxmemory = worker.settings().maxmemory;
+    let share_bytes = maxmemory / SHARE_DIVISOR;
+    let cursors = &worker.node().shared.queries.cursors;
+    if maxmemory == 0
+        || !cursors.has_larger_than(share_bytes as usize)
+        || worker.counted_memory_bytes() < maxmemory - share_bytes
+    {
+        return;
+    }
+    let closed = cursors.take_larger_than(share_bytes as usize);
+    let mut largest_bytes = 0;
+    for cursor in &closed {
+        let bytes = cursor.memory_bytes();
+        largest_bytes = largest_bytes.max(bytes);
+        ringfort_server::warning!(
+            "Closed a cursor of the index {:?}, because it kept about {bytes} bytes, and the node \
+             is at 'maxmemory'",
+            cursor.definition.name
+        );
+    }
+    // Eviction must not continue while they are freed. Their snapshots may share all documents.
+    let mut released = ReleasedBytes::default();
+    released.add(largest_bytes);
+    let retaining = Arc::clone(&worker.memory_use().jobs);
+    Queries::free(worker, (closed, released, retaining));
+}

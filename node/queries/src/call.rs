@@ -1,0 +1,307 @@
+//! One `FT.*` command: its permissions, the thread that it runs on, and when it ends.
+
+use std::collections::HashSet;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+
+use futures_util::future::{Either, select};
+use ringfort_commands::table::spec::KeyFlags;
+use ringfort_commands::table::{Command, Flags, Spec};
+use ringfort_config::Config;
+use ringfort_net::clock::monotonic_us;
+use ringfort_resp::Reply;
+use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::error::{Error, ErrorKind};
+use ringfort_search::budget::{Budget, CANCELLED, TIMED_OUT};
+use ringfort_search::catalog::{Catalog, Origin, Outcome, UNKNOWN_INDEX};
+use ringfort_search::cursors::Cursor;
+use ringfort_search::index::Index;
+use ringfort_search::request::{Answer, Defaults, Request, describe};
+use ringfort_search::schema::Definition;
+use ringfort_search::words::Words;
+use ringfort_server::compute::{ComputePermit, Work};
+use ringfort_server::tasks::{blocking, executor, sleep_ms};
+use ringfort_server::{Client, Role};
+
+use crate::{Queries, no_thread};
+
+const NO_PERMISSION: Error =
+    Error::new("NOPERM User does not have the required permissions to query the index");
+
+/// How often a command that waits checks whether it is still wanted.
+const CHECK_MS: u64 = 50;
+
+/// A client such as `nc` shuts down its sending side and still reads. That looks like one that has
+/// left, so its query gets this long.
+const HALF_CLOSED_MS: f64 = 1000.0;
+
+/// The estimated time for a byte of a command, or for a word of the catalog, in a description.
+const DESCRIBING_NS: usize = 100;
+
+/// One `FT.*` command of a client.
+pub struct Call<'a, R: Role> {
+    pub client: &'a Client<R>,
+    pub args: Arc<OwnedArgs>,
+    pub defaults: Defaults,
+    pub budget: Budget,
+    /// While this has a further strong reference, the values that a running query keeps after their
+    /// keys have changed do not count against `maxmemory`. Eviction could not free them.
+    pub retention: Weak<()>,
+    /// The index that the query reads. It ends when that is dropped.
+    pub index: Option<Arc<Index>>,
+    /// Whether SCRIPT KILL has hit the script that runs the command.
+    pub is_script_killed: fn(&R) -> bool,
+    spec: &'static Spec,
+    queries: &'a Queries,
+}
+
+impl<R: Role> Clone for Call<'_, R> {
+    fn clone(&self) -> Self {
+        Call {
+            args: Arc::clone(&self.args),
+            budget: self.budget.clone(),
+            retention: self.retention.clone(),
+            index: self.index.clone(),
+            ..*self
+        }
+    }
+}
+
+impl<'a, R: Role> Call<'a, R> {
+    /// Starts the command's time, with the configured timeout.
+    pub fn new(
+        client: &'a Client<R>,
+        args: &OwnedArgs,
+        queries: &'a Queries,
+        config: &Config,
+    ) -> Result<Self, Error> {
+        let defaults = Defaults {
+            dialect: config.search.default_dialect as usize,
+            timeout_ms: config.search.timeout_ms as u64,
+        };
+        Ok(Call {
+            client,
+            args: Arc::new(args.clone()),
+            defaults,
+            budget: Budget::new(monotonic_us).with_timeout(defaults.timeout_ms),
+            retention: Weak::new(),
+            index: None,
+            is_script_killed: |_| false,
+            spec: Command::of(args.args())?.spec,
+            queries,
+        })
+    }
+
+    /// Returns the command's name and arguments.
+    pub fn words(&self) -> Vec<&[u8]> {
+        self.args.args().iter().collect()
+    }
+
+    /// Fails unless the client may read all keys that the index can cover.
+    pub fn check_access(&self, definition: &Definition) -> Result<(), Error> {
+        self.check(&definition.prefixes, KeyFlags::ACCESS)
+    }
+
+    /// Fails unless the client has this `access` to all keys with these prefixes.
+    pub fn check(&self, prefixes: &[Box<[u8]>], access: KeyFlags) -> Result<(), Error> {
+        let Some(user) = self.client.restricted_user() else { return Ok(()) };
+        let is_allowed =
+            prefixes.iter().all(|prefix| user.may_use_prefix(self.spec, prefix, access));
+        if is_allowed { Ok(()) } else { Err(NO_PERMISSION) }
+    }
+
+    /// Fails if the query's index has been dropped, or nobody would get its reply. Call this only
+    /// after an await. A write is always completed, and so is a script unless it has been killed.
+    pub fn check_wanted(&self) -> Result<(), Error> {
+        if self.index.as_ref().is_some_and(|index| index.is_retired()) {
+            return Err(UNKNOWN_INDEX);
+        }
+        let caller = self.client.caller;
+        if caller.is_primary || self.spec.flags.contains(Flags::WRITE) {
+            return Ok(());
+        }
+        let is_abandoned = if caller.is_script {
+            (self.is_script_killed)(&self.client.worker.borrow())
+        } else {
+            self.has_client_left()
+        };
+        if is_abandoned { Err(CANCELLED) } else { Ok(()) }
+    }
+
+    fn has_client_left(&self) -> bool {
+        let is_late = self.budget.elapsed_ms() > HALF_CLOSED_MS;
+        let has_left = self.client.with_connection(|_, connection| {
+            connection.is_closing() || connection.has_ended() && is_late
+        });
+        has_left.unwrap_or(true)
+    }
+
+    /// Runs `work` on the worker if it is short, and otherwise again on another thread.
+    pub async fn compute<T: Send + 'static>(
+        &self,
+        work: impl Fn(&mut Budget) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let slice_ns = self.client.worker.borrow().server().settings().long_command_ns;
+        match work(&mut self.budget.with_slice(slice_ns)) {
+            Err(error) if error.kind() == ErrorKind::Long => self.compute_apart(work).await,
+            result => result,
+        }
+    }
+
+    /// Runs `work` on another thread.
+    pub async fn compute_apart<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Budget) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let _turn = self.wait_for_turn().await?;
+        self.run_on_thread(work).await
+    }
+
+    /// Returns `None` in a transaction or script, which must not wait for other queries, as it
+    /// holds all locks.
+    async fn wait_for_turn(&self) -> Result<Option<ComputePermit>, Error> {
+        if self.client.inside {
+            return Ok(None);
+        }
+        let executor = executor(&self.client.worker);
+        let mut acquired = pin!(executor.turn(Work::Query));
+        while !self.budget.is_over() {
+            let pause = pin!(sleep_ms(&self.client.worker, CHECK_MS));
+            if let Either::Left((turn, _)) = select(&mut acquired, pause).await {
+                return Ok(Some(turn));
+            }
+            self.check_wanted()?;
+        }
+        Err(TIMED_OUT)
+    }
+
+    async fn run_on_thread<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Budget) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let _retention = self.retention.upgrade();
+        let is_cancelled = Arc::new(AtomicBool::new(false));
+        let mut budget = self.budget.with_cancellation(Arc::clone(&is_cancelled));
+        let mut finished = pin!(blocking(&self.client.worker, move || work(&mut budget)));
+        loop {
+            let pause = pin!(sleep_ms(&self.client.worker, CHECK_MS));
+            if let Either::Left((result, _)) = select(&mut finished, pause).await {
+                return result.map_err(no_thread)?;
+            }
+            if let Err(reason) = self.check_wanted() {
+                is_cancelled.store(true, Ordering::Relaxed);
+                // The thread keeps its turn until it has ended.
+                return finished.await.map_err(no_thread)?.map_err(|_| reason);
+            }
+        }
+    }
+
+    /// Parses the arguments from `first` on as a query, and applies its timeout.
+    pub async fn parse(
+        &mut self,
+        first: usize,
+        catalog: &Arc<Catalog>,
+    ) -> Result<Arc<Request>, Error> {
+        let args = Arc::clone(&self.args);
+        let catalog = Arc::clone(catalog);
+        let defaults = self.defaults;
+        let parse = move |budget: &mut Budget| {
+            let words: Vec<_> = args.args().from(first).iter().collect();
+            Request::parse(&words, &catalog, defaults, budget)
+        };
+        let request = self.compute(parse).await?;
+        self.budget = self.budget.with_timeout(request.timeout_ms);
+        Ok(Arc::new(request))
+    }
+
+    /// Answers a command that reads only the catalog.
+    pub async fn describe(&self, catalog: Arc<Catalog>) -> Result<Vec<u8>, Error> {
+        let denied = catalog.definitions().filter(|index| self.check_access(index).is_err());
+        let denied: HashSet<_> = denied.map(|index| index.name.clone()).collect();
+        let args = Arc::clone(&self.args);
+        let defaults = self.defaults;
+        let protocol = self.client.protocol;
+        let write = move |budget: &mut Budget| {
+            let check = |index: &Definition| {
+                if denied.contains(&index.name) { Err(NO_PERMISSION) } else { Ok(()) }
+            };
+            budget.spend(args.args().bytes() + catalog.words_len(), DESCRIBING_NS)?;
+            let words: Vec<_> = args.args().iter().collect();
+            let mut out = Vec::new();
+            let reply = &mut Reply::new(&mut out, protocol);
+            describe::write(reply, &words, &catalog, defaults, &check)?;
+            Ok(out)
+        };
+        self.compute(write).await
+    }
+
+    /// Returns `catalog` after the client's command.
+    pub fn changed(&self, catalog: &Catalog) -> Result<(Catalog, Outcome), Error> {
+        let check = |definition: &Definition| self.check_access(definition);
+        let origin =
+            if self.client.caller.is_primary { Origin::Trusted } else { Origin::Client(&check) };
+        let mut changed = catalog.clone();
+        let outcome = changed.change(&self.words(), &origin)?;
+        if let Some(definition) = &outcome.deletes {
+            self.check(&definition.prefixes, KeyFlags::DELETE)?;
+        }
+        Ok((changed, outcome))
+    }
+
+    /// Returns the reply, and keeps its cursor if it has one.
+    pub fn reply(&self, answer: Answer) -> Result<Vec<u8>, Error> {
+        match answer {
+            Answer::Complete(reply) => Ok(reply),
+            Answer::Page(page) => {
+                self.queries.cursors.keep(page, self.queries.new_cursor_id(), now_ms())
+            }
+        }
+    }
+
+    /// Runs FT.CURSOR.
+    pub async fn cursor(self) -> Result<Vec<u8>, Error> {
+        const BAD_ID: Error = Error::new("Bad cursor ID");
+        let all = self.words();
+        let mut words = Words::new(&all[1..]);
+        let reads = words.choice("FT.CURSOR", &[("READ", true), ("DEL", false)])?;
+        words.bytes("the index").map_err(|_| BAD_ID)?;
+        let id = words.count("the cursor").map_err(|_| BAD_ID)? as u64;
+        let count = if words.accept("COUNT") { Some(words.count("COUNT")?) } else { None };
+        words.end()?;
+        let taken = self.queries.cursors.take(id, |definition| self.check_access(definition))?;
+        match taken {
+            Some(cursor) if reads => self.read_cursor(id, cursor, count).await,
+            Some(cursor) => {
+                Queries::free(&mut *self.client.worker.borrow_mut(), cursor);
+                Ok(self.client.reply(|reply| reply.ok()))
+            }
+            None if reads => Err(Error::text(format!("Cursor not found, id: {id}"))),
+            None => Err(Error::new("Cursor does not exist")),
+        }
+    }
+
+    async fn read_cursor(
+        mut self,
+        id: u64,
+        cursor: Cursor,
+        count: Option<usize>,
+    ) -> Result<Vec<u8>, Error> {
+        self.budget = self.budget.with_timeout(cursor.timeout_ms);
+        // A cursor cannot go back, so its work is never begun on the worker.
+        let _turn = match self.wait_for_turn().await {
+            Ok(turn) => turn,
+            Err(error) => {
+                self.queries.cursors.put_back(id, cursor, now_ms());
+                return Err(error);
+            }
+        };
+        let protocol = self.client.protocol;
+        let page = self.run_on_thread(move |budget| cursor.read(count, protocol, budget)).await?;
+        self.queries.cursors.keep(page, id, now_ms())
+    }
+}
+
+fn now_ms() -> u64 {
+    monotonic_us() / 1000
+}

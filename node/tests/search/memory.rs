@@ -1,0 +1,121 @@
+//! Indexes and cursors under `maxmemory`.
+
+use super::{count, run};
+use crate::common::replication::{config_set, number};
+use crate::common::{Client, Node, eventually};
+
+const TEXT_INDEX: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT g TAG SORTABLE n NUMERIC";
+
+/// Writes documents of 40 words out of `vocabulary`, which are the same in each run.
+fn write_texts(client: &mut Client, numbers: std::ops::Range<u64>, vocabulary: u64) {
+    let command = |number: u64| {
+        let word = |position: u64| {
+            let mixed = (number * 40 + position).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            format!("w{} ", (mixed >> 24) % vocabulary)
+        };
+        let text = (0..40).map(word).collect();
+        let line = format!("HSET d:{number} n {number} g G{} t", number % 50);
+        line.split(' ').map(String::from).chain([text]).collect::<Vec<_>>()
+    };
+    let commands: Vec<_> = numbers.map(command).collect();
+    for reply in client.pipeline(&commands) {
+        assert!(!reply.is_error(), "{reply}");
+    }
+}
+
+/// Returns the memory that is in use once the index has caught up and eviction has ended.
+fn settled_bytes(node: &Node, client: &mut Client) -> i64 {
+    let mut before = 0;
+    eventually("the memory use settles", || {
+        count(client, "*");
+        let used = number(node, "used_memory");
+        let limit = number(node, "maxmemory");
+        let is_steady = std::mem::replace(&mut before, used).abs_diff(used) < 32 << 10;
+        (is_steady && (limit == 0 || used < limit + (256 << 10))).then_some(used)
+    })
+}
+
+fn keys(client: &mut Client) -> i64 {
+    run(client, "DBSIZE").integer()
+}
+
+#[test]
+fn the_reported_size_of_an_index_is_what_it_has_allocated() {
+    for vocabulary in [200, 5000, 1 << 30] {
+        let node = Node::ringfort(1);
+        let mut client = node.connect();
+        write_texts(&mut client, 0..5000, vocabulary);
+        let without_index = number(&node, "used_memory");
+        run(&mut client, TEXT_INDEX);
+        let allocated = (settled_bytes(&node, &mut client) - without_index) as f64;
+        let reported = number(&node, "search_used_memory_indexes") as f64;
+        let ratio = reported / allocated;
+        assert!((0.9..1.1).contains(&ratio), "{reported} of {allocated} for {vocabulary} words");
+    }
+}
+
+/// Regression: eviction must stop at the limit, although the index frees its part later. The model
+/// is a node whose memory is proportional to its documents.
+#[test]
+fn eviction_keeps_about_as_many_documents_as_fit() {
+    const DOCUMENTS: u64 = 5000;
+    for (workers, vocabulary) in [(1, 1 << 30), (4, 1 << 30), (4, 2000)] {
+        let node = Node::ringfort(workers);
+        let mut client = node.connect();
+        run(&mut client, TEXT_INDEX);
+        config_set(&node, "maxmemory-policy", "allkeys-lru");
+        let empty = settled_bytes(&node, &mut client);
+        write_texts(&mut client, 0..DOCUMENTS, vocabulary);
+        let limit = empty + (settled_bytes(&node, &mut client) - empty) / 2;
+        let check = |client: &mut Client, event: &str| {
+            let used = settled_bytes(&node, client);
+            let kept = keys(client);
+            let context = format!("after {event}, with {workers} workers and {vocabulary} words");
+            assert!(used - empty > (limit - empty) * 2 / 3, "{used} of {limit} bytes {context}");
+            // A structure that has shrunk has more unused room than one that has grown.
+            assert!(kept > DOCUMENTS as i64 / 8, "{kept} keys {context}");
+        };
+        config_set(&node, "maxmemory", &limit.to_string());
+        check(&mut client, "halving the limit");
+        write_texts(&mut client, DOCUMENTS..2 * DOCUMENTS, vocabulary);
+        check(&mut client, "a pipelined load");
+        run(&mut client, "FT.DROPINDEX i");
+        eventually("the index is freed", || {
+            (number(&node, "used_memory") < empty + (limit - empty) / 2).then_some(())
+        });
+        write_texts(&mut client, 2 * DOCUMENTS..3 * DOCUMENTS, vocabulary);
+        run(&mut client, TEXT_INDEX);
+        check(&mut client, "FT.CREATE");
+    }
+}
+
+/// Regression: a cursor took all indexes out of `maxmemory`, and closing it emptied the node.
+#[test]
+fn a_cursor_does_not_suspend_the_limit() {
+    let mut node = Node::ringfort(4);
+    let mut client = node.connect();
+    for line in
+        [TEXT_INDEX, "FT.CREATE other PREFIX 1 o: SCHEMA t TEXT", "HSET o:1 t a", "HSET o:2 t b"]
+    {
+        run(&mut client, line);
+    }
+    let limit = settled_bytes(&node, &mut client) + (6 << 20);
+    config_set(&node, "maxmemory-policy", "allkeys-lru");
+    config_set(&node, "maxmemory", &limit.to_string());
+    let open = |client: &mut Client, index: &str| {
+        run(client, &format!("FT.AGGREGATE {index} * WITHCURSOR COUNT 1")).members()[1].integer()
+    };
+    let of_small_index = open(&mut client, "other");
+    write_texts(&mut client, 0..8000, 5000);
+    settled_bytes(&node, &mut client);
+    let kept = keys(&mut client);
+    assert!((1000..8000).contains(&kept), "{kept} keys");
+
+    let of_cache = open(&mut client, "i");
+    write_texts(&mut client, 8000..12_000, 5000);
+    assert!(node.wait_for_log("Closed a cursor of the index \"i\""));
+    settled_bytes(&node, &mut client);
+    assert!(keys(&mut client) > kept / 2, "{} of {kept} keys", keys(&mut client));
+    assert!(client.run(&format!("FT.CURSOR READ i {of_cache}")).is_error());
+    run(&mut client, &format!("FT.CURSOR READ other {of_small_index}"));
+}

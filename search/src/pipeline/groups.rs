@@ -1,0 +1,143 @@
+//! GROUPBY. Across shards, each shard reduces its rows to partial groups, which are then merged.
+
+use std::collections::HashMap;
+
+use ringfort_resp::error::Error;
+
+use super::reducers::{Reducer, Reduction};
+use crate::budget::Budget;
+use crate::value::{Row, Value};
+
+/// The estimated time for a row's key or reducer, and the memory of a group besides its values.
+const STEP_NS: usize = 20;
+const GROUP_BYTES: usize = 200;
+
+/// The arguments of a GROUPBY step.
+#[derive(Clone)]
+pub struct Grouping {
+    /// The columns that are grouped by.
+    pub keys: Vec<usize>,
+    pub reducers: Vec<Reducer>,
+    pub stage: Stage,
+}
+
+/// A partial group is a row with the values of the keys, and then the states of the reducers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// From rows to groups.
+    Whole,
+    /// From rows to partial groups.
+    Partial,
+    /// From partial groups to groups.
+    Merge,
+}
+
+struct Group {
+    keys: Vec<Value>,
+    states: Vec<Reduction>,
+}
+
+/// The groups in the order of their first rows.
+pub struct Groups<'a> {
+    grouping: &'a Grouping,
+    /// By the identities of their keys.
+    positions: HashMap<Vec<u8>, usize, ahash::RandomState>,
+    list: Vec<Group>,
+    identity: Vec<u8>,
+}
+
+impl<'a> Groups<'a> {
+    pub fn new(grouping: &'a Grouping) -> Groups<'a> {
+        Groups { grouping, positions: HashMap::default(), list: Vec::new(), identity: Vec::new() }
+    }
+
+    /// Adds a row to its group. A row whose keys are lists is in one for each combination.
+    pub fn add(&mut self, row: &Row, budget: &mut Budget) -> Result<(), Error> {
+        let Grouping { keys, reducers, stage } = self.grouping;
+        let each_ns = STEP_NS + row.values.iter().map(Value::memory_bytes).sum::<usize>() / 4;
+        if *stage == Stage::Merge {
+            budget.spend(keys.len() + reducers.len(), each_ns)?;
+            return self.merge(row, budget);
+        }
+        let lens = keys.iter().map(|column| key_items(row.get(*column)).len());
+        for combination in 0..lens.fold(1, usize::saturating_mul) {
+            budget.spend(1 + reducers.len(), each_ns)?;
+            let group = self.group_of(combination_of(row, keys, combination), budget)?;
+            for (reducer, state) in reducers.iter().zip(&mut group.states) {
+                budget.hold(reducer.add(state, row))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn merge(&mut self, partial: &Row, budget: &mut Budget) -> Result<(), Error> {
+        let Grouping { keys, reducers, .. } = self.grouping;
+        let group = self.group_of((0..keys.len()).map(|column| partial.get(column)), budget)?;
+        for (position, reducer) in reducers.iter().enumerate() {
+            let other = partial.get(keys.len() + position);
+            budget.hold(other.memory_bytes())?;
+            reducer.merge(&mut group.states[position], other);
+        }
+        Ok(())
+    }
+
+    fn group_of<'v>(
+        &mut self,
+        keys: impl Iterator<Item = &'v Value> + Clone,
+        budget: &mut Budget,
+    ) -> Result<&mut Group, Error> {
+        self.identity.clear();
+        keys.clone().for_each(|key| key.write_identity(&mut self.identity));
+        if let Some(position) = self.positions.get(&self.identity) {
+            return Ok(&mut self.list[*position]);
+        }
+        let reducers = &self.grouping.reducers;
+        let states_bytes = reducers.len() * size_of::<Reduction>();
+        budget.hold(GROUP_BYTES + 2 * self.identity.len() + states_bytes)?;
+        let position = self.list.len();
+        self.positions.insert(self.identity.clone(), position);
+        let states = reducers.iter().map(|_| Reduction::default()).collect();
+        self.list.push(Group { keys: keys.cloned().collect(), states });
+        Ok(&mut self.list[position])
+    }
+
+    pub fn into_rows(self) -> Vec<Row> {
+        let Grouping { reducers, stage, .. } = self.grouping;
+        let row_of = |Group { keys: mut values, states }| {
+            for (reducer, state) in reducers.iter().zip(states) {
+                values.push(match stage {
+                    Stage::Partial => Reduction::into_value(state),
+                    Stage::Whole | Stage::Merge => reducer.finish(state),
+                });
+            }
+            Row::of(values)
+        };
+        self.list.into_iter().map(row_of).collect()
+    }
+}
+
+/// Returns the items of a list, or the value itself. An absent value or an empty list is a null.
+#[inline]
+fn key_items(value: &Value) -> &[Value] {
+    match value.items() {
+        [] => &[Value::Null],
+        items => items,
+    }
+}
+
+/// Iterates over one item of each of a row's `keys`. The first key's changes fastest with `number`.
+fn combination_of<'a>(
+    row: &'a Row,
+    keys: &'a [usize],
+    number: usize,
+) -> impl Iterator<Item = &'a Value> + Clone {
+    keys.iter().scan(number, |rest, column| {
+        let items = key_items(row.get(*column));
+        if let [only] = items {
+            return Some(only);
+        }
+        let item = &items[*rest % items.len()];
+        *rest /= items.len();
+        Some(item)
+    })
+}
