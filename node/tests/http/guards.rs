@@ -19,18 +19,18 @@ fn statuses(node: &Node, header: &str) -> [u16; 5] {
 fn requirepass_disables_http_unless_explicitly_enabled() {
     let node = Node::ringfort(2);
     let mut admin = node.connect();
-    assert_eq!(statuses(&node, "Accept: */*"), [200; 4]);
+    assert_eq!(statuses(&node, "Accept: */*"), [200; 5]);
 
     assert_eq!(admin.run("CONFIG SET requirepass secret"), Reply::ok());
-    assert_eq!(statuses(&node, AS_DEFAULT), [403; 4]);
+    assert_eq!(statuses(&node, AS_DEFAULT), [403; 5]);
     assert!(get(&node, "/metrics", &[]).body.contains("http-enabled yes"));
 
     assert_eq!(admin.run("CONFIG SET http-enabled yes"), Reply::ok());
-    assert_eq!(statuses(&node, "Accept: */*"), [401; 4]);
+    assert_eq!(statuses(&node, "Accept: */*"), [401; 5]);
     assert!(get(&node, "/", &[]).head.contains("WWW-Authenticate: Basic"));
-    assert_eq!(statuses(&node, AS_DEFAULT), [200; 4]);
+    assert_eq!(statuses(&node, AS_DEFAULT), [200; 5]);
 
-    assert_eq!(statuses(&node, AS_ANN), [401; 4]);
+    assert_eq!(statuses(&node, AS_ANN), [401; 5]);
     let logged = admin.run("ACL LOG").members()[0].clone();
     assert_eq!(logged.field("username").text(), "ann");
     assert_eq!(logged.field("count").integer(), 4);
@@ -42,10 +42,10 @@ fn http_shows_only_what_the_users_commands_would() {
     let mut admin = node.connect();
     admin.run("ECHO confidential");
     set_ann(&mut admin, "on >secret +get");
-    assert_eq!(statuses(&node, AS_ANN), [403; 4]);
+    assert_eq!(statuses(&node, AS_ANN), [403; 5]);
 
     set_ann(&mut admin, "+info");
-    assert_eq!(statuses(&node, AS_ANN), [200, 200, 200, 403]);
+    assert_eq!(statuses(&node, AS_ANN), [200, 200, 200, 200, 403]);
     let sees = || {
         let state = get(&node, "/state", &[AS_ANN]).body;
         let metrics = Metrics::in_response(get(&node, "/metrics", &[AS_ANN]));
@@ -65,9 +65,9 @@ fn http_shows_only_what_the_users_commands_would() {
     assert_eq!(sees(), [true; 5]);
 
     set_ann(&mut admin, "+monitor");
-    assert_eq!(statuses(&node, AS_ANN), [200; 4]);
+    assert_eq!(statuses(&node, AS_ANN), [200; 5]);
     set_ann(&mut admin, "off");
-    assert_eq!(statuses(&node, AS_ANN), [401; 4]);
+    assert_eq!(statuses(&node, AS_ANN), [401; 5]);
 }
 
 #[test]
@@ -86,18 +86,18 @@ fn permission_revoked_during_a_profile_is_enforced() {
 #[test]
 fn output_of_a_renamed_command_is_hidden_from_http() {
     let node = Start::ringfort(1).configuration("rename-command INFO hidden\n").node();
-    assert_eq!(statuses(&node, AS_DEFAULT)[..3], [403; 3]);
+    assert_eq!(statuses(&node, AS_DEFAULT)[..4], [403; 4]);
 }
 
 #[test]
 fn host_name_is_rejected_unless_listed_in_http_hosts() {
     let node = Node::ringfort(1);
     let host = "Host: cache.example:6379";
-    assert_eq!(statuses(&node, host), [403; 4]);
+    assert_eq!(statuses(&node, host), [403; 5]);
     assert!(get(&node, "/", &[host]).body.contains("http-hosts"));
     config_set(&node, "http-hosts", "other.example cache.example");
-    assert_eq!(statuses(&node, host), [200; 4]);
-    assert_eq!(statuses(&node, "Origin: http://cache.example"), [403; 4]);
+    assert_eq!(statuses(&node, host), [200; 5]);
+    assert_eq!(statuses(&node, "Origin: http://cache.example"), [403; 5]);
 }
 
 #[test]
