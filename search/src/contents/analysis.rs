@@ -130,7 +130,8 @@ impl Analyzer<'_> {
             return Ok(added.transpose()?.is_some());
         };
         let Some(vector) = reader.shared_field(&field.path) else { return Ok(false) };
-        let (bytes, expected) = (vector.len(), options.space.vector_bytes());
+        let bytes = vector.len();
+        let expected = options.space.vector_bytes();
         if bytes != expected {
             return Err(format!(
                 "Could not add vector with blob size {bytes} (expected size {expected})"

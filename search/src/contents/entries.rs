@@ -86,7 +86,8 @@ impl Entries {
     /// Calls `visit` with the tokens of the fields for which `is_text` is true, in order.
     #[inline]
     pub fn tokens(&self, is_text: impl Fn(usize) -> bool, mut visit: impl FnMut(Token)) {
-        let (mut position, mut previous) = (0u32, usize::MAX);
+        let mut position = 0u32;
+        let mut previous = usize::MAX;
         for (field, words) in self.sections().filter(|it| is_text(it.0)) {
             position = position.wrapping_add(if field == previous { VALUE_GAP - 1 } else { 0 });
             previous = field;

@@ -38,7 +38,8 @@ impl GraphWriter {
 
     pub fn next_part(&mut self) -> Option<Vec<u8>> {
         let contents = &self.contents;
-        let (name, fields) = (contents.definition.name.as_bytes(), &contents.definition.fields);
+        let name = contents.definition.name.as_bytes();
+        let fields = &contents.definition.fields;
         self.field = (self.field..fields.len()).find(|at| fields[*at].kind.has_graph())?;
         let mut part =
             [&(name.len() as u32).to_le_bytes(), name, &(self.field as u16).to_le_bytes()].concat();
@@ -71,7 +72,8 @@ impl Contents {
 
     /// Takes this index's graphs from `saved`. It must have no documents yet.
     pub(crate) fn restore_graphs(&mut self, saved: &mut SavedGraphs) {
-        let (definition, _scope) = (Arc::clone(&self.definition), Scope::data());
+        let definition = Arc::clone(&self.definition);
+        let _scope = Scope::data();
         for (field, vectors) in self.vectors_mut() {
             if let FieldKind::Vector(options) = &definition.fields[field].kind
                 && let Some(graph) = options.graph()

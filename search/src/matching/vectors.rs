@@ -104,7 +104,8 @@ impl<'a> Evaluator<'a> {
             Value::Number(one.1).compare(&Value::Number(other.1))
         });
         for document in self.contents.read_ahead(candidates.iter()) {
-            let (mut nodes, mut nearest) = (0, f64::NAN);
+            let mut nodes = 0;
+            let mut nearest = f64::NAN;
             for node in self.contents.document(document).entries.words(clause.field) {
                 (nodes, nearest) = (nodes + 1, nearest.min(vectors.distance(&probe, node)));
             }

@@ -73,7 +73,8 @@ impl Parser<'_> {
 
     fn level(&mut self, level: usize) -> Result<Expression, Error> {
         let Some(operators) = LEVELS.get(level) else { return self.atom() };
-        let (first, mut rest) = (self.level(level + 1)?, Vec::new());
+        let first = self.level(level + 1)?;
+        let mut rest = Vec::new();
         while let Some(operator) = operators.iter().find(|it| self.accept(it)) {
             rest.push((
                 *operator,

@@ -147,7 +147,9 @@ fn substr(arguments: &[Value]) -> Evaluated {
 }
 
 fn format(arguments: &[Value]) -> Evaluated {
-    let (layout, mut values, mut out) = (arguments[0].to_text(), arguments[1..].iter(), Vec::new());
+    let layout = arguments[0].to_text();
+    let mut values = arguments[1..].iter();
+    let mut out = Vec::new();
     let mut bytes = layout.iter().copied();
     while let Some(byte) = bytes.next() {
         match (byte == b'%').then(|| bytes.next()) {
@@ -176,7 +178,8 @@ fn split(arguments: &[Value]) -> Evaluated {
             set
         })
     };
-    let (separators, padding) = (option(1, b","), option(2, b" "));
+    let separators = option(1, b",");
+    let padding = option(2, b" ");
     let trimmed = |part: &[u8]| {
         let is_content = |byte: &u8| !padding[usize::from(*byte)];
         Some(Value::text(

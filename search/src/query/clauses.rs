@@ -43,7 +43,8 @@ pub fn geo_area(words: [&[u8]; 4]) -> Result<Shape, Error> {
 
 /// Removes the backslashes before punctuation and spaces. A tag keeps any other.
 fn unescaped_tag(text: &[u8]) -> Vec<u8> {
-    let (mut bytes, mut out) = (text.iter().copied().peekable(), Vec::with_capacity(text.len()));
+    let mut bytes = text.iter().copied().peekable();
+    let mut out = Vec::with_capacity(text.len());
     while let Some(byte) = bytes.next() {
         let is_escaped =
             |it: &u8| byte == b'\\' && (it.is_ascii_punctuation() || it.is_ascii_whitespace());
@@ -182,7 +183,8 @@ impl Parser<'_> {
             }
             [low, ..] if values.len() == 2 || values.len() == 1 && !self.is_dialect_1 => {
                 let bound = |text| numeric_bound(text).map_err(|_| start.syntax_error());
-                let (low, high) = (bound(low)?, bound(&values[values.len() - 1])?);
+                let low = bound(low)?;
+                let high = bound(&values[values.len() - 1])?;
                 self.typed(field, "NUMERIC", start)?.map(|field| Test::Range { field, low, high })
             }
             _ => return Err(start.syntax_error()),
@@ -256,7 +258,8 @@ impl Parser<'_> {
         let name = format!("__{}_score", self.definition.fields[clause.field].name);
         self.yield_as(&mut clause, name);
         while !self.scanner.accept("]") {
-            let (name, value) = (self.scanner.word()?, self.value()?);
+            let name = self.scanner.word()?;
+            let value = self.value()?;
             let name =
                 if name.eq_ignore_ascii_case(b"as") { b"yield_distance_as".to_vec() } else { name };
             self.vector_option(&mut clause, &name, &value)?;

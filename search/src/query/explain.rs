@@ -107,10 +107,8 @@ impl Writer<'_> {
                 let is_stemmed = scope
                     .as_ref()
                     .is_none_or(|it| it.iter().any(|it| fields[*it].kind.is_stemmed()));
-                let (word, others) = (
-                    format!("{head}{}", pattern_text(pattern)),
-                    (self.expand)(pattern.text(), is_stemmed),
-                );
+                let word = format!("{head}{}", pattern_text(pattern));
+                let others = (self.expand)(pattern.text(), is_stemmed);
                 if !is_expanded || others.is_empty() {
                     self.line(word);
                 } else {
@@ -133,8 +131,8 @@ impl Writer<'_> {
                     Bound::Excluded(number) => (number, "<"),
                     Bound::Unbounded => (open, "<="),
                 };
-                let ((low, above), (high, below)) =
-                    (parts(low, f64::NEG_INFINITY), parts(high, f64::INFINITY));
+                let (low, above) = parts(low, f64::NEG_INFINITY);
+                let (high, below) = parts(high, f64::INFINITY);
                 self.line(format!(
                     "NUMERIC {{{low:.6} {above} @{} {below} {high:.6}}}",
                     fields[*field].name
@@ -144,8 +142,9 @@ impl Writer<'_> {
                 let Extent::Circle { radius } = shape.extent else {
                     unreachable!("an area is a circle")
                 };
-                let (name, center, meters) =
-                    (&fields[*field].name, shape.center, radius * shape.unit);
+                let name = &fields[*field].name;
+                let center = shape.center;
+                let meters = radius * shape.unit;
                 self.line(format!(
                     "GEO {name}:{{{:.6},{:.6} --> {meters:.6} m}}",
                     center.longitude, center.latitude

@@ -165,13 +165,15 @@ impl VectorClause {
                 definition.fields[field].name
             )));
         };
-        let (bytes, expected) = (vector.len(), options.space.vector_bytes());
+        let bytes = vector.len();
+        let expected = options.space.vector_bytes();
         if bytes != expected {
             return Err(invalid(format!(
                 "Error parsing vector similarity query: query vector blob size ({bytes}) does not match index's expected size ({expected})."
             )));
         }
-        let (ef, epsilon) = (options.ef_runtime, options.epsilon);
+        let ef = options.ef_runtime;
+        let epsilon = options.epsilon;
         Ok(VectorClause { field, vector, ef, epsilon, is_exhaustive: false, yields: None })
     }
 }

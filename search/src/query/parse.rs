@@ -55,7 +55,8 @@ impl Query {
         language: Language,
     ) -> Result<Query, Error> {
         check_size(text.len())?;
-        let (scanner, is_dialect_1) = (Scanner::new(text), dialect == 1);
+        let scanner = Scanner::new(text);
+        let is_dialect_1 = dialect == 1;
         let mut parser = Parser {
             scanner,
             definition,
@@ -140,7 +141,8 @@ impl<'a> Parser<'a> {
     }
 
     fn expression(&mut self, scope: &Scope) -> Parsed {
-        let (clauses, mut nodes) = (self.field_clauses, vec![self.intersection(scope, |_| true)?]);
+        let clauses = self.field_clauses;
+        let mut nodes = vec![self.intersection(scope, |_| true)?];
         while self.accept_bar() {
             let is_list_of_texts = nodes.len() >= 2 && self.field_clauses == clauses;
             let continues: fn(Scanner) -> bool =
@@ -187,7 +189,8 @@ impl<'a> Parser<'a> {
                 && word_len(parser.scanner.rest()) > 0
                 && !parser.scanner.is_at_affix()
         };
-        let (is_list, mut nodes) = (is_at_word(self), vec![self.unary(scope)?]);
+        let is_list = is_at_word(self);
+        let mut nodes = vec![self.unary(scope)?];
         while is_list && is_at_word(self) && (nodes.len() < 2 || !self.scanner.is_at_number()) {
             nodes.push(self.unary(scope)?);
         }
@@ -281,7 +284,8 @@ impl<'a> Parser<'a> {
         self.scanner = ahead;
         let text = text.strip_prefix(b"$").map_or(Ok(text), |name| self.value_of(name))?;
         // A glob's brackets have no meaning here.
-        let (mut pattern, mut is_escaped) = (Vec::new(), false);
+        let mut pattern = Vec::new();
+        let mut is_escaped = false;
         for &byte in text {
             pattern.extend((byte == b'[' && !is_escaped).then_some(b'\\'));
             pattern.push(byte);

@@ -150,8 +150,11 @@ fn without_vectors(selection: Selection) -> Result<Selection, Error> {
 /// Parses what follows COMBINE. Returns the method, the window and the alias.
 fn parse_fusion<'a>(words: &mut Words<'a>) -> Result<(Fusion, usize, Option<&'a str>), Error> {
     let is_linear = words.choice("COMBINE", &[("RRF", false), ("LINEAR", true)])?;
-    let (mut list, mut window, mut constant, mut weights, mut alias) =
-        (words.list("COMBINE")?, 20, 60.0, (None, None), None);
+    let mut list = words.list("COMBINE")?;
+    let mut window = 20;
+    let mut constant = 60.0;
+    let mut weights = (None, None);
+    let mut alias = None;
     while let Some(keyword) = list.keyword() {
         match (keyword.as_str(), is_linear) {
             ("WINDOW", _) => window = list.count(&keyword)?,
@@ -177,7 +180,8 @@ impl Hybrid {
         if !words.accept("SEARCH") {
             return Err(invalid("SEARCH argument is required"));
         }
-        let (text, mut text_alias) = (words.bytes("SEARCH")?, None);
+        let text = words.bytes("SEARCH")?;
+        let mut text_alias = None;
         loop {
             match score_alias(&mut words)? {
                 Some(alias) => text_alias = Some(alias),
@@ -185,8 +189,8 @@ impl Hybrid {
                 None => break,
             }
         }
-        let (similarity, mut combine) =
-            (Similarity::parse(&mut words)?, (Fusion::Ranks(60.0), 20, None));
+        let similarity = Similarity::parse(&mut words)?;
+        let mut combine = (Fusion::Ranks(60.0), 20, None);
         options.dialect = 2;
         let steps = steps_among_options(words, |keyword, words| match keyword {
             "COMBINE" => parse_fusion(words).map(|parsed| combine = parsed),
@@ -194,7 +198,8 @@ impl Hybrid {
             "WITHCURSOR" => Err(unsupported("WITHCURSOR in FT.HYBRID")),
             _ => options.parse(keyword, words),
         })?;
-        let ((fusion, window, alias), mut has_load) = (combine, false);
+        let (fusion, window, alias) = combine;
+        let mut has_load = false;
         let mut rest = Words::new(&steps);
         while let Some(keyword) = rest.keyword() {
             has_load |= Pipeline::skip_step(&keyword, &mut rest)? && keyword == "LOAD";
@@ -212,8 +217,8 @@ impl Hybrid {
         ]);
         pipeline.parse(options.definition(), Words::new(&steps))?;
         pipeline.limit_by_default(10);
-        let ((vector, metric), mut text) =
-            (similarity.select(options)?, without_vectors(options.select(text)?)?);
+        let (vector, metric) = similarity.select(options)?;
+        let mut text = without_vectors(options.select(text)?)?;
         text.query.root.unweight_tags();
         Ok(Hybrid {
             text,

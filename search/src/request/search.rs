@@ -107,8 +107,8 @@ fn marked_fields(definition: &Definition, words: &mut Words) -> Result<Vec<usize
     if definition.key_type == KeyType::Json {
         return Err(unsupported("HIGHLIGHT or SUMMARIZE on JSON"));
     }
-    let (mut list, mut fields) =
-        (if words.accept("FIELDS") { words.list("FIELDS")? } else { Words::new(&[]) }, Vec::new());
+    let mut list = if words.accept("FIELDS") { words.list("FIELDS")? } else { Words::new(&[]) };
+    let mut fields = Vec::new();
     while !list.is_empty() {
         fields.push(field_of_type(definition, &mut list, "TEXT")?);
     }
@@ -135,9 +135,12 @@ fn parse_summary(words: &mut Words) -> Result<Summary, Error> {
 
 impl Search {
     pub fn parse<'a>(mut words: Words<'a>, options: &mut Options<'a>) -> Result<Search, Error> {
-        let (definition, text) = (options.definition(), words.bytes("the query")?);
+        let definition = options.definition();
+        let text = words.bytes("the query")?;
         let mut layout = Layout { count: 10, has_content: true, ..Layout::default() };
-        let (mut returned, mut sort, mut filters) = (None, None, Vec::new());
+        let mut returned = None;
+        let mut sort = None;
+        let mut filters = Vec::new();
         while let Some(keyword) = words.keyword() {
             match keyword.as_str() {
                 "NOCONTENT" => layout.has_content = false,
@@ -155,10 +158,8 @@ impl Search {
                 }
                 "FILTER" => {
                     let field = field_of_type(definition, &mut words, "NUMERIC")?;
-                    let (low, high) = (
-                        numeric_bound(words.bytes("FILTER")?)?,
-                        numeric_bound(words.bytes("FILTER")?)?,
-                    );
+                    let low = numeric_bound(words.bytes("FILTER")?)?;
+                    let high = numeric_bound(words.bytes("FILTER")?)?;
                     filters.push(Test::Range { field, low, high });
                 }
                 "GEOFILTER" => {
@@ -205,7 +206,8 @@ impl Search {
             }
             None => Order::Score,
         };
-        let (scoring, style) = (options.scoring.clone(), options.json_style(JsonStyle::Text));
+        let scoring = options.scoring.clone();
+        let style = options.json_style(JsonStyle::Text);
         let mut search = Search { selection, scoring, style, columns: Vec::new(), order, layout };
         search.columns = search.columns(definition, sort.map(|it| it.0), returned)?;
         Ok(search)
@@ -316,8 +318,8 @@ impl Search {
 
     /// Applies HIGHLIGHT and SUMMARIZE.
     fn mark(&self, row: &mut Row, matches: &Matches, budget: &mut Budget) -> Result<(), Error> {
-        let (Layout { highlight, summary, .. }, definition) =
-            (&self.layout, &matches.view.contents.definition);
+        let Layout { highlight, summary, .. } = &self.layout;
+        let definition = &matches.view.contents.definition;
         if highlight.is_none() && summary.is_none() {
             return Ok(());
         }

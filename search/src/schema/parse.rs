@@ -19,7 +19,8 @@ impl Definition {
     pub fn parse(name: &str, all: &[&[u8]]) -> Result<(Definition, bool), Error> {
         let mut definition =
             Definition { name: name.to_owned(), score: 1.0, ..Definition::default() };
-        let (mut words, mut skips_scan) = (Words::new(all), false);
+        let mut words = Words::new(all);
+        let mut skips_scan = false;
         while !words.accept("SCHEMA") {
             let before = words.rest();
             match words.keyword().ok_or_else(|| invalid("No schema found"))?.as_str() {
@@ -75,7 +76,8 @@ impl Definition {
                 self.prefixes = words.list(option)?.rest().iter().map(|it| Box::from(*it)).collect()
             }
             "FILTER" => {
-                let (text, mut properties) = (words.text(option)?.to_owned(), Vec::new());
+                let text = words.text(option)?.to_owned();
+                let mut properties = Vec::new();
                 let expression = Expression::parse(&text, &mut |name| {
                     properties.push(name.to_owned());
                     Ok(properties.len() - 1)

@@ -105,8 +105,9 @@ impl Reader<'_> {
     }
 
     fn index(&mut self) -> Result<(), LoadError> {
-        let (name, flags, mut schema) =
-            (self.text()?, self.fields.integer()?, vec![word("SCHEMA")]);
+        let name = self.text()?;
+        let flags = self.fields.integer()?;
+        let mut schema = vec![word("SCHEMA")];
         for _ in 0..self.fields.integer()? {
             self.field(&mut schema)?;
         }
@@ -148,12 +149,14 @@ impl Reader<'_> {
             schema.extend(self.optional_text()?.into_iter().flat_map(|path| [path, word("AS")]));
         }
         schema.push(name);
-        let (kind, options, _sort_position) =
-            (self.fields.integer()?, self.fields.integer()?, self.fields.integer()?);
+        let kind = self.fields.integer()?;
+        let options = self.fields.integer()?;
+        let _sort_position = self.fields.integer()?;
         match kind {
             _ if options & DYNAMIC != 0 => return Err(INVALID),
             1 => {
-                let (_id, weight) = (self.fields.integer()?, self.fields.double()?);
+                let _id = self.fields.integer()?;
+                let weight = self.fields.double()?;
                 schema.extend([word("TEXT"), word("WEIGHT"), word(weight)]);
                 schema.extend(
                     ["PHONETIC", "dm:en"].map(word).into_iter().filter(|_| options & PHONETIC != 0),
@@ -300,8 +303,8 @@ mod tests {
         check_field(24, "v 0 16 0 -1  32 0  1 4 1 0  100 1024", flat);
         check_field(25, "v 0 16 0 -1  32 0  1 4 1 0", flat);
         let hnsw = "TYPE FLOAT32 DIM 4 DISTANCE_METRIC COSINE M 8 EF_CONSTRUCTION 50 EF_RUNTIME 20";
-        let (old, new) =
-            (format!("v VECTOR HNSW 12 {hnsw}"), format!("v VECTOR HNSW 14 {hnsw} EPSILON 0.5"));
+        let old = format!("v VECTOR HNSW 12 {hnsw}");
+        let new = format!("v VECTOR HNSW 14 {hnsw} EPSILON 0.5");
         check_field(20, "v 0 16 0 -1  16 1  0 4 2  100 8 50 20", &old);
         check_field(21, "v 0 16 0 -1  16 1  0 4 2 0  100 8 50 20", &old);
         check_field(24, "v 0 16 0 -1  16 2 1 1024  0 4 2 0  100 8 50 20", &old);

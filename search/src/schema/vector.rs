@@ -49,11 +49,14 @@ impl VectorField {
     pub(super) fn parse(words: &mut Words) -> Result<VectorField, Error> {
         use Algorithm::*;
         let algorithm = words.choice("vector similarity algorithm", &ALGORITHMS)?;
-        let (mut options, name) =
-            (words.list("vector similarity")?, name_of(&ALGORITHMS, algorithm));
-        let (mut element, mut dimension, mut metric) = (None, None, None);
-        let (mut graph, mut ef_runtime, mut epsilon) =
-            (HnswOptions { m: 16, ef_construction: 200 }, 10, 0.01);
+        let mut options = words.list("vector similarity")?;
+        let name = name_of(&ALGORITHMS, algorithm);
+        let mut element = None;
+        let mut dimension = None;
+        let mut metric = None;
+        let mut graph = HnswOptions { m: 16, ef_construction: 200 };
+        let mut ef_runtime = 10;
+        let mut epsilon = 0.01;
         while let Some(option) = options.keyword() {
             let mut count = |range: std::ops::RangeInclusive<usize>| {
                 Some(options.count(&option)?).filter(|it| range.contains(it)).ok_or_else(|| {

@@ -71,8 +71,8 @@ pub fn read_row(row: &Resp) -> Option<Row> {
         .0
         .iter()
         .map(|[name, value]| Some((name.bytes()?.into(), read_value(value))));
-    let (fields, values) =
-        (fields.collect::<Option<_>>()?, values.members().iter().map(read_value).collect());
+    let fields = fields.collect::<Option<_>>()?;
+    let values = values.members().iter().map(read_value).collect();
     Some(Row { key: key[..].into(), number: *number as u32, values, fields })
 }
 

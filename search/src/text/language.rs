@@ -85,8 +85,8 @@ impl Language {
         let mut is_in_run = false;
         for letter in String::from_utf8_lossy(&word).chars() {
             // The scripts with spaces come before the first block of Chinese.
-            let (is_letter, was_in_run) =
-                (letter.is_ascii() || letter.is_alphanumeric(), is_in_run);
+            let is_letter = letter.is_ascii() || letter.is_alphanumeric();
+            let was_in_run = is_in_run;
             is_in_run = is_letter && letter < '\u{2e80}';
             match terms.last_mut() {
                 Some(run) if was_in_run && is_in_run => run.extend(letter.to_string().bytes()),

@@ -27,7 +27,8 @@ pub fn apply(
         write(&mut out, text, 0..text.len(), &words, tags);
         return out;
     };
-    let (len, mut rest) = (summary.len.max(1), &words[..]);
+    let len = summary.len.max(1);
+    let mut rest = &words[..];
     let has_match = words.iter().any(|word| word.0);
     for _ in 0..if has_match { summary.fragments } else { 1 } {
         let Some(first) = rest.iter().position(|word| word.0 || !has_match) else { break };

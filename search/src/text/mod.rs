@@ -54,7 +54,8 @@ pub fn words(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
 }
 
 pub fn unescaped(text: &[u8]) -> Vec<u8> {
-    let (mut bytes, mut out) = (text.iter().copied(), Vec::with_capacity(text.len()));
+    let mut bytes = text.iter().copied();
+    let mut out = Vec::with_capacity(text.len());
     while let Some(byte) = bytes.next() {
         out.push(if byte == b'\\' { bytes.next().unwrap_or(byte) } else { byte });
     }
@@ -88,7 +89,8 @@ pub fn normalized_tag(tag: &[u8], is_case_sensitive: bool) -> Vec<u8> {
 pub fn parse_position(text: &[u8]) -> Option<Position> {
     let mut parts =
         text.splitn(2, |byte| b", ".contains(byte)).map(|it| parse_double(it.trim_ascii()));
-    let (longitude, latitude) = (parts.next()??, parts.next()??);
+    let longitude = parts.next()??;
+    let latitude = parts.next()??;
     Some(Position { longitude, latitude }).filter(Position::is_valid)
 }
 
