@@ -15,6 +15,13 @@ use crate::source::is_costly_path;
 use crate::text::{DEFAULT_STOP_WORDS, Language};
 use crate::words::unsupported;
 
+/// The weight of a stem, relative to that of its word.
+const STEM_WEIGHT: f64 = 0.2;
+
+/// The length of the longest of the [`DEFAULT_STOP_WORDS`].
+const DEFAULT_STOP_WORD_BYTES_MAX: usize = 5;
+
+/// The ON option. An index ignores keys of any other type.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum KeyType {
     #[default]
@@ -22,16 +29,21 @@ pub enum KeyType {
     Json,
 }
 
+/// The parsed arguments of FT.CREATE. A field's number is its position in the schema.
 #[derive(Default)]
 pub struct Definition {
+    /// The name from FT.CREATE, never an alias.
     pub name: String,
     /// The arguments of FT.CREATE after the name, followed by the fields of each FT.ALTER.
     pub(crate) words: Vec<Vec<u8>>,
+    /// The type of the keys that are indexed.
     pub key_type: KeyType,
+    /// Without a PREFIX option this has one empty prefix, which every key matches.
     pub prefixes: Vec<Box<[u8]>>,
     pub(crate) filter: Option<KeyFilter>,
     pub(crate) language: Language,
     pub(crate) language_field: Option<String>,
+    /// The score of a document without a `score_field`, from 0 to 1.
     pub(crate) score: f32,
     pub(crate) score_field: Option<String>,
     pub(crate) payload_field: Option<String>,
@@ -49,12 +61,14 @@ pub struct Definition {
 
 /// The FILTER option: a key is indexed only if this is true.
 pub(crate) struct KeyFilter {
+    /// The expression as the client wrote it, for FT.INFO.
     pub text: String,
     pub expression: Expression,
     /// The names of the expression's columns.
     pub properties: Vec<String>,
 }
 
+/// One entry of the SCHEMA.
 pub(crate) struct Field {
     /// The name in the hash, or a JSON path.
     pub path: String,
@@ -63,13 +77,17 @@ pub(crate) struct Field {
     pub kind: FieldKind,
     /// Its options without a value, such as SORTABLE, in the order of FT.INFO.
     pub flags: Vec<&'static str>,
+    /// False with NOINDEX.
     pub is_indexed: bool,
+    /// INDEXEMPTY: a query can find the empty string.
     pub indexes_empty: bool,
+    /// INDEXMISSING: `ismissing` can find the documents that lack the field.
     pub indexes_missing: bool,
     /// Whether it is sorted in lower case.
     pub is_folded: bool,
 }
 
+/// The type of a field, with the options that only this type has.
 pub(crate) enum FieldKind {
     Text {
         weight: f64,
@@ -88,6 +106,7 @@ pub(crate) enum FieldKind {
 }
 
 impl Field {
+    /// Whether it was declared SORTABLE. A NUMERIC field has a column even without that.
     pub fn is_sortable(&self) -> bool {
         self.flags.contains(&"SORTABLE")
     }
@@ -103,6 +122,7 @@ impl Field {
 }
 
 impl FieldKind {
+    /// Returns the type's keyword in FT.CREATE and FT.INFO.
     pub fn name(&self) -> &'static str {
         match self {
             FieldKind::Text { .. } => "TEXT",
@@ -118,14 +138,17 @@ impl FieldKind {
         matches!(self, FieldKind::Text { .. })
     }
 
+    /// Whether it is a TEXT field without NOSTEM.
     pub fn is_stemmed(&self) -> bool {
         matches!(self, FieldKind::Text { is_stemmed: true, .. })
     }
 
+    /// Whether it is a TEXT field that also indexes the sound of each word.
     pub fn is_phonetic(&self) -> bool {
         matches!(self, FieldKind::Text { is_phonetic: true, .. })
     }
 
+    /// Whether it is a VECTOR field with an algorithm other than FLAT.
     pub fn has_graph(&self) -> bool {
         matches!(self, FieldKind::Vector(options) if options.graph().is_some())
     }
@@ -134,7 +157,8 @@ impl FieldKind {
     pub fn frequency(&self, is_stem: bool) -> u32 {
         match self {
             FieldKind::Text { weight, .. } => {
-                ((weight * if is_stem { 0.2 } else { 1.0 }) as u32).max(1)
+                let factor = if is_stem { STEM_WEIGHT } else { 1.0 };
+                ((weight * factor) as u32).max(1)
             }
             _ => 1,
         }
@@ -178,6 +202,8 @@ impl Definition {
         self.fields.iter().any(|field| field.kind.has_graph())
     }
 
+    /// Returns the number of the field with this name in queries. The search is linear and
+    /// case-sensitive.
     pub(crate) fn field_named(&self, name: &[u8]) -> Option<usize> {
         self.fields.iter().position(|field| field.name.as_bytes() == name)
     }
@@ -187,12 +213,13 @@ impl Definition {
         self.field_named(name.as_bytes()).map_or(name, |number| &self.fields[number].path)
     }
 
+    /// Whether a lower-case word is left out of the index.
     pub(crate) fn is_stop_word(&self, word: &[u8]) -> bool {
         match &self.stop_words {
             Some(words) => words.contains(word),
             None => {
-                word.len() <= 5
-                    && DEFAULT_STOP_WORDS.binary_search_by(|it| it.as_bytes().cmp(word)).is_ok()
+                word.len() <= DEFAULT_STOP_WORD_BYTES_MAX
+                    && DEFAULT_STOP_WORDS.binary_search_by(|stop| stop.as_bytes().cmp(word)).is_ok()
             }
         }
     }

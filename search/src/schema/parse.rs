@@ -63,7 +63,8 @@ impl Definition {
         Field::parse(&mut Words::new(fields), self.key_type)?;
         let words: Vec<_> =
             self.words.iter().map(Vec::as_slice).chain(fields.iter().copied()).collect();
-        Ok(Definition::parse(&self.name, &words)?.0)
+        let (definition, _skips_scan) = Definition::parse(&self.name, &words)?;
+        Ok(definition)
     }
 
     fn parse_option(&mut self, option: &str, words: &mut Words) -> Result<(), Error> {
@@ -73,7 +74,8 @@ impl Definition {
                     words.choice(option, &[("HASH", KeyType::Hash), ("JSON", KeyType::Json)])?
             }
             "PREFIX" => {
-                self.prefixes = words.list(option)?.rest().iter().map(|it| Box::from(*it)).collect()
+                let prefixes = words.list(option)?.rest();
+                self.prefixes = prefixes.iter().map(|prefix| Box::from(*prefix)).collect();
             }
             "FILTER" => {
                 let text = words.text(option)?.to_owned();
@@ -90,8 +92,11 @@ impl Definition {
             }
             "LANGUAGE_FIELD" => self.language_field = Some(words.text(option)?.to_owned()),
             "SCORE" => {
-                let score = Some(words.number(option)?).filter(|it| (0.0..=1.0).contains(it));
-                self.score = score.ok_or_else(|| invalid("Invalid score"))? as f32;
+                let score = words.number(option)?;
+                if !(0.0..=1.0).contains(&score) {
+                    return Err(invalid("Invalid score"));
+                }
+                self.score = score as f32;
             }
             "SCORE_FIELD" => self.score_field = Some(words.text(option)?.to_owned()),
             "PAYLOAD_FIELD" => self.payload_field = Some(words.text(option)?.to_owned()),
@@ -99,7 +104,10 @@ impl Definition {
                 let list = words.list(option)?.rest().iter();
                 self.stop_words = Some(list.map(|word| lower_case(word.to_vec())).collect());
             }
-            "TEMPORARY" => self.is_temporary = words.count(option).map(|_| true)?,
+            "TEMPORARY" => {
+                words.count(option)?;
+                self.is_temporary = true;
+            }
             "INDEXALL" => words.choice(option, &[("ENABLE", ()), ("DISABLE", ())])?,
             "ASYNC" | "NOSCOREIDX" => {}
             "MAXTEXTFIELDS" | "NOOFFSETS" | "NOHL" | "NOFIELDS" | "NOFREQS" => {
@@ -142,7 +150,7 @@ impl Field {
         let mut kind = match words.keyword().as_deref() {
             Some("TEXT") => FieldKind::Text { weight: 1.0, is_stemmed: true, is_phonetic: false },
             Some("TAG") => {
-                let separator = (key_type == KeyType::Hash).then_some(b',');
+                let separator = if key_type == KeyType::Hash { Some(b',') } else { None };
                 FieldKind::Tag { separator, is_case_sensitive: false }
             }
             Some("NUMERIC") => FieldKind::Numeric,
@@ -157,7 +165,7 @@ impl Field {
         };
         let mut given = Vec::new();
         while !starts_with_flag_as_name(words.rest()) {
-            let applies = |types: &str| types.split(' ').any(|it| it == kind.name());
+            let applies = |types: &str| types.split(' ').any(|type_name| type_name == kind.name());
             if let Some((flag, _)) =
                 FLAGS.iter().find(|(flag, types)| applies(types) && words.accept(flag))
             {
@@ -182,7 +190,7 @@ impl Field {
         let is_shown =
             |flag: &&str| has(flag) || *flag == "UNF" && has("SORTABLE") && is_never_folded;
         Ok(Field {
-            flags: FLAGS.iter().map(|it| it.0).filter(is_shown).collect(),
+            flags: FLAGS.iter().map(|(flag, _)| *flag).filter(is_shown).collect(),
             is_indexed: !has("NOINDEX"),
             indexes_empty: has("INDEXEMPTY"),
             indexes_missing: has("INDEXMISSING"),
@@ -196,7 +204,9 @@ impl Field {
 
 /// Whether `word` is one that follows the name of a field: a type, or the start of an alias.
 fn follows_name(word: &&[u8]) -> bool {
-    ["TEXT", "TAG", "NUMERIC", "GEO", "VECTOR", "GEOSHAPE", "AS"].iter().any(|it| is(word, it))
+    ["TEXT", "TAG", "NUMERIC", "GEO", "VECTOR", "GEOSHAPE", "AS"]
+        .iter()
+        .any(|keyword| is(word, keyword))
 }
 
 /// Whether `words` start with a field that is named like a flag, as in `unf TAG`. Redis reads most
@@ -222,12 +232,13 @@ impl FieldKind {
             FieldKind::Text { is_phonetic, .. } if words.accept("PHONETIC") => {
                 *is_phonetic = words.choice(
                     "PHONETIC",
-                    &["dm:en", "dm:fr", "dm:pt", "dm:es"].map(|it| (it, true)),
+                    &["dm:en", "dm:fr", "dm:pt", "dm:es"].map(|matcher| (matcher, true)),
                 )?;
             }
             FieldKind::Tag { separator, .. } if words.accept("SEPARATOR") => {
                 match words.bytes("SEPARATOR")? {
-                    [byte] => *separator = Some(*byte).filter(|it| *it != 0),
+                    [0] => *separator = None,
+                    [byte] => *separator = Some(*byte),
                     other => {
                         return Err(invalid(format!(
                             "Tag separator must be a single character. Got `{}`",

@@ -21,6 +21,40 @@ mod index_flag {
     pub const TEMPORARY: u64 = 0x200;
 }
 
+mod field_type {
+    pub const TEXT: u64 = 0x1;
+    pub const NUMERIC: u64 = 0x2;
+    pub const GEO: u64 = 0x4;
+    pub const TAG: u64 = 0x8;
+    pub const VECTOR: u64 = 0x10;
+    pub const GEOSHAPE: u64 = 0x20;
+}
+
+mod vector_algorithm {
+    pub const FLAT: u64 = 0;
+    pub const HNSW: u64 = 1;
+    /// A wrapper. The number of the actual algorithm follows.
+    pub const TIERED: u64 = 2;
+    pub const VAMANA: u64 = 3;
+}
+
+/// The first version of the format with each change.
+mod since {
+    pub const FIELD_PATH: u16 = 18;
+    pub const VECTOR_BYTES: u16 = 20;
+    /// A flag says whether a document can have several vectors.
+    pub const MULTI_VALUE: u16 = 21;
+    pub const SHAPE_COORDINATES: u16 = 23;
+    pub const INDEX_ALL: u16 = 24;
+    /// INITIAL_CAP and BLOCK_SIZE are no longer saved.
+    pub const NO_CAPACITIES: u16 = 25;
+    pub const EPSILON: u16 = 25;
+    pub const RERANK: u16 = 27;
+}
+
+/// A bit of a TAG field's own flags.
+const TAG_CASE_SENSITIVE: u64 = 0x1;
+
 /// A field's options, with their bits.
 const FIELD_OPTIONS: [(&str, u64); 7] = [
     ("NOSTEM", 0x2),
@@ -35,6 +69,9 @@ const PHONETIC: u64 = 0x8;
 /// A field with this option has the parts of all types.
 const DYNAMIC: u64 = 0x10;
 
+/// Returns the FT.CREATE, FT.SYNUPDATE, FT.ALIASADD and FT.DICTADD commands that recreate a
+/// module's auxiliary data. Fails for Valkey's indexes, for an unknown version or option, and if
+/// the data is truncated.
 pub fn commands(
     module: &str,
     version: u16,
@@ -74,11 +111,12 @@ impl Reader<'_> {
     /// Reads a string that ends with a zero byte.
     fn text(&mut self) -> Result<Vec<u8>, LoadError> {
         let mut text = self.fields.bytes()?;
-        text.pop_if(|last| *last == 0).map(|_| text).ok_or(INVALID)
+        if text.pop() == Some(0) { Ok(text) } else { Err(INVALID) }
     }
 
     fn optional_text(&mut self) -> Result<Option<Vec<u8>>, LoadError> {
-        (self.fields.integer()? != 0).then(|| self.text()).transpose()
+        let is_present = self.fields.integer()? != 0;
+        if is_present { self.text().map(Some) } else { Ok(None) }
     }
 
     fn texts(&mut self) -> Result<Command, LoadError> {
@@ -91,16 +129,21 @@ impl Reader<'_> {
     }
 
     fn name_in<T>(&mut self, names: &[(&str, T)]) -> Result<Vec<u8>, LoadError> {
-        Ok(word(names.get(self.fields.integer()? as usize).ok_or(INVALID)?.0))
+        let number = self.fields.integer()? as usize;
+        let (name, _) = names.get(number).ok_or(INVALID)?;
+        Ok(word(name))
     }
 
     fn dictionary(&mut self) -> Result<(), LoadError> {
         let mut command = vec![word("FT.DICTADD"), self.text()?];
-        for _ in 0..self.fields.integer()? {
+        let words_len = self.fields.integer()?;
+        for _ in 0..words_len {
             command.push(self.text()?);
             self.fields.double()?;
         }
-        self.commands.extend(Some(command).filter(|it| it.len() > 2));
+        if words_len > 0 {
+            self.commands.push(command);
+        }
         Ok(())
     }
 
@@ -114,18 +157,22 @@ impl Reader<'_> {
         let mut create = vec![word("FT.CREATE"), name.clone(), word("ON"), self.text()?];
         push_list(&mut create, "PREFIX", self.texts()?);
         for option in ["FILTER", "LANGUAGE_FIELD", "SCORE_FIELD", "PAYLOAD_FIELD"] {
-            create
-                .extend(self.optional_text()?.into_iter().flat_map(|value| [word(option), value]));
+            if let Some(value) = self.optional_text()? {
+                create.extend([word(option), value]);
+            }
         }
         create.extend([word("SCORE"), word(self.fields.double()?), word("LANGUAGE")]);
-        create.push(word(Language::numbered(self.fields.integer()?).ok_or(INVALID)?.name()));
-        self.skip_in(24..)?; // INDEXALL
+        let language = Language::numbered(self.fields.integer()?).ok_or(INVALID)?;
+        create.push(word(language.name()));
+        self.skip_in(since::INDEX_ALL..)?;
         if flags & index_flag::STOP_WORDS != 0 {
             let words = (0..self.fields.integer()?).map(|_| self.fields.bytes());
             push_list(&mut create, "STOPWORDS", words.collect::<Result<_, _>>()?);
         }
         let mut later = Vec::new();
-        for _ in 0..if flags & index_flag::SYNONYMS != 0 { self.fields.integer()? } else { 0 } {
+        let has_synonyms = flags & index_flag::SYNONYMS != 0;
+        let terms_len = if has_synonyms { self.fields.integer()? } else { 0 };
+        for _ in 0..terms_len {
             let term = self.text()?;
             let update = |group| vec![word("FT.SYNUPDATE"), name.clone(), group, term.clone()];
             later.extend(self.texts()?.into_iter().map(update));
@@ -134,9 +181,9 @@ impl Reader<'_> {
         if flags & index_flag::TEMPORARY != 0 {
             create.extend([word("TEMPORARY"), word(timeout_ms / 1000)]);
         }
-        later.extend(
-            self.texts()?.into_iter().map(|alias| vec![word("FT.ALIASADD"), alias, name.clone()]),
-        );
+        for alias in self.texts()? {
+            later.push(vec![word("FT.ALIASADD"), alias, name.clone()]);
+        }
         create.extend(schema);
         self.commands.push(create);
         self.commands.extend(later);
@@ -145,8 +192,10 @@ impl Reader<'_> {
 
     fn field(&mut self, schema: &mut Command) -> Result<(), LoadError> {
         let name = self.text()?;
-        if self.version >= 18 {
-            schema.extend(self.optional_text()?.into_iter().flat_map(|path| [path, word("AS")]));
+        if self.version >= since::FIELD_PATH
+            && let Some(path) = self.optional_text()?
+        {
+            schema.extend([path, word("AS")]);
         }
         schema.push(name);
         let kind = self.fields.integer()?;
@@ -154,47 +203,51 @@ impl Reader<'_> {
         let _sort_position = self.fields.integer()?;
         match kind {
             _ if options & DYNAMIC != 0 => return Err(INVALID),
-            1 => {
+            field_type::TEXT => {
                 let _id = self.fields.integer()?;
                 let weight = self.fields.double()?;
                 schema.extend([word("TEXT"), word("WEIGHT"), word(weight)]);
-                schema.extend(
-                    ["PHONETIC", "dm:en"].map(word).into_iter().filter(|_| options & PHONETIC != 0),
-                );
+                if options & PHONETIC != 0 {
+                    schema.extend([word("PHONETIC"), word("dm:en")]);
+                }
             }
-            2 => schema.push(word("NUMERIC")),
-            4 => schema.push(word("GEO")),
-            8 => {
-                let is_case_sensitive = self.fields.integer()? & 1 != 0;
+            field_type::NUMERIC => schema.push(word("NUMERIC")),
+            field_type::GEO => schema.push(word("GEO")),
+            field_type::TAG => {
+                let is_case_sensitive = self.fields.integer()? & TAG_CASE_SENSITIVE != 0;
                 schema.extend([word("TAG"), word("SEPARATOR"), self.fields.bytes()?]);
-                schema.extend(is_case_sensitive.then(|| word("CASESENSITIVE")));
+                if is_case_sensitive {
+                    schema.push(word("CASESENSITIVE"));
+                }
             }
-            16 => self.vector(schema)?,
-            32 => {
-                let is_flat = self.version < 23 || self.fields.integer()? == 0;
+            field_type::VECTOR => self.vector(schema)?,
+            field_type::GEOSHAPE => {
+                let is_flat =
+                    self.version < since::SHAPE_COORDINATES || self.fields.integer()? == 0;
                 schema.extend(["GEOSHAPE", if is_flat { "FLAT" } else { "SPHERICAL" }].map(word));
             }
             _ => return Err(INVALID),
         }
-        schema.extend(
-            FIELD_OPTIONS.iter().filter(|(_, bit)| options & bit != 0).map(|it| word(it.0)),
-        );
+        for (option, bit) in FIELD_OPTIONS {
+            if options & bit != 0 {
+                schema.push(word(option));
+            }
+        }
         Ok(())
     }
 
     fn vector(&mut self, schema: &mut Command) -> Result<(), LoadError> {
-        const TIERED: u64 = 2;
-        self.skip_in(20..)?; // The bytes of a vector
+        self.skip_in(since::VECTOR_BYTES..)?;
         let mut algorithm = self.fields.integer()?;
-        if algorithm == TIERED {
+        if algorithm == vector_algorithm::TIERED {
             algorithm = self.fields.integer()?;
             self.fields.integer()?;
         }
         // The numbers that follow the common options. An empty name is not needed.
         let (name, numbers): (_, &[_]) = match algorithm {
-            0 => ("FLAT", &[]),
-            1 => ("HNSW", &["M", "EF_CONSTRUCTION", "EF_RUNTIME"]),
-            3 => (
+            vector_algorithm::FLAT => ("FLAT", &[]),
+            vector_algorithm::HNSW => ("HNSW", &["M", "EF_CONSTRUCTION", "EF_RUNTIME"]),
+            vector_algorithm::VAMANA => (
                 "SVS-VAMANA",
                 &["", "GRAPH_MAX_DEGREE", "CONSTRUCTION_WINDOW_SIZE", "", "SEARCH_WINDOW_SIZE"],
             ),
@@ -206,22 +259,24 @@ impl Reader<'_> {
             word("DISTANCE_METRIC"),
             self.name_in(&METRICS)?,
         ]);
-        self.skip_in(21..)?; // Whether a document can have several vectors
-        self.skip_in(..25)?; // INITIAL_CAP
+        self.skip_in(since::MULTI_VALUE..)?;
+        self.skip_in(..since::NO_CAPACITIES)?; // INITIAL_CAP
         for option in numbers {
             let value = self.fields.integer()?;
-            options.extend(
-                [word(option), word(value)].into_iter().filter(|_| value > 0 && !option.is_empty()),
-            );
+            if value > 0 && !option.is_empty() {
+                options.extend([word(option), word(value)]);
+            }
         }
-        if algorithm == 0 {
-            self.skip_in(..25)?; // BLOCK_SIZE
-        } else if self.version >= 25 {
+        if algorithm == vector_algorithm::FLAT {
+            self.skip_in(..since::NO_CAPACITIES)?; // BLOCK_SIZE
+        } else if self.version >= since::EPSILON {
             let epsilon = self.fields.double()?;
-            options.extend([word("EPSILON"), word(epsilon)].into_iter().filter(|_| epsilon > 0.0));
+            if epsilon > 0.0 {
+                options.extend([word("EPSILON"), word(epsilon)]);
+            }
         }
-        if algorithm == 1 {
-            self.skip_in(27..)?; // RERANK
+        if algorithm == vector_algorithm::HNSW {
+            self.skip_in(since::RERANK..)?;
         }
         schema.push(word("VECTOR"));
         push_list(schema, name, options);
@@ -254,7 +309,9 @@ mod tests {
         let read = |len: usize| commands(module, version, &mut Fields::new(all[..len].to_vec()));
         let line = |command: &Command| String::from_utf8(command.join(&b' ')).unwrap();
         assert_eq!(read(all.len()).unwrap().iter().map(line).collect::<Vec<_>>(), expected);
-        assert!((1..all.len()).all(|len| read(len).is_err()));
+        for len in 1..all.len() {
+            assert!(read(len).is_err(), "accepted the first {len} fields of `{text}`");
+        }
         assert_eq!(Blueprint::default().add_module_data(module, version, all), [""; 0]);
     }
 
@@ -283,36 +340,77 @@ mod tests {
         check("ft_index0", 26, text, &expected);
     }
 
+    /// A field of the schema without a path, as version 18 and later save it.
+    struct SavedField {
+        name: &'static str,
+        kind: u64,
+        options: u64,
+        /// The values that only this type has.
+        details: String,
+    }
+
+    impl SavedField {
+        /// Returns it in the notation of [`fields`]. The numbers are spelled out in the tests, so
+        /// that a wrong constant in the reader fails them.
+        fn text(&self) -> String {
+            let SavedField { name, kind, options, details } = self;
+            let has_path = 0;
+            let sort_position = -1;
+            format!("{name} {has_path} {kind} {options} {sort_position} {details}")
+        }
+    }
+
     #[test]
     fn fields_have_their_types_and_options() {
+        // Version 17 has only the name, the type, the options and the sort position.
         check_field(17, "n 2 0 -1", "n NUMERIC");
-        check_field(18, "g 0 4 4 -1", "g GEO NOINDEX");
-        check_field(
-            23,
-            "t 0 8 768 -1 1 =;",
-            "t TAG SEPARATOR ; CASESENSITIVE INDEXEMPTY INDEXMISSING",
-        );
-        check_field(23, "t 0 1 8 -1 0 1.0", "t TEXT WEIGHT 1 PHONETIC dm:en");
-        check_field(23, "s 0 32 0 -1 1", "s GEOSHAPE SPHERICAL");
+
+        let geo = SavedField { name: "g", kind: 4, options: 0x4, details: String::new() };
+        check_field(18, &geo.text(), "g GEO NOINDEX");
+
+        let is_case_sensitive = 1;
+        let separator = ';';
+        let details = format!("{is_case_sensitive} ={separator}");
+        let tag = SavedField { name: "t", kind: 8, options: 0x100 | 0x200, details };
+        check_field(23, &tag.text(), "t TAG SEPARATOR ; CASESENSITIVE INDEXEMPTY INDEXMISSING");
+
+        let id = 0;
+        let weight = "1.0";
+        let text =
+            SavedField { name: "t", kind: 1, options: 0x8, details: format!("{id} {weight}") };
+        check_field(23, &text.text(), "t TEXT WEIGHT 1 PHONETIC dm:en");
+
+        let is_spherical = 1;
+        let shape =
+            SavedField { name: "s", kind: 32, options: 0, details: is_spherical.to_string() };
+        check_field(23, &shape.text(), "s GEOSHAPE SPHERICAL");
+    }
+
+    /// Returns a VECTOR field called `v`. `head` has the vector's bytes and the algorithm. `space`
+    /// has the element type, the dimension, the metric and the multi-value flag. `tuning` has the
+    /// algorithm's own options.
+    fn saved_vector(head: &str, space: &str, tuning: &str) -> String {
+        let details = format!("{head} {space} {tuning}");
+        SavedField { name: "v", kind: 16, options: 0, details }.text()
     }
 
     #[test]
     fn vector_fields_follow_the_version() {
         let flat = "v VECTOR FLAT 6 TYPE FLOAT64 DIM 4 DISTANCE_METRIC IP";
-        check_field(19, "v 0 16 0 -1  0  1 4 1  100 1024", flat);
-        check_field(24, "v 0 16 0 -1  32 0  1 4 1 0  100 1024", flat);
-        check_field(25, "v 0 16 0 -1  32 0  1 4 1 0", flat);
+        check_field(19, &saved_vector("0", "1 4 1", "100 1024"), flat);
+        check_field(24, &saved_vector("32 0", "1 4 1 0", "100 1024"), flat);
+        check_field(25, &saved_vector("32 0", "1 4 1 0", ""), flat);
         let hnsw = "TYPE FLOAT32 DIM 4 DISTANCE_METRIC COSINE M 8 EF_CONSTRUCTION 50 EF_RUNTIME 20";
         let old = format!("v VECTOR HNSW 12 {hnsw}");
         let new = format!("v VECTOR HNSW 14 {hnsw} EPSILON 0.5");
-        check_field(20, "v 0 16 0 -1  16 1  0 4 2  100 8 50 20", &old);
-        check_field(21, "v 0 16 0 -1  16 1  0 4 2 0  100 8 50 20", &old);
-        check_field(24, "v 0 16 0 -1  16 2 1 1024  0 4 2 0  100 8 50 20", &old);
-        check_field(25, "v 0 16 0 -1  16 2 1 1024  0 4 2 0  8 50 20 0.5", &new);
-        check_field(27, "v 0 16 0 -1  16 2 1 1024  0 4 2 0  8 50 20 0.5 1", &new);
+        check_field(20, &saved_vector("16 1", "0 4 2", "100 8 50 20"), &old);
+        check_field(21, &saved_vector("16 1", "0 4 2 0", "100 8 50 20"), &old);
+        check_field(24, &saved_vector("16 2 1 1024", "0 4 2 0", "100 8 50 20"), &old);
+        check_field(25, &saved_vector("16 2 1 1024", "0 4 2 0", "8 50 20 0.5"), &new);
+        check_field(27, &saved_vector("16 2 1 1024", "0 4 2 0", "8 50 20 0.5 1"), &new);
         check_field(
             25,
-            "v 0 16 0 -1  16 2 3 10240  0 4 0 0  8 32 200 0 10 0.0",
+            &saved_vector("16 2 3 10240", "0 4 0 0", "8 32 200 0 10 0.0"),
             "v VECTOR SVS-VAMANA 12 TYPE FLOAT32 DIM 4 DISTANCE_METRIC L2 GRAPH_MAX_DEGREE 32 \
              CONSTRUCTION_WINDOW_SIZE 200 SEARCH_WINDOW_SIZE 10",
         );

@@ -25,27 +25,44 @@ const ALGORITHMS: [(&str, Algorithm); 3] =
 
 const DIMENSION_MAX: usize = 32_768;
 
+/// A graph's M is clamped to these limits, without an error.
+const M_MIN: usize = 2;
+const M_MAX: usize = 256;
+
+const DEFAULT_GRAPH: HnswOptions = HnswOptions { m: 16, ef_construction: 200 };
+const DEFAULT_EF_RUNTIME: usize = 10;
+const DEFAULT_EPSILON: f64 = 0.01;
+
+/// How the nearest vectors are found.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Algorithm {
+    /// Compares the query with every vector, so the result is exact.
     Flat,
+    /// Searches a graph, so the result is approximate.
     Hnsw,
     /// Served by an HNSW graph of the same degree, without compression.
     Vamana,
 }
 
+/// The options that follow VECTOR in a schema.
 pub struct VectorField {
     pub algorithm: Algorithm,
     pub space: Space,
     graph: HnswOptions,
+    /// The width of a graph search, unless the query sets its own.
     pub ef_runtime: usize,
+    /// A range search in a graph visits the nodes up to `1 + epsilon` times its radius.
     pub epsilon: f64,
 }
 
 fn name_of<T: PartialEq>(names: &[(&'static str, T)], value: T) -> &'static str {
-    names.iter().find(|it| it.1 == value).expect("each value has a name").0
+    let (name, _) = names.iter().find(|(_, named)| *named == value).expect("each value has a name");
+    name
 }
 
 impl VectorField {
+    /// Parses the algorithm and its counted list of options. TYPE, DIM and DISTANCE_METRIC are
+    /// required.
     pub(super) fn parse(words: &mut Words) -> Result<VectorField, Error> {
         use Algorithm::*;
         let algorithm = words.choice("vector similarity algorithm", &ALGORITHMS)?;
@@ -54,24 +71,27 @@ impl VectorField {
         let mut element = None;
         let mut dimension = None;
         let mut metric = None;
-        let mut graph = HnswOptions { m: 16, ef_construction: 200 };
-        let mut ef_runtime = 10;
-        let mut epsilon = 0.01;
+        let mut graph = DEFAULT_GRAPH;
+        let mut ef_runtime = DEFAULT_EF_RUNTIME;
+        let mut epsilon = DEFAULT_EPSILON;
         while let Some(option) = options.keyword() {
             let mut count = |range: std::ops::RangeInclusive<usize>| {
-                Some(options.count(&option)?).filter(|it| range.contains(it)).ok_or_else(|| {
-                    invalid(format!(
+                let count = options.count(&option)?;
+                if range.contains(&count) {
+                    Ok(count)
+                } else {
+                    Err(invalid(format!(
                         "Bad arguments for {option}: Value is outside acceptable bounds"
-                    ))
-                })
+                    )))
+                }
             };
             match (option.as_str(), algorithm) {
                 ("TYPE", _) => element = Some(options.choice(&option, &ELEMENT_TYPES)?),
                 ("DIM", _) => dimension = Some(count(1..=DIMENSION_MAX)?),
                 ("DISTANCE_METRIC", _) => metric = Some(options.choice(&option, &METRICS)?),
-                ("M", Hnsw) => graph.m = count(1..=usize::MAX)?.clamp(2, 256),
+                ("M", Hnsw) => graph.m = count(1..=usize::MAX)?.clamp(M_MIN, M_MAX),
                 ("GRAPH_MAX_DEGREE", Vamana) => {
-                    graph.m = (count(1..=usize::MAX)? / 2).clamp(2, 256)
+                    graph.m = (count(1..=usize::MAX)? / 2).clamp(M_MIN, M_MAX)
                 }
                 ("EF_CONSTRUCTION", Hnsw) | ("CONSTRUCTION_WINDOW_SIZE", Vamana) => {
                     graph.ef_construction = count(1..=usize::MAX)?;
@@ -80,9 +100,8 @@ impl VectorField {
                     ef_runtime = count(1..=usize::MAX)?
                 }
                 ("EPSILON", Hnsw | Vamana) => {
-                    epsilon = Some(options.number(&option)?)
-                        .filter(|it| *it > 0.0)
-                        .ok_or_else(|| bad_value(&option))?;
+                    let given = options.number(&option)?;
+                    epsilon = if given > 0.0 { given } else { return Err(bad_value(&option)) };
                 }
                 // These tune Redis's memory use.
                 ("INITIAL_CAP" | "BLOCK_SIZE", _) | ("TRAINING_THRESHOLD" | "REDUCE", Vamana) => {
@@ -105,12 +124,14 @@ impl VectorField {
         Ok(VectorField { algorithm, space, graph, ef_runtime, epsilon })
     }
 
+    /// Returns the parameters of the graph, or `None` for a FLAT field.
     pub fn graph(&self) -> Option<HnswOptions> {
-        Some(self.graph).filter(|_| self.algorithm != Algorithm::Flat)
+        if self.algorithm == Algorithm::Flat { None } else { Some(self.graph) }
     }
 
     /// Writes the options for FT.INFO, and returns their number.
     pub(crate) fn describe(&self, reply: &mut Reply) -> usize {
+        const COMMON_OPTIONS: usize = 4;
         reply.key("algorithm").simple(name_of(&ALGORITHMS, self.algorithm));
         reply.key("data_type").simple(name_of(&ELEMENT_TYPES, self.space.element));
         reply.key("dim").int(self.space.dimension as i64);
@@ -123,7 +144,9 @@ impl VectorField {
                 &[("graph_max_degree", 2 * m), ("construction_window_size", ef_construction)]
             }
         };
-        options.iter().for_each(|(name, value)| reply.key(name).int(*value as i64));
-        4 + options.len()
+        for (name, value) in options {
+            reply.key(name).int(*value as i64);
+        }
+        COMMON_OPTIONS + options.len()
     }
 }
