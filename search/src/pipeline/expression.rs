@@ -18,6 +18,7 @@ const DEPTH_MAX: usize = 64;
 const ARGUMENTS_BYTES_MAX: usize = 8 << 20;
 const TOO_LARGE: Error = Error::new("ERR the arguments of a function are limited to 8 MiB");
 
+/// A parsed expression. Its properties are resolved to the columns of a row.
 #[derive(Clone)]
 pub enum Expression {
     Literal(Value),
@@ -75,11 +76,9 @@ impl Parser<'_> {
         let Some(operators) = LEVELS.get(level) else { return self.atom() };
         let first = self.level(level + 1)?;
         let mut rest = Vec::new();
-        while let Some(operator) = operators.iter().find(|it| self.accept(it)) {
-            rest.push((
-                *operator,
-                if level == POWER { self.nested(level)? } else { self.level(level + 1)? },
-            ));
+        while let Some(operator) = operators.iter().find(|operator| self.accept(operator)) {
+            let operand = if level == POWER { self.nested(level)? } else { self.level(level + 1)? };
+            rest.push((*operator, operand));
         }
         Ok(if rest.is_empty() { first } else { Expression::Chain(Box::new(first), rest) })
     }
@@ -133,11 +132,13 @@ impl Parser<'_> {
     fn call(&mut self) -> Result<Expression, Error> {
         let name = self.word();
         if !self.accept("(") {
-            return match () {
-                _ if is(&name, "null") => Ok(Expression::Literal(Value::Null)),
-                _ if is(&name, "inf") => Ok(Expression::Literal(Value::Number(f64::INFINITY))),
-                _ => Err(invalid(format!("Unknown symbol '{}'", shown(&name)))),
-            };
+            if is(&name, "null") {
+                return Ok(Expression::Literal(Value::Null));
+            }
+            if is(&name, "inf") {
+                return Ok(Expression::Literal(Value::Number(f64::INFINITY)));
+            }
+            return Err(invalid(format!("Unknown symbol '{}'", shown(&name))));
         }
         let mut arguments = Vec::new();
         while !self.accept(")") {
@@ -151,6 +152,8 @@ impl Parser<'_> {
 }
 
 impl Expression {
+    /// Parses `text`, and calls `resolve` for each `@property`. Fails for invalid syntax, for an
+    /// unknown function, if `resolve` fails, and beyond 16,384 operands or 64 levels of nesting.
     pub fn parse(text: &str, resolve: Resolve) -> Result<Expression, Error> {
         let text = text.as_bytes();
         let mut parser =
@@ -159,6 +162,8 @@ impl Expression {
         if parser.rest.trim_ascii().is_empty() { Ok(expression) } else { Err(parser.error()) }
     }
 
+    /// Computes the value for `row`. Fails if a needed property is missing, if an operand of
+    /// arithmetic is not a number, or if a function fails. `&&` and `||` short-circuit.
     pub fn evaluate(&self, row: &Row) -> Result<Value, Error> {
         match self {
             Expression::Literal(value) => Ok(value.clone()),

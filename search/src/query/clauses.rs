@@ -26,18 +26,20 @@ pub fn numeric_bound(text: &[u8]) -> Result<Bound<f64>, Error> {
 
 /// Parses a longitude, a latitude, a radius and its unit.
 pub fn geo_area(words: [&[u8]; 4]) -> Result<Shape, Error> {
+    /// In meters.
     const UNITS: [(&str, f64); 4] = [("m", 1.0), ("km", 1000.0), ("mi", 1609.34), ("ft", 0.3048)];
-    let center = parse_double(words[0]).zip(parse_double(words[1]));
+    let [longitude, latitude, radius, unit] = words;
+    let center = parse_double(longitude).zip(parse_double(latitude));
     let center = center
         .map(|(longitude, latitude)| Position { longitude, latitude })
         .filter(Position::is_valid);
-    let radius = parse_double(words[2]).filter(|it| *it > 0.0 && it.is_finite());
+    let radius = parse_double(radius).filter(|radius| *radius > 0.0 && radius.is_finite());
     Ok(Shape {
         center: center.ok_or_else(|| invalid("Invalid GeoFilter lat/lon"))?,
         extent: Extent::Circle {
             radius: radius.ok_or_else(|| invalid("Invalid GeoFilter radius"))?,
         },
-        unit: choice(words[3], &UNITS).ok_or_else(|| invalid("Invalid GeoFilter unit"))?,
+        unit: choice(unit, &UNITS).ok_or_else(|| invalid("Invalid GeoFilter unit"))?,
     })
 }
 
@@ -46,8 +48,9 @@ fn unescaped_tag(text: &[u8]) -> Vec<u8> {
     let mut bytes = text.iter().copied().peekable();
     let mut out = Vec::with_capacity(text.len());
     while let Some(byte) = bytes.next() {
-        let is_escaped =
-            |it: &u8| byte == b'\\' && (it.is_ascii_punctuation() || it.is_ascii_whitespace());
+        let is_escaped = |next: &u8| {
+            byte == b'\\' && (next.is_ascii_punctuation() || next.is_ascii_whitespace())
+        };
         out.push(bytes.next_if(is_escaped).unwrap_or(byte));
     }
     out
@@ -86,13 +89,15 @@ impl Parser<'_> {
         }
     }
 
+    /// Parses a clause that starts with `@field`. Words are looked up only in the fields that are
+    /// also in the `outer` scope.
     pub(super) fn field_clause(&mut self, outer: &Scope) -> Parsed {
         let start = self.scanner;
         let mut fields = vec![self.field()?];
         while self.scanner.accept_adjacent("|") {
             fields.push(self.field()?);
         }
-        let only = fields[0].filter(|_| fields.len() == 1);
+        let only = if fields.len() == 1 { fields[0] } else { None };
         let test = if !self.scanner.accept(":") {
             self.comparison(only, start)?
         } else if self.scanner.accept("{") {
@@ -103,31 +108,35 @@ impl Parser<'_> {
             let typed =
                 fields.into_iter().filter_map(|field| self.typed(field, "TEXT", start).transpose());
             let mut fields = typed.collect::<Result<Vec<_>, _>>()?;
-            fields.retain(|field| outer.as_ref().is_none_or(|it| it.contains(field)));
+            fields.retain(|field| outer.as_ref().is_none_or(|allowed| allowed.contains(field)));
             return self.scoped(&Some(scope_of(fields)));
         };
         Ok(Some(test.into()))
     }
 
+    /// Parses what follows `ismissing(`. Fails unless the field has INDEXMISSING.
     pub(super) fn missing_clause(&mut self) -> Parsed {
         let field = self.field()?.filter(|field| self.definition.fields[*field].indexes_missing);
         let field = field.ok_or_else(|| {
             invalid("'ismissing' requires defining the field with 'INDEXMISSING'")
         })?;
-        self.scanner.expect(")").map(|()| Some(Test::Missing { field }.into()))
+        self.scanner.expect(")")?;
+        Ok(Some(Test::Missing { field }.into()))
     }
 
     /// Takes a word of a range or of an option, which may be a parameter after a sign or `(`.
     fn value(&mut self) -> Result<Vec<u8>, Error> {
         let mut value = Vec::new();
         for prefix in ["(", "-"] {
-            value.extend(prefix.bytes().filter(|_| self.scanner.accept(prefix)));
+            if self.scanner.accept(prefix) {
+                value.extend_from_slice(prefix.as_bytes());
+            }
         }
         self.scanner.accept("+");
         let rest = self.scanner.rest();
         let len = rest
             .iter()
-            .take_while(|it| !it.is_ascii_whitespace() && !b"[]{}();,|@=".contains(it))
+            .take_while(|byte| !byte.is_ascii_whitespace() && !b"[]{}();,|@=".contains(byte))
             .count();
         match self.parameter()? {
             Some(parameter) if value.ends_with(b"-") && parameter.starts_with(b"-") => {
@@ -144,7 +153,7 @@ impl Parser<'_> {
     fn comparison(&mut self, field: Option<usize>, start: Scanner) -> Result<Test, Error> {
         let operator = ["==", "!=", ">=", "<=", ">", "<"]
             .into_iter()
-            .find(|it| !self.is_dialect_1 && self.scanner.accept(it));
+            .find(|operator| !self.is_dialect_1 && self.scanner.accept(operator));
         let operator = operator.ok_or_else(|| self.scanner.syntax_error())?;
         let Some(field) = self.typed(field, "NUMERIC", start)? else { return Ok(Test::Nothing) };
         let number = parse_double(&self.value()?).ok_or_else(|| start.syntax_error())?;
@@ -165,11 +174,12 @@ impl Parser<'_> {
             return Err(unsupported("searching a GEOSHAPE field"));
         }
         if !self.is_dialect_1 && self.scanner.accept_keyword("VECTOR_RANGE") {
-            let radius = parse_double(&self.value()?).filter(|it| *it >= 0.0);
+            let radius = parse_double(&self.value()?).filter(|radius| *radius >= 0.0);
             let radius = radius
                 .ok_or_else(|| invalid("Error parsing vector similarity query: invalid radius"))?;
             let clause = self.vector_clause(field)?;
-            return self.scanner.expect("]").map(|()| Test::Within { radius, clause });
+            self.scanner.expect("]")?;
+            return Ok(Test::Within { radius, clause });
         }
         let mut values = Vec::new();
         while values.len() <= 4 && !self.scanner.accept("]") {
@@ -194,14 +204,15 @@ impl Parser<'_> {
 
     fn tags(&mut self, field: Option<usize>) -> Result<Test, Error> {
         let options = field.map(|field| &self.definition.fields[field]);
-        let is_case_sensitive = options
-            .is_some_and(|it| matches!(it.kind, FieldKind::Tag { is_case_sensitive: true, .. }));
+        let is_case_sensitive = options.is_some_and(|field| {
+            matches!(field.kind, FieldKind::Tag { is_case_sensitive: true, .. })
+        });
         let mut patterns = Vec::new();
         while patterns.is_empty() || self.scanner.accept("|") {
             let pattern = self.tag(is_case_sensitive)?;
-            check_empty(
-                pattern != Pattern::Exact(Vec::new()) || options.is_none_or(|it| it.indexes_empty),
-            )?;
+            if pattern == Pattern::Exact(Vec::new()) {
+                check_empty(options.is_none_or(|field| field.indexes_empty))?;
+            }
             patterns.push(pattern);
         }
         self.scanner.expect("}")?;
@@ -211,22 +222,17 @@ impl Parser<'_> {
     fn tag(&mut self, is_case_sensitive: bool) -> Result<Pattern, Error> {
         self.scanner.peek();
         if let Some(pattern) = self.wildcard()? {
-            return Ok(Pattern::Wildcard(if is_case_sensitive {
-                pattern
-            } else {
-                lower_case(pattern)
-            }));
+            let pattern = if is_case_sensitive { pattern } else { lower_case(pattern) };
+            return Ok(Pattern::Wildcard(pattern));
         }
         let has_star_before = self.scanner.accept_adjacent("*");
         let tag = match self.scanner.quoted() {
             Some(text) => text.to_vec(),
             None => self.parameter()?.map_or_else(|| self.plain_tag(), Ok)?,
         };
-        Ok(Pattern::affix(
-            has_star_before,
-            normalized_tag(&unescaped_tag(&tag), is_case_sensitive),
-            self.scanner.accept_adjacent("*"),
-        ))
+        let tag = normalized_tag(&unescaped_tag(&tag), is_case_sensitive);
+        let has_star_after = self.scanner.accept_adjacent("*");
+        Ok(Pattern::affix(has_star_before, tag, has_star_after))
     }
 
     /// Takes words up to the end of a tag, and joins them with single spaces.
@@ -251,8 +257,8 @@ impl Parser<'_> {
         if !self.scanner.accept_keyword("KNN") {
             return Err(self.scanner.syntax_error());
         }
-        let count =
-            self.value().and_then(|it| parse_count(&it).ok_or_else(|| invalid_value(b"K", &it)))?;
+        let count_text = self.value()?;
+        let count = parse_count(&count_text).ok_or_else(|| invalid_value(b"K", &count_text))?;
         let field = self.field()?;
         let mut clause = self.vector_clause(field)?;
         let name = format!("__{}_score", self.definition.fields[clause.field].name);
@@ -324,12 +330,13 @@ impl Parser<'_> {
             };
             match (name, &mut node.test) {
                 (b"weight", _) => {
-                    node.weight = parse_double(value).filter(|it| *it >= 0.0).ok_or_else(bad)?
+                    node.weight =
+                        parse_double(value).filter(|weight| *weight >= 0.0).ok_or_else(bad)?
                 }
                 (b"slop", Test::And { proximity, .. }) if value == b"-1" => proximity.slop = None,
                 (b"slop", Test::And { proximity, .. }) => {
-                    proximity.slop =
-                        Some(parse_count(value).ok_or_else(bad)?.try_into().unwrap_or(u32::MAX));
+                    let slop = parse_count(value).ok_or_else(bad)?;
+                    proximity.slop = Some(slop.try_into().unwrap_or(u32::MAX));
                 }
                 (b"inorder", Test::And { proximity, .. }) => proximity.is_ordered = boolean()?,
                 (b"slop" | b"inorder", _) => {}
@@ -343,15 +350,16 @@ impl Parser<'_> {
 }
 
 impl VectorClause {
-    /// Sets an option of the search.
+    /// Sets an option of the search. Fails for an unknown name or an invalid value.
     pub fn set(&mut self, name: &[u8], value: &[u8]) -> Result<(), Error> {
         let bad = || invalid_value(name, value);
         match &name.to_ascii_lowercase()[..] {
             b"ef_runtime" | b"search_window_size" => {
-                self.ef = parse_count(value).filter(|it| *it > 0).ok_or_else(bad)?
+                self.ef = parse_count(value).filter(|ef| *ef > 0).ok_or_else(bad)?
             }
             b"epsilon" => {
-                self.epsilon = parse_double(value).filter(|it| *it > 0.0).ok_or_else(bad)?
+                self.epsilon =
+                    parse_double(value).filter(|epsilon| *epsilon > 0.0).ok_or_else(bad)?
             }
             b"hybrid_policy" | b"policy" => {
                 let policies = [("adhoc_bf", true), ("adhoc", true), ("batches", false)];

@@ -16,7 +16,7 @@ const TOO_LONG: Error = Error::new("ERR the explanation is longer than 1 MiB");
 type Expand<'a> = &'a dyn Fn(&[u8], bool) -> Vec<Vec<u8>>;
 
 impl Query {
-    /// Returns one line per node.
+    /// Returns one line per node. Fails if the lines have more than 1 MiB in total.
     pub fn explain(&self, definition: &Definition, expand: Expand) -> Result<Vec<String>, Error> {
         let mut writer =
             Writer { query: self, definition, expand, lines: Vec::new(), depth: 0, bytes: 0 };
@@ -86,7 +86,7 @@ impl Writer<'_> {
     fn vector(&self, start: &str, clause: &VectorClause) -> String {
         let field = &self.definition.fields[clause.field].name;
         let yields =
-            clause.yields.map(|it| format!(", yields distance as `{}`", self.query.yields[it]));
+            clause.yields.map(|at| format!(", yields distance as `{}`", self.query.yields[at]));
         format!(
             "{{{start} the query's vector in vector index associated with field @{field}{}}}",
             yields.unwrap_or_default()
@@ -100,13 +100,13 @@ impl Writer<'_> {
             Test::All => self.line("<WILDCARD>".to_owned()),
             Test::Nothing => self.line("<empty>".to_owned()),
             Test::Text { pattern, scope, is_expanded, .. } => {
-                let names = scope
-                    .as_ref()
-                    .map(|it| it.iter().map(|it| &*fields[*it].name).collect::<Vec<_>>());
+                let names = scope.as_ref().map(|scope| {
+                    scope.iter().map(|field| &*fields[*field].name).collect::<Vec<_>>()
+                });
                 let head = names.map(|names| format!("@{}:", names.join("|"))).unwrap_or_default();
                 let is_stemmed = scope
                     .as_ref()
-                    .is_none_or(|it| it.iter().any(|it| fields[*it].kind.is_stemmed()));
+                    .is_none_or(|scope| scope.iter().any(|field| fields[*field].kind.is_stemmed()));
                 let word = format!("{head}{}", pattern_text(pattern));
                 let others = (self.expand)(pattern.text(), is_stemmed);
                 if !is_expanded || others.is_empty() {
@@ -114,9 +114,10 @@ impl Writer<'_> {
                 } else {
                     self.block(&format!("{head}UNION {{"), |writer| {
                         writer.line(word);
-                        others.iter().for_each(|it| {
-                            writer.line(format!("{head}{}(expanded)", String::from_utf8_lossy(it)))
-                        });
+                        for other in &others {
+                            let other = String::from_utf8_lossy(other);
+                            writer.line(format!("{head}{other}(expanded)"));
+                        }
                     });
                 }
             }

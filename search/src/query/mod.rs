@@ -20,6 +20,7 @@ use crate::words::{invalid, shown};
 /// The values of PARAMS.
 pub type Parameters<'a> = HashMap<&'a [u8], &'a [u8]>;
 
+/// A parsed query. Its parameters are substituted, and its fields are numbers in the schema.
 pub struct Query {
     pub root: Node,
     /// The KNN clause, which keeps only the nearest of the root's matches.
@@ -28,14 +29,17 @@ pub struct Query {
     pub yields: Vec<String>,
 }
 
+/// A condition in the tree of a query.
 pub struct Node {
     pub test: Test,
+    /// The `$weight` attribute, a factor of the node's score. The default is 1.
     pub weight: f64,
 }
 
 /// The TEXT fields that a word is looked up in. `None` stands for all.
 pub type Scope = Option<Arc<[usize]>>;
 
+/// What a document must satisfy. Each `field` is a position in the schema.
 pub enum Test {
     All,
     Nothing,
@@ -47,22 +51,27 @@ pub enum Test {
         /// Whether such a word also matches by its sound, in PHONETIC fields.
         is_phonetic: bool,
     },
+    /// `@field:{a | b}`: any of the patterns matches a tag.
     Tags {
         field: usize,
         patterns: Vec<Pattern>,
     },
+    /// `@field:[low high]`, or a comparison with a number.
     Range {
         field: usize,
         low: Bound<f64>,
         high: Bound<f64>,
     },
+    /// `@field:[longitude latitude radius unit]`.
     Area {
         field: usize,
         shape: Shape,
     },
+    /// `ismissing(@field)`.
     Missing {
         field: usize,
     },
+    /// `@field:[VECTOR_RANGE radius $vector]`.
     Within {
         radius: f64,
         clause: VectorClause,
@@ -82,13 +91,18 @@ pub enum Test {
 pub struct Proximity {
     /// The most other words between them, in total.
     pub slop: Option<u32>,
+    /// Whether they must be in the order of the query.
     pub is_ordered: bool,
 }
 
+/// The vector and the options of a KNN or VECTOR_RANGE clause.
 pub struct VectorClause {
     pub field: usize,
+    /// In the field's element type and dimension.
     pub vector: Vec<u8>,
+    /// The width of a graph search.
     pub ef: usize,
+    /// A range search in a graph visits the nodes up to `1 + epsilon` times its radius.
     pub epsilon: f64,
     /// Whether each document that passes the filter is compared, whatever their number.
     pub is_exhaustive: bool,
@@ -97,6 +111,7 @@ pub struct VectorClause {
 }
 
 impl Proximity {
+    /// Adjacent words in the order of the query, as in quotes.
     pub const PHRASE: Proximity = Proximity { slop: Some(0), is_ordered: true };
 }
 
@@ -111,7 +126,7 @@ impl Node {
         match &mut self.test {
             Test::Text { is_phonetic, .. } => *is_phonetic = is_wanted,
             Test::And { children, .. } | Test::Or(children) => {
-                children.iter_mut().for_each(|it| it.set_phonetic(is_wanted))
+                children.iter_mut().for_each(|child| child.set_phonetic(is_wanted))
             }
             Test::Not(child) | Test::Optional(child) => child.set_phonetic(is_wanted),
             _ => {}
@@ -154,6 +169,8 @@ impl Query {
 }
 
 impl VectorClause {
+    /// Returns a clause with the field's default options. Fails unless `field` is a VECTOR field
+    /// and `vector` has the size of its vectors.
     pub fn new(
         definition: &Definition,
         field: usize,
@@ -178,6 +195,7 @@ impl VectorClause {
     }
 }
 
+/// Returns the value of `$name`, given without the `$`. Fails if PARAMS does not define it.
 pub fn parameter<'a>(parameters: &Parameters<'a>, name: &[u8]) -> Result<&'a [u8], Error> {
     parameters
         .get(name)

@@ -24,8 +24,14 @@ use crate::words::{invalid, unsupported};
 
 /// The limit of a query's text, and also of all the parameters' values that it refers to.
 const BYTES_MAX: usize = 1 << 20;
+
+/// Bounds the recursion of the parser.
 const DEPTH_MAX: usize = 128;
 
+/// A fuzzy word has one `%` on each side for each edit that it allows.
+const FUZZY_DISTANCE_MAX: usize = 3;
+
+/// A recursive descent parser for one query.
 pub(super) struct Parser<'a> {
     pub scanner: Scanner<'a>,
     pub definition: &'a Definition,
@@ -39,6 +45,7 @@ pub(super) struct Parser<'a> {
     field_clauses: usize,
 }
 
+/// `None` is a part of the query that has been dropped, such as a stop word.
 pub(super) type Parsed = Result<Option<Node>, Error>;
 
 fn check_size(bytes: usize) -> Result<(), Error> {
@@ -46,6 +53,9 @@ fn check_size(bytes: usize) -> Result<(), Error> {
 }
 
 impl Query {
+    /// Parses `text`. An empty query matches nothing. Fails for invalid syntax, for an unknown
+    /// parameter, for an unknown field after dialect 1, for more than 1 MiB of text or of parameter
+    /// values, and for more than 128 levels of nesting.
     pub fn parse(
         text: &[u8],
         definition: &Definition,
@@ -74,7 +84,7 @@ impl Query {
             Some(_) => parser.expression(&None)?,
         };
         let has_knn = !is_dialect_1 && parser.scanner.accept_all(&["=>", "["]);
-        let nearest = has_knn.then(|| parser.knn_clause()).transpose()?;
+        let nearest = if has_knn { Some(parser.knn_clause()?) } else { None };
         if parser.peek().is_some() {
             return Err(parser.scanner.syntax_error());
         }
@@ -173,12 +183,10 @@ impl<'a> Parser<'a> {
     fn intersection(&mut self, scope: &Scope, continues: fn(Scanner) -> bool) -> Parsed {
         let mut nodes = Vec::new();
         while nodes.is_empty()
-            || self.peek().is_some_and(|it| !b")|=".contains(&it)) && continues(self.scanner)
+            || self.peek().is_some_and(|byte| !b")|=".contains(&byte)) && continues(self.scanner)
         {
-            nodes.push(match self.is_dialect_1 {
-                true => self.word_lists(scope)?,
-                false => self.unary(scope)?,
-            });
+            let node = if self.is_dialect_1 { self.word_lists(scope)? } else { self.unary(scope)? };
+            nodes.push(node);
         }
         Ok(joined(nodes, all_of))
     }
@@ -230,7 +238,8 @@ impl<'a> Parser<'a> {
         if self.scanner.accept("(") {
             let node = self.expression(scope)?;
             self.peek();
-            return self.scanner.expect(")").map(|()| node);
+            self.scanner.expect(")")?;
+            return Ok(node);
         }
         if first == Some(b'@') && (scope.is_none() || self.is_dialect_1) {
             self.field_clauses += 1;
@@ -264,7 +273,8 @@ impl<'a> Parser<'a> {
     fn value_of(&mut self, name: &[u8]) -> Result<&'a [u8], Error> {
         let value = parameter(self.parameters, name)?;
         self.parameter_bytes += value.len();
-        check_size(self.parameter_bytes).map(|()| value)
+        check_size(self.parameter_bytes)?;
+        Ok(value)
     }
 
     /// Takes `$name` and returns its value, if that follows directly.
@@ -279,15 +289,19 @@ impl<'a> Parser<'a> {
     /// Takes `w'pattern'`, if that follows directly.
     pub(super) fn wildcard(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let mut ahead = self.scanner;
-        let text = (!self.is_dialect_1 && ahead.accept_adjacent("w")).then(|| ahead.quoted());
-        let Some(text) = text.flatten() else { return Ok(None) };
+        if self.is_dialect_1 || !ahead.accept_adjacent("w") {
+            return Ok(None);
+        }
+        let Some(text) = ahead.quoted() else { return Ok(None) };
         self.scanner = ahead;
         let text = text.strip_prefix(b"$").map_or(Ok(text), |name| self.value_of(name))?;
         // A glob's brackets have no meaning here.
         let mut pattern = Vec::new();
         let mut is_escaped = false;
         for &byte in text {
-            pattern.extend((byte == b'[' && !is_escaped).then_some(b'\\'));
+            if byte == b'[' && !is_escaped {
+                pattern.push(b'\\');
+            }
             pattern.push(byte);
             is_escaped = byte == b'\\' && !is_escaped;
         }
@@ -315,7 +329,8 @@ impl<'a> Parser<'a> {
             }
             return Ok(node(Pattern::Wildcard(lower_case(pattern)), false));
         }
-        let distance = (0..3).take_while(|_| self.scanner.accept_adjacent("%")).count();
+        let distance =
+            (0..FUZZY_DISTANCE_MAX).take_while(|_| self.scanner.accept_adjacent("%")).count();
         let has_star_before = distance == 0 && self.scanner.accept_adjacent("*");
         let is_parameter = !self.is_dialect_1 && self.scanner.rest().starts_with(b"$");
         let quoted = self.scanner.quoted();
@@ -339,14 +354,9 @@ impl<'a> Parser<'a> {
                 words.into_iter().flat_map(|word| language.terms(word)).filter(is_kept).collect();
             let count = terms.len();
             let nodes = (1..).zip(terms).map(|(number, term)| {
-                node(
-                    Pattern::affix(
-                        has_star_before && number == 1,
-                        term,
-                        has_star_after && number == count,
-                    ),
-                    false,
-                )
+                let is_open_before = has_star_before && number == 1;
+                let is_open_after = has_star_after && number == count;
+                node(Pattern::affix(is_open_before, term, is_open_after), false)
             });
             let phrase = |children| Test::And { children, proximity: Proximity::PHRASE };
             joined(nodes.collect(), phrase).or(Some(Test::Nothing.into()))
@@ -361,14 +371,19 @@ impl<'a> Parser<'a> {
                 text::words(phrase).map(|range| text::normalized(&phrase[range])).collect(),
             ),
             (pattern, _) if is_split(pattern.text()) => phrase_of(vec![pattern.text().to_vec()]),
-            (Pattern::Exact(word), None) => Some(word)
-                .filter(|it| is_parameter || is_kept(it))
-                .and_then(|it| node(Pattern::Exact(it), true)),
+            (Pattern::Exact(word), None) => {
+                if is_parameter || is_kept(&word) {
+                    node(Pattern::Exact(word), true)
+                } else {
+                    None
+                }
+            }
             (pattern, _) => node(pattern, false),
         })
     }
 }
 
+/// Fails for a search for the empty string, unless the field has INDEXEMPTY.
 pub(super) fn check_empty(is_indexed: bool) -> Result<(), Error> {
     const TEXT: &str =
         "Use `INDEXEMPTY` in field creation in order to index and query for empty strings";

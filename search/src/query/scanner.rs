@@ -5,9 +5,11 @@ use ringfort_resp::error::Error;
 use crate::text::{unescaped, word_len};
 use crate::words::{invalid, shown};
 
+/// A position in a query's text. To look ahead, advance a copy.
 #[derive(Clone, Copy)]
 pub struct Scanner<'a> {
     text: &'a [u8],
+    /// The offset of the next byte.
     pub at: usize,
 }
 
@@ -16,10 +18,12 @@ impl<'a> Scanner<'a> {
         Scanner { text, at: 0 }
     }
 
+    /// Returns the unread text, including any white space at its start.
     pub fn rest(&self) -> &'a [u8] {
         &self.text[self.at..]
     }
 
+    /// Takes `len` bytes. Panics if fewer are left.
     pub fn take(&mut self, len: usize) -> &'a [u8] {
         let taken = &self.rest()[..len];
         self.at += len;
@@ -35,10 +39,13 @@ impl<'a> Scanner<'a> {
     /// Takes `token` if it follows directly.
     pub fn accept_adjacent(&mut self, token: &str) -> bool {
         let is_there = self.rest().starts_with(token.as_bytes());
-        self.at += if is_there { token.len() } else { 0 };
+        if is_there {
+            self.at += token.len();
+        }
         is_there
     }
 
+    /// Skips white space, and takes `token` if it follows.
     pub fn accept(&mut self, token: &str) -> bool {
         self.peek().is_some() && self.accept_adjacent(token)
     }
@@ -47,7 +54,9 @@ impl<'a> Scanner<'a> {
     pub fn accept_all(&mut self, tokens: &[&str]) -> bool {
         let mut ahead = *self;
         let are_there = tokens.iter().all(|token| ahead.accept(token));
-        self.at = if are_there { ahead.at } else { self.at };
+        if are_there {
+            self.at = ahead.at;
+        }
         are_there
     }
 
@@ -56,10 +65,13 @@ impl<'a> Scanner<'a> {
         self.peek();
         let len = word_len(self.rest());
         let is_there = self.rest()[..len].eq_ignore_ascii_case(keyword.as_bytes());
-        self.at += if is_there { len } else { 0 };
+        if is_there {
+            self.at += len;
+        }
         is_there
     }
 
+    /// Like [`Scanner::accept`], but a missing token is a syntax error.
     pub fn expect(&mut self, token: &str) -> Result<(), Error> {
         if self.accept(token) { Ok(()) } else { Err(self.syntax_error()) }
     }
@@ -77,6 +89,7 @@ impl<'a> Scanner<'a> {
         self.rest().get(word_len(self.rest())) == Some(&b'*')
     }
 
+    /// Whether a number follows directly, and is not just the start of a longer word.
     pub fn is_at_number(&self) -> bool {
         self.number_len() >= word_len(self.rest()).max(1)
     }
@@ -85,7 +98,7 @@ impl<'a> Scanner<'a> {
     pub fn number_len(&self) -> usize {
         let text = self.rest();
         let digits =
-            |at: usize| at + text[at..].iter().take_while(|it| it.is_ascii_digit()).count();
+            |at: usize| at + text[at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
         let signed = |at: usize| at + usize::from(matches!(text.get(at), Some(b'-' | b'+')));
         let start = signed(0);
         let mut end = digits(start);
@@ -112,7 +125,10 @@ impl<'a> Scanner<'a> {
 
     /// Takes a text in quotes that follows directly, and returns it with its escapes.
     pub fn quoted(&mut self) -> Option<&'a [u8]> {
-        let (quote, rest) = self.rest().split_first().filter(|it| b"\"'".contains(it.0))?;
+        let (quote, rest) = self.rest().split_first()?;
+        if !b"\"'".contains(quote) {
+            return None;
+        }
         let len = Scanner::len_until(rest, &[*quote])?;
         Some(&self.take(len + 2)[1..len + 1])
     }
@@ -125,6 +141,7 @@ impl<'a> Scanner<'a> {
         invalid(format!("{problem} at offset {} near {}", self.at, shown(near)))
     }
 
+    /// Returns the general error, with the current offset and the word there.
     pub fn syntax_error(&self) -> Error {
         self.error("Syntax error")
     }

@@ -46,31 +46,55 @@ const LANGUAGES: [(&str, Option<Algorithm>); 30] = [
 /// No word of a language is longer, and a stemmer's time may grow faster than the length.
 const STEMMED_BYTES_MAX: usize = 128;
 
+/// A shorter word has no phonetic term.
+const PHONETIC_BYTES_MIN: usize = 3;
+
+/// The first block of Chinese in Unicode. The scripts with spaces come before it.
+const CHINESE_START: char = '\u{2e80}';
+
 /// Returns the term under which a PHONETIC field also indexes a lower-case word. It counts as a stem.
 pub fn sound(word: &[u8]) -> Option<Vec<u8>> {
-    let is_plain =
-        (3..=STEMMED_BYTES_MAX).contains(&word.len()) && word.iter().all(u8::is_ascii_lowercase);
-    let code = DoubleMetaphone::default().encode(str::from_utf8(word).ok().filter(|_| is_plain)?);
-    (!code.is_empty()).then(|| [&[super::STEM_PREFIX, b'<'], code.as_bytes()].concat())
+    let is_plain = (PHONETIC_BYTES_MIN..=STEMMED_BYTES_MAX).contains(&word.len())
+        && word.iter().all(u8::is_ascii_lowercase);
+    if !is_plain {
+        return None;
+    }
+    let code = DoubleMetaphone::default().encode(str::from_utf8(word).ok()?);
+    if code.is_empty() {
+        return None;
+    }
+    Some([&[super::STEM_PREFIX, b'<'], code.as_bytes()].concat())
 }
 
 impl Language {
+    /// Finds a language by its English name, in any case. It may not be supported.
     pub fn named(name: &[u8]) -> Option<Language> {
-        LANGUAGES.iter().position(|it| is(name, it.0)).map(|number| Language(number as u8))
+        let number = LANGUAGES.iter().position(|(known, _)| is(name, known))?;
+        Some(Language(number as u8))
     }
 
+    /// Finds a language by its number in Redis's RDB files.
     pub fn numbered(number: u64) -> Option<Language> {
-        (number < LANGUAGES.len() as u64).then_some(Language(number as u8))
+        if number < LANGUAGES.len() as u64 { Some(Language(number as u8)) } else { None }
     }
 
+    /// Returns the English name, in lower case.
     pub fn name(self) -> &'static str {
-        LANGUAGES[usize::from(self.0)].0
+        let (name, _) = LANGUAGES[usize::from(self.0)];
+        name
     }
 
+    fn algorithm(self) -> Option<Algorithm> {
+        let (_, algorithm) = LANGUAGES[usize::from(self.0)];
+        algorithm
+    }
+
+    /// Whether its texts can be searched: it has a stemmer, or is Chinese.
     pub fn is_supported(self) -> bool {
-        LANGUAGES[usize::from(self.0)].1.is_some() || self.is_chinese()
+        self.algorithm().is_some() || self.is_chinese()
     }
 
+    /// Whether [`Language::terms`] splits words into characters.
     pub fn is_chinese(self) -> bool {
         self.name() == "chinese"
     }
@@ -84,13 +108,13 @@ impl Language {
         let mut terms = Vec::<Vec<u8>>::new();
         let mut is_in_run = false;
         for letter in String::from_utf8_lossy(&word).chars() {
-            // The scripts with spaces come before the first block of Chinese.
             let is_letter = letter.is_ascii() || letter.is_alphanumeric();
             let was_in_run = is_in_run;
-            is_in_run = is_letter && letter < '\u{2e80}';
+            is_in_run = is_letter && letter < CHINESE_START;
             match terms.last_mut() {
                 Some(run) if was_in_run && is_in_run => run.extend(letter.to_string().bytes()),
-                _ => terms.extend(is_letter.then(|| letter.to_string().into_bytes())),
+                _ if is_letter => terms.push(letter.to_string().into_bytes()),
+                _ => {}
             }
         }
         None.into_iter().chain(terms)
@@ -99,7 +123,7 @@ impl Language {
     /// Returns the stem of a lower-case word, after [`STEM_PREFIX`](super::STEM_PREFIX).
     pub fn stem(self, word: &[u8]) -> Option<Vec<u8>> {
         let word = str::from_utf8(word).ok().filter(|word| word.len() <= STEMMED_BYTES_MAX)?;
-        let stem = Stemmer::new(LANGUAGES[usize::from(self.0)].1?).stem(word);
+        let stem = Stemmer::new(self.algorithm()?).stem(word);
         Some([&[super::STEM_PREFIX], stem.as_bytes()].concat())
     }
 }

@@ -18,14 +18,17 @@ pub const STEM_PREFIX: u8 = b'+';
 /// Shorter words of a document are not stemmed.
 pub const STEMMED_BYTES_MIN: usize = 4;
 
+/// A longer tag is truncated, in documents and in queries.
 const TAG_BYTES_MAX: usize = 4096;
 
+/// The words that an index without STOPWORDS leaves out. They are sorted, for binary search.
 pub const DEFAULT_STOP_WORDS: [&str; 33] = [
     "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it",
     "no", "not", "of", "on", "or", "such", "that", "the", "their", "then", "there", "these",
     "they", "this", "to", "was", "will", "with",
 ];
 
+/// Whether `byte` is part of a word without an escape. All bytes beyond ASCII are.
 pub fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
@@ -53,6 +56,7 @@ pub fn words(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
     })
 }
 
+/// Removes each backslash, and keeps the byte after it. A backslash at the very end is kept.
 pub fn unescaped(text: &[u8]) -> Vec<u8> {
     let mut bytes = text.iter().copied();
     let mut out = Vec::with_capacity(text.len());
@@ -62,6 +66,7 @@ pub fn unescaped(text: &[u8]) -> Vec<u8> {
     out
 }
 
+/// Converts UTF-8 to Unicode's lower case. In any other text, only ASCII letters change.
 pub fn lower_case(mut text: Vec<u8>) -> Vec<u8> {
     match str::from_utf8(&text) {
         Ok(unicode) if !text.is_ascii() => {
@@ -88,10 +93,11 @@ pub fn normalized_tag(tag: &[u8], is_case_sensitive: bool) -> Vec<u8> {
 /// Parses a longitude and a latitude, with a comma or a space between them.
 pub fn parse_position(text: &[u8]) -> Option<Position> {
     let mut parts =
-        text.splitn(2, |byte| b", ".contains(byte)).map(|it| parse_double(it.trim_ascii()));
+        text.splitn(2, |byte| b", ".contains(byte)).map(|part| parse_double(part.trim_ascii()));
     let longitude = parts.next()??;
     let latitude = parts.next()??;
-    Some(Position { longitude, latitude }).filter(Position::is_valid)
+    let position = Position { longitude, latitude };
+    if position.is_valid() { Some(position) } else { None }
 }
 
 #[cfg(test)]
