@@ -14,6 +14,14 @@ use crate::text::Language;
 use crate::value::{Row, Value};
 use crate::words::Words;
 
+const MIB: f64 = 1024.0 * 1024.0;
+
+// The columns of the row in which a shard sends its `IndexState`.
+const SCANNED: usize = 0;
+const USES: usize = 1;
+const FAILURES: usize = 2;
+const FIRST_COUNTER: usize = 3;
+
 /// Answers FT._LIST, FT.DICTDUMP, FT.SYNDUMP, FT.EXPLAIN or FT.EXPLAINCLI. `check` fails for an
 /// index that the client may not use.
 pub fn write(
@@ -26,7 +34,8 @@ pub fn write(
     let mut words = Words::new(command);
     let name = words.keyword().unwrap_or_default();
     if name == "FT._LIST" {
-        let usable: Vec<_> = catalog.definitions().filter(|it| check(it).is_ok()).collect();
+        let usable: Vec<_> =
+            catalog.definitions().filter(|definition| check(definition).is_ok()).collect();
         reply.set(usable.len());
         usable.iter().for_each(|definition| reply.simple_line(definition.name.as_bytes()));
         return Ok(());
@@ -62,13 +71,16 @@ pub fn write(
 /// The state of an index on one or several shards.
 #[derive(Default)]
 pub struct IndexState {
+    /// The sizes and the failures, summed over the shards.
     pub statistics: Statistics,
+    /// The `number_of_uses` of FT.INFO: the highest of any shard.
     pub uses: u64,
     /// The share of the keys that the slowest scan has read, if one is running.
     pub scanned: Option<f64>,
 }
 
 impl IndexState {
+    /// Reads the state of this node's part of the index.
     pub fn of(index: &Index) -> IndexState {
         IndexState {
             scanned: index.scanned_share(),
@@ -91,6 +103,7 @@ impl IndexState {
         [documents, terms, postings, document_bytes, inverted_bytes, vector_bytes, unlinked_vectors]
     }
 
+    /// Encodes the state as a shard's reply. The last failure is the row's only field.
     pub(crate) fn into_row(mut self) -> Row {
         let Failures { count, last } = self.statistics.failures.clone();
         let first = [
@@ -98,8 +111,10 @@ impl IndexState {
             Value::Number(self.uses as f64),
             Value::Number(count as f64),
         ];
-        let values =
-            first.into_iter().chain(self.counters().map(|it| Value::Number(*it as f64))).collect();
+        let values = first
+            .into_iter()
+            .chain(self.counters().map(|counter| Value::Number(*counter as f64)))
+            .collect();
         Row {
             fields: last.map(|(key, reason)| (key, Value::text(&*reason))).into_iter().collect(),
             ..Row::of(values)
@@ -108,12 +123,13 @@ impl IndexState {
 
     /// Adds the state of another shard, from [`IndexState::into_row`].
     pub(crate) fn add(&mut self, row: &Row) {
-        self.scanned = self.scanned.into_iter().chain(row.get(0).to_number()).reduce(f64::min);
-        self.uses = self.uses.max(row.number_at(1) as u64);
-        self.statistics.failures.count += row.number_at(2) as u64;
-        (3..)
-            .zip(self.counters())
-            .for_each(|(column, counter)| *counter += row.number_at(column) as usize);
+        self.scanned =
+            self.scanned.into_iter().chain(row.get(SCANNED).to_number()).reduce(f64::min);
+        self.uses = self.uses.max(row.number_at(USES) as u64);
+        self.statistics.failures.count += row.number_at(FAILURES) as u64;
+        for (column, counter) in (FIRST_COUNTER..).zip(self.counters()) {
+            *counter += row.number_at(column) as usize;
+        }
         if let Some((key, reason)) = row.fields.first() {
             self.statistics.failures.last =
                 Some((key.clone(), String::from_utf8_lossy(&reason.to_text()).into()));
@@ -162,11 +178,15 @@ impl IndexState {
             .array_of(&definition.options, |reply, option| reply.simple(option));
         write_definition(reply.key("index_definition"), definition);
         reply.key("attributes").array_of(&definition.fields, write_field);
-        counts.into_iter().for_each(|(name, count)| reply.key(name).int(count as i64));
-        sizes
-            .into_iter()
-            .for_each(|(name, bytes)| reply.key(name).double(bytes as f64 / f64::from(1 << 20)));
-        averages.into_iter().for_each(|(name, average)| reply.key(name).double(average));
+        for (name, count) in counts {
+            reply.key(name).int(count as i64);
+        }
+        for (name, bytes) in sizes {
+            reply.key(name).double(bytes as f64 / MIB);
+        }
+        for (name, average) in averages {
+            reply.key(name).double(average);
+        }
         if let Some(words) = &definition.stop_words {
             reply.key("stopwords_list").array_of(words, |reply, word| reply.bulk(word));
         }
@@ -180,23 +200,22 @@ impl IndexState {
 }
 
 fn write_definition(reply: &mut Reply, definition: &Definition) {
+    let is_default_language = definition.language == Language::default();
+    let language = if is_default_language { None } else { Some(definition.language.name()) };
     let texts = [
-        ("filter", definition.filter.as_ref().map(|it| &*it.text)),
-        (
-            "default_language",
-            Some(definition.language).filter(|it| *it != Language::default()).map(Language::name),
-        ),
+        ("filter", definition.filter.as_ref().map(|filter| &*filter.text)),
+        ("default_language", language),
         ("language_field", definition.language_field.as_deref()),
         ("score_field", definition.score_field.as_deref()),
         ("payload_field", definition.payload_field.as_deref()),
     ];
     let texts = texts.into_iter().filter_map(|(name, text)| Some((name, text?)));
     reply.map(3 + texts.clone().count());
-    reply.key("key_type").simple(if definition.key_type == KeyType::Hash {
-        "HASH"
-    } else {
-        "JSON"
-    });
+    let key_type = match definition.key_type {
+        KeyType::Hash => "HASH",
+        KeyType::Json => "JSON",
+    };
+    reply.key("key_type").simple(key_type);
     reply.key("prefixes").array_of(&definition.prefixes, |reply, prefix| reply.bulk(prefix));
     texts.for_each(|(name, text)| reply.key(name).text(text));
     reply.key("default_score").double(definition.score.into());

@@ -10,19 +10,30 @@ use crate::matching::View;
 use crate::source::JsonStyle;
 use crate::value::{Part, Row};
 
+/// The estimated time to find the document of a key.
+const LOOKUP_NS: usize = 300;
+
+/// The estimated memory of a row, for each byte of the stored value.
+const ROW_BYTES_PER_VALUE_BYTE: usize = 4;
+
+/// A request for all fields of the documents with these keys.
 pub struct Documents {
     pub keys: Vec<Vec<u8>>,
+    /// True for FT.MGET, whose reply is an array even for one key.
     pub is_list: bool,
 }
 
 impl Documents {
+    /// Returns a row for each key that is visible in `view`. Fails if the budget runs out.
     pub fn gather(&self, view: &View, budget: &mut Budget) -> Result<Part, Error> {
         let mut rows = Vec::new();
         for key in &self.keys {
-            budget.spend(1, 300)?;
-            if let Some(number) = view.contents.find(key).filter(|it| view.all().contains(*it)) {
+            budget.spend(1, LOOKUP_NS)?;
+            if let Some(number) = view.contents.find(key)
+                && view.all().contains(number)
+            {
                 let reader = view.contents.reader(number, view.now);
-                budget.hold(4 * reader.source.value_bytes())?;
+                budget.hold(ROW_BYTES_PER_VALUE_BYTE * reader.source.value_bytes())?;
                 rows.push(Row {
                     key: key[..].into(),
                     fields: reader.all(JsonStyle::Text),
@@ -33,6 +44,7 @@ impl Documents {
         Ok(Part { total: 0, rows })
     }
 
+    /// Writes the documents in the order of the keys, with a null for each key without a row.
     pub fn finish(&self, part: Part, reply: &mut Reply) {
         let found: HashMap<_, _> = part.rows.iter().map(|row| (&*row.key, &row.fields)).collect();
         if self.is_list {

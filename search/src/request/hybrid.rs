@@ -27,6 +27,16 @@ const FUSED: usize = 1;
 const TEXT: usize = 2;
 const VECTOR: usize = 3;
 
+// The values of the options that a command leaves out.
+const DEFAULT_NEAREST: usize = 10;
+const DEFAULT_RESULTS: usize = 10;
+const DEFAULT_WINDOW: usize = 20;
+const DEFAULT_RANK_CONSTANT: f64 = 60.0;
+const DEFAULT_TEXT_WEIGHT: f64 = 0.3;
+const DEFAULT_VECTOR_WEIGHT: f64 = 0.7;
+
+/// A parsed FT.HYBRID. Each shard ranks the matches of both queries. The rankings are merged before
+/// they are fused, because a document's rank depends on all shards.
 pub struct Hybrid {
     text: Selection,
     vector: Selection,
@@ -42,7 +52,15 @@ enum Fusion {
     /// Reciprocal rank fusion, with this constant.
     Ranks(f64),
     /// The weights of the text's and the vector's score.
-    Linear(f64, f64),
+    Linear { text_weight: f64, vector_weight: f64 },
+}
+
+/// The COMBINE clause.
+struct Combination<'a> {
+    fusion: Fusion,
+    window: usize,
+    /// The name under which the fused score is returned.
+    alias: Option<&'a str>,
 }
 
 /// The VSIM clause, before its parameter and its filter can be resolved.
@@ -57,7 +75,7 @@ struct Similarity<'a> {
 }
 
 fn score_alias<'a>(words: &mut Words<'a>) -> Result<Option<&'a str>, Error> {
-    words.accept("YIELD_SCORE_AS").then(|| words.text("YIELD_SCORE_AS")).transpose()
+    if words.accept("YIELD_SCORE_AS") { words.text("YIELD_SCORE_AS").map(Some) } else { Ok(None) }
 }
 
 impl<'a> Similarity<'a> {
@@ -76,7 +94,7 @@ impl<'a> Similarity<'a> {
         let mut clause = Similarity {
             field,
             parameter,
-            count: 10,
+            count: DEFAULT_NEAREST,
             radius: None,
             filter: b"*",
             options: Vec::new(),
@@ -93,7 +111,8 @@ impl<'a> Similarity<'a> {
             let mut counted = *words;
             match counted.list("FILTER") {
                 Ok(mut list) => {
-                    (clause.filter, *words) = (list.bytes("FILTER")?, counted);
+                    clause.filter = list.bytes("FILTER")?;
+                    *words = counted;
                     clause.parse_options(list)?;
                 }
                 Err(_) => clause.filter = words.bytes("FILTER")?,
@@ -105,13 +124,16 @@ impl<'a> Similarity<'a> {
 
     fn parse_options(&mut self, mut list: Words<'a>) -> Result<(), Error> {
         while !list.is_empty() {
-            match () {
-                _ if list.accept("K") => self.count = list.count("K")?,
-                _ if list.accept("RADIUS") => self.radius = Some(list.number("RADIUS")?),
-                _ if list.accept("YIELD_SCORE_AS") => {
-                    self.alias = Some(list.text("YIELD_SCORE_AS")?)
-                }
-                _ => self.options.push([list.bytes("VSIM")?, list.bytes("VSIM")?]),
+            if list.accept("K") {
+                self.count = list.count("K")?;
+            } else if list.accept("RADIUS") {
+                self.radius = Some(list.number("RADIUS")?);
+            } else if list.accept("YIELD_SCORE_AS") {
+                self.alias = Some(list.text("YIELD_SCORE_AS")?);
+            } else {
+                let name = list.bytes("VSIM")?;
+                let value = list.bytes("VSIM")?;
+                self.options.push([name, value]);
             }
         }
         Ok(())
@@ -121,14 +143,12 @@ impl<'a> Similarity<'a> {
         let definition = options.definition();
         let field =
             definition.field_named(self.field).ok_or_else(|| invalid("Unknown field in VSIM"))?;
-        let mut clause = VectorClause::new(
-            definition,
-            field,
-            parameter(&options.parameters, self.parameter)?.to_vec(),
-        )?;
+        let query_vector = parameter(&options.parameters, self.parameter)?.to_vec();
+        let mut clause = VectorClause::new(definition, field, query_vector)?;
         self.options.iter().try_for_each(|[name, value]| clause.set(name, value))?;
         let mut selection = without_vectors(options.select(self.filter)?)?;
-        (selection.query.yields, clause.yields) = (vec![String::new()], Some(0));
+        selection.query.yields = vec![String::new()];
+        clause.yields = Some(0);
         match self.radius {
             Some(radius) => selection.query.restrict(vec![Test::Within { radius, clause }]),
             None => selection.query.nearest = Some((self.count, clause)),
@@ -141,41 +161,48 @@ impl<'a> Similarity<'a> {
 }
 
 fn without_vectors(selection: Selection) -> Result<Selection, Error> {
-    match selection.query.yields.is_empty() {
-        true => Ok(selection),
-        false => Err(invalid("Vector expressions are not allowed in FT.HYBRID SEARCH or FILTER")),
+    if !selection.query.yields.is_empty() {
+        return Err(invalid("Vector expressions are not allowed in FT.HYBRID SEARCH or FILTER"));
     }
+    Ok(selection)
 }
 
-/// Parses what follows COMBINE. Returns the method, the window and the alias.
-fn parse_fusion<'a>(words: &mut Words<'a>) -> Result<(Fusion, usize, Option<&'a str>), Error> {
+/// Parses what follows COMBINE.
+fn parse_combination<'a>(words: &mut Words<'a>) -> Result<Combination<'a>, Error> {
     let is_linear = words.choice("COMBINE", &[("RRF", false), ("LINEAR", true)])?;
     let mut list = words.list("COMBINE")?;
-    let mut window = 20;
-    let mut constant = 60.0;
-    let mut weights = (None, None);
+    let mut window = DEFAULT_WINDOW;
+    let mut constant = DEFAULT_RANK_CONSTANT;
+    let mut alpha = None;
+    let mut beta = None;
     let mut alias = None;
     while let Some(keyword) = list.keyword() {
         match (keyword.as_str(), is_linear) {
             ("WINDOW", _) => window = list.count(&keyword)?,
             ("YIELD_SCORE_AS", _) => alias = Some(list.text(&keyword)?),
             ("CONSTANT", false) => constant = list.number(&keyword)?,
-            ("ALPHA", true) => weights.0 = Some(list.number(&keyword)?),
-            ("BETA", true) => weights.1 = Some(list.number(&keyword)?),
+            ("ALPHA", true) => alpha = Some(list.number(&keyword)?),
+            ("BETA", true) => beta = Some(list.number(&keyword)?),
             _ => return Err(invalid(format!("Unknown argument `{keyword}` in COMBINE"))),
         }
     }
-    let fusion = match weights {
+    let fusion = match (alpha, beta) {
         _ if !is_linear => Fusion::Ranks(constant),
-        (Some(alpha), Some(beta)) => Fusion::Linear(alpha, beta),
-        (None, None) => Fusion::Linear(0.3, 0.7),
+        (Some(text_weight), Some(vector_weight)) => Fusion::Linear { text_weight, vector_weight },
+        (None, None) => Fusion::Linear {
+            text_weight: DEFAULT_TEXT_WEIGHT,
+            vector_weight: DEFAULT_VECTOR_WEIGHT,
+        },
         (Some(_), None) => return Err(invalid("Missing value for BETA")),
         (None, Some(_)) => return Err(invalid("Missing value for ALPHA")),
     };
-    Ok((fusion, window, score_alias(words)?.or(alias)))
+    let alias = score_alias(words)?.or(alias);
+    Ok(Combination { fusion, window, alias })
 }
 
 impl Hybrid {
+    /// Parses the arguments after the index's name: SEARCH, VSIM, and then options and aggregation
+    /// steps. Both queries are read in dialect 2 unless DIALECT follows.
     pub fn parse<'a>(mut words: Words<'a>, options: &mut Options<'a>) -> Result<Hybrid, Error> {
         if !words.accept("SEARCH") {
             return Err(invalid("SEARCH argument is required"));
@@ -190,15 +217,22 @@ impl Hybrid {
             }
         }
         let similarity = Similarity::parse(&mut words)?;
-        let mut combine = (Fusion::Ranks(60.0), 20, None);
+        let mut combination = Combination {
+            fusion: Fusion::Ranks(DEFAULT_RANK_CONSTANT),
+            window: DEFAULT_WINDOW,
+            alias: None,
+        };
         options.dialect = 2;
         let steps = steps_among_options(words, |keyword, words| match keyword {
-            "COMBINE" => parse_fusion(words).map(|parsed| combine = parsed),
+            "COMBINE" => {
+                combination = parse_combination(words)?;
+                Ok(())
+            }
             "NOSORT" => Ok(()),
             "WITHCURSOR" => Err(unsupported("WITHCURSOR in FT.HYBRID")),
             _ => options.parse(keyword, words),
         })?;
-        let (fusion, window, alias) = combine;
+        let Combination { fusion, window, alias } = combination;
         let mut has_load = false;
         let mut rest = Words::new(&steps);
         while let Some(keyword) = rest.keyword() {
@@ -216,7 +250,7 @@ impl Hybrid {
             column(similarity.alias, None, Load::Nothing),
         ]);
         pipeline.parse(options.definition(), Words::new(&steps))?;
-        pipeline.limit_by_default(10);
+        pipeline.limit_by_default(DEFAULT_RESULTS);
         let (vector, metric) = similarity.select(options)?;
         let mut text = without_vectors(options.select(text)?)?;
         text.query.root.unweight_tags();
@@ -236,6 +270,7 @@ impl Hybrid {
         self.vector.query.nearest.as_ref().map_or(self.window, |(count, _)| self.window.min(*count))
     }
 
+    /// Returns two parts: the best matches of the text query, and those of the vector query.
     pub fn gather(&self, view: &View, budget: &mut Budget) -> Result<Vec<Part>, Error> {
         let sides = [
             (&self.text, Load::Score, TEXT, self.window),
@@ -262,6 +297,8 @@ impl Hybrid {
         parts.collect()
     }
 
+    /// Fuses the best rows of the two parts, runs the aggregation steps, and writes the reply. If a
+    /// step fails, nothing is written.
     pub fn finish(
         &self,
         text: Part,
@@ -289,9 +326,8 @@ impl Hybrid {
                 };
                 let share = match self.fusion {
                     Fusion::Ranks(constant) => 1.0 / (constant + f64::from(rank)),
-                    Fusion::Linear(alpha, beta) => {
-                        score * if column == TEXT { alpha } else { beta }
-                    }
+                    Fusion::Linear { text_weight, .. } if column == TEXT => score * text_weight,
+                    Fusion::Linear { vector_weight, .. } => score * vector_weight,
                 };
                 let row = fused.entry(row.key.clone()).or_insert(row);
                 row.set(column, Value::Number(score));

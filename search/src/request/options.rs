@@ -11,17 +11,25 @@ use crate::source::JsonStyle;
 use crate::text::Language;
 use crate::words::{Words, invalid, shown, unsupported};
 
+/// From this dialect on, a JSON path returns all its matches as an array.
+const JSON_ARRAY_DIALECT: usize = 3;
+
 /// The configured values of the options that a command leaves out.
 #[derive(Clone, Copy)]
 pub struct Defaults {
+    /// The query dialect, from 1 to 4.
     pub dialect: usize,
+    /// 0 stands for no timeout.
     pub timeout_ms: u64,
 }
 
+/// The common options of one command on one index. They can follow the query's text, so the query
+/// is parsed last.
 pub struct Options<'a> {
     entry: &'a Entry,
     pub dialect: usize,
     pub timeout_ms: u64,
+    /// The values that `$name` stands for in the query.
     pub parameters: Parameters<'a>,
     pub scoring: Scoring,
     is_verbatim: bool,
@@ -33,6 +41,7 @@ pub struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
+    /// Starts with the configured defaults and the index's language.
     pub fn new(entry: &'a Entry, Defaults { dialect, timeout_ms }: Defaults) -> Options<'a> {
         Options {
             entry,
@@ -49,20 +58,21 @@ impl<'a> Options<'a> {
         }
     }
 
+    /// Returns the definition of the index, which outlives these options.
     pub fn definition(&self) -> &'a Definition {
         &self.entry.definition
     }
 
     /// Returns how JSON values are returned, if the dialect does not ask for arrays.
     pub fn json_style(&self, usual: JsonStyle) -> JsonStyle {
-        if self.dialect >= 3 { JsonStyle::Array } else { usual }
+        if self.dialect >= JSON_ARRAY_DIALECT { JsonStyle::Array } else { usual }
     }
 
     /// Parses the arguments of the option `keyword`. Fails if there is no such option.
     pub fn parse(&mut self, keyword: &str, words: &mut Words<'a>) -> Result<(), Error> {
         match keyword {
             "DIALECT" => {
-                let dialect = words.count(keyword).ok().filter(|it| (1..=4).contains(it));
+                let dialect = words.count(keyword).ok().filter(|number| (1..=4).contains(number));
                 self.dialect = dialect.ok_or_else(|| {
                     invalid("DIALECT requires a non negative integer >=1 and <= 4")
                 })?;
@@ -76,9 +86,10 @@ impl<'a> Options<'a> {
             "LANGUAGE" => {
                 let name = words.bytes(keyword)?;
                 let language = Language::named(name).ok_or_else(|| invalid("No such language"))?;
-                self.language = Some(language)
-                    .filter(|it| it.is_supported())
-                    .ok_or_else(|| unsupported(&format!("LANGUAGE {}", shown(name))))?;
+                if !language.is_supported() {
+                    return Err(unsupported(&format!("LANGUAGE {}", shown(name))));
+                }
+                self.language = language;
             }
             "SLOP" if words.accept("-1") => self.proximity.slop = None,
             "SLOP" => {
@@ -86,13 +97,14 @@ impl<'a> Options<'a> {
             }
             "INORDER" => self.proximity.is_ordered = true,
             "INFIELDS" => {
-                let names = Some(words.list(keyword)?.rest()).filter(|it| !it.is_empty());
-                self.scope = names.map(|it| {
-                    scope_of(it.iter().filter_map(|name| self.definition().field_named(name)))
-                });
+                let names = words.list(keyword)?.rest();
+                let definition = self.definition();
+                let fields = names.iter().filter_map(|name| definition.field_named(name));
+                self.scope = if names.is_empty() { None } else { Some(scope_of(fields)) };
             }
             "INKEYS" => {
-                self.keys = Some(words.list(keyword)?.rest().iter().map(|it| it.to_vec()).collect())
+                let keys = words.list(keyword)?.rest();
+                self.keys = Some(keys.iter().map(|key| key.to_vec()).collect());
             }
             // Stems and synonyms are always expanded, and the total is always exact.
             "EXPANDER" => _ = words.bytes(keyword)?,
@@ -114,10 +126,12 @@ impl<'a> Options<'a> {
         let (pairs, []) = words.as_chunks() else {
             return Err(invalid("Parameters must be specified in PARAM VALUE pairs"));
         };
-        pairs.iter().try_for_each(|[name, value]| match self.parameters.insert(name, value) {
-            Some(_) => Err(invalid(format!("Duplicate parameter `{}`", shown(name)))),
-            None => Ok(()),
-        })
+        for [name, value] in pairs {
+            if self.parameters.insert(name, value).is_some() {
+                return Err(invalid(format!("Duplicate parameter `{}`", shown(name))));
+            }
+        }
+        Ok(())
     }
 
     /// Parses a query. All options must have been parsed.

@@ -20,7 +20,18 @@ use crate::text::{normalized, sound};
 use crate::value::{Part, Row, Value};
 use crate::words::{Words, invalid, shown, unsupported};
 
+/// The limit of both the offset and the count of LIMIT.
 const RESULTS_MAX: usize = 1_000_000;
+const DEFAULT_RESULTS: usize = 10;
+
+/// The longest tag of HIGHLIGHT or separator of SUMMARIZE.
+const INSERTION_BYTES_MAX: usize = 256;
+
+/// The estimated time to highlight or summarize one byte of a text.
+const MARKUP_NS_PER_BYTE: usize = 200;
+
+/// The significant digits of a numeric sort key, which suffice for any `f64`.
+const SORT_KEY_DIGITS: usize = 17;
 
 // The hidden columns that each row starts with.
 const SCORE: usize = 0;
@@ -29,7 +40,10 @@ const SORT_KEY: usize = 1;
 const DISTANCE: usize = 2;
 const PAYLOAD: usize = 3;
 
+/// A parsed FT.SEARCH. [`Search::gather`] runs on each shard, and [`Search::finish`] merges the
+/// rows.
 pub struct Search {
+    /// The query, including the FILTER and GEOFILTER options.
     pub selection: Selection,
     scoring: Scoring,
     style: JsonStyle,
@@ -58,9 +72,23 @@ struct Layout {
     with_scores: bool,
     with_payloads: bool,
     with_sort_keys: bool,
-    /// Each with the fields that it applies to. None stands for all TEXT fields.
-    highlight: Option<(Vec<usize>, Tags)>,
-    summary: Option<(Vec<usize>, Summary)>,
+    highlight: Option<Markup<Tags>>,
+    summary: Option<Markup<Summary>>,
+}
+
+/// A HIGHLIGHT or SUMMARIZE clause.
+struct Markup<T> {
+    /// An empty list stands for all TEXT fields.
+    fields: Vec<usize>,
+    options: T,
+}
+
+impl<T> Markup<T> {
+    /// Returns the options if the clause applies to `field`.
+    fn options_for(&self, field: usize) -> Option<&T> {
+        let applies = self.fields.is_empty() || self.fields.contains(&field);
+        if applies { Some(&self.options) } else { None }
+    }
 }
 
 impl Order {
@@ -91,7 +119,7 @@ impl Order {
 fn field_of_type(definition: &Definition, words: &mut Words, kind: &str) -> Result<usize, Error> {
     let name = words.bytes(kind)?;
     let field =
-        definition.field_named(name).filter(|it| definition.fields[*it].kind.name() == kind);
+        definition.field_named(name).filter(|field| definition.fields[*field].kind.name() == kind);
     field.ok_or_else(|| {
         invalid(format!("Property `{}` is not a {kind} field of the schema", shown(name)))
     })
@@ -99,7 +127,7 @@ fn field_of_type(definition: &Definition, words: &mut Words, kind: &str) -> Resu
 
 /// Parses the FIELDS of HIGHLIGHT or SUMMARIZE.
 fn marked_fields(definition: &Definition, words: &mut Words) -> Result<Vec<usize>, Error> {
-    if definition.options.iter().any(|it| it == "NOHL" || it == "NOOFFSETS") {
+    if definition.options.iter().any(|option| option == "NOHL" || option == "NOOFFSETS") {
         return Err(invalid(
             "Cannot highlight or summarize, because the index has NOHL or NOOFFSETS",
         ));
@@ -117,27 +145,35 @@ fn marked_fields(definition: &Definition, words: &mut Words) -> Result<Vec<usize
 
 /// Takes a text that is inserted many times, and must therefore be short.
 fn insertion(words: &mut Words, option: &str) -> Result<Vec<u8>, Error> {
-    let text = Some(words.bytes(option)?).filter(|it| it.len() <= 256);
-    text.map(<[u8]>::to_vec).ok_or_else(|| invalid(format!("ERR {option} is limited to 256 bytes")))
+    let text = words.bytes(option)?;
+    if text.len() > INSERTION_BYTES_MAX {
+        return Err(invalid(format!("ERR {option} is limited to {INSERTION_BYTES_MAX} bytes")));
+    }
+    Ok(text.to_vec())
 }
 
 fn parse_summary(words: &mut Words) -> Result<Summary, Error> {
     let mut summary = Summary { fragments: 3, len: 20, separator: b"... ".to_vec() };
     loop {
-        match () {
-            _ if words.accept("FRAGS") => summary.fragments = words.count("FRAGS")?,
-            _ if words.accept("LEN") => summary.len = words.count("LEN")?,
-            _ if words.accept("SEPARATOR") => summary.separator = insertion(words, "SEPARATOR")?,
-            _ => return Ok(summary),
+        if words.accept("FRAGS") {
+            summary.fragments = words.count("FRAGS")?;
+        } else if words.accept("LEN") {
+            summary.len = words.count("LEN")?;
+        } else if words.accept("SEPARATOR") {
+            summary.separator = insertion(words, "SEPARATOR")?;
+        } else {
+            return Ok(summary);
         }
     }
 }
 
 impl Search {
+    /// Parses the query and the options after the index's name. The options that other commands
+    /// share are stored in `options`.
     pub fn parse<'a>(mut words: Words<'a>, options: &mut Options<'a>) -> Result<Search, Error> {
         let definition = options.definition();
         let text = words.bytes("the query")?;
-        let mut layout = Layout { count: 10, has_content: true, ..Layout::default() };
+        let mut layout = Layout { count: DEFAULT_RESULTS, has_content: true, ..Layout::default() };
         let mut returned = None;
         let mut sort = None;
         let mut filters = Vec::new();
@@ -153,8 +189,9 @@ impl Search {
                     return Err(invalid("Multiple SORTBY steps are not allowed"));
                 }
                 "SORTBY" => {
-                    sort =
-                        Some((words.text("SORTBY")?.trim_start_matches('@'), words.is_descending()))
+                    let name = words.text("SORTBY")?.trim_start_matches('@');
+                    let is_descending = words.is_descending();
+                    sort = Some((name, is_descending));
                 }
                 "FILTER" => {
                     let field = field_of_type(definition, &mut words, "NUMERIC")?;
@@ -165,22 +202,22 @@ impl Search {
                 "GEOFILTER" => {
                     let field = field_of_type(definition, &mut words, "GEO")?;
                     let mut next = || words.bytes("GEOFILTER");
-                    filters.push(Test::Area {
-                        field,
-                        shape: geo_area([next()?, next()?, next()?, next()?])?,
-                    });
+                    let shape = geo_area([next()?, next()?, next()?, next()?])?;
+                    filters.push(Test::Area { field, shape });
                 }
                 "HIGHLIGHT" => {
                     let fields = marked_fields(definition, &mut words)?;
-                    let tags = match words.accept("TAGS") {
-                        true => [insertion(&mut words, "TAGS")?, insertion(&mut words, "TAGS")?],
-                        false => [b"<b>".to_vec(), b"</b>".to_vec()],
+                    let tags = if words.accept("TAGS") {
+                        [insertion(&mut words, "TAGS")?, insertion(&mut words, "TAGS")?]
+                    } else {
+                        [b"<b>".to_vec(), b"</b>".to_vec()]
                     };
-                    layout.highlight = Some((fields, tags));
+                    layout.highlight = Some(Markup { fields, options: tags });
                 }
                 "SUMMARIZE" => {
-                    layout.summary =
-                        Some((marked_fields(definition, &mut words)?, parse_summary(&mut words)?))
+                    let fields = marked_fields(definition, &mut words)?;
+                    let summary = parse_summary(&mut words)?;
+                    layout.summary = Some(Markup { fields, options: summary });
                 }
                 _ => options.parse(&keyword, &mut words)?,
             }
@@ -195,7 +232,7 @@ impl Search {
             return Err(unsupported("HIGHLIGHT or SUMMARIZE in Chinese"));
         }
         selection.query.restrict(filters);
-        layout.has_content &= returned.is_none_or(|it| !it.is_empty());
+        layout.has_content &= returned.is_none_or(|list| !list.is_empty());
         layout.loads_all = layout.has_content && returned.is_none();
         let order = match sort {
             Some((_, is_descending)) => Order::Key { is_descending },
@@ -209,7 +246,7 @@ impl Search {
         let scoring = options.scoring.clone();
         let style = options.json_style(JsonStyle::Text);
         let mut search = Search { selection, scoring, style, columns: Vec::new(), order, layout };
-        search.columns = search.columns(definition, sort.map(|it| it.0), returned)?;
+        search.columns = search.columns(definition, sort.map(|(name, _)| name), returned)?;
         Ok(search)
     }
 
@@ -220,8 +257,9 @@ impl Search {
         returned: Option<Words<'a>>,
     ) -> Result<Vec<Column>, Error> {
         let query = &self.selection.query;
-        let distance =
-            |name: &str| query.yields.iter().position(|it| it == name).map(Load::Distance);
+        let distance = |name: &str| {
+            query.yields.iter().position(|yielded| yielded == name).map(Load::Distance)
+        };
         let sort_key = sort.map(|name| {
             let field =
                 || Some(Load::of_field(definition, definition.field_named(name.as_bytes())?, true));
@@ -229,9 +267,11 @@ impl Search {
                 .or_else(field)
                 .ok_or_else(|| invalid(format!("Property `{name}` not loaded nor in schema")))
         });
-        let payload = definition.payload_field.clone().filter(|_| self.layout.with_payloads);
+        let payload =
+            if self.layout.with_payloads { definition.payload_field.clone() } else { None };
+        let needs_score = self.layout.with_scores || self.order == Order::Score;
         let hidden = [
-            (self.layout.with_scores || self.order == Order::Score).then_some(Load::Score),
+            if needs_score { Some(Load::Score) } else { None },
             sort_key.transpose()?,
             query.nearest.as_ref().and_then(|(_, clause)| clause.yields).map(Load::Distance),
             payload.map(Load::Path),
@@ -250,7 +290,9 @@ impl Search {
                 let path = list.text("RETURN")?.trim_start_matches('@');
                 names.push((path, list.alias()?.unwrap_or(path)));
             }
-            names.sort_by_key(|name| first.iter().position(|it| it == name).unwrap_or(usize::MAX));
+            names.sort_by_key(|name| {
+                first.iter().position(|early| early == name).unwrap_or(usize::MAX)
+            });
         }
         let mut seen = std::collections::HashSet::new();
         let shown = names
@@ -325,43 +367,39 @@ impl Search {
         }
         let terms = matches.terms_of(row.number, budget)?;
         let is_found = |term: &[u8]| {
-            matches.view.contents.words.find(term).is_some_and(|it| terms.contains(&it))
+            matches.view.contents.words.find(term).is_some_and(|number| terms.contains(&number))
         };
         let paths = self.columns.iter().map(|column| match &column.load {
             Load::Path(path) if column.is_shown => Some(path.as_bytes()),
             _ => None,
         });
-        for (path, value) in paths
-            .zip(&mut row.values)
-            .chain(row.fields.iter_mut().map(|it| (Some(&*it.0), &mut it.1)))
-        {
+        let fields = row.fields.iter_mut().map(|(name, value)| (Some(&**name), value));
+        for (path, value) in paths.zip(&mut row.values).chain(fields) {
             let field = definition
                 .fields
                 .iter()
-                .position(|it| it.kind.is_text() && Some(it.path.as_bytes()) == path);
+                .position(|field| field.kind.is_text() && Some(field.path.as_bytes()) == path);
             let (Some(field), Value::Text(text)) = (field, &*value) else { continue };
-            let applies = |fields: &Vec<usize>| fields.is_empty() || fields.contains(&field);
-            let tags = highlight.as_ref().filter(|it| applies(&it.0)).map(|it| &it.1);
-            let summary = summary.as_ref().filter(|it| applies(&it.0)).map(|it| &it.1);
+            let tags = highlight.as_ref().and_then(|markup| markup.options_for(field));
+            let summary = summary.as_ref().and_then(|markup| markup.options_for(field));
+            let kind = &definition.fields[field].kind;
             let is_match = |word: &[u8]| {
                 let word = normalized(word);
-                let stem = || {
-                    definition
-                        .language
-                        .stem(&word)
-                        .filter(|_| definition.fields[field].kind.is_stemmed())
-                };
-                let sound = || definition.fields[field].kind.is_phonetic().then(|| sound(&word))?;
+                let has_sound = || sound(&word).is_some_and(|term| is_found(&term));
+                let has_stem =
+                    || definition.language.stem(&word).is_some_and(|term| is_found(&term));
                 is_found(&word)
-                    || sound().is_some_and(|it| is_found(&it))
-                    || stem().is_some_and(|it| is_found(&it))
+                    || kind.is_phonetic() && has_sound()
+                    || kind.is_stemmed() && has_stem()
             };
-            budget.spend(text.len(), 200)?;
+            budget.spend(text.len(), MARKUP_NS_PER_BYTE)?;
             *value = Value::text(markup::apply(text, tags, summary, is_match));
         }
         Ok(())
     }
 
+    /// Sorts the rows of all shards, applies the KNN count and LIMIT, and writes the reply.
+    /// `extent` must be the one that the rows were gathered with.
     pub fn finish(&self, Part { mut total, mut rows }: Part, extent: Extent, reply: &mut Reply) {
         if let Some((count, _)) = &self.selection.query.nearest {
             Order::Distance.sort(&mut rows);
@@ -374,7 +412,7 @@ impl Search {
         let Layout { with_scores, with_payloads, with_sort_keys, has_content, .. } = self.layout;
         let parts = 1 + [with_scores, with_payloads, with_sort_keys, has_content]
             .into_iter()
-            .filter(|it| *it)
+            .filter(|is_wanted| *is_wanted)
             .count();
         write_results(reply, total, rows, parts, |reply, row| self.write(reply, row));
     }
@@ -396,7 +434,9 @@ impl Search {
         }
         if begins(reply, self.layout.with_sort_keys, "sortkey") {
             match row.get(SORT_KEY) {
-                Value::Number(number) => reply.text(&format!("#{}", printf::general(*number, 17))),
+                Value::Number(number) => {
+                    reply.text(&format!("#{}", printf::general(*number, SORT_KEY_DIGITS)))
+                }
                 Value::Text(text) => reply.bulk(&[b"$", &text[..]].concat()),
                 _ => reply.null(),
             }

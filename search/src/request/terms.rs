@@ -17,6 +17,12 @@ use crate::text::pattern::Pattern;
 use crate::value::{Part, Row, Value};
 use crate::words::{Words, invalid, shown};
 
+/// The estimated time to collect one word of an included dictionary.
+const INCLUDED_WORD_NS: usize = 100;
+
+/// The estimated time to test one word against a fuzzy pattern.
+const FUZZY_MATCH_NS: usize = 300;
+
 /// Returns a row for each term that matches `pattern`, with the number of its visible documents.
 fn rows_of(
     dictionary: &Dictionary,
@@ -42,25 +48,30 @@ fn rows_of(
 }
 
 /// FT.TAGVALS, with the number of its field.
-pub struct TagValues(usize);
+pub struct TagValues {
+    field: usize,
+}
 
 impl TagValues {
+    /// Parses the field's name. Fails unless it is a TAG field.
     pub fn parse(mut words: Words, definition: &Definition) -> Result<TagValues, Error> {
         let field = definition
             .field_named(words.bytes("the field")?)
             .ok_or_else(|| invalid("No such field"))?;
         match definition.fields[field].kind {
-            FieldKind::Tag { .. } => Ok(TagValues(field)),
+            FieldKind::Tag { .. } => Ok(TagValues { field }),
             _ => Err(invalid("Not a tag field")),
         }
     }
 
+    /// Returns a row for each tag of a visible document. Visits all tags of the field.
     pub fn gather(&self, view: &View, budget: &mut Budget) -> Result<Part, Error> {
-        view.contents.check_built(self.0)?;
-        let tags = view.contents.tags(self.0);
+        view.contents.check_built(self.field)?;
+        let tags = view.contents.tags(self.field);
         Ok(Part { total: 0, rows: rows_of(tags, &Pattern::Prefix(Vec::new()), view, budget)? })
     }
 
+    /// Writes the tags of all shards in byte order, each once.
     pub fn finish(&self, part: Part, reply: &mut Reply) {
         let tags: BTreeSet<_> = part.rows.into_iter().map(|row| row.key).collect();
         reply.set(tags.len());
@@ -68,6 +79,7 @@ impl TagValues {
     }
 }
 
+/// FT.SPELLCHECK: suggests terms for the words of a query that no document contains.
 pub struct Spellcheck {
     /// A fuzzy pattern for each word of the query that no dictionary excludes.
     patterns: Vec<Pattern>,
@@ -75,6 +87,8 @@ pub struct Spellcheck {
 }
 
 impl Spellcheck {
+    /// Parses the query and its options. Fails for a DISTANCE outside 1 to 4, and for a dictionary
+    /// that `catalog` lacks.
     pub fn parse<'a>(
         mut words: Words<'a>,
         options: &mut Options<'a>,
@@ -87,7 +101,7 @@ impl Spellcheck {
         while let Some(keyword) = words.keyword() {
             match keyword.as_str() {
                 "DISTANCE" => {
-                    let given = words.count(&keyword).ok().filter(|it| (1..=4).contains(it));
+                    let given = words.count(&keyword).ok().filter(|edits| (1..=4).contains(edits));
                     distance = given.ok_or_else(|| {
                         invalid(
                             "bad distance given, distance must be a natural number between 1 to 4",
@@ -101,24 +115,32 @@ impl Spellcheck {
                     let dictionary = catalog
                         .dictionary(name)
                         .ok_or_else(|| invalid(format!("Dict does not exist: {}", shown(name))))?;
-                    if includes { &mut included } else { &mut excluded }.push(dictionary.clone());
+                    let list = if includes { &mut included } else { &mut excluded };
+                    list.push(dictionary.clone());
                 }
                 _ => options.parse(&keyword, &mut words)?,
             }
         }
         let root = options.select(text)?.query.root;
-        let is_checked = |it: &&Pattern| matches!(it, Pattern::Exact(word) if !excluded.iter().any(|it| it.contains(word)));
+        let is_checked = |pattern: &&Pattern| match pattern {
+            Pattern::Exact(word) => !excluded.iter().any(|set| set.contains(word)),
+            _ => false,
+        };
         let patterns = root
             .words()
             .into_iter()
             .filter(is_checked)
-            .map(|it| Pattern::Fuzzy(it.text().to_vec(), distance));
+            .map(|word| Pattern::Fuzzy(word.text().to_vec(), distance));
         Ok(Spellcheck { patterns: patterns.collect(), included })
     }
 
+    /// Returns a row for each term that is close to a word of the query, with its number of
+    /// documents. The total is the number of all visible documents.
     pub fn gather(&self, view: &View, budget: &mut Budget) -> Result<Part, Error> {
         let contents = &view.contents;
-        if let Some(field) = contents.definition.fields.iter().rposition(|it| it.kind.is_text()) {
+        if let Some(field) =
+            contents.definition.fields.iter().rposition(|field| field.kind.is_text())
+        {
             contents.check_built(field)?;
         }
         let mut terms = BTreeMap::new();
@@ -130,17 +152,20 @@ impl Spellcheck {
         Ok(Part { total: view.all().len(), rows: terms.into_values().collect() })
     }
 
+    /// Writes the suggestions for each unknown word, with the share of the documents that contain
+    /// each, highest first. Each unknown word is compared with all rows and included words. If the
+    /// budget runs out, the reply may be partly written.
     pub fn finish(&self, part: Part, reply: &mut Reply, budget: &mut Budget) -> Result<(), Error> {
-        budget.spend(self.included.iter().map(WordSet::size).sum(), 100)?;
+        budget.spend(self.included.iter().map(WordSet::size).sum(), INCLUDED_WORD_NS)?;
         let mut shares: BTreeMap<&[u8], f64> =
-            self.included.iter().flat_map(|it| it.iter()).map(|it| (&it[..], 0.0)).collect();
+            self.included.iter().flat_map(|set| set.iter()).map(|word| (&word[..], 0.0)).collect();
         for row in &part.rows {
             *shares.entry(&row.key).or_default() += row.number_at(0) / part.total.max(1) as f64;
         }
         let unknown: Vec<_> = self
             .patterns
             .iter()
-            .filter(|it| shares.get(it.text()).is_none_or(|it| *it == 0.0))
+            .filter(|pattern| shares.get(pattern.text()).is_none_or(|share| *share == 0.0))
             .collect();
         let is_resp3 = reply.is_resp3();
         if is_resp3 {
@@ -150,10 +175,10 @@ impl Spellcheck {
             reply.array(unknown.len());
         }
         for pattern in unknown {
-            budget.spend(shares.len(), 300)?;
+            budget.spend(shares.len(), FUZZY_MATCH_NS)?;
             let mut similar: Vec<_> =
                 shares.iter().filter(|(word, _)| pattern.matches(word)).collect();
-            similar.sort_by(|one, other| other.1.total_cmp(one.1));
+            similar.sort_by(|(_, share), (_, other_share)| other_share.total_cmp(share));
             if !is_resp3 {
                 reply.array(3);
                 reply.simple("TERM");

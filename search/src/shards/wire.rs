@@ -8,17 +8,19 @@ use crate::value::{Part, Row, Value};
 /// Returns slots as text, such as `0-99,512-512`.
 pub fn slots_text(slots: &RoaringBitmap) -> String {
     let mut slots = slots.iter();
-    let ranges =
-        std::iter::from_fn(|| slots.next_range()).map(|it| format!("{}-{}", it.start(), it.end()));
+    let ranges = std::iter::from_fn(|| slots.next_range())
+        .map(|range| format!("{}-{}", range.start(), range.end()));
     ranges.collect::<Vec<_>>().join(",")
 }
 
+/// The inverse of [`slots_text`]. Returns `None` unless each range is two 16-bit numbers.
 pub fn parse_slots(text: &[u8]) -> Option<RoaringBitmap> {
     let mut slots = RoaringBitmap::new();
     for range in str::from_utf8(text).ok()?.split_terminator(',') {
         let (first, last) = range.split_once('-')?;
-        slots
-            .insert_range(first.parse::<u16>().ok()?.into()..=u32::from(last.parse::<u16>().ok()?));
+        let first = first.parse::<u16>().ok()?;
+        let last = last.parse::<u16>().ok()?;
+        slots.insert_range(u32::from(first)..=u32::from(last));
     }
     Some(slots)
 }
@@ -62,15 +64,14 @@ pub fn write_parts(reply: &mut Reply, parts: &[Part]) {
     });
 }
 
+/// Decodes a row of [`write_parts`]: the key, the document's number, an array of the values, and
+/// then each field's name and value. Returns `None` if it has another shape.
 pub fn read_row(row: &Resp) -> Option<Row> {
     let [Resp::Bulk(key), Resp::Integer(number), values, fields @ ..] = row.members() else {
         return None;
     };
-    let fields = fields
-        .as_chunks()
-        .0
-        .iter()
-        .map(|[name, value]| Some((name.bytes()?.into(), read_value(value))));
+    let (pairs, _) = fields.as_chunks();
+    let fields = pairs.iter().map(|[name, value]| Some((name.bytes()?.into(), read_value(value))));
     let fields = fields.collect::<Option<_>>()?;
     let values = values.members().iter().map(read_value).collect();
     Some(Row { key: key[..].into(), number: *number as u32, values, fields })
