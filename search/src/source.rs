@@ -13,6 +13,8 @@ use ringfort_store::{EntryRef, Hasher, Packing, Value as Stored};
 use crate::schema::KeyType;
 use crate::value::Value;
 
+/// An immutable copy of a key's value, with its expiry time. Later writes to the key do not change
+/// it.
 #[derive(Clone)]
 pub struct Source {
     content: Content,
@@ -33,6 +35,7 @@ enum Content {
 pub(crate) struct Reader<'a> {
     pub source: &'a Source,
     pub hasher: &'a Hasher,
+    /// In Unix milliseconds.
     pub now: i64,
 }
 
@@ -90,6 +93,7 @@ impl Source {
         }
     }
 
+    /// Whether the key itself has expired at `now`, in Unix milliseconds. Fields are not checked.
     pub(crate) fn has_expired(&self, now: i64) -> bool {
         now > self.expire_at
     }
@@ -100,7 +104,8 @@ impl Source {
             Content::Hash(hash) => hash.next_expiry(),
             _ => None,
         };
-        Some(self.expire_at.min(of_fields.unwrap_or(i64::MAX))).filter(|at| *at < i64::MAX)
+        let deadline = self.expire_at.min(of_fields.unwrap_or(i64::MAX));
+        if deadline < i64::MAX { Some(deadline) } else { None }
     }
 }
 
@@ -140,11 +145,13 @@ impl<'a> Reader<'a> {
         self.field(name, |_| hash.share(self.hasher.hash(name.as_bytes()), name.as_bytes()))?
     }
 
-    /// Returns the value of a hash's field or at a JSON path.
+    /// Returns the value of a hash's field or at a JSON path. A path that takes too much work
+    /// counts as missing.
     pub fn value(self, path: &str, style: JsonStyle) -> Value {
         self.try_value(path, style).unwrap_or_default()
     }
 
+    /// Like [`Reader::value`], but fails for a JSON path that takes too much work.
     pub fn try_value(self, path: &str, style: JsonStyle) -> Result<Value, Error> {
         let Some(matches) = self.matches(path)? else {
             return Ok(self.field(path, |bytes| Value::text(bytes)).unwrap_or_default());

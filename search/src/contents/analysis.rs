@@ -13,6 +13,7 @@ use crate::text::{self, Language, STEMMED_BYTES_MIN};
 use crate::value::{Row, Value};
 use crate::words::shown;
 
+/// Everything that an index stores for one document, before its terms have numbers.
 #[derive(Default)]
 pub struct Analysis {
     /// The values of each field that has any, in the order of the schema.
@@ -21,9 +22,11 @@ pub struct Analysis {
     pub columns: Vec<(usize, Value)>,
     /// The number of words, weighted by their fields.
     pub length: u32,
+    /// From the document's SCORE_FIELD, or else the index's SCORE.
     pub score: f32,
 }
 
+/// Values of one field. A JSON field with several values can have several of these.
 pub enum Values {
     /// The field has INDEXMISSING, and the document lacks it.
     Missing,
@@ -44,7 +47,8 @@ pub struct Word {
 /// Why a document cannot be indexed.
 pub type Failure = String;
 
-/// Returns `None` if the index's filter excludes the document.
+/// Returns `None` if the index's filter excludes the document. Fails if a value does not suit its
+/// field's type, or if a field's JSON path takes too much work.
 pub fn analyze(
     definition: &Definition,
     key: &[u8],
@@ -56,7 +60,7 @@ pub fn analyze(
     };
     if let Some(filter) = &definition.filter {
         let row = Row::of(filter.properties.iter().map(|name| property(name)).collect());
-        if !filter.expression.evaluate(&row).is_ok_and(|it| it.is_true()) {
+        if !filter.expression.evaluate(&row).is_ok_and(|value| value.is_true()) {
             return Ok(None);
         }
     }
@@ -65,12 +69,17 @@ pub fn analyze(
         .language_field
         .as_deref()
         .and_then(|name| Language::named(&property(name).to_text()));
-    let analysis =
-        Analysis { score: score.map_or(definition.score, |it| it as f32), ..Analysis::default() };
+    let analysis = Analysis {
+        score: score.map_or(definition.score, |score| score as f32),
+        ..Analysis::default()
+    };
     let mut analyzer =
         Analyzer { definition, language: language.unwrap_or(definition.language), analysis };
-    for (number, field) in definition.fields.iter().enumerate().filter(|it| it.1.is_indexed) {
-        let is_present = match reader.matches(&field.path).map_err(|it| it.0.into_owned())? {
+    for (number, field) in definition.fields.iter().enumerate() {
+        if !field.is_indexed {
+            continue;
+        }
+        let is_present = match reader.matches(&field.path).map_err(|error| error.0.into_owned())? {
             Some(matches) => {
                 analyzer.add_json(number, field, &matches).map(|()| !matches.is_empty())
             }
@@ -147,8 +156,8 @@ impl Analyzer<'_> {
         if let FieldKind::Vector(options) = &field.kind {
             let vectors = matches
                 .iter()
-                .filter(|it| it.kind() != Kind::Null)
-                .map(|it| json_vector(options.space, *it));
+                .filter(|node| node.kind() != Kind::Null)
+                .map(|node| json_vector(options.space, *node));
             let vectors = vectors.collect::<Option<_>>().ok_or_else(wrong_type)?;
             self.analysis.values.push((number, Values::Vectors(vectors)));
             return Ok(());
@@ -161,9 +170,8 @@ impl Analyzer<'_> {
             match (item.kind(), &field.kind) {
                 (Kind::Null, _) => {}
                 (Kind::Number(value), FieldKind::Numeric) => {
-                    self.analysis
-                        .values
-                        .push((number, Values::Numbers(vec![number_key(value.to_float())])));
+                    let key = number_key(value.to_float());
+                    self.analysis.values.push((number, Values::Numbers(vec![key])));
                 }
                 (Kind::String(_), FieldKind::Numeric) => return Err(wrong_type()),
                 (Kind::String(text), _) => self.add_text(number, field, text)?,
@@ -192,9 +200,10 @@ impl Analyzer<'_> {
                     .ok_or_else(|| format!("Invalid numeric value: '{}'", shown(text)))?;
                 Values::Numbers(vec![number_key(value)])
             }
-            FieldKind::Geo => Values::Numbers(vec![
-                text::parse_position(text).ok_or("Invalid geo string")?.to_score(),
-            ]),
+            FieldKind::Geo => {
+                let position = text::parse_position(text).ok_or("Invalid geo string")?;
+                Values::Numbers(vec![position.to_score()])
+            }
             FieldKind::Vector(_) | FieldKind::Shape => return Ok(()),
         };
         self.analysis.values.push((number, values));
@@ -230,10 +239,13 @@ impl Analyzer<'_> {
 }
 
 fn json_vector(space: Space, array: Node) -> Option<SharedSlice> {
+    if !array.is_array() {
+        return None;
+    }
     let mut bytes = Vec::with_capacity(space.vector_bytes());
-    for item in Some(array).filter(|it| it.is_array())?.items() {
+    for item in array.items() {
         let Kind::Number(number) = item.value.kind() else { return None };
         space.element.push(number.to_float(), &mut bytes);
     }
-    (bytes.len() == space.vector_bytes()).then(|| SharedSlice::copy_of(&bytes))
+    if bytes.len() == space.vector_bytes() { Some(SharedSlice::copy_of(&bytes)) } else { None }
 }

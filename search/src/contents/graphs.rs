@@ -15,6 +15,7 @@ use crate::schema::FieldKind;
 /// The name of the RDB's auxiliary fields that hold parts of graphs. Other servers skip them.
 pub const AUX_FIELD: &str = "ringfort-graph";
 
+/// A part ends with the node that reaches this size.
 const PART_BYTES: usize = 16 << 10;
 
 /// Writes the graphs of one index in parts.
@@ -32,10 +33,12 @@ pub struct GraphWriter {
 pub struct SavedGraphs(BTreeMap<(Vec<u8>, usize), SavedGraph>);
 
 impl GraphWriter {
+    /// Starts at the first graph. The writer keeps `contents` alive until it is dropped.
     pub fn new(contents: Arc<Contents>) -> GraphWriter {
         GraphWriter { contents, field: 0, node: 0 }
     }
 
+    /// Returns about 16 KiB of one graph, or `None` after the last graph.
     pub fn next_part(&mut self) -> Option<Vec<u8>> {
         let contents = &self.contents;
         let name = contents.definition.name.as_bytes();
@@ -46,7 +49,13 @@ impl GraphWriter {
         let mut label =
             |number, out: &mut Vec<u8>| out.extend_from_slice(&contents.document(number).key);
         let next = contents.vectors(self.field)?.save(self.node, PART_BYTES, &mut label, &mut part);
-        (self.field, self.node) = next.map_or((self.field + 1, 0), |node| (self.field, node));
+        match next {
+            Some(node) => self.node = node,
+            None => {
+                self.field += 1;
+                self.node = 0;
+            }
+        }
         Some(part)
     }
 }
@@ -92,10 +101,12 @@ impl Contents {
         (0..self.fields.len()).any(|field| self.vectors(field).is_some_and(VectorIndex::has_work))
     }
 
+    /// Returns work of the first field that has any, with the field's number.
     pub(crate) fn take_graph_work(&mut self) -> Option<(usize, Work)> {
         self.vectors_mut().find_map(|(field, vectors)| Some((field, vectors.take_work()?)))
     }
 
+    /// Applies the result of the work from [`Contents::take_graph_work`].
     pub(crate) fn finish_graph_work(&mut self, field: usize, done: Done) {
         if let ValueIndex::Vectors(vectors) = &mut self.fields[field].values {
             vectors.finish(done);

@@ -7,6 +7,15 @@ use super::Matched;
 use crate::contents::Contents;
 use crate::query::Proximity;
 
+/// The current position in one list. Cursors are ordered by that position first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Cursor {
+    position: u32,
+    list: usize,
+    /// The index of `position` in the list.
+    at: usize,
+}
+
 /// Returns the positions of each of `nodes` in ascending order. A node without any is left out.
 pub(super) fn positions(contents: &Contents, nodes: &[Matched], document: u32) -> Vec<Vec<u32>> {
     let lists = nodes.iter().filter(|node| node.documents.contains(document)).map(|node| {
@@ -21,12 +30,14 @@ pub(super) fn positions(contents: &Contents, nodes: &[Matched], document: u32) -
     lists.filter(|list| !list.is_empty()).collect()
 }
 
-/// Whether one position can be chosen from each list so that they are close enough.
+/// Whether one position can be chosen from each list so that they are close enough. Each list must
+/// be in ascending order and not empty.
 pub fn is_close(lists: &[Vec<u32>], proximity: Proximity) -> bool {
     let [first, others @ ..] = lists else { return true };
     let span_max = u64::from(proximity.slop.unwrap_or(u32::MAX)) + others.len() as u64;
-    let from =
-        |list: &Vec<u32>, least: u32| list.get(list.partition_point(|it| *it < least)).copied();
+    let from = |list: &Vec<u32>, least: u32| {
+        list.get(list.partition_point(|position| *position < least)).copied()
+    };
     let is_short = |start: u32, end: Option<u32>| {
         end.is_some_and(|end| u64::from(end.abs_diff(start)) <= span_max)
     };
@@ -37,16 +48,16 @@ pub fn is_close(lists: &[Vec<u32>], proximity: Proximity) -> bool {
         return first.iter().any(|start| is_short(*start, end(*start)));
     }
     // A window has one position of each list, and moves by advancing its first one.
-    let mut window: BinaryHeap<_> =
-        (0..lists.len()).map(|it| Reverse((lists[it][0], it, 0))).collect();
+    let first_of = |list: usize| Reverse(Cursor { position: lists[list][0], list, at: 0 });
+    let mut window: BinaryHeap<_> = (0..lists.len()).map(first_of).collect();
     let mut end = lists.iter().map(|list| list[0]).max();
-    while let Some(Reverse((start, list, at))) = window.pop() {
+    while let Some(Reverse(Cursor { position: start, list, at })) = window.pop() {
         if is_short(start, end) {
             return true;
         }
         let Some(&next) = lists[list].get(at + 1) else { break };
         end = end.max(Some(next));
-        window.push(Reverse((next, list, at + 1)));
+        window.push(Reverse(Cursor { position: next, list, at: at + 1 }));
     }
     false
 }
@@ -54,11 +65,12 @@ pub fn is_close(lists: &[Vec<u32>], proximity: Proximity) -> bool {
 /// Returns the divisor with which the older scorers penalise words that are far apart.
 pub fn penalty(lists: &[Vec<u32>]) -> f64 {
     let nearest = |pair: &[Vec<u32>]| {
-        let distances = pair[0].iter().flat_map(|position| {
-            let at = pair[1].partition_point(|it| it < position);
-            pair[1][at.saturating_sub(1)..pair[1].len().min(at + 1)]
-                .iter()
-                .map(|it| it.abs_diff(*position))
+        let left = &pair[0];
+        let right = &pair[1];
+        let distances = left.iter().flat_map(|position| {
+            let at = right.partition_point(|other| other < position);
+            let neighbours = &right[at.saturating_sub(1)..right.len().min(at + 1)];
+            neighbours.iter().map(|other| other.abs_diff(*position))
         });
         f64::from(distances.min().unwrap_or(0)).powi(2)
     };
@@ -75,8 +87,10 @@ mod tests {
             is_close(lists, Proximity { slop: Some(slop), is_ordered })
         };
         let lists = [vec![1, 9], vec![4, 8]];
-        assert!(close(&lists, 0, false) && close(&lists, 2, true) && !close(&lists, 1, true));
-        // One occurrence is not a phrase of a repeated word.
-        assert!(!close(&[vec![3], vec![3]], 0, true) && close(&[vec![3, 4], vec![3, 4]], 0, true));
+        assert!(close(&lists, 0, false), "8 and 9 are adjacent in any order");
+        assert!(close(&lists, 2, true), "two words are between 1 and 4");
+        assert!(!close(&lists, 1, true), "no pair in order has fewer than two words between");
+        assert!(!close(&[vec![3], vec![3]], 0, true), "one occurrence is not a repeated word");
+        assert!(close(&[vec![3, 4], vec![3, 4]], 0, true), "two occurrences are a repeated word");
     }
 }

@@ -18,8 +18,18 @@ type Neighbours = Vec<(u32, f64)>;
 /// About how many distances a graph search computes for each result that it keeps.
 const DISTANCES_PER_RESULT: u64 = 16;
 
+/// The estimated time of a distance has a fixed part, and one that grows with the vector's size.
+const DISTANCE_BASE_NS: usize = 20;
+const VECTOR_BYTES_PER_NS: usize = 24;
+
+/// The estimated time to find a document's vectors.
+const DOCUMENT_NS: usize = 50;
+
+/// The estimated time to store a result with its distance.
+const RESULT_NS: usize = 100;
+
 fn distance_ns(vectors: &VectorIndex) -> usize {
-    20 + vectors.space().vector_bytes() / 24
+    DISTANCE_BASE_NS + vectors.space().vector_bytes() / VECTOR_BYTES_PER_NS
 }
 
 impl<'a> Evaluator<'a> {
@@ -49,7 +59,8 @@ impl<'a> Evaluator<'a> {
                 self.compare_each(clause, candidates, count, |_| true)?
             } else {
                 let is_candidate = |document| candidates.contains(document);
-                let filter = (passed < all).then_some(&is_candidate as &dyn Fn(u32) -> bool);
+                let filter: Option<&dyn Fn(u32) -> bool> =
+                    if passed < all { Some(&is_candidate) } else { None };
                 self.search(vectors, |proceed| {
                     vectors.nearest(&probe, count, clause.ef, filter, proceed)
                 })?
@@ -100,16 +111,17 @@ impl<'a> Evaluator<'a> {
         is_kept: impl Fn(f64) -> bool,
     ) -> Result<Neighbours, Error> {
         let (vectors, probe) = self.prepare(clause);
-        let mut best = Best::new(count, |one: &(u32, f64), other| {
-            Value::Number(one.1).compare(&Value::Number(other.1))
+        let mut best = Best::new(count, |(_, one): &(u32, f64), (_, other): &(u32, f64)| {
+            Value::Number(*one).compare(&Value::Number(*other))
         });
         for document in self.contents.read_ahead(candidates.iter()) {
             let mut nodes = 0;
             let mut nearest = f64::NAN;
             for node in self.contents.document(document).entries.words(clause.field) {
-                (nodes, nearest) = (nodes + 1, nearest.min(vectors.distance(&probe, node)));
+                nodes += 1;
+                nearest = nearest.min(vectors.distance(&probe, node));
             }
-            self.budget.spend(1, 50 + nodes * distance_ns(vectors))?;
+            self.budget.spend(1, DOCUMENT_NS + nodes * distance_ns(vectors))?;
             if nodes > 0 && is_kept(nearest) {
                 best.push((document, nearest));
             }
@@ -118,7 +130,7 @@ impl<'a> Evaluator<'a> {
     }
 
     fn keep(&mut self, clause: &VectorClause, found: Neighbours) -> Result<Documents, Error> {
-        self.budget.spend(found.len(), 100)?;
+        self.budget.spend(found.len(), RESULT_NS)?;
         let documents = Arc::new(found.iter().map(|(document, _)| *document).collect());
         if let Some(position) = clause.yields {
             self.distances[position].extend(found);
