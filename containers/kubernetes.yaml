@@ -97,6 +97,7 @@ spec:
                 - >-
                   redis-cli ping | grep -q PONG &&
                   redis-cli cluster info | grep -Eq '^cluster_(state:ok|slots_assigned:0)' &&
+                  ! redis-cli info search | grep -q '^search_restoring_indexes:[1-9]' &&
                   redis-cli info replication | grep -Eq '^(role:master|master_link_status:up)'
           # The CPU limit determines the number of workers. The memory limit leaves room above
           # `maxmemory` for a full sync.

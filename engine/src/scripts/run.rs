@@ -9,7 +9,7 @@
 //! 4. That task also runs the commands that are long, involve other workers or need the client's
 //!    connection, while the script is suspended.
 
-use ringfort_commands::table::{Command, Handler, OwnedCommand, ScriptCommand, SessionCommand};
+use ringfort_commands::table::{Command, Handler, NodeCommand, OwnedCommand, ScriptCommand, SearchCommand, SessionCommand};
 use ringfort_core::keyspace::effects::Effects;
 use ringfort_net::Ticks;
 use ringfort_resp::Reply;
@@ -247,6 +247,9 @@ async fn finish<N: Node>(
             Some(Asked::Command(asked)) => {
                 if matches!(asked.command.spec.handler, Handler::Keys(_)) {
                     narrow(unit, &mut run);
+                } else if is_query(asked.command.spec.handler) {
+                    // SCRIPT KILL must find the script while it waits.
+                    worker.borrow_mut().announce(&mut run, &command.args, all_stripes());
                 }
                 run.progress.answer = answer(unit, &mut run, asked).await;
             }
@@ -330,4 +333,8 @@ fn run_session_command<N: Node>(
         connection.session_mut().protocol = protocol;
         connection.reply_buffer().split_off(start)
     })
+}
+
+fn is_query(handler: Handler) -> bool {
+    matches!(handler, Handler::Node(NodeCommand::Search(SearchCommand::Query)))
 }

@@ -45,10 +45,15 @@ fn the_reported_size_of_an_index_is_what_it_has_allocated() {
         let node = Node::ringfort(1);
         let mut client = node.connect();
         write_texts(&mut client, 0..5000, vocabulary);
-        let without_index = number(&node, "used_memory");
+        // The node frees the load's buffers later, so the second of two equal indexes is measured.
+        run(&mut client, &TEXT_INDEX.replace(" i ", " first "));
+        run(&mut client, "FT.SEARCH first * TIMEOUT 0");
+        run(&mut client, "FT.CREATE i PREFIX 1 none SCHEMA t TEXT");
+        let before = settled_bytes(&node, &mut client);
+        run(&mut client, "FT.DROPINDEX i");
         run(&mut client, TEXT_INDEX);
-        let allocated = (settled_bytes(&node, &mut client) - without_index) as f64;
-        let reported = number(&node, "search_used_memory_indexes") as f64;
+        let allocated = (settled_bytes(&node, &mut client) - before) as f64;
+        let reported = number(&node, "search_used_memory_indexes") as f64 / 2.0;
         let ratio = reported / allocated;
         assert!((0.9..1.1).contains(&ratio), "{reported} of {allocated} for {vocabulary} words");
     }
