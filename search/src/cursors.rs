@@ -14,6 +14,10 @@ use crate::schema::Definition;
 /// Each cursor keeps a snapshot of its index, or its remaining rows.
 const PER_INDEX_MAX: usize = 128;
 
+/// A shard has cursors for the clients of all coordinators. Each must outlast its client's.
+const FOR_COORDINATORS_MAX: usize = 4096;
+const FOR_COORDINATOR_GRACE_MS: u64 = 30_000;
+
 pub(crate) const IDLE_MS_MAX: u64 = 300_000;
 
 #[derive(Clone, Copy)]
@@ -30,6 +34,18 @@ pub struct Cursor {
     pub(crate) options: CursorOptions,
     /// For each part.
     pub timeout_ms: u64,
+    /// The cursors that have its remaining rows.
+    pub on_shards: Vec<ShardCursor>,
+    /// Whether it is one of those.
+    pub(crate) is_for_coordinator: bool,
+}
+
+/// A cursor on another node.
+#[derive(Clone)]
+pub struct ShardCursor {
+    /// As `host:port`.
+    pub address: String,
+    pub id: u64,
 }
 
 /// The cursors of a process, by their numbers. A cursor that is being read is not here.
@@ -47,23 +63,30 @@ pub struct Page {
     cursor: Option<Box<Cursor>>,
 }
 
+impl Page {
+    pub(crate) fn new(reply: Vec<u8>, cursor: Option<Cursor>) -> Page {
+        Page { reply, cursor: cursor.map(Box::new) }
+    }
+}
+
 impl Cursor {
-    /// Reads the next part. `count` replaces the size of the parts.
-    pub fn read(
-        mut self,
-        count: Option<usize>,
-        protocol: Protocol,
-        budget: &mut Budget,
-    ) -> Result<Page, Error> {
-        if let Some(count @ 1..) = count {
-            self.options.count = count;
-        }
+    /// Changes the number of rows in each part.
+    pub fn set_page_len(&mut self, count: usize) {
+        self.options.count = count;
+    }
+
+    /// Returns how many rows must be fetched from [`Cursor::on_shards`] for the next part.
+    pub fn missing_rows(&self) -> usize {
+        self.options.count.saturating_sub(self.rows.input_len())
+    }
+
+    /// Reads the next part.
+    pub fn read(mut self, protocol: Protocol, budget: &mut Budget) -> Result<Page, Error> {
         let mut reply = Vec::new();
         let writer = &mut Reply::new(&mut reply, protocol);
         writer.array(2);
         let written = self.rows.write(self.options.count, writer, budget)?;
-        let cursor = if written == self.options.count { Some(Box::new(self)) } else { None };
-        Ok(Page { reply, cursor })
+        Ok(Page::new(reply, if written == self.options.count { Some(self) } else { None }))
     }
 
     /// Estimates the memory that closing it would free: its rows, and the documents of its snapshot
@@ -82,10 +105,13 @@ impl Cursors {
             return Ok(reply);
         };
         let mut all = lock(&self.0);
-        let name = &cursor.definition.name;
-        let of_index = all.values().filter(|idle| idle.cursor.definition.name == *name);
-        if of_index.count() >= PER_INDEX_MAX {
-            return Err(Error::text(format!("ERR an index is limited to {PER_INDEX_MAX} cursors")));
+        let is_alike = |idle: &&IdleCursor| {
+            idle.cursor.is_for_coordinator == cursor.is_for_coordinator
+                && idle.cursor.definition.name == cursor.definition.name
+        };
+        let limit = if cursor.is_for_coordinator { FOR_COORDINATORS_MAX } else { PER_INDEX_MAX };
+        if all.values().filter(is_alike).count() >= limit {
+            return Err(Error::text(format!("ERR an index is limited to {limit} cursors")));
         }
         all.insert(id, IdleCursor::new(*cursor, now_ms));
         reply.extend(format!(":{id}\r\n").as_bytes());
@@ -143,6 +169,7 @@ impl Cursors {
 
 impl IdleCursor {
     fn new(cursor: Cursor, now_ms: u64) -> IdleCursor {
-        IdleCursor { expires_ms: now_ms + cursor.options.idle_ms, cursor }
+        let grace_ms = if cursor.is_for_coordinator { FOR_COORDINATOR_GRACE_MS } else { 0 };
+        IdleCursor { expires_ms: now_ms + cursor.options.idle_ms + grace_ms, cursor }
     }
 }

@@ -9,7 +9,9 @@
 //! 4. That task also runs the commands that are long, involve other workers or need the client's
 //!    connection, while the script is suspended.
 
-use ringfort_commands::table::{Command, Handler, NodeCommand, OwnedCommand, ScriptCommand, SearchCommand, SessionCommand};
+use ringfort_commands::table::{
+    Command, Handler, NodeCommand, OwnedCommand, ScriptCommand, SearchCommand, SessionCommand,
+};
 use ringfort_core::keyspace::effects::Effects;
 use ringfort_net::Ticks;
 use ringfort_resp::Reply;

@@ -87,7 +87,7 @@ pub async fn run(
             .await
         }
         _ if client.database != 0 => Err(Error::new("ERR only database 0 has indexes")),
-        SearchCommand::Cursor => call.cursor().await,
+        SearchCommand::Cursor => coordinator::cursors::run(call).await,
         _ => coordinator::run(call, which).await,
     }
 }

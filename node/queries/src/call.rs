@@ -15,16 +15,15 @@ use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_search::budget::{Budget, CANCELLED, TIMED_OUT};
 use ringfort_search::catalog::{Catalog, Origin, Outcome, UNKNOWN_INDEX};
-use ringfort_search::cursors::Cursor;
+use ringfort_search::cursors::Page;
 use ringfort_search::index::Index;
 use ringfort_search::request::{Answer, Defaults, Request, describe};
 use ringfort_search::schema::Definition;
-use ringfort_search::words::Words;
 use ringfort_server::compute::{ComputePermit, Work};
 use ringfort_server::tasks::{blocking, executor, sleep_ms};
 use ringfort_server::{Client, Role};
 
-use crate::{Queries, no_thread};
+use crate::{Queries, no_thread, now_ms};
 
 const NO_PERMISSION: Error =
     Error::new("NOPERM User does not have the required permissions to query the index");
@@ -53,7 +52,7 @@ pub struct Call<'a, R: Role> {
     /// Whether SCRIPT KILL has hit the script that runs the command.
     pub is_script_killed: fn(&R) -> bool,
     spec: &'static Spec,
-    queries: &'a Queries,
+    pub(crate) queries: &'a Queries,
 }
 
 impl<R: Role> Clone for Call<'_, R> {
@@ -160,7 +159,7 @@ impl<'a, R: Role> Call<'a, R> {
 
     /// Returns `None` in a transaction or script, which must not wait for other queries, as it
     /// holds all locks.
-    async fn wait_for_turn(&self) -> Result<Option<ComputePermit>, Error> {
+    pub(crate) async fn wait_for_turn(&self) -> Result<Option<ComputePermit>, Error> {
         if self.client.inside {
             return Ok(None);
         }
@@ -176,7 +175,8 @@ impl<'a, R: Role> Call<'a, R> {
         Err(TIMED_OUT)
     }
 
-    async fn run_on_thread<T: Send + 'static>(
+    /// The caller must have a turn.
+    pub(crate) async fn run_on_thread<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Budget) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
@@ -253,55 +253,11 @@ impl<'a, R: Role> Call<'a, R> {
     pub fn reply(&self, answer: Answer) -> Result<Vec<u8>, Error> {
         match answer {
             Answer::Complete(reply) => Ok(reply),
-            Answer::Page(page) => {
-                self.queries.cursors.keep(page, self.queries.new_cursor_id(), now_ms())
-            }
+            Answer::Page(page) => self.keep_cursor(page, self.queries.new_cursor_id()),
         }
     }
 
-    /// Runs FT.CURSOR.
-    pub async fn cursor(self) -> Result<Vec<u8>, Error> {
-        const BAD_ID: Error = Error::new("Bad cursor ID");
-        let all = self.words();
-        let mut words = Words::new(&all[1..]);
-        let reads = words.choice("FT.CURSOR", &[("READ", true), ("DEL", false)])?;
-        words.bytes("the index").map_err(|_| BAD_ID)?;
-        let id = words.count("the cursor").map_err(|_| BAD_ID)? as u64;
-        let count = if words.accept("COUNT") { Some(words.count("COUNT")?) } else { None };
-        words.end()?;
-        let taken = self.queries.cursors.take(id, |definition| self.check_access(definition))?;
-        match taken {
-            Some(cursor) if reads => self.read_cursor(id, cursor, count).await,
-            Some(cursor) => {
-                Queries::free(&mut *self.client.worker.borrow_mut(), cursor);
-                Ok(self.client.reply(|reply| reply.ok()))
-            }
-            None if reads => Err(Error::text(format!("Cursor not found, id: {id}"))),
-            None => Err(Error::new("Cursor does not exist")),
-        }
-    }
-
-    async fn read_cursor(
-        mut self,
-        id: u64,
-        cursor: Cursor,
-        count: Option<usize>,
-    ) -> Result<Vec<u8>, Error> {
-        self.budget = self.budget.with_timeout(cursor.timeout_ms);
-        // A cursor cannot go back, so its work is never begun on the worker.
-        let _turn = match self.wait_for_turn().await {
-            Ok(turn) => turn,
-            Err(error) => {
-                self.queries.cursors.put_back(id, cursor, now_ms());
-                return Err(error);
-            }
-        };
-        let protocol = self.client.protocol;
-        let page = self.run_on_thread(move |budget| cursor.read(count, protocol, budget)).await?;
+    pub(crate) fn keep_cursor(&self, page: Page, id: u64) -> Result<Vec<u8>, Error> {
         self.queries.cursors.keep(page, id, now_ms())
     }
-}
-
-fn now_ms() -> u64 {
-    monotonic_us() / 1000
 }

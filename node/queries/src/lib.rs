@@ -15,3 +15,7 @@ use ringfort_resp::error::Error;
 fn no_thread(error: std::io::Error) -> Error {
     Error::text(format!("ERR the query cannot start a thread: {error}"))
 }
+
+fn now_ms() -> u64 {
+    ringfort_net::clock::monotonic_us() / 1000
+}

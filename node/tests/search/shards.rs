@@ -10,7 +10,7 @@ use crate::common::cluster::{
     slots, wait_until_settled,
 };
 use crate::common::proxy::{proxy_for_cluster, proxy_for_groups, proxy_for_servers};
-use crate::common::replication::{Server, follow, wait_until_caught_up};
+use crate::common::replication::{Server, follow, number, wait_until_caught_up};
 use crate::common::{Client, Node, eventually};
 
 const DOCUMENTS: usize = 600;
@@ -145,6 +145,54 @@ fn a_proxy_answers_while_slots_move_between_its_groups() {
                 .then_some(())
         });
     });
+}
+
+#[test]
+fn shards_send_only_the_rows_that_a_reply_needs() {
+    let nodes = [Node::ringfort(1), Node::ringfort(4)];
+    let proxy = proxy_for_servers(&[&nodes[0], &nodes[1]], &[]);
+    fill(&proxy);
+    let mut client = proxy.connect();
+    let total = |field| nodes.iter().map(|node| number(node, field)).sum::<i64>();
+    for steps in ["LIMIT 0 2", "SORTBY 1 @n MAX 2", "GROUPBY 1 @g", "WITHCURSOR COUNT 2 MAXIDLE 9"]
+    {
+        let before = total("total_net_output_bytes");
+        run(&mut client, &format!("FT.AGGREGATE i * LOAD * {steps}"));
+        let sent = total("total_net_output_bytes") - before;
+        // The vectors alone have 128 bytes each, and INFO counts too.
+        assert!(sent < 64 * DOCUMENTS as i64, "{sent} bytes for {steps}");
+    }
+}
+
+#[test]
+fn a_cursor_reads_each_row_of_the_shards_once_and_then_closes_theirs() {
+    let nodes = [Node::ringfort(1), Node::ringfort(4)];
+    let proxy = proxy_for_servers(&[&nodes[0], &nodes[1]], &[]);
+    fill(&proxy);
+    let mut client = proxy.connect();
+    let open_cursors = || nodes.iter().map(|node| number(node, "search_global_total")).sum::<i64>();
+    let query = "FT.AGGREGATE i * LOAD 1 @n FILTER @n>=100 WITHCURSOR COUNT 7";
+    let mut page = run(&mut client, query);
+    assert_eq!(open_cursors(), 2);
+    run(&mut client, "DEL d:599");
+    let mut numbers = Vec::new();
+    loop {
+        let [results, id] = page.members() else { panic!("{page}") };
+        let (total, rows) = results.members().split_first().unwrap();
+        numbers.extend(rows.iter().map(|row| row.field("n").number()));
+        if id.integer() == 0 {
+            assert_eq!(total.integer(), 500);
+            break;
+        }
+        assert_eq!(rows.len(), 7);
+        page = run(&mut client, &format!("FT.CURSOR READ i {}", id.integer()));
+    }
+    numbers.sort_unstable();
+    assert_eq!(numbers, Vec::from_iter(100..600));
+    assert_eq!(open_cursors(), 0);
+    let id = run(&mut client, query).members()[1].integer();
+    run(&mut client, &format!("FT.CURSOR DEL i {id}"));
+    assert_eq!(open_cursors(), 0);
 }
 
 #[test]

@@ -107,6 +107,11 @@ impl Pipeline {
         &self.scopes[self.scopes.len() - 1]
     }
 
+    /// Whether each step needs only one row at a time, and none ends the rows early.
+    pub fn only_evaluates(&self) -> bool {
+        self.steps.iter().all(|step| matches!(step, Step::Evaluate(_)))
+    }
+
     /// Splits the steps at the first one that needs all rows. Each shard does a part of that step,
     /// so it returns only its best rows, or one row for each of its groups.
     pub fn split(&self) -> Stages {

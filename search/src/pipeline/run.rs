@@ -91,6 +91,21 @@ impl Running {
         Running::new(pipeline, Input::Rows(Buffer::of(rows)), total)
     }
 
+    /// Returns the number of loaded rows that have not entered the pipeline yet.
+    pub fn input_len(&self) -> usize {
+        match &self.input {
+            Input::Rows(buffer) => buffer.rows.len(),
+            Input::Matches(_) => 0,
+        }
+    }
+
+    /// Appends a row to the input of [`Running::of_rows`].
+    pub fn push_input(&mut self, row: Row) {
+        let Input::Rows(buffer) = &mut self.input else { unreachable!("the input is loaded rows") };
+        buffer.bytes += row.memory_bytes();
+        buffer.rows.push_back(row);
+    }
+
     /// Estimates the memory that dropping it would free.
     pub fn memory_bytes(&self) -> usize {
         let input_bytes = match &self.input {

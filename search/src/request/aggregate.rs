@@ -169,16 +169,44 @@ impl Aggregate {
         reply: &mut Reply,
         budget: &mut Budget,
     ) -> Result<Option<Page>, Error> {
-        let Some(options) = self.cursor else {
-            return rows.write(usize::MAX, reply, budget).map(|_| None);
-        };
-        let cursor = Cursor {
+        if self.cursor.is_none() {
+            rows.write(usize::MAX, reply, budget)?;
+            return Ok(None);
+        }
+        let cursor = self.cursor_of(rows, request);
+        cursor.map(|cursor| cursor.read(reply.protocol(), budget)).transpose()
+    }
+
+    /// Returns `None` unless the command has WITHCURSOR.
+    pub fn cursor_of(&self, rows: Running, request: &Request) -> Option<Cursor> {
+        Some(Cursor {
             definition: Arc::clone(&request.definition),
             rows,
-            options,
+            options: self.cursor?,
             timeout_ms: request.timeout_ms,
-        };
-        cursor.read(None, reply.protocol(), budget).map(Some)
+            on_shards: Vec::new(),
+            is_for_coordinator: false,
+        })
+    }
+
+    /// Returns a cursor from which a coordinator can read a shard's rows, unless all of them are
+    /// needed at once or fit in one part.
+    pub fn shard_cursor(
+        &self,
+        view: &View,
+        request: &Request,
+        budget: &mut Budget,
+    ) -> Result<Option<Cursor>, Error> {
+        let Some(options) = self.cursor else { return Ok(None) };
+        if self.selection.query.nearest.is_some() || !self.pipeline.only_evaluates() {
+            return Ok(None);
+        }
+        let rows = self.stream(view, budget)?;
+        if rows.total <= options.count as u64 {
+            return Ok(None);
+        }
+        let cursor = self.cursor_of(rows, request);
+        Ok(cursor.map(|cursor| Cursor { is_for_coordinator: true, ..cursor }))
     }
 }
 

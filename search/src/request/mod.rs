@@ -26,7 +26,7 @@ use terms::{Spellcheck, TagValues};
 use crate::budget::Budget;
 use crate::catalog::Catalog;
 use crate::contents::Contents;
-use crate::cursors::Page;
+use crate::cursors::{Cursor, Page};
 use crate::matching::View;
 use crate::replies::Keys;
 use crate::schema::Definition;
@@ -166,6 +166,29 @@ impl Request {
             }
             Ok(None)
         })
+    }
+
+    /// See [`Aggregate::shard_cursor`].
+    pub(crate) fn shard_cursor(
+        &self,
+        view: &View,
+        budget: &mut Budget,
+    ) -> Result<Option<Cursor>, Error> {
+        let Kind::Aggregate(aggregate) = &self.kind else { return Ok(None) };
+        aggregate.shard_cursor(view, self, budget)
+    }
+
+    /// Like [`Request::finish`], but returns the cursor, if there is one, before it has been read.
+    pub(crate) fn merged_cursor(
+        &self,
+        parts: Vec<Part>,
+        budget: &mut Budget,
+    ) -> Result<Option<Cursor>, Error> {
+        let Kind::Aggregate(aggregate) = &self.kind else { return Ok(None) };
+        let mut parts = parts.into_iter();
+        let mut part = || parts.next().unwrap_or_default();
+        let rows = aggregate.merged(part(), part(), budget)?;
+        Ok(aggregate.cursor_of(rows, self))
     }
 
     /// Answers from one index alone.

@@ -8,6 +8,7 @@
 //! they list all their matches in such slots. A key that the source has lost by the first round is
 //! on the target in the second. One that is listed more than once is counted once.
 
+pub mod pages;
 mod wire;
 
 use std::collections::HashSet;
@@ -21,6 +22,7 @@ pub use roaring::RoaringBitmap as Slots;
 use crate::budget::Budget;
 use crate::catalog::Stamp;
 use crate::contents::Contents;
+use crate::cursors::Page;
 use crate::matching::View;
 use crate::request::describe::IndexState;
 use crate::request::{Answer, Defaults, Extent, Request};
@@ -29,6 +31,9 @@ use crate::words::{Words, bad_value};
 
 /// The reply of a shard whose catalog is not the coordinator's.
 pub const OTHER_CATALOG: Error = Error::new("TRYAGAIN the shards' indexes are being updated");
+
+/// The members of a shard's reply, without a cursor.
+const REPLY_LEN: usize = 6;
 
 const INVALID_REPLY: Error = Error::new("ERR a shard has sent an invalid reply to a query");
 
@@ -45,7 +50,7 @@ pub struct Header {
     pub stamp: Stamp,
     pub defaults: Defaults,
     pub open: Slots,
-    /// Whether a shard may limit, sort and group the rows of FT.AGGREGATE.
+    /// Whether a shard may limit, sort and group the rows of FT.AGGREGATE, or return a cursor.
     pub takes_reduced: bool,
 }
 
@@ -65,6 +70,11 @@ impl Header {
     /// Ends the list of open slots if the coordinator takes reduced rows. Earlier releases read it
     /// as an empty range, and send all rows.
     const TAKES_REDUCED: &str = "1-0";
+
+    /// Returns the header of a first round, in which no slots are open.
+    pub fn new(stamp: Stamp, defaults: Defaults) -> Header {
+        Header { stamp, defaults, open: Slots::new(), takes_reduced: true }
+    }
 
     /// Returns the arguments that precede the client's command.
     pub fn words(&self) -> [String; 5] {
@@ -98,13 +108,14 @@ impl Header {
 }
 
 /// Writes a shard's reply: its holdings, the parts of its stable slots, and those of the open ones.
-fn write_reply(holdings: &Holdings, stable: &[Part], open: &[Part]) -> Vec<u8> {
+/// If it `has_cursor`, the number of that is still missing.
+fn write_reply(holdings: &Holdings, stable: &[Part], open: &[Part], has_cursor: bool) -> Vec<u8> {
     let mut out = Vec::new();
     let reply = &mut Reply::new(&mut out, Protocol::Resp2);
-    reply.array(6);
-    [&holdings.whole, &holdings.leaving, &holdings.arriving]
-        .into_iter()
-        .for_each(|it| reply.text(&wire::slots_text(it)));
+    reply.array(REPLY_LEN + usize::from(has_cursor));
+    for slots in [&holdings.whole, &holdings.leaving, &holdings.arriving] {
+        reply.text(&wire::slots_text(slots));
+    }
     reply.array_of(&holdings.targets, |reply, address| reply.text(address));
     wire::write_parts(reply, stable);
     wire::write_parts(reply, open);
@@ -119,10 +130,19 @@ pub fn answer(
     holdings: &Holdings,
     header: &Header,
     budget: &mut Budget,
-) -> Result<Vec<u8>, Error> {
+) -> Result<Answer, Error> {
     let open = &header.open;
     let extent = if header.takes_reduced { Extent::Reduced } else { Extent::Best };
     let stable = View::new(contents, now, &(all_slots() - (&holdings.whole - open)), budget)?;
+    // With open slots, the coordinator asks twice, and needs those rows at once.
+    if header.takes_reduced
+        && open.is_empty()
+        && let Some(cursor) = request.shard_cursor(&stable, budget)?
+    {
+        let parts = [Part::default(), Part { total: cursor.rows.total, rows: Vec::new() }];
+        let reply = write_reply(holdings, &parts, &[], true);
+        return Ok(Answer::Page(Page::new(reply, Some(cursor))));
+    }
     let stable = request.gather(&stable, extent, budget)?;
     let mut listed = Vec::new();
     let held = (&holdings.whole | &holdings.leaving | &holdings.arriving) & open;
@@ -130,12 +150,12 @@ pub fn answer(
         listed =
             request.gather(&View::of_slots(contents, now, &held, budget)?, Extent::All, budget)?;
     }
-    Ok(write_reply(holdings, &stable, &listed))
+    Ok(Answer::Complete(write_reply(holdings, &stable, &listed, false)))
 }
 
 /// Returns a shard's reply to FT.INFO.
 pub fn answer_info(state: IndexState, holdings: &Holdings) -> Vec<u8> {
-    write_reply(holdings, &[Part { total: 0, rows: vec![state.into_row()] }], &[])
+    write_reply(holdings, &[Part { total: 0, rows: vec![state.into_row()] }], &[], false)
 }
 
 /// A shard's reply, whose rows are still encoded.
@@ -143,6 +163,8 @@ pub struct ShardReply {
     pub holdings: Holdings,
     stable: Vec<Resp>,
     open: Vec<Resp>,
+    /// The number of the shard's cursor, which has the rows of its stable slots.
+    cursor: Option<u64>,
 }
 
 /// What the holdings of one round say about its replies.
@@ -158,9 +180,14 @@ pub enum Coverage {
 impl ShardReply {
     /// Fails if the reply does not have the expected form.
     pub fn parse(reply: Resp) -> Result<ShardReply, Error> {
-        let Resp::Array(members) = reply else { return Err(INVALID_REPLY) };
+        let Resp::Array(mut members) = reply else { return Err(INVALID_REPLY) };
+        let mut cursor = None;
+        if let Some(&Resp::Integer(id)) = members.get(REPLY_LEN) {
+            cursor = Some(id as u64);
+            members.truncate(REPLY_LEN);
+        }
         let Ok([whole, leaving, arriving, targets, Resp::Array(stable), Resp::Array(open)]) =
-            <[Resp; 6]>::try_from(members)
+            <[Resp; REPLY_LEN]>::try_from(members)
         else {
             return Err(INVALID_REPLY);
         };
@@ -179,6 +206,7 @@ impl ShardReply {
             },
             stable,
             open,
+            cursor,
         })
     }
 }
@@ -211,6 +239,16 @@ pub fn merge(
     protocol: Protocol,
     budget: &mut Budget,
 ) -> Result<Answer, Error> {
+    let parts = merged_parts(request, last, earlier, budget)?;
+    request.finish(parts, Extent::Best, protocol, budget)
+}
+
+fn merged_parts(
+    request: &Request,
+    last: &[ShardReply],
+    earlier: &[ShardReply],
+    budget: &mut Budget,
+) -> Result<Vec<Part>, Error> {
     let mut parts = Vec::<Part>::new();
     let mut listed = HashSet::new();
     let open = last.iter().chain(earlier).map(|reply| (&reply.open, true));
@@ -229,7 +267,7 @@ pub fn merge(
             }
         }
     }
-    request.finish(parts, Extent::Best, protocol, budget)
+    Ok(parts)
 }
 
 /// Adds up the shards' replies to FT.INFO.
@@ -255,6 +293,7 @@ mod tests {
                     holdings: Holdings { whole, leaving, arriving, targets: Vec::new() },
                     stable: Vec::new(),
                     open: Vec::new(),
+                    cursor: None,
                 }
             });
             coverage(&replies.collect::<Vec<_>>(), &slots(open))

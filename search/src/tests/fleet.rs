@@ -153,7 +153,8 @@ impl Fleet {
                 self.in_flight.extend(messages);
             }
             Event::Create { name } => {
-                if self.define(&format!("FT.CREATE i{name} SCHEMA {OWN_FIELD} TEXT")) {
+                let is_created = self.define(&format!("FT.CREATE i{name} SCHEMA {OWN_FIELD} TEXT"));
+                if is_created {
                     self.expected.insert(format!("i{name}"));
                 }
             }
@@ -168,7 +169,8 @@ impl Fleet {
             }
             Event::Lose { message } => drop(self.take_message(message)),
             Event::JoinOrLeave { node } => {
-                if !self.members.remove(&node) {
+                let has_left = self.members.remove(&node);
+                if !has_left {
                     self.members.insert(node);
                 }
             }

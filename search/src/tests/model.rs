@@ -10,7 +10,7 @@ use proptest::sample::select;
 use ringfort_commands::testing::words;
 use ringfort_resp::Protocol;
 
-use super::{DEFAULTS, Fixture, complete, parsed, shown, unlimited};
+use super::{DEFAULTS, Fixture, complete, shown, unlimited};
 use crate::contents::Contents;
 use crate::shards::{self, Header, Holdings, ShardReply, Slots};
 use crate::words::Words;
@@ -135,7 +135,7 @@ fn on_shards(fixture: &Fixture, contents: &Arc<Contents>, command: &[Vec<u8>]) -
         let sent = sent.each_ref().map(String::as_bytes);
         let header = Header::parse(&mut Words::new(&sent)).unwrap();
         let reply = shards::answer(&request, contents, 0, holdings, &header, &mut unlimited());
-        ShardReply::parse(parsed(&reply.unwrap())).unwrap()
+        ShardReply::parse(complete(reply.unwrap())).unwrap()
     };
     let merged = |replies: &[ShardReply]| {
         let merged = shards::merge(&request, replies, replies, Protocol::Resp2, &mut unlimited());

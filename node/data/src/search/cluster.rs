@@ -109,6 +109,9 @@ pub async fn answer_as_shard(client: &Client, mut call: Call<'_>) -> Result<Vec<
     let all: Vec<_> = args.args().iter().collect();
     let mut words = Words::new(&all[1..]);
     let header = Header::parse(&mut words)?;
+    if words.accept("FT.CURSOR") {
+        return coordinator::cursors::run_as_shard(call, words).await;
+    }
     let indexes = indexes_of(client);
     let before = holdings(&client.worker.borrow());
     if header.stamp != indexes.catalog.stamp() {
@@ -135,8 +138,11 @@ pub async fn answer_as_shard(client: &Client, mut call: Call<'_>) -> Result<Vec<
             shards::answer(&request, contents, now, &holdings, &header, budget)
         })
     };
-    let result = query::run_on(client, &mut call, index, prepare).await;
-    result.map_err(|error| if index.is_retired() { OTHER_CATALOG } else { error })
+    match query::run_on(client, &mut call, index, prepare).await {
+        Ok(answer) => call.reply(answer),
+        Err(_) if index.is_retired() => Err(OTHER_CATALOG),
+        Err(error) => Err(error),
+    }
 }
 
 /// Whether this node serves any slot, which one outside a cluster always does.

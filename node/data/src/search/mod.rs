@@ -121,7 +121,7 @@ pub async fn run(
         }
         // Redis lets a client of any database drop an index.
         _ if client.database != 0 && !client.caller.is_primary => Err(UNKNOWN_INDEX),
-        Cursor => call.cursor().await,
+        Cursor => coordinator::cursors::run(call).await,
         Define | Query | Info | Describe if cluster::involves_others(client, which)? => {
             coordinator::run(call, which).await
         }

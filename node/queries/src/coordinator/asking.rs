@@ -19,6 +19,11 @@ pub const NO_TIMEOUT_MS: u64 = 24 * 3600 * 1000;
 /// How many connections a worker has to each shard.
 const CHANNELS: usize = 16;
 
+/// Returns how long a shard may take for a query with this timeout.
+pub fn time_limit_ms(timeout_ms: u64) -> u64 {
+    if timeout_ms == 0 { NO_TIMEOUT_MS } else { timeout_ms.min(NO_TIMEOUT_MS) + ANSWER_MS }
+}
+
 /// Why a shard has not given the expected reply.
 pub enum ShardError {
     /// Its slots or its catalog are changing, so a retry may succeed.

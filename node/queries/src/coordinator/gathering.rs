@@ -5,15 +5,17 @@ use std::sync::Arc;
 use ringfort_commands::table::SearchCommand;
 use ringfort_resp::error::Error;
 use ringfort_search::catalog::Catalog;
-use ringfort_search::shards::{self, Coverage, Header, ShardReply, Slots};
+use ringfort_search::shards::{self, Coverage, Header, ShardReply, pages};
 
-use super::asking::{ANSWER_MS, NO_TIMEOUT_MS, ask_each};
-use super::{Layout, Placement, Shards, UNSETTLED};
+use super::asking::{ANSWER_MS, ask_each, time_limit_ms};
+use super::{Layout, Placement, Shards, UNSETTLED, cursors};
 use crate::Call;
 
 /// Replies that cover all slots.
 struct Rounds {
     last: Vec<ShardReply>,
+    /// Of the shards that have sent those.
+    addresses: Vec<String>,
     /// Empty unless some slots are open.
     earlier: Vec<ShardReply>,
 }
@@ -26,23 +28,24 @@ pub async fn query<N, R: Shards<N>>(
 ) -> Result<Vec<u8>, Error> {
     let definition = Arc::clone(&catalog.find(call.args.args().at(1))?.definition);
     call.check_access(&definition)?;
-    let header = Header {
-        stamp: catalog.stamp(),
-        defaults: call.defaults,
-        open: Slots::new(),
-        takes_reduced: true,
-    };
+    let header = Header::new(catalog.stamp(), call.defaults);
     if which == SearchCommand::Info {
         let rounds = gather(call, header, ANSWER_MS).await?;
         let state = shards::merge_info(&rounds.last)?;
         return Ok(call.client.reply(|reply| state.write_info(reply, &definition)));
     }
     let request = call.parse(0, catalog).await?;
-    let timeout_ms = match request.timeout_ms {
-        0 => NO_TIMEOUT_MS,
-        timeout_ms => timeout_ms.min(NO_TIMEOUT_MS) + ANSWER_MS,
-    };
-    let Rounds { last, earlier } = gather(call, header, timeout_ms).await?;
+    let rounds = gather(call, header, time_limit_ms(request.timeout_ms)).await?;
+    let Rounds { last, addresses, earlier } = rounds;
+    let on_shards = pages::shard_cursors(&last, &addresses);
+    if !on_shards.is_empty() {
+        let open = move |budget: &mut _| pages::open(&request, &last, &addresses, budget);
+        let opened = call.compute(open).await;
+        if opened.is_err() {
+            cursors::close_on_shards(call, &on_shards).await;
+        }
+        return cursors::read(call, call.queries.new_cursor_id(), opened?).await;
+    }
     let protocol = call.client.protocol;
     let merge = move |budget: &mut _| shards::merge(&request, &last, &earlier, protocol, budget);
     call.reply(call.compute(merge).await?)
@@ -66,20 +69,25 @@ async fn gather<N, R: Shards<N>>(
         words.extend(header_words.iter().map(String::as_bytes));
         words.extend(call.words());
         let mut replies = Vec::new();
+        let mut senders = Vec::new();
         let mut failure = None;
-        for answer in ask_each(worker, &addresses, &words, timeout_ms).await {
+        let answers = ask_each(worker, &addresses, &words, timeout_ms).await;
+        for (answer, address) in answers.into_iter().zip(&addresses) {
             match answer.map_err(Error::from).and_then(ShardReply::parse) {
-                Ok(reply) => replies.push(reply),
+                Ok(reply) => {
+                    replies.push(reply);
+                    senders.push(address.clone());
+                }
                 Err(error) => failure = Some(error),
             }
         }
         // The target of a migration may have no slots yet, and so be unknown to a proxy.
         addresses.extend(replies.iter().flat_map(|reply| reply.holdings.targets.iter().cloned()));
+        let is_same_layout =
+            || worker.borrow().layout().is_ok_and(|now| now.placement == placement);
         let coverage = match placement {
             Placement::Cluster => shards::coverage(&replies, &header.open),
-            Placement::Fixed(_) if worker.borrow().layout()?.placement != placement => {
-                Coverage::Incomplete
-            }
+            Placement::Fixed(_) if !is_same_layout() => Coverage::Incomplete,
             _ if failure.is_some() => Coverage::Incomplete,
             // A backend that has become a replica answers for no slot.
             _ if replies.iter().any(|reply| reply.holdings.whole != shards::all_slots()) => {
@@ -87,6 +95,9 @@ async fn gather<N, R: Shards<N>>(
             }
             _ => Coverage::Complete,
         };
+        if coverage != Coverage::Complete {
+            cursors::close_on_shards(call, &pages::shard_cursors(&replies, &senders)).await;
+        }
         match coverage {
             Coverage::Incomplete => return Err(failure.unwrap_or(UNSETTLED)),
             Coverage::Opened(_) if call.budget.is_over() => return Err(UNSETTLED),
@@ -95,7 +106,8 @@ async fn gather<N, R: Shards<N>>(
                 earlier = None;
             }
             Coverage::Complete if header.open.is_empty() || earlier.is_some() => {
-                return Ok(Rounds { last: replies, earlier: earlier.unwrap_or_default() });
+                let earlier = earlier.unwrap_or_default();
+                return Ok(Rounds { last: replies, addresses: senders, earlier });
             }
             Coverage::Complete => earlier = Some(replies),
         }

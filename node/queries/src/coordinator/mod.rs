@@ -2,6 +2,7 @@
 
 mod asking;
 mod catalogs;
+pub mod cursors;
 mod gathering;
 
 use std::collections::BTreeSet;
