@@ -141,24 +141,34 @@ impl Cursors {
         now_ms: u64,
         is_defined: impl Fn(&Definition) -> bool,
     ) -> Vec<Cursor> {
-        self.take_all(|idle| now_ms > idle.expires_ms || !is_defined(&idle.cursor.definition))
-    }
-
-    /// Whether any cursor keeps more than `bytes_max`.
-    pub fn has_larger_than(&self, bytes_max: usize) -> bool {
-        lock(&self.0).values().any(|idle| idle.cursor.memory_bytes() > bytes_max)
-    }
-
-    /// Takes the cursors that keep more than `bytes_max` each.
-    pub fn take_larger_than(&self, bytes_max: usize) -> Vec<Cursor> {
-        self.take_all(|idle| idle.cursor.memory_bytes() > bytes_max)
-    }
-
-    fn take_all(&self, is_taken: impl Fn(&IdleCursor) -> bool) -> Vec<Cursor> {
         let mut all = lock(&self.0);
-        let taken = all.iter().filter(|(_, idle)| is_taken(idle));
-        let ids: Vec<_> = taken.map(|(id, _)| *id).collect();
+        let obsolete = all
+            .iter()
+            .filter(|(_, idle)| now_ms > idle.expires_ms || !is_defined(&idle.cursor.definition));
+        let ids: Vec<_> = obsolete.map(|(id, _)| *id).collect();
         ids.iter().filter_map(|id| all.remove(id)).map(|idle| idle.cursor).collect()
+    }
+
+    /// Estimates the memory that all cursors keep. Those with one snapshot each count it.
+    pub fn memory_bytes(&self) -> usize {
+        lock(&self.0).values().map(|idle| idle.cursor.memory_bytes()).sum()
+    }
+
+    /// Takes the largest cursors, until the others keep at most `bytes_max` together.
+    pub fn take_largest(&self, bytes_max: usize) -> Vec<Cursor> {
+        let mut all = lock(&self.0);
+        let mut by_size: Vec<_> =
+            all.iter().map(|(id, idle)| (idle.cursor.memory_bytes(), *id)).collect();
+        by_size.sort_unstable();
+        let mut kept_bytes = 0;
+        let mut taken = Vec::new();
+        for (bytes, id) in by_size {
+            kept_bytes += bytes;
+            if kept_bytes > bytes_max {
+                taken.extend(all.remove(&id).map(|idle| idle.cursor));
+            }
+        }
+        taken
     }
 
     /// Returns the number of idle cursors.

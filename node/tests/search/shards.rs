@@ -284,3 +284,31 @@ fn definitions_survive_the_migration_of_all_slots() {
         assert_eq!(run(&mut nodes[2].connect(), "FT._LIST").texts(), names);
     });
 }
+
+/// Regression: the only shard's drop leaves no tombstone, and must still be final.
+#[test]
+fn the_target_of_a_migration_does_not_bring_back_what_the_only_shard_has_dropped() {
+    let nodes = single_shard();
+    let mut source = nodes[0].connect();
+    let catalog = run(&mut source, "_FT.CATALOG").members()[1].text();
+    // As after an earlier migration that was cancelled.
+    assert_eq!(nodes[2].connect().call(&["_FT.INSTALL", &catalog]).integer(), 1);
+    run(&mut source, "FT.DROPINDEX i");
+    begin_move(&nodes[0], &nodes[2], 0, 100);
+    assert_eq!(outcome(&nodes[0]).0, "success");
+    assert_eq!(nodes[2].info("search_number_of_indexes"), "0");
+}
+
+/// Regression: a transaction that asks its own node for rows would wait for its own locks.
+#[test]
+fn a_transaction_does_not_read_a_cursor_of_several_shards() {
+    let nodes = cluster(&[Server::Ours(2), Server::Ours(1)], &[]);
+    fill(&proxy_for_cluster(&nodes, &[]));
+    let mut client = nodes[0].connect();
+    let page = run(&mut client, "FT.AGGREGATE i * WITHCURSOR COUNT 1");
+    let read = format!("FT.CURSOR READ i {}", page.members()[1].integer());
+    run(&mut client, "MULTI");
+    run(&mut client, &read);
+    assert!(client.run("EXEC").members()[0].error().contains("several shards"));
+    run(&mut client, &read);
+}

@@ -113,15 +113,26 @@ impl Catalog {
                     continue;
                 }
                 let source = sources.entry(item.clone()).or_insert(*catalog);
-                if let (Some(lineage), Some(chosen)) = (lineage, source.lineages.get(&item))
-                    && lineage.id == chosen.id
-                    && lineage.changes > chosen.changes
-                {
+                if catalog.has_later(&item, source) {
                     *source = catalog;
                 }
             }
         }
         sources
+    }
+
+    /// Whether this catalog's item is that of `other` after further changes.
+    fn has_later(&self, item: &Item, other: &Catalog) -> bool {
+        if let Some(own) = self.lineages.get(item)
+            && let Some(other) = other.lineages.get(item)
+            && own.id == other.id
+        {
+            return own.changes > other.changes;
+        }
+        // A copy from before the item was shared has no lineage.
+        let name = item.text();
+        item.kind == ItemKind::Index
+            && self.indexes[name].definition.extends(&other.indexes[name].definition)
     }
 
     fn copy_item(&mut self, item: Item, source: &Catalog) {
@@ -174,6 +185,8 @@ impl Catalog {
         }
         self.trim_tombstones();
         self.add_lineages(seed);
+        // A shard of an earlier release tells concurrent changes apart only by their equal versions.
+        self.stamp = before.stamp;
         self.advance_stamp();
     }
 

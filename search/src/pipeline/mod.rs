@@ -172,7 +172,8 @@ impl Pipeline {
 
     /// Returns the column of a property that a step uses. A field is loaded if it needs to be.
     fn property(&mut self, definition: &Definition, name: &str) -> Result<usize, Error> {
-        let (has_documents, loads_all) = (self.scopes.len() == 1, self.loads_all);
+        let has_documents = self.scopes.len() == 1;
+        let loads_all = self.loads_all;
         let position = self.column(name, || match definition.field_named(name.as_bytes()) {
             Some(field) if has_documents => Ok(Load::of_field(definition, field, !loads_all)),
             None if has_documents && name == "__key" => Ok(Load::Key),
@@ -267,9 +268,9 @@ impl Pipeline {
         let mut list = words.list("LOAD")?;
         while !list.is_empty() {
             let path = list.text("LOAD")?.trim_start_matches('@');
-            let (name, is_named) = (list.alias()?.unwrap_or(path), |it: &Column| it.name == path);
-            let earlier =
-                self.input().iter().find(|it| is_named(it) && !matches!(it.load, Load::Folded(_)));
+            let name = list.alias()?.unwrap_or(path);
+            let is_stored = |column: &&Column| !matches!(column.load, Load::Folded(_));
+            let earlier = self.input().iter().filter(is_stored).find(|column| column.name == path);
             if name != path && earlier.is_some_and(|it| matches!(it.load, Load::Nothing)) {
                 let expression =
                     Expression::Property(self.property(definition, path)?, path.into());

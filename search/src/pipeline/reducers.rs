@@ -54,6 +54,23 @@ impl Reduction {
         }
     }
 
+    /// Merges a sample of `other_count` rows into this one, so that each row has the same chance.
+    fn merge_sample(&mut self, len: usize, other_count: u64, mut other: Vec<Value>) {
+        let mut own = std::mem::take(&mut self.values);
+        let mut own_left = self.count;
+        self.count = self.count.saturating_add(other_count);
+        for left in (1..=self.count).rev().take(len) {
+            let is_own = arbitrary(left) % left < own_left;
+            own_left -= u64::from(is_own);
+            let source = if is_own { &mut own } else { &mut other };
+            if source.is_empty() {
+                return;
+            }
+            let position = arbitrary(!left) % source.len() as u64;
+            self.values.push(source.swap_remove(position as usize));
+        }
+    }
+
     /// Returns the state as one shard sends it to [`Reducer::merge`].
     pub fn into_value(self) -> Value {
         Value::List(vec![
@@ -127,10 +144,9 @@ impl Reducer {
                 }
             }
             Kind::Sample(len) => {
-                // Reservoir sampling. The choice is arbitrary, but the same in each run.
+                // Reservoir sampling.
                 state.count += 1;
-                let at =
-                    (xxhash_rust::xxh3::xxh3_64(&state.count.to_le_bytes()) % state.count) as usize;
+                let at = (arbitrary(state.count) % state.count) as usize;
                 if state.values.len() < len {
                     state.values.push(item.clone());
                 } else if at < len {
@@ -175,7 +191,8 @@ impl Reducer {
             Kind::CountDistinct => {
                 state.seen.extend(seen.iter().map(|identity| identity.to_text().into_owned()));
             }
-            Kind::List | Kind::Sample(_) | Kind::Quantile(_) => {
+            Kind::Sample(len) => state.merge_sample(len, *count as u64, values.clone()),
+            Kind::List | Kind::Quantile(_) => {
                 values.iter().for_each(|item| self.add_item(state, item));
             }
             _ if *count < 1.0 => {}
@@ -217,5 +234,31 @@ impl Reducer {
             }
             Kind::Sum | Kind::Minimum | Kind::Maximum => state.number,
         })
+    }
+}
+
+/// Returns a number that looks random, but is the same in each run.
+fn arbitrary(seed: u64) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(&seed.to_le_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_merged_sample_follows_the_sizes_of_the_shards() {
+        let reducer = Reducer { kind: Kind::Sample(100), column: 0 };
+        let mut merged = Reduction::default();
+        for rows in [100, 9900] {
+            let mut partial = Reduction::default();
+            let row = Row::of(vec![Value::Number(rows.into())]);
+            (0..rows).for_each(|_| _ = reducer.add(&mut partial, &row));
+            reducer.merge(&mut merged, &partial.into_value());
+        }
+        let sample = reducer.finish(merged);
+        assert_eq!(sample.items().len(), 100);
+        let of_small = sample.items().iter().filter(|item| **item == Value::Number(100.0)).count();
+        assert!(of_small < 10, "{of_small} of 100 are from the small shard");
     }
 }

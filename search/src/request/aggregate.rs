@@ -103,6 +103,12 @@ impl Aggregate {
     }
 
     fn loader(&self, view: &View, budget: &mut Budget) -> Result<Loader, Error> {
+        // A cursor may load its first row long after the query could have waited for a field.
+        for column in self.pipeline.input() {
+            if let Load::Column(field) | Load::Folded(field) = column.load {
+                view.contents.check_built(field)?;
+            }
+        }
         Loader::new(self.selection.run(view, budget)?, &self.scoring, self.style, budget)
     }
 

@@ -298,7 +298,8 @@ mod tests {
             });
             coverage(&replies.collect::<Vec<_>>(), &slots(open))
         };
-        let (source, target) = (["1-9", "0-0", ""], ["10-16383", "", "0-0"]);
+        let source = ["1-9", "0-0", ""];
+        let target = ["10-16383", "", "0-0"];
         assert_eq!(check(&[["0-9", "", ""], target], ""), Coverage::Complete);
         assert_eq!(check(&[["0-8", "", ""], target], ""), Coverage::Incomplete);
         assert_eq!(check(&[["0-10", "", ""], target], ""), Coverage::Incomplete);

@@ -287,3 +287,13 @@ fn the_latest_catalog_is_valid_while_a_shard_has_an_earlier_release() {
     let reconciled = reconcile(&[Report::new(&upgraded, Some(5)), after_drop], 7).unwrap();
     assert!(reconciled.catalog.is_empty());
 }
+
+#[test]
+fn a_copy_from_before_the_first_merge_does_not_undo_an_alteration() {
+    let stale = catalog_of(&["FT.CREATE a SCHEMA t TEXT"]);
+    let mut altered = stale.clone();
+    change(&mut altered, "FT.ALTER a SCHEMA ADD g TAG");
+    altered.share_change(&stale, 1);
+    assert_eq!(altered.stamp().version, stale.stamp().version + 1);
+    assert!(has_field(&merged(&[(&stale, Some(9)), (&altered, Some(1))]), "a", "g"));
+}

@@ -29,7 +29,8 @@ struct Fixture {
 
 impl Fixture {
     fn new(definition: &str) -> Fixture {
-        let (keys, mut catalog) = (TestKeyspace::default(), Catalog::default());
+        let keys = TestKeyspace::default();
+        let mut catalog = Catalog::default();
         let command = words(&format!("FT.CREATE i {definition}"));
         catalog.change(&slices(&command), &Origin::Trusted).unwrap();
         let definition = Arc::clone(&catalog.find(b"i").unwrap().definition);

@@ -218,7 +218,8 @@ proptest! {
             "SCHEMA id TAG SORTABLE t0 TEXT t1 TEXT g TAG n NUMERIC INDEXMISSING \
              v VECTOR {algorithm} 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2"
         ));
-        let (mut model, mut snapshots) = (BTreeMap::new(), Vec::new());
+        let mut model = BTreeMap::new();
+        let mut snapshots = Vec::new();
         for (writes, query) in rounds {
             for (number, document) in writes {
                 let key = format!("k{number}");

@@ -14,7 +14,9 @@ fn replies_equal_those_of_redis() {
     let recorded = concat!(env!("CARGO_MANIFEST_DIR"), "/../types/tests/recorded");
     let directory = std::env::var_os("RINGFORT_TRANSCRIPTS").map_or(recorded.into(), PathBuf::from);
     let text = std::fs::read_to_string(directory.join("search.txt")).unwrap();
-    let (mut fixture, mut queries, mut differences) = (None, 0, Vec::new());
+    let mut fixture = None;
+    let mut queries = 0;
+    let mut differences = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
         let [protocol, command, reply] = line.split('\t').collect::<Vec<_>>()[..] else {
             panic!("line {number} does not have three fields");

@@ -16,7 +16,7 @@ use ringfort_resp::value::Value;
 use ringfort_search::budget::Budget;
 use ringfort_search::catalog::installation::Installation;
 use ringfort_search::catalog::merge::Difference;
-use ringfort_search::catalog::reconcile::{Reconciled, Report};
+use ringfort_search::catalog::reconcile::Report;
 use ringfort_search::catalog::{Catalog, Stamp};
 use ringfort_search::contents::Contents;
 use ringfort_search::indexes::Blueprint;
@@ -73,12 +73,10 @@ pub fn involves_others(client: &Client, which: SearchCommand) -> Result<bool, Er
     };
     let is_alone = cluster.map().reads_all_slots()
         && (which != SearchCommand::Define || cluster.map().primaries.len() == 1);
-    match (is_alone, client.inside) {
-        (false, true) => {
-            Err(Error::new("ERR a transaction or script cannot use the indexes of several shards"))
-        }
-        _ => Ok(!is_alone),
+    if !is_alone && client.inside {
+        return Err(coordinator::SEVERAL_SHARDS_INSIDE);
     }
+    Ok(!is_alone)
 }
 
 fn holdings(worker: &Worker) -> Holdings {
@@ -232,7 +230,8 @@ pub fn spread_catalog(worker: &mut Worker) {
     let Ok(Layout { addresses, .. }) = worker.layout() else { return };
     // Only this node may know of a target that has no slots yet, so changes do not reach that.
     let mut primaries = worker.node().cluster.iter().flat_map(|it| &it.map().primaries);
-    let (has_target, stamp) = (primaries.any(|it| it.is_importing), search.indexes.catalog.stamp());
+    let has_target = primaries.any(|primary| primary.is_importing);
+    let stamp = search.indexes.catalog.stamp();
     let spreading = &mut worker.node_mut().search.spreading;
     let has_new = !addresses.is_subset(&spreading.addresses) && addresses.len() > 1
         || has_target && stamp != spreading.stamp;
@@ -256,13 +255,16 @@ pub fn spread_catalog(worker: &mut Worker) {
 pub async fn give_catalog(worker: &WorkerHandle, host: &str, port: u16) -> Result<(), String> {
     /// [`spread_catalog`] and clients can change the target's catalog meanwhile.
     const ATTEMPTS: usize = 10;
-    // Another server can take the slots once the indexes are gone.
-    if worker.borrow().catalog().is_empty() {
+    let catalog = worker.borrow().catalog();
+    if catalog.stamp().version == 0 {
         return Ok(());
     }
     for _ in 0..ATTEMPTS {
-        if try_to_give_catalog(worker, host, port).await? {
-            return Ok(());
+        match try_to_give_catalog(worker, host, port).await {
+            Ok(false) => {}
+            // Another server can take the slots once the indexes are gone.
+            Err(_) if catalog.is_empty() => return Ok(()),
+            result => return result.map(drop),
         }
     }
     Err("its indexes keep changing".to_owned())
@@ -272,11 +274,19 @@ pub async fn give_catalog(worker: &WorkerHandle, host: &str, port: u16) -> Resul
 async fn try_to_give_catalog(worker: &WorkerHandle, host: &str, port: u16) -> Result<bool, String> {
     let reply = ask_target(worker, host, port, &[b"_FT.CATALOG"]).await?;
     let of_target = Report::parse(&reply).ok_or("its reply to _FT.CATALOG is invalid")?;
-    let own = Report::new(&worker.borrow().catalog(), served_keys(&worker.borrow()));
-    let merged = coordinator::merge(worker, vec![own, of_target]).await;
-    let Reconciled { catalog, encoded, stamps } = merged.map_err(|error| error.0)?;
-    let replaced = stamps[1];
-    if replaced == catalog.stamp() {
+    let own = worker.borrow().catalog();
+    let is_only_shard = worker.borrow().layout().is_ok_and(|layout| layout.addresses.len() == 1);
+    // The only shard's drops leave no tombstones, so a merge would undo those during the migration.
+    let replaces_all = is_only_shard && !of_target.owns_slots();
+    let reports = vec![Report::new(&own, served_keys(&worker.borrow())), of_target];
+    let merged = coordinator::merge(worker, reports).await.map_err(|error| error.0)?;
+    let replaced = merged.stamps[1];
+    let (given, encoded) = if replaces_all {
+        (own.stamp(), own.encode())
+    } else {
+        (merged.catalog.stamp(), merged.encoded)
+    };
+    if replaced == given {
         return Ok(true);
     }
     let options = Installation::replacing(replaced).words();

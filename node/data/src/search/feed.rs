@@ -51,16 +51,24 @@ pub fn observe(worker: &mut Worker, changes: KeyChanges) {
         indexes.iter().for_each(|index| index.scan_slots(&changes.merged));
         scan::start(worker);
     }
-    let fullest = queue_keys(worker, changes);
+    let Queued { fullest, has_removal } = queue_keys(worker, changes);
     worker.node_mut().search.is_behind |= fullest == Backlog::Full;
     if fullest >= Backlog::Large {
         start_indexer(worker);
     }
-    memory::close_large_cursors(worker);
+    // The periodic check would come too late for eviction.
+    if has_removal {
+        memory::close_large_cursors(worker);
+    }
 }
 
-/// Returns the level of the fullest queue that has received a change.
-fn queue_keys(worker: &Worker, KeyChanges { keys, released, .. }: KeyChanges) -> Backlog {
+struct Queued {
+    /// The level of the fullest queue that has received a change.
+    fullest: Backlog,
+    has_removal: bool,
+}
+
+fn queue_keys(worker: &Worker, KeyChanges { keys, released, .. }: KeyChanges) -> Queued {
     let database = &worker.keyspace().databases[0];
     let routes = &worker.node().search.indexes.routes;
     let mut by_index: BTreeMap<usize, Vec<Change>> = BTreeMap::new();
@@ -72,12 +80,13 @@ fn queue_keys(worker: &Worker, KeyChanges { keys, released, .. }: KeyChanges) ->
     }
     let released = if released.get() > 0 { Some(Arc::new(released)) } else { None };
     let is_removed = |key: &[u8]| database.get(&database.hasher().key(key)).is_none();
+    let has_removal = by_index.values().flatten().any(|change| change.source.is_none());
     let mut fullest = Backlog::Small;
     for (number, changes) in by_index {
         let backlog = routes.indexes()[number].push(changes, released.as_ref(), is_removed);
         fullest = fullest.max(backlog);
     }
-    fullest
+    Queued { fullest, has_removal }
 }
 
 /// Returns whether the write `command` must wait, because an index of its keys is behind.

@@ -10,21 +10,21 @@ use ringfort_store::ReleasedBytes;
 
 use crate::worker::Worker;
 
-/// A cursor may keep this part of `maxmemory`, once less than that is free.
+/// The cursors may keep this part of `maxmemory`, once less than that is free.
 const SHARE_DIVISOR: u64 = 8;
 
-/// Closes the cursors that keep too much memory on a node that is nearly full.
+/// Closes the largest cursors if they keep too much memory on a node that is nearly full.
 pub fn close_large_cursors(worker: &mut Worker) {
     let maxmemory = worker.settings().maxmemory;
     let share_bytes = maxmemory / SHARE_DIVISOR;
     let cursors = &worker.node().shared.queries.cursors;
     if maxmemory == 0
-        || !cursors.has_larger_than(share_bytes as usize)
+        || cursors.memory_bytes() <= share_bytes as usize
         || worker.counted_memory_bytes() < maxmemory - share_bytes
     {
         return;
     }
-    let closed = cursors.take_larger_than(share_bytes as usize);
+    let closed = cursors.take_largest(share_bytes as usize);
     let mut largest_bytes = 0;
     for cursor in &closed {
         let bytes = cursor.memory_bytes();

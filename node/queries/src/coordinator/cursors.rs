@@ -8,9 +8,9 @@ use ringfort_search::words::Words;
 use ringfort_server::Role;
 use ringfort_server::tasks::join_all;
 
-use super::Shards;
 use super::asking::{ANSWER_MS, Channel, ShardError, time_limit_ms};
-use crate::{Call, Queries};
+use super::{SEVERAL_SHARDS_INSIDE, Shards};
+use crate::{Call, Queries, now_ms};
 
 /// The arguments of FT.CURSOR.
 struct CursorCommand {
@@ -44,6 +44,11 @@ impl CursorCommand {
 pub async fn run<N, R: Shards<N>>(mut call: Call<'_, R>) -> Result<Vec<u8>, Error> {
     let command = CursorCommand::parse(Words::new(&call.words()[1..]))?;
     let mut cursor = command.take_cursor(&call)?;
+    // The shards, including this node, could need the locks that the client holds.
+    if call.client.inside && !cursor.on_shards.is_empty() {
+        call.queries.cursors.put_back(command.id, cursor, now_ms());
+        return Err(SEVERAL_SHARDS_INSIDE);
+    }
     if !command.reads {
         close_on_shards(&call, &cursor.on_shards).await;
         return Ok(close(&call, cursor));
@@ -76,8 +81,24 @@ fn close<R: Role>(call: &Call<'_, R>, cursor: Cursor) -> Vec<u8> {
     call.client.reply(|reply| reply.ok())
 }
 
+/// Returns the first page of a new cursor.
+pub(super) async fn read_first<N, R: Shards<N>>(
+    call: &Call<'_, R>,
+    cursor: Cursor,
+) -> Result<Vec<u8>, Error> {
+    let id = call.queries.new_cursor_id();
+    let reply = read(call, id, cursor).await;
+    // The client has not learned the number, so it cannot try again.
+    if reply.is_err()
+        && let Ok(Some(cursor)) = call.queries.cursors.take(id, |_| Ok(()))
+    {
+        close_on_shards(call, &cursor.on_shards).await;
+    }
+    reply
+}
+
 /// Returns the next page of `cursor`, which is then kept under the number `id`.
-pub(super) async fn read<N, R: Shards<N>>(
+async fn read<N, R: Shards<N>>(
     call: &Call<'_, R>,
     id: u64,
     cursor: Cursor,
@@ -94,7 +115,7 @@ pub(super) async fn read<N, R: Shards<N>>(
     let turn = match call.wait_for_turn().await {
         Ok(turn) => turn,
         Err(error) => {
-            call.queries.cursors.put_back(id, cursor, crate::now_ms());
+            call.queries.cursors.put_back(id, cursor, now_ms());
             return Err(error);
         }
     };

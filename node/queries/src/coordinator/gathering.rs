@@ -44,7 +44,7 @@ pub async fn query<N, R: Shards<N>>(
         if opened.is_err() {
             cursors::close_on_shards(call, &on_shards).await;
         }
-        return cursors::read(call, call.queries.new_cursor_id(), opened?).await;
+        return cursors::read_first(call, opened?).await;
     }
     let protocol = call.client.protocol;
     let merge = move |budget: &mut _| shards::merge(&request, &last, &earlier, protocol, budget);

@@ -22,6 +22,10 @@ use crate::Call;
 
 const UNSETTLED: Error = Error::new("TRYAGAIN not all slots have one shard that answers queries");
 
+/// The error of a command that would wait for other nodes while it holds all locks.
+pub const SEVERAL_SHARDS_INSIDE: Error =
+    Error::new("ERR a transaction or script cannot use the indexes of several shards");
+
 /// How long a command is retried while slots or catalogs change, and the pause before each retry.
 const PATIENCE_US: u64 = 5_000_000;
 const PAUSE_MS: u64 = 20;
