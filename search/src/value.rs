@@ -31,6 +31,19 @@ pub struct Row {
     pub fields: Vec<(Arc<[u8]>, Value)>,
 }
 
+/// The values that a step reads: those of a [`Row`], or of a document in the index's columns.
+pub trait Cells {
+    /// Returns a missing value for a column that does not exist.
+    fn cell(&self, column: usize) -> &Value;
+}
+
+impl Cells for Row {
+    #[inline]
+    fn cell(&self, column: usize) -> &Value {
+        self.get(column)
+    }
+}
+
 /// What one index contributes to a reply.
 #[derive(Debug, Default)]
 pub struct Part {
@@ -131,6 +144,7 @@ impl Value {
     }
 
     /// Appends bytes that are equal exactly for values that belong to the same group.
+    #[inline]
     pub fn write_identity(&self, out: &mut Vec<u8>) {
         let mut head = |kind: u8, word: u64| {
             out.push(kind);

@@ -3,7 +3,7 @@
 //! All parts are copy-on-write. A clone is a snapshot, which costs one step per 1,024 documents.
 
 pub(crate) mod analysis;
-mod column;
+pub(crate) mod column;
 pub(crate) mod dictionary;
 pub(crate) mod entries;
 pub mod graphs;

@@ -229,7 +229,11 @@ impl LongList {
     }
 
     fn insert(&mut self, Posting { document, occurrences }: Posting) {
-        Arc::make_mut(&mut self.documents).insert(document);
+        let documents = Arc::make_mut(&mut self.documents);
+        // A new document usually has the highest number, and then needs no search.
+        if documents.try_push(document).is_err() {
+            documents.insert(document);
+        }
         if occurrences != self.usual {
             self.exceptions.insert(document, occurrences);
         }

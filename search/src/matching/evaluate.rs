@@ -153,7 +153,7 @@ impl Evaluator<'_> {
         &mut self,
         documents: &RoaringBitmap,
         factor: usize,
-        test: impl Fn(u32) -> bool,
+        mut test: impl FnMut(u32) -> bool,
     ) -> Result<Documents, Error> {
         let mut passed = Vec::new();
         for document in self.contents.read_ahead(documents.iter()) {
@@ -329,10 +329,10 @@ impl Evaluator<'_> {
         };
         if proximity != Proximity::default() {
             let contents = self.contents;
-            let is_close = |document| {
-                proximity::is_close(&proximity::positions(contents, &children, document), proximity)
-            };
-            documents = self.filter(&documents, 2 * children.len(), is_close)?;
+            let mut positions = proximity::Positions::new(children.iter().collect());
+            let is_close =
+                |document| proximity::is_close(positions.of(contents, document), proximity);
+            documents = self.filter(&documents, children.len(), is_close)?;
         }
         Ok((documents, MatchedKind::And(children)))
     }

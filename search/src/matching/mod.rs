@@ -191,11 +191,14 @@ impl Selection {
 impl Matches {
     /// Iterates over the documents in ascending order, in blocks to be scored.
     pub fn blocks(&self) -> impl Iterator<Item = Vec<u32>> {
-        let mut documents = self.documents.iter();
-        std::iter::from_fn(move || {
-            let mut block = Vec::with_capacity(documents.len().min(score::BLOCK_LEN));
-            block.extend(documents.by_ref().take(score::BLOCK_LEN));
-            if block.is_empty() { None } else { Some(block) }
+        let first_ranks = (0..self.documents.len()).step_by(score::BLOCK_LEN);
+        first_ranks.map(|rank| {
+            let len = (self.documents.len() - rank).min(score::BLOCK_LEN as u64);
+            let at = |rank: u64| self.documents.select(rank as u32).expect("the rank is in range");
+            let mut block = Vec::with_capacity(len as usize);
+            // This is several times faster than calling `next`.
+            self.documents.range(at(rank)..=at(rank + len - 1)).for_each(|it| block.push(it));
+            block
         })
     }
 
@@ -249,6 +252,19 @@ impl Matched {
                 children.iter().for_each(|child| child.add_terms(all));
             }
             _ => {}
+        }
+    }
+
+    /// Returns a bit for each of its terms, by their numbers modulo 64.
+    fn term_bits(&self) -> u64 {
+        match &self.kind {
+            MatchedKind::Words(terms) => {
+                terms.numbers.iter().fold(0, |bits, term| bits | 1 << (term % u64::BITS))
+            }
+            MatchedKind::And(children) | MatchedKind::Or(children) => {
+                children.iter().fold(0, |bits, child| bits | child.term_bits())
+            }
+            _ => 0,
         }
     }
 

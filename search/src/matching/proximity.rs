@@ -16,18 +16,43 @@ struct Cursor {
     at: usize,
 }
 
-/// Returns the positions of each of `nodes` in ascending order. A node without any is left out.
-pub(super) fn positions(contents: &Contents, nodes: &[Matched], document: u32) -> Vec<Vec<u32>> {
-    let lists = nodes.iter().filter(|node| node.documents.contains(document)).map(|node| {
-        let mut list = Vec::new();
+/// Finds where the words of some nodes are in a document, with one pass over its tokens.
+pub(super) struct Positions<'a> {
+    nodes: Vec<&'a Matched>,
+    /// Most tokens are rejected by this alone.
+    term_bits: u64,
+    lists: Vec<Vec<u32>>,
+}
+
+impl<'a> Positions<'a> {
+    pub fn new(nodes: Vec<&'a Matched>) -> Positions<'a> {
+        let term_bits = nodes.iter().fold(0, |bits, node| bits | node.term_bits());
+        Positions { lists: vec![Vec::new(); nodes.len()], nodes, term_bits }
+    }
+
+    /// Returns each node's positions in ascending order. A node without any is left out. The
+    /// document must match all nodes.
+    pub fn of(&mut self, contents: &Contents, document: u32) -> &[Vec<u32>] {
+        self.lists.iter_mut().for_each(Vec::clear);
         contents.tokens(document, |token| {
-            if node.has(token) {
-                list.push(token.position);
+            if self.term_bits >> (token.term % u64::BITS) & 1 == 0 {
+                return;
+            }
+            for (node, list) in self.nodes.iter().zip(&mut self.lists) {
+                if node.has(token) {
+                    list.push(token.position);
+                }
             }
         });
-        list
-    });
-    lists.filter(|list| !list.is_empty()).collect()
+        let mut len = 0;
+        for position in 0..self.lists.len() {
+            if !self.lists[position].is_empty() {
+                self.lists.swap(len, position);
+                len += 1;
+            }
+        }
+        &self.lists[..len]
+    }
 }
 
 /// Whether one position can be chosen from each list so that they are close enough. Each list must

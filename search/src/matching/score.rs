@@ -62,6 +62,34 @@ pub struct Scores {
     divisor: f64,
 }
 
+/// Scores one term. Most documents have it once, and many have the same length, so those scores
+/// are remembered.
+struct TermScorer<'a> {
+    scores: &'a Scores,
+    idf: f64,
+    /// By the document's length, or NaN until it is needed.
+    of_single: [f64; 64],
+}
+
+impl<'a> TermScorer<'a> {
+    fn new(scores: &'a Scores, idf: f64) -> TermScorer<'a> {
+        TermScorer { scores, idf, of_single: [f64::NAN; 64] }
+    }
+
+    #[inline]
+    fn score(&mut self, frequency: u32, length: u32) -> f64 {
+        match self.of_single.get_mut(length as usize) {
+            Some(known) if frequency == 1 => {
+                if known.is_nan() {
+                    *known = self.scores.term(self.idf, 1, length);
+                }
+                *known
+            }
+            _ => self.scores.term(self.idf, frequency, length),
+        }
+    }
+}
+
 impl Scorer {
     /// Parses the argument of SCORER.
     pub fn named(name: &[u8]) -> Result<Scorer, Error> {
@@ -133,10 +161,9 @@ impl Scores {
     ) -> Result<Vec<f64>, Error> {
         let contents = &*matches.view.contents;
         let mut scores = self.sums(contents, &matches.tree, documents, budget)?;
-        if matches!(self.scoring.scorer, Scorer::Bm25Std | Scorer::Bm25StdNorm) {
-            for (score, document) in scores.iter_mut().zip(documents) {
-                *score = f64::from(contents.norm(*document).score) * *score / self.divisor;
-            }
+        if self.scoring.scorer == Scorer::Bm25Std && contents.definition.score_field.is_none() {
+            let document_score = f64::from(contents.definition.score);
+            scores.iter_mut().for_each(|score| *score *= document_score);
             return Ok(scores);
         }
         for (score, document) in scores.iter_mut().zip(documents) {
@@ -204,8 +231,9 @@ impl Scores {
             MatchedKind::Filter | MatchedKind::Range => {}
             MatchedKind::All => {
                 budget.spend(documents.len(), POSTING_NS)?;
+                let mut scorer = TermScorer::new(self, 1.0);
                 for (sum, document) in sums.iter_mut().zip(documents) {
-                    *sum = self.term(1.0, 1, contents.norm(*document).length);
+                    *sum = scorer.score(1, contents.norm(*document).length);
                 }
             }
             MatchedKind::Words(terms) => {
@@ -261,19 +289,21 @@ impl Scores {
         budget: &mut Budget,
     ) -> Result<(), Error> {
         let mut is_scored = vec![false; documents.len()];
+        // In a loop of their own, the cache misses overlap.
+        let lengths: Vec<_> =
+            documents.iter().map(|number| contents.norm(*number).length).collect();
         for term in terms.alternatives.as_ref().unwrap_or(&terms.numbers) {
             let postings = &dictionary.term(*term).postings;
             let postings_len = postings.len();
             budget.spend(1, TERM_NS + POSTING_NS * documents.len().min(postings_len as usize))?;
-            let idf = self.idf(postings_len);
+            let mut scorer = TermScorer::new(self, self.idf(postings_len));
             postings.visit_among(documents, |position, occurrences| {
                 let document = documents[position];
                 if is_scored[position] || !terms.counts(contents, document, *term, occurrences) {
                     return;
                 }
                 is_scored[position] = terms.alternatives.is_some();
-                let length = contents.norm(document).length;
-                let score = self.term(idf, occurrences.frequency, length);
+                let score = scorer.score(occurrences.frequency, lengths[position]);
                 sums[position] = self.combined(sums[position], score);
             });
         }
@@ -322,7 +352,9 @@ fn distance_penalty(matches: &Matches, document: u32, budget: &mut Budget) -> Re
     };
     let contents = &matches.view.contents;
     budget.spend(2 * children.len(), contents.tokens_ns(document))?;
-    Ok(proximity::penalty(&proximity::positions(contents, children, document)))
+    let matched = children.iter().filter(|child| child.documents.contains(document));
+    let mut positions = proximity::Positions::new(matched.collect());
+    Ok(proximity::penalty(positions.of(contents, document)))
 }
 
 /// Returns the frequency of a document's most frequent term.

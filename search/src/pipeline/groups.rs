@@ -6,7 +6,8 @@ use ringfort_resp::error::Error;
 
 use super::reducers::{Reducer, Reduction};
 use crate::budget::Budget;
-use crate::value::{Row, Value};
+use crate::contents::column::Column;
+use crate::value::{Cells, Row, Value};
 
 /// The estimated time for a row's key or reducer, and the memory of a group besides its values.
 const STEP_NS: usize = 20;
@@ -32,6 +33,18 @@ pub enum Stage {
     Merge,
 }
 
+struct DocumentCells<'a> {
+    columns: &'a [&'a Column<Value>],
+    document: u32,
+}
+
+impl Cells for DocumentCells<'_> {
+    #[inline]
+    fn cell(&self, column: usize) -> &Value {
+        self.columns.get(column).map_or(&Value::Missing, |column| column.get(self.document))
+    }
+}
+
 struct Group {
     keys: Vec<Value>,
     states: Vec<Reduction>,
@@ -51,15 +64,39 @@ impl<'a> Groups<'a> {
         Groups { grouping, positions: HashMap::default(), list: Vec::new(), identity: Vec::new() }
     }
 
-    /// Adds a row to its group. A row whose keys are lists is in one for each combination.
-    pub fn add(&mut self, row: &Row, budget: &mut Budget) -> Result<(), Error> {
-        let Grouping { keys, reducers, stage } = self.grouping;
+    /// Adds a row, which is a partial group in the stage [`Stage::Merge`].
+    pub fn add_row(&mut self, row: &Row, budget: &mut Budget) -> Result<(), Error> {
         let each_ns = STEP_NS + row.values.iter().map(Value::memory_bytes).sum::<usize>() / 4;
-        if *stage == Stage::Merge {
-            budget.spend(keys.len() + reducers.len(), each_ns)?;
-            return self.merge(row, budget);
+        if self.grouping.stage != Stage::Merge {
+            return self.add(row, each_ns, budget);
         }
-        let lens = keys.iter().map(|column| key_items(row.get(*column)).len());
+        budget.spend(row.values.len(), each_ns)?;
+        self.merge(row, budget)
+    }
+
+    /// Adds `documents` straight from the index's `columns`, without making rows of them.
+    pub fn add_documents(
+        &mut self,
+        columns: &[&Column<Value>],
+        documents: &[u32],
+        budget: &mut Budget,
+    ) -> Result<(), Error> {
+        for document in documents {
+            let cells = DocumentCells { columns, document: *document };
+            let texts = columns.iter().map(|column| match column.get(*document) {
+                Value::Text(text) => text.len(),
+                _ => 0,
+            });
+            self.add(&cells, STEP_NS + texts.sum::<usize>() / 4, budget)?;
+        }
+        Ok(())
+    }
+
+    /// A row whose keys are lists is in one group for each combination.
+    #[inline]
+    fn add(&mut self, row: &impl Cells, each_ns: usize, budget: &mut Budget) -> Result<(), Error> {
+        let Grouping { keys, reducers, .. } = self.grouping;
+        let lens = keys.iter().map(|column| key_items(row.cell(*column)).len());
         for combination in 0..lens.fold(1, usize::saturating_mul) {
             budget.spend(1 + reducers.len(), each_ns)?;
             let group = self.group_of(combination_of(row, keys, combination), budget)?;
@@ -81,6 +118,7 @@ impl<'a> Groups<'a> {
         Ok(())
     }
 
+    #[inline]
     fn group_of<'v>(
         &mut self,
         keys: impl Iterator<Item = &'v Value> + Clone,
@@ -127,12 +165,12 @@ fn key_items(value: &Value) -> &[Value] {
 
 /// Iterates over one item of each of a row's `keys`. The first key's changes fastest with `number`.
 fn combination_of<'a>(
-    row: &'a Row,
+    row: &'a impl Cells,
     keys: &'a [usize],
     number: usize,
 ) -> impl Iterator<Item = &'a Value> + Clone {
     keys.iter().scan(number, |rest, column| {
-        let items = key_items(row.get(*column));
+        let items = key_items(row.cell(*column));
         if let [only] = items {
             return Some(only);
         }

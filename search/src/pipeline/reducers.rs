@@ -6,7 +6,7 @@ use ringfort_resp::error::Error;
 
 use super::SortKey;
 use super::expression::Resolve;
-use crate::value::{Row, Value};
+use crate::value::{Cells, Value};
 use crate::words::{Words, bad_value, invalid, unsupported};
 
 #[derive(Clone)]
@@ -120,13 +120,17 @@ impl Reducer {
     }
 
     /// Returns at most how much the state has grown.
-    pub fn add(&self, state: &mut Reduction, row: &Row) -> usize {
-        let value = row.get(self.column);
+    #[inline]
+    pub fn add(&self, state: &mut Reduction, row: &impl Cells) -> usize {
+        if matches!(self.kind, Kind::Count) {
+            state.count += 1;
+            return 0;
+        }
+        let value = row.cell(self.column);
         let kept = state.values.len() + state.seen.len();
         match self.kind {
-            Kind::Count => state.count += 1,
             Kind::First(order) => {
-                let key = order.map_or(&Value::Null, |order| row.get(order.column));
+                let key = order.map_or(&Value::Null, |order| row.cell(order.column));
                 state.offer_first(order, key, value);
             }
             _ => value.items().iter().for_each(|item| self.add_item(state, item)),
@@ -245,6 +249,7 @@ fn arbitrary(seed: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::value::Row;
 
     #[test]
     fn a_merged_sample_follows_the_sizes_of_the_shards() {

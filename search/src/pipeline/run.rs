@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use ringfort_resp::Reply;
 use ringfort_resp::error::Error;
 
-use super::columns::{Loader, names_bytes, write_results, write_row};
+use super::columns::{Load, Loader, names_bytes, write_results, write_row};
 use super::groups::{Grouping, Groups};
 use super::{Arrangement, Evaluation, Pipeline, Step};
 use crate::best::Best;
@@ -243,12 +243,31 @@ impl Puller<'_> {
 
     fn group(&mut self, grouping: &Grouping, states: &mut [State]) -> Result<Vec<Row>, Error> {
         let mut groups = Groups::new(grouping);
+        if states.is_empty() {
+            self.group_from_columns(&mut groups)?;
+        }
         while let Some(row) = self.next(states)? {
-            groups.add(&row, self.budget)?;
+            groups.add_row(&row, self.budget)?;
         }
         let rows = groups.into_rows();
         *self.total = rows.len() as u64;
         Ok(rows)
+    }
+
+    /// Takes the whole input, if the index has all its values in columns.
+    fn group_from_columns(&mut self, groups: &mut Groups) -> Result<(), Error> {
+        let Input::Matches(input) = self.input else { return Ok(()) };
+        let matches = &input.loader.matches;
+        let mut columns = Vec::new();
+        for column in self.pipeline.input() {
+            let (Load::Column(field) | Load::Folded(field)) = column.load else { return Ok(()) };
+            columns.push(matches.view.contents.column(field)?);
+        }
+        for block in matches.blocks() {
+            groups.add_documents(&columns, &block, self.budget)?;
+        }
+        *self.input = Input::Rows(Buffer::default());
+        Ok(())
     }
 }
 
