@@ -157,7 +157,7 @@ impl VectorIndex {
     /// Takes a few milliseconds of linking or repairs. The caller must run the batch and pass the
     /// result to [`VectorIndex::finish`]. Any number of batches may be unfinished.
     pub fn take_work(&mut self) -> Option<Work> {
-        self.hnsw.as_mut()?.take_work(&self.nodes, &mut self.free)
+        self.hnsw.as_mut()?.take_work(&self.nodes)
     }
 
     /// Records a finished batch. Ignores one from another index, or from before this one was empty.

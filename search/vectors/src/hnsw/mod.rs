@@ -52,8 +52,11 @@ enum Stage {
     /// only by searches that fall back to a scan.
     #[default]
     Outside,
-    /// In `to_link` or `linking`. It stays there if its vector is removed.
+    /// In `to_link` or `linking`. It stays in `linking` if its vector is removed.
     Unlinked,
+    /// Like `Outside`, but still in `to_link`. Its vector was removed before it was linked, and the
+    /// slot is free at once, or writes that outrun the linking would take ever more slots.
+    Withdrawn,
     Linked,
     /// Linked, but without a vector: it waits for a repair, or for adoption during a restore.
     Tombstone,
@@ -120,8 +123,10 @@ impl Hnsw {
             self.push_slot(Stage::Outside);
         }
         if is_linkable {
+            if self.stages[id] != Stage::Withdrawn {
+                self.to_link.push(id);
+            }
             self.stages[id] = Stage::Unlinked;
-            self.to_link.push(id);
             self.unlinked_len += 1;
         }
     }
@@ -132,8 +137,14 @@ impl Hnsw {
 
     pub fn remove(&mut self, id: NodeId, free: &mut Pool<NodeId>) {
         match self.stages[id] {
-            Stage::Outside => _ = free.push(id),
-            Stage::Unlinked => self.unlinked_len -= 1,
+            Stage::Outside | Stage::Withdrawn => _ = free.push(id),
+            Stage::Unlinked => {
+                self.unlinked_len -= 1;
+                if !self.linking.contains(&id) {
+                    self.stages[id] = Stage::Withdrawn;
+                    free.push(id);
+                }
+            }
             Stage::Linked => self.queue_repair(id),
             Stage::Tombstone => unreachable!("a tombstone has no vector to remove"),
         }
@@ -161,7 +172,7 @@ impl Hnsw {
         !(self.is_restoring() || self.to_link.is_empty() && self.to_repair.is_empty())
     }
 
-    pub fn take_work(&mut self, nodes: &Nodes, free: &mut Pool<NodeId>) -> Option<Work> {
+    pub fn take_work(&mut self, nodes: &Nodes) -> Option<Work> {
         if !self.has_work() {
             return None;
         }
@@ -173,9 +184,8 @@ impl Hnsw {
             let end = first + work::link_batch_len(nodes.measure.space, self.options);
             for _ in 0..SKIPPED_MAX {
                 let Some(id) = self.to_link.pop() else { break };
-                if nodes.get(id).is_none() {
+                if self.stages[id] == Stage::Withdrawn {
                     self.stages[id] = Stage::Outside;
-                    free.push(id);
                     continue;
                 }
                 self.graph.reset(id);

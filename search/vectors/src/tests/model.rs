@@ -121,6 +121,22 @@ fn memory_is_bounded_and_released() {
     assert_eq!((fixture.index.memory_bytes(), fixture.index.has_work()), (empty_bytes, false));
 }
 
+/// Regression: writes that outrun the linking must reuse the slots of removed vectors.
+#[test]
+fn replacing_unlinked_vectors_takes_no_further_memory() {
+    let mut fixture = Fixture::of(VectorIndex::new(SPACE, Some(OPTIONS)), 1);
+    (0..500).for_each(|_| fixture.insert_random());
+    let bytes_before = fixture.index.memory_bytes();
+    for _ in 0..5000 {
+        fixture.remove_random();
+        fixture.insert_random();
+    }
+    assert!(fixture.index.memory_bytes() < bytes_before + 1000);
+    fixture.settle();
+    assert_eq!(fixture.index.unlinked_len(), 0);
+    assert_at_least(fixture.self_recall(), 0.98);
+}
+
 #[test]
 fn searches_can_be_cancelled() {
     let fixture = Fixture::linked(1000);
