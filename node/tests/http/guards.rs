@@ -33,7 +33,7 @@ fn requirepass_disables_http_unless_explicitly_enabled() {
     assert_eq!(statuses(&node, AS_ANN), [401; 5]);
     let logged = admin.run("ACL LOG").members()[0].clone();
     assert_eq!(logged.field("username").text(), "ann");
-    assert_eq!(logged.field("count").integer(), 4);
+    assert_eq!(logged.field("count").integer(), 5);
 }
 
 #[test]

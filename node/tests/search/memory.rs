@@ -2,7 +2,7 @@
 
 use super::{count, run};
 use crate::common::replication::{config_set, number};
-use crate::common::{Client, Node, eventually};
+use crate::common::{Client, Node, eventually, field_in};
 
 const TEXT_INDEX: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT g TAG SORTABLE n NUMERIC";
 
@@ -45,15 +45,17 @@ fn the_reported_size_of_an_index_is_what_it_has_allocated() {
         let node = Node::ringfort(1);
         let mut client = node.connect();
         write_texts(&mut client, 0..5000, vocabulary);
-        // The node frees the load's buffers later, so the second of two equal indexes is measured.
-        run(&mut client, &TEXT_INDEX.replace(" i ", " first "));
-        run(&mut client, "FT.SEARCH first * TIMEOUT 0");
-        run(&mut client, "FT.CREATE i PREFIX 1 none SCHEMA t TEXT");
-        let before = settled_bytes(&node, &mut client);
-        run(&mut client, "FT.DROPINDEX i");
+        // The node frees the load's buffers after some seconds.
+        let without_buffers = || {
+            let info = run(&mut node.connect(), "INFO memory").text();
+            let field = |name| field_in(&info, name).unwrap().parse::<f64>().unwrap();
+            field("used_memory") - field("mem_clients_normal")
+        };
+        let before = without_buffers();
         run(&mut client, TEXT_INDEX);
-        let allocated = (settled_bytes(&node, &mut client) - before) as f64;
-        let reported = number(&node, "search_used_memory_indexes") as f64 / 2.0;
+        settled_bytes(&node, &mut client);
+        let allocated = without_buffers() - before;
+        let reported = number(&node, "search_used_memory_indexes") as f64;
         let ratio = reported / allocated;
         assert!((0.9..1.1).contains(&ratio), "{reported} of {allocated} for {vocabulary} words");
     }
