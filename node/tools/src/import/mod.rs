@@ -51,7 +51,7 @@ pub struct ImportArguments {
     /// A server, a proxy, or any node of a cluster. It must be empty, unless an option allows keys
     target: OsString,
     /// Keep copying the keys that change, until Ctrl-C. The source needs 'notify-keyspace-events EA'
-    #[arg(long)]
+    #[arg(long, required_if_eq_all = [("verify", "true"), ("mirror", "true")])]
     follow: bool,
     /// Copy nothing, but list the differences. With --follow, compare while copying, so that few keys remain after Ctrl-C
     #[arg(long, conflicts_with = "merge")]
@@ -157,9 +157,6 @@ pub fn run(arguments: &ImportArguments) -> Result<()> {
         )
     };
     if arguments.verify && !arguments.follow {
-        if arguments.mirror {
-            return Err(Error::new("--verify changes nothing without --follow, so omit --mirror"));
-        }
         let mut copier = retry(wait, open)?;
         let is_same_database = source.database == target.database;
         if is_same_database && identity::share_a_process(&mut copier.source, &mut copier.target)? {
