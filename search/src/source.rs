@@ -132,6 +132,20 @@ impl<'a> Reader<'a> {
         document.select(path).or_else(or_none).map(Some)
     }
 
+    /// Whether both certainly have the same values at `path`.
+    pub fn has_same(self, other: Reader, path: &str) -> bool {
+        match (self.matches(path), other.matches(path)) {
+            (Ok(None), Ok(None)) => {
+                let compare = |own: &[u8]| other.field(path, |other| own == other) == Some(true);
+                self.field(path, compare).unwrap_or_else(|| other.field(path, |_| ()).is_none())
+            }
+            (Ok(Some(own)), Ok(Some(other))) => {
+                own.len() == other.len() && own.into_iter().zip(other).all(is_same_node)
+            }
+            _ => false,
+        }
+    }
+
     /// Calls `read` with the value of a hash's field, if it has one.
     pub fn field<T>(self, name: &str, read: impl FnOnce(&[u8]) -> T) -> Option<T> {
         Some(self.hash()?.get(self.hasher, name.as_bytes())?.value.with_bytes(read))
@@ -186,6 +200,15 @@ impl<'a> Reader<'a> {
             fields.push((name.with_bytes(|bytes| bytes.into()), value));
         });
         fields
+    }
+}
+
+/// Large containers are the same only if they share their memory.
+fn is_same_node(nodes: (Node, Node)) -> bool {
+    match nodes {
+        (Node::Packed(one), Node::Packed(other)) => one == other,
+        (Node::Large(one), Node::Large(other)) => Arc::ptr_eq(one, other),
+        _ => false,
     }
 }
 

@@ -28,6 +28,10 @@ const REMOTE_LARGE_MAX: u32 = 32;
 /// flight, until the first reply has shown what size to expect.
 const REMOTE_LARGE_FIRST_MAX: u32 = 4;
 
+/// About how many bytes of hash and JSON commands one client may have in flight. A backend reads them
+/// only as fast as it indexes, and the commands of other clients wait behind them.
+const REMOTE_DOCUMENT_BYTES_MAX: usize = 128 << 10;
+
 /// Whether one node can serve all of a command's keys.
 pub enum KeySpread {
     One(KeyPartition),
@@ -178,18 +182,19 @@ impl Proxy {
         connection: &Connection,
         command: &Command,
     ) -> bool {
-        let large_max = match connection.pending_replies().last_reply_bytes() {
-            0 => REMOTE_LARGE_FIRST_MAX,
-            _ => REMOTE_LARGE_MAX,
-        };
-        connection.pending_replies().outstanding() > 0
-            && (connection.pending_replies().outstanding() >= REMOTE_MAX
-                || connection.pending_replies().outstanding() >= large_max
-                    && !has_short_reply(command)
-                || connection.pending_replies().outstanding() as usize
-                    * connection.pending_replies().last_reply_bytes()
-                    > OUTPUT_PAUSE_BYTES
-                || !self.held.is_empty() && self.held.contains(&index))
+        let outstanding = connection.pending_replies().outstanding();
+        if outstanding == 0 {
+            return false;
+        }
+        let last_reply_bytes = connection.pending_replies().last_reply_bytes();
+        let large_max =
+            if last_reply_bytes == 0 { REMOTE_LARGE_FIRST_MAX } else { REMOTE_LARGE_MAX };
+        let request_bytes = outstanding as usize * command.args.frame_bytes_max();
+        outstanding >= REMOTE_MAX
+            || outstanding >= large_max && !has_short_reply(command)
+            || outstanding as usize * last_reply_bytes > OUTPUT_PAUSE_BYTES
+            || request_bytes > REMOTE_DOCUMENT_BYTES_MAX && may_be_indexed(command)
+            || !self.held.is_empty() && self.held.contains(&index)
     }
 
     /// Reserves the next position in the client's reply order for a command that the proxy
@@ -395,6 +400,10 @@ pub fn extra_of(command: &Command) -> Extra {
 #[inline]
 fn may_read_copies(connection: &Connection) -> bool {
     connection.session().caller.tracker.is_none()
+}
+
+fn may_be_indexed(command: &Command) -> bool {
+    command.spec.docs.group == "hash" || command.spec.name.starts_with("json.")
 }
 
 /// Whether the command's reply is known to be short, such as a status or a number, whatever the

@@ -126,3 +126,21 @@ fn a_cursor_does_not_suspend_the_limit() {
     assert!(client.run(&format!("FT.CURSOR READ i {of_cache}")).is_error());
     run(&mut client, &format!("FT.CURSOR READ other {of_small_index}"));
 }
+
+/// Regression: a cursor kept a dropped index and its values, so eviction freed nothing.
+#[test]
+fn dropping_an_index_does_not_empty_a_full_node() {
+    let node = Node::ringfort(1);
+    let mut client = node.connect();
+    run(&mut client, TEXT_INDEX);
+    let limit = settled_bytes(&node, &mut client) + (6 << 20);
+    config_set(&node, "maxmemory-policy", "allkeys-lru");
+    config_set(&node, "maxmemory", &limit.to_string());
+    write_texts(&mut client, 0..8000, 5000);
+    settled_bytes(&node, &mut client);
+    let kept = keys(&mut client);
+    run(&mut client, "FT.AGGREGATE i * WITHCURSOR COUNT 1");
+    run(&mut client, "FT.DROPINDEX i");
+    write_texts(&mut client, 8000..10_000, 5000);
+    assert!(keys(&mut client) > kept * 3 / 4, "{} of {kept} keys", keys(&mut client));
+}

@@ -36,8 +36,12 @@ pub(super) enum ItemKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lineage {
     pub id: u64,
+    /// A change on one node adds 1, and one through a coordinator rounds up to [`SHARED_CHANGE`]. So
+    /// no number of changes that a node has made alone replaces one that the fleet has made.
     pub changes: u64,
 }
+
+const SHARED_CHANGE: u64 = 1 << 32;
 
 /// How an item of one catalog differs from that of an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +69,15 @@ impl ItemKind {
 impl Item {
     pub(super) fn new(kind: ItemKind, name: impl AsRef<[u8]>) -> Item {
         Item { kind, name: name.as_ref().to_vec() }
+    }
+
+    /// An index and an alias cannot have the same name.
+    fn rival(&self) -> Option<Item> {
+        match self.kind {
+            ItemKind::Index => Some(Item::new(ItemKind::Alias, &self.name)),
+            ItemKind::Alias => Some(Item::new(ItemKind::Index, &self.name)),
+            ItemKind::Dictionary => None,
+        }
     }
 
     /// The name of an index or alias, which is valid UTF-8.
@@ -112,6 +125,9 @@ impl Catalog {
                 if lineage.is_some_and(|lineage| self.tombstones.contains_key(&lineage.id)) {
                     continue;
                 }
+                if item.rival().is_some_and(|rival| sources.contains_key(&rival)) {
+                    continue;
+                }
                 let source = sources.entry(item.clone()).or_insert(*catalog);
                 if catalog.has_later(&item, source) {
                     *source = catalog;
@@ -143,7 +159,7 @@ impl Catalog {
             }
             ItemKind::Alias => {
                 let index = &source.aliases[name];
-                if self.indexes.contains_key(name) || !self.indexes.contains_key(index) {
+                if !self.indexes.contains_key(index) {
                     return;
                 }
                 self.aliases.insert(name.to_owned(), index.clone());
@@ -179,8 +195,13 @@ impl Catalog {
     /// Makes the change since `before` apply to all shards. `seed` is as for [`Catalog::share`].
     pub fn share_change(&mut self, before: &Catalog, seed: u64) {
         for (item, lineage) in &before.lineages {
-            if !self.lineages.contains_key(item) {
-                self.tombstones.insert(lineage.id, self.stamp.version);
+            match self.lineages.get_mut(item) {
+                None => _ = self.tombstones.insert(lineage.id, self.stamp.version),
+                Some(now) if now != lineage => {
+                    let rounded = now.changes.checked_next_multiple_of(SHARED_CHANGE);
+                    now.changes = rounded.unwrap_or(u64::MAX);
+                }
+                Some(_) => {}
             }
         }
         self.trim_tombstones();

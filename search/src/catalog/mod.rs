@@ -103,11 +103,12 @@ impl Catalog {
         self.indexes.is_empty() && self.dictionaries.is_empty()
     }
 
-    /// Returns the catalog after a flush.
+    /// Returns the catalog after a flush. It has no tombstones, because the node may be a copy of
+    /// another fleet's, and join that next.
     pub fn flushed(&self) -> Catalog {
-        let version = self.stamp.version.saturating_add(u64::from(!self.is_empty()));
-        let stamp = Stamp { version, ..self.stamp };
-        Catalog { stamp, tombstones: self.tombstones.clone(), ..Catalog::default() }
+        let is_changed = !self.is_empty() || !self.tombstones.is_empty();
+        let version = self.stamp.version.saturating_add(u64::from(is_changed));
+        Catalog { stamp: Stamp { version, ..self.stamp }, ..Catalog::default() }
     }
 
     /// Iterates over the indexes in the order of their names.

@@ -22,6 +22,8 @@ pub struct Analysis {
     pub columns: Vec<(usize, Value)>,
     /// The number of words, weighted by their fields.
     pub length: u32,
+    /// Whether the texts are those of the earlier version. `values` and `length` then lack them.
+    pub keeps_words: bool,
     /// From the document's SCORE_FIELD, or else the index's SCORE.
     pub score: f32,
 }
@@ -49,10 +51,14 @@ pub type Failure = String;
 
 /// Returns `None` if the index's filter excludes the document. Fails if a value does not suit its
 /// field's type, or if a field's JSON path takes too much work.
+///
+/// `earlier` is the version whose words the index has. Most writes, such as those of a counter or a
+/// TTL, change no text, and words are by far the most work.
 pub fn analyze(
     definition: &Definition,
     key: &[u8],
     reader: Reader,
+    earlier: Option<Reader>,
 ) -> Result<Option<Analysis>, Failure> {
     let property = |name: &str| match name {
         "__key" => Value::text(key),
@@ -71,6 +77,7 @@ pub fn analyze(
         .and_then(|name| Language::named(&property(name).to_text()));
     let analysis = Analysis {
         score: score.map_or(definition.score, |score| score as f32),
+        keeps_words: earlier.is_some_and(|earlier| has_same_texts(definition, reader, earlier)),
         ..Analysis::default()
     };
     let mut analyzer =
@@ -97,6 +104,13 @@ pub fn analyze(
         }
     }
     Ok(Some(analysis))
+}
+
+fn has_same_texts(definition: &Definition, reader: Reader, earlier: Reader) -> bool {
+    let texts = definition.fields.iter().filter(|field| field.is_indexed && field.kind.is_text());
+    let language = definition.language_field.as_deref().map(|name| definition.path_of(name));
+    let mut paths = texts.map(|field| field.path.as_str()).chain(language);
+    paths.all(|path| reader.has_same(earlier, path))
 }
 
 /// Returns the value by which a document is sorted: the first, if the field has several.
@@ -186,6 +200,7 @@ impl Analyzer<'_> {
 
     fn add_text(&mut self, number: usize, field: &Field, text: &[u8]) -> Result<(), Failure> {
         let values = match field.kind {
+            FieldKind::Text { .. } if self.analysis.keeps_words => return Ok(()),
             FieldKind::Text { is_stemmed, .. } => {
                 Values::Words(self.words(field, text, is_stemmed))
             }

@@ -75,6 +75,8 @@ pub(crate) struct Document {
     pub entries: Entries,
     /// What it has allocated, including its values in the columns.
     own_bytes: usize,
+    /// The number of fields that the index had when it stored this version.
+    fields_len: u16,
 }
 
 /// What a score depends on besides the terms. See [`Analysis`](analysis::Analysis).

@@ -40,6 +40,16 @@ struct VectorNode {
     node: u32,
 }
 
+/// The parts of a document that stay in the index for its next version.
+#[derive(Default)]
+struct Kept {
+    /// A vector that the next version also has keeps its place in the graph.
+    vectors: Vec<VectorNode>,
+    /// The sections of its TEXT fields and their length, if those have not changed.
+    words: EntriesBuilder,
+    length: u32,
+}
+
 impl Contents {
     /// Applies `changes`. Up to `threads` threads analyse the documents.
     pub fn apply(&mut self, changes: Vec<Change>, threads: usize) {
@@ -71,7 +81,8 @@ impl Contents {
 
     fn analyze_all(&self, changes: &[Change], threads: usize) -> Vec<Analyzed> {
         let analyze = |chunk: &[Change]| -> Vec<Analyzed> {
-            chunk.iter().map(|change| self.analyze(change, i64::MIN)).collect()
+            let analyze = |change| self.analyze(change, i64::MIN, self.earlier_version(change));
+            chunk.iter().map(analyze).collect()
         };
         let chunk_len = changes.len().div_ceil(threads).max(CHUNK_LEN_MIN);
         if changes.len() <= chunk_len {
@@ -91,9 +102,20 @@ impl Contents {
         })
     }
 
-    fn analyze(&self, change: &Change, now: i64) -> Analyzed {
+    /// Returns the stored version of a changed key, if the index has its words in all TEXT fields.
+    fn earlier_version(&self, change: &Change) -> Option<Reader<'_>> {
+        let number = self.find(&change.key)?;
+        let later_fields = &self.definition.fields[self.document(number).fields_len.into()..];
+        if later_fields.iter().any(|field| field.kind.is_text()) {
+            return None;
+        }
+        Some(self.reader(number, i64::MIN))
+    }
+
+    fn analyze(&self, change: &Change, now: i64, earlier: Option<Reader>) -> Analyzed {
         let Some(source) = &change.source else { return Ok(None) };
-        analyze(&self.definition, &change.key, Reader { source, hasher: &self.hasher, now })
+        let reader = Reader { source, hasher: &self.hasher, now };
+        analyze(&self.definition, &change.key, reader, earlier)
     }
 
     /// Returns the contents as a query at `now` must see them, and the documents that it must hide.
@@ -114,7 +136,7 @@ impl Contents {
             }
             budget.spend(source.value_bytes(), INDEXING_NS)?;
             let change = Change { key: key.clone(), source: Some(source.clone()) };
-            let analyzed = self.analyze(&change, now);
+            let analyzed = self.analyze(&change, now, None);
             contents.private().store(change, analyzed);
         }
         Ok((contents, expired))
@@ -127,23 +149,24 @@ impl Contents {
             None
         });
         let existing = self.find(&key);
-        let mut old_vectors = existing.map(|number| self.unindex(number)).unwrap_or_default();
+        let keeps_words = analysis.as_ref().is_some_and(|analysis| analysis.keeps_words);
+        let mut kept = existing.map(|number| self.unindex(number, keeps_words)).unwrap_or_default();
         match (source.zip(analysis), existing) {
             (Some((source, analysis)), Some(number)) => {
-                let document = self.index(number, key, source, analysis, &mut old_vectors);
+                let document = self.index(number, key, source, analysis, &mut kept);
                 *self.documents.get_mut(number) = document;
             }
             (Some((source, analysis)), None) => {
                 let number = self.documents.next_number();
                 self.by_key.insert(self.place_of(&key, number), ());
                 Arc::make_mut(&mut self.all).insert(number);
-                let document = self.index(number, key, source, analysis, &mut old_vectors);
+                let document = self.index(number, key, source, analysis, &mut kept);
                 self.documents.insert(document);
             }
             (None, Some(number)) => self.remove_document(number),
             (None, None) => {}
         }
-        for VectorNode { field, node } in old_vectors {
+        for VectorNode { field, node } in kept.vectors {
             if let ValueIndex::Vectors(vectors) = &mut self.fields[field].values {
                 if self.is_private {
                     vectors.leave_graph();
@@ -162,9 +185,8 @@ impl Contents {
         self.fields.iter_mut().for_each(|index| index.column.truncate(end));
     }
 
-    /// Removes a document from all structures but the vector indexes, and returns its nodes in
-    /// those. A vector that the next version also has then keeps its place in the graph.
-    fn unindex(&mut self, number: u32) -> Vec<VectorNode> {
+    /// Removes a document from the structures that find it, except for what it returns.
+    fn unindex(&mut self, number: u32, keeps_words: bool) -> Kept {
         let Document { source, entries, own_bytes, .. } = self.documents.get(number);
         self.total_length -= u64::from(self.norms.get(number).length);
         self.document_bytes -= own_bytes;
@@ -173,7 +195,15 @@ impl Contents {
         if let Some(at) = source.deadline() {
             self.deadlines.remove((at, number));
         }
-        let mut nodes = Vec::new();
+        let mut kept = Kept::default();
+        if keeps_words {
+            kept.length = self.norms.get(number).length;
+            for (field, words) in entries.sections() {
+                if self.definition.fields[field].kind.is_text() {
+                    kept.words.push(field, words);
+                }
+            }
+        }
         let mut words = Vec::new();
         for (field, index) in self.fields.iter_mut().enumerate() {
             if index.missing.contains(number) {
@@ -183,6 +213,7 @@ impl Contents {
                 index.column.set(number, Value::Missing);
             }
             match &mut index.values {
+                ValueIndex::None if keeps_words => {}
                 ValueIndex::None => words.extend(entries.words(field).map(|word| word & !STEM)),
                 ValueIndex::Tags(tags) => tags.remove(entries.words(field).collect(), number),
                 ValueIndex::Numbers(numbers) => {
@@ -191,12 +222,12 @@ impl Contents {
                     }
                 }
                 ValueIndex::Vectors(_) => {
-                    nodes.extend(entries.words(field).map(|node| VectorNode { field, node }))
+                    kept.vectors.extend(entries.words(field).map(|node| VectorNode { field, node }))
                 }
             }
         }
         self.words.remove(words, number);
-        nodes
+        kept
     }
 
     /// Adds a document to the structures that find it, and returns what is to be stored for it.
@@ -205,10 +236,11 @@ impl Contents {
         number: u32,
         key: Box<[u8]>,
         source: Source,
-        Analysis { values, columns, length, score }: Analysis,
-        old_vectors: &mut Vec<VectorNode>,
+        Analysis { values, columns, length, score, .. }: Analysis,
+        kept: &mut Kept,
     ) -> Document {
-        let entries = self.index_values(number, &key, values, old_vectors);
+        let length = length + kept.length;
+        let entries = self.index_values(number, &key, values, kept);
         let mut own_bytes =
             rounded_size(key.len()) + rounded_size(entries.memory_bytes()) + source.own_bytes();
         for (field, value) in columns {
@@ -221,7 +253,7 @@ impl Contents {
         if let Some(at) = source.deadline() {
             self.deadlines.insert((at, number), ());
         }
-        Document { key, source, entries, own_bytes }
+        Document { key, source, entries, own_bytes, fields_len: self.fields.len() as u16 }
     }
 
     /// Returns the bytes that the value allocates. One that equals a tag shares the tag's text.
@@ -248,9 +280,10 @@ impl Contents {
         number: u32,
         key: &[u8],
         values: Vec<(usize, Values)>,
-        old_vectors: &mut Vec<VectorNode>,
+        kept: &mut Kept,
     ) -> Entries {
-        let mut entries = EntriesBuilder::default();
+        let mut entries = std::mem::take(&mut kept.words);
+        let old_vectors = &mut kept.vectors;
         let mut has_words = false;
         for (field, values) in values {
             let index = &mut self.fields[field];

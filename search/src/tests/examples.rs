@@ -206,3 +206,41 @@ fn a_word_is_found_and_scored_only_in_the_named_one_of_many_fields() {
          FT.SEARCH i @f35:*e* NOCONTENT WITHSCORES SCORER DISMAX => 2 a 1 b 1",
     );
 }
+
+/// A write that changes no text keeps the document's words, and any other must not.
+#[test]
+fn a_document_is_found_alike_after_any_sequence_of_writes() {
+    let hash = "LANGUAGE_FIELD l SCHEMA n NUMERIC t TEXT INDEXMISSING u TEXT";
+    let of_hash = [
+        "HSET k t running,houses u red n 1",
+        "HINCRBY k n 1",
+        "HSET k l german",
+        "HDEL k t",
+        "HINCRBY k other 1",
+        "HSET k t red,houses",
+        "HSET k n wrong",
+        "HSET k n 2",
+    ];
+    let json = "ON JSON SCHEMA $.n AS n NUMERIC $.t AS t TEXT INDEXMISSING $.u AS u TEXT";
+    let of_json = [
+        r#"JSON.SET k $ {"t":["running","houses"],"u":"red","n":1}"#,
+        "JSON.NUMINCRBY k $.n 1",
+        r#"JSON.SET k $.t ["running,houses"]"#,
+        "JSON.DEL k $.t",
+        "JSON.NUMINCRBY k $.n 1",
+    ];
+    for (definition, writes) in [(hash, &of_hash[..]), (json, &of_json)] {
+        let mut updated = Fixture::new(definition);
+        for (position, line) in writes.iter().enumerate() {
+            updated = updated.with(&[line]);
+            let mut fresh = Fixture::new(definition);
+            writes[..position].iter().for_each(|line| _ = fresh.keys.run(line));
+            let fresh = fresh.with(&[line]);
+            for query in ["run", "red", "@t:red", "ismissing(@t)", "@n==2", "running,houses SLOP 0"]
+            {
+                let search = format!("FT.SEARCH i {query} WITHSCORES");
+                assert_eq!(updated.run(&search), fresh.run(&search), "{query} after {line}");
+            }
+        }
+    }
+}

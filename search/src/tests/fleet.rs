@@ -297,3 +297,33 @@ fn a_copy_from_before_the_first_merge_does_not_undo_an_alteration() {
     assert_eq!(altered.stamp().version, stale.stamp().version + 1);
     assert!(has_field(&merged(&[(&stale, Some(9)), (&altered, Some(1))]), "a", "g"));
 }
+
+/// Regression: a copy of a shard was used for tests, flushed, and added to the original's fleet.
+#[test]
+fn a_flushed_node_has_no_drops_to_apply() {
+    let mut live = catalog_of(&["FT.CREATE a SCHEMA t TEXT"]);
+    live.share(1);
+    let mut copy = live.clone();
+    change(&mut copy, "FT.DROPINDEX a");
+    copy.share_change(&live, 2);
+    assert!(has_field(&merged(&[(&live, Some(9)), (&copy.flushed(), Some(0))]), "a", "t"));
+}
+
+#[test]
+fn what_a_node_has_done_alone_does_not_replace_the_changes_of_the_fleet() {
+    let mut before = catalog_of(&["FT.CREATE a SCHEMA t TEXT", "FT.ALIASADD current a"]);
+    before.share(1);
+    let mut live = before.clone();
+    change(&mut live, "FT.ALTER a SCHEMA ADD own TAG");
+    live.share_change(&before, 2);
+    let mut returned = before.clone();
+    for line in [
+        "FT.ALTER a SCHEMA ADD x TAG",
+        "FT.ALTER a SCHEMA ADD y TAG",
+        "FT.ALIASDEL current",
+        "FT.CREATE current SCHEMA z TAG",
+    ] {
+        assert!(change(&mut returned, line), "{line}");
+    }
+    assert!(has_field(&merged(&[(&live, Some(9)), (&returned, Some(0))]), "current", "own"));
+}

@@ -53,8 +53,11 @@ pub async fn install(
     locked.on_all_workers(worker, replace).await;
     let mut borrowed = worker.borrow_mut();
     for index in old.iter().filter(|index| !new.contains(index)) {
+        // The index has the values of its documents, so evicting those frees nothing for now.
+        let retaining = Arc::clone(&borrowed.memory_use().jobs);
+        borrowed.publish_memory_use();
         index.retire();
-        borrowed.server_mut().spawn(free(worker.clone(), Arc::clone(index)));
+        borrowed.server_mut().spawn(free(worker.clone(), Arc::clone(index), retaining));
     }
     scan::start(&mut borrowed);
 }
@@ -78,13 +81,12 @@ pub async fn flush(worker: &WorkerHandle, locked: &TaskGuard) {
 }
 
 /// Frees a dropped index on another thread, once no worker could be left with its last reference.
-async fn free(worker: WorkerHandle, index: Arc<Index>) {
+async fn free(worker: WorkerHandle, index: Arc<Index>, retaining: Arc<()>) {
     let mut pause_ms = 1;
     while Arc::strong_count(&index) > 1 || !index.is_unused() {
         sleep_ms(&worker, pause_ms).await;
         pause_ms = (2 * pause_ms).min(100);
     }
-    let retaining = Arc::clone(&worker.borrow().memory_use().jobs);
     let _ = blocking(&worker, move || drop((index, retaining))).await;
 }
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use ringfort_commands::table::Command;
+use ringfort_commands::table::{Command, Handler};
 use ringfort_net::clock::monotonic_us;
 use ringfort_search::contents::Change;
 use ringfort_search::index::Backlog;
@@ -96,8 +96,14 @@ pub fn delays(worker: &mut Worker, connection: &Connection, command: &Command) -
         search.indexes.iter().filter(|index| index.backlog() == Backlog::Full).collect();
     search.is_behind = !behind.is_empty();
     let is_covered = |key: &[u8]| behind.iter().any(|index| index.definition.covers(key));
-    connection.session().database == 0
-        && connection.session().runs_any(command, |it| it.keys().any(is_covered))
+    let may_write_covered = |command: &Command| {
+        // A script without declared keys may write any.
+        let is_script = matches!(command.spec.handler, Handler::Script(_));
+        command.keys().any(is_covered) || is_script && command.keys().next().is_none()
+    };
+    !behind.is_empty()
+        && connection.session().database == 0
+        && connection.session().runs_any(command, may_write_covered)
 }
 
 /// Starts this worker's indexing thread, if there is work for it.
