@@ -140,6 +140,9 @@ fn dropping_an_index_does_not_empty_a_full_node() {
     settled_bytes(&node, &mut client);
     let kept = keys(&mut client);
     run(&mut client, "FT.AGGREGATE i * WITHCURSOR COUNT 1");
+    // The cursor's snapshot is then no longer the index's.
+    write_texts(&mut client, 0..1, 5000);
+    count(&mut client, "*");
     run(&mut client, "FT.DROPINDEX i");
     write_texts(&mut client, 8000..10_000, 5000);
     assert!(keys(&mut client) > kept * 3 / 4, "{} of {kept} keys", keys(&mut client));

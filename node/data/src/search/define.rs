@@ -14,7 +14,7 @@ use ringfort_search::indexes::{Blueprint, Indexes};
 use ringfort_server::tasks::{Steps, blocking, sleep_ms};
 use ringfort_store::number_set::NumberSet;
 
-use super::{Call, feed, indexes_of, query, scan};
+use super::{Call, feed, indexes_of, memory, query, scan};
 use crate::cluster;
 use crate::worker::{Client, Worker, WorkerHandle};
 
@@ -59,6 +59,8 @@ pub async fn install(
         index.retire();
         borrowed.server_mut().spawn(free(worker.clone(), Arc::clone(index), retaining));
     }
+    // A cursor can have an earlier snapshot, and keep those values beyond that.
+    memory::close_large_cursors(&mut borrowed);
     scan::start(&mut borrowed);
 }
 
