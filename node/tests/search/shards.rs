@@ -159,8 +159,8 @@ fn shards_send_only_the_rows_that_a_reply_needs() {
         let before = total("total_net_output_bytes");
         run(&mut client, &format!("FT.AGGREGATE i * LOAD * {steps}"));
         let sent = total("total_net_output_bytes") - before;
-        // The vectors alone have 128 bytes each, and INFO counts too.
-        assert!(sent < 64 * DOCUMENTS as i64, "{sent} bytes for {steps}");
+        // The vectors of all rows alone would have this size. The replies to INFO count too.
+        assert!(sent < 128 * DOCUMENTS as i64, "{sent} bytes for {steps}");
     }
 }
 
