@@ -65,14 +65,15 @@ fn the_reported_size_of_an_index_is_what_it_has_allocated() {
 /// is a node whose memory is proportional to its documents.
 #[test]
 fn eviction_keeps_about_as_many_documents_as_fit() {
-    const DOCUMENTS: u64 = 5000;
-    for (workers, vocabulary) in [(1, 1 << 30), (4, 1 << 30), (4, 2000)] {
+    // Each limit is several times the 1.6 MB that an index's queue can take during the load.
+    let cases = [(1, 1 << 30, 5000), (4, 1 << 30, 5000), (4, 2000, 16_000)];
+    for (workers, vocabulary, documents) in cases {
         let node = Node::ringfort(workers);
         let mut client = node.connect();
         run(&mut client, TEXT_INDEX);
         config_set(&node, "maxmemory-policy", "allkeys-lru");
         let empty = settled_bytes(&node, &mut client);
-        write_texts(&mut client, 0..DOCUMENTS, vocabulary);
+        write_texts(&mut client, 0..documents, vocabulary);
         let limit = empty + (settled_bytes(&node, &mut client) - empty) / 2;
         let check = |client: &mut Client, event: &str| {
             let used = settled_bytes(&node, client);
@@ -80,17 +81,17 @@ fn eviction_keeps_about_as_many_documents_as_fit() {
             let context = format!("after {event}, with {workers} workers and {vocabulary} words");
             assert!(used - empty > (limit - empty) * 2 / 3, "{used} of {limit} bytes {context}");
             // A structure that has shrunk has more unused room than one that has grown.
-            assert!(kept > DOCUMENTS as i64 / 8, "{kept} keys {context}");
+            assert!(kept > documents as i64 / 8, "{kept} keys {context}");
         };
         config_set(&node, "maxmemory", &limit.to_string());
         check(&mut client, "halving the limit");
-        write_texts(&mut client, DOCUMENTS..2 * DOCUMENTS, vocabulary);
+        write_texts(&mut client, documents..2 * documents, vocabulary);
         check(&mut client, "a pipelined load");
         run(&mut client, "FT.DROPINDEX i");
         eventually("the index is freed", || {
             (number(&node, "used_memory") < empty + (limit - empty) / 2).then_some(())
         });
-        write_texts(&mut client, 2 * DOCUMENTS..3 * DOCUMENTS, vocabulary);
+        write_texts(&mut client, 2 * documents..3 * documents, vocabulary);
         run(&mut client, TEXT_INDEX);
         check(&mut client, "FT.CREATE");
     }

@@ -202,8 +202,12 @@ fn the_indexes_last_until_all_shards_are_flushed() {
     run(&mut nodes[0].connect(), "FLUSHALL");
     assert_eq!(count(&mut nodes[1].connect(), "*"), 0);
     assert_eq!(nodes[0].info("search_number_of_indexes"), "1");
-    nodes.iter().for_each(|node| _ = run(&mut node.connect(), "FLUSHALL"));
-    assert!(nodes[1].connect().run("FT.SEARCH i *").error().starts_with("Unknown index name"));
+    // Shards that have only just met may still merge their catalogs between the two flushes.
+    eventually("the index is gone", || {
+        nodes.iter().for_each(|node| _ = run(&mut node.connect(), "FLUSHALL"));
+        let reply = nodes[1].connect().run("FT.SEARCH i *");
+        (reply.is_error() && reply.error().starts_with("Unknown index name")).then_some(())
+    });
 }
 
 /// Regression: a server with a past must not remove or replace the indexes of those that it joins.

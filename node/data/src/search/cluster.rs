@@ -221,10 +221,7 @@ fn log_differences(client: &Client, catalog: &Catalog, before: &Catalog) {
 pub fn spread_catalog(worker: &mut Worker) {
     const ATTEMPTS: usize = 30;
     let search = &worker.node().search;
-    if search.indexes.catalog.stamp().version == 0
-        || search.spreading.is_running
-        || !owns_slots(worker)
-    {
+    if search.spreading.is_running || !owns_slots(worker) || is_data_partial(worker) {
         return;
     }
     let Ok(Layout { addresses, .. }) = worker.layout() else { return };
@@ -235,8 +232,11 @@ pub fn spread_catalog(worker: &mut Worker) {
     let spreading = &mut worker.node_mut().search.spreading;
     let has_new = !addresses.is_subset(&spreading.addresses) && addresses.len() > 1
         || has_target && stamp != spreading.stamp;
-    *spreading = Spreading { addresses, stamp, is_running: has_new };
-    if has_new {
+    // The primaries are noted even without a catalog. A needless attempt after the first FT.CREATE
+    // could fall between the flushes of two shards, and keep the index.
+    let is_due = has_new && stamp.version > 0;
+    *spreading = Spreading { addresses, stamp, is_running: is_due };
+    if is_due {
         let handle = worker.server().handle();
         worker.server_mut().spawn(async move {
             for _ in 0..ATTEMPTS {
