@@ -2,7 +2,7 @@
 //!
 //! | module | purpose |
 //! | --- | --- |
-//! | [`catalog`], [`schema`] | what is defined, and how the definitions of shards are merged |
+//! | [`catalog`], [`schema`] | the definitions, and their merging across shards |
 //! | [`indexes`], [`routes`], [`index`] | an index's queue of changed keys, and the work that empties it |
 //! | [`contents`], [`source`], `text` | an index at one time; its documents; their words |
 //! | `query`, `matching` | the query language; finding and scoring its matches |

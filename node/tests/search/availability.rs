@@ -1,4 +1,4 @@
-//! Queries during routine work, and queries that nobody waits for.
+//! Queries during routine work, and the cancellation of queries.
 
 use super::{INDEX, assert_is_own_nearest, count, run, write};
 use crate::common::http::get;

@@ -9,7 +9,7 @@ const CHUNK: usize = 1024;
 pub struct Column<T> {
     /// A chunk is empty until one of its values is set, and grows with them.
     chunks: Vec<CopyOnWrite<Vec<T>>>,
-    /// What a document without a value has.
+    /// The default, for a document without a value.
     absent: T,
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::Contents;
 
-/// The size of a snapshot, and what has become of its index.
+/// The size of a snapshot, and the index's count of removals then and now.
 pub(crate) struct SnapshotCost {
     bytes: usize,
     documents: u64,

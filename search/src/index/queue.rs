@@ -32,7 +32,7 @@ impl Progress {
     }
 }
 
-/// What is known of the batch that a thread is applying.
+/// A summary of the batch that a thread is applying.
 #[derive(Clone, Copy, Default)]
 struct InProgress {
     work: usize,
@@ -52,7 +52,7 @@ pub struct Queue {
     in_progress: Option<InProgress>,
     pub scan: Scan,
     pace: Pace,
-    /// Whether the index has been dropped. It then has no work, and keeps nobody waiting.
+    /// Whether the index has been dropped. It then has no work, and no task waits for it.
     is_retired: bool,
     waiters: Vec<oneshot::Sender<Applied>>,
     /// These two are as of the last change of the contents.

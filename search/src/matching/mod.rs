@@ -80,7 +80,7 @@ enum MatchedKind {
 struct Terms {
     /// In ascending order.
     numbers: Vec<u32>,
-    /// `None` stands for all TEXT fields.
+    /// `None` means all TEXT fields.
     scope: Option<FieldSet>,
     /// If they match a pattern, the same in the order of their texts. Only the first one that a
     /// document has counts for its score.

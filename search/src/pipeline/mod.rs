@@ -34,9 +34,9 @@ pub struct Pipeline {
 
 /// A pipeline for several shards.
 pub struct Stages {
-    /// What each shard does with its own rows.
+    /// The steps that each shard runs on its own rows.
     pub on_shards: Pipeline,
-    /// What is then done with the results of all.
+    /// The steps that the coordinator runs on all shards' results.
     pub on_coordinator: Pipeline,
 }
 

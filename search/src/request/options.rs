@@ -19,7 +19,7 @@ const JSON_ARRAY_DIALECT: usize = 3;
 pub struct Defaults {
     /// The query dialect, from 1 to 4.
     pub dialect: usize,
-    /// 0 stands for no timeout.
+    /// 0 means no timeout.
     pub timeout_ms: u64,
 }
 

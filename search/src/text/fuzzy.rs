@@ -18,7 +18,7 @@ pub struct Automaton {
     target: Vec<u8>,
 }
 
-/// What the start of a term says about it.
+/// The result of reading a term's first bytes.
 pub enum Verdict<'a> {
     Match,
     Mismatch,

@@ -32,7 +32,7 @@ pub struct Agreement {
     first: String,
 }
 
-/// Returns a number that no other call returns, on any node.
+/// Two calls return the same number only if both clocks of their nodes agree to the microsecond.
 fn new_seed() -> u64 {
     (wall_clock_us() as u64).rotate_left(32) ^ monotonic_us()
 }

@@ -49,7 +49,7 @@ pub enum Placement {
     Moving,
 }
 
-/// What the node or proxy `N` knows about the shards.
+/// The view of the shards that the node or proxy `N` provides.
 pub trait Shards<N>: Role {
     /// Fails with TRYAGAIN if some shards are unknown.
     fn layout(&self) -> Result<Layout, Error>;
