@@ -224,7 +224,7 @@ fn run_resumed<R: Role>(role: &mut R) {
 }
 
 /// Handles the end of a peer's input. After a clean EOF its pending commands are still answered.
-/// After an error, or if the client is blocked, the connection is closed at once.
+/// After an error, or if the client is blocked or paused, the connection is closed at once.
 fn peer_ended<R: Role>(role: &mut R, index: ConnectionId, reason: EndReason) {
     let server = role.server_mut();
     if let EndReason::Tls(fault) = &reason
@@ -232,7 +232,12 @@ fn peer_ended<R: Role>(role: &mut R, index: ConnectionId, reason: EndReason) {
     {
         server.log_tls_failure(&peer, fault);
     }
-    let is_blocked = server.connection(index).is_some_and(|it| it.blocked_on().is_some());
+    // As in Redis, a paused command does not run long after its client has given up.
+    let is_blocked = server.connection(index).is_some_and(|connection| {
+        let is_paused =
+            connection.wait() == Wait::Paused && !connection.session().caller.is_primary;
+        connection.blocked_on().is_some() || is_paused
+    });
     if reason != EndReason::Eof || is_blocked {
         role.close_connection(index);
         return;
