@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::keyspace::guards::Loan;
 use ringfort_core::maintenance::active_expiry;
+use ringfort_resp::slot::STRIPES;
 use ringfort_store::{DetachedTables, epoch};
 
 use crate::allowance::Allowance;
@@ -32,6 +33,7 @@ pub struct CronState {
     pub(crate) unreported_memory: Option<AccountedMemory>,
     /// See [`Worker::hold_deletions`].
     pub holds_deletions: bool,
+    next_ticket_stripe: usize,
 }
 
 /// The number of entries that active expiry examines between clock readings.
@@ -79,11 +81,19 @@ impl<N: Node> Worker<N> {
         self.defragment_if_due();
         if self.server().id() == 0 {
             self.free_deleted_libraries();
+            self.expire_tickets();
         }
         self.keyspace_mut().databases.iter_mut().for_each(|database| database.measure());
         let counters = &self.shared().workers[self.server().id()];
         counters.keys.store(self.keyspace().len() as u64, Relaxed);
         counters.changes.store(self.keyspace().stats.dirty, Relaxed);
+    }
+
+    /// Drops the abandoned RESTORE tickets of one stripe, another one each time.
+    fn expire_tickets(&mut self) {
+        let stripe = self.cron().next_ticket_stripe;
+        self.cron_mut().next_ticket_stripe = (stripe + 1) % STRIPES;
+        self.keyspace().followers.expire_tickets(stripe, self.server().now().wall_ms);
     }
 
     /// Removes expired keys for at most one time slice, from the free stripes and those of `loan`.

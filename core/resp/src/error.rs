@@ -113,6 +113,8 @@ impl Error {
          start from the end of the list",
     );
     pub const BUSY_KEY: Error = Error::new("BUSYKEY Target key name already exists.");
+    pub const STALE_TICKET: Error =
+        Error::state("STALETICKET The key has been written since it was reserved");
     pub const SAME_OBJECT: Error = Error::state("ERR source and destination objects are the same");
     pub const INVALID_CURSOR: Error = Error::new("ERR invalid cursor");
     pub const FREQUENCY_NOT_TRACKED: Error = Error::new(

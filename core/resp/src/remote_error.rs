@@ -27,6 +27,10 @@ pub enum RemoteError {
     ReadOnly,
     /// A blocking command has ended without effect, because its server has become a replica.
     RoleChanged,
+    /// A RESTORE has not run, because its key was written after it had been reserved.
+    StaleTicket,
+    /// The server does not understand the command's options.
+    Syntax,
     TryAgain,
     /// The server lacks the command or subcommand, or has disabled it.
     UnknownCommand,
@@ -52,11 +56,13 @@ impl RemoteError {
             b"NOPERM" => Self::NoPermission,
             b"NOSCRIPT" => Self::NoScript,
             b"READONLY" => Self::ReadOnly,
+            b"STALETICKET" => Self::StaleTicket,
             b"TRYAGAIN" => Self::TryAgain,
             b"WRONGPASS" => Self::WrongPassword,
             b"WRONGTYPE" => Self::WrongType,
             _ if text.starts_with(b"Timeout limit was reached") => Self::QueryTimeout,
             _ if text.starts_with(b"UNBLOCKED force unblock") => Self::RoleChanged,
+            _ if text.starts_with(b"ERR syntax error") => Self::Syntax,
             _ if text.starts_with(b"ERR operation not permitted") => Self::NotPermitted,
             _ if text.starts_with(b"ERR unknown command")
                 || text.starts_with(b"ERR unknown subcommand") =>

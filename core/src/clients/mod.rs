@@ -2,5 +2,6 @@
 
 pub mod observers;
 pub mod pubsub;
+mod tickets;
 pub mod waiters;
 pub mod watch;

@@ -1,5 +1,5 @@
-//! The watched keys (WATCH) and the queues of blocked clients (BLPOP etc.), shared by all workers
-//! of a node.
+//! The watched keys (WATCH), the tickets of RESTORE and the queues of blocked clients (BLPOP etc.),
+//! shared by all workers of a node.
 //!
 //! The state is partitioned by stripe, each part behind a briefly held mutex. A worker holds a
 //! key's stripe lock both when it modifies the key and when it registers a watch or a blocked
@@ -13,13 +13,14 @@ use ringfort_resp::slot::{STRIPES, slot_of};
 use ringfort_store::Key;
 use ringfort_store::number_set::NumberSet;
 
+use crate::clients::tickets::Tickets;
 use crate::clients::waiters::{WaitedKey, Waiter, Waiters};
 use crate::clients::watch::{Presence, Watcher, Watches};
 
 #[derive(Debug)]
 pub struct KeyObservers {
-    /// The number of stripes (groups of hash slots) that have a key under WATCH or with a blocked
-    /// client.
+    /// The number of stripes (groups of hash slots) that have a key under WATCH, with a ticket or
+    /// with a blocked client.
     followed: AtomicUsize,
     stripes: Box<[Mutex<StripeObservers>]>,
 }
@@ -27,12 +28,13 @@ pub struct KeyObservers {
 #[derive(Debug, Default)]
 struct StripeObservers {
     watches: Watches,
+    tickets: Tickets,
     waiters: Waiters,
 }
 
 impl StripeObservers {
     fn is_empty(&self) -> bool {
-        self.watches.is_empty() && self.waiters.is_empty()
+        self.watches.is_empty() && self.tickets.is_empty() && self.waiters.is_empty()
     }
 }
 
@@ -71,11 +73,15 @@ impl KeyObservers {
     /// absent, expired or live. Returns whether a client is blocked on the key.
     #[cold]
     pub fn touch(&self, database: usize, key: &Key, now: Presence) -> bool {
-        let mut of_stripe = self.lock(key.slot.stripe());
-        if !of_stripe.watches.is_empty() {
-            of_stripe.watches.touch(database, key.bytes, now);
-        }
-        of_stripe.waiters.has(database, key.bytes)
+        self.change(key.slot.stripe(), |of_stripe| {
+            if !of_stripe.watches.is_empty() {
+                of_stripe.watches.touch(database, key.bytes, now);
+            }
+            if !of_stripe.tickets.is_empty() {
+                of_stripe.tickets.revoke(database, key.bytes);
+            }
+            of_stripe.waiters.has(database, key.bytes)
+        })
     }
 
     /// Invalidates the WATCHes of one stripe's keys that a FLUSHDB or SWAPDB of `database` changes.
@@ -87,9 +93,11 @@ impl KeyObservers {
         stripe: usize,
         change: impl Fn(&[u8]) -> (Presence, Presence),
     ) -> Vec<WaitedKey> {
-        let mut of_stripe = self.lock(stripe);
-        of_stripe.watches.touch_all(database, change);
-        of_stripe.waiters.keys_of(database)
+        self.change(stripe, |of_stripe| {
+            of_stripe.watches.touch_all(database, change);
+            of_stripe.tickets.revoke_all(database);
+            of_stripe.waiters.keys_of(database)
+        })
     }
 
     // --- Watches
@@ -123,6 +131,27 @@ impl KeyObservers {
     ) -> bool {
         let is_clean = |stripe| self.lock(stripe).watches.is_clean(watcher, &mut is_expired);
         stripes.iter().all(is_clean)
+    }
+
+    // --- Tickets ---------------------------------------------------------------------------------
+
+    /// Returns the ticket of `key`, which is `new_number` if it had none.
+    pub fn issue_ticket(&self, database: usize, key: &Key, new_number: i64, now_ms: i64) -> i64 {
+        self.change(key.slot.stripe(), |it| {
+            it.tickets.issue(database, key.bytes, new_number, now_ms)
+        })
+    }
+
+    /// Returns whether `key` has not been written since it got the ticket `number`.
+    pub fn is_ticket_valid(&self, database: usize, key: &Key, number: i64) -> bool {
+        self.lock(key.slot.stripe()).tickets.is_valid(database, key.bytes, number)
+    }
+
+    /// Drops the abandoned tickets of one stripe, which would make all writes look for observers.
+    pub fn expire_tickets(&self, stripe: usize, now_ms: i64) {
+        if self.are_there() {
+            self.change(stripe, |it| it.tickets.expire(now_ms));
+        }
     }
 
     // --- Blocked clients -------------------------------------------------------------------------

@@ -268,6 +268,8 @@ pub struct Keyspace {
     /// leave long strings in `insertions` instead of copying them.
     pub allows_insertions: bool,
     pub insertions: Insertions,
+    /// Whether this is the private key space of a long command, whose handler runs a second time.
+    pub belongs_to_job: bool,
 }
 
 impl Keyspace {
@@ -317,6 +319,7 @@ impl Keyspace {
             snapshot_omits: false,
             allows_insertions: false,
             insertions: Insertions::default(),
+            belongs_to_job: false,
             stats: KeyspaceStats::default(),
             followers,
             tracking: Tracking::new(tracking, own.at(0)),

@@ -64,6 +64,7 @@ pub struct DataNode {
     pub search: WorkerSearch,
     /// Held by the one client of this worker that may wait for the stripes to change a library.
     pub library_changes: Rc<AsyncMutex>,
+    pub target_without_tickets: Option<commands::TargetWithoutTickets>,
 }
 
 impl ringfort_engine::Node for DataNode {

@@ -1,5 +1,7 @@
 //! MIGRATE moves keys to another server and never loses one, even with concurrent commands.
 
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
@@ -255,7 +257,7 @@ fn overlapping_migrates_do_not_starve_keyspace_commands() {
 /// locked while it waits for the target.
 #[test]
 fn timeout_is_capped_in_scripts_and_transactions() {
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = silent.local_addr().unwrap().port().to_string();
     let node = Node::ringfort(2);
     let mut client = node.connect();
@@ -294,4 +296,107 @@ fn key_created_during_migrate_does_not_overwrite_the_target() {
         done.store(true, Relaxed);
     });
     assert_eq!(there.run("GET late"), Reply::bulk("theirs"));
+}
+
+/// A connection from a MIGRATE to its target, on which the test delivers each command.
+struct Intercepted {
+    source: TcpStream,
+    target: Client,
+}
+
+impl Intercepted {
+    /// Has `mover` start a `MIGRATE key ... REPLACE` that leads to `target`.
+    fn start(mover: &mut Client, target: &Node) -> Intercepted {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let port = listener.local_addr().unwrap().port();
+        send(mover, &format!("MIGRATE 127.0.0.1 {port} key 0 60000 REPLACE"));
+        Intercepted { source: listener.accept().unwrap().0, target: target.connect() }
+    }
+
+    fn next_command(&mut self) -> Vec<u8> {
+        let mut command = Vec::new();
+        while !command.ends_with(b"REPLACE\r\n") {
+            let mut buffer = [0; 4096];
+            let length = self.source.read(&mut buffer).unwrap();
+            assert_ne!(length, 0, "the source has closed the connection");
+            command.extend_from_slice(&buffer[..length]);
+        }
+        command
+    }
+
+    /// Delivers the next command and its reply.
+    fn forward(&mut self) -> Reply {
+        let command = self.next_command();
+        self.target.send(&command);
+        let reply = self.target.read();
+        let line = match &reply {
+            Reply::Integer(ticket) => format!(":{ticket}\r\n"),
+            Reply::Simple(text) => format!("+{text}\r\n"),
+            error => format!("-{}\r\n", error.error()),
+        };
+        self.source.write_all(line.as_bytes()).unwrap();
+        reply
+    }
+}
+
+/// Returns a value that does not compress. If `is_long`, its RESTORE is a long command.
+fn value_to_move(is_long: bool) -> String {
+    let numbers = if is_long { 0..200_000_u64 } else { 0..1 };
+    numbers.map(|it| format!("{:x}", it.wrapping_mul(0x9e37_79b9_7f4a_7c15))).collect()
+}
+
+/// Regression: the RESTORE of a failed MIGRATE must not overwrite what a later one has moved, however
+/// late it arrives.
+#[test]
+fn delayed_restore_does_not_overwrite_a_later_attempt() {
+    for (workers, is_long) in [(1, false), (4, false), (4, true)] {
+        let (source, target) = (Node::ringfort(workers), Node::ringfort(workers));
+        let mut mover = source.connect();
+        let old = value_to_move(is_long);
+        assert_eq!(mover.call(&["SET", "key", &old]), Reply::ok());
+        let mut first = Intercepted::start(&mut mover, &target);
+        assert!(matches!(first.forward(), Reply::Integer(_)));
+        let delayed = first.next_command();
+        drop(first.source);
+        assert!(mover.read().error().starts_with("IOERR"));
+
+        let length = mover.run("APPEND key more");
+        assert_eq!(migrate(&mut mover, &target, "key 0 60000 REPLACE"), Reply::ok());
+        first.target.send(&delayed);
+        assert!(first.target.read().error().starts_with("STALETICKET"));
+        assert_eq!(target.connect().run("STRLEN key"), length);
+        assert_eq!(target.info("long_commands") != "0", is_long);
+    }
+}
+
+#[test]
+fn replace_succeeds_although_the_targets_clients_keep_writing_the_key() {
+    let (source, target) = (Node::ringfort(1), Node::ringfort(1));
+    let mut mover = source.connect();
+    assert_eq!(mover.run("SET key moved"), Reply::ok());
+    let mut link = Intercepted::start(&mut mover, &target);
+    for _ in 0..2 {
+        assert!(matches!(link.forward(), Reply::Integer(_)));
+        assert_eq!(target.connect().run("SET key theirs"), Reply::ok());
+        assert!(link.forward().error().starts_with("STALETICKET"));
+    }
+    assert_eq!(link.forward(), Reply::ok());
+    assert_eq!(mover.read(), Reply::ok());
+    assert_eq!(target.connect().run("GET key"), Reply::bulk("moved"));
+}
+
+/// Regression: as in Redis, a paused write does not run once its client has left. A MIGRATE from
+/// Redis has no tickets, and relies on that after a timeout.
+#[test]
+fn paused_write_is_dropped_with_its_connection() {
+    for target in [Start::redis().node(), Node::ringfort(4)] {
+        assert_eq!(target.connect().run("CLIENT PAUSE 100000 WRITE"), Reply::ok());
+        let mut client = target.connect();
+        send(&mut client, "SET key abandoned");
+        eventually("SET waits", || (target.info("blocked_clients") == "1").then_some(()));
+        drop(client);
+        eventually("SET is dropped", || (target.info("blocked_clients") == "0").then_some(()));
+        assert_eq!(target.connect().run("CLIENT UNPAUSE"), Reply::ok());
+        assert_eq!(target.connect().run("GET key"), Reply::NullBulk);
+    }
 }

@@ -40,12 +40,33 @@ pub fn dump(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Implements `RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds]
 /// [FREQ frequency]`.
+///
+/// Two further options are for MIGRATE. `RESERVE` stores nothing, and replies with a ticket.
+/// `TICKET number` fails if the key has been written since then. They are options rather than a
+/// command so that they need no further permission, and other servers reject them without effect.
 pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
     let options = RestoreOptions::parse(args)?;
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
     if !options.replace && keys.write(&key).is_some() {
         return Err(Error::BUSY_KEY);
+    }
+    if options.reserves {
+        let new_number = (keys.keyspace.next_random() >> 1) as i64;
+        cx.reply.int(keys.keyspace.followers.issue_ticket(
+            keys.database,
+            &key,
+            new_number,
+            keys.now,
+        ));
+        return Ok(());
+    }
+    // A job's key has been locked since the handler's first run checked the ticket.
+    if let Some(ticket) = options.ticket
+        && !keys.keyspace.belongs_to_job
+        && !keys.keyspace.followers.is_ticket_valid(keys.database, &key, ticket)
+    {
+        return Err(Error::STALE_TICKET);
     }
     let expire_at = match number::integer(args.at(2))? {
         ..0 => return Err(Error::new("ERR Invalid TTL value, must be >= 0")),
@@ -87,21 +108,22 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
     keys.notify(&key, EventClasses::NEW, "new");
     keys.changed(&key, EventClasses::GENERIC, "restore");
     keys.notify_replaced(&key, old);
-    propagate(keys, &key, expire_at, rewritten.as_deref().unwrap_or(payload), args);
+    let ticket_words = if options.ticket.is_some() { 2 } else { 0 };
+    let propagated_options = args.from(4 + ticket_words);
+    propagate(keys, &key, expire_at, rewritten.as_deref().unwrap_or(payload), &propagated_options);
     cx.reply.ok();
     Ok(())
 }
 
-/// Propagates a RESTORE of `payload` at `key` with the client's options from `args`. The TTL is
+/// Propagates a RESTORE of `payload` at `key` with the client's `options`. The TTL is
 /// replaced by the absolute time `expire_at`, in Unix milliseconds, with ABSTTL.
-fn propagate(keys: &mut Keys, key: &Key, expire_at: Option<i64>, payload: &[u8], args: &Args) {
+fn propagate(keys: &mut Keys, key: &Key, expire_at: Option<i64>, payload: &[u8], options: &Args) {
     if !keys.keyspace.propagated.enabled {
         return;
     }
     let mut digits = itoa::Buffer::new();
     let at = digits.format(expire_at.unwrap_or(0));
     let mut parts = vec![&b"RESTORE"[..], key.bytes, at.as_bytes(), payload];
-    let options = args.from(4);
     parts.extend(options.iter());
     if expire_at.is_some() && !(0..options.len()).any(|index| options.is(index, "absttl")) {
         parts.push(b"ABSTTL");
@@ -114,13 +136,20 @@ struct RestoreOptions {
     /// Whether the TTL argument is a Unix time in milliseconds (ABSTTL).
     absolute: bool,
     access: AccessHint,
+    reserves: bool,
+    ticket: Option<i64>,
 }
 
 impl RestoreOptions {
-    /// Parses the options of RESTORE. IDLETIME and FREQ are mutually exclusive.
+    /// Parses the options of RESTORE. IDLETIME and FREQ are mutually exclusive. TICKET comes first.
     fn parse(args: &Args) -> Result<RestoreOptions, Error> {
-        let mut options =
-            RestoreOptions { replace: false, absolute: false, access: AccessHint::None };
+        let mut options = RestoreOptions {
+            replace: false,
+            absolute: false,
+            access: AccessHint::None,
+            reserves: false,
+            ticket: None,
+        };
         let mut at = 4;
         while at < args.len() {
             let value = args.get(at + 1);
@@ -128,6 +157,11 @@ impl RestoreOptions {
                 options.replace = true;
             } else if args.is(at, "absttl") {
                 options.absolute = true;
+            } else if args.is(at, "reserve") {
+                options.reserves = true;
+            } else if let (true, Some(value), 4) = (args.is(at, "ticket"), value, at) {
+                options.ticket = Some(number::integer(value)?);
+                at += 1;
             } else if let (true, Some(value), AccessHint::None | AccessHint::IdleSeconds(_)) =
                 (args.is(at, "idletime"), value, options.access)
             {
@@ -217,6 +251,27 @@ mod tests {
         assert!(test.run("DUMP a").starts_with("\"\\x00\\xc3"));
         test.keyspace.settings.dump_compress = false;
         assert!(test.run("DUMP a").starts_with("\"\\x00\\x1eaaa"));
+    }
+
+    #[test]
+    fn a_ticket_allows_one_restore_unless_the_key_is_written_first() {
+        const STALE: &str = "-STALETICKET The key has been written since it was reserved";
+        let mut test = TestKeyspace::default();
+        test.keyspace.propagated.enabled = true;
+        let ticket = test.run("RESTORE a 0 none RESERVE");
+        assert_eq!(test.run("EXISTS a"), "0");
+        let line = format!("RESTORE a 0 $ TICKET {ticket} REPLACE");
+        check(&mut test, &line, "OK");
+        assert_eq!(propagate(&mut test).0, "RESTORE a 0 REPLACE");
+        check(&mut test, &line, STALE);
+        assert!(!test.keyspace.followers.are_there());
+
+        check(&mut test, "RESTORE a 0 none RESERVE", "-BUSYKEY Target key name already exists.");
+        for write in ["APPEND a more", "DEL a"] {
+            let ticket = test.run("RESTORE a 0 none RESERVE REPLACE");
+            test.run(write);
+            check(&mut test, &format!("RESTORE a 0 $ TICKET {ticket} REPLACE"), STALE);
+        }
     }
 
     #[test]

@@ -4,6 +4,10 @@
 //! replied and the keys are deleted. No command, expiry or eviction can change a key whose copy is
 //! in transit, so a copy is sent once and never revoked. Other keys stay available. CLIENT PAUSE
 //! and failovers wait for the locks, so the deletion cannot fall into a pause.
+//!
+//! A RESTORE that got no reply may still run, after a later attempt has moved a newer value. Each
+//! therefore carries a ticket from the target, which that later attempt revokes. Redis, Valkey and
+//! earlier releases issue no tickets.
 
 use ringfort_commands::handlers::dump;
 use ringfort_commands::table::Command;
@@ -13,6 +17,7 @@ use ringfort_links::synchronous::commit;
 use ringfort_resp::Value;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
+use ringfort_resp::remote_error::RemoteError;
 use ringfort_resp::slot::slot_of;
 use ringfort_resp::text::number;
 use ringfort_server::compute::Work;
@@ -29,6 +34,20 @@ const KEYS_TOGETHER: usize = 256;
 /// The upper limit on MIGRATE's timeout argument inside a transaction or script, because these keep
 /// all stripes locked meanwhile.
 const TRANSACTION_TIMEOUT_MS_MAX: u64 = 1_000;
+
+/// The number of times that a key is sent with a ticket. A key that the target's clients write all
+/// the time is then sent without one.
+const TICKETS_MAX: usize = 2;
+
+/// How long a target that issues no tickets is not asked again, in milliseconds.
+const NO_TICKETS_MS: u64 = 10_000;
+
+/// The last target of a worker that did not understand the request for a ticket.
+pub struct TargetWithoutTickets {
+    target: Target,
+    /// Monotonic milliseconds.
+    until_ms: u64,
+}
 
 #[derive(Default)]
 struct MigrateRequest {
@@ -123,39 +142,182 @@ async fn migrate(
         client.worker.borrow().check_slots(std::iter::once(command), caller)?;
     }
     client.check_role(!order.keeps)?;
-    // The target must not get a value that a failover here can take back.
     let period = commit::period(&*client.worker.borrow());
-    commit::confirm(&client.worker, period).await?;
-    let (mut found, mut restored, mut refused, mut lost) = (false, Vec::new(), None, None);
+    let mut transfer = Transfer::new(client, unit, order, period);
     for keys in order.keys.chunks(KEYS_TOGETHER) {
-        let mut dumps = Vec::new();
-        for key in keys {
-            dumps.extend(KeyDump::read(client, unit, key).await?);
-        }
-        found |= !dumps.is_empty();
-        let replies = join_all(dumps.iter().map(|dump| dump.restore(client, order))).await;
-        for (dump, reply) in dumps.iter().zip(replies) {
-            match reply {
-                Ok(Value::Error(text)) => refused = refused.or(Some(text)),
-                Ok(_) => restored.push(dump.key),
-                Err(error) => lost = lost.or(Some(error)),
-            }
-        }
-        if lost.is_some() {
+        transfer.send_batch(keys).await?;
+        if transfer.lost.is_some() {
             break;
         }
     }
-    if !order.keeps && !restored.is_empty() {
+    if !order.keeps && !transfer.restored.is_empty() {
         client.check_role(true)?;
         client.note_write();
         unit.with(|worker| {
-            restored.chunks(KEYS_TOGETHER).for_each(|keys| delete(worker, client.database, keys));
+            for keys in transfer.restored.chunks(KEYS_TOGETHER) {
+                delete(worker, client.database, keys);
+            }
         });
     }
-    if let Some(error) = lost {
-        return Err(lost_error(&error));
+    transfer.result()
+}
+
+/// Sends the keys of one MIGRATE, and collects the target's answers.
+struct Transfer<'a> {
+    client: &'a Client,
+    unit: &'a Unit<DataNode>,
+    order: &'a MigrateRequest,
+    /// The [`commit::period`] in which the command started.
+    period: u64,
+    has_found_keys: bool,
+    restored: Vec<&'a [u8]>,
+    /// The target's first error reply.
+    refusal: Option<Error>,
+    /// Why the first request without a reply got none.
+    lost: Option<OutgoingError>,
+}
+
+impl<'a> Transfer<'a> {
+    fn new(
+        client: &'a Client,
+        unit: &'a Unit<DataNode>,
+        order: &'a MigrateRequest,
+        period: u64,
+    ) -> Self {
+        Transfer {
+            client,
+            unit,
+            order,
+            period,
+            has_found_keys: false,
+            restored: Vec::new(),
+            refusal: None,
+            lost: None,
+        }
     }
-    refused.map_or(Ok(found), |text| Err(target_error(&String::from_utf8_lossy(&text))))
+
+    async fn send_batch(&mut self, keys: &'a [Box<[u8]>]) -> Result<(), Error> {
+        let mut unsent = Vec::new();
+        for key in keys {
+            unsent.extend(KeyDump::read(self.client, self.unit, key).await?);
+        }
+        self.has_found_keys |= !unsent.is_empty();
+        for attempt in 0..=TICKETS_MAX {
+            if attempt < TICKETS_MAX && self.wants_tickets() {
+                unsent = self.reserve(unsent).await;
+            }
+            if self.lost.is_some() {
+                break;
+            }
+            // The target must not get a value that a failover here can take back. This also shows
+            // that no successor had moved the keys when the tickets were issued.
+            commit::confirm(&self.client.worker, self.period).await?;
+            unsent = self.restore(unsent).await;
+            if unsent.is_empty() || self.lost.is_some() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// COPY hands no key over, so it saves the round trip.
+    fn wants_tickets(&self) -> bool {
+        let worker = self.client.worker.borrow();
+        let now_ms = worker.server().now().mono_ms();
+        let last = worker.node().target_without_tickets.as_ref();
+        let has_none =
+            last.is_some_and(|it| it.target == self.order.target && now_ms < it.until_ms);
+        !self.order.keeps && !has_none
+    }
+
+    /// Asks for a ticket for each key, and returns those that the target has not refused.
+    async fn reserve(&mut self, dumps: Vec<KeyDump<'a>>) -> Vec<KeyDump<'a>> {
+        let requests = dumps.iter().map(|dump| self.ask(vec![dump.key, b"0", b"", b"RESERVE"]));
+        let replies = join_all(requests).await;
+        let mut accepted = Vec::new();
+        for (mut dump, reply) in dumps.into_iter().zip(replies) {
+            match reply {
+                Ok(Value::Integer(ticket)) => {
+                    dump.ticket = Some(ticket);
+                    accepted.push(dump);
+                }
+                Ok(Value::Error(text)) if RemoteError::of(&text) != RemoteError::Syntax => {
+                    self.note_refusal(&text);
+                }
+                Ok(_) => {
+                    self.note_target_without_tickets();
+                    accepted.push(dump);
+                }
+                Err(error) => self.note_lost(error),
+            }
+        }
+        accepted
+    }
+
+    /// Sends the keys, and returns those whose tickets were no longer valid.
+    async fn restore(&mut self, dumps: Vec<KeyDump<'a>>) -> Vec<KeyDump<'a>> {
+        let replies = join_all(dumps.iter().map(|dump| self.restore_one(dump))).await;
+        let mut unsent = Vec::new();
+        for (mut dump, reply) in dumps.into_iter().zip(replies) {
+            let had_ticket = dump.ticket.take().is_some();
+            match reply {
+                Ok(Value::Error(text))
+                    if had_ticket && RemoteError::of(&text) == RemoteError::StaleTicket =>
+                {
+                    unsent.push(dump);
+                }
+                Ok(Value::Error(text)) => self.note_refusal(&text),
+                Ok(_) => self.restored.push(dump.key),
+                Err(error) => self.note_lost(error),
+            }
+        }
+        unsent
+    }
+
+    async fn restore_one(&self, dump: &KeyDump<'_>) -> Result<Value, OutgoingError> {
+        let ttl_ms = dump.ttl_ms.to_string();
+        let ticket = dump.ticket.map(|number| number.to_string());
+        let mut arguments = vec![dump.key, ttl_ms.as_bytes(), &dump.payload];
+        if let Some(ticket) = &ticket {
+            arguments.extend([b"TICKET", ticket.as_bytes()]);
+        }
+        self.ask(arguments).await
+    }
+
+    /// Sends a RESTORE with these arguments.
+    async fn ask(&self, mut arguments: Vec<&[u8]>) -> Result<Value, OutgoingError> {
+        let worker = &self.client.worker;
+        let in_cluster = worker.borrow().node().cluster.is_some();
+        let name = if in_cluster { &b"RESTORE-ASKING"[..] } else { b"RESTORE" };
+        arguments.insert(0, name);
+        if self.order.replaces {
+            arguments.push(b"REPLACE");
+        }
+        ask(worker, &self.order.target, arguments, self.order.timeout_ms).await
+    }
+
+    fn note_refusal(&mut self, text: &[u8]) {
+        self.refusal.get_or_insert_with(|| target_error(&String::from_utf8_lossy(text)));
+    }
+
+    fn note_lost(&mut self, error: OutgoingError) {
+        self.lost.get_or_insert(error);
+    }
+
+    fn note_target_without_tickets(&self) {
+        let mut worker = self.client.worker.borrow_mut();
+        let until_ms = worker.server().now().mono_ms() + NO_TICKETS_MS;
+        let target = self.order.target.clone();
+        worker.node_mut().target_without_tickets = Some(TargetWithoutTickets { target, until_ms });
+    }
+
+    /// Returns whether any of the keys existed, or the first error.
+    fn result(self) -> Result<bool, Error> {
+        if let Some(error) = self.lost {
+            return Err(lost_error(&error));
+        }
+        self.refusal.map_or(Ok(self.has_found_keys), Err)
+    }
 }
 
 /// A key serialized by MIGRATE, as the arguments of the RESTORE that is sent to the target.
@@ -164,6 +326,7 @@ struct KeyDump<'a> {
     /// The key's remaining time to live in milliseconds, or 0 if it does not expire.
     ttl_ms: i64,
     payload: Vec<u8>,
+    ticket: Option<i64>,
 }
 
 impl<'a> KeyDump<'a> {
@@ -191,22 +354,7 @@ impl<'a> KeyDump<'a> {
         } else {
             dump()
         };
-        Ok(Some(KeyDump { key, ttl_ms, payload }))
-    }
-
-    async fn restore(
-        &self,
-        client: &Client,
-        order: &MigrateRequest,
-    ) -> Result<Value, OutgoingError> {
-        let in_cluster = client.worker.borrow().node().cluster.is_some();
-        let name = if in_cluster { &b"RESTORE-ASKING"[..] } else { b"RESTORE" };
-        let ttl_ms = self.ttl_ms.to_string();
-        let mut words = vec![name, self.key, ttl_ms.as_bytes(), &self.payload];
-        if order.replaces {
-            words.push(b"REPLACE");
-        }
-        ask(&client.worker, &order.target, words, order.timeout_ms).await
+        Ok(Some(KeyDump { key, ttl_ms, payload, ticket: None }))
     }
 }
 

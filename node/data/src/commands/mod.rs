@@ -16,6 +16,7 @@ mod scripts;
 mod slot_stats;
 
 pub use keyspace::answer_at_once;
+pub use migrate::TargetWithoutTickets;
 pub use pubsub::leave_channels;
 use ringfort_commands::handlers::dry_run::DryRun;
 use ringfort_commands::table::{Command, Handler, NodeCommand};
