@@ -83,7 +83,7 @@ impl Parser<'_> {
     ) -> Result<Option<usize>, Error> {
         let field = field.filter(|field| self.definition.fields[*field].kind.name() == kind);
         if field.is_none() && !self.is_dialect_1 {
-            Err(start.error(&format!("Syntax error: expected a {kind} field")))
+            Err(start.error(&format!("Syntax error: Expected a {kind} field")))
         } else {
             Ok(field)
         }

@@ -20,7 +20,7 @@ use crate::replies::Keys;
 use crate::schema::FieldKind;
 use crate::source::JsonStyle;
 use crate::value::{Part, Row, Value};
-use crate::words::{Words, invalid, unsupported};
+use crate::words::{Words, invalid, shown, unsupported};
 
 // The columns that each row starts with, after its key.
 const FUSED: usize = 1;
@@ -141,8 +141,9 @@ impl<'a> Similarity<'a> {
 
     fn select(&self, options: &Options) -> Result<(Selection, Metric), Error> {
         let definition = options.definition();
-        let field =
-            definition.field_named(self.field).ok_or_else(|| invalid("Unknown field in VSIM"))?;
+        let field = definition
+            .field_named(self.field)
+            .ok_or_else(|| invalid(format!("Unknown field `{}` in VSIM", shown(self.field))))?;
         let query_vector = parameter(&options.parameters, self.parameter)?.to_vec();
         let mut clause = VectorClause::new(definition, field, query_vector)?;
         self.options.iter().try_for_each(|[name, value]| clause.set(name, value))?;

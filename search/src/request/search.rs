@@ -222,8 +222,11 @@ impl Search {
                 _ => options.parse(&keyword, &mut words)?,
             }
         }
-        if layout.count > RESULTS_MAX || layout.offset > RESULTS_MAX {
+        if layout.count > RESULTS_MAX {
             return Err(invalid(format!("LIMIT exceeds maximum of {RESULTS_MAX}")));
+        }
+        if layout.offset > RESULTS_MAX {
+            return Err(invalid(format!("OFFSET exceeds maximum of {RESULTS_MAX}")));
         }
         let mut selection = options.select(text)?;
         if (layout.highlight.is_some() || layout.summary.is_some())
