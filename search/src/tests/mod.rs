@@ -1,5 +1,6 @@
 //! Tests of whole commands, without a server.
 
+mod errors;
 mod examples;
 mod fleet;
 mod limits;

@@ -6,7 +6,7 @@ use ringfort_commands::testing::words;
 use ringfort_resp::text::number::parse_double;
 use ringfort_resp::{Protocol, Value};
 
-use super::{Fixture, complete, parsed, unlimited};
+use super::{Fixture, complete, errors, parsed, unlimited};
 
 /// `RINGFORT_TRANSCRIPTS` names a directory with a longer transcript.
 #[test]
@@ -47,12 +47,15 @@ fn replies_equal_those_of_redis() {
     assert!(differences.is_empty(), "{} differences:\n{shown}", differences.len());
 }
 
-/// The wording of errors, the last digits of numbers and the order of a row's fields can differ.
+/// The last digits of numbers and the order of a row's fields can differ. Errors are compared by
+/// [`errors::agree`].
 fn agrees(found: &Value, expected: &Value) -> bool {
     let are_close =
         |one: f64, other: f64| one == other || (one - other).abs() <= 2e-6 * one.abs().max(1.0);
     match (found, expected) {
-        (Value::Error(_), Value::Error(_)) => true,
+        (Value::Error(ours), Value::Error(redis)) => {
+            errors::agree(&String::from_utf8_lossy(ours), &String::from_utf8_lossy(redis))
+        }
         (Value::Double(one), Value::Double(other)) => are_close(*one, *other),
         (Value::Bulk(one), Value::Bulk(other)) if one != other => {
             let number = |text: &[u8]| parse_double(text.strip_prefix(b"#").unwrap_or(text));

@@ -25,6 +25,17 @@ MISPARSED = re.compile(r"w'|\} ?\| ?[^ @(~]|(?<![\w\\{|])(a|the)\b(?!\\)|[|](a|t
 REDUCERS = ("COUNT 0", "SUM 1 @n", "AVG 1 @n", "MIN 1 @n", "MAX 1 @n", "STDDEV 1 @k", "SUM 1 @u")
 REDUCERS += ("COUNT_DISTINCT 1 @n", "QUANTILE 2 @k 0.5", "FIRST_VALUE 4 @n BY @k DESC")
 DATES = ("minute", "hour", "day", "month", "year", "dayofweek", "dayofyear", "monthofyear")
+# Commands that both servers reject, so that a transcript has errors to compare.
+MISTAKES = (
+    "FT.SEARCH none *",
+    "FT.SEARCH i (red DIALECT 2",
+    "FT.SEARCH i @none:red DIALECT 2",
+    "FT.SEARCH i @t:{red} DIALECT 2",
+    "FT.SEARCH i * BOGUS",
+    "FT.SEARCH i * SORTBY none",
+    "FT.AGGREGATE i * GROUPBY 1 @none",
+    "FT.AGGREGATE i * APPLY bogus(1) AS x",
+)
 
 
 class Episode:
@@ -247,3 +258,4 @@ def episode(session):
         it.write(number)
     for _ in range(40):
         it.pick((it.search,) * 6 + (it.aggregate,) * 3 + (it.hybrid,))()
+    session.call(*it.pick(MISTAKES).split())
