@@ -256,3 +256,15 @@ fn errors_for_a_missing_index_have_the_words_that_libraries_look_for() {
     assert!(of_info.contains("unknown index name"), "RedisVL");
     assert_eq!(client.run("FT.DROPINDEX none").error(), "Unknown index name", "redis-om");
 }
+
+#[test]
+fn errors_for_an_existing_index_or_bad_syntax_have_the_words_that_libraries_look_for() {
+    let node = Node::ringfort(1);
+    let mut client = node.connect();
+    run(&mut client, INDEX);
+    assert!(client.run(INDEX).error().contains("Index already exists"), "LangGraph.js");
+    assert!(client.run("FT.SEARCH i (red").error().starts_with("Syntax error"), "redis-om");
+    // With these words, redis-om for Python suggests migrating dates that are indexed as tags.
+    let of_range = client.run("FT.SEARCH i \"@g:[1 2]\" DIALECT 2").error().to_lowercase();
+    assert!(of_range.contains("syntax error"), "redis-om");
+}
