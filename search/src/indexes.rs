@@ -1,75 +1,116 @@
 //! The indexes of a node, and what an RDB holds of them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_resp::error::Error;
-use ringfort_store::Hasher;
 use ringfort_store::extension::{Field, Fields};
 use ringfort_store::rdb::module::INDEXES_AUX_FIELD;
+use ringfort_store::{Hasher, KeyFilter};
 
-use crate::catalog::{Catalog, Origin, UNKNOWN_INDEX};
+use crate::catalog::{Catalog, Origin, Outcome, UNKNOWN_INDEX};
 use crate::contents::Contents;
 use crate::contents::graphs::{self, GraphWriter, SavedGraphs};
 use crate::index::{Beginning, Index, MemoryGauge, Progress};
 use crate::routes::Routes;
-use crate::schema::{Definition, redis_rdb};
+use crate::schema::redis_rdb;
 
 /// A catalog, with an index for each of its definitions. A change replaces the whole value.
 #[derive(Default)]
 pub struct Indexes {
     pub catalog: Arc<Catalog>,
-    /// The indexes are in the order of their names.
-    pub routes: Routes,
+    pub routes: Arc<Routes>,
     gauge: MemoryGauge,
     /// The queries of the indexes that no longer exist.
     dropped_uses: u64,
 }
 
-/// What new [`Indexes`] are made from.
+/// What new [`Indexes`] are made from. The default is for a load to add its definitions to.
 #[derive(Default)]
 pub struct Blueprint {
     pub catalog: Catalog,
     graphs: SavedGraphs,
     beginning: Beginning,
+    scope: Scope,
+}
+
+/// The indexes that a [`Blueprint`] can differ in.
+#[derive(Default)]
+enum Scope {
+    /// None of the present ones remains, because the keys are replaced too.
+    #[default]
+    Load,
+    Any,
+    One(String),
+}
+
+/// The result of [`Indexes::with`].
+#[derive(Default)]
+pub struct Replacement {
+    pub indexes: Indexes,
+    pub added: Vec<Arc<Index>>,
+    /// The indexes that have gained fields.
+    pub extended: Vec<Arc<Index>>,
+    pub dropped: Vec<Arc<Index>>,
 }
 
 impl Indexes {
     /// Returns the indexes of `blueprint`. Those of `self` remain if their definitions are the same,
     /// or have only gained fields. The result must replace `self` before any stripe is unlocked.
-    pub fn with(&self, blueprint: Blueprint, hasher: &Hasher) -> Indexes {
-        let Blueprint { catalog, mut graphs, beginning } = blueprint;
-        let mut live = Vec::new();
-        for definition in catalog.definitions() {
-            if let Some(index) = self.keep(definition) {
-                live.push(Arc::clone(index));
-                continue;
+    pub fn with(&self, blueprint: Blueprint, hasher: &Hasher) -> Replacement {
+        let Blueprint { catalog, mut graphs, beginning, scope } = blueprint;
+        let mut routes = Routes::clone(&self.routes);
+        let mut result = Replacement::default();
+        for name in self.names_in_scope(&scope, &catalog) {
+            let definition = catalog.definition(name);
+            if let Some(index) = self.routes.get(name) {
+                let before = self.catalog.definition(name).expect("each index has a definition");
+                match definition {
+                    _ if matches!(scope, Scope::Load) => {}
+                    Some(definition) if definition.is_same(before) => continue,
+                    Some(definition) if definition.extends(before) => {
+                        index.extend(definition);
+                        result.extended.push(Arc::clone(index));
+                        continue;
+                    }
+                    _ => {}
+                }
+                routes.remove(index);
+                result.dropped.push(Arc::clone(index));
             }
-            let mut contents = Contents::new(Arc::clone(definition), hasher.clone());
-            contents.restore_graphs(&mut graphs);
-            live.push(Arc::new(Index::new(contents, beginning, Arc::clone(&self.gauge))));
+            if let Some(definition) = definition {
+                let mut contents = Contents::new(Arc::clone(definition), hasher.clone());
+                contents.restore_graphs(&mut graphs);
+                let index = Arc::new(Index::new(contents, beginning, Arc::clone(&self.gauge)));
+                routes.add(&index);
+                result.added.push(index);
+            }
         }
-        let mut new = Indexes {
+        let newly_dropped_uses: u64 = result.dropped.iter().map(|index| index.uses()).sum();
+        result.indexes = Indexes {
             catalog: Arc::new(catalog),
-            routes: Routes::new(live),
+            routes: Arc::new(routes),
             gauge: Arc::clone(&self.gauge),
-            dropped_uses: self.dropped_uses,
+            dropped_uses: self.dropped_uses + newly_dropped_uses,
         };
-        let dropped = self.iter().filter(|index| !new.contains(index));
-        new.dropped_uses += dropped.map(|index| index.uses()).sum::<u64>();
-        new
+        result
     }
 
-    /// Returns the existing index that can serve `definition`, after giving it any new fields.
-    fn keep(&self, definition: &Arc<Definition>) -> Option<&Arc<Index>> {
-        let index = self.get(&definition.name).ok()?;
-        let before = &self.catalog.find(definition.name.as_bytes()).ok()?.definition;
-        if definition.extends(before) {
-            index.extend(definition);
-        } else if !definition.is_same(before) {
+    fn names_in_scope<'a>(&'a self, scope: &'a Scope, catalog: &'a Catalog) -> BTreeSet<&'a str> {
+        if let Scope::One(name) = scope {
+            return BTreeSet::from([name.as_str()]);
+        }
+        let definitions = self.catalog.definitions().chain(catalog.definitions());
+        definitions.map(|definition| definition.name.as_str()).collect()
+    }
+
+    /// Returns the keys whose changes the indexes need, or `None` if there are no indexes.
+    pub fn key_filter(&self) -> Option<Arc<dyn KeyFilter>> {
+        if self.iter().len() == 0 {
             return None;
         }
-        Some(index)
+        Some(self.routes.clone())
     }
 
     /// Returns the number of queries since the node's start.
@@ -85,19 +126,12 @@ impl Indexes {
 
     /// Iterates over the indexes in the order of their names.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Index>> {
-        self.routes.indexes().iter()
+        self.routes.iter()
     }
 
     /// Looks up an index by its name, which is not an alias.
     pub fn get(&self, name: &str) -> Result<&Arc<Index>, Error> {
-        let all = self.routes.indexes();
-        let position = all.binary_search_by_key(&name, |index| &index.definition.name);
-        Ok(&all[position.map_err(|_| UNKNOWN_INDEX)?])
-    }
-
-    /// Whether `index` is one of these.
-    pub fn contains(&self, index: &Arc<Index>) -> bool {
-        self.get(&index.definition.name).is_ok_and(|own| Arc::ptr_eq(own, index))
+        self.routes.get(name).ok_or(UNKNOWN_INDEX)
     }
 }
 
@@ -105,7 +139,13 @@ impl Blueprint {
     /// With `skips_scan`, new indexes leave out the keys that already exist.
     pub fn of(catalog: Catalog, skips_scan: bool) -> Blueprint {
         let beginning = if skips_scan { Beginning::Empty } else { Beginning::Scan };
-        Blueprint { catalog, beginning, ..Blueprint::default() }
+        Blueprint { catalog, beginning, scope: Scope::Any, ..Blueprint::default() }
+    }
+
+    /// For the `catalog` that one command has made of the present one.
+    pub fn after(catalog: Catalog, outcome: &Outcome) -> Blueprint {
+        let scope = Scope::One(outcome.index.clone());
+        Blueprint { scope, ..Blueprint::of(catalog, outcome.skips_scan) }
     }
 
     /// Reads an auxiliary field of an RDB, if it concerns the indexes. An invalid part of a graph is

@@ -12,11 +12,13 @@ use ringfort_resp::slot::{STRIPE_SLOTS, Slot, slot_of};
 use crate::number_set::NumberSet;
 use crate::{Database, EntryRef, Key, Type};
 
-/// The starts of the observed keys' names, in order. None of them begins with another.
-pub type Prefixes = Arc<[Box<[u8]>]>;
+/// Selects the keys whose changes are recorded.
+pub trait KeyFilter: Send + Sync {
+    fn covers(&self, key: &[u8]) -> bool;
+}
 
 pub(super) struct ChangeFeed {
-    prefixes: Prefixes,
+    filter: Arc<dyn KeyFilter>,
     changes: KeyChanges,
 }
 
@@ -78,16 +80,11 @@ impl KeyChanges {
 }
 
 impl ChangeFeed {
-    fn covers(&self, key: &[u8]) -> bool {
-        let end = self.prefixes.partition_point(|prefix| **prefix <= *key);
-        self.prefixes[..end].last().is_some_and(|prefix| key.starts_with(prefix))
-    }
-
     /// Records a change of `entry`, whose value leaves the database if `is_released`.
     #[cold]
     pub(super) fn record(&mut self, entry: EntryRef, is_released: bool) {
         let key = entry.key();
-        if !matches!(entry.value_type(), Type::Hash | Type::Extension) || !self.covers(key) {
+        if !matches!(entry.value_type(), Type::Hash | Type::Extension) || !self.filter.covers(key) {
             return;
         }
         if self.changes.keys.last().is_none_or(|last| **last != *key) {
@@ -100,10 +97,10 @@ impl ChangeFeed {
 }
 
 impl Database {
-    /// Records the changes of keys with these prefixes from now on, or of none if there are none.
-    pub fn observe(&mut self, prefixes: Prefixes) {
+    /// Records the changes of the keys that `filter` covers from now on, or of none without one.
+    pub fn observe(&mut self, filter: Option<Arc<dyn KeyFilter>>) {
         let changes = self.take_changes().unwrap_or_default();
-        self.feed = (!prefixes.is_empty()).then(|| Box::new(ChangeFeed { prefixes, changes }));
+        self.feed = filter.map(|filter| Box::new(ChangeFeed { filter, changes }));
     }
 
     /// Takes the changes that this worker has made since the last call, if there are any.
@@ -130,7 +127,7 @@ impl Database {
 
     #[cold]
     fn record_stored(&mut self, key: &Key, is_released: bool) {
-        if let Some(feed) = self.feed.as_mut().filter(|feed| feed.covers(key.bytes))
+        if let Some(feed) = self.feed.as_mut().filter(|feed| feed.filter.covers(key.bytes))
             && let Some((_, entry)) =
                 self.stripes.get(key.slot.stripe()).and_then(|it| it.find(key))
         {
@@ -159,9 +156,17 @@ mod tests {
     use super::*;
     use crate::{Cursor, Expiry, Hasher, OwnedEntry, Packing};
 
+    struct Documents;
+
+    impl KeyFilter for Documents {
+        fn covers(&self, key: &[u8]) -> bool {
+            key.starts_with(b"doc:")
+        }
+    }
+
     fn observed() -> Database {
         let mut database = Database::new(Hasher::new([1, 2, 3, 4]));
-        database.observe([Box::from(&b"doc:"[..])].into());
+        database.observe(Some(Arc::new(Documents)));
         database
     }
 

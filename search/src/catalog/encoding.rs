@@ -39,7 +39,7 @@ impl Catalog {
             |entry: &Entry| entry.definition.words.len() + entry.synonyms.by_word().len();
         let of_indexes: usize = self.indexes.values().map(of_index).sum();
         let of_dictionaries: usize = self.dictionaries.values().map(WordSet::size).sum();
-        of_indexes + of_dictionaries + self.aliases.len()
+        of_indexes + of_dictionaries + self.aliases.size()
     }
 
     /// Returns the bytes that are stored in an RDB and sent to other nodes.
@@ -105,7 +105,7 @@ impl Catalog {
                 return None;
             };
             let item = Item::new(ItemKind::named(kind.bytes()?)?, name.bytes()?);
-            self.lineages.insert(item, Lineage { id: *id as u64, changes: *changes as u64 });
+            self.lineages.insert_mut(item, Lineage { id: *id as u64, changes: *changes as u64 });
         }
         for tombstone in tombstones.members() {
             let [Value::Integer(id), Value::Integer(version)] = tombstone.members() else {

@@ -155,30 +155,30 @@ impl Catalog {
         let name = item.text();
         match item.kind {
             ItemKind::Index => {
-                self.indexes.insert(name.to_owned(), source.indexes[name].clone());
+                self.indexes.insert_mut(name.to_owned(), source.indexes[name].clone());
             }
             ItemKind::Alias => {
                 let index = &source.aliases[name];
                 if !self.indexes.contains_key(index) {
                     return;
                 }
-                self.aliases.insert(name.to_owned(), index.clone());
+                self.aliases.insert_mut(name.to_owned(), index.clone());
             }
             ItemKind::Dictionary => {
                 let words = source.dictionaries[&item.name].clone();
-                self.dictionaries.insert(item.name.clone(), words);
+                self.dictionaries.insert_mut(item.name.clone(), words);
             }
         }
         if let Some(lineage) = source.lineages.get(&item) {
-            self.lineages.insert(item, *lineage);
+            self.lineages.insert_mut(item, *lineage);
         }
     }
 
     /// Gives a lineage to each item that has none. No other call may have the same `seed`.
     pub(crate) fn share(&mut self, seed: u64) {
-        let shared_before = self.lineages.len();
+        let shared_before = self.lineages.size();
         self.add_lineages(seed);
-        if self.lineages.len() > shared_before {
+        if self.lineages.size() > shared_before {
             self.advance_stamp();
         }
     }
@@ -188,7 +188,7 @@ impl Catalog {
         unshared.retain(|item| !self.lineages.contains_key(item));
         for (position, item) in unshared.into_iter().enumerate() {
             let id = xxh3_64_with_seed(&position.to_le_bytes(), seed);
-            self.lineages.insert(item, Lineage { id, changes: 0 });
+            self.lineages.insert_mut(item, Lineage { id, changes: 0 });
         }
     }
 

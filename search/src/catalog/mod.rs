@@ -12,6 +12,7 @@ use std::sync::Arc;
 use merge::{Item, ItemKind, Lineage};
 use ringfort_resp::Reply;
 use ringfort_resp::error::{Error, ErrorKind};
+use rpds::RedBlackTreeMapSync;
 pub(crate) use synonyms::{Synonyms, WordSet};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -28,14 +29,14 @@ pub const UNKNOWN_INDEX: Error =
 const NO_INDEX_TO_DROP: Error = Error::state("Unknown index name");
 const INDEX_EXISTS: Error = Error::state("Index already exists");
 
-/// The indexes, aliases and dictionaries of a node. A clone takes one step for each of them.
+/// The indexes, aliases and dictionaries of a node. A clone shares them.
 #[derive(Clone, Default)]
 pub struct Catalog {
-    indexes: BTreeMap<String, Entry>,
-    aliases: BTreeMap<String, String>,
-    dictionaries: BTreeMap<Vec<u8>, WordSet>,
+    indexes: RedBlackTreeMapSync<String, Entry>,
+    aliases: RedBlackTreeMapSync<String, String>,
+    dictionaries: RedBlackTreeMapSync<Vec<u8>, WordSet>,
     /// Of the items that have been shared with other shards.
-    lineages: BTreeMap<Item, Lineage>,
+    lineages: RedBlackTreeMapSync<Item, Lineage>,
     /// The IDs of dropped lineages, each with the version of the catalog at the drop.
     tombstones: BTreeMap<u64, u64>,
     stamp: Stamp,
@@ -60,6 +61,8 @@ pub struct Stamp {
 /// What a command has done besides changing the catalog.
 #[derive(Default)]
 pub struct Outcome {
+    /// The only index that the command can have created, altered or dropped.
+    pub index: String,
     /// The reply, unless that is OK.
     pub count: Option<usize>,
     /// Whether the new index leaves out the keys that already exist.
@@ -123,6 +126,11 @@ impl Catalog {
         self.indexes.get(name).ok_or(UNKNOWN_INDEX)
     }
 
+    /// Looks up an index by its name, which is not an alias.
+    pub fn definition(&self, name: &str) -> Option<&Arc<Definition>> {
+        self.indexes.get(name).map(|entry| &entry.definition)
+    }
+
     pub(crate) fn dictionary(&self, name: &[u8]) -> Option<&WordSet> {
         self.dictionaries.get(name)
     }
@@ -134,6 +142,7 @@ impl Catalog {
         let name = words.keyword().unwrap_or_default();
         let name = name.trim_start_matches('_').trim_start_matches("FT.").trim_start_matches('_');
         let plain_name = name.strip_suffix("IFNX").or(name.strip_suffix("IFX"));
+        let index = self.real_name(command.get(1).copied().unwrap_or_default());
         let outcome = match self.run(plain_name.unwrap_or(name), words, origin) {
             Err(error) if plain_name.is_some() && error.kind() == ErrorKind::State => {
                 return Ok(Outcome::default());
@@ -146,7 +155,13 @@ impl Catalog {
             self.stamp.digest = xxh3_64_with_seed(word, self.stamp.digest);
         }
         self.stamp.version = self.stamp.version.saturating_add(1);
-        Ok(outcome)
+        Ok(Outcome { index, ..outcome })
+    }
+
+    /// Resolves `name` if it is an alias.
+    fn real_name(&self, name: &[u8]) -> String {
+        let name = String::from_utf8_lossy(name);
+        self.aliases.get(&*name).cloned().unwrap_or_else(|| name.into_owned())
     }
 
     fn run(&mut self, name: &str, words: Words, origin: &Origin) -> Result<Outcome, Error> {
@@ -185,7 +200,7 @@ impl Catalog {
         let alias = words.text("the alias")?;
         let name = self.aliases.get(alias).ok_or(Error::state("Alias does not exist"))?;
         origin.check_access(&self.indexes[name].definition)?;
-        self.aliases.remove(alias);
+        self.aliases.remove_mut(alias);
         self.note_removal(ItemKind::Alias, alias);
         Ok(())
     }
@@ -204,7 +219,7 @@ impl Catalog {
     /// Returns the number of words that have been added or removed.
     fn change_dictionary(&mut self, mut words: Words, adds: bool) -> Result<usize, Error> {
         let name = words.bytes("the dictionary")?;
-        let mut dictionary = self.dictionaries.remove(name).unwrap_or_default();
+        let mut dictionary = self.dictionaries.get(name).cloned().unwrap_or_default();
         let len_before = dictionary.size();
         for word in words.rest() {
             if adds {
@@ -215,9 +230,10 @@ impl Catalog {
         }
         let count = dictionary.size().abs_diff(len_before);
         if dictionary.is_empty() {
+            self.dictionaries.remove_mut(name);
             self.note_removal(ItemKind::Dictionary, name);
         } else {
-            self.dictionaries.insert(name.to_vec(), dictionary);
+            self.dictionaries.insert_mut(name.to_vec(), dictionary);
             self.note_change(ItemKind::Dictionary, name);
         }
         Ok(count)
@@ -231,7 +247,7 @@ impl Catalog {
 
     fn store(&mut self, entry: Entry) {
         self.note_change(ItemKind::Index, &entry.definition.name);
-        self.indexes.insert(entry.definition.name.clone(), entry);
+        self.indexes.insert_mut(entry.definition.name.clone(), entry);
     }
 
     fn define(
@@ -276,12 +292,12 @@ impl Catalog {
         // Older clients send an empty word in place of the option.
         words.accept("");
         words.end()?;
-        self.indexes.remove(&definition.name);
+        self.indexes.remove_mut(&definition.name);
         self.note_removal(ItemKind::Index, &definition.name);
         let aliases = self.aliases.iter().filter(|(_, name)| **name == definition.name);
         let aliases: Vec<_> = aliases.map(|(alias, _)| alias.clone()).collect();
         for alias in aliases {
-            self.aliases.remove(&alias);
+            self.aliases.remove_mut(&alias);
             self.note_removal(ItemKind::Alias, alias);
         }
         Ok(if keeps { None } else { Some(definition) })
@@ -308,7 +324,7 @@ impl Catalog {
             Some(earlier) => origin.check_access(&self.indexes[earlier].definition)?,
             None => {}
         }
-        self.aliases.insert(alias.to_owned(), name.to_owned());
+        self.aliases.insert_mut(alias.to_owned(), name.to_owned());
         self.note_change(ItemKind::Alias, alias);
         Ok(())
     }
@@ -321,6 +337,6 @@ impl Catalog {
     }
 
     fn note_removal(&mut self, kind: ItemKind, name: impl AsRef<[u8]>) {
-        self.lineages.remove(&Item::new(kind, name));
+        self.lineages.remove_mut(&Item::new(kind, name));
     }
 }

@@ -70,7 +70,7 @@ fn a_query_applies_only_a_short_queue_on_its_worker() {
     let is_applied = |definition: &str, first: &[&str], second: &[&str]| {
         let mut fixture = Fixture::new(definition);
         let blueprint = Blueprint::of(fixture.catalog.clone(), true);
-        let indexes = Indexes::default().with(blueprint, &fixture.keys.keyspace.hasher);
+        let indexes = Indexes::default().with(blueprint, &fixture.keys.keyspace.hasher).indexes;
         let index = indexes.get("i").unwrap();
         index.push(vec![fixture.change(first)], None, |_| false);
         assert!(index.work(1, || 0));

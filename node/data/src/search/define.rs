@@ -10,7 +10,7 @@ use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::slot_of;
 use ringfort_search::index::{Fields, Index};
-use ringfort_search::indexes::{Blueprint, Indexes};
+use ringfort_search::indexes::{Blueprint, Indexes, Replacement};
 use ringfort_server::tasks::{Steps, blocking, sleep_ms};
 use ringfort_store::number_set::NumberSet;
 
@@ -18,7 +18,7 @@ use super::{Call, feed, indexes_of, memory, query, scan};
 use crate::cluster;
 use crate::worker::{Client, Worker, WorkerHandle};
 
-/// Replaces the indexes on all workers. With `is_load`, none of the present ones remains.
+/// Replaces the indexes on all workers. With `is_load`, the blueprint comes from a snapshot.
 pub async fn install(
     worker: &WorkerHandle,
     locked: &TaskGuard,
@@ -30,49 +30,41 @@ pub async fn install(
         return;
     }
     let hasher = worker.borrow().keyspace().hasher.clone();
-    let new = Arc::new(if is_load {
-        old.with(Blueprint::default(), &hasher).with(blueprint, &hasher)
-    } else {
-        old.with(blueprint, &hasher)
-    });
+    let Replacement { indexes, added, extended, dropped } = old.with(blueprint, &hasher);
     // An AOF creates indexes with commands.
-    let is_restored = is_load || is_data_partial(&*worker.borrow());
-    for index in new.iter().filter(|index| !old.contains(index)) {
-        if is_restored {
-            index.begin_restoring();
-        }
+    if is_load || is_data_partial(&*worker.borrow()) {
+        added.iter().for_each(|index| index.begin_restoring());
     }
-    warn_of_unsupported(&new, &old, is_load);
-    let indexes = Arc::clone(&new);
-    let prefixes = new.routes.prefixes();
+    let changed = [added, extended].concat();
+    for index in &changed {
+        warn_if_unsupported(&indexes, &index.definition.name);
+    }
+    let indexes = Arc::new(indexes);
     let replace = move |worker: &mut Worker| {
         worker.node_mut().search.indexes = Arc::clone(&indexes);
         worker.node_mut().search.is_unsettled = true;
-        worker.keyspace_mut().observed().observe(Arc::clone(&prefixes));
+        worker.keyspace_mut().observed().observe(indexes.key_filter());
     };
     locked.on_all_workers(worker, replace).await;
     let mut borrowed = worker.borrow_mut();
-    for index in old.iter().filter(|index| !new.contains(index)) {
+    for index in dropped {
         // The index has the values of its documents, so evicting those frees nothing for now.
         let retaining = Arc::clone(&borrowed.memory_use().jobs);
         borrowed.publish_memory_use();
         index.retire();
-        borrowed.server_mut().spawn(free(worker.clone(), Arc::clone(index), retaining));
+        borrowed.server_mut().spawn(free(worker.clone(), index, retaining));
     }
     // A cursor can have an earlier snapshot, and keep those values beyond that.
     memory::close_large_cursors(&mut borrowed);
-    scan::start(&mut borrowed);
+    scan::start(&mut borrowed, changed.iter());
 }
 
-fn warn_of_unsupported(new: &Indexes, old: &Indexes, is_load: bool) {
-    for definition in new.catalog.definitions() {
-        let Err(error) = definition.check_supported() else { continue };
-        let name = &definition.name;
-        let before = old.catalog.find(name.as_bytes());
-        if is_load || !before.is_ok_and(|before| before.definition.is_same(definition)) {
-            let reason = error.0.trim_start_matches("ERR ");
-            ringfort_server::warning!("The index {name:?} has been defined, but {reason}");
-        }
+fn warn_if_unsupported(indexes: &Indexes, name: &str) {
+    if let Some(definition) = indexes.catalog.definition(name)
+        && let Err(error) = definition.check_supported()
+    {
+        let reason = error.0.trim_start_matches("ERR ");
+        ringfort_server::warning!("The index {name:?} has been defined, but {reason}");
     }
 }
 
@@ -131,7 +123,7 @@ pub async fn change(client: &Client, call: Call<'_>) -> Result<Vec<u8>, Error> {
     }
     let outcome = update(client, |indexes| {
         let (catalog, outcome) = call.changed(&indexes.catalog)?;
-        Ok((Some((Blueprint::of(catalog, outcome.skips_scan), logged)), outcome))
+        Ok((Some((Blueprint::after(catalog, &outcome), logged)), outcome))
     });
     outcome.await.map(|outcome| client.reply(|reply| outcome.write(reply)))
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ringfort_commands::table::{Command, Handler};
 use ringfort_net::clock::monotonic_us;
 use ringfort_search::contents::Change;
-use ringfort_search::index::Backlog;
+use ringfort_search::index::{Backlog, Index};
 use ringfort_search::schema::Definition;
 use ringfort_search::source::Source;
 use ringfort_server::compute::Work;
@@ -42,14 +42,15 @@ fn change_of(database: &Database, definition: &Definition, key: &[u8]) -> Change
 /// Queues the changes of one atomic unit.
 #[cold]
 pub fn observe(worker: &mut Worker, changes: KeyChanges) {
-    let indexes = &worker.node().search.indexes;
     if changes.is_replaced {
+        let indexes = Arc::clone(&worker.node().search.indexes);
         indexes.iter().for_each(|index| index.rebuild());
-        return scan::start(worker);
+        return scan::start(worker, indexes.iter());
     }
     if !changes.merged.is_empty() {
+        let indexes = Arc::clone(&worker.node().search.indexes);
         indexes.iter().for_each(|index| index.scan_slots(&changes.merged));
-        scan::start(worker);
+        scan::start(worker, indexes.iter());
     }
     let Queued { fullest, has_removal } = queue_keys(worker, changes);
     worker.node_mut().search.is_behind |= fullest == Backlog::Full;
@@ -71,19 +72,20 @@ struct Queued {
 fn queue_keys(worker: &Worker, KeyChanges { keys, released, .. }: KeyChanges) -> Queued {
     let database = &worker.keyspace().databases[0];
     let routes = &worker.node().search.indexes.routes;
-    let mut by_index: BTreeMap<usize, Vec<Change>> = BTreeMap::new();
+    let mut by_index: BTreeMap<&str, Vec<Change>> = BTreeMap::new();
     for key in distinct(&keys) {
-        for number in routes.covering(key) {
-            let change = change_of(database, &routes.indexes()[number].definition, key);
-            by_index.entry(number).or_default().push(change);
+        for index in routes.covering(key) {
+            let change = change_of(database, &index.definition, key);
+            by_index.entry(&index.definition.name).or_default().push(change);
         }
     }
     let released = if released.get() > 0 { Some(Arc::new(released)) } else { None };
     let is_removed = |key: &[u8]| database.get(&database.hasher().key(key)).is_none();
     let has_removal = by_index.values().flatten().any(|change| change.source.is_none());
     let mut fullest = Backlog::Small;
-    for (number, changes) in by_index {
-        let backlog = routes.indexes()[number].push(changes, released.as_ref(), is_removed);
+    for (name, changes) in by_index {
+        let index = routes.get(name).expect("it covers a key");
+        let backlog = index.push(changes, released.as_ref(), is_removed);
         fullest = fullest.max(backlog);
     }
     Queued { fullest, has_removal }
@@ -92,16 +94,15 @@ fn queue_keys(worker: &Worker, KeyChanges { keys, released, .. }: KeyChanges) ->
 /// Returns whether the write `command` must wait, because an index of its keys is behind.
 pub fn delays(worker: &mut Worker, connection: &Connection, command: &Command) -> bool {
     let search = &mut worker.node_mut().search;
-    let behind: Vec<_> =
-        search.indexes.iter().filter(|index| index.backlog() == Backlog::Full).collect();
-    search.is_behind = !behind.is_empty();
-    let is_covered = |key: &[u8]| behind.iter().any(|index| index.definition.covers(key));
+    let is_full = |index: &Arc<Index>| index.backlog() == Backlog::Full;
+    search.is_behind = search.indexes.iter().any(is_full);
+    let is_covered = |key: &[u8]| search.indexes.routes.covering(key).any(is_full);
     let may_write_covered = |command: &Command| {
         // A script without declared keys may write any.
         let is_script = matches!(command.spec.handler, Handler::Script(_));
         command.keys().any(is_covered) || is_script && command.keys().next().is_none()
     };
-    !behind.is_empty()
+    search.is_behind
         && connection.session().database == 0
         && connection.session().runs_any(command, may_write_covered)
 }

@@ -1,5 +1,6 @@
 //! Reads the existing keys into indexes. Those that begin together share one pass.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfort_engine::locks::lock;
@@ -21,11 +22,13 @@ use crate::worker::{Worker, WorkerHandle};
 const STEP_KEYS_MAX: usize = 128;
 const STEP_DOCUMENTS_MAX: usize = 4096;
 
-/// Starts a task for all scans that are due.
-pub fn start(worker: &mut Worker) {
-    let indexes = &worker.node().search.indexes;
-    let claimed: Vec<_> = indexes.iter().filter(|index| index.claim_scan()).cloned().collect();
-    if !claimed.is_empty() {
+/// Starts a task for the scans of these indexes that are due.
+pub fn start<'a>(worker: &mut Worker, indexes: impl Iterator<Item = &'a Arc<Index>>) {
+    let mut claimed = Routes::default();
+    for index in indexes.filter(|index| index.claim_scan()) {
+        claimed.add(index);
+    }
+    if claimed.iter().len() > 0 {
         let task = run(worker.server().handle(), claimed);
         worker.server_mut().spawn(task);
     }
@@ -47,11 +50,11 @@ fn document_of(entry: EntryRef, definition: &Definition) -> Option<Change> {
     Some(Change { key: entry.key().into(), source: Some(source) })
 }
 
-async fn run(worker: WorkerHandle, claimed: Vec<Arc<Index>>) {
-    let mut routes = Routes::new(claimed);
+async fn run(worker: WorkerHandle, claimed: Routes) {
+    let mut routes = claimed.clone();
     let mut steps = Steps::begin();
     while let Some(position) = next_position(&mut routes) {
-        let full = routes.indexes().iter().find_map(|index| index.wait_if(Backlog::Large));
+        let full = routes.iter().find_map(|index| index.wait_if(Backlog::Large));
         if let Some(progress) = full {
             start_indexer(&mut worker.borrow_mut());
             progress.wait().await;
@@ -63,44 +66,42 @@ async fn run(worker: WorkerHandle, claimed: Vec<Arc<Index>>) {
     }
     // A query applies a small queue itself, which spares a new empty index a thread.
     let worker = &mut *worker.borrow_mut();
-    if worker.node().search.indexes.iter().any(|index| index.backlog() > Backlog::Small) {
+    if claimed.iter().any(|index| index.backlog() > Backlog::Small) {
         start_indexer(worker);
     }
 }
 
 /// Removes the indexes whose scans have ended, and returns the earliest position of the others.
 fn next_position(routes: &mut Routes) -> Option<ScanPosition> {
-    let positions: Vec<_> = routes.indexes().iter().map(|index| index.scan_position()).collect();
-    if positions.contains(&None) {
-        let pairs = routes.indexes().iter().zip(&positions);
-        let scanning = pairs.filter(|(_, position)| position.is_some());
-        *routes = Routes::new(scanning.map(|(index, _)| Arc::clone(index)).collect());
+    let mut positions = Vec::new();
+    for index in routes.clone().iter() {
+        match index.scan_position() {
+            Some(position) => positions.push(position),
+            None => routes.remove(index),
+        }
     }
-    positions.into_iter().flatten().min()
+    positions.into_iter().min()
 }
 
 /// Reads some keys for the indexes that are at `position`, whose stripe is locked.
 fn step(worker: &Worker, routes: &Routes, position: ScanPosition) {
-    let indexes = routes.indexes();
-    let mut found: Vec<Option<Vec<Change>>> = Vec::new();
-    for index in indexes {
-        found.push(if index.is_scan_at(position) { Some(Vec::new()) } else { None });
-    }
+    let reading: Vec<_> = routes.iter().filter(|index| index.is_scan_at(position)).collect();
+    let mut found: BTreeMap<&str, Vec<Change>> =
+        reading.iter().map(|index| (index.definition.name.as_str(), Vec::new())).collect();
     let limit = (STEP_DOCUMENTS_MAX / routes.overlap().max(1)).clamp(1, STEP_KEYS_MAX);
     let database = &worker.keyspace().databases[0];
     let next = database.scan_slots(position.slots(), position.cursor, limit, |entry| {
         if !matches!(entry.value_type(), Type::Hash | Type::Extension) {
             return;
         }
-        for number in routes.covering(entry.key()) {
-            if let Some(changes) = &mut found[number] {
-                changes.extend(document_of(entry, &indexes[number].definition));
+        for index in routes.covering(entry.key()) {
+            if let Some(changes) = found.get_mut(index.definition.name.as_str()) {
+                changes.extend(document_of(entry, &index.definition));
             }
         }
     });
-    for (index, changes) in indexes.iter().zip(found) {
-        if let Some(changes) = changes {
-            index.add_scanned(changes, next);
-        }
+    // Both are in the order of the names.
+    for (index, changes) in reading.iter().zip(found.into_values()) {
+        index.add_scanned(changes, next);
     }
 }
