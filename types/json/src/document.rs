@@ -112,7 +112,7 @@ impl Pieces {
         let is_object = large.is_object();
         let [open, close] = print::brackets(is_object);
         text.push(open);
-        for (index, run) in large.runs().iter().enumerate() {
+        for (index, run) in large.runs().enumerate() {
             if index > 0 {
                 text.push(b',');
             }

@@ -42,7 +42,7 @@ pub fn value(out: &mut Vec<u8>, node: Node) {
         Node::Large(large) => {
             let [open, close] = brackets(large.is_object());
             out.push(open);
-            for (index, run) in large.runs().iter().enumerate() {
+            for (index, run) in large.runs().enumerate() {
                 if index > 0 {
                     out.push(b',');
                 }

@@ -64,7 +64,7 @@ fn check(node: Node) {
         check(item.value);
     }
     if let Node::Large(large) = node {
-        let rebuilt = Large::new(large.is_object(), large.runs().to_vec());
+        let rebuilt = Large::new(large.is_object(), large.runs().cloned().collect());
         if large.is_indexed() {
             assert_eq!(large.indexed_len(), large.len(), "the index must hold each member once");
         } else {
@@ -155,9 +155,11 @@ fn an_edit_of_a_copy_shares_all_other_runs() {
     let mut copy = original.clone();
     copy.apply(&[0, 10_000, 0], Change::Replace(Value::of(Kind::Null)));
     let Node::Large(rows) = copy.at(&[0]) else { panic!("the array is packed") };
-    let runs = rows.runs();
-    assert!(runs.len() > 400, "the array has only {} runs", runs.len());
-    let unshared = runs.iter().filter(|run| Arc::strong_count(&run.bytes) == 1).count();
+    let Node::Large(old_rows) = original.at(&[0]) else { panic!("the array is packed") };
+    let runs = rows.runs().count();
+    assert!(runs > 400, "the array has only {runs} runs");
+    let is_shared = |bytes| old_rows.runs().any(|old| Arc::ptr_eq(&old.bytes, bytes));
+    let unshared = rows.runs().filter(|run| !is_shared(&run.bytes)).count();
     assert_eq!(unshared, 1, "the edit must copy exactly one run");
 }
 

@@ -8,6 +8,7 @@ use ringfort_collections::defrag::Mover;
 
 use super::build::RUN_BYTES;
 use super::names::Names;
+use super::runs::Runs;
 use super::{Items, Node, Packer};
 
 /// An object with more members has an index.
@@ -20,7 +21,7 @@ const INDEX_BYTES_PER_MEMBER_MAX: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub struct Large {
     is_object: bool,
-    runs: Vec<Run>,
+    runs: Runs,
     /// The memory of the runs, with their descendants.
     run_bytes: usize,
     names: Option<Arc<Names>>,
@@ -51,10 +52,9 @@ impl Run {
 
 impl Large {
     /// Takes runs whose `end`s count from the container's start. Indexes a long object.
-    pub(super) fn new(is_object: bool, mut runs: Vec<Run>) -> Large {
-        runs.shrink_to_fit();
+    pub(super) fn new(is_object: bool, runs: Vec<Run>) -> Large {
         let run_bytes = runs.iter().map(Run::memory_bytes).sum();
-        let mut large = Large { is_object, runs, run_bytes, names: None };
+        let mut large = Large { is_object, runs: Runs::new(runs), run_bytes, names: None };
         large.index_if_long();
         large
     }
@@ -65,8 +65,8 @@ impl Large {
     }
 
     /// Returns the runs in the order of their items. None is empty.
-    pub fn runs(&self) -> &[Run] {
-        &self.runs
+    pub fn runs(&self) -> impl Iterator<Item = &Run> {
+        self.runs.iter()
     }
 
     /// Frees runs from the end while the `budget` lasts, and returns whether any are left. A shared
@@ -74,16 +74,17 @@ impl Large {
     /// only fit to be dropped.
     pub fn drop_some(this: &mut Arc<Large>, budget: &mut usize) -> bool {
         let Some(large) = Arc::get_mut(this) else { return false };
-        while let Some(run) = large.runs.last_mut() {
+        loop {
+            let page = large.runs.last_own_page();
+            let Some(run) = page.last_mut() else { return false };
             if run.child.as_mut().is_some_and(|child| Large::drop_some(child, budget))
                 || *budget == 0
             {
                 return true;
             }
-            large.runs.pop();
+            page.pop();
             *budget -= 1;
         }
-        false
     }
 
     /// Returns the number of items, in constant time.
@@ -101,15 +102,17 @@ impl Large {
         run.checked_sub(1).map_or(0, |previous| self.runs[previous].end)
     }
 
-    fn run_at(&self, position: usize) -> usize {
-        self.runs.partition_point(|run| run.end <= position)
+    /// Iterates over the items from the start of a run.
+    #[inline]
+    pub(super) fn items_from_run(&self, run: usize) -> Items<'_> {
+        let (runs, pages) = self.runs.split_at(run);
+        Items { rest: &[], runs, pages, is_object: self.is_object }
     }
 
     /// Finds the run of `position` by binary search, and scans that run.
     pub(super) fn items_from(&self, position: usize) -> Items<'_> {
-        let run = self.run_at(position);
-        let items = Items { rest: &[], runs: &self.runs[run..], is_object: self.is_object };
-        items.skipping(position - self.start_of(run))
+        let run = self.runs.number_at(position);
+        self.items_from_run(run).skipping(position - self.start_of(run))
     }
 
     /// Whether it has a hash index of its names, which only an object can.
@@ -146,7 +149,7 @@ impl Large {
 
     /// Calls `edit` if the item at `position` is large, and returns whether it is.
     pub(super) fn edit_child(&mut self, position: usize, edit: impl FnOnce(&mut Large)) -> bool {
-        let run = self.run_at(position);
+        let run = self.runs.number_at(position);
         let Some(child) = &mut self.runs[run].child else { return false };
         self.run_bytes -= child.memory_bytes();
         edit(Arc::make_mut(child));
@@ -163,8 +166,8 @@ impl Large {
         keeps_names: bool,
         write: impl FnOnce(&Large, &mut Packer, &mut Vec<u8>),
     ) {
-        let mut first = self.run_at(range.start);
-        let mut last = if range.end == 0 { 0 } else { self.run_at(range.end - 1) + 1 };
+        let mut first = self.runs.number_at(range.start);
+        let mut last = if range.end == 0 { 0 } else { self.runs.number_at(range.end - 1) + 1 };
         // Taking in neighbours with room keeps runs from getting ever shorter.
         if first > 0 && self.runs[first - 1].has_room() {
             first -= 1;
@@ -192,14 +195,14 @@ impl Large {
             names
         });
         if new_end != end {
-            self.runs[last..].iter_mut().for_each(|run| run.end = run.end - end + new_end);
+            for number in last..self.runs.len() {
+                let run = &mut self.runs[number];
+                run.end = run.end - end + new_end;
+            }
         }
         self.run_bytes += runs.iter().map(Run::memory_bytes).sum::<usize>();
-        self.run_bytes -=
-            self.runs.splice(first..last, runs).map(|run| run.memory_bytes()).sum::<usize>();
-        if self.runs.len() < self.runs.capacity() / 4 {
-            self.runs.shrink_to_fit();
-        }
+        self.run_bytes -= (first..last).map(|run| self.runs[run].memory_bytes()).sum::<usize>();
+        self.runs.splice(first..last, runs);
         if let Some(mut names) = names
             && names.memory_bytes() < INDEX_BYTES_PER_MEMBER_MAX * self.len()
         {
@@ -216,14 +219,12 @@ impl Large {
     /// a copy.
     pub fn defragment(this: &mut Arc<Large>, mover: &mut Mover) {
         let Some(large) = Arc::get_mut(this) else { return };
-        mover.parts(large.runs.iter_mut(), |mover, run| _ = mover.arc_slice(&mut run.bytes));
-        for child in large.runs.iter_mut().filter_map(|run| run.child.as_mut()) {
-            Large::defragment(child, mover);
-        }
-        mover.parts(std::iter::once(this), |mover, this| {
-            if let Some(large) = mover.arc(this) {
-                mover.vec(&mut large.runs);
+        large.runs.defragment(mover, |mover, runs| {
+            mover.parts(runs.iter_mut(), |mover, run| _ = mover.arc_slice(&mut run.bytes));
+            for child in runs.iter_mut().filter_map(|run| run.child.as_mut()) {
+                Large::defragment(child, mover);
             }
         });
+        mover.parts(std::iter::once(this), |mover, this| _ = mover.arc(this));
     }
 }

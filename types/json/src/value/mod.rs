@@ -9,6 +9,7 @@ mod edit;
 mod large;
 mod names;
 pub mod packed;
+mod runs;
 
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ pub use build::Packer;
 pub use edit::Change;
 pub use large::Large;
 use large::Run;
+use runs::Page;
 
 /// The deepest nesting of containers, which is also the deepest that Redis can load.
 pub const DEPTH_MAX: usize = 127;
@@ -184,9 +186,7 @@ impl<'a> Node<'a> {
     pub fn items(self) -> Items<'a> {
         match self {
             Node::Packed(bytes) => Items::packed(packed::body(bytes), self.is_object()),
-            Node::Large(large) => {
-                Items { rest: &[], runs: large.runs(), is_object: self.is_object() }
-            }
+            Node::Large(large) => large.items_from_run(0),
         }
     }
 
@@ -258,15 +258,16 @@ impl<'a> Node<'a> {
 pub struct Items<'a> {
     /// The packed items that remain in the current run.
     rest: &'a [u8],
-    /// The runs after the current one.
+    /// The runs after the current one in its page, and the pages after that.
     runs: &'a [Run],
+    pages: &'a [Page],
     is_object: bool,
 }
 
 impl<'a> Items<'a> {
     #[inline]
     fn packed(items: &'a [u8], is_object: bool) -> Items<'a> {
-        Items { rest: items, runs: &[], is_object }
+        Items { rest: items, runs: &[], pages: &[], is_object }
     }
 
     fn skipping(mut self, items: usize) -> Items<'a> {
@@ -288,6 +289,9 @@ impl<'a> Iterator for Items<'a> {
     #[inline(always)]
     fn next(&mut self) -> Option<Item<'a>> {
         if self.rest.is_empty() {
+            if self.runs.is_empty() {
+                self.runs = self.pages.split_off_first()?;
+            }
             let run = self.runs.split_off_first()?;
             if let Some(child) = &run.child {
                 return Some(Item { packed_name: &run.bytes, value: Node::Large(child) });
