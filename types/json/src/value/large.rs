@@ -195,10 +195,7 @@ impl Large {
             names
         });
         if new_end != end {
-            for number in last..self.runs.len() {
-                let run = &mut self.runs[number];
-                run.end = run.end - end + new_end;
-            }
+            self.runs.edit_from(last, |run| run.end = run.end - end + new_end);
         }
         self.run_bytes += runs.iter().map(Run::memory_bytes).sum::<usize>();
         self.run_bytes -= (first..last).map(|run| self.runs[run].memory_bytes()).sum::<usize>();

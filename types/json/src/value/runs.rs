@@ -83,6 +83,17 @@ impl Runs {
         }
     }
 
+    /// Calls `edit` with each run from `number` on.
+    pub fn edit_from(&mut self, number: usize, mut edit: impl FnMut(&mut Run)) {
+        self.first_page.iter_mut().skip(number).for_each(&mut edit);
+        for (later, page) in self.later_pages.iter_mut().enumerate() {
+            let skipped = number.saturating_sub((later + 1) * PAGE_RUNS);
+            if skipped < page.len() {
+                Arc::make_mut(page)[skipped..].iter_mut().for_each(&mut edit);
+            }
+        }
+    }
+
     fn push(&mut self, run: Run) {
         if self.first_page.len() < PAGE_RUNS {
             return self.first_page.push(run);
@@ -189,6 +200,14 @@ mod tests {
                     prop_assert_eq!(runs.get(number).map(|run| run.end), model.get(number).copied());
                 }
             }
+        }
+
+        #[test]
+        fn an_edit_reaches_the_runs_from_its_start(len in count(), start in count()) {
+            let mut runs = Runs::new(runs_of(0..len));
+            runs.edit_from(start, |run| run.end = start);
+            let expected: Vec<_> = (0..len).map(|end| end.min(start)).collect();
+            prop_assert_eq!(ends_of(&runs), expected);
         }
 
         #[test]
