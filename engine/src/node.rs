@@ -110,7 +110,7 @@ pub trait Node: Sized + 'static {
     /// Returns whether a load has filled only a part of the databases so far.
     fn is_data_partial(worker: &Worker<Self>) -> bool;
 
-    /// Returns the memory of the node's search indexes, which evicting their keys frees.
+    /// Returns the memory of the node's search indexes and running queries, which always counts.
     fn index_bytes(worker: &Worker<Self>) -> i64;
 
     /// Returns whether a snapshot is running, or its output is yet to be sent or written.

@@ -4,8 +4,6 @@
 //! cost exceeds a time slice. It then starts again on another thread, until its deadline.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_resp::error::{Error, ErrorKind};
 
@@ -23,6 +21,12 @@ const HELD_BYTES_MAX: usize = 1 << 30;
 /// The estimated time between two checks of the limits.
 const CHECK_NS: usize = 20_000;
 
+/// Watches a query on a thread of its own, for the reasons to end it that lie outside the query.
+pub trait Supervisor: Send + Sync {
+    /// Called regularly by the query's thread. An error ends the query.
+    fn check(&self) -> Result<(), Error>;
+}
+
 /// What a query may spend, and what it has spent.
 #[derive(Clone)]
 pub struct Budget {
@@ -34,7 +38,7 @@ pub struct Budget {
     checked_ns: usize,
     slice_ns: usize,
     held_bytes: usize,
-    is_cancelled: Option<Arc<AtomicBool>>,
+    supervisor: Option<Arc<dyn Supervisor>>,
 }
 
 impl Budget {
@@ -48,7 +52,7 @@ impl Budget {
             checked_ns: 0,
             slice_ns: usize::MAX,
             held_bytes: 0,
-            is_cancelled: None,
+            supervisor: None,
         }
     }
 
@@ -66,9 +70,9 @@ impl Budget {
         Budget { slice_ns, ..self.clone() }
     }
 
-    /// Returns a budget that fails with [`CANCELLED`] once another thread has set the flag.
-    pub fn with_cancellation(&self, is_cancelled: Arc<AtomicBool>) -> Budget {
-        Budget { is_cancelled: Some(is_cancelled), ..self.clone() }
+    /// Returns the budget for an attempt on another thread.
+    pub fn with_supervisor(&self, supervisor: Arc<dyn Supervisor>) -> Budget {
+        Budget { supervisor: Some(supervisor), ..self.clone() }
     }
 
     /// Whether the deadline has passed.
@@ -119,8 +123,8 @@ impl Budget {
         if self.spent_ns > self.slice_ns {
             return Err(LONG);
         }
-        if self.is_cancelled.as_ref().is_some_and(|flag| flag.load(Relaxed)) {
-            return Err(CANCELLED);
+        if let Some(supervisor) = &self.supervisor {
+            supervisor.check()?;
         }
         if self.is_over() { Err(TIMED_OUT) } else { Ok(()) }
     }

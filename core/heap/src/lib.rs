@@ -41,7 +41,8 @@ pub use class::{SMALL_BYTES_MAX, rounded_size};
 pub use global::Allocator;
 pub use global::{allocate, collect_general, configure, counted_bytes, deallocate};
 pub use local::{
-    Scope, adjust_count, bytes_of_other_threads, flush_cache, register_worker, thread_bytes,
+    Scope, adjust_count, background_thread_bytes, bytes_of_other_threads, flush_cache,
+    register_worker, thread_bytes,
 };
 
 use class::{Class, allocated_bytes};

@@ -13,6 +13,8 @@ use crate::cache::Cache;
 
 pub(crate) struct Local {
     bytes: Cell<isize>,
+    /// This thread's part of `BYTES_OF_OTHER_THREADS`.
+    background_bytes: Cell<isize>,
     is_worker: Cell<bool>,
     is_in_data_scope: Cell<bool>,
     pub(crate) cache: Cache,
@@ -23,6 +25,7 @@ thread_local! {
     pub(crate) static LOCAL: Local = const {
         Local {
             bytes: Cell::new(0),
+            background_bytes: Cell::new(0),
             is_worker: Cell::new(false),
             is_in_data_scope: Cell::new(false),
             cache: Cache::new(),
@@ -38,6 +41,7 @@ impl Local {
         if self.is_worker.get() {
             self.bytes.set(self.bytes.get() + bytes);
         } else {
+            self.background_bytes.set(self.background_bytes.get() + bytes);
             BYTES_OF_OTHER_THREADS.fetch_add(bytes, Relaxed);
         }
     }
@@ -75,6 +79,11 @@ pub fn flush_cache() {
 #[inline]
 pub fn thread_bytes() -> isize {
     LOCAL.with(|local| local.bytes.get())
+}
+
+/// Like [`thread_bytes`], for a thread that is not a worker.
+pub fn background_thread_bytes() -> isize {
+    LOCAL.with(|local| local.background_bytes.get())
 }
 
 /// The bytes allocated minus the bytes freed by all threads that are not workers.

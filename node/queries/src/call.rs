@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use futures_util::future::{Either, select};
@@ -23,6 +22,7 @@ use ringfort_server::compute::{ComputePermit, Work};
 use ringfort_server::tasks::{blocking, executor, sleep_ms};
 use ringfort_server::{Client, Role};
 
+use crate::supervision::Supervision;
 use crate::{Queries, no_thread, now_ms};
 
 const NO_PERMISSION: Error =
@@ -51,6 +51,8 @@ pub struct Call<'a, R: Role> {
     pub index: Option<Arc<Index>>,
     /// Whether SCRIPT KILL has hit the script that runs the command.
     pub is_script_killed: fn(&R) -> bool,
+    /// Returns how many bytes all running queries may take together, if there is a limit.
+    pub memory_limit: fn(&R) -> Option<u64>,
     spec: &'static Spec,
     pub(crate) queries: &'a Queries,
 }
@@ -87,6 +89,7 @@ impl<'a, R: Role> Call<'a, R> {
             retention: Weak::new(),
             index: None,
             is_script_killed: |_| false,
+            memory_limit: |_| None,
             spec: Command::of(args.args())?.spec,
             queries,
         })
@@ -136,6 +139,18 @@ impl<'a, R: Role> Call<'a, R> {
         has_left.unwrap_or(true)
     }
 
+    /// Returns the result of `future`, or `None` when it is time to [check](Call::check_wanted) again.
+    pub(crate) async fn wait_briefly<F: Future + Unpin>(
+        &self,
+        future: &mut F,
+    ) -> Option<F::Output> {
+        let pause = pin!(sleep_ms(&self.client.worker, CHECK_MS));
+        match select(future, pause).await {
+            Either::Left((output, _)) => Some(output),
+            Either::Right(_) => None,
+        }
+    }
+
     /// Runs `work` on the worker if it is short, and otherwise again on another thread.
     pub async fn compute<T: Send + 'static>(
         &self,
@@ -166,8 +181,7 @@ impl<'a, R: Role> Call<'a, R> {
         let executor = executor(&self.client.worker);
         let mut acquired = pin!(executor.turn(Work::Query));
         while !self.budget.is_over() {
-            let pause = pin!(sleep_ms(&self.client.worker, CHECK_MS));
-            if let Either::Left((turn, _)) = select(&mut acquired, pause).await {
+            if let Some(turn) = self.wait_briefly(&mut acquired).await {
                 return Ok(Some(turn));
             }
             self.check_wanted()?;
@@ -181,19 +195,30 @@ impl<'a, R: Role> Call<'a, R> {
         work: impl FnOnce(&mut Budget) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let _retention = self.retention.upgrade();
-        let is_cancelled = Arc::new(AtomicBool::new(false));
-        let mut budget = self.budget.with_cancellation(Arc::clone(&is_cancelled));
-        let mut finished = pin!(blocking(&self.client.worker, move || work(&mut budget)));
+        let supervision = Supervision::new(&self.queries.running_bytes, self.all_bytes_max());
+        let of_thread = Arc::clone(&supervision);
+        let budget = self.budget.clone();
+        let mut finished =
+            pin!(blocking(&self.client.worker, move || of_thread.run(&budget, work)));
         loop {
-            let pause = pin!(sleep_ms(&self.client.worker, CHECK_MS));
-            if let Either::Left((result, _)) = select(&mut finished, pause).await {
+            if let Some(result) = self.wait_briefly(&mut finished).await {
                 return result.map_err(no_thread)?;
             }
             if let Err(reason) = self.check_wanted() {
-                is_cancelled.store(true, Ordering::Relaxed);
+                supervision.cancel();
                 // The thread keeps its turn until it has ended.
                 return finished.await.map_err(no_thread)?.map_err(|_| reason);
             }
+        }
+    }
+
+    /// A write, such as FT.DROPINDEX with DD, must also work on a full node.
+    fn all_bytes_max(&self) -> isize {
+        match (self.memory_limit)(&self.client.worker.borrow()) {
+            Some(bytes) if !self.spec.flags.contains(Flags::WRITE) => {
+                isize::try_from(bytes).unwrap_or(isize::MAX)
+            }
+            _ => isize::MAX,
         }
     }
 

@@ -7,6 +7,7 @@ mod call;
 pub mod coordinator;
 mod cursors;
 pub mod settings;
+mod supervision;
 
 pub use call::Call;
 pub use cursors::Queries;

@@ -2,6 +2,7 @@
 
 use super::{INDEX, assert_is_own_nearest, count, run, write};
 use crate::common::http::get;
+use crate::common::proxy::proxy_for_servers;
 use crate::common::replication::number;
 use crate::common::{Client, Node, eventually};
 
@@ -61,6 +62,21 @@ fn a_query_ends_with_its_client_its_script_or_its_index() {
     run(&mut other, "FT.DROPINDEX endless");
     assert!(waiting.read().error().starts_with("Unknown index name"));
     await_query_threads(&node, 0);
+}
+
+#[test]
+fn a_shard_ends_the_query_of_a_client_that_has_left_the_proxy() {
+    let node = node_for_endless_queries();
+    let proxy = proxy_for_servers(&[&node], &[]);
+    let mut other = proxy.connect();
+    let mut leaving = proxy.connect();
+    run(&mut other, "FT.SEARCH endless * LIMIT 0 0 TIMEOUT 0");
+    await_query_threads(&node, 0);
+    leaving.send_command(&ENDLESS.split_whitespace().collect::<Vec<_>>());
+    await_query_threads(&node, 1);
+    drop(leaving);
+    await_query_threads(&node, 0);
+    assert_eq!(run(&mut other, "FT.SEARCH endless * LIMIT 0 0").to_string(), "[:1000]");
 }
 
 /// Regression: a cursor was lost if its read timed out while it waited for a thread.

@@ -2,7 +2,7 @@
 
 use super::{count, run};
 use crate::common::replication::{config_set, number};
-use crate::common::{Client, Node, eventually, field_in};
+use crate::common::{Client, Node, Reply, eventually, field_in};
 
 const TEXT_INDEX: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT g TAG SORTABLE n NUMERIC";
 
@@ -147,4 +147,33 @@ fn dropping_an_index_does_not_empty_a_full_node() {
     run(&mut client, "FT.DROPINDEX i");
     write_texts(&mut client, 8000..10_000, 5000);
     assert!(keys(&mut client) > kept * 3 / 4, "{} of {kept} keys", keys(&mut client));
+}
+
+/// Groups by four copies of each text, which take more memory than the documents do.
+const LARGE_QUERY: &str = "FT.AGGREGATE i * LOAD 1 @t APPLY format(\"%s%s%s%s\",@t,@t,@t,@t) AS u \
+                           GROUPBY 1 @u REDUCE COUNT 0 AS c LIMIT 0 1 TIMEOUT 0";
+
+fn run_large_query(client: &mut Client) -> Reply {
+    client.call(&LARGE_QUERY.split_whitespace().collect::<Vec<_>>())
+}
+
+#[test]
+fn a_query_fails_before_it_empties_a_full_node() {
+    let node = Node::ringfort(4);
+    let mut client = node.connect();
+    run(&mut client, "FT.CREATE i PREFIX 1 d: SCHEMA g TAG");
+    write_texts(&mut client, 0..20_000, 1 << 30);
+    let used = settled_bytes(&node, &mut client);
+    config_set(&node, "maxmemory-policy", "allkeys-lru");
+    config_set(&node, "maxmemory", &used.to_string());
+    for _ in 0..8 {
+        let reply = run_large_query(&mut client);
+        assert!(reply.error().starts_with("OOM the query needs more memory"), "{reply}");
+    }
+    assert_eq!(number(&node, "search_used_memory_queries"), 0);
+    let kept = keys(&mut client);
+    assert!(kept > 10_000, "{kept} keys");
+    assert_eq!(count(&mut client, "*"), kept);
+    config_set(&node, "maxmemory", &(20 * used).to_string());
+    assert!(!run_large_query(&mut client).is_error());
 }

@@ -1,5 +1,6 @@
 //! The options of _FT.INSTALL, which replaces a shard's catalog, and the rule for accepting it.
 
+use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 
 use super::Stamp;
@@ -19,6 +20,14 @@ impl Installation {
     /// Returns an installation for a shard that has reported `stamp`.
     pub fn replacing(stamp: Stamp) -> Installation {
         Installation { replaced: Some(stamp), ..Installation::default() }
+    }
+
+    /// Returns the command that installs an encoded catalog.
+    pub fn command(&self, encoded: &[u8]) -> OwnedArgs {
+        let options = self.words();
+        let mut words = vec![&b"_FT.INSTALL"[..], encoded];
+        words.extend(options.iter().map(String::as_bytes));
+        OwnedArgs::new(words)
     }
 
     /// Returns the arguments that follow the catalog.

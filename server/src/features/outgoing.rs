@@ -84,6 +84,16 @@ pub async fn ask<'a, R: Role>(
     })
 }
 
+/// Closes the connection to `target`, so that the server sees that its replies are not wanted. All
+/// requests on it fail, and the next one connects again at once.
+pub fn hang_up<R: Role>(role: &mut R, target: &Target) {
+    let (targets, connections) = role.server_mut().targets_and_connections();
+    if let Some(index) = targets.connection_to(connections, target) {
+        role.close_connection(index);
+        role.server_mut().targets_mut().forget(target);
+    }
+}
+
 /// Connects and authenticates to `target`, then sends the queued commands.
 async fn connect_target<R: Role>(worker: Handle<R>, target: Target, timeout_ms: u64) {
     let timeout = Duration::from_millis(timeout_ms);

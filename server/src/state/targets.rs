@@ -198,6 +198,21 @@ impl Targets {
         !peer.has_failed()
     }
 
+    /// Returns the open connection to `target`, if there is one.
+    pub(crate) fn connection_to<R: Peers>(
+        &self,
+        connections: &mut Connections<R>,
+        target: &Target,
+    ) -> Option<ConnectionId> {
+        let (index, ..) = self.links.get(target)?.peer(connections)?;
+        Some(index)
+    }
+
+    /// Ends the backoff of a server whose connection has been closed.
+    pub(crate) fn forget(&mut self, target: &Target) {
+        self.links.remove(target);
+    }
+
     /// Returns the connections that have been idle since `since_ms`.
     pub(crate) fn unused<R: Peers>(
         &self,

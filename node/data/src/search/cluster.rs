@@ -289,9 +289,8 @@ async fn try_to_give_catalog(worker: &WorkerHandle, host: &str, port: u16) -> Re
     if replaced == given {
         return Ok(true);
     }
-    let options = Installation::replacing(replaced).words();
-    let mut words = vec![&b"_FT.INSTALL"[..], &encoded];
-    words.extend(options.iter().map(String::as_bytes));
+    let command = Installation::replacing(replaced).command(&encoded);
+    let words: Vec<_> = command.args().iter().collect();
     Ok(ask_target(worker, host, port, &words).await? == Value::Integer(1))
 }
 

@@ -1,4 +1,6 @@
-//! Keeps cursors from taking the memory of the keys.
+//! Keeps queries and cursors from taking the memory of the keys.
+//!
+//! A running query counts against `maxmemory`, and fails before it has much of the data evicted.
 //!
 //! A cursor's rows and snapshot count against `maxmemory`. Evicting a document that a snapshot has
 //! frees nothing, so eviction would go on until the node is empty. The cursor is closed instead.
@@ -10,8 +12,20 @@ use ringfort_store::ReleasedBytes;
 
 use crate::worker::Worker;
 
-/// The cursors may keep this part of `maxmemory`, once less than that is free.
+/// The queries, and also the cursors, may take this part of `maxmemory`, once less than that is free.
 const SHARE_DIVISOR: u64 = 8;
+
+/// Returns how many bytes all running queries may take together, if there is a limit. The share is
+/// not added to the free memory, or each further query could evict another one.
+pub fn limit_of_queries(worker: &Worker) -> Option<u64> {
+    let maxmemory = worker.settings().maxmemory;
+    if maxmemory == 0 {
+        return None;
+    }
+    let running_bytes = worker.node().shared.queries.running_bytes();
+    let other_bytes = worker.counted_memory_bytes().saturating_sub(running_bytes);
+    Some(maxmemory.saturating_sub(other_bytes).max(maxmemory / SHARE_DIVISOR))
+}
 
 /// Closes the largest cursors if they keep too much memory on a node that is nearly full.
 pub fn close_large_cursors(worker: &mut Worker) {

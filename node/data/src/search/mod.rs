@@ -89,6 +89,7 @@ pub async fn run(
     let mut call = Call::new(client, args, &shared.queries, &config)?;
     call.retention = Arc::downgrade(&client.worker.borrow().memory_use().jobs);
     call.is_script_killed = Worker::is_exclusive_script_killed;
+    call.memory_limit = memory::limit_of_queries;
     settle(client).await?;
     match which {
         Config if args.args().is(1, "get") => {
@@ -181,6 +182,7 @@ pub fn write_info(worker: &Worker, text: &mut String) {
         "search_total_num_docs_in_indexes": sum(|it| it.documents),
         "search_used_memory_indexes": sum(Statistics::memory_bytes),
         "search_used_memory_vector_index": sum(|it| it.vector_bytes),
+        "search_used_memory_queries": worker.node().shared.queries.running_bytes(),
         "search_unlinked_vectors": sum(|it| it.unlinked_vectors),
         "search_errors_indexing_failures": sum(|it| it.failures.count as usize),
         "search_total_queries_processed": indexes.uses(),

@@ -1,6 +1,8 @@
 //! Sends internal commands to shards, and classifies their failures.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::pin::pin;
 
 use ringfort_resp::error::Error;
 use ringfort_resp::{RemoteError, Value};
@@ -9,6 +11,7 @@ use ringfort_server::outgoing::{self, Target};
 use ringfort_server::tasks::join_all;
 
 use super::Shards;
+use crate::Call;
 
 /// How long a shard may take to answer, beyond the timeout of a query.
 pub const ANSWER_MS: u64 = 10_000;
@@ -91,16 +94,33 @@ impl Channel {
         timeout_ms: u64,
     ) -> Result<Value, ShardError> {
         let unreachable = |reason| ShardError::Unreachable { address: address.to_owned(), reason };
-        let Some((host, port)) = split_address(address) else {
+        let Some(target) = self.target(&*worker.borrow(), address) else {
             return Err(unreachable("its address is invalid".to_owned()));
         };
-        let target = worker.borrow().target(host, port);
-        let target = Target { is_for_clients: true, lane: 1 + self.0, ..target };
         match outgoing::ask(worker, &target, words.iter().copied(), timeout_ms).await {
             Ok(Value::Error(reply)) => Err(ShardError::of_reply(address, &reply)),
             Ok(value) => Ok(value),
             Err(error) => Err(unreachable(error.to_string())),
         }
+    }
+
+    /// Closes the connections to these shards, which ends their queries. Does nothing while another
+    /// command uses the channel.
+    fn hang_up<N, R: Shards<N>>(&self, role: &mut R, addresses: &BTreeSet<String>) {
+        if CHANNEL_USERS.with_borrow(|users| users[self.0] > 1) {
+            return;
+        }
+        for address in addresses {
+            if let Some(target) = self.target(role, address) {
+                outgoing::hang_up(role, &target);
+            }
+        }
+    }
+
+    fn target<N, R: Shards<N>>(&self, role: &R, address: &str) -> Option<Target> {
+        let (host, port) = address.rsplit_once(':')?;
+        let target = role.target(host, port.parse().ok()?);
+        Some(Target { is_for_clients: true, lane: 1 + self.0, ..target })
     }
 }
 
@@ -122,7 +142,23 @@ pub async fn ask_each<'a, N, R: Shards<N>>(
     join_all(addresses.into_iter().map(ask)).await
 }
 
-fn split_address(address: &str) -> Option<(&str, u16)> {
-    let (host, port) = address.rsplit_once(':')?;
-    Some((host, port.parse().ok()?))
+/// Like [`ask_each`], for a query. If that is no longer wanted, the shards end it too.
+pub async fn ask_each_while_wanted<N, R: Shards<N>>(
+    call: &Call<'_, R>,
+    addresses: &BTreeSet<String>,
+    words: &[&[u8]],
+    timeout_ms: u64,
+) -> Vec<Result<Value, ShardError>> {
+    let worker = &call.client.worker;
+    let channel = Channel::least_used();
+    let requests = addresses.iter().map(|address| channel.ask(worker, address, words, timeout_ms));
+    let mut answers = pin!(join_all(requests));
+    loop {
+        if let Some(answers) = call.wait_briefly(&mut answers).await {
+            return answers;
+        }
+        if call.check_wanted().is_err() {
+            channel.hang_up(&mut *worker.borrow_mut(), addresses);
+        }
+    }
 }

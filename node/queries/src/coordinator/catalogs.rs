@@ -55,9 +55,8 @@ async fn install<N, R: Shards<N>>(
 ) -> Result<bool, ShardError> {
     let channel = &Channel::least_used();
     let answers = installations.iter().map(|(address, installation)| async move {
-        let options = installation.words();
-        let mut words = vec![&b"_FT.INSTALL"[..], encoded];
-        words.extend(options.iter().map(String::as_bytes));
+        let command = installation.command(encoded);
+        let words: Vec<_> = command.args().iter().collect();
         channel.ask(worker, address, &words, ANSWER_MS).await
     });
     let mut have_all = true;

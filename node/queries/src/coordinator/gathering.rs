@@ -7,7 +7,7 @@ use ringfort_resp::error::Error;
 use ringfort_search::catalog::Catalog;
 use ringfort_search::shards::{self, Coverage, Header, ShardReply, pages};
 
-use super::asking::{ANSWER_MS, ask_each, time_limit_ms};
+use super::asking::{ANSWER_MS, ask_each_while_wanted, time_limit_ms};
 use super::{Layout, Placement, Shards, UNSETTLED, cursors};
 use crate::Call;
 
@@ -71,7 +71,7 @@ async fn gather<N, R: Shards<N>>(
         let mut replies = Vec::new();
         let mut senders = Vec::new();
         let mut failure = None;
-        let answers = ask_each(worker, &addresses, &words, timeout_ms).await;
+        let answers = ask_each_while_wanted(call, &addresses, &words, timeout_ms).await;
         for (answer, address) in answers.into_iter().zip(&addresses) {
             match answer.map_err(Error::from).and_then(ShardReply::parse) {
                 Ok(reply) => {

@@ -42,7 +42,7 @@ const REGULAR: &[(&str, MetricKind, &[&str])] = &[
         "allocator_active", "allocator_allocated", "allocator_resident", "aof_base_size", "aof_current_size", "aof_last_cow_size",
         "client_recent_max_input_buffer", "client_recent_max_output_buffer", "mem_aof_buffer", "mem_cluster_links",
         "mem_replication_backlog", "mem_total_replication_buffers", "rdb_last_cow_size", "total_system_memory",
-        "search_used_memory_indexes", "search_used_memory_vector_index",
+        "search_used_memory_indexes", "search_used_memory_queries", "search_used_memory_vector_index",
     ]),
     ("redis_*_total", Counter, &[
         "acl_access_denied_auth", "acl_access_denied_channel", "acl_access_denied_cmd", "acl_access_denied_key",
