@@ -1,5 +1,6 @@
 //! Counts the replies in a RESP2 or RESP3 stream that arrives in arbitrary chunks, without storing
-//! them. An array counts as one reply, and an empty array as a null reply.
+//! them. An array counts as one reply, and an empty array as a null reply. A RESP3 push message
+//! is counted apart from the replies.
 
 /// The maximum length of an unfinished RESP line that the reply counter buffers before it fails.
 /// The benchmarks never receive longer ones.
@@ -13,6 +14,8 @@ pub struct ReplyCounts {
     /// array.
     pub nulls: u64,
     pub errors: u64,
+    /// The number of RESP3 push messages. They are not included in `replies`.
+    pub pushes: u64,
 }
 
 #[derive(Default)]
@@ -24,6 +27,10 @@ pub struct ReplyCounter {
     elements_left: u64,
     /// The buffered start of a RESP line whose end has not been received yet. Usually empty.
     line: Vec<u8>,
+    /// Whether the current top-level value is a push message.
+    is_push: bool,
+    /// The number in the first line of the latest reply.
+    last_size: u64,
     pub first_error: Option<String>,
 }
 
@@ -62,9 +69,21 @@ impl ReplyCounter {
         Ok(counts)
     }
 
+    /// Returns the size of the latest reply: the value of a non-negative integer, or the length of
+    /// a bulk string, array, set or map. It is 0 for a status or a null.
+    pub fn last_size(&self) -> u64 {
+        self.last_size
+    }
+
     fn take_line(&mut self, line: &[u8], counts: &mut ReplyCounts) -> Result<(), String> {
+        if self.elements_left == 0 {
+            self.is_push = line[0] == b'>';
+            if !self.is_push {
+                self.last_size = length(line) as u64;
+            }
+        }
         match line[0] {
-            b'+' | b':' => self.finish_one(counts),
+            b'+' | b':' | b',' | b'#' => self.finish_one(counts),
             b'_' => self.finish_null(counts),
             b'-' => {
                 counts.errors += 1;
@@ -74,14 +93,9 @@ impl ReplyCounter {
                 self.finish_one(counts);
             }
             b'$' | b'*' if line[1] == b'-' => self.finish_null(counts),
-            b'$' => self.value_bytes_left = length(line).saturating_add(2),
-            b'*' => match length(line) as u64 {
-                0 => self.finish_null(counts),
-                // A nested array replaces one pending element of its parent.
-                elements => {
-                    self.elements_left = self.elements_left.saturating_sub(1) + elements;
-                }
-            },
+            b'$' | b'=' => self.value_bytes_left = length(line).saturating_add(2),
+            b'*' | b'~' | b'>' => self.begin_aggregate(length(line) as u64, counts),
+            b'%' => self.begin_aggregate((length(line) as u64).saturating_mul(2), counts),
             _ => {
                 return Err(format!(
                     "invalid RESP reply: {}",
@@ -92,11 +106,27 @@ impl ReplyCounter {
         Ok(())
     }
 
+    fn begin_aggregate(&mut self, elements: u64, counts: &mut ReplyCounts) {
+        if elements == 0 {
+            self.finish_null(counts);
+        } else {
+            // A nested aggregate replaces one pending element of its parent.
+            self.elements_left = self.elements_left.saturating_sub(1).saturating_add(elements);
+        }
+    }
+
     /// Accounts for one complete RESP value: decrements the number of pending array elements, and
-    /// adds a reply to `counts` if none remain.
+    /// adds a reply or a push message to `counts` if none remain.
     fn finish_one(&mut self, counts: &mut ReplyCounts) {
         self.elements_left = self.elements_left.saturating_sub(1);
-        counts.replies += u64::from(self.elements_left == 0);
+        if self.elements_left > 0 {
+            return;
+        }
+        if self.is_push {
+            counts.pushes += 1;
+        } else {
+            counts.replies += 1;
+        }
     }
 
     fn finish_null(&mut self, counts: &mut ReplyCounts) {
@@ -122,7 +152,7 @@ mod tests {
 
     #[test]
     fn replies_are_counted_for_any_chunk_size() {
-        let expected = ReplyCounts { replies: 11, nulls: 4, errors: 1 };
+        let expected = ReplyCounts { replies: 11, nulls: 4, errors: 1, pushes: 0 };
         for piece in 1..STREAM.len() {
             let mut counter = ReplyCounter::default();
             let mut total = ReplyCounts::default();
@@ -135,6 +165,16 @@ mod tests {
             assert_eq!(total, expected, "chunks of {piece} bytes");
             assert_eq!(counter.first_error.as_deref(), Some("-ERR x"));
         }
+    }
+
+    #[test]
+    fn push_messages_are_counted_apart_from_resp3_replies() {
+        let mut counter = ReplyCounter::default();
+        let stream = b"=5\r\ntxt:a\r\n%2\r\n+a\r\n,1.5\r\n+b\r\n~1\r\n#t\r\n\
+            >3\r\n$1\r\nx\r\n*1\r\n:7\r\n_\r\n";
+        let expected = ReplyCounts { replies: 2, nulls: 0, errors: 0, pushes: 1 };
+        assert_eq!(counter.take(stream), Ok(expected));
+        assert_eq!(counter.last_size(), 2, "the length of the map");
     }
 
     #[test]

@@ -236,7 +236,7 @@ fn key_within(client: &mut Client, (first, last): (u16, u16)) -> Result<String, 
 
 /// Assigns all slots to the cluster-mode `node`, and returns it once this single-node cluster is
 /// up.
-fn assign_all_slots(node: Server) -> Result<Server, Failure> {
+pub(super) fn assign_all_slots(node: Server) -> Result<Server, Failure> {
     let mut client = node.client()?;
     expect_ok(&mut client, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
     wait_until("the single-node cluster is up", || {

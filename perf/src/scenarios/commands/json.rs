@@ -1,5 +1,6 @@
 //! JSON documents and Bloom filters: server CPU per request, and memory per document.
 
+use super::deployment::Deployment;
 use super::document::document;
 use super::load::PreparedWorkload;
 use super::workload::{CONNECTIONS, PIPELINE, Workload, row};
@@ -76,12 +77,12 @@ impl Scenario for Json {
     }
 
     fn run_round(&self, setup: &Setup, round: &mut Round) -> Result<(), Failure> {
-        let start = |column: usize| setup.start(&setup.programs[column], &[]);
+        let start = |column: usize| Deployment::Standalone.start(setup, &setup.programs[column], 1);
         let servers: Vec<_> = (0..setup.programs.len()).map(start).collect::<Result<_, _>>()?;
         for workload in WORKLOADS.iter().filter(|_| setup.includes("cpu")) {
             let mut prepared = PreparedWorkload::new(workload, 1)?;
             round.interleave_columns(SECTION, servers.len(), |column| {
-                flush(&servers[column])?;
+                flush(servers[column].server())?;
                 let cpu_us = prepared.measure(&servers[column], setup.window())?;
                 Ok(vec![Figure::cost(workload.name, 2, cpu_us)])
             });
@@ -89,7 +90,7 @@ impl Scenario for Json {
         let sizes = [("400 B", 400), ("20 KB", 20_000), ("1 MB", 1_000_000)];
         for (name, bytes) in sizes.into_iter().filter(|_| setup.includes("memory")) {
             round.interleave_columns("Bytes per document", servers.len(), |column| {
-                Ok(vec![Figure::cost(name, 0, bytes_per_document(&start(column)?, bytes)?)])
+                Ok(vec![Figure::cost(name, 0, bytes_per_document(start(column)?.server(), bytes)?)])
             });
         }
         Ok(())

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 
-use super::template::{Bindings, Template};
+use super::deployment::{DeployedServer, Deployment};
+use super::template::{Bindings, Template, parse_size};
 use super::workload::{Pattern, Workload};
 use crate::client::{Client, Reply};
 use crate::error::Failure;
-use crate::replies::ReplyCounter;
-use crate::server::Server;
+use crate::replies::{ReplyCounter, ReplyCounts};
 
 /// Long enough for a command with a superlinear cost to appear in the report as a figure.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,6 +23,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const POOL_REQUESTS: usize = 50_000;
 /// Limits the pool for large requests. Each connection has at least one batch.
 const POOL_BYTES: usize = 8 << 20;
+/// Enlarges the pool for a full cache, which must have evicted a key before the pool repeats it.
+const FULL_CACHE_POOL_FACTOR: usize = 8;
 
 /// A workload with its templates parsed, ready to be measured on several servers.
 pub struct PreparedWorkload {
@@ -31,8 +33,10 @@ pub struct PreparedWorkload {
     setup_commands: Vec<u8>,
     setup_count: u64,
     request: Template,
-    /// The command of the subscribers or consumers. Empty if there are none.
-    listen_command: Vec<u8>,
+    reply_size: Option<u64>,
+    greeting: Template,
+    /// The command of the subscribers, consumers or readers. Empty if there are none.
+    listen_command: Template,
     /// For each connection, the batches that it cycles through.
     batches: Vec<Vec<Vec<u8>>>,
     /// The value of `<reply>` in `batches`. It can differ between servers, as DUMP's does.
@@ -41,28 +45,31 @@ pub struct PreparedWorkload {
 
 impl PreparedWorkload {
     pub fn new(workload: &'static Workload, scale: u64) -> Result<Self, Failure> {
-        let expand = |text| -> Result<_, Failure> {
-            let (template, mut bytes) = (Template::parse(text, scale)?, Vec::new());
-            // No load connection has this number, so its random sequence is independent.
-            template.expand(&mut Bindings::new(workload.connections as u64, b""), &mut bytes);
-            Ok((bytes, template.command_count()))
+        let setup = Template::parse(workload.setup, scale)?;
+        let mut setup_commands = Vec::new();
+        // No load connection has this number, so its random sequence is independent.
+        setup.expand(&mut Bindings::new(workload.connections as u64, b""), &mut setup_commands);
+        let parse_reply_size = |text| {
+            parse_size(text, scale).ok_or_else(|| Failure::Setup(format!("invalid size: {text}")))
         };
-        let (setup_commands, setup_count) = expand(workload.setup)?;
         Ok(PreparedWorkload {
             workload,
             scale: scale as usize,
             setup_commands,
-            setup_count,
+            setup_count: setup.command_count(),
             request: Template::parse(workload.request, scale)?,
-            listen_command: expand(workload.pattern.listeners().1)?.0,
+            reply_size: workload.reply_size.map(parse_reply_size).transpose()?,
+            greeting: Template::parse(workload.greeting, scale)?,
+            listen_command: Template::parse(workload.pattern.listeners().1, scale)?,
             batches: Vec::new(),
             setup_reply: None,
         })
     }
 
-    /// Returns the CPU time per request of `server`, which must be empty, in µs. Sends at least one
-    /// batch per connection, however short `window` is. Fails on any error reply.
-    pub fn measure(&mut self, server: &Server, window: Duration) -> Result<f64, Failure> {
+    /// Returns the CPU time per request of a server, which must be empty, in µs. Sends at least one
+    /// batch per connection, however short `window` is. Fails on any unexpected reply.
+    pub fn measure(&mut self, deployed: &DeployedServer, window: Duration) -> Result<f64, Failure> {
+        let server = deployed.server();
         let reply = self.set_up(&mut server.client()?)?;
         if self.setup_reply.as_ref() != Some(&reply) {
             let connections = 0..self.workload.connections as u64;
@@ -71,9 +78,16 @@ impl PreparedWorkload {
         }
         let mut driver = Driver::connect(self, server.port)?;
         driver.run(window / 10)?;
+        deployed.wait_for_replica()?;
         let before_ns = server.cpu_ns()?;
         let requests = driver.run(window)?;
-        match server.cpu_ns()?.saturating_sub(before_ns) {
+        deployed.wait_for_replica()?;
+        let used_ns = server.cpu_ns()?.saturating_sub(before_ns);
+        deployed.check_evictions()?;
+        if self.workload.expects_invalidations && driver.invalidations == 0 {
+            return Err(Failure::Setup("no invalidation message arrived".into()));
+        }
+        match used_ns {
             0 => Err(Failure::Setup("no CPU time was recorded; increase --seconds".into())),
             cpu_ns => Ok(cpu_ns as f64 / 1_000.0 / requests as f64),
         }
@@ -99,8 +113,10 @@ impl PreparedWorkload {
     }
 
     fn expand_batches(&self, connection: u64, setup_reply: &[u8]) -> Vec<Vec<u8>> {
-        let Workload { connections, pipeline, .. } = *self.workload;
-        let share = |total: usize| total * self.scale / connections;
+        let Workload { connections, pipeline, deployment, .. } = *self.workload;
+        let factor =
+            if deployment == Deployment::FullCache { FULL_CACHE_POOL_FACTOR } else { self.scale };
+        let share = |total: usize| total * factor / connections;
         let count = if self.request.is_random() { share(POOL_REQUESTS) / pipeline } else { 1 };
         let mut bindings = Bindings::new(connection, setup_reply);
         let (mut batches, mut bytes) = (Vec::new(), 0);
@@ -119,12 +135,15 @@ struct Driver<'a> {
     prepared: &'a PreparedWorkload,
     port: u16,
     poll: Poll,
-    /// The connections that send requests, followed by the subscribers or consumers.
+    /// The connections that send requests, followed by the listeners: subscribers, consumers or
+    /// readers.
     connections: Vec<Connection<'a>>,
     buffer: Vec<u8>,
     /// The replies and messages that all connections together still expect.
     outstanding: u64,
     requests_sent: u64,
+    /// The number of push messages that the connections that send requests have received.
+    invalidations: u64,
 }
 
 struct Connection<'a> {
@@ -132,6 +151,8 @@ struct Connection<'a> {
     unsent: &'a [u8],
     batches_sent: usize,
     replies_due: u64,
+    /// The number of replies that a listener has received to its blocking command.
+    received: u64,
     counter: ReplyCounter,
 }
 
@@ -146,15 +167,23 @@ impl<'a> Driver<'a> {
             buffer: vec![0; 256 * 1024],
             outstanding: 0,
             requests_sent: 0,
+            invalidations: 0,
         };
         for index in 0..senders + pattern.listeners().0 {
-            let unsent: &[u8] = if index < senders { &[] } else { &prepared.listen_command };
-            let (stream, counter) = (driver.open(index)?, ReplyCounter::default());
-            let connection =
-                Connection { stream, unsent, batches_sent: 0, replies_due: 0, counter };
+            let connection = Connection {
+                stream: driver.open(index)?,
+                unsent: &[],
+                batches_sent: 0,
+                replies_due: 0,
+                received: 0,
+                counter: ReplyCounter::default(),
+            };
             driver.connections.push(connection);
-            driver.connections[index].flush()?;
-            if index >= senders && matches!(pattern, Pattern::Subscribers(..)) {
+            if index < senders {
+                continue;
+            }
+            driver.listen(index)?;
+            if matches!(pattern, Pattern::Subscribers(..)) {
                 // Waiting for each confirmation also keeps the accept queue from overflowing.
                 driver.outstanding += 1;
                 driver.drain(None)?;
@@ -164,15 +193,44 @@ impl<'a> Driver<'a> {
     }
 
     fn open(&self, index: usize) -> Result<TcpStream, Failure> {
-        let open = || {
-            let stream = Client::open(self.port)?;
+        let mut stream = Client::open(self.port).map_err(Failure::io("opening a connection"))?;
+        self.greet(&mut stream, index)?;
+        let register = || {
             stream.set_nonblocking(true)?;
             let mut stream = TcpStream::from_std(stream);
             let interest = Interest::READABLE | Interest::WRITABLE;
             self.poll.registry().register(&mut stream, Token(index), interest)?;
             Ok(stream)
         };
-        open().map_err(Failure::io("opening a connection"))
+        register().map_err(Failure::io("registering a connection"))
+    }
+
+    /// Sends the workload's greeting on a blocking stream, and waits for the replies.
+    fn greet(&self, stream: &mut std::net::TcpStream, index: usize) -> Result<(), Failure> {
+        let greeting = &self.prepared.greeting;
+        let mut commands = Vec::new();
+        greeting.expand(&mut Bindings::new(index as u64, b""), &mut commands);
+        stream.write_all(&commands).map_err(Failure::io("sending the greeting"))?;
+        let mut counter = ReplyCounter::default();
+        let mut replies = 0;
+        while replies < greeting.command_count() {
+            let mut buffer = [0; 1024];
+            let count = stream.read(&mut buffer).map_err(Failure::io("reading replies"))?;
+            replies += count_replies(&mut counter, &buffer[..count])?.replies;
+        }
+        Ok(())
+    }
+
+    /// Sends the command of the listener at `index`. Its `<c>` counts the listeners from 0.
+    fn listen(&mut self, index: usize) -> Result<(), Failure> {
+        let connection = &mut self.connections[index];
+        let number = index - self.prepared.workload.connections;
+        let mut bindings = Bindings::new(number as u64, b"");
+        bindings.received = connection.received;
+        let mut command = Vec::new();
+        self.prepared.listen_command.expand(&mut bindings, &mut command);
+        // The command is short and the socket's send buffer is empty, so the write cannot block.
+        connection.stream.write_all(&command).map_err(Failure::io("sending a listener's command"))
     }
 
     /// Sends requests for `duration`, waits for all replies, and returns the number of requests.
@@ -221,21 +279,35 @@ impl<'a> Driver<'a> {
     fn receive(&mut self, index: usize, refills: bool) -> Result<(), Failure> {
         let workload = self.prepared.workload;
         let connection = &mut self.connections[index];
-        let replies = connection.read_replies(&mut self.buffer, workload.allows_null)?;
+        let counts = connection.read_replies(&mut self.buffer)?;
+        if counts.nulls > 0 && !workload.allows_null {
+            return Err(Failure::Setup("a request returned null or an empty array".into()));
+        }
+        let is_sender = index < workload.connections;
+        let mut replies = counts.replies;
+        if is_sender {
+            self.invalidations += counts.pushes;
+        } else {
+            replies += counts.pushes;
+        }
         if replies == 0 {
             return Ok(());
         }
         let excess = || Failure::Setup("more replies than requests".into());
         self.outstanding = self.outstanding.checked_sub(replies).ok_or_else(excess)?;
-        if index < workload.connections {
+        if is_sender {
             connection.replies_due =
                 connection.replies_due.checked_sub(replies).ok_or_else(excess)?;
-            if connection.replies_due == 0 && refills {
+            if connection.replies_due > 0 {
+                return Ok(());
+            }
+            connection.check_last_reply(self.prepared.reply_size)?;
+            if refills {
                 self.send_batch(index)?;
             }
-        } else if matches!(workload.pattern, Pattern::Consumers(..)) {
-            connection.unsent = &self.prepared.listen_command;
-            connection.flush()?;
+        } else if matches!(workload.pattern, Pattern::Consumers(..) | Pattern::Readers(..)) {
+            connection.received += replies;
+            self.listen(index)?;
         }
         Ok(())
     }
@@ -266,29 +338,47 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Reads all available input, and returns the number of replies that it completed.
-    fn read_replies(&mut self, buffer: &mut [u8], allows_null: bool) -> Result<u64, Failure> {
-        let mut replies = 0;
+    /// Reads all available input, and counts the replies and messages that it completed.
+    fn read_replies(&mut self, buffer: &mut [u8]) -> Result<ReplyCounts, Failure> {
+        let mut total = ReplyCounts::default();
         loop {
             let count = match self.stream.read(buffer) {
-                Ok(0) => return Err(Failure::Setup("the server closed a connection".into())),
                 Ok(count) => count,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(replies),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(total),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(Failure::io("reading replies")(error)),
             };
-            let counts = self.counter.take(&buffer[..count]).map_err(Failure::Setup)?;
-            if let Some(error) = &self.counter.first_error {
-                return Err(Failure::Setup(format!("the server returned {error}")));
-            }
-            if counts.nulls > 0 && !allows_null {
-                return Err(Failure::Setup("a request returned null or an empty array".into()));
-            }
-            replies += counts.replies;
+            let counts = count_replies(&mut self.counter, &buffer[..count])?;
+            total.replies += counts.replies;
+            total.nulls += counts.nulls;
+            total.pushes += counts.pushes;
             // A short read has drained the socket, and later data triggers a new event.
             if count < buffer.len() {
-                return Ok(replies);
+                return Ok(total);
             }
         }
+    }
+
+    fn check_last_reply(&self, expected_size: Option<u64>) -> Result<(), Failure> {
+        let size = self.counter.last_size();
+        match expected_size {
+            Some(expected) if size != expected => {
+                Err(Failure::Setup(format!("a reply has size {size} instead of {expected}")))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Counts the replies in the `bytes` of one read. Fails on an error reply, and on an empty read,
+/// which is the end of the stream.
+fn count_replies(counter: &mut ReplyCounter, bytes: &[u8]) -> Result<ReplyCounts, Failure> {
+    if bytes.is_empty() {
+        return Err(Failure::Setup("the server closed a connection".into()));
+    }
+    let counts = counter.take(bytes).map_err(Failure::Setup)?;
+    match &counter.first_error {
+        Some(error) => Err(Failure::Setup(format!("the server returned {error}"))),
+        None => Ok(counts),
     }
 }

@@ -1,7 +1,10 @@
-//! The whole command set: server CPU per request for a table of workloads (`table.rs`), relative
-//! to the better peer.
+//! The whole command set: server CPU per request for two tables of workloads (`table.rs` and
+//! `applications.rs`), relative to the better peer.
 
+mod applications;
+mod deployment;
 mod document;
+mod group;
 pub mod json;
 mod load;
 mod ranking;
@@ -9,10 +12,11 @@ mod table;
 mod template;
 mod workload;
 
+use self::deployment::{DeployedServer, Deployment};
+use self::group::select;
 use self::load::PreparedWorkload;
 use self::ranking::Ranking;
-use self::table::WORKLOADS;
-use self::workload::{CONNECTIONS, PIPELINE, Workload};
+use self::workload::{CONNECTIONS, PIPELINE};
 use super::workers_label;
 use crate::client;
 use crate::compare::{Figure, Report, Round, Scenario, Setup};
@@ -27,6 +31,8 @@ const OPEN_FILES: u64 = 4096;
 /// The whole command set: CPU per request of over a hundred workloads.
 ///
 /// --only selects the workloads whose name contains one of its parts, such as ZADD or "1 MB".
+/// "=NAME" selects one workload by its whole name. The parts command-set and applications select a
+/// group.
 #[derive(clap::Args)]
 pub struct Commands {
     /// Multiply the sizes of the collections and values.
@@ -55,7 +61,11 @@ impl Scenario for Commands {
             "Each server starts once per round on CPU {}, and is flushed between workloads. The load \
              runs on CPU {}, which Ringfort on two workers also uses, for {} s after a warm-up. \
              It has {CONNECTIONS} connections at pipeline {PIPELINE}, or pipeline 1 for large values \
-             and slow commands; `perf/src/scenarios/commands/table.rs` defines each workload. \
+             and slow commands; `table.rs` and `applications.rs` in `perf/src/scenarios/commands` \
+             define each workload. The group *applications* has production settings, cooperating \
+             clients and values of medium size. Cluster mode, a full cache, an append-only file \
+             (AOF) and a replica each get new servers. The replica shares the load's CPU, and its \
+             CPU time is not counted. \
              Commands joined by + count as one request. The sizes in the names are multiplied by \
              {}. The better peer is the one with the lower median for the workload. CPU times are \
              medians.",
@@ -67,7 +77,7 @@ impl Scenario for Commands {
         select(&setup.only)?;
         machine::raise_open_files(OPEN_FILES);
         let label = |(column, contender): (usize, &Contender)| {
-            let label = contender.start(setup)?.label();
+            let label = contender.start(setup, Deployment::Standalone)?.server().label();
             let is_peer = column >= self.variants(setup.has_subject);
             Ok(if is_peer {
                 label
@@ -80,18 +90,21 @@ impl Scenario for Commands {
 
     fn run_round(&self, setup: &Setup, round: &mut Round) -> Result<(), Failure> {
         let contenders = self.contenders(setup);
-        let mut servers: Vec<Option<Server>> = contenders.iter().map(|_| None).collect();
+        let mut servers: Vec<Option<DeployedServer>> = contenders.iter().map(|_| None).collect();
         for workload in select(&setup.only)? {
             let mut prepared = PreparedWorkload::new(workload, self.scale)?;
             round.interleave_columns(SECTION, contenders.len(), |column| {
                 // A server is not reused after a failure, because it may be busy or have exited.
-                let server = servers[column].take();
-                let server = server.map_or_else(|| contenders[column].start(setup), Ok)?;
+                let running = servers[column].take();
+                let deployed = match running {
+                    Some(deployed) if deployed.deployment() == workload.deployment => deployed,
+                    _ => contenders[column].start(setup, workload.deployment)?,
+                };
                 let cpu_us = prepared
-                    .measure(&server, setup.window())
-                    .and_then(|cpu_us| flush(&server).map(|()| cpu_us))
+                    .measure(&deployed, setup.window())
+                    .and_then(|cpu_us| flush(deployed.server()).map(|()| cpu_us))
                     .map_err(|failure| Failure::Setup(format!("{}: {failure}", workload.name)))?;
-                servers[column] = Some(server);
+                servers[column] = Some(deployed);
                 Ok(vec![Figure::cost(workload.name, 2, cpu_us)])
             });
         }
@@ -128,20 +141,9 @@ impl Commands {
 }
 
 impl Contender<'_> {
-    fn start(&self, setup: &Setup) -> Result<Server, Failure> {
-        setup.start_on(self.program, &setup.both_cpus()[..self.workers], self.workers, &[])
+    fn start(&self, setup: &Setup, deployment: Deployment) -> Result<DeployedServer, Failure> {
+        deployment.start(setup, self.program, self.workers)
     }
-}
-
-/// Returns the workloads that the `--only` values select. Fails if a text matches none.
-fn select(only: &[String]) -> Result<Vec<&'static Workload>, Failure> {
-    let texts: Vec<_> = only.iter().flat_map(|list| list.split(',')).map(str::trim).collect();
-    let is_unknown = |text: &&&str| !WORKLOADS.iter().any(|it| it.name.contains(**text));
-    if let Some(text) = texts.iter().find(is_unknown) {
-        return Err(Failure::Setup(format!("--only: no workload's name contains '{text}'")));
-    }
-    let is_selected = |name: &str| texts.is_empty() || texts.iter().any(|it| name.contains(it));
-    Ok(WORKLOADS.iter().filter(|workload| is_selected(workload.name)).collect())
 }
 
 /// Empties the server synchronously, so that it does not free memory during a later measurement.
@@ -150,18 +152,4 @@ fn flush(server: &Server) -> Result<(), Failure> {
     client::expect_ok(client, &["FLUSHALL", "SYNC"])?;
     client::expect_ok(client, &["SCRIPT", "FLUSH", "SYNC"])?;
     client::expect_ok(client, &["FUNCTION", "FLUSH", "SYNC"])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_selects_by_any_of_several_substrings() {
-        let selected = select(&["1 MB,DBSIZE".into()]).unwrap();
-        let names: Vec<_> = selected.iter().map(|workload| workload.name).collect();
-        assert_eq!(names, ["GET 1 MB", "SET 1 MB", "DBSIZE"]);
-        assert_eq!(select(&[]).unwrap().len(), WORKLOADS.len());
-        assert!(select(&["GET,GTE".into()]).is_err());
-    }
 }

@@ -1,6 +1,7 @@
 //! Ranks the workloads by Ringfort's CPU time relative to the better peer, and renders the result.
 
 use super::SECTION;
+use super::group::{GROUPS, Group};
 use crate::compare::chart::{self, RINGFORT_COLOR, line, rect, text};
 use crate::compare::{Report, Spread};
 
@@ -63,11 +64,13 @@ impl<'a> Ranking<'a> {
                     " ---: |".repeat(4)
                 ));
             }
-            let Summary { workloads, geometric_mean, losses, .. } = summary;
-            let (label, share) = (&columns[variant], summary.clear_wins_percent());
-            lines.push(format!(
-                "| {label} | {workloads} | {geometric_mean:.2}× | {share:.0}% | {losses} |"
-            ));
+            let label = &columns[variant];
+            lines.push(summary.table_row(label));
+            for group in GROUPS {
+                if let Some(summary) = self.group_summary(group, variant) {
+                    lines.push(summary.table_row(&format!("{label}: {}", group.name)));
+                }
+            }
         }
         let gap = if lines.is_empty() { "" } else { "\n" };
         let ratios = (1..=self.variants).map(|it| format!("ratio, {}", super::workers_label(it)));
@@ -134,6 +137,13 @@ impl<'a> Ranking<'a> {
         Some(chart::document(WIDTH, HEIGHT, &shapes))
     }
 
+    /// Summarizes one variant's ratios for the workloads of `group`, if it has any.
+    fn group_summary(&self, group: &Group, variant: usize) -> Option<Summary> {
+        let rows = self.rows.iter().filter(|row| group.contains(row.name));
+        let ratios: Vec<_> = rows.filter_map(|row| row.ratio(variant)).collect();
+        Summary::of(&ratios)
+    }
+
     /// Yields the summary of each variant that has ratios.
     fn summaries(&self) -> impl Iterator<Item = (usize, Summary)> {
         (0..self.variants).filter_map(|variant| {
@@ -171,8 +181,10 @@ impl Summary {
         })
     }
 
-    fn clear_wins_percent(&self) -> f64 {
-        100.0 * self.clear_wins as f64 / self.workloads as f64
+    fn table_row(&self, label: &str) -> String {
+        let Summary { workloads, geometric_mean, clear_wins, losses } = *self;
+        let share = 100.0 * clear_wins as f64 / workloads as f64;
+        format!("| {label} | {workloads} | {geometric_mean:.2}× | {share:.0}% | {losses} |")
     }
 }
 
@@ -220,6 +232,22 @@ mod tests {
             | fast | 0.12 | 0.25 | 1.00 | 2.00 | 8.00 | 9.00 |\n\
             | alone | - | - | 1.00 | 1.00 | - | - |";
         assert!(page.ends_with(rows), "{page}");
+    }
+
+    #[test]
+    fn each_group_has_its_own_geometric_mean() {
+        let columns = ["one", "redis"].map(Into::into).into();
+        let mut report = Report { columns, ..Report::default() };
+        let mut round = Round::new(0, &[], &mut report);
+        for (name, cost) in [("PING", 0.5), ("DUMP hash of 120", 2.0)] {
+            round.record(SECTION, 0, Ok(vec![Figure::cost(name, 2, cost)]));
+            round.record(SECTION, 1, Ok(vec![Figure::cost(name, 2, 1.0)]));
+        }
+        let page = Ranking::new(&report, 1).markdown();
+        let rows = "| one | 2 | 1.00× | 50% | 1 |\n\
+            | one: command-set | 1 | 0.50× | 100% | 0 |\n\
+            | one: applications | 1 | 2.00× | 0% | 1 |";
+        assert!(page.contains(rows), "{page}");
     }
 
     #[test]

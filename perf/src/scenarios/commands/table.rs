@@ -1,11 +1,12 @@
-//! The workloads. `template.rs` describes the syntax. Sizes in names are those at scale 1.
+//! The workloads of the group `command-set`. `template.rs` describes the syntax. Sizes in names are
+//! those at scale 1.
 //!
 //! Every workload is in a steady state, so that a faster server does the same work per request: a
 //! request overwrites existing data, or undoes its own change. Several workers may interleave the
 //! commands of different connections, so requests that depend on their own earlier commands use
 //! keys or members with the connection's number.
 
-use super::workload::{Workload, row};
+use super::workload::{CONNECTIONS, Workload, row};
 
 const KEYS: &str = "20000: SET key:<n> <v16>";
 /// More keys than fit in a CPU's L2 cache, so that prefetching matters.
@@ -228,40 +229,14 @@ pub const WORKLOADS: &[Workload] = &[
         .subscribers(10, "PSUBSCRIBE news:*"),
     row("SPUBLISH 16 KB to 10 subscribers", "", "SPUBLISH news <v16384>")
         .subscribers(10, "SSUBSCRIBE news").unpipelined(),
-    // Blocking queues
-    row("RPUSH to blocked BLPOP", "", "RPUSH queue <v16>").consumers("BLPOP queue 0"),
+    // Blocking queues. With one consumer per producer, nearly every request finds a blocked client.
+    row("RPUSH to blocked BLPOP", "", "RPUSH queue <v16>")
+        .unpipelined().consumers(CONNECTIONS, "BLPOP queue 0"),
     row("LMOVE to blocked BLMOVE", "RPUSH done [=20: <v16>]", "LMOVE done queue LEFT RIGHT")
-        .consumers("BLMOVE queue done LEFT RIGHT 0"),
-    row("ZADD to blocked BZPOPMIN", "", "ZADD queue 1 job<c>").consumers("BZPOPMIN queue 0"),
+        .unpipelined().consumers(CONNECTIONS, "BLMOVE queue done LEFT RIGHT 0"),
+    row("ZADD to blocked BZPOPMIN", "", "ZADD queue 1 job<c>")
+        .unpipelined().consumers(CONNECTIONS, "BZPOPMIN queue 0"),
     row("XADD to blocked XREADGROUP", "XGROUP CREATE queue g $ MKSTREAM",
-        "XADD queue MAXLEN ~ 100 * field <v16>")
-        .consumers("XREADGROUP GROUP g reader COUNT 1 BLOCK 0 NOACK STREAMS queue >"),
+        "XADD queue MAXLEN ~ 100 * field <v16>").unpipelined()
+        .consumers(CONNECTIONS, "XREADGROUP GROUP g reader COUNT 1 BLOCK 0 NOACK STREAMS queue >"),
 ];
-
-#[cfg(test)]
-mod tests {
-    use std::collections::HashSet;
-
-    use super::*;
-    use crate::scenarios::commands::template::Template;
-
-    #[test]
-    fn there_are_many_workloads_with_unique_selectable_names() {
-        assert!(WORKLOADS.len() >= 120);
-        let mut names = HashSet::new();
-        for Workload { name, .. } in WORKLOADS {
-            assert!(names.insert(name) && !name.contains([',', '|']), "{name}");
-        }
-    }
-
-    #[test]
-    fn all_templates_are_valid() {
-        for workload in WORKLOADS {
-            let count = |text| Template::parse(text, 1).unwrap().command_count();
-            let (listeners, command) = workload.pattern.listeners();
-            count(workload.setup);
-            assert!(count(workload.request) > 0, "{}", workload.name);
-            assert_eq!(count(command), u64::from(listeners > 0), "{}", workload.name);
-        }
-    }
-}

@@ -14,6 +14,7 @@
 //! | `<j100>` | a JSON document of about 100 bytes |
 //! | `<c>` | the number of the connection, for keys that no other connection may touch |
 //! | `<reply>` | the last bulk string that the set-up returned, such as a script's digest |
+//! | `<received>` | the number of replies that a blocked client has received, for a stream ID |
 
 use super::document::document;
 use crate::client::encode_command;
@@ -40,12 +41,15 @@ enum Piece {
     WordIndex,
     Connection,
     SetupReply,
+    Received,
 }
 
 /// The values of the placeholders that do not come from the template itself.
 pub struct Bindings<'a> {
     pub connection: u64,
     pub setup_reply: &'a [u8],
+    /// The number of replies that the connection has received to its blocking command.
+    pub received: u64,
     pub random: Random,
 }
 
@@ -53,7 +57,7 @@ impl<'a> Bindings<'a> {
     /// The random numbers depend only on `connection`, so all servers receive the same requests.
     pub fn new(connection: u64, setup_reply: &'a [u8]) -> Self {
         let random = Random::new((connection + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        Bindings { connection, setup_reply, random }
+        Bindings { connection, setup_reply, received: 0, random }
     }
 }
 
@@ -104,6 +108,7 @@ impl Template {
                             Piece::CommandIndex => command_index,
                             Piece::WordIndex => word_index,
                             Piece::Connection => bindings.connection,
+                            Piece::Received => bindings.received,
                         };
                         bytes.extend_from_slice(number.to_string().as_bytes());
                     }
@@ -177,6 +182,7 @@ fn parse_placeholder(text: &str, scale: u64) -> Option<Piece> {
         ("c", "") => Piece::Connection,
         ("j", size) => Piece::Text(document(parse_size(size, scale)? as usize, 0).into()),
         _ if text == "reply" => Piece::SetupReply,
+        _ if text == "received" => Piece::Received,
         ("r", size) => Piece::Random { bound: parse_size(size, scale)? },
         ("k", size) => Piece::RandomPerRequest { bound: parse_size(size, scale)? },
         ("v", size) => {
@@ -188,7 +194,8 @@ fn parse_placeholder(text: &str, scale: u64) -> Option<Piece> {
     })
 }
 
-fn parse_size(text: &str, scale: u64) -> Option<u64> {
+/// Parses a positive number, and multiplies it by `scale` unless it is preceded by `=`.
+pub fn parse_size(text: &str, scale: u64) -> Option<u64> {
     let (digits, factor) = text.strip_prefix('=').map_or((text, scale), |digits| (digits, 1));
     digits.parse::<u64>().ok()?.checked_mul(factor).filter(|size| *size > 0)
 }
@@ -227,6 +234,11 @@ mod tests {
     #[test]
     fn quoted_words_keep_separators_and_expand_placeholders() {
         assert_eq!(expand("EVAL `a;  b[<c>]` <reply> >", 1), "EVAL a;  b[7] digest >");
+    }
+
+    #[test]
+    fn received_is_not_a_random_number() {
+        assert_eq!(expand("XREAD 1-<received>", 1), "XREAD 1-0");
     }
 
     #[test]
