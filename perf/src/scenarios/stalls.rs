@@ -1,11 +1,9 @@
 //! How long one client's long command delays another client's GET, transaction, script or blocking
 //! command on other keys.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::background::BackgroundTask;
 use crate::client::{Client, Reply, ask, encode_command};
 use crate::compare::{Figure, Measurement, Round, Scenario, Setup};
 use crate::error::Failure;
@@ -90,8 +88,10 @@ const UNITS: [&[&[u8]]; 5] = [
 ];
 const UNIT_REPLIES: &[u8] = b"+OK\r\n+QUEUED\r\n*1\r\n$1\r\nx\r\n$1\r\nx\r\n";
 
-/// The bulk writer's pipeline depth and value size.
-const BULK: (usize, usize) = (1000, 1000);
+const BULK_PIPELINE: usize = 1000;
+const BULK_VALUE_BYTES: usize = 1000;
+/// The bulk writer stops early after this many new keys, which take about 2 GB.
+const BULK_NEW_KEYS_MAX: usize = 2_000_000;
 
 /// How long a long command delays other clients.
 #[derive(clap::Args)]
@@ -117,13 +117,12 @@ impl Scenario for Stalls {
              reply reaches its socket. *Wait* is the longest of these times. *Unit wait* is the same for \
              a third client, which sends a transaction, a script and a blocking command on another key \
              with the hash tag of the operations' destination. *Time* is that of the operation until \
-             its reply has been parsed. The bulk writer sends pipelines of {} SETs of \
-             {} bytes for {} s. *Idle* shows the machine's own noise.",
+             its reply has been parsed. The bulk writer sends pipelines of {BULK_PIPELINE} SETs of \
+             {BULK_VALUE_BYTES} bytes on one connection for {} s: first to one key, and then to new \
+             keys, of which it adds at most {BULK_NEW_KEYS_MAX}. *Idle* shows the machine's own noise.",
             self.cpus(setup),
             setup.load_cpu,
             elements * STRING_BYTES_PER_ELEMENT,
-            BULK.0,
-            BULK.1,
             setup.seconds,
         )
     }
@@ -162,7 +161,9 @@ impl Stalls {
         }
         units.stop()?;
         if setup.includes("bulk") {
-            figures.extend(beside_bulk_writer(&server, &probe, setup.window())?);
+            for bulk_keys in [BulkKeys::Same, BulkKeys::New] {
+                figures.extend(beside_bulk_writer(&server, &probe, bulk_keys, setup.window())?);
+            }
         }
         probe.stop()?;
         Ok(figures)
@@ -227,24 +228,77 @@ fn run(
     Ok(([first?.max_us / 1e3, second?.max_us / 1e3], time.as_secs_f64() * 1e3))
 }
 
-fn beside_bulk_writer(server: &Server, probe: &Probe, window: Duration) -> Measurement {
-    let (mut client, mut request) = (server.client()?, Vec::new());
-    (0..BULK.0).for_each(|_| encode_command(&mut request, &[b"SET", b"bulk", &[b'x'; BULK.1]]));
-    let writer = BackgroundTask::start(move |stop| {
-        let mut written = 0;
-        while !stop.load(Relaxed) {
-            pipeline(&mut client, &request, BULK.0)?;
-            written += BULK.0;
-        }
-        Ok(written)
-    });
+/// Sends pipelines of SETs for `window`, and returns the probe's latency and the rate of SETs.
+fn beside_bulk_writer(
+    server: &Server,
+    probe: &Probe,
+    keys: BulkKeys,
+    window: Duration,
+) -> Measurement {
+    let mut client = server.client()?;
+    let keys_before = key_count(&mut client)?;
+    let mut request = Vec::new();
+    keys.encode_pipeline(0, &mut request);
+    let mut written = 0;
     probe.take();
-    sleep(window);
+    let started = Instant::now();
+    while started.elapsed() < window {
+        pipeline(&mut client, &request, BULK_PIPELINE)?;
+        written += BULK_PIPELINE;
+        if keys == BulkKeys::New {
+            if written >= BULK_NEW_KEYS_MAX {
+                break;
+            }
+            keys.encode_pipeline(written, &mut request);
+        }
+    }
+    let rate = written as f64 / started.elapsed().as_secs_f64();
     let Latencies { p50_us, p99_us, .. } = Latencies::of(probe.take().at_socket)?;
-    let rate = writer.finish()? as f64 / window.as_secs_f64();
+    let added = key_count(&mut client)? - keys_before;
+    if keys == BulkKeys::New && added != written as i64 {
+        return Err(Failure::Setup(format!("{written} SETs of new keys added {added} keys")));
+    }
+    let name = keys.label();
     Ok(vec![
-        Figure::cost("bulk writer: GET p50, ms", 2, p50_us / 1e3),
-        Figure::cost("bulk writer: GET p99, ms", 2, p99_us / 1e3),
-        Figure::rate("bulk writer: SETs per second", 0, rate),
+        Figure::cost(format!("{name}: GET p50, ms"), 2, p50_us / 1e3),
+        Figure::cost(format!("{name}: GET p99, ms"), 2, p99_us / 1e3),
+        Figure::rate(format!("{name}: SETs per second"), 0, rate),
     ])
+}
+
+fn key_count(client: &mut Client) -> Result<i64, Failure> {
+    match ask(client, &["DBSIZE"])? {
+        Reply::Integer(count) => Ok(count),
+        other => Err(Failure::Setup(format!("DBSIZE returned {other:?}"))),
+    }
+}
+
+/// The keys that the bulk writer sets.
+#[derive(Clone, Copy, PartialEq)]
+enum BulkKeys {
+    /// Every SET overwrites the same key, so the server can reuse its memory.
+    Same,
+    /// Every SET adds a key, so the server takes page faults and grows its tables.
+    New,
+}
+
+impl BulkKeys {
+    fn label(self) -> &'static str {
+        match self {
+            BulkKeys::Same => "bulk writer, one key",
+            BulkKeys::New => "bulk writer, new keys",
+        }
+    }
+
+    /// Replaces `request` with one pipeline of SETs. New keys are numbered from `first`.
+    fn encode_pipeline(self, first: usize, request: &mut Vec<u8>) {
+        request.clear();
+        for number in first..first + BULK_PIPELINE {
+            let key = match self {
+                BulkKeys::Same => "bulk".to_owned(),
+                BulkKeys::New => format!("bulk:{number}"),
+            };
+            encode_command(request, &[b"SET", key.as_bytes(), &[b'x'; BULK_VALUE_BYTES]]);
+        }
+    }
 }
