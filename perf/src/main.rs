@@ -16,6 +16,7 @@ mod inlined;
 mod keys;
 mod latency;
 mod machine;
+mod plain_server;
 mod probe;
 mod process;
 mod replication;

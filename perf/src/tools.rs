@@ -12,7 +12,7 @@ use crate::error::Failure;
 use crate::server::{display_command, find_on_path};
 
 /// An external load tool that runs for longer than this is killed, and the measurement fails.
-const RUN_MAX: Duration = Duration::from_secs(60);
+pub const RUN_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, clap::ValueEnum)]
 pub enum Operation {
@@ -208,7 +208,7 @@ impl Tool {
 
 /// Runs a command pinned to `cpus` and returns its standard output. Kills it and fails after
 /// `limit`.
-fn run_bounded(words: &[String], cpus: &[usize], limit: Duration) -> Result<String, Failure> {
+pub fn run_bounded(words: &[String], cpus: &[usize], limit: Duration) -> Result<String, Failure> {
     let cpu_list: Vec<String> = cpus.iter().map(usize::to_string).collect();
     let shown = display_command(words);
     let mut child = Command::new("taskset")

@@ -211,7 +211,8 @@ fn parse_parts(only: &[String], known: &[&str]) -> Result<Vec<String>, Failure> 
 fn mask_ports(line: &str) -> String {
     let mut previous = "";
     let words = line.split(' ').map(|word| {
-        let is_port = previous.ends_with("-port") || previous == "127.0.0.1";
+        let may_be_port = previous.ends_with("-port") || previous == "127.0.0.1";
+        let is_port = may_be_port && word.parse::<u16>().is_ok();
         previous = word;
         if is_port { "PORT" } else { word }
     });
@@ -234,5 +235,6 @@ mod tests {
     fn ports_are_masked_in_logged_commands() {
         let masked = mask_ports("x --tls-port 4711 --replicaof 127.0.0.1 4712 --shards 2");
         assert_eq!(masked, "x --tls-port PORT --replicaof 127.0.0.1 PORT --shards 2");
+        assert_eq!(mask_ports("x -s 127.0.0.1 -p PORT"), "x -s 127.0.0.1 -p PORT");
     }
 }

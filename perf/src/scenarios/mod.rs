@@ -7,6 +7,7 @@ mod cache;
 mod cluster;
 mod commands;
 mod durability;
+mod memtier;
 mod metrics;
 mod proxy;
 mod sentinel;
@@ -37,6 +38,7 @@ const fn entry<S: Scenario>() -> Entry {
 
 const ALL: &[Entry] = &[
     entry::<Basic>(),
+    entry::<memtier::Memtier>(),
     entry::<workers::Workers>(),
     entry::<balancing::Balancing>(),
     entry::<cache::Cache>(),
