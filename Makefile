@@ -222,6 +222,7 @@ compare-%: dist
 
 # These lines only list the scenarios in `make help`. They must not be .PHONY, or make skips the pattern rule.
 compare-basic: ## WHAT=basic: GET and SET throughput, latency, memory per key
+compare-limit: ## WHAT=limit: unpipelined GET and SET compared with a responder without parser or store
 compare-memtier: ## WHAT=memtier: the mixes and latency of memtier_benchmark, also against memcached
 compare-workers: ## WHAT=workers: throughput and CPU per request, from one worker to half the CPUs
 compare-balancing: ## WHAT=balancing: one and two workers under light and uneven loads

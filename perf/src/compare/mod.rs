@@ -33,8 +33,16 @@ pub const SCRATCH_DIRECTORY: &str = "perf/out";
 
 /// Command-line options that do not change a benchmark's workload. With any other option, a run is
 /// partial and does not replace the recorded results.
-const NEUTRAL_OPTIONS: &[&str] =
-    &["ringfort", "server_cpu", "load_cpu", "peers", "only_named_peers", "nutcracker", "rounds"];
+const NEUTRAL_OPTIONS: &[&str] = &[
+    "ringfort",
+    "server_cpu",
+    "load_cpu",
+    "peers",
+    "only_named_peers",
+    "nutcracker",
+    "responder",
+    "rounds",
+];
 /// A benchmark run with fewer rounds is partial and does not replace the recorded results, unless
 /// the scenario itself has fewer.
 const FULL_ROUNDS_MIN: usize = 3;

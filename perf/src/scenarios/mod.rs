@@ -7,6 +7,7 @@ mod cache;
 mod cluster;
 mod commands;
 mod durability;
+mod limit;
 mod memtier;
 mod metrics;
 mod proxy;
@@ -38,6 +39,7 @@ const fn entry<S: Scenario>() -> Entry {
 
 const ALL: &[Entry] = &[
     entry::<Basic>(),
+    entry::<limit::Limit>(),
     entry::<memtier::Memtier>(),
     entry::<workers::Workers>(),
     entry::<balancing::Balancing>(),
