@@ -71,6 +71,12 @@ impl Deployment {
 }
 
 impl DeployedServer {
+    /// Wraps a server that a test has started with the default settings.
+    #[cfg(test)]
+    pub fn standalone(server: Server) -> DeployedServer {
+        DeployedServer { deployment: Deployment::Standalone, replica: None, server }
+    }
+
     /// The configuration that the server was started with.
     pub fn deployment(&self) -> Deployment {
         self.deployment

@@ -382,3 +382,64 @@ fn count_replies(counter: &mut ReplyCounter, bytes: &[u8]) -> Result<ReplyCounts
         None => Ok(counts),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::allowed_cpus;
+    use crate::scenarios::commands::flush;
+    use crate::scenarios::commands::workload::row;
+    use crate::server::{Program, Server, find_on_path};
+
+    const PASSING: &[Workload] = &[
+        row("map", "HSET hash a 1 b 2", "HGETALL hash").greeting("HELLO 3").returns("2"),
+        row("consumers", "", "RPUSH queue a").serial().consumers(3, "BLPOP queue 0"),
+        row("readers", "XADD stream 1-0 a b", "XADD stream 1-* a b")
+            .serial()
+            .readers(3, "XREAD COUNT 1 BLOCK 0 STREAMS stream 1-<received>"),
+        row("broadcast", "", "SET a b")
+            .serial()
+            .greeting("HELLO 3")
+            .subscribers(3, "CLIENT TRACKING ON BCAST"),
+        // The invalidation follows the reply to SET. The PING makes the driver wait for it.
+        row("invalidations", "SET a b", "GET a; SET a b; PING")
+            .serial()
+            .greeting("HELLO 3; CLIENT TRACKING ON")
+            .invalidations(),
+    ];
+
+    /// Each workload's name is a part of the failure that it must cause.
+    const FAILING: &[Workload] = &[
+        row("size 3 instead of 4", "SET a abc", "GET a").returns("4"),
+        row("returned null", "", "GET a"),
+        row("WRONGPASS", "", "PING").greeting("AUTH nobody secret"),
+        row("no invalidation", "", "PING").invalidations(),
+    ];
+
+    fn measure(workload: &'static Workload, deployed: &DeployedServer) -> Result<f64, Failure> {
+        flush(deployed.server())?;
+        PreparedWorkload::new(workload, 1)?.measure(deployed, Duration::from_millis(10))
+    }
+
+    #[test]
+    fn workloads_pass_only_with_the_expected_replies() {
+        let Some(path) = find_on_path("redis-server") else {
+            assert!(std::env::var_os("CI").is_none(), "redis-server is required in CI");
+            eprintln!("SKIPPED: redis-server is not on PATH");
+            return;
+        };
+        let command = vec![path.display().to_string()];
+        let program = Program { name: "redis-server".into(), command, is_ringfort: false };
+        let cpus = allowed_cpus().unwrap();
+        let server = Server::start(&program, &cpus, &["--bind", "127.0.0.1"]).unwrap();
+        let deployed = DeployedServer::standalone(server);
+        for workload in PASSING {
+            let result = measure(workload, &deployed);
+            assert!(result.is_ok(), "{}: {result:?}", workload.name);
+        }
+        for workload in FAILING {
+            let failure = measure(workload, &deployed).unwrap_err().to_string();
+            assert!(failure.contains(workload.name), "{failure}");
+        }
+    }
+}
