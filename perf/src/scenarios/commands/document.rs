@@ -9,7 +9,7 @@ pub fn document(bytes: usize, seed: u64) -> String {
     let mut next = |bound| random.below(bound);
     let mut text = format!(
         r#"{{"id":{seed},"email":"user{:x}@example.com","visits":{},"active":true,"orders":["#,
-        next(1 << 40),
+        next(1 << 32),
         next(1000),
     );
     while text.len() < bytes {
