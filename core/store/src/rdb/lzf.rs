@@ -14,9 +14,10 @@ const INPUT_BYTES_MIN: usize = 20;
 const SAVING_BYTES_MIN: usize = 4;
 
 const LITERALS_MAX: usize = 32;
-const MATCH_BYTES_MIN: usize = 3;
-/// The bytes that are read at once, to get the first three.
-const WORD_BYTES: usize = 4;
+/// The format allows three, but such a match saves at most a byte, and takes as long as any other.
+const MATCH_BYTES_MIN: usize = 4;
+/// The search skips one more byte at a time after this many without a match.
+const MISSES_PER_STRIDE: usize = 64;
 const MATCH_BYTES_MAX: usize = 7 + 255 + 2;
 const DISTANCE_MAX: usize = 1 << 13;
 
@@ -30,31 +31,25 @@ pub fn compress(input: &[u8]) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(bytes_max.min(1 << 16));
     let mut recent = MatchTable::new(input.len());
     let (mut at, mut literals_from) = (0, 0);
-    while at + WORD_BYTES <= input.len() {
-        let Some(earlier) = recent.replace(input, at) else {
-            at += 1;
-            // Give up as soon as the minimum saving is out of reach.
-            if out.len() + (at - literals_from) > bytes_max {
-                return None;
-            }
-            continue;
-        };
-        let length = match_length(&input[earlier..], &input[at..]);
-        write_literals(&mut out, &input[literals_from..at]);
-        write_reference(&mut out, length, at - earlier);
-        at += length;
+    while let Some(found) = recent.next_match(input, at) {
+        let length = match_length(&input[found.earlier..], &input[found.at..]);
+        write_literals(&mut out, &input[literals_from..found.at]);
+        write_reference(&mut out, length, found.at - found.earlier);
+        at = found.at + length;
         // Index the end of the match, where the next match is likely to start.
-        if at + WORD_BYTES <= input.len() {
-            recent.insert(input, at - 2);
-            recent.insert(input, at - 1);
+        if let Some(word) = word_at(input, at - 1) {
+            recent.replace(word, at - 1);
         }
         literals_from = at;
+    }
+    if out.len() + (input.len() - literals_from) > bytes_max {
+        return None;
     }
     write_literals(&mut out, &input[literals_from..]);
     (out.len() <= bytes_max).then_some(out)
 }
 
-/// The LZF compressor's hash table from three-byte sequences to their most recent position in the
+/// The LZF compressor's hash table from four-byte words to their most recent position in the
 /// input.
 struct MatchTable {
     /// The low bits of each position. A wrong one is harmless, because the bytes are compared.
@@ -70,34 +65,46 @@ impl MatchTable {
         MatchTable { positions: vec![0; 1 << bits], shift: u32::BITS - bits }
     }
 
-    /// Records `at` as the latest position of the three input bytes there. Returns the distance to
-    /// the position that it replaces, modulo 65,536.
+    /// Records `at` as the latest position of `word`. Returns the distance to the position that it
+    /// replaces, modulo 65,536.
     #[inline]
-    fn insert(&mut self, input: &[u8], at: usize) -> usize {
+    fn replace(&mut self, word: u32, at: usize) -> usize {
         // Fibonacci hashing: the product's upper bits depend on all input bits.
-        let hash = three_bytes(input, at).wrapping_mul(0x9e37_79b1) >> self.shift;
+        let hash = word.wrapping_mul(0x9e37_79b1) >> self.shift;
         let before = std::mem::replace(&mut self.positions[hash as usize], at as u16);
         (at as u16).wrapping_sub(before).into()
     }
 
-    /// Like [`MatchTable::insert`]. Returns the previous position of the same bytes, if it is known
-    /// and near enough for a back reference.
+    /// Finds the first word from `start` on that has occurred near enough for a back reference.
     #[inline]
-    fn replace(&mut self, input: &[u8], at: usize) -> Option<usize> {
-        let distance = self.insert(input, at);
-        let earlier =
-            at.checked_sub(distance).filter(|_| (1..=DISTANCE_MAX).contains(&distance))?;
-        (three_bytes(input, earlier) == three_bytes(input, at)).then_some(earlier)
+    fn next_match(&mut self, input: &[u8], start: usize) -> Option<Match> {
+        let mut at = start;
+        loop {
+            let word = word_at(input, at)?;
+            let distance = self.replace(word, at);
+            // Each recorded position is at most `at`. Comparing the words first leaves only one
+            // branch that is hard to predict.
+            let earlier = at - distance;
+            if word_at(input, earlier) == Some(word) && (1..=DISTANCE_MAX).contains(&distance) {
+                return Some(Match { earlier, at });
+            }
+            at += 1 + (at - start) / MISSES_PER_STRIDE;
+        }
     }
 }
 
-#[inline]
-fn three_bytes(input: &[u8], at: usize) -> u32 {
-    let word = input[at..at + WORD_BYTES].try_into().expect("the range has the size of a word");
-    u32::from_le_bytes(word) & 0xff_ffff
+/// Two positions of the same word.
+struct Match {
+    earlier: usize,
+    at: usize,
 }
 
-/// The length of the common prefix of two slices whose first three bytes match, up to the maximum
+#[inline]
+fn word_at(input: &[u8], at: usize) -> Option<u32> {
+    input.get(at..)?.first_chunk().copied().map(u32::from_le_bytes)
+}
+
+/// The length of the common prefix of two slices whose first four bytes match, up to the maximum
 /// match length. `earlier` must be the longer slice.
 fn match_length(earlier: &[u8], later: &[u8]) -> usize {
     let bytes_max = later.len().min(MATCH_BYTES_MAX);
