@@ -57,6 +57,9 @@ pub(crate) trait Pages {
     fn purge(&mut self, range: Range<usize>);
 
     fn allow_huge_pages(&mut self, range: Range<usize>, is_allowed: bool);
+
+    /// Called before the first use of a huge page's range, in which huge pages are allowed.
+    fn prepare(&mut self, _huge_page: Range<usize>) {}
 }
 
 pub(crate) struct Extents<P> {
@@ -144,6 +147,12 @@ impl<P: Pages> Extents<P> {
         let end = (clean.start.next_multiple_of(align) + bytes).next_multiple_of(HUGE_PAGE_BYTES);
         let taken = clean.start..end.min(clean.end);
         self.clean.remove(clean, taken.clone());
+        let last_page = end - HUGE_PAGE_BYTES..end;
+        let is_whole = taken.start <= last_page.start && taken.end == end;
+        let zone = last_page.start - last_page.start % ZONE_BYTES;
+        if is_whole && !self.small_page_zones.contains(&zone) {
+            self.pages.prepare(last_page);
+        }
         Some(self.dirty.insert(taken))
     }
 

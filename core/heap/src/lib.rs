@@ -44,6 +44,7 @@ pub use local::{
     Scope, adjust_count, background_thread_bytes, bytes_of_other_threads, flush_cache,
     register_worker, thread_bytes,
 };
+pub use system::avoid_next_huge_fault;
 
 use class::{Class, allocated_bytes};
 

@@ -25,6 +25,17 @@ const ADDRESS_BITS: u32 = 48;
 static REGIONS: [AtomicU8; (1 << ADDRESS_BITS) / REGION_BYTES] = [const { AtomicU8::new(0) }; _];
 
 static USES_HUGE_PAGES: AtomicBool = AtomicBool::new(true);
+static AVOIDS_NEXT_HUGE_FAULT: AtomicBool = AtomicBool::new(false);
+
+/// Has the heap grow by small pages the next time, for a caller whose clients would wait meanwhile.
+/// Clearing a huge page takes milliseconds in a virtual machine whose host has yet to back it. The
+/// kernel joins the small pages later.
+pub fn avoid_next_huge_fault() {
+    // Reading first keeps the cache line shared.
+    if !AVOIDS_NEXT_HUGE_FAULT.load(Relaxed) {
+        AVOIDS_NEXT_HUGE_FAULT.store(true, Relaxed);
+    }
+}
 
 /// Whether `address` is in the data heap. A relaxed load is enough: a thread that has a block's
 /// address received it, directly or not, through the lock under which the region was mapped.
@@ -114,5 +125,17 @@ impl Pages for Kernel {
 
     fn allow_huge_pages(&mut self, range: Range<usize>, is_allowed: bool) {
         advise_huge_pages(range, is_allowed);
+    }
+
+    fn prepare(&mut self, huge_page: Range<usize>) {
+        if !AVOIDS_NEXT_HUGE_FAULT.swap(false, Relaxed) || !USES_HUGE_PAGES.load(Relaxed) {
+            return;
+        }
+        // A range that has one small page gets no huge one from a fault.
+        advise_huge_pages(huge_page.clone(), false);
+        // SAFETY: the range is in one of the heap's regions, and not part of any block yet. `Extents`
+        // holds its lock meanwhile.
+        unsafe { ptr::with_exposed_provenance_mut::<u8>(huge_page.start).write_volatile(0) };
+        advise_huge_pages(huge_page, true);
     }
 }

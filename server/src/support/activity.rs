@@ -65,7 +65,11 @@ impl Activity {
     #[cold]
     fn note_full_buffer(&mut self, connection: &mut ConnectionActivity, bytes: usize) -> bool {
         self.note_transfer(bytes);
-        if std::mem::replace(&mut connection.bulk_window, self.window) != self.window {
+        let last_window = std::mem::replace(&mut connection.bulk_window, self.window);
+        // A sender that is read in steps fills fewer buffers per window if its commands are slow.
+        let stays_bulk =
+            connection.full_buffers >= Self::BULK_BUFFERS && self.is_recent(last_window);
+        if last_window != self.window && !stays_bulk {
             connection.full_buffers = 0;
         }
         connection.full_buffers = connection.full_buffers.saturating_add(1);

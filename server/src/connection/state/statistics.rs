@@ -70,6 +70,7 @@ impl<R: Peers> Connection<R> {
         // A replica must keep up with its primary, whatever its clients do.
         if activity.note_received(&mut self.activity, bytes) && self.kind.is_client() {
             sockets.read_in_steps(self.slot);
+            ringfort_heap::avoid_next_huge_fault();
         }
     }
 
