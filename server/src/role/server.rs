@@ -459,7 +459,7 @@ impl<R: Service> Server<R> {
     #[inline]
     pub(crate) fn note_sent(&mut self, bytes: usize) {
         self.stats.output_bytes += bytes as u64;
-        self.activity.note_transfer(bytes);
+        self.activity.note_sent(bytes);
     }
 
     /// Takes the scratch space for a batch of commands. Return it with [`Server::put_scratch`].

@@ -29,6 +29,8 @@ pub struct Activity {
     last: u32,
     /// The last window with input from a connection that has not filled a buffer recently.
     small_window: u32,
+    /// The number of sends in this event loop iteration.
+    sends: u32,
 }
 
 impl Activity {
@@ -40,7 +42,9 @@ impl Activity {
     const BULK_BUFFERS: u8 = 8;
     const BUFFER_BYTES: usize = 8 << 10;
 
+    /// Called at the start of each event loop iteration.
     pub fn tick(&mut self, now_us: u64) {
+        self.sends = 0;
         if now_us - self.started_us >= Self::WINDOW_US {
             self.started_us = now_us;
             self.window = self.window.wrapping_add(1);
@@ -80,9 +84,17 @@ impl Activity {
         self.window.wrapping_sub(window) < Self::RECENT
     }
 
+    /// Records a send. The receivers of a fan-out count as active, although they send nothing.
+    #[inline]
+    pub fn note_sent(&mut self, bytes: usize) {
+        self.sends += 1;
+        self.counted = self.counted.max(self.sends);
+        self.note_transfer(bytes);
+    }
+
     /// Records that a connection has received or is sent `bytes` at once.
     #[inline]
-    pub fn note_transfer(&mut self, bytes: usize) {
+    fn note_transfer(&mut self, bytes: usize) {
         const LONG_BYTES: usize = 16 << 10;
         if bytes >= LONG_BYTES {
             self.counted = self.counted.max(Self::FEW + 1);
