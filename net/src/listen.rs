@@ -163,10 +163,11 @@ pub fn listen_unix(path: &Path, permissions: u32, backlog: i32) -> Result<OwnedF
 /// up after three. Does nothing for a Unix socket.
 pub fn configure_connection(fd: RawFd, keepalive_secs: u32) -> io::Result<()> {
     with_socket(fd, |socket| {
-        if socket.local_addr()?.is_unix() {
-            return Ok(());
+        match socket.set_nodelay(true) {
+            // That saves a system call for finding out that it is a Unix socket.
+            Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => return Ok(()),
+            result => result?,
         }
-        socket.set_nodelay(true)?;
         if keepalive_secs > 0 {
             socket.set_tcp_keepalive(
                 &TcpKeepalive::new()
@@ -183,13 +184,10 @@ pub fn configure_connection(fd: RawFd, keepalive_secs: u32) -> io::Result<()> {
 /// by `:0` for a Unix socket, and `?:0` if the connection is closed.
 pub fn peer_address(fd: RawFd) -> String {
     with_socket(fd, |socket| {
-        let local = socket.local_addr()?;
+        let peer = socket.peer_addr()?;
         // The client end of a Unix socket has no name, so use the path it connected to.
-        if local.is_unix() {
-            Ok(format_address(&local))
-        } else {
-            Ok(format_address(&socket.peer_addr()?))
-        }
+        let address = if peer.is_unix() { socket.local_addr()? } else { peer };
+        Ok(format_address(&address))
     })
     .unwrap_or_else(|_| "?:0".to_owned())
 }

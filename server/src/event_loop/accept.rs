@@ -121,7 +121,6 @@ impl<R: Role> Server<R> {
     fn is_refused_by_protected_mode(&self, fd: i32) -> bool {
         self.settings().protected_mode
             && self.settings().users.default_user().takes_any_password()
-            && !listen::is_unix(fd)
             && listen::peer_ip(fd).is_some_and(|ip| !ip.to_canonical().is_loopback())
     }
 }
