@@ -238,8 +238,9 @@ impl<N: Node> Worker<N> {
         let (reply_to, served) = ReplyTo::new(self.server().id());
         let (ended_call, ended) = self.server_mut().calls_mut().expect();
         let waits = &self.shared().key_waits;
+        let awaits_deletion = command.spec.waits_for == WaitsFor::EntriesForGroup;
         let blocked = Arc::new(Blocked {
-            waiter: Waiter(waits.next.fetch_add(1, Relaxed)),
+            waiter: Waiter::new(waits.next.fetch_add(1, Relaxed), awaits_deletion),
             reply_to: Mutex::new(Some(reply_to)),
             home: self.server().id(),
             command,
@@ -300,10 +301,20 @@ impl<N: Node> Worker<N> {
     fn serve_key(&mut self, database: usize, name: &[u8]) -> Result<(), NumberSet> {
         let stripe = NumberSet::of(slot_of(name).stripe());
         self.add_keys(&stripe, std::iter::once(name), None).map_err(|_| stripe)?;
-        self.keyspace().followers.waiters_of(database, name).into_iter().try_for_each(|waiter| {
+        let key = self.keyspace().hasher.key(name);
+        let mut is_missing = false;
+        for waiter in self.keyspace().followers.waiters_of(database, name) {
+            // A key that a served client creates again is touched, and so has another turn.
+            is_missing = is_missing || self.keyspace().databases[database].get(&key).is_none();
+            if is_missing && !waiter.awaits_deletion() {
+                continue;
+            }
             let blocked = lock(&self.shared().key_waits.blocked).get(&waiter).cloned();
-            blocked.map_or(Ok(()), |blocked| self.serve(&blocked, name))
-        })
+            if let Some(blocked) = blocked {
+                self.serve(&blocked, name)?;
+            }
+        }
+        Ok(())
     }
 
     /// Serves a blocked client if key `name` has data for it and no other worker was first. Fails

@@ -8,6 +8,18 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Waiter(pub u64);
 
+impl Waiter {
+    /// Creates the ID of the client with this sequence number. It includes whether a deletion of the
+    /// key ends the wait, so that the others need not be looked up when a key is missing.
+    pub fn new(number: u64, awaits_deletion: bool) -> Waiter {
+        Waiter(number << 1 | u64::from(awaits_deletion))
+    }
+
+    pub fn awaits_deletion(self) -> bool {
+        self.0 & 1 == 1
+    }
+}
+
 /// A key that clients are blocked on, with its database index.
 pub type WaitedKey = (usize, Box<[u8]>);
 
