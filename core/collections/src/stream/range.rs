@@ -22,7 +22,7 @@ impl<'a> Range<'a> {
     pub(super) fn new(nodes: &'a Nodes, range: RangeInclusive<StreamId>) -> Self {
         let (start, end) = range.into_inner();
         let first = nodes.at_or_before(start).or_else(|| nodes.first());
-        Range { nodes, start, end, current: first.map(enter) }
+        Range { nodes, start, end, current: first.map(|node| enter_near(node, start)) }
     }
 
     /// Advances to the next live stream entry in the range and returns its node, that node's master
@@ -49,6 +49,23 @@ impl<'a> Range<'a> {
 
 fn enter(node: Node<'_>) -> (Node<'_>, Master, usize) {
     let master = node.master();
+    (node, master, master.entries_at)
+}
+
+/// Like [`enter`], but skips the entries before `start` if few follow it. Consumers mostly read the
+/// newest entries.
+fn enter_near(node: Node<'_>, start: StreamId) -> (Node<'_>, Master, usize) {
+    const TAIL_ENTRIES_MAX: usize = 3;
+    let master = node.master();
+    if start > node.key() {
+        let mut behind = node.end();
+        for _ in 0..TAIL_ENTRIES_MAX {
+            match node.entry_before(&master, behind) {
+                Some(raw) if raw.id >= start => behind = raw.at,
+                _ => return (node, master, behind),
+            }
+        }
+    }
     (node, master, master.entries_at)
 }
 
