@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex};
 use ringfort_commands::job::{Job, Outcome};
 use ringfort_commands::table::{Command, OwnedCommand};
 use ringfort_net::Ticks;
+use ringfort_net::spare_threads::SpareThreads;
 use ringfort_resp::error::Error;
 use ringfort_resp::{Protocol, Reply};
 use ringfort_server::compute::{ComputePermit, ReadPermit, Reader, Work};
@@ -31,6 +32,8 @@ use crate::worker::{Connection, Worker, WorkerHandle};
 
 const TOO_MANY_READERS: Error =
     Error::new("ERR Too many clients have stopped reading their long replies. Try again later");
+
+static THREADS: SpareThreads = SpareThreads::new("ringfort-long");
 
 /// A job that has ended.
 struct Finished {
@@ -177,7 +180,7 @@ impl<N: Node> Worker<N> {
     }
 }
 
-/// Runs `job` on a new thread. Sends the parts of its reply to `client`, if there is one.
+/// Runs `job` on another thread. Sends the parts of its reply to `client`, if there is one.
 async fn run<N: Node>(
     worker: &WorkerHandle<N>,
     job: Job,
@@ -239,7 +242,7 @@ impl<N: Node> Recipient<'_, N> {
     }
 }
 
-/// Starts a thread that runs `work`, and then frees the values that it has deleted and drops
+/// Has another thread run `work`, which then frees the values that it has deleted and drops
 /// `retaining`.
 fn spawn(work: impl FnOnce() + Send + 'static, retaining: Option<Arc<()>>) -> std::io::Result<()> {
     let work = || {
@@ -248,7 +251,7 @@ fn spawn(work: impl FnOnce() + Send + 'static, retaining: Option<Arc<()>>) -> st
         epoch::collect();
         drop(retaining);
     };
-    ringfort_net::blocking::spawn("ringfort-long", work).map(drop)
+    THREADS.run(Box::new(work))
 }
 
 /// In a simulation, which has no threads, lets the time of a job pass and returns true.

@@ -23,6 +23,7 @@ pub mod park;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod sockets;
+pub mod spare_threads;
 pub mod spin;
 mod stream;
 pub mod system;

@@ -7,7 +7,7 @@
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use ringfort_resp::slot::{STRIPES, slot_of};
 use ringfort_store::Key;
@@ -22,7 +22,8 @@ pub struct KeyObservers {
     /// The number of stripes (groups of hash slots) that have a key under WATCH, with a ticket or
     /// with a blocked client.
     followed: AtomicUsize,
-    stripes: Box<[Mutex<StripeObservers>]>,
+    /// Each is created at its first use, because every long command has its own observers.
+    stripes: Box<[OnceLock<Box<Mutex<StripeObservers>>>]>,
 }
 
 #[derive(Debug, Default)]
@@ -40,7 +41,7 @@ impl StripeObservers {
 
 impl Default for KeyObservers {
     fn default() -> KeyObservers {
-        let stripes = (0..STRIPES).map(|_| Mutex::default()).collect();
+        let stripes = (0..STRIPES).map(|_| OnceLock::new()).collect();
         KeyObservers { followed: AtomicUsize::new(0), stripes }
     }
 }
@@ -54,7 +55,10 @@ impl KeyObservers {
     }
 
     fn lock(&self, stripe: usize) -> MutexGuard<'_, StripeObservers> {
-        self.stripes[stripe].lock().unwrap_or_else(PoisonError::into_inner)
+        self.stripes[stripe]
+            .get_or_init(Box::default)
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn change<R>(&self, stripe: usize, change: impl FnOnce(&mut StripeObservers) -> R) -> R {

@@ -1,6 +1,6 @@
 //! Bounds the threads that compute in the background: long commands, queries and indexing.
 //!
-//! Work waits for its turn ([`ComputePermit`]), and then gets a thread, which ends with it. A pool of
+//! Work waits for its turn ([`ComputePermit`]), and then gets a thread of its own. A pool of
 //! fixed size would not do, because a long read keeps its thread while it waits for its client.
 //!
 //! Each [`Work`] has one turn of its own, so that no kind can stop another. The rest are shared.
