@@ -48,7 +48,10 @@ use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
-use ringfort_store::values::algebra::Operand;
+use ringfort_sort::ColdSort;
+use ringfort_store::Hasher;
+use ringfort_store::values::algebra::{Operand, Probe};
+use ringfort_store::values::set::MemberLookup;
 use ringfort_store::{Collection, Key, OwnedEntry};
 
 use crate::cost;
@@ -139,6 +142,34 @@ fn check_algebra<'a>(
         true => cost::check(all_ns.min().unwrap_or(0), count.div_ceil(2)),
         false => cost::check(all_ns.fold(0, usize::saturating_add), 1),
     }
+}
+
+/// Counts the members that all `operands` have, up to `limit`. `None` is a missing key.
+///
+/// The [`cost`] depends on how soon enough members are found, so it is also checked meanwhile.
+fn count_common_members<'a>(
+    operands: impl Iterator<Item = Option<Operand<'a>>>,
+    limit: usize,
+    hasher: &Hasher,
+) -> Result<usize, Error> {
+    let Some(mut operands) = operands.collect::<Option<Vec<_>>>() else { return Ok(0) };
+    operands.cold_sort_by_key(|operand| operand.len());
+    let Some((smallest, others)) = operands.split_first() else { return Ok(0) };
+    let lookup_ns = cost::LOOKUP + cost::copying_ns(smallest.element_bytes());
+    let member_ns = lookup_ns * others.len().max(1);
+    cost::check(smallest.len().min(limit), member_ns)?;
+    let visited_max = cost::steps_max(member_ns);
+    let mut probes = Probe::each(others.iter().copied());
+    let mut visited = 0;
+    let mut found = 0;
+    smallest.each_while(|member, _| {
+        let mut sought = MemberLookup::new(member, hasher);
+        found += usize::from(probes.iter_mut().all(|probe| probe.score(&mut sought).is_some()));
+        visited += 1;
+        found < limit && visited < visited_max
+    });
+    cost::check(visited, member_ns)?;
+    Ok(found)
 }
 
 /// Checks the [`cost`] of [`Keys::string_mut`].

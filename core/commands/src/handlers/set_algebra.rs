@@ -76,14 +76,15 @@ pub fn sdiffcard(cx: &mut Cx, args: &Args) -> CommandResult {
 fn count(cx: &mut Cx, args: &Args, operation: Operation) -> CommandResult {
     let (names, limit) = parse_count_options(args, operation)?;
     let hasher = cx.keys.keyspace.hasher.clone();
-    let sets = read_all(&mut cx.keys, names.iter(), operation)?;
+    let sets = read_unchecked(&mut cx.keys, names.iter())?;
+    if operation != Operation::Intersection {
+        super::check_algebra(operands(&sets), false)?;
+    }
     let mut found = 0;
-    let mut count_if = |is_in_result: bool| {
-        found += usize::from(is_in_result);
-        found < limit
-    };
     match (operation, &sets[..]) {
-        (Operation::Intersection, _) => each_in_all(&sets, &hasher, |_| count_if(true)),
+        (Operation::Intersection, _) => {
+            found = super::count_common_members(operands(&sets), limit, &hasher)?
+        }
         (Operation::Union, _) => {
             // The largest set is probed, so only the other members need to be remembered.
             let mut sets: Vec<_> = sets.iter().flatten().copied().collect();
@@ -103,7 +104,10 @@ fn count(cx: &mut Cx, args: &Args, operation: Operation) -> CommandResult {
         }
         (Operation::Difference, [Some(first), others @ ..]) => {
             let mut others = Probe::each(others.iter().flatten().copied().map(Operand::Set));
-            first.each_while(|member| count_if(is_in_none(&mut others, member, &hasher)));
+            first.each_while(|member| {
+                found += usize::from(is_in_none(&mut others, member, &hasher));
+                found < limit
+            });
         }
         (Operation::Difference, _) => {}
     }
@@ -184,12 +188,28 @@ fn store(cx: &mut Cx, args: &Args, operation: Operation, event: &'static str) ->
     Ok(())
 }
 
-/// Returns the set at each key in `names`, with `None` for a missing key. Fails if a key holds
-/// another type.
+/// Like [`read_unchecked`], and checks the cost of building the operation's result.
 fn read_all<'k, 'n>(
     keys: &'k mut Keys,
     names: impl Iterator<Item = &'n [u8]> + Clone,
     operation: Operation,
+) -> Result<Vec<Option<SetView<'k>>>, Error> {
+    let sets = read_unchecked(keys, names)?;
+    super::check_algebra(operands(&sets), operation == Operation::Intersection)?;
+    Ok(sets)
+}
+
+fn operands<'a>(
+    sets: &[Option<SetView<'a>>],
+) -> impl ExactSizeIterator<Item = Option<Operand<'a>>> {
+    sets.iter().map(|set| set.map(Operand::Set))
+}
+
+/// Returns the set at each key in `names`, with `None` for a missing key. Fails if a key holds
+/// another type.
+fn read_unchecked<'k, 'n>(
+    keys: &'k mut Keys,
+    names: impl Iterator<Item = &'n [u8]> + Clone,
 ) -> Result<Vec<Option<SetView<'k>>>, Error> {
     // Two passes: first do the regular read lookups, which need mutable access, then borrow all the
     // sets at once.
@@ -203,10 +223,7 @@ fn read_all<'k, 'n>(
         let entry = is_there.then(|| database.get(&database.hasher().key(name)))??;
         Some(SetView::of(entry.value()))
     });
-    let views: Vec<_> = views.collect();
-    let operands = views.iter().map(|view| view.map(Operand::Set));
-    super::check_algebra(operands, operation == Operation::Intersection)?;
-    Ok(views)
+    Ok(views.collect())
 }
 
 /// Adds the union, intersection or difference of `sets` to `found`. Fails if the result exceeds the

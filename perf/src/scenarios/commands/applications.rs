@@ -20,8 +20,9 @@ const TAGGED_KEYS: &str = "1000: MSET [=10: {user<n>}:<i> <v=100>]";
 // Half of the members of `b` are also in `a`.
 const SETS_700: &str = "SADD a [700: m<i>]; SADD b [350: m<i> x<i>]";
 const SETS_1000: &str = "SADD a [1000: m<i>]; SADD b [500: m<i> x<i>]";
-const SETS_1400: &str = "SADD a [1400: m<i>]; SADD b [700: m<i> x<i>]";
 const SETS_2000: &str = "SADD a [2000: m<i>]; SADD b [1000: m<i> x<i>]";
+const SETS_4000: &str = "SADD a [4000: m<i>]; SADD b [2000: m<i> x<i>]";
+const SETS_5600: &str = "SADD a [5600: m<i>]; SADD b [2800: m<i> x<i>]";
 const SETS_20000: &str = "SADD a [20000: m<i>]; SADD b [10000: m<i> x<i>]";
 const ZSETS_1400: &str = "ZADD a [1400: <i> m<i>]; ZADD b [700: <r1400> m<i> <r1400> x<i>]";
 const ZSETS_2000: &str = "ZADD a [2000: <i> m<i>]; ZADD b [1000: <r2000> m<i> <r2000> x<i>]";
@@ -55,11 +56,12 @@ pub const WORKLOADS: &[Workload] = &[
     row("ZRANGE 5500 of 10000", LEADERBOARD, "ZRANGE zset 0 <5499>").serial(),
     row("SUNIONSTORE of 2 × 700", SETS_700, "SUNIONSTORE out a b").senders(4).returns("1050"),
     row("SUNIONSTORE of 2 × 1000", SETS_1000, "SUNIONSTORE out a b").senders(4).returns("1500"),
-    row("SINTERCARD of 1400", SETS_1400, "SINTERCARD 2 a b").senders(4).returns("700"),
-    row("SINTERCARD of 2000", SETS_2000, "SINTERCARD 2 a b").senders(4).returns("1000"),
+    row("SINTERCARD of 4000", SETS_4000, "SINTERCARD 2 a b").senders(4).returns("2000"),
+    row("SINTERCARD of 5600", SETS_5600, "SINTERCARD 2 a b").senders(4).returns("2800"),
     row("ZINTERSTORE of 1400", ZSETS_1400, "ZINTERSTORE out 2 a b").senders(4).returns("700"),
     row("ZINTERSTORE of 2000", ZSETS_2000, "ZINTERSTORE out 2 a b").senders(4).returns("1000"),
     // Values of medium size
+    row("SINTERCARD of 2000", SETS_2000, "SINTERCARD 2 a b").senders(4).returns("1000"),
     row("SINTERCARD of 20000", SETS_20000, "SINTERCARD 2 a b").serial().returns("10000"),
     row("SINTERCARD LIMIT 100 of 20000", SETS_20000, "SINTERCARD 2 a b LIMIT <100>")
         .senders(4).returns("100"),

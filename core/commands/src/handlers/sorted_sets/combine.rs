@@ -17,8 +17,8 @@ use ringfort_store::values::sorted_set::{ScoredMembers, sort};
 use ringfort_store::{Hasher, Type};
 
 use super::{reply_pair, start_pairs, store};
-use crate::handlers::check_algebra;
 use crate::handlers::context::Cx;
+use crate::handlers::{check_algebra, count_common_members};
 
 /// The operation that ZUNION, ZINTER, ZDIFF or their STORE variants apply to the input keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -186,12 +186,19 @@ fn look_at(keys: &mut Keys, names: Args) -> Result<Vec<bool>, Error> {
     names.iter().map(look).collect()
 }
 
-/// Borrows the values of the input keys of a sorted set union, intersection or difference.
+/// Like [`unchecked_sources`], and checks the cost of building the operation's result.
 fn sources<'a>(
     keys: &'a Keys,
     request: &CombineRequest<'a>,
     operation: Operation,
 ) -> Result<Vec<Source<'a>>, Error> {
+    let sources = unchecked_sources(keys, request);
+    check_algebra(sources.iter().map(|it| it.value), operation == Operation::Intersection)?;
+    Ok(sources)
+}
+
+/// Borrows the values of the input keys of a sorted set union, intersection or difference.
+fn unchecked_sources<'a>(keys: &'a Keys, request: &CombineRequest<'a>) -> Vec<Source<'a>> {
     let database = &keys.keyspace.databases[keys.database];
     let source = |(index, name): (usize, &'a [u8])| {
         let entry = request.are_there[index]
@@ -200,9 +207,7 @@ fn sources<'a>(
         let weight = request.weights.get(index).copied().unwrap_or(1.0);
         Source { value: entry.map(|entry| Operand::of(entry.value())), weight, key: name }
     };
-    let sources: Vec<_> = request.keys.iter().enumerate().map(source).collect();
-    check_algebra(sources.iter().map(|it| it.value), operation == Operation::Intersection)?;
-    Ok(sources)
+    request.keys.iter().enumerate().map(source).collect()
 }
 
 /// Calls `f` with each member that is in all `sources` (sorted sets or sets), and with the
@@ -369,13 +374,10 @@ pub fn zdiffstore(cx: &mut Cx, args: &Args) -> CommandResult {
 pub fn zintercard(cx: &mut Cx, args: &Args) -> CommandResult {
     let takes = AcceptedOptions { weights: false, scores: false, limit: true };
     let request = CombineRequest::parse(cx, args, 1, takes)?;
-    let mut sources = sources(&cx.keys, &request, Operation::Intersection)?;
-    sources.cold_sort_by_key(Source::len);
-    let mut count = 0;
-    intersect(&sources, Aggregate::Sum, &cx.keys.keyspace.hasher, |_, _| {
-        count += 1;
-        count != request.limit
-    });
+    let sources = unchecked_sources(&cx.keys, &request);
+    let limit = if request.limit == 0 { usize::MAX } else { request.limit };
+    let operands = sources.iter().map(|source| source.value);
+    let count = count_common_members(operands, limit, &cx.keys.keyspace.hasher)?;
     cx.reply.int(count as i64);
     Ok(())
 }
