@@ -401,8 +401,12 @@ impl Segment {
     /// Returns the entries of this hash index segment: the leading bits that are stored of each
     /// hash, and its record number.
     fn entries(&self) -> Vec<(u64, u32)> {
-        let positions = self.buckets.iter();
-        positions.map(|(position, number)| (self.global(position), number)).collect()
+        let mut entries = Vec::with_capacity(self.len());
+        // `collect` would step the nested iterator from outside, which is several times slower.
+        self.buckets
+            .iter()
+            .for_each(|(position, number)| entries.push((self.global(position), number)));
+        entries
     }
 
     /// Builds a hash index segment for the hashes that start with the `depth` bits of `prefix`,

@@ -263,9 +263,15 @@ fn unite(sets: &[Option<SetView>], hasher: &Hasher, found: &mut SetBuilder) {
     // A listpack would find duplicates by linear search, so they are filtered out beforehand for as
     // long as the result is or may become one.
     const EXPECTED_MAX: usize = 128;
-    let sets = sets.iter().flatten();
-    let has_text = sets.clone().any(|set| !matches!(set, SetView::Intset(_)));
-    let expected = if has_text { sets.clone().map(|set| set.len()).sum() } else { 0 };
+    let mut sets: Vec<_> = sets.iter().flatten().collect();
+    let largest = (0..sets.len()).max_by_key(|position| sets[*position].len());
+    if let Some(largest) = largest
+        && found.start_from(*sets[largest])
+    {
+        sets.remove(largest);
+    }
+    let has_text = sets.iter().any(|set| !matches!(set, SetView::Intset(_)));
+    let expected = if has_text { sets.iter().map(|set| set.len()).sum() } else { 0 };
     let mut seen = MemberMap::with_capacity(hasher, EXPECTED_MAX.min(expected));
     for set in sets {
         set.each_while(|member| {

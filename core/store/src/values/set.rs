@@ -291,6 +291,20 @@ impl<'h> SetBuilder<'h> {
         SetBuilder { hasher, limits, form: Form::Large(Box::new(Set::with_capacity(len))) }
     }
 
+    /// Starts with the members of `set` if they need the large encoding, by sharing its pages.
+    /// Returns whether it has. The builder must be empty.
+    pub fn start_from(&mut self, set: SetView) -> bool {
+        let packed_max =
+            self.limits.set_max_intset_entries.max(self.limits.set_max_listpack_entries);
+        match set {
+            SetView::Large(large) if large.len() > packed_max => {
+                self.form = Form::Large(Box::new(large.clone()));
+                true
+            }
+            _ => false,
+        }
+    }
+
     /// Creates a builder that adds more members to a set that [`Self::finish`] has returned. Panics
     /// on any other type.
     pub fn resume(set: Collection, hasher: &'h Hasher, limits: Limits) -> SetBuilder<'h> {
