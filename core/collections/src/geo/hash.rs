@@ -16,7 +16,7 @@ pub struct Position {
 }
 
 /// A geohash cell: a rectangle of the grid with `steps` bits per coordinate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cell {
     pub bits: u64,
     pub steps: u32,
@@ -147,6 +147,17 @@ impl Cell {
             }
         };
         Cell { bits: step(east, LONGITUDE_BITS) | step(north, LATITUDE_BITS), ..*self }
+    }
+
+    /// Returns the four cells of the next finer grid that make up this one, if there is such a grid.
+    pub fn quarters(&self) -> Option<[Cell; 4]> {
+        if self.steps >= STEPS_MAX {
+            return None;
+        }
+        Some(
+            [0, 1, 2, 3]
+                .map(|quarter| Cell { bits: self.bits << 2 | quarter, steps: self.steps + 1 }),
+        )
     }
 
     /// The half-open range of sorted set scores that this geohash cell covers.

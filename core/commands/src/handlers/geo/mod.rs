@@ -5,9 +5,10 @@
 //! checked against redis-server 7.0.15.
 
 mod decimal;
+pub mod nearest;
 pub mod radius;
 pub mod read;
-pub mod search;
+mod search;
 pub mod write;
 
 #[cfg(test)]

@@ -8,8 +8,9 @@ use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number;
 use ringfort_store::Type;
-use ringfort_store::values::sorted_set::{ScoreRange, ScoredMembers, SortedSetView};
+use ringfort_store::values::sorted_set::{ScoredMembers, SortedSetView};
 
+use super::nearest::{NearestFirst, Stretch, ranks_in};
 use super::{parse_position, parse_unit, reply_distance, reply_position};
 use crate::cost;
 use crate::handlers::context::Cx;
@@ -75,8 +76,8 @@ struct GeoQuery<'a> {
 /// the center.
 struct GeoMatch<'a> {
     member: Element<'a>,
-    /// The number of members found before this one, which orders equal distances.
-    order: usize,
+    /// The position of the member's cell in the cover, and its rank. They order equal distances.
+    order: (usize, usize),
     score: f64,
     position: Position,
     /// The member's distance from the center of a geospatial search, in meters.
@@ -281,29 +282,13 @@ impl<'a> GeoQuery<'a> {
     /// distance and limited by COUNT as the query requests.
     fn find<'v>(&self, view: SortedSetView<'v>, shape: &Shape) -> Result<Vec<GeoMatch<'v>>, Error> {
         let enough = if self.any { self.count } else { usize::MAX };
-        let (mut found, mut visited) = (Vec::new(), 0);
-        for cell in cover(shape) {
-            if found.len() >= enough {
-                break;
-            }
-            let (first, end) = cell.scores();
-            let range = ScoreRange {
-                min: first as f64,
-                min_excluded: false,
-                max: end as f64,
-                max_excluded: true,
-            };
-            let ranks = view.ranks_of_scores(&range);
-            visited += ranks.len();
-            cost::check_elements(visited, cost::LOOKUP, view.element_bytes())?;
-            view.each_while(ranks, |member, score| {
-                let position = Position::of_score(score);
-                if let Some(distance) = shape.distance_within(position) {
-                    found.push(GeoMatch { member, order: found.len(), score, position, distance });
-                }
-                found.len() < enough
-            });
+        let mut matches = Matches { view, enough, visited: 0, found: Vec::new() };
+        if self.sort == Some(Sort::Nearest) && self.count > 0 && !self.any {
+            matches.add_nearest(shape, self.count)?;
+        } else {
+            matches.add_all(shape)?;
         }
+        let mut found = matches.found;
         let Some(sort) = self.sort else { return Ok(found) };
         let compare = |one: &GeoMatch, other: &GeoMatch| {
             let nearest = one.distance.total_cmp(&other.distance);
@@ -316,6 +301,57 @@ impl<'a> GeoQuery<'a> {
         }
         found.sort_unstable_by(compare);
         Ok(found)
+    }
+}
+
+/// The members that a search has found so far.
+struct Matches<'v> {
+    view: SortedSetView<'v>,
+    /// The number of members at which the search stops.
+    enough: usize,
+    visited: usize,
+    found: Vec<GeoMatch<'v>>,
+}
+
+impl Matches<'_> {
+    fn add_all(&mut self, shape: &Shape) -> CommandResult {
+        for (cover_position, cell) in cover(shape).into_iter().enumerate() {
+            if self.found.len() >= self.enough {
+                break;
+            }
+            self.add(shape, Stretch { cover_position, ranks: ranks_in(self.view, cell) })?;
+        }
+        Ok(())
+    }
+
+    /// Adds the `count` nearest members, and some others.
+    fn add_nearest(&mut self, shape: &Shape, count: usize) -> CommandResult {
+        let mut search = NearestFirst::new(self.view, shape, count);
+        while let Some(stretch) = search.next_stretch() {
+            let known = self.found.len();
+            self.add(shape, stretch)?;
+            for place in &self.found[known..] {
+                search.note_match(place.distance);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds those members of `stretch` that are inside `shape`.
+    fn add(&mut self, shape: &Shape, Stretch { cover_position, ranks }: Stretch) -> CommandResult {
+        self.visited += ranks.len();
+        cost::check_elements(self.visited, cost::LOOKUP, self.view.element_bytes())?;
+        let mut rank = ranks.start;
+        self.view.each_while(ranks, |member, score| {
+            let position = Position::of_score(score);
+            if let Some(distance) = shape.distance_within(position) {
+                let order = (cover_position, rank);
+                self.found.push(GeoMatch { member, order, score, position, distance });
+            }
+            rank += 1;
+            self.found.len() < self.enough
+        });
+        Ok(())
     }
 }
 
