@@ -90,14 +90,22 @@ pub const fn owner_of(slot: Slot, workers: usize) -> usize {
 /// Returns the part of a key that determines its slot: the text between the first `{` and the next
 /// `}` if it is not empty, and otherwise the whole key.
 pub fn hash_tag(key: &[u8]) -> &[u8] {
-    let Some(open) = memchr::memchr(b'{', key) else {
+    let Some(open) = position_of(b'{', key) else {
         return key;
     };
     let rest = &key[open + 1..];
-    match memchr::memchr(b'}', rest) {
+    match position_of(b'}', rest) {
         Some(length) if length > 0 => &rest[..length],
         _ => key,
     }
+}
+
+#[inline]
+fn position_of(wanted: u8, bytes: &[u8]) -> Option<usize> {
+    /// A loop finds a byte this near sooner than `memchr` has chosen its implementation.
+    const NEAR: usize = 16;
+    let near = bytes.iter().take(NEAR).position(|byte| *byte == wanted);
+    near.or_else(|| memchr::memchr(wanted, bytes))
 }
 
 /// Returns a number that is 0 unless one of the eight bytes is `{`.
