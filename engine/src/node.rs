@@ -44,6 +44,7 @@ pub trait Node: Sized + 'static {
         worker: &mut Worker<Self>,
         connection: &mut Connection<Self>,
         which: NodeCommand,
+        args: &Args,
     ) -> bool;
 
     /// Passes the message of a PUBLISH or SPUBLISH on to other nodes.

@@ -69,7 +69,7 @@ impl<N: Node> Worker<N> {
                     return flow;
                 }
                 self.server_mut().feed_monitors(connection, command);
-                if N::answer_at_once(self, connection, which) {
+                if N::answer_at_once(self, connection, which, &command.args) {
                     self.count_command(command, connection.id(), false);
                     return Flow::Next;
                 }

@@ -31,6 +31,7 @@ impl<D: Data> Control<D> {
     /// now on: it may wait there for an fsync, while the old primary's stream still arrives.
     pub(super) fn queue_actions(&mut self) {
         while let Some(action) = self.machine.poll_action() {
+            self.reply_validity = None;
             self.follows_ordered += usize::from(matches!(action, Action::Follow { .. }));
             self.has_new_map |= action == Action::SlotsChanged;
             self.actions.push_back(action);
@@ -69,6 +70,7 @@ impl<D: Data> Control<D> {
     /// resulting actions.
     pub(super) fn with_machine<T>(&mut self, input: impl FnOnce(&mut Machine, u64) -> T) -> T {
         let now_ms = self.now_ms();
+        self.reply_validity = None;
         let output = input(&mut self.machine, now_ms);
         self.carry_out();
         output

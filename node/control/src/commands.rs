@@ -1,5 +1,7 @@
 //! CLUSTER subcommands that the control worker answers.
 
+use std::sync::{Arc, Weak};
+
 use ringfort_cluster::machine::{self, Action, Reply as Answer};
 use ringfort_cluster::slots::SlotSet;
 use ringfort_cluster::view::{self, Client, View, write_links};
@@ -19,6 +21,20 @@ pub struct KeyCounts {
     pub in_slot: usize,
 }
 
+/// The reply to a CLUSTER subcommand.
+pub struct ClusterReply {
+    pub bytes: Vec<u8>,
+    /// It ends when the cluster's state may have changed, and at the state machine's next tick.
+    validity: Weak<()>,
+}
+
+impl ClusterReply {
+    /// Whether a reply that describes only the cluster's state can be given again.
+    pub fn is_current(&self) -> bool {
+        self.validity.strong_count() > 0
+    }
+}
+
 /// The longest time, in milliseconds, that a read-only subcommand waits for all workers to use the
 /// slot map that its reply describes. The limit is needed because a long command may keep a worker
 /// busy.
@@ -33,9 +49,10 @@ pub async fn answer<D: Data>(
     protocol: Protocol,
     client: Client,
     keys: KeyCounts,
-) -> Result<Vec<u8>, Error> {
+) -> Result<ClusterReply, Error> {
     let (bytes, is_read_only_subcommand) =
         control.borrow_mut().answer(&args, protocol, client, keys)?;
+    let validity = Arc::downgrade(control.borrow_mut().reply_validity.get_or_insert_default());
     let limit_us = is_read_only_subcommand
         .then(|| ringfort_net::clock::monotonic_us() + READ_WAIT_MS_MAX * 1000);
     loop {
@@ -47,7 +64,7 @@ pub async fn answer<D: Data>(
             // A map is not even ordered while an fsync holds the actions back.
             let is_held = control.actions.iter().any(|it| matches!(it, Action::SlotsChanged));
             if in_force >= ordered && !is_held && is_written || is_late {
-                return Ok(bytes);
+                return Ok(ClusterReply { bytes, validity });
             }
             let (number, answer) = control.server.calls_mut().expect();
             limit_us.into_iter().for_each(|at| control.server.calls_mut().limit(number, at));
@@ -78,6 +95,9 @@ impl<D: Data> Control<D> {
             has_keys_in: &|_| keys.in_slot > 0,
         };
         let answer = self.machine.command(now_ms, &args, &data);
+        if answer.is_some() {
+            self.reply_validity = None;
+        }
         let is_read_only_subcommand = answer.is_none() && !args.is(1, "saveconfig");
         match answer {
             Some(Ok(Answer::Ok)) => reply.ok(),

@@ -23,7 +23,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bus::BusLink;
-pub use commands::{KeyCounts, answer};
+pub use commands::{ClusterReply, KeyCounts, answer};
 use config::{endpoint, machine_config};
 pub use config::{shard_ports, validate_ports};
 use connecting::Attempts;
@@ -167,6 +167,8 @@ pub struct Control<D: Data> {
     /// The call IDs of tasks that are waiting for a cluster state change to be written to
     /// nodes.conf and to take effect.
     settled_waiters: Vec<u64>,
+    /// Dropping it outdates the replies that data workers have kept.
+    reply_validity: Option<Arc<()>>,
     faults: Faults,
 }
 
@@ -199,6 +201,7 @@ impl<D: Data> Control<D> {
             held_message_bytes: 0,
             next_drop_warning_ms: 0,
             settled_waiters: Vec::new(),
+            reply_validity: None,
             faults: Faults::default(),
         }
     }
@@ -215,6 +218,7 @@ impl<D: Data> Control<D> {
     }
 
     pub fn configure(&mut self, config: &Config) {
+        self.reply_validity = None;
         let was_told = std::mem::replace(&mut self.endpoint, endpoint(config));
         self.source_ip = config.network.source_ip();
         self.server.configure(Settings {
@@ -249,12 +253,14 @@ impl<D: Data> Control<D> {
             if self.loses(link, &message) {
                 continue;
             }
+            self.reply_validity = None;
             match message {
                 Received::Message(message) => self.machine.handle_message(now_ms, link, *message),
                 Received::Light(body) => self.machine.handle_published(now_ms, link, body),
             }
         }
         if now_ms >= self.machine.next_timeout_ms() {
+            self.reply_validity = None;
             self.machine.tick(now_ms);
         }
         self.carry_out();

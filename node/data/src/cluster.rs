@@ -63,6 +63,14 @@ pub struct WorkerCluster {
     /// because a replica received them before it serves the slots. They are hidden, so that no key
     /// is counted on two nodes.
     gone: SlotSet,
+    pub kept_slots: Option<KeptSlots>,
+}
+
+/// A worker's last reply to CLUSTER SLOTS, which all clients ask for at once after a failover.
+pub struct KeptSlots {
+    pub protocol: ringfort_resp::Protocol,
+    pub asker: ringfort_cluster::view::Client,
+    pub reply: ringfort_control::ClusterReply,
 }
 
 /// The data node's side of the interface to the cluster's control thread. Through it, that thread
@@ -132,6 +140,7 @@ impl Data for NodeData {
 impl WorkerCluster {
     pub fn new(control: WorkerId<Control>, map: Arc<SlotMap>) -> WorkerCluster {
         WorkerCluster {
+            kept_slots: None,
             control,
             routing: Routing::new(map),
             orders: VecDeque::new(),

@@ -85,8 +85,12 @@ impl ringfort_engine::Node for DataNode {
         worker: &mut Worker,
         connection: &mut Connection,
         which: NodeCommand,
+        args: &Args,
     ) -> bool {
-        commands::answer_at_once(worker, connection, which)
+        match which {
+            NodeCommand::Cluster => commands::repeat_slots(worker, connection, args),
+            _ => commands::answer_at_once(worker, connection, which),
+        }
     }
 
     fn forward_published(worker: &mut Worker, kind: SubscriptionKind, args: &Args) {

@@ -8,17 +8,34 @@ use ringfort_links::commands::INCONSISTENT;
 use ringfort_links::publish::replicate_set_slot;
 use ringfort_links::synchronous::{commit, slots};
 use ringfort_migration::sync_slots;
-use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::{Slot, slot_of};
 use ringfort_resp::text::number;
+use ringfort_server::WorkerId;
 use ringfort_server::tasks::{call_on, on_all_workers, task_at};
 use ringfort_store::number_set::NumberSet;
 
-use crate::cluster::{Control, close_slot, flush_slot, tell_control};
+use crate::cluster::{Control, KeptSlots, close_slot, flush_slot, tell_control};
 use crate::commands::{control_thread, slot_stats, with_stripes};
 use crate::restrictions::SLOT_CHANGES;
-use crate::worker::{Client, Worker};
+use crate::worker::{Client, Connection, Worker};
+
+/// Repeats the last reply to CLUSTER SLOTS, if that is the command and the reply still holds.
+pub fn repeat_slots(worker: &Worker, connection: &mut Connection, args: &Args) -> bool {
+    let session = connection.session();
+    let kept = worker.node().cluster.as_ref().and_then(|cluster| cluster.kept_slots.as_ref());
+    if let Some(kept) = kept
+        && args.is(1, "slots")
+        && kept.protocol == session.protocol
+        && kept.asker == ringfort_control::client_of(session.caller)
+        && kept.reply.is_current()
+    {
+        connection.reply_buffer().extend_from_slice(&kept.reply.bytes);
+        return true;
+    }
+    false
+}
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let words = args.args();
@@ -82,6 +99,10 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         flush_slot(worker, parse_slot(words.at(2))?).await?;
         return Ok(client.reply(|reply| reply.ok()));
     }
+    // Clients poll these, which need no key counts.
+    if ["slots", "shards", "nodes", "info"].iter().any(|name| words.is(1, name)) {
+        return describe(&client, control, args).await;
+    }
     let in_all: usize =
         on_all_workers(worker, |worker| worker.keyspace().len()).await.into_iter().sum();
     // This is the only subcommand that depends on whether a specific slot is empty.
@@ -109,7 +130,28 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     if answer.is_ok() && leads && SLOT_CHANGES.iter().any(|name| words.is(1, name)) {
         slots::confirm(worker, period).await?;
     }
-    answer
+    answer.map(|reply| reply.bytes)
+}
+
+async fn describe(
+    client: &Client,
+    control: WorkerId<Control>,
+    args: &OwnedArgs,
+) -> Result<Vec<u8>, Error> {
+    let copy = args.clone();
+    let protocol = client.protocol;
+    let asker = ringfort_control::client_of(client.caller);
+    let keys = KeyCounts { in_all: 0, in_slot: 0 };
+    let answer = move |control| ringfort_control::answer(control, copy, protocol, asker, keys);
+    let reply = task_at(&client.worker, control, answer).await?;
+    if !args.args().is(1, "slots") {
+        return Ok(reply.bytes);
+    }
+    let bytes = reply.bytes.clone();
+    if let Some(cluster) = &mut client.worker.borrow_mut().node_mut().cluster {
+        cluster.kept_slots = Some(KeptSlots { protocol, asker, reply });
+    }
+    Ok(bytes)
 }
 
 /// Returns the number of keys in a slot that is about to be reassigned. If there are none, the node

@@ -15,6 +15,7 @@ mod save;
 mod scripts;
 mod slot_stats;
 
+pub use cluster::repeat_slots;
 pub use keyspace::answer_at_once;
 pub use migrate::TargetWithoutTickets;
 pub use pubsub::leave_channels;
