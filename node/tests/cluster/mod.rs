@@ -14,6 +14,7 @@ mod resharding;
 mod scan;
 mod shard_ports;
 mod slot_moves;
+mod slot_replies;
 mod slot_stats;
 mod state_file;
 mod unknown_peers;

@@ -133,10 +133,26 @@ mod tests {
             };
             (0..windows).filter(each).count()
         };
+        assert_eq!(run(1000, 7, true), 0);
         run(Activity::RECENT, 8, false);
         assert_eq!(run(1000, 8, false), 0);
-        assert_eq!(run(1000, 7, true), 0);
         assert_eq!(run(1000, 8, true), 1000);
+        // Regression: being read in steps slows a sender down, which must not end that.
+        assert_eq!(run(1000, 1, true), 1000);
         assert_eq!(run(1000, 8, false), Activity::RECENT as usize - 1);
+        run(Activity::RECENT, 0, true);
+        assert_eq!(run(1000, 7, true), 0);
+    }
+
+    #[test]
+    fn a_fan_out_is_not_low_activity() {
+        for (receivers, is_low) in [(Activity::FEW, true), (Activity::FEW + 1, false)] {
+            let mut activity = Activity::default();
+            for now_us in 0..10 {
+                activity.tick(now_us);
+                (0..receivers).for_each(|_| activity.note_sent(100));
+            }
+            assert_eq!(activity.is_low(), is_low, "{receivers} receivers");
+        }
     }
 }

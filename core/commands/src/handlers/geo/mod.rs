@@ -5,10 +5,10 @@
 //! checked against redis-server 7.0.15.
 
 mod decimal;
-pub mod nearest;
+mod nearest;
 pub mod radius;
 pub mod read;
-mod search;
+pub mod search;
 pub mod write;
 
 #[cfg(test)]
