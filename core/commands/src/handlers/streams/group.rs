@@ -73,8 +73,8 @@ pub fn set_id(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Implements `XGROUP DESTROY key group`.
 ///
-/// Frees the group and all its pending entries synchronously, not incrementally through
-/// [`ringfort_store::garbage`].
+/// Frees the group at once, not incrementally through [`ringfort_store::garbage`], so destroying a
+/// large group is a long command.
 pub fn destroy(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(2));
     let stream = look(&mut cx.keys, &key)?.ok_or(NO_SUCH_KEY_FOR_GROUP)?;
