@@ -6,6 +6,9 @@
 //! logs, before it serves. `replication/model/README.md` states the rules, which the comments here
 //! cite by number.
 //!
+//! A member confirms a write only after applying it. It may be unable to apply one that it has
+//! merely received.
+//!
 //! | module | purpose |
 //! | --- | --- |
 //! | `machine` | a node's role, and the inputs and actions of all roles |
