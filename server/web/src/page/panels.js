@@ -66,7 +66,9 @@ const panels = {
     kinds['buffers and other'] = Math.max(0, info.used_memory - sum(Object.values(kinds)));
     const rows = Object.entries(kinds).map(([kind, used]) => [kind, track(stretch(0, used, info.used_memory)), bytes(used)]);
     const limit = +info.maxmemory ? `limit ${bytes(info.maxmemory)} (${info.maxmemory_policy})` : 'no limit';
-    return [table(['category', '', '#used'], rows), note(`Resident ${bytes(info.used_memory_rss)}, peak ${bytes(info.used_memory_peak)}, ${limit}.`)];
+    // The peak and the limit refer to used memory. Resident memory also has code, stacks and free pages.
+    const total = `Used ${bytes(info.used_memory)}, peak ${bytes(info.used_memory_peak)}, ${limit}.`;
+    return [table(['category', '', '#used'], rows), note(`${total} The whole process has ${bytes(info.used_memory_rss)} resident.`)];
   },
 
   replication({ info }) {
