@@ -89,7 +89,7 @@ tools: ## install the tests' dependencies: Redis, client libraries, other projec
 	scripts/install-test-tools
 	scripts/fetch-test-suites
 
-lint: LINTED_PYTHON = perf/search types/tests node/tests/valkey node/tests/python/sentinel_client.py node/tests/python/redisvl_example.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py \
+lint: LINTED_PYTHON = scripts/dashboard_picture.py perf/search types/tests node/tests/valkey node/tests/python/sentinel_client.py node/tests/python/redisvl_example.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py \
 	$(addprefix packaging/tests/,control_plane.py image.py kubelet.py release.py test_chart.py test_helm*.py)
 lint: ## check the formatting, and run clippy, ShellCheck, Ruff and mypy with warnings denied
 	$(CARGO) fmt --all --check
@@ -97,7 +97,7 @@ lint: ## check the formatting, and run clippy, ShellCheck, Ruff and mypy with wa
 	shellcheck --external-sources --source-path=SCRIPTDIR containers/chart/scripts/*.sh
 	ruff check --quiet --no-cache $(LINTED_PYTHON)
 	ruff format --quiet --no-cache --check --line-length 100 $(LINTED_PYTHON)
-	mypy --strict --no-error-summary --cache-dir "$(TARGET_DIRECTORY)/mypy" node/tests/valkey
+	mypy --strict --no-error-summary --cache-dir "$(TARGET_DIRECTORY)/mypy" node/tests/valkey scripts/dashboard_picture.py
 	mypy --strict --no-error-summary --cache-dir "$(TARGET_DIRECTORY)/mypy" --ignore-missing-imports perf/search
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 
