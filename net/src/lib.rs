@@ -7,7 +7,8 @@
 //! the mailboxes and the parked flags. Blocking work runs on other threads ([`blocking`],
 //! [`files`]), and so do TLS handshakes ([`handshaker`]).
 //!
-//! Not in this crate: commands, slots, roles, and any use of `glommio::net`.
+//! Not in this crate: commands, slots, roles, and any use of `glommio::net`, with which the server
+//! was half as fast as Redis.
 
 pub mod blocking;
 pub mod clock;

@@ -3,6 +3,7 @@
 //! Any worker may lock any stripe. A lock is one atomic word, used as a try-lock: a worker that
 //! fails to get it spins for about a microsecond and then does other work, but never sleeps. A lock
 //! is normally held briefly, to run commands or a step of maintenance.
+//! Forwarding a command to the stripe's owner instead cost 1.5 to 4 times as much.
 //!
 //! A task that needs stripes for longer **parks** them while it is suspended. Other workers then
 //! know that spinning is useless, and can ask to be woken when the stripes are unlocked

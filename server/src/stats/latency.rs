@@ -1,6 +1,9 @@
 //! The latency monitor, which records what took too long and when.
 //!
 //! Each worker has its own; LATENCY merges them.
+//!
+//! Redis's `expire-del`, `eviction-del` and `eviction-lazyfree` do not exist here: large values are
+//! freed in steps, and removing a key counts towards the cycle or the command that does it.
 
 use std::collections::{BTreeMap, VecDeque};
 

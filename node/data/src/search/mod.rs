@@ -162,6 +162,7 @@ pub fn run_periodic_work(worker: &mut Worker) {
 }
 
 /// Returns the number of indexes that a query would wait for, because the node has loaded its data.
+/// An index that a client creates later does not count: it would make all nodes unready at once.
 pub fn restoring_indexes(worker: &Worker) -> usize {
     let indexes = worker.node().search.indexes.iter();
     if is_data_partial(worker) {

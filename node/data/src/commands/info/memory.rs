@@ -90,6 +90,7 @@ pub async fn stats(client: &Client) -> Vec<u8> {
         int(reply, "allocator.resident", active);
         reply.field("allocator-fragmentation.ratio").double(active as f64 / used.max(1) as f64);
         int(reply, "allocator-fragmentation.bytes", active - used);
+        // The data heap's unused resident pages count as fragmentation.
         reply.field("allocator-rss.ratio").double(1.0);
         int(reply, "allocator-rss.bytes", 0);
         reply.field("rss-overhead.ratio").double(resident as f64 / active.max(1) as f64);
