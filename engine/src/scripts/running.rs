@@ -150,6 +150,10 @@ impl<N: Node> Worker<N> {
         {
             return None;
         }
+        // A script in an AOF is a part of the load, and LOADING tells clients to try again.
+        if N::is_data_partial(self) && !command.spec.flags.contains(Flags::LOADING) {
+            return None;
+        }
         let needs = match command.spec.handler {
             Handler::Keys(_) if command.spec.may_write() && !self.is_clustered() => all_stripes(),
             Handler::Keys(_) if command.has_pattern_keys() || command.keys().len() == 0 => {

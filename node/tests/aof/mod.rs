@@ -9,3 +9,4 @@ mod locking;
 mod offsets;
 mod preservation;
 mod rewrite;
+mod slow_script;
