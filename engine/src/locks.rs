@@ -9,7 +9,6 @@
 
 use std::sync::Arc;
 
-use futures_channel::oneshot;
 use ringfort_commands::table::Command;
 use ringfort_core::keyspace::guards::{Loan, LockHolder, LockedKeys, ParkedStripes, StripeGuard};
 use ringfort_core::keyspace::keys::Caller;
@@ -23,6 +22,7 @@ use ringfort_server::{ConnectionId, Flow, Handle, Scheduler, Wait, input};
 use ringfort_store::lock_queue::{LockQueue, Place};
 use ringfort_store::number_set::NumberSet;
 use ringfort_store::{KeyChanges, KeyLockId, KeySet, Priority, Refusal};
+use tokio::sync::oneshot;
 
 use crate::key_access::KeyAccess;
 use crate::node::Node;

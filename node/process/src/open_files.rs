@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use ringfort_server::os_error_text;
-use rlimit::Resource;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The soft limit that the process takes if the hard limit allows it. Connections to other nodes
 /// cannot all be counted in advance, and unused descriptors cost nothing. A hard limit may be a
@@ -23,17 +23,9 @@ pub fn reserve(files: u64) {
 /// number of clients that fit, or an error (already logged) if none fit.
 pub fn make_room(maxclients: u32) -> io::Result<u32> {
     let reserved = RESERVED.load(Relaxed);
-    let (soft, hard) = match Resource::NOFILE.get() {
-        Ok(limits) => limits,
-        Err(error) => {
-            ringfort_server::warning!(
-                "Unable to obtain the current NOFILE limit ({}), assuming 1024 and setting the \
-                 max clients configuration accordingly.",
-                os_error_text(&error)
-            );
-            return Ok(u32::try_from(1024u64.saturating_sub(reserved)).unwrap_or(0).max(1));
-        }
-    };
+    let limits = getrlimit(Resource::Nofile);
+    let soft = limits.current.unwrap_or(u64::MAX);
+    let hard = limits.maximum.unwrap_or(u64::MAX);
     let wanted = u64::from(maxclients) + reserved;
     let target = wanted.max(hard.min(SOFT_LIMIT));
     if soft >= target {
@@ -41,7 +33,7 @@ pub fn make_room(maxclients: u32) -> io::Result<u32> {
     }
     // Raising the hard limit requires privileges. Without them, raise the soft limit to the hard
     // limit.
-    let refusal = match Resource::NOFILE.set(target, hard.max(target)) {
+    let refusal = match set_limits(target, hard.max(target)) {
         Ok(()) => {
             ringfort_server::notice!(
                 "Increased maximum number of open files to {target} (it was originally set to \
@@ -51,7 +43,7 @@ pub fn make_room(maxclients: u32) -> io::Result<u32> {
         }
         Err(error) => os_error_text(&error),
     };
-    let reached = Resource::NOFILE.set(hard, hard).map_or(soft, |()| hard);
+    let reached = set_limits(hard, hard).map_or(soft, |()| hard);
     if reached >= wanted {
         return Ok(maxclients);
     }
@@ -74,4 +66,8 @@ pub fn make_room(maxclients: u32) -> io::Result<u32> {
          compensate for low ulimit. If you need higher maxclients increase 'ulimit -n'."
     );
     Ok(possible)
+}
+
+fn set_limits(soft: u64, hard: u64) -> io::Result<()> {
+    Ok(setrlimit(Resource::Nofile, Rlimit { current: Some(soft), maximum: Some(hard) })?)
 }

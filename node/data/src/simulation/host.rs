@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use ringfort_net::simulation::{self, Devices, Network, PipeId};
 use ringfort_persistence::append_only::Appender;
-use rlimit::{INFINITY, Resource};
+use rustix::process::{Resource, Rlimit, setrlimit};
 
 use crate::simulation::Random;
 use crate::simulation::node::Node;
@@ -196,14 +196,14 @@ impl Host {
         self.enter();
         node.preempt_own_workers();
         if let Disk::Full(bytes) = disk {
-            Resource::FSIZE.set(bytes, INFINITY).unwrap();
+            setrlimit(Resource::Fsize, Rlimit { current: Some(bytes), maximum: None }).unwrap();
         }
         node.run_workers();
         if disk != Disk::Stalled {
             node.on_background_thread(|| self.run_disk(&node));
         }
         if let Disk::Full(_) = disk {
-            Resource::FSIZE.set(INFINITY, INFINITY).unwrap();
+            setrlimit(Resource::Fsize, Rlimit { current: None, maximum: None }).unwrap();
         }
         Some(self.devices.dials.take())
     }

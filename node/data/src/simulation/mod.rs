@@ -40,7 +40,7 @@ mod workload;
 use std::process::Command;
 
 use ringfort_simulation::{Xorshift as Random, env_number, run_seeds_on};
-use rlimit::Resource;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The number of tests that share the seeds.
 const PARTS: u64 = 4;
@@ -114,8 +114,8 @@ fn child_process() {
     let [seed, kind, is_traced] = numbers[..] else { panic!("{text} is not three numbers") };
     let (_directory, random) = (directory::Directory::enter(), Random::new(seed));
     // Killed nodes keep their files open.
-    let (_, files_max) = Resource::NOFILE.get().unwrap();
-    Resource::NOFILE.set(files_max, files_max).unwrap();
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     // A full disk is a limit on the size of files.
     signal_hook::flag::register(libc::SIGXFSZ, std::sync::Arc::default()).unwrap();
     ringfort_net::simulation::begin();
