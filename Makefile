@@ -214,10 +214,11 @@ manual: ## regenerate the manual's tables of commands and directives
 bench: ## run the criterion microbenchmarks; ARGS='filter'
 	$(CARGO) bench --profile dist -p ringfort-bench -- $(ARGS)
 
-compare: $(if $(filter search search-text,$(WHAT)),compare-$(WHAT),dist) ## benchmark against Redis and Valkey; WHAT=basic, or a scenario below; ARGS='--quick'
-	$(if $(filter search search-text,$(WHAT)),,$(CARGO) run --profile dist -p ringfort-perf -- compare $(WHAT) $(ARGS))
+compare: $(if $(filter search search-text limit,$(WHAT)),compare-$(WHAT),dist) ## benchmark against Redis and Valkey; WHAT=basic, or a scenario below; ARGS='--quick'
+	$(if $(filter search search-text limit,$(WHAT)),,$(CARGO) run --profile dist -p ringfort-perf -- compare $(WHAT) $(ARGS))
 
 compare-%: dist
+	$(if $(filter limit,$*),$(CARGO) build --profile dist -p ringfort-net --example pong)
 	$(CARGO) run --profile dist -p ringfort-perf -- compare $* $(ARGS)
 
 # These lines only list the scenarios in `make help`. They must not be .PHONY, or make skips the pattern rule.
