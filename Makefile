@@ -89,7 +89,7 @@ tools: ## install the tests' dependencies: Redis, client libraries, other projec
 	scripts/install-test-tools
 	scripts/fetch-test-suites
 
-lint: LINTED_PYTHON = scripts/dashboard_picture.py perf/search types/tests node/tests/valkey node/tests/python/sentinel_client.py node/tests/python/redisvl_example.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py \
+lint: LINTED_PYTHON = scripts/dashboard_picture.py perf/search commands/type-tests node/tests/valkey node/tests/python/sentinel_client.py node/tests/python/redisvl_example.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py \
 	$(addprefix packaging/tests/,control_plane.py image.py kubelet.py release.py test_chart.py test_helm*.py)
 lint: ## check the formatting, and run clippy, ShellCheck, Ruff and mypy with warnings denied
 	$(CARGO) fmt --all --check
@@ -172,20 +172,20 @@ sim-large: ## simulate 1,000 nodes that lose a third of their primaries (minutes
 	PRIMARIES=$(PRIMARIES) $(CARGO) test --profile dist -p ringfort-cluster --lib a_thousand_nodes -- --ignored --nocapture --test-threads 1
 
 sim-node: ## run SEEDS simulations of a whole node, or trace one with SEED=…
-	$(SIMULATE) -p ringfort-data-role --lib every_seed_passes -- --nocapture
+	$(SIMULATE) -p ringfort-data --lib every_seed_passes -- --nocapture
 
 sim-replication: ## the same for real primaries and replicas, with broken links, restarts and failing disks
-	$(SIMULATE) -p ringfort-data-role --lib every_replica_set_passes -- --nocapture
+	$(SIMULATE) -p ringfort-data --lib every_replica_set_passes -- --nocapture
 
 sim-cluster-nodes: ## the same for real nodes in cluster mode, with slot migrations and failovers
-	$(SIMULATE) -p ringfort-data-role --lib every_cluster_passes -- --nocapture
+	$(SIMULATE) -p ringfort-data --lib every_cluster_passes -- --nocapture
 
 sim-handover: SEEDS = 984
 sim-handover: ## the same for a migration between synchronous shards, with each failure at each step
-	$(SIMULATE) -p ringfort-data-role --lib every_handover_passes -- --nocapture
+	$(SIMULATE) -p ringfort-data --lib every_handover_passes -- --nocapture
 
 sim-sentinel-nodes: ## the same for real synchronous members under a sentinel
-	$(SIMULATE) -p ringfort-data-role --lib every_watched_shard_passes -- --nocapture
+	$(SIMULATE) -p ringfort-data --lib every_watched_shard_passes -- --nocapture
 
 sim-synchronous: ## the same for synchronous replication, in a cluster and under sentinels
 	$(SIMULATE) -p ringfort-cluster --lib ::synchronous_shard -- --nocapture --test-threads 1

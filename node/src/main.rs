@@ -38,8 +38,8 @@ fn main() -> ExitCode {
             print!("{}", ringfort_config::HELP);
             ExitCode::SUCCESS
         }
-        Ok(Invocation::Serve(loaded)) => ringfort_data_role::serve(*loaded),
-        Ok(Invocation::Watch(loaded)) => ringfort_sentinel_role::serve(*loaded),
-        Ok(Invocation::Forward(loaded)) => ringfort_proxy_role::serve(*loaded),
+        Ok(Invocation::Serve(loaded)) => ringfort_data::serve(*loaded),
+        Ok(Invocation::Watch(loaded)) => ringfort_sentinel::serve(*loaded),
+        Ok(Invocation::Forward(loaded)) => ringfort_proxy::serve(*loaded),
     }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringfort_apply::filter::{lost_index, validate_stored};
 use ringfort_commands::handlers::dry_run::DryRun;
 use ringfort_commands::table::{Command, Handler, NodeCommand, SearchCommand};
-use ringfort_data_role::check_stored;
+use ringfort_data::check_stored;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_resp::text::number;

@@ -11,7 +11,7 @@ use ringfort_acl::{DefaultChannels, Users};
 use ringfort_config::{
     Config, ConfigError, ConfigLine, ConfigSource, LoadedConfig, Loader, is_first_word, read_file,
 };
-use ringfort_proxy_role::BackendKind;
+use ringfort_proxy::BackendKind;
 use ringfort_resp::text::utf8::{BYTE_ORDER_MARK, readable, without_byte_order_mark};
 use ringfort_server::os_error_text;
 
@@ -145,7 +145,7 @@ fn describe_node(config: &Config, report: &mut Report) {
 
 fn describe_sentinel(loaded: &LoadedConfig, report: &mut Report) -> Result<(), Damage> {
     report.add("role", "sentinel, started with --sentinel");
-    let machine = ringfort_sentinel_role::machine(loaded, 0, 0).map_err(damage_of)?;
+    let machine = ringfort_sentinel::machine(loaded, 0, 0).map_err(damage_of)?;
     let monitored =
         machine.lines().into_iter().filter_map(|line| match (line.name, &line.words[..]) {
             ("monitor", [name, host, port, quorum]) => {
@@ -157,12 +157,12 @@ fn describe_sentinel(loaded: &LoadedConfig, report: &mut Report) -> Result<(), D
     report.add_all("monitors", monitored);
     let advice =
         "A sentinel stores its state in this file. Make it writable for the sentinel's user.";
-    ringfort_sentinel_role::check_file(&loaded.config).map_err(|what| Damage::new(what, advice))
+    ringfort_sentinel::check_file(&loaded.config).map_err(|what| Damage::new(what, advice))
 }
 
 fn describe_proxy(loaded: &LoadedConfig, report: &mut Report) -> Result<(), Damage> {
     report.add("role", "proxy, started with 'ringfort proxy'");
-    let backends = ringfort_proxy_role::read_backends(&loaded.own_lines).map_err(|bad| {
+    let backends = ringfort_proxy::read_backends(&loaded.own_lines).map_err(|bad| {
         // An address may have been written as a URL, with a password.
         let words =
             bad.reason.split(' ').map(|word| if word.contains('@') { "'...'" } else { word });
@@ -216,7 +216,7 @@ fn validate(config: &Config, role: Role) -> Result<(), String> {
     if role == Role::Node {
         // 0 lets startup choose by the number of CPUs.
         let workers = config.threading.workers.max(1) as usize;
-        ringfort_data_role::validate_workers(workers)?;
+        ringfort_data::validate_workers(workers)?;
         if config.cluster.cluster_enabled {
             ringfort_control::validate_ports(config, workers)?;
         }

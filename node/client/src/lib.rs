@@ -10,4 +10,4 @@ mod transport;
 
 pub use connection::{Connection, Failure, Info, attribute, error_text, field, text};
 pub use endpoint::{Access, AccessOptions, Endpoint, is_url};
-pub use ringfort_proxy::cluster_slots::Address;
+pub use ringfort_routing::cluster_slots::Address;

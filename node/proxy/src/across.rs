@@ -4,11 +4,11 @@
 use std::collections::{BTreeSet, HashMap};
 
 use ringfort_commands::table::{Command, OwnedCommand};
-use ringfort_proxy::compute::Copies;
-use ringfort_proxy::per_key;
-use ringfort_proxy::support::{self, Support};
 use ringfort_resp::error::Error;
 use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
+use ringfort_routing::compute::Copies;
+use ringfort_routing::per_key;
+use ringfort_routing::support::{self, Support};
 use ringfort_server::access::{Context, Sender};
 use ringfort_server::calls::{Answer, Calls};
 use ringfort_server::outgoing::encoded;

@@ -1,10 +1,10 @@
 //! Passes the nodes' replies to the clients that are waiting for them.
 
 use ringfort_commands::table::Command;
-use ringfort_proxy::gather::Gather;
-use ringfort_proxy::per_key;
 use ringfort_resp::text::number;
 use ringfort_resp::{Batch, Limits, Parser, RemoteError};
+use ringfort_routing::gather::Gather;
+use ringfort_routing::per_key;
 use ringfort_server::note_slow_command;
 
 use super::Proxy;

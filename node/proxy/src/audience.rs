@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use ringfort_commands::table::NodeCommand;
 use ringfort_core::clients::pubsub::{ChannelDirectory, SubscriptionKind};
-use ringfort_proxy::cluster_slots::Address;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
+use ringfort_routing::cluster_slots::Address;
 use ringfort_server::lock;
 
 use super::Client;

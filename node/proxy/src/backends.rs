@@ -3,9 +3,9 @@
 use std::ops::RangeInclusive;
 
 use ringfort_config::OwnLine;
-use ringfort_proxy::cluster_slots::Address;
-use ringfort_proxy::groups::{Group, SLOTS};
-use ringfort_proxy::ring::{Distribution, HashFunction, RingOptions, Server};
+use ringfort_routing::cluster_slots::Address;
+use ringfort_routing::groups::{Group, SLOTS};
+use ringfort_routing::ring::{Distribution, HashFunction, RingOptions, Server};
 use ringfort_sort::ColdSort;
 
 /// The nodes behind a proxy, and how to connect to them.

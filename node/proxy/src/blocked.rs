@@ -5,7 +5,7 @@
 //! - If no reply has arrived `backend timeout` after the command's own timeout, the command fails.
 
 use ringfort_commands::table::OwnedCommand;
-use ringfort_proxy::blocking;
+use ringfort_routing::blocking;
 
 use super::Proxy;
 use super::retry::RetryTarget;

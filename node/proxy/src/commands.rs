@@ -3,11 +3,11 @@
 use ringfort_commands::table::{Command, Handler, NodeCommand, OwnedCommand, SessionCommand};
 use ringfort_config::{NO_SHUTDOWN, ShutdownOn};
 use ringfort_process::{acl, reconfigure};
-use ringfort_proxy::support::{self, Support};
 use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
+use ringfort_routing::support::{self, Support};
 use ringfort_server::{ConnectionId, Flow, Role, commands, start_task};
 
 use super::{

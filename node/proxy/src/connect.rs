@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringfort_net::Stream;
-use ringfort_proxy::cluster_slots::Address;
+use ringfort_routing::cluster_slots::Address;
 use ringfort_server::outgoing::{self, Target};
 
 use super::{Handle, Shared};

@@ -2,9 +2,9 @@
 
 use ringfort_commands::table::{Command, Flags, Handler, NodeCommand};
 use ringfort_core::clients::pubsub::SubscriptionKind;
-use ringfort_proxy::gather::take_apart;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
+use ringfort_routing::gather::take_apart;
 use ringfort_server::outgoing::encoded;
 use ringfort_server::session::ReplyMode;
 use ringfort_server::{ConnectionId, Flow, OUTPUT_PAUSE_BYTES, Role, Wait, lock};

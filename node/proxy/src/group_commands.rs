@@ -4,10 +4,10 @@ use std::ops::RangeInclusive;
 
 use ringfort_cluster::balance::parse_weight;
 use ringfort_commands::table::NodeCommand;
-use ringfort_proxy::groups::{Group, Machine, MoveError};
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
+use ringfort_routing::groups::{Group, Machine, MoveError};
 use ringfort_server::tasks::on_worker;
 
 use super::Client;

@@ -1,4 +1,4 @@
-//! Drives the state machine for groups with movable slots ([`ringfort_proxy::groups`]), whose
+//! Drives the state machine for groups with movable slots ([`ringfort_routing::groups`]), whose
 //! documentation lists the requirements on its caller. Also migrates the keys of commands whose
 //! slots are moving.
 //!
@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use ringfort_proxy::cluster_slots::Address;
-use ringfort_proxy::groups::{Action, Call, Group, GroupsConfig, Machine, Route, RouteMap, Slot};
 use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
+use ringfort_routing::cluster_slots::Address;
+use ringfort_routing::groups::{Action, Call, Group, GroupsConfig, Machine, Route, RouteMap, Slot};
 use ringfort_server::Scheduler;
 use ringfort_server::outgoing::{ask, encoded};
 use ringfort_server::tasks::{join_all, on_worker};

@@ -1,9 +1,9 @@
 //! Commands that the proxy's tasks send to particular nodes, rather than by key.
 
 use ringfort_net::clock::monotonic_us;
-use ringfort_proxy::cluster_slots::Address;
 use ringfort_resp::error::Error;
 use ringfort_resp::{RemoteError, Reply, Value};
+use ringfort_routing::cluster_slots::Address;
 use ringfort_server::outgoing::{Target, ask};
 use ringfort_server::tasks::{join_all, sleep_ms};
 use ringfort_sort::ColdSort;

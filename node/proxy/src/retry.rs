@@ -6,10 +6,10 @@
 //! - All attempts together take no longer than `backend timeout`.
 
 use ringfort_commands::table::{Handler, NodeCommand, OwnedCommand};
-use ringfort_proxy::cluster_slots::redirection;
-use ringfort_proxy::groups::Group;
 use ringfort_resp::error::Error;
 use ringfort_resp::remote_error::{RemoteError, has_refusal_message};
+use ringfort_routing::cluster_slots::redirection;
+use ringfort_routing::groups::Group;
 
 use super::Proxy;
 use super::answer::each_command;

@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
-use ringfort_proxy::cluster_slots::{Address, SlotRange};
-use ringfort_proxy::groups::{self, Route, RouteMap};
-use ringfort_proxy::ring::Ring;
 use ringfort_resp::slot::{SLOTS, slot_of};
+use ringfort_routing::cluster_slots::{Address, SlotRange};
+use ringfort_routing::groups::{self, Route, RouteMap};
+use ringfort_routing::ring::Ring;
 use ringfort_sort::ColdSort;
 
 use super::backends::Reads;

@@ -1,12 +1,12 @@
-//! SCAN over all backends. [`ringfort_proxy::scan`] explains the cursor.
+//! SCAN over all backends. [`ringfort_routing::scan`] explains the cursor.
 
 use ringfort_core::keyspace::scan::ScanOptions;
 use ringfort_net::clock::monotonic_us;
-use ringfort_proxy::cluster_slots::Address;
-use ringfort_proxy::scan::{Cursor, Layout, cluster_layout};
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_resp::{RemoteError, Value};
+use ringfort_routing::cluster_slots::Address;
+use ringfort_routing::scan::{Cursor, Layout, cluster_layout};
 use ringfort_server::tasks::join_all;
 
 use super::Client;

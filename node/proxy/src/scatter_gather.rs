@@ -2,11 +2,11 @@
 //! replies are merged.
 
 use ringfort_commands::table::{NodeCommand, OwnedCommand, Split};
-use ringfort_proxy::cluster_slots::Address;
-use ringfort_proxy::groups;
 use ringfort_resp::Value;
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
+use ringfort_routing::cluster_slots::Address;
+use ringfort_routing::groups;
 use ringfort_sort::ColdSort;
 
 use super::Client;

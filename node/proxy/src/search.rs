@@ -4,11 +4,11 @@ use std::sync::{Arc, Mutex};
 
 use ringfort_commands::table::{NodeCommand, SearchCommand};
 use ringfort_process::reconfigure;
-use ringfort_proxy::cluster_slots::Address;
 use ringfort_queries::coordinator::{self, Layout, Placement, Shards};
 use ringfort_queries::{Call, Queries, settings};
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
+use ringfort_routing::cluster_slots::Address;
 use ringfort_search::catalog::Catalog;
 use ringfort_server::lock;
 use ringfort_server::outgoing::Target;

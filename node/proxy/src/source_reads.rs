@@ -6,9 +6,9 @@
 
 use std::cell::Cell;
 
-use ringfort_proxy::gather::take_apart;
-use ringfort_proxy::groups::Group;
 use ringfort_resp::text::number;
+use ringfort_routing::gather::take_apart;
+use ringfort_routing::groups::Group;
 use ringfort_server::outgoing::encoded;
 
 use super::Proxy;

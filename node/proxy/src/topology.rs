@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use ringfort_proxy::cluster_slots::{self, Address, SlotRange};
-use ringfort_proxy::ring::{Ring, Server};
 use ringfort_resp::Value;
+use ringfort_routing::cluster_slots::{self, Address, SlotRange};
+use ringfort_routing::ring::{Ring, Server};
 use ringfort_server::conditions::until_or_deadline;
 use ringfort_server::facts::{self, Version};
 use ringfort_server::outgoing::{Target, ask};

@@ -1,8 +1,8 @@
 //! A worker's upstreams: choosing one for a command, connecting them, and closing them.
 
 use ringfort_net::Stream;
-use ringfort_proxy::cluster_slots::Address;
 use ringfort_resp::Protocol;
+use ringfort_routing::cluster_slots::Address;
 use ringfort_server::outgoing::{self, Backoff};
 use ringfort_server::session::Session;
 use ringfort_server::{ConnectionId, ConnectionKind, Role, Wait, os_error_text};

@@ -5,10 +5,10 @@
 
 use ringfort_commands::handlers::blocking::deadline_in_ms;
 use ringfort_net::clock::monotonic_us;
-use ringfort_proxy::cluster_slots::Address;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
+use ringfort_routing::cluster_slots::Address;
 use ringfort_server::outgoing::{Target, ask};
 use ringfort_server::tasks::join_all;
 

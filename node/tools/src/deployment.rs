@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use ringfort_client::{Endpoint, error_text};
-use ringfort_proxy::cluster_slots::redirection;
 use ringfort_resp::encode::write_command;
 use ringfort_resp::slot::{SLOTS, slot_of};
 use ringfort_resp::{RemoteError, Value};
+use ringfort_routing::cluster_slots::redirection;
 use ringfort_sort::ColdSort;
 
 use crate::error::{Error, Result, retry};

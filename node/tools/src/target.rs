@@ -2,8 +2,8 @@
 
 use ringfort_client::Info;
 use ringfort_client::terminal::{counted, quoted};
-use ringfort_proxy::groups::scripts::PREFIX;
 use ringfort_resp::Value;
+use ringfort_routing::groups::scripts::PREFIX;
 
 use crate::deployment::{Batch, Deployment};
 use crate::error::{Error, Result};

@@ -1,4 +1,4 @@
-//! Replays random commands that `types/tests/record.py` has recorded with Redis 8.8's replies.
+//! Replays random commands that `commands/type-tests/record.py` has recorded with Redis 8.8's replies.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ use super::{Fixture, complete, errors, parsed, unlimited};
 /// `RINGFORT_TRANSCRIPTS` names a directory with a longer transcript.
 #[test]
 fn replies_equal_those_of_redis() {
-    let recorded = concat!(env!("CARGO_MANIFEST_DIR"), "/../types/tests/recorded");
+    let recorded = concat!(env!("CARGO_MANIFEST_DIR"), "/../commands/type-tests/recorded");
     let directory = std::env::var_os("RINGFORT_TRANSCRIPTS").map_or(recorded.into(), PathBuf::from);
     let text = std::fs::read_to_string(directory.join("search.txt")).unwrap();
     let mut fixture = None;

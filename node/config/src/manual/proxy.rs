@@ -1,7 +1,7 @@
 //! Generates the table of supported commands in `docs/proxy.md`.
 
 use ringfort_commands::table::{ProcessRole, Spec, rows};
-use ringfort_proxy::support::{self, Support};
+use ringfort_routing::support::{self, Support};
 
 use super::check;
 use super::commands::shown;

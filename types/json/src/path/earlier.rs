@@ -4,7 +4,7 @@
 //! instead of imitated. It changes nothing, and ends the stream that it is part of.
 //!
 //! Source: RedisJSON's history from 2.4 to 8.8, and the behaviour of 2.8.3, as recorded in
-//! `types/tests`.
+//! `commands/type-tests`.
 
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_sort::ColdSort;

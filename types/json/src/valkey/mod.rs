@@ -3,7 +3,7 @@
 //! Valkey replicates a write only if it has succeeded, so its checks need not be repeated, and no
 //! reply is read. A write whose result is uncertain fails without a change, which ends the stream.
 //!
-//! Source: the behaviour of valkey-json on Valkey 9.1, as recorded in `types/tests`.
+//! Source: the behaviour of valkey-json on Valkey 9.1, as recorded in `commands/type-tests`.
 
 mod parse;
 mod select;

@@ -13,12 +13,12 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ringfort_proxy::groups::scripts::{
-    self, Changed, Expected, Lease, LeaseRole, Survey, TableVersion,
-};
-use ringfort_proxy::groups::{Epoch, Group, Location, MoveStage, Slot, SlotRecord};
 use ringfort_resp::encode::write_command;
 use ringfort_resp::{ReplyLimits, ReplyParser, Value};
+use ringfort_routing::groups::scripts::{
+    self, Changed, Expected, Lease, LeaseRole, Survey, TableVersion,
+};
+use ringfort_routing::groups::{Epoch, Group, Location, MoveStage, Slot, SlotRecord};
 use ringfort_simulation::Random;
 use tables::Tables;
 
