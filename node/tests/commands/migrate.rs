@@ -385,6 +385,20 @@ fn replace_succeeds_although_the_targets_clients_keep_writing_the_key() {
     assert_eq!(target.connect().run("GET key"), Reply::bulk("moved"));
 }
 
+/// Regression: a failed MIGRATE must not make the next one fail without trying.
+#[test]
+fn migrate_connects_again_at_once() {
+    let (source, target) = (Node::ringfort(1), Node::ringfort(1));
+    let mut mover = source.connect();
+    assert_eq!(mover.run("SET key value"), Reply::ok());
+    let port = free_port();
+    for _ in 0..10 {
+        assert!(mover.run(&format!("MIGRATE 127.0.0.1 {port} key 0 5000")).is_error());
+    }
+    assert_eq!(target.connect().run(&format!("CONFIG SET port {port}")), Reply::ok());
+    assert_eq!(mover.run(&format!("MIGRATE 127.0.0.1 {port} key 0 60000")), Reply::ok());
+}
+
 /// Regression: as in Redis, a paused write does not run once its client has left. A MIGRATE from
 /// Redis has no tickets, and relies on that after a timeout.
 #[test]

@@ -112,6 +112,8 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let mut order = MigrateRequest::parse(&args.args())?;
     // As in Redis, `tls-cluster` applies to MIGRATE even without cluster mode.
     order.target.is_tls = client.worker.borrow().node().config.tls.tls_cluster;
+    // The client decides when to try again.
+    order.target.skips_backoff = true;
     if client.inside {
         order.timeout_ms = order.timeout_ms.min(TRANSACTION_TIMEOUT_MS_MAX);
     }
