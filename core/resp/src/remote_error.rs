@@ -22,6 +22,7 @@ pub enum RemoteError {
     NoScript,
     /// An old server's request for AUTH, which has no code of its own.
     NotPermitted,
+    OutOfMemory,
     PrimaryDown,
     QueryTimeout,
     ReadOnly,
@@ -55,6 +56,7 @@ impl RemoteError {
             b"NOMASTERLINK" => Self::NoPrimaryLink,
             b"NOPERM" => Self::NoPermission,
             b"NOSCRIPT" => Self::NoScript,
+            b"OOM" => Self::OutOfMemory,
             b"READONLY" => Self::ReadOnly,
             b"STALETICKET" => Self::StaleTicket,
             b"TRYAGAIN" => Self::TryAgain,

@@ -204,12 +204,26 @@ impl<'a, R: Role> Call<'a, R> {
             if let Some(result) = self.wait_briefly(&mut finished).await {
                 return result.map_err(no_thread)?;
             }
+            supervision.set_limit(self.all_bytes_max());
             if let Err(reason) = self.check_wanted() {
                 supervision.cancel();
                 // The thread keeps its turn until it has ended.
                 return finished.await.map_err(no_thread)?.map_err(|_| reason);
             }
         }
+    }
+
+    /// Counts `bytes` as the memory of a running query until the result is dropped. Fails if that is
+    /// too much.
+    pub(crate) fn hold(&self, bytes: usize) -> Result<Option<Arc<Supervision>>, Error> {
+        /// Less is not worth adding up the node's memory for.
+        const COUNTED_BYTES_MIN: usize = 64 << 10;
+        if bytes < COUNTED_BYTES_MIN {
+            return Ok(None);
+        }
+        let supervision = Supervision::new(&self.queries.running_bytes, self.all_bytes_max());
+        supervision.hold(bytes as isize)?;
+        Ok(Some(supervision))
     }
 
     /// A write, such as FT.DROPINDEX with DD, must also work on a full node.

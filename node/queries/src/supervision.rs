@@ -21,7 +21,7 @@ pub struct Supervision {
     is_cancelled: AtomicBool,
     /// The memory of all running queries, which includes `own_bytes`.
     all_bytes: Arc<AtomicIsize>,
-    all_bytes_max: isize,
+    all_bytes_max: AtomicIsize,
     own_bytes: AtomicIsize,
     /// The count of the query's thread when the query began.
     start_bytes: AtomicIsize,
@@ -32,7 +32,7 @@ impl Supervision {
         Arc::new(Supervision {
             is_cancelled: AtomicBool::new(false),
             all_bytes: Arc::clone(all_bytes),
-            all_bytes_max,
+            all_bytes_max: AtomicIsize::new(all_bytes_max),
             own_bytes: AtomicIsize::new(0),
             start_bytes: AtomicIsize::new(0),
         })
@@ -41,6 +41,21 @@ impl Supervision {
     /// Makes the query fail with [`CANCELLED`] soon.
     pub fn cancel(&self) {
         self.is_cancelled.store(true, Relaxed);
+    }
+
+    /// Changes the limit, which follows the node's free memory.
+    pub fn set_limit(&self, all_bytes_max: isize) {
+        self.all_bytes_max.store(all_bytes_max, Relaxed);
+    }
+
+    /// Counts `own_bytes` as the query's memory until the next call or the drop. Fails if that is too
+    /// much.
+    pub fn hold(&self, own_bytes: isize) -> Result<(), Error> {
+        let all_bytes = self.set_own_bytes(own_bytes);
+        if own_bytes > SMALL_BYTES && all_bytes > self.all_bytes_max.load(Relaxed) {
+            return Err(NO_ROOM);
+        }
+        Ok(())
     }
 
     /// Runs the query on the calling thread.
@@ -63,11 +78,12 @@ impl Supervisor for Supervision {
         if self.is_cancelled.load(Relaxed) {
             return Err(CANCELLED);
         }
-        let own_bytes = (background_thread_bytes() - self.start_bytes.load(Relaxed)).max(0);
-        let all_bytes = self.set_own_bytes(own_bytes);
-        if own_bytes > SMALL_BYTES && all_bytes > self.all_bytes_max {
-            return Err(NO_ROOM);
-        }
-        Ok(())
+        self.hold((background_thread_bytes() - self.start_bytes.load(Relaxed)).max(0))
+    }
+}
+
+impl Drop for Supervision {
+    fn drop(&mut self) {
+        self.set_own_bytes(0);
     }
 }

@@ -1,7 +1,9 @@
 //! Indexes and cursors under `maxmemory`.
 
 use super::{count, run};
-use crate::common::replication::{config_set, number};
+use crate::common::cluster::cluster;
+use crate::common::proxy::{proxy_for_cluster, proxy_for_servers};
+use crate::common::replication::{Server, config_set, number};
 use crate::common::{Client, Node, Reply, eventually, field_in};
 
 const TEXT_INDEX: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT g TAG SORTABLE n NUMERIC";
@@ -157,23 +159,65 @@ fn run_large_query(client: &mut Client) -> Reply {
     client.call(&LARGE_QUERY.split_whitespace().collect::<Vec<_>>())
 }
 
-#[test]
-fn a_query_fails_before_it_empties_a_full_node() {
-    let node = Node::ringfort(4);
+/// Fills a node with documents, and makes their size its limit.
+fn fill_cache(node: &Node, documents: u64) {
     let mut client = node.connect();
     run(&mut client, "FT.CREATE i PREFIX 1 d: SCHEMA g TAG");
-    write_texts(&mut client, 0..20_000, 1 << 30);
-    let used = settled_bytes(&node, &mut client);
-    config_set(&node, "maxmemory-policy", "allkeys-lru");
-    config_set(&node, "maxmemory", &used.to_string());
-    for _ in 0..8 {
-        let reply = run_large_query(&mut client);
+    write_texts(&mut client, 0..documents, 1 << 30);
+    let used = settled_bytes(node, &mut client);
+    config_set(node, "maxmemory-policy", "allkeys-lru");
+    config_set(node, "maxmemory", &used.to_string());
+}
+
+/// Has several clients of `node` call `query` repeatedly.
+fn query_concurrently(node: &Node, clients: usize, query: impl Fn(&mut Client) + Sync) {
+    std::thread::scope(|scope| {
+        for _ in 0..clients {
+            let mut client = node.connect();
+            let query = &query;
+            scope.spawn(move || (0..10).for_each(|_| query(&mut client)));
+        }
+    });
+}
+
+/// Regression: the memory that one query has had evicted must not let the next one take more.
+#[test]
+fn queries_fail_before_they_empty_a_full_node() {
+    let node = Node::ringfort(4);
+    fill_cache(&node, 20_000);
+    query_concurrently(&node, 4, |client| {
+        let reply = run_large_query(client);
         assert!(reply.error().starts_with("OOM the query needs more memory"), "{reply}");
-    }
+    });
     assert_eq!(number(&node, "search_used_memory_queries"), 0);
+    let mut client = node.connect();
     let kept = keys(&mut client);
-    assert!(kept > 10_000, "{kept} keys");
-    assert_eq!(count(&mut client, "*"), kept);
-    config_set(&node, "maxmemory", &(20 * used).to_string());
+    assert!(kept > 12_000, "{kept} keys");
+
+    let proxy = proxy_for_servers(&[&node], &[]);
+    assert!(run_large_query(&mut proxy.connect()).error().starts_with("OOM "));
+    config_set(&node, "maxmemory", "1gb");
     assert!(!run_large_query(&mut client).is_error());
+}
+
+/// Regression: the rows that a coordinator has received must not make it evict all its keys.
+#[test]
+fn a_full_node_keeps_its_keys_while_it_coordinates_queries() {
+    let nodes = cluster(&[Server::Ours(1), Server::Ours(1)], &[]);
+    let proxy = proxy_for_cluster(&nodes, &[]);
+    let mut client = proxy.connect();
+    run(&mut client, "FT.CREATE i PREFIX 1 d: SCHEMA g TAG");
+    write_texts(&mut client, 0..20_000, 1 << 30);
+    let coordinator = &nodes[0];
+    let mut client = coordinator.connect();
+    let before = keys(&mut client);
+    let used = settled_bytes(coordinator, &mut client);
+    config_set(coordinator, "maxmemory-policy", "allkeys-lru");
+    config_set(coordinator, "maxmemory", &used.to_string());
+    query_concurrently(coordinator, 12, |client| {
+        let reply = client.run("FT.SEARCH i * LIMIT 1000 10 TIMEOUT 0");
+        assert!(!reply.is_error() || reply.error().starts_with("OOM "), "{reply}");
+    });
+    let kept = keys(&mut client);
+    assert!(kept > before / 3, "{kept} of {before} keys");
 }

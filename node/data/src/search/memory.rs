@@ -15,15 +15,22 @@ use crate::worker::Worker;
 /// The queries, and also the cursors, may take this part of `maxmemory`, once less than that is free.
 const SHARE_DIVISOR: u64 = 8;
 
-/// Returns how many bytes all running queries may take together, if there is a limit. The share is
-/// not added to the free memory, or each further query could evict another one.
+/// Returns the part of the running queries' memory for which keys are evicted. If that had no fixed
+/// bound, the memory that one query has had evicted would let the next one take more.
+#[inline]
+pub fn counted_bytes_of_queries(worker: &Worker) -> u64 {
+    let share_bytes = worker.settings().maxmemory / SHARE_DIVISOR;
+    worker.node().shared.queries.running_bytes().min(share_bytes)
+}
+
+/// Returns how many bytes all running queries may take together, if there is a limit.
 pub fn limit_of_queries(worker: &Worker) -> Option<u64> {
     let maxmemory = worker.settings().maxmemory;
     if maxmemory == 0 {
         return None;
     }
-    let running_bytes = worker.node().shared.queries.running_bytes();
-    let other_bytes = worker.counted_memory_bytes().saturating_sub(running_bytes);
+    let other_bytes =
+        worker.counted_memory_bytes().saturating_sub(counted_bytes_of_queries(worker));
     Some(maxmemory.saturating_sub(other_bytes).max(maxmemory / SHARE_DIVISOR))
 }
 

@@ -31,8 +31,8 @@ pub fn time_limit_ms(timeout_ms: u64) -> u64 {
 pub enum ShardError {
     /// Its slots or its catalog are changing, so a retry may succeed.
     Unsettled(String),
-    /// The query has reached its timeout there.
-    TimedOut(String),
+    /// The query has reached its timeout or its memory limit there.
+    OverLimit(String),
     Refused {
         address: String,
         reply: String,
@@ -46,7 +46,7 @@ pub enum ShardError {
 impl From<ShardError> for Error {
     fn from(error: ShardError) -> Error {
         Error::text(match error {
-            ShardError::Unsettled(reply) | ShardError::TimedOut(reply) => reply,
+            ShardError::Unsettled(reply) | ShardError::OverLimit(reply) => reply,
             ShardError::Refused { address, reply } => {
                 format!("ERR the shard {address} has answered: {reply}")
             }
@@ -62,7 +62,7 @@ impl ShardError {
         let text = String::from_utf8_lossy(reply).into_owned();
         match RemoteError::of(reply) {
             RemoteError::TryAgain => ShardError::Unsettled(text),
-            RemoteError::QueryTimeout => ShardError::TimedOut(text),
+            RemoteError::QueryTimeout | RemoteError::OutOfMemory => ShardError::OverLimit(text),
             _ => ShardError::Refused { address: address.to_owned(), reply: text },
         }
     }

@@ -35,6 +35,8 @@ pub async fn query<N, R: Shards<N>>(
         return Ok(call.client.reply(|reply| state.write_info(reply, &definition)));
     }
     let request = call.parse(0, catalog).await?;
+    // The shards' rows must not count as buffers, for which keys would be evicted without a limit.
+    let _retention = call.retention.upgrade();
     let rounds = gather(call, header, time_limit_ms(request.timeout_ms)).await?;
     let Rounds { last, addresses, earlier } = rounds;
     let on_shards = pages::shard_cursors(&last, &addresses);
@@ -46,6 +48,7 @@ pub async fn query<N, R: Shards<N>>(
         }
         return cursors::read_first(call, opened?).await;
     }
+    let _rows = call.hold(last.iter().chain(&earlier).map(ShardReply::memory_bytes).sum())?;
     let protocol = call.client.protocol;
     let merge = move |budget: &mut _| shards::merge(&request, &last, &earlier, protocol, budget);
     call.reply(call.compute(merge).await?)
