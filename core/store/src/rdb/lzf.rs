@@ -69,8 +69,9 @@ impl MatchTable {
     /// replaces, modulo 65,536.
     #[inline]
     fn replace(&mut self, word: u32, at: usize) -> usize {
-        // Fibonacci hashing: the product's upper bits depend on all input bits.
-        let hash = word.wrapping_mul(0x9e37_79b1) >> self.shift;
+        // The product's upper bits depend on all input bits. The usual golden ratio would give
+        // "abcd" and "bcde" the same ones.
+        let hash = word.wrapping_mul(0x85eb_ca6b) >> self.shift;
         let before = std::mem::replace(&mut self.positions[hash as usize], at as u16);
         (at as u16).wrapping_sub(before).into()
     }
