@@ -362,6 +362,10 @@ fn take_map(worker: &mut Worker, map: Arc<SlotMap>) {
 /// Forwards a changed configuration to the cluster's control thread. Does nothing except on
 /// worker 0.
 pub fn configure_cluster(worker: &mut Worker) {
+    // CONFIG SET replies before the control thread has taken note.
+    if let Some(cluster) = &mut worker.node_mut().cluster {
+        cluster.kept_slots = None;
+    }
     if worker.server().id() == 0 {
         let config = Arc::clone(&worker.node().config);
         tell_control(worker, move |control| control.configure(&config));
