@@ -163,8 +163,8 @@ fn a_client_may_send_a_whole_pipeline_before_it_reads_a_long_reply() {
 #[test]
 fn a_long_write_locks_only_its_keys_alone_and_in_transactions_and_scripts() {
     const MEMBERS: usize = 50_000;
-    let union = frame(&["SUNIONSTORE", "{t}out", "{t}set"]);
-    let script = "return redis.call('SUNIONSTORE', KEYS[1], KEYS[2])";
+    let copy = frame(&["SINTERSTORE", "{t}out", "{t}set"]);
+    let script = "return redis.call('SINTERSTORE', KEYS[1], KEYS[2])";
     let eval = frame(&["EVAL", script, "2", "{t}out", "{t}set"]);
     let in_multi = |command: &[u8]| [&frame(&["MULTI"]), command, &frame(&["EXEC"])].concat();
     for workers in [1, 4] {
@@ -173,7 +173,7 @@ fn a_long_write_locks_only_its_keys_alone_and_in_transactions_and_scripts() {
         let (mut writer, mut other) = (node.connect(), node.connect());
         fill(&mut other, "SADD {t}set", MEMBERS, |n| format!("member{n}"));
         for (request, queued) in
-            [(union.clone(), 0), (eval.clone(), 0), (in_multi(&union), 2), (in_multi(&eval), 2)]
+            [(copy.clone(), 0), (eval.clone(), 0), (in_multi(&copy), 2), (in_multi(&eval), 2)]
         {
             // A slow machine may need several attempts to fit the other commands in.
             eventually("other commands pass the write", || {

@@ -140,7 +140,7 @@ fn keyspace_events_do_not_outrun_their_delivery() {
 fn lazy_freeing_keeps_up_with_writes() {
     let node = Node::ringfort(4);
     let script = "for i = 1, 200 do redis.call('SADD', 's', i .. string.rep('x', 5000)) end
-        for _ = 1, 200 do redis.call('SUNIONSTORE', 'd', 's') end return redis.call('SCARD', 'd')";
+        for _ = 1, 200 do redis.call('SINTERSTORE', 'd', 's') end return redis.call('SCARD', 'd')";
     assert_peak_grows_below(&node, 30, || {
         assert_eq!(node.connect().call(&["EVAL", script, "0"]), Reply::Integer(200));
     });

@@ -29,7 +29,7 @@ const KEY_COMMANDS: [&str; 12] = [
     "SORT {b}list STORE {b}sorted",
     "LRANGE {b}list 0 -1",
     "SCARD {b}set",
-    "SUNIONSTORE {b}union {b}set",
+    "SINTERSTORE {b}union {b}set",
     "ZUNIONSTORE {b}zset 2 {b}zset {b}set",
     "ZRANGE {b}zset 0 -1 WITHSCORES",
     "DEL {b}sorted {b}union",

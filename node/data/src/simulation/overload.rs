@@ -45,7 +45,7 @@ const LOADS: [Load; 7] = [
     load(&["BGSAVE"], &["SETRANGE a 500000 $", "SETRANGE b 500000 $", "FLUSHDB ASYNC"]),
     load(
         &["EVAL for\ti=1,200\tdo\tredis.call('SADD','s',i..('x'):rep(5000))end 0"],
-        &["EVAL for\ti=1,100\tdo\tredis.call('SUNIONSTORE','d','s')end 0", "BLPOP none 0"],
+        &["EVAL for\ti=1,100\tdo\tredis.call('SINTERSTORE','d','s')end 0", "BLPOP none 0"],
     ),
     Load { reads_replies: false, ..load(&[], &["ECHO $"]) },
 ];
