@@ -30,8 +30,6 @@ pub enum RemoteError {
     RoleChanged,
     /// A RESTORE has not run, because its key was written after it had been reserved.
     StaleTicket,
-    /// The server does not understand the command's options.
-    Syntax,
     TryAgain,
     /// The server lacks the command or subcommand, or has disabled it.
     UnknownCommand,
@@ -64,7 +62,6 @@ impl RemoteError {
             b"WRONGTYPE" => Self::WrongType,
             _ if text.starts_with(b"Timeout limit was reached") => Self::QueryTimeout,
             _ if text.starts_with(b"UNBLOCKED force unblock") => Self::RoleChanged,
-            _ if text.starts_with(b"ERR syntax error") => Self::Syntax,
             _ if text.starts_with(b"ERR operation not permitted") => Self::NotPermitted,
             _ if text.starts_with(b"ERR unknown command")
                 || text.starts_with(b"ERR unknown subcommand") =>
@@ -84,6 +81,12 @@ impl RemoteError {
     pub fn is_denial(self) -> bool {
         matches!(self, Self::NoAuth | Self::NoPermission)
     }
+}
+
+/// Whether an error has the code `ERR`, as for invalid arguments. An error that depends on the
+/// server's state has its own code.
+pub fn has_generic_code(text: &[u8]) -> bool {
+    text.starts_with(b"ERR ")
 }
 
 /// Whether an error's `text` has one of the messages with which a server refuses to run a command.

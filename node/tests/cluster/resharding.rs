@@ -183,6 +183,9 @@ fn write_to_a_key_in_transit_waits_for_migrate() {
     mover.send_command(&["MIGRATE", "127.0.0.1", &port, "{b}key", "0", "10000"]);
     let (mut target, _) = listener.accept().unwrap();
     target.set_read_timeout(Some(crate::common::client::TIMEOUT)).unwrap();
+    // This target checks a payload before the options, and so issues no ticket.
+    read_until(&mut target, "RESERVE");
+    target.write_all(b"-ERR DUMP payload version or checksum are wrong\r\n").unwrap();
     read_until(&mut target, "RESTORE-ASKING");
 
     let waits = nodes[0].info("claim_waits");

@@ -17,7 +17,7 @@ use ringfort_links::synchronous::commit;
 use ringfort_resp::Value;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
-use ringfort_resp::remote_error::RemoteError;
+use ringfort_resp::remote_error::{RemoteError, has_generic_code};
 use ringfort_resp::slot::slot_of;
 use ringfort_resp::text::number;
 use ringfort_server::compute::Work;
@@ -243,7 +243,8 @@ impl<'a> Transfer<'a> {
                     dump.ticket = Some(ticket);
                     accepted.push(dump);
                 }
-                Ok(Value::Error(text)) if RemoteError::of(&text) != RemoteError::Syntax => {
+                // A server without tickets rejects either the option or the empty payload.
+                Ok(Value::Error(text)) if !has_generic_code(&text) => {
                     self.note_refusal(&text);
                 }
                 Ok(_) => {
