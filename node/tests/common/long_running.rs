@@ -133,8 +133,16 @@ impl HeldMigrate {
         client.send_command(&words(&format!("MIGRATE 127.0.0.1 {port} {key} 0 600000")));
         let (stream, _) = eventually("MIGRATE connects", || listener.accept().ok());
         let mut target = Client::over(stream).unwrap();
-        while !target.read().members()[0].text().starts_with("RESTORE") {
-            target.send(b"+OK\r\n");
+        loop {
+            let request = target.read();
+            let words = request.members();
+            if words.contains(&Reply::bulk("RESERVE")) {
+                target.send(b":1\r\n");
+            } else if words[0].text().starts_with("RESTORE") {
+                break;
+            } else {
+                target.send(b"+OK\r\n");
+            }
         }
         HeldMigrate { client, target }
     }
