@@ -14,7 +14,7 @@ use ringfort_store::values::sorted_set::{ScoreRange, SortedSetView};
 /// Measuring this many members takes about as long as splitting their cell.
 const UNSPLIT_MEMBERS_MAX: usize = 32;
 
-/// Consecutive members of the sorted set, in one of the cells that [`cover`] the search area.
+/// Consecutive members of the sorted set, in one of the cells that [`cover()`] the search area.
 pub struct Stretch {
     /// The position of that cell in the cover.
     pub cover_position: usize,
