@@ -1,5 +1,6 @@
 //! Sets of slots, in the form used on the cluster bus: a bitmap of 16,384 bits.
 
+use std::ops::Range;
 use std::sync::{Arc, LazyLock};
 
 use ringfort_resp::error::Error;
@@ -34,6 +35,14 @@ impl SlotSet {
 
     pub fn insert(&mut self, slot: Slot) {
         Arc::make_mut(&mut self.0)[usize::from(slot.number() / 8)] |= 1 << (slot.number() % 8);
+    }
+
+    /// Inserts the slots with these numbers.
+    pub fn insert_range(&mut self, numbers: Range<usize>) {
+        let bytes = Arc::make_mut(&mut self.0);
+        for number in numbers {
+            bytes[number / 8] |= 1 << (number % 8);
+        }
     }
 
     pub fn remove(&mut self, slot: Slot) {

@@ -247,6 +247,21 @@ impl ClusterState {
         self.nodes.get(self.owners.of(slot)?)
     }
 
+    /// Divides `slots` among their owners. `None` gets those without one.
+    pub fn split_by_owner(&self, slots: &SlotSet) -> BTreeMap<Option<NodeId>, SlotSet> {
+        let mut parts: BTreeMap<_, SlotSet> = BTreeMap::new();
+        for (first, last) in slots.ranges() {
+            let mut start = usize::from(first.number());
+            let numbers = &self.owners.of_slot[start..=usize::from(last.number())];
+            for run in numbers.chunk_by(|left, right| left == right) {
+                let owner = self.owners.names.get(usize::from(run[0])).copied();
+                parts.entry(owner).or_default().insert_range(start..start + run.len());
+                start += run.len();
+            }
+        }
+        parts
+    }
+
     /// Iterates over the replicas of `primary` in ID order. Cost: linear in the number of nodes.
     pub fn replicas_of(&self, primary: NodeId) -> impl Iterator<Item = &Node> {
         self.nodes().filter(move |node| node.primary == Some(primary))
@@ -304,13 +319,8 @@ impl ClusterState {
     ///
     /// Panics if the new owner is unknown.
     pub fn assign_all(&mut self, slots: &SlotSet, owner: Option<NodeId>) {
-        let mut taken: BTreeMap<NodeId, SlotSet> = BTreeMap::new();
-        for slot in slots.iter() {
-            if let Some(before) = self.owners.of(slot) {
-                taken.entry(*before).or_default().insert(slot);
-            }
-        }
-        for (id, slots) in taken {
+        for (before, slots) in self.split_by_owner(slots) {
+            let Some(id) = before else { continue };
             let node = self.nodes.get_mut(&id).expect("owners are known");
             node.slots = node.slots.without(&slots);
             node.slots_len = node.slots.len() as u16;
@@ -442,6 +452,22 @@ mod tests {
         assert_eq!((state.myself().slots_len(), state.slots_assigned()), (0, 2));
         state.remove(&id(2));
         assert_eq!((state.owner(slot(7)), state.slots_assigned()), (None, 0));
+    }
+
+    #[test]
+    fn slots_are_split_by_their_owners() {
+        let set = |numbers: &[u16]| numbers.iter().copied().map(slot).collect::<SlotSet>();
+        let mut state = ClusterState::new(Node::new(id(1), NodeFlags::PRIMARY));
+        state.insert(Node::new(id(2), NodeFlags::PRIMARY));
+        state.assign_all(&set(&[0, 1, 7, 8, 16_383]), Some(id(1)));
+        state.assign_all(&set(&[2, 9]), Some(id(2)));
+        let parts = state.split_by_owner(&set(&[1, 2, 3, 7, 8, 9, 16_382, 16_383]));
+        let expected = [
+            (None, set(&[3, 16_382])),
+            (Some(id(1)), set(&[1, 7, 8, 16_383])),
+            (Some(id(2)), set(&[2, 9])),
+        ];
+        assert_eq!(parts, BTreeMap::from(expected));
     }
 
     #[test]

@@ -236,21 +236,21 @@ impl Machine {
         let owned = self.state.node(&claimant).expect("a member").slots().clone();
         // The claimant remains the owner until another node claims the slot, because an extra
         // redirect is better than an error.
-        owned.without(slots).iter().for_each(|slot| self.disclaimed.insert(slot));
-        let (mut gained, mut refused, mut lost) =
-            (SlotSet::default(), SlotSet::default(), SlotSet::default());
-        for slot in slots.without(&owned).iter() {
-            let owner = self.state.owner(slot).map(|owner| (owner.id, owner.config_epoch));
-            let is_newer = owner.is_none_or(|(_, owner_epoch)| owner_epoch < config_epoch);
-            if !is_newer && !self.disclaimed.contains(slot) {
-                refused.insert(slot);
-                continue;
+        self.disclaimed = self.disclaimed.with(&owned.without(slots));
+        let wanted = slots.without(&owned);
+        let mut gained = SlotSet::default();
+        let mut lost = SlotSet::default();
+        for (owner, mut part) in self.state.split_by_owner(&wanted) {
+            let known = owner.and_then(|id| self.state.node(&id));
+            if known.is_some_and(|owner| owner.config_epoch >= config_epoch) {
+                part = part.within(&self.disclaimed);
             }
-            gained.insert(slot);
-            if owner.is_some_and(|(owner, _)| owner == my_primary) {
-                lost.insert(slot);
+            gained = gained.with(&part);
+            if owner == Some(my_primary) {
+                lost = part;
             }
         }
+        let refused = wanted.without(&gained);
         self.disclaimed = self.disclaimed.without(&slots.without(&refused));
         if !gained.is_empty() {
             self.end_moves(&gained, claimant);

@@ -1,5 +1,6 @@
 //! Several hosts, the links between their nodes, and a trace that includes their log lines.
 
+use std::cell::Cell;
 use std::io::{PipeReader, PipeWriter, Read};
 use std::os::fd::AsRawFd;
 use std::rc::Rc;
@@ -8,6 +9,11 @@ use super::Random;
 use super::host::Host;
 use super::link::Link;
 use super::node::{Node, now_us};
+
+thread_local! {
+    /// Whether the trace includes the nodes' logs, which takes a system call in each step.
+    pub static TRACES_LOGS: Cell<bool> = const { Cell::new(false) };
+}
 
 pub fn trace(host: usize, text: std::fmt::Arguments) {
     // In one piece, because each would be a system call.
@@ -28,14 +34,17 @@ pub struct Fleet {
     pub links: Vec<Link>,
     /// How many more new links may break soon, which is mostly during a full sync.
     pub fragile_links: usize,
-    /// The pipe that is the log file of all nodes.
-    log: (PipeReader, PipeWriter),
+    /// The pipe that is the log file of all nodes, unless their lines are discarded.
+    log: Option<(PipeReader, PipeWriter)>,
 }
 
 impl Fleet {
     pub fn new(hosts: Vec<Host>, fragile_links: usize) -> Fleet {
-        let log = std::io::pipe().unwrap();
-        let path = format!("/proc/self/fd/{}", log.1.as_raw_fd());
+        let log = TRACES_LOGS.get().then(|| std::io::pipe().unwrap());
+        let path = match &log {
+            Some((_, writer)) => format!("/proc/self/fd/{}", writer.as_raw_fd()),
+            None => "/dev/null".to_owned(),
+        };
         ringfort_server::log::set_file(Some(path.into()));
         Fleet { hosts, links: Vec::new(), fragile_links, log }
     }
@@ -79,8 +88,9 @@ impl Fleet {
 
     /// Traces the new log lines, which `host` has written.
     fn trace_log(&mut self, host: usize) {
-        let mut lines = vec![0; rustix::io::ioctl_fionread(&self.log.0).unwrap() as usize];
-        self.log.0.read_exact(&mut lines).unwrap();
+        let Some((reader, _)) = &mut self.log else { return };
+        let mut lines = vec![0; rustix::io::ioctl_fionread(&*reader).unwrap() as usize];
+        reader.read_exact(&mut lines).unwrap();
         for line in String::from_utf8_lossy(&lines).lines() {
             trace(host, format_args!("{}", line.splitn(6, ' ').last().unwrap_or_default()));
         }

@@ -119,6 +119,7 @@ fn child_process() {
     // A full disk is a limit on the size of files.
     signal_hook::flag::register(libc::SIGXFSZ, std::sync::Arc::default()).unwrap();
     ringfort_net::simulation::begin();
+    fleet::TRACES_LOGS.set(is_traced == 1);
     eprintln!("seed {seed}");
     match KINDS[kind as usize].0 {
         Kind::Node => scenario::run(seed, random, is_traced == 1),
