@@ -261,6 +261,11 @@ pub fn remove(entry: &mut OwnedEntry, hasher: &Hasher, member: &[u8]) -> bool {
     }
 }
 
+/// Returns the most members that a set in a packed encoding can have.
+fn packed_len_max(limits: &Limits) -> usize {
+    limits.set_max_intset_entries.max(limits.set_max_listpack_entries)
+}
+
 /// Builds a new set member by member, in the encoding that individual inserts would give it.
 /// Duplicates are ignored.
 #[derive(Debug)]
@@ -285,7 +290,7 @@ impl<'h> SetBuilder<'h> {
     /// Creates a builder for exactly `len` distinct members. It skips the packed encodings if
     /// neither can hold that many.
     pub fn expecting(len: usize, hasher: &'h Hasher, limits: Limits) -> SetBuilder<'h> {
-        if len <= limits.set_max_intset_entries.max(limits.set_max_listpack_entries) {
+        if len <= packed_len_max(&limits) {
             return SetBuilder::new(hasher, limits);
         }
         SetBuilder { hasher, limits, form: Form::Large(Box::new(Set::with_capacity(len))) }
@@ -294,10 +299,8 @@ impl<'h> SetBuilder<'h> {
     /// Starts with the members of `set` if they need the large encoding, by sharing its pages.
     /// Returns whether it has. The builder must be empty.
     pub fn start_from(&mut self, set: SetView) -> bool {
-        let packed_max =
-            self.limits.set_max_intset_entries.max(self.limits.set_max_listpack_entries);
         match set {
-            SetView::Large(large) if large.len() > packed_max => {
+            SetView::Large(large) if large.len() > packed_len_max(&self.limits) => {
                 self.form = Form::Large(Box::new(large.clone()));
                 true
             }

@@ -1,7 +1,7 @@
 //! CLUSTER. Subcommands that access keys are handled here; the rest go to the control thread.
 
 use ringfort_cluster::slots::parse_slot;
-use ringfort_control::KeyCounts;
+use ringfort_control::{ClusterReply, KeyCounts};
 use ringfort_core::keyspace::scan;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_links::commands::INCONSISTENT;
@@ -112,14 +112,9 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         _ => 0,
     };
     let keys = KeyCounts { in_all, in_slot };
-    let (copy, protocol) = (args.clone(), client.protocol);
-    let asker = ringfort_control::client_of(client.caller);
-    let answer = move |control| ringfort_control::answer(control, copy, protocol, asker, keys);
-    let (period, leads) = (
-        commit::period(&*worker.borrow()),
-        worker.borrow().node().replication.is_synchronous_primary(),
-    );
-    let answer = task_at(worker, control, answer).await;
+    let period = commit::period(&*worker.borrow());
+    let leads = worker.borrow().node().replication.is_synchronous_primary();
+    let answer = ask_control(&client, control, args, keys).await;
     if answer.is_ok() && words.is(1, "setslot") {
         replicate_set_slot(&mut *worker.borrow_mut(), &words);
     }
@@ -133,23 +128,33 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     answer.map(|reply| reply.bytes)
 }
 
+async fn ask_control(
+    client: &Client,
+    control: WorkerId<Control>,
+    args: &OwnedArgs,
+    keys: KeyCounts,
+) -> Result<ClusterReply, Error> {
+    let copy = args.clone();
+    let protocol = client.protocol;
+    let asker = ringfort_control::client_of(client.caller);
+    let answer = move |control| ringfort_control::answer(control, copy, protocol, asker, keys);
+    task_at(&client.worker, control, answer).await
+}
+
+/// Runs a subcommand that describes the cluster. The reply to SLOTS is kept for [`repeat_slots`].
 async fn describe(
     client: &Client,
     control: WorkerId<Control>,
     args: &OwnedArgs,
 ) -> Result<Vec<u8>, Error> {
-    let copy = args.clone();
-    let protocol = client.protocol;
-    let asker = ringfort_control::client_of(client.caller);
-    let keys = KeyCounts { in_all: 0, in_slot: 0 };
-    let answer = move |control| ringfort_control::answer(control, copy, protocol, asker, keys);
-    let reply = task_at(&client.worker, control, answer).await?;
+    let reply = ask_control(client, control, args, KeyCounts { in_all: 0, in_slot: 0 }).await?;
     if !args.args().is(1, "slots") {
         return Ok(reply.bytes);
     }
     let bytes = reply.bytes.clone();
     if let Some(cluster) = &mut client.worker.borrow_mut().node_mut().cluster {
-        cluster.kept_slots = Some(KeptSlots { protocol, asker, reply });
+        let asker = ringfort_control::client_of(client.caller);
+        cluster.kept_slots = Some(KeptSlots { protocol: client.protocol, asker, reply });
     }
     Ok(bytes)
 }
