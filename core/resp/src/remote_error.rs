@@ -83,10 +83,10 @@ impl RemoteError {
     }
 }
 
-/// Whether an error has the code `ERR`, as for invalid arguments. An error that depends on the
-/// server's state has its own code.
-pub fn has_generic_code(text: &[u8]) -> bool {
-    text.starts_with(b"ERR ")
+/// Whether an error may be about a command's arguments, and not about the server's state. Apart
+/// from the refusal of a connection, errors about the state have codes of their own.
+pub fn rejects_arguments(text: &[u8]) -> bool {
+    text.starts_with(b"ERR ") && !text.starts_with(b"ERR max number of clients")
 }
 
 /// Whether an error's `text` has one of the messages with which a server refuses to run a command.

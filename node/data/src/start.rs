@@ -192,7 +192,7 @@ pub(super) fn create_worker(
         usage: Default::default(),
         search: Default::default(),
         library_changes: Default::default(),
-        target_without_tickets: None,
+        connection_without_tickets: None,
     };
     let mut worker = Worker::new(server, engine, settings, node);
     update_measuring(&mut worker);

@@ -64,7 +64,8 @@ pub struct DataNode {
     pub search: WorkerSearch,
     /// Held by the one client of this worker that may wait for the stripes to change a library.
     pub library_changes: Rc<AsyncMutex>,
-    pub target_without_tickets: Option<commands::TargetWithoutTickets>,
+    /// The last connection of a MIGRATE whose target did not understand the request for a ticket.
+    pub connection_without_tickets: Option<ringfort_net::Token>,
 }
 
 impl ringfort_engine::Node for DataNode {

@@ -1,7 +1,7 @@
 //! MIGRATE moves keys to another server and never loses one, even with concurrent commands.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
@@ -300,6 +300,7 @@ fn key_created_during_migrate_does_not_overwrite_the_target() {
 
 /// A connection from a MIGRATE to its target, on which the test delivers each command.
 struct Intercepted {
+    listener: TcpListener,
     source: TcpStream,
     target: Client,
 }
@@ -310,7 +311,20 @@ impl Intercepted {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = listener.local_addr().unwrap().port();
         send(mover, &format!("MIGRATE 127.0.0.1 {port} key 0 60000 REPLACE"));
-        Intercepted { source: listener.accept().unwrap().0, target: target.connect() }
+        let source = listener.accept().unwrap().0;
+        Intercepted { listener, source, target: target.connect() }
+    }
+
+    /// Has `mover` send the same MIGRATE again.
+    fn repeat(&self, mover: &mut Client) {
+        let port = self.listener.local_addr().unwrap().port();
+        send(mover, &format!("MIGRATE 127.0.0.1 {port} key 0 60000 REPLACE"));
+    }
+
+    /// Closes the connection, and waits until the source has closed its end too.
+    fn close(&mut self) {
+        self.source.shutdown(Shutdown::Write).unwrap();
+        assert_eq!(self.source.read(&mut [0]).unwrap(), 0, "the source has sent a command");
     }
 
     fn next_command(&mut self) -> Vec<u8> {
@@ -383,6 +397,51 @@ fn replace_succeeds_although_the_targets_clients_keep_writing_the_key() {
     assert_eq!(link.forward(), Reply::ok());
     assert_eq!(mover.read(), Reply::ok());
     assert_eq!(target.connect().run("GET key"), Reply::bulk("moved"));
+}
+
+/// Regression: a target without room for a client was taken for one that issues no tickets.
+#[test]
+fn target_at_maxclients_gets_no_restore_without_a_ticket() {
+    let (source, target) = (Node::ringfort(1), Node::ringfort(1));
+    let mut mover = source.connect();
+    assert_eq!(mover.run("SET key value"), Reply::ok());
+    let mut link = Intercepted::start(&mut mover, &target);
+    link.next_command();
+    link.source.write_all(b"-ERR max number of clients reached\r\n").unwrap();
+    link.close();
+    assert!(mover.read().error().ends_with("max number of clients reached"));
+
+    link.repeat(&mut mover);
+    link.source = link.listener.accept().unwrap().0;
+    assert!(matches!(link.forward(), Reply::Integer(_)));
+    assert_eq!(link.forward(), Reply::ok());
+    assert_eq!(mover.read(), Reply::ok());
+}
+
+#[test]
+fn tickets_are_requested_again_on_a_new_connection() {
+    let (source, target) = (Node::ringfort(1), Node::ringfort(1));
+    let mut mover = source.connect();
+    assert_eq!(mover.run("SET key first"), Reply::ok());
+    let mut link = Intercepted::start(&mut mover, &target);
+    link.next_command();
+    link.source.write_all(b"-ERR syntax error\r\n").unwrap();
+    assert_eq!(link.forward(), Reply::ok());
+    assert_eq!(mover.read(), Reply::ok());
+
+    assert_eq!(mover.run("SET key second"), Reply::ok());
+    link.repeat(&mut mover);
+    assert_eq!(link.forward(), Reply::ok(), "the same connection does not ask again");
+    assert_eq!(mover.read(), Reply::ok());
+
+    link.close();
+    assert_eq!(mover.run("SET key third"), Reply::ok());
+    link.repeat(&mut mover);
+    link.source = link.listener.accept().unwrap().0;
+    assert!(matches!(link.forward(), Reply::Integer(_)));
+    assert_eq!(link.forward(), Reply::ok());
+    assert_eq!(mover.read(), Reply::ok());
+    assert_eq!(target.connect().run("GET key"), Reply::bulk("third"));
 }
 
 /// Regression: a failed MIGRATE must not make the next one fail without trying.

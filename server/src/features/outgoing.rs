@@ -12,7 +12,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use ringfort_net::{Stream, connect};
+use ringfort_net::{Stream, Token, connect};
 
 use crate::connection::kind::ConnectionKind;
 use crate::connection::outgoing_peer::Answered;
@@ -82,6 +82,14 @@ pub async fn ask<'a, R: Role>(
         }
         Err(error)
     })
+}
+
+/// Identifies the open connection to `target`, if there is one. No later connection has its token.
+pub fn connection_to<R: Role>(role: &mut R, target: &Target) -> Option<Token> {
+    let server = role.server_mut();
+    let (targets, connections) = server.targets_and_connections();
+    let index = targets.connection_to(connections, target)?;
+    Some(server.connection(index)?.token())
 }
 
 /// Closes the connection to `target`, so that the server sees that its replies are not wanted. All

@@ -17,11 +17,11 @@ use ringfort_links::synchronous::commit;
 use ringfort_resp::Value;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
-use ringfort_resp::remote_error::{RemoteError, has_generic_code};
+use ringfort_resp::remote_error::{RemoteError, rejects_arguments};
 use ringfort_resp::slot::slot_of;
 use ringfort_resp::text::number;
 use ringfort_server::compute::Work;
-use ringfort_server::outgoing::{OutgoingError, Target, ask};
+use ringfort_server::outgoing::{OutgoingError, Target, ask, connection_to};
 use ringfort_server::tasks::{blocking, executor, join_all};
 
 use crate::cluster::delete;
@@ -38,16 +38,6 @@ const TRANSACTION_TIMEOUT_MS_MAX: u64 = 1_000;
 /// The number of times that a key is sent with a ticket. A key that the target's clients write all
 /// the time is then sent without one.
 const TICKETS_MAX: usize = 2;
-
-/// How long a target that issues no tickets is not asked again, in milliseconds.
-const NO_TICKETS_MS: u64 = 10_000;
-
-/// The last target of a worker that did not understand the request for a ticket.
-pub struct TargetWithoutTickets {
-    target: Target,
-    /// Monotonic milliseconds.
-    until_ms: u64,
-}
 
 #[derive(Default)]
 struct MigrateRequest {
@@ -224,12 +214,12 @@ impl<'a> Transfer<'a> {
 
     /// COPY hands no key over, so it saves the round trip.
     fn wants_tickets(&self) -> bool {
-        let worker = self.client.worker.borrow();
-        let now_ms = worker.server().now().mono_ms();
-        let last = worker.node().target_without_tickets.as_ref();
-        let has_none =
-            last.is_some_and(|it| it.target == self.order.target && now_ms < it.until_ms);
-        !self.order.keeps && !has_none
+        if self.order.keeps {
+            return false;
+        }
+        let worker = &mut *self.client.worker.borrow_mut();
+        let connection = connection_to(worker, &self.order.target);
+        connection.is_none() || connection != worker.node().connection_without_tickets
     }
 
     /// Asks for a ticket for each key, and returns those that the target has not refused.
@@ -244,7 +234,7 @@ impl<'a> Transfer<'a> {
                     accepted.push(dump);
                 }
                 // A server without tickets rejects either the option or the empty payload.
-                Ok(Value::Error(text)) if !has_generic_code(&text) => {
+                Ok(Value::Error(text)) if !rejects_arguments(&text) => {
                     self.note_refusal(&text);
                 }
                 Ok(_) => {
@@ -307,11 +297,11 @@ impl<'a> Transfer<'a> {
         self.lost.get_or_insert(error);
     }
 
+    /// The next connection asks again, because the target may have been upgraded by then.
     fn note_target_without_tickets(&self) {
-        let mut worker = self.client.worker.borrow_mut();
-        let until_ms = worker.server().now().mono_ms() + NO_TICKETS_MS;
-        let target = self.order.target.clone();
-        worker.node_mut().target_without_tickets = Some(TargetWithoutTickets { target, until_ms });
+        let worker = &mut *self.client.worker.borrow_mut();
+        let connection = connection_to(worker, &self.order.target);
+        worker.node_mut().connection_without_tickets = connection;
     }
 
     /// Returns whether any of the keys existed, or the first error.

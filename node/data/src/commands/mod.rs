@@ -17,7 +17,6 @@ mod slot_stats;
 
 pub use cluster::repeat_slots;
 pub use keyspace::answer_at_once;
-pub use migrate::TargetWithoutTickets;
 pub use pubsub::leave_channels;
 use ringfort_commands::handlers::dry_run::DryRun;
 use ringfort_commands::table::{Command, Handler, NodeCommand};
