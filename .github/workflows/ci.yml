@@ -49,3 +49,14 @@ jobs:
       - run: go install github.com/rhysd/actionlint/cmd/actionlint@latest
         if: matrix.target == 'audit'
       - run: make ${{ matrix.target }}
+
+  # Its result depends on the date, so `make audit` does not include it.
+  advisories:
+    runs-on: ubuntu-latest
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v4
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-deny
+      - run: cargo deny --all-features check advisories
