@@ -86,7 +86,7 @@ pub fn perform_handshake(
 
 /// Sets `TCP_NODELAY`: `on` disables Nagle's algorithm. Fails if `fd` is not a TCP socket.
 pub fn set_nodelay(fd: RawFd, on: bool) -> io::Result<()> {
-    with_socket(fd, |socket| socket.set_nodelay(on))
+    with_socket(fd, |socket| socket.set_tcp_nodelay(on))
 }
 
 /// Shuts down both directions of a socket, which wakes any blocked call or io_uring operation on

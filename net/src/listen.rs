@@ -163,7 +163,7 @@ pub fn listen_unix(path: &Path, permissions: u32, backlog: i32) -> Result<OwnedF
 /// up after three. Does nothing for a Unix socket.
 pub fn configure_connection(fd: RawFd, keepalive_secs: u32) -> io::Result<()> {
     with_socket(fd, |socket| {
-        match socket.set_nodelay(true) {
+        match socket.set_tcp_nodelay(true) {
             // That saves a system call for finding out that it is a Unix socket.
             Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => return Ok(()),
             result => result?,
@@ -319,7 +319,10 @@ mod tests {
             assert_eq!(here.starts_with('['), host == "::1");
             configure_connection(client.as_raw_fd(), 300).unwrap();
             assert!(SockRef::from(&client).keepalive().unwrap());
-            assert_eq!(SockRef::from(&client).keepalive_time().unwrap(), Duration::from_secs(300));
+            assert_eq!(
+                SockRef::from(&client).tcp_keepalive_time().unwrap(),
+                Duration::from_secs(300)
+            );
             assert!(client.nodelay().unwrap());
             assert!(!is_unix(client.as_raw_fd()));
         }
