@@ -148,6 +148,11 @@ impl Blueprint {
         Blueprint { scope, ..Blueprint::of(catalog, outcome.skips_scan) }
     }
 
+    /// Whether the keys are replaced together with the indexes.
+    pub fn is_of_snapshot(&self) -> bool {
+        matches!(self.scope, Scope::Load)
+    }
+
     /// Reads an auxiliary field of an RDB, if it concerns the indexes. An invalid part of a graph is
     /// no error, because the graph can be built again.
     pub fn add_aux_field(&mut self, name: &[u8], value: &[u8]) -> Result<(), Error> {

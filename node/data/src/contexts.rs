@@ -132,7 +132,7 @@ impl ringfort_persistence::Host<DataNode> for Worker {
     }
 
     async fn load_indexes(worker: &WorkerHandle, locked: &TaskGuard, blueprint: Blueprint) {
-        define::install(worker, locked, blueprint, true).await;
+        define::install(worker, locked, blueprint).await;
     }
 
     fn imported_keys(&mut self) -> impl Iterator<Item = &mut Keyspace> {

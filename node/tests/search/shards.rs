@@ -1,6 +1,7 @@
 //! Queries across the shards of a cluster, and through the proxy.
 
 use std::collections::BTreeSet;
+use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread;
 
@@ -10,8 +11,8 @@ use crate::common::cluster::{
     slots, wait_until_settled,
 };
 use crate::common::proxy::{proxy_for_cluster, proxy_for_groups, proxy_for_servers};
-use crate::common::replication::{Server, follow, number, wait_until_caught_up};
-use crate::common::{Client, Node, eventually};
+use crate::common::replication::{Server, follow, number, offset, wait_until_caught_up};
+use crate::common::{Client, Node, Reply, Start, eventually};
 
 const DOCUMENTS: usize = 600;
 
@@ -315,4 +316,102 @@ fn a_transaction_does_not_read_a_cursor_of_several_shards() {
     run(&mut client, &read);
     assert!(client.run("EXEC").members()[0].error().contains("several shards"));
     run(&mut client, &read);
+}
+
+/// Returns the bytes that `node` has received and sent, on all its connections.
+fn traffic(node: &Node) -> i64 {
+    number(node, "total_net_input_bytes") + number(node, "total_net_output_bytes")
+}
+
+#[test]
+fn a_change_sends_and_logs_no_other_definition() {
+    let mut nodes = cluster(&[Server::Ours(4), Server::Ours(1)], &[(Server::Ours(2), 0)]);
+    run(&mut nodes[1].connect(), "CONFIG SET appendonly yes");
+    let proxy = proxy_for_cluster(&nodes, &[]);
+    let words: Vec<_> = (0..10_000).map(|number| format!("{number:050}")).collect();
+    run(&mut proxy.connect(), &format!("FT.DICTADD large {}", words.join(" ")));
+    let changes = "FT.CREATE i SCHEMA t TEXT;FT.ALTER i SCHEMA ADD g TAG;FT.ALIASADD alias i;\
+                   FT.SYNUPDATE alias 1 big large;FT.DICTADD large more;FT.DICTDEL large more;\
+                   FT._LIST;FT.DROPINDEX i DD";
+    for coordinator in [&proxy, &nodes[0], &nodes[1]] {
+        let before = [traffic(&nodes[0]), traffic(&nodes[1])];
+        let offset_before = offset(&nodes[0]);
+        let mut client = coordinator.connect();
+        changes.split(';').for_each(|line| _ = run(&mut client, line));
+        // The dictionary has 500 KB.
+        assert!(traffic(&nodes[0]) - before[0] < 200_000);
+        assert!(traffic(&nodes[1]) - before[1] < 200_000);
+        assert!(offset(&nodes[0]) - offset_before < 10_000);
+    }
+    run(&mut nodes[0].connect(), INDEX);
+    let catalog_of = |node: &Node| run(&mut node.connect(), "_FT.CATALOG").members()[1].clone();
+    let expected = catalog_of(&nodes[0]);
+    wait_until_caught_up(&nodes[0], &nodes[2]);
+    assert!(catalog_of(&nodes[1]) == expected, "the shards differ");
+    assert!(catalog_of(&nodes[2]) == expected, "the replica differs");
+
+    eventually("the AOF is on", || {
+        let fields = ["aof_rewrite_in_progress", "aof_rewrite_scheduled"];
+        fields.iter().all(|field| number(&nodes[1], field) == 0).then_some(())
+    });
+    run(&mut nodes[0].connect(), "FT.DROPINDEX i");
+    let expected = catalog_of(&nodes[0]);
+    run(&mut nodes[1].connect(), "DEBUG LOADAOF");
+    assert!(catalog_of(&nodes[1]) == expected, "the AOF differs");
+    assert!(nodes[1].wait_for_log("Another node has created the alias \"alias\""));
+}
+
+/// Relays a connection to `backend`, but refuses the requests that earlier releases lack.
+fn act_as_earlier_release(stream: TcpStream, mut backend: Client) {
+    let mut proxy = Client::over(stream).unwrap();
+    while let Ok(request) = proxy.try_read() {
+        let words = request.texts();
+        let is_new = match &words[..] {
+            [name, _] if name == "_FT.CATALOG" => true,
+            [name, catalog, ..] if name == "_FT.INSTALL" => catalog.is_empty(),
+            _ => false,
+        };
+        let reply =
+            if is_new { Ok(Reply::Error("ERR unknown".into())) } else { backend.try_call(&words) };
+        let Ok(reply) = reply else { return };
+        if proxy.try_send(&encode(&reply)).is_err() {
+            return;
+        }
+    }
+}
+
+fn encode(reply: &Reply) -> Vec<u8> {
+    match reply {
+        Reply::Simple(text) => format!("+{text}\r\n").into(),
+        Reply::Error(text) => format!("-{text}\r\n").into(),
+        Reply::Integer(number) => format!(":{number}\r\n").into(),
+        Reply::Bulk(bytes) => [format!("${}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat(),
+        Reply::Array(members) => {
+            let header = format!("*{}\r\n", members.len()).into_bytes();
+            header.into_iter().chain(members.iter().flat_map(encode)).collect()
+        }
+        _ => b"$-1\r\n".to_vec(),
+    }
+}
+
+#[test]
+fn a_change_reaches_a_backend_of_an_earlier_release() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let earlier = listener.local_addr().unwrap();
+    let nodes = [Node::ringfort(1), Node::ringfort(1)];
+    let connect = nodes[1].connector();
+    thread::spawn(move || {
+        for stream in listener.incoming() {
+            let backend = connect().unwrap();
+            thread::spawn(move || act_as_earlier_release(stream.unwrap(), backend));
+        }
+    });
+    let backends = [nodes[0].address(), earlier].map(|address| format!("server {address}"));
+    let proxy = Start::proxy(&backends).node();
+    let mut client = proxy.connect();
+    run(&mut client, INDEX);
+    run(&mut client, "FT.ALIASADD alias i");
+    assert_eq!(run(&mut nodes[1].connect(), "FT.SEARCH alias *").to_string(), "[:0]");
+    run(&mut client, "FT.DROPINDEX i");
+    assert_eq!(nodes[1].info("search_number_of_indexes"), "0");
 }

@@ -85,6 +85,7 @@ impl Catalog {
             let words: Option<Vec<_>> = command.members().iter().map(Value::bytes).collect();
             catalog.change(&words.ok_or(INVALID)?, &Origin::Trusted)?;
         }
+        catalog.last_change.clear();
         catalog.stamp = Stamp { version: *version as u64, digest: *digest as u64 };
         if !bytes.is_empty() {
             catalog.read_history(&next_value(&mut bytes)?).ok_or(INVALID)?;

@@ -1,4 +1,4 @@
-//! The options of _FT.INSTALL, which replaces a shard's catalog, and the rule for accepting it.
+//! The arguments of _FT.INSTALL, which replaces a shard's catalog, and the rule for accepting it.
 
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
@@ -16,22 +16,39 @@ pub struct Installation {
     pub skips_scan: bool,
 }
 
+/// What the new catalog is made from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Payload<'a> {
+    /// The result of [`Catalog::encode`](super::Catalog::encode).
+    Catalog(&'a [u8]),
+    /// A command to run on the replaced catalog, and the seed with which that change is shared.
+    /// Earlier releases refuse it, because the argument for the catalog is empty.
+    Change { command: &'a [&'a [u8]], seed: u64 },
+}
+
 impl Installation {
     /// Returns an installation for a shard that has reported `stamp`.
     pub fn replacing(stamp: Stamp) -> Installation {
         Installation { replaced: Some(stamp), ..Installation::default() }
     }
 
-    /// Returns the command that installs an encoded catalog.
-    pub fn command(&self, encoded: &[u8]) -> OwnedArgs {
-        let options = self.words();
+    /// Returns the command that installs `payload`.
+    pub fn command(&self, payload: Payload) -> OwnedArgs {
+        let mut options = self.options();
+        let (encoded, command) = match payload {
+            Payload::Catalog(encoded) => (encoded, &[][..]),
+            Payload::Change { command, seed } => {
+                options.extend(["CHANGE".to_owned(), seed.to_string()]);
+                (&b""[..], command)
+            }
+        };
         let mut words = vec![&b"_FT.INSTALL"[..], encoded];
         words.extend(options.iter().map(String::as_bytes));
+        words.extend(command);
         OwnedArgs::new(words)
     }
 
-    /// Returns the arguments that follow the catalog.
-    pub fn words(&self) -> Vec<String> {
+    fn options(&self) -> Vec<String> {
         let mut words = Vec::new();
         if let Some(Stamp { version, digest }) = self.replaced {
             words.extend(["REPLACES".to_owned(), version.to_string(), digest.to_string()]);
@@ -45,18 +62,24 @@ impl Installation {
         words
     }
 
-    /// The inverse of [`Installation::words`]. It skips the options of later releases.
-    pub fn parse(mut words: Words) -> Result<Installation, Error> {
+    /// The inverse of [`Installation::command`], for the words after the command's name. It skips
+    /// the options of later releases.
+    pub fn parse<'a>(mut words: Words<'a>) -> Result<(Installation, Payload<'a>), Error> {
+        let encoded = words.bytes("the catalog")?;
         let mut installation = Installation::default();
         while let Some(keyword) = words.keyword() {
             match keyword.as_str() {
                 "REPLACES" => installation.replaced = Some(Stamp::parse(&mut words)?),
                 "NEXT" => installation.is_first = true,
                 "SKIPINITIALSCAN" => installation.skips_scan = true,
+                "CHANGE" if installation.replaced.is_some() => {
+                    let seed = words.text("CHANGE")?.parse().map_err(|_| bad_value("CHANGE"))?;
+                    return Ok((installation, Payload::Change { command: words.rest(), seed }));
+                }
                 _ => {}
             }
         }
-        Ok(installation)
+        Ok((installation, Payload::Catalog(encoded)))
     }
 
     /// Whether a shard with the catalog `own` takes the catalog `given`.
@@ -69,6 +92,11 @@ impl Installation {
             None if self.is_first => given.version > own.version,
             None => given > own || given != own && !owns_slots,
         }
+    }
+
+    /// Whether a shard with the catalog `own` runs a [`Payload::Change`].
+    pub fn accepts_change(&self, own: Stamp, owns_slots: bool) -> bool {
+        self.replaced == Some(own) && (owns_slots || !self.is_first)
     }
 }
 

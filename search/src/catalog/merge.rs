@@ -43,6 +43,20 @@ pub(super) struct Lineage {
 
 const SHARED_CHANGE: u64 = 1 << 32;
 
+/// An item that a command has created, changed or dropped, with its lineage before that.
+#[derive(Clone)]
+pub(super) struct ChangedItem {
+    pub item: Item,
+    pub before: Option<Lineage>,
+}
+
+impl Lineage {
+    /// Returns the lineage for the item at `position` among those that are shared with `seed`.
+    fn new(position: usize, seed: u64) -> Lineage {
+        Lineage { id: xxh3_64_with_seed(&(position as u64).to_le_bytes(), seed), changes: 0 }
+    }
+}
+
 /// How an item of one catalog differs from that of an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Difference {
@@ -176,39 +190,48 @@ impl Catalog {
 
     /// Gives a lineage to each item that has none. No other call may have the same `seed`.
     pub(crate) fn share(&mut self, seed: u64) {
-        let shared_before = self.lineages.size();
-        self.add_lineages(seed);
-        if self.lineages.size() > shared_before {
-            self.advance_stamp();
-        }
-    }
-
-    fn add_lineages(&mut self, seed: u64) {
         let mut unshared = self.items();
         unshared.retain(|item| !self.lineages.contains_key(item));
-        for (position, item) in unshared.into_iter().enumerate() {
-            let id = xxh3_64_with_seed(&position.to_le_bytes(), seed);
-            self.lineages.insert_mut(item, Lineage { id, changes: 0 });
+        if unshared.is_empty() {
+            return;
         }
+        for (position, item) in unshared.into_iter().enumerate() {
+            self.lineages.insert_mut(item, Lineage::new(position, seed));
+        }
+        self.advance_stamp();
     }
 
-    /// Makes the change since `before` apply to all shards. `seed` is as for [`Catalog::share`].
-    pub fn share_change(&mut self, before: &Catalog, seed: u64) {
-        for (item, lineage) in &before.lineages {
-            match self.lineages.get_mut(item) {
-                None => _ = self.tombstones.insert(lineage.id, self.stamp.version),
-                Some(now) if now != lineage => {
-                    let rounded = now.changes.checked_next_multiple_of(SHARED_CHANGE);
-                    now.changes = rounded.unwrap_or(u64::MAX);
-                }
-                Some(_) => {}
+    /// Whether each item has a lineage, so that merging equal catalogs would change nothing.
+    pub fn is_shared(&self) -> bool {
+        self.lineages.size() == self.indexes.size() + self.aliases.size() + self.dictionaries.size()
+    }
+
+    /// Makes the last command apply to all shards. Each node that has run it on the same catalog
+    /// gets the same result from the same `seed`, which no other change may have.
+    pub fn share_last_change(&mut self, seed: u64) {
+        let changed = std::mem::take(&mut self.last_change);
+        for (position, ChangedItem { item, before }) in changed.into_iter().enumerate() {
+            if let Some(lineage) = self.lineages.get_mut(&item) {
+                let rounded = lineage.changes.checked_next_multiple_of(SHARED_CHANGE);
+                lineage.changes = rounded.unwrap_or(u64::MAX);
+            } else if self.has(&item) {
+                self.lineages.insert_mut(item, Lineage::new(position, seed));
+            } else if let Some(dropped) = before {
+                self.tombstones.insert(dropped.id, self.stamp.version);
             }
         }
         self.trim_tombstones();
-        self.add_lineages(seed);
-        // A shard of an earlier release tells concurrent changes apart only by their equal versions.
-        self.stamp = before.stamp;
-        self.advance_stamp();
+        // A shard of an earlier release tells concurrent changes apart only by their equal versions,
+        // so the version stays.
+        self.stamp.digest = xxh3_64_with_seed(&seed.to_le_bytes(), self.stamp.digest);
+    }
+
+    fn has(&self, item: &Item) -> bool {
+        match item.kind {
+            ItemKind::Index => self.indexes.contains_key(item.text()),
+            ItemKind::Alias => self.aliases.contains_key(item.text()),
+            ItemKind::Dictionary => self.dictionaries.contains_key(&item.name),
+        }
     }
 
     /// Returns the catalog of a node whose drops must not apply to others.
@@ -250,6 +273,21 @@ impl Catalog {
             } else if !self.has_same(&item, before) {
                 differences.insert(item, Difference::Changed);
             }
+        }
+        differences
+    }
+
+    /// Like [`Catalog::differences`], if only the last command lies between the two.
+    pub fn last_differences(&self, before: &Catalog) -> BTreeMap<Item, Difference> {
+        let mut differences = BTreeMap::new();
+        for ChangedItem { item, .. } in &self.last_change {
+            let difference = match (before.has(item), self.has(item)) {
+                (false, false) => continue,
+                (false, true) => Difference::Created,
+                (true, true) => Difference::Changed,
+                (true, false) => Difference::Dropped,
+            };
+            differences.insert(item.clone(), difference);
         }
         differences
     }

@@ -4,12 +4,13 @@ mod encoding;
 pub mod installation;
 pub mod merge;
 pub mod reconcile;
+pub mod share_record;
 mod synonyms;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use merge::{Item, ItemKind, Lineage};
+use merge::{ChangedItem, Item, ItemKind, Lineage};
 use ringfort_resp::Reply;
 use ringfort_resp::error::{Error, ErrorKind};
 use rpds::RedBlackTreeMapSync;
@@ -39,6 +40,8 @@ pub struct Catalog {
     lineages: RedBlackTreeMapSync<Item, Lineage>,
     /// The IDs of dropped lineages, each with the version of the catalog at the drop.
     tombstones: BTreeMap<u64, u64>,
+    /// The items that the last command has changed, for [`Catalog::share_last_change`].
+    last_change: Vec<ChangedItem>,
     stamp: Stamp,
 }
 
@@ -141,6 +144,14 @@ impl Catalog {
         let mut words = Words::new(command);
         let name = words.keyword().unwrap_or_default();
         let name = name.trim_start_matches('_').trim_start_matches("FT.").trim_start_matches('_');
+        if matches!(origin, Origin::Trusted)
+            && let Some(seed) = share_record::seed_of(command)
+            && !self.aliases.contains_key(&*String::from_utf8_lossy(command[1]))
+        {
+            self.share_last_change(seed);
+            return Ok(Outcome::default());
+        }
+        self.last_change.clear();
         let plain_name = name.strip_suffix("IFNX").or(name.strip_suffix("IFX"));
         let index = self.real_name(command.get(1).copied().unwrap_or_default());
         let outcome = match self.run(plain_name.unwrap_or(name), words, origin) {
@@ -331,12 +342,18 @@ impl Catalog {
 
     /// Counts a change of an item that has been shared.
     fn note_change(&mut self, kind: ItemKind, name: impl AsRef<[u8]>) {
-        if let Some(lineage) = self.lineages.get_mut(&Item::new(kind, name)) {
+        let item = Item::new(kind, name);
+        let before = self.lineages.get(&item).copied();
+        if let Some(lineage) = self.lineages.get_mut(&item) {
             lineage.changes = lineage.changes.saturating_add(1);
         }
+        self.last_change.push(ChangedItem { item, before });
     }
 
     fn note_removal(&mut self, kind: ItemKind, name: impl AsRef<[u8]>) {
-        self.lineages.remove_mut(&Item::new(kind, name));
+        let item = Item::new(kind, name);
+        let before = self.lineages.get(&item).copied();
+        self.lineages.remove_mut(&item);
+        self.last_change.push(ChangedItem { item, before });
     }
 }

@@ -17,6 +17,34 @@ pub struct Report {
     encoded: Vec<u8>,
 }
 
+/// A shard's reply to `_FT.CATALOG STAMP`, which earlier releases refuse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Summary {
+    pub stamp: Stamp,
+    pub owns_slots: bool,
+}
+
+impl Summary {
+    /// Writes the reply.
+    pub fn write(&self, reply: &mut Reply) {
+        reply.array(3);
+        reply.int(self.stamp.version as i64);
+        reply.int(self.stamp.digest as i64);
+        reply.int(self.owns_slots.into());
+    }
+
+    /// The inverse of [`Summary::write`].
+    pub fn parse(reply: &Value) -> Option<Summary> {
+        let [Value::Integer(version), Value::Integer(digest), Value::Integer(owns_slots)] =
+            reply.members()
+        else {
+            return None;
+        };
+        let stamp = Stamp { version: *version as u64, digest: *digest as u64 };
+        Some(Summary { stamp, owns_slots: *owns_slots != 0 })
+    }
+}
+
 /// The result of [`reconcile`].
 pub struct Reconciled {
     pub catalog: Catalog,

@@ -1,17 +1,19 @@
 //! Simulates the catalogs of nodes that join a fleet, leave it, are used elsewhere and return,
 //! while the messages of several coordinators are delayed and lost.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::collection::vec;
 use proptest::prelude::*;
 use ringfort_commands::testing::words;
+use ringfort_resp::args::OwnedArgs;
 
 use super::slices;
-use crate::catalog::installation::Installation;
+use crate::catalog::installation::{Installation, Payload};
 use crate::catalog::merge::Difference;
 use crate::catalog::reconcile::{Report, reconcile};
-use crate::catalog::{Catalog, Origin};
+use crate::catalog::{Catalog, Origin, Stamp, share_record};
+use crate::words::Words;
 
 const NODES: usize = 4;
 const NAMES: usize = 3;
@@ -55,13 +57,15 @@ enum Event {
 
 struct Message {
     node: usize,
-    catalog: Catalog,
-    installation: Installation,
+    /// An _FT.INSTALL.
+    command: OwnedArgs,
 }
 
 /// Node 0 has the most keys, and never leaves.
 struct Fleet {
     catalogs: Vec<Catalog>,
+    /// The encoding of each catalog that a change has led to, on any node.
+    changed: BTreeMap<Stamp, Vec<u8>>,
     members: BTreeSet<usize>,
     in_flight: Vec<Message>,
     seeds: u64,
@@ -84,6 +88,7 @@ impl Fleet {
     fn new() -> Fleet {
         Fleet {
             catalogs: vec![Catalog::default(); NODES],
+            changed: BTreeMap::new(),
             members: BTreeSet::from([0, 1]),
             in_flight: Vec::new(),
             seeds: 0,
@@ -106,16 +111,37 @@ impl Fleet {
         let catalog = Catalog::decode(&reconciled.encoded).unwrap();
         let messages = self.members.iter().zip(reconciled.stamps).map(|(node, stamp)| Message {
             node: *node,
-            catalog: catalog.clone(),
-            installation: Installation::replacing(stamp),
+            command: Installation::replacing(stamp).command(Payload::Catalog(&reconciled.encoded)),
         });
         let messages = messages.collect();
         (catalog, messages)
     }
 
-    fn deliver(&mut self, Message { node, catalog, installation }: Message) {
-        if installation.is_accepted(self.catalogs[node].stamp(), catalog.stamp(), true) {
-            self.catalogs[node] = catalog;
+    fn deliver(&mut self, Message { node, command }: Message) {
+        let words: Vec<_> = command.args().iter().collect();
+        let (installation, payload) = Installation::parse(Words::new(&words[1..])).unwrap();
+        let own = &mut self.catalogs[node];
+        match payload {
+            Payload::Catalog(encoded) => {
+                let given = Catalog::decode(encoded).unwrap();
+                if installation.is_accepted(own.stamp(), given.stamp(), true) {
+                    *own = given;
+                }
+            }
+            Payload::Change { command, seed } if installation.accepts_change(own.stamp(), true) => {
+                own.change(command, &Origin::Trusted).unwrap();
+                // As on a replica.
+                let record = share_record::command(seed);
+                own.change(&record.args().iter().collect::<Vec<_>>(), &Origin::Trusted).unwrap();
+                assert!(own.is_shared(), "node {node} has an item without a lineage");
+                let expected = self.changed.get(&own.stamp());
+                assert_eq!(
+                    Some(&own.encode()),
+                    expected,
+                    "node {node} differs from the coordinator"
+                );
+            }
+            Payload::Change { .. } => {}
         }
     }
 
@@ -132,12 +158,16 @@ impl Fleet {
         if !change(&mut catalog, line) {
             return false;
         }
-        catalog.share_change(&before, self.new_seed());
-        let installation = Installation::replacing(before.stamp());
+        let seed = self.new_seed();
+        catalog.share_last_change(seed);
+        self.changed.insert(catalog.stamp(), catalog.encode());
+        let words = words(line);
+        let payload = Payload::Change { command: &slices(&words), seed };
+        let command = Installation::replacing(before.stamp()).command(payload);
         for node in self.members.iter().skip(1) {
-            self.in_flight.push(Message { node: *node, catalog: catalog.clone(), installation });
+            self.in_flight.push(Message { node: *node, command: command.clone() });
         }
-        self.deliver(Message { node: 0, catalog, installation });
+        self.deliver(Message { node: 0, command });
         true
     }
 
@@ -274,7 +304,7 @@ fn a_drop_in_another_cluster_does_not_follow_a_node_without_slots() {
     live.share(1);
     let mut returned = live.clone();
     change(&mut returned, "FT.DROPINDEX a");
-    returned.share_change(&live, 2);
+    returned.share_last_change(2);
     assert!(merged(&[(&live, Some(0)), (&returned, None)]).find(b"a").is_ok());
     assert!(merged(&[(&live, Some(0)), (&returned, Some(0))]).find(b"a").is_err());
 }
@@ -293,7 +323,7 @@ fn a_copy_from_before_the_first_merge_does_not_undo_an_alteration() {
     let stale = catalog_of(&["FT.CREATE a SCHEMA t TEXT"]);
     let mut altered = stale.clone();
     change(&mut altered, "FT.ALTER a SCHEMA ADD g TAG");
-    altered.share_change(&stale, 1);
+    altered.share_last_change(1);
     assert_eq!(altered.stamp().version, stale.stamp().version + 1);
     assert!(has_field(&merged(&[(&stale, Some(9)), (&altered, Some(1))]), "a", "g"));
 }
@@ -305,7 +335,7 @@ fn a_flushed_node_has_no_drops_to_apply() {
     live.share(1);
     let mut copy = live.clone();
     change(&mut copy, "FT.DROPINDEX a");
-    copy.share_change(&live, 2);
+    copy.share_last_change(2);
     assert!(has_field(&merged(&[(&live, Some(9)), (&copy.flushed(), Some(0))]), "a", "t"));
 }
 
@@ -315,7 +345,7 @@ fn what_a_node_has_done_alone_does_not_replace_the_changes_of_the_fleet() {
     before.share(1);
     let mut live = before.clone();
     change(&mut live, "FT.ALTER a SCHEMA ADD own TAG");
-    live.share_change(&before, 2);
+    live.share_last_change(2);
     let mut returned = before.clone();
     for line in [
         "FT.ALTER a SCHEMA ADD x TAG",
@@ -326,4 +356,29 @@ fn what_a_node_has_done_alone_does_not_replace_the_changes_of_the_fleet() {
         assert!(change(&mut returned, line), "{line}");
     }
     assert!(has_field(&merged(&[(&live, Some(9)), (&returned, Some(0))]), "current", "own"));
+}
+
+#[test]
+fn a_shared_drop_is_final_for_the_aliases_too() {
+    let mut before = catalog_of(&["FT.CREATE a SCHEMA t TEXT", "FT.ALIASADD current a"]);
+    before.share(1);
+    let mut live = before.clone();
+    change(&mut live, "FT.DROPINDEX a");
+    assert_eq!(live.last_differences(&before), live.differences(&before));
+    live.share_last_change(2);
+    change(&mut live, "FT.CREATE a SCHEMA own TAG");
+    live.share_last_change(3);
+    let result = merged(&[(&before, Some(9)), (&live, Some(0))]);
+    assert!(has_field(&result, "a", "own"));
+    assert!(result.find(b"current").is_err());
+}
+
+#[test]
+fn a_client_cannot_send_the_record_of_a_shared_change() {
+    let mut catalog = catalog_of(&["FT.CREATE a SCHEMA t TEXT"]);
+    let before = catalog.encode();
+    let record = share_record::command(1);
+    let words: Vec<_> = record.args().iter().collect();
+    catalog.change(&words, &Origin::Client(&|_| Ok(()))).unwrap();
+    assert_eq!(catalog.encode(), before);
 }

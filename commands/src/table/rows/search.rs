@@ -279,8 +279,9 @@ pub const INTERNAL: &[Spec] = &[
         .arguments(ARGUMENTS)
         .docs("8.8.0", O_MATCHES, "An internal command that returns one shard's part of a query.")
         .system(),
-    row("_ft.catalog", 1, SearchCommand::Catalog)
+    row("_ft.catalog", -1, SearchCommand::Catalog)
         .flags("admin noscript readonly")
+        .arguments(&[token("stamp", "STAMP").optional()])
         .docs(
             "8.8.0",
             "O(N) for N indexes",

@@ -6,35 +6,27 @@ use std::sync::Arc;
 
 use ringfort_cluster::slots::SlotSet;
 use ringfort_commands::table::SearchCommand;
-use ringfort_commands::table::spec::KeyFlags;
 use ringfort_links::link;
 use ringfort_persistence::load::is_data_partial;
 use ringfort_queries::coordinator::{self, Layout, Placement, Shards};
-use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_resp::value::Value;
 use ringfort_search::budget::Budget;
-use ringfort_search::catalog::installation::Installation;
-use ringfort_search::catalog::merge::Difference;
+use ringfort_search::catalog::installation::{Installation, Payload};
 use ringfort_search::catalog::reconcile::Report;
 use ringfort_search::catalog::{Catalog, Stamp};
 use ringfort_search::contents::Contents;
-use ringfort_search::indexes::Blueprint;
 use ringfort_search::shards::{self, Header, Holdings, OTHER_CATALOG, Slots};
 use ringfort_search::words::Words;
 use ringfort_server::outgoing::Target;
 use ringfort_server::tasks::sleep_ms;
 
-use super::{Call, define, indexes_of, query};
+use super::{Call, indexes_of, query};
 use crate::worker::{Client, DataNode, Worker, WorkerHandle};
 
 /// The error of a query that must start again, on the shards that now have the slots.
 pub const SLOTS_CHANGED: Error =
     Error::new("TRYAGAIN the shard's slots have changed during the query");
-
-/// Estimated times for a catalog.
-const ENCODING_WORD_NS: usize = 100;
-const DECODING_BYTE_NS: usize = 100;
 
 /// Worker 0's state of giving the catalog to new shards.
 #[derive(Default)]
@@ -149,71 +141,8 @@ pub fn owns_slots(worker: &Worker) -> bool {
 }
 
 /// Returns the number of keys that indexes can cover, or `None` if this node has no slots.
-fn served_keys(worker: &Worker) -> Option<usize> {
+pub fn served_keys(worker: &Worker) -> Option<usize> {
     if owns_slots(worker) { Some(worker.keyspace().databases[0].total_len()) } else { None }
-}
-
-/// Runs _FT.CATALOG.
-pub async fn report(client: &Client, call: &Call<'_>) -> Result<Vec<u8>, Error> {
-    call.check(&[Box::default()], KeyFlags::ACCESS)?;
-    let catalog = client.worker.borrow().catalog();
-    let keys = served_keys(&client.worker.borrow());
-    let report = call.compute(move |budget| {
-        budget.spend(catalog.words_len(), ENCODING_WORD_NS)?;
-        Ok(Report::new(&catalog, keys))
-    });
-    let report = report.await?;
-    Ok(client.reply(|reply| report.write(reply)))
-}
-
-/// Runs _FT.INSTALL, whose reply says whether the node now has that catalog.
-pub async fn install(client: &Client, call: &Call<'_>) -> Result<Vec<u8>, Error> {
-    call.check(&[Box::default()], KeyFlags::ACCESS)?;
-    let installation = Installation::parse(Words::new(&call.words()[2..]))?;
-    let catalog = decode_catalog(client, call).await?;
-    let given = catalog.stamp();
-    let is_installed = define::update(client, |indexes| {
-        let own = indexes.catalog.stamp();
-        let owns_slots = owns_slots(&client.worker.borrow());
-        if !client.caller.is_primary && !installation.is_accepted(own, given, owns_slots) {
-            // Another coordinator may have come to the same result.
-            return Ok((None, own == given && !installation.is_first));
-        }
-        log_differences(client, &catalog, &indexes.catalog);
-        let blueprint = Blueprint::of(catalog, installation.skips_scan);
-        Ok((Some((blueprint, OwnedArgs::clone(&call.args))), true))
-    });
-    let is_installed = is_installed.await?;
-    Ok(client.reply(|reply| reply.int(is_installed.into())))
-}
-
-async fn decode_catalog(client: &Client, call: &Call<'_>) -> Result<Catalog, Error> {
-    // A command of the primary must not fail for lack of a thread or of time.
-    if client.caller.is_primary {
-        return Catalog::decode(call.args.args().at(1));
-    }
-    let args = Arc::clone(&call.args);
-    let decoded = call.compute(move |budget| {
-        let encoded = args.args().at(1);
-        budget.spend(encoded.len(), DECODING_BYTE_NS)?;
-        Catalog::decode(encoded)
-    });
-    decoded.await
-}
-
-fn log_differences(client: &Client, catalog: &Catalog, before: &Catalog) {
-    // The log had them before the restart.
-    if is_data_partial(&*client.worker.borrow()) {
-        return;
-    }
-    for (item, difference) in catalog.differences(before) {
-        let verb = match difference {
-            Difference::Created => "created",
-            Difference::Changed => "changed",
-            Difference::Dropped => "dropped",
-        };
-        ringfort_server::notice!("Another node has {verb} the {item}");
-    }
 }
 
 /// Gives the catalog to the primaries that have joined the cluster. A query would do so too, but the
@@ -289,7 +218,7 @@ async fn try_to_give_catalog(worker: &WorkerHandle, host: &str, port: u16) -> Re
     if replaced == given {
         return Ok(true);
     }
-    let command = Installation::replacing(replaced).command(&encoded);
+    let command = Installation::replacing(replaced).command(Payload::Catalog(&encoded));
     let words: Vec<_> = command.args().iter().collect();
     Ok(ask_target(worker, host, port, &words).await? == Value::Integer(1))
 }

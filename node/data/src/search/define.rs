@@ -18,13 +18,9 @@ use super::{Call, feed, indexes_of, memory, query, scan};
 use crate::cluster;
 use crate::worker::{Client, Worker, WorkerHandle};
 
-/// Replaces the indexes on all workers. With `is_load`, the blueprint comes from a snapshot.
-pub async fn install(
-    worker: &WorkerHandle,
-    locked: &TaskGuard,
-    blueprint: Blueprint,
-    is_load: bool,
-) {
+/// Replaces the indexes on all workers.
+pub async fn install(worker: &WorkerHandle, locked: &TaskGuard, blueprint: Blueprint) {
+    let is_load = blueprint.is_of_snapshot();
     let old = Arc::clone(&worker.borrow().node().search.indexes);
     if old.catalog.stamp() == blueprint.catalog.stamp() && old.iter().len() == 0 {
         return;
@@ -71,7 +67,7 @@ fn warn_if_unsupported(indexes: &Indexes, name: &str) {
 /// Drops all definitions, which go with the keys as in Redis.
 pub async fn flush(worker: &WorkerHandle, locked: &TaskGuard) {
     let catalog = worker.borrow().node().search.indexes.catalog.flushed();
-    install(worker, locked, Blueprint::of(catalog, false), false).await;
+    install(worker, locked, Blueprint::of(catalog, false)).await;
 }
 
 /// Frees a dropped index on another thread, once no worker could be left with its last reference.
@@ -84,18 +80,39 @@ async fn free(worker: WorkerHandle, index: Arc<Index>, retaining: Arc<()>) {
     let _ = blocking(&worker, move || drop((index, retaining))).await;
 }
 
-/// Installs the blueprint that `change` returns, if any, and logs the command that comes with it.
+/// New indexes, and the commands that give them to replicas and the AOF.
+pub struct Update {
+    pub blueprint: Blueprint,
+    pub logged: Vec<OwnedArgs>,
+}
+
+/// Returns the form in which a command that changes the catalog is logged.
+pub fn logged_form(command: &[&[u8]]) -> OwnedArgs {
+    match command {
+        // The documents' deletions are logged on their own.
+        [name, index, ..] if is_drop(name) => OwnedArgs::new([b"FT.DROPINDEX", *index]),
+        _ => OwnedArgs::new(command.iter().copied()),
+    }
+}
+
+fn is_drop(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"ft.drop") || name.eq_ignore_ascii_case(b"ft.dropindex")
+}
+
+/// Applies the update that `change` returns, if any.
 pub async fn update<T>(
     client: &Client,
-    change: impl FnOnce(&Indexes) -> Result<(Option<(Blueprint, OwnedArgs)>, T), Error>,
+    change: impl FnOnce(&Indexes) -> Result<(Option<Update>, T), Error>,
 ) -> Result<T, Error> {
     let locked = client.enter_late(all_stripes()).await?;
     let changed = client.check_role(true).and_then(|()| change(&indexes_of(client)));
     let result = match changed {
-        Ok((Some((blueprint, command)), result)) => {
-            install(&client.worker, &locked, blueprint, false).await;
+        Ok((Some(Update { blueprint, logged }), result)) => {
+            install(&client.worker, &locked, blueprint).await;
             client.worker.borrow_mut().keyspace_mut().stats.dirty += 1;
-            client.add_propagated(&command.args());
+            for command in logged {
+                client.add_propagated(&command.args());
+            }
             Ok(result)
         }
         unchanged => unchanged.map(|(_, result)| result),
@@ -107,14 +124,11 @@ pub async fn update<T>(
 /// Runs a command that changes the catalog, such as FT.CREATE.
 pub async fn change(client: &Client, call: Call<'_>) -> Result<Vec<u8>, Error> {
     let args = call.args.args();
-    let mut logged = OwnedArgs::clone(&call.args);
-    if args.is(0, "ft.drop") || args.is(0, "ft.dropindex") {
+    if is_drop(args.at(0)) {
         let (_, outcome) = call.changed(&indexes_of(client).catalog)?;
         if let Some(definition) = outcome.deletes {
             delete_documents(client, call.clone(), &definition.name).await?;
         }
-        // The documents' deletions are logged on their own.
-        logged = OwnedArgs::new([b"FT.DROPINDEX", args.at(1)]);
     }
     if args.at(0).to_ascii_lowercase().ends_with(b"restoreifnx") && client.caller.is_primary {
         ringfort_server::warning!(
@@ -123,7 +137,12 @@ pub async fn change(client: &Client, call: Call<'_>) -> Result<Vec<u8>, Error> {
     }
     let outcome = update(client, |indexes| {
         let (catalog, outcome) = call.changed(&indexes.catalog)?;
-        Ok((Some((Blueprint::after(catalog, &outcome), logged)), outcome))
+        if catalog.stamp() == indexes.catalog.stamp() {
+            return Ok((None, outcome));
+        }
+        let blueprint = Blueprint::after(catalog, &outcome);
+        let logged = vec![logged_form(&call.words())];
+        Ok((Some(Update { blueprint, logged }), outcome))
     });
     outcome.await.map(|outcome| client.reply(|reply| outcome.write(reply)))
 }

@@ -8,11 +8,13 @@
 //! | [`define`] | changes which indexes exist |
 //! | `query` | answers from this node's indexes |
 //! | [`cluster`] | this node's part in a cluster |
+//! | `exchange` | lets a coordinator read and change the catalog |
 //!
 //! Only database 0 has indexes, as in Redis.
 
 pub mod cluster;
 pub mod define;
+mod exchange;
 pub mod feed;
 mod memory;
 mod query;
@@ -132,8 +134,8 @@ pub async fn run(
         Info => query::info(client, call).await,
         Describe => call.describe(Arc::clone(&indexes_of(client).catalog)).await,
         Shard => cluster::answer_as_shard(client, call).await,
-        Catalog => cluster::report(client, &call).await,
-        Install => cluster::install(client, &call).await,
+        Catalog => exchange::report(client, &call).await,
+        Install => exchange::install(client, &call).await,
         Purge => {
             let name = String::from_utf8_lossy(args.args().at(1));
             call.check(&indexes_of(client).get(&name)?.definition.prefixes, KeyFlags::DELETE)?;

@@ -2,18 +2,21 @@
 //!
 //! **Reconciling** merges the shards' catalogs, and installs the result where it differs. That
 //! happens before a change, and when a shard turns out to have another catalog, as a new one does.
+//! If their stamps show that all have the coordinator's catalog, none is sent.
 //!
-//! A change is installed on the first shard before the others. Of two concurrent changes, one
+//! A change travels as its command, unless a shard runs an earlier release.
+//! It is installed on the first shard before the others. Of two concurrent changes, one
 //! therefore fails there, and starts again from the other's result.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ringfort_net::clock::{monotonic_us, wall_clock_us};
 use ringfort_resp::Value;
 use ringfort_resp::error::Error;
 use ringfort_search::catalog::Catalog;
-use ringfort_search::catalog::installation::Installation;
-use ringfort_search::catalog::reconcile::{self, Reconciled, Report};
+use ringfort_search::catalog::installation::{Installation, Payload};
+use ringfort_search::catalog::reconcile::{self, Reconciled, Report, Summary};
 use ringfort_search::shards::OTHER_CATALOG;
 use ringfort_server::tasks::{blocking, join_all};
 use ringfort_server::{Handle, Role};
@@ -30,6 +33,8 @@ pub struct Agreement {
     pub catalog: Arc<Catalog>,
     /// The first shard that owns slots.
     first: String,
+    /// Whether all shards understand [`Payload::Change`].
+    takes_changes: bool,
 }
 
 /// Two calls return the same number only if both clocks of their nodes agree to the microsecond.
@@ -50,14 +55,14 @@ pub async fn merge<R: Role>(worker: &Handle<R>, reports: Vec<Report>) -> Result<
 /// Returns whether all of these shards have taken their installations.
 async fn install<N, R: Shards<N>>(
     worker: &Handle<R>,
-    encoded: &[u8],
+    payload: Payload<'_>,
     installations: &[(&String, Installation)],
 ) -> Result<bool, ShardError> {
     let channel = &Channel::least_used();
     let answers = installations.iter().map(|(address, installation)| async move {
-        let command = installation.command(encoded);
+        let command = installation.command(payload);
         let words: Vec<_> = command.args().iter().collect();
-        channel.ask(worker, address, &words, ANSWER_MS).await
+        channel.ask(worker, address, &words, ANSWER_MS, None).await
     });
     let mut have_all = true;
     for answer in join_all(answers).await {
@@ -69,8 +74,42 @@ async fn install<N, R: Shards<N>>(
 /// Gives all shards the merged catalog. Fails with TRYAGAIN if one has changed meanwhile.
 pub async fn reconcile<N, R: Shards<N>>(worker: &Handle<R>) -> Result<Agreement, Error> {
     let addresses = worker.borrow().layout()?.addresses;
+    let Some(summaries) = ask_for_summaries(worker, &addresses).await? else {
+        return exchange_catalogs(worker, &addresses).await;
+    };
+    let catalog = worker.borrow().catalog();
+    let is_agreed = summaries.iter().all(|summary| summary.stamp == catalog.stamp());
+    if !is_agreed || !catalog.is_shared() {
+        let agreement = exchange_catalogs(worker, &addresses).await?;
+        return Ok(Agreement { takes_changes: true, ..agreement });
+    }
+    let first = addresses.iter().zip(&summaries).find(|(_, summary)| summary.owns_slots);
+    let first = first.ok_or(UNSETTLED)?.0.clone();
+    Ok(Agreement { catalog, first, takes_changes: true })
+}
+
+/// Returns `None` if a shard does not understand the request.
+async fn ask_for_summaries<N, R: Shards<N>>(
+    worker: &Handle<R>,
+    addresses: &BTreeSet<String>,
+) -> Result<Option<Vec<Summary>>, Error> {
+    let mut summaries = Vec::new();
+    for answer in ask_each(worker, addresses, &[b"_FT.CATALOG", b"STAMP"], ANSWER_MS).await {
+        if matches!(answer, Err(ShardError::Refused { .. })) {
+            return Ok(None);
+        }
+        summaries.push(Summary::parse(&answer?).ok_or(UNSETTLED)?);
+    }
+    Ok(Some(summaries))
+}
+
+/// Reconciles in the way that all releases understand.
+async fn exchange_catalogs<N, R: Shards<N>>(
+    worker: &Handle<R>,
+    addresses: &BTreeSet<String>,
+) -> Result<Agreement, Error> {
     let mut reports = Vec::new();
-    for answer in ask_each(worker, &addresses, &[b"_FT.CATALOG"], ANSWER_MS).await {
+    for answer in ask_each(worker, addresses, &[b"_FT.CATALOG"], ANSWER_MS).await {
         reports.push(Report::parse(&answer?).ok_or(UNSETTLED)?);
     }
     let first = addresses.iter().zip(&reports).find(|(_, report)| report.owns_slots());
@@ -82,21 +121,24 @@ pub async fn reconcile<N, R: Shards<N>>(worker: &Handle<R>) -> Result<Agreement,
             installations.push((address, Installation::replacing(stamp)));
         }
     }
-    if !install(worker, &encoded, &installations).await? {
+    if !install(worker, Payload::Catalog(&encoded), &installations).await? {
         return Err(OTHER_CATALOG);
     }
     let catalog = Arc::new(catalog);
     worker.borrow().note_catalog(&catalog);
-    Ok(Agreement { catalog, first })
+    Ok(Agreement { catalog, first, takes_changes: false })
 }
 
 /// Runs a command that changes the catalog.
 pub async fn define<N, R: Shards<N>>(
     call: &Call<'_, R>,
-    Agreement { catalog, first }: Agreement,
+    Agreement { catalog, first, takes_changes }: Agreement,
 ) -> Result<Vec<u8>, Error> {
     let worker = &call.client.worker;
     let (mut changed, outcome) = call.changed(&catalog)?;
+    if changed.stamp() == catalog.stamp() {
+        return Ok(call.client.reply(|reply| outcome.write(reply)));
+    }
     let addresses = worker.borrow().layout()?.addresses;
     if !addresses.contains(&first) {
         return Err(UNSETTLED);
@@ -107,18 +149,26 @@ pub async fn define<N, R: Shards<N>>(
             answer?;
         }
     }
-    changed.share_change(&catalog, new_seed());
-    let encoded = changed.encode();
+    let seed = new_seed();
+    changed.share_last_change(seed);
+    let command = call.words();
+    let encoded;
+    let payload = if takes_changes {
+        Payload::Change { command: &command, seed }
+    } else {
+        encoded = changed.encode();
+        Payload::Catalog(&encoded)
+    };
     let installation =
         Installation { skips_scan: outcome.skips_scan, ..Installation::replacing(catalog.stamp()) };
     let decision = Installation { is_first: true, ..installation };
-    if !install(worker, &encoded, &[(&first, decision)]).await? {
+    if !install(worker, payload, &[(&first, decision)]).await? {
         return Err(OTHER_CATALOG);
     }
     // A shard that refuses has changed meanwhile, and the next query merges its catalog.
     let others = addresses.iter().filter(|address| **address != first);
     let others: Vec<_> = others.map(|address| (address, installation)).collect();
-    if let Err(error) = install(worker, &encoded, &others).await {
+    if let Err(error) = install(worker, payload, &others).await {
         let reason = Error::from(error).0;
         return Err(Error::text(format!(
             "ERR the change has been made, but has not reached all shards yet: {reason}"
