@@ -129,11 +129,43 @@ pub struct ReplyParser {
     string: Option<(usize, bool)>,
     /// The size so far of the reply being parsed, for checking against the maximum reply size.
     bytes: usize,
+    /// The size of the last complete reply.
+    last_bytes: usize,
+    /// Whether the contents of the reply being parsed are dropped. The length in `string` is then
+    /// that of the missing part.
+    is_discarding: bool,
 }
 
 impl ReplyParser {
     pub fn new(limits: ReplyLimits) -> Self {
-        ReplyParser { limits, open: Vec::new(), partial: Vec::new(), string: None, bytes: 0 }
+        ReplyParser {
+            limits,
+            open: Vec::new(),
+            partial: Vec::new(),
+            string: None,
+            bytes: 0,
+            last_bytes: 0,
+            is_discarding: false,
+        }
+    }
+
+    /// Returns about how much memory the incomplete reply takes with the elements that it has
+    /// declared so far. Between replies, returns that of the last one.
+    pub fn reply_bytes(&self) -> usize {
+        if self.is_idle() { self.last_bytes } else { self.bytes }
+    }
+
+    /// Frees the incomplete reply, if there is one, and keeps nothing of its remainder. It is then
+    /// returned without its contents.
+    pub fn discard_reply(&mut self) {
+        if self.is_idle() {
+            return;
+        }
+        self.is_discarding = true;
+        self.open.iter_mut().for_each(|open| open.members = Vec::new());
+        if let Some((length, _)) = &mut self.string {
+            *length -= std::mem::take(&mut self.partial).len();
+        }
     }
 
     /// Whether the parser is between replies, with no partial input.
@@ -146,11 +178,13 @@ impl ReplyParser {
     pub fn next(&mut self, data: &mut &[u8]) -> Result<Option<Value>, ReplyError> {
         while !data.is_empty() {
             let value = match self.string {
+                Some((length, _)) if self.is_discarding => self.skip_string(data, length),
                 Some((length, is_verbatim)) => self.take_string(data, length, is_verbatim)?,
                 None => self.take_line(data)?,
             };
             if let Some(value) = value.and_then(|value| self.place(value)) {
-                self.bytes = 0;
+                self.last_bytes = std::mem::take(&mut self.bytes);
+                self.is_discarding = false;
                 return Ok(Some(value));
             }
         }
@@ -160,6 +194,17 @@ impl ReplyParser {
     fn count(&mut self, bytes: usize) -> Result<(), ReplyError> {
         self.bytes = self.bytes.saturating_add(bytes);
         if self.bytes > self.limits.bytes_max { Err(ReplyError::TooLong) } else { Ok(()) }
+    }
+
+    fn skip_string(&mut self, data: &mut &[u8], missing: usize) -> Option<Value> {
+        let skipped = data.len().min(missing);
+        *data = &data[skipped..];
+        if skipped < missing {
+            self.string = Some((missing - skipped, false));
+            return None;
+        }
+        self.string = None;
+        Some(Value::Bulk(Vec::new()))
     }
 
     fn take_string(
@@ -267,7 +312,8 @@ impl ReplyParser {
         if self.open.len() == self.limits.depth_max {
             return Err(ReplyError::TooDeep);
         }
-        let members = Vec::with_capacity(missing.min(RESERVE_BYTES_MAX / MEMBER_BYTES));
+        let reserved = if self.is_discarding { 0 } else { RESERVE_BYTES_MAX / MEMBER_BYTES };
+        let members = Vec::with_capacity(missing.min(reserved));
         if missing == 0 {
             return Ok(closed(kind, members));
         }
@@ -280,7 +326,9 @@ impl ReplyParser {
     /// which is the value itself if no aggregate is open.
     fn place(&mut self, mut value: Value) -> Option<Value> {
         while let Some(open) = self.open.last_mut() {
-            open.members.push(value);
+            if !self.is_discarding {
+                open.members.push(value);
+            }
             open.missing -= 1;
             if open.missing > 0 {
                 return None;
@@ -358,6 +406,32 @@ mod tests {
 
     fn bulk(text: &str) -> Value {
         Value::Bulk(text.into())
+    }
+
+    #[test]
+    fn a_reply_can_be_discarded_at_any_byte() {
+        let first = b"*3\r\n$5\r\nhello\r\n%1\r\n+name\r\n=7\r\ntxt:abc\r\n:7\r\n";
+        let data = [&first[..], b"*1\r\n$4\r\nnext\r\n"].concat();
+        for (cut, step) in (1..first.len()).flat_map(|cut| [(cut, 1), (cut, 100)]) {
+            let mut parser = ReplyParser::new(limits());
+            assert_eq!(parser.next(&mut &data[..cut]), Ok(None));
+            let mut values = Vec::new();
+            parser.discard_reply();
+            for mut piece in data[cut..].chunks(step) {
+                while let Some(value) = parser.next(&mut piece).unwrap() {
+                    values.push(value);
+                }
+            }
+            let expected = [Value::Array(Vec::new()), Value::Array(vec![bulk("next")])];
+            assert_eq!(values, expected, "after {cut} bytes, by {step}");
+        }
+    }
+
+    #[test]
+    fn a_declared_length_counts_before_its_bytes_arrive() {
+        let mut parser = ReplyParser::new(limits());
+        assert_eq!(parser.next(&mut &b"$5000\r\n"[..]), Ok(None));
+        assert_eq!(parser.reply_bytes(), 5007);
     }
 
     #[test]

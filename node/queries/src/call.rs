@@ -22,6 +22,7 @@ use ringfort_server::compute::{ComputePermit, Work};
 use ringfort_server::tasks::{blocking, executor, sleep_ms};
 use ringfort_server::{Client, Role};
 
+use crate::memory::QueryMemory;
 use crate::supervision::Supervision;
 use crate::{Queries, no_thread, now_ms};
 
@@ -195,7 +196,7 @@ impl<'a, R: Role> Call<'a, R> {
         work: impl FnOnce(&mut Budget) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let _retention = self.retention.upgrade();
-        let supervision = Supervision::new(&self.queries.running_bytes, self.all_bytes_max());
+        let supervision = Supervision::new(self.new_memory());
         let of_thread = Arc::clone(&supervision);
         let budget = self.budget.clone();
         let mut finished =
@@ -204,7 +205,7 @@ impl<'a, R: Role> Call<'a, R> {
             if let Some(result) = self.wait_briefly(&mut finished).await {
                 return result.map_err(no_thread)?;
             }
-            supervision.set_limit(self.all_bytes_max());
+            supervision.memory.set_limit(self.all_bytes_max());
             if let Err(reason) = self.check_wanted() {
                 supervision.cancel();
                 // The thread keeps its turn until it has ended.
@@ -213,21 +214,12 @@ impl<'a, R: Role> Call<'a, R> {
         }
     }
 
-    /// Counts `bytes` as the memory of a running query until the result is dropped. Fails if that is
-    /// too much.
-    pub(crate) fn hold(&self, bytes: usize) -> Result<Option<Arc<Supervision>>, Error> {
-        /// Less is not worth adding up the node's memory for.
-        const COUNTED_BYTES_MIN: usize = 64 << 10;
-        if bytes < COUNTED_BYTES_MIN {
-            return Ok(None);
-        }
-        let supervision = Supervision::new(&self.queries.running_bytes, self.all_bytes_max());
-        supervision.hold(bytes as isize)?;
-        Ok(Some(supervision))
+    pub(crate) fn new_memory(&self) -> QueryMemory {
+        QueryMemory::new(&self.queries.running_bytes, self.all_bytes_max())
     }
 
     /// A write, such as FT.DROPINDEX with DD, must also work on a full node.
-    fn all_bytes_max(&self) -> isize {
+    pub(crate) fn all_bytes_max(&self) -> isize {
         match (self.memory_limit)(&self.client.worker.borrow()) {
             Some(bytes) if !self.spec.flags.contains(Flags::WRITE) => {
                 isize::try_from(bytes).unwrap_or(isize::MAX)

@@ -6,6 +6,7 @@
 mod call;
 pub mod coordinator;
 mod cursors;
+mod memory;
 pub mod settings;
 mod supervision;
 

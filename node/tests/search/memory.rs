@@ -221,3 +221,34 @@ fn a_full_node_keeps_its_keys_while_it_coordinates_queries() {
     let kept = keys(&mut client);
     assert!(kept > before / 3, "{kept} of {before} keys");
 }
+
+/// Regression: a coordinator received all rows before it found that it had no room for them.
+#[test]
+fn a_coordinator_refuses_rows_before_they_take_its_memory() {
+    let nodes = cluster(&[Server::Ours(4), Server::Ours(1)], &[]);
+    let coordinator = &nodes[0];
+    let mut client = coordinator.connect();
+    run(&mut client, "FT.CREATE i PREFIX 1 d: SCHEMA g TAG");
+    // The hash tag belongs to the second shard, which gets 64 MB.
+    let text = "x".repeat(64 << 10);
+    let mut writer = nodes[1].connect();
+    for number in 0..1000 {
+        run(&mut writer, &format!("HSET d:{{a}}{number} g tag t {text}"));
+    }
+    assert_eq!(count(&mut client, "*"), 1000);
+    let limit = number(coordinator, "used_memory") + (8 << 20);
+    config_set(coordinator, "maxmemory", &limit.to_string());
+    let peak_before = coordinator.status_bytes("VmHWM");
+    for query in [
+        "FT.SEARCH i * LIMIT 0 1000 TIMEOUT 0",
+        "FT.AGGREGATE i * LOAD * WITHCURSOR COUNT 900 TIMEOUT 0",
+    ] {
+        let reply = client.run(query);
+        assert!(reply.is_error() && reply.error().starts_with("OOM "), "{query} succeeds");
+        assert_eq!(run(&mut client, "FT.SEARCH i * LIMIT 0 2").members().len(), 5);
+    }
+    let growth = coordinator.status_bytes("VmHWM") - peak_before;
+    assert!(growth < 32 << 20, "the coordinator has grown by {growth} bytes");
+    assert_eq!(number(coordinator, "search_used_memory_queries"), 0);
+    assert_eq!(number(&nodes[1], "search_global_total"), 0);
+}

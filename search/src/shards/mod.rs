@@ -178,15 +178,6 @@ pub enum Coverage {
 }
 
 impl ShardReply {
-    /// Returns the memory of its rows.
-    pub fn memory_bytes(&self) -> usize {
-        fn bytes_of(value: &Resp) -> usize {
-            let inner_bytes: usize = value.members().iter().map(bytes_of).sum();
-            size_of::<Resp>() + value.bytes().map_or(0, <[u8]>::len) + inner_bytes
-        }
-        self.stable.iter().chain(&self.open).map(bytes_of).sum()
-    }
-
     /// Fails if the reply does not have the expected form.
     pub fn parse(reply: Resp) -> Result<ShardReply, Error> {
         let Resp::Array(mut members) = reply else { return Err(INVALID_REPLY) };

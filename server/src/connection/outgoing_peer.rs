@@ -49,6 +49,20 @@ pub enum OutgoingError {
     /// The connection closed before the reply arrived. The command may have run.
     #[error("connection lost: {0}")]
     Lost(String),
+    /// The caller's [`Meter`] has refused the reply. The command has run.
+    #[error("its reply is too large")]
+    TooLarge,
+}
+
+/// Is told how much memory a reply takes while it arrives, and returns whether that is acceptable.
+pub type Meter = Box<dyn FnMut(usize) -> bool>;
+
+/// What gets the replies of an outgoing connection.
+pub(crate) trait Receiver {
+    /// Returns whether the reply to `call` may take `bytes` of memory. If not, it is discarded.
+    fn accepts(&mut self, call: u64, bytes: usize) -> bool;
+
+    fn answer(&mut self, call: u64, reply: Value);
 }
 
 /// The maximum number of outgoing commands from one worker that may wait to be sent to one server
@@ -159,19 +173,20 @@ impl Peer {
         }
     }
 
-    /// Parses received replies, and passes each to `answer` with the number of its call. Stops if
+    /// Parses received replies, and passes each to `receiver` with the number of its call. Stops if
     /// the connection [has failed](Peer::has_failed).
     pub(crate) fn receive(
         &mut self,
         mut data: &[u8],
         output: &mut Vec<u8>,
         now_ms: u64,
-        mut answer: impl FnMut(u64, Value),
+        receiver: &mut impl Receiver,
     ) {
         self.heard_ms = now_ms;
         while self.fault.is_none() {
             let value = match self.parser.next(&mut data) {
-                Ok(None) => return,
+                Ok(None) if self.parser.is_idle() => return,
+                Ok(None) => return self.measure_reply(receiver),
                 Ok(Some(Value::Push(_))) => continue,
                 Ok(Some(value)) => value,
                 Err(error) => {
@@ -179,6 +194,7 @@ impl Peer {
                     return;
                 }
             };
+            self.measure_reply(receiver);
             match (self.waiting.pop_front(), value) {
                 (None, _) => {
                     let reason = "the server sent an unsolicited reply".to_owned();
@@ -192,8 +208,16 @@ impl Peer {
                     self.greetings -= 1;
                     self.release_held(output, now_ms);
                 }
-                (Some((call, _)), value) => answer(call, value),
+                (Some((call, _)), value) => receiver.answer(call, value),
             }
+        }
+    }
+
+    fn measure_reply(&mut self, receiver: &mut impl Receiver) {
+        if let Some((call, _)) = self.waiting.front()
+            && !receiver.accepts(*call, self.parser.reply_bytes())
+        {
+            self.parser.discard_reply();
         }
     }
 

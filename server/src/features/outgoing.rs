@@ -16,7 +16,7 @@ use ringfort_net::{Stream, Token, connect};
 
 use crate::connection::kind::ConnectionKind;
 use crate::connection::outgoing_peer::Answered;
-pub use crate::connection::outgoing_peer::{OutgoingError, Peer, Target, encoded};
+pub use crate::connection::outgoing_peer::{Meter, OutgoingError, Peer, Target, encoded};
 use crate::connection::session::Session;
 use crate::role::operations::Role;
 use crate::role::tasks::{Handle, blocking};
@@ -59,7 +59,18 @@ pub async fn ask<'a, R: Role>(
     command: impl IntoIterator<Item = &'a [u8]>,
     timeout_ms: u64,
 ) -> Answered {
-    let bytes = encoded(command);
+    ask_metered(worker, target, encoded(command), timeout_ms, None).await
+}
+
+/// Like [`ask`], for an [`encoded`] command, and with a `meter` that can refuse the reply. That does
+/// not affect the other requests on the connection.
+pub async fn ask_metered<R: Role>(
+    worker: &Handle<R>,
+    target: &Target,
+    bytes: Vec<u8>,
+    timeout_ms: u64,
+    meter: Option<Meter>,
+) -> Answered {
     let (number, answer, connects) = {
         let mut role = worker.borrow_mut();
         let server = role.server_mut();
@@ -67,14 +78,20 @@ pub async fn ask<'a, R: Role>(
         let (number, answer) = targets.calls_mut().expect();
         targets.calls_mut().limit(number, ringfort_net::clock::monotonic_us() + timeout_ms * 1000);
         let sent = targets.send(connections, target, bytes, number);
-        (number, answer, sent.inspect_err(|_| targets.calls_mut().forget(number))?)
+        let connects = sent.inspect_err(|_| targets.calls_mut().forget(number))?;
+        if let Some(meter) = meter {
+            targets.meters_mut().insert(number, meter);
+        }
+        (number, answer, connects)
     };
     if connects {
         let (handle, target) = (worker.clone(), target.clone());
         worker.borrow_mut().server_mut().spawn(connect_target(handle, target, timeout_ms));
     }
-    answer.await.unwrap_or_else(|| {
-        let mut role = worker.borrow_mut();
+    let answer = answer.await;
+    let mut role = worker.borrow_mut();
+    role.server_mut().targets_mut().meters_mut().remove(&number);
+    answer.unwrap_or_else(|| {
         let (targets, connections) = role.server_mut().targets_and_connections();
         let (error, hung) = targets.time_out(connections, target, number);
         if let Some(index) = hung {

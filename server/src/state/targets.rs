@@ -3,9 +3,13 @@
 
 use std::collections::HashMap;
 
+use ringfort_resp::Value;
+
 use crate::connection::id::ConnectionId;
 use crate::connection::kind::ConnectionKind;
-use crate::connection::outgoing_peer::{Answered, OutgoingError, Peer, Target, WAITING_MAX};
+use crate::connection::outgoing_peer::{
+    Answered, Meter, OutgoingError, Peer, Receiver, Target, WAITING_MAX,
+};
 use crate::connection::peer_handler::Peers;
 use crate::connection::state::Connection;
 use crate::connection::table::Connections;
@@ -51,6 +55,35 @@ pub(crate) struct Targets {
     links: HashMap<Target, TargetLink>,
     /// The calls that wait for replies.
     calls: Calls<Answered>,
+    /// The meters of those calls that have one.
+    meters: HashMap<u64, Meter>,
+}
+
+/// Passes the replies from one server to their calls.
+struct Replies<'a> {
+    calls: &'a mut Calls<Answered>,
+    meters: &'a mut HashMap<u64, Meter>,
+    link: Option<&'a mut TargetLink>,
+}
+
+impl Receiver for Replies<'_> {
+    fn accepts(&mut self, call: u64, bytes: usize) -> bool {
+        if let Some(meter) = self.meters.get_mut(&call)
+            && !meter(bytes)
+        {
+            self.meters.remove(&call);
+            self.calls.finish(call, Err(OutgoingError::TooLarge));
+            return false;
+        }
+        true
+    }
+
+    fn answer(&mut self, call: u64, reply: Value) {
+        self.calls.finish(call, Ok(reply));
+        if let Some(link) = &mut self.link {
+            link.backoff.succeeded();
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -101,6 +134,10 @@ impl Targets {
     #[inline]
     pub(crate) fn calls_mut(&mut self) -> &mut Calls<Answered> {
         &mut self.calls
+    }
+
+    pub(crate) fn meters_mut(&mut self) -> &mut HashMap<u64, Meter> {
+        &mut self.meters
     }
 
     /// Sends or queues the encoded command `bytes` for `target`. Its reply completes `call`.
@@ -190,11 +227,9 @@ impl Targets {
         let (ConnectionKind::Peer(peer), output) = connection.kind_and_output() else {
             return true;
         };
-        let mut link = self.links.get_mut(peer.target());
-        peer.receive(data, output, now_ms, |call, value| {
-            self.calls.finish(call, Ok(value));
-            link.iter_mut().for_each(|link| link.backoff.succeeded());
-        });
+        let link = self.links.get_mut(peer.target());
+        let mut replies = Replies { calls: &mut self.calls, meters: &mut self.meters, link };
+        peer.receive(data, output, now_ms, &mut replies);
         !peer.has_failed()
     }
 

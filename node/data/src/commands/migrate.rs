@@ -361,7 +361,7 @@ fn lost_error(error: &OutgoingError) -> Error {
         OutgoingError::Unreachable(_) | OutgoingError::Busy => {
             format!("IOERR error or timeout connecting to the client: the target is {error}")
         }
-        OutgoingError::TimedOut | OutgoingError::Lost(_) => format!(
+        OutgoingError::TimedOut | OutgoingError::Lost(_) | OutgoingError::TooLarge => format!(
             "IOERR error or timeout reading from target instance: {error}. Keys that are still here may be there too"
         ),
     })

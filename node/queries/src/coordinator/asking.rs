@@ -7,11 +7,13 @@ use std::pin::pin;
 use ringfort_resp::error::Error;
 use ringfort_resp::{RemoteError, Value};
 use ringfort_server::Handle;
-use ringfort_server::outgoing::{self, Target};
+use ringfort_server::outgoing::{self, Meter, OutgoingError, Target};
 use ringfort_server::tasks::join_all;
 
 use super::Shards;
+use super::received::Received;
 use crate::Call;
+use crate::memory::NO_ROOM;
 
 /// How long a shard may take to answer, beyond the timeout of a query.
 pub const ANSWER_MS: u64 = 10_000;
@@ -33,6 +35,8 @@ pub enum ShardError {
     Unsettled(String),
     /// The query has reached its timeout or its memory limit there.
     OverLimit(String),
+    /// This node has no memory for its reply.
+    NoRoom,
     Refused {
         address: String,
         reply: String,
@@ -47,6 +51,7 @@ impl From<ShardError> for Error {
     fn from(error: ShardError) -> Error {
         Error::text(match error {
             ShardError::Unsettled(reply) | ShardError::OverLimit(reply) => reply,
+            ShardError::NoRoom => return NO_ROOM,
             ShardError::Refused { address, reply } => {
                 format!("ERR the shard {address} has answered: {reply}")
             }
@@ -92,14 +97,17 @@ impl Channel {
         address: &str,
         words: &[&[u8]],
         timeout_ms: u64,
+        meter: Option<Meter>,
     ) -> Result<Value, ShardError> {
         let unreachable = |reason| ShardError::Unreachable { address: address.to_owned(), reason };
         let Some(target) = self.target(&*worker.borrow(), address) else {
             return Err(unreachable("its address is invalid".to_owned()));
         };
-        match outgoing::ask(worker, &target, words.iter().copied(), timeout_ms).await {
+        let command = outgoing::encoded(words.iter().copied());
+        match outgoing::ask_metered(worker, &target, command, timeout_ms, meter).await {
             Ok(Value::Error(reply)) => Err(ShardError::of_reply(address, &reply)),
             Ok(value) => Ok(value),
+            Err(OutgoingError::TooLarge) => Err(ShardError::NoRoom),
             Err(error) => Err(unreachable(error.to_string())),
         }
     }
@@ -138,25 +146,30 @@ pub async fn ask_each<'a, N, R: Shards<N>>(
     timeout_ms: u64,
 ) -> Vec<Result<Value, ShardError>> {
     let channel = Channel::least_used();
-    let ask = |address: &'a String| channel.ask(worker, address, words, timeout_ms);
+    let ask = |address: &'a String| channel.ask(worker, address, words, timeout_ms, None);
     join_all(addresses.into_iter().map(ask)).await
 }
 
-/// Like [`ask_each`], for a query. If that is no longer wanted, the shards end it too.
-pub async fn ask_each_while_wanted<N, R: Shards<N>>(
+/// Like [`ask_each`], for a query, whose replies count as `received`. If it is no longer wanted, the
+/// shards end it too.
+pub async fn ask_for_rows<N, R: Shards<N>>(
     call: &Call<'_, R>,
     addresses: &BTreeSet<String>,
     words: &[&[u8]],
     timeout_ms: u64,
+    received: &Received,
 ) -> Vec<Result<Value, ShardError>> {
     let worker = &call.client.worker;
     let channel = Channel::least_used();
-    let requests = addresses.iter().map(|address| channel.ask(worker, address, words, timeout_ms));
+    let requests = addresses
+        .iter()
+        .map(|address| channel.ask(worker, address, words, timeout_ms, Some(received.meter())));
     let mut answers = pin!(join_all(requests));
     loop {
         if let Some(answers) = call.wait_briefly(&mut answers).await {
             return answers;
         }
+        received.update_limit(call);
         if call.check_wanted().is_err() {
             channel.hang_up(&mut *worker.borrow_mut(), addresses);
         }

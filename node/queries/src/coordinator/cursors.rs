@@ -9,6 +9,7 @@ use ringfort_server::Role;
 use ringfort_server::tasks::join_all;
 
 use super::asking::{ANSWER_MS, Channel, ShardError, time_limit_ms};
+use super::received::Received;
 use super::{SEVERAL_SHARDS_INSIDE, Shards};
 use crate::{Call, Queries, now_ms};
 
@@ -135,7 +136,8 @@ async fn fill<N, R: Shards<N>>(call: &Call<'_, R>, mut cursor: Cursor) -> Result
     while !cursor.on_shards.is_empty() {
         let count = cursor.missing_rows().div_ceil(cursor.on_shards.len());
         let timeout_ms = time_limit_ms(cursor.timeout_ms);
-        let answers = ask_all(call, &cursor.on_shards, Some(count), timeout_ms).await;
+        let received = Received::new(call);
+        let answers = ask_all(call, &cursor.on_shards, Some(count), timeout_ms, &received).await;
         let pages = answers.into_iter().collect::<Result<Vec<_>, _>>()?;
         let add = move |budget: &mut _| {
             pages::add(&mut cursor, &pages, budget)?;
@@ -151,7 +153,9 @@ async fn fill<N, R: Shards<N>>(call: &Call<'_, R>, mut cursor: Cursor) -> Result
 
 /// A cursor that this fails to close expires.
 pub(super) async fn close_on_shards<N, R: Shards<N>>(call: &Call<'_, R>, cursors: &[ShardCursor]) {
-    ask_all(call, cursors, None, ANSWER_MS).await;
+    if !cursors.is_empty() {
+        ask_all(call, cursors, None, ANSWER_MS, &Received::new(call)).await;
+    }
 }
 
 /// Reads `count` rows from each of the shards' `cursors`, or without a count closes them.
@@ -160,6 +164,7 @@ async fn ask_all<N, R: Shards<N>>(
     cursors: &[ShardCursor],
     count: Option<usize>,
     timeout_ms: u64,
+    received: &Received,
 ) -> Vec<Result<Value, ShardError>> {
     let channel = &Channel::least_used();
     let answers = cursors.iter().map(|cursor| async move {
@@ -173,7 +178,8 @@ async fn ask_all<N, R: Shards<N>>(
             words.extend(["COUNT".to_owned(), count.to_string()]);
         }
         let words: Vec<_> = words.iter().map(String::as_bytes).collect();
-        channel.ask(&call.client.worker, &cursor.address, &words, timeout_ms).await
+        let meter = Some(received.meter());
+        channel.ask(&call.client.worker, &cursor.address, &words, timeout_ms, meter).await
     });
     join_all(answers).await
 }

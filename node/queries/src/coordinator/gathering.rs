@@ -7,7 +7,8 @@ use ringfort_resp::error::Error;
 use ringfort_search::catalog::Catalog;
 use ringfort_search::shards::{self, Coverage, Header, ShardReply, pages};
 
-use super::asking::{ANSWER_MS, ask_each_while_wanted, time_limit_ms};
+use super::asking::{ANSWER_MS, ask_for_rows, time_limit_ms};
+use super::received::Received;
 use super::{Layout, Placement, Shards, UNSETTLED, cursors};
 use crate::Call;
 
@@ -18,6 +19,8 @@ struct Rounds {
     addresses: Vec<String>,
     /// Empty unless some slots are open.
     earlier: Vec<ShardReply>,
+    /// The memory of both rounds.
+    received: Received,
 }
 
 /// Answers a query or FT.INFO. Fails with TRYAGAIN unless all shards have `catalog`.
@@ -35,10 +38,8 @@ pub async fn query<N, R: Shards<N>>(
         return Ok(call.client.reply(|reply| state.write_info(reply, &definition)));
     }
     let request = call.parse(0, catalog).await?;
-    // The shards' rows must not count as buffers, for which keys would be evicted without a limit.
-    let _retention = call.retention.upgrade();
     let rounds = gather(call, header, time_limit_ms(request.timeout_ms)).await?;
-    let Rounds { last, addresses, earlier } = rounds;
+    let Rounds { last, addresses, earlier, received: _received } = rounds;
     let on_shards = pages::shard_cursors(&last, &addresses);
     if !on_shards.is_empty() {
         let open = move |budget: &mut _| pages::open(&request, &last, &addresses, budget);
@@ -48,7 +49,6 @@ pub async fn query<N, R: Shards<N>>(
         }
         return cursors::read_first(call, opened?).await;
     }
-    let _rows = call.hold(last.iter().chain(&earlier).map(ShardReply::memory_bytes).sum())?;
     let protocol = call.client.protocol;
     let merge = move |budget: &mut _| shards::merge(&request, &last, &earlier, protocol, budget);
     call.reply(call.compute(merge).await?)
@@ -66,6 +66,7 @@ async fn gather<N, R: Shards<N>>(
         header.open = shards::all_slots();
     }
     let mut earlier = None;
+    let mut received = Received::new(call);
     loop {
         let header_words = header.words();
         let mut words = vec![&b"_FT.SHARD"[..]];
@@ -74,7 +75,7 @@ async fn gather<N, R: Shards<N>>(
         let mut replies = Vec::new();
         let mut senders = Vec::new();
         let mut failure = None;
-        let answers = ask_each_while_wanted(call, &addresses, &words, timeout_ms).await;
+        let answers = ask_for_rows(call, &addresses, &words, timeout_ms, &received).await;
         for (answer, address) in answers.into_iter().zip(&addresses) {
             match answer.map_err(Error::from).and_then(ShardReply::parse) {
                 Ok(reply) => {
@@ -107,10 +108,11 @@ async fn gather<N, R: Shards<N>>(
             Coverage::Opened(open) => {
                 header.open = open;
                 earlier = None;
+                received = Received::new(call);
             }
             Coverage::Complete if header.open.is_empty() || earlier.is_some() => {
                 let earlier = earlier.unwrap_or_default();
-                return Ok(Rounds { last: replies, addresses: senders, earlier });
+                return Ok(Rounds { last: replies, addresses: senders, earlier, received });
             }
             Coverage::Complete => earlier = Some(replies),
         }

@@ -4,6 +4,7 @@ mod asking;
 mod catalogs;
 pub mod cursors;
 mod gathering;
+mod received;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
