@@ -7,11 +7,14 @@
 //! A plan ends before a command that is not a plain write, or whose keys are in different shares.
 //! That command runs on the link's own worker.
 
+use std::sync::Arc;
+
 use ringfort_commands::handlers::dry_run::has_options_or_payload;
 use ringfort_commands::table::{self, Command, Flags, Handler, SessionCommand};
 use ringfort_resp::slot::slot_of;
 use ringfort_resp::text::number::parse_integer;
 use ringfort_resp::{Batch, Limits, Parser};
+use ringfort_store::KeyFilter;
 use ringfort_store::number_set::NumberSet;
 
 /// A plan ends once it has this many bytes. One worker applies them in about a millisecond, during
@@ -51,6 +54,8 @@ impl Plan {
 pub struct Planner {
     plan: Plan,
     databases: usize,
+    /// The keys whose writes no plan may contain.
+    excluded: Option<Arc<dyn KeyFilter>>,
     has_ended: bool,
     /// The writes of the command or transaction that is being read.
     unit: Vec<Write>,
@@ -76,7 +81,7 @@ impl Planner {
     pub fn new(shares: usize, database: usize, databases: usize) -> Planner {
         let (shares, stripes) = ((0..shares).map(|_| Vec::new()).collect(), NumberSet::default());
         let plan = Plan { shares, stripes, bytes: 0, commands: 0, database, has_own_share: false };
-        Planner { plan, databases, has_ended: false, unit: Vec::new() }
+        Planner { plan, databases, excluded: None, has_ended: false, unit: Vec::new() }
     }
 
     /// Adds a share for the worker that plans. Call it before [`Planner::extend`].
@@ -84,6 +89,11 @@ impl Planner {
         self.plan.shares.push(Vec::new());
         self.plan.has_own_share = true;
         self
+    }
+
+    /// Ends the plan before a write to a key that `filter` covers.
+    pub fn excluding(self, filter: Option<Arc<dyn KeyFilter>>) -> Planner {
+        Planner { excluded: filter, ..self }
     }
 
     /// Extends the plan. `input` starts with the input of the earlier calls.
@@ -140,6 +150,11 @@ impl Planner {
                 return (database < self.databases).then_some(Step::Select(database));
             }
             _ => return None,
+        }
+        if let Some(filter) = &self.excluded
+            && command.keys().any(|key| filter.covers(key))
+        {
+            return None;
         }
         // A stripe of a command that turns out not to fit is locked in vain, which is harmless.
         let mut share_of = |key: &[u8]| {

@@ -103,6 +103,11 @@ impl Database {
         self.feed = filter.map(|filter| Box::new(ChangeFeed { filter, changes }));
     }
 
+    /// Returns the filter of [`Database::observe`].
+    pub fn observed_keys(&self) -> Option<Arc<dyn KeyFilter>> {
+        self.feed.as_ref().map(|feed| Arc::clone(&feed.filter))
+    }
+
     /// Takes the changes that this worker has made since the last call, if there are any.
     #[inline]
     pub fn take_changes(&mut self) -> Option<KeyChanges> {

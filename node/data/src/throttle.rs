@@ -1,6 +1,6 @@
 //! Delays clients' writes while a replica, the AOF, a slot export or an index is behind. The rules
 //! are in [`pressure`] for replicas and the AOF, in [`backlog`] for exports, and in [`feed`] for
-//! indexes.
+//! indexes. A primary's stream waits only for an index.
 //!
 //! A worker checks once per iteration in which it has written, and before each write while there is
 //! any pressure or export. A delayed command has not started and holds no locks.
@@ -47,25 +47,10 @@ pub fn delay_write(
     command: &Command,
 ) -> Option<Flow> {
     let writes = connection.session().runs_any(command, |it| worker.may_write(it));
-    if !writes || connection.session().caller.is_primary {
+    if !writes {
         return None;
     }
-    // With one worker, writes would otherwise be published only once per iteration.
-    worker.publish_propagated();
-    let cause = if connection
-        .session()
-        .runs_any(command, |it| worker.may_write(it) && backlog::delays(worker, it))
-    {
-        Cause::Export
-    } else if worker.node().replication.is_pressured() && pressure::update(worker) == Pressure::Full
-    {
-        worker.node().shared.replication.counters().throttled_writes.fetch_add(1, Relaxed);
-        Cause::LogReader
-    } else if worker.node().search.is_behind && feed::delays(worker, connection, command) {
-        Cause::Index
-    } else {
-        return None;
-    };
+    let cause = cause_of_delay(worker, connection, command)?;
     let throttle = &mut worker.node_mut().throttle;
     let is_first = throttle.delayed[cause as usize].is_empty();
     throttle.delayed[cause as usize].push(index);
@@ -77,6 +62,29 @@ pub fn delay_write(
         wake_all(worker);
     }
     Some(Flow::Wait(Wait::Backlog))
+}
+
+fn cause_of_delay(
+    worker: &mut Worker,
+    connection: &Connection,
+    command: &Command,
+) -> Option<Cause> {
+    let session = connection.session();
+    if !session.caller.is_primary {
+        // With one worker, writes would otherwise be published only once per iteration.
+        worker.publish_propagated();
+        if session.runs_any(command, |it| worker.may_write(it) && backlog::delays(worker, it)) {
+            return Some(Cause::Export);
+        }
+        if worker.node().replication.is_pressured() && pressure::update(worker) == Pressure::Full {
+            worker.node().shared.replication.counters().throttled_writes.fetch_add(1, Relaxed);
+            return Some(Cause::LogReader);
+        }
+    }
+    if worker.node().search.is_behind && feed::delays(worker, connection, command) {
+        return Some(Cause::Index);
+    }
+    None
 }
 
 fn resume_later(worker: &mut Worker, cause: Cause) {

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::{INDEX, assert_equals_keys, assert_is_own_nearest, count, run, write};
 use crate::common::client::frame;
 use crate::common::replication::{
-    Server, assert_same_data, digest, follow, number, promote, replica_of, wait_for_link,
+    Server, Stopped, assert_same_data, digest, follow, number, promote, replica_of, wait_for_link,
     wait_until_caught_up,
 };
 use crate::common::{Client, Node, eventually, field_in};
@@ -149,4 +149,35 @@ fn a_released_file_is_loaded() {
     let node = Server::Ours(2).start().with_file("dump.rdb", &std::fs::read(path).unwrap()).node();
     assert_has_all(&node, 50);
     assert_eq!(node.connect().run("FT.SUGGET suggestions he WITHPAYLOADS").texts(), ["hello", "p"]);
+}
+
+/// A query waits for the writes that the index lacks, so those must be few.
+#[test]
+fn a_replica_applies_a_burst_no_faster_than_it_indexes() {
+    const DOCUMENTS: i64 = 1000;
+    /// The batch in progress and the queue each have at most 800 KB.
+    const UNINDEXED_MAX: i64 = 450;
+    let primary = Node::ringfort(1);
+    let mut client = primary.connect();
+    run(&mut client, "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT NOSTEM");
+    let replicas = [1, 4].map(|workers| replica_of(&primary, Server::Ours(workers)));
+    for replica in &replicas {
+        assert_eq!(count(&mut replica.connect(), "*"), 0);
+    }
+    let stopped = replicas.each_ref().map(Stopped::stop);
+    let text: String = (0..800).map(|word| format!("w{word:03},")).collect();
+    for number in 0..DOCUMENTS {
+        run(&mut client, &format!("HSET d:{number} t {text}"));
+    }
+    for (replica, stopped) in replicas.iter().zip(stopped) {
+        let mut client = replica.connect();
+        drop(stopped);
+        eventually("the replica has indexed everything", || {
+            let applied = run(&mut client, "DBSIZE").integer();
+            let indexed = number(replica, "search_total_num_docs_in_indexes");
+            assert!(applied - indexed <= UNINDEXED_MAX, "{indexed} of {applied} are indexed");
+            (indexed == DOCUMENTS).then_some(())
+        });
+        assert_same_data(&[&primary, replica]);
+    }
 }

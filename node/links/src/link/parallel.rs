@@ -4,7 +4,7 @@
 //! it enters the log, and is acknowledged, only as a whole. Meanwhile the next plan is built from
 //! the input that arrives.
 
-use ringfort_apply::plans::{self, PLAN_BYTES_MIN, is_order_free, new_planner};
+use ringfort_apply::plans::{self, PLAN_BYTES_MIN, is_order_free};
 use ringfort_engine::locks::lock;
 use ringfort_replication::apply::{Plan, Planner};
 use ringfort_server::{Client, Connection, ConnectionId, Wait, input, start_task};
@@ -51,6 +51,12 @@ impl ParallelApply {
 fn wants_plan<C: Context>(cx: &C, connection: &Connection<C>) -> bool {
     let Some(link) = connection.kind().link() else { return false };
     link.parallel.is_lagging && cx.workers() > 1
+}
+
+/// The write of an indexed key may have to wait for its index, which a plan cannot.
+fn new_planner(cx: &impl Context, database: usize) -> Planner {
+    let indexed_keys = cx.keyspace().databases[0].observed_keys();
+    plans::new_planner(cx, database).excluding(indexed_keys)
 }
 
 /// Extends the next plan with the connection's input, while the previous one runs.
