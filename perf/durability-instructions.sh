@@ -39,7 +39,8 @@ row() {
     if [ -n "${4:-}" ]; then
         mkdir "$directory/replica"
         "$1" --port $((port + 1)) --dir "$directory/replica" "${options[@]}" --replicaof 127.0.0.1 "$port" > /dev/null &
-        wait_for_log $primary 'Synchronization with replica .* succeeded'
+        # An earlier release, as the baseline, logs the second text.
+        wait_for_log $primary 'Replica .* is online\|Synchronization with replica .* succeeded'
         [ "$4" = 0 ] || wait_for_log $primary 'Synchronous replication: ok'
     fi
     seq -f 'SET key:%012g xxx' 0 999 | redis-cli -p "$port" > /dev/null

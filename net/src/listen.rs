@@ -69,10 +69,7 @@ pub fn listen_tcp_overlapping(
     };
     let step = |step: &'static str| {
         move |source: io::Error| ListenError {
-            text: format!(
-                "Could not create server TCP listening socket {host}:{port}: {step}{}",
-                plain(&source)
-            ),
+            text: format!("Failed to open a listener on {host}:{port}: {step}{}", plain(&source)),
             source,
         }
     };
@@ -279,9 +276,7 @@ mod tests {
         let error = listen_tcp("127.0.0.1", port, 16).unwrap_err();
         assert_eq!(
             error.to_string(),
-            format!(
-                "Could not create server TCP listening socket 127.0.0.1:{port}: bind: Address already in use"
-            )
+            format!("Failed to open a listener on 127.0.0.1:{port}: bind: Address already in use")
         );
         assert!(!error.is_unavailable());
     }

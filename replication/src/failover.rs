@@ -21,6 +21,7 @@ use std::collections::VecDeque;
 
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
+use ringfort_resp::log_text;
 use ringfort_resp::text::number;
 
 use crate::identity::{PsyncRequest, Replid};
@@ -239,7 +240,7 @@ impl Failover {
         let synced = |replica: &&Replica| replica.online && replica.acked == end;
         if let Some(replica) = replicas.iter().filter(wanted).find(synced) {
             let (host, port) = (replica.host.clone(), replica.port);
-            self.log(format!("Failover target {host}:{port} is synced, failing over."));
+            self.log(format!("FAILOVER: {host}:{port} has caught up and is asked to take over"));
             self.become_replica(host, port);
         }
     }
@@ -252,7 +253,7 @@ impl Failover {
         }
         match (self.request.force, self.request.target.clone()) {
             (true, Some(Target { host, port })) => {
-                self.log(format!("FAILOVER to {host}:{port} time out exceeded, failing over."));
+                self.log(format!("FAILOVER to {host}:{port} {}", log_text::FAILOVER_FORCED));
                 let port = u16::try_from(port).expect("the port matched a replica's");
                 self.become_replica(host, port);
             }
@@ -273,7 +274,7 @@ impl Failover {
     /// earlier is retried like any replica's, until FAILOVER ABORT.)
     pub fn handle_refused(&mut self) {
         if self.stage == FailoverStage::InProgress {
-            self.abort("Failover target rejected psync request");
+            self.abort(log_text::FAILOVER_REJECTED);
         }
     }
 
@@ -444,7 +445,7 @@ mod tests {
     }
 
     const ANY: &str = "+OK\nFAILOVER requested to any replica.\nPauseWrites";
-    const SYNCED: &str = "Failover target 10.0.0.1:1 is synced, failing over.\n\
+    const SYNCED: &str = "FAILOVER: 10.0.0.1:1 has caught up and is asked to take over\n\
                           BecomeReplica { host: \"10.0.0.1\", port: 1 }";
 
     fn check_error(command: &str, error: &str) {

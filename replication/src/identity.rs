@@ -24,6 +24,7 @@ use std::ops::RangeInclusive;
 
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
+use ringfort_resp::log_text;
 use ringfort_resp::text::number;
 
 /// A replication ID, which names a history. It has 40 characters, hexadecimal in all known servers.
@@ -133,19 +134,20 @@ pub enum FullSyncReason {
 
 impl FullSyncReason {
     /// Returns the log message for this reason for a full sync, with `replica` as the replica's
-    /// name. It follows Redis's wording, which users and tests search for.
+    /// name.
     pub fn in_words(&self, replica: &str) -> String {
-        let refusal = "Partial resynchronization not accepted:";
-        let lack = format!("Unable to partial resync with replica {replica} for lack of backlog");
+        let refusal = format!("Replica {replica} needs a full sync:");
+        let lack = format!("{} {replica} for lack of backlog", log_text::PARTIAL_RESYNC_REFUSED);
         match self {
-            FullSyncReason::Requested => format!("Full resync requested by replica {replica}"),
+            FullSyncReason::Requested => format!("Replica {replica} asks for a full sync"),
             FullSyncReason::OtherHistory { asked, replid, replid2 } => format!(
-                "{refusal} Replication ID mismatch (Replica asked for '{}', my replication IDs are '{replid}' and '{}')",
+                "{refusal} its replication ID '{}' is neither '{replid}' nor '{}'",
                 asked.escape_debug(),
                 replid2.unwrap_or(Replid::NONE)
             ),
             FullSyncReason::PastSecondOffset { asked, second_offset } => format!(
-                "{refusal} Requested offset for second ID was {asked}, but I can reply up to {second_offset}"
+                "{refusal} it asks for offset {asked} of the previous replication ID, which \
+                 ends at {second_offset}"
             ),
             FullSyncReason::NoBacklog { asked } => {
                 format!("{lack} (Replica request was: {asked}).")
@@ -154,10 +156,9 @@ impl FullSyncReason {
                 "{lack} (Replica request was: {asked}, and the backlog begins at {}).",
                 first + 1
             ),
-            FullSyncReason::Ahead { asked, end } => format!(
-                "Warning: replica {replica} tried to PSYNC with an offset ({asked}) that is greater than the master \
-                 replication offset ({end})."
-            ),
+            FullSyncReason::Ahead { asked, end } => {
+                format!("{refusal} it asks for offset {asked}, but this node is only at {end}")
+            }
         }
     }
 }
@@ -310,8 +311,8 @@ mod tests {
         }
         for next in [202, i64::MAX] {
             let text = format!(
-                "Warning: replica R tried to PSYNC with an offset ({next}) that is greater than the master replication \
-                 offset (200)."
+                "Replica R needs a full sync: it asks for offset {next}, but this node is only \
+                 at 200"
             );
             check(request(b'b', next), Err(&text));
         }
@@ -321,8 +322,8 @@ mod tests {
     fn previous_replid_is_accepted_up_to_the_second_offset() {
         check(request(b'a', 51), Ok(50));
         check(request(b'a', 101), Ok(100));
-        let past = "Partial resynchronization not accepted: Requested offset for second ID was 102, but I can reply up \
-                    to 101";
+        let past = "Replica R needs a full sync: it asks for offset 102 of the previous \
+                    replication ID, which ends at 101";
         check(request(b'a', 102), Err(past));
     }
 
@@ -330,8 +331,7 @@ mod tests {
     fn replica_of_another_history_needs_a_full_sync() {
         let (a, b, c) = (replid(b'a'), replid(b'b'), replid(b'c'));
         let text = format!(
-            "Partial resynchronization not accepted: Replication ID mismatch (Replica asked for '{c}', my replication IDs \
-             are '{b}' and '{a}')"
+            "Replica R needs a full sync: its replication ID '{c}' is neither '{b}' nor '{a}'"
         );
         check(request(b'c', 101), Err(&text));
         check(request(b'B', 101), Ok(100));
@@ -340,7 +340,7 @@ mod tests {
     #[test]
     fn replica_may_ask_for_a_full_sync() {
         let fresh = PsyncRequest { replid: "?".into(), next: -1, failover: false };
-        check(fresh, Err("Full resync requested by replica R"));
+        check(fresh, Err("Replica R asks for a full sync"));
     }
 
     #[test]

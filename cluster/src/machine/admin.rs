@@ -433,9 +433,11 @@ impl Machine {
             return error(format!("No failover: {NO_COPY}"));
         }
         let text = match (takes_over, is_forced) {
-            (true, _) => "Taking over the master (user request).",
-            (false, true) => "Forced failover user request accepted.",
-            (false, false) => "Manual failover user request accepted.",
+            (true, _) => "CLUSTER FAILOVER TAKEOVER: replacing the primary without an election",
+            (false, true) => {
+                "CLUSTER FAILOVER FORCE: starting an election without waiting for the primary"
+            }
+            (false, false) => "CLUSTER FAILOVER: asking the primary to pause writes",
         };
         self.log(Level::Notice, text.to_owned());
         if takes_over {

@@ -456,7 +456,7 @@ impl Machine {
             self.log(
                 Level::Notice,
                 format!(
-                    "configEpoch collision with node {}. configEpoch set to {}",
+                    "Node {} has the same config epoch, so this node changes its own to {}",
                     self.named(sender),
                     self.myself().config_epoch
                 ),
@@ -525,7 +525,7 @@ impl Machine {
         let named = self.named(primary);
         self.log(
             Level::Notice,
-            format!("Configuration change detected. Reconfiguring myself as a replica of {named}"),
+            format!("The slot map has changed. This node becomes a replica of {named}"),
         );
         // Clients must be redirected before the data side refuses their writes, and without waiting
         // for the commands that delay its change of role.

@@ -16,6 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ringfort_resp::log_text;
 use ringfort_resp::slot::Slot;
 
 use super::confirmation::PendingConfirmation;
@@ -113,7 +114,8 @@ impl Machine {
             self.log(
                 Level::Notice,
                 format!(
-                    "Start of election delayed for {delay_ms} milliseconds (rank #{rank}, offset {}).",
+                    "{} {delay_ms} milliseconds (rank #{rank}, offset {}).",
+                    log_text::ELECTION_DELAYED,
                     self.offset()
                 ),
             );
@@ -209,7 +211,7 @@ impl Machine {
     fn explain(&mut self, reason: String) {
         if self.state.why_no_failover != reason {
             if !reason.is_empty() {
-                self.log(Level::Notice, format!("Currently unable to failover: {reason}"));
+                self.log(Level::Notice, format!("This replica cannot take over yet: {reason}"));
             }
             self.state.why_no_failover = reason;
         }
@@ -295,12 +297,12 @@ impl Machine {
         self.todo.persist = true;
         let epoch = self.state.current_epoch;
         let why = match cause {
-            ElectionCause::PrimaryFailed => "Our master has failed.",
-            ElectionCause::PrimaryLostData => "Our master has lost data that we have.",
-            ElectionCause::NoQuorum => "Our master has no quorum.",
+            ElectionCause::PrimaryFailed => "The primary has failed.",
+            ElectionCause::PrimaryLostData => "The primary has lost data that this replica has.",
+            ElectionCause::NoQuorum => "The primary has no quorum.",
             ElectionCause::ByHand => "Requested by an operator.",
         };
-        self.log(Level::Notice, format!("Starting a failover election for epoch {epoch}. {why}"));
+        self.log(Level::Notice, format!("Requesting votes for epoch {epoch}. {why}"));
         // Let a voter that has not yet heard of the failure trust the best replica.
         let force_ack = cause != ElectionCause::PrimaryFailed || self.is_best();
         let ballot = Ballot { asked_ms: self.now_ms, votes: BTreeSet::new() };
@@ -332,7 +334,7 @@ impl Machine {
             Some(reason) => {
                 self.log(
                     Level::Notice,
-                    format!("Failover auth denied to {}: {reason}", self.named(candidate)),
+                    format!("Refusing to vote for {}: {reason}", self.named(candidate)),
                 );
                 // Without this update, the candidate would retry forever if the owner is down too.
                 let behind = self.outdated_primary(candidate, header);
@@ -351,23 +353,23 @@ impl Machine {
         let primary = node.primary.and_then(|id| self.state.node(&id));
         let (asked, current) = (header.current_epoch, self.state.current_epoch);
         let reason = if self.must_abstain() {
-            Some("this node is not yet confirmed as a master")
+            Some("this node is not yet confirmed as a primary")
         } else if asked < current {
-            return Some(format!("reqEpoch ({asked}) < curEpoch({current})"));
+            return Some(format!("its epoch {asked} is older than the current epoch {current}"));
         } else if self.state.last_vote_epoch >= asked {
-            return Some(format!("already voted for epoch {}", self.state.last_vote_epoch));
+            return Some(format!("this node has voted in epoch {}", self.state.last_vote_epoch));
         } else if self.greatest_config_epoch() >= asked {
             Some("this epoch is already in use as a config epoch")
         } else if !node.is_replica() {
-            Some("it is a master node")
+            Some("it is not a replica")
         } else if primary.is_none() {
-            Some("I don't know its master")
+            Some("its primary is unknown")
         } else if !header.force_ack && primary.is_some_and(|primary| !primary.has_failed()) {
-            Some("its master is up")
+            Some("its primary has not failed")
         } else if self.newer_owner(header).is_some() {
             Some("its slots have a newer owner")
         } else if self.outdated_primary(candidate, header).is_some() {
-            Some("its master has claimed slots that it does not know of")
+            Some("its primary has claimed slots that it does not know of")
         } else {
             None
         };
@@ -397,7 +399,7 @@ impl Machine {
             self.voted_for_own_replica_ms = Some(self.now_ms);
         }
         let named = self.named(candidate);
-        self.log(Level::Notice, format!("Failover auth granted to {named} for epoch {epoch}"));
+        self.log(Level::Notice, format!("Voting for {named} in epoch {epoch}"));
         #[cfg(test)]
         if self.has_fault(super::InjectedBug::VoteSentBeforePersisted) {
             self.todo.persist = false;
@@ -461,10 +463,10 @@ impl Machine {
     }
 
     fn win(&mut self, epoch: u64, asked_ms: u64) {
-        self.log(Level::Notice, "Failover election won: I'm the new master.".to_owned());
+        self.log(Level::Notice, "This node has won the election and is now a primary".to_owned());
         let myself = self.state.myself_mut();
         myself.config_epoch = myself.config_epoch.max(epoch);
-        self.log(Level::Notice, format!("configEpoch set to {epoch} after successful failover"));
+        self.log(Level::Notice, format!("This node's config epoch is now {epoch}"));
         self.replace_primary();
         if self.now_ms >= asked_ms + VOTES_MS {
             // The votes may have been delayed while this node was frozen or partitioned, so the

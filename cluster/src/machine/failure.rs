@@ -25,7 +25,7 @@ impl Machine {
     pub(super) fn suspect(&mut self, suspects: Vec<NodeId>) {
         for id in &suspects {
             self.set_suspicion(*id, true);
-            self.log(Level::Notice, format!("NODE {} possibly failing.", self.named(*id)));
+            self.log(Level::Notice, format!("Node {} is not responding (PFAIL)", self.named(*id)));
         }
         if !suspects.is_empty() && self.myself().may_vote() {
             self.tell_suspicions(&suspects);
@@ -92,7 +92,10 @@ impl Machine {
         let agree = self.reports_len(id) + usize::from(self.myself().may_vote());
         if agree >= self.quorum() {
             let named = self.named(id);
-            self.log(Level::Notice, format!("Marking node {named} as failing (quorum reached)."));
+            self.log(
+                Level::Notice,
+                format!("A majority agrees that node {named} has failed (FAIL)"),
+            );
             self.mark_failed(id);
             let members = self.connected_members();
             members.into_iter().for_each(|member| self.send_to(member, Body::Fail(id)));
@@ -103,7 +106,10 @@ impl Machine {
         let node = self.state.member(&id).filter(|node| !node.has_failed());
         if node.is_some() && id != self.my_id() {
             let (sender, named) = (self.named(sender), self.named(id));
-            self.log(Level::Notice, format!("FAIL message received from {sender} about {named}"));
+            self.log(
+                Level::Notice,
+                format!("Node {sender} reports that {named} has failed (FAIL)"),
+            );
             self.mark_failed(id);
         }
     }
@@ -144,12 +150,15 @@ impl Machine {
         self.todo.save = true;
         let who = match self.state.node(&id) {
             Some(node) if node.may_vote() => {
-                "is reachable again and nobody is serving its slots after some time."
+                "it responds again, and no replica has taken over its slots"
             }
-            Some(node) if node.is_replica() => "replica is reachable again.",
-            _ => "master without slots is reachable again.",
+            Some(node) if node.is_replica() => "it responds again, and is a replica",
+            _ => "it responds again, and has no slots",
         };
-        self.log(Level::Notice, format!("Clear FAIL state for node {}: {who}", self.named(id)));
+        self.log(
+            Level::Notice,
+            format!("Node {} no longer counts as failed: {who}", self.named(id)),
+        );
     }
 
     fn set_suspicion(&mut self, id: NodeId, is_suspect: bool) {

@@ -1,5 +1,6 @@
 //! Whether the cluster can serve clients, as seen by this node: `cluster_state` in CLUSTER INFO.
 
+use ringfort_resp::log_text;
 use ringfort_resp::slot::SLOTS;
 
 use super::{Level, Machine};
@@ -44,12 +45,12 @@ impl Machine {
             let was_ok = std::mem::replace(&mut self.state.health, health) == Health::Ok;
             self.todo.slots_changed = true;
             match health {
-                Health::Ok => self.log(Level::Notice, "Cluster state changed: ok".to_owned()),
+                Health::Ok => self.log(Level::Notice, format!("{}: ok", log_text::CLUSTER_STATE)),
                 Health::Failed(reason) => {
                     if was_ok {
-                        self.log(Level::Warning, "Cluster state changed: fail".to_owned());
+                        self.log(Level::Warning, format!("{}: fail", log_text::CLUSTER_STATE));
                     }
-                    let text = format!("Cluster is currently down: {}", self.in_words(reason));
+                    let text = format!("The cluster is down: {}", self.in_words(reason));
                     self.log(Level::Warning, text);
                 }
             }

@@ -393,7 +393,7 @@ impl Machine {
             self.links.get_mut(&link).expect("a peer's links exist").node = Some(node.id);
         }
         peer.heard_ms = self.now_ms;
-        self.log(Level::Notice, format!("Handshake with node {} completed.", node.id));
+        self.log(Level::Notice, format!("Met node {}", node.id));
         self.note_number(peer.number, node.id);
         self.peers.insert(node.id, peer);
         self.state.insert(node);
@@ -482,10 +482,7 @@ impl Machine {
         let named = self.named(id);
         self.log(
             Level::Notice,
-            format!(
-                "Address updated for node {named}, now {ip}:{}",
-                ports.for_clients(self.config.tls_bus)
-            ),
+            format!("Node {named} has moved to {ip}:{}", ports.for_clients(self.config.tls_bus)),
         );
         if has_moved {
             let link = self.peer_mut(id).link;

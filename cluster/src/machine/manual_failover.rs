@@ -5,6 +5,8 @@
 //! 3. When the replica has reached that offset, it starts an election. Voters grant their vote even
 //!    though the primary has not failed.
 
+use ringfort_resp::log_text;
+
 use super::{Action, Level, Machine};
 use crate::id::NodeId;
 use crate::message::{Body, Header};
@@ -97,7 +99,7 @@ impl Machine {
         }
         // A repeated request does not resume writes: the replica may still get the earlier offset.
         let named = self.named(replica);
-        self.log(Level::Notice, format!("Manual failover requested by replica {named}."));
+        self.log(Level::Notice, format!("{} {named}.", log_text::MANUAL_FAILOVER_REQUESTED));
         let timeout_ms = self.config.manual_failover_timeout_ms;
         let end_ms = self.now_ms + timeout_ms + MARGIN_MS;
         self.manual_failover = ManualFailover::Giving { replica, end_ms, is_paused: false };
@@ -136,7 +138,8 @@ impl Machine {
             TakeoverStage::Behind(paused) if has_copy && offset >= *paused => {
                 *stage = TakeoverStage::Standing;
                 self.todo.election = true;
-                let text = "All master replication stream processed, manual failover can start.";
+                let text = "This replica has caught up with its paused primary, so the failover \
+                     proceeds";
                 self.log(Level::Notice, text.to_owned());
                 true
             }
@@ -150,7 +153,7 @@ impl Machine {
             ManualFailover::Giving { end_ms, .. } | ManualFailover::Taking { end_ms, .. } => end_ms,
         };
         if self.now_ms > end_ms {
-            self.log(Level::Warning, "Manual failover timed out.".to_owned());
+            self.log(Level::Warning, log_text::MANUAL_FAILOVER_TIMED_OUT.to_owned());
             self.end_manual_failover();
         }
     }

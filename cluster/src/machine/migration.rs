@@ -40,7 +40,10 @@ impl Machine {
             && most > 1
             && spared == Some(self.my_id())
         {
-            self.log(Level::Notice, format!("Migrating to orphaned master {target}"));
+            self.log(
+                Level::Notice,
+                format!("Becoming a replica of {target}, which has no working replica"),
+            );
             self.follow(target);
         }
     }

@@ -79,7 +79,7 @@ impl Machine {
             return;
         }
         // Like any requested failover, this ignores `cluster-replica-no-failover`.
-        let text = "Forced failover primary request accepted: the primary is shutting down";
+        let text = "Taking over at the request of the primary, which is shutting down";
         self.log(Level::Notice, text.to_owned());
         self.start_taking_over(true);
     }

@@ -196,7 +196,8 @@ impl Machine {
             return Err(Error::new("NOGOODSLAVE No suitable replica to promote"));
         }
         let name = readable(&primary.name);
-        own.out.log(Level::Notice, format!("Executing user requested FAILOVER of '{name}'"));
+        own.out
+            .log(Level::Notice, format!("Starting a failover of '{name}' at a client's request"));
         primary.start_failover(own, kind);
         act(primary, own);
         reply.ok();

@@ -160,7 +160,7 @@ impl Primary {
             {
                 self.failover.delay_told_ms = Some(attempted_ms);
                 let text = format!(
-                    "Next failover delay: I will not start a failover of {} for another {} ms",
+                    "The next failover of {} can start in {} ms at the earliest",
                     readable(&self.name),
                     election_start_ms - own.now_ms()
                 );

@@ -84,8 +84,8 @@ pub(super) struct Failover {
     /// When the sentinel may retry after a failed failover attempt, or `None` if no early retry is
     /// scheduled.
     pub retry_ms: Option<u64>,
-    /// The start time of the failover attempt for which "Next failover delay" was already logged,
-    /// if any, so that it is logged only once.
+    /// The start time of the failover attempt whose retry delay was already logged, if any,
+    /// so that it is logged only once.
     pub delay_told_ms: Option<u64>,
 }
 

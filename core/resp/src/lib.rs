@@ -1,6 +1,6 @@
 //! RESP2 and RESP3: the request parser, the reply writer, and the parser and framer for replies
-//! from other servers. Also the rest of what peers must agree on: error replies, hash slots, and
-//! the text form of numbers and patterns.
+//! from other servers. Also the rest of what peers must agree on: error replies, hash slots, the
+//! text form of numbers and patterns, and the log messages that tools match.
 //!
 //! Source: the RESP specification (redis.io, "Redis serialization protocol specification"). Limits
 //! and error texts match a running Redis 7.
@@ -11,6 +11,7 @@ pub mod encode;
 pub mod error;
 pub mod frame;
 mod insertions;
+pub mod log_text;
 pub mod remote_error;
 pub mod reply;
 pub mod request;

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8};
 use ringfort_commands::table::{Command, Flags, Handler};
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
+use ringfort_resp::log_text;
 use ringfort_server::{Scheduler, lock};
 use ringfort_store::number_set::NumberSet;
 
@@ -197,8 +198,9 @@ impl<N: Node> Worker<N> {
         self.shared().restrictions.set(restriction::BUSY, true);
         self.post_all(Worker::wake_lock_queue);
         ringfort_server::warning!(
-            "Slow script detected: still in execution after {elapsed_ms} milliseconds. You can try killing the script \
-             using the {} command. Script name is: {}.",
+            "{}: still in execution after {elapsed_ms} milliseconds. You can try killing the \
+             script using the {} command. Script name is: {}.",
+            log_text::SLOW_SCRIPT,
             if running.is_function { "FUNCTION KILL" } else { "SCRIPT KILL" },
             running.name
         );

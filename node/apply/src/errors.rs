@@ -21,6 +21,7 @@ use ringfort_config::PropagationError;
 use ringfort_engine::Context as CommandContext;
 use ringfort_process::temporary_files;
 use ringfort_resp::error::Error;
+use ringfort_resp::log_text;
 
 use crate::Context;
 use crate::eviction::{drop_keys_of_failed, may_lack_keys};
@@ -141,8 +142,9 @@ fn handle_primary_error(cx: &mut impl Context, spec: &Spec, text: &str, is_unsup
         ringfort_server::warning!("Skipping the command '{name}' in the AOF, which failed: {text}");
     } else {
         ringfort_server::warning!(
-            "== CRITICAL == This replica is sending an error to its master: '{text}' after \
-             processing the command '{name}'"
+            "{} This replica is sending an error to its master: '{text}' after processing the \
+             command '{name}'",
+            log_text::CRITICAL
         );
         if is_fatal {
             ringfort_server::warning!("Exiting, as propagation-error-behavior requires.");

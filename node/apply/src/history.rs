@@ -129,7 +129,7 @@ impl History {
             let replid = ringfort_process::random::replid();
             self.update(|it| it.start_log(replid));
             ringfort_server::notice!(
-                "Replication backlog created, my new replication IDs are '{replid}' and '{}'",
+                "Created the backlog, with replication ID {replid} and previous ID {}",
                 Replid::NONE
             );
         }

@@ -180,9 +180,7 @@ impl<D: Data> Control<D> {
             if let Err(error) = written.await {
                 // Exit as Redis and Valkey do, because a vote that is not on disk could be cast
                 // twice.
-                ringfort_server::warning!(
-                    "Fatal: can't update cluster config file: {error}. Exiting."
-                );
+                ringfort_server::warning!("Exiting, because nodes.conf cannot be saved: {error}");
                 ringfort_process::temporary_files::exit(1);
             }
             let syncs_later = {

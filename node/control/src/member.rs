@@ -13,6 +13,7 @@ use ringfort_cluster::state::{ClusterState, Node};
 use ringfort_cluster::view::{Client, Endpoint, View};
 use ringfort_config::Config;
 use ringfort_net::clock;
+use ringfort_resp::log_text;
 use ringfort_server::listeners::{self, Listen};
 
 use super::{SlotMap, StateFile, endpoint, machine_config, validate_ports};
@@ -47,24 +48,30 @@ impl Member {
         let unix_zero_ms = clock::wall_clock_ms() as u64 - now_ms;
         let saved = nodes_conf::parse(text.as_bytes(), config.tls.tls_cluster).map_err(|error| {
             format!(
-                "Unrecoverable error: corrupted cluster config file '{}': {error}. Restore it from a backup, or remove it and \
-                 add the node to its cluster again. Use 'ringfort check' to validate a backup.",
+                "The cluster config file '{}' is corrupt: {error}. Restore it from a backup, or \
+                 remove it and add the node to its cluster again. Use 'ringfort check' to \
+                 validate a backup.",
                 path.display()
             )
         })?;
         if let Some(state) = &saved {
-            ringfort_server::notice!("Node configuration loaded, I'm {}", state.myself().id);
+            ringfort_server::notice!(
+                "Loaded the cluster state. This node's ID is {}",
+                state.myself().id
+            );
         }
         let mut state = saved.unwrap_or_else(|| {
             let id = NodeId::from_random(random);
-            ringfort_server::notice!("No cluster configuration found, I'm {id}");
+            ringfort_server::notice!(
+                "Starting with an empty cluster state. This node's ID is {id}"
+            );
             ClusterState::new(Node::new(id, NodeFlags::PRIMARY))
         });
         state.unix_zero_ms = unix_zero_ms;
         let port = validate_ports(config, workers)?;
         let listen = Listen { port, ..config.network.listen() };
         let listeners = listeners::open(&listen)
-            .map_err(|_| format!("Failed listening on port {port} (cluster), aborting."))?;
+            .map_err(|_| format!("{} {port} (cluster), aborting.", log_text::LISTEN_FAILED))?;
         if !config.tls.tls_cluster {
             warn_if_open(&listen);
         }

@@ -32,10 +32,7 @@ impl StateFile {
     pub fn open(path: &Path) -> Result<(StateFile, String), String> {
         let name = path.display();
         let failed = |error: io::Error| {
-            format!(
-                "Can't open {name} in order to lock it: {}",
-                ringfort_server::os_error_text(&error)
-            )
+            format!("Can't open and lock {name}: {}", ringfort_server::os_error_text(&error))
         };
         let path = std::path::absolute(path).map_err(failed)?;
         let file =
@@ -43,8 +40,8 @@ impl StateFile {
         let file = file.map_err(failed)?;
         if !try_lock(&file).map_err(failed)? {
             return Err(format!(
-                "Sorry, the cluster configuration file {name} is already used by a different cluster node. Please \
-                 make sure that different nodes use different cluster configuration files."
+                "Another node has locked {name}. Give each node its own 'cluster-config-file' \
+                 or 'dir'."
             ));
         }
         let text = std::fs::read_to_string(&path).map_err(failed)?;
@@ -116,7 +113,7 @@ mod tests {
         let path = directory.join("nodes.conf");
         let (file, text) = StateFile::open(&path).unwrap();
         assert_eq!(text, "");
-        assert!(StateFile::open(&path).is_err_and(|error| error.contains("already used")));
+        assert!(StateFile::open(&path).is_err_and(|error| error.contains("has locked")));
         let mut written = file.write(&Waker::new().unwrap(), "one\n".to_owned(), true);
         while written.try_take().is_none() {
             std::thread::yield_now();

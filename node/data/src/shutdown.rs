@@ -18,6 +18,7 @@ use ringfort_persistence::{append_only, snapshot};
 use ringfort_process::ShutdownSignal;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
+use ringfort_resp::log_text;
 use ringfort_server::calls::Answer;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
 use ringfort_server::tasks::{call_on, on_all_workers, on_worker};
@@ -111,9 +112,7 @@ async fn shut_down(worker: &WorkerHandle, how: ShutdownOn) -> bool {
         return true;
     }
     if lock(&worker.borrow().node().shared.shutdown).stage != ShutdownStage::Aborted {
-        ringfort_server::warning!(
-            "Errors trying to shut down the server. Check the logs for more information."
-        );
+        ringfort_server::warning!("{}", log_text::SHUTDOWN_FAILED);
     }
     on_all_workers(worker, |worker| pause::end(worker, PauseBy::Shutdown)).await;
     let mut worker = worker.borrow_mut();
@@ -148,14 +147,14 @@ fn join(worker: &WorkerHandle, now: bool) -> Option<(bool, Answer)> {
 /// Waits for replicas, saves, and stops all workers, which ends the process. Returns false if the
 /// shutdown failed or was aborted.
 async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
-    ringfort_server::notice!("User requested shutdown...");
+    ringfort_server::notice!("Shutting down");
     let shared = Arc::clone(&worker.borrow().node().shared);
     wait_for_replicas(worker).await;
     {
         let mut shutdown = lock(&shared.shutdown);
         shutdown.deadline_ms = None;
         if shutdown.stage == ShutdownStage::Aborted {
-            ringfort_server::notice!("Shutdown manually aborted.");
+            ringfort_server::notice!("{}", log_text::SHUTDOWN_ABORTED);
             return false;
         }
         shutdown.stage = ShutdownStage::Finishing;
@@ -164,12 +163,12 @@ async fn carry_out(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     if let Some(control) = control.filter(|_| how.safe)
         && call_on(worker, control, |control| control.is_voter()).await
     {
-        let text = "This is a voting primary. Shutting down may cause the cluster to go down.";
+        let text = "The cluster may fail without this primary's vote.";
         if !how.force {
-            ringfort_server::warning!("{text} Can't exit.");
+            ringfort_server::warning!("{text} The shutdown is refused.");
             return false;
         }
-        ringfort_server::warning!("{text} Exit anyway.");
+        ringfort_server::warning!("{text} The shutdown is forced.");
     }
     if !wait_for_initial_aof(worker, how).await || !store_data(worker, how).await {
         return false;
@@ -192,9 +191,9 @@ async fn wait_for_initial_aof(worker: &WorkerHandle, how: ShutdownOn) -> bool {
         return true;
     }
     if how.force {
-        ringfort_server::warning!("Writing initial AOF. Exit anyway.");
+        ringfort_server::warning!("Forcing the shutdown, although the initial AOF is incomplete");
     } else {
-        ringfort_server::warning!("Writing initial AOF, can't exit.");
+        ringfort_server::warning!("{}", log_text::SHUTDOWN_NEEDS_AOF);
     }
     how.force
 }
@@ -258,12 +257,12 @@ async fn save_snapshot(worker: &WorkerHandle, how: ShutdownOn) -> bool {
     if is_data_partial(&*worker.borrow()) {
         return true;
     }
-    ringfort_server::notice!("Saving the final RDB snapshot before exiting.");
+    ringfort_server::notice!("Saving a snapshot for the shutdown");
     let Err(error) = snapshot::save_at_shutdown(worker).await else { return true };
     if how.force {
-        ringfort_server::warning!("Error trying to save the DB. Exit anyway.");
+        ringfort_server::warning!("Forcing the shutdown, although the snapshot was not saved");
     } else {
-        ringfort_server::warning!("Error trying to save the DB, can't exit: {error}");
+        ringfort_server::warning!("{}: {error}", log_text::SHUTDOWN_SAVE_FAILED);
     }
     how.force
 }
@@ -326,7 +325,7 @@ async fn wait_for_replicas(worker: &WorkerHandle) {
         shutdown.stage == ShutdownStage::Waiting && !shutdown.now
     };
     if behind() > 0 {
-        ringfort_server::notice!("Waiting for replicas before shutting down.");
+        ringfort_server::notice!("The shutdown waits for replicas to catch up");
     }
     loop {
         // Register the wait first, so that an acknowledgement between the check and the await is
@@ -357,14 +356,12 @@ fn log_replica_lag(shared: &Shared, end: u64) {
             continue;
         }
         ringfort_server::notice!(
-            "Lagging replica {}:{} reported offset {} behind master, state={state}.",
+            "{} {}:{} reported offset {} behind master, state={state}.",
+            log_text::LAGGING_REPLICA,
             lock(&replica.address),
             replica.port.load(Relaxed),
             end - ack
         );
     }
-    ringfort_server::notice!(
-        "{in_sync} of {} replicas are in sync when shutting down.",
-        replicas.len()
-    );
+    ringfort_server::notice!("{in_sync} of {} {}", replicas.len(), log_text::REPLICAS_IN_SYNC);
 }

@@ -16,6 +16,7 @@ use ringfort_net::files::FileExecutor;
 use ringfort_net::{Mailbox, Sockets};
 use ringfort_persistence::{PersistenceError, stored};
 use ringfort_process::random;
+use ringfort_resp::log_text;
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::listeners::{self, CannotListen, Listen, Listeners};
 use ringfort_server::{Message, Scheduler, Server, Settings, WorkerId, reactor};
@@ -120,7 +121,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     if let Err(error) = began {
         ringfort_server::warning!("Can't load {error}");
         advise_check(&loaded.config);
-        code = fail(format_args!("Fatal error loading the DB, check server logs. Exiting."));
+        code = fail(format_args!("{}", log_text::LOAD_FAILED));
     }
     for (worker, error) in failures {
         code = fail(format_args!("Worker {worker} stopped: {error}"));

@@ -47,7 +47,9 @@ async fn replica_of<C: Context>(client: &Client<C>, args: &OwnedArgs) -> Result<
             return Err(INCONSISTENT);
         }
         if was_replica {
-            ringfort_server::notice!("MASTER MODE enabled (user request from '{user}')");
+            ringfort_server::notice!(
+                "This node is now a primary, as requested by the client '{user}'"
+            );
         }
         return Ok(client.reply(|reply| reply.ok()));
     }
@@ -64,11 +66,13 @@ async fn replica_of<C: Context>(client: &Client<C>, args: &OwnedArgs) -> Result<
     // Repeating the command on a replica that has given up makes it retry.
     if shared.history.restrictions.shows_replica() && is_same && link.refused.is_none() {
         ringfort_server::notice!(
-            "REPLICAOF would result into synchronization with the master we are already connected with. No operation performed."
+            "Ignoring REPLICAOF, because this node already follows that primary"
         );
         return Ok(client.reply(|reply| reply.simple("OK Already connected to specified master")));
     }
-    ringfort_server::notice!("REPLICAOF {host}:{port} enabled (user request from '{user}')");
+    ringfort_server::notice!(
+        "This node is now a replica of {host}:{port}, as requested by the client '{user}'"
+    );
     follow_locked(&client.worker, host, port, Follow::Plain).await;
     Ok(client.reply(|reply| reply.ok()))
 }

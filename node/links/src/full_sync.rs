@@ -92,8 +92,8 @@ async fn sync(cx: Handle<impl Context>, mut waiters: Vec<WaitingReplica>, diskle
     }
     let (filed, streamed): (Vec<_>, Vec<_>) =
         waiters.into_iter().partition(|waiting| waiting.framing == Framing::Length);
-    let target = if streamed.is_empty() { "disk" } else { "replicas sockets" };
-    ringfort_server::notice!("Starting BGSAVE for SYNC with target: {target}");
+    let target = if streamed.is_empty() { "disk" } else { "the replicas' sockets" };
+    ringfort_server::notice!("Starting a snapshot for a full sync, to {target}");
     let streamer = cx.borrow().id();
     let (replid, database) = (point.replid, point.database.unwrap_or(0));
     for (waiting, reader) in streamed.iter().chain(&filed).cloned().zip(point.readers.drain(..)) {
@@ -126,7 +126,7 @@ async fn sync(cx: Handle<impl Context>, mut waiters: Vec<WaitingReplica>, diskle
             Err(error) => Err(error),
         };
         if let Err(error) = &opened {
-            ringfort_server::warning!("BGSAVE for replication failed: {error}");
+            ringfort_server::warning!("The snapshot for a full sync failed: {error}");
             is_taken &= !streamed.is_empty();
         }
         for waiting in filed {

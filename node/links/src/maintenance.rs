@@ -64,7 +64,7 @@ fn trim_log(cx: &mut impl Context, is_exporting: bool) {
         return;
     }
     ringfort_server::notice!(
-        "Replication backlog freed after {} seconds without connected replicas.",
+        "Freed the backlog, which no replica has used for {} seconds",
         config.repl_backlog_ttl_seconds
     );
     shared.history.update(|it| it.stop_log(ringfort_process::random::replid()));

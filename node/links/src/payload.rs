@@ -139,7 +139,7 @@ pub fn send_file(cx: &mut impl Context, address: ReplicaAddress, file: Arc<File>
         Ok(metadata) => metadata.len(),
         Err(error) => {
             let error = os_error_text(&error);
-            ringfort_server::warning!("SYNC failed. Can't open/stat DB after BGSAVE: {error}");
+            ringfort_server::warning!("Cannot open the RDB file for a full sync: {error}");
             return close_at(cx, address);
         }
     };
@@ -153,7 +153,7 @@ pub fn send_file(cx: &mut impl Context, address: ReplicaAddress, file: Arc<File>
     cx.spawn(async move {
         if let Err(error) = feed_file(&handle, address, file, bytes).await {
             ringfort_server::warning!(
-                "Read error sending DB to replica: {}",
+                "Cannot read the RDB file for a full sync: {}",
                 os_error_text(&error)
             );
             close_at(&mut *handle.borrow_mut(), address);

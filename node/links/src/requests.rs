@@ -221,7 +221,7 @@ fn synchronize<C: Context>(
     let host = host_of(connection).to_owned();
     let Some(session) = connection.kind_mut().announced() else { return Ok(()) };
     let (name, channel) = (replica.name(), session.channel);
-    ringfort_server::notice!("Replica {name} asks for synchronization");
+    ringfort_server::notice!("Replica {name} requests a sync");
     let reader = match (&asked, channel) {
         (Some(asked), Channel::Joining { snapshot_id }) => {
             Some(channels::join(cx, address_of(cx, index), snapshot_id, asked)?)
@@ -394,8 +394,7 @@ fn continue_from<C: Context>(
     let (shared, from) = (&cx.replication().shared, reader.offset());
     shared.counters.sync_partial_ok.fetch_add(1, Relaxed);
     ringfort_server::notice!(
-        "Partial resynchronization request from {} accepted. Sending {} bytes of backlog starting \
-         from offset {}.",
+        "Replica {} gets a partial resync: {} bytes from offset {}",
         replica.name(),
         shared.history.log.end() - from,
         from + 1
@@ -423,11 +422,11 @@ fn wait_for_snapshot(cx: &mut impl Context, waiting: WaitingReplica) {
     lock(&shared.waiting).push(waiting);
     let config = &cx.config().replication;
     if shared.persistence.is_snapshot_running() {
-        ringfort_server::notice!(
-            "Can't attach the replica to the current BGSAVE. Waiting for next BGSAVE for SYNC"
-        );
+        ringfort_server::notice!("The full sync waits for the running snapshot to end");
     } else if config.repl_diskless_sync && config.repl_diskless_sync_delay_seconds > 0 {
-        ringfort_server::notice!("Delay next BGSAVE for diskless SYNC");
+        ringfort_server::notice!(
+            "The full sync waits for more replicas (repl-diskless-sync-delay)"
+        );
     }
     cx.post(0, start_sync_if_due);
 }
@@ -482,13 +481,17 @@ fn take_over<C: Context>(
     args: &Args,
 ) -> Flow {
     let replid = String::from_utf8_lossy(args.at(1)).escape_debug().to_string();
-    ringfort_server::notice!("Failover request received for replid {replid}.");
+    ringfort_server::notice!(
+        "The primary with replication ID {replid} asks this node to take over"
+    );
     let own = OwnedArgs::new(args.iter().take(3));
     start_task(cx, index, connection, move |client| async move {
         super::become_primary(&client.worker).await;
         let answered = client.with_connection(|cx, connection| {
             let sender = connection.describe(cx.now(), 0);
-            ringfort_server::notice!("MASTER MODE enabled (failover request from '{sender}')");
+            ringfort_server::notice!(
+                "This node is now a primary, after a FAILOVER from '{sender}'"
+            );
             psync(cx, client.index, connection, &own.args())
         });
         match answered {
@@ -542,7 +545,7 @@ fn end_full_sync(
     let Some(transfer) = &session.transfer else { return session.update(Feed::handle_ack) };
     let (unsent, reader) = transfer.finish(cx, address_of(cx, index))?.finish();
     let name = transfer.replica.name();
-    ringfort_server::notice!("Streamed RDB transfer with replica {name} succeeded (socket).");
+    ringfort_server::notice!("Sent the snapshot to replica {name}");
     session.transfer = None;
     Some(session.update(|feed| feed.end_transfer(unsent, reader)))
 }

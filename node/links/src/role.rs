@@ -168,12 +168,12 @@ pub(super) async fn promote<C: Context>(cx: &Handle<C>) {
     locked.on_all_workers(cx, begin).await;
     match previous {
         Some((old, offset)) => ringfort_server::warning!(
-            "Setting secondary replication ID to {old}, valid up to offset: {offset}. New \
-             replication ID is {replid}"
+            "The replication ID is now {replid}. The previous ID {old} stays valid until offset \
+             {offset}"
         ),
         None => ringfort_server::warning!(
-            "This node evicted keys or accepted writes while it was a replica, so its replicas need \
-             a full sync. New replication ID is {replid}"
+            "This node evicted keys or accepted writes while it was a replica, so its replicas \
+             need a full sync. The replication ID is now {replid}"
         ),
     }
     locked.release(cx);
@@ -263,8 +263,8 @@ pub(super) async fn demote(cx: &Handle<impl Context>) {
 async fn begin_demotion<C: Context>(cx: &Handle<C>) {
     let shared = Arc::clone(&cx.borrow().replication().shared);
     ringfort_server::notice!(
-        "Before turning into a replica, using my own master parameters to synthesize a cached master: I may be able \
-         to synchronize with the new master with just a partial transfer."
+        "Becoming a replica. This node keeps its replication ID and offset to try a partial \
+         resync"
     );
     let has_keys = cx.borrow().counters().iter().any(|it| it.keys.load(Relaxed) > 0);
     shared.history.update(|it| it.demote(has_keys));

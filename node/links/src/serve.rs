@@ -12,6 +12,7 @@ use ringfort_persistence::snapshot::sinks::{sink_failed, sink_sent};
 use ringfort_persistence::{ReplicaAddress, snapshot};
 use ringfort_replication::primary::{Activity, FeedAction, ReplicaStage, TimerAction};
 use ringfort_replication::throttle::Limits;
+use ringfort_resp::log_text;
 use ringfort_server::{Connection, ConnectionId, ConnectionKind, lock};
 use ringfort_store::garbage;
 
@@ -121,12 +122,12 @@ pub(super) fn perform_feed_action<C: Context>(
     match action {
         FeedAction::Close => connection.close_after_reply(),
         FeedAction::SnapshotSent => ringfort_server::notice!(
-            "Streamed RDB transfer with replica {name} succeeded (socket). Waiting for REPLCONF ACK \
-             from replica to enable streaming"
+            "Sent the snapshot to replica {name}. The replication stream follows its first \
+             acknowledgement"
         ),
         FeedAction::Online => {
             replica.ack_ms.store(cx.now().mono_ms(), Relaxed);
-            ringfort_server::notice!("Synchronization with replica {name} succeeded");
+            ringfort_server::notice!("Replica {name} is online");
             cx.on_replica_online();
         }
     }
@@ -194,7 +195,8 @@ pub fn watch_replicas(cx: &mut impl Context) {
                 let is_online = replica.stage() == ReplicaStage::Online;
                 let state = if is_online { "streaming sync" } else { "full sync" };
                 ringfort_server::warning!(
-                    "Disconnecting timedout replica ({state}): {}",
+                    "{} ({state}): {}",
+                    log_text::REPLICA_TIMED_OUT,
                     replica.name()
                 );
                 match session.transfer.as_ref().is_some_and(|it| it.survives_timeout()) {
@@ -238,7 +240,7 @@ pub fn forget_replica<C: Context>(cx: &mut C, index: ConnectionId, connection: &
     // incrementally.
     let (transfer, streamer) = (session.transfer.take(), session.streamer);
     session.into_feed().into_reader().into_iter().for_each(garbage::discard);
-    ringfort_server::notice!("Connection with replica {} lost.", replica.name());
+    ringfort_server::notice!("The link to replica {} has closed", replica.name());
     cx.replication_mut().readers.retain(|reader| *reader != index);
     publish_readers(cx);
     if let Some(transfer) = transfer {

@@ -26,9 +26,7 @@ pub async fn name_successor(cx: &Handle<impl Context>) {
         return;
     }
     if shared.online().iter().any(|replica| !replica.takes_successors) {
-        ringfort_server::notice!(
-            "Unable to perform auto failover on shutdown since there are legacy replicas."
-        );
+        ringfort_server::notice!("No failover before the shutdown: a replica does not support it");
         return;
     }
     let end = shared.history.log.end();
@@ -39,12 +37,12 @@ pub async fn name_successor(cx: &Handle<impl Context>) {
     };
     let Some(successor) = wait_for_replica(cx, has_all).await else {
         ringfort_server::notice!(
-            "Unable to find a replica to perform the auto failover on shutdown."
+            "No failover before the shutdown: no eligible replica has caught up"
         );
         return;
     };
     let member = successor.member.expect("only cluster members are chosen");
-    ringfort_server::notice!("Perform auto failover to replica {member} on shutdown.");
+    ringfort_server::notice!("Asking replica {member} to take over before the shutdown");
     let mut order = Vec::new();
     let words = [&b"CLUSTER"[..], b"FAILOVER", b"FORCE", b"REPLICAID", member.as_bytes()];
     write_command(&mut order, words.into_iter());

@@ -8,6 +8,7 @@ use ringfort_replication::append_only::ManifestError;
 use ringfort_replication::bulk::BulkError;
 use ringfort_replication::rdb::RdbError;
 use ringfort_replication::rdb::envelope::EnvelopeError;
+use ringfort_resp::log_text;
 use ringfort_server::OsError;
 
 #[derive(Debug, thiserror::Error)]
@@ -55,16 +56,17 @@ pub enum PersistenceError {
     /// The AOF directory does not match its manifest, in the words of `ringfort check`.
     #[error("{0}")]
     Layout(String),
-    #[error("Bad file format reading the append only file at offset {offset}: {reason}. {advice}")]
+    #[error("{} at offset {offset}: {reason}. {advice}", log_text::AOF_DAMAGED)]
     DamagedAof { offset: u64, reason: String, advice: &'static str },
     #[error(
-        "Unexpected end of file reading the append only file {name}: its last {bytes} bytes are an \
-         incomplete command. Set 'aof-load-truncated' to yes to start without them"
+        "{} {name}: its last {bytes} bytes are an incomplete command. Set 'aof-load-truncated' \
+         to yes to start without them",
+        log_text::AOF_TRUNCATED
     )]
     TruncatedAof { name: String, bytes: u64 },
-    #[error("Error truncating the AOF file: {0}")]
+    #[error("cannot truncate the AOF: {0}")]
     Truncating(OsError),
-    #[error("Error trying to move the old AOF file {name}: {error}")]
+    #[error("cannot move the single-file AOF {name}: {error}")]
     MovingLegacyAof { name: String, error: io::Error },
     #[error("the append-only file, which cannot be written: {0}")]
     UnwritableAof(Box<PersistenceError>),

@@ -29,6 +29,7 @@ use ringfort_replication::rdb::envelope::RdbEnd;
 use ringfort_replication::rdb::{Entry, RdbItem, Reader};
 use ringfort_replication::synchronous::{LogSummary, Words};
 use ringfort_resp::error::Error;
+use ringfort_resp::log_text;
 use ringfort_resp::slot;
 use ringfort_search::contents::graphs;
 use ringfort_search::indexes::Blueprint;
@@ -368,16 +369,16 @@ impl Loader {
             _ if self.verifies_only => {}
             b"redis-ver" | b"valkey-ver" => {
                 let version = String::from_utf8_lossy(value).escape_debug().to_string();
-                ringfort_server::notice!("Loading RDB produced by version {version}");
+                ringfort_server::notice!("The RDB was written by version {version}");
             }
             b"ctime" => {
                 let made_s = number().unwrap_or(0);
                 let age_s = (clock::wall_clock_ms() / 1000).saturating_sub(made_s).max(0);
-                ringfort_server::notice!("RDB age {age_s} seconds");
+                ringfort_server::notice!("The RDB is {age_s} seconds old");
             }
             b"used-mem" => {
                 let megabytes = number().unwrap_or(0) as f64 / f64::from(1 << 20);
-                ringfort_server::notice!("RDB memory usage when created {megabytes:.2} Mb");
+                ringfort_server::notice!("The server that wrote the RDB used {megabytes:.2} MiB");
             }
             _ => {}
         }
@@ -391,10 +392,7 @@ impl Loader {
             return;
         }
         if cx.persistence().shared.loading.keys_empty.fetch_add(1, Relaxed) < NAMED {
-            ringfort_server::notice!(
-                "rdbLoadObject skipping empty key: {}",
-                String::from_utf8_lossy(key)
-            );
+            ringfort_server::notice!("{}: {}", log_text::EMPTY_KEY, String::from_utf8_lossy(key));
         }
     }
 

@@ -10,6 +10,7 @@ use ringfort_config::disk;
 use ringfort_engine::locks::lock_all;
 use ringfort_process::temporary_files;
 use ringfort_resp::error::Error;
+use ringfort_resp::log_text;
 use ringfort_server::Handle;
 use ringfort_server::tasks::blocking_io;
 
@@ -161,8 +162,13 @@ pub async fn load_snapshot(
     let expired = shared.loading.keys_expired.load(Relaxed);
     let empty = shared.loading.keys_empty.load(Relaxed);
     ringfort_server::notice!(
-        "Done loading RDB, keys loaded: {keys}, keys expired: {expired}, empty keys skipped: {empty}."
+        "{}, keys loaded: {keys}, keys expired: {expired}, {}: {empty}.",
+        log_text::RDB_LOADED,
+        log_text::EMPTY_KEYS_SKIPPED
     );
-    ringfort_server::notice!("DB loaded from disk: {:.3} seconds", started.elapsed().as_secs_f64());
+    ringfort_server::notice!(
+        "Loaded the RDB file in {:.3} seconds",
+        started.elapsed().as_secs_f64()
+    );
     Ok(())
 }

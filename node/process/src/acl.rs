@@ -104,7 +104,7 @@ async fn save<R: Reconfigure<S>, S>(client: &Client<R>) -> Answer {
     let change = begin_change(client).await;
     let config = Some(change.current()).filter(|config| config.has_acl_file()).ok_or(NO_FILE)?;
     blocking_io(&client.worker, move || config.write_acl_file()).await.map_err(|error| {
-        ringfort_server::warning!("Writing ACL file for ACL SAVE: {error}");
+        ringfort_server::warning!("ACL SAVE failed: {error}");
         Error::new("ERR There was an error trying to save the ACLs. Please check the server logs for more information")
     })?;
     Ok(client.reply(|reply| reply.ok()))

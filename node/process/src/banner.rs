@@ -1,10 +1,11 @@
-//! Startup log messages. Supervisors and public test suites wait for some of them, so these match
-//! Redis: ` PID: <pid>`, `Server initialized`, `Ready to accept connections tcp`.
+//! Startup log messages. Supervisors and public test suites wait for some of them, whose texts are
+//! in [`log_text`].
 
 use std::fmt::Write;
 use std::io::IsTerminal;
 
 use ringfort_config::{Config, LoadedConfig};
+use ringfort_resp::log_text;
 use ringfort_server::{REDIS_VERSION, RINGFORT_VERSION, log};
 
 use crate::layout::WorkerLayout;
@@ -22,16 +23,16 @@ pub fn version_line() -> String {
 }
 
 pub fn announce_start(loaded: &LoadedConfig) {
-    ringfort_server::notice!("oO0OoO0OoO0Oo Ringfort is starting oO0OoO0OoO0Oo");
+    ringfort_server::notice!("Ringfort is starting");
     ringfort_server::notice!(
-        "Ringfort version={RINGFORT_VERSION}, Redis version={REDIS_VERSION}, bits={}, pid={}, just started",
+        "Ringfort version={RINGFORT_VERSION}, Redis version={REDIS_VERSION}, bits={}, pid={}",
         usize::BITS,
         std::process::id()
     );
     if loaded.all_defaults {
         ringfort_server::warning!(
-            "Warning: no config file specified, using the default config. In order to specify a \
-             config file use ringfort /path/to/redis.conf"
+            "All directives have their defaults. To load a configuration file, run 'ringfort \
+             FILE'"
         );
     } else {
         ringfort_server::notice!("Configuration loaded");
@@ -56,8 +57,7 @@ pub fn warnings(loaded: &LoadedConfig) -> Vec<String> {
     let maxmemory = loaded.config.memory.maxmemory.bytes();
     if (1..1 << 20).contains(&maxmemory) {
         warnings.push(format!(
-            "WARNING: You specified a maxmemory value that is less than 1MB (current value is \
-             {maxmemory} bytes). Are you sure this is what you really want?"
+            "maxmemory is only {maxmemory} bytes, less than 1 MiB. Its unit may be missing"
         ));
     }
     warnings
@@ -77,7 +77,8 @@ pub fn announce_running(mode: &str, config: &Config, layout: &WorkerLayout) {
         log::raw(&logo(mode, port, workers, &cpus, pid));
     }
     ringfort_server::notice!(
-        "Running mode={mode}, port={port}, workers={workers}, cpus={cpus}, PID: {pid}"
+        "Running mode={mode}, port={port}, workers={workers}, cpus={cpus}, {} {pid}",
+        log_text::PID
     );
     if let Some(remark) = &layout.remark {
         ringfort_server::notice!("{remark}");
@@ -114,19 +115,17 @@ fn logo(mode: &str, port: u16, workers: usize, cpus: &str, pid: u32) -> String {
 
 /// Logs `Server initialized`. Call it after the listeners are open and before loading data.
 pub fn announce_initialized() {
-    ringfort_server::notice!("Server initialized");
+    ringfort_server::notice!("{}", log_text::INITIALIZED);
 }
 
 pub(super) fn announce_ready(listening: Listening) {
-    listening
-        .iter()
-        .for_each(|kind| ringfort_server::notice!("Ready to accept connections {kind}"));
+    listening.iter().for_each(|kind| ringfort_server::notice!("{} {kind}", log_text::READY));
 }
 
 /// Logs that a listener could not be opened. `kind` is `tcp` or `tls`. The caller should exit with
 /// status 1.
 pub fn failed_listening(port: u16, kind: &str) {
-    ringfort_server::warning!("Failed listening on port {port} ({kind}), aborting.");
+    ringfort_server::warning!("{} {port} ({kind}), aborting.", log_text::LISTEN_FAILED);
 }
 
 fn warn_of_small_backlog(config: &Config) {
@@ -136,10 +135,7 @@ fn warn_of_small_backlog(config: &Config) {
     if let Some(limit @ 1..) = limit
         && limit < backlog
     {
-        ringfort_server::warning!(
-            "WARNING: The TCP backlog setting of {backlog} cannot be enforced because {path} \
-                 is set to the lower value of {limit}."
-        );
+        ringfort_server::warning!("tcp-backlog is {backlog}, but {path} limits it to {limit}");
     }
 }
 

@@ -9,6 +9,7 @@ use std::io::{Cursor, Write};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use ringfort_resp::log_text;
 use ringfort_server::{REDIS_VERSION, RINGFORT_VERSION, log};
 
 const SIGNALS: [c_int; 5] =
@@ -79,9 +80,11 @@ fn write_report(
     let pid = std::process::id();
     write!(
         out,
-        "\n\n=== RINGFORT BUG REPORT START: Cut & paste starting from here ===\n\
-         {pid}:{} # Ringfort {RINGFORT_VERSION} (Redis {REDIS_VERSION}) crashed by signal: {signal}, si_code: {}\n",
+        "\n\n=== RINGFORT {} ===\n\
+         {pid}:{} # Ringfort {RINGFORT_VERSION} (Redis {REDIS_VERSION}) {}: {signal}, si_code: {}\n",
+        log_text::BUG_REPORT_START,
         log::role(),
+        log_text::CRASHED,
         info.si_code
     )?;
     if info.si_code <= 0 {
@@ -100,7 +103,7 @@ fn write_report(
     writeln!(
         out,
         "{pid}:{} # Crashed thread: {}\n\
-         \n=== RINGFORT BUG REPORT END. Make sure to include from START to END. ===\n",
+         \n=== RINGFORT BUG REPORT END ===\n",
         log::role(),
         std::str::from_utf8(name).unwrap_or("?")
     )

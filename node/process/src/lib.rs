@@ -38,6 +38,7 @@ use pid_file::PidFile;
 use ringfort_config::{Config, IoBackend, LoadedConfig, LogLevel};
 use ringfort_net::listen::is_stale_socket;
 use ringfort_net::{Backend, RingError};
+use ringfort_resp::log_text;
 use ringfort_server::log::{self, Level};
 use ringfort_server::{Shared, os_error_text};
 pub use signals::{ShutdownSignal, Signals};
@@ -164,11 +165,11 @@ impl Process {
         // Connections closed a while ago, so a new node may already listen on this path. Remove the
         // socket only if nothing accepts on it.
         if let Some(path) = self.unix_socket.filter(|path| is_stale_socket(path)) {
-            ringfort_server::notice!("Removing the unix socket file.");
+            ringfort_server::notice!("Deleting the Unix socket");
             let _ = std::fs::remove_file(path);
         }
         temporary_files::remove_all(Path::new("."));
         drop(self.pid_file);
-        ringfort_server::warning!("Ringfort is now ready to exit, bye bye...");
+        ringfort_server::warning!("Ringfort {}", log_text::EXITING);
     }
 }

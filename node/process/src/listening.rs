@@ -7,6 +7,7 @@ use std::os::unix::net::SocketAddr as UnixAddress;
 
 use ringfort_config::Config;
 use ringfort_net::listen;
+use ringfort_resp::log_text;
 use ringfort_server::Certificates;
 use ringfort_server::listeners::{self, CannotListen, Listeners, PLAIN, TLS};
 use ringfort_server::os_error_text;
@@ -25,9 +26,10 @@ pub fn validate_listeners(config: &Config) -> Result<Option<Context>, String> {
         .map_err(|_| "Each listener needs its own port: port and tls-port are equal.")?;
     let has_port = config.port_or_other(false) != 0 && !plain.hosts.is_empty();
     if !has_port && config.network.unixsocket.is_empty() {
-        return Err("Configured to not listen anywhere, exiting. Set a port and a bind \
-                        address, or a unixsocket."
-            .to_owned());
+        return Err(format!(
+            "{}, exiting. Set a port and a bind address, or a unixsocket.",
+            log_text::NO_LISTENERS
+        ));
     }
     Ok(context)
 }

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use ringfort_resp::log_text;
 use ringfort_server::os_error_text;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -35,10 +36,7 @@ pub fn make_room(maxclients: u32) -> io::Result<u32> {
     // limit.
     let refusal = match set_limits(target, hard.max(target)) {
         Ok(()) => {
-            ringfort_server::notice!(
-                "Increased maximum number of open files to {target} (it was originally set to \
-                 {soft})."
-            );
+            ringfort_server::notice!("Raised the open file limit from {soft} to {target}");
             return Ok(maxclients);
         }
         Err(error) => os_error_text(&error),
@@ -49,21 +47,20 @@ pub fn make_room(maxclients: u32) -> io::Result<u32> {
     }
     if reached <= reserved {
         ringfort_server::warning!(
-            "Your current 'ulimit -n' of {soft} is not enough for the server to start. Please \
-             increase your open file limit to at least {wanted}. Exiting."
+            "Exiting, because the open file limit of {soft} is too low. Raise 'ulimit -n' to \
+             {wanted} or more"
         );
         return Err(io::Error::from_raw_os_error(libc::EMFILE));
     }
     let possible = u32::try_from(reached - reserved).unwrap_or(u32::MAX).min(maxclients);
+    ringfort_server::warning!("maxclients {maxclients} needs an open file limit of {wanted}");
     ringfort_server::warning!(
-        "You requested maxclients of {maxclients} requiring at least {wanted} max file descriptors."
+        "{} {wanted} because of OS error: {refusal}.",
+        log_text::OPEN_FILES_REFUSED
     );
     ringfort_server::warning!(
-        "Server can't set maximum open files to {wanted} because of OS error: {refusal}."
-    );
-    ringfort_server::warning!(
-        "Current maximum open files is {reached}. maxclients has been reduced to {possible} to \
-         compensate for low ulimit. If you need higher maxclients increase 'ulimit -n'."
+        "Lowered maxclients to {possible} to fit the open file limit of {reached}. Raise \
+         'ulimit -n' to allow more clients"
     );
     Ok(possible)
 }

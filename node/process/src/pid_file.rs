@@ -31,7 +31,7 @@ impl PidFile {
             Ok(()) => Some(PidFile(path)),
             Err(error) => {
                 let error = os_error_text(&error);
-                ringfort_server::warning!("Failed to write PID file {}: {error}", path.display());
+                ringfort_server::warning!("Cannot write the PID file {}: {error}", path.display());
                 None
             }
         }
@@ -56,7 +56,7 @@ impl Drop for PidFile {
         if written.trim_end() != std::process::id().to_string() {
             return;
         }
-        ringfort_server::notice!("Removing the pid file.");
+        ringfort_server::notice!("Deleting the PID file");
         let _ = std::fs::remove_file(&self.0);
     }
 }

@@ -66,7 +66,7 @@ pub async fn run<R: Reconfigure<S>, S>(
             let written = blocking(&client.worker, move || config.rewrite()).await;
             let written = written.unwrap_or_else(|error| Err(RewriteError::Io(error)));
             written.map_err(|error| Error::text(error.reply()))?;
-            ringfort_server::notice!("CONFIG REWRITE executed with success.");
+            ringfort_server::notice!("Rewrote the configuration file");
             Ok(client.reply(|reply| reply.ok()))
         }
         _ => unreachable!("not a CONFIG command"),

@@ -105,12 +105,14 @@ impl Signals {
         let wakers = self.wakers();
         let again = self.shared.pending.swap(true, Ordering::AcqRel);
         if again && signal == ShutdownSignal::Int {
-            ringfort_server::warning!("You insist... exiting now.");
+            ringfort_server::warning!(
+                "Exiting immediately on SIGINT, without finishing the shutdown"
+            );
             super::temporary_files::exit(1);
         }
         self.shared.news.store(signal as u8, Ordering::Release);
         let name = if signal == ShutdownSignal::Int { "SIGINT" } else { "SIGTERM" };
-        ringfort_server::warning!("Received {name} scheduling shutdown...");
+        ringfort_server::warning!("Received {name}, which requests a shutdown");
         for waker in &*wakers {
             waker(signal);
         }

@@ -33,24 +33,29 @@ impl Supervisor {
         match (supervised, socket) {
             (Supervised::Upstart, _) if upstart.is_none() => {
                 ringfort_server::warning!(
-                    "upstart supervision requested, but UPSTART_JOB not found!"
+                    "Ignoring 'supervised upstart', because UPSTART_JOB is not set"
                 );
                 Supervisor::Nobody
             }
             (Supervised::Upstart, _) => {
-                ringfort_server::notice!("supervised by upstart, will stop to signal readiness.");
+                ringfort_server::notice!(
+                    "Raising SIGSTOP to tell upstart that the server is ready"
+                );
                 // SAFETY: `raise` takes no pointers, and SIGSTOP only suspends the process.
                 unsafe { libc::raise(libc::SIGSTOP) };
                 Supervisor::Upstart
             }
             (Supervised::Systemd, Some(socket)) => {
                 ringfort_server::notice!(
-                    "supervised by systemd. Please make sure you set appropriate values for TimeoutStartSec and TimeoutStopSec in your service unit."
+                    "Reporting to systemd. The unit's TimeoutStartSec and TimeoutStopSec must \
+                     allow for loading and saving the data"
                 );
                 Supervisor::Systemd { socket }
             }
             (Supervised::Systemd, None) => {
-                ringfort_server::warning!("systemd supervision error: NOTIFY_SOCKET not found!");
+                ringfort_server::warning!(
+                    "Ignoring 'supervised systemd', because NOTIFY_SOCKET is not set"
+                );
                 Supervisor::Nobody
             }
             (Supervised::Auto | Supervised::No, _) => Supervisor::Nobody,
@@ -78,10 +83,7 @@ impl Supervisor {
             return;
         };
         if let Err(error) = send(socket, lines) {
-            ringfort_server::warning!(
-                "systemd supervision error: sd_notify: {}",
-                os_error_text(&error)
-            );
+            ringfort_server::warning!("Cannot notify systemd: {}", os_error_text(&error));
         }
     }
 }

@@ -16,7 +16,7 @@ const PATIENCE_MS: u64 = 500;
 
 impl Proxy {
     pub(super) fn stop(&mut self) {
-        ringfort_server::warning!("User requested shutdown...");
+        ringfort_server::warning!("Shutting down");
         self.post(0, |proxy| proxy.server.spawn(end(proxy.server.handle())));
     }
 

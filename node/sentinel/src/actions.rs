@@ -150,7 +150,7 @@ impl Sentinel {
             }
             Action::KillScript { pid } => process::kill(pid),
             Action::Crash => {
-                ringfort_server::warning!("Sentinel CRASH because of SENTINEL simulate-failure");
+                ringfort_server::warning!("Exiting, as SENTINEL SIMULATE-FAILURE requested");
                 std::process::exit(SIMULATED_CRASH);
             }
         }
@@ -179,9 +179,11 @@ impl Sentinel {
             let written = blocking(&handle, write).await.and_then(|written| written);
             let mut sentinel = handle.borrow_mut();
             match &written {
-                Ok(()) => ringfort_server::verbose!("Sentinel new configuration saved on disk"),
+                Ok(()) => ringfort_server::verbose!(
+                    "Saved the sentinel's state in its configuration file"
+                ),
                 Err(error) => ringfort_server::warning!(
-                    "WARNING: Sentinel was not able to save the new configuration on disk!!!: {}",
+                    "Cannot save the sentinel's state in its configuration file: {}",
                     os_error_text(error)
                 ),
             }

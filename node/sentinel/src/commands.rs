@@ -216,7 +216,7 @@ impl Sentinel {
     }
 
     pub(super) fn stop(&mut self) {
-        ringfort_server::warning!("User requested shutdown...");
+        ringfort_server::warning!("Shutting down");
         self.server.shared().shutting_down.store(true, Relaxed);
         self.server.stop();
     }

@@ -14,6 +14,7 @@ use ringfort_process::Signals;
 use ringfort_process::layout::WorkerLayout;
 use ringfort_process::pinning::PinnedCpus;
 use ringfort_process::random;
+use ringfort_resp::log_text;
 use ringfort_server::facts::Fact;
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::listeners::Listeners;
@@ -57,7 +58,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
         return ExitCode::FAILURE;
     };
     ringfort_net::Ticks::calibrate();
-    ringfort_server::notice!("Sentinel ID is {}", machine.id());
+    ringfort_server::notice!("{} {}", log_text::SENTINEL_ID, machine.id());
     let start =
         start(Arc::clone(&shared), machine, config.clone(), listeners, process.signals.clone());
     let running = match launch("ringfort", &[], &shared, vec![start]) {
@@ -81,12 +82,17 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
 /// and without it could vote twice.
 pub fn check_file(config: &Config) -> Result<(), String> {
     let Some(file) = &config.file else {
-        return Err("Sentinel needs config file on disk to save state.".to_owned());
+        return Err(
+            "A sentinel needs a configuration file, in which it stores its state.".to_owned()
+        );
     };
     let opened = std::fs::OpenOptions::new().append(true).open(file);
     opened.map(drop).map_err(|error| {
         let error = os_error_text(&error);
-        format!("Sentinel config file {} is not writable: {error}.", file.display())
+        format!(
+            "The sentinel's state cannot be stored, because {} is not writable: {error}.",
+            file.display()
+        )
     })
 }
 

@@ -151,7 +151,7 @@ fn writes_wait_while_a_promotion_stores_the_earlier_ones() {
     let (mut promoter, mut writer) = (replica.connect(), replica.connect());
     run_all(&mut writer, &["SET count 100", "CONFIG SET rdb-key-save-delay 100000000"]);
     promoter.send_command(&words("REPLICAOF NO ONE"));
-    assert!(replica.wait_for_log("Creating AOF incr file appendonly.aof.3"));
+    assert!(replica.wait_for_log("Starting the new AOF file appendonly.aof.3"));
     writer.send_command(&words("INCR count"));
     assert_eq!(replica.connect().run("GET count").text(), "100");
     config_set(&replica, "rdb-key-save-delay", "0");

@@ -167,7 +167,7 @@ fn keys_do_not_expire_during_aof_replay() {
 #[test]
 fn client_kill_does_not_affect_aof_replay() {
     let long = "EVAL \"for i = 1, 5e7 do end redis.call('SET', 'key', 1)\" 0";
-    let node = from_commands(&[long]).node_after_log_line("Successfully migrated");
+    let node = from_commands(&[long]).node_after_log_line("Moved the single-file AOF");
     let mut client = node.connect();
     eventually("the AOF is loaded", || {
         assert_ne!(client.run("CLIENT KILL TYPE master"), Reply::Integer(1));

@@ -83,7 +83,7 @@ fn each_role_is_described_without_its_passwords_and_nothing_is_created() {
                 "port 7000",
                 "appendfsync everysec",
                 "\"default\" (password)",
-                "less than 1MB",
+                "less than 1 MiB",
             ][..],
         ),
         (

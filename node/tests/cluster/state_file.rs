@@ -60,7 +60,7 @@ fn truncated_nodes_conf_stops_startup_with_advice() {
     fs::write(&path, &whole[..whole.len() / 2]).expect("write it");
     let (status, log) = member(OURS).in_directory_of(&node).refused();
     assert!(!status.success());
-    assert!(log.contains("corrupted cluster config file"), "{log}");
+    assert!(log.contains("nodes.conf' is corrupt"), "{log}");
     assert!(log.contains("Restore it from a backup, or remove it"), "{log}");
     assert_eq!(fs::read(&path).expect("read nodes.conf again"), &whole[..whole.len() / 2]);
 }
@@ -72,5 +72,5 @@ fn nodes_conf_is_locked_by_its_node() {
     assert_eq!(node.connect().run("CLUSTER SAVECONFIG"), Reply::ok());
     let (status, log) = member(OURS).in_directory_of(&node).refused();
     assert!(!status.success());
-    assert!(log.contains("is already used by a different cluster node"), "{log}");
+    assert!(log.contains("Another node has locked"), "{log}");
 }

@@ -20,7 +20,7 @@ fn shutdown_is_refused_if_saving_fails() {
     client.send_command(&["SHUTDOWN", "SAVE", "FORCE"]);
     assert_eq!(client.read_to_close(), b"");
     assert_eq!(node.wait().code(), Some(0));
-    assert!(node.log().contains("Error trying to save the DB. Exit anyway."), "{}", node.log());
+    assert!(node.log().contains("Forcing the shutdown, although the snapshot"), "{}", node.log());
 }
 
 #[test]

@@ -122,7 +122,7 @@ fn other_methods_are_closed_silently_and_run_nothing() {
     for method in ["POST", "PUT", "PATCH", "DELETE"] {
         assert_eq!(answer(&node, &format!("{method} /metrics")), "", "{method}");
     }
-    assert!(node.wait_for_log("Possible SECURITY ATTACK"));
+    assert!(node.wait_for_log("cross-protocol scripting"));
     assert!(answer(&node, "GET /metrics").starts_with("HTTP/1.1 200"));
     assert!(answer(&node, "GET /nothing").starts_with("HTTP/1.1 404"));
     // The line is too long to be parsed as HTTP, so the connection is closed at the Host header, as
@@ -167,7 +167,7 @@ fn health_checks_are_answered_under_the_same_rules_as_get() {
     assert_eq!(admin.run("DBSIZE").integer(), 0);
     node.signal(15);
     assert!(node.wait_for_log("ready to exit"));
-    assert!(!node.log().contains("SECURITY ATTACK"), "{}", node.log());
+    assert!(!node.log().contains("cross-protocol scripting"), "{}", node.log());
 }
 
 /// Regression: when an HTTP request is refused with 403, the log names its Host and the reason.

@@ -307,7 +307,7 @@ fn a_sync_that_outgrows_its_limit_is_aborted_instead_of_evicting() {
         eventually("the sync begins", || (syncs(&primary).full > 0).then_some(()));
         // The log alone stays below the limit; with the snapshot's copies it exceeds it.
         write_strings(&mut client, "new", 10_000, 12 * MB);
-        assert!(primary.wait_for_log("overcoming of output buffer limits"));
+        assert!(primary.wait_for_log("exceed the output buffer limit"));
         assert!(key_count(&mut client) >= before * 97 / 100);
         config_set(&primary, "rdb-key-save-delay", "0");
         wait_for_link(&replica);
@@ -337,7 +337,7 @@ fn a_stalled_transfer_is_aborted_before_the_container_runs_out_of_memory() {
         write_strings(&mut client, "new", 10_000, 2 * LIMIT);
         assert!(primary.wait_for_log("no longer fit the container's memory limit"));
         assert!(key_count(&mut client) >= before * 97 / 100);
-        assert!(is_sync || primary.wait_for_log("Background saving error"));
+        assert!(is_sync || primary.wait_for_log("Background save failed"));
         container.assert_respected_by(&mut primary);
     }
 }

@@ -273,7 +273,7 @@ fn a_second_signal_lets_the_last_save_finish() {
     // The save takes a second.
     assert_eq!(client.run("CONFIG SET rdb-key-save-delay 200"), Reply::ok());
     node.signal(15);
-    assert!(node.wait_for_log("Saving the final RDB snapshot before exiting"));
+    assert!(node.wait_for_log("Saving a snapshot for the shutdown"));
     node.signal(15);
     assert!(node.wait().success());
     assert!(!node.log().contains("Error"), "{}", node.log());

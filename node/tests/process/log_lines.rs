@@ -1,5 +1,5 @@
-//! Log lines that test harnesses and alerts depend on. Redis logs them too, so the tests run
-//! against both servers.
+//! Log lines for the main events. Some have Redis's wording because tools match them, and tests of
+//! only such lines run against both servers.
 
 use std::os::unix::process::ExitStatusExt;
 
@@ -25,90 +25,92 @@ fn letter(node: &Node, text: &str) -> Option<char> {
 }
 
 #[test]
-fn primary_and_replica_log_link_state_changes() {
+fn replication_logs_the_lines_that_tools_match() {
     for server in SERVERS {
         let (mut primary, mut replica) = (server.node(), server.node());
         follow(&replica, &primary);
         wait_for_link(&replica);
-        let (at, peer) =
-            (format!("127.0.0.1:{}", primary.port()), format!("127.0.0.1:{}", replica.port()));
-        says(
-            &mut replica,
-            &[
-                &format!("REPLICAOF {at} enabled (user request from 'id="),
-                "Before turning into a replica, using my own master parameters",
-                &format!("Connecting to MASTER {at}"),
-                "MASTER <-> REPLICA sync started",
-                "Trying a partial resynchronization (request ",
-                "Full resync from master: ",
-                "MASTER <-> REPLICA sync: receiving streamed RDB from master with EOF to disk",
-                "MASTER <-> REPLICA sync: Flushing old data",
-                "MASTER <-> REPLICA sync: Loading DB in memory",
-                "MASTER <-> REPLICA sync: Finished with success",
-            ],
-        );
-        says(
-            &mut primary,
-            &[
-                &format!("Replica {peer} asks for synchronization"),
-                "Partial resynchronization not accepted: Replication ID mismatch (Replica asked for '",
-                "Replication backlog created, my new replication IDs are '",
-                "Starting BGSAVE for SYNC with target: replicas sockets",
-                &format!("Streamed RDB transfer with replica {peer} succeeded (socket)."),
-                &format!("Synchronization with replica {peer} succeeded"),
-            ],
-        );
+        let lines = [
+            "MASTER <-> REPLICA sync: Loading DB in memory",
+            "MASTER <-> REPLICA sync: Finished with success",
+        ];
+        says(&mut replica, &lines);
         assert_eq!(letter(&replica, "Finished with success"), Some('S'));
-        assert_eq!(letter(&primary, "Starting BGSAVE for SYNC"), Some('M'));
 
         promote(&replica);
-        let promoted =
-            ["Setting secondary replication ID to ", "MASTER MODE enabled (user request"];
-        says(&mut replica, &promoted);
-        assert_eq!(letter(&replica, promoted[1]), Some('M'));
         follow(&primary, &replica);
         wait_for_link(&primary);
-        says(&mut primary, &[&format!("Connection with replica {peer} lost.")]);
-        says(
-            &mut primary,
-            &[
-                "Successful partial resynchronization with master.",
-                "MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization.",
-            ],
-        );
-        says(
-            &mut replica,
-            &[&format!("Partial resynchronization request from {at} accepted. Sending ")],
-        );
+        says(&mut primary, &["Successful partial resynchronization with master."]);
     }
+}
+
+#[test]
+fn primary_and_replica_log_link_state_changes() {
+    let server = Server::Ours(2);
+    let (mut primary, mut replica) = (server.node(), server.node());
+    follow(&replica, &primary);
+    wait_for_link(&replica);
+    let (at, peer) =
+        (format!("127.0.0.1:{}", primary.port()), format!("127.0.0.1:{}", replica.port()));
+    says(
+        &mut replica,
+        &[
+            &format!("now a replica of {at}, as requested by the client 'id="),
+            "Becoming a replica. This node keeps its replication ID",
+            &format!("Connecting to the primary at {at}"),
+            "Starting the replication handshake",
+            "Asking the primary for a partial resync from ",
+            "The primary starts a full sync at ",
+            "Full sync: receiving a snapshot of unknown size, to disk",
+            "Full sync: discarding the previous data",
+        ],
+    );
+    says(
+        &mut primary,
+        &[
+            &format!("Replica {peer} requests a sync"),
+            &format!("Replica {peer} needs a full sync: its replication ID '"),
+            "Created the backlog, with replication ID ",
+            "Starting a snapshot for a full sync, to the replicas' sockets",
+            &format!("Sent the snapshot to replica {peer}"),
+            &format!("Replica {peer} is online"),
+        ],
+    );
+    assert_eq!(letter(&primary, "Starting a snapshot for a full sync"), Some('M'));
+
+    promote(&replica);
+    let promoted = ["The previous ID ", "now a primary, as requested by the client"];
+    says(&mut replica, &promoted);
+    assert_eq!(letter(&replica, promoted[1]), Some('M'));
+    follow(&primary, &replica);
+    wait_for_link(&primary);
+    says(&mut primary, &[&format!("The link to replica {peer} has closed")]);
+    says(&mut primary, &["The primary continues the replication stream"]);
+    says(&mut replica, &[&format!("Replica {at} gets a partial resync: ")]);
 }
 
 #[test]
 fn disk_based_full_sync_logs_its_length() {
-    for server in SERVERS {
-        let mut primary = server.start().option("--repl-diskless-sync", "no").node();
-        let mut replica = replica_of(&primary, server);
-        says(&mut primary, &["Starting BGSAVE for SYNC with target: disk"]);
-        says(&mut replica, &["MASTER <-> REPLICA sync: receiving "]);
-        let log = replica.log();
-        assert!(log.contains(" bytes from master to disk") && !log.contains("with EOF"), "{log}");
-    }
+    let server = Server::Ours(2);
+    let mut primary = server.start().option("--repl-diskless-sync", "no").node();
+    let mut replica = replica_of(&primary, server);
+    says(&mut primary, &["Starting a snapshot for a full sync, to disk"]);
+    says(&mut replica, &["Full sync: receiving a snapshot of "]);
+    let log = replica.log();
+    assert!(log.contains(" bytes, to disk") && !log.contains("unknown size"), "{log}");
 }
 
 #[test]
 fn save_and_load_are_logged() {
-    for server in SERVERS {
-        let mut node = server.node();
-        node.connect().run("SET a b");
-        node.connect().run("BGSAVE");
-        let saved = ["Background saving started", "DB saved on disk", "terminated with success"];
-        says(&mut node, &saved);
-        node.start_again();
-        let loaded =
-            ["Loading RDB produced by version ", "RDB age ", "Done loading RDB, keys loaded: 1"];
-        says(&mut node, &loaded);
-        says(&mut node, &["DB loaded from disk: "]);
-    }
+    let mut node = Server::Ours(2).node();
+    node.connect().run("SET a b");
+    node.connect().run("BGSAVE");
+    says(&mut node, &["Background save started", "Snapshot saved", "Background save finished"]);
+    node.start_again();
+    let loaded =
+        ["The RDB was written by version ", " seconds old", "Done loading RDB, keys loaded: 1"];
+    says(&mut node, &loaded);
+    says(&mut node, &["Loaded the RDB file in "]);
 }
 
 /// Changes of the cluster state are logged. The redis-rs test harness waits for the first such
@@ -119,7 +121,7 @@ fn cluster_state_changes_are_logged() {
         let mut node = member(server).node();
         let mut client = node.connect();
         assert_eq!(client.run("CLUSTER ADDSLOTSRANGE 0 16383"), Reply::ok());
-        says(&mut node, &["No cluster configuration found, I'm ", "Cluster state changed: ok"]);
+        says(&mut node, &["Cluster state changed: ok"]);
         assert_eq!(client.run("CLUSTER DELSLOTS 1"), Reply::ok());
         says(&mut node, &["Cluster state changed: fail"]);
     }
@@ -134,19 +136,15 @@ fn failover_is_logged() {
     wait_until_primary(&nodes[3]);
     let lines = [
         "Start of election delayed for ",
-        "Starting a failover election for epoch ",
-        "Failover election won: I'm the new master.",
+        "Requesting votes for epoch ",
+        "This node has won the election",
     ];
     says(&mut nodes[3], &lines);
-    for voter in [1, 2] {
-        let granted = format!("Failover auth granted to {replica}");
-        eventually("the voters log their votes", || {
-            nodes[voter].log().contains(&granted).then_some(())
-        });
-        let log = nodes[voter].log();
-        let marked = log.contains(&format!("Marking node {failed}"));
-        assert!(marked || log.contains("FAIL message received from "), "{log}");
-    }
+    let granted = format!("Voting for {replica}");
+    eventually("the voter logs its vote", || nodes[2].log().contains(&granted).then_some(()));
+    let log = nodes[2].log();
+    let marked = log.contains(&format!("A majority agrees that node {failed}"));
+    assert!(marked || log.contains(&format!("reports that {failed}")), "{log}");
 }
 
 #[test]

@@ -298,7 +298,7 @@ fn second_sigint_exits_without_waiting_for_replicas() {
         let stopped = Stopped::stop(&replica);
         write_bytes(&primary, 8_000_000);
         primary.signal(2);
-        assert!(primary.wait_for_log("Waiting for replicas before shutting down"));
+        assert!(primary.wait_for_log("The shutdown waits for replicas"));
         primary.signal(2);
         assert_eq!(primary.wait().code(), Some(1), "{}", primary.log());
         drop(stopped);

@@ -37,7 +37,7 @@ fn both_forms_sync_during_random_commands() {
             writer.wait_for_more(500);
             writer.stop();
             assert_same_data(&[&primary, &replica]);
-            assert!(replica.log().contains("Opening a second connection"));
+            assert!(replica.log().contains("opening a second connection"));
             assert_eq!((syncs(&primary).full, number(&primary, "connected_slaves")), (1, 1));
         }
     }
@@ -193,7 +193,9 @@ fn each_replica_gets_the_format_that_its_main_connection_announces() {
     primary.connect().run("HSETEX h EX 1000 FIELDS 1 f v");
     let replicas = [(1, "8.1.0", "REDIS0010"), (2, "9.0.0", "VALKEY080")]
         .map(|(port, version, magic)| (request_like_valkey(&primary, port, version), magic));
-    eventually("both wait", || (primary.log().matches("Delay next").count() == 2).then_some(()));
+    eventually("both wait", || {
+        (primary.log().matches("waits for more replicas").count() == 2).then_some(())
+    });
     config_set(&primary, "repl-diskless-sync-delay", "0");
     for ([_main, mut channel], magic) in replicas {
         while !read_line(&mut channel).starts_with("$EOF:") {}

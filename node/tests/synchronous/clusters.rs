@@ -150,7 +150,7 @@ fn a_primary_whose_slots_change_during_its_shutdown_can_vote_after_its_restart()
     let open_slot = format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(&target));
     let mut operator = old.connect();
     old.connect().send_command(&["SHUTDOWN", "SAVE"]);
-    eventually("the save begins", || old.log().contains("Saving the final RDB").then_some(()));
+    eventually("the save begins", || old.log().contains("Saving a snapshot").then_some(()));
     operator.send_command(&words(&open_slot));
     assert!(old.wait().success());
     assert_eq!(operator.read_to_close(), b"");

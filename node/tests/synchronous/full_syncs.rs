@@ -71,9 +71,7 @@ fn check_shutdown_during_load(persistence: [&str; 2], load_mode: &str) {
     wait_for_stalled_load(&old, &loading);
     let mut client = loading.connect();
     loading.signal(15);
-    eventually("the shutdown begins", || {
-        loading.log().contains("requested shutdown").then_some(())
-    });
+    eventually("the shutdown begins", || loading.log().contains("Shutting down").then_some(()));
     // A node that still has its old data may have exited already.
     let _ = client.try_call(&["CONFIG", "SET", "key-load-delay", "0"]);
     assert!(loading.wait().success(), "{}", loading.log());

@@ -137,7 +137,9 @@ fn a_candidate_that_could_win_during_its_shutdown_can_still_vote_afterwards() {
     promote(&candidate);
     config_set(&candidate, "rdb-key-save-delay", "20000");
     candidate.signal(15);
-    eventually("the candidate saves", || candidate.log().contains("the final RDB").then_some(()));
+    eventually("the candidate saves", || {
+        candidate.log().contains("Saving a snapshot").then_some(())
+    });
     drop(frozen);
     assert!(candidate.wait().success());
     candidate.start_again();

@@ -94,7 +94,7 @@ fn every_role_reloads_certificates_once_they_match_their_key() {
     symlink("new.key", directory.path("link")).unwrap();
     fs::rename(directory.path("link"), directory.path("node.key")).unwrap();
     for node in &mut nodes {
-        assert!(node.wait_for_log("reloaded successfully") && shows(node, &directory, "new"));
+        assert!(node.wait_for_log("Reloaded the TLS files") && shows(node, &directory, "new"));
     }
 }
 

@@ -13,6 +13,7 @@
 
 use std::fmt;
 
+use ringfort_resp::log_text;
 use ringfort_resp::request::split_words;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +82,7 @@ impl Manifest {
             reason,
         };
         if text.is_empty() {
-            return Err(at_fault(0, b"", "Found an empty AOF manifest"));
+            return Err(at_fault(0, b"", log_text::MANIFEST_EMPTY));
         }
         let mut manifest = Manifest::default();
         for (number, line) in text.split_inclusive(|byte| *byte == b'\n').enumerate() {
@@ -90,7 +91,7 @@ impl Manifest {
                 continue;
             }
             if line.last() != Some(&b'\n') || line.len() > LINE_BYTES_MAX {
-                return Err(wrong("The AOF manifest file contains too long line"));
+                return Err(wrong(log_text::MANIFEST_LONG_LINE));
             }
             manifest.add(line).map_err(wrong)?;
         }
@@ -98,7 +99,7 @@ impl Manifest {
     }
 
     fn add(&mut self, line: &[u8]) -> Result<(), &'static str> {
-        const INVALID: &str = "Invalid AOF manifest file format";
+        const INVALID: &str = log_text::MANIFEST_INVALID;
         let words = split_words(line).ok_or(INVALID)?.into_iter().map(String::from_utf8);
         let words: Vec<String> = words.collect::<Result<_, _>>().map_err(|_| INVALID)?;
         // Newer versions may write more than three key-value pairs.
@@ -121,7 +122,7 @@ impl Manifest {
                     Some(b'b') => AofFileKind::Base,
                     Some(b'i') => AofFileKind::Increment,
                     Some(b'h') => AofFileKind::History,
-                    _ => return Err("Unknown AOF file type"),
+                    _ => return Err(log_text::MANIFEST_UNKNOWN_TYPE),
                 });
             }
         }
@@ -129,14 +130,14 @@ impl Manifest {
         let entry = ManifestEntry { name, sequence, kind };
         match kind {
             AofFileKind::Base if self.base.is_some() => {
-                return Err("Found duplicate base file information");
+                return Err(log_text::MANIFEST_SECOND_BASE);
             }
             AofFileKind::Base => {
                 self.last_base = sequence;
                 self.base = Some(entry);
             }
             AofFileKind::Increment if sequence <= self.last_increment => {
-                return Err("Found a non-monotonic sequence number");
+                return Err(log_text::MANIFEST_OUT_OF_ORDER);
             }
             AofFileKind::Increment => {
                 self.last_increment = sequence;

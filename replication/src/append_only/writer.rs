@@ -285,8 +285,8 @@ impl AofWriter {
         match result {
             Err(error) => {
                 self.actions.push_back(WriterAction::Failed(match operation {
-                    Operation::Sync => format!("Fail to fsync the AOF file: {error}"),
-                    _ => format!("Error writing to the AOF file: {error}"),
+                    Operation::Sync => format!("Cannot fsync the AOF: {error}"),
+                    _ => format!("Cannot write to the AOF: {error}"),
                 }));
                 self.failures.push((operation, error));
                 self.retry_at_ms.get_or_insert(0);

@@ -29,6 +29,7 @@
 use std::collections::VecDeque;
 
 use ringfort_core::propagation::dialect::Dialect;
+use ringfort_resp::log_text;
 use ringfort_resp::text::number::parse_integer;
 use ringfort_resp::{RemoteError, ReplyLimits, ReplyParser, Value};
 
@@ -113,13 +114,13 @@ pub enum HandshakeOutcome {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeError {
     /// The primary does not accept commands. Holds its reply to PING.
-    #[error("Error reply to PING from master: '{0}'")]
+    #[error("The primary answered PING with an error: '{0}'")]
     Ping(String),
     /// The primary rejected the user or password, so this node's configuration must be fixed.
-    #[error("Unable to AUTH to MASTER: {0}")]
+    #[error("The primary rejected AUTH: {0}")]
     Auth(String),
     /// The primary is temporarily unable to sync. Holds its reply to PSYNC.
-    #[error("Master is currently unable to PSYNC but should be in the future: {0}")]
+    #[error("The primary is not ready for a sync yet: {0}")]
     TryLater(String),
     /// The primary denied PSYNC for lack of permissions. Holds its reply.
     #[error("Master refuses PSYNC: {0}")]
@@ -128,10 +129,10 @@ pub enum HandshakeError {
     #[error("The master replicates synchronously")]
     Invited,
     /// The target refused to take over. Holds its reply to PSYNC FAILOVER.
-    #[error("Failover target rejected psync request: {0}")]
+    #[error("{}: {}", log_text::FAILOVER_REJECTED, .0)]
     FailoverRefused(String),
     /// The primary's reply to the replication handshake command `to` was not understood.
-    #[error("Unexpected reply to {to} from master: {answer}")]
+    #[error("The primary's reply to {to} is invalid: {answer}")]
     Unexpected { to: &'static str, answer: String },
     /// The primary's reply to the replication handshake command `to` exceeded the maximum line
     /// length.

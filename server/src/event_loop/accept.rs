@@ -127,7 +127,7 @@ impl<R: Role> Server<R> {
 
 pub fn note_accept_failed(errno: i32) {
     let error = std::io::Error::from_raw_os_error(errno);
-    crate::warning!("Accepting client connection: {error}");
+    crate::warning!("Cannot accept a connection: {error}");
 }
 
 const PROTECTED_MODE_REFUSAL: &[u8] = b"-DENIED This node runs in protected mode: no password is set for the \

@@ -187,7 +187,7 @@ fn settle_client<R: Role>(role: &mut R, index: ConnectionId, mut connection: Box
     let pending_bytes = unrun_bytes + connection.session().queued_bytes();
     if pending_bytes > role.server().settings().query_buffer_bytes_max {
         crate::warning!(
-            "Closing client that reached max query buffer length: id={} addr={}",
+            "Disconnecting client id={} addr={}: its input exceeds the query buffer limit",
             connection.id(),
             connection.peer()
         );

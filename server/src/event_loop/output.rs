@@ -157,7 +157,8 @@ impl<R: Role> Server<R> {
         if let Some(connection) = self.connection(index) {
             let (id, peer) = (connection.id(), connection.peer());
             crate::warning!(
-                "Client id={id} addr={peer} closed for overcoming of output buffer limits."
+                "Disconnecting client id={id} addr={peer}: its replies exceed the output buffer \
+                 limit"
             );
         }
     }

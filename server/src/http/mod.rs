@@ -193,8 +193,8 @@ pub(crate) fn note_cross_protocol_request() {
     if now_s - LOGGED_AT_S.load(Relaxed) >= 60 {
         LOGGED_AT_S.store(now_s, Relaxed);
         crate::warning!(
-            "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: commands. \
-             This is likely due to an attacker attempting to use Cross Protocol Scripting. Connection aborted."
+            "Closed a connection that sent POST or Host: as a command. A web page may be \
+             attacking this server through a browser (cross-protocol scripting)"
         );
     }
 }

@@ -103,7 +103,7 @@ fn reload(state: &Mutex<CertificateState>, refused: &mut Option<FileStamps>) {
     let Some(old) = lock(state).context.clone() else { return };
     let stamps = old.options.stamps();
     if stamps == old.stamps {
-        return crate::debug!("TLS materials unchanged");
+        return crate::debug!("The TLS files have not changed");
     }
     match Context::load(old.options.clone()) {
         Ok(new) => {
@@ -113,7 +113,7 @@ fn reload(state: &Mutex<CertificateState>, refused: &mut Option<FileStamps>) {
                 // CONFIG SET has replaced the context meanwhile.
                 _ => return,
             }
-            crate::notice!("TLS materials reloaded successfully");
+            crate::notice!("Reloaded the TLS files");
         }
         // Keep retrying: a certificate and its key are rarely replaced at the same instant.
         Err(error) if refused.as_ref() != Some(&stamps) => {

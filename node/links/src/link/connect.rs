@@ -14,6 +14,7 @@ use ringfort_replication::identity::Replid;
 use ringfort_replication::interleaved::Receiver;
 use ringfort_replication::replica::LinkRequest;
 use ringfort_replication::synchronous::Ticket;
+use ringfort_resp::log_text;
 use ringfort_server::session::Session;
 use ringfort_server::{Connection, ConnectionId, ConnectionKind, Handle, outgoing};
 
@@ -65,7 +66,7 @@ async fn open_socket(cx: &Handle<impl Context>) -> Option<Stream> {
     let text = ringfort_server::os_error_text;
     socket
         .map_err(|error| {
-            ringfort_server::warning!("Error condition on socket for SYNC: {}", text(&error))
+            ringfort_server::warning!("Cannot connect to the primary: {}", text(&error))
         })
         .ok()
 }
@@ -102,8 +103,8 @@ pub(super) async fn connect<C: Context>(cx: Handle<C>, attempt: u64) {
         return;
     }
     let (cx, (host, port)) = (&cx, primary_address(&*cx.borrow()));
-    ringfort_server::notice!("Connecting to MASTER {host}:{port}");
-    ringfort_server::notice!("MASTER <-> REPLICA sync started");
+    ringfort_server::notice!("Connecting to the primary at {host}:{port}");
+    ringfort_server::notice!("Starting the replication handshake");
     let opened = match join::obtain_ticket(cx, attempt).await {
         Ok(ticket) => open_socket(cx).await.map(|socket| (socket, ticket)),
         Err(join::NotJoined) => None,
@@ -134,7 +135,7 @@ fn main_config(
         None => {
             let (replid, offset) = (shared.history.identity().replid(), shared.history.log.end());
             ringfort_server::notice!(
-                "Trying a partial resynchronization (request {replid}:{}).",
+                "Asking the primary for a partial resync from {replid}:{}",
                 offset + 1
             );
             SyncRequest::Continue { replid, offset }
@@ -239,7 +240,7 @@ pub(super) fn advance_handshake<C: Context>(
         }
         // A primary without PSYNC has no replication ID either.
         HandshakeOutcome::Sync if !pending.has_two_channels => {
-            ringfort_server::notice!("Master does not support PSYNC. Retrying with SYNC...");
+            ringfort_server::notice!("Falling back to SYNC, because the primary lacks PSYNC");
             begin_sync(cx, (ringfort_process::random::replid(), 0), bulk(), false)?;
             LinkPhase::Snapshot
         }
@@ -265,9 +266,7 @@ pub(super) fn advance_handshake<C: Context>(
             return None;
         }
         HandshakeOutcome::SecondChannel(ask) if !pending.has_two_channels => {
-            ringfort_server::notice!(
-                "MASTER <-> REPLICA sync: Opening a second connection for the snapshot"
-            );
+            ringfort_server::notice!("Full sync: opening a second connection for the snapshot");
             pending.has_two_channels = true;
             let (handle, generation) = (cx.task_handle(), cx.server().generation(index));
             cx.spawn(open_channel(handle, index, generation, ask));
@@ -326,18 +325,18 @@ fn join_main(cx: &mut impl Context, replid: Replid, offset: u64, client_id: u64)
 
 /// Handles an accepted partial resynchronization. `replid` is the primary's current ID.
 fn continue_history(cx: &mut impl Context, replid: Option<Replid>) {
-    ringfort_server::notice!("Successful partial resynchronization with master.");
+    ringfort_server::notice!("{}", log_text::PARTIAL_RESYNC);
     let shared = Arc::clone(&cx.replication().shared);
     let dialect = cx.replication().primary_dialect;
     let changes = shared.history.update(|it| it.continue_stream(replid, dialect));
     if let Some(replid) = changes.replid {
-        ringfort_server::notice!("Master replication ID changed to {replid}");
+        ringfort_server::notice!("The primary has the new replication ID {replid}");
     }
     if changes.dialect.is_some() || changes.replid.is_some() {
         shared.note_new_history();
         cx.post_all(close_replicas);
     }
     ringfort_server::notice!(
-        "MASTER <-> REPLICA sync: Master accepted a Partial Resynchronization."
+        "The primary continues the replication stream from this replica's offset"
     );
 }

@@ -26,6 +26,7 @@ use ringfort_replication::bulk::{BulkReader, PayloadProgress};
 use ringfort_replication::history::SyncPoint;
 use ringfort_replication::identity::Replid;
 use ringfort_replication::interleaved::{Part, Progress, Receiver, ResumePoint};
+use ringfort_resp::log_text;
 use ringfort_server::lock;
 use ringfort_server::tasks::{Reply, ReplyTo};
 
@@ -103,23 +104,23 @@ impl Receive {
 
     fn log_start(&self, announced_bytes: Option<u64>) {
         let is_parsed = self.file.is_none();
-        let to = if is_parsed { "parser" } else { "disk" };
+        let to = if is_parsed { "the parser" } else { "disk" };
         match announced_bytes {
             Some(bytes) => {
                 ringfort_server::notice!(
-                    "MASTER <-> REPLICA sync: receiving {bytes} bytes from master to {to}"
+                    "Full sync: receiving a snapshot of {bytes} bytes, to {to}"
                 )
             }
-            None => ringfort_server::notice!(
-                "MASTER <-> REPLICA sync: receiving streamed RDB from master with EOF to {to}"
-            ),
+            None => {
+                ringfort_server::notice!("Full sync: receiving a snapshot of unknown size, to {to}")
+            }
         }
         if self.loader.is_some() {
             if !is_parsed {
                 // There is nothing to flush, but Redis logs this for an empty replica too.
-                ringfort_server::notice!("MASTER <-> REPLICA sync: Flushing old data");
+                ringfort_server::notice!("Full sync: discarding the previous data");
             }
-            ringfort_server::notice!("MASTER <-> REPLICA sync: Loading DB in memory");
+            ringfort_server::notice!("{}", log_text::FULL_SYNC_LOADING);
         }
     }
 }
@@ -280,11 +281,11 @@ pub(super) fn begin_sync(
     framing: Framing,
     buffers_log: bool,
 ) -> Option<()> {
-    ringfort_server::notice!("Full resync from master: {replid}:{offset}");
+    ringfort_server::notice!("The primary starts a full sync at {replid}:{offset}");
     let shared = Arc::clone(&cx.replication().shared);
     let Some(load_guard) = try_begin_load(cx) else {
         let fault = "another load is in progress";
-        ringfort_server::warning!("Cannot accept the MASTER synchronization DB: {fault}");
+        ringfort_server::warning!("Cannot accept the primary's snapshot: {fault}");
         update_follower(cx, |follower, _| follower.handle_handshake_error(fault.to_owned()));
         return None;
     };
@@ -410,7 +411,7 @@ pub(super) fn set_load_suspended(cx: &mut impl Context, is_suspended: bool) {
 pub(super) fn link_resumed(cx: &mut impl Context, point: ResumePoint) -> Option<()> {
     incoming(cx).filter(|sync| sync.resume_point() == Some(point))?;
     update_follower(cx, |follower, _| follower.handle_sync_resumed()).then_some(())?;
-    ringfort_server::notice!("MASTER <-> REPLICA sync: Resuming at byte {}", point.position);
+    ringfort_server::notice!("Full sync: resuming at byte {}", point.position);
     cx.replication().shared.counters.sync_resumed.fetch_add(1, Relaxed);
     Some(())
 }
@@ -430,7 +431,7 @@ pub(super) fn refuse_sync(cx: &mut impl Context, replid: Replid, fault: &Persist
 
 pub(super) fn discard_sync(cx: &mut impl Context, reason: &str) {
     let Some(load) = incoming(cx).map(|sync| sync.load) else { return };
-    ringfort_server::warning!("Failed trying to load the MASTER synchronization DB: {reason}");
+    ringfort_server::warning!("Cannot load the primary's snapshot: {reason}");
     cx.replication().shared.persistence.set_loading_mode(Loading::NO);
     drop_load(cx, load);
     end_incoming(cx);

@@ -18,6 +18,7 @@ use ringfort_persistence::append_only::rewrite::rewrite_if_due;
 use ringfort_persistence::load::{self, Duplicates, LoadGuard, Loader, StreamPosition};
 use ringfort_persistence::{Loading, PersistenceError, snapshot, stored};
 use ringfort_replication::history::SyncPoint;
+use ringfort_resp::log_text;
 use ringfort_server::Handle;
 use ringfort_server::conditions::until;
 use ringfort_server::pause::{self, PauseBy, PauseMode};
@@ -93,7 +94,7 @@ fn end_loading(cx: &mut impl Context) {
 /// Lets the link apply the stream, starting with `unapplied`. If the link is down or still asking
 /// to resume, the next one continues from the data's offset.
 fn hand_over_to_link(cx: &mut impl Context, unapplied: &[u8]) {
-    ringfort_server::notice!("MASTER <-> REPLICA sync: Finished with success");
+    ringfort_server::notice!("{}", log_text::FULL_SYNC_FINISHED);
     let Some(index) = cx.replication().link_index else { return };
     let Some(mut connection) = cx.server_mut().take_connection(index) else { return };
     let link = connection.kind().link();
@@ -217,8 +218,8 @@ async fn replace_data(
     file: &Arc<std::fs::File>,
     point: SyncPoint,
 ) -> Result<(), PersistenceError> {
-    ringfort_server::notice!("MASTER <-> REPLICA sync: Flushing old data");
-    ringfort_server::notice!("MASTER <-> REPLICA sync: Loading DB in memory");
+    ringfort_server::notice!("Full sync: discarding the previous data");
+    ringfort_server::notice!("{}", log_text::FULL_SYNC_LOADING);
     pause_clients(cx, FILE_PATIENCE_MS).await;
     let shared = Arc::clone(&cx.borrow().replication().shared);
     let now_s = cx.borrow().now().wall_ms / 1000;

@@ -42,6 +42,7 @@ use ringfort_replication::replica::{self, Keepalive, LinkFacts, LinkTimer, Strea
 use ringfort_replication::synchronous::{Record, Words};
 use ringfort_resp::args::Args;
 use ringfort_resp::encode::write_command;
+use ringfort_resp::log_text;
 use ringfort_server::conditions::until;
 use ringfort_server::{Connection, ConnectionId, ConnectionKind, Peers, Wait};
 
@@ -391,7 +392,8 @@ pub fn break_link<C: Context>(
 
 fn log_broken_stream(shared: &Shared, reason: &str) {
     ringfort_server::warning!(
-        "== CRITICAL == This replica cannot follow its master's replication stream: {reason}"
+        "{} This replica cannot follow its master's replication stream: {reason}",
+        log_text::CRITICAL
     );
     shared.counters.unknown_commands.fetch_add(1, Relaxed);
 }
@@ -432,7 +434,7 @@ pub fn forget_link<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
     cx.replication_mut().link_index = None;
     update_follower(cx, |follower, now_ms| follower.handle_link_closed(now_ms));
     close_channel(cx);
-    ringfort_server::warning!("Connection with master lost.");
+    ringfort_server::warning!("{}", log_text::PRIMARY_LOST);
 }
 
 /// Handles the end of the second connection. That is expected once the RDB has arrived.
@@ -504,7 +506,7 @@ pub fn watch_link(cx: &mut impl Context) {
         cx.server_mut().mark_dirty(index, &mut connection);
         cx.server_mut().put_connection(index, connection);
         if !is_alive {
-            ringfort_server::warning!("MASTER timeout: no data nor PING received...");
+            ringfort_server::warning!("The primary has been silent for longer than repl-timeout");
             cx.close_connection(index);
         }
     }

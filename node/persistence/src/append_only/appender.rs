@@ -251,9 +251,7 @@ impl Appender {
                 (self.notify)();
             }
             WriterAction::Recovered => {
-                ringfort_server::notice!(
-                    "AOF write error looks solved. The server can write again."
-                );
+                ringfort_server::notice!("The AOF is writable again");
                 (self.notify)();
             }
         }
@@ -511,7 +509,9 @@ impl Appender {
         self.stats.is_in_sync.store(false, Relaxed);
         if monotonic_us() - began_us > DELAYED_US {
             self.stats.delayed_syncs.fetch_add(1, Relaxed);
-            ringfort_server::notice!("Asynchronous AOF fsync is taking too long (disk is busy?).");
+            ringfort_server::notice!(
+                "A background fsync of the AOF is slow. The disk may be overloaded"
+            );
         }
         match self.update(|machine| machine.handle_synced(described(&synced))) {
             true => Ok(()),

@@ -98,10 +98,10 @@ impl AofDirectory {
         let path = self.layout.manifest_path();
         match fs::read(&path) {
             Ok(text) => Manifest::parse(&text).map_err(|error| {
-                ringfort_server::warning!("*** FATAL AOF MANIFEST FILE ERROR ***");
+                ringfort_server::warning!("The AOF manifest has an error");
                 if error.line > 0 {
-                    ringfort_server::warning!("Reading the manifest file, at line {}", error.line);
-                    ringfort_server::warning!(">>> '{}'", error.text);
+                    ringfort_server::warning!("The error is in line {}, which reads:", error.line);
+                    ringfort_server::warning!("'{}'", error.text);
                 }
                 PersistenceError::in_file(&path, PersistenceError::Manifest(error))
             }),
@@ -130,7 +130,7 @@ impl AofDirectory {
         let moved = self.write(&manifest).and_then(|()| rename(legacy_path, &self.path(file)));
         moved.map_err(|error| PersistenceError::MovingLegacyAof { name: file.clone(), error })?;
         ringfort_server::notice!(
-            "Successfully migrated an old-style AOF file ({file}) into the AOF directory ({}).",
+            "Moved the single-file AOF {file} to the directory {}",
             directory.display()
         );
         Ok(manifest)
@@ -331,7 +331,7 @@ impl AofDirectory {
         }
         // A manifest that was edited by hand may list a file both as history and as data.
         for entry in history.iter().filter(|entry| !manifest.mentions(&entry.name)) {
-            ringfort_server::notice!("Removing the history file {} in the background", entry.name);
+            ringfort_server::notice!("Deleting the obsolete AOF file {}", entry.name);
             self.remove(entry);
         }
         if let Err(error) = self.write(manifest) {

@@ -56,7 +56,7 @@ pub async fn begin<C: Context>(
     let started = Instant::now();
     let (loaded, mark) = load_all(cx, load_guard, &directory, &manifest).await?;
     let took_s = started.elapsed().as_secs_f64();
-    ringfort_server::notice!("DB loaded from append only file: {took_s:.3} seconds");
+    ringfort_server::notice!("Loaded the AOF in {took_s:.3} seconds");
     // Replayed commands do not count in the statistics.
     on_all_workers(cx, C::reset_statistics).await;
     resume_appending(cx, directory, manifest, loaded, mark).await
@@ -141,7 +141,7 @@ async fn load_all(
         loaded = one.map_err(|error| PersistenceError::in_file(&file.path, error))?;
         let took_s = started.elapsed().as_secs_f64();
         let kind = if entry.kind == AofFileKind::Base { "base" } else { "incr" };
-        ringfort_server::notice!("DB loaded from {kind} file {}: {took_s:.3} seconds", entry.name);
+        ringfort_server::notice!("Loaded the {kind} file {} in {took_s:.3} seconds", entry.name);
     }
     manifest.files().for_each(|entry| directory.mark_known(entry));
     Ok((loaded, marks.last))
@@ -174,7 +174,7 @@ async fn load_one(
     }
     let mut from = 0;
     if scan::begins_with_rdb(&head) {
-        ringfort_server::notice!("Reading RDB base file on AOF loading...");
+        ringfort_server::notice!("The AOF starts with an RDB snapshot");
         let (position, end) = load::read_file(cx, &file, load_guard, false, false).await?;
         from = end.offset;
         cx.borrow().history().update(|it| it.load_dialect(position.dialect()));
@@ -332,9 +332,11 @@ async fn truncate_tail(
     let whole = run.whole_bytes;
     let name = path.file_name().unwrap_or_default().display();
     if run.in_transaction {
-        ringfort_server::warning!("Revert incomplete MULTI/EXEC transaction in AOF file {name}");
+        ringfort_server::warning!(
+            "The AOF file {name} ends inside a transaction, which is not applied"
+        );
     }
-    ringfort_server::warning!("!!! Warning: short read while loading the AOF file {name}!!!");
+    ringfort_server::warning!("The end of the AOF file {name} is incomplete");
     if !cx.borrow().config().persistence.aof_load_truncated {
         return Err(PersistenceError::TruncatedAof {
             name: name.to_string(),
@@ -342,14 +344,16 @@ async fn truncate_tail(
         });
     }
     ringfort_server::warning!(
-        "!!! Truncating the AOF {name} at offset {whole}: removing {} bytes !!!",
+        "Truncating {name} at offset {whole}: removing {} bytes",
         bytes - whole
     );
     let path = path.to_owned();
     let truncated = blocking_io(cx, move || tail::truncate(&path, whole..bytes)).await;
     let saved = truncated.map_err(PersistenceError::Truncating)?;
     ringfort_server::warning!("The removed bytes are saved in {}", saved.display());
-    ringfort_server::warning!("AOF {name} loaded anyway because aof-load-truncated is enabled");
+    ringfort_server::warning!(
+        "Loaded {name} without its incomplete end, as aof-load-truncated allows"
+    );
     Ok(())
 }
 
@@ -381,14 +385,14 @@ async fn resume_appending(
         }
         let bytes = (directory.bytes(&manifest.base), directory.bytes(manifest.files()));
         if let Some(last) = manifest.increments.last() {
-            ringfort_server::notice!("Opening AOF incr file {} on server start", last.name);
+            ringfort_server::notice!("Appending to the AOF file {}", last.name);
             return Ok((directory.reopen(last)?, bytes));
         }
         directory.skip_taken_names(&mut manifest);
         let first = manifest.add_increment(&directory.layout.file);
         let file = directory.create(&first)?;
         directory.write(&manifest)?;
-        ringfort_server::notice!("Creating AOF incr file {} on server start", first.name);
+        ringfort_server::notice!("Starting the new AOF file {}", first.name);
         Ok(((file, 0), bytes))
     };
     let ((file, open_bytes), (base_bytes, bytes)) =

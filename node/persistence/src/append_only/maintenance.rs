@@ -6,6 +6,7 @@ use ringfort_apply::hold;
 use ringfort_config::Config;
 use ringfort_net::clock::monotonic_us;
 use ringfort_replication::append_only::AofPosition;
+use ringfort_resp::log_text;
 use ringfort_server::conditions::{until, until_or_deadline};
 use ringfort_server::facts::Change;
 use ringfort_server::tasks::{blocking_io, on_worker};
@@ -45,9 +46,7 @@ pub async fn reconfigure<C: Context>(cx: &Handle<C>, inside: bool, turn: Change<
     if is_wanted {
         rewrite_if_due(&mut *cx.borrow_mut());
         if inside || file.rewrite_report().is_scheduled {
-            ringfort_server::notice!(
-                "AOF was enabled. An AOF background was scheduled to start when possible."
-            );
+            ringfort_server::notice!("{}", log_text::AOF_REWRITE_SCHEDULED);
         }
         return;
     }
@@ -56,7 +55,10 @@ pub async fn reconfigure<C: Context>(cx: &Handle<C>, inside: bool, turn: Change<
         // The lock keeps the rewrite from ending, so that no other snapshot is cancelled.
         let rewrites = lock(&file.rewrites);
         rewrites.report().since_ms.inspect(|_| {
-            ringfort_server::notice!("Killing running AOF rewrite child: cancelling its snapshot");
+            ringfort_server::notice!(
+                "{}: cancelling its snapshot",
+                log_text::AOF_REWRITE_CANCELLING
+            );
             snapshot::cancel(&mut *cx.borrow_mut());
         })
     };
@@ -172,9 +174,9 @@ pub async fn end(cx: &Handle<impl Context>) {
         Some((shared.append_only.appender()?, is_exact.then_some(line)))
     });
     let Some((appender, line)) = last.await else { return };
-    ringfort_server::notice!("Calling fsync() on the AOF file.");
+    ringfort_server::notice!("Flushing the AOF to disk");
     let flush = move || line.map_or_else(|| appender.flush(), |line| appender.flush_with(line));
     if let Err(error) = blocking_io(cx, flush).await {
-        ringfort_server::warning!("Fail to fsync the AOF file: {error}.");
+        ringfort_server::warning!("Cannot fsync the AOF: {error}");
     }
 }

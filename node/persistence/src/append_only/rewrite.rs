@@ -19,6 +19,7 @@ use ringfort_replication::append_only::{Manifest, ManifestEntry};
 use ringfort_replication::log::Reader;
 use ringfort_replication::snapshot::Owner;
 use ringfort_resp::encode::write_command;
+use ringfort_resp::log_text;
 use ringfort_server::tasks::{blocking, blocking_io};
 use ringfort_server::{Handle, lock};
 
@@ -62,7 +63,7 @@ pub fn rewrite_if_due(cx: &mut impl Context) {
         && start_rewrite(cx)
         && let RewriteReason::Growth { percent } = reason
     {
-        ringfort_server::notice!("Starting automatic rewriting of AOF on {percent}% growth");
+        ringfort_server::notice!("The AOF has grown by {percent}%, which triggers a rewrite");
     }
 }
 
@@ -83,7 +84,7 @@ pub async fn begin_with(cx: &Handle<impl Context>, received: &Path) -> bool {
             rewrites.schedule(false);
             rewrites.handle_base(bytes);
             rewrite.appender.inspect(|appender| appender.note_base());
-            ringfort_server::notice!("Reused RDB file from primary sync as AOF base file");
+            ringfort_server::notice!("The RDB file of the full sync is now the AOF's base");
             true
         }
         Err(error) => {
@@ -136,7 +137,7 @@ impl Rewrite {
     /// Runs the AOF rewrite, records its outcome, and releases the exclusive right to take a
     /// snapshot.
     pub(super) async fn run(mut self, cx: &Handle<impl Context>) -> Result<(), PersistenceError> {
-        ringfort_server::notice!("Background append only file rewriting started");
+        ringfort_server::notice!("AOF rewrite started");
         let result = self.write(cx, None).await;
         let shared = Arc::clone(&cx.borrow().persistence().shared);
         let file = &shared.append_only;
@@ -150,15 +151,15 @@ impl Rewrite {
         let outcome = match &result {
             Ok(bytes) => {
                 self.appender.inspect(|appender| appender.note_base());
-                ringfort_server::notice!("Background AOF rewrite finished successfully");
+                ringfort_server::notice!("{}", log_text::AOF_REWRITE_FINISHED);
                 RewriteOutcome::Written { bytes: *bytes }
             }
             Err(_) if was_preempted => {
-                ringfort_server::notice!("Background AOF rewrite was cancelled");
+                ringfort_server::notice!("AOF rewrite was cancelled");
                 RewriteOutcome::Cancelled
             }
             Err(error) => {
-                ringfort_server::warning!("Background AOF rewrite terminated with error: {error}");
+                ringfort_server::warning!("AOF rewrite failed: {error}");
                 RewriteOutcome::Failed { has_snapshot_point: self.has_snapshot_point }
             }
         };
@@ -346,7 +347,7 @@ fn begin(
     let file = directory.create(&increment)?;
     let room_bytes = output::affordable_room(&file).max(appender.map_or(0, Appender::room_bytes));
     output::reserve(&file, 0, room_bytes)?;
-    ringfort_server::notice!("Creating AOF incr file {} on background rewrite", increment.name);
+    ringfort_server::notice!("Starting the new AOF file {} for the rewrite", increment.name);
     if continues_manifest {
         directory.write(&manifest)?;
     }

@@ -90,9 +90,9 @@ async fn save_with<C: Context>(
     report.since_snapshot_point().end(done.is_ok());
     report.saves.handle_ended(done.is_ok().then_some(dirty), now.mono_ms(), now.wall_ms / 1000);
     match &done {
-        Ok(_) => ringfort_server::notice!("DB saved on disk"),
+        Ok(_) => ringfort_server::notice!("Snapshot saved"),
         Err(_) if report.schedule.is_cancelled() => {}
-        Err(error) => ringfort_server::warning!("Write error while saving DB to the disk: {error}"),
+        Err(error) => ringfort_server::warning!("Cannot save the snapshot: {error}"),
     }
     drop(report);
     update_save_restriction(&*cx);
@@ -173,7 +173,7 @@ pub fn start_save(cx: &mut impl Context) -> bool {
 
 fn spawn_save(cx: &mut impl Context) {
     let handle = cx.task_handle();
-    ringfort_server::notice!("Background saving started");
+    ringfort_server::notice!("Background save started");
     note_save_started(cx);
     {
         let keys = cx.counters().iter().map(|it| it.keys.load(Relaxed));
@@ -185,11 +185,11 @@ fn spawn_save(cx: &mut impl Context) {
         // Only a background save has no caller to report a failure to, so clients learn of it
         // through rejected writes.
         if save_locked(&handle, None).await.is_ok() {
-            ringfort_server::notice!("Background saving terminated with success");
+            ringfort_server::notice!("Background save finished");
         } else if lock(&handle.borrow().persistence().shared.snapshot).schedule.was_preempted() {
-            ringfort_server::notice!("Background saving was cancelled");
+            ringfort_server::notice!("Background save was cancelled");
         } else {
-            ringfort_server::warning!("Background saving error");
+            ringfort_server::warning!("Background save failed");
             let cx = handle.borrow();
             lock(&cx.persistence().shared.snapshot).saves.handle_background_failure();
             update_save_restriction(&*cx);
@@ -229,7 +229,7 @@ pub fn save_if_due(cx: &mut impl Context) {
         && try_reserve(cx, Owner::BackgroundSave)
     {
         ringfort_server::notice!(
-            "{} changes in {} seconds. Saving...",
+            "Reached the save point of {} changes and {} seconds",
             point.changes,
             point.seconds
         );
