@@ -203,8 +203,9 @@ impl Machine {
         let mut outranked = SlotSet::default();
         for slot in record.owned.without(self.myself().slots()).iter() {
             match self.state.owner(slot).filter(|owner| !self.is_in_own_shard(owner.id)) {
-                // The target of a migrating slot may have claimed it since.
-                Some(_) if self.state.migrating.contains_key(&slot) => {}
+                // The target of a migrating slot may have claimed it since. Or this node has missed
+                // its arrival from there, and claims it once that owner does not.
+                Some(_) if self.state.migrating.contains_key(&slot) => outranked.insert(slot),
                 // The owner may have accepted writes since, so neither shard's keys are deleted.
                 Some(owner) if owner.config_epoch > record.config_epoch => {
                     self.state.importing.insert(slot, owner.primary.unwrap_or(owner.id));
@@ -326,7 +327,33 @@ mod tests {
 
     #[test]
     fn a_migrating_slot_is_not_taken_back_from_its_target() {
-        assert_eq!(elect(false, "slots,0-2,2>B"), "slots,0-1,2>B");
+        assert_eq!(elect(false, "slots@4,0-2,2>B"), "slots,0-1,2-2?B,6-0?E,3-0?B,2>B");
+    }
+
+    /// Regression: a successor had missed that a slot had arrived from the shard to which it was
+    /// migrating again. Each shard then redirected to the other for good.
+    #[test]
+    fn a_migrating_slot_is_claimed_if_its_supposed_owner_does_not() {
+        let slot = Slot::new(2).unwrap();
+        for (target_claims, expected) in [(true, id(2)), (false, id(1))] {
+            let mut state = ClusterState::new(Node::new(id(1), NodeFlags::PRIMARY));
+            let mut target = Node::new(id(2), NodeFlags::PRIMARY);
+            target.config_epoch = 8;
+            state.insert(target);
+            state.assign(slot, Some(id(2)));
+            let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
+            machine.handle_elected(1, 3, Some(&format!("slots@9,2-2,2>{}", id(2))));
+            machine.peer_mut(id(2)).answered_ms = Some(1);
+            let mut header = machine.header();
+            header.config_epoch = 8;
+            header.is_unconfirmed = false;
+            if target_claims {
+                header.slots.insert(slot);
+            }
+            machine.settle_strays(id(2), &header);
+            assert_eq!(machine.state.owner(slot).unwrap().id, expected);
+            assert!(machine.state.migrating.contains_key(&slot));
+        }
     }
 
     /// An operator may have reassigned the slot while the shard was down.
