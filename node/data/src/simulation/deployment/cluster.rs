@@ -113,7 +113,11 @@ impl Run {
     fn migrate_under_faults(&mut self) {
         let slot = slot_of(self.random.pick(&TAGS).as_bytes());
         self.retry("one shard serves the slot", |run| {
-            run.serves(0, slot) != run.serves(1, slot) && (0..2).all(|it| run.is_healthy(it))
+            // The last episode's migration could still change the source.
+            let is_migrating = run.fleet.nodes().any(|node| node.is_migrating());
+            !is_migrating
+                && run.serves(0, slot) != run.serves(1, slot)
+                && (0..2).all(|it| run.is_healthy(it))
         });
         let shards = self.random.pick(&[&[0][..], &[1], &[0, 1]]);
         let is_atomic = self.random.percent(50);
