@@ -26,6 +26,8 @@ pub struct Search {
 }
 
 impl Shards<Proxy> for Proxy {
+    const REFRESH_MS: u64 = 400;
+
     fn layout(&self) -> Result<Layout, Error> {
         let placement = match &self.places {
             RoutingTable::Cluster { .. } => Some(Placement::Cluster),

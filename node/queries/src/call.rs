@@ -22,7 +22,7 @@ use ringfort_server::compute::{ComputePermit, Work};
 use ringfort_server::tasks::{blocking, executor, sleep_ms};
 use ringfort_server::{Client, Role};
 
-use crate::memory::QueryMemory;
+use crate::memory::{Charge, QueryMemory};
 use crate::supervision::Supervision;
 use crate::{Queries, no_thread, now_ms};
 
@@ -56,6 +56,7 @@ pub struct Call<'a, R: Role> {
     pub memory_limit: fn(&R) -> Option<u64>,
     spec: &'static Spec,
     pub(crate) queries: &'a Queries,
+    pub(crate) memory: Arc<QueryMemory>,
 }
 
 impl<R: Role> Clone for Call<'_, R> {
@@ -65,6 +66,7 @@ impl<R: Role> Clone for Call<'_, R> {
             budget: self.budget.clone(),
             retention: self.retention.clone(),
             index: self.index.clone(),
+            memory: Arc::clone(&self.memory),
             ..*self
         }
     }
@@ -93,6 +95,7 @@ impl<'a, R: Role> Call<'a, R> {
             memory_limit: |_| None,
             spec: Command::of(args.args())?.spec,
             queries,
+            memory: QueryMemory::new(&queries.running_bytes),
         })
     }
 
@@ -196,7 +199,8 @@ impl<'a, R: Role> Call<'a, R> {
         work: impl FnOnce(&mut Budget) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let _retention = self.retention.upgrade();
-        let supervision = Supervision::new(self.new_memory());
+        self.update_memory_limit();
+        let supervision = Supervision::new(Charge::new(&self.memory));
         let of_thread = Arc::clone(&supervision);
         let budget = self.budget.clone();
         let mut finished =
@@ -205,7 +209,7 @@ impl<'a, R: Role> Call<'a, R> {
             if let Some(result) = self.wait_briefly(&mut finished).await {
                 return result.map_err(no_thread)?;
             }
-            supervision.memory.set_limit(self.all_bytes_max());
+            self.update_memory_limit();
             if let Err(reason) = self.check_wanted() {
                 supervision.cancel();
                 // The thread keeps its turn until it has ended.
@@ -214,12 +218,13 @@ impl<'a, R: Role> Call<'a, R> {
         }
     }
 
-    pub(crate) fn new_memory(&self) -> QueryMemory {
-        QueryMemory::new(&self.queries.running_bytes, self.all_bytes_max())
+    /// Has the query's limit follow the node's free memory.
+    pub(crate) fn update_memory_limit(&self) {
+        self.memory.set_limit(self.all_bytes_max());
     }
 
     /// A write, such as FT.DROPINDEX with DD, must also work on a full node.
-    pub(crate) fn all_bytes_max(&self) -> isize {
+    fn all_bytes_max(&self) -> isize {
         match (self.memory_limit)(&self.client.worker.borrow()) {
             Some(bytes) if !self.spec.flags.contains(Flags::WRITE) => {
                 isize::try_from(bytes).unwrap_or(isize::MAX)

@@ -1,10 +1,11 @@
 //! Counts the memory of the running queries, and refuses it beyond a limit.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicIsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 
 use ringfort_resp::error::Error;
+use ringfort_server::lock;
 
 pub const NO_ROOM: Error =
     Error::new("OOM the query needs more memory than 'maxmemory' leaves for it");
@@ -12,21 +13,30 @@ pub const NO_ROOM: Error =
 /// A query that takes no more than this does not fail because of the others.
 const SMALL_BYTES: isize = 1 << 20;
 
-/// The memory of one query, which counts until this is dropped.
+/// The memory of one query, which is the sum of its [`Charge`]s.
 pub struct QueryMemory {
-    /// The memory of all running queries, which includes `own_bytes`.
+    /// The memory of all running queries.
     all_bytes: Arc<AtomicIsize>,
     all_bytes_max: AtomicIsize,
-    own_bytes: AtomicIsize,
+    /// This query's part of `all_bytes`. `None` once it has been refused: it is about to free its
+    /// memory, and other queries must not fail because of it meanwhile.
+    own_bytes: Mutex<Option<isize>>,
+}
+
+/// A part of a query's memory, which counts until this is dropped.
+pub struct Charge {
+    memory: Arc<QueryMemory>,
+    bytes: AtomicIsize,
 }
 
 impl QueryMemory {
-    pub fn new(all_bytes: &Arc<AtomicIsize>, all_bytes_max: isize) -> QueryMemory {
-        QueryMemory {
+    /// Has no limit at first.
+    pub fn new(all_bytes: &Arc<AtomicIsize>) -> Arc<QueryMemory> {
+        Arc::new(QueryMemory {
             all_bytes: Arc::clone(all_bytes),
-            all_bytes_max: AtomicIsize::new(all_bytes_max),
-            own_bytes: AtomicIsize::new(0),
-        }
+            all_bytes_max: AtomicIsize::new(isize::MAX),
+            own_bytes: Mutex::new(Some(0)),
+        })
     }
 
     /// Changes the limit, which follows the node's free memory.
@@ -34,29 +44,66 @@ impl QueryMemory {
         self.all_bytes_max.store(all_bytes_max, Relaxed);
     }
 
-    /// Counts `own_bytes` in place of the earlier number. Fails if that is too much.
-    pub fn set(&self, own_bytes: isize) -> Result<(), Error> {
-        let growth = own_bytes - self.own_bytes.swap(own_bytes, Relaxed);
+    fn add(&self, growth: isize) -> Result<(), Error> {
+        let mut own = lock(&self.own_bytes);
+        let own_bytes = own.ok_or(NO_ROOM)? + growth;
         let all_bytes = self.all_bytes.fetch_add(growth, Relaxed) + growth;
-        if own_bytes > SMALL_BYTES && all_bytes > self.all_bytes_max.load(Relaxed) {
+        if growth > 0 && own_bytes > SMALL_BYTES && all_bytes > self.all_bytes_max.load(Relaxed) {
+            self.all_bytes.fetch_sub(own_bytes, Relaxed);
+            *own = None;
             return Err(NO_ROOM);
         }
+        *own = Some(own_bytes);
         Ok(())
+    }
+}
+
+impl Charge {
+    pub fn new(memory: &Arc<QueryMemory>) -> Charge {
+        Charge { memory: Arc::clone(memory), bytes: AtomicIsize::new(0) }
+    }
+
+    /// Counts `bytes` in place of the earlier number. If that is too much, it fails, and so do all
+    /// later calls for the query.
+    pub fn set(&self, bytes: isize) -> Result<(), Error> {
+        self.memory.add(bytes - self.bytes.swap(bytes, Relaxed))
     }
 
     /// Counts nothing any more.
     pub fn clear(&self) {
-        self.all_bytes.fetch_sub(self.own_bytes.swap(0, Relaxed), Relaxed);
-    }
-
-    /// Returns the number that was last set.
-    pub fn bytes(&self) -> isize {
-        self.own_bytes.load(Relaxed)
+        // A query that has been refused counts nothing already.
+        let _ = self.set(0);
     }
 }
 
-impl Drop for QueryMemory {
+impl Drop for Charge {
     fn drop(&mut self) {
         self.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: isize = 1 << 20;
+
+    /// Regression: two queries that fit one at a time both failed.
+    #[test]
+    fn a_refused_query_leaves_its_memory_to_the_others_at_once() {
+        let all_bytes = Arc::default();
+        let [first, second] = [(); 2].map(|()| QueryMemory::new(&all_bytes));
+        first.set_limit(10 * MIB);
+        second.set_limit(10 * MIB);
+        let rows = Charge::new(&first);
+        let merged = Charge::new(&first);
+        let other = Charge::new(&second);
+        assert_eq!(rows.set(4 * MIB), Ok(()));
+        assert_eq!(other.set(5 * MIB), Ok(()));
+        assert_eq!(merged.set(2 * MIB), Err(NO_ROOM));
+        assert_eq!(other.set(10 * MIB), Ok(()));
+        assert_eq!(rows.set(MIB), Err(NO_ROOM), "a refusal is final");
+        drop((rows, merged, other));
+        assert_eq!(all_bytes.load(Relaxed), 0);
     }
 }

@@ -11,18 +11,18 @@ use ringfort_heap::background_thread_bytes;
 use ringfort_resp::error::Error;
 use ringfort_search::budget::{Budget, CANCELLED, Supervisor};
 
-use crate::memory::QueryMemory;
+use crate::memory::Charge;
 
 /// The state that a worker shares with the thread of one query.
 pub struct Supervision {
     is_cancelled: AtomicBool,
-    pub memory: QueryMemory,
+    memory: Charge,
     /// The count of the query's thread when the query began.
     start_bytes: AtomicIsize,
 }
 
 impl Supervision {
-    pub fn new(memory: QueryMemory) -> Arc<Supervision> {
+    pub fn new(memory: Charge) -> Arc<Supervision> {
         let is_cancelled = AtomicBool::new(false);
         Arc::new(Supervision { is_cancelled, memory, start_bytes: AtomicIsize::new(0) })
     }

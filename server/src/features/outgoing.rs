@@ -80,7 +80,7 @@ pub async fn ask_metered<R: Role>(
         let sent = targets.send(connections, target, bytes, number);
         let connects = sent.inspect_err(|_| targets.calls_mut().forget(number))?;
         if let Some(meter) = meter {
-            targets.meters_mut().insert(number, meter);
+            targets.set_meter(number, meter);
         }
         (number, answer, connects)
     };
@@ -88,10 +88,8 @@ pub async fn ask_metered<R: Role>(
         let (handle, target) = (worker.clone(), target.clone());
         worker.borrow_mut().server_mut().spawn(connect_target(handle, target, timeout_ms));
     }
-    let answer = answer.await;
-    let mut role = worker.borrow_mut();
-    role.server_mut().targets_mut().meters_mut().remove(&number);
-    answer.unwrap_or_else(|| {
+    answer.await.unwrap_or_else(|| {
+        let mut role = worker.borrow_mut();
         let (targets, connections) = role.server_mut().targets_and_connections();
         let (error, hung) = targets.time_out(connections, target, number);
         if let Some(index) = hung {
@@ -145,6 +143,7 @@ pub(crate) fn close_unused<R: Role>(role: &mut R) {
     let server = role.server_mut();
     let since_ms = server.now().mono_ms().saturating_sub(server.settings().outgoing_timeout_ms);
     let (targets, connections) = server.targets_and_connections();
+    targets.drop_unused_meters();
     for index in targets.unused(connections, since_ms) {
         role.close_connection(index);
     }

@@ -79,6 +79,7 @@ impl Receiver for Replies<'_> {
     }
 
     fn answer(&mut self, call: u64, reply: Value) {
+        self.meters.remove(&call);
         self.calls.finish(call, Ok(reply));
         if let Some(link) = &mut self.link {
             link.backoff.succeeded();
@@ -136,8 +137,13 @@ impl Targets {
         &mut self.calls
     }
 
-    pub(crate) fn meters_mut(&mut self) -> &mut HashMap<u64, Meter> {
-        &mut self.meters
+    pub(crate) fn set_meter(&mut self, call: u64, meter: Meter) {
+        self.meters.insert(call, meter);
+    }
+
+    /// Drops the meters of the calls that have ended without a reply.
+    pub(crate) fn drop_unused_meters(&mut self) {
+        self.meters.retain(|call, _| self.calls.is_pending(*call));
     }
 
     /// Sends or queues the encoded command `bytes` for `target`. Its reply completes `call`.

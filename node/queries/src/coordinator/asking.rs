@@ -8,10 +8,10 @@ use ringfort_resp::error::Error;
 use ringfort_resp::{RemoteError, Value};
 use ringfort_server::Handle;
 use ringfort_server::outgoing::{self, Meter, OutgoingError, Target};
-use ringfort_server::tasks::join_all;
+use ringfort_server::tasks::{join_all, sleep_ms};
 
-use super::Shards;
 use super::received::Received;
+use super::{PAUSE_MS, Shards, UNSETTLED};
 use crate::Call;
 use crate::memory::NO_ROOM;
 
@@ -67,6 +67,10 @@ impl ShardError {
         let text = String::from_utf8_lossy(reply).into_owned();
         match RemoteError::of(reply) {
             RemoteError::TryAgain => ShardError::Unsettled(text),
+            // It has become a replica.
+            RemoteError::ReadOnly => {
+                ShardError::Unsettled(format!("TRYAGAIN the shard {address} has answered: {text}"))
+            }
             RemoteError::QueryTimeout | RemoteError::OutOfMemory => ShardError::OverLimit(text),
             _ => ShardError::Refused { address: address.to_owned(), reply: text },
         }
@@ -147,18 +151,43 @@ pub async fn ask_each<'a, N, R: Shards<N>>(
 ) -> Vec<Result<Value, ShardError>> {
     let channel = Channel::least_used();
     let ask = |address: &'a String| channel.ask(worker, address, words, timeout_ms, None);
-    join_all(addresses.into_iter().map(ask)).await
+    let mut answers = join_all(addresses.into_iter().map(ask)).await;
+    allow_retry_if_replaced(worker, &mut answers).await;
+    answers
 }
 
-/// Like [`ask_each`], for a query, whose replies count as `received`. If it is no longer wanted, the
-/// shards end it too.
+/// Makes the failure of an unreachable shard temporary if another node has taken its place. The
+/// request must be one that can be repeated.
+async fn allow_retry_if_replaced<N, R: Shards<N>>(
+    worker: &Handle<R>,
+    answers: &mut [Result<Value, ShardError>],
+) {
+    let mut waited_ms = 0;
+    for answer in answers {
+        while let Err(ShardError::Unreachable { address, .. }) = answer {
+            let layout = worker.borrow().layout();
+            if layout.is_ok_and(|layout| !layout.addresses.contains(address)) {
+                *answer = Err(ShardError::Unsettled(UNSETTLED.0.into_owned()));
+            } else if waited_ms < R::REFRESH_MS {
+                worker.borrow_mut().note_outdated();
+                sleep_ms(worker, PAUSE_MS).await;
+                waited_ms += PAUSE_MS;
+            } else {
+                break;
+            }
+        }
+    }
+}
+
+/// Like [`ask_each`], for a query, whose replies count as `received`. Fails if it is no longer
+/// wanted, in which case the shards end it too.
 pub async fn ask_for_rows<N, R: Shards<N>>(
     call: &Call<'_, R>,
     addresses: &BTreeSet<String>,
     words: &[&[u8]],
     timeout_ms: u64,
     received: &Received,
-) -> Vec<Result<Value, ShardError>> {
+) -> Result<Vec<Result<Value, ShardError>>, Error> {
     let worker = &call.client.worker;
     let channel = Channel::least_used();
     let requests = addresses
@@ -166,12 +195,14 @@ pub async fn ask_for_rows<N, R: Shards<N>>(
         .map(|address| channel.ask(worker, address, words, timeout_ms, Some(received.meter())));
     let mut answers = pin!(join_all(requests));
     loop {
-        if let Some(answers) = call.wait_briefly(&mut answers).await {
-            return answers;
+        if let Some(mut answers) = call.wait_briefly(&mut answers).await {
+            allow_retry_if_replaced(worker, &mut answers).await;
+            return Ok(answers);
         }
-        received.update_limit(call);
-        if call.check_wanted().is_err() {
+        call.update_memory_limit();
+        if let Err(reason) = call.check_wanted() {
             channel.hang_up(&mut *worker.borrow_mut(), addresses);
+            return Err(reason);
         }
     }
 }

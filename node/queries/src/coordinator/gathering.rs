@@ -75,7 +75,7 @@ async fn gather<N, R: Shards<N>>(
         let mut replies = Vec::new();
         let mut senders = Vec::new();
         let mut failure = None;
-        let answers = ask_for_rows(call, &addresses, &words, timeout_ms, &received).await;
+        let answers = ask_for_rows(call, &addresses, &words, timeout_ms, &received).await?;
         for (answer, address) in answers.into_iter().zip(&addresses) {
             match answer.map_err(Error::from).and_then(ShardReply::parse) {
                 Ok(reply) => {

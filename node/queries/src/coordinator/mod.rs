@@ -52,6 +52,9 @@ pub enum Placement {
 
 /// The view of the shards that the node or proxy `N` provides.
 pub trait Shards<N>: Role {
+    /// How long the layout may take to change after [`Shards::note_outdated`].
+    const REFRESH_MS: u64 = 0;
+
     /// Fails with TRYAGAIN if some shards are unknown.
     fn layout(&self) -> Result<Layout, Error>;
 
