@@ -11,7 +11,7 @@ use crate::common::cluster::{
     slots, wait_until_settled,
 };
 use crate::common::proxy::{proxy_for_cluster, proxy_for_groups, proxy_for_servers};
-use crate::common::replication::{Server, follow, number, offset, wait_until_caught_up};
+use crate::common::replication::{Server, Stopped, follow, number, offset, wait_until_caught_up};
 use crate::common::{Client, Node, Reply, Start, eventually};
 
 const DOCUMENTS: usize = 600;
@@ -333,7 +333,8 @@ fn a_change_sends_and_logs_no_other_definition() {
     let changes = "FT.CREATE i SCHEMA t TEXT;FT.ALTER i SCHEMA ADD g TAG;FT.ALIASADD alias i;\
                    FT.SYNUPDATE alias 1 big large;FT.DICTADD large more;FT.DICTDEL large more;\
                    FT._LIST;FT.DROPINDEX i DD";
-    for coordinator in [&proxy, &nodes[0], &nodes[1]] {
+    // The second time, the proxy has missed the changes of the nodes.
+    for coordinator in [&proxy, &nodes[0], &nodes[1], &proxy] {
         let before = [traffic(&nodes[0]), traffic(&nodes[1])];
         let offset_before = offset(&nodes[0]);
         let mut client = coordinator.connect();
@@ -367,7 +368,7 @@ fn act_as_earlier_release(stream: TcpStream, mut backend: Client) {
     while let Ok(request) = proxy.try_read() {
         let words = request.texts();
         let is_new = match &words[..] {
-            [name, _] if name == "_FT.CATALOG" => true,
+            [name, _, ..] if name == "_FT.CATALOG" => true,
             [name, catalog, ..] if name == "_FT.INSTALL" => catalog.is_empty(),
             _ => false,
         };
@@ -414,4 +415,56 @@ fn a_change_reaches_a_backend_of_an_earlier_release() {
     assert_eq!(run(&mut nodes[1].connect(), "FT.SEARCH alias *").to_string(), "[:0]");
     run(&mut client, "FT.DROPINDEX i");
     assert_eq!(nodes[1].info("search_number_of_indexes"), "0");
+}
+
+/// Regression: a proxy without other traffic asked the former primary until its periodic refresh.
+#[test]
+fn an_idle_proxy_finds_the_successor_of_a_shard() {
+    let mut nodes = cluster(&[Server::Ours(1), Server::Ours(1)], &[(Server::Ours(2), 0)]);
+    let [for_change, for_query] = [(); 2].map(|()| proxy_for_cluster(&nodes, &[]));
+    fill(&for_change);
+    assert_finds_all(&mut for_query.connect());
+    wait_until_caught_up(&nodes[0], &nodes[2]);
+    fail_over_to(&nodes[2]);
+    wait_until_settled(&nodes.iter().collect::<Vec<_>>());
+    run(&mut for_change.connect(), "FT.ALIASADD alias i");
+    nodes[0].signal(libc::SIGKILL);
+    nodes[0].wait();
+    assert_finds_all(&mut for_query.connect());
+    run(&mut for_query.connect(), "FT.DROPINDEX alias DD");
+    assert_eq!(run(&mut for_change.connect(), "DBSIZE").integer(), 0);
+}
+
+#[test]
+fn a_drop_that_fails_halfway_says_that_documents_are_gone() {
+    let nodes = cluster(&[Server::Ours(1), Server::Ours(1)], &[]);
+    fill(&proxy_for_cluster(&nodes, &[]));
+    run(&mut nodes[1].connect(), "CONFIG SET min-replicas-to-write 1");
+    let reply = nodes[0].connect().run("FT.DROPINDEX i DD");
+    assert!(reply.error().contains("documents may have been deleted"), "{reply}");
+    run(&mut nodes[1].connect(), "CONFIG SET min-replicas-to-write 0");
+    run(&mut nodes[0].connect(), "FT.DROPINDEX i DD");
+    assert_eq!(run(&mut nodes[1].connect(), "DBSIZE").integer(), 0);
+}
+
+/// Regression: queries that shared a connection waited for a silent shard until their time limit.
+#[test]
+fn queries_end_with_their_clients_while_a_shard_is_silent() {
+    /// More than a worker has connections to a shard.
+    const CLIENTS: i64 = 40;
+    let nodes = [Node::ringfort(1), Node::ringfort(1)];
+    let proxy = proxy_for_servers(&[&nodes[0], &nodes[1]], &[]);
+    fill(&proxy);
+    let stopped = Stopped::stop(&nodes[1]);
+    let mut asker = proxy.connect();
+    let mut connected = || asker.run("CLIENT LIST").text().matches("cmd=ft.search").count() as i64;
+    let mut clients: Vec<_> = (0..CLIENTS).map(|_| proxy.connect()).collect();
+    for client in &mut clients {
+        client.send_command(&["FT.SEARCH", "i", "*", "TIMEOUT", "0"]);
+    }
+    eventually("the queries wait", || (connected() == CLIENTS).then_some(()));
+    drop(clients);
+    eventually("the queries end", || (connected() == 0).then_some(()));
+    drop(stopped);
+    assert_finds_all(&mut proxy.connect());
 }

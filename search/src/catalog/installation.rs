@@ -50,8 +50,9 @@ impl Installation {
 
     fn options(&self) -> Vec<String> {
         let mut words = Vec::new();
-        if let Some(Stamp { version, digest }) = self.replaced {
-            words.extend(["REPLACES".to_owned(), version.to_string(), digest.to_string()]);
+        if let Some(replaced) = self.replaced {
+            words.push("REPLACES".to_owned());
+            words.extend(replaced.words());
         }
         if self.is_first {
             words.push("NEXT".to_owned());
@@ -101,8 +102,13 @@ impl Installation {
 }
 
 impl Stamp {
-    /// Takes the version and the digest.
-    pub(crate) fn parse(words: &mut Words) -> Result<Stamp, Error> {
+    /// Returns the version and the digest.
+    pub fn words(self) -> [String; 2] {
+        [self.version.to_string(), self.digest.to_string()]
+    }
+
+    /// The inverse of [`Stamp::words`].
+    pub fn parse(words: &mut Words) -> Result<Stamp, Error> {
         const NAME: &str = "the stamp";
         let mut number = || words.text(NAME)?.parse().map_err(|_| bad_value(NAME));
         Ok(Stamp { version: number()?, digest: number()? })

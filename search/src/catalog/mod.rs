@@ -3,6 +3,7 @@
 mod encoding;
 pub mod installation;
 pub mod merge;
+pub mod recent;
 pub mod reconcile;
 pub mod share_record;
 mod synonyms;
@@ -11,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use merge::{ChangedItem, Item, ItemKind, Lineage};
+use recent::RecentChanges;
 use ringfort_resp::Reply;
 use ringfort_resp::error::{Error, ErrorKind};
 use rpds::RedBlackTreeMapSync;
@@ -42,6 +44,7 @@ pub struct Catalog {
     tombstones: BTreeMap<u64, u64>,
     /// The items that the last command has changed, for [`Catalog::share_last_change`].
     last_change: Vec<ChangedItem>,
+    recent: RecentChanges,
     stamp: Stamp,
 }
 

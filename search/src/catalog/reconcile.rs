@@ -4,10 +4,12 @@
 //! coordinator cannot undo a change or a flush that it has not seen.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 
 use ringfort_resp::error::Error;
 use ringfort_resp::{Reply, Value};
 
+use super::recent::SharedChange;
 use super::{Catalog, Stamp};
 
 /// A shard's reply to _FT.CATALOG.
@@ -17,31 +19,49 @@ pub struct Report {
     encoded: Vec<u8>,
 }
 
-/// A shard's reply to `_FT.CATALOG STAMP`, which earlier releases refuse.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A shard's reply to `_FT.CATALOG SINCE version digest`, which earlier releases refuse.
+#[derive(Debug, PartialEq, Eq)]
 pub struct Summary {
     pub stamp: Stamp,
     pub owns_slots: bool,
+    /// It then takes no change, and the coordinator's layout is outdated.
+    pub is_replica: bool,
+    /// Those since the coordinator's catalog, as far as the shard remembers them.
+    pub changes: Vec<Arc<SharedChange>>,
 }
 
 impl Summary {
     /// Writes the reply.
     pub fn write(&self, reply: &mut Reply) {
-        reply.array(3);
+        reply.array(5);
         reply.int(self.stamp.version as i64);
         reply.int(self.stamp.digest as i64);
         reply.int(self.owns_slots.into());
+        reply.int(self.is_replica.into());
+        reply.array_of(&self.changes, |reply, change| change.write(reply));
     }
 
-    /// The inverse of [`Summary::write`].
+    /// The inverse of [`Summary::write`]. It skips the members that later releases append.
     pub fn parse(reply: &Value) -> Option<Summary> {
-        let [Value::Integer(version), Value::Integer(digest), Value::Integer(owns_slots)] =
-            reply.members()
+        use Value::Integer;
+        let [
+            Integer(version),
+            Integer(digest),
+            Integer(owns_slots),
+            Integer(is_replica),
+            changes,
+            ..,
+        ] = reply.members()
         else {
             return None;
         };
-        let stamp = Stamp { version: *version as u64, digest: *digest as u64 };
-        Some(Summary { stamp, owns_slots: *owns_slots != 0 })
+        let changes = changes.members().iter().map(|it| SharedChange::parse(it).map(Arc::new));
+        Some(Summary {
+            stamp: Stamp { version: *version as u64, digest: *digest as u64 },
+            owns_slots: *owns_slots != 0,
+            is_replica: *is_replica != 0,
+            changes: changes.collect::<Option<_>>()?,
+        })
     }
 }
 

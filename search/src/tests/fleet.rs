@@ -7,11 +7,12 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use ringfort_commands::testing::words;
 use ringfort_resp::args::OwnedArgs;
+use ringfort_resp::{Protocol, Reply};
 
 use super::slices;
 use crate::catalog::installation::{Installation, Payload};
 use crate::catalog::merge::Difference;
-use crate::catalog::reconcile::{Report, reconcile};
+use crate::catalog::reconcile::{Report, Summary, reconcile};
 use crate::catalog::{Catalog, Origin, Stamp, share_record};
 use crate::words::Words;
 
@@ -381,4 +382,34 @@ fn a_client_cannot_send_the_record_of_a_shared_change() {
     let words: Vec<_> = record.args().iter().collect();
     catalog.change(&words, &Origin::Client(&|_| Ok(()))).unwrap();
     assert_eq!(catalog.encode(), before);
+}
+
+#[test]
+fn a_coordinator_catches_up_with_the_changes_that_a_shard_remembers() {
+    let mut versions = vec![Catalog::default()];
+    for seed in 0..100 {
+        let mut shard = versions[versions.len() - 1].clone();
+        let before = shard.stamp();
+        let line = match seed % 3 {
+            2 => format!("FT.DROPINDEX i{} DD", seed - 1),
+            _ => format!("FT.CREATE i{seed} SCHEMA t TEXT"),
+        };
+        assert!(change(&mut shard, &line), "{line}");
+        shard.share_last_change(seed);
+        shard.remember_change(before, &slices(&words(&line)), seed);
+        versions.push(shard);
+    }
+    let shard = &versions[100];
+    for missed in [0, 1, 64, 65] {
+        let mut known = versions[100 - missed].clone();
+        let changes = shard.changes_since(known.stamp());
+        let summary =
+            Summary { stamp: shard.stamp(), owns_slots: true, is_replica: false, changes };
+        let mut bytes = Vec::new();
+        summary.write(&mut Reply::new(&mut bytes, Protocol::Resp2));
+        let received = Summary::parse(&super::parsed(&bytes)).unwrap();
+        assert_eq!(received, summary);
+        known.replay(&received.changes).unwrap();
+        assert_eq!(known.encode() == shard.encode(), missed <= 64, "after {missed} missed changes");
+    }
 }

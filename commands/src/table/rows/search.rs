@@ -281,7 +281,7 @@ pub const INTERNAL: &[Spec] = &[
         .system(),
     row("_ft.catalog", -1, SearchCommand::Catalog)
         .flags("admin noscript readonly")
-        .arguments(&[token("stamp", "STAMP").optional()])
+        .arguments(&[OPTIONS])
         .docs(
             "8.8.0",
             "O(N) for N indexes",

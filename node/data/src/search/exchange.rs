@@ -10,7 +10,7 @@ use ringfort_resp::error::Error;
 use ringfort_search::catalog::installation::{Installation, Payload};
 use ringfort_search::catalog::merge::{Difference, Item};
 use ringfort_search::catalog::reconcile::{Report, Summary};
-use ringfort_search::catalog::{Catalog, Origin, share_record};
+use ringfort_search::catalog::{Catalog, Origin, Stamp, share_record};
 use ringfort_search::indexes::Blueprint;
 use ringfort_search::words::Words;
 
@@ -23,17 +23,22 @@ use crate::worker::Client;
 const ENCODING_WORD_NS: usize = 100;
 const DECODING_BYTE_NS: usize = 100;
 
-/// Runs `_FT.CATALOG [STAMP]`.
+/// Runs `_FT.CATALOG [SINCE version digest]`.
 pub async fn report(client: &Client, call: &Call<'_>) -> Result<Vec<u8>, Error> {
     call.check(&[Box::default()], KeyFlags::ACCESS)?;
     let words = call.words();
     let mut options = Words::new(&words[1..]);
-    let wants_summary = options.accept("STAMP");
+    let since = if options.accept("SINCE") { Some(Stamp::parse(&mut options)?) } else { None };
     options.end()?;
     let catalog = Arc::clone(&indexes_of(client).catalog);
     let keys = served_keys(&client.worker.borrow());
-    if wants_summary {
-        let summary = Summary { stamp: catalog.stamp(), owns_slots: keys.is_some() };
+    if let Some(since) = since {
+        let summary = Summary {
+            stamp: catalog.stamp(),
+            owns_slots: keys.is_some(),
+            is_replica: client.worker.borrow().node().shared.history.is_replica(),
+            changes: catalog.changes_since(since),
+        };
         return Ok(client.reply(|reply| summary.write(reply)));
     }
     let report = call.compute(move |budget| {
@@ -98,6 +103,7 @@ async fn install_change(
         let outcome = catalog.change(command, &Origin::Trusted)?;
         log_differences(catalog.last_differences(&indexes.catalog));
         catalog.share_last_change(seed);
+        catalog.remember_change(own, command, seed);
         let blueprint = Blueprint::after(catalog, &outcome);
         let logged = vec![define::logged_form(command), share_record::command(seed)];
         Ok((Some(Update { blueprint, logged }), true))

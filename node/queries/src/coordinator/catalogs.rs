@@ -2,7 +2,7 @@
 //!
 //! **Reconciling** merges the shards' catalogs, and installs the result where it differs. That
 //! happens before a change, and when a shard turns out to have another catalog, as a new one does.
-//! If their stamps show that all have the coordinator's catalog, none is sent.
+//! No catalog is sent if all shards have the same, and the coordinator lacks only recent changes.
 //!
 //! A change travels as its command, unless a shard runs an earlier release.
 //! It is installed on the first shard before the others. Of two concurrent changes, one
@@ -14,9 +14,9 @@ use std::sync::Arc;
 use ringfort_net::clock::{monotonic_us, wall_clock_us};
 use ringfort_resp::Value;
 use ringfort_resp::error::Error;
-use ringfort_search::catalog::Catalog;
 use ringfort_search::catalog::installation::{Installation, Payload};
 use ringfort_search::catalog::reconcile::{self, Reconciled, Report, Summary};
+use ringfort_search::catalog::{Catalog, Stamp};
 use ringfort_search::shards::OTHER_CATALOG;
 use ringfort_server::tasks::{blocking, join_all};
 use ringfort_server::{Handle, Role};
@@ -35,6 +35,8 @@ pub struct Agreement {
     first: String,
     /// Whether all shards understand [`Payload::Change`].
     takes_changes: bool,
+    /// Whether one of them has become a replica.
+    has_replica: bool,
 }
 
 /// Two calls return the same number only if both clocks of their nodes agree to the microsecond.
@@ -45,11 +47,19 @@ fn new_seed() -> u64 {
 /// Merges the catalogs of `reports`, on another thread if they are large.
 pub async fn merge<R: Role>(worker: &Handle<R>, reports: Vec<Report>) -> Result<Reconciled, Error> {
     let bytes: usize = reports.iter().map(Report::bytes).sum();
-    let work = move || reconcile::reconcile(&reports, new_seed());
+    compute(worker, bytes, move || reconcile::reconcile(&reports, new_seed())).await?
+}
+
+/// Runs `work` on these `bytes` of definitions, on another thread if they are many.
+async fn compute<R: Role, T: Send + 'static>(
+    worker: &Handle<R>,
+    bytes: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Error> {
     if bytes <= SHORT_BYTES_MAX {
-        return work();
+        return Ok(work());
     }
-    blocking(worker, work).await.map_err(crate::no_thread)?
+    blocking(worker, work).await.map_err(crate::no_thread)
 }
 
 /// Returns whether all of these shards have taken their installations.
@@ -74,33 +84,55 @@ async fn install<N, R: Shards<N>>(
 /// Gives all shards the merged catalog. Fails with TRYAGAIN if one has changed meanwhile.
 pub async fn reconcile<N, R: Shards<N>>(worker: &Handle<R>) -> Result<Agreement, Error> {
     let addresses = worker.borrow().layout()?.addresses;
-    let Some(summaries) = ask_for_summaries(worker, &addresses).await? else {
+    let known = worker.borrow().catalog();
+    let Some(summaries) = ask_for_summaries(worker, &addresses, known.stamp()).await? else {
         return exchange_catalogs(worker, &addresses).await;
     };
-    let catalog = worker.borrow().catalog();
-    let is_agreed = summaries.iter().all(|summary| summary.stamp == catalog.stamp());
-    if !is_agreed || !catalog.is_shared() {
+    let has_replica = summaries.iter().any(|summary| summary.is_replica);
+    let Some(catalog) = common_catalog(worker, known, &summaries).await? else {
         let agreement = exchange_catalogs(worker, &addresses).await?;
-        return Ok(Agreement { takes_changes: true, ..agreement });
-    }
+        return Ok(Agreement { takes_changes: true, has_replica, ..agreement });
+    };
+    worker.borrow().note_catalog(&catalog);
     let first = addresses.iter().zip(&summaries).find(|(_, summary)| summary.owns_slots);
     let first = first.ok_or(UNSETTLED)?.0.clone();
-    Ok(Agreement { catalog, first, takes_changes: true })
+    Ok(Agreement { catalog, first, takes_changes: true, has_replica })
 }
 
 /// Returns `None` if a shard does not understand the request.
 async fn ask_for_summaries<N, R: Shards<N>>(
     worker: &Handle<R>,
     addresses: &BTreeSet<String>,
+    known: Stamp,
 ) -> Result<Option<Vec<Summary>>, Error> {
+    let [version, digest] = known.words();
+    let words = [&b"_FT.CATALOG"[..], b"SINCE", version.as_bytes(), digest.as_bytes()];
     let mut summaries = Vec::new();
-    for answer in ask_each(worker, addresses, &[b"_FT.CATALOG", b"STAMP"], ANSWER_MS).await {
+    for answer in ask_each(worker, addresses, &words, ANSWER_MS).await {
         if matches!(answer, Err(ShardError::Refused { .. })) {
             return Ok(None);
         }
         summaries.push(Summary::parse(&answer?).ok_or(UNSETTLED)?);
     }
     Ok(Some(summaries))
+}
+
+/// Returns the catalog that all shards have, if that follows from `known` and needs no merge.
+async fn common_catalog<R: Role>(
+    worker: &Handle<R>,
+    known: Arc<Catalog>,
+    summaries: &[Summary],
+) -> Result<Option<Arc<Catalog>>, Error> {
+    let mut catalog = known;
+    let longest = summaries.iter().map(|summary| &summary.changes).max_by_key(|it| it.len());
+    if let Some(changes) = longest.filter(|changes| !changes.is_empty()).cloned() {
+        let bytes = changes.iter().map(|change| change.bytes()).sum();
+        let replay = move || Arc::make_mut(&mut catalog).replay(&changes).map(|()| catalog);
+        let Ok(replayed) = compute(worker, bytes, replay).await? else { return Ok(None) };
+        catalog = replayed;
+    }
+    let is_common = summaries.iter().all(|summary| summary.stamp == catalog.stamp());
+    Ok(if is_common && catalog.is_shared() { Some(catalog) } else { None })
 }
 
 /// Reconciles in the way that all releases understand.
@@ -126,13 +158,34 @@ async fn exchange_catalogs<N, R: Shards<N>>(
     }
     let catalog = Arc::new(catalog);
     worker.borrow().note_catalog(&catalog);
-    Ok(Agreement { catalog, first, takes_changes: false })
+    Ok(Agreement { catalog, first, takes_changes: false, has_replica: false })
+}
+
+async fn delete_documents<N, R: Shards<N>>(
+    worker: &Handle<R>,
+    addresses: &BTreeSet<String>,
+    index: &str,
+) -> Result<(), Error> {
+    let words = [&b"_FT.PURGE"[..], index.as_bytes()];
+    for answer in ask_each(worker, addresses, &words, NO_TIMEOUT_MS).await {
+        match answer {
+            Ok(_) => {}
+            Err(error @ ShardError::Unsettled(_)) => return Err(error.into()),
+            Err(error) => {
+                let reason = Error::from(error).0;
+                return Err(Error::text(format!(
+                    "ERR the index remains, but some of its documents may have been deleted: {reason}"
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Runs a command that changes the catalog.
 pub async fn define<N, R: Shards<N>>(
     call: &Call<'_, R>,
-    Agreement { catalog, first, takes_changes }: Agreement,
+    Agreement { catalog, first, takes_changes, has_replica }: Agreement,
 ) -> Result<Vec<u8>, Error> {
     let worker = &call.client.worker;
     let (mut changed, outcome) = call.changed(&catalog)?;
@@ -140,14 +193,11 @@ pub async fn define<N, R: Shards<N>>(
         return Ok(call.client.reply(|reply| outcome.write(reply)));
     }
     let addresses = worker.borrow().layout()?.addresses;
-    if !addresses.contains(&first) {
+    if has_replica || !addresses.contains(&first) {
         return Err(UNSETTLED);
     }
     if let Some(definition) = &outcome.deletes {
-        let words = [&b"_FT.PURGE"[..], definition.name.as_bytes()];
-        for answer in ask_each(worker, &addresses, &words, NO_TIMEOUT_MS).await {
-            answer?;
-        }
+        delete_documents(worker, &addresses, &definition.name).await?;
     }
     let seed = new_seed();
     changed.share_last_change(seed);
