@@ -3,7 +3,7 @@
 use super::{count, run};
 use crate::common::cluster::cluster;
 use crate::common::proxy::{proxy_for_cluster, proxy_for_servers};
-use crate::common::replication::{Server, config_set, number};
+use crate::common::replication::{Server, Stopped, config_set, number};
 use crate::common::{Client, Node, Reply, eventually, field_in};
 
 const TEXT_INDEX: &str = "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT g TAG SORTABLE n NUMERIC";
@@ -251,4 +251,21 @@ fn a_coordinator_refuses_rows_before_they_take_its_memory() {
     assert!(growth < 32 << 20, "the coordinator has grown by {growth} bytes");
     assert_eq!(number(coordinator, "search_used_memory_queries"), 0);
     assert_eq!(number(&nodes[1], "search_global_total"), 0);
+}
+
+/// Regression: a refused query kept the rows that it had, uncounted, until all shards had answered.
+#[test]
+fn a_refused_query_does_not_wait_for_the_other_shards() {
+    let nodes = cluster(&[Server::Ours(1); 3], &[]);
+    let mut client = nodes[0].connect();
+    run(&mut client, "FT.CREATE i PREFIX 1 d: SCHEMA g TAG");
+    // The hash tag belongs to the last shard.
+    let text = "x".repeat(4 << 20);
+    run(&mut nodes[2].connect(), &format!("HSET d:{{a}} g tag t {text}"));
+    assert_eq!(count(&mut client, "*"), 1);
+    let limit = number(&nodes[0], "used_memory") + (1 << 20);
+    config_set(&nodes[0], "maxmemory", &limit.to_string());
+    let stopped = Stopped::stop(&nodes[1]);
+    assert!(client.run("FT.SEARCH i * TIMEOUT 0").error().starts_with("OOM "));
+    drop(stopped);
 }

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::pin::pin;
 
+use futures_util::future::try_join_all;
 use ringfort_resp::error::Error;
 use ringfort_resp::{RemoteError, Value};
 use ringfort_server::Handle;
@@ -179,8 +180,8 @@ async fn allow_retry_if_replaced<N, R: Shards<N>>(
     }
 }
 
-/// Like [`ask_each`], for a query, whose replies count as `received`. Fails if it is no longer
-/// wanted, in which case the shards end it too.
+/// Like [`ask_each`], for a query, whose replies count as `received`. Fails without waiting for the
+/// other shards if one reply does not fit, or the query is no longer wanted.
 pub async fn ask_for_rows<N, R: Shards<N>>(
     call: &Call<'_, R>,
     addresses: &BTreeSet<String>,
@@ -189,20 +190,27 @@ pub async fn ask_for_rows<N, R: Shards<N>>(
     received: &Received,
 ) -> Result<Vec<Result<Value, ShardError>>, Error> {
     let worker = &call.client.worker;
-    let channel = Channel::least_used();
-    let requests = addresses
-        .iter()
-        .map(|address| channel.ask(worker, address, words, timeout_ms, Some(received.meter())));
-    let mut answers = pin!(join_all(requests));
-    loop {
-        if let Some(mut answers) = call.wait_briefly(&mut answers).await {
-            allow_retry_if_replaced(worker, &mut answers).await;
-            return Ok(answers);
+    let channel = &Channel::least_used();
+    let requests = addresses.iter().map(|address| async move {
+        match channel.ask(worker, address, words, timeout_ms, Some(received.meter())).await {
+            Err(ShardError::NoRoom) => Err(NO_ROOM),
+            answer => Ok(answer),
         }
-        call.update_memory_limit();
+    });
+    let mut answers = pin!(try_join_all(requests));
+    let reason = loop {
+        match call.wait_briefly(&mut answers).await {
+            Some(Ok(mut answers)) => {
+                allow_retry_if_replaced(worker, &mut answers).await;
+                return Ok(answers);
+            }
+            Some(Err(reason)) => break reason,
+            None => call.update_memory_limit(),
+        }
         if let Err(reason) = call.check_wanted() {
-            channel.hang_up(&mut *worker.borrow_mut(), addresses);
-            return Err(reason);
+            break reason;
         }
-    }
+    };
+    channel.hang_up(&mut *worker.borrow_mut(), addresses);
+    Err(reason)
 }
