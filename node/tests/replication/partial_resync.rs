@@ -298,7 +298,8 @@ fn second_sigint_exits_without_waiting_for_replicas() {
         let stopped = Stopped::stop(&replica);
         write_bytes(&primary, 8_000_000);
         primary.signal(2);
-        assert!(primary.wait_for_log("The shutdown waits for replicas"));
+        let line = if primary.is_redis() { "Waiting for replicas" } else { "waits for replicas" };
+        assert!(primary.wait_for_log(line));
         primary.signal(2);
         assert_eq!(primary.wait().code(), Some(1), "{}", primary.log());
         drop(stopped);
