@@ -413,3 +413,11 @@ fn a_coordinator_catches_up_with_the_changes_that_a_shard_remembers() {
         assert_eq!(known.encode() == shard.encode(), missed <= 64, "after {missed} missed changes");
     }
 }
+
+/// AOFs contain such records, and shards of different releases must get the same stamp from them.
+#[test]
+fn the_record_of_a_shared_change_keeps_its_meaning() {
+    let catalog = catalog_of(&["FT.CREATE a SCHEMA t TEXT", "FT._ALIASDELIFX ringfort-shared-7"]);
+    assert!(catalog.is_shared());
+    assert_eq!(catalog.stamp(), Stamp { version: 1, digest: 17_076_606_925_443_632_850 });
+}
