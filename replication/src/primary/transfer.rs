@@ -43,8 +43,9 @@ impl<C: Copy + PartialEq> Transfer<C> {
     /// Starts a transfer of `dataset_bytes` on `connection`. `log` is at the snapshot point.
     pub fn new(connection: C, log: Reader, dataset_bytes: u64, now_ms: u64) -> Transfer<C> {
         // The unconfirmed bytes to keep. The minimum exceeds the bytes in flight on a fast link,
-        // and the maximum allows 5 Gbit/s at 100 ms.
-        let window_bytes = (dataset_bytes / 64).clamp(4 << 20, 64 << 20);
+        // and the maximum allows 5 Gbit/s at 100 ms. It costs nearly twice its size while a replica
+        // is late with confirmations, because the log then waits behind it.
+        let window_bytes = (dataset_bytes / 100).clamp(4 << 20, 64 << 20);
         Transfer {
             sender: Some(Sender::new(log, window_bytes)),
             connection: Some(connection),
