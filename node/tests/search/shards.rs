@@ -447,6 +447,23 @@ fn a_drop_that_fails_halfway_says_that_documents_are_gone() {
     assert_eq!(run(&mut nodes[1].connect(), "DBSIZE").integer(), 0);
 }
 
+/// Regression: like a query, a cursor's read ends with its client, and frees the other shards' rows.
+#[test]
+fn a_cursor_read_ends_with_its_client_while_a_shard_is_silent() {
+    let nodes = [Node::ringfort(1), Node::ringfort(1)];
+    let proxy = proxy_for_servers(&[&nodes[0], &nodes[1]], &[]);
+    fill(&proxy);
+    let mut client = proxy.connect();
+    let page = run(&mut client, "FT.AGGREGATE i * LOAD 1 @n WITHCURSOR COUNT 10 TIMEOUT 0");
+    let id = page.members()[1].integer().to_string();
+    let _stopped = Stopped::stop(&nodes[1]);
+    let is_reading = || proxy.connect().run("CLIENT LIST").text().contains("cmd=ft.cursor");
+    client.send_command(&["FT.CURSOR", "READ", "i", &id]);
+    eventually("the read waits", || is_reading().then_some(()));
+    drop(client);
+    eventually("the read ends", || (!is_reading()).then_some(()));
+}
+
 /// Regression: queries that shared a connection waited for a silent shard until their time limit.
 #[test]
 fn queries_end_with_their_clients_while_a_shard_is_silent() {

@@ -117,14 +117,14 @@ impl Channel {
         }
     }
 
-    /// Closes the connections to these shards, which ends their queries. Does nothing while another
-    /// command uses the channel.
-    fn hang_up<N, R: Shards<N>>(&self, role: &mut R, addresses: &BTreeSet<String>) {
+    /// Closes the connections of these requests, which ends their queries. Does nothing while
+    /// another command uses the channel.
+    fn hang_up<N, R: Shards<N>>(&self, role: &mut R, requests: &[Request]) {
         if CHANNEL_USERS.with_borrow(|users| users[self.0] > 1) {
             return;
         }
-        for address in addresses {
-            if let Some(target) = self.target(role, address) {
+        for request in requests {
+            if let Some(target) = self.target(role, request.address) {
                 outgoing::hang_up(role, &target);
             }
         }
@@ -180,8 +180,7 @@ async fn allow_retry_if_replaced<N, R: Shards<N>>(
     }
 }
 
-/// Like [`ask_each`], for a query, whose replies count as `received`. Fails without waiting for the
-/// other shards if one reply does not fit, or the query is no longer wanted.
+/// Like [`ask_each`], for a query. See [`receive_rows`].
 pub async fn ask_for_rows<N, R: Shards<N>>(
     call: &Call<'_, R>,
     addresses: &BTreeSet<String>,
@@ -189,21 +188,38 @@ pub async fn ask_for_rows<N, R: Shards<N>>(
     timeout_ms: u64,
     received: &Received,
 ) -> Result<Vec<Result<Value, ShardError>>, Error> {
+    let requests: Vec<_> = addresses.iter().map(|address| Request { address, words }).collect();
+    let mut answers = receive_rows(call, &requests, timeout_ms, received).await?;
+    allow_retry_if_replaced(&call.client.worker, &mut answers).await;
+    Ok(answers)
+}
+
+/// A command for one shard.
+pub struct Request<'a> {
+    pub address: &'a str,
+    pub words: &'a [&'a [u8]],
+}
+
+/// Sends `requests` at once, and counts their replies as `received`. Fails without waiting for the
+/// other shards if one reply does not fit, or the query is no longer wanted.
+pub async fn receive_rows<N, R: Shards<N>>(
+    call: &Call<'_, R>,
+    requests: &[Request<'_>],
+    timeout_ms: u64,
+    received: &Received,
+) -> Result<Vec<Result<Value, ShardError>>, Error> {
     let worker = &call.client.worker;
     let channel = &Channel::least_used();
-    let requests = addresses.iter().map(|address| async move {
+    let answers = requests.iter().map(|Request { address, words }| async move {
         match channel.ask(worker, address, words, timeout_ms, Some(received.meter())).await {
             Err(ShardError::NoRoom) => Err(NO_ROOM),
             answer => Ok(answer),
         }
     });
-    let mut answers = pin!(try_join_all(requests));
+    let mut answers = pin!(try_join_all(answers));
     let reason = loop {
         match call.wait_briefly(&mut answers).await {
-            Some(Ok(mut answers)) => {
-                allow_retry_if_replaced(worker, &mut answers).await;
-                return Ok(answers);
-            }
+            Some(Ok(answers)) => return Ok(answers),
             Some(Err(reason)) => break reason,
             None => call.update_memory_limit(),
         }
@@ -211,6 +227,6 @@ pub async fn ask_for_rows<N, R: Shards<N>>(
             break reason;
         }
     };
-    channel.hang_up(&mut *worker.borrow_mut(), addresses);
+    channel.hang_up(&mut *worker.borrow_mut(), requests);
     Err(reason)
 }

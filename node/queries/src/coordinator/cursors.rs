@@ -6,9 +6,8 @@ use ringfort_search::cursors::{Cursor, ShardCursor};
 use ringfort_search::shards::{Header, pages};
 use ringfort_search::words::Words;
 use ringfort_server::Role;
-use ringfort_server::tasks::join_all;
 
-use super::asking::{ANSWER_MS, Channel, ShardError, time_limit_ms};
+use super::asking::{ANSWER_MS, Request, ShardError, receive_rows, time_limit_ms};
 use super::received::Received;
 use super::{SEVERAL_SHARDS_INSIDE, Shards};
 use crate::{Call, Queries, now_ms};
@@ -137,7 +136,7 @@ async fn fill<N, R: Shards<N>>(call: &Call<'_, R>, mut cursor: Cursor) -> Result
         let count = cursor.missing_rows().div_ceil(cursor.on_shards.len());
         let timeout_ms = time_limit_ms(cursor.timeout_ms);
         let received = Received::new(call);
-        let answers = ask_all(call, &cursor.on_shards, Some(count), timeout_ms, &received).await;
+        let answers = ask_all(call, &cursor.on_shards, Some(count), timeout_ms, &received).await?;
         let pages = answers.into_iter().collect::<Result<Vec<_>, _>>()?;
         let add = move |budget: &mut _| {
             pages::add(&mut cursor, &pages, budget)?;
@@ -154,7 +153,7 @@ async fn fill<N, R: Shards<N>>(call: &Call<'_, R>, mut cursor: Cursor) -> Result
 /// A cursor that this fails to close expires.
 pub(super) async fn close_on_shards<N, R: Shards<N>>(call: &Call<'_, R>, cursors: &[ShardCursor]) {
     if !cursors.is_empty() {
-        ask_all(call, cursors, None, ANSWER_MS, &Received::new(call)).await;
+        let _ = ask_all(call, cursors, None, ANSWER_MS, &Received::new(call)).await;
     }
 }
 
@@ -165,21 +164,25 @@ async fn ask_all<N, R: Shards<N>>(
     count: Option<usize>,
     timeout_ms: u64,
     received: &Received,
-) -> Vec<Result<Value, ShardError>> {
-    let channel = &Channel::least_used();
-    let answers = cursors.iter().map(|cursor| async move {
-        let action = if count.is_some() { "READ" } else { "DEL" };
-        let mut words = vec!["_FT.SHARD".to_owned()];
-        // A shard's cursor does not depend on its catalog.
-        words.extend(Header::new(Default::default(), call.defaults).words());
-        words.extend(["FT.CURSOR", action, "-"].map(String::from));
-        words.push(cursor.id.to_string());
-        if let Some(count) = count {
-            words.extend(["COUNT".to_owned(), count.to_string()]);
-        }
-        let words: Vec<_> = words.iter().map(String::as_bytes).collect();
-        let meter = Some(received.meter());
-        channel.ask(&call.client.worker, &cursor.address, &words, timeout_ms, meter).await
-    });
-    join_all(answers).await
+) -> Result<Vec<Result<Value, ShardError>>, Error> {
+    // A shard's cursor does not depend on its catalog.
+    let header = Header::new(Default::default(), call.defaults).words();
+    let count = count.map(|count| count.to_string());
+    let ids: Vec<_> = cursors.iter().map(|cursor| cursor.id.to_string()).collect();
+    let commands: Vec<_> = ids.iter().map(|id| command(&header, id, count.as_deref())).collect();
+    let mut requests = Vec::new();
+    for (cursor, words) in cursors.iter().zip(&commands) {
+        requests.push(Request { address: &cursor.address, words });
+    }
+    receive_rows(call, &requests, timeout_ms, received).await
+}
+
+fn command<'a>(header: &'a [String], id: &'a str, count: Option<&'a str>) -> Vec<&'a [u8]> {
+    let mut words = vec!["_FT.SHARD"];
+    words.extend(header.iter().map(String::as_str));
+    match count {
+        Some(count) => words.extend(["FT.CURSOR", "READ", "-", id, "COUNT", count]),
+        None => words.extend(["FT.CURSOR", "DEL", "-", id]),
+    }
+    words.into_iter().map(str::as_bytes).collect()
 }
