@@ -85,12 +85,9 @@ impl Installation {
 
     /// Whether a shard with the catalog `own` takes the catalog `given`.
     pub fn is_accepted(&self, own: Stamp, given: Stamp, owns_slots: bool) -> bool {
-        if self.is_first && !owns_slots {
-            return false;
-        }
         match self.replaced {
-            Some(replaced) => own == replaced,
-            None if self.is_first => given.version > own.version,
+            Some(_) => self.accepts_change(own, owns_slots),
+            None if self.is_first => owns_slots && given.version > own.version,
             None => given > own || given != own && !owns_slots,
         }
     }

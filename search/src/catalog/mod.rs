@@ -354,9 +354,7 @@ impl Catalog {
     }
 
     fn note_removal(&mut self, kind: ItemKind, name: impl AsRef<[u8]>) {
-        let item = Item::new(kind, name);
-        let before = self.lineages.get(&item).copied();
-        self.lineages.remove_mut(&item);
-        self.last_change.push(ChangedItem { item, before });
+        self.note_change(kind, name.as_ref());
+        self.lineages.remove_mut(&Item::new(kind, name));
     }
 }

@@ -85,13 +85,9 @@ impl Header {
             }
             open.push_str(Header::TAKES_REDUCED);
         }
-        [
-            self.stamp.version.to_string(),
-            self.stamp.digest.to_string(),
-            self.defaults.dialect.to_string(),
-            self.defaults.timeout_ms.to_string(),
-            open,
-        ]
+        let [version, digest] = self.stamp.words();
+        let Defaults { dialect, timeout_ms } = self.defaults;
+        [version, digest, dialect.to_string(), timeout_ms.to_string(), open]
     }
 
     /// The inverse of [`Header::words`].
