@@ -6,8 +6,9 @@ use ringfort_server::tasks::tasks_on_all_workers;
 use crate::worker::{Worker, WorkerHandle};
 
 /// The fixed part of the margin that a container or machine must have above `maxmemory`: resident
-/// memory may reach 1.1 times `maxmemory` plus this much.
+/// memory may reach 1.1 times `maxmemory` plus this much, and the workers' share.
 const RSS_OVERHEAD_BYTES: u64 = 16 << 20;
+const RSS_BYTES_PER_WORKER: u64 = 400 << 10;
 
 /// The memory that `maxmemory` must leave for a few connections and for the tables of the first
 /// keys. With less, a warning is logged.
@@ -36,7 +37,8 @@ pub async fn warn_at_startup(worker: &WorkerHandle) {
 pub fn warn_about_setting(worker: &Worker) -> bool {
     let maxmemory = worker.settings().maxmemory;
     let (limit, available) = (cgroup::memory_limit(), cgroup::available_memory_bytes());
-    if let Some(warning) = out_of_memory_risk(maxmemory, limit, available) {
+    let workers = worker.server().workers();
+    if let Some(warning) = out_of_memory_risk(maxmemory, workers, limit, available) {
         ringfort_server::warning!("{warning}");
     }
     let (overhead, backlog) = (overhead_bytes(worker), backlog_bytes(worker));
@@ -48,9 +50,8 @@ pub fn warn_about_setting(worker: &Worker) -> bool {
         };
         ringfort_server::warning!(
             "maxmemory is {maxmemory} bytes, which leaves little or no room for keys: under load \
-             the node needs about {overhead} bytes for itself with {} worker(s){backlog}. Writes \
-             may fail with OOM. Raise maxmemory or lower 'workers'",
-            worker.server().workers()
+             the node needs about {overhead} bytes for itself with {workers} worker(s){backlog}. Writes \
+             may fail with OOM. Raise maxmemory or lower 'workers'"
         );
     }
     is_too_small
@@ -78,8 +79,14 @@ fn backlog_bytes(worker: &Worker) -> u64 {
 
 /// Returns a warning if the kernel may kill the node for lack of memory. `available` is the smaller
 /// of the container's `limit` and the machine's RAM.
-fn out_of_memory_risk(maxmemory: u64, limit: Option<u64>, available: u64) -> Option<String> {
-    let safe = available.saturating_sub(RSS_OVERHEAD_BYTES) / 11 * 10;
+fn out_of_memory_risk(
+    maxmemory: u64,
+    workers: usize,
+    limit: Option<u64>,
+    available: u64,
+) -> Option<String> {
+    let overhead = RSS_OVERHEAD_BYTES + workers as u64 * RSS_BYTES_PER_WORKER;
+    let safe = available.saturating_sub(overhead) / 11 * 10;
     let bound = match limit == Some(available) {
         true => format!("the container's memory limit of {available} bytes"),
         false => format!("the machine's RAM of {available} bytes"),
@@ -98,7 +105,8 @@ fn out_of_memory_risk(maxmemory: u64, limit: Option<u64>, available: u64) -> Opt
         _ => (maxmemory > safe).then(|| {
             format!(
                 "maxmemory of {maxmemory} bytes does not fit in {bound}: resident memory can reach \
-                 1.1 times maxmemory plus 16 MB, and the kernel may kill the node. {advice}"
+                 1.1 times maxmemory plus 16 MB and 0.4 MB per worker, and the kernel may kill the \
+                 node. {advice}"
             )
         }),
     }
@@ -113,7 +121,7 @@ mod tests {
     #[track_caller]
     fn check(maxmemory: u64, limit: Option<u64>, expected: &[&str]) {
         let available = limit.unwrap_or(u64::MAX).min(1024 * MB);
-        let warning = out_of_memory_risk(maxmemory, limit, available).unwrap_or_default();
+        let warning = out_of_memory_risk(maxmemory, 1, limit, available).unwrap_or_default();
         assert_eq!(warning.is_empty(), expected.is_empty(), "{warning}");
         assert!(expected.iter().all(|part| warning.contains(part)), "{warning}");
     }
@@ -126,13 +134,16 @@ mod tests {
     }
 
     #[test]
+    fn each_worker_needs_room() {
+        let warns = |workers| out_of_memory_risk(192 * MB, workers, None, 256 * MB).is_some();
+        assert_eq!([64, 96].map(warns), [false, true]);
+    }
+
+    #[test]
     fn maxmemory_must_leave_a_tenth_and_16_mb() {
-        check(100 * MB, Some(126 * MB), &[]);
-        check(
-            100 * MB + 1,
-            Some(126 * MB),
-            &["does not fit in the container's", "104857600 bytes"],
-        );
+        let enough = Some(126 * MB + RSS_BYTES_PER_WORKER);
+        check(100 * MB, enough, &[]);
+        check(100 * MB + 1, enough, &["does not fit in the container's", "104857600 bytes"]);
         check(u64::MAX, Some(126 * MB), &["does not fit"]);
         check(900 * MB, None, &[]);
         check(1000 * MB, None, &["does not fit in the machine's RAM"]);
