@@ -328,6 +328,9 @@ mod tests {
     #[test]
     fn a_migrating_slot_is_not_taken_back_from_its_target() {
         assert_eq!(elect(false, "slots@4,0-2,2>B"), "slots,0-1,2-2?B,6-0?E,3-0?B,2>B");
+        let at_equal_epochs = elect(false, "slots,0-2,2>B");
+        assert!(at_equal_epochs.starts_with("slots,0-1,2-2?B,"), "{at_equal_epochs}");
+        assert!(at_equal_epochs.ends_with(",2>B"), "{at_equal_epochs}");
     }
 
     /// Regression: a successor had missed that a slot had arrived from the shard to which it was
