@@ -447,7 +447,7 @@ fn a_drop_that_fails_halfway_says_that_documents_are_gone() {
     assert_eq!(run(&mut nodes[1].connect(), "DBSIZE").integer(), 0);
 }
 
-/// Regression: like a query, a cursor's read ends with its client, and frees the other shards' rows.
+/// Regression: like a query, a cursor's read ends with its client, and closes the shards' cursors.
 #[test]
 fn a_cursor_read_ends_with_its_client_while_a_shard_is_silent() {
     let nodes = [Node::ringfort(1), Node::ringfort(1)];
@@ -456,12 +456,14 @@ fn a_cursor_read_ends_with_its_client_while_a_shard_is_silent() {
     let mut client = proxy.connect();
     let page = run(&mut client, "FT.AGGREGATE i * LOAD 1 @n WITHCURSOR COUNT 10 TIMEOUT 0");
     let id = page.members()[1].integer().to_string();
+    assert_eq!(number(&nodes[0], "search_global_total"), 1);
     let _stopped = Stopped::stop(&nodes[1]);
     let is_reading = || proxy.connect().run("CLIENT LIST").text().contains("cmd=ft.cursor");
     client.send_command(&["FT.CURSOR", "READ", "i", &id]);
     eventually("the read waits", || is_reading().then_some(()));
     drop(client);
     eventually("the read ends", || (!is_reading()).then_some(()));
+    assert_eq!(number(&nodes[0], "search_global_total"), 0);
 }
 
 /// Regression: queries that shared a connection waited for a silent shard until their time limit.

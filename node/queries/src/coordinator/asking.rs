@@ -7,9 +7,9 @@ use std::pin::pin;
 use futures_util::future::try_join_all;
 use ringfort_resp::error::Error;
 use ringfort_resp::{RemoteError, Value};
-use ringfort_server::Handle;
 use ringfort_server::outgoing::{self, Meter, OutgoingError, Target};
 use ringfort_server::tasks::{join_all, sleep_ms};
+use ringfort_server::{Handle, Role};
 
 use super::received::Received;
 use super::{PAUSE_MS, Shards, UNSETTLED};
@@ -117,14 +117,14 @@ impl Channel {
         }
     }
 
-    /// Closes the connections of these requests, which ends their queries. Does nothing while
-    /// another command uses the channel.
-    fn hang_up<N, R: Shards<N>>(&self, role: &mut R, requests: &[Request]) {
+    /// Closes the connections to these shards, which ends their queries. Does nothing while another
+    /// command uses the channel.
+    fn hang_up<N, R: Shards<N>>(&self, role: &mut R, addresses: &BTreeSet<String>) {
         if CHANNEL_USERS.with_borrow(|users| users[self.0] > 1) {
             return;
         }
-        for request in requests {
-            if let Some(target) = self.target(role, request.address) {
+        for address in addresses {
+            if let Some(target) = self.target(role, address) {
                 outgoing::hang_up(role, &target);
             }
         }
@@ -180,7 +180,8 @@ async fn allow_retry_if_replaced<N, R: Shards<N>>(
     }
 }
 
-/// Like [`ask_each`], for a query. See [`receive_rows`].
+/// Like [`ask_each`], for a query, whose replies count as `received`. It can fail early, as
+/// [`receive_rows`] says.
 pub async fn ask_for_rows<N, R: Shards<N>>(
     call: &Call<'_, R>,
     addresses: &BTreeSet<String>,
@@ -188,45 +189,41 @@ pub async fn ask_for_rows<N, R: Shards<N>>(
     timeout_ms: u64,
     received: &Received,
 ) -> Result<Vec<Result<Value, ShardError>>, Error> {
-    let requests: Vec<_> = addresses.iter().map(|address| Request { address, words }).collect();
-    let mut answers = receive_rows(call, &requests, timeout_ms, received).await?;
-    allow_retry_if_replaced(&call.client.worker, &mut answers).await;
-    Ok(answers)
-}
-
-/// A command for one shard.
-pub struct Request<'a> {
-    pub address: &'a str,
-    pub words: &'a [&'a [u8]],
-}
-
-/// Sends `requests` at once, and counts their replies as `received`. Fails without waiting for the
-/// other shards if one reply does not fit, or the query is no longer wanted.
-pub async fn receive_rows<N, R: Shards<N>>(
-    call: &Call<'_, R>,
-    requests: &[Request<'_>],
-    timeout_ms: u64,
-    received: &Received,
-) -> Result<Vec<Result<Value, ShardError>>, Error> {
     let worker = &call.client.worker;
-    let channel = &Channel::least_used();
-    let answers = requests.iter().map(|Request { address, words }| async move {
-        match channel.ask(worker, address, words, timeout_ms, Some(received.meter())).await {
+    let channel = Channel::least_used();
+    let requests = addresses
+        .iter()
+        .map(|address| channel.ask(worker, address, words, timeout_ms, Some(received.meter())));
+    match receive_rows(call, requests).await {
+        Ok(mut answers) => {
+            allow_retry_if_replaced(worker, &mut answers).await;
+            Ok(answers)
+        }
+        Err(reason) => {
+            channel.hang_up(&mut *worker.borrow_mut(), addresses);
+            Err(reason)
+        }
+    }
+}
+
+/// Awaits all `requests` at once. Fails without waiting for the other shards if one reply does not
+/// fit, or the query is no longer wanted.
+pub async fn receive_rows<R: Role>(
+    call: &Call<'_, R>,
+    requests: impl Iterator<Item = impl Future<Output = Result<Value, ShardError>>>,
+) -> Result<Vec<Result<Value, ShardError>>, Error> {
+    let requests = requests.map(|request| async move {
+        match request.await {
             Err(ShardError::NoRoom) => Err(NO_ROOM),
             answer => Ok(answer),
         }
     });
-    let mut answers = pin!(try_join_all(answers));
-    let reason = loop {
-        match call.wait_briefly(&mut answers).await {
-            Some(Ok(answers)) => return Ok(answers),
-            Some(Err(reason)) => break reason,
-            None => call.update_memory_limit(),
+    let mut answers = pin!(try_join_all(requests));
+    loop {
+        if let Some(answers) = call.wait_briefly(&mut answers).await {
+            return answers;
         }
-        if let Err(reason) = call.check_wanted() {
-            break reason;
-        }
-    };
-    channel.hang_up(&mut *worker.borrow_mut(), requests);
-    Err(reason)
+        call.update_memory_limit();
+        call.check_wanted()?;
+    }
 }

@@ -6,8 +6,9 @@ use ringfort_search::cursors::{Cursor, ShardCursor};
 use ringfort_search::shards::{Header, pages};
 use ringfort_search::words::Words;
 use ringfort_server::Role;
+use ringfort_server::tasks::join_all;
 
-use super::asking::{ANSWER_MS, Request, ShardError, receive_rows, time_limit_ms};
+use super::asking::{ANSWER_MS, Channel, ShardError, receive_rows, time_limit_ms};
 use super::received::Received;
 use super::{SEVERAL_SHARDS_INSIDE, Shards};
 use crate::{Call, Queries, now_ms};
@@ -104,13 +105,16 @@ async fn read<N, R: Shards<N>>(
     cursor: Cursor,
 ) -> Result<Vec<u8>, Error> {
     let on_shards = cursor.on_shards.clone();
-    let cursor = match fill(call, cursor).await {
+    let channel = Channel::least_used();
+    let cursor = match fill(call, &channel, cursor).await {
         Ok(cursor) => cursor,
         Err(error) => {
-            close_on_shards(call, &on_shards).await;
+            // On another channel, this could overtake a read, which would then keep its cursor.
+            close_through(call, &channel, &on_shards).await;
             return Err(error);
         }
     };
+    drop(channel);
     // A cursor cannot go back, so its work is never begun on the worker.
     let turn = match call.wait_for_turn().await {
         Ok(turn) => turn,
@@ -131,12 +135,17 @@ async fn read<N, R: Shards<N>>(
 
 /// Fetches rows until the cursor has a page of them. Each read asks all shards, if only for no rows,
 /// because their cursors would otherwise expire.
-async fn fill<N, R: Shards<N>>(call: &Call<'_, R>, mut cursor: Cursor) -> Result<Cursor, Error> {
+async fn fill<N, R: Shards<N>>(
+    call: &Call<'_, R>,
+    channel: &Channel,
+    mut cursor: Cursor,
+) -> Result<Cursor, Error> {
     while !cursor.on_shards.is_empty() {
         let count = cursor.missing_rows().div_ceil(cursor.on_shards.len());
         let timeout_ms = time_limit_ms(cursor.timeout_ms);
         let received = Received::new(call);
-        let answers = ask_all(call, &cursor.on_shards, Some(count), timeout_ms, &received).await?;
+        let read = |on_shard| ask(call, channel, on_shard, Some(count), timeout_ms, &received);
+        let answers = receive_rows(call, cursor.on_shards.iter().map(read)).await?;
         let pages = answers.into_iter().collect::<Result<Vec<_>, _>>()?;
         let add = move |budget: &mut _| {
             pages::add(&mut cursor, &pages, budget)?;
@@ -152,37 +161,41 @@ async fn fill<N, R: Shards<N>>(call: &Call<'_, R>, mut cursor: Cursor) -> Result
 
 /// A cursor that this fails to close expires.
 pub(super) async fn close_on_shards<N, R: Shards<N>>(call: &Call<'_, R>, cursors: &[ShardCursor]) {
-    if !cursors.is_empty() {
-        let _ = ask_all(call, cursors, None, ANSWER_MS, &Received::new(call)).await;
-    }
+    close_through(call, &Channel::least_used(), cursors).await;
 }
 
-/// Reads `count` rows from each of the shards' `cursors`, or without a count closes them.
-async fn ask_all<N, R: Shards<N>>(
+async fn close_through<N, R: Shards<N>>(
     call: &Call<'_, R>,
+    channel: &Channel,
     cursors: &[ShardCursor],
+) {
+    if cursors.is_empty() {
+        return;
+    }
+    let received = Received::new(call);
+    let close = |cursor| ask(call, channel, cursor, None, ANSWER_MS, &received);
+    join_all(cursors.iter().map(close)).await;
+}
+
+/// Reads `count` rows from a shard's `cursor`, or without a count closes it.
+async fn ask<N, R: Shards<N>>(
+    call: &Call<'_, R>,
+    channel: &Channel,
+    cursor: &ShardCursor,
     count: Option<usize>,
     timeout_ms: u64,
     received: &Received,
-) -> Result<Vec<Result<Value, ShardError>>, Error> {
+) -> Result<Value, ShardError> {
+    let action = if count.is_some() { "READ" } else { "DEL" };
+    let mut words = vec!["_FT.SHARD".to_owned()];
     // A shard's cursor does not depend on its catalog.
-    let header = Header::new(Default::default(), call.defaults).words();
-    let count = count.map(|count| count.to_string());
-    let ids: Vec<_> = cursors.iter().map(|cursor| cursor.id.to_string()).collect();
-    let commands: Vec<_> = ids.iter().map(|id| command(&header, id, count.as_deref())).collect();
-    let mut requests = Vec::new();
-    for (cursor, words) in cursors.iter().zip(&commands) {
-        requests.push(Request { address: &cursor.address, words });
+    words.extend(Header::new(Default::default(), call.defaults).words());
+    words.extend(["FT.CURSOR", action, "-"].map(String::from));
+    words.push(cursor.id.to_string());
+    if let Some(count) = count {
+        words.extend(["COUNT".to_owned(), count.to_string()]);
     }
-    receive_rows(call, &requests, timeout_ms, received).await
-}
-
-fn command<'a>(header: &'a [String], id: &'a str, count: Option<&'a str>) -> Vec<&'a [u8]> {
-    let mut words = vec!["_FT.SHARD"];
-    words.extend(header.iter().map(String::as_str));
-    match count {
-        Some(count) => words.extend(["FT.CURSOR", "READ", "-", id, "COUNT", count]),
-        None => words.extend(["FT.CURSOR", "DEL", "-", id]),
-    }
-    words.into_iter().map(str::as_bytes).collect()
+    let words: Vec<_> = words.iter().map(String::as_bytes).collect();
+    let meter = Some(received.meter());
+    channel.ask(&call.client.worker, &cursor.address, &words, timeout_ms, meter).await
 }
