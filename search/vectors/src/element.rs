@@ -36,7 +36,8 @@ impl ElementType {
     }
 }
 
-/// Rounds `value` to a 16-bit IEEE 754 format with `fraction_bits`, ties to even.
+/// Rounds `value` to a 16-bit IEEE 754 format with `fraction_bits`, ties to even. `half` would
+/// round some values twice, and a saved graph would then no longer recognise their vectors.
 fn narrow(value: f64, fraction_bits: i32) -> u16 {
     let infinity = (0x7fff >> fraction_bits) << fraction_bits;
     if value.is_nan() {

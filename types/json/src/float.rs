@@ -2,17 +2,7 @@
 //!
 //! Documents here hold only 64-bit floats. A narrow one becomes the number that Redis prints for it.
 
-// The fields of IEEE 754's binary64 and binary16 formats.
-const F64_FRACTION_BITS: i32 = 52;
-const F64_EXPONENT_MASK: u64 = 0x7ff;
-const F64_EXPONENT_BIAS: i32 = 1023;
-const F16_FRACTION_BITS: i32 = 10;
-const F16_FRACTION_MASK: u16 = 0x3ff;
-const F16_EXPONENT_MASK: u16 = 0x1f;
-const F16_EXPONENT_BIAS: i32 = 15;
-const F16_SIGN_MASK: u16 = 0x8000;
-/// The leading 1 of a normal number, which is not stored, in units of the fraction's last bit.
-const F16_IMPLICIT_ONE: f64 = 1024.0;
+use half::{bf16, f16};
 
 /// The most significant digits with which a 16-bit float is printed.
 const DIGITS_MAX: usize = 5;
@@ -47,31 +37,30 @@ impl FloatType {
     }
 
     fn round(self, number: f64) -> Option<f64> {
-        let (fraction_bits, exponent_max) = match self {
-            FloatType::Bf16 => (7, 127),
-            FloatType::F16 => (10, 15),
-            FloatType::F32 => (23, 127),
-            FloatType::F64 => return if number.is_finite() { Some(number) } else { None },
+        let rounded = match self {
+            FloatType::Bf16 => bf16::from_f32(round_to_odd(number)).to_f64(),
+            FloatType::F16 => f16::from_f32(round_to_odd(number)).to_f64(),
+            FloatType::F32 => f64::from(number as f32),
+            FloatType::F64 => number,
         };
-        let biased_exponent = (number.to_bits() >> F64_FRACTION_BITS) & F64_EXPONENT_MASK;
-        let exponent = biased_exponent as i32 - F64_EXPONENT_BIAS;
-        let unit = 2f64.powi(exponent.max(1 - exponent_max) - fraction_bits);
-        let rounded = (number / unit).round_ties_even() * unit;
-        if rounded.abs() < 2f64.powi(exponent_max + 1) { Some(rounded) } else { None }
+        Some(rounded).filter(|rounded| rounded.is_finite())
     }
 }
 
-/// Converts an IEEE 754 binary16 exactly, except that an infinity becomes NaN.
+/// Rounds so that rounding again, to fewer bits, equals rounding `number` once. `half`'s own
+/// conversion from `f64` can mistake a number for a tie, depending on the CPU.
+fn round_to_odd(number: f64) -> f32 {
+    let nearest = number as f32;
+    if f64::from(nearest) == number {
+        return nearest;
+    }
+    let is_rounded_up = f64::from(nearest).abs() > number.abs();
+    let truncated = nearest.to_bits() - u32::from(is_rounded_up);
+    f32::from_bits(truncated | 1)
+}
+
 pub fn from_f16_bits(bits: u16) -> f64 {
-    let fraction = f64::from(bits & F16_FRACTION_MASK);
-    let unit = |exponent: i32| 2f64.powi(exponent - F16_EXPONENT_BIAS - F16_FRACTION_BITS);
-    let magnitude = match (bits >> F16_FRACTION_BITS) & F16_EXPONENT_MASK {
-        // A subnormal number has the scale of the smallest normal one.
-        0 => fraction * unit(1),
-        F16_EXPONENT_MASK => f64::NAN,
-        exponent => (F16_IMPLICIT_ONE + fraction) * unit(i32::from(exponent)),
-    };
-    if bits & F16_SIGN_MASK == 0 { magnitude } else { -magnitude }
+    f16::from_bits(bits).to_f64()
 }
 
 #[cfg(test)]
@@ -86,5 +75,17 @@ mod tests {
         }
         assert_eq!(FloatType::F16.narrow(0.3330078125), Some(0.333), "the shortest spelling");
         assert_eq!(FloatType::F16.narrow(65520.0), None, "65520 must overflow");
+    }
+
+    #[test]
+    fn a_number_next_to_a_tie_rounds_to_the_nearer_value() {
+        for (float_type, step) in [(FloatType::F16, 1.0 / 1024.0), (FloatType::Bf16, 1.0 / 128.0)] {
+            let (down_to_even, up_to_even): (f64, f64) = (1.0 + 0.5 * step, 1.0 + 1.5 * step);
+            assert_eq!(float_type.round(down_to_even), Some(1.0));
+            assert_eq!(float_type.round(down_to_even.next_up()), Some(1.0 + step));
+            assert_eq!(float_type.round(-up_to_even.next_down()), Some(-1.0 - step));
+            assert_eq!(float_type.round(1e-300), Some(0.0));
+            assert_eq!(float_type.round(1e300), None);
+        }
     }
 }
