@@ -3,18 +3,25 @@
 use ringfort_collections::Limits;
 use ringfort_commands::handlers::context::Cx;
 use ringfort_commands::table::{Command, Handler};
-use ringfort_core::keyspace::digest;
+use ringfort_core::command::cost;
+use ringfort_core::keyspace::digest::{self, Digest};
 use ringfort_core::keyspace::keys::{Caller, Keys};
+use ringfort_core::keyspace::snapshot;
 use ringfort_core::keyspace::view::Keyspace;
+use ringfort_core::propagation::dialect::Dialect;
+use ringfort_replication::rdb::{RdbItem, Reader, writer};
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::request::split_words;
-use ringfort_resp::{Protocol, Reply, ReplyFrame};
+use ringfort_resp::{Protocol, Reply, ReplyFrame, ReplyLimits, ReplyParser, Value};
 use ringfort_store::rdb::{DecodeContext, Format, StoredValue, dump};
 use ringfort_store::{EntryRef, Hasher, OwnedEntry};
 
 /// The maximum size of a string value or a reply while fuzzing, which a short command could
 /// otherwise make gigabytes long. It leaves room for a dense HyperLogLog.
 const BYTES_MAX: usize = 16 << 10;
+
+/// A node would run a longer command as a job. Here it fails.
+const COMMAND_NS_MAX: usize = 5_000_000;
 
 /// The serialization settings that the fuzz targets dump values with: one for each RDB version that
 /// Ringfort writes.
@@ -27,6 +34,7 @@ pub const FORMATS: [Format; 3] = [
 pub struct FuzzKeyspace {
     keyspace: Keyspace,
     now_ms: i64,
+    caller: Caller,
     pub protocol: Protocol,
 }
 
@@ -39,37 +47,49 @@ impl FuzzKeyspace {
         keyspace.settings.limits = limits;
         keyspace.settings.string_bytes_max = BYTES_MAX;
         keyspace.settings.reply_bytes_max = BYTES_MAX;
-        FuzzKeyspace { keyspace, now_ms: 1_700_000_000_000, protocol: Protocol::Resp2 }
+        let caller = Caller::default();
+        FuzzKeyspace { keyspace, now_ms: 1_700_000_000_000, caller, protocol: Protocol::Resp2 }
+    }
+
+    /// Returns a keyspace that takes its commands for the stream of a primary with this `dialect`.
+    pub fn replica(dialect: Dialect) -> FuzzKeyspace {
+        let mut replica = FuzzKeyspace::new();
+        replica.caller.is_primary = true;
+        replica.keyspace.settings.dialect = dialect;
+        replica
     }
 
     /// Splits `line` into arguments like an inline command, and runs it on the fuzzed keyspace.
     /// Ignores an empty or malformed line.
     pub fn run_line(&mut self, line: &[u8]) {
         if let Some(words) = split_words(line).filter(|words| !words.is_empty()) {
-            self.run(&OwnedArgs::new(words.iter().map(Vec::as_slice)));
+            self.run(&words);
         }
     }
 
     /// Runs a data command on the fuzzed keyspace, and asserts that it either writes exactly one
     /// reply, or fails or blocks without writing any. For other commands, it only computes the key
-    /// positions. Ignores unknown commands.
-    pub fn run(&mut self, args: &OwnedArgs) {
-        let Ok(command) = Command::of(args.args()) else { return };
+    /// positions. Ignores unknown commands. Returns the reply of a command that has succeeded.
+    pub fn run(&mut self, words: &[impl AsRef<[u8]>]) -> Option<Vec<u8>> {
+        let args = OwnedArgs::new(words.iter().map(AsRef::as_ref));
+        let command = Command::of(args.args()).ok()?;
         std::hint::black_box(command.keys().collect::<Vec<_>>());
-        let Handler::Keys(handler) = command.spec.handler else { return };
+        let Handler::Keys(handler) = command.spec.handler else { return None };
         self.now_ms += 1;
         let mut out = Vec::new();
         let keys = Keys {
             keyspace: &mut self.keyspace,
             database: 0,
             now: self.now_ms,
-            caller: Caller::default(),
+            caller: self.caller,
             first: None,
         };
         let mut cx = Cx::new(keys, Reply::new(&mut out, self.protocol));
+        cost::set_limit_ns(COMMAND_NS_MAX);
         let has_replied = handler(&mut cx, &command.args).is_ok() && cx.wait.is_none();
+        cost::set_limit_ns(usize::MAX);
         if cx.reply.is_cut() {
-            return;
+            return None;
         }
         let (name, reply) = (command.spec.name, out.escape_ascii());
         if has_replied {
@@ -77,6 +97,50 @@ impl FuzzKeyspace {
         } else {
             assert!(out.is_empty(), "{name} replied and then failed or blocked: {reply}");
         }
+        has_replied.then_some(out)
+    }
+
+    /// Returns the commands that were propagated since the last call.
+    pub fn take_propagated(&mut self) -> Vec<Vec<Vec<u8>>> {
+        let mut commands = Vec::new();
+        for (_, encoded) in self.keyspace.propagated.iter() {
+            let command = parse_reply(encoded);
+            commands
+                .push(command.members().iter().map(|it| it.bytes().unwrap().to_vec()).collect());
+        }
+        self.keyspace.propagated.clear();
+        commands
+    }
+
+    pub fn digests(&self) -> Vec<Digest> {
+        let mut digests = Vec::new();
+        self.for_each_entry(|entry| digests.push(digest::of_value(Some(entry))));
+        digests.sort();
+        digests
+    }
+
+    /// Asserts that a snapshot loads with the same values. It writes collections in short slices.
+    pub fn check_snapshot(&mut self) {
+        let format = FORMATS[2];
+        let options = snapshot::Options {
+            format,
+            reference_bytes_min: 64,
+            held_bytes_min: 0,
+            part_bytes: 256,
+            now: self.now_ms,
+        };
+        let mut file = Vec::new();
+        writer::write_header(&mut file, format.version);
+        snapshot::begin(&mut self.keyspace, options);
+        while let Some(part) = snapshot::step(&mut self.keyspace, 1000) {
+            file.extend(part.bytes.into_list().concat());
+        }
+        writer::write_end(&mut file, None);
+        let (entries, is_valid) = read_file(&[&file]);
+        let mut loaded: Vec<_> =
+            entries.iter().map(|it| digest::of_value(Some(it.get()))).collect();
+        loaded.sort();
+        assert!(is_valid && loaded == self.digests(), "{}", file.escape_ascii());
     }
 
     pub fn for_each_entry(&self, mut visit: impl FnMut(EntryRef)) {
@@ -101,7 +165,26 @@ pub fn decode_context() -> DecodeContext {
     DecodeContext { hasher: Hasher::new([1, 2, 3, 4]), limits }
 }
 
-pub fn entry_of(value: StoredValue, expire_at: Option<i64>) -> OwnedEntry {
+pub fn parse_reply(mut reply: &[u8]) -> Value {
+    ReplyParser::new(ReplyLimits::default()).next(&mut reply).unwrap().unwrap()
+}
+
+/// Parses an RDB file that is given as `chunks`. Returns the values before the first error, as
+/// entries with a dummy key and no TTL, and whether the whole file is valid.
+pub fn read_file(chunks: &[&[u8]]) -> (Vec<OwnedEntry>, bool) {
+    let (mut reader, mut entries) = (Reader::new(decode_context()), Vec::new());
+    for chunk in chunks {
+        reader.push(chunk);
+        while let Ok(Some(item)) = reader.next() {
+            if let RdbItem::Entry(entry) = item {
+                entries.push(entry_of(entry.value, None));
+            }
+        }
+    }
+    (entries, reader.finish().is_ok())
+}
+
+fn entry_of(value: StoredValue, expire_at: Option<i64>) -> OwnedEntry {
     match value {
         StoredValue::String(bytes) => OwnedEntry::string(b"k", &bytes, expire_at, 0),
         StoredValue::Integer(number) => OwnedEntry::integer(b"k", number, expire_at, 0),

@@ -10,14 +10,18 @@ pub mod aof;
 pub mod cluster_bus;
 pub mod commands;
 pub mod config;
+pub mod filter_chunks;
 mod fixtures;
 pub mod full_sync;
+pub mod json;
 mod keyspace;
+pub mod manifest;
 pub mod quorum;
 pub mod rdb;
 pub mod resp;
 pub mod search;
 mod split;
 pub mod tls_records;
+mod uses;
 
 pub use fixtures::write_corpus;

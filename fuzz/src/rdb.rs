@@ -1,46 +1,17 @@
 //! RDB files and DUMP payloads. Reading must not depend on how a file is split. A value that loads
-//! must survive another dump, and commands must be able to use it.
+//! must survive commands, a dump and a snapshot.
 //!
 //! An input that starts with a magic string is a file, and any other is a payload. Both lack their
 //! checksum, which the target appends, because a fuzzer cannot guess it.
 
 use ringfort_core::keyspace::digest;
-use ringfort_replication::rdb::{RdbItem, Reader};
-use ringfort_resp::args::OwnedArgs;
 use ringfort_store::rdb::{crc64, dump};
 use ringfort_store::{EntryRef, OwnedEntry};
 
-use crate::keyspace::{FORMATS, FuzzKeyspace, check_round_trip, decode_context, entry_of};
-use crate::{commands, fixtures, split};
+use crate::keyspace::{FORMATS, FuzzKeyspace, check_round_trip, decode_context, read_file};
+use crate::{commands, fixtures, split, uses};
 
 const CHECKSUM_BYTES: usize = 8;
-
-/// Read and write commands for every data type, one per line, that the fuzz target runs on a
-/// restored value in the key `k`. Those for other types fail with WRONGTYPE.
-const USES: &str = "\
-MEMORY USAGE k
-PFCOUNT k
-PFADD k a
-LRANGE k 0 -1
-LINSERT k AFTER a b
-RPOP k 2
-SADD k 1 a
-SPOP k 2
-HGETALL k
-HSET k a 1
-HPEXPIRE k 10 FIELDS 1 a
-HDEL k a b
-ZRANGE k -inf inf BYSCORE
-ZADD k 1 a
-ZPOPMAX k 2
-XINFO STREAM k FULL
-XREVRANGE k + -
-XADD k * a 1
-XREADGROUP GROUP g c STREAMS k >
-XAUTOCLAIM k g d 0 0
-XDEL k 1-1
-XTRIM k MAXLEN 1
-XINFO GROUPS k";
 
 pub fn run(input: &[u8]) {
     let sealed = [input, &crc64::checksum(0, input).to_le_bytes()].concat();
@@ -59,7 +30,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
         |entry: EntryRef| payloads.extend(FORMATS.map(|format| dump::dump(&entry, format)));
     commands::populated_keyspace().for_each_entry(&mut add);
     // These files are too large to mutate efficiently, but most of their values are not.
-    for file in fixtures::read("node/tests/released/35cfc23", "valkey80.rdb") {
+    let mut files = fixtures::read("node/tests/released/35cfc23", "valkey80.rdb");
+    files.extend(fixtures::read("node/tests/released/modules", "redis14.rdb"));
+    for file in files {
         let (entries, _) = read_file(&[&file]);
         entries.iter().for_each(|entry| add(entry.get()));
     }
@@ -86,6 +59,10 @@ fn check_file(file: &[u8]) {
     };
     assert_eq!((digests(&entries), is_valid), (digests(&split_entries), is_split_valid));
     entries.iter().for_each(|entry| check_round_trip(entry.get()));
+    // Using every value would make a file too slow. Mutations shorten it, so each becomes the last.
+    if let Some(last) = entries.last() {
+        check_payload(&dump::dump(&last.get(), FORMATS[0]));
+    }
 }
 
 fn check_payload(payload: &[u8]) {
@@ -93,23 +70,6 @@ fn check_payload(payload: &[u8]) {
         return;
     }
     let mut keyspace = FuzzKeyspace::new();
-    keyspace.run(&OwnedArgs::new([&b"RESTORE"[..], b"k", b"0", payload]));
-    keyspace.for_each_entry(check_round_trip);
-    USES.lines().for_each(|line| keyspace.run_line(line.as_bytes()));
-    keyspace.for_each_entry(check_round_trip);
-}
-
-/// Parses an RDB file that is given as `chunks`. Returns the values before the first error, as
-/// entries with a dummy key and no TTL, and whether the whole file is valid.
-fn read_file(chunks: &[&[u8]]) -> (Vec<OwnedEntry>, bool) {
-    let (mut reader, mut entries) = (Reader::new(decode_context()), Vec::new());
-    for chunk in chunks {
-        reader.push(chunk);
-        while let Ok(Some(item)) = reader.next() {
-            if let RdbItem::Entry(entry) = item {
-                entries.push(entry_of(entry.value, None));
-            }
-        }
-    }
-    (entries, reader.finish().is_ok())
+    keyspace.run(&[&b"RESTORE"[..], b"k", b"0", payload]);
+    uses::check(&mut keyspace);
 }

@@ -4,7 +4,8 @@
 use std::panic::catch_unwind;
 
 use ringfort_fuzz::{
-    aof, cluster_bus, commands, config, full_sync, quorum, rdb, resp, search, tls_records,
+    aof, cluster_bus, commands, config, filter_chunks, full_sync, json, manifest, quorum, rdb,
+    resp, search, tls_records,
 };
 use ringfort_store::random::next_random;
 
@@ -48,8 +49,23 @@ fn config_survives_seeds_and_mutations() {
 }
 
 #[test]
+fn filter_chunks_survives_seeds_and_mutations() {
+    check(filter_chunks::run, &filter_chunks::seeds(), 500);
+}
+
+#[test]
 fn full_sync_survives_seeds_and_mutations() {
     check(full_sync::run, &full_sync::seeds(), 2000);
+}
+
+#[test]
+fn json_survives_seeds_and_mutations() {
+    check(json::run, &json::seeds(), 1000);
+}
+
+#[test]
+fn manifest_survives_seeds_and_mutations() {
+    check(manifest::run, &manifest::seeds(), 2000);
 }
 
 #[test]

@@ -28,6 +28,8 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use ringfort_client::terminal::complain;
 
+pub use backup::{Manifest, Shard};
+
 #[derive(Parser)]
 #[command(name = "ringfort", bin_name = "ringfort")]
 struct CommandLine {

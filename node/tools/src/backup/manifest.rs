@@ -64,7 +64,7 @@ impl Manifest {
         hex(crc64::checksum(0, &serde_json::to_vec(self).expect("the fields are plain data")))
     }
 
-    pub fn write(&self, directory: &Path) -> Result<()> {
+    pub(crate) fn write(&self, directory: &Path) -> Result<()> {
         let path = directory.join(NAME);
         let text = serde_json::to_string_pretty(self).expect("the fields are plain data") + "\n";
         let write = || {
@@ -76,7 +76,7 @@ impl Manifest {
         write().map_err(|error| Error::of_file(&path, &error))
     }
 
-    pub fn read(directory: &Path) -> Result<Manifest> {
+    pub(crate) fn read(directory: &Path) -> Result<Manifest> {
         let path = directory.join(NAME);
         let bytes = fs::read(&path).map_err(|error| {
             Error::of_file(&path, &error).and(
@@ -88,7 +88,8 @@ impl Manifest {
             .map_err(|reason| Error::new(format!("{}: {reason}", path.display())))
     }
 
-    fn parse(bytes: &[u8]) -> Result<Manifest, String> {
+    /// Returns the reason if the manifest cannot be used.
+    pub fn parse(bytes: &[u8]) -> Result<Manifest, String> {
         let damaged = |error: serde_json::Error| format!("the manifest is damaged: {error}");
         let fields: serde_json::Value = serde_json::from_slice(bytes).map_err(damaged)?;
         if let Some(format) = fields["format"].as_u64().filter(|it| *it > FORMAT.into()) {
@@ -98,16 +99,29 @@ impl Manifest {
         if std::mem::take(&mut manifest.checksum) != manifest.sum() {
             return Err("the manifest is damaged: checksum mismatch".to_owned());
         }
-        match manifest.shards.iter().find(|it| it.file.contains('/')) {
-            Some(shard) => Err(format!("the file {} is outside the backup", shard.file)),
-            None => Ok(manifest),
+        for shard in &manifest.shards {
+            if shard.file.contains('/') {
+                return Err(format!("the file {} is outside the backup", shard.file));
+            }
+            // `Shard::owns` would miss some of them.
+            if !shard.slots.iter().flatten().flat_map(|(first, last)| [first, last]).is_sorted() {
+                return Err(format!("the slots of {} are not in ascending order", shard.file));
+            }
         }
+        Ok(manifest)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn slots_out_of_order_are_refused() {
+        let shard = Shard { slots: Some(vec![(7, 9), (0, 0)]), ..Shard::default() };
+        let bytes = serde_json::to_vec(&Manifest::new(7, vec![shard])).unwrap();
+        assert!(Manifest::parse(&bytes).is_err_and(|reason| reason.contains("ascending")));
+    }
 
     #[test]
     fn no_changed_bit_gives_another_valid_manifest() {

@@ -10,6 +10,7 @@ mod snapshot;
 mod source;
 mod take;
 
+pub use manifest::{Manifest, Shard};
 pub use rdb::decode_context;
 pub use restore::{RestoreArguments, restore};
 pub use take::{BackupArguments, take};
