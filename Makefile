@@ -25,6 +25,8 @@ TARGET ?= resp
 SECONDS ?= 180
 # The searches of `make model`: quick, all, or names from {replication,cluster}/model/searches.txt.
 SEARCHES ?= quick
+# The revision from which `make test-upgrade` upgrades: the last release of 0.1.0 with new formats.
+PREVIOUS ?= c2cec47
 
 # Cargo's target directory, which its environment and configuration can change.
 TARGET_DIRECTORY = $(shell $(CARGO) metadata --no-deps --format-version 1 | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
@@ -55,7 +57,7 @@ AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner 
 # Cargo uses all CPUs already.
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build dist package test test-full tools lint unit debug-binary audit test-oldest-rust test-aarch64 test-chart test-shipping test-valkey loom model sim sim-fleets \
+.PHONY: help run cluster build dist package test test-full tools lint unit debug-binary audit test-oldest-rust test-aarch64 test-chart test-shipping test-upgrade test-valkey loom model sim sim-fleets \
 	sim-sentinels sim-large sim-node sim-replication sim-cluster-nodes sim-handover sim-slot-moves sim-sentinel-nodes sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare compare-search compare-search-text \
 	instructions contention flamegraph clean
 
@@ -83,7 +85,7 @@ test: tools lint unit test-chart model ## install missing tools, then run the li
 
 test-full: FULL = yes
 test-full: SEARCHES = all
-test-full: tools lint unit test-chart model test-oldest-rust test-aarch64 test-shipping test-valkey ## the same with all seeds and searches, epoll, aarch64, the packages and Valkey's suite
+test-full: tools lint unit test-chart model test-oldest-rust test-aarch64 test-shipping test-upgrade test-valkey ## the same with all seeds and searches, epoll, aarch64, the packages, upgrades and Valkey's suite
 
 tools: ## install the tests' dependencies: Redis, client libraries, other projects' test suites
 	scripts/install-test-tools
@@ -144,6 +146,16 @@ test-shipping: tools package debug-binary ## run the tests that need root: cgrou
 	scripts/install-test-tools shipping
 	$(if $(ARGS),,$(NEXTEST) $(INTEGRATION) $(AS_ROOT) --run-ignored only)
 	packaging/tests/run "$(TARGET_DIRECTORY)/package" $(ARGS)
+
+# The previous release builds faster without its optimisation overrides.
+test-upgrade: SOURCE = $(TARGET_DIRECTORY)/previous/$(shell git rev-parse --short $(PREVIOUS))
+test-upgrade: tools debug-binary ## upgrade running clusters and a Sentinel group from the previous release; PREVIOUS=revision
+	mkdir -p "$(SOURCE)"
+	git archive --output "$(SOURCE).tar" $(PREVIOUS)
+	tar --extract --file "$(SOURCE).tar" --directory "$(SOURCE)"
+	sed -i '/^\[profile.dev.package\]/,$$d' "$(SOURCE)/Cargo.toml"
+	$(CARGO) build --locked --manifest-path "$(SOURCE)/Cargo.toml" --target-dir "$(SOURCE)/target" --bin ringfort
+	RINGFORT_PREVIOUS="$(SOURCE)/target/debug/ringfort" $(NEXTEST) $(INTEGRATION) project::upgrades
 
 test-valkey: tools build ## run Valkey's test suite, and compare it with the known differences; ARGS='file'
 	node/tests/valkey/run.py "$(TARGET_DIRECTORY)/release/ringfort" $(ARGS)

@@ -236,10 +236,19 @@ impl Application {
         application
     }
 
-    /// Waits until the background cluster client has had more writes confirmed, at least one per
-    /// thousand slots.
+    /// Waits until the background cluster client has tried more writes, at least one per thousand
+    /// slots.
     pub fn wait_for_more(&mut self) {
-        let rounds = |log: String| log.matches("round").count();
+        self.wait_for_rounds("round");
+    }
+
+    /// Like [`Application::wait_for_more`], until all of those writes are confirmed.
+    pub fn wait_until_served(&mut self) {
+        self.wait_for_rounds("round: complete");
+    }
+
+    fn wait_for_rounds(&mut self, line: &str) {
+        let rounds = |log: String| log.matches(line).count();
         let before = rounds(self.0.log());
         eventually("the application keeps writing", || {
             assert!(self.0.is_running(), "the application failed:\n{}", self.0.log());

@@ -153,6 +153,12 @@ impl Start {
         }
     }
 
+    /// Replaces the program, such as by another release.
+    pub fn with_binary(mut self, binary: PathBuf) -> Start {
+        self.binary = binary;
+        self
+    }
+
     /// Adds the command-line option `name` with one `value` to the server's arguments.
     pub fn option(self, name: &str, value: &str) -> Start {
         self.words(&[name, value])
@@ -526,14 +532,24 @@ impl Node {
     /// Restarts the stopped server with the same options, port and directory. Retries while the
     /// port is in use.
     pub fn start_again(&mut self) {
+        self.restart_until_log_line("Ready to accept connections");
+    }
+
+    fn restart_until_log_line(&mut self, awaited: &str) {
         eventually("the server starts again", || {
             self.process = Process::spawn(self.start.command(self.directory.path(), self.port));
-            let ready = self.process.wait_for_log("Ready to accept connections");
+            let ready = self.process.wait_for_log(awaited);
             let log = self.process.log();
             assert!(ready || port_was_taken(&log), "the server did not start again:\n{log}");
             ready.then_some(())
         });
         self.may_end = false;
+    }
+
+    /// Restarts the stopped server as the binary under test, which must then log `awaited`.
+    pub fn restart_upgraded(&mut self, awaited: &str) {
+        self.start.binary = ringfort_binary();
+        self.restart_until_log_line(awaited);
     }
 
     /// Restarts the stopped server on another loopback address.

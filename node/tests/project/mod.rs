@@ -1,7 +1,8 @@
-//! The repository's own rules: the manual, released names and formats, the layout, and imports.
+//! The repository's own rules: the manual, released names and formats, upgrades, the layout, and imports.
 
 mod acyclic_imports;
 mod layout;
 mod manual;
 mod released_files;
 mod released_names;
+mod upgrades;

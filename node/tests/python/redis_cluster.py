@@ -75,7 +75,8 @@ while not Stop.asked:
         except REFUSED as error:
             refused[type(error).__name__] = refused.get(type(error).__name__, 0) + 1
     number += 1
-    print("round", flush=True)
+    is_complete = confirmed[-ROUND:] == list(range(number - ROUND, number))
+    print("round: complete" if is_complete else "round", flush=True)
 
 lost = [number for number in confirmed if read(cluster, f"key:{number}") != str(number).encode()]
 print(f"{len(confirmed)} writes confirmed; refused: {refused}")
