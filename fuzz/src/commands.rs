@@ -54,7 +54,7 @@ const EDGE_CASES: [&str; 10] = [
 pub fn run(input: &[u8]) {
     let mut keyspace = populated_keyspace();
     if input.len().is_multiple_of(2) {
-        keyspace.protocol = Protocol::Resp3;
+        keyspace.fixture.protocol = Protocol::Resp3;
     }
     for line in input.split(|byte| *byte == b'\n').take(COMMANDS_MAX) {
         keyspace.run_line(&expand_edge_cases(line));

@@ -46,7 +46,8 @@ fn seed(family: u8, commands: &str) -> Vec<u8> {
         keyspace.run_line(command.as_bytes());
     }
     let name = format!("{}.SCANDUMP", FAMILIES[usize::from(family)]);
-    let (mut seed, mut iterator) = (vec![family], 0);
+    let mut seed = vec![family];
+    let mut iterator = 0;
     loop {
         let reply = keyspace.run(&[&name, "k", &iterator.to_string()]).expect(commands);
         let reply = parse_reply(&reply);

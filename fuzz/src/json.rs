@@ -1,7 +1,8 @@
-//! JSON text and JSONPath, in every dialect. What a write propagates must give a replica the same
-//! document, and no replica may refuse it.
+//! JSON text and JSONPath, in every dialect. A replica must accept the commands that the primary
+//! propagates, and end up with the same document.
 //!
-//! The input has three lines: a document, a path and a value. Every command runs with those.
+//! The input has three lines: a document, a path and a value. Each input runs all reads and one
+//! write. Its length selects the write and the dialect.
 
 use ringfort_core::propagation::dialect::Dialect;
 
@@ -76,7 +77,7 @@ pub fn run(input: &[u8]) {
     primary.check_snapshot();
 
     let mut replica = FuzzKeyspace::replica(dialect);
-    for command in primary.take_propagated() {
+    for (_, command) in primary.fixture.take_propagated() {
         assert!(replica.run(&command).is_some(), "{dialect:?} refuses {}", show(&command));
     }
     // Valkey has its own order of members and spelling of numbers.

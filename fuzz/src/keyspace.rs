@@ -3,7 +3,7 @@
 use ringfort_collections::Limits;
 use ringfort_commands::handlers::context::Cx;
 use ringfort_commands::table::{Command, Handler};
-use ringfort_core::command::cost;
+use ringfort_commands::testing::{NOW, TestKeyspace};
 use ringfort_core::keyspace::digest::{self, Digest};
 use ringfort_core::keyspace::keys::{Caller, Keys};
 use ringfort_core::keyspace::snapshot;
@@ -20,9 +20,6 @@ use ringfort_store::{EntryRef, Hasher, OwnedEntry};
 /// otherwise make gigabytes long. It leaves room for a dense HyperLogLog.
 const BYTES_MAX: usize = 16 << 10;
 
-/// A node would run a longer command as a job. Here it fails.
-const COMMAND_NS_MAX: usize = 5_000_000;
-
 /// The serialization settings that the fuzz targets dump values with: one for each RDB version that
 /// Ringfort writes.
 pub const FORMATS: [Format; 3] = [
@@ -32,10 +29,7 @@ pub const FORMATS: [Format; 3] = [
 ];
 
 pub struct FuzzKeyspace {
-    keyspace: Keyspace,
-    now_ms: i64,
-    caller: Caller,
-    pub protocol: Protocol,
+    pub fixture: TestKeyspace,
 }
 
 impl FuzzKeyspace {
@@ -48,14 +42,16 @@ impl FuzzKeyspace {
         keyspace.settings.string_bytes_max = BYTES_MAX;
         keyspace.settings.reply_bytes_max = BYTES_MAX;
         let caller = Caller::default();
-        FuzzKeyspace { keyspace, now_ms: 1_700_000_000_000, caller, protocol: Protocol::Resp2 }
+        let fixture =
+            TestKeyspace { keyspace, database: 0, now: NOW, protocol: Protocol::Resp2, caller };
+        FuzzKeyspace { fixture }
     }
 
     /// Returns a keyspace that takes its commands for the stream of a primary with this `dialect`.
     pub fn replica(dialect: Dialect) -> FuzzKeyspace {
         let mut replica = FuzzKeyspace::new();
-        replica.caller.is_primary = true;
-        replica.keyspace.settings.dialect = dialect;
+        replica.fixture.caller.is_primary = true;
+        replica.fixture.keyspace.settings.dialect = dialect;
         replica
     }
 
@@ -75,41 +71,28 @@ impl FuzzKeyspace {
         let command = Command::of(args.args()).ok()?;
         std::hint::black_box(command.keys().collect::<Vec<_>>());
         let Handler::Keys(handler) = command.spec.handler else { return None };
-        self.now_ms += 1;
+        self.fixture.now += 1;
         let mut out = Vec::new();
         let keys = Keys {
-            keyspace: &mut self.keyspace,
-            database: 0,
-            now: self.now_ms,
-            caller: self.caller,
+            keyspace: &mut self.fixture.keyspace,
+            database: self.fixture.database,
+            now: self.fixture.now,
+            caller: self.fixture.caller,
             first: None,
         };
-        let mut cx = Cx::new(keys, Reply::new(&mut out, self.protocol));
-        cost::set_limit_ns(COMMAND_NS_MAX);
+        let mut cx = Cx::new(keys, Reply::new(&mut out, self.fixture.protocol));
         let has_replied = handler(&mut cx, &command.args).is_ok() && cx.wait.is_none();
-        cost::set_limit_ns(usize::MAX);
         if cx.reply.is_cut() {
             return None;
         }
-        let (name, reply) = (command.spec.name, out.escape_ascii());
+        let name = command.spec.name;
+        let reply = out.escape_ascii();
         if has_replied {
             assert_eq!(ReplyFrame::default().length(&out), Ok(Some(out.len())), "{name}: {reply}");
         } else {
             assert!(out.is_empty(), "{name} replied and then failed or blocked: {reply}");
         }
         has_replied.then_some(out)
-    }
-
-    /// Returns the commands that were propagated since the last call.
-    pub fn take_propagated(&mut self) -> Vec<Vec<Vec<u8>>> {
-        let mut commands = Vec::new();
-        for (_, encoded) in self.keyspace.propagated.iter() {
-            let command = parse_reply(encoded);
-            commands
-                .push(command.members().iter().map(|it| it.bytes().unwrap().to_vec()).collect());
-        }
-        self.keyspace.propagated.clear();
-        commands
     }
 
     pub fn digests(&self) -> Vec<Digest> {
@@ -127,12 +110,12 @@ impl FuzzKeyspace {
             reference_bytes_min: 64,
             held_bytes_min: 0,
             part_bytes: 256,
-            now: self.now_ms,
+            now: self.fixture.now,
         };
         let mut file = Vec::new();
         writer::write_header(&mut file, format.version);
-        snapshot::begin(&mut self.keyspace, options);
-        while let Some(part) = snapshot::step(&mut self.keyspace, 1000) {
+        snapshot::begin(&mut self.fixture.keyspace, options);
+        while let Some(part) = snapshot::step(&mut self.fixture.keyspace, 1000) {
             file.extend(part.bytes.into_list().concat());
         }
         writer::write_end(&mut file, None);
@@ -144,7 +127,7 @@ impl FuzzKeyspace {
     }
 
     pub fn for_each_entry(&self, mut visit: impl FnMut(EntryRef)) {
-        for database in &self.keyspace.databases {
+        for database in &self.fixture.keyspace.databases {
             database.for_each(&mut visit);
         }
     }
@@ -172,7 +155,8 @@ pub fn parse_reply(mut reply: &[u8]) -> Value {
 /// Parses an RDB file that is given as `chunks`. Returns the values before the first error, as
 /// entries with a dummy key and no TTL, and whether the whole file is valid.
 pub fn read_file(chunks: &[&[u8]]) -> (Vec<OwnedEntry>, bool) {
-    let (mut reader, mut entries) = (Reader::new(decode_context()), Vec::new());
+    let mut reader = Reader::new(decode_context());
+    let mut entries = Vec::new();
     for chunk in chunks {
         reader.push(chunk);
         while let Ok(Some(item)) = reader.next() {

@@ -1,5 +1,6 @@
-//! What a value must survive once it has loaded from untrusted bytes.
+//! Checks that a value loaded from untrusted bytes works with commands, DUMP and snapshots.
 
+use ringfort_core::command::cost;
 use ringfort_resp::Value;
 
 use crate::keyspace::{FuzzKeyspace, check_round_trip, parse_reply};
@@ -65,15 +66,26 @@ FT.SUGGET k h FUZZY WITHSCORES WITHPAYLOADS
 FT.SUGADD k hello 1 INCR
 FT.SUGDEL k hello";
 
+/// A loaded value can make a command arbitrarily slow. A node would run a command above this
+/// estimate as a job. Here the command fails.
+const COMMAND_NS_MAX: usize = 5_000_000;
+
 /// A filter may grow to gigabytes of zeros, which take no memory, but a long time to save.
 const SAVED_BYTES_MAX: i64 = 1 << 20;
 
 /// Saves and loads the value of the key `k`, before and after running commands on it.
 pub fn check(keyspace: &mut FuzzKeyspace) {
     check_saving(keyspace);
+    check_commands(keyspace);
+}
+
+/// Runs commands on the value of the key `k`, then saves and loads it.
+pub fn check_commands(keyspace: &mut FuzzKeyspace) {
+    cost::set_limit_ns(COMMAND_NS_MAX);
     for line in COMMANDS.lines() {
         keyspace.run_line(line.as_bytes());
     }
+    cost::set_limit_ns(usize::MAX);
     check_saving(keyspace);
 }
 
