@@ -22,6 +22,9 @@ use super::tls::showing;
 /// share the CPUs.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
+/// The text that a server logs at the end of its startup.
+pub const READY: &str = "Ready to accept connections";
+
 /// Returns the path of the server binary under test: `RINGFORT_BIN` if that environment variable is
 /// set, and otherwise the `ringfort` that Cargo built.
 pub fn ringfort_binary() -> PathBuf {
@@ -242,14 +245,14 @@ impl Start {
 
     /// Starts the server and waits until it accepts connections.
     pub fn node(self) -> Node {
-        self.node_after_log_line("Ready to accept connections")
+        self.node_after_log_line(READY)
     }
 
     /// Starts the server on `port`, which must be free.
     pub fn node_on(mut self, port: u16) -> Node {
         let directory = self.own_directory();
         let mut process = Process::spawn(self.command(directory.path(), port));
-        let ready = process.wait_for_log("Ready to accept connections");
+        let ready = process.wait_for_log(READY);
         assert!(ready, "{} did not start:\n{}", self.binary.display(), process.log());
         Node { start: self, process, port, directory, may_end: false }
     }
@@ -280,7 +283,7 @@ impl Start {
         let directory = self.own_directory();
         for _ in 0..20 {
             let mut process = Process::spawn(self.command(directory.path(), free_port()));
-            let ready = process.wait_for_log("Ready to accept connections");
+            let ready = process.wait_for_log(READY);
             let log = process.log();
             if ready || !port_was_taken(&log) {
                 return (if ready { Ok(()) } else { Err(process.wait()) }, log);
@@ -532,13 +535,18 @@ impl Node {
     /// Restarts the stopped server with the same options, port and directory. Retries while the
     /// port is in use.
     pub fn start_again(&mut self) {
-        self.restart_until_log_line("Ready to accept connections");
+        self.restart_until_log_line(READY);
+    }
+
+    /// Spawns the server again. Returns true once it logs `awaited`, or false if it exits first.
+    fn try_restart(&mut self, awaited: &str) -> bool {
+        self.process = Process::spawn(self.start.command(self.directory.path(), self.port));
+        self.process.wait_for_log(awaited)
     }
 
     fn restart_until_log_line(&mut self, awaited: &str) {
         eventually("the server starts again", || {
-            self.process = Process::spawn(self.start.command(self.directory.path(), self.port));
-            let ready = self.process.wait_for_log(awaited);
+            let ready = self.try_restart(awaited);
             let log = self.process.log();
             assert!(ready || port_was_taken(&log), "the server did not start again:\n{log}");
             ready.then_some(())
@@ -561,8 +569,7 @@ impl Node {
     /// Restarts the stopped server with the same options, port and directory, and waits until it is
     /// ready. Panics instead of retrying if the port is still in use.
     pub fn restart_without_retry(&mut self) {
-        self.process = Process::spawn(self.start.command(self.directory.path(), self.port));
-        let ready = self.process.wait_for_log("Ready to accept connections");
+        let ready = self.try_restart(READY);
         assert!(ready, "the server did not start again:\n{}", self.process.log());
         self.may_end = false;
     }

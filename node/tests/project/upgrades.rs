@@ -12,14 +12,12 @@ use std::thread::{self, JoinHandle};
 use crate::common::cluster::{
     Application, fail_over_to, in_cluster_mode, join, wait_until_replica_of, wait_until_settled,
 };
-use crate::common::node::ringfort_binary;
+use crate::common::node::{READY, ringfort_binary};
 use crate::common::replication::{Server, assert_same_data, follow, wait_for_link};
 use crate::common::sentinel::{
     GROUP, Settings, wait_for_switch, wait_until_follows, wait_until_met, watch_as,
 };
 use crate::common::{Client, Node, Reply, Start, eventually};
-
-const READY: &str = "Ready to accept connections";
 
 fn previous_release(start: Start) -> Start {
     let binary = std::env::var_os("RINGFORT_PREVIOUS").map_or_else(ringfort_binary, Into::into);
@@ -89,7 +87,8 @@ impl GroupWriter {
         let addresses: Vec<_> = sentinels.iter().map(Node::address).collect();
         let acknowledged = Arc::new(Mutex::new(Vec::new()));
         let is_stopped = Arc::new(AtomicBool::new(false));
-        let (numbers, must_stop) = (Arc::clone(&acknowledged), Arc::clone(&is_stopped));
+        let numbers = Arc::clone(&acknowledged);
+        let must_stop = Arc::clone(&is_stopped);
         let thread = thread::spawn(move || {
             let mut unsent = (0u64..).map(|number| number.to_string());
             while !must_stop.load(SeqCst) {
@@ -135,7 +134,8 @@ fn a_sentinel_group_loses_no_write() {
         wait_for_link(replica);
         assert_eq!(replica.connect().run("CONFIG REWRITE"), Reply::ok());
     }
-    let (old_port, settings) = (nodes[0].port(), Settings::with_quorum(2));
+    let old_port = nodes[0].port();
+    let settings = Settings::with_quorum(2);
     let watch = |_| watch_as(previous_release(Start::ringfort(1)), old_port, &settings);
     let mut sentinels = [(); 3].map(watch);
     wait_until_met(&sentinels.each_ref(), 2);
