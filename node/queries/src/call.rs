@@ -29,7 +29,7 @@ use crate::{Queries, no_thread, now_ms};
 const NO_PERMISSION: Error =
     Error::new("NOPERM User does not have the required permissions to query the index");
 
-/// How often a command that waits checks whether it is still wanted.
+/// How often a waiting command checks for cancellation.
 const CHECK_MS: u64 = 50;
 
 /// A client such as `nc` shuts down its sending side and still reads. That looks like one that has

@@ -1,4 +1,4 @@
-//! Ends a query on another thread if it is no longer wanted or takes too much memory.
+//! Ends a query on another thread if the query is cancelled or takes too much memory.
 //!
 //! Its memory is what the allocator has counted for that thread. A query on a worker ends within a
 //! time slice, so it needs no supervision.

@@ -207,7 +207,7 @@ pub async fn ask_for_rows<N, R: Shards<N>>(
 }
 
 /// Awaits all `requests` at once. Fails without waiting for the other shards if one reply does not
-/// fit, or the query is no longer wanted.
+/// fit, the query's index is dropped, its client disconnects or its script is killed.
 pub async fn receive_rows<R: Role>(
     call: &Call<'_, R>,
     requests: impl Iterator<Item = impl Future<Output = Result<Value, ShardError>>>,
