@@ -32,9 +32,11 @@
 //! [`records`](super::records).
 
 mod gc;
+mod iter;
 mod page;
 
 use gc::CollectorState;
+use iter::LiveRecords;
 use page::{
     EXTERNAL_RECORD_BYTES, Header, PAGE_BYTES, PAGE_RECORDS_BYTES, PAYLOAD_MAX, Page, UNIT_BYTES,
     capacity_for,
@@ -148,9 +150,14 @@ impl Arena {
     ///
     /// # Panics
     /// May panic if `id` does not identify a record.
-    #[inline]
+    #[inline(always)]
     pub fn get(&self, id: RecordId) -> &[u8] {
-        let record = self.pages[id.page()].record(id.at());
+        self.payload(self.pages[id.page()].record(id.at()))
+    }
+
+    /// Returns the payload of the record at the start of `record`.
+    #[inline(always)]
+    fn payload<'a>(&'a self, record: &'a [u8]) -> &'a [u8] {
         match Header::short(record[0]) {
             Some(payload) => &record[payload],
             None => self.get_long(record),
@@ -341,12 +348,7 @@ impl Arena {
     /// Iterates over the ID and payload of the arena's live records in memory order, like
     /// [`Self::iter`], but starts at the record `first`.
     pub fn iter_from(&self, first: RecordId) -> impl Iterator<Item = (RecordId, &[u8])> {
-        (first.page()..self.pages.len()).flat_map(move |number| {
-            let at = if number == first.page() { first.at() } else { 0 };
-            let records = self.pages[number].records_from(at);
-            let alive = records.filter(|(_, header, _)| !header.is_dead());
-            alive.map(move |(at, _, record)| (RecordId::new(number, at), self.get_long(record)))
-        })
+        LiveRecords { arena: self, page: first.page(), at: first.at() }
     }
 
     /// Frees about `budget` of the arena's pages and separately stored payloads, to drop it

@@ -184,7 +184,7 @@ impl Page {
     }
 
     /// Returns the header of the record at offset `at`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn header(&self, at: usize) -> Header {
         let mut header = Header::read(self.record(at));
         if let Some(freed) = &self.freed {
@@ -297,6 +297,7 @@ impl Page {
 
     /// Iterates over live and dead records from offset `at`. Yields each record's offset, its
     /// header, and the bytes from its start to the end of the page.
+    #[cfg(test)]
     pub(super) fn records_from(&self, at: usize) -> impl Iterator<Item = (usize, Header, &[u8])> {
         let mut at = at;
         std::iter::from_fn(move || {

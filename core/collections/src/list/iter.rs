@@ -76,7 +76,7 @@ impl<'l> Iter<'l> {
 impl<'l> Iterator for Iter<'l> {
     type Item = Element<'l>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Element<'l>> {
         if self.left == 0 {
             return None;

@@ -127,7 +127,7 @@ impl<'a> Element<'a> {
 
     /// Decodes the listpack element at the start of `bytes` and returns it with its total encoded
     /// size.
-    #[inline]
+    #[inline(always)]
     pub(super) fn read_stored(bytes: &'a [u8]) -> (Element<'a>, usize) {
         let first = bytes[0];
         match first {
@@ -136,6 +136,15 @@ impl<'a> Element<'a> {
                 let len = usize::from(first & 0x3f);
                 (Element::Bytes(&bytes[1..][..len]), len + 2)
             }
+            _ => Element::read_with_long_header(bytes),
+        }
+    }
+
+    /// The part of [`Self::read_stored`] for elements whose header exceeds one byte.
+    #[inline]
+    fn read_with_long_header(bytes: &'a [u8]) -> (Element<'a>, usize) {
+        let first = bytes[0];
+        match first {
             0xe0..=0xf0 => {
                 let header = if first == 0xf0 { 5 } else { 2 };
                 let content = content_bytes(bytes);

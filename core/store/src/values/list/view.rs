@@ -104,7 +104,8 @@ pub enum Iter<'a> {
 impl<'a> Iterator for Iter<'a> {
     type Item = Element<'a>;
 
-    #[inline]
+    // A call would return the element through memory, which takes longer than decoding it.
+    #[inline(always)]
     fn next(&mut self) -> Option<Element<'a>> {
         match self {
             Iter::Small(elements) => elements.next(),
