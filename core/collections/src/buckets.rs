@@ -112,20 +112,20 @@ impl Bucket {
     /// distance from their home bucket.
     #[inline]
     fn matching(&self, tag: u8, displacement: usize) -> impl Iterator<Item = usize> {
-        const LOW_BITS: u128 = u128::from_ne_bytes([0x7f; 16]);
-        let full = (1u128 << (self.count() * 8)) - 1;
-        // Where a tag matches, the byte in `other` is 0 and the byte in `same` has its top bit set.
-        let other = u128::from_le_bytes(self.tags_and_info) ^ u128::from_ne_bytes([tag; 16]);
-        let mut same = !(((other & LOW_BITS) + LOW_BITS) | other | LOW_BITS) & full;
+        let tags = u128::from_le_bytes(self.tags_and_info);
+        // Both halves share a word: slot n sets bit 8n + 7, and slot 8 + n sets bit 8n + 3.
+        let of_first_eight = equal_bytes(tags as u64, tag);
+        let of_last_four = equal_bytes((tags >> 64) as u64, tag) & u64::from(u32::MAX);
+        let mut same = of_first_eight | of_last_four >> 4;
         std::iter::from_fn(move || {
             if same == 0 {
                 return None;
             }
-            let slot = same.trailing_zeros() as usize / 8;
+            let bit = same.trailing_zeros() as usize;
             same &= same - 1;
-            Some(slot)
+            Some(bit / 8 + if bit % 8 == 3 { 8 } else { 0 })
         })
-        .filter(move |&slot| self.displacement(slot) == displacement)
+        .filter(move |&slot| slot < self.count() && self.displacement(slot) == displacement)
     }
 
     /// Adds a record number to this hash bucket, with its hash tag and its distance from its home
@@ -169,6 +169,14 @@ impl Bucket {
             self.set_info(self.info() - (1 << PASSED_SHIFT));
         }
     }
+}
+
+/// Returns a word with the top bit set in each byte in which `word` has the value `byte`.
+#[inline]
+fn equal_bytes(word: u64, byte: u8) -> u64 {
+    const LOW_BITS: u64 = u64::from_ne_bytes([0x7f; 8]);
+    let differences = word ^ u64::from_ne_bytes([byte; 8]);
+    !(((differences & LOW_BITS) + LOW_BITS) | differences | LOW_BITS)
 }
 
 impl Buckets {
