@@ -15,6 +15,7 @@ pub mod log_text;
 pub mod remote_error;
 pub mod reply;
 pub mod request;
+mod short_bulk;
 pub mod slot;
 pub mod text;
 pub mod value;

@@ -1,6 +1,7 @@
 //! Appends RESP2 or RESP3 replies to a connection's output buffer.
 
 use crate::error::Error;
+use crate::short_bulk;
 use crate::text::score;
 
 /// An upper bound for the length line and the line ending of a bulk string.
@@ -139,7 +140,7 @@ impl<'a> Reply<'a> {
 
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        if !self.reserve_bulk(bytes.len()) {
+        if short_bulk::append(self.out, bytes) || !self.reserve_bulk(bytes.len()) {
             return;
         }
         self.head(b'$', bytes.len());
