@@ -127,7 +127,9 @@ impl TrackingTable {
     }
 
     pub fn keys_and_items(&self) -> (usize, usize) {
-        (0..PARTS).fold((0, 0), |(keys, items), number| {
+        // Most nodes track nothing, and locking every partition would be a tenth of INFO's cost.
+        let has_cells = |number: &usize| self.whereabouts[*number].1.load(Relaxed) > 0;
+        (0..PARTS).filter(has_cells).fold((0, 0), |(keys, items), number| {
             self.with_part(number, |part| (keys + part.len(), items + part.items()))
         })
     }
