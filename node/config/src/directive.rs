@@ -168,12 +168,6 @@ impl Directive {
         self.flags & flag != 0
     }
 
-    /// Whether `name` is this directive's name or alias, ignoring case.
-    pub fn is_named(&self, name: &[u8]) -> bool {
-        let is = |own: &str| own.len() == name.len() && own.as_bytes().eq_ignore_ascii_case(name);
-        is(self.name) || self.alias.is_some_and(is)
-    }
-
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
         std::iter::once(self.name).chain(self.alias)
     }

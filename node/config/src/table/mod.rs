@@ -16,6 +16,8 @@ pub mod threading;
 pub mod tls;
 pub mod valkey;
 
+use std::sync::LazyLock;
+
 use super::directive::Directive;
 
 /// Returns each topic's heading in the manual and its directives.
@@ -46,15 +48,29 @@ pub fn directives() -> impl Iterator<Item = &'static Directive> {
 
 /// Finds a directive by its name or alias, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static Directive> {
-    // The release profile does not optimise this crate, so iterator adapters would be calls.
-    for (_, rows) in &topics() {
-        for directive in *rows {
-            if directive.is_named(name) {
-                return Some(directive);
+    // The release profile does not optimise this crate, so hashing would take longer than comparing
+    // the few names of one length.
+    static BY_LENGTH: LazyLock<Vec<Vec<NamedDirective>>> = LazyLock::new(group_by_name_length);
+    let candidates = BY_LENGTH.get(name.len())?;
+    let name = name.to_ascii_lowercase();
+    candidates.iter().find(|(own, _)| *own == &name[..]).map(|(_, directive)| *directive)
+}
+
+/// A directive with its name or alias, which is in lowercase.
+type NamedDirective = (&'static [u8], &'static Directive);
+
+/// Returns all names and aliases, each in the list whose index is its length.
+fn group_by_name_length() -> Vec<Vec<NamedDirective>> {
+    let mut groups = Vec::new();
+    for directive in directives() {
+        for name in directive.names() {
+            if groups.len() <= name.len() {
+                groups.resize_with(name.len() + 1, Vec::new);
             }
+            groups[name.len()].push((name.as_bytes(), directive));
         }
     }
-    None
+    groups
 }
 
 /// Returns whether `name` is a directive that has no effect on a proxy, but on the nodes behind it.
@@ -101,5 +117,18 @@ mod tests {
             assert_eq!(name, name.to_ascii_lowercase());
         }
         assert!(seen.len() > 200);
+    }
+
+    #[test]
+    fn every_name_and_alias_is_found_in_any_case() {
+        for directive in directives() {
+            for name in directive.names() {
+                let found = find(name.to_ascii_uppercase().as_bytes());
+                assert_eq!(found.map(|found| found.name), Some(directive.name));
+            }
+        }
+        for unknown in ["", "maxmemorx", &"x".repeat(1000)] {
+            assert!(find(unknown.as_bytes()).is_none(), "{unknown}");
+        }
     }
 }
