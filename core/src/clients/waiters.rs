@@ -2,7 +2,9 @@
 //!
 //! The queues hold only IDs. The clients, their commands and their timeouts are kept elsewhere.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
+
+use ahash::HashMap;
 
 /// The ID of a blocked client, unique within the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -3,7 +3,7 @@
 //! Each session lists the keys that it watches. This module holds the reverse mapping, from key to
 //! watchers. EXEC locks all stripes involved and checks in each that the watcher is still clean.
 
-use std::collections::{HashMap, HashSet};
+use ahash::{HashMap, HashSet};
 
 /// The ID of a connection that uses WATCH, unique within the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -1,8 +1,9 @@
 //! The node's function libraries (FUNCTION LOAD): a single list that all workers read.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ahash::{HashSet, HashSetExt};
 use ringfort_script::{FunctionFlags, is_name};
 use ringfort_store::rdb::{opcode, string};
 use rpds::RedBlackTreeMapSync;
@@ -60,7 +61,7 @@ pub fn library_of(
     functions: Vec<FunctionInfo>,
     is_stateful: bool,
 ) -> Result<Library, SourceError> {
-    let mut names = HashSet::new();
+    let mut names = HashSet::with_capacity(functions.len());
     for function in &functions {
         if !is_name(&function.name) {
             return Err(SourceError::FunctionName);
