@@ -216,6 +216,14 @@ impl<L: Layout> Records<L> {
         RecordsSnapshot::new(self.arena.clone(), self.len())
     }
 
+    /// Returns a copy that, unlike a clone, shares no memory.
+    pub fn deep_copy(&self) -> Records<L> {
+        let mut copy = self.clone();
+        copy.arena.unshare();
+        copy.index.unshare();
+        copy
+    }
+
     /// Frees about `budget` of the collection's allocations, to drop it incrementally. Returns
     /// whether any remain. After the first call, no other method may be used.
     pub fn drop_some(&mut self, budget: usize) -> bool {

@@ -373,3 +373,26 @@ fn disable_thp_turns_huge_pages_off() {
         assert_eq!(field.map(str::trim), Some(is_enabled));
     }
 }
+
+/// Regression: a union must count in full against `maxmemory`, even if it nearly equals an operand.
+/// It needs that much after a restart.
+#[test]
+fn a_stored_union_shares_no_memory_with_its_operands() {
+    let node = Node::ringfort(4);
+    let mut client = node.connect();
+    let mut add = vec!["SADD".to_owned(), "large".to_owned()];
+    add.extend((0..60_000).map(|number| format!("member:{number}")));
+    client.call(&add);
+    client.run("SADD small x");
+    let set_bytes = client.run("MEMORY USAGE large").integer();
+    let used_bytes = || node.info("used_memory").parse::<i64>().unwrap();
+    let before_bytes = used_bytes();
+    for number in 0..10 {
+        assert_eq!(
+            client.run(&format!("SUNIONSTORE union:{number} large small")).integer(),
+            60_001
+        );
+    }
+    let added_bytes = used_bytes() - before_bytes;
+    assert!(added_bytes > 7 * set_bytes, "ten copies of {set_bytes} bytes took {added_bytes}");
+}

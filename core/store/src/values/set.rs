@@ -296,12 +296,13 @@ impl<'h> SetBuilder<'h> {
         SetBuilder { hasher, limits, form: Form::Large(Box::new(Set::with_capacity(len))) }
     }
 
-    /// Starts with the members of `set` if they need the large encoding, by sharing its pages.
+    /// Starts with the members of `set` if they need the large encoding, by copying its pages.
     /// Returns whether it has. The builder must be empty.
     pub fn start_from(&mut self, set: SetView) -> bool {
         match set {
             SetView::Large(large) if large.len() > packed_len_max(&self.limits) => {
-                self.form = Form::Large(Box::new(large.clone()));
+                // Shared pages would count only once against `maxmemory`, until a restart.
+                self.form = Form::Large(Box::new(large.deep_copy()));
                 true
             }
             _ => false,
