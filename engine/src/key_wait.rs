@@ -115,7 +115,8 @@ struct Parked {
     blocked: Arc<Blocked>,
     wait: KeyWait,
     /// The ID of the one-shot wait that is completed when a blocked client is unblocked without
-    /// data, such as on a timeout or CLIENT UNBLOCK.
+    /// data, such as on a timeout or CLIENT UNBLOCK. Completing it [claims](Blocked::claim) the
+    /// client.
     ended_call: u64,
     served: Served<Vec<u8>>,
     ended: Answer,
@@ -148,7 +149,7 @@ pub fn block<N: Node>(
 /// Waits until a client blocked on keys is served, times out or is unblocked. Returns its encoded
 /// reply.
 async fn wait<N: Node>(client: Client<N>, parked: Parked) -> Vec<u8> {
-    let Parked { blocked, wait, ended_call, mut served, ended } = parked;
+    let Parked { blocked, wait, ended_call, served, ended } = parked;
     if let Some(deadline) = wait.deadline {
         let left_ms = (deadline - ringfort_net::clock::wall_clock_ms()).max(0) as u64;
         let limit_us = monotonic_us().saturating_add(left_ms.saturating_mul(1000));
@@ -158,15 +159,13 @@ async fn wait<N: Node>(client: Client<N>, parked: Parked) -> Vec<u8> {
     let ended = async {
         select(pin!(ended), pin!(serve_when_due(&client, &blocked))).await;
     };
-    let reply = match select(&mut served, pin!(ended)).await {
+    let reply = match select(served, pin!(ended)).await {
         Either::Left((reply, _)) => reply,
-        Either::Right(_) if blocked.claim().is_some() => {
+        Either::Right(_) => {
             let reply = ended_reply(&client, &blocked);
             client.worker.borrow_mut().remove_waiter(&blocked);
             reply
         }
-        // Another worker is already serving the client, so wait for its reply.
-        Either::Right(_) => served.await,
     };
     client.with_connection(|_, connection| {
         connection.end_blocking();
@@ -253,6 +252,10 @@ impl<N: Node> Worker<N> {
         for key in blocked.sources() {
             self.keyspace().followers.add_waiter(context.database, key, blocked.waiter);
         }
+        // The claim must precede the reply to CLIENT KILL or UNBLOCK, or a write that follows that
+        // reply could still serve the client.
+        let ending = Arc::clone(&blocked);
+        self.server_mut().calls_mut().end_only_if(ended_call, move || ending.claim().is_some());
         Parked { blocked, wait, ended_call, served, ended }
     }
 

@@ -42,6 +42,7 @@ everywhere! {
     elements_move_between_any_two_keys;
     wrong_destination_type_fails_the_waiter;
     a_client_can_be_unblocked;
+    an_element_and_the_end_of_a_wait_exclude_each_other;
     disconnected_client_pops_nothing;
     blocked_client_that_half_closes_is_disconnected;
     a_move_is_served_before_the_next_command;
@@ -287,6 +288,32 @@ mod check {
             assert_eq!(client.run(&format!("CLIENT UNBLOCK {id}")), Reply::Integer(0));
             assert_eq!(client.run("RPUSH k:3 x"), Reply::Integer(1));
             assert_eq!(waiter.run("LPOP k:3"), Reply::bulk("x"));
+        }
+    }
+
+    /// Regression: the reply to CLIENT UNBLOCK or KILL must say what has happened, even if a push on
+    /// another worker precedes or follows it at once.
+    pub fn an_element_and_the_end_of_a_wait_exclude_each_other(node: &Node) {
+        let mut client = node.connect();
+        for mut waiter in clients(node, 16) {
+            let id = waiter.run("CLIENT ID").integer().to_string();
+            let push = vec!["RPUSH", "k:0", "x"];
+            let pop = vec!["LPOP", "k:0"];
+            let unblock = vec!["CLIENT", "UNBLOCK", &id];
+            let kill = vec!["CLIENT", "KILL", "ID", &id];
+
+            block(node, &mut waiter, "BLPOP k:0 0");
+            let replies = client.pipeline(&[push.clone(), unblock.clone()]);
+            assert_eq!(replies, [Reply::Integer(1), Reply::Integer(0)]);
+            assert_eq!(waiter.read(), texts(&["k:0", "x"]));
+
+            for ending in [unblock, kill] {
+                wait_for_blocked(node, 0);
+                block(node, &mut waiter, "BLPOP k:0 0");
+                let replies = client.pipeline(&[ending, push.clone(), pop.clone()]);
+                assert_eq!(replies, [Reply::Integer(1), Reply::Integer(1), Reply::bulk("x")]);
+            }
+            wait_for_blocked(node, 0);
         }
     }
 

@@ -133,8 +133,7 @@ async fn unblock<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>
         let server = worker.server_mut();
         let Some(connection) = server.connections_mut().client(id as u64) else { return false };
         let Some(call) = connection.unblock(how) else { return false };
-        server.calls_mut().finish(call, ());
-        true
+        server.calls_mut().try_finish(call, ())
     })
     .await;
     Ok(client.reply(|reply| reply.int(i64::from(ended.contains(&true)))))

@@ -19,6 +19,8 @@ struct Call<T> {
     outcome: Poll<Option<T>>,
     waker: Option<Waker>,
     limit_us: Option<u64>,
+    /// See [`Calls::end_only_if`].
+    may_end: Option<Box<dyn FnOnce() -> bool>>,
 }
 
 /// A future for the result of a call, which is `None` if its deadline has passed.
@@ -34,7 +36,7 @@ impl<T> Calls<T> {
     /// Creates a call. Returns its number, which is never 0, and a future for its result.
     pub fn expect(&mut self) -> (u64, Answer<T>) {
         self.next += 1;
-        let call = Call { outcome: Poll::Pending, waker: None, limit_us: None };
+        let call = Call { outcome: Poll::Pending, waker: None, limit_us: None, may_end: None };
         let call = Rc::new(RefCell::new(call));
         self.waiting.insert(self.next, Rc::clone(&call));
         (self.next, Answer(call))
@@ -44,6 +46,21 @@ impl<T> Calls<T> {
     /// pending.
     pub fn finish(&mut self, number: u64, result: T) {
         self.end(number, Some(result));
+    }
+
+    /// Like [`Calls::finish`]. Returns `false` if the call's [condition](Calls::end_only_if) has
+    /// refused.
+    pub(crate) fn try_finish(&mut self, number: u64, result: T) -> bool {
+        self.end(number, Some(result))
+    }
+
+    /// Has `may_end` decide at the moment when call `number` is finished or times out. If it
+    /// refuses, the call never completes. It is for a wait that another worker can end too: leaving
+    /// the decision to the woken task would let that worker win after the call has ended.
+    pub fn end_only_if(&mut self, number: u64, may_end: impl FnOnce() -> bool + 'static) {
+        if let Some(call) = self.waiting.get(&number) {
+            call.borrow_mut().may_end = Some(Box::new(may_end));
+        }
     }
 
     /// Cancels call `number`, because no task waits for it any more.
@@ -80,14 +97,18 @@ impl<T> Calls<T> {
         }
     }
 
-    fn end(&mut self, number: u64, outcome: Option<T>) {
-        if let Some(call) = self.take(number) {
-            let mut call = call.borrow_mut();
-            call.outcome = Poll::Ready(outcome);
-            if let Some(waker) = call.waker.take() {
-                waker.wake();
-            }
+    /// Returns `false` if the call's condition has refused.
+    fn end(&mut self, number: u64, outcome: Option<T>) -> bool {
+        let Some(call) = self.take(number) else { return true };
+        let mut call = call.borrow_mut();
+        if call.may_end.take().is_some_and(|may_end| !may_end()) {
+            return false;
         }
+        call.outcome = Poll::Ready(outcome);
+        if let Some(waker) = call.waker.take() {
+            waker.wake();
+        }
+        true
     }
 
     fn take(&mut self, number: u64) -> Option<Rc<RefCell<Call<T>>>> {
@@ -130,5 +151,22 @@ mod tests {
         assert_eq!(calls.next_limit_us(), Some(30));
         calls.forget(numbers[0]);
         assert_eq!(calls.next_limit_us(), None);
+    }
+
+    #[test]
+    fn a_condition_decides_whether_a_call_completes() {
+        for is_allowed in [false, true] {
+            let mut calls = Calls::default();
+            let (finished, finished_answer) = calls.expect();
+            let (timed, timed_answer) = calls.expect();
+            calls.end_only_if(finished, move || is_allowed);
+            calls.end_only_if(timed, move || is_allowed);
+            calls.limit(timed, 10);
+            assert_eq!(calls.try_finish(finished, ()), is_allowed);
+            calls.finish_due(10);
+            assert_eq!(finished_answer.0.borrow().outcome.is_ready(), is_allowed);
+            assert_eq!(timed_answer.0.borrow().outcome.is_ready(), is_allowed);
+            assert!(calls.waiting.is_empty() && calls.next_limit_us().is_none());
+        }
     }
 }
