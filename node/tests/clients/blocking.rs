@@ -307,12 +307,16 @@ mod check {
             assert_eq!(replies, [Reply::Integer(1), Reply::Integer(0)]);
             assert_eq!(waiter.read(), texts(&["k:0", "x"]));
 
-            for ending in [unblock, kill] {
+            let mut end_and_push = |waiter: &mut Client, ending| {
                 wait_for_blocked(node, 0);
-                block(node, &mut waiter, "BLPOP k:0 0");
+                block(node, waiter, "BLPOP k:0 0");
                 let replies = client.pipeline(&[ending, push.clone(), pop.clone()]);
                 assert_eq!(replies, [Reply::Integer(1), Reply::Integer(1), Reply::bulk("x")]);
-            }
+            };
+            end_and_push(&mut waiter, unblock);
+            assert_eq!(waiter.read(), Reply::NullArray);
+            end_and_push(&mut waiter, kill);
+            assert!(waiter.read_to_close().is_empty());
             wait_for_blocked(node, 0);
         }
     }

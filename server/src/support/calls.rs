@@ -20,7 +20,7 @@ struct Call<T> {
     waker: Option<Waker>,
     limit_us: Option<u64>,
     /// See [`Calls::end_only_if`].
-    may_end: Option<Box<dyn FnOnce() -> bool>>,
+    may_end: Option<Box<dyn Fn() -> bool>>,
 }
 
 /// A future for the result of a call, which is `None` if its deadline has passed.
@@ -43,7 +43,7 @@ impl<T> Calls<T> {
     }
 
     /// Completes call `number` with `result` and wakes its task. Does nothing if it is no longer
-    /// pending.
+    /// pending, or if its [condition](Calls::end_only_if) refuses.
     pub fn finish(&mut self, number: u64, result: T) {
         self.end(number, Some(result));
     }
@@ -55,9 +55,9 @@ impl<T> Calls<T> {
     }
 
     /// Has `may_end` decide at the moment when call `number` is finished or times out. If it
-    /// refuses, the call never completes. It is for a wait that another worker can end too: leaving
+    /// refuses, the call stays pending. It is for a wait that another worker can end too: leaving
     /// the decision to the woken task would let that worker win after the call has ended.
-    pub fn end_only_if(&mut self, number: u64, may_end: impl FnOnce() -> bool + 'static) {
+    pub fn end_only_if(&mut self, number: u64, may_end: impl Fn() -> bool + 'static) {
         if let Some(call) = self.waiting.get(&number) {
             call.borrow_mut().may_end = Some(Box::new(may_end));
         }
@@ -93,17 +93,19 @@ impl<T> Calls<T> {
         while let Some(&(limit_us, number)) = self.limits.first()
             && limit_us <= now_us
         {
+            self.limits.pop_first();
             self.end(number, None);
         }
     }
 
     /// Returns `false` if the call's condition has refused.
     fn end(&mut self, number: u64, outcome: Option<T>) -> bool {
-        let Some(call) = self.take(number) else { return true };
-        let mut call = call.borrow_mut();
-        if call.may_end.take().is_some_and(|may_end| !may_end()) {
+        let Some(call) = self.waiting.get(&number) else { return true };
+        if call.borrow().may_end.as_ref().is_some_and(|may_end| !may_end()) {
             return false;
         }
+        let call = self.take(number).expect("the call is pending");
+        let mut call = call.borrow_mut();
         call.outcome = Poll::Ready(outcome);
         if let Some(waker) = call.waker.take() {
             waker.wake();
@@ -166,7 +168,9 @@ mod tests {
             calls.finish_due(10);
             assert_eq!(finished_answer.0.borrow().outcome.is_ready(), is_allowed);
             assert_eq!(timed_answer.0.borrow().outcome.is_ready(), is_allowed);
-            assert!(calls.waiting.is_empty() && calls.next_limit_us().is_none());
+            assert_eq!(calls.next_limit_us(), None);
+            // A refused timeout must not make the call seem to have ended.
+            assert_eq!(calls.try_finish(timed, ()), is_allowed);
         }
     }
 }
