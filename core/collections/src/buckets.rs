@@ -113,7 +113,7 @@ impl Bucket {
     #[inline]
     fn matching(&self, tag: u8, displacement: usize) -> impl Iterator<Item = usize> {
         let tags = u128::from_le_bytes(self.tags_and_info);
-        // Both halves share a word: slot n sets bit 8n + 7, and slot 8 + n sets bit 8n + 3.
+        // All twelve slots share a word: slot n sets bit 8n + 7, and slot 8 + n sets bit 8n + 3.
         let of_first_eight = equal_bytes(tags as u64, tag);
         let of_last_four = equal_bytes((tags >> 64) as u64, tag) & u64::from(u32::MAX);
         let mut same = of_first_eight | of_last_four >> 4;

@@ -6,7 +6,8 @@ use std::ops::RangeInclusive;
 
 const LENGTHS: RangeInclusive<usize> = 4..=32;
 
-/// The room for the longest string with its header and line end.
+/// The room that the general path needs for the longest string, so that both paths accept the same
+/// replies at a size limit.
 const FRAME_BYTES: usize = 48;
 
 /// Appends `bytes` to `out` as a bulk string, if it is short and `out` need not grow. Returns

@@ -28,7 +28,7 @@ pub(super) struct TrackingTable {
     keys: AtomicIsize,
     parts: [Locked; PARTS],
     /// The address and length of the cell array of each partition of the tracking table, for
-    /// prefetching without the partition's mutex. They rarely change.
+    /// prefetching, and for skipping empty partitions, without their mutexes. They rarely change.
     whereabouts: [(AtomicUsize, AtomicUsize); PARTS],
 }
 
