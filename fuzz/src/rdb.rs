@@ -61,20 +61,15 @@ fn check_file(file: &[u8]) {
     entries.iter().for_each(|entry| check_round_trip(entry.get()));
     // Using every value would make a file too slow. Mutations shorten it, so each becomes the last.
     if let Some(last) = entries.last() {
-        let payload = dump::dump(&last.get(), FORMATS[0]);
-        uses::check_commands(&mut restore(&payload));
+        check_payload(&dump::dump(&last.get(), FORMATS[0]));
     }
 }
 
 fn check_payload(payload: &[u8]) {
-    if dump::load(payload, &decode_context()).is_ok() {
-        uses::check(&mut restore(payload));
+    if dump::load(payload, &decode_context()).is_err() {
+        return;
     }
-}
-
-/// Returns a new keyspace with the value of `payload` in the key `k`.
-fn restore(payload: &[u8]) -> FuzzKeyspace {
     let mut keyspace = FuzzKeyspace::new();
     keyspace.run(&[&b"RESTORE"[..], b"k", b"0", payload]);
-    keyspace
+    uses::check(&mut keyspace);
 }

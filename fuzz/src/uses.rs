@@ -76,11 +76,6 @@ const SAVED_BYTES_MAX: i64 = 1 << 20;
 /// Saves and loads the value of the key `k`, before and after running commands on it.
 pub fn check(keyspace: &mut FuzzKeyspace) {
     check_saving(keyspace);
-    check_commands(keyspace);
-}
-
-/// Runs commands on the value of the key `k`, then saves and loads it.
-pub fn check_commands(keyspace: &mut FuzzKeyspace) {
     cost::set_limit_ns(COMMAND_NS_MAX);
     for line in COMMANDS.lines() {
         keyspace.run_line(line.as_bytes());
