@@ -17,6 +17,10 @@ use crate::worker::{Worker, WorkerHandle};
 /// microseconds.
 const STEP_WORK: usize = 200;
 
+/// The pause between two time slices, if `active-defrag-cycle-us` allows slices that long. A shorter
+/// one would be mostly the timer's rounding, and a longer one needs longer slices, which delay clients.
+const REST_US: u64 = 2_000;
+
 /// The minimum pause after a defragmentation pass. Freed pages need this long to return to the
 /// kernel.
 const PAUSE_MS_MIN: u64 = 1_000;
@@ -106,6 +110,12 @@ fn wanted_cpu_percent(settings: &DefragSettings, maxmemory: u64, heap: Usage) ->
     Some(min + (u64::from(max - min) * (percent.min(upper) - lower) / (upper - lower)) as u32)
 }
 
+/// The length of a time slice for a pass that may use `cpu_percent` of the worker's time.
+fn slice_us(settings: &DefragSettings, cpu_percent: u64) -> u64 {
+    let earned_us = REST_US * cpu_percent / (100 - cpu_percent);
+    earned_us.min(settings.slice_us.into())
+}
+
 impl<N: Node> Worker<N> {
     /// Starts a defragmentation pass if one is needed. Called periodically.
     pub(crate) fn defragment_if_due(&mut self) {
@@ -129,7 +139,8 @@ impl<N: Node> Worker<N> {
     /// Runs the defragmentation `pass` for one time slice. Returns the milliseconds to sleep to
     /// stay within its CPU share, or `None` if the pass has ended.
     fn defragment_slice(&mut self, pass: &mut DefragPass) -> Option<u64> {
-        let slice_us = u64::from(self.settings().defrag.slice_us);
+        let percent = u64::from(self.defrag().cpu_percent());
+        let slice_us = slice_us(&self.settings().defrag, percent);
         let started_us = monotonic_us();
         let has_more = self.may_defragment()
             && Scope::compacting(|| {
@@ -142,7 +153,6 @@ impl<N: Node> Worker<N> {
         let took_us = monotonic_us() - started_us;
         self.keyspace_mut().stats.defrag.cpu_us += took_us;
         self.server_mut().note_latency("active-defrag-cycle", took_us);
-        let percent = u64::from(self.defrag().cpu_percent());
         has_more.then(|| (took_us * (100 - percent) / percent).div_ceil(1000))
     }
 }
@@ -162,21 +172,28 @@ async fn run_pass<N: Node>(worker: WorkerHandle<N>) {
 mod tests {
     use super::*;
 
+    const DEFAULTS: DefragSettings = DefragSettings {
+        is_enabled: true,
+        threshold_lower: 10,
+        threshold_upper: 100,
+        ignore_bytes: 6 << 20,
+        cycle_min: 1,
+        cycle_max: 25,
+        slice_us: 500,
+    };
+
+    #[test]
+    fn a_small_cpu_share_is_used_in_short_slices() {
+        let slices = [1, 2, 10, 25, 99].map(|percent| slice_us(&DEFAULTS, percent));
+        assert_eq!(slices, [20, 40, 222, 500, 500]);
+    }
+
     #[test]
     fn cpu_share_grows_with_fragmentation() {
         const MB: usize = 1 << 20;
         let percent = |allocated: usize, resident: usize, maxmemory: usize| {
             let heap = Usage { allocated_bytes: allocated * MB, resident_bytes: resident * MB };
-            let settings = DefragSettings {
-                is_enabled: true,
-                threshold_lower: 10,
-                threshold_upper: 100,
-                ignore_bytes: 6 << 20,
-                cycle_min: 1,
-                cycle_max: 25,
-                slice_us: 500,
-            };
-            wanted_cpu_percent(&settings, (maxmemory * MB) as u64, heap)
+            wanted_cpu_percent(&DEFAULTS, (maxmemory * MB) as u64, heap)
         };
         assert_eq!(percent(1, 6, 0), None);
         assert_eq!(percent(1000, 1099, 0), None);
