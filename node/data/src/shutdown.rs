@@ -312,11 +312,6 @@ async fn wait_for_replicas(worker: &WorkerHandle) {
     }
     hold_writes(worker).await;
     let end = state.history.log.end();
-    // Do not append a GETACK if this node has become a replica meanwhile, or if a failover needs
-    // this exact offset. Replicas also acknowledge unprompted, only later.
-    if !state.history.is_replica() && !worker.borrow().server().pause().is_by(PauseBy::Failover) {
-        request_last_acks(&mut *worker.borrow_mut());
-    }
     let behind = || {
         state.replication.online().iter().filter(|replica| replica.ack.load(Relaxed) < end).count()
     };
@@ -326,6 +321,12 @@ async fn wait_for_replicas(worker: &WorkerHandle) {
     };
     if behind() > 0 {
         ringfort_server::notice!("The shutdown waits for replicas to catch up");
+        // Do not append a GETACK if this node has become a replica meanwhile, or if a failover needs
+        // this exact offset. Replicas also acknowledge unprompted, only later.
+        let is_failing_over = worker.borrow().server().pause().is_by(PauseBy::Failover);
+        if !state.history.is_replica() && !is_failing_over {
+            request_last_acks(&mut *worker.borrow_mut());
+        }
     }
     loop {
         // Register the wait first, so that an acknowledgement between the check and the await is
