@@ -23,6 +23,7 @@ mod buckets;
 pub mod buffer;
 pub mod cow;
 pub mod defrag;
+pub mod float16;
 pub mod geo;
 pub mod hash;
 mod hash_index;

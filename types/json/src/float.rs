@@ -2,7 +2,7 @@
 //!
 //! Documents here hold only 64-bit floats. A narrow one becomes the number that Redis prints for it.
 
-use half::{bf16, f16};
+use ringfort_collections::float16::{f16, to_bf16, to_f16};
 
 /// The most significant digits with which a 16-bit float is printed.
 const DIGITS_MAX: usize = 5;
@@ -38,25 +38,13 @@ impl FloatType {
 
     fn round(self, number: f64) -> Option<f64> {
         let rounded = match self {
-            FloatType::Bf16 => bf16::from_f32(round_to_odd(number)).to_f64(),
-            FloatType::F16 => f16::from_f32(round_to_odd(number)).to_f64(),
+            FloatType::Bf16 => to_bf16(number).to_f64(),
+            FloatType::F16 => to_f16(number).to_f64(),
             FloatType::F32 => f64::from(number as f32),
             FloatType::F64 => number,
         };
         Some(rounded).filter(|rounded| rounded.is_finite())
     }
-}
-
-/// Rounds so that rounding again, to fewer bits, equals rounding `number` once. `half`'s own
-/// conversion from `f64` can mistake a number for a tie, depending on the CPU.
-fn round_to_odd(number: f64) -> f32 {
-    let nearest = number as f32;
-    if f64::from(nearest) == number {
-        return nearest;
-    }
-    let is_rounded_up = f64::from(nearest).abs() > number.abs();
-    let truncated = nearest.to_bits() - u32::from(is_rounded_up);
-    f32::from_bits(truncated | 1)
 }
 
 pub fn from_f16_bits(bits: u16) -> f64 {
