@@ -216,12 +216,10 @@ impl<L: Layout> Records<L> {
         RecordsSnapshot::new(self.arena.clone(), self.len())
     }
 
-    /// Returns a copy that, unlike a clone, shares no memory.
-    pub fn deep_copy(&self) -> Records<L> {
-        let mut copy = self.clone();
-        copy.arena.unshare();
-        copy.index.unshare();
-        copy
+    /// Copies the memory that a clone shares.
+    pub fn unshare(&mut self) {
+        self.arena.unshare();
+        self.index.unshare();
     }
 
     /// Frees about `budget` of the collection's allocations, to drop it incrementally. Returns

@@ -102,9 +102,9 @@ impl Set {
         self.members.hold()
     }
 
-    /// Returns a copy that, unlike a clone, shares no memory.
-    pub fn deep_copy(&self) -> Set {
-        Set { members: self.members.deep_copy() }
+    /// Copies the memory that a clone shares.
+    pub fn unshare(&mut self) {
+        self.members.unshare();
     }
 
     /// Frees about `budget` of the set's allocations, to drop it incrementally. Returns whether
@@ -135,7 +135,7 @@ mod tests {
     fn is_send<T: Send>(_: &T) {}
 
     #[test]
-    fn a_deep_copy_has_the_same_members_at_other_addresses() {
+    fn an_unshared_clone_has_the_same_members_at_other_addresses() {
         let hasher = Hasher::new([1, 2, 3, 4]);
         let mut set = Set::new();
         for number in 0..2_000 {
@@ -143,7 +143,8 @@ mod tests {
             let member = format!("{number:width$}").into_bytes();
             set.insert(&hasher, hasher.hash(&member), &member);
         }
-        let copy = set.deep_copy();
+        let mut copy = set.clone();
+        copy.unshare();
         assert!(copy.iter().eq(set.iter()));
         assert!(set.iter().all(|member| copy.contains(hasher.hash(member), member)));
         assert!(copy.iter().zip(set.iter()).all(|(own, other)| own.as_ptr() != other.as_ptr()));

@@ -296,16 +296,23 @@ impl<'h> SetBuilder<'h> {
         SetBuilder { hasher, limits, form: Form::Large(Box::new(Set::with_capacity(len))) }
     }
 
-    /// Starts with the members of `set` if they need the large encoding, by copying its pages.
+    /// Starts with the members of `set` if they need the large encoding, by sharing its pages.
     /// Returns whether it has. The builder must be empty.
     pub fn start_from(&mut self, set: SetView) -> bool {
         match set {
             SetView::Large(large) if large.len() > packed_len_max(&self.limits) => {
-                // Shared pages would count only once against `maxmemory`, until a restart.
-                self.form = Form::Large(Box::new(large.deep_copy()));
+                self.form = Form::Large(Box::new(large.clone()));
                 true
             }
             _ => false,
+        }
+    }
+
+    /// Copies what [`Self::start_from`] has shared. A set that is stored needs this, because shared
+    /// pages would count only once against `maxmemory`, until a restart.
+    pub fn unshare(&mut self) {
+        if let Form::Large(set) = &mut self.form {
+            set.unshare();
         }
     }
 
