@@ -379,7 +379,7 @@ impl Arena {
     pub(super) fn check_invariants(&self) {
         let (mut live, mut used, mut allocated) = (0, 0, 0);
         for (number, page) in self.pages.iter().enumerate() {
-            let records = page.records_from(0).collect::<Vec<_>>();
+            let records = page.all_records().collect::<Vec<_>>();
             let size = |dead| {
                 let wanted = records.iter().filter(|(_, header, _)| header.is_dead() == dead);
                 wanted.map(|(_, header, _)| header.size()).sum::<usize>()

@@ -5,7 +5,7 @@ use crate::short_bulk;
 use crate::text::score;
 
 /// An upper bound for the length line and the line ending of a bulk string.
-const BULK_FRAME_BYTES: usize = 16;
+pub(crate) const BULK_FRAME_BYTES: usize = 16;
 
 /// A value of another crate that a reply shows as a bulk string.
 pub trait BulkValue {

@@ -4,11 +4,13 @@
 
 use std::ops::RangeInclusive;
 
+use crate::reply::BULK_FRAME_BYTES;
+
 const LENGTHS: RangeInclusive<usize> = 4..=32;
 
 /// The room that the general path needs for the longest string, so that both paths accept the same
 /// replies at a size limit.
-const FRAME_BYTES: usize = 48;
+const FRAME_BYTES: usize = *LENGTHS.end() + BULK_FRAME_BYTES;
 
 /// Appends `bytes` to `out` as a bulk string, if it is short and `out` need not grow. Returns
 /// whether it has.

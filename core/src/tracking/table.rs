@@ -27,9 +27,15 @@ pub(super) struct TrackingTable {
     /// loop iteration.
     keys: AtomicIsize,
     parts: [Locked; PARTS],
-    /// The address and length of the cell array of each partition of the tracking table, for
-    /// prefetching, and for skipping empty partitions, without their mutexes. They rarely change.
-    whereabouts: [(AtomicUsize, AtomicUsize); PARTS],
+    cell_arrays: [CellArray; PARTS],
+}
+
+/// Where a partition's cells are, for prefetching them and for skipping an empty partition without
+/// its mutex. It rarely changes.
+#[derive(Default)]
+struct CellArray {
+    address: AtomicUsize,
+    len: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -72,7 +78,7 @@ impl Default for TrackingTable {
         TrackingTable {
             keys: AtomicIsize::new(0),
             parts: std::array::from_fn(|_| Locked::default()),
-            whereabouts: std::array::from_fn(|_| Default::default()),
+            cell_arrays: std::array::from_fn(|_| CellArray::default()),
         }
     }
 }
@@ -89,18 +95,18 @@ impl TrackingTable {
         let before: *const [PartitionCell] = part.places();
         let result = work(&mut part);
         if !std::ptr::eq(before, part.places()) {
-            let (address, places) = &self.whereabouts[number];
+            let CellArray { address, len } = &self.cell_arrays[number];
             address.store(part.places().as_ptr().addr(), Relaxed);
-            places.store(part.places().len(), Relaxed);
+            len.store(part.places().len(), Relaxed);
         }
         result
     }
 
     #[inline]
     pub fn prefetch_entry(&self, key: &Key) {
-        let (address, places) = &self.whereabouts[part_of(key)];
+        let CellArray { address, len } = &self.cell_arrays[part_of(key)];
         let first = std::ptr::without_provenance::<PartitionCell>(address.load(Relaxed));
-        let place = first.wrapping_add(home(key.position(), places.load(Relaxed)));
+        let place = first.wrapping_add(home(key.position(), len.load(Relaxed)));
         prefetch_to_write(&self.parts[part_of(key)]);
         prefetch_run(place);
     }
@@ -128,7 +134,7 @@ impl TrackingTable {
 
     pub fn keys_and_items(&self) -> (usize, usize) {
         // Most nodes track nothing, and locking every partition would be a tenth of INFO's cost.
-        let has_cells = |number: &usize| self.whereabouts[*number].1.load(Relaxed) > 0;
+        let has_cells = |number: &usize| self.cell_arrays[*number].len.load(Relaxed) > 0;
         (0..PARTS).filter(has_cells).fold((0, 0), |(keys, items), number| {
             self.with_part(number, |part| (keys + part.len(), items + part.items()))
         })

@@ -300,11 +300,11 @@ impl Page {
         (self.len, self.freed) = (0, None);
     }
 
-    /// Iterates over live and dead records from offset `at`. Yields each record's offset, its
+    /// Iterates over live and dead records. Yields each record's offset, its
     /// header, and the bytes from its start to the end of the page.
     #[cfg(test)]
-    pub(super) fn records_from(&self, at: usize) -> impl Iterator<Item = (usize, Header, &[u8])> {
-        let mut at = at;
+    pub(super) fn all_records(&self) -> impl Iterator<Item = (usize, Header, &[u8])> {
+        let mut at = 0;
         std::iter::from_fn(move || {
             let record = &self.bytes()[at..];
             if record.is_empty() {
