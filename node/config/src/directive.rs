@@ -5,6 +5,7 @@
 //! typed field, the directive's name and optional alias, its [`ValueSyntax`], its flags, and its
 //! default in configuration file syntax.
 
+use std::any::Any;
 use std::borrow::Cow;
 
 use super::{Config, quote};
@@ -145,7 +146,34 @@ const SUBSTITUTES: [(&str, &[u8], &[u8]); 5] = [
     ("rdbcompression", b"zstd", b"yes"),
 ];
 
-type Set = fn(&mut Config, &ValueSyntax, &[Vec<u8>], bool) -> Result<(), Reason>;
+/// A directive's field in `Config`, whichever [`Setting`] its type is.
+pub(super) trait Field: Any {
+    fn assign(&mut self, kind: &ValueSyntax, words: &[Vec<u8>], append: bool)
+    -> Result<(), Reason>;
+    fn text(&self, kind: &ValueSyntax) -> Vec<u8>;
+    fn rewrite(&self, kind: &ValueSyntax, name: &str, default: &dyn Any) -> Vec<RewriteLine>;
+}
+
+impl<T: Setting + 'static> Field for T {
+    fn assign(
+        &mut self,
+        kind: &ValueSyntax,
+        words: &[Vec<u8>],
+        append: bool,
+    ) -> Result<(), Reason> {
+        *self = T::parse(self, kind, words, append)?;
+        Ok(())
+    }
+
+    fn text(&self, kind: &ValueSyntax) -> Vec<u8> {
+        self.show(kind)
+    }
+
+    fn rewrite(&self, kind: &ValueSyntax, name: &str, default: &dyn Any) -> Vec<RewriteLine> {
+        let default = default.downcast_ref().expect("the default is from the same field");
+        self.lines(kind, name, default)
+    }
+}
 
 /// The definition of one configuration directive.
 pub struct Directive {
@@ -158,9 +186,8 @@ pub struct Directive {
     #[cfg(test)]
     pub about: &'static str,
     pub(super) kind: ValueSyntax,
-    pub(super) set: Set,
-    pub(super) show: fn(&Config, &ValueSyntax) -> Vec<u8>,
-    pub(super) lines: fn(&Config, &Config, &ValueSyntax, &str) -> Vec<RewriteLine>,
+    pub(super) field: fn(&Config) -> &dyn Field,
+    pub(super) field_mut: fn(&mut Config) -> &mut dyn Field,
 }
 
 impl Directive {
@@ -181,19 +208,21 @@ impl Directive {
         let substitute = SUBSTITUTES.iter().find(|(name, newer, _)| {
             *name == self.name && matches!(words, [word] if word.eq_ignore_ascii_case(newer))
         });
+        let field = (self.field_mut)(config);
         match substitute {
-            Some((_, _, nearest)) => (self.set)(config, &self.kind, &[nearest.to_vec()], append),
-            None => (self.set)(config, &self.kind, words, append),
+            Some((_, _, nearest)) => field.assign(&self.kind, &[nearest.to_vec()], append),
+            None => field.assign(&self.kind, words, append),
         }
     }
 
     /// The value as CONFIG GET shows it.
     pub fn show(&self, config: &Config) -> Vec<u8> {
-        (self.show)(config, &self.kind)
+        (self.field)(config).text(&self.kind)
     }
 
     pub(super) fn lines(&self, config: &Config, default: &Config) -> Vec<RewriteLine> {
-        (self.lines)(config, default, &self.kind, self.name)
+        let default: &dyn Any = (self.field)(default);
+        (self.field)(config).rewrite(&self.kind, self.name, default)
     }
 }
 
@@ -231,15 +260,8 @@ macro_rules! directives {
                     #[cfg(test)]
                     about: concat!($($doc),*),
                     kind: $kind,
-                    set: |config, kind, words, append| {
-                        let value = <$type as Setting>::parse(&config.$owner.$field, kind, words, append)?;
-                        config.$owner.$field = value;
-                        Ok(())
-                    },
-                    show: |config, kind| config.$owner.$field.show(kind),
-                    lines: |config, default, kind, name| {
-                        config.$owner.$field.lines(kind, name, &default.$owner.$field)
-                    },
+                    field: |config| &config.$owner.$field,
+                    field_mut: |config| &mut config.$owner.$field,
                 },
             )*
         ];
