@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use ringfort_resp::error::Error;
 use ringfort_resp::{Protocol, Reply};
+use ringfort_sort::ColdSort;
 
 use crate::budget::Budget;
 use crate::lock;
@@ -159,7 +160,7 @@ impl Cursors {
         let mut all = lock(&self.0);
         let mut by_size: Vec<_> =
             all.iter().map(|(id, idle)| (idle.cursor.memory_bytes(), *id)).collect();
-        by_size.sort_unstable();
+        by_size.cold_sort();
         let mut kept_bytes = 0;
         let mut taken = Vec::new();
         for (bytes, id) in by_size {

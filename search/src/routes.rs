@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringfort_resp::slot::PROXY_KEY_PREFIX;
+use ringfort_sort::ColdSort;
 use ringfort_store::KeyFilter;
 use rpds::RedBlackTreeMapSync;
 
@@ -80,7 +81,7 @@ impl KeyFilter for Routes {
 /// Returns the prefixes of an index, without those that begin with another.
 fn shortest_prefixes(index: &Index) -> Vec<Box<[u8]>> {
     let mut prefixes = index.definition.prefixes.clone();
-    prefixes.sort_unstable();
+    prefixes.cold_sort();
     prefixes.dedup_by(|later, earlier| later.starts_with(earlier));
     prefixes
 }

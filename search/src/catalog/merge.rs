@@ -13,6 +13,8 @@ use std::fmt;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use ringfort_sort::ColdSort;
+
 use super::{Catalog, Stamp};
 
 /// A shard that has missed more drops than this brings the oldest of those items back.
@@ -244,7 +246,7 @@ impl Catalog {
             return;
         }
         let mut all: Vec<_> = std::mem::take(&mut self.tombstones).into_iter().collect();
-        all.sort_by_key(|(_, version)| std::cmp::Reverse(*version));
+        all.cold_sort_by_key(|(_, version)| std::cmp::Reverse(*version));
         all.truncate(TOMBSTONES_MAX);
         self.tombstones = all.into_iter().collect();
     }

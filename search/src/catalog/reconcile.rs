@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use ringfort_resp::error::Error;
 use ringfort_resp::{Reply, Value};
+use ringfort_sort::ColdSort;
 
 use super::recent::SharedChange;
 use super::{Catalog, Stamp};
@@ -120,7 +121,7 @@ pub fn reconcile(reports: &[Report], seed: u64) -> Result<Reconciled, Error> {
         shards.push((report, catalog));
     }
     let stamps = shards.iter().map(|(_, catalog)| catalog.stamp()).collect();
-    shards.sort_by_key(|(report, _)| Reverse(report.weight));
+    shards.cold_sort_by_key(|(report, _)| Reverse(report.weight));
     let mut distinct: Vec<Catalog> = Vec::new();
     let can_merge = reports.iter().all(|report| Catalog::has_history(&report.encoded));
     for (report, catalog) in shards {

@@ -1,5 +1,6 @@
 //! The synonyms of an index. A clone shares them, and a change copies only a path of each tree.
 
+use ringfort_sort::ColdSort;
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 /// An ordered set of words that is cheap to clone and then change.
@@ -39,7 +40,7 @@ impl Synonyms {
     pub fn of(&self, word: &[u8]) -> Vec<Vec<u8>> {
         let members = self.groups_of(word).flatten();
         let mut others: Vec<_> = members.filter(|member| *member != word).cloned().collect();
-        others.sort_unstable();
+        others.cold_sort();
         others.dedup();
         others
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use ringfort_collections::geo::{Position, cover};
 use ringfort_resp::error::Error;
+use ringfort_sort::ColdSort;
 use roaring::{MultiOps, RoaringBitmap};
 
 use super::{FieldSet, Matched, MatchedKind, Selection, Terms, proximity};
@@ -312,7 +313,7 @@ impl Evaluator<'_> {
         within: Within,
     ) -> Result<(Documents, MatchedKind), Error> {
         let mut by_cost: Vec<_> = nodes.iter().enumerate().collect();
-        by_cost.sort_by_key(|(_, node)| cost_rank(node));
+        by_cost.cold_sort_by_key(|(_, node)| cost_rank(node));
         let mut documents = within.cloned();
         let mut by_position = BTreeMap::new();
         for (position, node) in by_cost {

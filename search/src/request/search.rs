@@ -3,6 +3,7 @@
 use ringfort_resp::Reply;
 use ringfort_resp::error::Error;
 use ringfort_resp::text::printf;
+use ringfort_sort::ColdSort;
 
 use super::Extent;
 use super::options::Options;
@@ -293,7 +294,7 @@ impl Search {
                 let path = list.text("RETURN")?.trim_start_matches('@');
                 names.push((path, list.alias()?.unwrap_or(path)));
             }
-            names.sort_by_key(|name| {
+            names.cold_sort_by_key(|name| {
                 first.iter().position(|early| early == name).unwrap_or(usize::MAX)
             });
         }

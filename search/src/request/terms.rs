@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ringfort_resp::Reply;
 use ringfort_resp::error::Error;
+use ringfort_sort::ColdSort;
 
 use super::options::Options;
 use crate::budget::Budget;
@@ -178,7 +179,7 @@ impl Spellcheck {
             budget.spend(shares.len(), FUZZY_MATCH_NS)?;
             let mut similar: Vec<_> =
                 shares.iter().filter(|(word, _)| pattern.matches(word)).collect();
-            similar.sort_by(|(_, share), (_, other_share)| other_share.total_cmp(share));
+            similar.cold_sort_by(|(_, share), (_, other_share)| other_share.total_cmp(share));
             if !is_resp3 {
                 reply.array(3);
                 reply.simple("TERM");
