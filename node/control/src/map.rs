@@ -260,8 +260,9 @@ impl ringfort_engine::SlotMap for SlotMap {
         if self.withheld.contains(slot) {
             return Some(Error::new("TRYAGAIN The slot is being handed over to another node"));
         }
+        let has_copy = self.copied.contains(slot) || caller.asking && self.coming.contains(slot);
         if self.own.contains(slot)
-            || caller.reads_copies && !writes && self.copied.contains(slot)
+            || caller.reads_copies && !writes && has_copy
             || caller.asking && self.is_primary && self.is_open(slot)
         {
             return None;

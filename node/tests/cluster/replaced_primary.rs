@@ -123,8 +123,9 @@ fn a_successor_serves_redirected_writes_once_it_is_promoted() {
 }
 
 /// Regression: ASKING does not make a replica serve a slot that it imported when it was a primary.
+/// Like any replica of the target, it serves only reads after READONLY.
 #[test]
-fn a_former_target_of_an_open_slot_redirects_despite_asking() {
+fn a_former_target_of_an_open_slot_serves_only_readonly_reads() {
     let nodes = cluster(&[OURS, Server::Ours(WORKERS)], &[(OURS, 1)]);
     let [source, target, successor] = &nodes[..] else { unreachable!("three nodes") };
     let importing = format!("CLUSTER SETSLOT {SLOT_B} IMPORTING {}", id(source));
@@ -139,6 +140,11 @@ fn a_former_target_of_an_open_slot_redirects_despite_asking() {
         run_all(&mut client, &["ASKING"]);
         assert_eq!(client.run(line), moved(SLOT_B, source), "{line}");
     }
+    run_all(&mut client, &["READONLY", "ASKING"]);
+    assert_eq!(client.run("SET {b}key other"), moved(SLOT_B, source));
+    assert_eq!(client.run("GET {b}key"), moved(SLOT_B, source));
+    run_all(&mut client, &["ASKING"]);
+    assert_eq!(client.run("GET {b}key"), Reply::bulk("value"));
 }
 
 /// Regression: after a freeze shorter than the node timeout, the workers ran writes before the
