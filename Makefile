@@ -112,6 +112,7 @@ unit: ## run the unit, property, model and integration tests; CRATE=directory AR
 	$(if $(CRATE)$(ARGS)$(RINGFORT_IO_BACKEND),,$(if $(FULL),RINGFORT_IO_BACKEND=epoll $(NEXTEST) $(INTEGRATION) --profile epoll))
 	$(if $(CRATE)$(ARGS),,$(CARGO) test --workspace --bench '*')
 	$(if $(CRATE)$(ARGS),,$(CARGO) test --workspace --doc)
+	$(if $(CRATE)$(ARGS),,/usr/bin/python3 -B -m unittest discover --start-directory node/tests/valkey)
 	@cat "$$RINGFORT_SKIP_LOG" 2>/dev/null || true
 
 # The integration tests run this binary, but Cargo has no way to make them depend on it.

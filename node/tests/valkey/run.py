@@ -15,12 +15,14 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass
+from itertools import groupby, zip_longest
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 SUITE = HERE.parent / "suites/valkey"
 TOOLS = HERE.parents[2] / ".tools/valkey/bin"
 KNOWN_DIFFERENCES = HERE / "known-differences.txt"
+MESSAGE_PREFIX = "      with: "
 
 DIRECTORIES = (
     "integration",
@@ -61,16 +63,24 @@ class Result:
     message: str = ""
 
 
+def wildcards(pattern: str) -> re.Pattern[str]:
+    return re.compile(".*".join(map(re.escape, pattern.split("*"))))
+
+
 @dataclass(frozen=True)
 class Entry:
-    """A line of the list of known differences."""
+    """A test in the list of known differences."""
 
     kind: str  # "fail", "flaky" or "skip"
     file: str
     pattern: str
+    messages: tuple[str, ...] = ()  # The failure's message contains one of these patterns.
 
     def matches(self, name: str) -> bool:
-        return re.fullmatch(".*".join(map(re.escape, self.pattern.split("*"))), name) is not None
+        return wildcards(self.pattern).fullmatch(name) is not None
+
+    def explains(self, failure: Result) -> bool:
+        return any(wildcards(message).search(failure.message) for message in self.messages)
 
 
 @dataclass
@@ -97,41 +107,59 @@ def summary(totals: Counter[str]) -> str:
     return f"{text}, {totals['unexpected']} unexpected" if totals["unexpected"] else text
 
 
-def read_entries(files: list[str]) -> list[Entry]:
+def parse_entries(text: str) -> list[Entry]:
+    """Parse the list. A run of messages belongs to all entries of the run above it."""
+    lines = [line for line in text.splitlines() if line and not line.startswith("#")]
+    runs = [list(run) for _, run in groupby(lines, lambda line: line.startswith(MESSAGE_PREFIX))]
     entries = []
-    for number, line in enumerate(KNOWN_DIFFERENCES.read_text().splitlines(), 1):
-        if not line or line.startswith("#"):
-            continue
-        match = re.fullmatch(r"(fail|flaky|skip) +(\S+): (.+)", line)
-        if not match:
-            sys.exit(f"{KNOWN_DIFFERENCES}:{number}: expected 'fail|flaky|skip FILE: TEST'")
-        if match[2] not in files:
-            sys.exit(f"{KNOWN_DIFFERENCES}:{number}: the suite has no file {match[2]}")
-        entries.append(Entry(*match.groups()))
+    for tests, message_lines in zip_longest(runs[::2], runs[1::2], fillvalue=list[str]()):
+        messages = tuple(line.removeprefix(MESSAGE_PREFIX) for line in message_lines)
+        entries += [parse_entry(line, messages) for line in tests]
     return entries
+
+
+def parse_entry(line: str, messages: tuple[str, ...]) -> Entry:
+    match = re.fullmatch(r"(fail|flaky|skip) +(\S+): (.+)", line)
+    if not match:
+        sys.exit(f"{KNOWN_DIFFERENCES}: expected 'fail|flaky|skip FILE: TEST': {line}")
+    kind, file, pattern = match.groups()
+    if kind == "skip":
+        return Entry(kind, file, pattern)
+    if not messages:
+        sys.exit(f"{KNOWN_DIFFERENCES}: no expected message follows: {line}")
+    return Entry(kind, file, pattern, messages)
+
+
+def check_failure(failure: Result, entries: list[Entry]) -> str | None:
+    """Return the problem with a failure, unless an entry expects it."""
+    listed = [entry for entry in entries if entry.kind != "skip" and entry.matches(failure.name)]
+    if any(entry.explains(failure) for entry in listed):
+        return None
+    problem = "fails with another message" if listed else "not listed"
+    return f"{problem}: {failure.name}\n           {failure.message[:300]}"
+
+
+def check_entry(entry: Entry, results: list[Result]) -> str | None:
+    """Return the problem with an entry that no longer describes its test."""
+    statuses = {result.status for result in results if entry.matches(result.name)}
+    if entry.kind == "fail" and "pass" in statuses:
+        return f"listed, but passes: {entry.pattern}"
+    if entry.kind == "flaky":
+        # An event in parentheses has no result unless it happens.
+        has_occurred = entry.pattern.startswith("(") or bool(statuses & {"pass", "fail"})
+    else:
+        has_occurred = entry.kind in statuses
+    return None if has_occurred else f"listed, but did not occur: {entry.pattern}"
 
 
 def compare(results: list[Result], entries: list[Entry]) -> tuple[Counter[str], list[str]]:
     """Return the totals of a file and its deviations from the file's entries."""
-    totals: Counter[str] = Counter()
-    problems = []
-    for result in results:
-        if result.status != "fail":
-            totals[result.status] += 1
-        elif any(entry.kind != "skip" and entry.matches(result.name) for entry in entries):
-            totals["known"] += 1
-        else:
-            totals["unexpected"] += 1
-            problems.append(f"not listed: {result.name}\n           {result.message[:300]}")
-    for entry in entries:
-        statuses = {result.status for result in results if entry.matches(result.name)}
-        if entry.kind == "fail" and "pass" in statuses:
-            problems.append(f"listed, but passes: {entry.pattern}")
-        elif entry.kind != "flaky" and entry.kind not in statuses:
-            problems.append(f"listed, but did not occur: {entry.pattern}")
-        else:
-            continue
-        totals["unexpected"] += 1
+    totals = Counter(result.status for result in results if result.status != "fail")
+    verdicts = [check_failure(result, entries) for result in results if result.status == "fail"]
+    totals["known"] = verdicts.count(None)
+    verdicts += [check_entry(entry, results) for entry in entries]
+    problems = [verdict for verdict in verdicts if verdict]
+    totals["unexpected"] = len(problems)
     return totals, problems
 
 
@@ -310,7 +338,9 @@ def main() -> int:
         for directory in DIRECTORIES
         for path in sorted((SUITE / "tests" / directory).glob("*.tcl"))
     ]
-    entries = read_entries(all_files)
+    entries = parse_entries(KNOWN_DIFFERENCES.read_text())
+    if missing := {entry.file for entry in entries}.difference(all_files):
+        sys.exit(f"{KNOWN_DIFFERENCES}: the suite has no file {min(missing)}")
     files = select(all_files, options.patterns)
 
     started = time.monotonic()
