@@ -14,7 +14,7 @@ use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::request::split_words;
 use ringfort_resp::{Protocol, Reply, ReplyFrame, ReplyLimits, ReplyParser, Value};
 use ringfort_store::rdb::{DecodeContext, Format, StoredValue, dump};
-use ringfort_store::{EntryRef, Hasher, OwnedEntry};
+use ringfort_store::{EntryRef, Hasher, OwnedEntry, garbage};
 
 /// The maximum size of a string value or a reply while fuzzing, which a short command could
 /// otherwise make gigabytes long. It leaves room for a dense HyperLogLog.
@@ -30,6 +30,17 @@ pub const FORMATS: [Format; 3] = [
 
 pub struct FuzzKeyspace {
     pub fixture: TestKeyspace,
+    /// Declared last, so that it also frees the large values of the dropped `fixture`.
+    _garbage: GarbageGuard,
+}
+
+/// Frees what a node's event loop would free in steps. Otherwise it piles up over the inputs.
+struct GarbageGuard;
+
+impl Drop for GarbageGuard {
+    fn drop(&mut self) {
+        while garbage::free_some(1 << 20) {}
+    }
 }
 
 impl FuzzKeyspace {
@@ -44,7 +55,7 @@ impl FuzzKeyspace {
         let caller = Caller::default();
         let fixture =
             TestKeyspace { keyspace, database: 0, now: NOW, protocol: Protocol::Resp2, caller };
-        FuzzKeyspace { fixture }
+        FuzzKeyspace { fixture, _garbage: GarbageGuard }
     }
 
     /// Returns a keyspace that takes its commands for the stream of a primary with this `dialect`.
