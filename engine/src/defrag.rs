@@ -7,7 +7,7 @@
 use ringfort_core::maintenance::defrag::DefragPass;
 use ringfort_heap::{Scope, Usage};
 use ringfort_net::clock::monotonic_us;
-use ringfort_server::tasks::sleep_ms;
+use ringfort_server::tasks::sleep_us;
 
 use crate::node::Node;
 use crate::settings::DefragSettings;
@@ -17,9 +17,9 @@ use crate::worker::{Worker, WorkerHandle};
 /// microseconds.
 const STEP_WORK: usize = 200;
 
-/// The pause between two time slices, if `active-defrag-cycle-us` allows slices that long. A shorter
-/// one would be mostly the timer's rounding, and a longer one needs longer slices, which delay clients.
-const REST_US: u64 = 2_000;
+/// The CPU share from which a time slice lasts all of `active-defrag-cycle-us`. A smaller share
+/// gets shorter slices instead of longer pauses, so that it does not show in clients' latency.
+const FULL_SLICE_PERCENT: u64 = 20;
 
 /// The minimum pause after a defragmentation pass. Freed pages need this long to return to the
 /// kernel.
@@ -112,8 +112,7 @@ fn wanted_cpu_percent(settings: &DefragSettings, maxmemory: u64, heap: Usage) ->
 
 /// The length of a time slice for a pass that may use `cpu_percent` of the worker's time.
 fn slice_us(settings: &DefragSettings, cpu_percent: u64) -> u64 {
-    let earned_us = REST_US * cpu_percent / (100 - cpu_percent);
-    earned_us.min(settings.slice_us.into())
+    u64::from(settings.slice_us) * cpu_percent.min(FULL_SLICE_PERCENT) / FULL_SLICE_PERCENT
 }
 
 impl<N: Node> Worker<N> {
@@ -136,7 +135,7 @@ impl<N: Node> Worker<N> {
         self.settings().defrag.is_enabled && !N::is_data_partial(self)
     }
 
-    /// Runs the defragmentation `pass` for one time slice. Returns the milliseconds to sleep to
+    /// Runs the defragmentation `pass` for one time slice. Returns the microseconds to sleep to
     /// stay within its CPU share, or `None` if the pass has ended.
     fn defragment_slice(&mut self, pass: &mut DefragPass) -> Option<u64> {
         let percent = u64::from(self.defrag().cpu_percent());
@@ -153,15 +152,15 @@ impl<N: Node> Worker<N> {
         let took_us = monotonic_us() - started_us;
         self.keyspace_mut().stats.defrag.cpu_us += took_us;
         self.server_mut().note_latency("active-defrag-cycle", took_us);
-        has_more.then(|| (took_us * (100 - percent) / percent).div_ceil(1000))
+        has_more.then(|| took_us * (100 - percent) / percent)
     }
 }
 
 async fn run_pass<N: Node>(worker: WorkerHandle<N>) {
     let mut pass = DefragPass::default();
     loop {
-        let Some(rest_ms) = worker.borrow_mut().defragment_slice(&mut pass) else { break };
-        sleep_ms(&worker, rest_ms).await;
+        let Some(rest_us) = worker.borrow_mut().defragment_slice(&mut pass) else { break };
+        sleep_us(&worker, rest_us).await;
     }
     let mut worker = worker.borrow_mut();
     let now_ms = worker.server().now().mono_ms();
@@ -185,7 +184,7 @@ mod tests {
     #[test]
     fn a_small_cpu_share_is_used_in_short_slices() {
         let slices = [1, 2, 10, 25, 99].map(|percent| slice_us(&DEFAULTS, percent));
-        assert_eq!(slices, [20, 40, 222, 500, 500]);
+        assert_eq!(slices, [25, 50, 250, 500, 500]);
     }
 
     #[test]

@@ -37,5 +37,6 @@ pub struct DefragSettings {
     pub cycle_max: u32,
     /// Less waste than this starts no pass.
     pub ignore_bytes: i64,
+    /// The longest time slice.
     pub slice_us: u32,
 }

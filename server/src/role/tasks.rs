@@ -88,11 +88,16 @@ impl Steps {
 
 /// Suspends the task for `ms` milliseconds.
 pub async fn sleep_ms<R: Scheduler>(worker: &Handle<R>, ms: u64) {
+    sleep_us(worker, ms * 1000).await;
+}
+
+/// Like [`sleep_ms`], in microseconds.
+pub async fn sleep_us<R: Scheduler>(worker: &Handle<R>, us: u64) {
     let answer = {
         let mut worker = worker.borrow_mut();
         let calls = worker.calls();
         let (number, answer) = calls.expect();
-        calls.limit(number, ringfort_net::clock::monotonic_us() + ms * 1000);
+        calls.limit(number, ringfort_net::clock::monotonic_us() + us);
         answer
     };
     answer.await;

@@ -47,6 +47,7 @@ directives! {
             HIDDEN | INERT, "16384";
         min_string_size_avoid_copy_reply_threaded: u32 = "min-string-size-avoid-copy-reply-threaded",
             number(0, INT_MAX), HIDDEN | INERT, "65536";
+        /// Shorter below 20 % CPU.
         active_defrag_cycle_us: u32 = "active-defrag-cycle-us", number(0, 100_000), HIDDEN, "500";
 
         /// The group of the Unix socket: a name in /etc/group, or a number.
