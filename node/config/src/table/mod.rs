@@ -16,6 +16,7 @@ pub mod threading;
 pub mod tls;
 pub mod valkey;
 
+use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use super::directive::Directive;
@@ -48,29 +49,11 @@ pub fn directives() -> impl Iterator<Item = &'static Directive> {
 
 /// Finds a directive by its name or alias, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static Directive> {
-    // The release profile does not optimise this crate, so hashing would take longer than comparing
-    // the few names of one length.
-    static BY_LENGTH: LazyLock<Vec<Vec<NamedDirective>>> = LazyLock::new(group_by_name_length);
-    let candidates = BY_LENGTH.get(name.len())?;
-    let name = name.to_ascii_lowercase();
-    candidates.iter().find(|(own, _)| *own == &name[..]).map(|(_, directive)| *directive)
-}
-
-/// A directive with its name or alias, which is in lowercase.
-type NamedDirective = (&'static [u8], &'static Directive);
-
-/// Returns all names and aliases, each in the list whose index is its length.
-fn group_by_name_length() -> Vec<Vec<NamedDirective>> {
-    let mut groups = Vec::new();
-    for directive in directives() {
-        for name in directive.names() {
-            if groups.len() <= name.len() {
-                groups.resize_with(name.len() + 1, Vec::new);
-            }
-            groups[name.len()].push((name.as_bytes(), directive));
-        }
-    }
-    groups
+    static BY_NAME: LazyLock<HashMap<&[u8], &Directive>> = LazyLock::new(|| {
+        let named = |row: &'static Directive| row.names().map(move |name| (name.as_bytes(), row));
+        directives().flat_map(named).collect()
+    });
+    BY_NAME.get(&name.to_ascii_lowercase()[..]).copied()
 }
 
 /// Returns whether `name` is a directive that has no effect on a proxy, but on the nodes behind it.
