@@ -1,15 +1,16 @@
 //! Rounds to the 16-bit floats of vectors and JSON arrays: to nearest, with ties to even.
 //!
-//! `half`'s own conversion from `f64` can mistake a number for a tie, depending on the CPU. Replicas
-//! and saved graphs need the same bits on every machine.
+//! `half`'s own conversion from `f64` can mistake a number for a tie, depending on the CPU.
+//! Replicas and saved graphs need the same bits on every machine.
 
-use half::bf16;
-pub use half::f16;
+pub use half::{bf16, f16};
 
+/// Rounds to IEEE 754 half precision.
 pub fn to_f16(number: f64) -> f16 {
     f16::from_f32(round_to_odd(number))
 }
 
+/// Rounds to bfloat16, which has the exponent of an `f32`.
 pub fn to_bf16(number: f64) -> bf16 {
     bf16::from_f32(round_to_odd(number))
 }
@@ -46,7 +47,10 @@ mod tests {
         ] {
             assert_eq!(to_f16(value).to_bits(), bits, "{value}");
         }
-        for (value, bits) in [(-2.0, 0xc000), (1e300, 0x7f80), (-1e-300, 0x8000)] {
+        let tie = 1.0 + 2f64.powi(-8);
+        for (value, bits) in
+            [(tie, 0x3f80), (tie.next_up(), 0x3f81), (1e300, 0x7f80), (-1e-300, 0x8000)]
+        {
             assert_eq!(to_bf16(value).to_bits(), bits, "{value}");
         }
     }

@@ -31,7 +31,7 @@ pub struct SlotMap {
     /// The slots that are migrating away (CLUSTER SETSLOT MIGRATING), each with the address for ASK
     /// redirections.
     leaving: BTreeMap<Slot, Address>,
-    /// The slots that this node is importing (CLUSTER SETSLOT IMPORTING).
+    /// The slots that this node or its primary is importing (CLUSTER SETSLOT IMPORTING).
     coming: SlotSet,
     /// Owned slots that are closed to clients, because another node may have claimed them or is
     /// about to get them.
@@ -260,6 +260,7 @@ impl ringfort_engine::SlotMap for SlotMap {
         if self.withheld.contains(slot) {
             return Some(Error::new("TRYAGAIN The slot is being handed over to another node"));
         }
+        // A replica also has the keys that its primary has imported so far.
         let has_copy = self.copied.contains(slot) || caller.asking && self.coming.contains(slot);
         if self.own.contains(slot)
             || caller.reads_copies && !writes && has_copy

@@ -122,8 +122,8 @@ fn a_successor_serves_redirected_writes_once_it_is_promoted() {
     assert_eq!([admin.read(), writer.read()], [Reply::ok(), Reply::ok()]);
 }
 
-/// Regression: ASKING does not make a replica serve a slot that it imported when it was a primary.
-/// Like any replica of the target, it serves only reads after READONLY.
+/// Regression: after ASKING, a replica accepted writes to a slot that it had imported as a primary.
+/// Like any replica of the target, it may serve only reads, and only after READONLY.
 #[test]
 fn a_former_target_of_an_open_slot_serves_only_readonly_reads() {
     let nodes = cluster(&[OURS, Server::Ours(WORKERS)], &[(OURS, 1)]);

@@ -289,6 +289,22 @@ fn shutdown_waits_for_replicas() {
     }
 }
 
+/// Regression: a shutdown appended a request for acknowledgements although no replica lagged.
+#[test]
+fn shutdown_keeps_the_offset_if_no_replica_lags() {
+    let start = Server::Ours(4).start().option("--repl-ping-replica-period", "3600");
+    let (mut primary, replica) = linked(start, Server::Ours(1).start());
+    primary.connect().run("SET the last");
+    let end = eventually("the replica acknowledges everything", || {
+        let end = number(&primary, "master_repl_offset");
+        primary.info("slave0").contains(&format!(",offset={end},")).then_some(end)
+    });
+    primary.connect().send_command(&["SHUTDOWN", "NOSAVE"]);
+    assert!(primary.wait().success());
+    wait_for_link_down(&replica);
+    assert_eq!(number(&replica, "master_repl_offset"), end);
+}
+
 /// Regression: a second SIGINT during a pending shutdown must exit immediately. The node remembers
 /// the first signal until the shutdown is aborted or fails.
 #[test]
