@@ -108,8 +108,12 @@ def summary(totals: Counter[str]) -> str:
 
 
 def parse_entries(text: str) -> list[Entry]:
-    """Parse the list. A run of messages belongs to all entries of the run above it."""
-    lines = [line for line in text.splitlines() if line and not line.startswith("#")]
+    return [entry for paragraph in text.split("\n\n") for entry in parse_paragraph(paragraph)]
+
+
+def parse_paragraph(text: str) -> list[Entry]:
+    """A run of messages belongs to all entries of the run above it."""
+    lines = [line.rstrip() for line in text.splitlines() if line and not line.startswith("#")]
     runs = [list(run) for _, run in groupby(lines, lambda line: line.startswith(MESSAGE_PREFIX))]
     entries = []
     for tests, message_lines in zip_longest(runs[::2], runs[1::2], fillvalue=list[str]()):

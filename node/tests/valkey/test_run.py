@@ -49,8 +49,13 @@ class Comparison(unittest.TestCase):
             self.assertEqual(problems(without=name), [f"listed, but did not occur: {name}"])
 
     def test_an_entry_needs_a_message(self) -> None:
-        with self.assertRaisesRegex(SystemExit, "no expected message"):
-            parse_entries("fail  file: test")
+        for rest in ("", "\n\nfail  file: other\n      with: text", "\n      with: "):
+            with self.assertRaisesRegex(SystemExit, "no expected message"):
+                parse_entries(f"fail  file: test{rest}")
+
+    def test_a_flaky_event_need_not_occur(self) -> None:
+        entries = parse_entries("flaky file: (abort) after test\n      with: text")
+        self.assertEqual(compare([], entries)[1], [])
 
     def test_the_list_parses(self) -> None:
         entries = parse_entries(KNOWN_DIFFERENCES.read_text())
