@@ -59,7 +59,12 @@ impl Config {
             // line.
             let is_left_out = directive.name == "replicaof" && self.cluster.cluster_enabled
                 || directive.name == "requirepass" && self.has_lost_password();
-            let lines = if is_left_out { Vec::new() } else { directive.lines(self, &default) };
+            let mut lines = if is_left_out { Vec::new() } else { directive.lines(self, &default) };
+            // Save points add up, so those of an included file must be cleared first.
+            if directive.name == "save" && draft.has_include && !self.persistence.save.0.is_empty()
+            {
+                lines.insert(0, RewriteLine::quoted("save", b"", true));
+            }
             draft.write(directive.name, lines);
         }
         draft.write("user", self.user_lines());
@@ -143,6 +148,7 @@ fn rewritten_sentinel(
 struct Draft {
     lines: Vec<DraftLine>,
     signed: bool,
+    has_include: bool,
 }
 
 struct DraftLine {
@@ -154,7 +160,7 @@ struct DraftLine {
 
 impl Draft {
     fn read(text: &[u8]) -> Draft {
-        let mut draft = Draft { lines: Vec::new(), signed: false };
+        let mut draft = Draft { lines: Vec::new(), signed: false, has_include: false };
         // The mark is not written back, because Redis rejects it.
         let text = without_byte_order_mark(text);
         let text = text.strip_suffix(b"\n").unwrap_or(text);
@@ -173,6 +179,7 @@ impl Draft {
                 if name == b"user" {
                     draft_line.owner = Some("user".to_owned());
                 }
+                draft.has_include |= name == b"include";
                 let kept = KEPT.iter().any(|kept| kept.as_bytes() == name);
                 if draft_line.owner.is_none() && !kept {
                     // Startup would reject this line, so keep it as a comment for the operator.
@@ -374,6 +381,19 @@ mod tests {
         let new = load(old).config.rewritten(old);
         let kept: Vec<_> = load(&new).own_lines.iter().map(|line| line.words.join(&b' ')).collect();
         assert_eq!(kept, [&b"server 127.0.0.1:1"[..], b"ring modula fnv1a_64"]);
+    }
+
+    /// Regression: each rewrite and restart added the included save point again.
+    #[test]
+    fn rewritten_save_points_replace_those_of_an_included_file() {
+        let scratch = Scratch::new();
+        let included = scratch.file("included.conf", "save 10 10\n");
+        let mut config = Config::default();
+        config.set(&[("save", "900 1")], SetContext::default()).unwrap();
+        let text = config.rewritten(format!("include {}\n", included.display()).as_bytes());
+        let mut loader = Loader::new();
+        loader.read_source(&text, ConfigSource::StandardInput, 1).unwrap();
+        assert_eq!(loader.finish().unwrap().config.persistence.save, config.persistence.save);
     }
 
     #[test]

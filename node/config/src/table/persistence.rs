@@ -9,6 +9,7 @@ directives! {
     /// The directives for RDB snapshots and the AOF.
     pub struct Persistence in persistence {
         dir: Directory = "dir", ValueSyntax::Own, PROTECTED | DENY_LOADING, ".";
+        /// Lines add up, also across files.
         save: SavePoints = "save", ValueSyntax::Own, MULTI, "3600 1 300 100 60 10000";
         dbfilename: Text = "dbfilename", checked_text(check::db_filename), PROTECTED, "dump.rdb";
         /// Valkey's `lzf`, `lz4` and `zstd` are read as `yes`, which uses LZF.
