@@ -102,7 +102,7 @@ fn from_args_and_input(
     input: &mut dyn Read,
 ) -> Result<Invocation, ConfigError> {
     let mut args: Vec<Vec<u8>> = args.into_iter().map(OsString::into_vec).collect();
-    match args.first().map(|first| &**first) {
+    match args.iter().map(Vec::as_slice).find(|arg| *arg != b"proxy") {
         Some(b"-v" | b"--version") => return Ok(Invocation::Version),
         Some(b"-h" | b"--help") => return Ok(Invocation::Help),
         _ => {}
@@ -257,6 +257,7 @@ mod tests {
     fn version_and_help_flags_are_recognized() {
         assert!(matches!(run(&["--version"], ""), Ok(Invocation::Version)));
         assert!(matches!(run(&["-h"], ""), Ok(Invocation::Help)));
+        assert!(matches!(run(&["proxy", "--help"], ""), Ok(Invocation::Help)));
         assert!(serve(&[], "").all_defaults);
         assert!(!serve(&["--port", "1"], "").all_defaults);
     }
