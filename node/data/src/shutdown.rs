@@ -292,7 +292,7 @@ async fn hold_writes(worker: &WorkerHandle) {
     }
 }
 
-/// Before a shutdown, pauses writes and waits until every online replica has caught up,
+/// Before a shutdown, pauses writes and waits until every replica has caught up,
 /// `shutdown-timeout` expires, or the shutdown is hurried or aborted.
 async fn wait_for_replicas(worker: &WorkerHandle) {
     let shared = Arc::clone(&worker.borrow().node().shared);
@@ -313,7 +313,12 @@ async fn wait_for_replicas(worker: &WorkerHandle) {
     hold_writes(worker).await;
     let end = state.history.log.end();
     let behind = || {
-        state.replication.online().iter().filter(|replica| replica.ack.load(Relaxed) < end).count()
+        state
+            .replication
+            .replicas()
+            .iter()
+            .filter(|replica| replica.ack.load(Relaxed) < end)
+            .count()
     };
     let waits = || {
         let shutdown = lock(&shared.shutdown);

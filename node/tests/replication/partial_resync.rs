@@ -289,6 +289,30 @@ fn shutdown_waits_for_replicas() {
     }
 }
 
+/// Regression: a shutdown waited only for replicas that had finished their full sync.
+#[test]
+fn shutdown_waits_for_a_replica_in_a_full_sync() {
+    for replica in [Server::Ours(1), Server::Redis] {
+        let mut primary = Server::Ours(4).start().option("--shutdown-timeout", "600").node();
+        let replica = replica.node();
+        config_set(&primary, "repl-diskless-sync-delay", "0");
+        config_set(&primary, "rdb-key-save-delay", "3000");
+        let mut client = primary.connect();
+        for key in 0..1000 {
+            client.run(&format!("SET {key} value"));
+        }
+        follow(&replica, &primary);
+        eventually("the snapshot starts", || {
+            (number(&primary, "rdb_bgsave_in_progress") == 1).then_some(())
+        });
+        client.run("SET the last");
+        client.send_command(&["SHUTDOWN", "NOSAVE"]);
+        assert!(primary.wait_for_log("waits for replicas"));
+        assert!(primary.wait().success());
+        assert_eq!(replica.connect().run("DBSIZE"), Reply::Integer(1001));
+    }
+}
+
 /// Regression: a shutdown appended a request for acknowledgements although no replica lagged.
 #[test]
 fn shutdown_keeps_the_offset_if_no_replica_lags() {
