@@ -11,8 +11,8 @@ use ringfort_config::{NO_SHUTDOWN, ShutdownOn};
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_engine::locks::{all_stripes, lock_unless_busy};
 use ringfort_links::ack::{request_last_acks, wake_ack_waiters};
-use ringfort_links::next_ack;
 use ringfort_links::synchronous::seal::PendingSeal;
+use ringfort_links::{Replica, ReplicaStage, next_ack};
 use ringfort_persistence::load::is_data_partial;
 use ringfort_persistence::{append_only, snapshot};
 use ringfort_process::ShutdownSignal;
@@ -312,14 +312,7 @@ async fn wait_for_replicas(worker: &WorkerHandle) {
     }
     hold_writes(worker).await;
     let end = state.history.log.end();
-    let behind = || {
-        state
-            .replication
-            .replicas()
-            .iter()
-            .filter(|replica| replica.ack.load(Relaxed) < end)
-            .count()
-    };
+    let behind = || state.replication.replicas().iter().filter(|it| lags(it, end)).count();
     let waits = || {
         let shutdown = lock(&shared.shutdown);
         shutdown.stage == ShutdownStage::Waiting && !shutdown.now
@@ -346,6 +339,11 @@ async fn wait_for_replicas(worker: &WorkerHandle) {
     log_replica_lag(&shared, end);
 }
 
+/// Whether `replica` lacks data up to the offset `end`. A first full sync may start at offset 0.
+fn lags(replica: &Replica, end: u64) -> bool {
+    replica.stage() != ReplicaStage::Online || replica.ack.load(Relaxed) < end
+}
+
 /// Logs how far each replica lags behind the replication offset `end`, after a shutdown's wait for
 /// replicas.
 fn log_replica_lag(shared: &Shared, end: u64) {
@@ -357,7 +355,7 @@ fn log_replica_lag(shared: &Shared, end: u64) {
     let mut in_sync = 0;
     for replica in &replicas {
         let (ack, state) = (replica.ack.load(Relaxed), replica.stage().word(is_diskless));
-        if ack >= end {
+        if !lags(replica, end) {
             in_sync += 1;
             continue;
         }
@@ -366,7 +364,7 @@ fn log_replica_lag(shared: &Shared, end: u64) {
             log_text::LAGGING_REPLICA,
             lock(&replica.address),
             replica.port.load(Relaxed),
-            end - ack
+            end.saturating_sub(ack)
         );
     }
     ringfort_server::notice!("{in_sync} of {} {}", replicas.len(), log_text::REPLICAS_IN_SYNC);
