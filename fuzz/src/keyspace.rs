@@ -34,7 +34,7 @@ pub struct FuzzKeyspace {
     _garbage: GarbageGuard,
 }
 
-/// Frees what a node's event loop would free in steps. Otherwise it piles up over the inputs.
+/// Empties the queue of lazy freeing, which would otherwise grow with each input.
 struct GarbageGuard;
 
 impl Drop for GarbageGuard {

@@ -47,6 +47,7 @@ mod tests {
         ] {
             assert_eq!(to_f16(value).to_bits(), bits, "{value}");
         }
+        assert_eq!(to_bf16(-2.0).to_bits(), 0xc000);
         let tie = 1.0 + 2f64.powi(-8);
         for (value, bits) in
             [(tie, 0x3f80), (tie.next_up(), 0x3f81), (1e300, 0x7f80), (-1e-300, 0x8000)]

@@ -62,7 +62,8 @@ mod tests {
     fn every_16_bit_float_survives_a_round_trip() {
         for bits in 0..=u16::MAX {
             let bytes = bits.to_le_bytes();
-            let (brain, half) = (widen_bfloat16(bytes), widen_float16(bytes));
+            let brain = widen_bfloat16(bytes);
+            let half = widen_float16(bytes);
             assert!(brain.is_nan() || to_bf16(brain.into()).to_bits() == bits, "{bits:x}");
             assert!(half.is_nan() || to_f16(half.into()).to_bits() == bits, "{bits:x}");
         }

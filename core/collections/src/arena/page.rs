@@ -300,8 +300,8 @@ impl Page {
         (self.len, self.freed) = (0, None);
     }
 
-    /// Iterates over live and dead records. Yields each record's offset, its
-    /// header, and the bytes from its start to the end of the page.
+    /// Iterates over live and dead records. Yields each record's offset, its header, and the bytes
+    /// from its start to the end of the page.
     #[cfg(test)]
     pub(super) fn all_records(&self) -> impl Iterator<Item = (usize, Header, &[u8])> {
         let mut at = 0;
