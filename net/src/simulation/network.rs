@@ -49,6 +49,8 @@ impl Pipe {
 struct WorkerState {
     waker: Option<Waker>,
     asleep_until_us: u64,
+    /// The time that passes at the start of the next poll.
+    stall_us: u64,
     /// New connections for the worker's listener.
     backlog: VecDeque<OwnedFd>,
     /// The pipes that the worker holds.
@@ -102,6 +104,11 @@ impl Network {
         let WorkerState { waker, asleep_until_us, .. } = &state.workers[worker];
         let is_woken = waker.as_ref().is_some_and(Waker::was_called) || state.has_events(worker);
         if is_woken { 0 } else { *asleep_until_us }
+    }
+
+    /// Makes a worker's next poll take `us`, as if its process were stopped in that system call.
+    pub fn stall_next_poll(&self, worker: usize, us: u64) {
+        self.0.borrow_mut().workers[worker].stall_us = us;
     }
 
     /// Opens a connection to the node.
@@ -245,6 +252,7 @@ impl Driver for SimulatedDriver {
     fn poll(&mut self) -> io::Result<()> {
         let state = &mut *self.network.0.borrow_mut();
         state.workers[self.worker].asleep_until_us = 0;
+        super::advance_us(std::mem::take(&mut state.workers[self.worker].stall_us));
         let accepted = |socket| Completion::Accepted { listener: 0, result: Ok(socket) };
         self.completions.extend(state.workers[self.worker].backlog.drain(..).map(accepted));
         for (index, attached) in (0..).zip(&self.attached) {

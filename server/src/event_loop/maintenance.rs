@@ -33,7 +33,7 @@ impl Maintenance {
     }
 
     /// Tells the role if the worker was frozen, for example in a stopped process, which shows as
-    /// maintenance overdue by more than 100 ms. Called first in every event loop iteration.
+    /// maintenance overdue by more than 100 ms. Called before an iteration runs its input.
     pub(crate) fn note_freeze<R: Role>(&self, role: &mut R) {
         const NOTABLE_US: u64 = 100_000;
         let now_us = role.server().now().mono_us;

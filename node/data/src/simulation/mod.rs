@@ -22,6 +22,7 @@ mod client;
 mod deployment;
 mod directory;
 mod fleet;
+mod freeze;
 mod history;
 mod host;
 mod link;

@@ -247,7 +247,7 @@ impl Node {
     }
 
     /// Runs one iteration of a worker, unless it is asleep or preempted.
-    fn run_worker(&self, id: usize) {
+    pub fn run_worker(&self, id: usize) {
         if self.network.asleep_until_us(id) <= now_us()
             && !self.has_stopped()
             && self.frozen_worker.get() != Some(id)
