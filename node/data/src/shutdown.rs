@@ -321,8 +321,8 @@ async fn wait_for_replicas(worker: &WorkerHandle) {
         ringfort_server::notice!("The shutdown waits for replicas to catch up");
         // Do not append a GETACK if this node has become a replica meanwhile, or if a failover
         // needs this exact offset. Replicas also acknowledge unprompted, only later.
-        let is_failing_over = worker.borrow().server().pause().is_by(PauseBy::Failover);
-        if !state.history.is_replica() && !is_failing_over {
+        let is_offset_fixed = worker.borrow().server().pause().is_by(PauseBy::Failover);
+        if !state.history.is_replica() && !is_offset_fixed {
             request_last_acks(&mut *worker.borrow_mut());
         }
     }
