@@ -212,6 +212,28 @@ proc start_server {options {code undefined}} {
     return -options $details $result
 }
 
+# Rewrites the copy of the test file. The pattern must occur in it.
+proc overlay::rewrite {pattern replacement} {
+    set script [exec cat $::curfile]
+    if {![regsub -all $pattern $script $replacement script]} {
+        error "$::curfile has no match for: $pattern"
+    }
+    set channel [open $::curfile w]
+    puts $channel $script
+    close $channel
+}
+
+# The setup of the async_loading tests races with a Ringfort replica, which reconnects at once. If it
+# loses, the tests that check the replica's data do not run.
+if {$overlay::file eq "integration/replication"} {
+    # Writes after CLIENT KILL in one transaction are to force a full sync. Ringfort answers a PSYNC
+    # while they run, so the replica is stopped until then.
+    overlay::rewrite {\$master multi\s+?\$master client kill type replica.*?\$master exec} \
+        {pause_process [srv -1 pid]; &; resume_process [srv -1 pid]}
+    # The replica is to stay between two syncs, but would resume its interleaved sync.
+    overlay::rewrite {REPLICAOF no one\}\s+\}} {&; $master config set maxclients 1}
+}
+
 # The harness sources a file inside a procedure, so the file's variables are not global.
 if {[catch {execute_test_file $overlay::file} message]} {
     overlay::report_abort $message
