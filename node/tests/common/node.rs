@@ -54,8 +54,9 @@ pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
             return value;
         }
         assert!(start.elapsed() < DEADLINE, "timed out waiting until: {what}");
-        // Polling interval; the deadline is checked above.
-        thread::sleep(Duration::from_millis(5));
+        // A check costs the node about a millisecond, so a long wait polls less often.
+        let interval_ms = (start.elapsed().as_millis() as u64 / 20).clamp(5, 25);
+        thread::sleep(Duration::from_millis(interval_ms));
     }
 }
 

@@ -19,7 +19,7 @@ use crate::common::replication::{
     Server, assert_same_data, config_set, digest, fill, follow, follow_port, link_is_up, number,
     offset, replica_of, replication_field, syncs, wait_for_link, wait_for_link_down,
 };
-use crate::common::{Client, Node, Reply, eventually};
+use crate::common::{Client, Node, Reply, eventually, scaled};
 
 const OTHER_REPLID: &str = "fedcba9876543210fedcba9876543210fedcba98";
 
@@ -827,7 +827,7 @@ fn replica_disconnect_during_full_sync_does_not_block_snapshots() {
         client.run("DEBUG POPULATE 5000 key 500");
         // Compression would dominate the snapshot time and is irrelevant here.
         client.run("CONFIG SET rdbcompression no");
-        for attempt in 0..250 {
+        for attempt in 0..scaled(250) {
             let mut replica = node.connect();
             replica.run("REPLCONF capa eof capa psync2");
             replica.send_command(&["PSYNC", "?", "-1"]);

@@ -49,13 +49,16 @@ fn check_peer(primary: &Node) {
     assert!(commands.len() > 90, "only {} write commands", commands.len());
     let mut faults = Vec::new();
     for (name, docs) in commands {
-        let is_supported = !UNSUPPORTED_GROUPS.contains(&docs.field("group").text().as_str());
+        let group = docs.field("group").text();
+        let arguments = Argument::all_in(&docs);
+        let is_supported = !UNSUPPORTED_GROUPS.contains(&group.as_str());
         let mut options = vec![None];
         if is_supported {
-            options.extend(children(&docs).iter().flat_map(keywords).map(Some));
+            options
+                .extend(arguments.iter().flat_map(|it| &it.keywords).map(|it| Some(it.as_str())));
         }
         for option in options {
-            let call = match caller.change_data(&name, &docs, option.as_deref()) {
+            let call = match caller.change_data(&name, &group, &arguments, option) {
                 Outcome::Changed(call) => show(&call),
                 Outcome::Accepted if option.is_some() || !is_supported => continue,
                 _ => {
@@ -115,14 +118,46 @@ fn optional(map: &Reply, name: &str) -> Option<Reply> {
     map.pairs().into_iter().find(|(key, _)| key.text() == name).map(|(_, value)| value)
 }
 
-fn children(docs: &Reply) -> Vec<Reply> {
-    optional(docs, "arguments").map_or(Vec::new(), |arguments| arguments.members().to_vec())
+/// An argument in COMMAND DOCS.
+struct Argument {
+    name: String,
+    kind: String,
+    token: Option<String>,
+    flags: Vec<String>,
+    children: Vec<Argument>,
+    /// The tokens of this argument and of its nested arguments.
+    keywords: Vec<String>,
 }
 
-/// Returns the keywords of an argument and of its nested arguments.
-fn keywords(argument: &Reply) -> Vec<String> {
-    let own = optional(argument, "token").map(|token| token.text());
-    own.into_iter().chain(children(argument).iter().flat_map(keywords)).collect()
+impl Argument {
+    /// Returns the arguments of a command, or those nested in an argument.
+    fn all_in(docs: &Reply) -> Vec<Argument> {
+        let Some(arguments) = optional(docs, "arguments") else { return Vec::new() };
+        arguments.members().iter().map(Argument::parse).collect()
+    }
+
+    fn parse(docs: &Reply) -> Argument {
+        let token = optional(docs, "token").map(|token| token.text());
+        let children = Argument::all_in(docs);
+        let nested = children.iter().flat_map(|child| &child.keywords);
+        let keywords = token.iter().chain(nested).cloned().collect();
+        Argument {
+            name: docs.field("name").text(),
+            kind: docs.field("type").text(),
+            token,
+            flags: optional(docs, "flags").map_or(Vec::new(), |flags| flags.texts()),
+            children,
+            keywords,
+        }
+    }
+
+    fn has_flag(&self, flag: &str) -> bool {
+        self.flags.iter().any(|it| it == flag)
+    }
+
+    fn has_option(&self, option: Option<&str>) -> bool {
+        option.is_some_and(|word| self.keywords.iter().any(|it| it == word))
+    }
 }
 
 /// Returns everything that clients can observe about the keys that the calls use, with the commands
@@ -199,11 +234,16 @@ struct Caller {
 
 impl Caller {
     /// Resets the data, and calls the command with `option` until that changes something.
-    fn change_data(&mut self, name: &str, docs: &Reply, option: Option<&str>) -> Outcome {
-        self.reset(&docs.field("group").text());
+    fn change_data(
+        &mut self,
+        name: &str,
+        group: &str,
+        arguments: &[Argument],
+        option: Option<&str>,
+    ) -> Outcome {
+        self.reset(group);
         let changes = |client: &mut Client| info_number_with(client, "rdb_changes_since_last_save");
         let (before, mut outcome) = (changes(&mut self.client), Outcome::Rejected);
-        let arguments = children(docs);
         for _ in 0..ATTEMPTS {
             let mut call = words(&name.replace('|', " "));
             arguments.iter().for_each(|argument| self.push(&mut call, argument, option));
@@ -258,29 +298,21 @@ impl Caller {
 
     /// Appends random words for a documented argument. They include `option` if the argument has
     /// it.
-    fn push(&mut self, call: &mut Vec<Word>, argument: &Reply, option: Option<&str>) {
-        let has_option =
-            |it: &Reply| option.is_some_and(|word| keywords(it).iter().any(|it| it == word));
-        let flags = optional(argument, "flags").map_or(Vec::new(), |flags| flags.texts());
-        let has_flag = |flag: &str| flags.iter().any(|it| it == flag);
-        if has_flag("optional") && !has_option(argument) && !self.random.one_in(4) {
+    fn push(&mut self, call: &mut Vec<Word>, argument: &Argument, option: Option<&str>) {
+        if argument.has_flag("optional") && !argument.has_option(option) && !self.random.one_in(4) {
             return;
         }
-        let token = optional(argument, "token").map(|token| token.text());
+        let Argument { name, kind, token, children, .. } = argument;
         call.extend(token.clone().map(String::into_bytes));
-        let (name, children) = (argument.field("name").text(), children(argument));
-        let values: &[&str] = match (argument.field("type").text().as_str(), name.as_str()) {
+        let values: &[&str] = match (kind.as_str(), name.as_str()) {
             ("pure-token", _) => return,
             ("block", _) => return children.iter().for_each(|it| self.push(call, it, option)),
             ("oneof", _) => {
-                let any = self.random.pick(&children);
-                return self.push(
-                    call,
-                    children.iter().find(|it| has_option(it)).unwrap_or(any),
-                    option,
-                );
+                let any = self.random.pick(children);
+                let wanted = children.iter().find(|it| it.has_option(option));
+                return self.push(call, wanted.unwrap_or(any), option);
             }
-            ("key", _) if has_flag("multiple") => &["a", "a", "b", "a b"],
+            ("key", _) if argument.has_flag("multiple") => &["a", "a", "b", "a b"],
             ("key", _) => &["a", "a", "b", "c"],
             (_, "serialized-value") => return call.push(self.payload.clone()),
             (_, "function-code") => return call.push(library("2").into_bytes()),
