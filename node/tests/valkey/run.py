@@ -41,13 +41,21 @@ LONGEST_FILES = (
 )
 FILE_TIMEOUT_SECONDS = 1800
 
+# unit/maxmemory expects the kernel to buffer at most 12 of the 14 MB that it sends to a stopped
+# replica. Newer kernels let a receive buffer grow to 32 MB, so a file gets the former limit, 6 MB.
+SETUP = (
+    "ip link set lo up",
+    "echo 4096 131072 6291456 > /proc/sys/net/ipv4/tcp_rmem",
+    "mount -t tmpfs tmpfs /run",
+)
+
 # Each file runs in its own namespaces. The network namespace has only a loopback interface: the
 # suite uses fixed ports and outside addresses, which must not reach anything else. The PID
 # namespace ends with `unshare`, and with it every process that the file started. The private /run
 # receives the servers' PID files. The shell stays as process 1 to reap orphans.
 ISOLATE = (
     *("unshare", "--map-root-user", "--net", "--pid", "--kill-child", "--mount-proc"),
-    *("sh", "-c", 'ip link set lo up && mount -t tmpfs tmpfs /run && "$@"; exit', "sh"),
+    *("sh", "-c", " && ".join((*SETUP, '"$@"; exit')), "sh"),
 )
 
 CRASH = re.compile(r"crashed by signal.*|panicked at .*")
