@@ -147,8 +147,8 @@ impl ringfort_persistence::Host<DataNode> for Worker {
         Worker::memory_bytes(self)
     }
 
-    fn publish_memory_use(&mut self) {
-        Worker::publish_memory_use(self);
+    fn account_memory(&self) {
+        Worker::account_memory(self);
     }
 
     fn note_latency(&mut self, event: &'static str, us: u64) {

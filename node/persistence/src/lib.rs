@@ -81,7 +81,8 @@ pub trait Host<N>: Sized {
 
     fn memory_bytes(&self) -> u64;
 
-    fn publish_memory_use(&mut self);
+    /// Publishes this worker's memory use, and adds up the node's for `maxmemory`.
+    fn account_memory(&self);
 
     fn note_latency(&mut self, event: &'static str, us: u64);
 

@@ -262,6 +262,25 @@ fn a_snapshot_of_an_idle_node_does_not_lower_the_counted_memory_in_info() {
     }
 }
 
+/// Regression: buffers that had grown since the last periodic sum did not count during a snapshot.
+#[test]
+fn a_snapshot_does_not_exempt_the_memory_from_just_before_it() {
+    const QUEUED_BYTES: usize = 16 << 20;
+    for workers in [1, 4] {
+        let node = cache(workers, 0).option("--rdb-key-save-delay", "100000000").node();
+        let mut client = node.connect();
+        write_all(&mut client, &[b"SET", b"v"], keys("", 100));
+        assert_eq!(client.run("DEBUG PAUSE-CRON 1"), Reply::ok());
+        let mut queuing = node.connect();
+        assert_eq!(queuing.run("MULTI"), Reply::ok());
+        assert_eq!(queuing.call(&["ECHO", &"x".repeat(QUEUED_BYTES)]).text(), "QUEUED");
+        assert!(!client.run("BGSAVE").is_error());
+        eventually("the snapshot begins", || (number(&node, "snapshot_cuts") > 0).then_some(()));
+        let exempt = number(&node, "mem_not_counted_for_evict") as usize;
+        assert!(exempt < QUEUED_BYTES / 2, "{exempt} bytes on {workers} workers");
+    }
+}
+
 /// Regression: eviction keeps no copies of long keys, in its pool or as keyspace events. Evicting
 /// such a key would then free nothing.
 #[test]
