@@ -7,11 +7,11 @@
 use crate::common::client::{show, words};
 use crate::common::newer_peers::NewerPeer;
 use crate::common::replication::{
-    Server, follow, info_number_with, number, promote, replica_of, wait_until_caught_up,
+    Server, follow, number, promote, replica_of, wait_until_caught_up,
 };
 use crate::common::stream_commands::without_times;
 use crate::common::words::Word;
-use crate::common::{Client, Node, Random, Reply, eventually};
+use crate::common::{Client, Node, Random, Reply, eventually, field_in};
 
 /// The number of random calls after which the test gives up on changing data with an option. Some
 /// options, such as WITHDIST, never do.
@@ -242,20 +242,25 @@ impl Caller {
         option: Option<&str>,
     ) -> Outcome {
         self.reset(group);
-        let changes = |client: &mut Client| info_number_with(client, "rdb_changes_since_last_save");
-        let (before, mut outcome) = (changes(&mut self.client), Outcome::Rejected);
+        let before = self.changes();
+        let mut outcome = Outcome::Rejected;
         for _ in 0..ATTEMPTS {
             let mut call = words(&name.replace('|', " "));
             arguments.iter().for_each(|argument| self.push(&mut call, argument, option));
             if is_misreplicated(&call) || self.client.call(&call).is_error() {
                 continue;
             }
-            if changes(&mut self.client) != before {
+            if self.changes() != before {
                 return Outcome::Changed(call);
             }
             outcome = Outcome::Accepted;
         }
         outcome
+    }
+
+    fn changes(&mut self) -> String {
+        let info = self.client.run("INFO persistence").text();
+        field_in(&info, "rdb_changes_since_last_save").expect("a count of changes").to_owned()
     }
 
     /// Gives the keys `a` and `b` a value for the commands of `group`.
