@@ -36,8 +36,11 @@ impl Maintenance {
     /// maintenance overdue by more than 100 ms. Called before an iteration runs its input.
     pub(crate) fn note_freeze<R: Role>(&self, role: &mut R) {
         const NOTABLE_US: u64 = 100_000;
-        let now_us = role.server().now().mono_us;
+        // The iteration's time is from before the poll, in which the process may have been stopped.
+        // Timeouts need that older time, so the next iteration reports such a freeze again.
+        let now_us = ringfort_net::clock::monotonic_us();
         if now_us > self.due_us + NOTABLE_US && self.due_us > 0 {
+            role.server_mut().clock_mut().refresh_wall_clock();
             role.handle(ServiceEvent::Frozen { ms: (now_us - self.due_us) / 1000 });
         }
     }

@@ -74,11 +74,9 @@ impl<R: Role> EventLoop<R> {
         {
             let role = &mut *self.handle.borrow_mut();
             let server = role.server_mut();
+            server.tick();
             server.stats_mut().iterations += 1;
             server.sockets_mut().iterate()?;
-            // The process may be stopped in that system call, and the clock must not be older than
-            // the input.
-            server.tick();
             self.maintenance.note_freeze(role);
             role.handle(ServiceEvent::InputCollected);
             serve_sockets(role);

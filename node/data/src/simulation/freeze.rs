@@ -45,8 +45,7 @@ fn child_process() {
     eprintln!("{PASSED}");
 }
 
-/// Regression: the worker read its clock before the poll, and so noticed the freeze only after it had
-/// run the writes.
+/// Regression: a worker notices a freeze before it runs the input that arrived during it.
 #[test]
 fn a_freeze_during_a_poll_delays_the_writes_that_it_collects() {
     run_ignored_test("freeze::child_process", VARIABLE, "1", PASSED).unwrap();
