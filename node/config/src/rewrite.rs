@@ -382,6 +382,12 @@ mod tests {
 
     /// Regression: each rewrite and restart added the included save point again.
     #[test]
+    fn a_retired_directive_stays() {
+        let new = rewritten("lua-replicate-commands yes\n", &[]);
+        assert!(new.starts_with("lua-replicate-commands yes\n"), "{new}");
+    }
+
+    #[test]
     fn rewritten_save_points_replace_those_of_an_included_file() {
         let scratch = Scratch::new();
         let included = scratch.file("included.conf", "save 10 10\n");

@@ -262,7 +262,7 @@ fn a_snapshot_of_an_idle_node_does_not_lower_the_counted_memory_in_info() {
     }
 }
 
-/// Regression: buffers that had grown since the last periodic sum did not count during a snapshot.
+/// Regression: buffers that have grown since the last periodic sum count during a snapshot.
 #[test]
 fn a_snapshot_does_not_exempt_the_memory_from_just_before_it() {
     const QUEUED_BYTES: usize = 16 << 20;

@@ -223,14 +223,14 @@ proc overlay::rewrite {pattern replacement} {
     close $channel
 }
 
-# The setup of the async_loading tests races with a Ringfort replica, which reconnects at once. If it
-# loses, the tests that check the replica's data do not run.
+# A Ringfort replica reconnects at once, which can abort the setup of the async_loading tests. Those
+# that check the replica's data would then not run.
 if {$overlay::file eq "integration/replication"} {
     # Writes after CLIENT KILL in one transaction are to force a full sync. Ringfort answers a PSYNC
     # while they run, so the replica is stopped until then.
     overlay::rewrite {\$master multi\s+?\$master client kill type replica.*?\$master exec} \
         {pause_process [srv -1 pid]; &; resume_process [srv -1 pid]}
-    # The replica is to stay between two syncs, but would resume its interleaved sync.
+    # The replica is to stay between two syncs. The primary refuses it, so that it cannot resume.
     overlay::rewrite {REPLICAOF no one\}\s+\}} {&; $master config set maxclients 1}
 }
 
