@@ -380,13 +380,13 @@ mod tests {
         assert_eq!(kept, [&b"server 127.0.0.1:1"[..], b"ring modula fnv1a_64"]);
     }
 
-    /// Regression: each rewrite and restart added the included save point again.
     #[test]
     fn a_retired_directive_stays() {
         let new = rewritten("lua-replicate-commands yes\n", &[]);
         assert!(new.starts_with("lua-replicate-commands yes\n"), "{new}");
     }
 
+    /// Regression: each rewrite and restart added the included save point again.
     #[test]
     fn rewritten_save_points_replace_those_of_an_included_file() {
         let scratch = Scratch::new();
