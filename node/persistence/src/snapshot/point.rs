@@ -204,6 +204,7 @@ pub(super) async fn snapshot_frozen<C: Context>(
         cx.keyspace_mut().propagated.enabled |= primary && logged;
         cx.keyspace_mut().snapshot_omits = omits;
         cx.persistence_mut().snapshot.early_parts = Some(Vec::new());
+        // This tells the other workers that values are retained from now on.
         cx.account_memory();
         let mut sizes = snapshot::begin(cx.keyspace_mut(), options);
         let lacks_imports =
