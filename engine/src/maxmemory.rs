@@ -39,6 +39,13 @@ impl<N: Node> Worker<N> {
         accounted.inspect(|accounted| N::on_memory_accounted(self, *accounted)).is_some()
     }
 
+    /// Starts to evict for a changed limit or policy. Call it on one worker, once all have the new
+    /// configuration. Any earlier, keys would also be evicted for the memory of the old one.
+    pub fn enforce_maxmemory(&mut self) {
+        self.cron_mut().eviction_is_due = true;
+        self.evict_if_over_memory();
+    }
+
     fn sum_and_evict(&mut self, has_written: bool) {
         let counted_bytes = self.sum_memory();
         let excess = counted_bytes.saturating_sub(self.settings().maxmemory);

@@ -103,7 +103,7 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Applies a changed configuration.
+    /// Applies a changed configuration. [`Worker::enforce_maxmemory`] then evicts for it.
     pub fn apply_settings(&mut self, of_server: ringfort_server::Settings, settings: Settings) {
         cost::set_limit_ns(of_server.long_command_ns);
         self.server.configure(of_server);
@@ -116,7 +116,7 @@ impl<N: Node> Worker<N> {
         self.keyspace.settings.is_dialect_of_file = old.is_dialect_of_file;
         self.keyspace.settings.writes_held = old.writes_held;
         self.keyspace.tracking.set_limit(self.settings.tracked_keys_max);
-        (self.cron.eviction_is_due, self.cron.unevicted_bytes) = (true, None);
+        self.cron.unevicted_bytes = None;
         self.cron.allowance.end();
         self.shared.fill.note_freed();
     }

@@ -139,11 +139,15 @@ impl Reconfigure<super::worker::DataNode> for Worker {
         if (has_changed("min-sync-replicas") || has_changed("dir")) && !client.inside {
             step(worker, |_, _| ()).await;
         }
+        // In another task, so that no key is evicted for the memory of this one.
+        let handle = worker.clone();
+        let evict = async move { handle.borrow_mut().enforce_maxmemory() };
+        worker.borrow_mut().server_mut().spawn(evict);
     }
 }
 
 /// Logs a warning if a new `maxmemory` is below the current usage. Call it before the workers
-/// get the limit, because they start evicting at once.
+/// get the limit, because their next write evicts.
 fn note_low_memory(worker: &Worker, limit: u64) {
     if limit > 0 && worker.counted_memory_bytes() > limit {
         let used = worker.memory_bytes();

@@ -3,6 +3,7 @@
 
 use crate::common::append_only::wait_for_info;
 use crate::common::cgroup::MemoryLimit;
+use crate::common::node::info_field;
 use crate::common::replication::{
     Server, Stopped, assert_same_data, config_set, follow, number, syncs, wait_for_link,
 };
@@ -49,8 +50,28 @@ fn write_strings(client: &mut Client, prefix: &str, value_bytes: u64, total_byte
     write_all(client, &[b"SET", &value], keys(prefix, total_bytes.div_ceil(value_bytes)));
 }
 
+fn used_memory(client: &mut Client) -> u64 {
+    info_field(client, "used_memory").parse().expect("a number of bytes")
+}
+
 fn key_count(client: &mut Client) -> i64 {
     client.run("DBSIZE").integer()
+}
+
+/// Regression: each worker began to evict while the others still had the old configuration.
+#[test]
+fn a_lower_limit_evicts_nothing_for_the_old_configuration() {
+    let node = cache(4, 0).node();
+    let mut client = node.connect();
+    write_strings(&mut client, "key", 1_000, 400_000);
+    let limit = used_memory(&mut client) - 40_000;
+    assert_eq!(client.run(&format!("CONFIG SET maxmemory {limit}")), Reply::ok());
+    eventually("the node is within its limit", || {
+        (used_memory(&mut client) <= limit).then_some(())
+    });
+    // 40 keys for the limit, and about 10 for the state that eviction allocates.
+    let evicted = number(&node, "evicted_keys");
+    assert!(evicted < 58, "{evicted} keys were evicted");
 }
 
 /// Regression: memory that one worker frees must be reused by the others, and size classes must not
