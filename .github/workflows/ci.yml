@@ -1,4 +1,5 @@
-# Runs the same make targets as .ci/run, each in its own job, and `make test-full` every night.
+# Runs the make targets of .ci/run and `make test-oldest-rust`, each in its own job, and
+# `make test-full` every night.
 name: CI
 
 on:
@@ -17,7 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: ${{ fromJSON(github.event_name == 'schedule' && '["test-full"]' || '["test", "audit"]') }}
+        target: ${{ fromJSON(github.event_name == 'schedule' && '["test-full"]' || '["test", "audit", "test-oldest-rust"]') }}
     runs-on: ubuntu-latest
     timeout-minutes: ${{ matrix.target == 'test-full' && 240 || 45 }}
     container:

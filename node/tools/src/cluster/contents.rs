@@ -46,8 +46,8 @@ impl ContentScan<'_> {
             let mut seeks_field_ttls = self.counts_field_ttls(database)?;
             let mut cursor = b"0".to_vec();
             loop {
-                let (next, mut keys) =
-                    into_page(self.server.call(&[b"SCAN", &cursor[..], b"COUNT", SCAN_KEYS])?);
+                let scan: [&[u8]; 4] = [b"SCAN", &cursor, b"COUNT", SCAN_KEYS];
+                let (next, mut keys) = into_page(self.server.call(&scan)?);
                 keys.retain(|key| slots.binary_search(&slot_of(key).number()).is_ok());
                 for (key, type_name) in keys.iter().zip(self.types(&keys)?) {
                     let Some(type_name) = type_name else { continue };
