@@ -234,6 +234,19 @@ if {$overlay::file eq "integration/replication"} {
     overlay::rewrite {REPLICAOF no one\}\s+\}} {&; $master config set maxclients 1}
 }
 
+# The test of expire events fails before it restores the threshold. At 1 ms, LATENCY RESET itself
+# can be recorded as an event.
+if {$overlay::file eq "unit/latency-monitor"} {
+    overlay::rewrite {test \{LATENCY RESET is able to reset events\} \{} \
+        {&; r config set latency-monitor-threshold 200}
+}
+
+# The INFO that polls for the blocked client can run on another worker before its BLPOP.
+if {$overlay::file eq "unit/introspection"} {
+    overlay::rewrite {(assert_match \{\*"blpop"\*"mylist"\*"0"\*\}) \[\$rd read\]} \
+        {while {[string match {*"info"*} [set line [$rd read]]]} {}; \1 $line}
+}
+
 # The harness sources a file inside a procedure, so the file's variables are not global.
 if {[catch {execute_test_file $overlay::file} message]} {
     overlay::report_abort $message
