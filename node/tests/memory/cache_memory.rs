@@ -1,9 +1,9 @@
 //! A full cache's resident memory, and how many keys it keeps while snapshots or lazy freeing
 //! retain removed values.
 
+use super::used_memory;
 use crate::common::append_only::wait_for_info;
 use crate::common::cgroup::MemoryLimit;
-use crate::common::node::info_field;
 use crate::common::replication::{
     Server, Stopped, assert_same_data, config_set, follow, number, syncs, wait_for_link,
 };
@@ -48,10 +48,6 @@ fn keys(prefix: &str, count: u64) -> impl Iterator<Item = String> {
 fn write_strings(client: &mut Client, prefix: &str, value_bytes: u64, total_bytes: u64) {
     let value = Random::new(value_bytes).bytes(value_bytes as usize);
     write_all(client, &[b"SET", &value], keys(prefix, total_bytes.div_ceil(value_bytes)));
-}
-
-fn used_memory(client: &mut Client) -> u64 {
-    info_field(client, "used_memory").parse().expect("a number of bytes")
 }
 
 fn key_count(client: &mut Client) -> i64 {

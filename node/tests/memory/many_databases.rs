@@ -1,11 +1,7 @@
 //! A database costs memory in proportion to its keys.
 
-use crate::common::node::info_field;
-use crate::common::{Client, Reply, Start};
-
-fn used_memory(client: &mut Client) -> u64 {
-    info_field(client, "used_memory").parse().unwrap()
-}
+use super::used_memory;
+use crate::common::{Reply, Start};
 
 /// Regression: an empty database must use only a few hundred bytes per worker.
 #[test]

@@ -10,3 +10,10 @@ mod maxmemory_percent;
 mod overhead;
 mod release;
 mod replica_eviction;
+
+use crate::common::Client;
+use crate::common::node::info_field;
+
+fn used_memory(client: &mut Client) -> u64 {
+    info_field(client, "used_memory").parse().expect("a number of bytes")
+}
