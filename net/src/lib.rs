@@ -14,6 +14,7 @@ pub mod blocking;
 pub mod clock;
 pub mod connect;
 pub mod cpu;
+pub mod disk;
 mod driver;
 pub mod files;
 pub mod handshaker;

@@ -53,14 +53,26 @@ impl Waker {
         #[cfg(feature = "simulation")]
         self.0.was_called.store(true, sync::Ordering::Relaxed);
         if self.0.parked.take_wake() {
-            let one = 1u64.to_ne_bytes();
-            // The write fails only if the counter is full, which takes 2^64 wake-ups.
-            //
-            // SAFETY: the descriptor is open, and `one` has eight readable bytes. (The call is also
-            // async-signal-safe.)
-            unsafe {
-                libc::write(self.0.eventfd.as_raw_fd(), one.as_ptr().cast(), one.len());
-            }
+            self.write_eventfd();
+        }
+    }
+
+    /// Ends the worker's sleep, or else its next one. For work that it does not look for before it
+    /// sleeps.
+    pub(crate) fn interrupt_sleep(&self) {
+        #[cfg(feature = "simulation")]
+        self.0.was_called.store(true, sync::Ordering::Relaxed);
+        self.write_eventfd();
+    }
+
+    fn write_eventfd(&self) {
+        let one = 1u64.to_ne_bytes();
+        // The write fails only if the counter is full, which takes 2^64 wake-ups.
+        //
+        // SAFETY: the descriptor is open, and `one` has eight readable bytes. (The call is also
+        // async-signal-safe.)
+        unsafe {
+            libc::write(self.0.eventfd.as_raw_fd(), one.as_ptr().cast(), one.len());
         }
     }
 

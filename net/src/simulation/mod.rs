@@ -33,6 +33,9 @@ pub trait Devices {
 
     /// Stands in for the sync of an append-only file.
     fn sync(&self, file: &File) -> io::Result<()>;
+
+    /// Precedes each read and write of a scratch file, and may make it fail.
+    fn use_scratch_file(&self) -> io::Result<()>;
 }
 
 /// Sets the devices of the host whose code runs next.

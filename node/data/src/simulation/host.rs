@@ -31,6 +31,7 @@ pub enum Disk {
     Stalled,
     /// No file grows beyond this size, so a write may stop at any byte.
     Full(u64),
+    /// The reads and writes of a tier fail too.
     FailsToSync,
 }
 
@@ -68,6 +69,13 @@ impl Devices for HostDevices {
 
     fn defer(&self, job: Box<dyn FnOnce()>) {
         self.jobs.borrow_mut().push(job);
+    }
+
+    fn use_scratch_file(&self) -> io::Result<()> {
+        match self.disk.get() {
+            Disk::FailsToSync => Err(io::Error::from_raw_os_error(libc::EIO)),
+            _ => Ok(()),
+        }
     }
 
     fn sync(&self, file: &File) -> io::Result<()> {
