@@ -3,6 +3,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod cold;
 pub mod handlers;
 pub mod job;
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::{node_commands, transaction};
 const MONITOR_LABEL: &str = "replay";
 
 impl<N: Node> Worker<N> {
-    /// Runs a key command whose stripes are locked. `reply` is scratch space.
+    /// Runs a key command whose stripes are locked and whose values are loaded. `reply` is scratch space.
     #[inline]
     pub fn apply_command(
         &mut self,

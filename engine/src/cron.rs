@@ -73,6 +73,7 @@ impl<N: Node> Worker<N> {
     pub(crate) fn run_periodic_cron(&mut self) {
         self.run_active_expiry(None);
         epoch::collect();
+        self.maintain_tier();
         if !self.evict_if_over_memory() {
             // This keeps the baseline of memory outside the dataset current even without writes.
             self.account_memory();

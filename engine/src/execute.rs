@@ -16,6 +16,7 @@ use ringfort_store::Key;
 use crate::admission::Admitted;
 use crate::node::Node;
 use crate::scripts::Reports;
+use crate::tier::ReadSet;
 use crate::worker::{Connection, Worker};
 
 /// The client state and time that a command runs with.
@@ -36,6 +37,8 @@ pub(crate) enum Attempted {
     Blocked(Wait),
     /// It has changed nothing, and is left to [`long_commands`](crate::long_commands).
     Long,
+    /// It has not started, because it needs values that are being read.
+    Cold(Box<ReadSet>),
 }
 
 impl Context {
@@ -74,13 +77,17 @@ impl<N: Node> Worker<N> {
     }
 
     /// Runs a command, however long it takes, and appends its reply to `out`. A command that would
-    /// block replies as if it had timed out.
+    /// block replies as if it had timed out. Its values must be [loaded](Worker::load_for).
     #[inline(always)]
     pub fn run_admitted(&mut self, admitted: &Admitted, out: &mut Vec<u8>) {
-        let _ = cost::unlimited(|| self.run_if_short(admitted, out, None));
+        let attempted = cost::unlimited(|| self.attempt_in_memory(admitted, out, None));
+        if let Attempted::Blocked(wait) = attempted {
+            self.time_out(admitted, wait, out, None);
+        }
     }
 
-    /// Like [`Worker::run_admitted`], but returns `false` instead of running a long command.
+    /// Like [`Worker::run_admitted`], but returns `false` instead of running a long command, or one
+    /// whose values have yet to be read.
     #[inline(always)]
     #[must_use]
     pub(crate) fn run_if_short(
@@ -91,7 +98,7 @@ impl<N: Node> Worker<N> {
     ) -> bool {
         match self.attempt(admitted, out, reports.as_deref_mut()) {
             Attempted::Done => {}
-            Attempted::Long => return false,
+            Attempted::Long | Attempted::Cold(_) => return false,
             Attempted::Blocked(wait) => self.time_out(admitted, wait, out, reports),
         }
         true
@@ -129,11 +136,25 @@ impl<N: Node> Worker<N> {
         Attempted::Done
     }
 
+    /// Loads the values that a key command needs, and runs it like [`Worker::attempt_in_memory`].
+    #[inline(always)]
+    pub(crate) fn attempt(
+        &mut self,
+        admitted: &Admitted,
+        out: &mut Vec<u8>,
+        reports: Option<&mut Reports>,
+    ) -> Attempted {
+        if self.tier().is_some() {
+            return self.attempt_with_tier(admitted, out, reports);
+        }
+        self.attempt_in_memory(admitted, out, reports)
+    }
+
     /// Runs a key command and appends its reply to `out`. Also updates client tracking and the
     /// statistics, or else a script's `reports`, and publishes its keyspace events. Always inlined,
     /// so that commands outside scripts do not test `reports`.
     #[inline(always)]
-    pub(crate) fn attempt(
+    pub(crate) fn attempt_in_memory(
         &mut self,
         admitted: &Admitted,
         out: &mut Vec<u8>,
@@ -201,7 +222,7 @@ impl<N: Node> Worker<N> {
         {
             return Attempted::Long;
         }
-        cost::unlimited(|| self.attempt(admitted, out, reports))
+        cost::unlimited(|| self.attempt_in_memory(admitted, out, reports))
     }
 
     #[cold]
@@ -218,7 +239,8 @@ impl<N: Node> Worker<N> {
             None => self.server_mut().command_stats_mut().error(text),
         }
         // A script may expect the error, which also occurred on the primary.
-        if context.caller.is_primary && !context.caller.is_script {
+        let is_expected = context.caller.is_script && error.kind() != ErrorKind::UnreadableValue;
+        if context.caller.is_primary && !is_expected {
             N::on_primary_key_error(self, command, context, error);
         }
     }

@@ -12,6 +12,7 @@ use crate::locks::{TaskGuard, lock_or_refuse};
 use crate::node::Node;
 use crate::settings::Settings;
 use crate::shared::KeyspaceCounters;
+use crate::tier::WorkerTier;
 use crate::worker::Worker;
 
 /// A worker's key space and [`locks`](crate::locks), without its clients or its [`Node`].
@@ -28,6 +29,8 @@ pub trait KeyAccess: Scheduler + LockHolder {
     fn counters(&self) -> &[KeyspaceCounters];
 
     fn pause(&self) -> &Pause;
+
+    fn tier(&self) -> Option<&WorkerTier>;
 
     /// See [`Worker::publish_propagated`].
     fn publish_propagated(&mut self);
@@ -66,6 +69,11 @@ impl<N: Node> KeyAccess for Worker<N> {
 
     fn pause(&self) -> &Pause {
         self.server().pause()
+    }
+
+    #[inline]
+    fn tier(&self) -> Option<&WorkerTier> {
+        Worker::tier(self)
     }
 
     #[inline]

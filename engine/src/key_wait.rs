@@ -29,11 +29,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::{Either, select};
+use ringfort_commands::cold;
 use ringfort_commands::handlers::context::Wait as KeyWait;
 use ringfort_commands::table::spec::KeysHandler;
 use ringfort_commands::table::{Command, OwnedCommand, WaitsFor};
 use ringfort_core::clients::waiters::Waiter;
 use ringfort_core::clients::watch::Presence;
+use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::tracking::Inbox;
 use ringfort_net::clock::monotonic_us;
 use ringfort_resp::Reply;
@@ -51,6 +53,7 @@ use crate::client::Client;
 use crate::execute::Context;
 use crate::locks::Locked;
 use crate::node::Node;
+use crate::tier::NotLoaded;
 use crate::worker::{Connection, Worker};
 
 /// The interval at which a blocked client checks whether pending stream entries have become idle.
@@ -326,10 +329,17 @@ impl<N: Node> Worker<N> {
         let context = Context { now: self.server().now().wall_ms, ..blocked.context };
         let command = blocked.command.get();
         let key: Key = self.keyspace().hasher.key(name);
+        let find = |keyspace: &mut Keyspace| {
+            Vec::from_iter(cold::value_of(&context.keys(keyspace, None), name))
+        };
+        let loaded = self.load(find);
+        let loaded = self.hold_if_reading(blocked, loaded)?;
         let mut keys = context.keys(self.keyspace_mut(), None);
         // An expired key cannot serve the client. Do not delete it, since no command has accessed
         // it.
-        if keys.presence(&key) == Presence::Expired || !command.is_ready(&mut keys, &key) {
+        if keys.presence(&key) == Presence::Expired
+            || loaded.is_ok() && !command.is_ready(&mut keys, &key)
+        {
             return Ok(());
         }
         if self.check_slots(std::iter::once(command), context.caller).is_err() {
@@ -338,6 +348,8 @@ impl<N: Node> Worker<N> {
         }
         let stripes = self.stripes_of(&command);
         self.add_keys(&stripes, command.keys(), None).map_err(|_| stripes)?;
+        let loaded = self.load_for(&command, context);
+        let loaded = self.hold_if_reading(blocked, loaded)?;
         let Some(reply_to) = blocked.claim() else { return Ok(()) };
         self.remove_waiter(blocked);
         if let Some(inbox) = &blocked.inbox {
@@ -345,9 +357,30 @@ impl<N: Node> Worker<N> {
         }
         let mut reply = Vec::new();
         self.server_mut().clock_mut().start_timing();
-        self.run_admitted(&blocked.permit.admit(command, blocked.handler, context), &mut reply);
+        let admitted = blocked.permit.admit(command, blocked.handler, context);
+        match loaded {
+            Ok(()) => self.run_admitted(&admitted, &mut reply),
+            Err(error) => self.fail_unloaded(&command, &context, &error, &mut reply, None),
+        }
         reply_to.send(self, reply);
         Ok(())
+    }
+
+    /// Returns the result of loading a blocked client's values. While they are being read, fails with
+    /// its stripes, as for a lock. The end of a read causes an iteration, and so another attempt.
+    fn hold_if_reading(
+        &mut self,
+        blocked: &Blocked,
+        loaded: Result<(), NotLoaded>,
+    ) -> Result<Result<(), Error>, NumberSet> {
+        match loaded {
+            Ok(()) => Ok(Ok(())),
+            Err(NotLoaded::Failed(error)) => Ok(Err(error)),
+            Err(NotLoaded::Reading(reads)) => {
+                self.hold_for_waiter(blocked.waiter, reads);
+                Err(self.stripes_of(&blocked.command.get()))
+            }
+        }
     }
 
     /// Redirects blocked clients whose keys now belong to another node. Call this after the slot

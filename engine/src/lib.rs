@@ -33,6 +33,7 @@ mod service;
 mod session_commands;
 mod settings;
 mod shared;
+pub mod tier;
 mod tracking;
 mod transaction;
 mod unit;

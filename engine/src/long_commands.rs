@@ -11,7 +11,7 @@ use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 
 use ringfort_commands::job::{Job, Outcome};
-use ringfort_commands::table::{Command, OwnedCommand};
+use ringfort_commands::table::{Command, Handler, OwnedCommand};
 use ringfort_net::Ticks;
 use ringfort_net::spare_threads::SpareThreads;
 use ringfort_resp::error::Error;
@@ -22,11 +22,12 @@ use ringfort_server::{ConnectionId, Flow, LongReply, Wait, input, lock};
 use ringfort_store::{epoch, garbage, thread_dataset_bytes};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::admission::Admitted;
-use crate::execute::Context;
+use crate::admission::{Admitted, Permit};
+use crate::execute::{Attempted, Context};
 use crate::locks::Locked;
 use crate::node::Node;
 use crate::scripts::Reports;
+use crate::tier::{NotLoaded, when_loaded};
 use crate::unit::{Locks, Unit};
 use crate::worker::{Connection, Worker, WorkerHandle};
 
@@ -127,14 +128,45 @@ fn wait_for_turn<N: Node>(worker: &mut Worker<N>, index: ConnectionId) -> Flow {
     Flow::Wait(Wait::Executor)
 }
 
-/// Runs a long command as part of `unit`, and returns its reply. A script passes its `reports`.
+/// Waits for a command's cold values and runs it. Returns `None`, with the values in memory, if it is
+/// a long command.
+async fn run_when_read<N: Node>(
+    unit: &mut Unit<N>,
+    admitted: &Admitted<'_>,
+    mut reports: Option<&mut Reports>,
+) -> Option<Vec<u8>> {
+    let mut reply = Vec::new();
+    let mut attempt = |worker: &mut Worker<N>| {
+        worker.server_mut().clock_mut().start_timing();
+        match worker.attempt(admitted, &mut reply, reports.as_deref_mut()) {
+            Attempted::Done => {}
+            Attempted::Blocked(wait) => {
+                worker.time_out(admitted, wait, &mut reply, reports.as_deref_mut());
+            }
+            Attempted::Long => return Ok(false),
+            Attempted::Cold(reads) => return Err(NotLoaded::Reading(reads)),
+        }
+        Ok(true)
+    };
+    let has_run = when_loaded(async || unit.with(&mut attempt)).await;
+    has_run.expect("an attempt replies with its error").then_some(reply)
+}
+
+/// Runs a command for which [`Worker::run_if_short`] has returned `false`, as part of `unit`, and
+/// returns its reply. A script passes its `reports`.
 pub async fn run_in_unit<N: Node>(
     unit: &mut Unit<N>,
     command: Command<'_>,
     context: Context,
-    reports: Option<&mut Reports>,
+    mut reports: Option<&mut Reports>,
 ) -> Vec<u8> {
+    let Handler::Keys(handler) = command.spec.handler else { panic!("not a key command") };
+    let admitted = Permit::OF_NODE.admit(command, handler, context);
     unit.narrow();
+    let is_cold = unit.with(|worker| worker.needs_cold_value(&command, context));
+    if is_cold && let Some(reply) = run_when_read(unit, &admitted, reports.as_deref_mut()).await {
+        return reply;
+    }
     let worker = &unit.client.worker;
     let turn = executor(worker).turn(Work::Command).await;
     let (job, entry_bytes) = unit.with(|worker| {

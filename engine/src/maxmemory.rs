@@ -1,6 +1,7 @@
 //! Enforces `maxmemory` by evicting keys or rejecting writes. [`super::memory_use`] defines which
 //! memory counts, [`super::allowance`] when it is added up, and
-//! [`ringfort_core::maintenance::eviction`] selects the keys.
+//! [`ringfort_core::maintenance::eviction`] selects the keys. With a [tier](crate::tier), both are a
+//! last resort.
 
 use std::sync::atomic::Ordering::{Acquire, Release};
 
@@ -11,6 +12,7 @@ use ringfort_net::clock::monotonic_us;
 use ringfort_resp::error::Error;
 
 use crate::node::Node;
+use crate::tier::WorkerTier;
 use crate::worker::Worker;
 
 /// The maximum number of keys evicted between two checks of the memory use and the clock.
@@ -117,6 +119,7 @@ impl<N: Node> Worker<N> {
     fn may_evict_early(&self) -> bool {
         self.keyspace().settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
             && !self.pubsub().are_events_backlogged()
+            && !self.does_tier_prevent_eviction()
     }
 
     /// Returns whether this is a replica that ignores `maxmemory` and leaves eviction to its
@@ -158,6 +161,12 @@ impl<N: Node> Worker<N> {
         }
         let counted_bytes = self.sum_memory();
         let has_room = counted_bytes <= self.settings().maxmemory;
+        if !has_room && self.does_tier_prevent_eviction() {
+            // This write proceeds, and the next ones wait for the tier.
+            self.demote_if_due();
+            self.renew_allowance(counted_bytes, false);
+            return self.tier().map_or(Ok(()), WorkerTier::check_disk);
+        }
         if has_room || self.keyspace().settings.maxmemory_policy == MaxmemoryPolicy::NoEviction {
             self.renew_allowance(counted_bytes, false);
             return if has_room { Ok(()) } else { Err(Error::OUT_OF_MEMORY) };
@@ -182,7 +191,7 @@ impl<N: Node> Worker<N> {
         let mut steps = 0;
         let may_write = loop {
             let excess = counted_bytes.saturating_sub(self.settings().maxmemory);
-            if excess == 0 {
+            if excess == 0 || steps > 0 && self.does_tier_prevent_eviction() {
                 self.cron_mut().unevicted_bytes = None;
                 break true;
             }
@@ -231,6 +240,7 @@ impl<N: Node> Worker<N> {
             N::on_replica_eviction(&worker);
         }
         drop(worker);
+        self.note_evicted(done.map_or(0, |evicted| evicted.bytes));
         // Events hold copies of the evicted keys, which would count in the next step.
         self.publish_key_events();
         done.is_some()

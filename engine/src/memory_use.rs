@@ -11,8 +11,8 @@
 //! covers every buffer without listing them.
 //!
 //! Some memory never counts, because evicting keys for it would gain nothing: running scripts,
-//! queued invalidations and messages, input that waits for its turn or a lock, and the replication
-//! log beyond the backlog.
+//! queued invalidations and messages, input that waits for its turn or a lock, the tier's buffers,
+//! and the replication log beyond the backlog.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -91,6 +91,8 @@ pub struct MemoryUse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccountedMemory {
     pub counted_bytes: u64,
+    /// The part of that in keys, values, tables and indexes.
+    pub dataset_bytes: u64,
     /// The growth of memory outside the dataset since workers began to retain removed values, for
     /// example for a snapshot. It does not count against `maxmemory`.
     pub retained_bytes: u64,
@@ -117,6 +119,7 @@ impl MemoryUse {
         let counted_bytes = (node.dataset_bytes + overhead_bytes).max(0) as u64;
         AccountedMemory {
             counted_bytes: counted_bytes + log_bytes.min(backlog_bytes),
+            dataset_bytes: node.dataset_bytes.max(0) as u64,
             retained_bytes: (node.overhead_bytes - overhead_bytes) as u64,
             lagging_log_bytes: log_bytes.saturating_sub(backlog_bytes),
         }
@@ -129,6 +132,7 @@ impl<N: Node> Worker<N> {
         let uncounted_bytes = InFlightBytes::thread_bytes()
             + self.server().connections().deferred_input_bytes() as isize
             + self.scripts().memory_bytes() as isize
+            + self.tier().map_or(0, |tier| tier.reads().buffer_bytes() as isize)
             + self.memory_use().stateful_libraries_bytes;
         OwnBytes {
             total: ringfort_heap::thread_bytes() - uncounted_bytes,
@@ -168,6 +172,7 @@ impl<N: Node> Worker<N> {
         node.overhead_bytes +=
             control.map(|thread| thread.memory_bytes.load(Relaxed) - queued_bytes()).sum::<i64>();
         node.overhead_bytes += ringfort_heap::bytes_of_other_threads() as i64;
+        node.overhead_bytes -= self.tier().map_or(0, |it| it.shared().tier().buffer_bytes() as i64);
         let index_bytes = N::index_bytes(self);
         node.dataset_bytes += index_bytes;
         node.overhead_bytes -= index_bytes;

@@ -13,7 +13,7 @@ use ringfort_script::FunctionFlags;
 use ringfort_server::http::{Description, Observer};
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{ConnectionId, Flow, PeerHandler, ServiceEvent};
-use ringfort_store::KeyChanges;
+use ringfort_store::{Database, KeyChanges};
 
 use crate::client::Client;
 use crate::execute::Context;
@@ -110,6 +110,9 @@ pub trait Node: Sized + 'static {
 
     /// Returns whether a load has filled only a part of the databases so far.
     fn is_data_partial(worker: &Worker<Self>) -> bool;
+
+    /// Returns the databases that this worker is filling for a load or a slot import.
+    fn staged_databases(&mut self) -> impl Iterator<Item = &mut Database>;
 
     /// Returns the memory of the node's search indexes and running queries, which always counts.
     fn index_bytes(worker: &Worker<Self>) -> i64;

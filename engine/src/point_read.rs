@@ -87,7 +87,7 @@ impl<N: Node> Worker<N> {
         connection.invalidate_before_reply();
         let mut admitted = Permit::OF_POINT_READ.admit(*command, handler, context);
         admitted.first = Some(first);
-        let attempted = self.attempt(&admitted, connection.reply_buffer(), None);
+        let attempted = self.attempt_in_memory(&admitted, connection.reply_buffer(), None);
         self.keyspace_mut().databases[context.database].end_point_read();
         matches!(attempted, Attempted::Done)
     }

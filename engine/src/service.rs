@@ -140,6 +140,7 @@ impl<N: Node> Service for Worker<N> {
         self.cron().has_work()
             || self.has_locks_to_retry()
             || garbage::pending() > 0
+            || self.tier().is_some_and(|tier| tier.reads().has_work())
             || N::has_work(self)
     }
 
@@ -181,6 +182,9 @@ impl<N: Node> Worker<N> {
         /// The maximum number of allocations of deleted large values that are freed per event loop
         /// iteration. This takes well under a millisecond.
         const FREED_PER_ITERATION: usize = 2000;
+        if self.tier().is_some() {
+            self.run_tier();
+        }
         self.run_cron();
         self.retry_locks_if_due();
         garbage::free_some(FREED_PER_ITERATION);

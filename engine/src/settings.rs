@@ -2,6 +2,8 @@
 
 use ringfort_core::keyspace::view::KeyspaceSettings;
 
+use crate::tier::TierSettings;
+
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub databases: usize,
@@ -12,6 +14,7 @@ pub struct Settings {
     pub eviction_slice_us: u64,
     pub keyspace: KeyspaceSettings,
     pub defrag: DefragSettings,
+    pub tier: TierSettings,
     /// `tracking-table-max-keys`.
     pub tracked_keys_max: usize,
     /// `repl-backlog-size`. This much of the replication log counts against `maxmemory`.

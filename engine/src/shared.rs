@@ -14,6 +14,7 @@ use crate::key_wait::KeyWaits;
 use crate::memory_use::PublishedUse;
 use crate::pubsub::MessageBacklog;
 use crate::scripts;
+use crate::tier::SharedTier;
 
 /// The counters that one worker publishes and all workers read. Aligned to avoid false sharing.
 #[repr(align(128))]
@@ -60,6 +61,7 @@ pub struct Shared {
     pub key_waits: KeyWaits,
     /// See [`Exclusive`](crate::unit::Exclusive).
     pub(crate) exclusive: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) tier: Option<Arc<SharedTier>>,
 }
 
 impl Shared {
@@ -68,6 +70,7 @@ impl Shared {
         workers: usize,
         databases: usize,
         hash_seeds: [u64; 4],
+        tier: Option<Arc<SharedTier>>,
     ) -> Self {
         ringfort_heap::prepare_for_workers(workers);
         ringfort_commands::modules::register_types();
@@ -91,6 +94,7 @@ impl Shared {
             databases: SharedKeyspace::new(if workers > 1 { databases } else { 0 }),
             key_waits: KeyWaits::default(),
             exclusive: Arc::default(),
+            tier,
         }
     }
 }

@@ -26,6 +26,7 @@ use crate::pubsub::PubSub;
 use crate::scripts::Scripts;
 use crate::settings::Settings;
 use crate::shared::Shared;
+use crate::tier::{TierCounters, WorkerTier};
 
 /// A handle to the worker that a task runs on.
 pub type WorkerHandle<N> = tasks::Handle<Worker<N>>;
@@ -63,6 +64,7 @@ pub struct Worker<N: Node> {
     memory_use: MemoryUse,
     defrag: DefragSchedule,
     scripts: Scripts,
+    tier: Option<Box<WorkerTier>>,
 }
 
 impl<N: Node> Worker<N> {
@@ -83,6 +85,7 @@ impl<N: Node> Worker<N> {
         keyspace.settings = settings.keyspace.clone();
         keyspace.settings.is_replica = shared.restrictions.has(restriction::REPLICA);
         keyspace.tracking.set_limit(settings.tracked_keys_max);
+        let tier = shared.tier.clone().map(|tier| Box::new(WorkerTier::new(tier, &server)));
         Worker {
             server,
             node,
@@ -100,6 +103,7 @@ impl<N: Node> Worker<N> {
             memory_use: MemoryUse::default(),
             defrag: DefragSchedule::default(),
             scripts: Scripts::default(),
+            tier,
         }
     }
 
@@ -132,6 +136,9 @@ impl<N: Node> Worker<N> {
 
     /// Performs CONFIG RESETSTAT on this worker.
     pub fn reset_statistics(&mut self) {
+        if let Some(tier) = &self.tier {
+            tier.reads().count(|counters| *counters = TierCounters::default());
+        }
         self.server.reset_statistics();
         self.stats = WorkerStats::default();
         self.keyspace.stats = ringfort_core::keyspace::view::KeyspaceStats {
@@ -292,6 +299,14 @@ impl<N: Node> Worker<N> {
     }
 
     #[inline]
+    pub fn tier(&self) -> Option<&WorkerTier> {
+        self.tier.as_deref()
+    }
+
+    pub(crate) fn tier_mut(&mut self) -> Option<&mut WorkerTier> {
+        self.tier.as_deref_mut()
+    }
+
     pub(crate) fn offered_turn_mut(&mut self) -> &mut Option<ReadPermit> {
         &mut self.offered_turn
     }

@@ -24,6 +24,7 @@ mod scripts;
 mod search;
 mod sentinel;
 mod synchronous;
+mod tier;
 mod tls;
 mod tools;
 mod tracking;

@@ -55,8 +55,12 @@ pub(crate) enum JsonStyle {
 }
 
 impl Source {
-    /// Returns `None` unless the entry has this type.
+    /// Returns `None` unless the entry has this type. Also for a cold one, which an index's scan has
+    /// yet to reach and load.
     pub fn of(entry: EntryRef, key_type: KeyType) -> Option<Source> {
+        if entry.is_cold() {
+            return None;
+        }
         let content = match (key_type, entry.value()) {
             (KeyType::Hash, Stored::Packed(Packing::Hash, bytes)) => {
                 Content::Listpack(bytes.into())

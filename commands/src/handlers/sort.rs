@@ -24,7 +24,7 @@ use ringfort_store::values::hash::HashView;
 use ringfort_store::values::list::{self, End, ListRef};
 use ringfort_store::values::set::SetView;
 use ringfort_store::values::sorted_set::SortedSetView;
-use ringfort_store::{Key, OwnedEntry, StringValue, Type, Value};
+use ringfort_store::{EntryRef, Key, OwnedEntry, StringValue, Type, Value};
 
 use crate::cost;
 use crate::handlers::context::Cx;
@@ -48,7 +48,7 @@ fn run(cx: &mut Cx, args: &Args, may_store: bool) -> CommandResult {
     let keys = &mut cx.keys;
     let key = keys.key(args.at(1));
     let mut text = Vec::new();
-    let sorted = sorted(keys, &key, &options, &mut text)?;
+    let sorted = sorted(&mut Lookup::new(keys), &key, &options, &mut text)?;
     if let Some(destination) = options.store {
         let stored = store(keys, destination, &sorted, &options.gets);
         cx.reply.int(stored as i64);
@@ -59,10 +59,10 @@ fn run(cx: &mut Cx, args: &Args, may_store: bool) -> CommandResult {
         return Ok(());
     }
     cx.reply.array(sorted.len() * options.gets.len());
-    let mut name = Vec::new();
+    let mut lookup = Lookup::new(keys);
     for element in sorted {
         for pattern in &options.gets {
-            cx.reply.or_null(pattern.look_up(keys, element, &mut name), Reply::element);
+            cx.reply.or_null(lookup.value(pattern, element), Reply::element);
         }
     }
     Ok(())
@@ -72,6 +72,40 @@ fn run(cx: &mut Cx, args: &Args, may_store: bool) -> CommandResult {
 /// arguments.
 pub fn has_patterns(args: &Args) -> bool {
     SortOptions::parse(args, true).is_ok_and(|options| options.patterns().next().is_some())
+}
+
+/// Returns the keys that the BY pattern of a SORT command will read, without any effect on the key
+/// space. The sorted key's value must be in memory.
+pub fn weight_keys(keys: &Keys, args: &Args) -> Vec<Vec<u8>> {
+    let Ok(options) = SortOptions::parse(args, true) else { return Vec::new() };
+    let Some(by) = options.by.filter(|_| !options.is_unsorted) else { return Vec::new() };
+    let source = keys.visible(&keys.key(args.at(1)));
+    let elements = source.and_then(|entry| elements_of(entry.value()));
+    named_keys(&[by], &elements.unwrap_or_default())
+}
+
+/// Like [`weight_keys`], for the GET patterns. The weights must be in memory too.
+pub fn result_keys(keys: &mut Keys, args: &Args) -> Vec<Vec<u8>> {
+    let Ok(options) = SortOptions::parse(args, true) else { return Vec::new() };
+    if options.gets.is_empty() {
+        return Vec::new();
+    }
+    let key = keys.key(args.at(1));
+    let mut lookup = Lookup { is_access: false, ..Lookup::new(keys) };
+    let mut text = Vec::new();
+    named_keys(&options.gets, &sorted(&mut lookup, &key, &options, &mut text).unwrap_or_default())
+}
+
+fn named_keys(patterns: &[Pattern], elements: &[Element]) -> Vec<Vec<u8>> {
+    let mut names = Vec::new();
+    for pattern in patterns.iter().filter(|pattern| matches!(pattern, Pattern::Key { .. })) {
+        for &element in elements {
+            let mut name = Vec::new();
+            pattern.write_key(element, &mut name);
+            names.push(name);
+        }
+    }
+    names
 }
 
 /// Returns the error of cluster mode if a pattern of SORT may name a key outside the sorted key's
@@ -123,36 +157,56 @@ impl<'a> Pattern<'a> {
         }
     }
 
-    /// Returns the value that this BY or GET pattern of SORT yields for `element`: the string or
-    /// hash field named by replacing `*` with the element, or for `#` the element itself. Returns
-    /// `None` if the pattern has no `*`, the key or field is missing, or the key has the wrong
-    /// type. `name` is a reusable buffer for the key's name.
-    fn look_up<'k>(
-        &self,
-        keys: &'k mut Keys,
-        element: Element<'k>,
-        name: &mut Vec<u8>,
-    ) -> Option<Element<'k>> {
-        let (before, behind, field) = match *self {
-            Pattern::Element => return Some(element),
-            Pattern::Nothing => return None,
-            Pattern::Key { before, behind, field } => (before, behind, field),
-        };
+    /// Sets `name` to the key that this pattern names for `element`, if it names keys.
+    fn write_key(&self, element: Element, name: &mut Vec<u8>) {
+        let Pattern::Key { before, behind, .. } = self else { return };
         name.clear();
         name.extend_from_slice(before);
         element.with_bytes(|element| name.extend_from_slice(element));
         name.extend_from_slice(behind);
-        let key = keys.key(name);
+    }
+}
+
+/// Reads the keys of a SORT command.
+struct Lookup<'l, 'a> {
+    keys: &'l mut Keys<'a>,
+    /// Whether a read counts in the statistics and clocks, and deletes an expired key.
+    is_access: bool,
+    /// A buffer for the names that patterns form.
+    name: Vec<u8>,
+}
+
+impl<'l, 'a> Lookup<'l, 'a> {
+    fn new(keys: &'l mut Keys<'a>) -> Lookup<'l, 'a> {
+        Lookup { keys, is_access: true, name: Vec::new() }
+    }
+
+    /// Returns the value that a BY or GET pattern yields for `element`: the string or hash field
+    /// named by replacing `*` with the element, or for `#` the element itself. Returns `None` if the
+    /// pattern has no `*`, the key or field is missing, or the key has the wrong type.
+    fn value<'k>(&'k mut self, pattern: &Pattern, element: Element<'k>) -> Option<Element<'k>> {
+        let field = match *pattern {
+            Pattern::Element => return Some(element),
+            Pattern::Nothing => return None,
+            Pattern::Key { field, .. } => field,
+        };
+        pattern.write_key(element, &mut self.name);
+        let key = self.keys.key(&self.name);
         let Some(field) = field else {
-            return Some(match keys.read(&key)?.string()? {
+            return Some(match read(self.keys, &key, self.is_access)?.string()? {
                 StringValue::Bytes(bytes) => Element::Bytes(bytes),
                 StringValue::Integer(integer) => Element::Integer(integer),
             });
         };
-        let seen_from = super::hashes::seen_from(keys);
-        let hasher = keys.keyspace.hasher.clone();
-        Some(HashView::new(keys.read(&key)?.value(), seen_from)?.get(&hasher, field)?.value)
+        let seen_from = super::hashes::seen_from(self.keys);
+        let hasher = self.keys.keyspace.hasher.clone();
+        let hash = read(self.keys, &key, self.is_access)?.value();
+        Some(HashView::new(hash, seen_from)?.get(&hasher, field)?.value)
     }
+}
+
+fn read<'k>(keys: &'k mut Keys, key: &Key, is_access: bool) -> Option<EntryRef<'k>> {
+    if is_access { keys.read(key) } else { keys.visible(key) }
 }
 
 #[derive(Default)]
@@ -223,12 +277,13 @@ impl<'a> SortOptions<'a> {
 /// is applied. A missing key has none. Fails if the key is not a list, set or sorted set, or if a
 /// numeric sort meets a non-number. The elements' strings are stored in `text`.
 fn sorted<'t>(
-    keys: &mut Keys,
+    lookup: &mut Lookup,
     key: &Key,
     options: &SortOptions,
     text: &'t mut Vec<u8>,
 ) -> Result<Vec<Element<'t>>, Error> {
-    let Some(entry) = keys.read(key) else { return Ok(Vec::new()) };
+    let is_script = lookup.keys.caller.is_script;
+    let Some(entry) = read(lookup.keys, key, lookup.is_access) else { return Ok(Vec::new()) };
     let value = entry.value();
     // A job would not have the keys that patterns name.
     if options.patterns().next().is_none() {
@@ -247,15 +302,15 @@ fn sorted<'t>(
     let mut elements = copied(&elements_of(value).ok_or(Error::WRONG_TYPE)?, text);
     // A set's iteration order is not deterministic, so sort it anyway if the result is stored or
     // goes to a script.
-    let is_set_ordered = options.is_unsorted && (options.store.is_some() || keys.caller.is_script);
+    let is_set_ordered = options.is_unsorted && (options.store.is_some() || is_script);
     if is_set_ordered {
-        sort_by_text(keys, &mut elements, Pattern::Element, options.descending);
+        sort_by_text(lookup, &mut elements, Pattern::Element, options.descending);
     } else if !options.is_unsorted {
         let by = options.by.unwrap_or(Pattern::Element);
         if options.alpha {
-            sort_by_text(keys, &mut elements, by, options.descending);
+            sort_by_text(lookup, &mut elements, by, options.descending);
         } else {
-            sort_by_number(keys, &mut elements, by, options.descending)?;
+            sort_by_number(lookup, &mut elements, by, options.descending)?;
         }
     }
     let range = options.range(elements.len());
@@ -337,15 +392,14 @@ fn copied<'t>(elements: &[Element], text: &'t mut Vec<u8>) -> Vec<Element<'t>> {
 
 /// Sorts `elements` by the strings that `by` yields for them. A missing string sorts first, and
 /// elements with equal strings keep their order.
-fn sort_by_text(keys: &mut Keys, elements: &mut [Element], by: Pattern, descending: bool) {
+fn sort_by_text(lookup: &mut Lookup, elements: &mut [Element], by: Pattern, descending: bool) {
     let directed = |order: Ordering| if descending { order.reverse() } else { order };
     if by == Pattern::Element {
         return elements.sort_unstable_by(|&one, &other| directed(compare_text(one, other)));
     }
-    let mut name = Vec::new();
     let mut weighed: Vec<_> = elements
         .iter()
-        .map(|&element| (by.look_up(keys, element, &mut name).map(Element::to_vec), element))
+        .map(|&element| (lookup.value(&by, element).map(Element::to_vec), element))
         .collect();
     weighed.sort_by(|(one, _), (other, _)| directed(one.cmp(other)));
     elements.iter_mut().zip(weighed).for_each(|(place, (_, element))| *place = element);
@@ -354,15 +408,14 @@ fn sort_by_text(keys: &mut Keys, elements: &mut [Element], by: Pattern, descendi
 /// Sorts `elements` by the numbers that `by` yields for them, and then by their own text. A missing
 /// number is 0.
 fn sort_by_number(
-    keys: &mut Keys,
+    lookup: &mut Lookup,
     elements: &mut [Element],
     by: Pattern,
     descending: bool,
 ) -> Result<(), Error> {
-    let mut name = Vec::new();
     let mut weighed = Vec::with_capacity(elements.len());
     for &element in &*elements {
-        let weight = by.look_up(keys, element, &mut name).map_or(Ok(0.0), number)?;
+        let weight = lookup.value(&by, element).map_or(Ok(0.0), number)?;
         weighed.push((ordered_bits(weight), element));
     }
     // Ties are broken afterwards, so that the main sort compares integers without branches.
@@ -406,13 +459,12 @@ fn number(element: Element) -> Result<f64, Error> {
 /// Returns the number of elements stored.
 fn store(keys: &mut Keys, destination: &[u8], sorted: &[Element], gets: &[Pattern]) -> usize {
     let gets = if gets.is_empty() { &[Pattern::Element] } else { gets };
-    let mut name = Vec::new();
+    let mut lookup = Lookup::new(keys);
     let mut elements = Vec::with_capacity(sorted.len() * gets.len());
     for &element in sorted {
         for get in gets {
             // A missing value is stored as an empty string.
-            elements
-                .push(get.look_up(keys, element, &mut name).map_or(Vec::new(), Element::to_vec));
+            elements.push(lookup.value(get, element).map_or(Vec::new(), Element::to_vec));
         }
     }
     let key = keys.key(destination);

@@ -45,7 +45,7 @@ fn run_pass(keyspace: &mut Keyspace, work: usize) -> usize {
 fn contents(keyspace: &Keyspace) -> (digest::Digest, usize) {
     keyspace.databases.iter().for_each(Database::check_invariants);
     let bytes = keyspace.databases.iter().map(Database::memory_bytes).sum();
-    (digest::partial(keyspace, |_| true).finish(), bytes)
+    (digest::partial(keyspace, |_| true).0.finish(), bytes)
 }
 
 #[test]

@@ -16,7 +16,7 @@ fn stream_digests_match_redis() {
     let digest = of_value(test.keyspace.databases[0].get(&key));
     assert_eq!(hex(&digest), "509010a5d66f050e494b0a4828ba0a5c7b4a681b");
     assert_eq!(
-        hex(&partial(&test.keyspace, |_| true).finish()),
+        hex(&partial(&test.keyspace, |_| true).0.finish()),
         "4b9a82b44af19f58f48512c6cdf3903b7c8da931"
     );
     // Consumer groups do not affect the digest.

@@ -21,7 +21,7 @@ use ringfort_resp::encode::write_command;
 use ringfort_resp::slot::Slot;
 use ringfort_resp::{Batch, Limits, Parser};
 use ringfort_store::rdb::dump;
-use ringfort_store::{EntryRef, Key, Value};
+use ringfort_store::{EntryRef, Key, OwnedEntry, Value};
 
 use super::large_value::LargeValueExport;
 use crate::table::{Command, OtherDatabase};
@@ -65,13 +65,39 @@ struct TargetQueue {
     /// the one selected at its end.
     commands_len: usize,
     database: usize,
+    /// Cold entries that have yet to be queued. Within one step of the sweep, the order of keys does
+    /// not matter, so they need not split the batches of the others.
+    cold: ColdBatch,
 }
 
-/// An item in a slot migration's output queue: a batch of commands, or a large value with its
-/// database. Each item starts in database 0.
+/// Copies of cold entries, whose values the caller must read.
+#[derive(Debug, Default)]
+pub struct ColdBatch {
+    /// With their databases.
+    pub entries: Vec<(usize, OwnedEntry)>,
+    /// The size of their records.
+    bytes: usize,
+}
+
+impl ColdBatch {
+    /// Returns the commands that recreate the entries, which must have their values by now.
+    pub fn commands(&self) -> Vec<u8> {
+        let mut commands = Vec::with_capacity(self.bytes);
+        let mut selected = 0;
+        for (database, entry) in &self.entries {
+            select(&mut commands, std::mem::replace(&mut selected, *database), *database);
+            write_recreation(&mut commands, entry.get());
+        }
+        commands
+    }
+}
+
+/// An item in a slot migration's output queue: a batch of commands, a large value with its
+/// database, or cold entries. Each item starts in database 0.
 enum QueuedPart {
     Commands(Vec<u8>),
     Held(usize, LargeValueExport),
+    Cold(ColdBatch),
 }
 
 /// A slot migration batches commands into parts of about this many bytes and at most
@@ -90,10 +116,12 @@ pub struct QueueMark(Vec<usize>);
 
 /// The result of one step of a slot migration's source ([`SlotExporter::next`]): commands to send,
 /// nothing yet, or nothing left.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub enum ExportStep {
     /// Slot migration commands to send to the target node's worker with this index.
     Part(usize, Vec<u8>),
+    /// Like `Part`, once the values have been read. No later part may overtake it.
+    Cold(usize, ColdBatch),
     /// The slot migration made progress, but nothing is ready to send. Call again.
     Later,
     /// The slot migration has scanned all keys and has nothing to send until the next write.
@@ -205,6 +233,7 @@ impl SlotExporter {
                 self.early.entry(database).or_default().insert(key.bytes.into());
             }
             self.send_current_state(keyspace, database, &key);
+            self.queue_of(key.slot).push_cold();
         }
     }
 
@@ -245,6 +274,7 @@ impl SlotExporter {
             }
             queued_bytes = self.waiting_bytes() - bytes_before;
         }
+        self.queues.iter_mut().for_each(TargetQueue::push_cold);
         // Under continuous writes, the sweep and the changes each get about half of the link.
         self.sweep_after_bytes = (2 * queued_bytes).max(PART_BYTES);
         if self.is_swept() {
@@ -261,7 +291,7 @@ impl SlotExporter {
             && self.sweep_after_bytes == 0
             && self.queues.iter().all(|queue| queue.held_len == 0);
         let is_due = |queue: &TargetQueue| match queue.queue.front() {
-            Some(QueuedPart::Held(..)) => true,
+            Some(QueuedPart::Held(..) | QueuedPart::Cold(_)) => true,
             Some(QueuedPart::Commands(part)) => {
                 is_swept || queue.queue.len() > 1 || part.len() >= PART_BYTES
             }
@@ -272,6 +302,10 @@ impl SlotExporter {
         match queues.find(|queue| is_due(&self.queues[*queue])).filter(|_| !is_sweep_due) {
             Some(queue) => {
                 self.next_queue = (queue + 1) % self.queues.len();
+                if let Some(batch) = self.queues[queue].take_cold() {
+                    self.sweep_after_bytes = self.sweep_after_bytes.saturating_sub(batch.bytes);
+                    return ExportStep::Cold(queue, batch);
+                }
                 let commands = self.take(queue, PART_BYTES).expect("the queue is not empty");
                 self.sweep_after_bytes = self.sweep_after_bytes.saturating_sub(commands.len());
                 if commands.is_empty() {
@@ -289,10 +323,12 @@ impl SlotExporter {
     }
 
     /// Takes a slot migration's next commands for the target node's worker `queue`, in order. A
-    /// large value yields about `bytes_max` bytes per call. Returns `None` if the queue is empty.
+    /// large value yields about `bytes_max` bytes per call. Returns `None` if the queue is empty,
+    /// or begins with cold entries.
     pub fn take(&mut self, queue: usize, bytes_max: usize) -> Option<Vec<u8>> {
         let queue = &mut self.queues[queue];
         match queue.queue.front_mut()? {
+            QueuedPart::Cold(_) => None,
             QueuedPart::Held(database, held) => {
                 let mut commands = Vec::new();
                 select(&mut commands, 0, *database);
@@ -340,31 +376,64 @@ impl SlotExporter {
     /// Queues commands for a slot migration's target that recreate the key `entry` in its current
     /// state, replacing any value there. A large value is queued by reference, to be sent in parts.
     fn send(&mut self, slot: Slot, database: usize, entry: EntryRef<'_>) {
+        if let Some(record) = entry.record_id() {
+            let queue = self.queue_of(slot);
+            queue.cold.entries.push((database, entry.copy_as(entry.key())));
+            queue.cold.bytes += record.bytes();
+            queue.bytes += record.bytes();
+            if queue.cold.bytes >= PART_BYTES {
+                queue.push_cold();
+            }
+            return;
+        }
         if let Some(held) = LargeValueExport::of(&entry, self.held_bytes_min) {
             let queue = self.queue_of(slot);
             queue.push(QueuedPart::Held(database, held));
             queue.held_len += 1;
             return;
         }
-        let (key, mut digits) = (entry.key(), itoa::Buffer::new());
-        let expire_at = entry.expire_at();
-        let time = digits.format(expire_at.unwrap_or(0)).as_bytes();
-        match entry.value() {
-            Value::String(value) => {
-                let count = if expire_at.is_some() { 5 } else { 3 };
-                value.with_bytes(|value| {
-                    self.command(slot, database, &[&b"SET"[..], key, value, b"PXAT", time][..count])
-                });
-            }
-            _ => {
-                let payload = dump::dump(&entry, recreate::FORMAT);
-                self.command(slot, database, &restore(key, time, &payload));
-            }
+        self.queue_of(slot).add(database, |commands| write_recreation(commands, entry));
+    }
+}
+
+/// Appends a command that gives the key of `entry` its value and expiry time.
+fn write_recreation(out: &mut Vec<u8>, entry: EntryRef<'_>) {
+    let (key, mut digits) = (entry.key(), itoa::Buffer::new());
+    let expire_at = entry.expire_at();
+    let time = digits.format(expire_at.unwrap_or(0)).as_bytes();
+    match entry.value() {
+        Value::String(value) => {
+            let count = if expire_at.is_some() { 5 } else { 3 };
+            value.with_bytes(|value| {
+                let words = [&b"SET"[..], key, value, b"PXAT", time];
+                write_command(out, words[..count].iter().copied());
+            });
+        }
+        _ => {
+            let payload = dump::dump(&entry, recreate::FORMAT);
+            write_command(out, restore(key, time, &payload).into_iter());
         }
     }
 }
 
 impl TargetQueue {
+    fn push_cold(&mut self) {
+        if !self.cold.entries.is_empty() {
+            let batch = std::mem::take(&mut self.cold);
+            self.push(QueuedPart::Cold(batch));
+        }
+    }
+
+    /// Takes the first item if it consists of cold entries.
+    fn take_cold(&mut self) -> Option<ColdBatch> {
+        let QueuedPart::Cold(batch) = self.queue.front_mut()? else { return None };
+        let batch = std::mem::take(batch);
+        self.queue.pop_front();
+        self.bytes -= batch.bytes;
+        self.taken_len += 1;
+        Some(batch)
+    }
+
     fn push(&mut self, item: QueuedPart) {
         /// In a slot migration's output queue with fewer items than this, the batches are about to
         /// be sent, so compacting them is not worth a copy.

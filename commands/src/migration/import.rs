@@ -23,6 +23,15 @@ pub struct SlotImporter {
     parsed: Batch,
 }
 
+/// The next command to run of those that the source has sent together.
+#[derive(Default)]
+pub struct ImportPosition {
+    /// Where the commands that are parsed together start, and its index among them.
+    batch_offset: usize,
+    command: usize,
+    database: usize,
+}
+
 impl SlotImporter {
     /// Creates an empty staging area for the keys of an incoming slot migration. They may later be
     /// merged into `home`, the current worker's key space.
@@ -43,42 +52,53 @@ impl SlotImporter {
     /// ([`SlotExporter`](super::SlotExporter)) sent, against the staging key space. `now` is in
     /// milliseconds since the Unix epoch. Fails if a command is invalid or returns an error; the
     /// staged keys must then be discarded.
-    pub fn run(&mut self, commands: &[u8], now: i64) -> Result<(), Error> {
-        let (mut at, mut database, mut out) = (0, 0, Vec::new());
+    ///
+    /// `load` precedes each command. If it fails, a later call resumes at `position`.
+    pub fn run<E: From<Error>>(
+        &mut self,
+        commands: &[u8],
+        position: &mut ImportPosition,
+        now: i64,
+        mut load: impl FnMut(&mut Keys, &Command) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut out = Vec::new();
         let caller = Caller { is_primary: true, ..Caller::default() };
-        while at < commands.len() {
-            let rest = &commands[at..];
+        while position.batch_offset < commands.len() {
+            let rest = &commands[position.batch_offset..];
             self.parsed.clear();
             let (parsed, result) =
                 Parser::default().parse(rest, &Limits::NONE, PARSED_MAX, &mut self.parsed);
             if result.is_err() || parsed == 0 {
-                return Err(Error::new("ERR Invalid command in the slot migration stream"));
+                return Err(Error::new("ERR Invalid command in the slot migration stream").into());
             }
-            for number in 0..self.parsed.len() {
-                let Command { spec, args } = Command::of(self.parsed.args(number, rest))?;
-                let handler = match spec.handler {
+            for number in position.command..self.parsed.len() {
+                position.command = number;
+                let command = Command::of(self.parsed.args(number, rest))?;
+                let handler = match command.spec.handler {
                     Handler::Keys(handler) => handler,
                     Handler::Session(SessionCommand::Select) => {
-                        let told = usize::try_from(number::integer(args.at(1))?).ok();
+                        let told = usize::try_from(number::integer(command.args.at(1))?).ok();
                         let told = told.filter(|told| *told < self.keyspace.databases.len());
-                        database = told.ok_or(Error::DB_OUT_OF_RANGE)?;
+                        position.database = told.ok_or(Error::DB_OUT_OF_RANGE)?;
                         continue;
                     }
                     _ => {
-                        return Err(Error::text(format!(
-                            "ERR '{}' is not allowed in a slot migration",
-                            spec.name
-                        )));
+                        let name = command.spec.name;
+                        let text = format!("ERR '{name}' is not allowed in a slot migration");
+                        return Err(Error::text(text).into());
                     }
                 };
                 out.clear();
-                let keys =
+                let database = position.database;
+                let mut keys =
                     Keys { keyspace: &mut self.keyspace, database, now, caller, first: None };
+                load(&mut keys, &command)?;
                 let mut cx = Cx::new(keys, Reply::new(&mut out, Protocol::Resp2));
                 let _scope = ringfort_heap::Scope::data();
-                crate::cost::unlimited(|| handler(&mut cx, &args))?;
+                crate::cost::unlimited(|| handler(&mut cx, &command.args))?;
             }
-            at += parsed;
+            position.batch_offset += parsed;
+            position.command = 0;
         }
         Ok(())
     }

@@ -13,5 +13,5 @@ mod large_value;
 #[cfg(test)]
 mod tests;
 
-pub use export::{ExportStep, QueueMark, SlotExporter};
-pub use import::SlotImporter;
+pub use export::{ColdBatch, ExportStep, QueueMark, SlotExporter};
+pub use import::{ImportPosition, SlotImporter};

@@ -2,6 +2,7 @@
 //! source.
 
 use proptest::prelude::*;
+use ringfort_resp::error::Error;
 use ringfort_resp::slot::Slot;
 
 use super::*;
@@ -48,7 +49,8 @@ fn check(templates: &[&[&str]], before: &[Step], events: &[Event], queues: usize
     let mut carry = |departure: &mut SlotExporter, now: i64, bytes: usize, all: bool| {
         for (queue, arrival) in arrivals.iter_mut().enumerate() {
             while let Some(commands) = departure.take(queue, bytes) {
-                arrival.run(&commands, now + 10_000).expect("the target runs the migration stream");
+                import(arrival, &commands, now + 10_000)
+                    .expect("the target runs the migration stream");
                 if !all {
                     break;
                 }
@@ -143,7 +145,7 @@ fn each_target_worker_receives_only_its_slots() {
     for queue in 0..3 {
         let mut arrival = SlotImporter::new(&mut target.keyspace);
         while let Some(commands) = departure.take(queue, 1) {
-            arrival.run(&commands, source.now).unwrap();
+            import(&mut arrival, &commands, source.now).unwrap();
         }
         arrival.keyspace().databases[0].for_each(|entry| {
             assert_eq!(ringfort_resp::slot::slot_of(entry.key()).worker(3), queue)
@@ -176,7 +178,7 @@ fn the_sweep_ends_under_continuous_writes() {
             let propagated = source.keyspace.propagated.take();
             departure.follow(&source.keyspace, &propagated);
         }
-        assert_ne!(departure.next(&source.keyspace, 256), ExportStep::Nothing);
+        assert!(!matches!(departure.next(&source.keyspace, 256), ExportStep::Nothing));
         assert!(departure.backlog_bytes() < 4 * BACKLOG_BYTES);
         mark = mark.or_else(|| departure.mark());
     }
@@ -193,7 +195,23 @@ fn import_rejects_invalid_and_non_key_commands() {
         (b"*1\r\n$3\r\nABC\r\n", "ERR unknown command 'ABC', with args beginning with: "),
         (b"*-1\r\n$x", "ERR Invalid command in the slot migration stream"),
     ] {
-        let error = SlotImporter::new(&mut home.keyspace).run(bytes, 0).unwrap_err();
+        let error = import(&mut SlotImporter::new(&mut home.keyspace), bytes, 0).unwrap_err();
         assert_eq!(error.0, text);
+    }
+}
+
+/// Runs `commands` as if each had to wait for a cold value once.
+fn import(importer: &mut SlotImporter, commands: &[u8], now: i64) -> Result<(), Error> {
+    const COLD: Error = Error::new("cold");
+    let mut position = ImportPosition::default();
+    let mut is_cold = false;
+    loop {
+        let result = importer.run(commands, &mut position, now, |_, _| {
+            is_cold = !is_cold;
+            if is_cold { Err(COLD) } else { Ok(()) }
+        });
+        if result != Err(COLD) {
+            return result;
+        }
     }
 }

@@ -562,6 +562,8 @@ flags! {
         STREAMED = 25, "streamed";
         // The command affects all databases, not only the selected one.
         ALL_DATABASES = 26, "all_databases";
+        // The command uses only its keys' existence, types, expiry times and access clocks.
+        IGNORES_VALUES = 27, "ignores_values";
     }
 }
 
@@ -574,7 +576,8 @@ impl Flags {
         .union(Flags::ONLY_PROXY)
         .union(Flags::PATTERN_KEYS)
         .union(Flags::STREAMED)
-        .union(Flags::ALL_DATABASES);
+        .union(Flags::ALL_DATABASES)
+        .union(Flags::IGNORES_VALUES);
 }
 
 flags! {

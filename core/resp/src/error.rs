@@ -25,6 +25,8 @@ pub enum ErrorKind {
     PrimaryDown,
     /// The client should look for another primary, so its connection is closed.
     Unavailable,
+    /// A value is in the tier, and cannot be read from there.
+    UnreadableValue,
     /// Not a failure: the command would take long, and is to run on another thread.
     Long,
     Other,

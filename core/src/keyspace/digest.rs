@@ -15,7 +15,7 @@ use ringfort_collections::stream::{Stream, StreamId};
 use ringfort_store::values::hash::HashView;
 use ringfort_store::values::list::ListRef;
 use ringfort_store::values::set::SetView;
-use ringfort_store::{EntryRef, Packing, Type, Value};
+use ringfort_store::{EntryRef, OwnedEntry, Packing, Type, Value};
 use sha1::{Digest as _, Sha1};
 
 use crate::keyspace::view::Keyspace;
@@ -32,6 +32,16 @@ pub struct PartialDigest {
 }
 
 impl PartialDigest {
+    pub fn add(&mut self, database: usize, entry: EntryRef) {
+        let mut digest = Digest::default();
+        mix(&mut digest, entry.key());
+        mix_value(&mut digest, &entry);
+        if self.databases.len() <= database {
+            self.databases.resize(database + 1, None);
+        }
+        xor(self.databases[database].get_or_insert_default(), &sha1(&digest));
+    }
+
     /// Merges another worker's partial digest into this one.
     pub fn combine(&mut self, other: &PartialDigest) {
         if self.databases.len() < other.databases.len() {
@@ -58,22 +68,22 @@ impl PartialDigest {
 }
 
 /// Computes one worker's part of DEBUG DIGEST, over the keys that `counts` accepts. Costs a few
-/// SHA-1 hashes per entry, and does not yield.
-pub fn partial(keyspace: &Keyspace, counts: impl Fn(&[u8]) -> bool) -> PartialDigest {
-    let of_database = |database: &ringfort_store::Database| {
-        let mut sum = None;
-        database.for_each(|entry| {
-            if !counts(entry.key()) {
-                return;
-            }
-            let mut digest = Digest::default();
-            mix(&mut digest, entry.key());
-            mix_value(&mut digest, &entry);
-            xor(sum.get_or_insert_default(), &sha1(&digest));
+/// SHA-1 hashes per entry, and does not yield. Also returns copies of the cold entries with their
+/// databases, which the caller must load and [add](PartialDigest::add).
+pub fn partial(
+    keyspace: &Keyspace,
+    counts: impl Fn(&[u8]) -> bool,
+) -> (PartialDigest, Vec<(usize, OwnedEntry)>) {
+    let mut digest = PartialDigest::default();
+    let mut cold = Vec::new();
+    for (number, database) in keyspace.databases.iter().enumerate() {
+        database.for_each(|entry| match (counts(entry.key()), entry.is_cold()) {
+            (true, true) => cold.push((number, entry.copy_as(entry.key()))),
+            (true, false) => digest.add(number, entry),
+            (false, _) => {}
         });
-        sum
-    };
-    PartialDigest { databases: keyspace.databases.iter().map(of_database).collect() }
+    }
+    (digest, cold)
 }
 
 /// Computes DEBUG DIGEST-VALUE of one key. It covers the type, the value and whether there is a
@@ -201,7 +211,7 @@ mod tests {
 
     fn whole(keyspaces: &[Keyspace]) -> String {
         let mut sum = PartialDigest::default();
-        keyspaces.iter().for_each(|keyspace| sum.combine(&partial(keyspace, |_| true)));
+        keyspaces.iter().for_each(|keyspace| sum.combine(&partial(keyspace, |_| true).0));
         hex(&sum.finish())
     }
 

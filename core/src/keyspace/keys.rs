@@ -725,8 +725,9 @@ impl<'a> Keys<'a> {
             .is_some_and(|at| self.now > at)
     }
 
+    /// Returns the entry that a read would find, but has no effect.
     #[inline]
-    fn visible(&self, key: &Key) -> Option<EntryRef<'_>> {
+    pub fn visible(&self, key: &Key) -> Option<EntryRef<'_>> {
         let found = self.keyspace.databases[self.database].get(key);
         found.filter(|entry| !is_hidden(entry, self.now, self.caller))
     }

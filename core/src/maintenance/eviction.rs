@@ -181,6 +181,8 @@ pub fn evict_some(
         keys.notify(&key, EventClasses::EVICTED, "evicted");
         keys.propagate_removal(&key, keys.keyspace.settings.lazyfree_lazy_eviction);
         evicted.keys += 1;
+        // A cold value makes room in the tier, to which another one can then move.
+        evicted.bytes += entry.get().record_id().map_or(0, |record| record.bytes());
         evicted.bytes += entry.get().memory_bytes();
     }
     if evictor.key.capacity() > KEPT_KEY_BYTES_MAX {

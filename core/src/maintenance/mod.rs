@@ -2,4 +2,5 @@
 
 pub mod active_expiry;
 pub mod defrag;
+pub mod demotion;
 pub mod eviction;

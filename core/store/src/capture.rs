@@ -23,6 +23,9 @@
 //! A snapshot for Ringfort replicas may *omit* an entry in step 3, if
 //! the log overwrites it.
 //!
+//! A cold entry is not serialized here. It is passed on as a [`CapturedCold`], whose record the
+//! caller reads.
+//!
 //! After a FLUSHALL during a snapshot, only the entries that are not yet serialized are kept.
 //! SWAPDB swaps the captures along with the databases; each capture remembers its database number
 //! at the snapshot point.
@@ -35,6 +38,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
+use ringfort_tier::ExtentId;
+
+use super::cold::CapturedCold;
 use super::database::Database;
 use super::detached::CapturedTables;
 use super::entry::EntryRef;
@@ -108,6 +114,7 @@ pub(super) struct Capture {
     /// Large entries that the snapshot serializes in slices. Once the first has started, its output
     /// is fetched before the buffers in `parts`.
     held: VecDeque<SlicedEntry>,
+    cold: Vec<CapturedCold>,
     omission: Omission,
     /// The number of entries of the snapshot point that are neither serialized nor omitted.
     left: u64,
@@ -178,6 +185,8 @@ pub struct SnapshotPart {
     /// Whether this snapshot part ends in the middle of an entry. The database's next part must
     /// then directly follow this one.
     pub is_open: bool,
+    /// Entries that are in neither `bytes` nor `entries`, because they have yet to be read.
+    pub cold: Vec<CapturedCold>,
 }
 
 impl Capture {
@@ -194,6 +203,9 @@ impl Capture {
         if self.omission == Omission::On {
             self.omitted += 1;
             return;
+        }
+        if entry.is_cold() {
+            return self.take_cold(entry);
         }
         let CaptureOptions { format, reference_bytes_min, held_bytes_min, now, .. } = self.options;
         let hint = self.clock.hint(entry.access(), now);
@@ -217,8 +229,24 @@ impl Capture {
         self.count_handed_over();
     }
 
+    #[cold]
+    fn take_cold(&mut self, entry: EntryRef<'_>) {
+        self.cold.push(self.describe_cold(entry));
+        self.count_handed_over();
+    }
+
+    fn describe_cold(&self, entry: EntryRef<'_>) -> CapturedCold {
+        CapturedCold {
+            extent: entry.extent().expect("the entry is cold"),
+            database: self.number,
+            expire_at: entry.expire_at(),
+            hint: self.clock.hint(entry.access(), self.options.now),
+            format: self.options.format,
+        }
+    }
+
     fn count_handed_over(&self) {
-        let bytes = self.full_bytes + self.last_part_bytes();
+        let bytes = self.full_bytes + self.last_part_bytes() + size_of_val(&self.cold[..]);
         self.progress.handed_over_bytes.store(bytes, Relaxed);
     }
 
@@ -293,7 +321,16 @@ impl Capture {
     fn captured(&mut self, part: CapturePart) -> SnapshotPart {
         let CapturePart { bytes, entries } = part;
         let omitted = std::mem::take(&mut self.omitted);
-        SnapshotPart { database: self.number, entries, omitted, bytes, is_open: self.is_open() }
+        let cold = std::mem::take(&mut self.cold);
+        self.count_handed_over();
+        SnapshotPart {
+            database: self.number,
+            entries,
+            omitted,
+            bytes,
+            is_open: self.is_open(),
+            cold,
+        }
     }
 
     /// Handles a flush of the stripe. Calls `share` for the removed tables if they have entries to
@@ -318,6 +355,7 @@ impl Capture {
     /// Discards all buffered output, because the snapshot was aborted.
     fn abandon(&mut self) {
         self.parts.clear();
+        self.cold.clear();
         self.full_bytes = 0;
         while !self.held.is_empty() {
             self.drop_first_held();
@@ -355,6 +393,7 @@ impl StripeData {
             full_bytes: 0,
             progress: Arc::clone(&progress),
             held: VecDeque::new(),
+            cold: Vec::new(),
             omission: Omission::Off,
             left: len as u64,
             omitted: 0,
@@ -449,6 +488,22 @@ impl Database {
         }
     }
 
+    /// Takes a cold entry for the running snapshot, if it refers to the record `id` and the snapshot
+    /// has not reached it. So records can be serialized in the order of the file.
+    pub fn capture_record(&mut self, key: &Key<'_>, id: ExtentId) -> Option<CapturedCold> {
+        let StripeData { stripe, capture, phase, .. } =
+            self.stripes.get_for_snapshot(key.slot.stripe())?;
+        let capture = capture.as_mut().filter(|it| !it.progress.is_aborted.load(Relaxed))?;
+        let (table, position) = stripe.locate(key)?;
+        let (_, entry) = table.get(position, key.bytes)?;
+        if entry.phase() == *phase || entry.record_id() != Some(id) {
+            return None;
+        }
+        entry.set_phase(*phase);
+        capture.left -= 1;
+        Some(capture.describe_cold(entry))
+    }
+
     /// Sets whether a running snapshot omits the entries of a locked stripe that change. Reset it
     /// before unlocking.
     pub fn set_omitting(&mut self, stripe: usize, omits: bool) {
@@ -531,7 +586,9 @@ impl Database {
             if is_over {
                 self.captured.retain(|captured| captured.stripe != stripe);
             }
-            if let Some(part) = part.filter(|part| part.entries + part.omitted > 0 || !is_over) {
+            let has_entries =
+                |part: &SnapshotPart| part.entries + part.omitted > 0 || !part.cold.is_empty();
+            if let Some(part) = part.filter(|part| has_entries(part) || !is_over) {
                 return Some(part);
             }
         }

@@ -80,6 +80,10 @@ impl KeyChanges {
 }
 
 impl ChangeFeed {
+    pub(super) fn covers(&self, key: &[u8]) -> bool {
+        self.filter.covers(key)
+    }
+
     /// Records a change of `entry`, whose value leaves the database if `is_released`.
     #[cold]
     pub(super) fn record(&mut self, entry: EntryRef, is_released: bool) {
@@ -90,7 +94,7 @@ impl ChangeFeed {
         if self.changes.keys.last().is_none_or(|last| **last != *key) {
             self.changes.keys.push(key.into());
         }
-        if is_released {
+        if is_released && !entry.is_cold() {
             self.changes.released.add(entry.value().outside_bytes());
         }
     }

@@ -18,7 +18,9 @@ use ringfort_collections::defrag::Mover;
 use ringfort_collections::key::same_bytes;
 use ringfort_collections::{Buffer, Hash, List, Set, SortedSet, Stream};
 use ringfort_resp::text::number::parse_integer;
+use ringfort_tier::{Extent, ExtentId, Record};
 
+use super::cold;
 use super::epoch::retire_entry;
 use super::extension::ExtensionValue;
 use super::garbage;
@@ -58,6 +60,7 @@ enum Content<'a> {
     Large(Arc<Large>),
     Packed(Packing, &'a [u8]),
     Boxed(LargeValue),
+    Cold(Record),
 }
 
 impl Content<'_> {
@@ -83,6 +86,7 @@ impl Content<'_> {
                 (StorageKind::Extension, size_of::<*mut dyn ExtensionValue>())
             }
             Content::Boxed(large) => (boxed_kind(large), POINTER_BYTES),
+            Content::Cold(_) => (StorageKind::Cold, size_of::<Record>()),
         };
         EntryShape { kind, expires, phase, key_bytes, value_bytes }
     }
@@ -163,10 +167,13 @@ impl<'a> EntryRef<'a> {
         }
     }
 
+    /// # Panics
+    /// If the value [is cold](Self::is_cold).
     #[inline]
     pub fn value(&self) -> Value<'a> {
         let shape = self.shape();
         match shape.kind {
+            StorageKind::Cold => used_while_cold(),
             StorageKind::Inline
             | StorageKind::InlineRaw
             | StorageKind::Integer
@@ -198,11 +205,63 @@ impl<'a> EntryRef<'a> {
         }
     }
 
+    /// Whether the value is in the tier. Only its type is known then.
+    #[inline]
+    pub fn is_cold(&self) -> bool {
+        StorageKind::from_bits(self.header() >> KIND_SHIFT) == StorageKind::Cold
+    }
+
+    /// Returns what to read for a cold value.
+    pub fn extent(&self) -> Option<Extent> {
+        self.with_record(Record::extent)
+    }
+
+    pub fn record_id(&self) -> Option<ExtentId> {
+        self.with_record(Record::id)
+    }
+
+    /// Calls `f` with the record of a cold value.
+    #[inline]
+    pub(super) fn with_record<R>(&self, f: impl FnOnce(&Record) -> R) -> Option<R> {
+        if !self.is_cold() {
+            return None;
+        }
+        // SAFETY: the value of an entry of this kind is a record (`write_content`), which the entry
+        // owns. The aligned copy is never dropped, and a record is not changed through `&`.
+        let record = unsafe {
+            self.start
+                .add(self.shape().value_offset())
+                .cast::<ManuallyDrop<Record>>()
+                .read_unaligned()
+        };
+        Some(f(&record))
+    }
+
+    /// Returns the value's size in memory. A string counts without its spare capacity, and a sparse
+    /// value in full.
+    pub(super) fn value_bytes(&self) -> usize {
+        match self.value() {
+            Value::String(string) => string.len(),
+            Value::Packed(_, packed) => packed.len(),
+            Value::Extension(value) => size_of_val(value) + value.expanded_bytes(),
+            large => large.outside_bytes(),
+        }
+    }
+
     /// The value if it is a string.
+    ///
+    /// # Panics
+    /// If the value [is cold](Self::is_cold).
     #[inline(always)]
     pub fn string(&self) -> Option<StringValue<'a>> {
         let shape = self.shape();
-        (shape.kind.value_type() == Type::String).then(|| self.string_of(shape))
+        if shape.kind.value_type() == Some(Type::String) {
+            return Some(self.string_of(shape));
+        }
+        if shape.kind == StorageKind::Cold {
+            used_while_cold();
+        }
+        None
     }
 
     #[inline(always)]
@@ -229,6 +288,9 @@ impl<'a> EntryRef<'a> {
     #[inline]
     pub(super) fn prefetch_value(&self) {
         const LINES_MAX: usize = 32;
+        if self.is_cold() {
+            return;
+        }
         if let Value::String(StringValue::Bytes(bytes)) | Value::Packed(_, bytes) = self.value() {
             bytes.chunks(LINE_BYTES).take(LINES_MAX).for_each(|line| prefetch(line.as_ptr()));
         }
@@ -358,12 +420,21 @@ impl<'a> EntryRef<'a> {
 
     #[inline]
     pub fn value_type(&self) -> Type {
-        StorageKind::from_bits(self.header() >> KIND_SHIFT).value_type()
+        let kind = StorageKind::from_bits(self.header() >> KIND_SHIFT);
+        kind.value_type().unwrap_or_else(|| self.cold_type())
+    }
+
+    #[cold]
+    fn cold_type(&self) -> Type {
+        cold::type_of_tag(self.with_record(Record::tag).expect("the entry is cold"))
     }
 
     /// Returns the name that TYPE reports.
     pub fn type_name(&self) -> &'static str {
-        self.value().type_name()
+        match self.with_record(Record::tag) {
+            Some(tag) => cold::type_name_of_tag(tag),
+            None => self.value().type_name(),
+        }
     }
 
     /// Returns the bytes used by the entry and its value, excluding the hash table.
@@ -386,6 +457,9 @@ impl<'a> EntryRef<'a> {
     #[inline(never)]
     fn outside_bytes(&self) -> usize {
         let shape = self.shape();
+        if shape.kind == StorageKind::Cold {
+            return 0;
+        }
         if shape.kind != StorageKind::Large {
             return self.value().outside_bytes();
         }
@@ -397,14 +471,21 @@ impl<'a> EntryRef<'a> {
     /// this entry: its own allocation is worth moving, or its value is stored out of line.
     pub(super) fn may_be_worth_moving(&self) -> bool {
         let shape = self.shape();
-        shape.kind.is_outside()
+        shape.kind.is_outside() && shape.kind != StorageKind::Cold
             || ringfort_heap::is_worth_moving(self.start.addr().get(), shape.layout())
     }
 
     /// Copies the entry under another key, with the same expiry and access clock. Large strings and
     /// collections are shared copy-on-write, even across workers, and both
     /// entries count a shared part in [`Self::memory_bytes`].
+    ///
+    /// # Panics
+    /// If the value is cold and `key` is another one, because a record contains its key.
     pub fn copy_as(&self, key: &[u8]) -> OwnedEntry {
+        if let Some(record) = self.with_record(Record::clone) {
+            assert!(self.has_key(key), "a cold value is renamed");
+            return OwnedEntry::new(key, Content::Cold(record), self.expire_at(), self.access());
+        }
         let shape = self.shape();
         let content = match self.value() {
             Value::String(StringValue::Integer(number)) => Content::Integer(number),
@@ -458,13 +539,19 @@ impl<'a> EntryRef<'a> {
 
 impl std::fmt::Debug for EntryRef<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Entry")
-            .field("key", &self.key().escape_ascii().to_string())
-            .field("value", &self.value())
-            .field("expire_at", &self.expire_at())
-            .field("access", &self.access())
-            .finish()
+        let mut entry = f.debug_struct("Entry");
+        entry.field("key", &self.key().escape_ascii().to_string());
+        match self.record_id() {
+            Some(record) => entry.field("record", &record),
+            None => entry.field("value", &self.value()),
+        };
+        entry.field("expire_at", &self.expire_at()).field("access", &self.access()).finish()
     }
+}
+
+#[cold]
+fn used_while_cold() -> ! {
+    panic!("a cold value is used before it has been loaded")
 }
 
 #[inline]
@@ -490,6 +577,7 @@ unsafe impl Send for OwnedEntry {}
 const _: fn() = || {
     fn is_send<T: Send>() {}
     is_send::<LargeValue>();
+    is_send::<Record>();
 };
 
 impl OwnedEntry {
@@ -685,12 +773,19 @@ impl OwnedEntry {
         self.set_content(Content::Packed(packing, packed), expire_at, access);
     }
 
+    /// Replaces the value with its record in the tier, keeping the expiry and access clock.
+    pub(super) fn set_cold(&mut self, record: Record) {
+        let (expire_at, access) = (self.get().expire_at(), self.get().access());
+        self.set_content(Content::Cold(record), expire_at, access);
+    }
+
     /// Borrows the value mutably. Modifying a packed collection may reallocate the entry.
     #[inline]
     pub fn value_mut(&mut self) -> ValueMut<'_> {
         let entry = self.get();
         let shape = entry.shape();
         let packing = match shape.kind {
+            StorageKind::Cold => used_while_cold(),
             StorageKind::Inline
             | StorageKind::InlineRaw
             | StorageKind::Integer
@@ -826,7 +921,7 @@ impl OwnedEntry {
         }
     }
 
-    fn mark_raw(&mut self) {
+    pub(super) fn mark_raw(&mut self) {
         let shape = self.get().shape();
         if shape.kind == StorageKind::Inline {
             let (expire_at, access) = (self.get().expire_at(), self.get().access());
@@ -911,14 +1006,29 @@ impl OwnedEntry {
         }
     }
 
-    /// Releases the entry's out-of-line value: drops its reference to a large string, or discards a
-    /// large collection, which may be freed incrementally.
+    /// Takes the record out of a cold entry. As with [`Self::take_large`], the entry owns no value
+    /// until it gets new content.
+    fn take_record(&mut self) -> Record {
+        let entry = self.get();
+        let (shape, expire_at, access) = (entry.shape(), entry.expire_at(), entry.access());
+        assert_eq!(shape.kind, StorageKind::Cold);
+        // SAFETY: the kind changes no offset. `write_content` has stored a record, whose ownership
+        // passes to the caller. Point reads never follow it, so it need not be retired.
+        unsafe {
+            let emptied = EntryShape { kind: StorageKind::Integer, ..shape };
+            write_front(self.start, emptied, expire_at, access);
+            self.start.add(shape.value_offset()).cast::<Record>().read_unaligned()
+        }
+    }
+
+    /// Releases the entry's out-of-line value: drops its reference to a large string or a record, or
+    /// discards a large collection, which may be freed incrementally.
     #[cold]
     fn drop_outside(&mut self) {
-        if self.get().shape().kind == StorageKind::Large {
-            large_string::retire(self.take_large());
-        } else {
-            garbage::discard(self.take_boxed());
+        match self.get().shape().kind {
+            StorageKind::Large => large_string::retire(self.take_large()),
+            StorageKind::Cold => drop(self.take_record()),
+            _ => garbage::discard(self.take_boxed()),
         }
     }
 
@@ -1141,6 +1251,7 @@ unsafe fn write_content(start: NonNull<u8>, shape: EntryShape, content: Content<
             Content::Packed(_, packed) => {
                 ptr::copy_nonoverlapping(packed.as_ptr(), target.as_ptr(), packed.len());
             }
+            Content::Cold(record) => target.cast::<Record>().write_unaligned(record),
             Content::Boxed(large) => {
                 let pointer = match large {
                     LargeValue::List(list) => Box::into_raw(list).cast::<()>(),

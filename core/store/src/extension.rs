@@ -38,6 +38,12 @@ pub trait ExtensionValue: Any + Debug + DropSome + Send {
     /// shared counts in full.
     fn memory_bytes(&self) -> usize;
 
+    /// Returns what [`Self::memory_bytes`] would be if no part were left out for being zero. That
+    /// much is saved.
+    fn expanded_bytes(&self) -> usize {
+        self.memory_bytes()
+    }
+
     /// Returns a copy, for COPY, long reads and the rollback of scripts. A large value must share
     /// its parts with the copy until either changes them.
     fn duplicate(&self) -> Box<dyn ExtensionValue>;
@@ -112,13 +118,17 @@ pub fn register(groups: &[&[&'static ExtensionType]]) {
     TYPES.get_or_init(|| groups.concat());
 }
 
+pub(crate) fn registered() -> &'static [&'static ExtensionType] {
+    TYPES.get().map_or(&[], Vec::as_slice)
+}
+
 pub fn type_named(name: &str) -> Option<&'static ExtensionType> {
-    TYPES.get()?.iter().copied().find(|it| it.name == name)
+    registered().iter().copied().find(|it| it.name == name)
 }
 
 /// Whether `name` is that of an extension type in any case, as SCAN's TYPE option may spell it.
 pub fn is_type_name(name: &str) -> bool {
-    TYPES.get().is_some_and(|types| types.iter().any(|it| it.name.eq_ignore_ascii_case(name)))
+    registered().iter().any(|it| it.name.eq_ignore_ascii_case(name))
 }
 
 impl dyn ExtensionValue {

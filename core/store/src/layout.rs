@@ -10,7 +10,7 @@
 //! | 0 or 4 | value length, if the header's field is 127 |
 //! | 0 or 8 | expiry, in milliseconds since the Unix epoch |
 //! | … | key |
-//! | … | value, or a pointer to a large string or collection |
+//! | … | value, a pointer to a large string or collection, or a cold value's record |
 //!
 //! An 11-byte key with a 32-byte value thus takes 48 bytes. The allocation's size is not stored: it
 //! follows from the header ([`EntryShape::allocated_bytes`]). A value is overwritten in place if
@@ -64,6 +64,8 @@ pub(super) enum StorageKind {
     /// A string in its own allocation. It is reference-counted, so that it can still be sent after
     /// the key is overwritten.
     Large = 2,
+    /// A value of any type that is in the tier. The entry stores its record.
+    Cold = 3,
     /// A string stored in its key's allocation, like `Inline`, but modified by APPEND or a similar
     /// command. OBJECT ENCODING reports `raw` at any length.
     InlineRaw = 4,
@@ -90,6 +92,7 @@ impl StorageKind {
             0 => StorageKind::Inline,
             1 => StorageKind::Integer,
             2 => StorageKind::Large,
+            3 => StorageKind::Cold,
             4 => StorageKind::InlineRaw,
             5 => StorageKind::PackedList,
             6 => StorageKind::PackedIntset,
@@ -128,15 +131,16 @@ impl StorageKind {
         self as u8 >= StorageKind::List as u8
     }
 
-    /// Whether the value is stored out of line, as a large string or a large collection.
+    /// Whether the value is stored out of line, as a large string, a large collection or a record.
     #[inline]
     pub(super) fn is_outside(self) -> bool {
-        self == StorageKind::Large || self.is_boxed()
+        matches!(self, StorageKind::Large | StorageKind::Cold) || self.is_boxed()
     }
 
+    /// Returns the value's type, which the kind of a cold one does not tell.
     #[inline]
-    pub(super) fn value_type(self) -> Type {
-        match self {
+    pub(super) fn value_type(self) -> Option<Type> {
+        Some(match self {
             StorageKind::Inline
             | StorageKind::Integer
             | StorageKind::Large
@@ -147,7 +151,8 @@ impl StorageKind {
             StorageKind::PackedSortedSet | StorageKind::SortedSet => Type::SortedSet,
             StorageKind::Stream => Type::Stream,
             StorageKind::Extension => Type::Extension,
-        }
+            StorageKind::Cold => return None,
+        })
     }
 }
 

@@ -22,6 +22,7 @@ pub mod access_clock;
 mod buckets;
 mod capture;
 mod changes;
+pub mod cold;
 mod counters;
 mod database;
 mod defrag;

@@ -259,6 +259,11 @@ impl LockSet {
         is_locked
     }
 
+    /// Like [`Self::try_lock_in_background`], for work that does without the stripes that it misses.
+    pub fn try_lock_unless_reserved(&self, stripe: usize) -> bool {
+        self.has(stripe) || self.reservations.allow(stripe, Priority::LAST) && self.try_lock(stripe)
+    }
+
     /// Returns the stripes that background work has found parked or reserved since the last call.
     /// Tasks can pass those on to each other forever, so the work must queue for them.
     pub fn take_missed(&self) -> NumberSet {

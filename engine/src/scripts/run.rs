@@ -64,6 +64,11 @@ pub fn start<N: Node>(
     if let Err(error) = worker.check_slots(std::iter::once(*command), connection.session().caller) {
         return worker.reject(connection, command.spec, error);
     }
+    match worker.read_for_unit(index, std::iter::once(*command), worker.context_of(connection)) {
+        Ok(None) => {}
+        Ok(Some(wait)) => return wait,
+        Err(error) => return worker.reject(connection, command.spec, error),
+    }
     let out_of_memory = worker.make_room_for(connection.session().caller).is_err();
     // On a single worker all stripes are free of charge, and spare the script its undo log. Without a
     // free interpreter, they make it wait for the suspended scripts.

@@ -59,6 +59,17 @@ pub fn exec<N: Node>(
         worker.unwatch(connection);
         return worker.reject(connection, command.spec, error);
     }
+    match worker.read_for_unit(index, commands.clone(), worker.context_of(connection)) {
+        Ok(None) => {}
+        Ok(Some(wait)) => {
+            connection.session_mut().transaction = Some(transaction);
+            return wait;
+        }
+        Err(error) => {
+            worker.unwatch(connection);
+            return worker.reject(connection, command.spec, Error::exec_abort(&error.0));
+        }
+    }
     let contents = Contents { is_out_of_memory: room.is_err(), ..contents };
     let keys = || {
         let named = commands.clone().flat_map(|command| command.keys());

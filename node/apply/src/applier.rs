@@ -11,6 +11,7 @@ use ringfort_cluster::slots::SlotSet;
 use ringfort_commands::table::{Command, Handler, OwnedCommand, SessionCommand, lookup};
 use ringfort_core::keyspace::guards::Loan;
 use ringfort_engine::locks::{lock, lock_all};
+use ringfort_engine::tier::{ReadSet, wait_for_room};
 use ringfort_engine::{Context as CommandContext, Prepared};
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
@@ -40,6 +41,8 @@ pub struct Applier {
     parser: Parser,
     transaction: Option<Vec<OwnedCommand>>,
     reply: Vec<u8>,
+    /// The cold values of the next commands.
+    reads: Option<ReadSet>,
 }
 
 /// A part of the stream that cannot run under the applier's locks.
@@ -65,6 +68,7 @@ impl Applier {
             parser: Parser::default(),
             transaction: None,
             reply: Vec::new(),
+            reads: None,
         }
     }
 
@@ -93,7 +97,9 @@ impl Applier {
         input.extend_from_slice(bytes);
         let result = self.run(cx, &input, replconf).await;
         self.input = input;
+        self.reads = None;
         next_iteration().await;
+        wait_for_room(cx).await;
         result
     }
 
@@ -134,8 +140,20 @@ impl Applier {
             locked.release(cx);
             let Some(task) = task? else { return Ok(()) };
             self.parser.restart();
+            self.read_ahead(cx, &input[self.applied..]).await;
             self.run_task(cx, task).await?;
         }
+    }
+
+    /// Reads the cold values of the first commands of `input` together, and without locks.
+    async fn read_ahead(&mut self, cx: &Handle<impl Context>, input: &[u8]) {
+        if cx.borrow().tier().is_none() {
+            return;
+        }
+        wait_for_room(cx).await;
+        let context = CommandContext::of_node(self.database, cx.borrow().now().wall_ms);
+        let reads = cx.borrow_mut().read_ahead(input, context);
+        self.reads.insert(reads).done().await;
     }
 
     /// Returns false if no plan is worthwhile for the next commands.
@@ -219,6 +237,9 @@ impl Applier {
         };
         let command = Command { spec, args };
         match (spec.handler, &mut self.transaction) {
+            (Handler::Keys(_), None) if !Self::try_load(cx, self.database, &command) => {
+                return Ok(Some(Task::Command(command.into())));
+            }
             (Handler::Keys(_) | Handler::Session(Select), None) => {
                 self.run_command(cx, command, prepared)
             }
@@ -241,6 +262,13 @@ impl Applier {
         Ok(None)
     }
 
+    /// Returns whether the values of a key command are in memory now.
+    #[inline]
+    fn try_load(cx: &mut impl Context, database: usize, command: &Command) -> bool {
+        cx.tier().is_none()
+            || cx.try_load(CommandContext::of_node(database, cx.now().wall_ms), command)
+    }
+
     /// Runs a key command or a valid SELECT.
     #[inline]
     fn run_command(&mut self, cx: &mut impl Context, command: Command, prepared: &Prepared) {
@@ -260,7 +288,14 @@ impl Applier {
 
     fn run_transaction(&mut self, cx: &mut impl Context, loan: &Loan) -> Option<Task> {
         let queue = self.transaction.take()?;
-        if queue.iter().any(|it| matches!(it.spec.handler, Handler::Node(_) | Handler::Script(_))) {
+        let needs_task = |command: &OwnedCommand| match command.spec.handler {
+            Handler::Node(_) | Handler::Script(_) => true,
+            // What these commands use depends on the earlier ones.
+            Handler::Session(_) => cx.tier().is_some(),
+            _ if command.get().has_pattern_keys() => cx.tier().is_some(),
+            _ => !Self::try_load(cx, self.database, &command.get()),
+        };
+        if queue.iter().any(needs_task) {
             return Some(Task::Transaction(queue));
         }
         let unprepared = Prepared::default();

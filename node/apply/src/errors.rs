@@ -3,6 +3,7 @@
 //! | error | primary's stream | AOF |
 //! | --- | --- | --- |
 //! | a write with unknown syntax or payload | breaks the link | stops the load |
+//! | a write whose cold value is unreadable | breaks the link, for a full sync | stops the load |
 //! | any other, on a replica that evicts | evicts the command's keys | evicts the command's keys |
 //! | any other, by default | is logged and skipped | is logged and skipped |
 //! | any other, with `propagation-error-behavior panic` | ends a read-only replica | stops the load |
@@ -20,7 +21,7 @@ use ringfort_commands::table::{Command, Flags, Handler, Spec};
 use ringfort_config::PropagationError;
 use ringfort_engine::Context as CommandContext;
 use ringfort_process::temporary_files;
-use ringfort_resp::error::Error;
+use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_resp::log_text;
 
 use crate::Context;
@@ -89,6 +90,9 @@ pub fn note_primary_key_error(
     context: &CommandContext,
     error: &Error,
 ) {
+    if error.kind() == ErrorKind::UnreadableValue {
+        return note_unreadable(cx, command.spec, error);
+    }
     let is_malformed = cx.stream_mut().errors.dry_run(command).is_err();
     let is_unsupported = is_malformed || is_unsupported_write(command.spec, error.kind());
     if !is_unsupported && may_lack_keys(cx) {
@@ -109,6 +113,16 @@ pub fn note_primary_error(cx: &mut impl Context, spec: &Spec, error: &Error) {
         return;
     }
     handle_primary_error(cx, spec, &error.0, is_unsupported_write(spec, error.kind()));
+}
+
+/// Ends the link or the load. Only a full sync replaces the value.
+fn note_unreadable(cx: &mut impl Context, spec: &Spec, error: &Error) {
+    let is_file = cx.stream().shared.is_file.load(Relaxed);
+    if !is_file {
+        cx.history().update(|it| it.mark_inconsistent());
+    }
+    let reason = format!("the command '{}' cannot be applied: {}", spec.name, error.0);
+    cx.stream_mut().errors.pending.get_or_insert(FatalError { reason, is_partial: true, is_file });
 }
 
 fn handle_primary_error(cx: &mut impl Context, spec: &Spec, text: &str, is_unsupported: bool) {

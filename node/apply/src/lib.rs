@@ -25,6 +25,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use ringfort_cluster::slots::SlotSet;
 use ringfort_commands::table::{Command, OwnedCommand};
 use ringfort_config::Config;
+use ringfort_engine::tier::ReadSet;
 use ringfort_engine::{Context as CommandContext, KeyAccess, Prepared};
 use ringfort_resp::Batch;
 use ringfort_resp::args::{Args, OwnedArgs};
@@ -82,6 +83,12 @@ pub trait Host<N>: Sized {
         prepared: &Prepared,
         reply: &mut Vec<u8>,
     );
+
+    /// Loads the values that a key command needs, unless that has to wait or fails.
+    fn try_load(&mut self, context: CommandContext, command: &Command) -> bool;
+
+    /// See [`ringfort_engine::Worker::read_ahead`].
+    fn read_ahead(&mut self, input: &[u8], context: CommandContext) -> ReadSet;
 
     /// See [`ringfort_engine::apply_unit`].
     fn apply_unit(

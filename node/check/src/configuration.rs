@@ -141,6 +141,12 @@ fn describe_node(config: &Config, report: &mut Report) {
         (None, bytes) => format!("{bytes} bytes, policy {policy}"),
     };
     report.add("maxmemory", limit);
+    if config.tier.is_on() {
+        report.add("tier", format!("{} bytes in {}", value("tier-size"), value("tier-dir")));
+        if maxmemory.bytes() == 0 {
+            report.warnings.push("The tier stays empty until maxmemory is set.".to_owned());
+        }
+    }
 }
 
 fn describe_sentinel(loaded: &LoadedConfig, report: &mut Report) -> Result<(), Damage> {
@@ -217,12 +223,23 @@ fn validate(config: &Config, role: Role) -> Result<(), String> {
         // 0 lets startup choose by the number of CPUs.
         let workers = config.threading.workers.max(1) as usize;
         ringfort_data::validate_workers(workers)?;
+        config.tier.check()?;
+        validate_tier_directory(config)?;
         if config.cluster.cluster_enabled {
             ringfort_control::validate_ports(config, workers)?;
         }
     }
     ringfort_process::validate_listeners(config)?;
     ringfort_process::probe_listeners(config)
+}
+
+fn validate_tier_directory(config: &Config) -> Result<(), String> {
+    // Startup has entered `dir` by then.
+    let path = Path::new(&value(config, "dir")).join(config.tier.dir.as_path());
+    if config.tier.is_on() && !path.is_dir() {
+        return Err(format!("tier-dir {} is not a directory", path.display()));
+    }
+    Ok(())
 }
 
 fn damage_of(error: ConfigError) -> Damage {

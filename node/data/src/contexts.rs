@@ -102,6 +102,14 @@ impl ringfort_apply::Host<DataNode> for Worker {
         Worker::apply_command(self, context, command, prepared, reply);
     }
 
+    fn try_load(&mut self, context: Context, command: &Command) -> bool {
+        self.load_for(command, context).is_ok()
+    }
+
+    fn read_ahead(&mut self, input: &[u8], context: Context) -> ringfort_engine::tier::ReadSet {
+        Worker::read_ahead(self, input, context)
+    }
+
     async fn apply_unit(worker: &WorkerHandle, context: Context, commands: Vec<OwnedCommand>) {
         // Boxed, because DEBUG LOADAOF is among the commands that it can run.
         Box::pin(ringfort_engine::apply_unit(worker, context, commands)).await;

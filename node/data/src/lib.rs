@@ -20,6 +20,7 @@ mod shutdown;
 mod simulation;
 mod start;
 mod throttle;
+mod tier;
 mod usage;
 mod worker;
 

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_config::{Config, Directive, EvictionPolicy, RdbCompat, SetError};
 use ringfort_core::keyspace::view::{KeyspaceSettings, MaxmemoryPolicy};
+use ringfort_engine::tier::TierSettings;
 use ringfort_engine::{DefragSettings, Settings};
 use ringfort_links::role::update_restrictions;
 use ringfort_links::synchronous::driver::step;
@@ -37,6 +38,11 @@ pub fn engine_settings(config: &Config) -> Settings {
             cycle_max: memory.active_defrag_cycle_max,
             ignore_bytes: memory.active_defrag_ignore_bytes,
             slice_us: config.valkey.active_defrag_cycle_us,
+        },
+        tier: TierSettings {
+            value_sizes: config.tier.value_bytes_min as usize
+                ..=config.tier.value_bytes_max as usize,
+            is_eager: config.tier.is_eager,
         },
         tracked_keys_max: config.clients.tracking_table_max_keys as usize,
         backlog_bytes: config.replication.repl_backlog_size_bytes as u64,

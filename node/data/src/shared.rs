@@ -34,7 +34,8 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// Fails, with a message for the log, if the state of synchronous replication cannot be loaded.
+    /// Fails, with a message for the log, if the tier cannot be created, or the state of synchronous
+    /// replication cannot be loaded.
     pub fn new(
         server: Arc<ringfort_server::Shared>,
         workers: usize,
@@ -51,6 +52,7 @@ impl Shared {
             workers,
             config.databases(),
             hash_seeds,
+            crate::tier::create(&config)?,
         );
         let (history, config) =
             (Arc::new(History::new(replid, &engine)), Arc::new(Fact::new(config)));

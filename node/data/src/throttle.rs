@@ -1,17 +1,20 @@
-//! Delays clients' writes while a replica, the AOF, a slot export or an index is behind. The rules
-//! are in [`pressure`] for replicas and the AOF, in [`backlog`] for exports, and in [`feed`] for
-//! indexes. A primary's stream waits only for an index.
+//! Delays clients' writes while a replica, the AOF, a slot export, an index or the tier is behind.
+//! The rules are in [`pressure`] for replicas and the AOF, in [`backlog`] for exports, and in [`feed`]
+//! for indexes. A primary's stream waits only for an index or the tier.
 //!
 //! A worker checks once per iteration in which it has written, and before each write while there is
 //! any pressure or export. A delayed command has not started and holds no locks.
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_commands::table::Command;
+use ringfort_commands::cold;
+use ringfort_commands::table::{Command, Flags, Handler};
+use ringfort_core::keyspace::keys::Caller;
+use ringfort_engine::tier::WorkerTier;
 use ringfort_links::pressure;
 use ringfort_migration::backlog;
 use ringfort_replication::throttle::Pressure;
-use ringfort_server::conditions::wake_all;
+use ringfort_server::conditions::{until_or_deadline, wake_all};
 use ringfort_server::tasks::sleep_ms;
 use ringfort_server::{ConnectionId, Flow, Service, Wait};
 
@@ -26,8 +29,8 @@ const STALL_CHECK_MS: u64 = 100;
 #[derive(Default)]
 pub struct WriteThrottle {
     /// For each [`Cause`], the delayed connections and whether a task will resume them.
-    delayed: [Vec<ConnectionId>; 3],
-    has_task: [bool; 3],
+    delayed: [Vec<ConnectionId>; 4],
+    has_task: [bool; 4],
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,6 +39,7 @@ enum Cause {
     LogReader,
     Export,
     Index,
+    Tier,
 }
 
 /// Makes the connection wait if its command must be delayed. Returns `None` if it may proceed.
@@ -84,7 +88,23 @@ fn cause_of_delay(
     if worker.node().search.is_behind && feed::delays(worker, connection, command) {
         return Some(Cause::Index);
     }
+    // Deleting keys needs no memory, but any write that loads a value does.
+    let adds_data = |it: &Command| {
+        it.spec.flags.contains(Flags::DENYOOM)
+            || matches!(it.spec.handler, Handler::Script(_))
+            || cold::value_keys(it).next().is_some()
+    };
+    if worker.tier().is_some_and(|tier| waits_for(tier, session.caller))
+        && session.runs_any(command, adds_data)
+    {
+        return Some(Cause::Tier);
+    }
     None
+}
+
+/// Whether `caller` waits for the tier. A client gets an error instead while the disk fails.
+fn waits_for(tier: &WorkerTier, caller: Caller) -> bool {
+    tier.is_behind() && (caller.is_primary || tier.check_disk().is_ok())
 }
 
 fn resume_later(worker: &mut Worker, cause: Cause) {
@@ -94,6 +114,13 @@ fn resume_later(worker: &mut Worker, cause: Cause) {
             Cause::LogReader => pressure::wait_for_relief(&handle).await,
             Cause::Export => sleep_ms(&handle, STALL_CHECK_MS).await,
             Cause::Index => sleep_ms(&handle, 1).await,
+            Cause::Tier => {
+                // The deadline covers a disk that has begun to fail.
+                let deadline_us = handle.borrow().server().now().mono_us + STALL_CHECK_MS * 1000;
+                let has_room =
+                    |worker: &mut Worker| !worker.tier().is_some_and(WorkerTier::is_behind);
+                until_or_deadline(&handle, deadline_us, has_room).await;
+            }
         }
         let mut worker = handle.borrow_mut();
         worker.node_mut().throttle.has_task[cause as usize] = false;

@@ -11,6 +11,7 @@ use ringfort_commands::table::{Command, NodeCommand, SessionCommand, Spec};
 use ringfort_config::Config;
 use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::keyspace::keys::Caller;
+use ringfort_engine::tier::WorkerTier;
 use ringfort_engine::{AccountedMemory, Context, Prepared};
 use ringfort_links::synchronous::gate;
 use ringfort_links::{
@@ -28,7 +29,7 @@ use ringfort_server::http::{Description, Observer};
 use ringfort_server::tasks::AsyncMutex;
 use ringfort_server::tasks::Tasks;
 use ringfort_server::{ConnectionId, Flow, ServiceEvent};
-use ringfort_store::KeyChanges;
+use ringfort_store::{Database, KeyChanges};
 
 use crate::cluster::{WorkerCluster, publish_on_bus, take_announced_map};
 use crate::cron::run_periodic_work;
@@ -223,6 +224,11 @@ impl ringfort_engine::Node for DataNode {
         load::is_data_partial(worker)
     }
 
+    fn staged_databases(&mut self) -> impl Iterator<Item = &mut Database> {
+        let imported = self.migrations.imported_keys().flat_map(|keyspace| &mut keyspace.databases);
+        self.persistence.loaded_databases().chain(imported)
+    }
+
     #[inline]
     fn index_bytes(worker: &Worker) -> i64 {
         worker.node().search.indexes.memory_bytes()
@@ -246,7 +252,8 @@ impl ringfort_engine::Node for DataNode {
         let node = worker.node();
         if (node.replication.is_pressured()
             || node.migrations.has_exports()
-            || node.search.is_behind)
+            || node.search.is_behind
+            || worker.tier().is_some_and(WorkerTier::is_behind))
             && let Some(flow) = delay_write(worker, index, connection, command)
         {
             return Some(flow);

@@ -46,7 +46,7 @@ pub fn snapshot_bytes_for(cx: &impl Context, stage: ReplicaStage, log_bytes: usi
 /// the container's memory limit.
 pub fn limit_buffers_to_container(cx: &mut impl Context, accounted: AccountedMemory) {
     const RETRY_MS: u64 = 20;
-    let AccountedMemory { counted_bytes, retained_bytes, lagging_log_bytes } = accounted;
+    let AccountedMemory { counted_bytes, retained_bytes, lagging_log_bytes, .. } = accounted;
     let Some(container_bytes) = cgroup::memory_limit() else { return };
     let (room, now_ms) = (room_bytes(container_bytes, counted_bytes), cx.now().mono_ms());
     // A node that is over the limit and still runs has swap.
@@ -68,7 +68,7 @@ pub fn limit_buffers_to_container(cx: &mut impl Context, accounted: AccountedMem
     }
     // While writes are paused, as for the save of a shutdown, a snapshot's buffers cannot grow.
     let is_growing = retained_bytes >= room / 2 && !cx.pause().holds_writes();
-    if is_growing && snapshot::abort_for_memory(cx) {
+    if is_growing && snapshot::abort(cx) {
         ringfort_server::warning!(
             "Aborting the snapshot: its buffers ({} bytes) no longer fit the container's memory limit \
              ({container_bytes} bytes). Lower maxmemory or raise the limit.",

@@ -32,6 +32,9 @@ pub(super) enum ExportError {
     /// The target's error reply.
     #[error("{0}")]
     Refused(String),
+    /// The error of a read from the tier.
+    #[error("{0}")]
+    Unreadable(String),
     #[error("The target does not support this slot migration protocol")]
     Unsupported,
     #[error("Timed out before streaming completed")]

@@ -8,16 +8,17 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 
-use futures_util::future::join;
+use futures_util::future::{join, try_join_all};
 use ringfort_cluster::handover::{Handover, Signals, Step};
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::machine::MigrationStage;
 use ringfort_cluster::slots::SlotSet;
-use ringfort_commands::migration::{ExportStep, QueueMark, SlotExporter};
+use ringfort_commands::migration::{ColdBatch, ExportStep, QueueMark, SlotExporter};
 use ringfort_control::Control;
 use ringfort_core::keyspace::guards::StripeGuard;
 use ringfort_engine::background::{self, BackgroundWork};
 use ringfort_engine::locks::writes_settled;
+use ringfort_engine::tier::resident;
 use ringfort_net::clock::monotonic_us;
 use ringfort_resp::Value;
 use ringfort_server::Handle;
@@ -297,8 +298,12 @@ impl Destination {
                 behind.fetch_sub(1, Relaxed);
                 wake_all(&mut *cx.borrow_mut());
             }
-            let (is_idle, is_part) =
-                (next == ExportStep::Nothing, matches!(next, ExportStep::Part(..)));
+            let next = match next {
+                ExportStep::Cold(queue, batch) => ExportStep::Part(queue, read(cx, batch).await?),
+                next => next,
+            };
+            let is_idle = matches!(next, ExportStep::Nothing);
+            let is_part = matches!(next, ExportStep::Part(..));
             if let ExportStep::Part(queue, commands) = next {
                 let mut answer: Answer<'_> = Box::pin(async move {
                     let queue = queue.to_string();
@@ -364,7 +369,7 @@ fn next_export_part(
     let locked = StripeGuard::new(cx);
     let next = exporter.next(locked.keyspace(), ENTRIES_PER_ITERATION);
     let is_behind = is_export_behind(&*locked, &exporter);
-    let is_close = next == ExportStep::Nothing
+    let is_close = matches!(next, ExportStep::Nothing)
         || !holds_writes
             && mark.as_ref().is_some_and(|mark| exporter.has_passed(mark))
             && !is_behind;
@@ -383,6 +388,18 @@ fn next_export_part(
     });
     export.check()?;
     Ok((next, is_close))
+}
+
+/// Reads the values of cold entries, all at once, and returns the commands that recreate them.
+async fn read(cx: &Handle<impl Context>, mut batch: ColdBatch) -> Result<Vec<u8>, ExportError> {
+    let entries = batch.entries.drain(..).map(|(database, entry)| async move {
+        let entry = resident(cx, entry).await;
+        entry
+            .map(|entry| (database, entry))
+            .map_err(|error| ExportError::Unreadable(error.0.into()))
+    });
+    batch.entries = try_join_all(entries).await?;
+    Ok(batch.commands())
 }
 
 fn hold_writes(cx: &mut impl Context, name: NodeId, until_ms: u64) {

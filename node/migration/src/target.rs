@@ -7,8 +7,11 @@ use std::rc::Rc;
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::machine::MigrationStage;
 use ringfort_cluster::slots::{SlotSet, parse_slot};
-use ringfort_commands::migration::SlotImporter;
-use ringfort_engine::locks::{lock, lock_all, write_importing_slots};
+use ringfort_commands::migration::{ImportPosition, SlotImporter};
+use ringfort_commands::table::Command;
+use ringfort_core::keyspace::keys::Keys;
+use ringfort_engine::locks::{lock, lock_all, write_importing_slots, write_with};
+use ringfort_engine::tier::{self, NotLoaded};
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::Slot;
@@ -16,7 +19,7 @@ use ringfort_resp::text::number;
 use ringfort_server::Handle;
 use ringfort_server::conditions::until_on;
 use ringfort_server::pause::{Pause, PauseBy};
-use ringfort_server::tasks::{call_on, next_iteration, on_all_workers};
+use ringfort_server::tasks::{call_on, next_iteration, on_all_workers, task_on_worker};
 use ringfort_store::number_set::NumberSet;
 
 use crate::{Context, stops_background_removal, tell_control};
@@ -60,10 +63,8 @@ pub async fn sync_slots<C: Context>(
         let owner = owner.filter(|owner| *owner < cx.borrow().workers());
         let commands = args.at(5).to_vec();
         cx.borrow_mut().make_room_for_import().map_err(|_| OUT_OF_MEMORY)?;
-        let run = move |cx: &mut C| import_batch(cx, name, &commands);
-        // The final files would lack these keys, and yet the source would delete them.
-        let is_shutting_down = |pause: &Pause| pause.is_by(PauseBy::Shutdown);
-        write_importing_slots(cx, owner.ok_or(Error::SYNTAX)?, is_shutting_down, run).await?;
+        let import = async move |cx: Handle<C>| import_when_loaded(&cx, name, commands).await;
+        task_on_worker(cx, owner.ok_or(Error::SYNTAX)?, import).await?;
     } else if args.is(2, "snapshot-eof") && args.len() == 4 {
         tell_control(&mut *cx.borrow_mut(), move |it| {
             it.report_copy_progress(name, MigrationStage::Keeping, 0)
@@ -217,11 +218,36 @@ pub async fn drop_received<C: Context>(cx: Handle<C>, name: NodeId) {
     tell_replicas_of_end(&mut *cx.borrow_mut(), name, false);
 }
 
-fn import_batch(cx: &mut impl Context, name: NodeId, commands: &[u8]) -> Result<(), Error> {
+/// Runs a batch of the source's commands on this worker's staged keys.
+async fn import_when_loaded<C: Context>(
+    cx: &Handle<C>,
+    name: NodeId,
+    commands: Vec<u8>,
+) -> Result<(), Error> {
+    // The final files would lack these keys, and yet the source would delete them.
+    let is_shutting_down = |pause: &Pause| pause.is_by(PauseBy::Shutdown);
+    let own_stripe = NumberSet::of(cx.borrow().keyspace().own.at(0));
+    let mut position = ImportPosition::default();
+    tier::when_loaded(async || {
+        tier::wait_for_room(cx).await;
+        let import = |cx: &mut C| import_batch(cx, name, &commands, &mut position);
+        write_with(cx, own_stripe, is_shutting_down, import).await
+    })
+    .await
+}
+
+fn import_batch(
+    cx: &mut impl Context,
+    name: NodeId,
+    commands: &[u8],
+    position: &mut ImportPosition,
+) -> Result<(), NotLoaded> {
     let now = cx.now();
-    let (importer, is_due) =
-        cx.migrations_mut().imports.accept(name, now.mono_ms()).ok_or(NO_MOVE)?;
-    let result = importer.run(commands, now.wall_ms);
+    let reads = cx.tier().map(|tier| tier.reads().clone());
+    let accepted = cx.migrations_mut().imports.accept(name, now.mono_ms());
+    let (importer, is_due) = accepted.ok_or(NO_MOVE)?;
+    let load = |keys: &mut Keys, command: &Command| tier::load_for(reads.as_ref(), keys, command);
+    let result = importer.run(commands, position, now.wall_ms, load);
     let propagated = importer.propagated().take();
     if is_due {
         tell_control(cx, move |control| {

@@ -21,7 +21,7 @@ pub enum PersistenceError {
     Interleaved(#[from] ringfort_replication::interleaved::StreamError),
     #[error("the file writer thread has stopped")]
     WriterStopped,
-    #[error("cancelled")]
+    #[error("cancelled; the log says why")]
     Cancelled,
     #[error("the data is being loaded")]
     Loading,

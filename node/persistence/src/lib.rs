@@ -151,6 +151,11 @@ impl<C> Persistence<C> {
         &self.snapshot
     }
 
+    /// Returns the databases that a load is filling on this worker, if any.
+    pub fn loaded_databases(&mut self) -> impl Iterator<Item = &mut ringfort_store::Database> {
+        self.load.iter_mut().flat_map(LoadTarget::databases_mut)
+    }
+
     #[inline]
     pub fn aof(&self) -> &AofProgress {
         &self.aof

@@ -22,6 +22,7 @@ use ringfort_core::maintenance::eviction;
 use ringfort_core::propagation::dialect::Dialect;
 use ringfort_engine::locks::{TaskGuard, lock_all};
 use ringfort_engine::scripts::{Functions, LibraryPolicy, check_library};
+use ringfort_engine::tier::{WorkerTier, wait_for_room};
 use ringfort_heap::Scope;
 use ringfort_net::clock;
 use ringfort_replication::identity::Replid;
@@ -174,6 +175,8 @@ pub struct Loader {
     pace: Pace,
     /// The load is paused to honour `key-load-delay`.
     is_paused: bool,
+    /// The last feed found the tier behind.
+    awaits_tier: bool,
     /// The keys of the current feed, which the shared counter lacks.
     uncounted_keys: u64,
 }
@@ -190,6 +193,7 @@ impl InFlight {
     /// Waits, on the loader's worker, until there is room.
     pub async fn wait(self, cx: &Handle<impl Context>) {
         until(cx, move |_| !self.is_full()).await;
+        wait_for_room(cx).await;
     }
 }
 
@@ -234,14 +238,15 @@ impl Loader {
             ended: None,
             pace: Pace::begin(),
             is_paused: false,
+            awaits_tier: false,
             uncounted_keys: 0,
         }
     }
 
     /// Returns whether reading the RDB should pause, because too many parsed keys are in flight to
-    /// other workers or `key-load-delay` applies.
+    /// other workers, the tier is behind, or `key-load-delay` applies.
     pub fn is_ahead(&self) -> bool {
-        self.in_flight.is_full() || self.is_paused
+        self.in_flight.is_full() || self.awaits_tier || self.is_paused
     }
 
     /// Pauses or resumes the load according to `delay`, the value of `key-load-delay`.
@@ -259,7 +264,12 @@ impl Loader {
     }
 
     pub fn in_flight_if_full(&self) -> Option<InFlight> {
-        self.in_flight.is_full().then(|| self.in_flight.clone())
+        (self.in_flight.is_full() || self.awaits_tier).then(|| self.in_flight.clone())
+    }
+
+    /// Notes that [`InFlight::wait`] has returned.
+    pub fn note_waited(&mut self) {
+        self.awaits_tier = false;
     }
 
     /// Returns the RDB's length in bytes if its end was reached since the last call.
@@ -289,6 +299,7 @@ impl Loader {
         let keys = std::mem::take(&mut self.uncounted_keys);
         cx.persistence().shared.loading.keys_loaded.fetch_add(keys, Relaxed);
         self.reader = Some(reader);
+        self.awaits_tier = cx.tier().is_some_and(WorkerTier::is_behind);
         self.keep_pace(cx.config().persistence.key_load_delay);
         result
     }
@@ -485,6 +496,10 @@ impl Loader {
 }
 
 impl LoadTarget {
+    pub(crate) fn databases_mut(&mut self) -> &mut [Database] {
+        &mut self.databases
+    }
+
     fn insert(
         &mut self,
         database: usize,

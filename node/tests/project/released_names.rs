@@ -142,6 +142,8 @@ fn names_of_a_node() {
     seen.add(&clustered);
     seen.add_fields(&format!("# cluster-info\n{}", clustered.connect().run("CLUSTER INFO").text()));
     seen.add(&Start::ringfort(1).with_tls(&CertificateDirectory::create()).node());
+    let tiered = Start::ringfort(1).option("--tier-dir", ".").option("--tier-size", "1gb");
+    seen.add(&tiered.node());
     seen.compare("node");
 }
 

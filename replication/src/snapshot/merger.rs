@@ -285,7 +285,7 @@ mod tests {
         Chunk {
             worker,
             crc,
-            part: SnapshotPart { database: 0, entries, omitted: 0, bytes, is_open },
+            part: SnapshotPart { entries, bytes, is_open, ..SnapshotPart::default() },
         }
     }
 

@@ -18,7 +18,7 @@ pub enum Owner {
 enum Cancellation {
     /// In favour of another operation, or because nobody wants the result.
     Preempted,
-    OutOfMemory,
+    Failed,
 }
 
 #[derive(Debug, Default)]
@@ -49,8 +49,8 @@ impl Schedule {
     }
 
     /// Cancels the snapshot in a way that counts as its failure.
-    pub fn abort_for_memory(&mut self) -> bool {
-        self.cancel_as(Cancellation::OutOfMemory)
+    pub fn abort(&mut self) -> bool {
+        self.cancel_as(Cancellation::Failed)
     }
 
     /// Handles FLUSHALL and BGSAVE CANCEL. After FLUSHALL, a BGSAVE would keep the flushed data in
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn the_first_cancellation_decides_whether_the_snapshot_has_failed() {
         let (mut aborted, mut preempted) = (running(Owner::Task), running(Owner::Task));
-        assert!(aborted.abort_for_memory() && !aborted.cancel() && !aborted.was_preempted());
-        assert!(preempted.cancel() && !preempted.abort_for_memory() && preempted.was_preempted());
+        assert!(aborted.abort() && !aborted.cancel() && !aborted.was_preempted());
+        assert!(preempted.cancel() && !preempted.abort() && preempted.was_preempted());
     }
 }

@@ -43,6 +43,8 @@ pub enum Wait {
     Backlog,
     /// The connection's next command is a long read, and waits for its turn to compute.
     Executor,
+    /// The connection's next command needs values that are being read from the tier.
+    Disk,
     /// The connection has used up its time for this event loop iteration.
     NextIteration,
 }

@@ -98,6 +98,11 @@ impl<T: Element> Paged<T> {
         self.memory_bytes
     }
 
+    /// Returns the size of all elements, allocated or not.
+    pub fn expanded_bytes(&self) -> usize {
+        self.len * size_of::<T>()
+    }
+
     #[inline]
     pub fn get(&self, index: usize) -> T {
         match &self.pages {

@@ -43,6 +43,7 @@ const fn each_key(name: &'static str, handler: KeysHandler) -> Spec {
     Spec::new(name, -2)
         .run(handler)
         .split(Split::Sum)
+        .flags("ignores_values")
         .acl("keyspace")
         .arguments(const { &[KEY.multiple()] })
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
@@ -52,7 +53,7 @@ const fn each_key(name: &'static str, handler: KeysHandler) -> Spec {
 const fn set_expiry(name: &'static str, handler: KeysHandler) -> Spec {
     Spec::new(name, -3)
         .run(handler)
-        .flags("write fast")
+        .flags("write fast ignores_values")
         .acl("keyspace")
         .keys(const { &[KeySpec::at(1, "RW update")] })
         .history(&[("7.0.0", "`NX`, `XX`, `GT` and `LT`.")])
@@ -63,7 +64,7 @@ const fn read_expiry(name: &'static str, handler: KeysHandler) -> Spec {
     Spec::new(name, 2)
         .run(handler)
         .point_read(PointRead::Key)
-        .flags("readonly fast")
+        .flags("readonly fast ignores_values")
         .acl("keyspace")
         .keys(const { &[KeySpec::at(1, "RO access")] })
         .arguments(&[KEY])
@@ -97,7 +98,7 @@ pub const COMMANDS: &[Spec] = &[
     Spec::new("type", 2)
         .run(keys::key_type)
         .point_read(PointRead::Value)
-        .flags("readonly fast")
+        .flags("readonly fast ignores_values")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY])
@@ -134,7 +135,7 @@ pub const COMMANDS: &[Spec] = &[
     ),
     Spec::new("persist", 2)
         .run(expire::persist)
-        .flags("write fast")
+        .flags("write fast ignores_values")
         .acl("keyspace")
         .keys(&[KeySpec::at(1, "RW update")])
         .arguments(&[KEY])
@@ -362,13 +363,13 @@ const OBJECT_SUBCOMMANDS: &[Spec] = &[
         "O(1)",
         "Returns the encoding of a key's value.",
     ),
-    inspect("object|freq", object::freq).docs(
+    inspect("object|freq", object::freq).flags("ignores_values").docs(
         "4.0.0",
         "O(1)",
         "Returns a key's access frequency counter under an LFU policy.",
     ),
     help("object|help", "6.2.0").acl("keyspace"),
-    inspect("object|idletime", object::idletime).docs(
+    inspect("object|idletime", object::idletime).flags("ignores_values").docs(
         "2.2.3",
         "O(1)",
         "Returns the seconds since a key was last accessed.",

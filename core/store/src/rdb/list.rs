@@ -146,6 +146,14 @@ impl ListDecoder {
     }
 }
 
+/// Converts a packed list to a quicklist.
+pub(crate) fn unpacked(packed: &[u8], builder: &DecodeContext) -> Collection {
+    let limit = Limit::of_setting(builder.limits.list_max_listpack_size.into());
+    let mut list = List::new();
+    list.push_listpack(Listpack::new(packed), limit);
+    Collection::Large(crate::LargeValue::List(Box::new(list)))
+}
+
 /// Decodes a quicklist node and appends it to `list`. If it is the list's only node (`is_only`) and
 /// a listpack within `limit`, returns it as a packed list instead.
 fn push_node(

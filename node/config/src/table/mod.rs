@@ -13,6 +13,7 @@ pub mod redis;
 pub mod replication;
 pub mod search;
 pub mod threading;
+pub mod tier;
 pub mod tls;
 pub mod valkey;
 
@@ -22,7 +23,7 @@ use std::sync::LazyLock;
 use super::directive::Directive;
 
 /// Returns each topic's heading in the manual and its directives.
-pub fn topics() -> [(&'static str, &'static [Directive]); 15] {
+pub fn topics() -> [(&'static str, &'static [Directive]); 16] {
     [
         ("Network", network::DIRECTIVES),
         ("Access", access::DIRECTIVES),
@@ -30,6 +31,7 @@ pub fn topics() -> [(&'static str, &'static [Directive]); 15] {
         ("Workers", threading::DIRECTIVES),
         ("Clients", clients::DIRECTIVES),
         ("Memory", memory::DIRECTIVES),
+        ("Tier", tier::DIRECTIVES),
         ("Encodings", encoding::DIRECTIVES),
         ("Search", search::DIRECTIVES),
         ("Monitoring", monitoring::DIRECTIVES),
@@ -58,8 +60,9 @@ pub fn find(name: &[u8]) -> Option<&'static Directive> {
 
 /// Returns whether `name` is a directive that has no effect on a proxy, but on the nodes behind it.
 pub fn is_for_data_nodes(name: &[u8]) -> bool {
-    const TOPICS: [&[Directive]; 6] = [
+    const TOPICS: [&[Directive]; 7] = [
         memory::DIRECTIVES,
+        tier::DIRECTIVES,
         encoding::DIRECTIVES,
         persistence::DIRECTIVES,
         replication::DIRECTIVES,

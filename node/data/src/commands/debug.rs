@@ -1,6 +1,10 @@
 //! DEBUG: subcommands for tests and introspection.
 
+use futures_util::{StreamExt, TryStreamExt};
+use ringfort_commands::cold::ColdValue;
+use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::keyspace::{debug, digest};
+use ringfort_engine::tier::{resident, when_loaded};
 use ringfort_links::publish::replicate_keyless;
 use ringfort_persistence::{append_only, stored};
 use ringfort_resp::args::{Args, OwnedArgs};
@@ -11,10 +15,9 @@ use ringfort_resp::text::number;
 use ringfort_resp::text::number::hex;
 use ringfort_resp::{Protocol, Reply};
 use ringfort_server::tasks::{call_on, on_all_workers, on_worker};
-use ringfort_store::number_set::NumberSet;
 
 use crate::cluster::is_gone;
-use crate::commands::{control_thread, with_all_workers, with_stripes};
+use crate::commands::{control_thread, with_all_workers};
 use crate::worker::{Client, Worker};
 
 type Switch = fn(&mut Worker, bool);
@@ -189,24 +192,35 @@ async fn sleep(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     Ok(client.reply(|reply| reply.ok()))
 }
 
+/// The cold values that DEBUG DIGEST reads at a time.
+const DIGEST_READS_MAX: usize = 32;
+
 async fn whole_digest(client: &Client) -> Result<Vec<u8>, Error> {
     let digest =
         |worker: &mut Worker| digest::partial(worker.keyspace(), |key| !is_gone(worker, key));
     let parts = with_all_workers(client, digest).await?;
     let mut whole = digest::PartialDigest::default();
-    parts.iter().for_each(|part| whole.combine(part));
+    for (part, cold) in parts {
+        whole.combine(&part);
+        let loads = cold.into_iter().map(|(database, entry)| async move {
+            resident(&client.worker, entry).await.map(|entry| (database, entry))
+        });
+        let mut loaded = futures_util::stream::iter(loads).buffered(DIGEST_READS_MAX);
+        while let Some((database, entry)) = loaded.try_next().await? {
+            whole.add(database, entry.get());
+        }
+    }
     Ok(client.reply(|reply| reply.simple(&hex(&whole.finish()))))
 }
 
 async fn value_digests(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let (args, database) = (args.args().from(2), client.database);
-    let stripes = args.iter().map(|key| slot_of(key).stripe()).collect();
     let digests = |worker: &mut Worker| {
         let keyspace = worker.keyspace();
         let entry = |key| keyspace.databases[database].get(&keyspace.hasher.key(key));
         args.iter().map(|key| hex(&digest::of_value(entry(key)))).collect::<Vec<_>>()
     };
-    let digests = with_stripes(client, stripes, digests).await?;
+    let digests = with_values(client, args, digests).await?;
     Ok(client.reply(|reply| reply.array_of(digests, |reply, digest| reply.simple(&digest))))
 }
 
@@ -214,9 +228,29 @@ async fn object(client: &Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     let args = args.args();
     let (key, database, now) = (args.at(2), client.database, client.now);
     let line = |worker: &mut Worker| debug::object_line(worker.keyspace(), database, now, key);
-    let line = with_stripes(client, NumberSet::of(slot_of(key).stripe()), line).await?;
+    let line = with_values(client, args.from(2).first(1), line).await?;
     let line = line.ok_or(Error::NO_SUCH_KEY)?;
     Ok(client.reply(|reply| reply.simple(&line)))
+}
+
+/// Runs `work` while the keys `names` are locked and have their values, even if they have expired.
+async fn with_values<T>(
+    client: &Client,
+    names: Args<'_>,
+    work: impl FnOnce(&mut Worker) -> T,
+) -> Result<T, Error> {
+    let database = client.database;
+    let find = |keyspace: &mut Keyspace| {
+        let entry = |name| keyspace.databases[database].get(&keyspace.hasher.key(name));
+        let extents = names.iter().filter_map(|name| entry(name)?.extent());
+        extents.map(|extent| ColdValue { database, extent }).collect()
+    };
+    let locked = client.enter(names.iter().map(|name| slot_of(name).stripe()).collect()).await?;
+    let loaded =
+        when_loaded(async || locked.with(&client.worker, |worker| worker.load(find))).await;
+    let result = loaded.map(|()| locked.with(&client.worker, work));
+    client.leave(locked);
+    result
 }
 
 /// `DEBUG POPULATE count [prefix [size]]`: each worker creates the keys in its own stripes.

@@ -339,6 +339,7 @@ impl<'a> KeyDump<'a> {
             Some((entry.copy_as(key), ttl_ms, keyspace.settings.clone()))
         });
         let Some((entry, ttl_ms, settings)) = found else { return Ok(None) };
+        let entry = ringfort_engine::tier::resident(&client.worker, entry).await?;
         let is_long = dump::check_cost(&entry.get()).is_err();
         let dump = move || settings.dump(&entry.get());
         let payload = if is_long {

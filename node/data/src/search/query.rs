@@ -85,7 +85,9 @@ pub async fn contents(
     if keys_len > OWN_SCAN_KEYS_MAX {
         return Err(NOT_BUILT);
     }
-    let documents = locked.with(&client.worker, |worker| scan::all_documents(worker, definition));
+    let scan =
+        async || locked.with(&client.worker, |worker| scan::all_documents(worker, definition));
+    let documents = ringfort_engine::tier::when_loaded(scan).await?;
     with_private_changes(call, Arc::new(index.empty_contents()), documents).await
 }
 

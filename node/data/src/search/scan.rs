@@ -1,16 +1,20 @@
 //! Reads the existing keys into indexes. Those that begin together share one pass.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
+use ringfort_commands::cold::ColdValue;
+use ringfort_core::keyspace::view::Keyspace;
 use ringfort_engine::locks::lock;
+use ringfort_engine::tier::{NotLoaded, when_loaded};
 use ringfort_resp::slot::SLOTS;
 use ringfort_search::contents::Change;
 use ringfort_search::index::{Backlog, Index, ScanPosition};
 use ringfort_search::routes::Routes;
 use ringfort_search::schema::Definition;
 use ringfort_search::source::Source;
-use ringfort_server::tasks::Steps;
+use ringfort_server::tasks::{Steps, sleep_ms};
 use ringfort_store::number_set::NumberSet;
 use ringfort_store::{Cursor, EntryRef, Type};
 
@@ -21,6 +25,9 @@ use crate::worker::{Worker, WorkerHandle};
 /// yield more than this many documents.
 const STEP_KEYS_MAX: usize = 128;
 const STEP_DOCUMENTS_MAX: usize = 4096;
+
+/// The pause after a cold document could not be read.
+const RETRY_MS: u64 = 1000;
 
 /// Starts a task for the scans of these indexes that are due.
 pub fn start<'a>(worker: &mut Worker, indexes: impl Iterator<Item = &'a Arc<Index>>) {
@@ -35,14 +42,41 @@ pub fn start<'a>(worker: &mut Worker, indexes: impl Iterator<Item = &'a Arc<Inde
 }
 
 /// Returns all documents of an index at once. All stripes must be locked.
-pub fn all_documents(worker: &Worker, definition: &Definition) -> Vec<Change> {
+pub fn all_documents(
+    worker: &mut Worker,
+    definition: &Definition,
+) -> Result<Vec<Change>, NotLoaded> {
+    let covers = |key: &[u8]| definition.covers(key);
+    worker
+        .load(|keyspace| cold_documents(keyspace, 0..SLOTS, Cursor::START, usize::MAX, covers))?;
     let mut found = Vec::new();
     worker.keyspace().databases[0].scan_slots(0..SLOTS, Cursor::START, usize::MAX, |entry| {
         if definition.covers(entry.key()) {
             found.extend(document_of(entry, definition));
         }
     });
-    found
+    Ok(found)
+}
+
+/// Returns the cold documents among those that a scan with these arguments visits.
+fn cold_documents(
+    keyspace: &Keyspace,
+    slots: Range<usize>,
+    from: Cursor,
+    limit: usize,
+    covers: impl Fn(&[u8]) -> bool,
+) -> Vec<ColdValue> {
+    let mut cold = Vec::new();
+    keyspace.databases[0].scan_slots(slots, from, limit, |entry| {
+        if is_document(entry) && covers(entry.key()) {
+            cold.extend(entry.extent().map(|extent| ColdValue { database: 0, extent }));
+        }
+    });
+    cold
+}
+
+fn is_document(entry: EntryRef) -> bool {
+    matches!(entry.value_type(), Type::Hash | Type::Extension)
 }
 
 fn document_of(entry: EntryRef, definition: &Definition) -> Option<Change> {
@@ -60,8 +94,14 @@ async fn run(worker: WorkerHandle, claimed: Routes) {
             progress.wait().await;
             continue;
         }
-        let locked = lock(&worker, NumberSet::of(position.stripe())).await;
-        locked.use_once(&worker, |worker| step(worker, &routes, position));
+        let attempt = async || {
+            let locked = lock(&worker, NumberSet::of(position.stripe())).await;
+            locked.use_once(&worker, |worker| step(worker, &routes, position))
+        };
+        // The index stays incomplete, and says so, until the key is deleted or overwritten.
+        if when_loaded(attempt).await.is_err() {
+            sleep_ms(&worker, RETRY_MS).await;
+        }
         steps.next().await;
     }
     // A query applies a small queue itself, which spares a new empty index a thread.
@@ -84,14 +124,18 @@ fn next_position(routes: &mut Routes) -> Option<ScanPosition> {
 }
 
 /// Reads some keys for the indexes that are at `position`, whose stripe is locked.
-fn step(worker: &Worker, routes: &Routes, position: ScanPosition) {
+fn step(worker: &mut Worker, routes: &Routes, position: ScanPosition) -> Result<(), NotLoaded> {
     let reading: Vec<_> = routes.iter().filter(|index| index.is_scan_at(position)).collect();
     let mut found: BTreeMap<&str, Vec<Change>> =
         reading.iter().map(|index| (index.definition.name.as_str(), Vec::new())).collect();
     let limit = (STEP_DOCUMENTS_MAX / routes.overlap().max(1)).clamp(1, STEP_KEYS_MAX);
+    let covers = |key: &[u8]| routes.covering(key).next().is_some();
+    worker.load(|keyspace| {
+        cold_documents(keyspace, position.slots(), position.cursor, limit, covers)
+    })?;
     let database = &worker.keyspace().databases[0];
     let next = database.scan_slots(position.slots(), position.cursor, limit, |entry| {
-        if !matches!(entry.value_type(), Type::Hash | Type::Extension) {
+        if !is_document(entry) {
             return;
         }
         for index in routes.covering(entry.key()) {
@@ -104,4 +148,5 @@ fn step(worker: &Worker, routes: &Routes, position: ScanPosition) {
     for (index, changes) in reading.iter().zip(found.into_values()) {
         index.add_scanned(changes, next);
     }
+    Ok(())
 }

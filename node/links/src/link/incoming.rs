@@ -216,7 +216,10 @@ impl IncomingSync {
         cx.spawn(async move {
             in_flight.wait(&handle).await;
             let cx = &mut *handle.borrow_mut();
-            incoming(cx).into_iter().for_each(|sync| sync.awaits_loader = false);
+            if let Some(sync) = incoming(cx) {
+                sync.awaits_loader = false;
+                sync.loader().into_iter().for_each(Loader::note_waited);
+            }
             resume_receiving(cx);
         });
     }

@@ -24,6 +24,7 @@
 //!
 //! Only the files of SAVE and BGSAVE are compressed, if `rdbcompression` is set.
 
+mod cold;
 mod point;
 mod producer;
 mod reservation;
@@ -40,7 +41,7 @@ use point::{capture_options, snapshot_frozen};
 pub use producer::{capture_imports, keep_pace, produce_chunk, publish_handed_over_bytes};
 pub(crate) use reservation::SnapshotState;
 pub use reservation::{
-    abort_for_memory, cancel, cancel_background_save, forget_sink, interrupt, release, try_reserve,
+    abort, cancel, cancel_background_save, forget_sink, interrupt, release, try_reserve,
     wait_for_cancelled,
 };
 use ringfort_core::keyspace::guards::Loan;
@@ -102,14 +103,14 @@ impl<C> WorkerSnapshot<C> {
 
     /// Returns whether this worker can serialize a chunk of the running snapshot now.
     pub fn has_work(&self) -> bool {
-        self.producer.as_ref().is_some_and(|producer| producer.credit > 0 && !producer.is_paused)
+        self.producer.as_ref().is_some_and(Producer::has_work)
     }
 
     /// Disables `rdb-key-save-delay` for a cancelled snapshot, whose remaining scan of the keys
     /// produces no output.
     fn hurry(&mut self) {
         if let Some(producer) = &mut self.producer {
-            (producer.is_discarded, producer.is_paused) = (true, false);
+            producer.discard();
         }
         self.graphs = GraphParts::default();
     }
@@ -131,8 +132,9 @@ pub async fn stream<C: Context>(cx: &Handle<C>, point: SnapshotPoint, sinks: Vec
         cx.persistence_mut().snapshot.graphs = GraphParts::of(&point.indexes);
         drop(point.indexes);
         let (streamer, credit) = (cx.id(), CREDIT_BYTES / workers as i64);
+        let has_pass = cx.tier().is_some_and(|it| it.shared().tier().usage().used_bytes > 0);
         cx.post_all(move |cx| {
-            let producer = Producer::new(streamer, credit, cx.now().mono_ms());
+            let producer = Producer::new(cx, streamer, credit, has_pass);
             cx.persistence_mut().snapshot.producer = Some(producer);
         });
         // Only now: if every sink fails at once, the workers must already have their producers.

@@ -91,10 +91,9 @@ pub fn cancel(cx: &mut impl Context) {
     cancel_if(cx, Schedule::cancel);
 }
 
-/// Aborts the running snapshot for lack of memory, which counts as a failure. Returns whether there
-/// was one.
-pub fn abort_for_memory(cx: &mut impl Context) -> bool {
-    cancel_if(cx, Schedule::abort_for_memory)
+/// Aborts the running snapshot, which counts as a failure. Returns whether there was one.
+pub fn abort(cx: &mut impl Context) -> bool {
+    cancel_if(cx, Schedule::abort)
 }
 
 /// Cancels a running BGSAVE for FLUSHALL or BGSAVE CANCEL. Returns whether there was one.

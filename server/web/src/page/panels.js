@@ -68,7 +68,12 @@ const panels = {
     const limit = +info.maxmemory ? `limit ${bytes(info.maxmemory)} (${info.maxmemory_policy})` : 'no limit';
     // The peak and the limit refer to used memory. Resident memory also has code, stacks and free pages.
     const total = `Used ${bytes(info.used_memory)}, peak ${bytes(info.used_memory_peak)}, ${limit}.`;
-    return [table(['category', '', '#used'], rows), note(`${total} The whole process has ${bytes(info.used_memory_rss)} resident.`)];
+    const panel = [table(['category', '', '#used'], rows), note(`${total} The whole process has ${bytes(info.used_memory_rss)} resident.`)];
+    if (+info.tier_enabled) {
+      const cold = `${count(info.tier_keys)} values take ${bytes(info.tier_live_bytes)} of ${bytes(info.tier_size_bytes)}`;
+      panel.push(note(`Tier (${info.tier_status}): ${cold}. Read errors: ${count(info.tier_read_errors)}.`));
+    }
+    return panel;
   },
 
   replication({ info }) {

@@ -110,6 +110,10 @@ impl ExtensionValue for Bloom {
         self.layers.capacity() * size_of::<Layer>() + bitmaps
     }
 
+    fn expanded_bytes(&self) -> usize {
+        self.layers.iter().map(|layer| layer.bitmap.expanded_bytes()).sum()
+    }
+
     fn duplicate(&self) -> Box<dyn ExtensionValue> {
         Box::new(self.clone())
     }

@@ -98,6 +98,10 @@ impl ExtensionValue for Sketch {
         self.counters.memory_bytes()
     }
 
+    fn expanded_bytes(&self) -> usize {
+        self.counters.expanded_bytes()
+    }
+
     fn duplicate(&self) -> Box<dyn ExtensionValue> {
         Box::new(self.clone())
     }

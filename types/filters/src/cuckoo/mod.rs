@@ -162,6 +162,10 @@ impl ExtensionValue for Cuckoo {
         self.tables.capacity() * size_of::<Table>() + slots
     }
 
+    fn expanded_bytes(&self) -> usize {
+        self.tables.iter().map(|table| table.slots.expanded_bytes()).sum()
+    }
+
     fn duplicate(&self) -> Box<dyn ExtensionValue> {
         Box::new(self.clone())
     }

@@ -139,6 +139,10 @@ impl ExtensionValue for TopK {
         self.buckets.memory_bytes() + self.heap.memory_bytes()
     }
 
+    fn expanded_bytes(&self) -> usize {
+        self.buckets.expanded_bytes() + self.heap.memory_bytes()
+    }
+
     fn duplicate(&self) -> Box<dyn ExtensionValue> {
         Box::new(self.clone())
     }

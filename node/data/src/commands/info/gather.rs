@@ -5,6 +5,7 @@ use ringfort_core::keyspace::view::KeyspaceStats;
 use ringfort_core::tracking;
 use ringfort_engine::WorkerStats;
 use ringfort_engine::pubsub::PubSubFigures;
+use ringfort_engine::tier::TierCounters;
 use ringfort_heap::thread_bytes;
 use ringfort_server::command_stats::CommandStats;
 use ringfort_server::tasks::{Steps, call_on, tasks_on_all_workers};
@@ -85,6 +86,7 @@ pub struct WorkerSummary {
 pub struct Summary {
     pub workers: Vec<WorkerSummary>,
     pub keyspace: KeyspaceStats,
+    pub tier: TierCounters,
     pub databases: Vec<DatabaseSummary>,
     pub rates: [f64; METERS],
     /// Bytes of keys, values and tables.
@@ -188,6 +190,7 @@ impl Summary {
                 ..WorkerSummary::default()
             }],
             keyspace: worker.keyspace().stats,
+            tier: worker.tier().map(|tier| tier.reads().counters()).unwrap_or_default(),
             rates: worker.server().meter().rates(),
             // These counts are node-wide, so only the first worker reports them.
             waited_keys: if is_first { worker.keyspace().followers.waited_keys() } else { 0 },
@@ -231,6 +234,7 @@ impl Summary {
     fn add(&mut self, other: &Summary) {
         self.workers.extend(&other.workers);
         self.keyspace.add(&other.keyspace);
+        self.tier.add(&other.tier);
         self.databases.resize(self.databases.len().max(other.databases.len()), Default::default());
         for (own, other) in self.databases.iter_mut().zip(&other.databases) {
             own.keys += other.keys;

@@ -27,11 +27,12 @@ use crate::commands::{control_thread, hot_keys};
 use crate::worker::{Client, Worker, WorkerHandle};
 
 /// The sections of INFO, in output order.
-const ALL: [&str; 16] = [
+const ALL: [&str; 17] = [
     "server",
     "tls",
     "clients",
     "memory",
+    "tier",
     "persistence",
     "stats",
     "replication",
@@ -160,6 +161,7 @@ impl Info<'_> {
             "tls" => self.worker.shared().server.certificates.write_info(text),
             "clients" => self.clients(text),
             "memory" => self.memory(text),
+            "tier" => crate::tier::write_info(self.worker, &self.summary.tier, text),
             "persistence" => ringfort_persistence::info::write_section(
                 self.worker,
                 self.summary.keyspace.dirty,

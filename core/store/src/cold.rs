@@ -1,0 +1,137 @@
+//! Cold values: those that are in the [tier](ringfort_tier), while their keys stay in memory.
+//!
+//! A cold entry has a [`Record`] in place of its value, whose tag is the value's type. Moving a
+//! value out or back in is not a change: snapshots, the change feed and clients do not notice it.
+
+mod form;
+#[cfg(test)]
+mod tests;
+
+use ringfort_heap::Scope;
+use ringfort_tier::{Damaged, Extent, ExtentId, Record, RecordContent, Tier};
+
+pub use self::form::restore;
+pub(crate) use self::form::{type_name_of_tag, type_of_tag, write_rdb};
+use crate::database::Database;
+use crate::entry::{EntryRef, OwnedEntry};
+use crate::rdb::{AccessHint, DecodeContext, Format};
+use crate::{Fingerprint, Key, Type};
+
+/// The sizes in memory of the values that may move to the tier.
+pub type ValueSizes = std::ops::RangeInclusive<usize>;
+
+/// A cold entry that a snapshot has reached. Its record has the key and the value.
+#[derive(Debug)]
+pub struct CapturedCold {
+    pub extent: Extent,
+    /// The database's number at the snapshot point.
+    pub database: usize,
+    pub(crate) expire_at: Option<i64>,
+    pub(crate) hint: AccessHint,
+    pub(crate) format: Format,
+}
+
+impl CapturedCold {
+    /// Appends the entry to `out` in RDB format, given what its record contains.
+    pub fn write(
+        &self,
+        content: &RecordContent,
+        context: &DecodeContext,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Damaged> {
+        write_rdb(self, content, context, out)
+    }
+}
+
+impl Database {
+    /// Returns the bytes that would be freed if the value of `entry` moved to the tier, or `None` if
+    /// it must stay in memory.
+    pub fn movable_bytes(&self, entry: EntryRef, sizes: &ValueSizes) -> Option<usize> {
+        // Active expiry and the choice of an RDB version look at these without a command.
+        let is_watched = entry.next_field_expiry().is_some() || entry.is_extended_stream();
+        if entry.is_cold() || is_watched {
+            return None;
+        }
+        let bytes = entry.value_bytes();
+        (sizes.contains(&bytes) && !self.is_document(entry)).then_some(bytes)
+    }
+
+    /// Whether a search index may cover `entry`.
+    pub fn is_document(&self, entry: EntryRef) -> bool {
+        matches!(entry.value_type(), Type::Hash | Type::Extension)
+            && self.feed.as_ref().is_some_and(|feed| feed.covers(entry.key()))
+    }
+
+    /// Tries to lock a stripe that no task waits for, as part of the current guard.
+    pub fn try_lock_unless_reserved(&self, stripe: usize) -> bool {
+        self.stripes.lock_set().try_lock_unless_reserved(stripe)
+    }
+
+    /// Moves a [movable](Database::movable_bytes) value to `tier`. Returns `false` if it does not
+    /// fit in a record. `scratch` is for its encoding.
+    pub fn demote(&mut self, key: Fingerprint, tier: &Tier, scratch: &mut Vec<u8>) -> bool {
+        let Some(entry) = self.find_by_fingerprint(key) else { return false };
+        let content = form::encode(entry, scratch);
+        let Some(record) = tier.append(&content, form::tag_of(entry)) else { return false };
+        let name = entry.key().to_vec();
+        self.make_cold(&Key { bytes: &name, slot: key.slot, hash: key.hash }, record);
+        true
+    }
+
+    /// Replaces the value of `key` with `record`, which must contain the same. Does nothing if the
+    /// key is missing.
+    pub fn make_cold(&mut self, key: &Key, record: Record) {
+        self.rearrange(key, |entry| entry.set_cold(record));
+    }
+
+    /// Brings a value back into memory, if its key still refers to the record `id`, which has this
+    /// `content`. Returns that record.
+    pub fn promote(
+        &mut self,
+        key: &Key,
+        id: ExtentId,
+        content: &RecordContent,
+        context: &DecodeContext,
+    ) -> Result<Option<Record>, Damaged> {
+        if !self.refers_to(key, id) {
+            return Ok(None);
+        }
+        self.rearrange(key, |entry| restore(entry, content, context)).transpose()
+    }
+
+    /// Appends a record to `tier` again, if `key` still refers to it. Returns whether it does.
+    pub fn relocate(
+        &mut self,
+        key: &Key,
+        id: ExtentId,
+        content: &RecordContent,
+        tier: &Tier,
+    ) -> bool {
+        if !self.refers_to(key, id) {
+            return false;
+        }
+        let tag = self.get(key).and_then(|entry| entry.with_record(Record::tag));
+        let record = tier.append(content, tag.expect("the entry is cold"));
+        self.make_cold(key, record.expect("the record has fitted before"));
+        true
+    }
+
+    pub(crate) fn refers_to(&self, key: &Key, id: ExtentId) -> bool {
+        self.stripe_len(key.slot.stripe(), false) > 0
+            && self.get(key).and_then(|entry| entry.record_id()) == Some(id)
+    }
+
+    /// Calls `f` to change how the value of `key` is stored, but not what it is.
+    fn rearrange<R>(&mut self, key: &Key, f: impl FnOnce(&mut OwnedEntry) -> R) -> Option<R> {
+        let (data, counters) = self.stripes.get_mut(key.slot.stripe())?;
+        let place = data.place_of(key)?;
+        let table = data.stripe.table_mut(key.slot)?;
+        let _scope = Scope::data();
+        Some(table.update(place, |entry| {
+            let bytes_before = entry.get().memory_bytes();
+            let result = f(entry);
+            counters.entry_bytes.change(bytes_before, entry.get().memory_bytes());
+            result
+        }))
+    }
+}

@@ -1,0 +1,74 @@
+//! Empties the segments that are mostly garbage. One worker at a time does this, as a task.
+//!
+//! It reads a whole segment, looks up the key of each record, and appends the record again if the
+//! key still refers to it. The segment's place is free once nothing else refers to it.
+
+use std::sync::Arc;
+
+use ringfort_resp::slot::slot_of;
+use ringfort_server::Scheduler;
+use ringfort_server::tasks::{Steps, next_iteration};
+use ringfort_tier::{ExtentId, RecordContent, Records, Tier};
+
+use crate::node::Node;
+use crate::worker::{Worker, WorkerHandle};
+
+/// After this many attempts to lock a record's stripe, the record stays for a later collection. A
+/// script may hold the stripe for minutes.
+const LOCK_ATTEMPTS_MAX: usize = 4;
+
+impl<N: Node> Worker<N> {
+    /// Starts the collector if the tier needs it. See [`Tier::wants_collection`].
+    pub(super) fn collect_if_due(&mut self, is_retry: bool) {
+        let shared = &self.own_tier().shared;
+        if shared.tier().wants_collection(is_retry) && shared.begin_collecting() {
+            self.spawn(collect(self.task_handle()));
+        }
+    }
+
+    /// Appends a record again if its key refers to it. Returns `false` if the key is locked.
+    fn relocate(&mut self, id: ExtentId, content: &RecordContent, tier: &Tier) -> bool {
+        let stripe = slot_of(content.key).stripe();
+        // The key may be in any database, after SWAPDB.
+        let keys = || std::iter::once(content.key);
+        let Some(mut worker) = self.lock_keys(&[stripe].into_iter().collect(), keys) else {
+            return false;
+        };
+        let key = worker.keyspace().hasher.key(content.key);
+        let mut databases = worker.keyspace_mut().databases.iter_mut();
+        databases.any(|database| database.relocate(&key, id, content, tier));
+        true
+    }
+}
+
+async fn collect<N: Node>(worker: WorkerHandle<N>) {
+    let shared = Arc::clone(&worker.borrow_mut().own_tier().shared);
+    let reads = worker.borrow_mut().own_tier().reads.clone();
+    let now_ms = || worker.borrow().now().mono_ms();
+    while let Some(segment) = shared.tier().next_to_collect(now_ms()) {
+        let read = reads.start(&segment);
+        read.done().await;
+        // The error is counted and logged. The records stay where they are.
+        if let Ok(records) = read.records() {
+            relocate_all(&worker, records, shared.tier()).await;
+            reads.count(|counters| counters.collected_segments += 1);
+        }
+        drop(read);
+        drop(segment);
+        shared.start_writing(false);
+    }
+    shared.end_collecting();
+}
+
+async fn relocate_all<N: Node>(worker: &WorkerHandle<N>, mut records: Records, tier: &Tier) {
+    let mut steps = Steps::begin();
+    while let Some((id, content)) = records.next_record() {
+        for _ in 0..LOCK_ATTEMPTS_MAX {
+            if worker.borrow_mut().relocate(id, &content, tier) {
+                break;
+            }
+            next_iteration().await;
+        }
+        steps.next().await;
+    }
+}

@@ -1,0 +1,388 @@
+//! Keeps the node below `maxmemory` by moving values to the tier.
+//!
+//! A worker whose memory has grown demotes values, as a task, until the node is a **margin** below
+//! its limit. While the node is over the limit, that worker's writers wait.
+//!
+//! Keys are evicted, or writes refused, only if the tier is full or the keys themselves fill the
+//! memory. Evicting a cold key frees so little that any other cause, such as the replies to slow
+//! clients, would empty the node. A tier that fails or stays blocked is no reason to delete keys
+//! either, so clients' writes are refused then.
+//!
+//! Unlike eviction, this also runs on replicas, during loads and while writes are paused. Only one
+//! worker can reach the databases that it is **staging** for a load or an import, so the others rely
+//! on it when they have found nothing themselves.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringfort_core::maintenance::demotion::{Demoter, Demotion, Lap};
+use ringfort_net::clock::monotonic_us;
+use ringfort_resp::error::Error;
+use ringfort_server::tasks::{next_iteration, sleep_ms};
+use ringfort_server::{Handle, Scheduler};
+use ringfort_store::Database;
+use ringfort_tier::{Room, Tier};
+
+use super::WorkerTier;
+use crate::key_access::KeyAccess;
+use crate::node::Node;
+use crate::worker::{Worker, WorkerHandle};
+
+/// The margin is this fraction of `maxmemory`, up to [`MARGIN_BYTES_MAX`].
+const MARGIN_SHARE: u64 = 64;
+const MARGIN_BYTES_MAX: u64 = 16 << 20;
+
+/// A worker adds up the node's memory again when its own has grown by this much.
+const GROWTH_BYTES: isize = 16 << 10;
+
+/// The time for demotion in one event loop iteration. Clients wait for it.
+const SLICE_US: u64 = 100;
+
+/// The most that is demoted between two checks of the clock and of the tier's room.
+const STEP_BYTES_MAX: u64 = 128 << 10;
+
+/// How often a task looks whether the disk, the collector or a lock's holder has made progress.
+const POLL_MS: u64 = 1;
+
+/// After a lap that found nothing, the next one starts at the latest after this many times its
+/// duration, but not before [`REST_US_MIN`] for that reason.
+const REST_FACTOR: u64 = 100;
+const REST_US_MIN: u64 = 100_000;
+
+/// The keys fill the memory if they take this percentage of it, with the values that cannot move.
+const FILLED_PERCENT: u64 = 75;
+
+/// An eager tier pauses for this many times the duration of a lap that found little.
+const EAGER_REST_FACTOR: u64 = 20;
+
+/// A transaction or script keeps the values that it reads until the node is this far over its limit.
+const UNIT_EXCESS_BYTES_MAX: u64 = 4 << 20;
+
+/// Clients wait this long for a blocked tier. That suffices to abort the snapshot that blocks it.
+const BLOCKED_WAIT_US: u64 = 2_000_000;
+
+const IS_BLOCKED: Error = Error::new(
+    "OOM command not allowed when used memory > 'maxmemory' and the tier cannot reclaim its space",
+);
+
+const DISK_FAILS: Error = Error::new(
+    "OOM command not allowed when used memory > 'maxmemory' and the tier cannot be written",
+);
+
+#[derive(Default)]
+pub(super) struct DemotionState {
+    demoter: Demoter,
+    has_task: bool,
+    is_behind: bool,
+    /// Whether this worker counts among the tier's staging workers.
+    is_staging: bool,
+    /// How far the node was over its limit at the last sum, plus what units have kept since then.
+    over_limit_bytes: u64,
+    /// How far it was below its limit and two margins, less what reads have kept since then.
+    spare_bytes: u64,
+    /// The worker's memory at the last sum, or its lowest since then.
+    summed_bytes: isize,
+    /// The worker's count of changes at the last sum.
+    summed_changes: u64,
+    /// The time that the current lap has taken.
+    lap_us: u64,
+    /// When the tier was first found blocked, if it still was at the last sum.
+    blocked_since_us: Option<u64>,
+    /// When an eager tier may begin its next lap.
+    eager_from_us: u64,
+    /// Set while nothing is left to demote.
+    rest: Option<Rest>,
+}
+
+/// The pause after a lap that found nothing. It ends when either is used up.
+struct Rest {
+    until_us: u64,
+    /// The bytes that the worker may add before they are worth a lap.
+    bytes_left: u64,
+    /// Whether the keys fill the memory.
+    is_filled: bool,
+}
+
+impl DemotionState {
+    #[inline]
+    pub(super) fn is_behind(&self) -> bool {
+        self.is_behind
+    }
+
+    fn stays_blocked(&self) -> bool {
+        self.blocked_since_us.is_some_and(|since_us| monotonic_us() > since_us + BLOCKED_WAIT_US)
+    }
+
+    fn note_room(&mut self, tier: &Tier) {
+        match tier.room() {
+            Room::Blocked => _ = self.blocked_since_us.get_or_insert_with(monotonic_us),
+            // The collector tries again from time to time.
+            Room::Busy if tier.is_out_of_places() => {}
+            _ => self.blocked_since_us = None,
+        }
+    }
+
+    fn note_added(&mut self, bytes: u64) {
+        if let Some(rest) = &mut self.rest {
+            rest.bytes_left = rest.bytes_left.saturating_sub(bytes);
+        }
+        self.rest.take_if(|rest| rest.bytes_left == 0 || rest.until_us <= monotonic_us());
+    }
+}
+
+/// What the task does after a time slice.
+enum Next {
+    Continue,
+    Poll,
+    End,
+}
+
+/// Waits while the tier is behind. For whatever adds data without a client's command.
+pub async fn wait_for_room<W: KeyAccess>(worker: &Handle<W>) {
+    while worker.borrow().tier().is_some_and(WorkerTier::is_behind) {
+        sleep_ms(worker, POLL_MS).await;
+    }
+}
+
+impl WorkerTier {
+    /// Whether another worker may have values to demote that this one cannot reach.
+    fn is_staged_elsewhere(&self) -> bool {
+        self.shared.staging_workers().load(Relaxed) > usize::from(self.demotion.is_staging)
+    }
+
+    fn can_demote(&self) -> bool {
+        (self.demotion.rest.is_none() || self.is_staged_elsewhere())
+            && self.shared.tier().room() != Room::Full
+    }
+
+    fn prevents_eviction(&self) -> bool {
+        let is_filled = self.demotion.rest.as_ref().is_some_and(|rest| rest.is_filled);
+        (!is_filled || self.is_staged_elsewhere()) && self.shared.tier().room() != Room::Full
+    }
+
+    /// Tells the other workers whether this one, which `has_staged` databases or not, demotes there.
+    fn publish_staging(&mut self, has_staged: bool) {
+        let state = &mut self.demotion;
+        let is_staging = has_staged && state.rest.is_none();
+        match (std::mem::replace(&mut state.is_staging, is_staging), is_staging) {
+            (false, true) => _ = self.shared.staging_workers().fetch_add(1, Relaxed),
+            (true, false) => _ = self.shared.staging_workers().fetch_sub(1, Relaxed),
+            _ => {}
+        }
+    }
+
+    /// Fails if a client must not add to the memory, because the disk takes nothing from it.
+    pub fn check_disk(&self) -> Result<(), Error> {
+        if self.demotion.over_limit_bytes > 0 && self.demotion.stays_blocked() {
+            return Err(IS_BLOCKED);
+        }
+        let is_refused = self.is_behind() && self.shared.tier().room() == Room::Failing;
+        if is_refused { Err(DISK_FAILS) } else { Ok(()) }
+    }
+}
+
+impl<N: Node> Worker<N> {
+    /// Whether the node has a tier, and `maxmemory-policy` does not apply for now.
+    #[inline]
+    pub(crate) fn does_tier_prevent_eviction(&self) -> bool {
+        self.tier().is_some_and(WorkerTier::prevents_eviction)
+    }
+
+    /// Notes that eviction has made room for `bytes` of new data, which may be movable.
+    pub(crate) fn note_evicted(&mut self, bytes: usize) {
+        if let Some(tier) = self.tier_mut() {
+            tier.demotion.note_added(bytes as u64);
+        }
+    }
+
+    /// Decides whether a value of `bytes` that a command has only read stays in memory. `access` is
+    /// its key's clock before that command.
+    pub(super) fn decide_to_keep(&mut self, access: u32, bytes: u64) -> bool {
+        let is_inside = self.is_inside();
+        if self.settings().tier.is_eager && !is_inside {
+            return false;
+        }
+        let state = &mut self.own_tier().demotion;
+        if let Some(left_bytes) = state.spare_bytes.checked_sub(bytes) {
+            state.spare_bytes = left_bytes;
+            return true;
+        }
+        // A unit may well use the value again, but its values cannot be demoted while it runs.
+        if is_inside && state.over_limit_bytes <= UNIT_EXCESS_BYTES_MAX {
+            state.over_limit_bytes += bytes;
+            return true;
+        }
+        // Nothing delays readers.
+        if state.over_limit_bytes > 0 {
+            return false;
+        }
+        let tier = self.tier().expect("a value was cold");
+        let settings = &self.keyspace().settings;
+        tier.can_demote()
+            && tier.demotion.demoter.is_worth_keeping(access, settings, self.now().wall_ms)
+    }
+
+    /// Returns a number that grows with the data that this worker adds. Staged values count again,
+    /// because another worker may have allocated them.
+    fn growing_bytes(&mut self) -> isize {
+        let staged = self.node_mut().staged_databases().map(|database| database.memory_bytes());
+        staged.sum::<usize>() as isize + self.own_bytes().total
+    }
+
+    pub(super) fn demote_if_grown(&mut self) {
+        let own_bytes = self.growing_bytes();
+        let changes = self.keyspace().stats.dirty;
+        let is_eager = self.settings().tier.is_eager;
+        let state = &mut self.own_tier().demotion;
+        state.summed_bytes = state.summed_bytes.min(own_bytes);
+        let has_changed = is_eager && state.summed_changes != changes;
+        if own_bytes - state.summed_bytes >= GROWTH_BYTES || has_changed {
+            self.demote_if_due();
+        }
+    }
+
+    /// Starts to demote values if the node is near its limit.
+    pub(crate) fn demote_if_due(&mut self) {
+        let is_due = self.bytes_to_demote() > 0;
+        let state = &mut self.own_tier().demotion;
+        if is_due && !std::mem::replace(&mut state.has_task, true) {
+            self.spawn(demote(self.task_handle()));
+        }
+    }
+
+    fn margin_bytes(&self) -> u64 {
+        (self.settings().maxmemory / MARGIN_SHARE).min(MARGIN_BYTES_MAX)
+    }
+
+    /// Adds up the node's memory, and returns how much this worker should demote.
+    fn bytes_to_demote(&mut self) -> u64 {
+        let limit_bytes = self.settings().maxmemory;
+        let limit_bytes = if limit_bytes == 0 { u64::MAX } else { limit_bytes };
+        let margin_bytes = self.margin_bytes();
+        let counted_bytes = self.counted_memory_bytes();
+        let own_bytes = self.growing_bytes();
+        let changes = self.keyspace().stats.dirty;
+        let state = &mut self.own_tier().demotion;
+        state.note_added((own_bytes - state.summed_bytes).max(0) as u64);
+        state.summed_bytes = own_bytes;
+        state.summed_changes = changes;
+        state.spare_bytes = (limit_bytes - 2 * margin_bytes).saturating_sub(counted_bytes);
+        state.over_limit_bytes = counted_bytes.saturating_sub(limit_bytes);
+        let mut excess_bytes = counted_bytes.saturating_sub(limit_bytes - margin_bytes);
+        if state.eager_from_us <= monotonic_us() && self.settings().tier.is_eager {
+            excess_bytes = u64::MAX;
+        }
+        let has_staged = self.node_mut().staged_databases().next().is_some();
+        let tier = self.own_tier();
+        tier.publish_staging(has_staged);
+        if excess_bytes > 0 {
+            tier.demotion.note_room(tier.shared.tier());
+        } else {
+            tier.demotion.blocked_since_us = None;
+        }
+        let can_demote = excess_bytes > 0 && tier.can_demote();
+        tier.demotion.is_behind = can_demote && tier.demotion.over_limit_bytes > 0;
+        if can_demote { excess_bytes } else { 0 }
+    }
+
+    fn demote_for_one_slice(&mut self) -> Next {
+        let started_us = monotonic_us();
+        let shared = Arc::clone(&self.own_tier().shared);
+        let mut wanted_bytes = self.bytes_to_demote();
+        let next = loop {
+            if wanted_bytes == 0 {
+                break Next::End;
+            }
+            if self.own_tier().demotion.rest.is_some() || shared.tier().room() != Room::Free {
+                break Next::Poll;
+            }
+            let step_began_us = monotonic_us();
+            let (freed_bytes, ended_lap) = self.demote_some(wanted_bytes.min(STEP_BYTES_MAX));
+            let now_us = monotonic_us();
+            self.own_tier().demotion.lap_us += now_us - step_began_us;
+            if let Some(next) = ended_lap.and_then(|lap| self.end_lap(lap)) {
+                break next;
+            }
+            wanted_bytes = wanted_bytes.saturating_sub(freed_bytes);
+            if wanted_bytes == 0 || now_us - started_us >= SLICE_US {
+                break Next::Continue;
+            }
+        };
+        shared.start_writing(false);
+        self.collect_if_due(false);
+        next
+    }
+
+    /// Returns the bytes that it has freed, and the lap that has ended.
+    fn demote_some(&mut self, bytes_max: u64) -> (u64, Option<Lap>) {
+        let shared = Arc::clone(&self.own_tier().shared);
+        let settings = self.settings().tier.clone();
+        let now = self.now().wall_ms;
+        let mut demoter = std::mem::take(&mut self.own_tier().demotion.demoter);
+        let mut worker = self.guard();
+        let (node, _, keyspace) = worker.parts();
+        let mut databases: Vec<&mut Database> = keyspace.databases.iter_mut().collect();
+        databases.extend(node.staged_databases());
+        let demotion = Demotion {
+            tier: shared.tier(),
+            sizes: settings.value_sizes,
+            is_eager: settings.is_eager,
+            settings: &keyspace.settings,
+            now,
+        };
+        let demoted = demoter.step(&mut databases, &demotion, bytes_max as usize);
+        drop(worker);
+        let tier = self.own_tier();
+        tier.demotion.demoter = demoter;
+        tier.reads.count(|counters| counters.demotions += demoted.keys as u64);
+        (demoted.bytes as u64, demoted.ended_lap)
+    }
+
+    /// Returns the node's data that cannot move to the tier, after a lap that has found no other.
+    fn fixed_bytes(&mut self, lap: Lap) -> u64 {
+        if !lap.is_partial && self.node_mut().staged_databases().next().is_some() {
+            // The lap lacks what the other workers stage.
+            return self.account_memory().dataset_bytes;
+        }
+        lap.fixed_bytes as u64 + N::index_bytes(self).max(0) as u64
+    }
+
+    /// Returns what the task does instead of beginning the next lap at once, if anything.
+    fn end_lap(&mut self, lap: Lap) -> Option<Next> {
+        let margin_bytes = self.margin_bytes();
+        let own_margin_bytes = margin_bytes / self.workers() as u64;
+        let is_eager = self.settings().tier.is_eager;
+        let is_filled = self.fixed_bytes(lap) >= self.settings().maxmemory / 100 * FILLED_PERCENT;
+        let state = &mut self.own_tier().demotion;
+        let lap_us = std::mem::take(&mut state.lap_us);
+        if is_eager && lap.demoted_keys < lap.visited_keys / 8 {
+            state.eager_from_us = monotonic_us() + EAGER_REST_FACTOR * lap_us;
+        }
+        if is_eager && lap.demoted_keys > 0 {
+            self.own_tier().shared.tier().seal();
+            return Some(Next::Continue);
+        }
+        if is_eager && !state.is_behind {
+            return Some(Next::End);
+        }
+        if lap.demoted_keys > 0 && lap.movable_bytes as u64 >= margin_bytes / 2 {
+            return None;
+        }
+        let until_us = monotonic_us() + (REST_FACTOR * lap_us).max(REST_US_MIN);
+        state.rest = Some(Rest { until_us, bytes_left: own_margin_bytes.max(1), is_filled });
+        self.cron_mut().eviction_is_due = true;
+        Some(Next::Continue)
+    }
+}
+
+async fn demote<N: Node>(worker: WorkerHandle<N>) {
+    loop {
+        let next = worker.borrow_mut().demote_for_one_slice();
+        match next {
+            Next::Continue => next_iteration().await,
+            Next::Poll => sleep_ms(&worker, POLL_MS).await,
+            Next::End => break,
+        }
+    }
+    worker.borrow_mut().own_tier().demotion.has_task = false;
+}

@@ -1,0 +1,270 @@
+//! Brings cold values into memory for whatever is about to use them.
+//!
+//! Loading never waits. It either installs all values, under the caller's locks, or installs none and
+//! returns their reads. The caller holds those until they are done, and then tries again.
+
+use ahash::HashSet;
+use ringfort_commands::cold::{self, ColdValue};
+use ringfort_commands::table::Command;
+use ringfort_core::keyspace::keys::Keys;
+use ringfort_core::keyspace::view::Keyspace;
+use ringfort_resp::Reply;
+use ringfort_resp::error::Error;
+use ringfort_server::Handle;
+use ringfort_store::OwnedEntry;
+use ringfort_store::cold::restore;
+use ringfort_tier::{ExtentId, Record};
+
+use super::WorkerTier;
+use super::budget::LARGE_BYTES;
+use super::read_set::ReadSet;
+use super::reads::{Read, Reads};
+use crate::admission::Admitted;
+use crate::execute::{Attempted, Context};
+use crate::key_access::KeyAccess;
+use crate::node::Node;
+use crate::scripts::Reports;
+use crate::worker::Worker;
+
+pub enum NotLoaded {
+    Reading(Box<ReadSet>),
+    Failed(Error),
+}
+
+impl From<Error> for NotLoaded {
+    fn from(error: Error) -> NotLoaded {
+        NotLoaded::Failed(error)
+    }
+}
+
+/// How much one command may bring into memory.
+enum LoadLimit {
+    None,
+    Bytes(usize),
+    Refused(Error),
+}
+
+impl LoadLimit {
+    fn check(&self, reads: &ReadSet) -> Result<(), Error> {
+        // A command may name a key many times.
+        let distinct_bytes = || {
+            let ids: HashSet<ExtentId> = reads.list().iter().map(Read::id).collect();
+            ids.into_iter().map(ExtentId::bytes).sum::<usize>()
+        };
+        match self {
+            LoadLimit::Bytes(max) if reads.bytes() > *max && distinct_bytes() > *max => {
+                Err(Error::new("OOM the values that the command needs exceed 'maxmemory'"))
+            }
+            LoadLimit::Refused(error) => Err(error.clone()),
+            LoadLimit::Bytes(_) | LoadLimit::None => Ok(()),
+        }
+    }
+}
+
+/// A value that has just been installed, and can return to its record if it does not change.
+struct Loaded {
+    database: usize,
+    key: Box<[u8]>,
+    record: Record,
+    /// The key's access clock at that time.
+    access: u32,
+}
+
+impl Loaded {
+    fn put_back(self, keyspace: &mut Keyspace) {
+        let key = keyspace.hasher.key(&self.key);
+        keyspace.databases[self.database].make_cold(&key, self.record);
+    }
+}
+
+/// Installs the values that `find` returns, until it returns none. Their keys must be locked. Without
+/// `reads`, the node has no tier, and `find` is not called.
+fn load(
+    reads: Option<&Reads>,
+    keyspace: &mut Keyspace,
+    find: impl FnMut(&mut Keyspace) -> Vec<ColdValue>,
+) -> Result<(), NotLoaded> {
+    let Some(reads) = reads else { return Ok(()) };
+    let loaded = install_all(reads, keyspace, &LoadLimit::None, find)?;
+    reads.count(|counters| counters.promotions += loaded.len() as u64);
+    Ok(())
+}
+
+/// Does [`load`] for a key command on `keys`.
+pub fn load_for(
+    reads: Option<&Reads>,
+    keys: &mut Keys,
+    command: &Command,
+) -> Result<(), NotLoaded> {
+    let Keys { database, now, caller, .. } = *keys;
+    load(reads, keys.keyspace, |keyspace| {
+        cold::needed_by(&mut Keys { keyspace, database, now, caller, first: None }, command)
+    })
+}
+
+/// Repeats `attempt` until it need not wait for a read.
+pub async fn when_loaded<T>(
+    mut attempt: impl AsyncFnMut() -> Result<T, NotLoaded>,
+) -> Result<T, Error> {
+    let mut outcome = attempt().await;
+    loop {
+        match outcome {
+            Ok(result) => return Ok(result),
+            Err(NotLoaded::Failed(error)) => return Err(error),
+            Err(NotLoaded::Reading(mut reads)) => {
+                reads.done().await;
+                outcome = attempt().await;
+            }
+        }
+    }
+}
+
+/// Returns `entry`, which is in no database, with its value in memory.
+pub async fn resident<W: KeyAccess>(
+    worker: &Handle<W>,
+    mut entry: OwnedEntry,
+) -> Result<OwnedEntry, Error> {
+    let Some(extent) = entry.get().extent() else { return Ok(entry) };
+    let read = worker.borrow().tier().expect("a value is cold").reads().start(&extent);
+    read.done().await;
+    let context = worker.borrow().keyspace().builder();
+    read.with_record(|content| restore(&mut entry, content, &context))?;
+    Ok(entry)
+}
+
+fn install_all(
+    reads: &Reads,
+    keyspace: &mut Keyspace,
+    limit: &LoadLimit,
+    mut find: impl FnMut(&mut Keyspace) -> Vec<ColdValue>,
+) -> Result<Vec<Loaded>, NotLoaded> {
+    let mut loaded: Vec<Loaded> = Vec::new();
+    let mut needed = ReadSet::new(reads);
+    let failure = 'rounds: loop {
+        let values = find(keyspace);
+        if values.is_empty() {
+            return Ok(loaded);
+        }
+        let first = needed.list().len();
+        values.iter().for_each(|value| needed.add(&value.extent));
+        if let Err(error) = limit.check(&needed) {
+            break NotLoaded::Failed(error);
+        }
+        if !needed.is_ready() {
+            break NotLoaded::Reading(Box::new(needed));
+        }
+        for (value, read) in values.iter().zip(&needed.list()[first..]) {
+            match install(keyspace, value.database, read) {
+                Ok(installed) => loaded.extend(installed),
+                Err(error) => break 'rounds NotLoaded::Failed(error),
+            }
+        }
+    };
+    // Otherwise they could be demoted to new records during the wait, and so again and again.
+    loaded.into_iter().for_each(|value| value.put_back(keyspace));
+    Err(failure)
+}
+
+/// Installs the value that `read` has returned, unless a command has named its key twice.
+fn install(keyspace: &mut Keyspace, database: usize, read: &Read) -> Result<Option<Loaded>, Error> {
+    let context = keyspace.builder();
+    read.with_record(|content| {
+        let key = keyspace.hasher.key(content.key);
+        let keys = &mut keyspace.databases[database];
+        let Some(record) = keys.promote(&key, read.id(), content, &context)? else {
+            return Ok(None);
+        };
+        let access = keys.get(&key).expect("the key has just got its value").access();
+        Ok(Some(Loaded { database, key: content.key.into(), record, access }))
+    })
+}
+
+impl<N: Node> Worker<N> {
+    /// Loads the values that a key command needs. Its keys must be locked.
+    pub fn load_for(&mut self, command: &Command, context: Context) -> Result<(), NotLoaded> {
+        self.load(|keyspace| cold::needed_by(&mut context.keys(keyspace, None), command))
+    }
+
+    /// Whether a key command, whose keys are locked, needs a value that is in the tier.
+    pub(crate) fn needs_cold_value(&mut self, command: &Command, context: Context) -> bool {
+        self.tier().is_some()
+            && !cold::needed_by(&mut context.keys(self.keyspace_mut(), None), command).is_empty()
+    }
+
+    /// See [`load`].
+    pub fn load(
+        &mut self,
+        find: impl FnMut(&mut Keyspace) -> Vec<ColdValue>,
+    ) -> Result<(), NotLoaded> {
+        let reads = self.tier().map(|tier| tier.reads.clone());
+        load(reads.as_ref(), self.keyspace_mut(), find)
+    }
+
+    /// Does [`Worker::attempt`] on a node that has a tier.
+    #[inline(never)]
+    pub(crate) fn attempt_with_tier(
+        &mut self,
+        admitted: &Admitted,
+        out: &mut Vec<u8>,
+        reports: Option<&mut Reports>,
+    ) -> Attempted {
+        let Admitted { command, context, first, .. } = admitted;
+        let reads = self.own_tier().reads.clone();
+        let limit = self.load_limit(command, context);
+        let find =
+            |keyspace: &mut Keyspace| cold::needed_by(&mut context.keys(keyspace, *first), command);
+        let loaded = match install_all(&reads, self.keyspace_mut(), &limit, find) {
+            Ok(loaded) => loaded,
+            Err(NotLoaded::Reading(reads)) => return Attempted::Cold(reads),
+            Err(NotLoaded::Failed(error)) => {
+                self.fail_unloaded(command, context, &error, out, reports);
+                return Attempted::Done;
+            }
+        };
+        let attempted = self.attempt_in_memory(admitted, out, reports);
+        // Otherwise a job is about to use the values, or they may have changed.
+        let may_put_back = matches!(attempted, Attempted::Done) && !command.spec.may_write();
+        for value in loaded {
+            let bytes = value.record.id().bytes() as u64;
+            if may_put_back && !self.decide_to_keep(value.access, bytes) {
+                value.put_back(self.keyspace_mut());
+            } else {
+                reads.count(|counters| counters.promotions += 1);
+            }
+        }
+        attempted
+    }
+
+    fn load_limit(&self, command: &Command, context: &Context) -> LoadLimit {
+        if context.caller.is_primary {
+            return LoadLimit::None;
+        }
+        // A unit has been checked for this at its start.
+        if command.spec.may_write()
+            && !self.is_inside()
+            && let Some(Err(error)) = self.tier().map(WorkerTier::check_disk)
+        {
+            return LoadLimit::Refused(error);
+        }
+        match self.settings().maxmemory {
+            0 => LoadLimit::None,
+            // Reads must work however low the limit is.
+            bytes => LoadLimit::Bytes(LARGE_BYTES.max(bytes as usize)),
+        }
+    }
+
+    /// Ends a command whose values cannot be read.
+    #[cold]
+    pub(crate) fn fail_unloaded(
+        &mut self,
+        command: &Command,
+        context: &Context,
+        error: &Error,
+        out: &mut Vec<u8>,
+        mut reports: Option<&mut Reports>,
+    ) {
+        Reply::new(out, context.protocol).error(error);
+        self.count_error(command, context, error, reports.as_deref_mut());
+        self.conclude(command, context, true, 0, reports);
+    }
+}

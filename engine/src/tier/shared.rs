@@ -1,0 +1,145 @@
+//! What the workers share of the tier: its file, the thread that writes it, and its counters.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+
+use ringfort_net::blocking::BackgroundThread;
+use ringfort_net::disk::ScratchFile;
+use ringfort_server::os_error_text;
+use ringfort_store::cold::ValueSizes;
+use ringfort_tier::{SegmentWrite, Tier};
+
+use super::budget::ReadBudget;
+
+/// The directives of the tier that may change while it runs.
+#[derive(Clone, Debug)]
+pub struct TierSettings {
+    pub value_sizes: ValueSizes,
+    /// Whether every value moves to the tier at once, whatever the memory. For tests.
+    pub is_eager: bool,
+}
+
+/// One worker's counters for INFO.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TierCounters {
+    pub reads: u64,
+    pub read_bytes: u64,
+    /// Reads that failed, or returned a damaged record.
+    pub read_errors: u64,
+    pub demotions: u64,
+    /// Values that stayed in memory after they were read.
+    pub promotions: u64,
+    pub collected_segments: u64,
+}
+
+impl TierCounters {
+    pub fn add(&mut self, other: &TierCounters) {
+        // Destructured, so that a new counter cannot be forgotten here.
+        let TierCounters {
+            reads,
+            read_bytes,
+            read_errors,
+            demotions,
+            promotions,
+            collected_segments,
+        } = other;
+        self.reads += reads;
+        self.read_bytes += read_bytes;
+        self.read_errors += read_errors;
+        self.demotions += demotions;
+        self.promotions += promotions;
+        self.collected_segments += collected_segments;
+    }
+}
+
+pub struct SharedTier {
+    tier: Tier,
+    file: Arc<ScratchFile>,
+    writer: BackgroundThread,
+    write_errors: AtomicU64,
+    /// Whether a worker runs the collector.
+    is_collecting: AtomicBool,
+    /// The workers that fill databases for a load or an import, and may have values to demote there.
+    staging_workers: AtomicUsize,
+    read_budget: ReadBudget,
+}
+
+impl SharedTier {
+    /// Creates an empty tier of at most `file_bytes` in `directory`. See [`Tier::new`].
+    pub fn create(directory: &Path, file_bytes: u64, segment_bytes: usize) -> io::Result<Self> {
+        let tier = Tier::new(file_bytes, segment_bytes);
+        Ok(SharedTier {
+            file: Arc::new(ScratchFile::create(directory, tier.file_bytes())?),
+            tier,
+            writer: BackgroundThread::start("ringfort-tier")?,
+            write_errors: AtomicU64::new(0),
+            is_collecting: AtomicBool::new(false),
+            staging_workers: AtomicUsize::new(0),
+            read_budget: ReadBudget::new(),
+        })
+    }
+
+    pub fn tier(&self) -> &Tier {
+        &self.tier
+    }
+
+    pub fn file(&self) -> &Arc<ScratchFile> {
+        &self.file
+    }
+
+    pub fn write_errors(&self) -> u64 {
+        self.write_errors.load(Relaxed)
+    }
+
+    pub(super) fn staging_workers(&self) -> &AtomicUsize {
+        &self.staging_workers
+    }
+
+    pub(super) fn read_budget(&self) -> &ReadBudget {
+        &self.read_budget
+    }
+
+    /// Has the full segments written, unless that is under way. See [`Tier::begin_write`].
+    pub(super) fn start_writing(self: &Arc<Self>, is_retry: bool) {
+        let Some(first) = self.tier.begin_write(is_retry) else { return };
+        let shared = Arc::clone(self);
+        self.writer.post(move || {
+            shared.write(first);
+            while let Some(next) = shared.tier.begin_write(false) {
+                shared.write(next);
+            }
+        });
+    }
+
+    fn write(&self, write: SegmentWrite) {
+        let was_failing = self.tier.usage().has_write_failed;
+        let result = self.file.write(write.offset, &write.bytes);
+        self.tier.end_write(write, result.is_ok());
+        match result {
+            Ok(()) if was_failing => ringfort_server::notice!("The tier can be written again"),
+            Ok(()) => {}
+            Err(error) => {
+                self.write_errors.fetch_add(1, Relaxed);
+                if !was_failing {
+                    ringfort_server::warning!(
+                        "Cannot write to the tier: {}. No value is lost, but writes are refused \
+                         at maxmemory until the disk works again",
+                        os_error_text(&error)
+                    );
+                }
+            }
+        }
+    }
+
+    /// Returns whether the caller is the one to run the collector, until [`Self::end_collecting`].
+    pub(super) fn begin_collecting(&self) -> bool {
+        !self.is_collecting.swap(true, Relaxed)
+    }
+
+    pub(super) fn end_collecting(&self) {
+        self.is_collecting.store(false, Relaxed);
+    }
+}

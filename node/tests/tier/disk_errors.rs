@@ -1,0 +1,117 @@
+//! A value that cannot be read is an error, and never a missing key.
+
+use std::fs::OpenOptions;
+use std::os::unix::fs::FileExt;
+
+use super::*;
+use crate::common::append_only::run_all;
+use crate::common::replication::{follow, syncs, wait_for_link, wait_until_caught_up};
+
+const KEYS: u64 = 8000;
+const VALUE_BYTES: usize = 4000;
+
+/// Overwrites a part of the first record in the tier's file, and returns that record's key.
+fn damage_a_record(node: &Node) -> String {
+    const HEADER_BYTES: usize = 10;
+    let file = OpenOptions::new().read(true).write(true).open(file_of(node)).unwrap();
+    let mut start = [0; 64];
+    file.read_exact_at(&mut start, 0).unwrap();
+    file.write_all_at(b"damage", 1000).unwrap();
+    file.sync_all().unwrap();
+    String::from_utf8(start[HEADER_BYTES..][..start[4].into()].to_vec()).unwrap()
+}
+
+fn assert_unreadable(reply: &Reply) {
+    assert!(reply.error().contains("IOERR Cannot read a value from the tier"), "{reply}");
+}
+
+#[test]
+fn a_damaged_record_fails_what_needs_it_until_it_is_overwritten() {
+    let node = limited(4).node();
+    fill(&node, KEYS, VALUE_BYTES);
+    let key = damage_a_record(&node);
+    let mut client = node.connect();
+    let script = format!("EVAL \"return redis.call('get', '{key}')\" 0");
+    for line in [format!("GET {key}"), format!("APPEND {key} x"), format!("MGET a {key}"), script] {
+        assert_unreadable(&client.run(&line));
+    }
+    run_all(&mut client, &["MULTI", "SET new 1", &format!("GET {key}")]);
+    assert_unreadable(&client.run("EXEC"));
+    assert_eq!(client.run(&format!("EXISTS {key} new")).integer(), 1);
+    assert!(client.run("SAVE").is_error());
+    assert!(!node.directory().join("dump.rdb").exists());
+    assert!(number(&node, "tier_read_errors") > 0);
+    run_all(&mut client, &["MULTI", &format!("DEL {key}"), &format!("RPUSH {key} new"), "EXEC"]);
+    assert_eq!(client.run("SAVE"), Reply::ok());
+}
+
+#[test]
+fn a_read_error_fails_the_command() {
+    for backend in ["auto", "epoll"] {
+        let node = limited(1).option("--io-backend", backend).node();
+        fill(&node, KEYS, VALUE_BYTES);
+        let key = damage_a_record(&node);
+        OpenOptions::new().write(true).open(file_of(&node)).unwrap().set_len(0).unwrap();
+        assert_unreadable(&node.connect().run(&format!("GET {key}")));
+        assert_eq!(node.connect().run("DBSIZE").integer(), KEYS as i64);
+    }
+}
+
+#[test]
+fn a_replica_with_a_damaged_record_syncs_again() {
+    let (primary, replica) = (Node::ringfort(1), limited(4).node());
+    primary.connect().run("CONFIG SET repl-diskless-sync-delay 0");
+    follow(&replica, &primary);
+    wait_for_link(&replica);
+    fill(&primary, KEYS, VALUE_BYTES);
+    wait_until_caught_up(&primary, &replica);
+    let key = damage_a_record(&replica);
+    primary.connect().run(&format!("APPEND {key} more"));
+    eventually("a second full sync", || (syncs(&primary).full == 2).then_some(()));
+    wait_for_link(&replica);
+    wait_until_caught_up(&primary, &replica);
+    assert_eq!(replica.connect().run(&format!("STRLEN {key}")).integer(), VALUE_BYTES as i64 + 4);
+}
+
+#[test]
+fn a_disk_that_takes_no_writes_refuses_them_and_evicts_nothing() {
+    let node = limited(4).option("--maxmemory-policy", "allkeys-lru").node();
+    let limit_files = |bytes: &str| {
+        let mut prlimit = std::process::Command::new("prlimit");
+        prlimit.arg(format!("--pid={}", node.pid())).arg(format!("--fsize={bytes}:"));
+        assert!(prlimit.status().unwrap().success());
+    };
+    limit_files("4194304");
+    let replies = set_all(&mut node.connect(), 0..KEYS, VALUE_BYTES);
+    let stored = replies.iter().take_while(|reply| **reply == Reply::ok()).count();
+    assert!(replies[stored].error().ends_with("the tier cannot be written"));
+    assert_eq!(node.info("tier_status"), "failing");
+    assert_filled(&node, stored as u64, VALUE_BYTES);
+    let script = "EVAL_RO \"return redis.call('strlen', KEYS[1])\" 3 key:0 key:1 key:2";
+    assert_eq!(node.connect().run(script).integer(), VALUE_BYTES as i64);
+    limit_files("unlimited");
+    eventually("the tier works again", || (node.info("tier_status") != "failing").then_some(()));
+    fill(&node, KEYS, VALUE_BYTES);
+    assert_eq!(number(&node, "evicted_keys"), 0);
+}
+
+/// Regression: the tier counted as full, and keys were evicted.
+#[test]
+fn unreadable_segments_that_leave_no_room_refuse_writes_until_their_keys_are_deleted() {
+    let start = limited(1).option("--tier-size", "28mb");
+    let node = start.option("--maxmemory-policy", "allkeys-lru").node();
+    fill(&node, KEYS, VALUE_BYTES);
+    let file = OpenOptions::new().write(true).open(file_of(&node)).unwrap();
+    let zeros = vec![0; 20 * MB as usize];
+    file.write_all_at(&zeros, 0).unwrap();
+    file.sync_all().unwrap();
+    let mut client = node.connect();
+    let replies = for_each_key(&mut client, 0..KEYS / 2, |number, _| {
+        vec![b"SET".to_vec(), format!("key:{}", 2 * number).into(), value(number, VALUE_BYTES)]
+    });
+    let refused = replies.iter().find(|reply| reply.is_error()).expect("the tier has no room");
+    assert!(refused.error().ends_with("cannot reclaim its space"), "{refused}");
+    assert_eq!(number(&node, "evicted_keys"), 0);
+    for_each_key(&mut client, 0..KEYS, |_, key| vec![b"DEL".to_vec(), key]);
+    fill(&node, KEYS, VALUE_BYTES);
+}

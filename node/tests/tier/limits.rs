@@ -1,0 +1,215 @@
+//! What stays in memory, and what happens when the memory and the tier are full.
+
+use super::*;
+use crate::common::check::CheckDirectory;
+
+#[test]
+fn a_node_holds_several_times_its_memory() {
+    for workers in [1, 4] {
+        let node = limited(workers).option("--maxmemory-policy", "allkeys-lru").node();
+        fill(&node, 15_000, 4000);
+        assert_filled(&node, 15_000, 4000);
+        assert_eq!(number(&node, "evicted_keys"), 0);
+        assert!(node.status_bytes("RssAnon") <= MAXMEMORY * 11 / 10 + 16 * MB);
+    }
+}
+
+#[test]
+fn overwrites_reuse_the_file() {
+    let start = with_tier(Start::ringfort(4), "40mb");
+    let node = start.option("--maxmemory", &MAXMEMORY.to_string()).node();
+    fill(&node, 8000, 4000);
+    let mut client = node.connect();
+    let mut random = Random::new(1);
+    for _ in 0..400 {
+        let numbers = [(); 50].map(|()| random.below(8000) as u64);
+        let set =
+            |number| vec![b"SET".to_vec(), format!("key:{number}").into(), value(number, 4000)];
+        assert_eq!(client.pipeline(&numbers.map(set)), vec![Reply::ok(); 50]);
+    }
+    assert_filled(&node, 8000, 4000);
+    assert!(number(&node, "tier_collected_segments") > 0);
+}
+
+#[test]
+fn a_full_tier_refuses_writes_until_keys_are_deleted() {
+    let start = with_tier(Start::ringfort(4), "8mb");
+    let node = start.option("--maxmemory", &MAXMEMORY.to_string()).node();
+    let mut client = node.connect();
+    let replies = set_all(&mut client, 0..6000, 4000);
+    let stored = replies.iter().take_while(|reply| **reply == Reply::ok()).count() as u64;
+    assert!(replies[stored as usize].error().starts_with("OOM"));
+    assert!(stored * 4000 > 14 * MB, "only {stored} values");
+    assert_eq!(node.info("tier_status"), "full");
+    assert_filled(&node, stored, 4000);
+    for_each_key(&mut client, 0..3000, |_, key| vec![b"DEL".to_vec(), key]);
+    fill(&node, 2000, 4000);
+}
+
+#[test]
+fn a_full_tier_evicts_only_what_new_values_need() {
+    let start = with_tier(Start::ringfort(4), "16mb").option("--maxmemory-policy", "allkeys-lru");
+    let node = start.option("--maxmemory", &MAXMEMORY.to_string()).node();
+    fill(&node, 15_000, 4000);
+    let kept_bytes = node.connect().run("DBSIZE").integer() as u64 * 4000;
+    assert!((19 * MB..28 * MB).contains(&kept_bytes), "{kept_bytes} bytes");
+}
+
+#[test]
+fn keys_that_fill_the_memory_are_refused() {
+    let node = with_tier(Start::ringfort(4), "256mb").option("--maxmemory", "4mb").node();
+    let replies = set_all(&mut node.connect(), 0..60_000, 60);
+    assert!(replies.last().unwrap().error().starts_with("OOM"));
+    assert_eq!(number(&node, "tier_keys"), 0);
+}
+
+#[test]
+fn a_tier_that_cannot_work_stops_the_startup() {
+    let cases = [
+        (Start::ringfort(1).option("--tier-dir", "."), "needs a tier-size"),
+        (Start::ringfort(1).option("--tier-size", "1gb"), "needs a tier-dir"),
+        (eager(1).option("--tier-dir", "missing"), "Cannot create the tier in missing"),
+    ];
+    for (start, message) in cases {
+        let (_, log) = start.refused();
+        assert!(log.contains(message), "{log}");
+    }
+}
+
+#[test]
+fn check_reports_what_startup_would() {
+    let directory = CheckDirectory::new();
+    let check = |text: &str| directory.check("node.conf", format!("port 0\nunixsocket s\n{text}"));
+    check("tier-dir .\ntier-size 1gb\n").is(0, &["1073741824 bytes in .", "stays empty"]);
+    check("tier-dir missing\ntier-size 1gb\n").is(1, &["missing is not a directory"]);
+    check("tier-dir .\n").is(1, &["needs a tier-size"]);
+}
+
+/// Regression: its zeros were written out, only to find that they do not fit in a record.
+#[test]
+fn a_sparse_filter_counts_with_its_full_size() {
+    let node = eager(1).node();
+    let mut client = node.connect();
+    assert_eq!(client.run("BF.RESERVE filter 0.001 200000000"), Reply::ok());
+    client.run("SET other 1");
+    wait_until_cold(&node, 1);
+    assert!(node.status_bytes("VmHWM") < 200 * MB);
+}
+
+#[test]
+fn a_command_whose_values_exceed_the_memory_is_refused() {
+    let node = limited(1).node();
+    fill(&node, 600, 60_000);
+    let keys = (0..600).map(|number| format!("key:{number}"));
+    let mget: Vec<_> = std::iter::once("MGET".to_owned()).chain(keys.clone()).collect();
+    let mut client = node.connect();
+    assert!(client.call(&mget).error().starts_with("OOM"));
+    client.run("MULTI");
+    keys.for_each(|key| _ = client.call(&["STRLEN", &key]));
+    assert!(client.run("EXEC").members().iter().all(|len| len.integer() == 60_000));
+    assert_within_memory(&node);
+}
+
+/// Regression: the buffers of concurrent reads had no bound.
+#[test]
+fn commands_take_turns_to_read_their_values() {
+    const KEYS: u64 = 1360;
+    // With values in memory or several workers, the peak would depend on timing.
+    let node = limited(1).option("--tier-eager", "yes").node();
+    fill(&node, KEYS, 60_000);
+    wait_until_cold(&node, KEYS as i64);
+    // Commands of 1.2 MB share a budget, and those of 10 MB run one at a time.
+    for keys_each in [20, 170] {
+        let mut clients: Vec<_> = (0..KEYS / keys_each).map(|_| node.connect()).collect();
+        for (client, first) in clients.iter_mut().zip((0..).step_by(keys_each as usize)) {
+            let keys = (first..first + keys_each).map(|number| format!(" key:{number}"));
+            // It needs all the values, but its reply is short.
+            let line = format!("SUNION{}", keys.collect::<String>());
+            client.send_command(&line.split(' ').collect::<Vec<_>>());
+        }
+        for client in &mut clients {
+            assert!(client.read().error().starts_with("WRONGTYPE"));
+        }
+        assert_within_memory(&node);
+    }
+}
+
+#[test]
+fn only_the_values_that_a_command_uses_count_against_the_memory() {
+    let node = limited(1).node();
+    fill(&node, 600, 60_000);
+    let mut client = node.connect();
+    (0..600).for_each(|number| _ = client.run(&format!("RPUSH ids {number}")));
+    let reads_before = number(&node, "tier_reads");
+    for order in ["BY nosort", "BY missing:*", "ASC"] {
+        let reply = client.run(&format!("SORT ids {order} LIMIT 0 1 GET key:*"));
+        assert!(reply.members() == [Reply::bulk(value(0, 60_000))], "{order}: {reply:.60}");
+    }
+    assert!(number(&node, "tier_reads") - reads_before <= 6);
+    let reply = client.run(&format!("MGET{}", " key:1".repeat(300)));
+    assert_eq!(reply.members().len(), 300);
+}
+
+/// Regression: all keys were evicted for the buffers of concurrent reads.
+#[test]
+fn a_burst_of_commands_on_cold_values_evicts_nothing() {
+    const CLIENTS: usize = 50;
+    const KEYS_EACH: usize = 20;
+    for workers in [1, 4] {
+        let node = limited(workers).option("--maxmemory-policy", "allkeys-lru").node();
+        fill(&node, (CLIENTS * KEYS_EACH) as u64, 60_000);
+        let mut clients: Vec<_> = (0..CLIENTS).map(|_| node.connect()).collect();
+        let mut burst = |verb: &str, last: &str| {
+            for (client, first) in clients.iter_mut().zip((0..).step_by(KEYS_EACH)) {
+                client.send_command(&["MULTI"]);
+                for key in (first..first + KEYS_EACH).map(|number| format!("key:{number}")) {
+                    client.send_command(&[verb, &key, "0", last]);
+                }
+                client.send_command(&["EXEC"]);
+            }
+            for client in &mut clients {
+                (0..=KEYS_EACH).for_each(|_| assert!(!client.read().is_error()));
+                assert!(client.read().members().iter().all(|reply| !reply.is_error()));
+            }
+        };
+        burst("GETRANGE", "0");
+        burst("SETRANGE", "x");
+        assert_eq!(number(&node, "evicted_keys"), 0);
+    }
+}
+
+/// Regression: nothing was left to demote, so all keys were evicted.
+#[test]
+fn memory_outside_the_keys_evicts_nothing() {
+    let node = limited(4).option("--maxmemory-policy", "allkeys-lru").node();
+    fill(&node, 1000, 4000);
+    let mut queuing = node.connect();
+    queuing.run("MULTI");
+    let text = "x".repeat(MB as usize);
+    (0..16).for_each(|_| assert!(!queuing.call(&["ECHO", &text]).is_error()));
+    wait_until_cold(&node, 1000);
+    fill(&node, 2000, 4000);
+    assert_filled(&node, 2000, 4000);
+}
+
+/// Regression: keys were evicted for the segments that waited for the disk.
+#[test]
+fn the_limit_may_be_smaller_than_the_buffers() {
+    let start = limited(1).option("--tier-max-value-size", "4mb").option("--maxmemory", "8mb");
+    let node = start.option("--maxmemory-policy", "allkeys-lru").node();
+    fill(&node, 1000, 40_000);
+    assert_filled(&node, 1000, 40_000);
+}
+
+/// Regression: demoting a large value left spare memory, which the next read took.
+#[test]
+fn a_scan_of_large_values_displaces_next_to_nothing() {
+    let node = limited(1).option("--tier-max-value-size", "1mb").node();
+    let mut client = node.connect();
+    let keys = (0..60).map(|number| format!("key:{number}"));
+    keys.clone().for_each(|key| _ = client.run(&format!("SETRANGE {key} 900000 x")));
+    // Values that were written later than the last one demoted would be worth keeping.
+    keys.take(30).for_each(|key| assert_eq!(client.call(&["STRLEN", &key]).integer(), 900_001));
+    assert!(number(&node, "tier_reads") > 10);
+    assert!(number(&node, "tier_promotions") <= 2);
+}

@@ -1,0 +1,132 @@
+//! Snapshots, loads, full syncs and migrations of data that exceeds the memory.
+
+use super::*;
+use crate::common::append_only::{assert_survives_a_kill, rewrite, wait_for_info};
+use crate::common::cluster::{begin_move, in_cluster_mode, join, outcome};
+use crate::common::replication::{Server, Writer, assert_same_data, follow, wait_until_caught_up};
+
+const KEYS: u64 = 12_000;
+const VALUE_BYTES: usize = 4000;
+
+#[test]
+fn a_snapshot_is_saved_in_file_order_and_loaded_into_the_tier() {
+    for workers in [1, 4] {
+        let mut node = limited(workers).node();
+        fill(&node, KEYS, VALUE_BYTES);
+        assert_eq!(node.connect().run("SAVE"), Reply::ok());
+        assert_eq!(number(&node, "tier_promotions"), 0);
+        assert!(number(&node, "tier_reads") < KEYS as i64 / 10);
+        node.signal(libc::SIGKILL);
+        node.wait();
+        node.start_again();
+        assert_filled(&node, KEYS, VALUE_BYTES);
+        assert_within_memory(&node);
+    }
+}
+
+#[test]
+fn replicas_with_and_without_a_tier_get_all_values_under_writes() {
+    let primary = limited(4).node();
+    fill(&primary, KEYS, VALUE_BYTES);
+    let writer = Writer::start(&primary, 1);
+    let replicas = [limited(4).node(), Server::Redis.node()];
+    replicas.iter().for_each(|replica| follow(replica, &primary));
+    let append = |_, key| vec![b"APPEND".to_vec(), key, b"more".to_vec()];
+    for_each_key(&mut primary.connect(), 0..KEYS / 4, append);
+    replicas.iter().for_each(crate::common::replication::wait_for_link);
+    for_each_key(&mut primary.connect(), KEYS / 2..KEYS * 3 / 4, append);
+    writer.stop();
+    replicas.iter().for_each(|replica| wait_until_caught_up(&primary, replica));
+    assert_within_memory(&replicas[0]);
+    assert_same_data(&[&primary, &replicas[0], &replicas[1]]);
+}
+
+#[test]
+fn an_aof_that_changes_cold_values_is_rewritten_and_replayed() {
+    let mut node = limited(4).option("--appendonly", "yes").node();
+    fill(&node, KEYS, VALUE_BYTES);
+    assert_eq!(rewrite(&mut node.connect()), "ok");
+    let append = |_, key| vec![b"APPEND".to_vec(), key, b"more".to_vec()];
+    for_each_key(&mut node.connect(), 0..KEYS / 2, append);
+    assert_survives_a_kill(&mut node);
+    assert_within_memory(&node);
+}
+
+#[test]
+fn migrated_slots_go_from_one_tier_to_the_other() {
+    let stays_primary = || limited(4).option("--cluster-allow-replica-migration", "no");
+    let nodes = [(); 2].map(|()| in_cluster_mode(stays_primary()).node());
+    join(&nodes, &[]);
+    begin_move(&nodes[1], &nodes[0], 8192, 16383);
+    assert_eq!(outcome(&nodes[1]).0, "success");
+    eventually("the slots have moved", || {
+        let replies = set_all(&mut nodes[0].connect(), 0..10, 1);
+        replies.iter().all(|reply| !reply.is_error()).then_some(())
+    });
+    fill(&nodes[0], KEYS, VALUE_BYTES);
+    begin_move(&nodes[0], &nodes[1], 0, 16383);
+    assert_eq!(outcome(&nodes[0]).0, "success");
+    eventually("the target serves the keys", || {
+        (nodes[1].connect().run("DBSIZE").integer() == KEYS as i64).then_some(())
+    });
+    assert_filled(&nodes[1], KEYS, VALUE_BYTES);
+    nodes.iter().for_each(assert_within_memory);
+}
+
+/// Regression: the other workers had nothing to demote, so they refused writes and did not wait.
+#[test]
+fn one_slot_that_exceeds_the_memory_is_migrated_and_loaded() {
+    let mut nodes = [(); 2].map(|()| in_cluster_mode(limited(4)).node());
+    join(&nodes, &[]);
+    // The tag's slot is 3300.
+    let tagged = |key: Vec<u8>| [b"{b}", &key[..]].concat();
+    let set = |number, key| vec![b"SET".to_vec(), tagged(key), value(number, VALUE_BYTES)];
+    let replies = for_each_key(&mut nodes[0].connect(), 0..KEYS, set);
+    assert_eq!(replies.iter().find(|reply| reply.is_error()), None);
+    begin_move(&nodes[0], &nodes[1], 3300, 3300);
+    assert_eq!(outcome(&nodes[0]).0, "success");
+    let target = &mut nodes[1];
+    let has_all = |node: &Node| node.connect().run("DBSIZE").integer() == KEYS as i64;
+    eventually("the target serves the keys", || has_all(target).then_some(()));
+    assert_within_memory(target);
+    assert_eq!(target.connect().run("SAVE"), Reply::ok());
+    target.signal(libc::SIGKILL);
+    target.wait();
+    target.start_again();
+    assert!(has_all(target));
+    assert_within_memory(target);
+}
+
+#[test]
+fn migrate_sends_a_cold_value() {
+    let (source, target) = (eager(4).node(), Node::ringfort(1));
+    fill(&source, 1, VALUE_BYTES);
+    wait_until_cold(&source, 1);
+    let migrate = format!("MIGRATE 127.0.0.1 {} key:0 0 10000", target.port());
+    assert_eq!(source.connect().run(&migrate), Reply::ok());
+    assert_filled(&target, 1, VALUE_BYTES);
+}
+
+/// Regression: the load waited for the old values to be demoted, which it had locked itself.
+#[test]
+fn debug_reload_holds_both_copies() {
+    let node = limited(4).node();
+    fill(&node, KEYS / 2, VALUE_BYTES);
+    assert_eq!(node.connect().run("DEBUG RELOAD"), Reply::ok());
+    assert_filled(&node, KEYS / 2, VALUE_BYTES);
+}
+
+/// Regression: the tier counted as full, and most keys were evicted.
+#[test]
+fn a_stalled_sync_that_leaves_the_tier_no_room_is_aborted() {
+    let start = limited(4).option("--tier-size", "56mb");
+    let mut node = start.option("--maxmemory-policy", "allkeys-lru").node();
+    fill(&node, KEYS, VALUE_BYTES);
+    let mut replica = node.connect();
+    assert_eq!(replica.run("REPLCONF capa eof rdb-only 1"), Reply::ok());
+    replica.send_command(&["SYNC"]);
+    wait_for_info(&node, "rdb_bgsave_in_progress", "1");
+    fill(&node, KEYS, VALUE_BYTES + 1);
+    assert!(node.wait_for_log("Aborting the snapshot: the tier has no room"));
+    assert_filled(&node, KEYS, VALUE_BYTES + 1);
+}
