@@ -57,8 +57,8 @@ AS_ROOT = $(if $(filter 0,$(shell id -u)),,--config 'target."cfg(all())".runner 
 # Cargo uses all CPUs already.
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help run cluster build dist package test test-full tools lint unit debug-binary audit test-oldest-rust test-aarch64 test-chart test-shipping test-upgrade test-valkey loom model sim sim-fleets \
-	sim-sentinels sim-large sim-node sim-replication sim-cluster-nodes sim-handover sim-slot-moves sim-sentinel-nodes sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare compare-search compare-search-text \
+.PHONY: help run cluster build dist package test test-full tools lint unit debug-binary audit test-oldest-rust test-aarch64 test-chart test-shipping test-tier test-upgrade test-valkey loom model sim sim-fleets \
+	sim-sentinels sim-large sim-node sim-replication sim-cluster-nodes sim-handover sim-slot-moves sim-tier sim-sentinel-nodes sim-synchronous soak sanitize fuzz fuzz-parsers manual bench compare compare-search compare-search-text \
 	instructions contention flamegraph clean
 
 help: ## list the targets
@@ -85,7 +85,7 @@ test: tools lint unit test-chart model ## install missing tools, then run the li
 
 test-full: FULL = yes
 test-full: SEARCHES = all
-test-full: tools lint unit test-chart model test-oldest-rust test-aarch64 test-shipping test-upgrade test-valkey ## the same with all seeds and searches, epoll, aarch64, the packages, upgrades and Valkey's suite
+test-full: tools lint unit test-tier test-chart model test-oldest-rust test-aarch64 test-shipping test-upgrade test-valkey ## the same with all seeds and searches, epoll, aarch64, the packages, upgrades and Valkey's suite
 
 tools: ## install the tests' dependencies: Redis, client libraries, other projects' test suites
 	scripts/install-test-tools
@@ -110,6 +110,7 @@ unit: ## run the unit, property, model and integration tests; CRATE=directory AR
 	$(if $(filter --package,$(TESTS)),,$(CARGO) build $(TESTS) --bin ringfort)
 	$(if $(FULL),,$(SHORT)) $(NEXTEST) $(TESTS) $(ARGS)
 	$(if $(CRATE)$(ARGS)$(RINGFORT_IO_BACKEND),,$(if $(FULL),RINGFORT_IO_BACKEND=epoll $(NEXTEST) $(INTEGRATION) --profile epoll))
+	$(if $(CRATE)$(ARGS)$(FULL),,RINGFORT_EAGER_TIER=1 $(SHORT) $(NEXTEST) $(INTEGRATION) --profile tier-share)
 	$(if $(CRATE)$(ARGS),,$(CARGO) test --workspace --bench '*')
 	$(if $(CRATE)$(ARGS),,$(CARGO) test --workspace --doc)
 	$(if $(CRATE)$(ARGS),,/usr/bin/python3 -B -m unittest discover --start-directory node/tests/valkey)
@@ -125,6 +126,9 @@ audit: ## check the API documentation, the dependencies and the GitHub workflow
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" $(CARGO) doc --workspace --no-deps --document-private-items
 	$(CARGO) deny --all-features check bans licenses sources
 	actionlint
+
+test-tier: debug-binary ## run the integration tests on nodes whose tier takes every value at once; ARGS='filter'
+	RINGFORT_EAGER_TIER=1 $(SHORT) $(NEXTEST) $(INTEGRATION) --profile tier $(ARGS)
 
 test-oldest-rust: ## check that the binary compiles with the `rust-version` of Cargo.toml
 	scripts/install-test-tools oldest-rust
@@ -197,6 +201,9 @@ sim-handover: SEEDS = 984
 sim-handover: ## the same for a migration between synchronous shards, with each failure at each step
 	$(SIMULATE) -p ringfort-data --lib every_handover_passes -- --nocapture
 
+sim-tier: ## the same for nodes, replica sets and clusters whose tier takes every value at once
+	$(SIMULATE) -p ringfort-data --lib with_a_tier -- --nocapture
+
 sim-sentinel-nodes: ## the same for real synchronous members under a sentinel
 	$(SIMULATE) -p ringfort-data --lib every_watched_shard_passes -- --nocapture
 
@@ -241,6 +248,7 @@ compare-memtier: ## WHAT=memtier: the mixes and latency of memtier_benchmark, al
 compare-workers: ## WHAT=workers: throughput and CPU per request, from one worker to half the CPUs
 compare-balancing: ## WHAT=balancing: one and two workers under light and uneven loads
 compare-cache: ## WHAT=cache: hit rate, bytes per key, RSS under maxmemory
+compare-tier: ## WHAT=tier: data larger than memory, compared with memcached and fio
 compare-types: ## WHAT=types: collections and scripts
 compare-commands: ## WHAT=commands: CPU per request across the whole command set
 compare-json: ## WHAT=json: JSON documents and Bloom filters; needs a peer with those modules

@@ -335,9 +335,19 @@ impl Start {
         if let Some(backend) = io_backend().filter(|_| self.kind == ServerProgram::Ringfort) {
             command.args(["--io-backend", &backend]);
         }
+        if has_eager_tier() && self.kind == ServerProgram::Ringfort && !self.is_proxy {
+            command.args(["--tier-dir", env!("CARGO_TARGET_TMPDIR"), "--tier-size", "4gb"]);
+            command.args(["--tier-min-value-size", "0", "--tier-max-value-size", "16kb"]);
+            command.args(["--tier-eager", "yes"]);
+        }
         command.args(["--enable-debug-command", "yes"]).args(&self.options);
         command
     }
+}
+
+/// Whether every data node gets a tier that takes each value at once.
+fn has_eager_tier() -> bool {
+    std::env::var_os("RINGFORT_EAGER_TIER").is_some()
 }
 
 fn port_was_taken(log: &str) -> bool {

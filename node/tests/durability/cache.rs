@@ -26,12 +26,13 @@ impl CacheClient {
         CacheClient { members, node: 0, connection: None, value: random.bytes(VALUE_BYTES), random }
     }
 
-    /// Writes until the primary evicts.
+    /// Writes until the primary evicts, or its tier has taken values instead.
     pub fn fill(mut self) {
         eventually("the cache is full", || {
             (0..50).try_for_each(|_| self.write())?;
-            let stats = self.connection.as_mut()?.try_call(&["INFO", "stats"]).ok()?.text();
-            (field_in(&stats, "evicted_keys")? != "0").then_some(())
+            let stats = self.connection.as_mut()?.try_call(&["INFO", "stats", "tier"]).ok()?.text();
+            let has_counted = |name| field_in(&stats, name).is_some_and(|count| count != "0");
+            (has_counted("evicted_keys") || has_counted("tier_demotions")).then_some(())
         });
     }
 

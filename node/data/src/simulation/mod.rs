@@ -63,10 +63,13 @@ enum Kind {
     Sentinel,
     Handover,
     Races,
+    TieredNode,
+    TieredReplicaSet,
+    TieredCluster,
 }
 
 /// Each kind in the order of declaration, with its make target and its usual number of seeds.
-const KINDS: [(Kind, &str, u64); 9] = [
+const KINDS: [(Kind, &str, u64); 12] = [
     (Kind::Node, "sim-node", 320),
     (Kind::ReplicaSet, "sim-replication", 240),
     (Kind::Synchronous, "sim-replication", 40),
@@ -76,6 +79,9 @@ const KINDS: [(Kind, &str, u64); 9] = [
     (Kind::Sentinel, "sim-sentinel-nodes", 40),
     (Kind::Handover, "sim-handover", deployment::handover::CASES),
     (Kind::Races, "sim-handover", 24),
+    (Kind::TieredNode, "sim-tier", 80),
+    (Kind::TieredReplicaSet, "sim-tier", 40),
+    (Kind::TieredCluster, "sim-tier", 16),
 ];
 
 /// Runs one seed in a child process, and returns its trace, as the error if it fails. A node needs
@@ -122,12 +128,15 @@ fn child_process() {
     ringfort_net::simulation::begin();
     fleet::TRACES_LOGS.set(is_traced == 1);
     eprintln!("seed {seed}");
-    match KINDS[kind as usize].0 {
-        Kind::Node => scenario::run(seed, random, is_traced == 1),
-        Kind::ReplicaSet => replica_set::run(random, false),
+    let kind = KINDS[kind as usize].0;
+    node::HAS_TIER
+        .set(matches!(kind, Kind::TieredNode | Kind::TieredReplicaSet | Kind::TieredCluster));
+    match kind {
+        Kind::Node | Kind::TieredNode => scenario::run(seed, random, is_traced == 1),
+        Kind::ReplicaSet | Kind::TieredReplicaSet => replica_set::run(random, false),
         Kind::Synchronous => replica_set::run(random, true),
         Kind::Restarts => restarts::run(random),
-        Kind::Cluster => deployment::cluster::run(random),
+        Kind::Cluster | Kind::TieredCluster => deployment::cluster::run(random),
         Kind::Sentinel => deployment::sentinel::run(random),
         Kind::Handover => deployment::handover::run(seed, random),
         Kind::Races => deployment::races::run(seed, random),
@@ -170,6 +179,9 @@ test_in_parts!(every_handover_passes, Handover);
 test_in_parts!(every_watched_shard_passes, Sentinel);
 test_in_parts!(every_replica_set_passes, ReplicaSet);
 test_in_parts!(every_replica_set_passes_synchronously, Synchronous);
+test_in_parts!(with_a_tier_nodes_pass, TieredNode);
+test_in_parts!(with_a_tier_replica_sets_pass, TieredReplicaSet);
+test_in_parts!(with_a_tier_clusters_pass, TieredCluster);
 
 /// Regression: a node serves no data before it has loaded its files, and acknowledges no write that
 /// its shutdown does not save.

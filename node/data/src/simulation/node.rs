@@ -348,6 +348,8 @@ impl Node {
         for (number, database) in worker.keyspace().databases.iter().enumerate() {
             for (stripe, _) in database.stripe_lens(false) {
                 database.sample_stripe(stripe, 0, usize::MAX, false, |entry| {
+                    let loaded = stored::cold_copy(&worker, entry);
+                    let entry = loaded.as_ref().map_or(entry, |loaded| loaded.get());
                     stored::add_entry(&mut model, number, entry);
                 });
             }
@@ -363,6 +365,19 @@ pub fn now_us() -> u64 {
     simulation::now_us().expect("the thread is in a simulation")
 }
 
+thread_local! {
+    /// Whether every node gets [`EAGER_TIER`].
+    pub static HAS_TIER: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+/// A tier that takes each value at once.
+const EAGER_TIER: &str = "
+    tier-dir .
+    tier-size 1gb
+    tier-min-value-size 0
+    tier-max-value-size 4kb
+    tier-eager yes";
+
 /// Creates a node's shared state from the configuration `text`. Also returns its cluster state, if
 /// any, and the work of the thread that writes files.
 pub fn create_shared(
@@ -372,6 +387,9 @@ pub fn create_shared(
 ) -> (Arc<Shared>, Option<Member>, impl Future<Output = ()> + use<>) {
     let mut loader = Loader::new();
     loader.read_source(text.as_bytes(), ConfigSource::StandardInput, 1).unwrap();
+    if HAS_TIER.get() {
+        loader.read_source(EAGER_TIER.as_bytes(), ConfigSource::StandardInput, 1).unwrap();
+    }
     let config = loader.finish().unwrap().config;
     let (id, seeds) = (ringfort_process::random::hex(), [(); 4].map(|()| random.next()));
     let node_id = std::array::from_fn(|at| seeds[at / 8].to_le_bytes()[at % 8]);

@@ -7,7 +7,7 @@ use super::Random;
 use super::client::{Client, Moment, Record};
 use super::history::{Evictable, History, units_in};
 use super::model::DATABASES;
-use super::node::{Node, now_us};
+use super::node::{HAS_TIER, Node, now_us};
 use super::replica::{FullSync, Replica};
 use super::resp::{Frame, shown};
 use super::stored;
@@ -155,7 +155,11 @@ impl Scenario {
 /// Runs and checks one seed on the current thread, in an empty current directory.
 pub fn run(seed: u64, mut random: Random, is_traced: bool) {
     ringfort_server::log::set_level(None);
-    let scenario = Scenario::pick(seed, &mut random);
+    let mut scenario = Scenario::pick(seed, &mut random);
+    if HAS_TIER.get() {
+        // The checks of a limit expect the filler to exceed it.
+        scenario.policy = None;
+    }
     eprintln!("{scenario:?}");
     Run::new(scenario, random, is_traced).finish();
 }

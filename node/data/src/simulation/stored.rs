@@ -14,11 +14,13 @@ use ringfort_search::request::{Answer, Defaults, Request};
 use ringfort_store::rdb::module::INDEXES_AUX_FIELD;
 use ringfort_store::rdb::{DecodeContext, StoredValue};
 use ringfort_store::{EntryRef, Hasher, OwnedEntry};
+use ringfort_tier::{Location, RecordContent};
 
 use super::history::units_in;
 use super::model::Model;
 use super::resp::{Frame, Words, words};
 use super::workload::query;
+use crate::worker::Worker;
 
 pub fn add_entry(model: &mut Model, database: usize, entry: EntryRef) {
     assert!(!model.database(database).has(entry.key()), "a key is stored twice");
@@ -26,6 +28,20 @@ pub fn add_entry(model: &mut Model, database: usize, entry: EntryRef) {
         let command: Words = command.iter().map(|word| Bytes::copy_from_slice(word)).collect();
         model.apply(database, &command);
     });
+}
+
+/// Returns a copy of `entry` with its value, if that is in the tier.
+pub fn cold_copy(worker: &Worker, entry: EntryRef) -> Option<OwnedEntry> {
+    let extent = entry.extent()?;
+    let bytes = match extent.locate() {
+        Location::Memory(bytes) => bytes,
+        Location::File(range) => worker.tier().unwrap().shared().file().read(range).unwrap(),
+    };
+    let content = RecordContent::parse(extent.id(), &bytes).unwrap();
+    assert_eq!(content.key, entry.key());
+    let mut copy = entry.copy_as(entry.key());
+    ringfort_store::cold::restore(&mut copy, &content, &worker.keyspace().builder()).unwrap();
+    Some(copy)
 }
 
 pub fn add_indexes(model: &mut Model, catalog: &Catalog) {
