@@ -43,6 +43,10 @@ persistence:
   # always, everysec or no. Empty selects always if synchronous, and otherwise everysec.
   appendfsync: ""
 
+tier:
+  # Keeps this much of cold values on the host's disk, such as 20gb. Empty turns the tier off.
+  size: ""
+
 # The resources of a data node. A CPU limit determines its number of workers.
 resources:
   requests: {cpu: 500m, memory: 1Gi}

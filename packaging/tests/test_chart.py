@@ -285,6 +285,16 @@ class Chart(unittest.TestCase):
         files = self.render(options=[values])["ConfigMap/ringfort-files"]["data"]
         self.assertIn("appendfsync no", files["node.conf"].splitlines())
 
+    def test_only_data_nodes_get_a_tier(self):
+        objects = self.render("mode=replicated", "tier.size=20gb")
+        lines = objects["ConfigMap/ringfort-files"]["data"]["node.conf"].splitlines()
+        self.assertLessEqual({"tier-dir /tier", "tier-size 20gb"}, set(lines))
+        sets = {key: it for key, it in objects.items() if key.startswith("StatefulSet/")}
+        self.assertEqual(len(sets), 2)
+        for key, it in sets.items():
+            volumes = [volume["name"] for volume in it["spec"]["template"]["spec"]["volumes"]]
+            self.assertEqual("tier" in volumes, not key.endswith("-sentinel"), key)
+
     def test_a_numeric_image_tag_keeps_its_digits(self):
         """Regression: a date or a build number is a valid tag."""
         for option in ("--set=image.tag=20261230", self.values_file("image: {tag: 20261230}")):

@@ -40,6 +40,10 @@ dir /data
 {{- with int .Values.maxmemoryPercent }}
 maxmemory {{ . }}%
 {{- end }}
+{{- with (.Values.tier).size }}
+tier-dir /tier
+tier-size {{ . }}
+{{- end }}
 {{- if .Values.persistence.enabled }}
 appendonly yes
 {{- /* YAML reads an unquoted `no` as false. */}}

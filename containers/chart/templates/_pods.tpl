@@ -174,6 +174,10 @@ lifecycle:
 {{/* Also takes `suffix`, `replicas`, `size`, and the arguments of "ringfort.server". */}}
 {{- define "ringfort.statefulSet" -}}
 {{- $values := .root.Values -}}
+{{- $mounts := dict "data" "/data" -}}
+{{- if and ($values.tier).size (ne .component "sentinel") -}}
+{{- $mounts = set $mounts "tier" "/tier" -}}
+{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -197,9 +201,12 @@ spec:
       {{- include "ringfort.spread" . | nindent 6 }}
       terminationGracePeriodSeconds: {{ int $values.terminationGracePeriodSeconds }}
       containers:
-        - {{ include "ringfort.server" (set . "mounts" (dict "data" "/data")) | indent 10 | trim }}
+        - {{ include "ringfort.server" (set . "mounts" $mounts) | indent 10 | trim }}
       volumes:
         {{- include "ringfort.volumes" . | nindent 8 }}
+  {{- if $mounts.tier }}
+        - {name: tier, emptyDir: {}}
+  {{- end }}
   {{- if not $values.persistence.enabled }}
         - {name: data, emptyDir: {}}
   {{- else }}
