@@ -10,7 +10,7 @@ use crate::error::Failure;
 use crate::server::free_port;
 use crate::wait::wait_until;
 
-/// A process that listens on a loopback port and has no files. Dropping it kills the process.
+/// A process that listens on a loopback port. Dropping it kills the process.
 pub struct PlainServer {
     /// The port on 127.0.0.1.
     pub port: u16,
@@ -21,6 +21,16 @@ impl PlainServer {
     /// Starts `program` on the servers' CPU, and returns once it accepts connections. `arguments`
     /// is split at spaces, and `PORT` in it becomes a free port. Fails if the process exits first.
     pub fn start(setup: &Setup, program: &Path, arguments: &str) -> Result<PlainServer, Failure> {
+        PlainServer::start_in(setup, program, arguments, Path::new("."))
+    }
+
+    /// Like [`PlainServer::start`], with `directory` as the working directory.
+    pub fn start_in(
+        setup: &Setup,
+        program: &Path,
+        arguments: &str,
+        directory: &Path,
+    ) -> Result<PlainServer, Failure> {
         let name = program.file_name().unwrap_or_default().to_string_lossy();
         let cpu = setup.server_cpu.to_string();
         setup.log_command(&format!("taskset -c {cpu} {name} {arguments}"));
@@ -29,6 +39,7 @@ impl PlainServer {
             .args(["-c", &cpu])
             .arg(program)
             .args(arguments.replace("PORT", &port.to_string()).split(' '))
+            .current_dir(directory)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .spawn()

@@ -111,7 +111,7 @@ impl RandomValues {
         RandomValues { bytes, length }
     }
 
-    fn pick(&self, random: &mut Random) -> &[u8] {
+    pub fn pick(&self, random: &mut Random) -> &[u8] {
         let at = random.below((self.bytes.len() - self.length) as u64) as usize;
         &self.bytes[at..at + self.length]
     }

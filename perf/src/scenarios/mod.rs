@@ -14,6 +14,7 @@ mod proxy;
 mod sentinel;
 mod stalls;
 mod sync;
+mod tier;
 mod tls;
 mod tracking;
 mod types;
@@ -44,6 +45,7 @@ const ALL: &[Entry] = &[
     entry::<workers::Workers>(),
     entry::<balancing::Balancing>(),
     entry::<cache::Cache>(),
+    entry::<tier::Tier>(),
     entry::<types::DataTypes>(),
     entry::<commands::Commands>(),
     entry::<commands::json::Json>(),
