@@ -94,14 +94,26 @@ impl<N: Node> Worker<N> {
         &mut self,
         admitted: &Admitted,
         out: &mut Vec<u8>,
-        mut reports: Option<&mut Reports>,
+        reports: Option<&mut Reports>,
     ) -> bool {
+        matches!(self.attempt_in_unit(admitted, out, reports), Attempted::Done)
+    }
+
+    /// Like [`Worker::attempt`], but a command that would block replies as if it had timed out.
+    #[inline(always)]
+    pub(crate) fn attempt_in_unit(
+        &mut self,
+        admitted: &Admitted,
+        out: &mut Vec<u8>,
+        mut reports: Option<&mut Reports>,
+    ) -> Attempted {
         match self.attempt(admitted, out, reports.as_deref_mut()) {
-            Attempted::Done => {}
-            Attempted::Long | Attempted::Cold(_) => return false,
-            Attempted::Blocked(wait) => self.time_out(admitted, wait, out, reports),
+            Attempted::Blocked(wait) => {
+                self.time_out(admitted, wait, out, reports);
+                Attempted::Done
+            }
+            attempted => attempted,
         }
-        true
     }
 
     /// Ends a command that would block, but may not.

@@ -17,7 +17,7 @@ use ringfort_resp::error::Error;
 use ringfort_resp::slot::{STRIPES, slot_of};
 use ringfort_server::conditions::until;
 use ringfort_server::pause::Pause;
-use ringfort_server::tasks::{on_all_workers, on_worker, task_on_worker};
+use ringfort_server::tasks::{on_all_workers, on_worker};
 use ringfort_server::{ConnectionId, Flow, Handle, Scheduler, Wait, input};
 use ringfort_store::lock_queue::{LockQueue, Place};
 use ringfort_store::number_set::NumberSet;
@@ -465,20 +465,16 @@ pub async fn write_with<W: KeyAccess, T>(
     }
 }
 
-/// Runs `job` on worker `to`, to change the separately stored keys of an incoming slot migration.
+/// Runs `job`, which changes this worker's separately stored keys of an incoming slot migration.
 /// First waits while a task has locked all stripes or `is_held` reports a pause; see
 /// [`write_with`].
-pub async fn write_importing_slots<W: KeyAccess, T: Send + 'static>(
+pub async fn write_importing_slots<W: KeyAccess, T>(
     worker: &Handle<W>,
-    to: usize,
     is_held: fn(&Pause) -> bool,
-    job: impl FnOnce(&mut W) -> T + Send + 'static,
+    job: impl FnOnce(&mut W) -> T,
 ) -> T {
-    let run = async move |worker: Handle<W>| {
-        let first = worker.borrow().keyspace().own.at(0);
-        write_with(&worker, NumberSet::of(first), is_held, job).await
-    };
-    task_on_worker(worker, to, run).await
+    let first = worker.borrow().keyspace().own.at(0);
+    write_with(worker, NumberSet::of(first), is_held, job).await
 }
 
 impl From<ParkedStripes> for TaskGuard {

@@ -138,15 +138,10 @@ async fn run_when_read<N: Node>(
     let mut reply = Vec::new();
     let mut attempt = |worker: &mut Worker<N>| {
         worker.server_mut().clock_mut().start_timing();
-        match worker.attempt(admitted, &mut reply, reports.as_deref_mut()) {
-            Attempted::Done => {}
-            Attempted::Blocked(wait) => {
-                worker.time_out(admitted, wait, &mut reply, reports.as_deref_mut());
-            }
-            Attempted::Long => return Ok(false),
-            Attempted::Cold(reads) => return Err(NotLoaded::Reading(reads)),
+        match worker.attempt_in_unit(admitted, &mut reply, reports.as_deref_mut()) {
+            Attempted::Cold(reads) => Err(NotLoaded::Reading(reads)),
+            attempted => Ok(matches!(attempted, Attempted::Done)),
         }
-        Ok(true)
     };
     let has_run = when_loaded(async || unit.with(&mut attempt)).await;
     has_run.expect("an attempt replies with its error").then_some(reply)

@@ -90,14 +90,19 @@ impl Segment {
         self.filled_bytes.swap(buffer.len() as u32, Relaxed)
     }
 
-    /// Ends the appending, and returns the bytes to write.
-    pub(crate) fn seal(&self) -> Bytes {
+    /// Ends the appending.
+    pub(crate) fn seal(&self) {
         let state = &mut *lock(&self.state);
         let State::Open(buffer) = state else { panic!("a segment is sealed twice") };
         buffer.resize(buffer.len().next_multiple_of(ALIGNMENT), 0);
         let bytes = std::mem::take(buffer).freeze();
-        *state = State::Sealed(bytes.clone());
-        bytes
+        *state = State::Sealed(bytes);
+    }
+
+    /// Returns the bytes to write.
+    pub(crate) fn sealed_bytes(&self) -> Bytes {
+        let State::Sealed(bytes) = &*lock(&self.state) else { panic!("the segment is not sealed") };
+        bytes.clone()
     }
 
     /// Frees the segment's memory. It owns `place` from now on.

@@ -56,7 +56,7 @@ pub struct Tier {
 struct State {
     open: Option<Arc<Segment>>,
     next_serial: u64,
-    unwritten: VecDeque<Unwritten>,
+    unwritten: VecDeque<Arc<Segment>>,
     is_writing: bool,
     has_write_failed: bool,
     /// By place.
@@ -74,14 +74,10 @@ struct State {
 impl State {
     fn seal(&mut self) {
         if let Some(segment) = self.open.take() {
-            self.unwritten.push_back(Unwritten { bytes: segment.seal(), segment });
+            segment.seal();
+            self.unwritten.push_back(segment);
         }
     }
-}
-
-struct Unwritten {
-    segment: Arc<Segment>,
-    bytes: Bytes,
 }
 
 #[derive(Clone, Default)]
@@ -227,11 +223,11 @@ impl Tier {
         if state.is_writing || state.has_write_failed && !is_retry {
             return None;
         }
-        state.unwritten.retain(|unwritten| Arc::strong_count(&unwritten.segment) > 1);
+        state.unwritten.retain(|segment| Arc::strong_count(segment) > 1);
         if state.unwritten.is_empty() {
             state.has_write_failed = false;
         }
-        let bytes = state.unwritten.front()?.bytes.clone();
+        let bytes = state.unwritten.front()?.sealed_bytes();
         let place = self.space.take_place()?;
         state.is_writing = true;
         Some(SegmentWrite { offset: self.space.offset_of(place), bytes, place })
@@ -245,7 +241,7 @@ impl Tier {
         if !is_written {
             return self.space.free_place(write.place);
         }
-        let segment = state.unwritten.pop_front().expect("it was being written").segment;
+        let segment = state.unwritten.pop_front().expect("it was being written");
         state.written_bytes += write.bytes.len() as u64;
         drop(write.bytes);
         segment.note_written(write.place);

@@ -1,4 +1,4 @@
-//! What the workers share of the tier: its file, the thread that writes it, and its counters.
+//! The tier's shared state: its file, the thread that writes it, and its counters.
 
 use std::io;
 use std::path::Path;

@@ -20,7 +20,7 @@ const PAGE_BYTES: usize = 4096;
 pub struct ScratchFile {
     file: File,
     is_direct: bool,
-    /// What the offsets, lengths and buffers of reads must be multiples of.
+    /// The offsets, lengths and buffer addresses of reads must be multiples of this.
     alignment: usize,
 }
 

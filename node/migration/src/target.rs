@@ -10,7 +10,7 @@ use ringfort_cluster::slots::{SlotSet, parse_slot};
 use ringfort_commands::migration::{ImportPosition, SlotImporter};
 use ringfort_commands::table::Command;
 use ringfort_core::keyspace::keys::Keys;
-use ringfort_engine::locks::{lock, lock_all, write_importing_slots, write_with};
+use ringfort_engine::locks::{lock, lock_all, write_importing_slots};
 use ringfort_engine::tier::{self, NotLoaded};
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
@@ -211,9 +211,12 @@ pub async fn drop_received<C: Context>(cx: Handle<C>, name: NodeId) {
             cx.log_writes(&deletions);
             true
         };
-        while write_importing_slots(&cx, owner, stops_background_removal, drop_some).await {
-            next_iteration().await;
-        }
+        let drop_all = async move |cx: Handle<C>| {
+            while write_importing_slots(&cx, stops_background_removal, drop_some).await {
+                next_iteration().await;
+            }
+        };
+        task_on_worker(&cx, owner, drop_all).await;
     }
     tell_replicas_of_end(&mut *cx.borrow_mut(), name, false);
 }
@@ -226,12 +229,11 @@ async fn import_when_loaded<C: Context>(
 ) -> Result<(), Error> {
     // The final files would lack these keys, and yet the source would delete them.
     let is_shutting_down = |pause: &Pause| pause.is_by(PauseBy::Shutdown);
-    let own_stripe = NumberSet::of(cx.borrow().keyspace().own.at(0));
     let mut position = ImportPosition::default();
     tier::when_loaded(async || {
         tier::wait_for_room(cx).await;
         let import = |cx: &mut C| import_batch(cx, name, &commands, &mut position);
-        write_with(cx, own_stripe, is_shutting_down, import).await
+        write_importing_slots(cx, is_shutting_down, import).await
     })
     .await
 }
