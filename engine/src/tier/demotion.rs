@@ -1,12 +1,12 @@
 //! Keeps the node below `maxmemory` by moving values to the tier.
 //!
 //! A worker whose memory has grown demotes values, as a task, until the node is a **margin** below
-//! its limit. While the node is over the limit, that worker's writers wait.
+//! its limit.
 //!
 //! Keys are evicted, or writes refused, only if the tier is full or the keys themselves fill the
 //! memory. Evicting a cold key frees so little that any other cause, such as the replies to slow
 //! clients, would empty the node. A tier that fails or stays blocked is no reason to delete keys
-//! either, so clients' writes are refused then.
+//! either; see [`super::backpressure`].
 //!
 //! Unlike eviction, this also runs on replicas, during loads and while writes are paused. Only one
 //! worker can reach the databases that it is **staging** for a load or an import, so the others rely
@@ -17,14 +17,14 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_core::maintenance::demotion::{Demoter, Demotion, Lap};
 use ringfort_net::clock::monotonic_us;
-use ringfort_resp::error::Error;
+use ringfort_server::Scheduler;
 use ringfort_server::tasks::{next_iteration, sleep_ms};
-use ringfort_server::{Handle, Scheduler};
 use ringfort_store::Database;
-use ringfort_tier::{Room, Tier};
+use ringfort_tier::Room;
 
-use super::WorkerTier;
-use crate::key_access::KeyAccess;
+use super::backpressure::MemorySum;
+use super::eager::EagerPace;
+use super::{POLL_MS, WorkerTier};
 use crate::node::Node;
 use crate::worker::{Worker, WorkerHandle};
 
@@ -41,9 +41,6 @@ const SLICE_US: u64 = 100;
 /// The most that is demoted between two checks of the clock and of the tier's room.
 const STEP_BYTES_MAX: u64 = 128 << 10;
 
-/// How often a task looks whether the disk, the collector or a lock's holder has made progress.
-const POLL_MS: u64 = 1;
-
 /// After a lap that found nothing, the next one starts at the latest after this many times its
 /// duration, but not before [`REST_US_MIN`] for that reason.
 const REST_FACTOR: u64 = 100;
@@ -52,44 +49,17 @@ const REST_US_MIN: u64 = 100_000;
 /// The keys fill the memory if they take this percentage of it, with the values that cannot move.
 const FILLED_PERCENT: u64 = 75;
 
-/// An eager tier pauses for this many times the duration of a lap that found little.
-const EAGER_REST_FACTOR: u64 = 20;
-
-/// A transaction or script keeps the values that it reads until the node is this far over its limit.
-const UNIT_EXCESS_BYTES_MAX: u64 = 4 << 20;
-
-/// Clients wait this long for a blocked tier. That suffices to abort the snapshot that blocks it.
-const BLOCKED_WAIT_US: u64 = 2_000_000;
-
-const IS_BLOCKED: Error = Error::new(
-    "OOM command not allowed when used memory > 'maxmemory' and the tier cannot reclaim its space",
-);
-
-const DISK_FAILS: Error = Error::new(
-    "OOM command not allowed when used memory > 'maxmemory' and the tier cannot be written",
-);
-
 #[derive(Default)]
 pub(super) struct DemotionState {
     demoter: Demoter,
     has_task: bool,
-    is_behind: bool,
     /// Whether this worker counts among the tier's staging workers.
     is_staging: bool,
-    /// How far the node was over its limit at the last sum, plus what units have kept since then.
-    over_limit_bytes: u64,
-    /// How far it was below its limit and two margins, less what reads have kept since then.
-    spare_bytes: u64,
     /// The worker's memory at the last sum, or its lowest since then.
     summed_bytes: isize,
-    /// The worker's count of changes at the last sum.
-    summed_changes: u64,
     /// The time that the current lap has taken.
     lap_us: u64,
-    /// When the tier was first found blocked, if it still was at the last sum.
-    blocked_since_us: Option<u64>,
-    /// When an eager tier may begin its next lap.
-    eager_from_us: u64,
+    eager: EagerPace,
     /// Set while nothing is left to demote.
     rest: Option<Rest>,
 }
@@ -104,24 +74,6 @@ struct Rest {
 }
 
 impl DemotionState {
-    #[inline]
-    pub(super) fn is_behind(&self) -> bool {
-        self.is_behind
-    }
-
-    fn stays_blocked(&self) -> bool {
-        self.blocked_since_us.is_some_and(|since_us| monotonic_us() > since_us + BLOCKED_WAIT_US)
-    }
-
-    fn note_room(&mut self, tier: &Tier) {
-        match tier.room() {
-            Room::Blocked => _ = self.blocked_since_us.get_or_insert_with(monotonic_us),
-            // The collector tries again from time to time.
-            Room::Busy if tier.is_out_of_places() => {}
-            _ => self.blocked_since_us = None,
-        }
-    }
-
     fn note_added(&mut self, bytes: u64) {
         if let Some(rest) = &mut self.rest {
             rest.bytes_left = rest.bytes_left.saturating_sub(bytes);
@@ -130,18 +82,11 @@ impl DemotionState {
     }
 }
 
-/// What the task does after a time slice.
+/// The task's next step after a time slice.
 enum Next {
     Continue,
     Poll,
     End,
-}
-
-/// Waits while the tier is behind. For whatever adds data without a client's command.
-pub async fn wait_for_room<W: KeyAccess>(worker: &Handle<W>) {
-    while worker.borrow().tier().is_some_and(WorkerTier::is_behind) {
-        sleep_ms(worker, POLL_MS).await;
-    }
 }
 
 impl WorkerTier {
@@ -160,6 +105,16 @@ impl WorkerTier {
         (!is_filled || self.is_staged_elsewhere()) && self.shared.tier().room() != Room::Full
     }
 
+    /// Returns `None` if the lap ends like that of any tier, because the memory is short.
+    fn end_eager_lap(&mut self, lap: Lap, lap_us: u64) -> Option<Next> {
+        self.demotion.eager.note_lap(lap, lap_us);
+        if lap.demoted_keys > 0 {
+            self.shared.tier().seal();
+            return Some(Next::Continue);
+        }
+        (!self.is_behind()).then_some(Next::End)
+    }
+
     /// Tells the other workers whether this one, which `has_staged` databases or not, demotes there.
     fn publish_staging(&mut self, has_staged: bool) {
         let state = &mut self.demotion;
@@ -169,15 +124,6 @@ impl WorkerTier {
             (true, false) => _ = self.shared.staging_workers().fetch_sub(1, Relaxed),
             _ => {}
         }
-    }
-
-    /// Fails if a client must not add to the memory, because the disk takes nothing from it.
-    pub fn check_disk(&self) -> Result<(), Error> {
-        if self.demotion.over_limit_bytes > 0 && self.demotion.stays_blocked() {
-            return Err(IS_BLOCKED);
-        }
-        let is_refused = self.is_behind() && self.shared.tier().room() == Room::Failing;
-        if is_refused { Err(DISK_FAILS) } else { Ok(()) }
     }
 }
 
@@ -202,18 +148,12 @@ impl<N: Node> Worker<N> {
         if self.settings().tier.is_eager && !is_inside {
             return false;
         }
-        let state = &mut self.own_tier().demotion;
-        if let Some(left_bytes) = state.spare_bytes.checked_sub(bytes) {
-            state.spare_bytes = left_bytes;
-            return true;
-        }
-        // A unit may well use the value again, but its values cannot be demoted while it runs.
-        if is_inside && state.over_limit_bytes <= UNIT_EXCESS_BYTES_MAX {
-            state.over_limit_bytes += bytes;
+        let backpressure = &mut self.own_tier().backpressure;
+        if backpressure.take_room(bytes, is_inside) {
             return true;
         }
         // Nothing delays readers.
-        if state.over_limit_bytes > 0 {
+        if backpressure.is_over_limit() {
             return false;
         }
         let tier = self.tier().expect("a value was cold");
@@ -235,7 +175,7 @@ impl<N: Node> Worker<N> {
         let is_eager = self.settings().tier.is_eager;
         let state = &mut self.own_tier().demotion;
         state.summed_bytes = state.summed_bytes.min(own_bytes);
-        let has_changed = is_eager && state.summed_changes != changes;
+        let has_changed = is_eager && state.eager.note_changes(changes);
         if own_bytes - state.summed_bytes >= GROWTH_BYTES || has_changed {
             self.demote_if_due();
         }
@@ -254,34 +194,30 @@ impl<N: Node> Worker<N> {
         (self.settings().maxmemory / MARGIN_SHARE).min(MARGIN_BYTES_MAX)
     }
 
+    fn memory_sum(&self) -> MemorySum {
+        let limit_bytes = self.settings().maxmemory;
+        MemorySum {
+            counted_bytes: self.counted_memory_bytes(),
+            limit_bytes: if limit_bytes == 0 { u64::MAX } else { limit_bytes },
+            margin_bytes: self.margin_bytes(),
+        }
+    }
+
     /// Adds up the node's memory, and returns how much this worker should demote.
     fn bytes_to_demote(&mut self) -> u64 {
-        let limit_bytes = self.settings().maxmemory;
-        let limit_bytes = if limit_bytes == 0 { u64::MAX } else { limit_bytes };
-        let margin_bytes = self.margin_bytes();
-        let counted_bytes = self.counted_memory_bytes();
+        let sum = self.memory_sum();
         let own_bytes = self.growing_bytes();
-        let changes = self.keyspace().stats.dirty;
-        let state = &mut self.own_tier().demotion;
+        let has_staged = self.node_mut().staged_databases().next().is_some();
+        let is_eager = self.settings().tier.is_eager;
+        let tier = self.own_tier();
+        let state = &mut tier.demotion;
         state.note_added((own_bytes - state.summed_bytes).max(0) as u64);
         state.summed_bytes = own_bytes;
-        state.summed_changes = changes;
-        state.spare_bytes = (limit_bytes - 2 * margin_bytes).saturating_sub(counted_bytes);
-        state.over_limit_bytes = counted_bytes.saturating_sub(limit_bytes);
-        let mut excess_bytes = counted_bytes.saturating_sub(limit_bytes - margin_bytes);
-        if state.eager_from_us <= monotonic_us() && self.settings().tier.is_eager {
-            excess_bytes = u64::MAX;
-        }
-        let has_staged = self.node_mut().staged_databases().next().is_some();
-        let tier = self.own_tier();
+        let wants_all = is_eager && state.eager.is_lap_due();
+        let excess_bytes = if wants_all { u64::MAX } else { sum.excess_bytes() };
         tier.publish_staging(has_staged);
-        if excess_bytes > 0 {
-            tier.demotion.note_room(tier.shared.tier());
-        } else {
-            tier.demotion.blocked_since_us = None;
-        }
         let can_demote = excess_bytes > 0 && tier.can_demote();
-        tier.demotion.is_behind = can_demote && tier.demotion.over_limit_bytes > 0;
+        tier.backpressure.note_sum(sum, can_demote, tier.shared.tier());
         if can_demote { excess_bytes } else { 0 }
     }
 
@@ -347,29 +283,24 @@ impl<N: Node> Worker<N> {
         lap.fixed_bytes as u64 + N::index_bytes(self).max(0) as u64
     }
 
-    /// Returns what the task does instead of beginning the next lap at once, if anything.
+    /// Returns the task's next step, unless it begins the next lap at once.
     fn end_lap(&mut self, lap: Lap) -> Option<Next> {
+        let lap_us = std::mem::take(&mut self.own_tier().demotion.lap_us);
+        if self.settings().tier.is_eager
+            && let Some(next) = self.own_tier().end_eager_lap(lap, lap_us)
+        {
+            return Some(next);
+        }
         let margin_bytes = self.margin_bytes();
-        let own_margin_bytes = margin_bytes / self.workers() as u64;
-        let is_eager = self.settings().tier.is_eager;
-        let is_filled = self.fixed_bytes(lap) >= self.settings().maxmemory / 100 * FILLED_PERCENT;
-        let state = &mut self.own_tier().demotion;
-        let lap_us = std::mem::take(&mut state.lap_us);
-        if is_eager && lap.demoted_keys < lap.visited_keys / 8 {
-            state.eager_from_us = monotonic_us() + EAGER_REST_FACTOR * lap_us;
-        }
-        if is_eager && lap.demoted_keys > 0 {
-            self.own_tier().shared.tier().seal();
-            return Some(Next::Continue);
-        }
-        if is_eager && !state.is_behind {
-            return Some(Next::End);
-        }
         if lap.demoted_keys > 0 && lap.movable_bytes as u64 >= margin_bytes / 2 {
             return None;
         }
-        let until_us = monotonic_us() + (REST_FACTOR * lap_us).max(REST_US_MIN);
-        state.rest = Some(Rest { until_us, bytes_left: own_margin_bytes.max(1), is_filled });
+        let rest = Rest {
+            until_us: monotonic_us() + (REST_FACTOR * lap_us).max(REST_US_MIN),
+            bytes_left: (margin_bytes / self.workers() as u64).max(1),
+            is_filled: self.fixed_bytes(lap) >= self.settings().maxmemory / 100 * FILLED_PERCENT,
+        };
+        self.own_tier().demotion.rest = Some(rest);
         self.cron_mut().eviction_is_due = true;
         Some(Next::Continue)
     }

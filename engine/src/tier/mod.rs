@@ -7,13 +7,17 @@
 //! | `loading` | loads the values that a command needs, as the last step of its admission |
 //! | `waiting` | lets a connection wait for them, without a lock |
 //! | `budget` | bounds what all connections read at once |
-//! | `demotion` | moves values out as memory runs short, and says when writes must wait |
+//! | `demotion` | moves values out as memory runs short |
+//! | `eager` | makes it move every value at once, for tests |
+//! | `backpressure` | says when writes must wait, and whether a value that was read may stay |
 //! | `collector` | frees the segments that are mostly garbage |
 //! | `shared` | the file, and the thread that writes it |
 
+mod backpressure;
 mod budget;
 mod collector;
 mod demotion;
+mod eager;
 mod loading;
 mod read_set;
 mod reads;
@@ -22,12 +26,14 @@ mod waiting;
 
 use std::sync::Arc;
 
+use backpressure::Backpressure;
+pub use backpressure::wait_for_room;
 use demotion::DemotionState;
-pub use demotion::wait_for_room;
 pub use loading::{NotLoaded, load_for, resident, when_loaded};
 pub use read_set::ReadSet;
 pub use reads::{Read, Reads};
 use ringfort_net::disk::DiskReader;
+use ringfort_resp::error::Error;
 use ringfort_server::{Scheduler, Server};
 pub use shared::{SharedTier, TierCounters, TierSettings};
 use waiting::Holds;
@@ -35,12 +41,16 @@ use waiting::Holds;
 use crate::node::Node;
 use crate::worker::Worker;
 
+/// How often a task checks whether the disk, the collector or a lock's holder has made progress.
+const POLL_MS: u64 = 1;
+
 /// One worker's state of the tier.
 pub struct WorkerTier {
     shared: Arc<SharedTier>,
     reads: Reads,
     holds: Holds,
     demotion: DemotionState,
+    backpressure: Backpressure,
 }
 
 impl WorkerTier {
@@ -52,6 +62,7 @@ impl WorkerTier {
             reads: Reads::new(reader),
             holds: Holds::default(),
             demotion: DemotionState::default(),
+            backpressure: Backpressure::default(),
         }
     }
 
@@ -67,7 +78,12 @@ impl WorkerTier {
     /// about to make room.
     #[inline]
     pub fn is_behind(&self) -> bool {
-        self.demotion.is_behind()
+        self.backpressure.is_behind()
+    }
+
+    /// Fails if a client must not add to the memory, because the disk takes nothing from it.
+    pub fn check_disk(&self) -> Result<(), Error> {
+        self.backpressure.check_disk(self.shared.tier())
     }
 }
 
