@@ -2,7 +2,7 @@
 //!
 //! | bytes | contents |
 //! | --- | --- |
-//! | 4 | CRC-32 of the record's address and of the rest |
+//! | 4 | CRC-32 of the rest, seeded with the record's address |
 //! | 2 | key length |
 //! | 3 | value length |
 //! | 1 | the value's form, which the store defines |
@@ -25,7 +25,7 @@ pub(crate) const KEY_BYTES_MAX: usize = u16::MAX as usize;
 #[error("its record is damaged")]
 pub struct Damaged;
 
-/// What a record stores.
+/// The key and value in a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordContent<'a> {
     pub key: &'a [u8],
@@ -85,9 +85,9 @@ impl Header {
 }
 
 fn checksum(serial: u64, offset: u32, bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(&serial.to_le_bytes());
-    hasher.update(&offset.to_le_bytes());
+    // The factor is odd, so 2^32 segments in a row have different seeds at the same offset.
+    let seed = (serial as u32).wrapping_mul(0x9e37_79b1) ^ offset;
+    let mut hasher = crc32fast::Hasher::new_with_initial(seed);
     hasher.update(bytes);
     hasher.finalize().to_le_bytes()
 }
@@ -106,6 +106,16 @@ impl Records {
     /// `bytes` were read from `segment`.
     pub fn new(segment: ExtentId, bytes: Bytes) -> Records {
         Records { serial: segment.serial, bytes, offset: 0 }
+    }
+
+    /// Returns the keys of the remaining records without verifying them, for prefetching.
+    pub fn upcoming_keys(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.bytes[self.offset..];
+        std::iter::from_fn(move || {
+            let header = Header::parse(rest)?;
+            let record = rest.split_off(..header.record_bytes())?;
+            Some(&record[HEADER_BYTES..][..header.key_bytes])
+        })
     }
 
     /// Returns the next intact record.

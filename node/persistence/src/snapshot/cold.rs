@@ -24,6 +24,9 @@ const UNREAD_MAX: usize = 1024;
 /// The records that one step of the pass examines, as a multiple of its part's kilobytes.
 const RECORDS_PER_KILOBYTE: usize = 8;
 
+/// The pass prefetches the entries of this many records at once.
+const PREFETCHED_RECORDS: usize = 16;
+
 /// One worker's cold entries, until they have been serialized.
 pub(super) struct ColdEntries {
     reads: Reads,
@@ -124,7 +127,11 @@ impl ColdEntries {
         let Some(pass) = &mut self.pass else { return false };
         let Some(records) = &mut pass.current else { return self.take_next_segment() };
         let context = keyspace.builder();
-        for _ in 0..RECORDS_PER_KILOBYTE * (bytes_max >> 10) {
+        for examined in 0..RECORDS_PER_KILOBYTE * (bytes_max >> 10) {
+            if examined % PREFETCHED_RECORDS == 0 {
+                let likely_database = parts.list.last().map_or(0, |part| part.database);
+                prefetch_entries(keyspace, likely_database, records);
+            }
             let Some((id, content)) = records.next_record() else {
                 pass.current = None;
                 break;
@@ -164,6 +171,13 @@ impl ColdEntries {
         pass.next = pass.segments.next().map(|segment| self.reads.start(&segment));
         true
     }
+}
+
+fn prefetch_entries(keyspace: &Keyspace, database: usize, records: &Records) {
+    let names = records.upcoming_keys().take(PREFETCHED_RECORDS);
+    let mut keys = Vec::with_capacity(PREFETCHED_RECORDS);
+    keys.extend(names.map(|name| keyspace.hasher.key(name)));
+    keyspace.databases[database].prefetch_keys(&keys, true);
 }
 
 /// Serialized cold entries. A part holds those of one database.
