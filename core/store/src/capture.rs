@@ -38,7 +38,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
-use ringfort_tier::ExtentId;
+use ringfort_tier::{Extent, ExtentId, Record};
 
 use super::cold::CapturedCold;
 use super::database::Database;
@@ -205,7 +205,7 @@ impl Capture {
             return;
         }
         if entry.is_cold() {
-            return self.take_cold(entry);
+            return self.take_cold(entry, entry.extent().expect("the entry is cold"));
         }
         let CaptureOptions { format, reference_bytes_min, held_bytes_min, now, .. } = self.options;
         let hint = self.clock.hint(entry.access(), now);
@@ -230,14 +230,14 @@ impl Capture {
     }
 
     #[cold]
-    fn take_cold(&mut self, entry: EntryRef<'_>) {
-        self.cold.push(self.describe_cold(entry));
+    fn take_cold(&mut self, entry: EntryRef<'_>, extent: Extent) {
+        self.cold.push(self.describe_cold(entry, extent));
         self.count_handed_over();
     }
 
-    fn describe_cold(&self, entry: EntryRef<'_>) -> CapturedCold {
+    fn describe_cold(&self, entry: EntryRef<'_>, extent: Extent) -> CapturedCold {
         CapturedCold {
-            extent: entry.extent().expect("the entry is cold"),
+            extent,
             database: self.number,
             expire_at: entry.expire_at(),
             hint: self.clock.hint(entry.access(), self.options.now),
@@ -491,17 +491,35 @@ impl Database {
     /// Takes a cold entry for the running snapshot, if it refers to the record `id` and the snapshot
     /// has not reached it. So records can be serialized in the order of the file.
     pub fn capture_record(&mut self, key: &Key<'_>, id: ExtentId) -> Option<CapturedCold> {
+        let (capture, entry) = self.claim_if(key, |entry| entry.record_id() == Some(id))?;
+        Some(capture.describe_cold(entry, entry.extent().expect("the entry is cold")))
+    }
+
+    /// Gives a running snapshot that still needs `key` the record from which its value was loaded.
+    /// A write would otherwise copy that value, and such copies could exceed the memory.
+    pub fn capture_loaded(&mut self, key: &Key<'_>, record: &Record) {
+        if let Some((capture, entry)) = self.claim_if(key, |_| true) {
+            capture.take_cold(entry, record.extent());
+        }
+    }
+
+    /// Marks the entry of `key` as captured, if a running snapshot needs it and it `is_wanted`.
+    fn claim_if(
+        &mut self,
+        key: &Key<'_>,
+        is_wanted: impl FnOnce(EntryRef<'_>) -> bool,
+    ) -> Option<(&mut Capture, EntryRef<'_>)> {
         let StripeData { stripe, capture, phase, .. } =
             self.stripes.get_for_snapshot(key.slot.stripe())?;
-        let capture = capture.as_mut().filter(|it| !it.progress.is_aborted.load(Relaxed))?;
+        let capture = capture.as_deref_mut().filter(|it| !it.progress.is_aborted.load(Relaxed))?;
         let (table, position) = stripe.locate(key)?;
         let (_, entry) = table.get(position, key.bytes)?;
-        if entry.phase() == *phase || entry.record_id() != Some(id) {
+        if entry.phase() == *phase || !is_wanted(entry) {
             return None;
         }
         entry.set_phase(*phase);
         capture.left -= 1;
-        Some(capture.describe_cold(entry))
+        Some((capture, entry))
     }
 
     /// Sets whether a running snapshot omits the entries of a locked stripe that change. Reset it

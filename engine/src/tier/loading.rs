@@ -62,7 +62,7 @@ impl LoadLimit {
 }
 
 /// A value that has just been installed, and can return to its record if it does not change.
-struct Loaded {
+pub(super) struct Loaded {
     database: usize,
     key: Box<[u8]>,
     record: Record,
@@ -75,6 +75,13 @@ impl Loaded {
         let key = keyspace.hasher.key(&self.key);
         keyspace.databases[self.database].make_cold(&key, self.record);
     }
+
+    /// Leaves the value in memory. Call this before it changes.
+    fn keep(self, keyspace: &mut Keyspace, reads: &Reads) {
+        let key = keyspace.hasher.key(&self.key);
+        keyspace.databases[self.database].capture_loaded(&key, &self.record);
+        reads.count(|counters| counters.promotions += 1);
+    }
 }
 
 /// Installs the values that `find` returns, until it returns none. Their keys must be locked. Without
@@ -86,7 +93,7 @@ fn load(
 ) -> Result<(), NotLoaded> {
     let Some(reads) = reads else { return Ok(()) };
     let loaded = install_all(reads, keyspace, &LoadLimit::None, find)?;
-    reads.count(|counters| counters.promotions += loaded.len() as u64);
+    loaded.into_iter().for_each(|value| value.keep(keyspace, reads));
     Ok(())
 }
 
@@ -165,8 +172,12 @@ fn install_all(
     Err(failure)
 }
 
-/// Installs the value that `read` has returned, unless a command has named its key twice.
-fn install(keyspace: &mut Keyspace, database: usize, read: &Read) -> Result<Option<Loaded>, Error> {
+/// Installs the value that `read` has returned, if its key still refers to that record.
+pub(super) fn install(
+    keyspace: &mut Keyspace,
+    database: usize,
+    read: &Read,
+) -> Result<Option<Loaded>, Error> {
     let context = keyspace.builder();
     read.with_record(|content| {
         let key = keyspace.hasher.key(content.key);
@@ -182,7 +193,8 @@ fn install(keyspace: &mut Keyspace, database: usize, read: &Read) -> Result<Opti
 impl<N: Node> Worker<N> {
     /// Loads the values that a key command needs. Its keys must be locked.
     pub fn load_for(&mut self, command: &Command, context: Context) -> Result<(), NotLoaded> {
-        self.load(|keyspace| cold::needed_by(&mut context.keys(keyspace, None), command))
+        let reads = self.tier().map(|tier| tier.reads.clone());
+        load_for(reads.as_ref(), &mut context.keys(self.keyspace_mut(), None), command)
     }
 
     /// Whether a key command, whose keys are locked, needs a value that is in the tier.
@@ -209,11 +221,9 @@ impl<N: Node> Worker<N> {
         reports: Option<&mut Reports>,
     ) -> Attempted {
         let Admitted { command, context, first, .. } = admitted;
-        let reads = self.own_tier().reads.clone();
-        let limit = self.load_limit(command, context);
         let find =
             |keyspace: &mut Keyspace| cold::needed_by(&mut context.keys(keyspace, *first), command);
-        let loaded = match install_all(&reads, self.keyspace_mut(), &limit, find) {
+        let mut loaded = match self.install_for(command, context, find) {
             Ok(loaded) => loaded,
             Err(NotLoaded::Reading(reads)) => return Attempted::Cold(reads),
             Err(NotLoaded::Failed(error)) => {
@@ -221,18 +231,41 @@ impl<N: Node> Worker<N> {
                 return Attempted::Done;
             }
         };
+        if command.spec.may_write() {
+            loaded.drain(..).for_each(|value| self.keep_loaded(value));
+        }
         let attempted = self.attempt_in_memory(admitted, out, reports);
-        // Otherwise a job is about to use the values, or they may have changed.
-        let may_put_back = matches!(attempted, Attempted::Done) && !command.spec.may_write();
+        // Otherwise a job is about to use the values.
+        let has_ended = matches!(attempted, Attempted::Done);
         for value in loaded {
             let bytes = value.record.id().bytes() as u64;
-            if may_put_back && !self.decide_to_keep(value.access, bytes) {
+            if has_ended && !self.decide_to_keep(value.access, bytes) {
                 value.put_back(self.keyspace_mut());
             } else {
-                reads.count(|counters| counters.promotions += 1);
+                self.keep_loaded(value);
             }
         }
         attempted
+    }
+
+    pub(super) fn keep_loaded(&mut self, value: Loaded) {
+        let reads = self.own_tier().reads.clone();
+        value.keep(self.keyspace_mut(), &reads);
+    }
+
+    fn install_for(
+        &mut self,
+        command: &Command,
+        context: &Context,
+        find: impl Fn(&mut Keyspace) -> Vec<ColdValue>,
+    ) -> Result<Vec<Loaded>, NotLoaded> {
+        // Most commands end here.
+        if find(self.keyspace_mut()).is_empty() {
+            return Ok(Vec::new());
+        }
+        let reads = self.own_tier().reads.clone();
+        let limit = self.load_limit(command, context);
+        install_all(&reads, self.keyspace_mut(), &limit, find)
     }
 
     fn load_limit(&self, command: &Command, context: &Context) -> LoadLimit {

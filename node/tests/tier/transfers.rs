@@ -3,7 +3,10 @@
 use super::*;
 use crate::common::append_only::{assert_survives_a_kill, rewrite, wait_for_info};
 use crate::common::cluster::{begin_move, in_cluster_mode, join, outcome};
-use crate::common::replication::{Server, Writer, assert_same_data, follow, wait_until_caught_up};
+use crate::common::replication::{
+    Server, Writer, assert_same_data, follow, follow_port, wait_until_caught_up,
+};
+use crate::common::throttled_relay::ThrottledRelay;
 
 const KEYS: u64 = 12_000;
 const VALUE_BYTES: usize = 4000;
@@ -114,6 +117,31 @@ fn debug_reload_holds_both_copies() {
     fill(&node, KEYS / 2, VALUE_BYTES);
     assert_eq!(node.connect().run("DEBUG RELOAD"), Reply::ok());
     assert_filled(&node, KEYS / 2, VALUE_BYTES);
+}
+
+/// Regression: the snapshot got a copy of each cold value that was loaded and then changed.
+#[test]
+fn changes_of_cold_values_during_a_stalled_sync_take_no_memory() {
+    let script = "redis.call('strlen', KEYS[1]) return redis.call('append', KEYS[1], 'x')";
+    for (before_key, after_key) in [(&["APPEND"][..], "x"), (&["EVAL", script, "1"], "unused")] {
+        // The snapshot does copy the values that were in memory at its start.
+        let primary = limited(4).option("--tier-eager", "yes").node();
+        fill(&primary, KEYS / 4, 4 * VALUE_BYTES);
+        wait_until_cold(&primary, KEYS as i64 / 4);
+        assert_eq!(primary.connect().run("CONFIG SET tier-eager no"), Reply::ok());
+        let relay = ThrottledRelay::to(primary.port(), MB);
+        let replica = Server::Ours(1).node();
+        follow_port(&replica, relay.port());
+        relay.wait_until_used_up();
+        for_each_key(&mut primary.connect(), 0..KEYS / 4, |_, key| {
+            let before_key = before_key.iter().map(|word| Vec::from(*word));
+            before_key.chain([key, after_key.into()]).collect()
+        });
+        assert_eq!(primary.info("rdb_bgsave_in_progress"), "1");
+        assert_within_memory(&primary);
+        relay.allow(u64::MAX);
+        assert_same_data(&[&primary, &replica]);
+    }
 }
 
 /// Regression: the tier counted as full, and most keys were evicted.

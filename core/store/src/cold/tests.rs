@@ -44,13 +44,13 @@ impl Fixture {
         self.database.check_invariants();
     }
 
-    fn promote(&mut self) {
+    fn promote(&mut self) -> Record {
         let extent = self.entry().extent().unwrap();
         let bytes = read(&extent);
         let content = RecordContent::parse(extent.id(), &bytes).unwrap();
         let promoted = self.database.promote(&self.key(), extent.id(), &content, &self.context);
-        assert!(promoted.unwrap().is_some());
         self.database.check_invariants();
+        promoted.unwrap().expect("the key refers to the record")
     }
 
     fn begin_capture(&mut self) {
@@ -145,7 +145,17 @@ fn every_way_to_drop_a_cold_value_frees_its_record() {
 
 #[test]
 fn a_snapshot_has_the_old_value_once_wherever_it_moves() {
-    let steps: [fn(&mut Fixture); 4] = [
+    let steps: [fn(&mut Fixture); 6] = [
+        |fixture| {
+            let record = fixture.promote();
+            fixture.database.capture_loaded(&fixture.key(), &record);
+            fixture.set(b"new");
+        },
+        |fixture| {
+            let record = fixture.promote();
+            fixture.set(b"new");
+            fixture.database.capture_loaded(&fixture.key(), &record);
+        },
         |_| (),
         |fixture| fixture.set(b"new"),
         |fixture| drop(fixture.database.clear()),
