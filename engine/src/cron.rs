@@ -114,6 +114,7 @@ impl<N: Node> Worker<N> {
             });
             self.keyspace_mut().stats.active_expired_keys += step.expired as u64;
             if step.finished_pass {
+                self.load_expiring_hashes(loan, now);
                 break;
             }
             if ringfort_net::clock::monotonic_us() - from > EXPIRY_SLICE_US {

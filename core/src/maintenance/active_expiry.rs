@@ -6,7 +6,7 @@
 //! This module has no clock.
 
 use ringfort_store::Key;
-use ringfort_store::{Cursor, OwnedEntry, ValueMut};
+use ringfort_store::{Cursor, EntryRef, OwnedEntry, ValueMut};
 
 use crate::keyspace::keys::Keys;
 use crate::keyspace::notify::EventClasses;
@@ -35,8 +35,7 @@ pub struct ExpiryProgress {
 /// `active_expire` is off. A replica deletes only the keys whose TTL its own clients set.
 pub fn step(keyspace: &mut Keyspace, now: i64, entries_max: usize) -> ExpiryProgress {
     let mut step = ExpiryProgress::default();
-    let settings = &keyspace.settings;
-    if settings.writes_held || settings.import_mode || !settings.active_expire {
+    if is_suspended(keyspace) {
         return ExpiryProgress { finished_pass: true, ..step };
     }
     if keyspace.settings.is_replica {
@@ -71,6 +70,21 @@ pub fn step(keyspace: &mut Keyspace, now: i64, entries_max: usize) -> ExpiryProg
         }
     }
     step
+}
+
+fn is_suspended(keyspace: &Keyspace) -> bool {
+    let settings = &keyspace.settings;
+    settings.writes_held || settings.import_mode || !settings.active_expire
+}
+
+/// Returns the hashes whose fields [`step`] would delete if they were not cold, each with the number
+/// of its database.
+pub fn cold_hashes(keyspace: &Keyspace, now: i64) -> impl Iterator<Item = (usize, EntryRef<'_>)> {
+    let expires_fields = !is_suspended(keyspace) && !keyspace.settings.is_replica;
+    let databases = if expires_fields { &keyspace.databases[..] } else { &[] };
+    databases.iter().enumerate().flat_map(move |(number, database)| {
+        database.cold_fields_due(now).map(move |entry| (number, entry))
+    })
 }
 
 /// Runs active expiry on a writable replica: deletes the expired keys whose TTL its own clients

@@ -31,7 +31,7 @@ const TABLE_BYTES_PER_KEY: usize = 10;
 /// A larger buffer for encoding values is not kept.
 const SCRATCH_BYTES_MAX: usize = 16 << 10;
 
-/// What a step of [`Demoter::step`] works with.
+/// The inputs of [`Demoter::step`].
 pub struct Demotion<'a> {
     pub tier: &'a Tier,
     pub sizes: ValueSizes,
@@ -60,7 +60,7 @@ struct Candidate {
     key: Fingerprint,
 }
 
-/// What a lap has found.
+/// The totals of a lap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lap {
     pub visited_keys: usize,
@@ -132,7 +132,7 @@ impl Demoter {
             self.cursor = database.scan_slots(slots, self.cursor, STEP_ENTRIES, |entry| {
                 self.lap.visited_keys += 1;
                 let Some(bytes) = database.movable_bytes(entry, &demotion.sizes) else {
-                    self.lap.fixed_bytes += entry.memory_bytes() + TABLE_BYTES_PER_KEY;
+                    self.lap.fixed_bytes += Database::indexed_bytes(entry) + TABLE_BYTES_PER_KEY;
                     return;
                 };
                 self.lap.movable_bytes += bytes;
@@ -171,7 +171,9 @@ impl Demoter {
             let Some(entry) = database.find_by_fingerprint(key) else { continue };
             let access = entry.access();
             let is_used = coldness(access, demotion.settings, demotion.now) < swept_coldness;
-            let Some(bytes) = database.movable_bytes(entry, &demotion.sizes) else { continue };
+            let Some(bytes) = database.movable_bytes(entry, &demotion.sizes) else {
+                continue;
+            };
             if !is_used && database.demote(key, demotion.tier, &mut self.scratch) {
                 demoted.keys += 1;
                 demoted.bytes += bytes;

@@ -11,11 +11,11 @@ use ringfort_heap::Scope;
 use ringfort_tier::{Damaged, Extent, ExtentId, Record, RecordContent, Tier};
 
 pub use self::form::restore;
-pub(crate) use self::form::{type_name_of_tag, type_of_tag, write_rdb};
+pub(crate) use self::form::{EXTENDED_STREAM_TAG, type_name_of_tag, type_of_tag, write_rdb};
 use crate::database::Database;
 use crate::entry::{EntryRef, OwnedEntry};
 use crate::rdb::{AccessHint, DecodeContext, Format};
-use crate::{Fingerprint, Key, Type};
+use crate::{Fingerprint, Key, expiry_index};
 
 /// The sizes in memory of the values that may move to the tier.
 pub type ValueSizes = std::ops::RangeInclusive<usize>;
@@ -47,18 +47,22 @@ impl Database {
     /// Returns the bytes that would be freed if the value of `entry` moved to the tier, or `None` if
     /// it must stay in memory.
     pub fn movable_bytes(&self, entry: EntryRef, sizes: &ValueSizes) -> Option<usize> {
-        // Active expiry and the choice of an RDB version look at these without a command.
-        let is_watched = entry.next_field_expiry().is_some() || entry.is_extended_stream();
-        if entry.is_cold() || is_watched {
+        if entry.is_cold() {
             return None;
         }
         let bytes = entry.value_bytes();
         (sizes.contains(&bytes) && !self.is_document(entry)).then_some(bytes)
     }
 
+    /// Returns the memory of `entry` together with its items in the index of field expiry times.
+    pub fn indexed_bytes(entry: EntryRef) -> usize {
+        let index_bytes = expiry_index::OVERHEAD_BYTES + entry.key().len();
+        entry.memory_bytes() + entry.next_field_expiry().map_or(0, |_| index_bytes)
+    }
+
     /// Whether a search index may cover `entry`.
     pub fn is_document(&self, entry: EntryRef) -> bool {
-        matches!(entry.value_type(), Type::Hash | Type::Extension)
+        entry.value_type().can_be_document()
             && self.feed.as_ref().is_some_and(|feed| feed.covers(entry.key()))
     }
 
@@ -127,11 +131,22 @@ impl Database {
         let place = data.place_of(key)?;
         let table = data.stripe.table_mut(key.slot)?;
         let _scope = Scope::data();
-        Some(table.update(place, |entry| {
+        let (result, changed_deadline) = table.update(place, |entry| {
             let bytes_before = entry.get().memory_bytes();
+            let deadline_before = entry.get().field_deadline();
+            let was_extended = entry.get().is_extended_stream();
             let result = f(entry);
-            counters.entry_bytes.change(bytes_before, entry.get().memory_bytes());
-            result
-        }))
+            let entry = entry.get();
+            counters.entry_bytes.change(bytes_before, entry.memory_bytes());
+            counters
+                .extended_streams
+                .change(was_extended.into(), entry.is_extended_stream().into());
+            let deadline = entry.field_deadline();
+            (result, (deadline != deadline_before).then_some(deadline))
+        });
+        if let Some(deadline) = changed_deadline {
+            data.stripe.set_field_expiry(counters, key.bytes, deadline);
+        }
+        Some(result)
     }
 }

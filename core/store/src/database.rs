@@ -617,28 +617,37 @@ impl Database {
         (all, detached)
     }
 
-    /// Returns the key of a hash with a field that expired before `now`, if any.
+    /// Returns the key of a hash in memory with a field that expired before `now`, if any.
     pub fn field_due(&self, now: i64) -> Option<&[u8]> {
-        self.own_due(|sums| sums.field_expiries.get(), |keys| keys.field_expiries.due(now))
+        let mut indexes = self.own_indexes(|sums| sums.field_expiries.get());
+        indexes.find_map(|keys| keys.field_expiries.due(now))
     }
 
     /// Returns a key that expired before `now` and that this replica must delete itself, if any.
     pub fn own_expiry_due(&self, now: i64) -> Option<&[u8]> {
-        self.own_due(|sums| sums.own_expiries.get(), |keys| keys.own_expiries.due(now))
+        let mut indexes = self.own_indexes(|sums| sums.own_expiries.get());
+        indexes.find_map(|keys| keys.own_expiries.due(now))
     }
 
-    fn own_due<'a>(
-        &'a self,
+    /// Returns the cold hashes with a field that expired before `now`.
+    pub fn cold_fields_due(&self, now: i64) -> impl Iterator<Item = EntryRef<'_>> {
+        let indexes = self.own_indexes(|sums| sums.field_expiries.get());
+        let names = indexes.flat_map(move |keys| keys.field_expiries.cold_due(now));
+        names.filter_map(|name| self.get(&self.hasher().key(name)))
+    }
+
+    /// Locks the free stripes of this worker whose `count` is not zero, and returns their indexes.
+    fn own_indexes(
+        &self,
         count: impl Fn(&StripeCounters) -> usize,
-        due: impl Fn(&'a ExpiryIndexes) -> Option<&'a [u8]>,
-    ) -> Option<&'a [u8]> {
+    ) -> impl Iterator<Item = &ExpiryIndexes> {
         let stripes = &self.stripes;
-        let may_have = |stripe: &usize| {
+        let may_have = move |stripe: &usize| {
             stripes.sums(*stripe).is_some_and(|sums| count(sums) > 0)
                 && stripes.lock_set().try_lock_in_background(*stripe)
         };
-        let mut candidates = stripes.own_used().filter(may_have);
-        candidates.find_map(|stripe| due(stripes.get(stripe)?.stripe.due_keys.as_deref()?))
+        let candidates = stripes.own_used().filter(may_have);
+        candidates.filter_map(|stripe| stripes.get(stripe)?.stripe.due_keys.as_deref())
     }
 
     /// Returns a uniformly random entry of this worker's own stripes. `random` must be uniform over

@@ -22,6 +22,7 @@ use ringfort_tier::{Extent, ExtentId, Record};
 
 use super::cold;
 use super::epoch::retire_entry;
+use super::expiry_index::Deadline;
 use super::extension::ExtensionValue;
 use super::garbage;
 use super::large_string::{self, Large};
@@ -60,7 +61,8 @@ enum Content<'a> {
     Large(Arc<Large>),
     Packed(Packing, &'a [u8]),
     Boxed(LargeValue),
-    Cold(Record),
+    /// With the earliest field expiry time of a hash that has one, which follows the record.
+    Cold(Record, Option<i64>),
 }
 
 impl Content<'_> {
@@ -86,7 +88,10 @@ impl Content<'_> {
                 (StorageKind::Extension, size_of::<*mut dyn ExtensionValue>())
             }
             Content::Boxed(large) => (boxed_kind(large), POINTER_BYTES),
-            Content::Cold(_) => (StorageKind::Cold, size_of::<Record>()),
+            Content::Cold(_, None) => (StorageKind::Cold, size_of::<Record>()),
+            Content::Cold(_, Some(at)) => {
+                (StorageKind::Cold, size_of::<Record>() + size_of_val(at))
+            }
         };
         EntryShape { kind, expires, phase, key_bytes, value_bytes }
     }
@@ -390,21 +395,39 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// Returns the earliest field expiry time, if the value is a large hash with field TTLs.
+    /// Returns the earliest field expiry time, if the value is a hash with field TTLs.
     #[inline]
     pub fn next_field_expiry(&self) -> Option<i64> {
-        if StorageKind::from_bits(self.header() >> KIND_SHIFT) != StorageKind::Hash {
-            return None;
+        self.field_deadline().map(|deadline| deadline.at)
+    }
+
+    #[inline]
+    pub(super) fn field_deadline(&self) -> Option<Deadline> {
+        match StorageKind::from_bits(self.header() >> KIND_SHIFT) {
+            StorageKind::Hash => {
+                let Value::Hash(hash) = self.value() else { return None };
+                Some(Deadline { at: hash.next_expiry()?, is_cold: false })
+            }
+            StorageKind::Cold => self.cold_field_deadline(),
+            _ => None,
         }
-        let Value::Hash(hash) = self.value() else { return None };
-        hash.next_expiry()
+    }
+
+    #[cold]
+    fn cold_field_deadline(&self) -> Option<Deadline> {
+        let after_record = &self.inline_value(self.shape())[size_of::<Record>()..];
+        let at = i64::from_le_bytes(after_record.try_into().ok()?);
+        Some(Deadline { at, is_cold: true })
     }
 
     /// Whether the value is a stream that needs RDB 14 ([`Stream::is_extended`]).
     #[inline]
     pub(super) fn is_extended_stream(&self) -> bool {
-        StorageKind::from_bits(self.header() >> KIND_SHIFT) == StorageKind::Stream
-            && matches!(self.value(), Value::Stream(stream) if stream.is_extended())
+        match StorageKind::from_bits(self.header() >> KIND_SHIFT) {
+            StorageKind::Stream => matches!(self.value(), Value::Stream(it) if it.is_extended()),
+            StorageKind::Cold => self.with_record(Record::tag) == Some(cold::EXTENDED_STREAM_TAG),
+            _ => false,
+        }
     }
 
     /// Returns the encoding that OBJECT ENCODING reports.
@@ -484,7 +507,8 @@ impl<'a> EntryRef<'a> {
     pub fn copy_as(&self, key: &[u8]) -> OwnedEntry {
         if let Some(record) = self.with_record(Record::clone) {
             assert!(self.has_key(key), "a cold value is renamed");
-            return OwnedEntry::new(key, Content::Cold(record), self.expire_at(), self.access());
+            let content = Content::Cold(record, self.next_field_expiry());
+            return OwnedEntry::new(key, content, self.expire_at(), self.access());
         }
         let shape = self.shape();
         let content = match self.value() {
@@ -773,10 +797,11 @@ impl OwnedEntry {
         self.set_content(Content::Packed(packing, packed), expire_at, access);
     }
 
-    /// Replaces the value with its record in the tier, keeping the expiry and access clock.
+    /// Replaces the value with its record in the tier, keeping the expiry times and access clock.
     pub(super) fn set_cold(&mut self, record: Record) {
         let (expire_at, access) = (self.get().expire_at(), self.get().access());
-        self.set_content(Content::Cold(record), expire_at, access);
+        let content = Content::Cold(record, self.get().next_field_expiry());
+        self.set_content(content, expire_at, access);
     }
 
     /// Borrows the value mutably. Modifying a packed collection may reallocate the entry.
@@ -1251,7 +1276,12 @@ unsafe fn write_content(start: NonNull<u8>, shape: EntryShape, content: Content<
             Content::Packed(_, packed) => {
                 ptr::copy_nonoverlapping(packed.as_ptr(), target.as_ptr(), packed.len());
             }
-            Content::Cold(record) => target.cast::<Record>().write_unaligned(record),
+            Content::Cold(record, next_field_expiry) => {
+                target.cast::<Record>().write_unaligned(record);
+                if let Some(at) = next_field_expiry {
+                    target.add(size_of::<Record>()).cast().write_unaligned(at.to_le_bytes());
+                }
+            }
             Content::Boxed(large) => {
                 let pointer = match large {
                     LargeValue::List(list) => Box::into_raw(list).cast::<()>(),

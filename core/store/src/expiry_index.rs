@@ -5,6 +5,7 @@
 //! - The hashes that have fields with a TTL, each with its earliest field expiry. Every write keeps
 //!   the index exact, so active expiry finds expired fields without scanning. If no field has a
 //!   TTL, the cost is one check of an empty map. Each hash tracks its individual fields itself.
+//!   Cold hashes are ordered separately, because they must be loaded before a field can be removed.
 //! - The keys that a replica must delete itself. See [`super::Database::note_own_expiry`].
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,12 +13,21 @@ use std::sync::Arc;
 
 /// The bytes that an expiry index uses per key in addition to the key itself: its items in two
 /// B-trees, and the `Arc`'s counts.
-const OVERHEAD_BYTES: usize = 96;
+pub(super) const OVERHEAD_BYTES: usize = 96;
+
+/// The next expiry time of a key or of its fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Deadline {
+    pub(super) at: i64,
+    /// Whether the value is in the tier, and expiry needs it.
+    pub(super) is_cold: bool,
+}
 
 #[derive(Clone, Debug, Default)]
 pub struct ExpiryIndex {
     by_key: BTreeMap<Arc<[u8]>, i64>,
     by_time: BTreeSet<(i64, Arc<[u8]>)>,
+    cold_by_time: BTreeSet<(i64, Arc<[u8]>)>,
     key_bytes: usize,
 }
 
@@ -39,59 +49,53 @@ impl ExpiryIndex {
         self.len() * OVERHEAD_BYTES + self.key_bytes
     }
 
-    /// Returns the key with the earliest expiry time, if that time is before `now`.
+    /// Returns the earliest key that is not cold, if it expired before `now`.
     #[inline]
     pub fn due(&self, now: i64) -> Option<&[u8]> {
-        self.first().filter(|(at, _)| *at < now).map(|(_, key)| key)
+        self.by_time.first().filter(|(at, _)| *at < now).map(|(_, key)| &**key)
     }
 
-    /// Returns the earliest expiry time in the index and its key, or `None` if the index is empty.
-    #[inline]
-    pub fn first(&self) -> Option<(i64, &[u8])> {
-        self.by_time.first().map(|(at, key)| (*at, &**key))
+    /// Returns the cold keys that expired before `now`, the earliest first.
+    pub(super) fn cold_due(&self, now: i64) -> impl Iterator<Item = &[u8]> {
+        self.cold_by_time.iter().take_while(move |(at, _)| *at < now).map(|(_, key)| &**key)
     }
 
-    /// Iterates over the indexed keys and their expiry times, sorted by key.
-    pub fn iter(&self) -> impl Iterator<Item = (&[u8], i64)> {
-        self.by_key.iter().map(|(key, at)| (&**key, *at))
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], Deadline)> {
+        let sets = [(&self.by_time, false), (&self.cold_by_time, true)];
+        sets.into_iter().flat_map(|(set, is_cold)| {
+            set.iter().map(move |(at, key)| (&**key, Deadline { at: *at, is_cold }))
+        })
     }
 
     /// Sets the next expiry time for `key`. `None` removes the key from the index.
-    pub(super) fn set(&mut self, key: &[u8], next: Option<i64>) {
-        match (self.by_key.get_key_value(key), next) {
-            (None, None) => {}
-            (None, Some(next)) => {
-                let key: Arc<[u8]> = key.into();
-                self.key_bytes += key.len();
-                self.by_time.insert((next, key.clone()));
-                self.by_key.insert(key, next);
-            }
-            (Some((key, at)), next) => {
-                let (key, at) = (key.clone(), *at);
-                let mut place = (at, key);
-                self.by_time.remove(&place);
-                match next {
-                    Some(next) => {
-                        *self.by_key.get_mut(&place.1).expect("the key was just found") = next;
-                        place.0 = next;
-                        self.by_time.insert(place);
-                    }
-                    None => {
-                        self.by_key.remove(&place.1);
-                        self.key_bytes -= place.1.len();
-                    }
-                }
-            }
+    pub(super) fn set(&mut self, key: &[u8], next: Option<Deadline>) {
+        let removed = self.remove(key);
+        let Some(Deadline { at, is_cold }) = next else { return };
+        let key = removed.unwrap_or_else(|| key.into());
+        let by_time = if is_cold { &mut self.cold_by_time } else { &mut self.by_time };
+        by_time.insert((at, key.clone()));
+        self.key_bytes += key.len();
+        self.by_key.insert(key, at);
+    }
+
+    fn remove(&mut self, key: &[u8]) -> Option<Arc<[u8]>> {
+        let (key, at) = self.by_key.remove_entry(key)?;
+        self.key_bytes -= key.len();
+        let place = (at, key);
+        if !self.by_time.remove(&place) {
+            self.cold_by_time.remove(&place);
         }
+        Some(place.1)
     }
 
     /// Frees about `entries` keys of an expiry index that is being discarded. Returns whether any
     /// are left.
     pub(super) fn drop_some(&mut self, entries: usize) -> bool {
         for _ in 0..entries {
-            if let (None, None) = (self.by_key.pop_first(), self.by_time.pop_first()) {
+            if self.by_key.pop_first().is_none() {
                 return false;
             }
+            self.by_time.pop_first().or_else(|| self.cold_by_time.pop_first());
         }
         !self.is_empty()
     }
@@ -106,18 +110,28 @@ mod tests {
     proptest! {
         #[test]
         fn earliest_key_matches_a_reference_map(
-            steps in prop::collection::vec((0..20u8, prop::option::of(0..50i64)), 0..200),
+            steps in prop::collection::vec(
+                (0..20u8, prop::option::of((0..50i64, any::<bool>()))),
+                0..200,
+            ),
         ) {
+            const NOW: i64 = 25;
             let (mut expiries, mut model) = (ExpiryIndex::default(), BTreeMap::new());
             for (key, next) in steps {
+                let next = next.map(|(at, is_cold)| Deadline { at, is_cold });
                 expiries.set(&vec![b'k'; key.into()], next);
                 match next {
                     Some(next) => model.insert(key, next),
                     None => model.remove(&key),
                 };
-                let first = model.iter().map(|(key, at)| (*at, *key)).min();
-                let found = expiries.first().map(|(at, key)| (at, key.len() as u8));
-                prop_assert_eq!(found, first);
+                let due = |is_cold| -> BTreeSet<(i64, usize)> {
+                    let due = model.iter().filter(|(_, it)| it.is_cold == is_cold && it.at < NOW);
+                    due.map(|(key, it)| (it.at, usize::from(*key))).collect()
+                };
+                let first = due(false).first().map(|(_, key)| *key);
+                prop_assert_eq!(expiries.due(NOW).map(<[u8]>::len), first);
+                let cold = due(true).into_iter().map(|(_, key)| key);
+                prop_assert!(expiries.cold_due(NOW).map(<[u8]>::len).eq(cold));
                 prop_assert_eq!(expiries.len(), model.len());
                 let key_bytes: usize = model.keys().map(|key| usize::from(*key)).sum();
                 prop_assert_eq!(expiries.memory_bytes(), model.len() * OVERHEAD_BYTES + key_bytes);

@@ -9,6 +9,7 @@ use ringfort_resp::slot::{STRIPE_SLOTS, Slot};
 use super::capture::Capture;
 use super::counters::StripeCounters;
 use super::entry::{EntryRef, OwnedEntry};
+use super::expiry_index::Deadline;
 use super::expiry_queue::{self, ExpiryStep};
 use super::stripe_tables::StripeTables;
 use super::table::TableLocation;
@@ -106,12 +107,12 @@ impl StripeData {
         let StripeTables { tables, due_keys, .. } = &mut self.stripe;
         let (before, after, earlier_expiry) = tables[number].update(place, |entry| {
             let (before, old_expiry) = (entry.get().footprint(), entry.get().expire_at());
-            let next_field = entry.get().next_field_expiry();
+            let next_field = entry.get().field_deadline();
             let was_extended = entry.get().is_extended_stream();
             f(entry, hasher);
             sums.extended_streams
                 .change(was_extended.into(), entry.get().is_extended_stream().into());
-            let next_field_now = entry.get().next_field_expiry();
+            let next_field_now = entry.get().field_deadline();
             if next_field != next_field_now {
                 let field_expiries = &mut due_keys.get_or_insert_default().field_expiries;
                 field_expiries.set(entry.get().key(), next_field_now);
@@ -153,7 +154,7 @@ impl StripeData {
         entry.get().set_phase(self.phase);
         sums.entry_bytes.change(0, entry.get().memory_bytes());
         sums.extended_streams.change(0, entry.get().is_extended_stream().into());
-        if let Some(next) = entry.get().next_field_expiry() {
+        if let Some(next) = entry.get().field_deadline() {
             stripe.set_field_expiry(sums, key.bytes, Some(next));
         }
         if let Some(at) = entry.get().expire_at() {
@@ -296,7 +297,7 @@ impl StripeData {
             if is_own { self.find(key).and_then(|(_, it)| it.expire_at()) } else { None };
         if expire_at.is_some() || self.stripe.due_keys.is_some() {
             let own_expiries = &mut self.stripe.due_keys.get_or_insert_default().own_expiries;
-            own_expiries.set(key.bytes, expire_at);
+            own_expiries.set(key.bytes, expire_at.map(|at| Deadline { at, is_cold: false }));
             sums.own_expiries.set(own_expiries.len());
         }
     }
@@ -329,23 +330,23 @@ impl StripeData {
         let (len, expiring, table_bytes) =
             (sums.len.get(), sums.expiring.get(), sums.table_bytes.get());
         assert_eq!(counted, TableCounts { len, expiring, table_bytes });
-        let (mut entry_bytes, mut with_times, mut first) = (0, 0, None);
+        let mut entry_bytes = 0;
+        let mut extended_streams = 0;
+        let mut deadlines = std::collections::BTreeMap::new();
         for table in &stripe.tables {
             table.check_invariants(stripe.positions(hasher));
             table.for_each(&mut |entry| {
                 assert!(entry.expire_at().is_none_or(|at| at >= sums.next_expiry()));
                 entry_bytes += entry.memory_bytes();
-                if let Some(next) = entry.next_field_expiry() {
-                    with_times += 1;
-                    first = Some(first.unwrap_or((next, entry.key())).min((next, entry.key())));
-                }
+                extended_streams += usize::from(entry.is_extended_stream());
+                deadlines.extend(entry.field_deadline().map(|next| (entry.key(), next)));
             });
         }
         assert_eq!(entry_bytes, sums.entry_bytes.get());
-        let field_expiries = stripe.due_keys.as_ref().map(|due| &due.field_expiries);
-        assert_eq!(field_expiries.map_or(0, |times| times.len()), with_times);
-        assert_eq!(sums.field_expiries.get(), with_times);
-        assert_eq!(field_expiries.and_then(|times| times.first()), first);
+        assert_eq!(extended_streams, sums.extended_streams.get());
+        assert_eq!(deadlines.len(), sums.field_expiries.get());
+        let indexed = stripe.due_keys.iter().flat_map(|due| due.field_expiries.iter());
+        assert_eq!(deadlines, indexed.collect());
         if let Some(queue) = &stripe.expiry_queue {
             queue.check_invariants(stripe, hasher);
         }

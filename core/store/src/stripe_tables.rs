@@ -16,7 +16,7 @@ use ringfort_resp::slot::{STRIPE_SLOTS, Slot, slot_of};
 
 use super::counters::StripeCounters;
 use super::entry::EntryRef;
-use super::expiry_index::ExpiryIndex;
+use super::expiry_index::{Deadline, ExpiryIndex};
 use super::expiry_queue::ExpiryQueue;
 use super::table::{SlotTable, part_with};
 use crate::Hasher;
@@ -180,13 +180,13 @@ impl StripeTables {
         self.expiry_queue.as_ref().map_or(0, |queue| queue.memory_bytes())
     }
 
-    /// Records in a stripe's expiry index that the next field of the hash at `key` expires at
-    /// `next`, in Unix milliseconds. `None` removes the hash from the index.
+    /// Records in a stripe's expiry index when the next field of the hash at `key` expires. `None`
+    /// removes the hash from the index.
     pub(super) fn set_field_expiry(
         &mut self,
         sums: &StripeCounters,
         key: &[u8],
-        next: Option<i64>,
+        next: Option<Deadline>,
     ) {
         let field_expiries = &mut self.due_keys.get_or_insert_default().field_expiries;
         field_expiries.set(key, next);

@@ -284,6 +284,11 @@ impl Type {
             Type::Extension => "module",
         }
     }
+
+    /// Whether a search index can cover a value of this type.
+    pub fn can_be_document(self) -> bool {
+        matches!(self, Type::Hash | Type::Extension)
+    }
 }
 
 /// The representation of a value, as OBJECT ENCODING reports it.

@@ -7,6 +7,7 @@
 //! | `loading` | loads the values that a command needs, as the last step of its admission |
 //! | `waiting` | lets a connection wait for them, without a lock |
 //! | `budget` | bounds what all connections read at once |
+//! | `field_expiry` | loads the hashes whose fields have expired |
 //! | `demotion` | moves values out as memory runs short |
 //! | `eager` | makes it move every value at once, for tests |
 //! | `backpressure` | says when writes must wait, and whether a value that was read may stay |
@@ -18,6 +19,7 @@ mod budget;
 mod collector;
 mod demotion;
 mod eager;
+mod field_expiry;
 mod loading;
 mod read_set;
 mod reads;
@@ -51,6 +53,8 @@ pub struct WorkerTier {
     holds: Holds,
     demotion: DemotionState,
     backpressure: Backpressure,
+    /// Whether a task loads hashes for active expiry.
+    is_loading_hashes: bool,
 }
 
 impl WorkerTier {
@@ -63,6 +67,7 @@ impl WorkerTier {
             holds: Holds::default(),
             demotion: DemotionState::default(),
             backpressure: Backpressure::default(),
+            is_loading_hashes: false,
         }
     }
 

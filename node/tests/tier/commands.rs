@@ -3,10 +3,10 @@
 use super::*;
 use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::client::transcript;
-use crate::common::replication::digest;
+use crate::common::replication::{digest, follow, wait_for_link, wait_until_caught_up};
 
 /// One key of each type and encoding.
-const EVERY_TYPE: [&str; 16] = [
+const EVERY_TYPE: [&str; 17] = [
     "SET integer 12",
     "SET text hello",
     "APPEND raw hello",
@@ -17,6 +17,7 @@ const EVERY_TYPE: [&str; 16] = [
     "SADD set a b c d e f g h",
     "HSET packed-hash a 1",
     "HSET hash a 1 b 2 c 3 d 4 e 5",
+    "HSETEX expiring-hash PXAT 99999999999999 FIELDS 1 a 1",
     "ZADD packed-zset 1 a",
     "ZADD zset 1 a 2 b 3 c 4 d 5 e",
     "XADD stream 1-1 a 1",
@@ -48,6 +49,58 @@ fn every_type_comes_back_with_its_contents_and_encoding() {
         }
     }
     assert_eq!(digest(&nodes[0]), digest(&nodes[1]));
+}
+
+#[test]
+fn cold_values_that_need_a_newer_rdb_version_are_saved_completely() {
+    let cases = [
+        ("HSETEX key PXAT 99999999999999 FIELDS 1 a 1", "HPEXPIRETIME key FIELDS 1 a"),
+        ("XADD key IDMP producer 1 * a 1", "XADD key IDMP producer 1 * a 1"),
+    ];
+    for (create, ask) in cases {
+        let mut node = eager(4).node();
+        run_all(&mut node.connect(), &[create]);
+        let expected = node.connect().run(ask);
+        wait_until_cold(&node, 1);
+        assert_eq!(node.connect().run(ask), expected);
+        wait_until_cold(&node, 1);
+        assert_eq!(node.connect().run("SAVE"), Reply::ok());
+        node.signal(libc::SIGKILL);
+        node.wait();
+        node.start_again();
+        wait_until_cold(&node, 1);
+        assert_eq!(node.connect().run(ask), expected);
+    }
+}
+
+#[test]
+fn the_fields_of_cold_hashes_expire_without_a_command() {
+    const KEYS: u64 = 8000;
+    let [primary, replica] = [limited(4).node(), limited(4).node()];
+    follow(&replica, &primary);
+    wait_for_link(&replica);
+    let mut client = primary.connect();
+    assert_eq!(client.run("DEBUG SET-ACTIVE-EXPIRE 0"), Reply::ok());
+    let set_field = |options: &str, number, key| {
+        let mut words = vec![b"HSETEX".to_vec(), key];
+        words.extend(options.split(' ').map(Vec::from));
+        words.push(value(number, 4000));
+        words
+    };
+    for_each_key(&mut client, 0..KEYS / 2, |n, key| {
+        set_field("EX 100000 FIELDS 1 lasting", n, key)
+    });
+    for_each_key(&mut client, 0..KEYS, |n, key| set_field("PX 100 FIELDS 1 brief", n, key));
+    assert!(number(&primary, "tier_keys") > KEYS as i64 / 2);
+    client.run("DEBUG SET-ACTIVE-EXPIRE 1");
+    eventually("the fields have expired", || {
+        (number(&primary, "expired_fields") == KEYS as i64).then_some(())
+    });
+    assert_eq!(client.run("DBSIZE").integer(), KEYS as i64 / 2);
+    assert!(number(&primary, "tier_keys") > 0);
+    assert_within_memory(&primary);
+    wait_until_caught_up(&primary, &replica);
+    assert_eq!(digest(&primary), digest(&replica));
 }
 
 #[test]

@@ -46,6 +46,24 @@ fn a_damaged_record_fails_what_needs_it_until_it_is_overwritten() {
 }
 
 #[test]
+fn a_damaged_hash_does_not_stop_the_expiry_of_other_fields() {
+    let node = eager(1).node();
+    let mut client = node.connect();
+    assert_eq!(client.run("DEBUG SET-ACTIVE-EXPIRE 0"), Reply::ok());
+    let text = "x".repeat(VALUE_BYTES);
+    client.run(&format!("HSETEX first PX 100 FIELDS 1 field {text}"));
+    client.run(&format!("HSETEX second PX 100 FIELDS 1 field {text}"));
+    wait_until_cold(&node, 2);
+    eventually("both are written", || {
+        (number(&node, "tier_written_bytes") > 2 * VALUE_BYTES as i64).then_some(())
+    });
+    let key = damage_a_record(&node);
+    client.run("DEBUG SET-ACTIVE-EXPIRE 1");
+    eventually("one hash is gone", || (client.run("DBSIZE").integer() == 1).then_some(()));
+    assert_unreadable(&client.run(&format!("HLEN {key}")));
+}
+
+#[test]
 fn a_read_error_fails_the_command() {
     for backend in ["auto", "epoll"] {
         let node = limited(1).option("--io-backend", backend).node();

@@ -11,12 +11,9 @@ use crate::entry::{EntryRef, OwnedEntry};
 use crate::rdb::entry::{write_entry, write_key};
 use crate::rdb::hash::Templates;
 use crate::rdb::value::{self, type_byte};
-use crate::rdb::version::REDIS_12;
+use crate::rdb::version::{REDIS_14, VALKEY_80};
 use crate::rdb::{DecodeContext, Format, Input, StoredValue, list};
 use crate::{Collection, Encoding, Packing, StringValue, Type, Value, extension};
-
-/// The first version that stores everything about a stream's consumers.
-const FORMAT: Format = Format { version: REDIS_12, compress: false };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
@@ -42,8 +39,11 @@ const FORMS: [Form; 9] = [
 ];
 
 /// The types, by their tag. The extension types follow, in the order of their registration.
-const TYPES: [Type; 6] =
-    [Type::String, Type::List, Type::Set, Type::SortedSet, Type::Hash, Type::Stream];
+const TYPES: [Type; 7] =
+    [Type::String, Type::List, Type::Set, Type::SortedSet, Type::Hash, Type::Stream, Type::Stream];
+
+/// The choice of an RDB version must know these streams without a read.
+pub(crate) const EXTENDED_STREAM_TAG: u8 = 6;
 
 pub(super) fn tag_of(entry: EntryRef) -> u8 {
     let tag = match entry.value() {
@@ -52,6 +52,7 @@ pub(super) fn tag_of(entry: EntryRef) -> u8 {
             let mut registered = extension::registered().iter();
             registered.position(|it| it.name == name).map(|index| TYPES.len() + index)
         }
+        Value::Stream(stream) if stream.is_extended() => return EXTENDED_STREAM_TAG,
         value => TYPES.iter().position(|it| *it == value.value_type()),
     };
     tag.expect("every type has a tag") as u8
@@ -82,13 +83,20 @@ pub(super) fn encode<'a>(entry: EntryRef<'a>, scratch: &'a mut Vec<u8>) -> Recor
         },
         Value::Packed(packing, packed) => (Form::Packed(packing), packed),
         large => {
-            scratch.push(value::type_byte_of(&large, FORMAT));
-            value::write(scratch, &large, FORMAT);
+            let format = lossless_format(&large);
+            scratch.push(value::type_byte_of(&large, format));
+            value::write(scratch, &large, format);
             (Form::Rdb, &scratch[..])
         }
     };
     let number = FORMS.iter().position(|it| *it == form).expect("all forms are listed");
     RecordContent { key: entry.key(), form: number as u8, value: bytes }
+}
+
+/// Only Valkey's version stores every field expiry time, and only Redis's stores every stream.
+fn lossless_format(value: &Value) -> Format {
+    let version = if matches!(value, Value::Hash(_)) { VALKEY_80 } else { REDIS_14 };
+    Format { version, compress: false }
 }
 
 /// Gives a cold entry the value from its record, which has this `content`. Returns that record.

@@ -3,7 +3,10 @@ use ringfort_tier::Location;
 
 use super::*;
 use crate::access_clock::AccessClock;
-use crate::rdb::{dump, entry::write_entry};
+use crate::rdb::entry::write_entry;
+use crate::rdb::hash::Templates;
+use crate::rdb::value::{self, type_byte};
+use crate::rdb::{Input, StoredValue, dump};
 use crate::{CaptureOptions, Expiry, Hasher};
 
 const ANY_SIZE: ValueSizes = 0..=usize::MAX;
@@ -119,6 +122,31 @@ fn a_string_comes_back_with_its_encoding_expiry_and_clock() {
         assert_eq!((fixture.entry().expire_at(), fixture.entry().access()), (Some(5), 9));
         assert_eq!(fixture.tier.usage().live_records, 0);
     }
+}
+
+#[test]
+fn a_hash_with_field_ttls_is_due_among_the_cold_ones_until_it_is_loaded() {
+    // Redis's RDB versions cannot store this time.
+    const AT: i64 = 1 << 50;
+    let mut fixture = Fixture::new();
+    let mut encoded = vec![1, 1, b'a', 1, b'x'];
+    encoded.extend(AT.to_le_bytes());
+    let input = &mut Input::new(&encoded);
+    let parsed = value::parse(type_byte::HASH_2, input, &fixture.context, &Templates::default());
+    let Ok(StoredValue::Collection(hash)) = parsed else { panic!("the hash is valid") };
+    fixture.database.insert(&fixture.key(), OwnedEntry::collection(b"key", hash, None, 9));
+    fixture.demote();
+    fixture.database.set_expiry(&fixture.key(), Some(5));
+    let copy = fixture.entry().copy_as(b"key");
+    fixture.database.insert(&fixture.key(), copy);
+    fixture.database.check_invariants();
+    assert_eq!(fixture.database.field_due(AT + 1), None);
+    assert_eq!(fixture.database.cold_fields_due(AT).count(), 0);
+    assert_eq!(fixture.database.cold_fields_due(AT + 1).count(), 1);
+    fixture.promote();
+    assert_eq!(fixture.entry().next_field_expiry(), Some(AT));
+    assert_eq!(fixture.database.field_due(AT + 1), Some(&b"key"[..]));
+    assert_eq!(fixture.database.cold_fields_due(AT + 1).count(), 0);
 }
 
 #[test]

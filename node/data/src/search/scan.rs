@@ -16,7 +16,7 @@ use ringfort_search::schema::Definition;
 use ringfort_search::source::Source;
 use ringfort_server::tasks::{Steps, sleep_ms};
 use ringfort_store::number_set::NumberSet;
-use ringfort_store::{Cursor, EntryRef, Type};
+use ringfort_store::{Cursor, EntryRef};
 
 use super::feed::start_indexer;
 use crate::worker::{Worker, WorkerHandle};
@@ -68,15 +68,11 @@ fn cold_documents(
 ) -> Vec<ColdValue> {
     let mut cold = Vec::new();
     keyspace.databases[0].scan_slots(slots, from, limit, |entry| {
-        if is_document(entry) && covers(entry.key()) {
+        if entry.value_type().can_be_document() && covers(entry.key()) {
             cold.extend(entry.extent().map(|extent| ColdValue { database: 0, extent }));
         }
     });
     cold
-}
-
-fn is_document(entry: EntryRef) -> bool {
-    matches!(entry.value_type(), Type::Hash | Type::Extension)
 }
 
 fn document_of(entry: EntryRef, definition: &Definition) -> Option<Change> {
@@ -135,7 +131,7 @@ fn step(worker: &mut Worker, routes: &Routes, position: ScanPosition) -> Result<
     })?;
     let database = &worker.keyspace().databases[0];
     let next = database.scan_slots(position.slots(), position.cursor, limit, |entry| {
-        if !is_document(entry) {
+        if !entry.value_type().can_be_document() {
             return;
         }
         for index in routes.covering(entry.key()) {
