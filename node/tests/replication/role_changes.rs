@@ -18,7 +18,7 @@ use crate::common::replication::{
     Server, config_set, follow, number, promote, wait_until_caught_up,
 };
 use crate::common::sentinel::{Settings, ask, wait_until_follows, wait_until_met, watch};
-use crate::common::{Client, Node, Reply, Start, eventually};
+use crate::common::{Client, Node, Reply, Start, eventually, field_in};
 
 const WORKERS: usize = 4;
 
@@ -193,10 +193,12 @@ fn start_pair(start: &Start, change: RoleChange, case: Case) -> [Node; 2] {
         config_set(old, "maxmemory-policy", "volatile-lru");
         config_set(old, "maxmemory", &(number(old, "used_memory") + CACHE_BYTES).to_string());
         let mut next = 0..;
-        eventually("the primary evicts", || {
+        eventually("the primary evicts, or its tier takes values instead", || {
             let batch: Vec<_> = next.by_ref().take(20).map(cache_write).collect();
             client.pipeline(&batch);
-            (number(old, "evicted_keys") > 0).then_some(())
+            let info = client.run("INFO stats tier").text();
+            let has_counted = |name| field_in(&info, name).is_some_and(|count| count != "0");
+            (has_counted("evicted_keys") || has_counted("tier_demotions")).then_some(())
         });
         wait_until_caught_up(old, new);
     }
