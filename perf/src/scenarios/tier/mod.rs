@@ -5,8 +5,10 @@ mod fio;
 mod memcached;
 mod node;
 mod readers;
+mod steal;
 
 use std::path::PathBuf;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::Instant;
 
@@ -14,6 +16,8 @@ use self::fio::{FIO, Fio};
 use self::memcached::{MEMCACHED, Memcached, TextClient};
 use self::node::Node;
 use self::readers::{Connection, DEPTH, Readers};
+use self::steal::CpuTimes;
+use crate::background::BackgroundTask;
 use crate::compare::{Baseline, Figure, Measurement, Round, Scenario, Setup};
 use crate::error::Failure;
 use crate::machine::tool_version;
@@ -51,9 +55,11 @@ impl Scenario for Tier {
              Those of 256 bytes take twice the memory, because both servers keep their keys in it.\n\n\
              - Reads come from {DEPTH} connections on CPU {}, each with one GET in flight. Only \
              those of cold values count, and all CPU time is charged to them. memcached reads through the \
-             page cache. fio reads whole pages at the same depth.\n\
+             page cache. fio reads whole pages at the same depth, once alone and once while the load's \
+             CPU is busy, as it is for the servers.\n\
              - The hot key is also read while fio, on the CPU of the load, saturates the disk instead. \
-             That shows the delays which the machine itself causes.\n\
+             That shows the delays which the disk itself causes. Steal time pauses the server, and \
+             decides the p99 if it exceeds 1 %.\n\
              - A full sync goes to a client that discards it. Its limit is the slower of fio's \
              sequential read and a loopback socket. The peak RSS includes the fill.",
             setup.server_cpu,
@@ -146,10 +152,8 @@ fn measure_ringfort(
     }
     let node = Node::start_filled(setup, data)?;
     if setup.includes("reads") {
-        record(
-            READS,
-            reads(setup, data, node.server.pid, || node.cold_reads(), || node.start_readers(1)),
-        );
+        let start = || node.start_readers(1);
+        record(READS, reads(setup, data, node.server.pid, || node.cold_reads(), start));
     }
     if setup.includes("hot-key") {
         record("A hot key's GET", node.hot_key_latency(setup, fio));
@@ -183,12 +187,25 @@ fn reads_of_memcached(setup: &Setup, data: Data) -> Measurement {
 
 fn measure_limits(setup: &Setup, round: &mut Round, data: Data, fio: &Fio) {
     if setup.includes("reads") {
-        let rate = fio.random_reads_per_second(setup, data, setup.server_cpu);
-        round.record(READS, LIMIT_COLUMN, rate.map(|rate| vec![data.read_rate(rate)]));
+        round.record(READS, LIMIT_COLUMN, read_limits(setup, data, fio));
     }
     if setup.includes("sync") {
         round.record(SYNC, LIMIT_COLUMN, sync_limit(setup, data, fio));
     }
+}
+
+fn read_limits(setup: &Setup, data: Data, fio: &Fio) -> Measurement {
+    let alone = fio.random_reads_per_second(setup, data, setup.server_cpu)?;
+    let spinner = BackgroundTask::start(|stop| {
+        while !stop.load(Relaxed) {}
+        Ok(())
+    });
+    let beside = fio.random_reads_per_second(setup, data, setup.server_cpu)?;
+    spinner.finish()?;
+    Ok(vec![
+        data.read_rate(alone),
+        Figure::rate(data.label("reads per second beside a busy CPU"), 0, beside),
+    ])
 }
 
 fn sync_limit(setup: &Setup, data: Data, fio: &Fio) -> Measurement {
@@ -207,6 +224,7 @@ fn reads(
 ) -> Measurement {
     let reads_before = cold_reads()?;
     let cpu_before_ns = cpu_ns(pid)?;
+    let cpu_times = CpuTimes::now()?;
     let began = Instant::now();
     let readers = start()?;
     thread::sleep(setup.window());
@@ -214,10 +232,11 @@ fn reads(
     let seconds = began.elapsed().as_secs_f64();
     let cpu_us = (cpu_ns(pid)? - cpu_before_ns) as f64 / 1e3;
     let reads = cold_reads()? - reads_before;
-    let (hits, misses) = (counts.hits as f64, counts.misses as f64);
+    let requests = (counts.hits + counts.misses) as f64;
     Ok(vec![
         data.read_rate(reads / seconds),
         data.cost("CPU per read, µs", 1, cpu_us / reads),
-        data.cost("misses, %", 1, 100.0 * misses / (hits + misses)),
+        data.cost("misses, %", 1, 100.0 * counts.misses as f64 / requests),
+        data.cost("steal time, %", 1, cpu_times.steal_percent_since()?),
     ])
 }

@@ -8,6 +8,7 @@ use super::Data;
 use super::cgroup::MemoryLimit;
 use super::fio::Fio;
 use super::readers::{Connection, Readers};
+use super::steal::CpuTimes;
 use crate::client::{Client, expect_ok, info_field};
 use crate::compare::{Figure, Measurement, Setup};
 use crate::error::Failure;
@@ -64,15 +65,20 @@ impl Node {
         thread::sleep(setup.window());
         let idle = Latencies::of(probe.take().at_socket)?;
         let readers = self.start_readers(2)?;
+        let cpu_times = CpuTimes::now()?;
         probe.take();
         thread::sleep(setup.window());
         let loaded = Latencies::of(probe.take().at_socket)?;
+        let steal_percent = cpu_times.steal_percent_since()?;
         readers.stop()?;
         probe.take();
         fio.random_reads_per_second(setup, self.data, setup.load_cpu)?;
         let beside_fio = Latencies::of(probe.take().at_socket)?;
         probe.stop()?;
         Ok(vec![
+            self.data.cost("median on an idle node, µs", 0, idle.p50_us),
+            self.data.cost("median beside cold reads, µs", 0, loaded.p50_us),
+            self.data.cost("steal time beside cold reads, %", 1, steal_percent),
             self.data.cost("p99 on an idle node, µs", 0, idle.p99_us),
             self.data.cost("p99 beside cold reads, µs", 0, loaded.p99_us),
             self.data.cost("p99 beside fio, µs", 0, beside_fio.p99_us),
