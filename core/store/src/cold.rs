@@ -127,26 +127,13 @@ impl Database {
 
     /// Calls `f` to change how the value of `key` is stored, but not what it is.
     fn rearrange<R>(&mut self, key: &Key, f: impl FnOnce(&mut OwnedEntry) -> R) -> Option<R> {
-        let (data, counters) = self.stripes.get_mut(key.slot.stripe())?;
+        let (data, beside) = self.used_stripe_mut(key.slot)?;
         let place = data.place_of(key)?;
-        let table = data.stripe.table_mut(key.slot)?;
-        let _scope = Scope::data();
-        let (result, changed_deadline) = table.update(place, |entry| {
-            let bytes_before = entry.get().memory_bytes();
-            let deadline_before = entry.get().field_deadline();
-            let was_extended = entry.get().is_extended_stream();
-            let result = f(entry);
-            let entry = entry.get();
-            counters.entry_bytes.change(bytes_before, entry.memory_bytes());
-            counters
-                .extended_streams
-                .change(was_extended.into(), entry.is_extended_stream().into());
-            let deadline = entry.field_deadline();
-            (result, (deadline != deadline_before).then_some(deadline))
+        let mut result = None;
+        data.update_and_count(beside, key.slot, place, |entry| {
+            let _scope = Scope::data();
+            result = Some(f(entry));
         });
-        if let Some(deadline) = changed_deadline {
-            data.stripe.set_field_expiry(counters, key.bytes, deadline);
-        }
-        Some(result)
+        result
     }
 }

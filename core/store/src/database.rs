@@ -345,7 +345,10 @@ impl Database {
     /// Like [`Self::stripe_mut`], but returns `None` instead of allocating a stripe that never had
     /// a key.
     #[inline]
-    fn used_stripe_mut(&mut self, slot: Slot) -> Option<(&mut StripeData, StripeContext<'_>)> {
+    pub(super) fn used_stripe_mut(
+        &mut self,
+        slot: Slot,
+    ) -> Option<(&mut StripeData, StripeContext<'_>)> {
         let (data, sums) = self.stripes.get_mut(slot.stripe())?;
         Some((data, StripeContext { hasher: &self.hasher, sums }))
     }

@@ -69,19 +69,26 @@ impl ExpiryIndex {
 
     /// Sets the next expiry time for `key`. `None` removes the key from the index.
     pub(super) fn set(&mut self, key: &[u8], next: Option<Deadline>) {
-        let removed = self.remove(key);
-        let Some(Deadline { at, is_cold }) = next else { return };
-        let key = removed.unwrap_or_else(|| key.into());
+        let known = self.remove_from_order(key);
+        let Some(Deadline { at, is_cold }) = next else {
+            if self.by_key.remove(key).is_some() {
+                self.key_bytes -= key.len();
+            }
+            return;
+        };
+        if known.is_none() {
+            self.key_bytes += key.len();
+        }
+        let key = known.unwrap_or_else(|| key.into());
         let by_time = if is_cold { &mut self.cold_by_time } else { &mut self.by_time };
         by_time.insert((at, key.clone()));
-        self.key_bytes += key.len();
         self.by_key.insert(key, at);
     }
 
-    fn remove(&mut self, key: &[u8]) -> Option<Arc<[u8]>> {
-        let (key, at) = self.by_key.remove_entry(key)?;
-        self.key_bytes -= key.len();
-        let place = (at, key);
+    /// Removes `key` from the set that is ordered by time, and returns its shared copy.
+    fn remove_from_order(&mut self, key: &[u8]) -> Option<Arc<[u8]>> {
+        let (key, at) = self.by_key.get_key_value(key)?;
+        let place = (*at, key.clone());
         if !self.by_time.remove(&place) {
             self.cold_by_time.remove(&place);
         }

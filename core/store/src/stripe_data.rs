@@ -96,20 +96,36 @@ impl StripeData {
     /// Not generic, or each write command would have its own copies of this and of `f`.
     fn update_with(
         &mut self,
-        StripeContext { hasher, sums }: StripeContext<'_>,
+        beside: StripeContext<'_>,
         slot: Slot,
         place: TableLocation,
         f: &mut dyn FnMut(&mut OwnedEntry, &Hasher),
     ) {
         self.hand_over(slot, place);
         let phase = self.phase;
+        self.update_and_count(beside, slot, place, |entry| {
+            f(entry, beside.hasher);
+            // `f` may have swapped in an entry from a database with another phase.
+            entry.get().set_phase(phase);
+        });
+    }
+
+    /// Like [`Self::update`], but a running snapshot does not notice.
+    #[inline(always)]
+    pub(super) fn update_and_count(
+        &mut self,
+        StripeContext { hasher, sums }: StripeContext<'_>,
+        slot: Slot,
+        place: TableLocation,
+        f: impl FnOnce(&mut OwnedEntry),
+    ) {
         let number = self.stripe.table_number(slot);
         let StripeTables { tables, due_keys, .. } = &mut self.stripe;
         let (before, after, earlier_expiry) = tables[number].update(place, |entry| {
             let (before, old_expiry) = (entry.get().footprint(), entry.get().expire_at());
             let next_field = entry.get().field_deadline();
             let was_extended = entry.get().is_extended_stream();
-            f(entry, hasher);
+            f(entry);
             sums.extended_streams
                 .change(was_extended.into(), entry.get().is_extended_stream().into());
             let next_field_now = entry.get().field_deadline();
@@ -118,8 +134,6 @@ impl StripeData {
                 field_expiries.set(entry.get().key(), next_field_now);
                 sums.field_expiries.set(field_expiries.len());
             }
-            // `f` may have swapped in an entry from a database with another phase.
-            entry.get().set_phase(phase);
             let is_earlier = |at: &i64| old_expiry.is_none_or(|old| *at < old);
             (before, entry.get().footprint(), entry.get().expire_at().filter(is_earlier))
         });
