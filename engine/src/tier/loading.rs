@@ -89,10 +89,11 @@ impl Loaded {
 fn load(
     reads: Option<&Reads>,
     keyspace: &mut Keyspace,
-    find: impl FnMut(&mut Keyspace) -> Vec<ColdValue>,
+    mut find: impl FnMut(&mut Keyspace) -> Vec<ColdValue>,
 ) -> Result<(), NotLoaded> {
     let Some(reads) = reads else { return Ok(()) };
-    let loaded = install_all(reads, keyspace, &LoadLimit::None, find)?;
+    let values = find(keyspace);
+    let loaded = install_all(reads, keyspace, &LoadLimit::None, values, find)?;
     loaded.into_iter().for_each(|value| value.keep(keyspace, reads));
     Ok(())
 }
@@ -139,16 +140,17 @@ pub async fn resident<W: KeyAccess>(
     Ok(entry)
 }
 
+/// Installs `values`, and then those that `find` returns, until it returns none.
 fn install_all(
     reads: &Reads,
     keyspace: &mut Keyspace,
     limit: &LoadLimit,
+    mut values: Vec<ColdValue>,
     mut find: impl FnMut(&mut Keyspace) -> Vec<ColdValue>,
 ) -> Result<Vec<Loaded>, NotLoaded> {
     let mut loaded: Vec<Loaded> = Vec::new();
     let mut needed = ReadSet::new(reads);
     let failure = 'rounds: loop {
-        let values = find(keyspace);
         if values.is_empty() {
             return Ok(loaded);
         }
@@ -166,6 +168,7 @@ fn install_all(
                 Err(error) => break 'rounds NotLoaded::Failed(error),
             }
         }
+        values = find(keyspace);
     };
     // Otherwise they could be demoted to new records during the wait, and so again and again.
     loaded.into_iter().for_each(|value| value.put_back(keyspace));
@@ -259,13 +262,14 @@ impl<N: Node> Worker<N> {
         context: &Context,
         find: impl Fn(&mut Keyspace) -> Vec<ColdValue>,
     ) -> Result<Vec<Loaded>, NotLoaded> {
+        let values = find(self.keyspace_mut());
         // Most commands end here.
-        if find(self.keyspace_mut()).is_empty() {
+        if values.is_empty() {
             return Ok(Vec::new());
         }
         let reads = self.own_tier().reads.clone();
         let limit = self.load_limit(command, context);
-        install_all(&reads, self.keyspace_mut(), &limit, find)
+        install_all(&reads, self.keyspace_mut(), &limit, values, find)
     }
 
     fn load_limit(&self, command: &Command, context: &Context) -> LoadLimit {
