@@ -22,7 +22,7 @@ const UNWRITTEN_MAX_TO_COLLECT: usize = UNWRITTEN_MAX + 2;
 const FULL_PERCENT: u64 = 90;
 
 /// The collector runs while less than this percentage of the used places is live. Under uniform
-/// overwrites, that writes each byte a little more than twice.
+/// overwrites, the tier then writes less than twice the new bytes.
 const COLLECT_PERCENT: u64 = 75;
 
 /// Below this percentage the collector has fallen behind, and new values wait for it.
@@ -177,7 +177,7 @@ impl Tier {
 
     pub fn room(&self) -> Room {
         let state = lock(&self.state);
-        if self.space.live_bytes() * 100 > self.file_bytes() * FULL_PERCENT {
+        if self.is_filled() {
             return Room::Full;
         }
         if state.unwritten.len() >= UNWRITTEN_MAX {
@@ -203,6 +203,11 @@ impl Tier {
         let removed_bytes = state.searched_live_bytes.saturating_sub(self.space.live_bytes());
         state.fruitless_searches >= FRUITLESS_SEARCHES_MAX
             && removed_bytes < self.segment_bytes() as u64 / 4
+    }
+
+    /// Whether the live records alone make the tier full.
+    pub fn is_filled(&self) -> bool {
+        self.space.live_bytes() * 100 > self.file_bytes() * FULL_PERCENT
     }
 
     pub fn is_out_of_places(&self) -> bool {

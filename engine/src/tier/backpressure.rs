@@ -12,8 +12,9 @@ use ringfort_tier::{Room, Tier};
 use super::{POLL_MS, WorkerTier};
 use crate::key_access::KeyAccess;
 
-/// A transaction or script keeps the values that it reads until the node is this far over its limit.
-const UNIT_EXCESS_BYTES_MAX: u64 = 4 << 20;
+/// Transactions, scripts and field expiry keep values that they read until the node is this far
+/// over its limit.
+const EXCESS_BYTES_MAX: u64 = 4 << 20;
 
 /// Clients wait this long for a blocked tier. That suffices to abort the snapshot that blocks it.
 const BLOCKED_WAIT_US: u64 = 2_000_000;
@@ -82,11 +83,18 @@ impl Backpressure {
             return true;
         }
         // A unit may well use the value again, but its values cannot be demoted while it runs.
-        let may_exceed = is_in_unit && self.over_limit_bytes <= UNIT_EXCESS_BYTES_MAX;
+        let may_exceed = is_in_unit && self.over_limit_bytes <= EXCESS_BYTES_MAX;
         if may_exceed {
             self.over_limit_bytes += bytes;
         }
         may_exceed
+    }
+
+    /// Whether field expiry must wait before it loads values. That is no reason to wait for a tier
+    /// that is filled with live records, because loading them makes room in it.
+    pub(super) fn delays_expiry(&self, tier: &Tier) -> bool {
+        let is_far_over_limit = self.over_limit_bytes > EXCESS_BYTES_MAX;
+        self.is_behind || is_far_over_limit && tier.is_out_of_places() && !tier.is_filled()
     }
 
     pub(super) fn check_disk(&self, tier: &Tier) -> Result<(), Error> {

@@ -31,7 +31,7 @@ impl<N: Node> Worker<N> {
     /// and those of `loan`.
     pub(crate) fn load_expiring_hashes(&mut self, loan: Option<&Loan>, now: i64) {
         let Some(tier) = self.tier() else { return };
-        if tier.is_loading_hashes || tier.is_behind() || tier.check_disk().is_err() {
+        if tier.is_loading_hashes || tier.backpressure.delays_expiry(tier.shared.tier()) {
             return;
         }
         let batch = background::step(self, loan, |worker| worker.read_expiring_hashes(now));

@@ -144,17 +144,54 @@ fn changes_of_cold_values_during_a_stalled_sync_take_no_memory() {
     }
 }
 
+/// Returns a connection that has asked for a snapshot, and does not read it.
+fn begin_stalled_sync(node: &Node) -> Client {
+    let mut replica = node.connect();
+    assert_eq!(replica.run("REPLCONF capa eof rdb-only 1"), Reply::ok());
+    replica.send_command(&["SYNC"]);
+    wait_for_info(node, "rdb_bgsave_in_progress", "1");
+    replica
+}
+
 /// Regression: the tier counted as full, and most keys were evicted.
 #[test]
 fn a_stalled_sync_that_leaves_the_tier_no_room_is_aborted() {
     let start = limited(4).option("--tier-size", "56mb");
     let mut node = start.option("--maxmemory-policy", "allkeys-lru").node();
     fill(&node, KEYS, VALUE_BYTES);
-    let mut replica = node.connect();
-    assert_eq!(replica.run("REPLCONF capa eof rdb-only 1"), Reply::ok());
-    replica.send_command(&["SYNC"]);
-    wait_for_info(&node, "rdb_bgsave_in_progress", "1");
+    let _replica = begin_stalled_sync(&node);
     fill(&node, KEYS, VALUE_BYTES + 1);
     assert!(node.wait_for_log("Aborting the snapshot: the tier has no room"));
     assert_filled(&node, KEYS, VALUE_BYTES + 1);
+}
+
+/// Regression: hashes were loaded until a tenth of the tier was dead, and the sync was aborted.
+#[test]
+fn field_expiry_waits_for_a_stalled_sync_that_keeps_the_tier_full() {
+    // Four of these leave a fifth of a segment unused, so the tier is full with few dead records.
+    const HASH_BYTES: usize = 53_000;
+    let primary = limited(4).node();
+    let mut client = primary.connect();
+    assert_eq!(client.run("DEBUG SET-ACTIVE-EXPIRE 0"), Reply::ok());
+    let script = "redis.call('HSET', KEYS[1], 'lasting', ARGV[1], 'brief', 1) \
+                  return redis.call('HPEXPIRE', KEYS[1], 1, 'FIELDS', 1, 'brief')";
+    let replies = for_each_key(&mut client, 0..4600, |number, key| {
+        vec!["EVAL".into(), script.into(), "1".into(), key, value(number, HASH_BYTES)]
+    });
+    assert!(replies[replies.len() - 1].error().starts_with("OOM"));
+    let replica = begin_stalled_sync(&primary);
+
+    assert_eq!(client.run("DEBUG SET-ACTIVE-EXPIRE 1"), Reply::ok());
+    // When this key expires, active expiry has had many turns.
+    assert_eq!(client.run("PEXPIRE key:0 2000").integer(), 1);
+    wait_for_info(&primary, "expired_keys", "1");
+    let used_bytes = number(&primary, "used_memory_dataset") as u64;
+    assert!(used_bytes < MAXMEMORY + 10 * MB, "{used_bytes} bytes");
+    assert_eq!(primary.info("rdb_bgsave_in_progress"), "1");
+
+    let expired_fields = number(&primary, "expired_fields");
+    drop(replica);
+    eventually("expiry continues", || {
+        (number(&primary, "expired_fields") > 2 * expired_fields).then_some(())
+    });
 }
