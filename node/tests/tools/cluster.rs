@@ -47,6 +47,8 @@ fn a_shards_members_are_placed_on_different_hosts() {
     run(&create).is(0, &["Nothing to change"]);
 
     nodes.extend(on_hosts(&[4, 4]));
+    // Regression: the tool did not wait for the existing replica that it gives to this node.
+    config_set(&nodes[4], "repl-diskless-sync-delay", "2");
     let seed = nodes[1].address();
     run(&format!("cluster add {seed} {} --replicas 1", listed(&nodes[4..], " ")))
         .is(0, &["Done"])

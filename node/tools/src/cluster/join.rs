@@ -72,6 +72,12 @@ pub fn plan(
     if is_new_cluster {
         plan.steps.extend(assignments(&placement, &groups));
     }
+    if may_swap {
+        // A swap, perhaps of an interrupted run, gives a listed node a replica that is not listed.
+        let replicas = nodes.iter().flat_map(|node| placement.shard(&node.id));
+        let is_unlisted = |it: &&Member| nodes.iter().all(|node| node.id != it.id);
+        plan.awaited.extend(replicas.filter(is_unlisted).cloned());
+    }
     plan.warnings = placement::shared_hosts(&placement.members);
     let has_replicas = groups.iter().any(|group| group.len() > 1);
     if is_new_cluster && has_replicas && groups.len() < SHARDS_FOR_FAILOVER_MIN {
