@@ -16,6 +16,7 @@ use crate::common::disk::{lose_unsynced, on_faulty_disk};
 use crate::common::{Client, Node, Random, Reply, eventually, scaled};
 
 const ROUNDS: usize = 100;
+const ROUNDS_MAX: usize = 5 * ROUNDS;
 const CLIENTS: usize = 4;
 
 /// The number of keys that each client of the AOF crash test writes, per kind of value.
@@ -64,7 +65,11 @@ fn kill_often(appendfsync: &str, crash: Crash, seed: u64) {
         (0..CLIENTS).map(|number| Writer::new(number, random.next())).collect();
     let mut before = 0;
     let mut rewrites_cut_short = 0;
-    for round in 0..scaled(ROUNDS) {
+    for round in 0..ROUNDS_MAX {
+        // A rewrite takes milliseconds, so on a fast machine few kills interrupt one.
+        if round >= scaled(ROUNDS) && rewrites_cut_short > 0 {
+            break;
+        }
         let mut written = write_and_kill(&mut node, &mut writers, &mut random, round % 2 == 1);
         rewrites_cut_short += usize::from(files(&aof_directory(&node)).len() > 2);
         let is_cut = crash == Crash::PowerCut && lose_unsynced(&node, Some(&mut random)) > 0;
