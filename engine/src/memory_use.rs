@@ -11,7 +11,7 @@
 //! covers every buffer without listing them.
 //!
 //! Some memory never counts, because evicting keys for it would gain nothing: running scripts,
-//! queued invalidations and messages, input that waits for its turn or a lock, the tier's buffers,
+//! queued invalidations and messages, input that the node has deferred, the tier's buffers,
 //! and the replication log beyond the backlog.
 
 use std::cell::Cell;

@@ -1,8 +1,10 @@
 //! The memory that a node uses for itself: when empty, under load, and after load.
 
+use crate::common::append_only::{appending, run_all};
 use crate::common::client::frame;
+use crate::common::disk::{InjectedDiskFault, on_faulty_disk};
 use crate::common::node::info_field;
-use crate::common::replication::Stopped;
+use crate::common::replication::{Stopped, config_set, number};
 use crate::common::{Client, Node, Reply, Start, eventually};
 
 const KB: usize = 1 << 10;
@@ -162,6 +164,35 @@ fn input_that_waits_for_a_lock_evicts_no_keys() {
     send_on_all(&mut clients, &["SET", "key", &value], 6);
     eventually("the input is buffered", || (used_memory(&mut client) > 5 << 20).then_some(()));
     assert_eq!(client.run("SCRIPT KILL"), Reply::ok());
+    read_on_all(&mut clients, 6);
+    assert_eq!(node.info("evicted_keys"), "0");
+}
+
+/// Regression: a burst of writes that had to wait for an index emptied a small cache. The AOF
+/// delays writes in the same way, and a test can stop it.
+#[test]
+fn delayed_writes_evict_no_keys() {
+    let start = on_faulty_disk(appending("always")).option("--repl-backlog-size", "16kb");
+    let node = start.option("--maxmemory-policy", "allkeys-lru").node();
+    let mut client = node.connect();
+    run_all(&mut client, &["DEBUG POPULATE 100 key 10000"]);
+    let mut clients: Vec<_> = (0..200).map(|_| node.connect()).collect();
+    InjectedDiskFault::SyncHangs.begin(&node);
+    let mut first = node.connect();
+    first.send_command(&["SET", "key", "first"]);
+    eventually("the AOF hangs", || (node.info("aof_pending_bio_fsync") == "1").then_some(()));
+    let script = "for i = 1, 700 do redis.call('SET', 'key', string.rep('v', 100000)) end";
+    let mut second = node.connect();
+    second.send_command(&["EVAL", script, "1", "key"]);
+    eventually("it is far behind", || (client.run("STRLEN key").integer() > 5).then_some(()));
+
+    send_on_all(&mut clients, &["SET", "key", &"v".repeat(10 * KB)], 6);
+    eventually("the input is buffered", || {
+        (number(&node, "mem_clients_normal") > 11 << 20).then_some(())
+    });
+    assert!(number(&node, "replication_throttled_writes") > 0);
+    config_set(&node, "maxmemory", "11mb");
+    InjectedDiskFault::SyncHangs.end(&node);
     read_on_all(&mut clients, 6);
     assert_eq!(node.info("evicted_keys"), "0");
 }

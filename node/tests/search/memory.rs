@@ -76,6 +76,9 @@ fn eviction_keeps_about_as_many_documents_as_fit() {
         config_set(&node, "maxmemory-policy", "allkeys-lru");
         let empty = settled_bytes(&node, &mut client);
         write_texts(&mut client, 0..documents, vocabulary);
+        eventually("the load's buffers are freed", || {
+            (number(&node, "mem_clients_normal") < 512 << 10).then_some(())
+        });
         let limit = empty + (settled_bytes(&node, &mut client) - empty) / 2;
         let check = |client: &mut Client, event: &str| {
             let used = settled_bytes(&node, client);

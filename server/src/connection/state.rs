@@ -49,6 +49,18 @@ pub enum Wait {
     NextIteration,
 }
 
+impl Wait {
+    /// Whether the server, and not the client or its command, is the reason for the wait.
+    pub(crate) fn defers_input(self) -> bool {
+        match self {
+            Wait::Stripes | Wait::Backlog | Wait::Executor | Wait::Disk | Wait::NextIteration => {
+                true
+            }
+            Wait::None | Wait::Remote | Wait::Task | Wait::Paused | Wait::Output => false,
+        }
+    }
+}
+
 /// How a blocked client is unblocked early, by CLIENT UNBLOCK or by the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unblock {

@@ -71,7 +71,7 @@ impl<R: Peers> Connections<R> {
         self.entries[index.0 as usize].connection = Some(connection);
     }
 
-    /// Returns the memory of input that waits only for its connection's turn or for a lock. A
+    /// Returns the memory of input that waits for its turn, a lock, the tier or backpressure. A
     /// server that runs one command at a time would have left that input in the kernel.
     pub fn deferred_input_bytes(&self) -> usize {
         self.deferred_input_bytes

@@ -201,8 +201,8 @@ fn settle_client<R: Role>(role: &mut R, index: ConnectionId, mut connection: Box
     // input is better left in the kernel.
     let bytes_max = if connection.wait() == Wait::NextIteration { 0 } else { INPUT_PAUSE_BYTES };
     let pauses = waiting_bytes > bytes_max && !connection.waits_only_for_client();
-    let is_deferred = matches!(connection.wait(), Wait::NextIteration | Wait::Stripes);
-    let deferred_bytes = if is_deferred { connection.input().capacity() } else { 0 };
+    let deferred_bytes =
+        if connection.wait().defers_input() { connection.input().capacity() } else { 0 };
     let server = role.server_mut();
     server.connections_mut().set_deferred_input(&mut connection, deferred_bytes);
     settle_receiving(server, &mut connection, pauses);
