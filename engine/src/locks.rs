@@ -66,9 +66,10 @@ pub fn end_command<N: Node>(mut worker: Locked<N>) {
         // After a visit, the next command would not check for locked keys.
         if !worker.keyspace().lock_set().is_visiting() {
             worker.stripe_waits_mut().commands_together += 1;
-            worker.keep();
+            return worker.keep();
         }
     }
+    worker.end();
 }
 
 /// The connections and tasks of one worker that wait for stripe locks.

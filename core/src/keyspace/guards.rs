@@ -76,6 +76,21 @@ impl<'a, H: LockHolder> StripeGuard<'a, H> {
         guard.0.keyspace_mut().lock_set().try_lock_all(stripes).then_some(guard)
     }
 
+    /// Does what dropping does, but inlined, which the compiler's drop glue is not.
+    #[inline(always)]
+    pub fn end(self) {
+        ManuallyDrop::new(self).close();
+    }
+
+    #[inline(always)]
+    fn close(&mut self) {
+        if self.0.keyspace_mut().lock_set().has_one_guard() {
+            self.0.before_unlock();
+            self.0.keyspace_mut().lock_set().unlock();
+        }
+        self.0.keyspace_mut().lock_set().close_guard();
+    }
+
     /// Leaves the stripes to the worker's next guard, which the caller must create soon.
     #[inline]
     pub fn keep(self) {
@@ -115,11 +130,7 @@ impl<H: LockHolder> DerefMut for StripeGuard<'_, H> {
 impl<H: LockHolder> Drop for StripeGuard<'_, H> {
     #[inline(always)]
     fn drop(&mut self) {
-        if self.0.keyspace_mut().lock_set().has_one_guard() {
-            self.0.before_unlock();
-            self.0.keyspace_mut().lock_set().unlock();
-        }
-        self.0.keyspace_mut().lock_set().close_guard();
+        self.close();
     }
 }
 
