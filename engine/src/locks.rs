@@ -38,7 +38,7 @@ impl<N: Node> LockHolder for Worker<N> {
         Worker::keyspace_mut(self)
     }
 
-    #[inline]
+    #[inline(always)]
     fn before_unlock(&mut self) {
         // Another worker would block if it needed the visited stripes.
         #[cfg(feature = "simulation")]
