@@ -51,8 +51,7 @@ pub fn follow(replica: &Node, primary: &Node) {
 
 pub fn follow_port(replica: &Node, port: u16) {
     let reply = replica.connect().call(&["REPLICAOF", "127.0.0.1", &port.to_string()]);
-    // A synchronous member may have found its new primary already.
-    assert!(reply.to_string().starts_with("+OK"), "REPLICAOF: {reply}");
+    assert_eq!(reply, Reply::ok(), "REPLICAOF");
 }
 
 /// Starts a replica of `primary` and waits until its link is up.

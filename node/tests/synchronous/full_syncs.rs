@@ -1,11 +1,11 @@
 //! A member keeps its vote if a failure or a shutdown coincides with its full sync.
 
 use super::shard::{
-    assert_keys, crash_ahead_of, leave_behind, member, shard_of, wait_for_field, wait_for_reason,
-    write_keys,
+    assert_keys, crash_ahead_of, follow_as_member, leave_behind, member, shard_of, wait_for_field,
+    wait_for_reason, write_keys,
 };
 use crate::common::append_only::{kill, run_all, wait_for_info};
-use crate::common::replication::{Stopped, config_set, follow, promote, syncs, write_bytes};
+use crate::common::replication::{Stopped, config_set, promote, syncs, write_bytes};
 use crate::common::{Node, eventually};
 
 /// Waits until `source` has sent a whole snapshot to `receiver`, whose load is delayed.
@@ -36,7 +36,7 @@ fn a_replica_can_vote_if_its_primary_crashes_while_it_loads_a_snapshot() {
         promote(&new);
         config_set(&loading, "key-load-delay", "0");
         assert_keys(&loading, "new");
-        follow(&loading, &new);
+        follow_as_member(&loading, &new);
         assert_keys(&new, "new");
     }
 }
@@ -54,7 +54,7 @@ fn a_candidate_can_vote_if_its_source_stops_while_it_loads_a_snapshot() {
     config_set(&new, "key-load-delay", "0");
     wait_for_reason(&new, &format!("{} is unreachable", other.address()));
     drop(frozen);
-    follow(&other, &new);
+    follow_as_member(&other, &new);
     assert_keys(&new, "new");
     assert_eq!(syncs(&other).full, 1);
 }
@@ -79,7 +79,7 @@ fn check_shutdown_during_load(persistence: [&str; 2], load_mode: &str) {
     loading.start_again();
     wait_for_field(&loading, "quorum_log_complete", "1");
     promote(&new);
-    follow(&loading, &new);
+    follow_as_member(&loading, &new);
     assert_keys(&new, "new");
 }
 

@@ -3,13 +3,13 @@
 use std::fs;
 
 use super::shard::{
-    assert_keys, field, leave_behind, member, shard_of, wait_for_field, wait_for_members,
-    wait_for_reason, write_keys,
+    assert_keys, field, follow_as_member, leave_behind, member, shard_of, wait_for_field,
+    wait_for_members, wait_for_reason, write_keys,
 };
 use crate::common::append_only::{
     LOAD_FUNCTION, aof_directory, kill, rewrite, run_all, wait_for_rewrite,
 };
-use crate::common::replication::{assert_same_data, config_set, follow, offset, promote};
+use crate::common::replication::{assert_same_data, config_set, offset, promote};
 use crate::common::{Node, Start};
 
 fn with_aof(appendfsync: &str, more: fn(Start) -> Start) -> [Node; 3] {
@@ -87,7 +87,7 @@ fn members_that_restart_from_an_aof_show_how_much_they_have() {
     promote(&current);
     wait_for_reason(&current, "run QUORUM FORCE on the member with the most recent data");
     run_all(&mut current.connect(), &["QUORUM FORCE"]);
-    follow(&lagging, &current);
+    follow_as_member(&lagging, &current);
     assert_keys(&current, "kept");
 }
 

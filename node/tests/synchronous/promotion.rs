@@ -1,12 +1,12 @@
 //! REPLICAOF NO ONE and FAILOVER keep every acknowledged write.
 
 use super::shard::{
-    assert_error, assert_keys, crash_ahead_of, field, member, pair, run_when_served, shard_of,
-    trio, wait_for_field, wait_for_members, wait_for_status, write_keys,
+    assert_error, assert_keys, crash_ahead_of, field, follow_as_member, member, pair,
+    run_when_served, shard_of, trio, wait_for_field, wait_for_members, wait_for_status, write_keys,
 };
 use crate::common::append_only::{kill, run_all};
 use crate::common::replication::{
-    assert_same_data, config_set, follow, number, promote, syncs, write_bytes,
+    assert_same_data, config_set, number, promote, syncs, write_bytes,
 };
 use crate::common::tls::CertificateDirectory;
 use crate::common::users::logged_in;
@@ -23,7 +23,7 @@ fn promote_lagging_replica(missed_bytes: usize) -> i64 {
         write_keys(old, "new");
     });
     promote(&new);
-    follow(&other, &new);
+    follow_as_member(&other, &new);
     wait_for_status(&new, "ok");
     assert_keys(&new, "new");
     assert!(new.log().contains(&format!("Fetching the most recent log from {}", other.address())));
@@ -66,7 +66,7 @@ fn a_full_cache_that_is_being_saved_keeps_its_persistent_keys_in_a_failover() {
     overfill(&old);
     crash_ahead_of(&mut old, &new, |old| write_keys(old, "new"));
     promote(&new);
-    follow(&other, &new);
+    follow_as_member(&other, &new);
     wait_for_status(&new, "ok");
     assert_eq!(new.info("rdb_bgsave_in_progress"), "1");
     overfill(&new);
@@ -83,7 +83,7 @@ fn promoting_a_replica_deposes_a_running_primary() {
     let [old, new, other] = trio();
     write_keys(&old, "kept");
     promote(&new);
-    follow(&other, &new);
+    follow_as_member(&other, &new);
     assert_keys(&new, "kept");
     wait_for_status(&old, "replica");
     assert_error(&old.connect().run("SET key value"), "READONLY");
@@ -100,7 +100,7 @@ fn the_survivor_of_two_members_serves_once_the_other_returns() {
     wait_for_status(&new, "no-quorum");
     assert_error(&new.connect().run("SET key value"), "NOREPLICAS");
     old.start_again();
-    follow(&old, &new);
+    follow_as_member(&old, &new);
     wait_for_members(&[&new, &old]);
     assert_keys(&new, "kept");
 }
@@ -133,7 +133,7 @@ fn members_elect_and_fetch_over_tls() {
         shard_of([1, 4, 1].map(|workers| member(workers).with_tls(&certificates)));
     crash_ahead_of(&mut old, &new, |old| write_keys(old, "kept"));
     promote(&new);
-    follow(&other, &new);
+    follow_as_member(&other, &new);
     assert_keys(&new, "kept");
     assert_eq!(run_when_served(&new, "SET key value"), Reply::ok());
 }
@@ -148,7 +148,7 @@ fn members_need_only_the_permissions_of_a_replica() {
     }));
     crash_ahead_of(&mut old, &new, |old| write_keys(old, "kept"));
     promote(&new);
-    follow(&other, &new);
+    follow_as_member(&other, &new);
     assert_keys(&new, "kept");
     for node in [&new, &other] {
         assert_eq!(node.info("acl_access_denied_cmd"), "0");

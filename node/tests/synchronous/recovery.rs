@@ -4,13 +4,13 @@ use std::fs;
 use std::process::Command;
 
 use super::shard::{
-    assert_keys, field, following, lock_out_members, member, run_when_served, shard_of, state_file,
-    trio, wait_for_field, wait_for_members, wait_for_reason, wait_for_status, wipe,
-    with_member_user, write_keys,
+    assert_keys, field, follow_as_member, following, lock_out_members, member, run_when_served,
+    shard_of, state_file, trio, wait_for_field, wait_for_members, wait_for_reason, wait_for_status,
+    wipe, with_member_user, write_keys,
 };
 use crate::common::append_only::{kill, run_all};
 use crate::common::node::Process;
-use crate::common::replication::{Server, follow, promote, wait_until_caught_up};
+use crate::common::replication::{Server, promote, wait_until_caught_up};
 use crate::common::sentinel::{
     GROUP, Settings, ask, primary_port, wait_for_switch, wait_until_met, watch,
 };
@@ -114,7 +114,7 @@ fn a_nominee_that_cannot_store_its_term_is_replaced_and_not_chosen_again() {
     let temporary = format!("{}.tmp-{}", state_file(broken).display(), broken.pid());
     fs::create_dir(temporary).unwrap();
     promote(broken);
-    follow(&nodes[2], broken);
+    follow_as_member(&nodes[2], broken);
     wait_for_reason(broken, "the state file cannot be written");
     wait_for_field(broken, "slave_priority", "0");
     wait_until_served(&nodes, &sentinel);
@@ -165,7 +165,7 @@ fn wiped_members_found_no_new_shard_if_that_is_not_allowed() {
     promote(&survivor);
     run_all(&mut survivor.connect(), &["QUORUM FORCE"]);
     wait_for_status(&survivor, "forced");
-    [&primary, &wiped].into_iter().for_each(|node| follow(node, &survivor));
+    [&primary, &wiped].into_iter().for_each(|node| follow_as_member(node, &survivor));
     wait_for_members(&[&survivor, &primary, &wiped]);
     assert_keys(&survivor, "kept");
 }

@@ -3,11 +3,11 @@
 use std::fs;
 
 use super::shard::{
-    assert_error, assert_keys, field, member, pair, run_when_served, shard_of, state_file, trio,
-    wait_for_field, wait_for_members, wait_for_reason, wipe, write_keys,
+    assert_error, assert_keys, field, follow_as_member, member, pair, run_when_served, shard_of,
+    state_file, trio, wait_for_field, wait_for_members, wait_for_reason, wipe, write_keys,
 };
 use crate::common::append_only::{kill, run_all};
-use crate::common::replication::{Stopped, assert_same_data, config_set, follow, promote};
+use crate::common::replication::{Stopped, assert_same_data, config_set, promote};
 use crate::common::{Node, Reply, Start, eventually};
 
 fn shut_down(node: &mut Node) {
@@ -81,7 +81,7 @@ fn replicas_keep_their_data_if_a_wiped_primary_also_lost_the_setting() {
         wait_for_reason(replica, "is not in this node's synchronous shard");
     }
     promote(&new);
-    follow(&other, &new);
+    follow_as_member(&other, &new);
     assert_keys(&new, "kept");
 }
 
@@ -98,7 +98,7 @@ fn a_wiped_replica_replaces_its_former_member_id() {
     // The election needs the new member's promise.
     kill(&mut old);
     promote(&new);
-    follow(&wiped, &new);
+    follow_as_member(&wiped, &new);
     assert_keys(&new, "kept");
 }
 

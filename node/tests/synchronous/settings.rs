@@ -1,13 +1,13 @@
 //! Turning synchronous replication on and off at run time, and the settings that it interacts with.
 
 use super::shard::{
-    NEVER_MS, assert_error, assert_keys, assert_replies, assert_silent, field, following, held,
-    member, pair, run_when_served, shard_of, trio, wait_for_field, wait_for_members,
-    wait_for_reason, wait_for_status, write_keys,
+    NEVER_MS, assert_error, assert_keys, assert_replies, assert_silent, field, follow_as_member,
+    following, held, member, pair, run_when_served, shard_of, trio, wait_for_field,
+    wait_for_members, wait_for_reason, wait_for_status, write_keys,
 };
 use crate::common::append_only::{kill, run_all, wait_for_info};
 use crate::common::replication::{
-    Server, Stopped, Writer, assert_same_data, config_set, follow, promote, replica_of,
+    Server, Stopped, Writer, assert_same_data, config_set, promote, replica_of,
 };
 use crate::common::{Node, Reply};
 
@@ -111,7 +111,7 @@ fn a_promoted_member_without_the_setting_adopts_it() {
     assert_eq!(required_replicas(&new), "0");
     kill(&mut old);
     promote(&new);
-    follow(&other, &new);
+    follow_as_member(&other, &new);
     wait_for_status(&new, "ok");
     assert_eq!(required_replicas(&new), "1");
     assert_keys(&new, "kept");
@@ -131,7 +131,7 @@ fn a_replica_of_a_member_follows_the_primary_instead() {
     let [primary, replica] = pair();
     let third = following(member(1), primary.port());
     wait_for_members(&[&primary, &replica, &third]);
-    follow(&third, &replica);
+    follow_as_member(&third, &replica);
     wait_for_field(&third, "master_port", &primary.port().to_string());
     wait_for_members(&[&primary, &replica, &third]);
 }

@@ -25,6 +25,13 @@ pub fn following(start: Start, port: u16) -> Node {
     start.words(&["--replicaof", "127.0.0.1", &port.to_string()]).node()
 }
 
+/// Sends REPLICAOF to a member, which may have found that primary by itself.
+pub fn follow_as_member(member: &Node, primary: &Node) {
+    let reply = member.connect().call(&["REPLICAOF", "127.0.0.1", &primary.port().to_string()]);
+    let is_following = reply.to_string() == "+OK Already connected to specified master";
+    assert!(reply == Reply::ok() || is_following, "REPLICAOF: {reply}");
+}
+
 /// Starts a primary and its replicas, in that order, and waits until all are members.
 pub fn shard_of<const N: usize>(starts: [Start; N]) -> [Node; N] {
     let mut primary_port = None;

@@ -1,14 +1,14 @@
 //! A reply whose write may or may not survive becomes an UNCOMMITTED error.
 
 use super::shard::{
-    assert_error, assert_silent, field, following, held, member, pair, run_when_served, shard_of,
-    submit, wait_for_members, wait_for_status,
+    assert_error, assert_silent, field, follow_as_member, following, held, member, pair,
+    run_when_served, shard_of, submit, wait_for_members, wait_for_status,
 };
 use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::client::{frame, words};
 use crate::common::proxy::proxy_for_servers;
 use crate::common::relay::PausableRelay;
-use crate::common::replication::{Stopped, assert_same_data, config_set, follow, promote};
+use crate::common::replication::{Stopped, assert_same_data, config_set, promote};
 use crate::common::{Client, Node, Reply, eventually};
 
 const TIMED_OUT: &str = "UNCOMMITTED Too few replicas confirmed within min-sync-replicas-timeout";
@@ -64,7 +64,7 @@ fn a_demoted_primary_fails_its_held_replies() {
     let lines = ["SET a 1", "MULTI", "INCR a", "EXEC", "GET clean", "ECHO end"];
     submit(&primary, &mut pipeline, &lines);
     let mut reader = held(&primary, "GET a");
-    follow(&primary, &replica);
+    follow_as_member(&primary, &replica);
     assert_fails(&mut pipeline, lines.len(), DEPOSED);
     for client in [&mut writer, &mut reader, &mut blocked] {
         assert_fails(client, 1, DEPOSED);
@@ -82,7 +82,7 @@ fn a_long_push_before_a_failed_write_arrives_whole() {
     run_all(&mut client, &["SUBSCRIBE news"]);
     let _frozen = Stopped::stop(&replica);
     submit(&primary, &mut client, &[&format!("PUBLISH news {message}"), "SET a 1"]);
-    follow(&primary, &replica);
+    follow_as_member(&primary, &replica);
     let output = String::from_utf8(client.read_to_close()).unwrap();
     let push = format!(">3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$20000\r\n{message}\r\n");
     assert_eq!(output.replacen(&push, "<push>", 1).replacen(":1\r\n", "", 1), "<push>");
@@ -98,7 +98,7 @@ fn cut_off_primary() -> ([Node; 3], PausableRelay) {
     run_all(&mut old.connect(), &["SET lock taken"]);
     relay.set_shut(true);
     promote(&new);
-    follow(&other, &new);
+    follow_as_member(&other, &new);
     assert_eq!(run_when_served(&new, "DEL lock"), Reply::Integer(1));
     ([old, new, other], relay)
 }
@@ -107,7 +107,7 @@ fn cut_off_primary() -> ([Node; 3], PausableRelay) {
 fn a_cut_off_primary_acknowledges_nothing_and_loses_its_pending_writes() {
     let ([old, new, other], relay) = cut_off_primary();
     let mut writer = held(&old, "SET lost value");
-    follow(&old, &new);
+    follow_as_member(&old, &new);
     assert_fails(&mut writer, 1, DEPOSED);
     relay.set_shut(false);
     wait_for_members(&[&new, &old, &other]);
@@ -131,7 +131,7 @@ fn writes_that_change_nothing_do_not_succeed_on_a_cut_off_primary() {
     let mut transaction = old.connect();
     run_all(&mut transaction, &["MULTI", "SETNX lock mine"]);
     submit(&old, &mut transaction, &["EXEC"]);
-    follow(&old, &new);
+    follow_as_member(&old, &new);
     for client in clients.iter_mut().chain([&mut transaction]) {
         assert_fails(client, 1, DEPOSED);
     }
@@ -157,7 +157,7 @@ fn the_proxy_passes_on_held_replies_and_uncommitted_errors() {
 
     let frozen = Stopped::stop(&replica);
     submit(&mut client, "decr");
-    follow(&primary, &replica);
+    follow_as_member(&primary, &replica);
     assert_error(&client.read(), DEPOSED);
     drop(frozen);
     promote(&primary);
