@@ -90,11 +90,12 @@ impl Backpressure {
         may_exceed
     }
 
-    /// Whether field expiry must wait before it loads values. That is no reason to wait for a tier
-    /// that is filled with live records, because loading them makes room in it.
+    /// Whether field expiry must wait before it loads values. It does not wait for a tier that live
+    /// records fill, because loading them makes room there.
     pub(super) fn delays_expiry(&self, tier: &Tier) -> bool {
         let is_far_over_limit = self.over_limit_bytes > EXCESS_BYTES_MAX;
-        self.is_behind || is_far_over_limit && tier.is_out_of_places() && !tier.is_filled()
+        let dead_records_take_the_room = tier.is_out_of_places() && !tier.is_filled();
+        self.is_behind || is_far_over_limit && dead_records_take_the_room
     }
 
     pub(super) fn check_disk(&self, tier: &Tier) -> Result<(), Error> {
