@@ -7,7 +7,7 @@
 use ringfort_resp::slot::{SLOTS, STRIPE_SLOTS};
 use ringfort_store::access_clock::{CLOCK_MASK, idle_seconds};
 use ringfort_store::cold::ValueSizes;
-use ringfort_store::{Cursor, Database, Fingerprint};
+use ringfort_store::{Cursor, Database, EntryRef, Fingerprint};
 use ringfort_tier::Tier;
 
 use crate::keyspace::view::KeyspaceSettings;
@@ -132,7 +132,7 @@ impl Demoter {
             self.cursor = database.scan_slots(slots, self.cursor, STEP_ENTRIES, |entry| {
                 self.lap.visited_keys += 1;
                 let Some(bytes) = database.movable_bytes(entry, &demotion.sizes) else {
-                    self.lap.fixed_bytes += Database::indexed_bytes(entry) + TABLE_BYTES_PER_KEY;
+                    self.lap.fixed_bytes += fixed_bytes(entry);
                     return;
                 };
                 self.lap.movable_bytes += bytes;
@@ -160,24 +160,33 @@ impl Demoter {
         }
         self.candidates.sort_unstable_by_key(|candidate| std::cmp::Reverse(candidate.coldness));
         let mut demoted = Demoted::default();
-        for Candidate { coldness: swept_coldness, database, key } in
-            self.candidates.drain(..).take(count)
-        {
+        for Candidate { coldness: swept_coldness, database, key } in self.candidates.drain(..) {
+            if count == 0 || demoted.bytes >= bytes_max {
+                break;
+            }
+            count -= 1;
             let Some(database) = databases.get_mut(database) else { continue };
-            if demoted.bytes >= bytes_max || !database.try_lock_unless_reserved(key.slot.stripe()) {
+            if !database.try_lock_unless_reserved(key.slot.stripe()) {
                 continue;
             }
             // The key may have been changed or used since the sweep saw it.
             let Some(entry) = database.find_by_fingerprint(key) else { continue };
             let access = entry.access();
-            let is_used = coldness(access, demotion.settings, demotion.now) < swept_coldness;
-            let Some(bytes) = database.movable_bytes(entry, &demotion.sizes) else {
+            if coldness(access, demotion.settings, demotion.now) < swept_coldness {
                 continue;
-            };
-            if !is_used && database.demote(key, demotion.tier, &mut self.scratch) {
+            }
+            let Some(bytes) = database.movable_bytes(entry, &demotion.sizes) else { continue };
+            let entry_bytes = fixed_bytes(entry);
+            if database.demote(key, demotion.tier, &mut self.scratch) {
                 demoted.keys += 1;
                 demoted.bytes += bytes;
                 self.last_access = Some(access);
+            } else {
+                // Only encoding shows that an entry does not fit in a record. The next candidate
+                // takes its turn, so a lap that demotes nothing has counted all such entries.
+                count += 1;
+                self.lap.movable_bytes = self.lap.movable_bytes.saturating_sub(bytes);
+                self.lap.fixed_bytes += entry_bytes;
             }
         }
         if self.scratch.capacity() > SCRATCH_BYTES_MAX {
@@ -185,6 +194,11 @@ impl Demoter {
         }
         demoted
     }
+}
+
+/// Returns the memory of an entry whose value cannot move.
+fn fixed_bytes(entry: EntryRef) -> usize {
+    Database::indexed_bytes(entry) + TABLE_BYTES_PER_KEY
 }
 
 /// Returns a number that is higher for a value that is less likely to be used soon.
@@ -281,6 +295,17 @@ mod tests {
         assert_eq!((lap.movable_bytes, lap.demoted_keys), (0, 0));
         let percent = lap.fixed_bytes * 100 / fixture.database.memory_bytes();
         assert!((90..110).contains(&percent), "{percent} %");
+    }
+
+    #[test]
+    fn entries_that_fit_in_no_record_count_as_fixed_and_delay_no_others() {
+        let mut fixture = Fixture::new();
+        let padding = "k".repeat(70_000);
+        (0..100).for_each(|number| fixture.set(&format!("{number}{padding}"), 100, 640));
+        fixture.set("movable", 1000, 0);
+        let lap = fixture.run_lap();
+        assert_eq!((lap.movable_bytes, lap.demoted_keys), (1000, 1));
+        assert!(lap.fixed_bytes > 100 * padding.len(), "{} bytes", lap.fixed_bytes);
     }
 
     /// Regression: when all clocks were in the same second, every read displaced a value.

@@ -63,6 +63,24 @@ fn keys_that_fill_the_memory_are_refused() {
     assert_eq!(number(&node, "tier_keys"), 0);
 }
 
+/// Regression: their values counted as movable, so no limit applied.
+#[test]
+fn keys_that_are_too_long_for_the_tier_are_refused_or_evicted() {
+    for policy in ["noeviction", "allkeys-lru"] {
+        let node = limited(4).option("--maxmemory-policy", policy).node();
+        let mut client = node.connect();
+        let padding = "k".repeat(70_000);
+        let set = |number| client.call(&["SET", &format!("{number}{padding}"), &padding[..100]]);
+        let replies: Vec<Reply> = (0..600).map(set).collect();
+        let kept_bytes = client.run("DBSIZE").integer() as u64 * 70_000;
+        assert!(kept_bytes <= MAXMEMORY * 11 / 10, "{policy}: {kept_bytes} bytes");
+        match policy {
+            "noeviction" => assert!(replies[599].error().starts_with("OOM")),
+            _ => assert_eq!(replies, vec![Reply::ok(); 600]),
+        }
+    }
+}
+
 #[test]
 fn a_tier_that_cannot_work_stops_the_startup() {
     let cases = [
