@@ -21,6 +21,7 @@ mod demotion;
 mod eager;
 mod field_expiry;
 mod loading;
+mod read_pace;
 mod read_set;
 mod reads;
 mod shared;
@@ -32,6 +33,7 @@ use backpressure::Backpressure;
 pub use backpressure::wait_for_room;
 use demotion::DemotionState;
 pub use loading::{NotLoaded, load_for, resident, when_loaded};
+use read_pace::ReadPace;
 pub use read_set::ReadSet;
 pub use reads::{Read, Reads};
 use ringfort_net::disk::DiskReader;
@@ -50,6 +52,7 @@ const POLL_MS: u64 = 1;
 pub struct WorkerTier {
     shared: Arc<SharedTier>,
     reads: Reads,
+    read_pace: ReadPace,
     holds: Holds,
     demotion: DemotionState,
     backpressure: Backpressure,
@@ -64,6 +67,7 @@ impl WorkerTier {
         WorkerTier {
             shared,
             reads: Reads::new(reader),
+            read_pace: ReadPace::default(),
             holds: Holds::default(),
             demotion: DemotionState::default(),
             backpressure: Backpressure::default(),
@@ -102,7 +106,10 @@ impl<N: Node> Worker<N> {
     /// Runs in every iteration of a node that has a tier.
     #[inline(never)]
     pub(crate) fn run_tier(&mut self) {
-        self.own_tier().reads.advance();
+        let now_us = self.now().mono_us;
+        let tier = self.own_tier();
+        let count_max = tier.read_pace.reads_to_end(now_us);
+        tier.reads.advance(count_max);
         self.demote_if_grown();
     }
 

@@ -93,10 +93,11 @@ impl Reads {
         }
     }
 
-    /// Ends the reads that the disk has completed, and passes it the new ones.
-    pub(super) fn advance(&self) {
+    /// Ends up to `count_max` reads that the disk has completed, and passes it the new ones.
+    pub(super) fn advance(&self, count_max: u64) {
         let mut reader = self.reader.borrow_mut();
-        while let Some((read, result)) = reader.next_completion() {
+        for _ in 0..count_max {
+            let Some((read, result)) = reader.next_completion() else { break };
             read.finish(result.map_err(|error| read.fail(os_error_text(&error))));
         }
         reader.submit();
