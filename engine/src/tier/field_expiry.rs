@@ -20,6 +20,18 @@ use crate::worker::{Worker, WorkerHandle};
 const BATCH_HASHES: usize = 64;
 const BATCH_BYTES: usize = 1 << 20;
 
+/// Skipping a hash costs a lookup, during which the worker serves no client.
+const SKIPPED_HASHES_MAX: usize = 1024;
+
+#[derive(Default)]
+pub(super) struct FieldExpiry {
+    /// Whether a task loads a batch.
+    is_loading: bool,
+    /// The hashes that could not be read since the last empty batch. They remain the first that are
+    /// due, so they would fill every batch if they were not skipped.
+    unreadable_hashes: usize,
+}
+
 struct ExpiringHash {
     database: usize,
     stripe: usize,
@@ -31,21 +43,28 @@ impl<N: Node> Worker<N> {
     /// and those of `loan`.
     pub(crate) fn load_expiring_hashes(&mut self, loan: Option<&Loan>, now: i64) {
         let Some(tier) = self.tier() else { return };
-        if tier.is_loading_hashes || tier.backpressure.delays_expiry(tier.shared.tier()) {
+        if tier.field_expiry.is_loading || tier.backpressure.delays_expiry(tier.shared.tier()) {
             return;
         }
         let batch = background::step(self, loan, |worker| worker.read_expiring_hashes(now));
-        if !batch.is_empty() {
-            self.own_tier().is_loading_hashes = true;
-            self.spawn(install_batch(self.task_handle(), batch));
+        let expiry = &mut self.own_tier().field_expiry;
+        if batch.is_empty() {
+            expiry.unreadable_hashes = 0;
+            return;
         }
+        expiry.is_loading = true;
+        self.spawn(install_batch(self.task_handle(), batch));
     }
 
     fn read_expiring_hashes(&mut self, now: i64) -> Vec<ExpiringHash> {
         let reads = self.own_tier().reads.clone();
+        let skipped = self.own_tier().field_expiry.unreadable_hashes;
+        if skipped > SKIPPED_HASHES_MAX {
+            return Vec::new();
+        }
         let mut batch = Vec::new();
         let mut bytes = 0;
-        for (database, entry) in active_expiry::cold_hashes(self.keyspace(), now) {
+        for (database, entry) in active_expiry::cold_hashes(self.keyspace(), now).skip(skipped) {
             let extent = entry.extent().expect("the hash is cold");
             let stripe = slot_of(entry.key()).stripe();
             batch.push(ExpiringHash { database, stripe, read: reads.start(&extent) });
@@ -58,10 +77,14 @@ impl<N: Node> Worker<N> {
     }
 
     fn install_expiring_hash(&mut self, hash: &ExpiringHash) {
-        // A failure is counted and logged, and the next periodic run tries again.
-        if let Ok(Some(loaded)) = install(self.keyspace_mut(), hash.database, &hash.read) {
-            self.keep_loaded(loaded);
-            self.cron_mut().expiry_unfinished = true;
+        match install(self.keyspace_mut(), hash.database, &hash.read) {
+            Ok(Some(loaded)) => {
+                self.keep_loaded(loaded);
+                self.cron_mut().expiry_unfinished = true;
+            }
+            Ok(None) => {}
+            // The read has counted and logged the failure.
+            Err(_) => self.own_tier().field_expiry.unreadable_hashes += 1,
         }
     }
 }
@@ -74,5 +97,5 @@ async fn install_batch<N: Node>(worker: WorkerHandle<N>, batch: Vec<ExpiringHash
         let locked = lock(&worker, NumberSet::of(hash.stripe)).await;
         locked.use_once(&worker, |worker| worker.install_expiring_hash(&hash));
     }
-    worker.borrow_mut().own_tier().is_loading_hashes = false;
+    worker.borrow_mut().own_tier().field_expiry.is_loading = false;
 }

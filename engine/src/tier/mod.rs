@@ -32,6 +32,7 @@ use std::sync::Arc;
 use backpressure::Backpressure;
 pub use backpressure::wait_for_room;
 use demotion::DemotionState;
+use field_expiry::FieldExpiry;
 pub use loading::{NotLoaded, load_for, resident, when_loaded};
 use read_pace::ReadPace;
 pub use read_set::ReadSet;
@@ -56,8 +57,7 @@ pub struct WorkerTier {
     holds: Holds,
     demotion: DemotionState,
     backpressure: Backpressure,
-    /// Whether a task loads hashes for active expiry.
-    is_loading_hashes: bool,
+    field_expiry: FieldExpiry,
 }
 
 impl WorkerTier {
@@ -71,7 +71,7 @@ impl WorkerTier {
             holds: Holds::default(),
             demotion: DemotionState::default(),
             backpressure: Backpressure::default(),
-            is_loading_hashes: false,
+            field_expiry: FieldExpiry::default(),
         }
     }
 

@@ -45,22 +45,30 @@ fn a_damaged_record_fails_what_needs_it_until_it_is_overwritten() {
     assert_eq!(client.run("SAVE"), Reply::ok());
 }
 
+/// Regression: a large one filled every batch of hashes that active expiry loaded.
 #[test]
 fn a_damaged_hash_does_not_stop_the_expiry_of_other_fields() {
-    let node = eager(1).node();
-    let mut client = node.connect();
-    assert_eq!(client.run("DEBUG SET-ACTIVE-EXPIRE 0"), Reply::ok());
-    let text = "x".repeat(VALUE_BYTES);
-    client.run(&format!("HSETEX first PX 100 FIELDS 1 field {text}"));
-    client.run(&format!("HSETEX second PX 100 FIELDS 1 field {text}"));
-    wait_until_cold(&node, 2);
-    eventually("both are written", || {
-        (number(&node, "tier_written_bytes") > 2 * VALUE_BYTES as i64).then_some(())
-    });
-    let key = damage_a_record(&node);
-    client.run("DEBUG SET-ACTIVE-EXPIRE 1");
-    eventually("one hash is gone", || (client.run("DBSIZE").integer() == 1).then_some(()));
-    assert_unreadable(&client.run(&format!("HLEN {key}")));
+    for (workers, bytes) in [(1, VALUE_BYTES), (1, 1 << 20), (4, 1 << 20)] {
+        let node = eager(workers).option("--tier-max-value-size", "2mb").node();
+        let mut client = node.connect();
+        assert_eq!(client.run("DEBUG SET-ACTIVE-EXPIRE 0"), Reply::ok());
+        let text = "x".repeat(bytes);
+        for (count, key) in (1..).zip(["{a}first", "{a}second"]) {
+            client.call(&["HSETEX", key, "PX", "100", "FIELDS", "1", "field", &text]);
+            wait_until_cold(&node, count);
+            eventually("the hash is written", || {
+                (number(&node, "tier_written_bytes") > count * bytes as i64).then_some(())
+            });
+        }
+        assert_eq!(damage_a_record(&node), "{a}first");
+        client.run("DEBUG SET-ACTIVE-EXPIRE 1");
+        eventually("one hash is gone", || (client.run("DBSIZE").integer() == 1).then_some(()));
+        assert_unreadable(&client.run("HLEN {a}first"));
+        let errors = number(&node, "tier_read_errors");
+        eventually("it is tried again", || {
+            (number(&node, "tier_read_errors") > errors).then_some(())
+        });
+    }
 }
 
 #[test]
