@@ -183,7 +183,7 @@ impl Demoter {
                 self.last_access = Some(access);
             } else {
                 // Only encoding shows that an entry does not fit in a record. The next candidate
-                // takes its turn, so a lap that demotes nothing has counted all such entries.
+                // takes its turn, or such entries would hide the movable ones.
                 count += 1;
                 self.lap.movable_bytes = self.lap.movable_bytes.saturating_sub(bytes);
                 self.lap.fixed_bytes += entry_bytes;

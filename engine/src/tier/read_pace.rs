@@ -7,8 +7,9 @@
 /// share a system call.
 const READS_MIN: u64 = 4;
 
-/// The limit rises by one for each such period of the previous iteration, so that long iterations do
-/// not starve cold reads. It must exceed the time of a cold command, or the batches grow again.
+/// The limit rises by one for each such period since the previous iteration began, so that long
+/// iterations do not starve cold reads. Sleep counts too. Cold commands that take longer than this,
+/// such as those on values of 64 KB, are not limited.
 const US_PER_READ: u64 = 100;
 
 #[derive(Default)]
