@@ -173,6 +173,7 @@ fn input_that_waits_for_a_lock_evicts_no_keys() {
 #[test]
 fn delayed_writes_evict_no_keys() {
     let start = on_faulty_disk(appending("always")).option("--repl-backlog-size", "16kb");
+    let start = start.option("--busy-reply-threshold", "0");
     let node = start.option("--maxmemory-policy", "allkeys-lru").node();
     let mut client = node.connect();
     run_all(&mut client, &["DEBUG POPULATE 100 key 10000"]);
