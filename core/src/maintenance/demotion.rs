@@ -217,6 +217,7 @@ fn coldness(access: u32, settings: &KeyspaceSettings, now: i64) -> u32 {
 mod tests {
     use ringfort_store::access_clock::lru_clock;
     use ringfort_store::{Expiry, Hasher};
+    use ringfort_tier::KEY_BYTES_MAX;
 
     use super::*;
 
@@ -299,13 +300,28 @@ mod tests {
 
     #[test]
     fn entries_that_fit_in_no_record_count_as_fixed_and_delay_no_others() {
-        let mut fixture = Fixture::new();
-        let padding = "k".repeat(70_000);
+        let mut fixture = Fixture { tier: Tier::new(1 << 30, 16 << 10), ..Fixture::new() };
+        let padding = "k".repeat(20_000);
         (0..100).for_each(|number| fixture.set(&format!("{number}{padding}"), 100, 640));
         fixture.set("movable", 1000, 0);
         let lap = fixture.run_lap();
         assert_eq!((lap.movable_bytes, lap.demoted_keys), (1000, 1));
         assert!(lap.fixed_bytes > 100 * padding.len(), "{} bytes", lap.fixed_bytes);
+    }
+
+    /// Regression: each lap hashed and encoded all such entries.
+    #[test]
+    fn a_key_that_is_too_long_for_a_record_is_no_candidate() {
+        for (key_bytes, is_candidate) in [(KEY_BYTES_MAX, true), (KEY_BYTES_MAX + 1, false)] {
+            let mut fixture = Fixture::new();
+            let name = "k".repeat(key_bytes);
+            fixture.set(&name, 100, 640);
+            let database = &fixture.database;
+            let entry = database.get(&database.hasher().key(name.as_bytes())).unwrap();
+            assert_eq!(database.movable_bytes(entry, &(64..=1000)).is_some(), is_candidate);
+            fixture.run_lap();
+            assert_eq!(fixture.is_cold(&name), is_candidate);
+        }
     }
 
     /// Regression: when all clocks were in the same second, every read displaced a value.

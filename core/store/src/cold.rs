@@ -8,7 +8,7 @@ mod form;
 mod tests;
 
 use ringfort_heap::Scope;
-use ringfort_tier::{Damaged, Extent, ExtentId, Record, RecordContent, Tier};
+use ringfort_tier::{Damaged, Extent, ExtentId, KEY_BYTES_MAX, Record, RecordContent, Tier};
 
 pub use self::form::restore;
 pub(crate) use self::form::{EXTENDED_STREAM_TAG, type_name_of_tag, type_of_tag, write_rdb};
@@ -47,7 +47,7 @@ impl Database {
     /// Returns the bytes that would be freed if the value of `entry` moved to the tier, or `None` if
     /// it must stay in memory.
     pub fn movable_bytes(&self, entry: EntryRef, sizes: &ValueSizes) -> Option<usize> {
-        if entry.is_cold() {
+        if entry.is_cold() || entry.key().len() > KEY_BYTES_MAX {
             return None;
         }
         let bytes = entry.value_bytes();

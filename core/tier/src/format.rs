@@ -18,7 +18,8 @@ use crate::record::ExtentId;
 const CHECKSUM_BYTES: usize = 4;
 const HEADER_BYTES: usize = 10;
 
-pub(crate) const KEY_BYTES_MAX: usize = u16::MAX as usize;
+/// The longest key of a record.
+pub const KEY_BYTES_MAX: usize = u16::MAX as usize;
 
 /// A record does not match its checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -22,7 +22,7 @@ mod space;
 mod tests;
 mod tier;
 
-pub use format::{Damaged, RecordContent, Records};
+pub use format::{Damaged, KEY_BYTES_MAX, RecordContent, Records};
 pub use record::{Extent, ExtentId, Location, Record};
 pub use tier::{Room, SegmentList, SegmentWrite, Tier, TierUsage};
 
