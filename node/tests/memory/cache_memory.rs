@@ -183,6 +183,35 @@ fn slow_snapshot_causes_no_extra_evictions() {
     }
 }
 
+/// Regression: each stripe of each database took a whole buffer, although the snapshot's credit
+/// counted only the few bytes in it.
+#[test]
+fn a_stalled_snapshot_of_small_databases_takes_little_memory() {
+    const DATABASES: u64 = 64;
+    const VALUE_BYTES: usize = 1000;
+    let value = Random::new(1).bytes(VALUE_BYTES);
+    for workers in [1, 4] {
+        let node = cache(workers, 0).option("--databases", &DATABASES.to_string()).node();
+        let mut client = node.connect();
+        for database in 0..DATABASES {
+            assert_eq!(client.run(&format!("SELECT {database}")), Reply::ok());
+            write_all(&mut client, &[b"SET", &value], keys("key", 256));
+        }
+        let bytes_before = number(&node, "used_memory");
+        let mut replica = node.connect();
+        assert_eq!(replica.run("REPLCONF capa eof rdb-only 1"), Reply::ok());
+        replica.send_command(&["SYNC"]);
+        eventually("most of the credit is used", || {
+            let produced_bytes = number(&node, "current_save_keys_processed") * VALUE_BYTES as i64;
+            let sent_bytes = number(&node, "total_net_repl_output_bytes");
+            (produced_bytes - sent_bytes > 3 * MB as i64 / 4).then_some(())
+        });
+        let added_bytes = number(&node, "used_memory") - bytes_before;
+        assert_eq!(node.info("rdb_bgsave_in_progress"), "1");
+        assert!(added_bytes < 10 * MB as i64, "the snapshot takes {added_bytes} bytes");
+    }
+}
+
 /// Regression: evicting a large collection that is freed incrementally must not evict other keys
 /// too.
 #[test]
