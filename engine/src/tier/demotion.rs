@@ -156,6 +156,10 @@ impl<N: Node> Worker<N> {
         if backpressure.is_over_limit() {
             return false;
         }
+        // The snapshot would keep the value's record, while the displaced value needs a new one.
+        if N::holds_snapshot_data(self) {
+            return false;
+        }
         let tier = self.tier().expect("a value was cold");
         let settings = &self.keyspace().settings;
         tier.can_demote()

@@ -165,6 +165,28 @@ fn a_stalled_sync_that_leaves_the_tier_no_room_is_aborted() {
     assert_filled(&node, KEYS, VALUE_BYTES + 1);
 }
 
+/// Regression: they displaced values, whose new records left the tier no room for the snapshot's.
+#[test]
+fn repeated_reads_during_a_stalled_sync_write_next_to_nothing() {
+    for workers in [1, 4] {
+        let node = limited(workers).node();
+        fill(&node, KEYS, VALUE_BYTES);
+        let _replica = begin_stalled_sync(&node);
+        let demotions_before = number(&node, "tier_demotions");
+        let mut client = node.connect();
+        for first in (0..KEYS / 4).step_by(50) {
+            for _ in 0..4 {
+                for_each_key(&mut client, first..first + 50, |_, key| {
+                    vec![b"STRLEN".to_vec(), key]
+                });
+            }
+        }
+        assert_eq!(node.info("rdb_bgsave_in_progress"), "1");
+        let demotions = number(&node, "tier_demotions") - demotions_before;
+        assert!(demotions < KEYS as i64 / 40, "{demotions} values were demoted");
+    }
+}
+
 /// Regression: hashes were loaded until a tenth of the tier was dead, and the sync was aborted.
 #[test]
 fn field_expiry_waits_for_a_stalled_sync_that_keeps_the_tier_full() {
