@@ -11,6 +11,9 @@ pub(super) const FREE_BYTES: usize = 16 << 10;
 /// they would otherwise delay.
 pub(super) const LARGE_BYTES: usize = 8 << 20;
 
+/// A part of the [`ReadBudget`], which gets it back when this is dropped.
+pub(super) type Share = OwnedSemaphorePermit;
+
 pub(super) struct ReadBudget {
     bytes: Arc<Semaphore>,
     large_turn: Arc<Semaphore>,
@@ -25,7 +28,7 @@ impl ReadBudget {
     }
 
     /// Waits until `bytes` may be read. The result must be kept until they are freed.
-    pub(super) async fn share(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+    pub(super) async fn share(&self, bytes: usize) -> Option<Share> {
         let (semaphore, permits) = match bytes {
             _ if bytes <= FREE_BYTES => return None,
             _ if bytes <= LARGE_BYTES => (&self.bytes, bytes as u32),

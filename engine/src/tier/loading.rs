@@ -221,7 +221,7 @@ impl<N: Node> Worker<N> {
         &mut self,
         admitted: &Admitted,
         out: &mut Vec<u8>,
-        reports: Option<&mut Reports>,
+        mut reports: Option<&mut Reports>,
     ) -> Attempted {
         let Admitted { command, context, first, .. } = admitted;
         let find =
@@ -237,7 +237,16 @@ impl<N: Node> Worker<N> {
         if command.spec.may_write() {
             loaded.drain(..).for_each(|value| self.keep_loaded(value));
         }
-        let attempted = self.attempt_in_memory(admitted, out, reports);
+        let attempted = self.attempt_in_memory(admitted, out, reports.as_deref_mut());
+        // A long read keeps its values in memory, so it needs a working disk as a write does.
+        if matches!(attempted, Attempted::Long)
+            && !loaded.is_empty()
+            && let Err(error) = self.own_tier().check_disk()
+        {
+            loaded.into_iter().for_each(|value| value.put_back(self.keyspace_mut()));
+            self.fail_unloaded(command, context, &error, out, reports);
+            return Attempted::Done;
+        }
         // Otherwise a job is about to use the values.
         let has_ended = matches!(attempted, Attempted::Done);
         for value in loaded {

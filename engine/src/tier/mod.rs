@@ -31,6 +31,7 @@ use std::sync::Arc;
 
 use backpressure::Backpressure;
 pub use backpressure::wait_for_room;
+use budget::Share;
 use demotion::DemotionState;
 use field_expiry::FieldExpiry;
 pub use loading::{NotLoaded, load_for, resident, when_loaded};
@@ -55,6 +56,8 @@ pub struct WorkerTier {
     reads: Reads,
     read_pace: ReadPace,
     holds: Holds,
+    /// The share of the connection that is being resumed, in case it has to read again.
+    offered_share: Option<Share>,
     demotion: DemotionState,
     backpressure: Backpressure,
     field_expiry: FieldExpiry,
@@ -69,6 +72,7 @@ impl WorkerTier {
             reads: Reads::new(reader),
             read_pace: ReadPace::default(),
             holds: Holds::default(),
+            offered_share: None,
             demotion: DemotionState::default(),
             backpressure: Backpressure::default(),
             field_expiry: FieldExpiry::default(),

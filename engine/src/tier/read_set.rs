@@ -54,6 +54,16 @@ impl ReadSet {
         self.list.iter().filter(|read| !read.has_begun()).map(|read| read.id().bytes()).sum()
     }
 
+    /// Awaits `wait` without holding the reads, and then asks for them again. The set would otherwise
+    /// keep each of its values that another command reads meanwhile.
+    pub(super) async fn release_during<T>(&mut self, wait: impl Future<Output = T>) -> T {
+        let extents: Vec<Extent> = self.list.iter().map(Read::extent).collect();
+        *self = ReadSet::new(&self.reads);
+        let result = wait.await;
+        extents.iter().for_each(|extent| self.add(extent));
+        result
+    }
+
     /// Returns whether all reads have ended. It begins them only if they need no
     /// [share](super::budget::ReadBudget::share).
     pub(super) fn is_ready(&mut self) -> bool {

@@ -126,6 +126,10 @@ impl Read {
         self.0.extent.id()
     }
 
+    pub(super) fn extent(&self) -> Extent {
+        self.0.extent.clone()
+    }
+
     pub(super) fn has_begun(&self) -> bool {
         self.0.has_begun.get()
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use ahash::{HashMap, HashSet};
+use futures_util::FutureExt;
 use ringfort_commands::cold;
 use ringfort_commands::table::{Command, Handler, SessionCommand};
 use ringfort_core::clients::waiters::Waiter;
@@ -10,9 +11,11 @@ use ringfort_resp::error::Error;
 use ringfort_resp::slot::slot_of;
 use ringfort_resp::{Batch, Limits, Parser};
 use ringfort_server::conditions::{until, until_or_deadline};
+use ringfort_server::tasks::sleep_ms;
 use ringfort_server::{ConnectionId, Flow, Scheduler, Wait, input};
 
-use super::budget::LARGE_BYTES;
+use super::POLL_MS;
+use super::budget::{LARGE_BYTES, ReadBudget, Share};
 use super::read_set::ReadSet;
 use crate::execute::Context;
 use crate::node::Node;
@@ -41,7 +44,8 @@ impl<N: Node> Worker<N> {
     #[cold]
     pub(crate) fn wait_for_reads(&mut self, index: ConnectionId, reads: Box<ReadSet>) -> Flow {
         let generation = self.server().generation(index);
-        self.spawn(resume_when_read(self.task_handle(), index, generation, reads));
+        let share = self.own_tier().offered_share.take();
+        self.spawn(resume_when_read(self.task_handle(), index, generation, reads, share));
         Flow::Wait(Wait::Disk)
     }
 
@@ -60,6 +64,12 @@ impl<N: Node> Worker<N> {
             connection.set_wait(Wait::None);
             input::resumed(self, index);
         }
+    }
+
+    fn is_tier_far_behind(&mut self) -> bool {
+        self.demote_if_due();
+        let tier = self.own_tier();
+        tier.backpressure.is_far_behind(tier.shared.tier())
     }
 
     fn wait_of(&mut self, index: ConnectionId, generation: u32) -> Wait {
@@ -147,30 +157,58 @@ impl<N: Node> Worker<N> {
     }
 }
 
+/// `previous_share` is that of the connection's last reads, if those have only just ended.
 async fn resume_when_read<N: Node>(
     worker: WorkerHandle<N>,
     index: ConnectionId,
     generation: u32,
     mut reads: Box<ReadSet>,
+    previous_share: Option<Share>,
 ) {
     // The connection has its remaining input only now.
     let Some(mut ahead) = worker.borrow_mut().read_ahead_for(index, generation) else { return };
     let shared = Arc::clone(&worker.borrow_mut().own_tier().shared);
-    // A command that has most of its values needs the few that were demoted while it waited. It
-    // would keep the others in memory throughout a second wait.
-    let unbegun_bytes = reads.unbegun_bytes();
-    let is_completing = 2 * unbegun_bytes < reads.bytes();
-    let bytes = if is_completing { 0 } else { unbegun_bytes + ahead.unbegun_bytes() };
-    let share = shared.read_budget().share(bytes).await;
-    let wait_of = move |worker: &mut Worker<N>| worker.wait_of(index, generation);
-    if wait_of(&mut worker.borrow_mut()) != Wait::Disk {
+    // A command that has most of its values needs the few that were demoted while it waited. In a
+    // second wait, the same could happen again.
+    let is_completing = 2 * reads.unbegun_bytes() < reads.bytes();
+    let mut share = previous_share.filter(|_| is_completing);
+    if share.is_none() {
+        share = take_share(shared.read_budget(), &mut reads, &mut ahead).await;
+    }
+    if worker.borrow_mut().wait_of(index, generation) != Wait::Disk {
         return;
     }
     reads.advance();
     ahead.done().await;
     reads.done().await;
+    worker.borrow_mut().own_tier().offered_share = share;
     worker.borrow_mut().resume_from_disk(index, generation);
-    // The reads are kept until the command has run, or has passed them to another task.
+    let share = worker.borrow_mut().own_tier().offered_share.take();
+    wait_until_run(&worker, index, generation, share).await;
+}
+
+/// Waits until the budget has room for both sets. The command's values count even if another one is
+/// reading them, because that may end first.
+async fn take_share(
+    budget: &ReadBudget,
+    reads: &mut ReadSet,
+    ahead: &mut ReadSet,
+) -> Option<Share> {
+    let bytes = reads.bytes() + ahead.unbegun_bytes();
+    if let Some(share) = budget.share(bytes).now_or_never() {
+        return share;
+    }
+    reads.release_during(ahead.release_during(budget.share(bytes))).await
+}
+
+/// Waits until a resumed command has run, or has passed its reads to another task.
+async fn wait_until_run<N: Node>(
+    worker: &WorkerHandle<N>,
+    index: ConnectionId,
+    generation: u32,
+    share: Option<Share>,
+) {
+    let wait_of = move |worker: &mut Worker<N>| worker.wait_of(index, generation);
     let has_run = move |worker: &mut Worker<N>| {
         matches!(wait_of(worker), Wait::None | Wait::Output | Wait::Disk)
     };
@@ -178,8 +216,12 @@ async fn resume_when_read<N: Node>(
         return;
     }
     let deadline_us = worker.borrow().now().mono_us + HOLD_MS * 1000;
-    until_or_deadline(&worker, deadline_us, has_run).await;
+    until_or_deadline(worker, deadline_us, has_run).await;
+    // A long command's values stay in memory. The next one must not add its own before they fit.
+    while share.is_some() && worker.borrow_mut().is_tier_far_behind() {
+        sleep_ms(worker, POLL_MS).await;
+    }
     drop(share);
     // Or a command could lose each of its turns for a lock to the disk.
-    until(&worker, move |worker| wait_of(worker) != Wait::Stripes).await;
+    until(worker, move |worker| wait_of(worker) != Wait::Stripes).await;
 }

@@ -99,15 +99,16 @@ fn a_replica_with_a_damaged_record_syncs_again() {
     assert_eq!(replica.connect().run(&format!("STRLEN {key}")).integer(), VALUE_BYTES as i64 + 4);
 }
 
+fn limit_file_size(node: &Node, bytes: &str) {
+    let mut prlimit = std::process::Command::new("prlimit");
+    prlimit.arg(format!("--pid={}", node.pid())).arg(format!("--fsize={bytes}:"));
+    assert!(prlimit.status().unwrap().success());
+}
+
 #[test]
 fn a_disk_that_takes_no_writes_refuses_them_and_evicts_nothing() {
     let node = limited(4).option("--maxmemory-policy", "allkeys-lru").node();
-    let limit_files = |bytes: &str| {
-        let mut prlimit = std::process::Command::new("prlimit");
-        prlimit.arg(format!("--pid={}", node.pid())).arg(format!("--fsize={bytes}:"));
-        assert!(prlimit.status().unwrap().success());
-    };
-    limit_files("4194304");
+    limit_file_size(&node, "4194304");
     let replies = set_all(&mut node.connect(), 0..KEYS, VALUE_BYTES);
     let stored = replies.iter().take_while(|reply| **reply == Reply::ok()).count();
     assert!(replies[stored].error().ends_with("the tier cannot be written"));
@@ -115,10 +116,28 @@ fn a_disk_that_takes_no_writes_refuses_them_and_evicts_nothing() {
     assert_filled(&node, stored as u64, VALUE_BYTES);
     let script = "EVAL_RO \"return redis.call('strlen', KEYS[1])\" 3 key:0 key:1 key:2";
     assert_eq!(node.connect().run(script).integer(), VALUE_BYTES as i64);
-    limit_files("unlimited");
+    limit_file_size(&node, "unlimited");
     eventually("the tier works again", || (node.info("tier_status") != "failing").then_some(()));
     fill(&node, KEYS, VALUE_BYTES);
     assert_eq!(number(&node, "evicted_keys"), 0);
+}
+
+/// Regression: each kept its values in memory, without a bound.
+#[test]
+fn a_disk_that_takes_no_writes_refuses_long_reads_of_cold_values() {
+    let node = limited(4).node();
+    fill_with_sets(&node, 1000);
+    limit_file_size(&node, "1");
+    let mut client = node.connect();
+    let mut intersect =
+        |first| client.run(&format!("SINTERCARD 50{}", key_names(first..first + 50)));
+    let replies: Vec<Reply> = (0..1000).step_by(50).map(&mut intersect).collect();
+    let refusal = replies.iter().find(|reply| reply.is_error()).expect("one is refused");
+    assert!(refusal.error().ends_with("the tier cannot be written"));
+    assert_within_memory(&node);
+    limit_file_size(&node, "unlimited");
+    eventually("the tier works again", || (node.info("tier_status") != "failing").then_some(()));
+    (0..1000).step_by(50).for_each(|first| assert_eq!(intersect(first), Reply::Integer(0)));
 }
 
 /// Regression: the tier counted as full, and keys were evicted.

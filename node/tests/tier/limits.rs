@@ -140,15 +140,55 @@ fn commands_take_turns_to_read_their_values() {
     for keys_each in [20, 170] {
         let mut clients: Vec<_> = (0..KEYS / keys_each).map(|_| node.connect()).collect();
         for (client, first) in clients.iter_mut().zip((0..).step_by(keys_each as usize)) {
-            let keys = (first..first + keys_each).map(|number| format!(" key:{number}"));
             // It needs all the values, but its reply is short.
-            let line = format!("SUNION{}", keys.collect::<String>());
+            let line = format!("SUNION{}", key_names(first..first + keys_each));
             client.send_command(&line.split(' ').collect::<Vec<_>>());
         }
         for client in &mut clients {
             assert!(client.read().error().starts_with("WRONGTYPE"));
         }
         assert_within_memory(&node);
+    }
+}
+
+/// Regression: a command that waited for its turn kept the values that others read meanwhile.
+#[test]
+fn commands_that_share_keys_take_turns_too() {
+    const KEYS: usize = 1360;
+    let node = limited(1).option("--tier-eager", "yes").node();
+    fill(&node, KEYS as u64, 60_000);
+    wait_until_cold(&node, KEYS as i64);
+    let mut random = Random::new(1);
+    let mut clients: Vec<_> = (0..300).map(|_| node.connect()).collect();
+    for client in &mut clients {
+        let line = format!("SUNION{}", key_names((0..20).map(|_| random.below(KEYS) as u64)));
+        client.send_command(&line.split(' ').collect::<Vec<_>>());
+    }
+    for client in &mut clients {
+        assert!(client.read().error().starts_with("WRONGTYPE"));
+    }
+    assert_within_memory(&node);
+}
+
+/// Regression: they brought their values into memory faster than others were demoted.
+#[test]
+fn long_reads_wait_for_demotion() {
+    const CLIENTS: u64 = 40;
+    for workers in [1, 4] {
+        let node = limited(workers).node();
+        fill_with_sets(&node, CLIENTS * 50);
+        let mut clients: Vec<_> = (0..CLIENTS).map(|_| node.connect()).collect();
+        for (client, first) in clients.iter_mut().zip((0..).step_by(50)) {
+            let line = format!("SINTERCARD 50{}", key_names(first..first + 50));
+            client.send_command(&line.split(' ').collect::<Vec<_>>());
+        }
+        for client in &mut clients {
+            assert_eq!(client.read(), Reply::Integer(0));
+        }
+        assert_eq!(number(&node, "long_commands"), CLIENTS as i64);
+        // The manual's bound: 32 times `tier-max-value-size`, and 32 MB.
+        let peak_bytes = number(&node, "used_memory_peak") as u64;
+        assert!(peak_bytes <= MAXMEMORY + 34 * MB, "a peak of {peak_bytes} bytes");
     }
 }
 

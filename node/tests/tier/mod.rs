@@ -68,6 +68,17 @@ fn fill(node: &Node, count: u64, bytes: usize) {
     assert_eq!(replies.iter().find(|reply| **reply != Reply::ok()), None);
 }
 
+/// Stores `count` sets of one member with 60 KB. Intersecting 50 of them is a long command.
+fn fill_with_sets(node: &Node, count: u64) {
+    let add = |number, key| vec![b"SADD".to_vec(), key, value(number, 60_000)];
+    let replies = for_each_key(&mut node.connect(), 0..count, add);
+    assert_eq!(replies.iter().find(|reply| reply.is_error()), None);
+}
+
+fn key_names(numbers: impl Iterator<Item = u64>) -> String {
+    numbers.map(|number| format!(" key:{number}")).collect()
+}
+
 fn assert_filled(node: &Node, count: u64, bytes: usize) {
     let replies = for_each_key(&mut node.connect(), 0..count, |_, key| vec![b"GET".to_vec(), key]);
     for (number, reply) in (0..).zip(replies) {
