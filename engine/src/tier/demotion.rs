@@ -148,16 +148,17 @@ impl<N: Node> Worker<N> {
         if self.settings().tier.is_eager && !is_inside {
             return false;
         }
+        // The snapshot would keep the value's record, while a displaced value needs a new one. Spare
+        // room does not rule that out: during a snapshot, the workers' sums of the memory differ.
+        if N::holds_snapshot_data(self) && !is_inside {
+            return false;
+        }
         let backpressure = &mut self.own_tier().backpressure;
         if backpressure.take_room(bytes, is_inside) {
             return true;
         }
         // Nothing delays readers.
         if backpressure.is_over_limit() {
-            return false;
-        }
-        // The snapshot would keep the value's record, while the displaced value needs a new one.
-        if N::holds_snapshot_data(self) {
             return false;
         }
         let tier = self.tier().expect("a value was cold");

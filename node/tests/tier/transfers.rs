@@ -167,12 +167,12 @@ fn a_stalled_sync_that_leaves_the_tier_no_room_is_aborted() {
 
 /// Regression: they displaced values, whose new records left the tier no room for the snapshot's.
 #[test]
-fn repeated_reads_during_a_stalled_sync_write_next_to_nothing() {
+fn repeated_reads_during_a_stalled_sync_leave_values_on_the_disk() {
     for workers in [1, 4] {
         let node = limited(workers).node();
         fill(&node, KEYS, VALUE_BYTES);
         let _replica = begin_stalled_sync(&node);
-        let demotions_before = number(&node, "tier_demotions");
+        eventually("all workers have begun", || (number(&node, "snapshot_cuts") > 0).then_some(()));
         let mut client = node.connect();
         for first in (0..KEYS / 4).step_by(50) {
             for _ in 0..4 {
@@ -182,8 +182,7 @@ fn repeated_reads_during_a_stalled_sync_write_next_to_nothing() {
             }
         }
         assert_eq!(node.info("rdb_bgsave_in_progress"), "1");
-        let demotions = number(&node, "tier_demotions") - demotions_before;
-        assert!(demotions < KEYS as i64 / 40, "{demotions} values were demoted");
+        assert_eq!(number(&node, "tier_promotions"), 0);
     }
 }
 
