@@ -1,6 +1,7 @@
 //! Indexes and cursors under `maxmemory`.
 
 use super::{count, run};
+use crate::common::append_only::run_all;
 use crate::common::cluster::cluster;
 use crate::common::proxy::{proxy_for_cluster, proxy_for_servers};
 use crate::common::replication::{Server, Stopped, config_set, number};
@@ -136,22 +137,27 @@ fn a_cursor_does_not_suspend_the_limit() {
 /// Regression: a cursor kept a dropped index and its values, so eviction freed nothing.
 #[test]
 fn dropping_an_index_does_not_empty_a_full_node() {
-    let node = Node::ringfort(1);
-    let mut client = node.connect();
-    run(&mut client, TEXT_INDEX);
-    let limit = settled_bytes(&node, &mut client) + (6 << 20);
-    config_set(&node, "maxmemory-policy", "allkeys-lru");
-    config_set(&node, "maxmemory", &limit.to_string());
-    write_texts(&mut client, 0..8000, 5000);
-    settled_bytes(&node, &mut client);
-    let kept = keys(&mut client);
-    run(&mut client, "FT.AGGREGATE i * WITHCURSOR COUNT 1");
-    // The cursor's snapshot is then no longer the index's.
-    write_texts(&mut client, 0..1, 5000);
-    count(&mut client, "*");
-    run(&mut client, "FT.DROPINDEX i");
-    write_texts(&mut client, 8000..10_000, 5000);
-    assert!(keys(&mut client) > kept * 3 / 4, "{} of {kept} keys", keys(&mut client));
+    // The cursor ends with the index, unless another index takes the name at once.
+    let replacement = "FT.CREATE i PREFIX 1 other: SCHEMA t TEXT";
+    for (workers, next) in [(1, "PING"), (4, replacement)] {
+        let node = Node::ringfort(workers);
+        let mut client = node.connect();
+        run(&mut client, TEXT_INDEX);
+        let limit = settled_bytes(&node, &mut client) + (6 << 20);
+        config_set(&node, "maxmemory-policy", "allkeys-lru");
+        config_set(&node, "maxmemory", &limit.to_string());
+        write_texts(&mut client, 0..8000, 5000);
+        settled_bytes(&node, &mut client);
+        let kept = keys(&mut client);
+        run(&mut client, "FT.AGGREGATE i * WITHCURSOR COUNT 1");
+        // The cursor's snapshot is then no longer the index's.
+        write_texts(&mut client, 0..1, 5000);
+        count(&mut client, "*");
+        run_all(&mut client, &["MULTI", "FT.DROPINDEX i", next, "EXEC"]);
+        write_texts(&mut client, 8000..10_000, 5000);
+        let left = keys(&mut client);
+        assert!(left > kept * 3 / 4, "{left} of {kept} keys with {workers} workers");
+    }
 }
 
 /// Groups by four copies of each text, which take more memory than the documents do.

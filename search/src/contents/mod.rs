@@ -62,10 +62,11 @@ pub struct Contents {
     shared_value_bytes: usize,
     /// The number of documents that have been removed or replaced.
     removals: u64,
-    removal_counter: Arc<AtomicU64>,
     failures: Failures,
     /// Whether this is one query's copy, whose changes must not reach the graphs that it shares.
     is_private: bool,
+    /// The last field, so that its references also count the snapshots that are being freed.
+    removal_counter: Arc<AtomicU64>,
 }
 
 #[derive(Clone)]
@@ -186,6 +187,13 @@ impl Contents {
     /// queued ones.
     pub(crate) fn removal_counter(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.removal_counter)
+    }
+
+    /// Whether an earlier snapshot of the index, or a query's copy, still takes memory.
+    pub(crate) fn has_other_versions(&self) -> bool {
+        /// This version's, and the queue's.
+        const OWN_REFERENCES: usize = 2;
+        Arc::strong_count(&self.removal_counter) > OWN_REFERENCES
     }
 
     pub(crate) fn hasher(&self) -> &Hasher {

@@ -358,12 +358,12 @@ impl Index {
         lock(&self.queue).is_retired()
     }
 
-    /// Whether no query has the current contents.
+    /// Whether no query or cursor has a snapshot, so that dropping the index frees all its memory.
     pub fn is_unused(&self) -> bool {
         /// The index's own, and the one that is being examined.
         const OWN_REFERENCES: usize = 2;
-        let contents = self.poll_contents(&mut None);
-        contents.is_some_and(|contents| Arc::strong_count(&contents) <= OWN_REFERENCES)
+        let Some(contents) = self.poll_contents(&mut None) else { return false };
+        Arc::strong_count(&contents) <= OWN_REFERENCES && !contents.has_other_versions()
     }
 
     /// Returns the statistics as of the last batch.

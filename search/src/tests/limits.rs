@@ -87,3 +87,21 @@ fn a_query_applies_only_a_short_queue_on_its_worker() {
     assert!(is_applied("ON JSON SCHEMA $.b AS b TAG", &json, &json));
     assert!(!is_applied("ON JSON SCHEMA $..*..b AS b TAG", &json, &json));
 }
+
+/// Regression: the node stopped allowing for a dropped index while a cursor kept an earlier snapshot.
+#[test]
+fn an_index_is_in_use_until_its_last_snapshot_is_freed() {
+    let mut fixture = Fixture::new("SCHEMA t TEXT");
+    let blueprint = Blueprint::of(fixture.catalog.clone(), true);
+    let indexes = Indexes::default().with(blueprint, &fixture.keys.keyspace.hasher).indexes;
+    let index = indexes.get("i").unwrap();
+    assert!(index.is_unused());
+
+    let snapshot = index.poll_contents(&mut None).unwrap();
+    assert!(!index.is_unused());
+    index.push(vec![fixture.change(&["HSET", "k", "t", "text"])], None, |_| false);
+    assert!(index.work(1, || 0));
+    assert!(!index.is_unused());
+    drop(snapshot);
+    assert!(index.is_unused());
+}

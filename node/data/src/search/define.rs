@@ -14,7 +14,7 @@ use ringfort_search::indexes::{Blueprint, Indexes, Replacement};
 use ringfort_server::tasks::{Steps, blocking, sleep_ms};
 use ringfort_store::number_set::NumberSet;
 
-use super::{Call, feed, indexes_of, memory, query, scan};
+use super::{Call, feed, indexes_of, query, scan};
 use crate::cluster;
 use crate::worker::{Client, Worker, WorkerHandle};
 
@@ -44,14 +44,12 @@ pub async fn install(worker: &WorkerHandle, locked: &TaskGuard, blueprint: Bluep
     locked.on_all_workers(worker, replace).await;
     let mut borrowed = worker.borrow_mut();
     for index in dropped {
-        // The index has the values of its documents, so evicting those frees nothing for now.
+        // The index and its snapshots have their documents, so evicting those frees nothing for now.
         let retaining = Arc::clone(&borrowed.memory_use().jobs);
         borrowed.publish_memory_use();
         index.retire();
         borrowed.server_mut().spawn(free(worker.clone(), index, retaining));
     }
-    // A cursor can have an earlier snapshot, and keep those values beyond that.
-    memory::close_large_cursors(&mut borrowed);
     scan::start(&mut borrowed, changed.iter());
 }
 
@@ -70,7 +68,8 @@ pub async fn flush(worker: &WorkerHandle, locked: &TaskGuard) {
     install(worker, locked, Blueprint::of(catalog, false)).await;
 }
 
-/// Frees a dropped index on another thread, once no worker could be left with its last reference.
+/// Frees a dropped index on another thread, once no worker could be left with its last reference,
+/// and its snapshots are gone.
 async fn free(worker: WorkerHandle, index: Arc<Index>, retaining: Arc<()>) {
     let mut pause_ms = 1;
     while Arc::strong_count(&index) > 1 || !index.is_unused() {
