@@ -63,6 +63,10 @@ impl Backpressure {
         self.over_limit_bytes > 0
     }
 
+    fn is_far_over_limit(&self) -> bool {
+        self.over_limit_bytes > EXCESS_BYTES_MAX
+    }
+
     pub(super) fn note_sum(&mut self, sum: MemorySum, can_demote: bool, tier: &Tier) {
         let MemorySum { counted_bytes, limit_bytes, margin_bytes } = sum;
         self.spare_bytes = (limit_bytes - 2 * margin_bytes).saturating_sub(counted_bytes);
@@ -83,7 +87,7 @@ impl Backpressure {
             return true;
         }
         // A unit may well use the value again, but its values cannot be demoted while it runs.
-        let may_exceed = is_in_unit && self.over_limit_bytes <= EXCESS_BYTES_MAX;
+        let may_exceed = is_in_unit && !self.is_far_over_limit();
         if may_exceed {
             self.over_limit_bytes += bytes;
         }
@@ -93,14 +97,13 @@ impl Backpressure {
     /// Whether field expiry must wait before it loads values. It does not wait for a tier that live
     /// records fill, because loading them makes room there.
     pub(super) fn delays_expiry(&self, tier: &Tier) -> bool {
-        let is_far_over_limit = self.over_limit_bytes > EXCESS_BYTES_MAX;
         let dead_records_take_the_room = tier.is_out_of_places() && !tier.is_filled();
-        self.is_behind || is_far_over_limit && dead_records_take_the_room
+        self.is_behind || self.is_far_over_limit() && dead_records_take_the_room
     }
 
     /// Whether the node is far over its limit, and the tier is about to make room.
     pub(super) fn is_far_behind(&self, tier: &Tier) -> bool {
-        self.is_behind && self.over_limit_bytes > EXCESS_BYTES_MAX && self.check_disk(tier).is_ok()
+        self.is_behind && self.is_far_over_limit() && self.check_disk(tier).is_ok()
     }
 
     pub(super) fn check_disk(&self, tier: &Tier) -> Result<(), Error> {

@@ -67,7 +67,6 @@ impl<N: Node> Worker<N> {
     }
 
     fn is_tier_far_behind(&mut self) -> bool {
-        self.demote_if_due();
         let tier = self.own_tier();
         tier.backpressure.is_far_behind(tier.shared.tier())
     }
@@ -171,7 +170,10 @@ async fn resume_when_read<N: Node>(
     // A command that has most of its values needs the few that were demoted while it waited. In a
     // second wait, the same could happen again.
     let is_completing = 2 * reads.unbegun_bytes() < reads.bytes();
-    let mut share = previous_share.filter(|_| is_completing);
+    let mut share = previous_share;
+    if !is_completing {
+        share = None;
+    }
     if share.is_none() {
         share = take_share(shared.read_budget(), &mut reads, &mut ahead).await;
     }
@@ -218,10 +220,21 @@ async fn wait_until_run<N: Node>(
     let deadline_us = worker.borrow().now().mono_us + HOLD_MS * 1000;
     until_or_deadline(worker, deadline_us, has_run).await;
     // A long command's values stay in memory. The next one must not add its own before they fit.
-    while share.is_some() && worker.borrow_mut().is_tier_far_behind() {
-        sleep_ms(worker, POLL_MS).await;
+    if share.is_some() {
+        demote_large_excess(worker).await;
     }
     drop(share);
     // Or a command could lose each of its turns for a lock to the disk.
     until(worker, move |worker| wait_of(worker) != Wait::Stripes).await;
+}
+
+/// Has values demoted until the node is near its limit, or the tier cannot take them.
+async fn demote_large_excess<N: Node>(worker: &WorkerHandle<N>) {
+    loop {
+        worker.borrow_mut().demote_if_due();
+        if !worker.borrow_mut().is_tier_far_behind() {
+            return;
+        }
+        sleep_ms(worker, POLL_MS).await;
+    }
 }

@@ -46,6 +46,13 @@ impl Pieces {
         self.len() == 0
     }
 
+    /// Frees the buffer's spare capacity if the buffer is over twice as large as the sequence.
+    pub fn shrink_if_sparse(&mut self) {
+        if self.tail.capacity() > 2 * self.len() {
+            self.tail.shrink_to_fit();
+        }
+    }
+
     /// Converts the byte sequence into a list of buffers in order, without copying: the shared
     /// buffers, and between them slices of the bytes that were copied in.
     pub fn into_list(self) -> Vec<Bytes> {

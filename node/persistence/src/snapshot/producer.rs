@@ -14,7 +14,6 @@ use ringfort_search::contents::graphs;
 use ringfort_server::lock;
 use ringfort_server::tasks::sleep_ms;
 use ringfort_store::SnapshotPart;
-use ringfort_store::rdb::pieces::Pieces;
 
 use crate::Context;
 use crate::pace::Pace;
@@ -252,7 +251,9 @@ pub fn publish_handed_over_bytes(cx: &impl Context) {
 
 /// Sends a chunk of the running snapshot to the worker that merges the chunks into one RDB.
 fn submit_chunk(cx: &mut impl Context, mut captured: SnapshotPart) {
-    free_unused_room(&mut captured.bytes);
+    // Credit counts the bytes of a chunk, not its buffer. The last chunk of each stripe in each
+    // database may be almost empty, so thousands of buffers could wait for a slow sink.
+    captured.bytes.shrink_if_sparse();
     let (worker_id, workers) = (cx.id(), cx.workers());
     let state = &mut cx.persistence_mut().snapshot;
     if let Some(parts) = &mut state.early_parts {
@@ -275,14 +276,6 @@ fn submit_chunk(cx: &mut impl Context, mut captured: SnapshotPart) {
     let wants_crc = cx.config().persistence.rdbchecksum;
     let crc = if wants_crc { captured.bytes.checksum(0) } else { 0 };
     cx.post(streamer, move |cx| take_chunk(cx, Chunk { worker: worker_id, part: captured, crc }));
-}
-
-/// Credit counts the bytes of a chunk, not its buffer. The last chunk of each stripe in each database
-/// may be almost empty, so thousands of buffers could wait for a slow sink.
-fn free_unused_room(bytes: &mut Pieces) {
-    if bytes.tail().capacity() > 2 * bytes.len() {
-        bytes.tail().shrink_to_fit();
-    }
 }
 
 fn take_chunk(cx: &mut impl Context, chunk: Chunk) {
