@@ -62,6 +62,17 @@ pub fn replica_of(primary: &Node, kind: Server) -> Node {
     replica
 }
 
+/// Returns a connection that has asked for a snapshot, and does not read it.
+pub fn begin_stalled_sync(node: &Node) -> Client {
+    let mut replica = node.connect();
+    assert_eq!(replica.run("REPLCONF capa eof rdb-only 1"), Reply::ok());
+    replica.send_command(&["SYNC"]);
+    eventually("the snapshot begins", || {
+        (node.info("rdb_bgsave_in_progress") == "1").then_some(())
+    });
+    replica
+}
+
 pub fn promote(node: &Node) {
     assert_eq!(node.connect().run("REPLICAOF NO ONE"), Reply::ok());
 }

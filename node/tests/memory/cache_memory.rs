@@ -5,7 +5,8 @@ use super::used_memory;
 use crate::common::append_only::wait_for_info;
 use crate::common::cgroup::MemoryLimit;
 use crate::common::replication::{
-    Server, Stopped, assert_same_data, config_set, follow, number, syncs, wait_for_link,
+    Server, Stopped, assert_same_data, begin_stalled_sync, config_set, follow, number, syncs,
+    wait_for_link,
 };
 use crate::common::{Client, Node, Random, Reply, Start, eventually};
 
@@ -198,9 +199,7 @@ fn a_stalled_snapshot_of_small_databases_takes_little_memory() {
             write_all(&mut client, &[b"SET", &value], keys("key", 256));
         }
         let bytes_before = number(&node, "used_memory");
-        let mut replica = node.connect();
-        assert_eq!(replica.run("REPLCONF capa eof rdb-only 1"), Reply::ok());
-        replica.send_command(&["SYNC"]);
+        let _replica = begin_stalled_sync(&node);
         eventually("most of the credit is used", || {
             let produced_bytes = number(&node, "current_save_keys_processed") * VALUE_BYTES as i64;
             let sent_bytes = number(&node, "total_net_repl_output_bytes");

@@ -4,7 +4,7 @@ use super::*;
 use crate::common::append_only::{assert_survives_a_kill, rewrite, wait_for_info};
 use crate::common::cluster::{begin_move, in_cluster_mode, join, outcome};
 use crate::common::replication::{
-    Server, Writer, assert_same_data, follow, follow_port, wait_until_caught_up,
+    Server, Writer, assert_same_data, begin_stalled_sync, follow, follow_port, wait_until_caught_up,
 };
 use crate::common::throttled_relay::ThrottledRelay;
 
@@ -142,15 +142,6 @@ fn changes_of_cold_values_during_a_stalled_sync_take_no_memory() {
         relay.allow(u64::MAX);
         assert_same_data(&[&primary, &replica]);
     }
-}
-
-/// Returns a connection that has asked for a snapshot, and does not read it.
-fn begin_stalled_sync(node: &Node) -> Client {
-    let mut replica = node.connect();
-    assert_eq!(replica.run("REPLCONF capa eof rdb-only 1"), Reply::ok());
-    replica.send_command(&["SYNC"]);
-    wait_for_info(node, "rdb_bgsave_in_progress", "1");
-    replica
 }
 
 /// Regression: the tier counted as full, and most keys were evicted.
