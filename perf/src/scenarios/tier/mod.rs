@@ -200,11 +200,11 @@ fn read_limits(setup: &Setup, data: Data, fio: &Fio) -> Measurement {
         while !stop.load(Relaxed) {}
         Ok(())
     });
-    let beside = fio.random_reads_per_second(setup, data, setup.server_cpu)?;
+    let busy = fio.random_reads_per_second(setup, data, setup.server_cpu)?;
     spinner.finish()?;
     Ok(vec![
         data.read_rate(alone),
-        Figure::rate(data.label("reads per second beside a busy CPU"), 0, beside),
+        Figure::rate(data.label("reads per second with a busy CPU"), 0, busy),
     ])
 }
 

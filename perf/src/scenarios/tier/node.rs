@@ -73,15 +73,15 @@ impl Node {
         readers.stop()?;
         probe.take();
         fio.random_reads_per_second(setup, self.data, setup.load_cpu)?;
-        let beside_fio = Latencies::of(probe.take().at_socket)?;
+        let with_fio = Latencies::of(probe.take().at_socket)?;
         probe.stop()?;
         Ok(vec![
             self.data.cost("median on an idle node, µs", 0, idle.p50_us),
-            self.data.cost("median beside cold reads, µs", 0, loaded.p50_us),
-            self.data.cost("steal time beside cold reads, %", 1, steal_percent),
+            self.data.cost("median during cold reads, µs", 0, loaded.p50_us),
+            self.data.cost("steal time during cold reads, %", 1, steal_percent),
             self.data.cost("p99 on an idle node, µs", 0, idle.p99_us),
-            self.data.cost("p99 beside cold reads, µs", 0, loaded.p99_us),
-            self.data.cost("p99 beside fio, µs", 0, beside_fio.p99_us),
+            self.data.cost("p99 during cold reads, µs", 0, loaded.p99_us),
+            self.data.cost("p99 during fio's reads, µs", 0, with_fio.p99_us),
         ])
     }
 
