@@ -136,16 +136,19 @@ impl Cursors {
         lock(&self.0).insert(id, IdleCursor::new(cursor, now_ms));
     }
 
-    /// Takes the cursors that have been idle for too long, or whose index is not `is_defined`.
+    /// Takes the cursors that have been idle for too long, or whose index is not `is_defined`. Those
+    /// that keep a dropped index are obsolete even if another one has taken its name.
     pub fn take_obsolete(
         &self,
         now_ms: u64,
         is_defined: impl Fn(&Definition) -> bool,
     ) -> Vec<Cursor> {
         let mut all = lock(&self.0);
-        let obsolete = all
-            .iter()
-            .filter(|(_, idle)| now_ms > idle.expires_ms || !is_defined(&idle.cursor.definition));
+        let obsolete = all.iter().filter(|(_, IdleCursor { cursor, expires_ms })| {
+            now_ms > *expires_ms
+                || !is_defined(&cursor.definition)
+                || cursor.rows.keeps_dropped_index()
+        });
         let ids: Vec<_> = obsolete.map(|(id, _)| *id).collect();
         ids.iter().filter_map(|id| all.remove(id)).map(|idle| idle.cursor).collect()
     }

@@ -1,7 +1,7 @@
 //! Indexes and cursors under `maxmemory`.
 
 use super::{count, run};
-use crate::common::append_only::run_all;
+use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::cluster::cluster;
 use crate::common::proxy::{proxy_for_cluster, proxy_for_servers};
 use crate::common::replication::{Server, Stopped, config_set, number};
@@ -137,7 +137,6 @@ fn a_cursor_does_not_suspend_the_limit() {
 /// Regression: a cursor kept a dropped index and its values, so eviction freed nothing.
 #[test]
 fn dropping_an_index_does_not_empty_a_full_node() {
-    // The cursor ends with the index, unless another index takes the name at once.
     let replacement = "FT.CREATE i PREFIX 1 other: SCHEMA t TEXT";
     for (workers, next) in [(1, "PING"), (4, replacement)] {
         let node = Node::ringfort(workers);
@@ -157,6 +156,23 @@ fn dropping_an_index_does_not_empty_a_full_node() {
         write_texts(&mut client, 8000..10_000, 5000);
         let left = keys(&mut client);
         assert!(left > kept * 3 / 4, "{left} of {kept} keys with {workers} workers");
+    }
+}
+
+/// Regression: each such cursor kept a whole index, whose memory no longer counted.
+#[test]
+fn a_cursor_ends_with_its_index_although_another_takes_the_name() {
+    for (workers, removal) in [(1, "FLUSHALL"), (4, "FT.DROPINDEX i")] {
+        let node = Node::ringfort(workers);
+        let mut client = node.connect();
+        run(&mut client, TEXT_INDEX);
+        write_texts(&mut client, 0..100, 5000);
+        let cursor = run(&mut client, "FT.AGGREGATE i * WITHCURSOR COUNT 1").members()[1].integer();
+        assert_eq!(number(&node, "search_global_total"), 1);
+        run_all(&mut client, &["MULTI", removal, TEXT_INDEX, "EXEC"]);
+        wait_for_info(&node, "search_global_total", "0");
+        let reply = client.run(&format!("FT.CURSOR READ i {cursor}"));
+        assert!(reply.error().starts_with("Cursor not found"), "{reply}");
     }
 }
 

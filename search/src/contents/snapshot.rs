@@ -6,6 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::Contents;
 
+/// The count of removals of an index that has been dropped.
+pub(crate) const ALL_REMOVED: u64 = u64::MAX;
+
 /// The size of a snapshot, and the index's count of removals then and now.
 pub(crate) struct SnapshotCost {
     bytes: usize,
@@ -23,6 +26,10 @@ impl SnapshotCost {
             removals_before: statistics.removals,
             removal_counter: contents.removal_counter(),
         }
+    }
+
+    pub fn is_index_dropped(&self) -> bool {
+        self.removal_counter.load(Relaxed) == ALL_REMOVED
     }
 
     /// Returns the bytes that only the snapshot keeps, if each removal since has been of another of

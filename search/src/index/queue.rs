@@ -10,6 +10,7 @@ use ringfort_store::Hasher;
 use super::batch::Batch;
 use super::pace::{Backlog, Pace};
 use super::scan::Scan;
+use crate::contents::snapshot::ALL_REMOVED;
 use crate::contents::{Change, Contents, Statistics};
 use crate::schema::Definition;
 
@@ -197,7 +198,7 @@ impl Queue {
         let mut removals = self.statistics.removals + self.queued_removals();
         if self.is_retired {
             bytes = 0;
-            removals = u64::MAX;
+            removals = ALL_REMOVED;
         }
         self.gauge.fetch_add(bytes - self.published_bytes, Relaxed);
         self.published_bytes = bytes;

@@ -106,6 +106,11 @@ impl Running {
         buffer.rows.push_back(row);
     }
 
+    /// Whether it has a snapshot of an index that no longer exists.
+    pub fn keeps_dropped_index(&self) -> bool {
+        matches!(&self.input, Input::Matches(input) if input.cost.is_index_dropped())
+    }
+
     /// Estimates the memory that dropping it would free.
     pub fn memory_bytes(&self) -> usize {
         let input_bytes = match &self.input {
