@@ -16,7 +16,7 @@ use ringfort_store::Key;
 use crate::admission::Admitted;
 use crate::node::Node;
 use crate::scripts::Reports;
-use crate::tier::ReadSet;
+use crate::tier::{LoadedValues, ReadSet};
 use crate::worker::{Connection, Worker};
 
 /// The client state and time that a command runs with.
@@ -36,7 +36,7 @@ pub(crate) enum Attempted {
     Done,
     Blocked(Wait),
     /// It has changed nothing, and is left to [`long_commands`](crate::long_commands).
-    Long,
+    Long(LoadedValues),
     /// It has not started, because it needs values that are being read.
     Cold(Box<ReadSet>),
 }
@@ -96,7 +96,14 @@ impl<N: Node> Worker<N> {
         out: &mut Vec<u8>,
         reports: Option<&mut Reports>,
     ) -> bool {
-        matches!(self.attempt_in_unit(admitted, out, reports), Attempted::Done)
+        match self.attempt_in_unit(admitted, out, reports) {
+            Attempted::Done => true,
+            Attempted::Long(loaded) => {
+                self.release_loaded(loaded, &admitted.context);
+                false
+            }
+            Attempted::Blocked(_) | Attempted::Cold(_) => false,
+        }
     }
 
     /// Like [`Worker::attempt`], but a command that would block replies as if it had timed out.
@@ -232,7 +239,7 @@ impl<N: Node> Worker<N> {
         if !command.spec.may_write()
             || Job::may_write(&context.keys(self.keyspace_mut(), None), command)
         {
-            return Attempted::Long;
+            return Attempted::Long(LoadedValues::default());
         }
         cost::unlimited(|| self.attempt_in_memory(admitted, out, reports))
     }

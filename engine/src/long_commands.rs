@@ -27,7 +27,7 @@ use crate::execute::{Attempted, Context};
 use crate::locks::Locked;
 use crate::node::Node;
 use crate::scripts::Reports;
-use crate::tier::{NotLoaded, when_loaded};
+use crate::tier::{LoadedValues, NotLoaded, when_loaded};
 use crate::unit::{Locks, Unit};
 use crate::worker::{Connection, Worker, WorkerHandle};
 
@@ -59,10 +59,13 @@ pub fn start<N: Node>(
     index: ConnectionId,
     connection: &mut Connection<N>,
     admitted: &Admitted,
+    loaded: LoadedValues,
 ) -> Flow {
     let Admitted { command, context, .. } = *admitted;
     if !command.spec.may_write() {
-        return start_read(&mut worker, index, connection, admitted);
+        let flow = start_read(&mut worker, index, connection, admitted);
+        worker.release_loaded(loaded, &context);
+        return flow;
     }
     let stripes = worker.stripes_of(&command);
     if !worker.admits_unit(&stripes) {
@@ -128,23 +131,22 @@ fn wait_for_turn<N: Node>(worker: &mut Worker<N>, index: ConnectionId) -> Flow {
     Flow::Wait(Wait::Executor)
 }
 
-/// Waits for a command's cold values and runs it. Returns `None`, with the values in memory, if it is
-/// a long command.
-async fn run_when_read<N: Node>(
+/// Waits for a command's cold values and attempts it again, which leaves it done or long.
+async fn attempt_when_read<N: Node>(
     unit: &mut Unit<N>,
     admitted: &Admitted<'_>,
+    reply: &mut Vec<u8>,
     mut reports: Option<&mut Reports>,
-) -> Option<Vec<u8>> {
-    let mut reply = Vec::new();
+) -> Attempted {
     let mut attempt = |worker: &mut Worker<N>| {
         worker.server_mut().clock_mut().start_timing();
-        match worker.attempt_in_unit(admitted, &mut reply, reports.as_deref_mut()) {
+        match worker.attempt_in_unit(admitted, reply, reports.as_deref_mut()) {
             Attempted::Cold(reads) => Err(NotLoaded::Reading(reads)),
-            attempted => Ok(matches!(attempted, Attempted::Done)),
+            attempted => Ok(attempted),
         }
     };
-    let has_run = when_loaded(async || unit.with(&mut attempt)).await;
-    has_run.expect("an attempt replies with its error").then_some(reply)
+    let attempted = when_loaded(async || unit.with(&mut attempt)).await;
+    attempted.expect("an attempt replies with its error")
 }
 
 /// Runs a command for which [`Worker::run_if_short`] has returned `false`, as part of `unit`, and
@@ -158,16 +160,22 @@ pub async fn run_in_unit<N: Node>(
     let Handler::Keys(handler) = command.spec.handler else { panic!("not a key command") };
     let admitted = Permit::OF_NODE.admit(command, handler, context);
     unit.narrow();
-    let is_cold = unit.with(|worker| worker.needs_cold_value(&command, context));
-    if is_cold && let Some(reply) = run_when_read(unit, &admitted, reports.as_deref_mut()).await {
-        return reply;
+    let mut loaded = LoadedValues::default();
+    if unit.with(|worker| worker.needs_cold_value(&command, context)) {
+        let mut reply = Vec::new();
+        match attempt_when_read(unit, &admitted, &mut reply, reports.as_deref_mut()).await {
+            Attempted::Long(values) => loaded = values,
+            _ => return reply,
+        }
     }
     let worker = &unit.client.worker;
     let turn = executor(worker).turn(Work::Command).await;
     let (job, entry_bytes) = unit.with(|worker| {
         let before = thread_dataset_bytes();
         let job = worker.begin_job(&command, context);
-        (job, before - thread_dataset_bytes())
+        let entry_bytes = before - thread_dataset_bytes();
+        worker.release_loaded(loaded, &context);
+        (job, entry_bytes)
     });
     worker.borrow_mut().memory_use_mut().job_entry_bytes += entry_bytes;
     let finished = run(worker, job, turn, context.protocol, None).await;

@@ -202,7 +202,9 @@ fn run_locked<N: Node>(
     };
     match worker.attempt_for(&admitted, connection) {
         Attempted::Done => {}
-        Attempted::Long => return long_commands::start(worker, index, connection, &admitted),
+        Attempted::Long(loaded) => {
+            return long_commands::start(worker, index, connection, &admitted, loaded);
+        }
         Attempted::Cold(reads) => return worker.wait_for_reads(index, reads),
         Attempted::Blocked(wait) => {
             return key_wait::block(worker, index, connection, &admitted, wait);

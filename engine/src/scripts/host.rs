@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringfort_acl::{DenialReason, User};
+use ringfort_commands::cold;
 use ringfort_commands::table::{
     Command, Flags, Handler, NodeCommand, OwnedCommand, ProcessRole, SessionCommand,
 };
@@ -25,6 +26,7 @@ use crate::admission::{Admission, Permit};
 use crate::execute::Context;
 use crate::node::Node;
 use crate::pubsub::{home_of, published_kind};
+use crate::tier::WorkerTier;
 use crate::unit::Exclusive;
 use crate::worker::Worker;
 
@@ -257,6 +259,10 @@ impl<N: Node> ScriptHost<'_, N> {
         if !progress.has_written {
             if progress.out_of_memory && spec.flags.contains(Flags::DENYOOM) {
                 return Err(Error::OUT_OF_MEMORY);
+            }
+            // Any write takes memory if its value is cold. Only the declared keys have been checked.
+            if progress.out_of_memory && writes && cold::value_keys(&command).next().is_some() {
+                worker.tier().map_or(Ok(()), WorkerTier::check_disk)?;
             }
             let allowed = N::check_restrictions(worker, caller, spec, std::iter::empty());
             let is_loading = allowed.as_ref().is_err_and(|it| it.kind() == ErrorKind::Loading);

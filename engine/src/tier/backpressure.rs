@@ -12,8 +12,8 @@ use ringfort_tier::{Room, Tier};
 use super::{POLL_MS, WorkerTier};
 use crate::key_access::KeyAccess;
 
-/// Transactions, scripts, long commands and field expiry keep values that they read until the node
-/// is this far over its limit.
+/// Transactions, scripts and field expiry keep values that they read until the node is this far over
+/// its limit.
 const EXCESS_BYTES_MAX: u64 = 4 << 20;
 
 /// Clients wait this long for a blocked tier. That suffices to abort the snapshot that blocks it.
@@ -99,11 +99,6 @@ impl Backpressure {
     pub(super) fn delays_expiry(&self, tier: &Tier) -> bool {
         let dead_records_take_the_room = tier.is_out_of_places() && !tier.is_filled();
         self.is_behind || self.is_far_over_limit() && dead_records_take_the_room
-    }
-
-    /// Whether the node is far over its limit, and the tier is about to make room.
-    pub(super) fn is_far_behind(&self, tier: &Tier) -> bool {
-        self.is_behind && self.is_far_over_limit() && self.check_disk(tier).is_ok()
     }
 
     pub(super) fn check_disk(&self, tier: &Tier) -> Result<(), Error> {

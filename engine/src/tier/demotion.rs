@@ -15,6 +15,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::maintenance::demotion::{Demoter, Demotion, Lap};
 use ringfort_net::clock::monotonic_us;
 use ringfort_server::Scheduler;
@@ -143,14 +144,15 @@ impl<N: Node> Worker<N> {
 
     /// Decides whether a value of `bytes` that a command has only read stays in memory. `access` is
     /// its key's clock before that command.
-    pub(super) fn decide_to_keep(&mut self, access: u32, bytes: u64) -> bool {
+    pub(super) fn decide_to_keep(&mut self, access: u32, bytes: u64, caller: Caller) -> bool {
         let is_inside = self.is_inside();
         if self.settings().tier.is_eager && !is_inside {
             return false;
         }
         // The snapshot would keep the value's record, while a displaced value needs a new one. Spare
         // room does not rule that out: during a snapshot, the workers' sums of the memory differ.
-        if N::holds_snapshot_data(self) && !is_inside {
+        // Only a script could read the value any number of times while it holds its locks.
+        if N::holds_snapshot_data(self) && !caller.is_script {
             return false;
         }
         let backpressure = &mut self.own_tier().backpressure;

@@ -84,6 +84,11 @@ impl Loaded {
     }
 }
 
+/// The values that were installed for a read. Pass them to [`Worker::release_loaded`] before their
+/// keys are changed or unlocked.
+#[derive(Default)]
+pub(crate) struct LoadedValues(Vec<Loaded>);
+
 /// Installs the values that `find` returns, until it returns none. Their keys must be locked. Without
 /// `reads`, the node has no tier, and `find` is not called.
 fn load(
@@ -221,7 +226,7 @@ impl<N: Node> Worker<N> {
         &mut self,
         admitted: &Admitted,
         out: &mut Vec<u8>,
-        mut reports: Option<&mut Reports>,
+        reports: Option<&mut Reports>,
     ) -> Attempted {
         let Admitted { command, context, first, .. } = admitted;
         let find =
@@ -237,27 +242,26 @@ impl<N: Node> Worker<N> {
         if command.spec.may_write() {
             loaded.drain(..).for_each(|value| self.keep_loaded(value));
         }
-        let attempted = self.attempt_in_memory(admitted, out, reports.as_deref_mut());
-        // A long read keeps its values in memory, so it needs a working disk as a write does.
-        if matches!(attempted, Attempted::Long)
-            && !loaded.is_empty()
-            && let Err(error) = self.own_tier().check_disk()
-        {
-            loaded.into_iter().for_each(|value| value.put_back(self.keyspace_mut()));
-            self.fail_unloaded(command, context, &error, out, reports);
-            return Attempted::Done;
-        }
-        // Otherwise a job is about to use the values.
-        let has_ended = matches!(attempted, Attempted::Done);
-        for value in loaded {
-            let bytes = value.record.id().bytes() as u64;
-            if has_ended && !self.decide_to_keep(value.access, bytes) {
-                value.put_back(self.keyspace_mut());
-            } else {
-                self.keep_loaded(value);
-            }
+        let attempted = self.attempt_in_memory(admitted, out, reports);
+        match attempted {
+            // Its job has yet to share the values.
+            Attempted::Long(_) => return Attempted::Long(LoadedValues(loaded)),
+            Attempted::Done => self.release_loaded(LoadedValues(loaded), context),
+            _ => loaded.into_iter().for_each(|value| self.keep_loaded(value)),
         }
         attempted
+    }
+
+    /// Returns the values of a read to their records, unless they are worth keeping.
+    pub(crate) fn release_loaded(&mut self, loaded: LoadedValues, context: &Context) {
+        for value in loaded.0 {
+            let bytes = value.record.id().bytes() as u64;
+            if self.decide_to_keep(value.access, bytes, context.caller) {
+                self.keep_loaded(value);
+            } else {
+                value.put_back(self.keyspace_mut());
+            }
+        }
     }
 
     pub(super) fn keep_loaded(&mut self, value: Loaded) {

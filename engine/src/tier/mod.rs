@@ -34,6 +34,7 @@ pub use backpressure::wait_for_room;
 use budget::Share;
 use demotion::DemotionState;
 use field_expiry::FieldExpiry;
+pub(crate) use loading::LoadedValues;
 pub use loading::{NotLoaded, load_for, resident, when_loaded};
 use read_pace::ReadPace;
 pub use read_set::ReadSet;

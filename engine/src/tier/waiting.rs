@@ -11,10 +11,8 @@ use ringfort_resp::error::Error;
 use ringfort_resp::slot::slot_of;
 use ringfort_resp::{Batch, Limits, Parser};
 use ringfort_server::conditions::{until, until_or_deadline};
-use ringfort_server::tasks::sleep_ms;
 use ringfort_server::{ConnectionId, Flow, Scheduler, Wait, input};
 
-use super::POLL_MS;
 use super::budget::{LARGE_BYTES, ReadBudget, Share};
 use super::read_set::ReadSet;
 use crate::execute::Context;
@@ -26,7 +24,7 @@ const AHEAD_COMMANDS_MAX: usize = 64;
 const AHEAD_INPUT_BYTES_MAX: usize = 16 << 10;
 const AHEAD_VALUE_BYTES_MAX: usize = 256 << 10;
 
-/// How long finished reads are kept for a command that waits for something other than a lock.
+/// How long finished reads are kept for a command that waits for neither a lock nor a turn.
 const HOLD_MS: u64 = 1000;
 
 /// The reads that blocked clients will ask for again, and until when they are kept.
@@ -64,11 +62,6 @@ impl<N: Node> Worker<N> {
             connection.set_wait(Wait::None);
             input::resumed(self, index);
         }
-    }
-
-    fn is_tier_far_behind(&mut self) -> bool {
-        let tier = self.own_tier();
-        tier.backpressure.is_far_behind(tier.shared.tier())
     }
 
     fn wait_of(&mut self, index: ConnectionId, generation: u32) -> Wait {
@@ -219,22 +212,7 @@ async fn wait_until_run<N: Node>(
     }
     let deadline_us = worker.borrow().now().mono_us + HOLD_MS * 1000;
     until_or_deadline(worker, deadline_us, has_run).await;
-    // A long command's values stay in memory. The next one must not add its own before they fit.
-    if share.is_some() {
-        demote_large_excess(worker).await;
-    }
     drop(share);
-    // Or a command could lose each of its turns for a lock to the disk.
-    until(worker, move |worker| wait_of(worker) != Wait::Stripes).await;
-}
-
-/// Has values demoted until the node is near its limit, or the tier cannot take them.
-async fn demote_large_excess<N: Node>(worker: &WorkerHandle<N>) {
-    loop {
-        worker.borrow_mut().demote_if_due();
-        if !worker.borrow_mut().is_tier_far_behind() {
-            return;
-        }
-        sleep_ms(worker, POLL_MS).await;
-    }
+    // Or a command could lose each of its turns, for a lock or to compute, to the disk.
+    until(worker, move |worker| !matches!(wait_of(worker), Wait::Stripes | Wait::Executor)).await;
 }

@@ -124,20 +124,38 @@ fn a_disk_that_takes_no_writes_refuses_them_and_evicts_nothing() {
 
 /// Regression: each kept its values in memory, without a bound.
 #[test]
-fn a_disk_that_takes_no_writes_refuses_long_reads_of_cold_values() {
+fn long_reads_need_no_disk_that_takes_writes() {
     let node = limited(4).node();
     fill_with_sets(&node, 1000);
     limit_file_size(&node, "1");
     let mut client = node.connect();
-    let mut intersect =
-        |first| client.run(&format!("SINTERCARD 50{}", key_names(first..first + 50)));
-    let replies: Vec<Reply> = (0..1000).step_by(50).map(&mut intersect).collect();
-    let refusal = replies.iter().find(|reply| reply.is_error()).expect("one is refused");
-    assert!(refusal.error().ends_with("the tier cannot be written"));
+    for first in (0..1000).step_by(50) {
+        let names = key_names(first..first + 50);
+        assert_eq!(client.run(&format!("SINTERCARD 50{names}")), Reply::Integer(0));
+        let script = "return redis.call('SINTERCARD', 50, unpack(KEYS))";
+        assert_eq!(client.run(&format!("EVAL_RO \"{script}\" 50{names}")), Reply::Integer(0));
+    }
+    assert_eq!(number(&node, "long_commands"), 40);
     assert_within_memory(&node);
-    limit_file_size(&node, "unlimited");
-    eventually("the tier works again", || (node.info("tier_status") != "failing").then_some(()));
-    (0..1000).step_by(50).for_each(|first| assert_eq!(intersect(first), Reply::Integer(0)));
+}
+
+/// Regression: each brought another value into memory, without a bound.
+#[test]
+fn a_disk_that_takes_no_writes_refuses_scripts_that_change_undeclared_keys() {
+    for workers in [1, 4] {
+        let node = limited(workers).node();
+        fill_with_sets(&node, 1000);
+        limit_file_size(&node, "1");
+        let mut client = node.connect();
+        let script = "return redis.call('SREM', ARGV[1], 'missing')";
+        let replies = for_each_key(&mut client, 0..1000, |_, key| {
+            vec!["EVAL".into(), script.into(), "0".into(), key]
+        });
+        let refusal = replies.iter().find(|reply| reply.is_error()).expect("one is refused");
+        assert!(refusal.error().contains("the tier cannot be written"), "{refusal}");
+        assert_within_memory(&node);
+        assert_eq!(client.run("EVAL \"return redis.call('DEL', 'key:0')\" 0"), Reply::Integer(1));
+    }
 }
 
 /// Regression: the tier counted as full, and keys were evicted.

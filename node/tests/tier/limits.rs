@@ -172,7 +172,7 @@ fn commands_that_share_keys_take_turns_too() {
 
 /// Regression: they brought their values into memory faster than others were demoted.
 #[test]
-fn long_reads_wait_for_demotion() {
+fn concurrent_long_reads_stay_within_the_memory() {
     const CLIENTS: u64 = 40;
     for workers in [1, 4] {
         let node = limited(workers).node();

@@ -1,7 +1,7 @@
 //! Snapshots, loads, full syncs and migrations of data that exceeds the memory.
 
 use super::*;
-use crate::common::append_only::{assert_survives_a_kill, rewrite, wait_for_info};
+use crate::common::append_only::{assert_survives_a_kill, rewrite, run_all, wait_for_info};
 use crate::common::cluster::{begin_move, in_cluster_mode, join, outcome};
 use crate::common::replication::{
     Server, Writer, assert_same_data, begin_stalled_sync, follow, follow_port, wait_until_caught_up,
@@ -172,6 +172,27 @@ fn repeated_reads_during_a_stalled_sync_leave_values_on_the_disk() {
                 });
             }
         }
+        assert_eq!(node.info("rdb_bgsave_in_progress"), "1");
+        assert_eq!(number(&node, "tier_promotions"), 0);
+    }
+}
+
+/// Regression: as above, so that a slow replica never completed its sync.
+#[test]
+fn long_reads_and_transactions_during_a_stalled_sync_leave_values_on_the_disk() {
+    for workers in [1, 4] {
+        let node = limited(workers).node();
+        fill_with_sets(&node, 1000);
+        let _replica = begin_stalled_sync(&node);
+        eventually("all workers have begun", || (number(&node, "snapshot_cuts") > 0).then_some(()));
+        let mut client = node.connect();
+        for first in (0..500).step_by(50) {
+            let long_read = format!("SINTERCARD 50{}", key_names(first..first + 50));
+            assert_eq!(client.run(&long_read), Reply::Integer(0));
+            run_all(&mut client, &["MULTI", &format!("SCARD key:{first}"), &long_read]);
+            assert_eq!(client.run("EXEC").members(), [Reply::Integer(1), Reply::Integer(0)]);
+        }
+        assert_eq!(number(&node, "long_commands"), 20);
         assert_eq!(node.info("rdb_bgsave_in_progress"), "1");
         assert_eq!(number(&node, "tier_promotions"), 0);
     }
