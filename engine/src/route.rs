@@ -12,6 +12,7 @@ use crate::locks::{Locked, end_command};
 use crate::node::Node;
 use crate::point_read::Attempt;
 use crate::prepare::Prepared;
+use crate::tier::ReadsFor;
 use crate::worker::{Connection, Worker};
 use crate::{key_wait, long_commands, node_commands, scripts, transaction};
 
@@ -205,7 +206,7 @@ fn run_locked<N: Node>(
         Attempted::Long(loaded) => {
             return long_commands::start(worker, index, connection, &admitted, loaded);
         }
-        Attempted::Cold(reads) => return worker.wait_for_reads(index, reads),
+        Attempted::Cold(reads) => return worker.wait_for_reads(index, reads, ReadsFor::Command),
         Attempted::Blocked(wait) => {
             return key_wait::block(worker, index, connection, &admitted, wait);
         }

@@ -44,6 +44,7 @@ use ringfort_resp::error::Error;
 use ringfort_server::{Scheduler, Server};
 pub use shared::{SharedTier, TierCounters, TierSettings};
 use waiting::Holds;
+pub(crate) use waiting::ReadsFor;
 
 use crate::node::Node;
 use crate::worker::Worker;

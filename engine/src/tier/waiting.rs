@@ -27,6 +27,15 @@ const AHEAD_VALUE_BYTES_MAX: usize = 256 << 10;
 /// How long finished reads are kept for a command that waits for neither a lock nor a turn.
 const HOLD_MS: u64 = 1000;
 
+/// What a connection's reads are for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReadsFor {
+    /// A key command, which has loaded its values by the time it becomes a task.
+    Command,
+    /// A transaction or script, whose task loads them.
+    Unit,
+}
+
 /// The reads that blocked clients will ask for again, and until when they are kept.
 #[derive(Default)]
 pub(super) struct Holds(HashMap<Waiter, (Box<ReadSet>, u64)>);
@@ -40,10 +49,15 @@ impl Holds {
 impl<N: Node> Worker<N> {
     /// Makes a connection repeat its command once `reads` are done.
     #[cold]
-    pub(crate) fn wait_for_reads(&mut self, index: ConnectionId, reads: Box<ReadSet>) -> Flow {
+    pub(crate) fn wait_for_reads(
+        &mut self,
+        index: ConnectionId,
+        reads: Box<ReadSet>,
+        purpose: ReadsFor,
+    ) -> Flow {
         let generation = self.server().generation(index);
         let share = self.own_tier().offered_share.take();
-        self.spawn(resume_when_read(self.task_handle(), index, generation, reads, share));
+        self.spawn(resume_when_read(self.task_handle(), index, generation, reads, purpose, share));
         Flow::Wait(Wait::Disk)
     }
 
@@ -84,7 +98,7 @@ impl<N: Node> Worker<N> {
         let may_write = commands.clone().any(|command| command.spec.may_write());
         let mut reads = self.reads_for(commands, context, LARGE_BYTES);
         if !reads.is_ready() {
-            return Ok(Some(self.wait_for_reads(index, Box::new(reads))));
+            return Ok(Some(self.wait_for_reads(index, Box::new(reads), ReadsFor::Unit)));
         }
         // The primary's stream learns of the error from the command itself.
         if context.caller.is_primary {
@@ -155,6 +169,7 @@ async fn resume_when_read<N: Node>(
     index: ConnectionId,
     generation: u32,
     mut reads: Box<ReadSet>,
+    purpose: ReadsFor,
     previous_share: Option<Share>,
 ) {
     // The connection has its remaining input only now.
@@ -179,7 +194,7 @@ async fn resume_when_read<N: Node>(
     worker.borrow_mut().own_tier().offered_share = share;
     worker.borrow_mut().resume_from_disk(index, generation);
     let share = worker.borrow_mut().own_tier().offered_share.take();
-    wait_until_run(&worker, index, generation, share).await;
+    wait_until_run(&worker, index, generation, purpose, share).await;
 }
 
 /// Waits until the budget has room for both sets. The command's values count even if another one is
@@ -201,11 +216,15 @@ async fn wait_until_run<N: Node>(
     worker: &WorkerHandle<N>,
     index: ConnectionId,
     generation: u32,
+    purpose: ReadsFor,
     share: Option<Share>,
 ) {
     let wait_of = move |worker: &mut Worker<N>| worker.wait_of(index, generation);
-    let has_run = move |worker: &mut Worker<N>| {
-        matches!(wait_of(worker), Wait::None | Wait::Output | Wait::Disk)
+    let has_run = move |worker: &mut Worker<N>| match wait_of(worker) {
+        Wait::None | Wait::Output | Wait::Disk => true,
+        // It may be blocked, or have a client that does not read. Other reads must not wait for that.
+        Wait::Task => purpose == ReadsFor::Command,
+        _ => false,
     };
     if has_run(&mut worker.borrow_mut()) {
         return;

@@ -1,7 +1,9 @@
 //! What stays in memory, and what happens when the memory and the tier are full.
 
 use super::*;
+use crate::common::append_only::wait_for_info;
 use crate::common::check::CheckDirectory;
+use crate::common::replication::{Stopped, config_set};
 
 #[test]
 fn a_node_holds_several_times_its_memory() {
@@ -189,6 +191,33 @@ fn concurrent_long_reads_stay_within_the_memory() {
         // The manual's bound: 32 times `tier-max-value-size`, and 32 MB.
         let peak_bytes = number(&node, "used_memory_peak") as u64;
         assert!(peak_bytes <= MAXMEMORY + 34 * MB, "a peak of {peak_bytes} bytes");
+    }
+}
+
+/// Regression: each kept its share of the read budget for a second, so this timed out.
+#[test]
+fn clients_that_wait_after_a_cold_read_do_not_delay_other_reads() {
+    const CLIENTS: usize = 100;
+    const STREAMS: u64 = 100;
+    for workers in [1, 4] {
+        let node = limited(workers).node();
+        for_each_key(&mut node.connect(), 0..STREAMS, |number, key| {
+            vec!["XADD".into(), key, "1-1".into(), "field".into(), value(number, 50_000)]
+        });
+        let read = format!(
+            "XREAD BLOCK 0 STREAMS{}{}",
+            key_names(0..STREAMS),
+            " $".repeat(STREAMS as usize)
+        );
+        config_set(&node, "maxmemory", "1");
+        wait_until_cold(&node, STREAMS as i64);
+        config_set(&node, "maxmemory", "0");
+        let mut clients: Vec<_> = (0..CLIENTS).map(|_| node.connect()).collect();
+        // All commands must arrive while the values are cold.
+        let stopped = Stopped::stop(&node);
+        clients.iter_mut().for_each(|it| it.send_command(&read.split(' ').collect::<Vec<_>>()));
+        drop(stopped);
+        wait_for_info(&node, "blocked_clients", &CLIENTS.to_string());
     }
 }
 
