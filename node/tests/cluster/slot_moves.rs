@@ -318,11 +318,12 @@ fn check_snapshot_of_two_imports(meanwhile: impl FnOnce(&Node, &Node, &Node)) {
         from.connect().run("DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
         begin_move(from, to, slot, slot);
         eventually("the list has arrived", || {
+            // In this order, because the key exists before all its elements have arrived.
+            let keys = to.connect().run(&format!("CLUSTER COUNTKEYSINSLOT {slot}"));
+            (keys == Reply::Integer(1)).then_some(())?;
             let moves = to.connect().run("CLUSTER GETSLOTMIGRATIONS");
             let is_copied = |it: &Reply| it.field("state").text() == "waiting-for-paused";
-            moves.members().iter().all(is_copied).then_some(())?;
-            let keys = to.connect().run(&format!("CLUSTER COUNTKEYSINSLOT {slot}"));
-            (keys == Reply::Integer(1)).then_some(())
+            moves.members().iter().all(is_copied).then_some(())
         });
     }
     let mut channel = to.connect();
