@@ -12,7 +12,6 @@ use ringfort_net::clock::monotonic_us;
 use ringfort_resp::error::Error;
 
 use crate::node::Node;
-use crate::tier::WorkerTier;
 use crate::worker::Worker;
 
 /// The maximum number of keys evicted between two checks of the memory use and the clock.
@@ -165,7 +164,7 @@ impl<N: Node> Worker<N> {
             // This write proceeds, and the next ones wait for the tier.
             self.demote_if_due();
             self.renew_allowance(counted_bytes, false);
-            return self.tier().map_or(Ok(()), WorkerTier::check_disk);
+            return self.check_tier_disk();
         }
         if has_room || self.keyspace().settings.maxmemory_policy == MaxmemoryPolicy::NoEviction {
             self.renew_allowance(counted_bytes, false);

@@ -26,7 +26,6 @@ use crate::admission::{Admission, Permit};
 use crate::execute::Context;
 use crate::node::Node;
 use crate::pubsub::{home_of, published_kind};
-use crate::tier::WorkerTier;
 use crate::unit::Exclusive;
 use crate::worker::Worker;
 
@@ -262,7 +261,7 @@ impl<N: Node> ScriptHost<'_, N> {
             }
             // Any write takes memory if its value is cold. Only the declared keys have been checked.
             if progress.out_of_memory && writes && cold::value_keys(&command).next().is_some() {
-                worker.tier().map_or(Ok(()), WorkerTier::check_disk)?;
+                worker.check_tier_disk()?;
             }
             let allowed = N::check_restrictions(worker, caller, spec, std::iter::empty());
             let is_loading = allowed.as_ref().is_err_and(|it| it.kind() == ErrorKind::Loading);

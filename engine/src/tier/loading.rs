@@ -15,7 +15,6 @@ use ringfort_store::OwnedEntry;
 use ringfort_store::cold::restore;
 use ringfort_tier::{ExtentId, Record};
 
-use super::WorkerTier;
 use super::budget::LARGE_BYTES;
 use super::read_set::ReadSet;
 use super::reads::{Read, Reads};
@@ -292,7 +291,7 @@ impl<N: Node> Worker<N> {
         // A unit has been checked for this at its start.
         if command.spec.may_write()
             && !self.is_inside()
-            && let Some(Err(error)) = self.tier().map(WorkerTier::check_disk)
+            && let Err(error) = self.check_tier_disk()
         {
             return LoadLimit::Refused(error);
         }

@@ -109,6 +109,11 @@ impl<N: Node> Worker<N> {
         self.tier_mut().expect("the node has a tier")
     }
 
+    /// Like [`WorkerTier::check_disk`], and succeeds without a tier.
+    pub(crate) fn check_tier_disk(&self) -> Result<(), Error> {
+        self.tier().map_or(Ok(()), WorkerTier::check_disk)
+    }
+
     /// Runs in every iteration of a node that has a tier.
     #[inline(never)]
     pub(crate) fn run_tier(&mut self) {

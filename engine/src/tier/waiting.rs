@@ -27,7 +27,7 @@ const AHEAD_VALUE_BYTES_MAX: usize = 256 << 10;
 /// How long finished reads are kept for a command that waits for neither a lock nor a turn.
 const HOLD_MS: u64 = 1000;
 
-/// What a connection's reads are for.
+/// What needs a connection's reads. This decides when they stop counting against the read budget.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReadsFor {
     /// A key command, which has loaded its values by the time it becomes a task.
@@ -105,7 +105,7 @@ impl<N: Node> Worker<N> {
             return Ok(None);
         }
         if may_write && !reads.list().is_empty() {
-            self.own_tier().check_disk()?;
+            self.check_tier_disk()?;
         }
         reads.list().iter().try_for_each(|read| read.with_record(|_| Ok(())))?;
         Ok(None)
