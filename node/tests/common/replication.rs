@@ -62,13 +62,15 @@ pub fn replica_of(primary: &Node, kind: Server) -> Node {
     replica
 }
 
-/// Returns a connection that has asked for a snapshot, and does not read it.
+/// Returns a connection that has asked for a snapshot, and does not read it. The snapshot point has
+/// been taken by then.
 pub fn begin_stalled_sync(node: &Node) -> Client {
+    let earlier_cuts = number(node, "snapshot_cuts");
     let mut replica = node.connect();
     assert_eq!(replica.run("REPLCONF capa eof rdb-only 1"), Reply::ok());
     replica.send_command(&["SYNC"]);
     eventually("the snapshot begins", || {
-        (node.info("rdb_bgsave_in_progress") == "1").then_some(())
+        (number(node, "snapshot_cuts") > earlier_cuts).then_some(())
     });
     replica
 }

@@ -163,7 +163,6 @@ fn repeated_reads_during_a_stalled_sync_leave_values_on_the_disk() {
         let node = limited(workers).node();
         fill(&node, KEYS, VALUE_BYTES);
         let _replica = begin_stalled_sync(&node);
-        eventually("all workers have begun", || (number(&node, "snapshot_cuts") > 0).then_some(()));
         let mut client = node.connect();
         for first in (0..KEYS / 4).step_by(50) {
             for _ in 0..4 {
@@ -184,7 +183,6 @@ fn long_reads_and_transactions_during_a_stalled_sync_leave_values_on_the_disk() 
         let node = limited(workers).node();
         fill_with_sets(&node, 1000);
         let _replica = begin_stalled_sync(&node);
-        eventually("all workers have begun", || (number(&node, "snapshot_cuts") > 0).then_some(()));
         let mut client = node.connect();
         for first in (0..500).step_by(50) {
             let long_read = format!("SINTERCARD 50{}", key_names(first..first + 50));
