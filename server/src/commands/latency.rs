@@ -12,7 +12,7 @@ use ringfort_sort::ColdSort;
 use crate::role::client::Client;
 use crate::role::operations::Role;
 use crate::role::tasks::on_all_workers;
-use crate::stats::command_stats::CommandStats;
+use crate::stats::command_stats::CommandTotals;
 use crate::stats::latency::LatencyMonitor;
 
 pub async fn run<R: Role>(
@@ -161,10 +161,10 @@ async fn doctor<R: Role>(client: &Client<R>) -> Vec<u8> {
 /// microseconds.
 async fn histogram<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
     let parts =
-        on_all_workers(&client.worker, |worker: &mut R| worker.server().command_stats().clone())
+        on_all_workers(&client.worker, |worker: &mut R| worker.server().command_stats().totals())
             .await;
-    let mut stats = CommandStats::new();
-    parts.iter().for_each(|part| stats.merge(part));
+    let mut totals = CommandTotals::default();
+    parts.iter().for_each(|part| totals.add(part));
     let asked = args.args().from(2);
     let mut specs: Vec<&'static table::Spec> = Vec::new();
     if asked.is_empty() {
@@ -178,11 +178,11 @@ async fn histogram<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
             None => {}
         }
     }
-    specs.retain(|spec| !stats.commands[spec.id()].histogram.is_empty());
+    let used = specs.into_iter().filter_map(|spec| Some((spec, totals.command(spec)?)));
+    let tracked: Vec<_> = used.filter(|(_, counter)| !counter.histogram.is_empty()).collect();
     client.reply(|reply| {
-        reply.map(specs.len());
-        for spec in &specs {
-            let counter = &stats.commands[spec.id()];
+        reply.map(tracked.len());
+        for (spec, counter) in &tracked {
             let buckets = counter.histogram_us();
             reply.field(spec.name).map(2);
             reply.field("calls").int(counter.calls as i64);

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_commands::table::{ProcessRole, rows};
+use ringfort_commands::table::ProcessRole;
 use ringfort_sort::ColdSort;
 
 use super::HttpClient;
@@ -13,7 +13,7 @@ use crate::role::server::Server;
 use crate::role::service::{Description, Observer};
 use crate::role::tasks::on_worker;
 use crate::stats::command_log::{CommandLogEntry, CommandLogKind};
-use crate::stats::command_stats::{CommandCounter, CommandStats};
+use crate::stats::command_stats::CommandTotals;
 use crate::stats::counters::ServerStats;
 use crate::stats::latency::LatencyMonitor;
 use crate::support::executor::next_iteration;
@@ -27,7 +27,7 @@ pub struct MonitoringData {
     pub started_ms: i64,
     pub databases: usize,
     pub workers: Vec<WorkerLoad>,
-    pub commands: CommandStats,
+    pub commands: CommandTotals,
     /// The latency percentiles to report, from `latency-tracking-info-percentiles`.
     pub percentiles: Vec<f64>,
     pub shows_histograms: bool,
@@ -93,7 +93,7 @@ impl MonitoringData {
             commands_per_second: commands,
             commands_per_iteration: commands / iterations.max(1.0),
         });
-        self.commands.merge(server.command_stats());
+        self.commands.add(&server.command_stats().totals());
         self.latency.merge(server.latency());
         let log = server.command_logs().entries(CommandLogKind::Slow);
         let length_max = server.settings().slow_log.entries_max;
@@ -104,11 +104,5 @@ impl MonitoringData {
             slow.truncate(slow_entries.min(length_max));
         }
         self
-    }
-
-    /// Returns the name and counters of each command that has been called or rejected.
-    pub fn used_commands(&self) -> impl Iterator<Item = (&'static str, &CommandCounter)> {
-        let all = rows::ALL.iter().map(|spec| spec.name).zip(&self.commands.commands);
-        all.filter(|(_, counter)| counter.calls + counter.rejected > 0)
     }
 }

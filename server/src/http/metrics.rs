@@ -24,11 +24,11 @@ pub async fn write(figures: MonitoringData) -> Vec<String> {
         steps.next().await;
         add_worker(&mut out, number, load);
     }
-    for (name, counter) in figures.used_commands() {
+    for (spec, counter) in figures.commands.commands() {
         steps.next().await;
-        add_command(&mut out, name, counter);
+        add_command(&mut out, spec.name, counter);
         if !counter.histogram.is_empty() {
-            add_latencies(&mut out, name, counter, &figures);
+            add_latencies(&mut out, spec.name, counter, &figures);
         }
     }
     for (code, count) in &figures.commands.errors {

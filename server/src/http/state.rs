@@ -25,9 +25,9 @@ pub async fn write(figures: MonitoringData) -> Vec<String> {
         })
     });
     out.array("cores", workers).await;
-    let commands = figures.used_commands().map(|(name, counter)| {
+    let commands = figures.commands.commands().map(|(spec, counter)| {
         let percentiles = [50.0, 99.0, 99.9].map(|percent| counter.percentile_ns(percent));
-        json!({ "name": name, "calls": counter.calls, "ns": counter.ns, "percentiles_ns": percentiles })
+        json!({ "name": spec.name, "calls": counter.calls, "ns": counter.ns, "percentiles_ns": percentiles })
     });
     out.array("commands", commands).await;
     if let Some(slow) = &figures.slow {

@@ -130,7 +130,7 @@ impl<R: Service> Server<R> {
             handle: Weak::new(),
             pause: Pause::default(),
             monitors: Monitors::new(Arc::clone(&shared), mailbox.worker()),
-            command_stats: CommandStats::new(),
+            command_stats: CommandStats::default(),
             command_logs: CommandLogs::default(),
             latency: LatencyMonitor::default(),
             stats: ServerStats::default(),
@@ -615,7 +615,7 @@ impl<R: Service> Server<R> {
     /// Resets this worker's client, network, command and error statistics, for CONFIG RESETSTAT.
     pub fn reset_statistics(&mut self) {
         self.stats = ServerStats::default();
-        self.command_stats = CommandStats::new();
+        self.command_stats = CommandStats::default();
         self.command_stats.track_latency = self.settings.latency_tracking;
     }
 

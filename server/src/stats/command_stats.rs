@@ -1,7 +1,7 @@
 //! Statistics per command and per error code, for INFO commandstats, errorstats and latencystats,
 //! and LATENCY HISTOGRAM.
 //!
-//! Each worker has its own set; they are merged on request.
+//! Each worker has its own [`CommandStats`]. They are added up to [`CommandTotals`] on request.
 
 use std::collections::BTreeMap;
 
@@ -37,23 +37,36 @@ const SERVER_ERROR_CODES: &str = "ASK BUSY BUSYGROUP BUSYKEY CLUSTERDOWN CROSSSL
     WRONGTYPE";
 
 /// One worker's command and error counters.
-///
-/// The default value has no counters and only serves as the target of [`CommandStats::merge`].
-/// Every INFO creates one per worker, and unneeded counters would make a full cache evict keys.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug)]
 pub struct CommandStats {
-    pub commands: Vec<CommandCounter>,
-    pub errors: BTreeMap<Box<str>, u64>,
+    /// Indexed by [`Spec::id`].
+    commands: Vec<CommandCounter>,
+    errors: BTreeMap<Box<str>, u64>,
     pub error_replies: u64,
     pub track_latency: bool,
 }
 
-impl CommandStats {
-    pub fn new() -> Self {
-        let commands = vec![CommandCounter::default(); rows::COUNT];
-        CommandStats { commands, track_latency: true, ..CommandStats::default() }
-    }
+/// A copy of the counters of one or more workers. It omits unused commands, because INFO takes one
+/// from each worker, and a full cache would evict keys for a whole table each.
+#[derive(Clone, Debug, Default)]
+pub struct CommandTotals {
+    /// By [`Spec::id`].
+    commands: BTreeMap<usize, CommandCounter>,
+    pub errors: BTreeMap<Box<str>, u64>,
+}
 
+impl Default for CommandStats {
+    fn default() -> Self {
+        CommandStats {
+            commands: vec![CommandCounter::default(); rows::COUNT],
+            errors: BTreeMap::new(),
+            error_replies: 0,
+            track_latency: true,
+        }
+    }
+}
+
+impl CommandStats {
     /// Records a call of the command `spec` that took `ns` nanoseconds in its counters and latency
     /// histogram.
     #[inline]
@@ -95,30 +108,57 @@ impl CommandStats {
         }
     }
 
-    /// Adds the command counters, latency histograms and error counts of another worker.
-    pub fn merge(&mut self, other: &CommandStats) {
-        self.commands.resize_with(self.commands.len().max(other.commands.len()), Default::default);
-        for (own, other) in self.commands.iter_mut().zip(&other.commands) {
-            own.calls += other.calls;
-            own.ns += other.ns;
-            own.rejected += other.rejected;
-            own.failed += other.failed;
-            own.histogram.resize(own.histogram.len().max(other.histogram.len()), 0);
-            own.histogram.iter_mut().zip(&other.histogram).for_each(|(own, other)| *own += other);
-        }
-        self.merge_errors(other);
+    /// Returns the total duration of all commands, in nanoseconds.
+    pub fn commands_ns(&self) -> u64 {
+        self.commands.iter().map(|counter| counter.ns).sum()
     }
 
-    /// Adds only the error counts of another worker.
-    pub fn merge_errors(&mut self, other: &CommandStats) {
+    pub fn totals(&self) -> CommandTotals {
+        let all = self.commands.iter().enumerate();
+        let used = all.filter(|(_, counter)| counter.calls + counter.rejected > 0);
+        let commands = used.map(|(id, counter)| (id, counter.clone())).collect();
+        CommandTotals { commands, errors: self.errors.clone() }
+    }
+
+    /// Returns totals that have only the error counts.
+    pub fn error_totals(&self) -> CommandTotals {
+        CommandTotals { commands: BTreeMap::new(), errors: self.errors.clone() }
+    }
+}
+
+impl CommandTotals {
+    pub fn add(&mut self, other: &CommandTotals) {
+        for (id, counter) in &other.commands {
+            self.commands.entry(*id).or_default().add(counter);
+        }
         for (code, count) in &other.errors {
             *self.errors.entry(code.clone()).or_default() += count;
         }
-        self.error_replies += other.error_replies;
+    }
+
+    /// Returns each command that has been called or rejected, in the order of the command table.
+    pub fn commands(&self) -> impl Iterator<Item = (&'static Spec, &CommandCounter)> {
+        self.commands.iter().map(|(id, counter)| (&rows::ALL[*id], counter))
+    }
+
+    /// Returns `None` if the command has been neither called nor rejected.
+    pub fn command(&self, spec: &Spec) -> Option<&CommandCounter> {
+        self.commands.get(&spec.id())
     }
 }
 
 impl CommandCounter {
+    fn add(&mut self, other: &CommandCounter) {
+        self.calls += other.calls;
+        self.ns += other.ns;
+        self.rejected += other.rejected;
+        self.failed += other.failed;
+        self.histogram.resize(self.histogram.len().max(other.histogram.len()), 0);
+        for (calls, other_calls) in self.histogram.iter_mut().zip(&other.histogram) {
+            *calls += other_calls;
+        }
+    }
+
     /// Counts the first call, or one that has taken longer than the last bucket covers.
     #[cold]
     fn count_beyond_histogram(&mut self, bucket: usize) {
@@ -187,13 +227,14 @@ mod tests {
     #[test]
     fn percentiles_come_from_the_merged_counts() {
         let spec = ringfort_commands::table::lookup(b"get").unwrap();
-        let (mut a, mut b) = (CommandStats::new(), CommandStats::new());
+        let (mut a, mut b) = (CommandStats::default(), CommandStats::default());
         for _ in 0..99 {
             a.ran(spec, 1000, false);
         }
         b.ran(spec, 1_000_000, true);
-        a.merge(&b);
-        let counter = &a.commands[spec.id()];
+        let mut totals = a.totals();
+        totals.add(&b.totals());
+        let counter = totals.command(spec).unwrap();
         assert_eq!((counter.calls, counter.failed), (100, 1));
         assert!((1000..1300).contains(&counter.percentile_ns(50.0)));
         assert!((1_000_000..1_300_000).contains(&counter.percentile_ns(100.0)));
@@ -201,9 +242,21 @@ mod tests {
     }
 
     #[test]
+    fn totals_have_only_the_used_commands() {
+        let [get, set] =
+            [b"get", b"set"].map(|name| ringfort_commands::table::lookup(name).unwrap());
+        let mut stats = CommandStats::default();
+        stats.ran(get, 1000, false);
+        stats.rejected(set);
+        let mut names: Vec<&str> = stats.totals().commands().map(|(spec, _)| spec.name).collect();
+        names.sort_unstable();
+        assert_eq!(names, ["get", "set"]);
+    }
+
+    #[test]
     fn the_last_bucket_counts_all_longer_calls() {
         let spec = ringfort_commands::table::lookup(b"get").unwrap();
-        let mut stats = CommandStats::new();
+        let mut stats = CommandStats::default();
         for ns in [1000, 1 << 50, 1 << 60] {
             stats.ran(spec, ns, false);
         }
@@ -213,7 +266,7 @@ mod tests {
 
     #[test]
     fn errors_are_counted_by_code_and_bounded() {
-        let mut stats = CommandStats::new();
+        let mut stats = CommandStats::default();
         stats.error(b"WRONGTYPE Operation");
         for code in 0..1000 {
             stats.error(format!("E{code} x").as_bytes());
@@ -227,7 +280,7 @@ mod tests {
     /// counted under their code, and the others as overflow.
     #[test]
     fn errors_beyond_the_limit_are_still_counted() {
-        let mut stats = CommandStats::new();
+        let mut stats = CommandStats::default();
         for code in 0..ERROR_CODES_MAX + 5 {
             stats.error(format!("E{code} x").as_bytes());
         }

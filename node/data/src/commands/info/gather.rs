@@ -7,7 +7,7 @@ use ringfort_engine::WorkerStats;
 use ringfort_engine::pubsub::PubSubFigures;
 use ringfort_engine::tier::TierCounters;
 use ringfort_heap::thread_bytes;
-use ringfort_server::command_stats::CommandStats;
+use ringfort_server::command_stats::CommandTotals;
 use ringfort_server::tasks::{Steps, call_on, tasks_on_all_workers};
 use ringfort_server::{METERS, ServerStats};
 use ringfort_store::Database;
@@ -120,7 +120,7 @@ pub struct Summary {
     /// passes. `defrag_running_ms` is their longest duration.
     pub defrag_cpu_percent: u32,
     pub defrag_running_ms: u64,
-    pub commands: CommandStats,
+    pub commands: CommandTotals,
 }
 
 impl Summary {
@@ -157,11 +157,11 @@ impl Summary {
 
     async fn of_worker(worker: WorkerHandle, is_by_command: bool, mut steps: Steps) -> Summary {
         let mut summary = Summary::of_counters(&worker.borrow());
-        if is_by_command {
-            summary.commands.merge(worker.borrow().server().command_stats());
+        summary.commands = if is_by_command {
+            worker.borrow().server().command_stats().totals()
         } else {
-            summary.commands.merge_errors(worker.borrow().server().command_stats());
-        }
+            worker.borrow().server().command_stats().error_totals()
+        };
         let databases = worker.borrow().keyspace().databases.len();
         for number in 0..databases {
             steps.next().await;
@@ -185,7 +185,7 @@ impl Summary {
                 enters: worker.server().sockets().stats().polls,
                 memory_bytes: thread_bytes() as i64,
                 error_replies: commands.error_replies,
-                commands_ns: commands.commands.iter().map(|command| command.ns).sum(),
+                commands_ns: commands.commands_ns(),
                 log_offset: worker.node().replication.log_written_to(),
                 ..WorkerSummary::default()
             }],
@@ -263,7 +263,7 @@ impl Summary {
         self.handed_over_bytes += other.handed_over_bytes;
         self.defrag_cpu_percent = self.defrag_cpu_percent.max(other.defrag_cpu_percent);
         self.defrag_running_ms = self.defrag_running_ms.max(other.defrag_running_ms);
-        self.commands.merge(&other.commands);
+        self.commands.add(&other.commands);
     }
 
     /// Returns the sum of one counter over all workers.

@@ -12,7 +12,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use gather::Summary;
 use memory::MemoryFigures;
-use ringfort_commands::table::rows;
 use ringfort_config::{Config, Percentiles};
 use ringfort_queries::Call;
 use ringfort_resp::args::OwnedArgs;
@@ -393,10 +392,7 @@ impl Info<'_> {
     }
 
     fn command_stats(&self, text: &mut String) {
-        for (spec, counter) in rows::ALL.iter().zip(&self.summary.commands.commands) {
-            if counter.calls + counter.rejected + counter.failed == 0 {
-                continue;
-            }
+        for (spec, counter) in self.summary.commands.commands() {
             let us = counter.ns / 1000;
             let each = if counter.calls > 0 {
                 counter.ns as f64 / 1000.0 / counter.calls as f64
@@ -421,7 +417,7 @@ impl Info<'_> {
 
     fn latency_stats(&self, text: &mut String) {
         let percentiles = &self.config.monitoring.latency_tracking_info_percentiles.0;
-        for (spec, counter) in rows::ALL.iter().zip(&self.summary.commands.commands) {
+        for (spec, counter) in self.summary.commands.commands() {
             if counter.histogram.is_empty() {
                 continue;
             }
