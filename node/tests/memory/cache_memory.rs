@@ -55,20 +55,40 @@ fn key_count(client: &mut Client) -> i64 {
     client.run("DBSIZE").integer()
 }
 
+/// Lowers `maxmemory` to `bytes` below the used memory, and returns how many keys that evicts.
+fn evict_by_lower_limit(client: &mut Client, bytes: u64) -> i64 {
+    // With this tenacity, eviction ends before its worker runs the next command.
+    assert_eq!(client.run("CONFIG SET maxmemory-eviction-tenacity 100"), Reply::ok());
+    let keys_before = key_count(client);
+    let limit = used_memory(client) - bytes;
+    assert_eq!(client.run(&format!("CONFIG SET maxmemory {limit}")), Reply::ok());
+    // Not INFO: if it ran during the eviction, more keys would go for its memory.
+    eventually("keys are evicted", || Some(keys_before - key_count(client)).filter(|it| *it > 0))
+}
+
 /// Regression: each worker began to evict while the others still had the old configuration.
 #[test]
 fn a_lower_limit_evicts_nothing_for_the_old_configuration() {
     let node = cache(4, 0).node();
     let mut client = node.connect();
     write_strings(&mut client, "key", 1_000, 400_000);
-    let limit = used_memory(&mut client) - 40_000;
-    assert_eq!(client.run(&format!("CONFIG SET maxmemory {limit}")), Reply::ok());
-    eventually("the node is within its limit", || {
-        (used_memory(&mut client) <= limit).then_some(())
-    });
-    // 40 keys for the limit, and about 10 for the state that eviction allocates.
-    let evicted = number(&node, "evicted_keys");
-    assert!(evicted < 58, "{evicted} keys were evicted");
+    // The first rounds also make room for state that eviction and INFO allocate once.
+    let evicted = [(); 5].map(|()| evict_by_lower_limit(&mut client, 40_000));
+    assert!(evicted.iter().any(|keys| (35..=40).contains(keys)), "evicted keys: {evicted:?}");
+}
+
+/// Regression: INFO copied each worker's counters of all commands, used or not.
+#[test]
+fn info_evicts_nothing_from_a_full_cache() {
+    let node = cache(4, 0).option("--hz", "500").node();
+    let mut client = node.connect();
+    write_strings(&mut client, "key", 1_000, 400_000);
+    evict_by_lower_limit(&mut client, 40_000);
+    let keys_before = key_count(&mut client);
+    for _ in 0..200 {
+        assert!(client.run("INFO everything").text().contains("cmdstat_set"));
+    }
+    assert_eq!(key_count(&mut client), keys_before);
 }
 
 /// Regression: memory that one worker frees must be reused by the others, and size classes must not
