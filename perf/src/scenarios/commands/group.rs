@@ -1,7 +1,7 @@
 //! The groups of workloads, and the selection of workloads with `--only`.
 
 use super::workload::Workload;
-use super::{applications, table};
+use super::{applications, libraries, table};
 use crate::error::Failure;
 
 /// A table of workloads that the report summarizes separately.
@@ -16,6 +16,7 @@ pub struct Group {
 pub const GROUPS: &[Group] = &[
     Group { name: "command-set", workloads: table::WORKLOADS },
     Group { name: "applications", workloads: applications::WORKLOADS },
+    Group { name: "libraries", workloads: libraries::WORKLOADS },
 ];
 
 impl Group {
@@ -80,6 +81,7 @@ mod tests {
     #[test]
     fn only_selects_a_group_or_one_whole_name() {
         assert_eq!(selected_names("applications").len(), applications::WORKLOADS.len());
+        assert_eq!(selected_names("libraries").len(), libraries::WORKLOADS.len());
         assert_eq!(selected_names("=SINTERCARD of 2000"), ["SINTERCARD of 2000"]);
         assert!(select(&["=SINTERCARD".into()]).is_err());
     }

@@ -387,8 +387,8 @@ fn count_replies(counter: &mut ReplyCounter, bytes: &[u8]) -> Result<ReplyCounts
 mod tests {
     use super::*;
     use crate::machine::allowed_cpus;
-    use crate::scenarios::commands::flush;
     use crate::scenarios::commands::workload::row;
+    use crate::scenarios::commands::{flush, libraries};
     use crate::server::{Program, Server, find_on_path};
 
     const PASSING: &[Workload] = &[
@@ -433,7 +433,7 @@ mod tests {
         let cpus = allowed_cpus().unwrap();
         let server = Server::start(&program, &cpus, &["--bind", "127.0.0.1"]).unwrap();
         let deployed = DeployedServer::standalone(server);
-        for workload in PASSING {
+        for workload in PASSING.iter().chain(libraries::WORKLOADS) {
             let result = measure(workload, &deployed);
             assert!(result.is_ok(), "{}: {result:?}", workload.name);
         }
