@@ -49,6 +49,9 @@ pub trait KeyAccess: Scheduler + LockHolder {
         requester: Requester,
     ) -> impl Future<Output = Result<TaskGuard, Error>>;
 
+    /// Returns whether the node's own work, such as the primary's stream, waits for stripes here.
+    fn awaits_stripes(&mut self) -> bool;
+
     fn unlock_parked(&mut self, parked: ParkedStripes);
 
     fn queued_work(&mut self) -> &mut QueuedWork;
@@ -104,6 +107,10 @@ impl<N: Node> KeyAccess for Worker<N> {
         requester: Requester,
     ) -> impl Future<Output = Result<TaskGuard, Error>> {
         lock_or_refuse(worker, stripes, requester)
+    }
+
+    fn awaits_stripes(&mut self) -> bool {
+        !self.stripes_awaited_by(Requester::Node, 0).is_empty()
     }
 
     fn unlock_parked(&mut self, parked: ParkedStripes) {

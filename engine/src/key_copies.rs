@@ -25,7 +25,7 @@ impl KeyCopies {
         names: impl Iterator<Item = &'k [u8]>,
         context: Context,
     ) -> Box<KeyCopies> {
-        let tracker = context.caller.tracker.filter(|_| context.caller.caches);
+        let tracker = if context.caller.caches { context.caller.tracker } else { None };
         let keyspace = outside_dataset(worker, |worker| {
             let original = worker.keyspace_mut();
             let seed = original.next_random() | 1;

@@ -275,14 +275,17 @@ impl<N: Node> Worker<N> {
         waits.queue.push(request, stripes, is_unit, locks, now_us);
     }
 
-    /// Returns the stripes for which requests of this kind have waited for `waited_ms`. Also removes
-    /// the requests of tasks that have given up, whose reservations would delay others.
-    pub(crate) fn stripes_awaited_by(&mut self, wanted: Requester, waited_ms: u64) -> NumberSet {
+    /// Removes the requests of tasks that have given up, whose reservations would delay others.
+    pub(crate) fn cancel_abandoned_requests(&mut self) {
         let has_given_up =
             |request: &Request| matches!(request, Request::Task { grant, .. } if grant.is_closed());
         if self.stripe_waits_mut().queue.cancel(has_given_up) {
             self.post_all(Worker::wake_lock_queue);
         }
+    }
+
+    /// Returns the stripes for which requests of this kind have waited for `waited_ms`.
+    pub(crate) fn stripes_awaited_by(&mut self, wanted: Requester, waited_ms: u64) -> NumberSet {
         let since_us = self.server().now().mono_us.saturating_sub(waited_ms.saturating_mul(1000));
         let (waits, server) = self.stripe_waits_and_server();
         let mut awaited = NumberSet::default();
@@ -400,10 +403,10 @@ impl<N: Node> Worker<N> {
         requester: Requester,
     ) -> Option<Result<TaskGuard, Error>> {
         let Some(mut worker) = self.lock(stripes) else {
-            return self
-                .busy_error_for(stripes)
-                .filter(|_| requester == Requester::Client)
-                .map(Err);
+            return match requester {
+                Requester::Client => self.busy_error_for(stripes).map(Err),
+                _ => None,
+            };
         };
         // Log this worker's earlier writes to these stripes first.
         worker.publish_propagated();

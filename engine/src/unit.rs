@@ -173,7 +173,7 @@ impl<N: Node> Unit<N> {
     ) {
         if !self.client.caller.is_primary {
             // Copies have not been enough for a unit that starts again.
-            let keys = keys.filter(|_| !lost.any()).map(OwnedArgs::new);
+            let keys = if lost.any() { None } else { keys.map(OwnedArgs::new) };
             *self.state.conflict.borrow_mut() = Conflict::new(Progress::Repeatable, keys);
         }
     }

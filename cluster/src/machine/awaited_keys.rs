@@ -64,7 +64,7 @@ impl Machine {
         if !self.is_in_own_shard(claimant) {
             return self.stop_awaiting_keys(slots);
         }
-        let is_asynchronous_replica = self.myself().is_replica() && self.facts.period.is_none();
+        let is_asynchronous_replica = self.myself().is_replica() && !self.facts.is_synchronous();
         if !is_asynchronous_replica || !self.may_be_ringfort(claimant) {
             return;
         }

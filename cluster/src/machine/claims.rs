@@ -132,7 +132,7 @@ impl Machine {
     /// none, which would tell it and its replicas of a successor. That happens if it has returned
     /// its first slots, or a replica has missed their arrival. So the config epoch alone decides.
     pub(super) fn follow_newer_primary(&mut self, sender: NodeId, header: &Header) {
-        if header.primary.is_some() || self.facts.period.is_some() {
+        if header.primary.is_some() || self.facts.is_synchronous() {
             return;
         }
         let ours = self.my_primary().unwrap_or(self.myself());

@@ -49,7 +49,7 @@ impl Machine {
             + self.config.ping_replica_period_ms;
         // A synchronous member fetches the committed writes that it lacks.
         self.config.replica_validity_factor > 0
-            && self.facts.period.is_none()
+            && !self.facts.is_synchronous()
             && self.in_step_ms.is_none_or(|in_step_ms| self.now_ms > in_step_ms + allowed_ms)
     }
 }

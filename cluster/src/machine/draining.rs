@@ -89,7 +89,7 @@ impl Machine {
     /// its keys, including those of open slots.
     pub(super) fn may_leave_shard(&self) -> bool {
         // Only the leader of a synchronous shard knows its slots, and it needs the other members.
-        let decides = self.facts.period.is_none() || self.is_elected();
+        let decides = !self.facts.is_synchronous() || self.is_elected();
         self.config.allow_replica_migration
             && decides
             && self.state.migrating.is_empty()

@@ -25,13 +25,13 @@ impl Machine {
 
     /// Whether this node is a primary for the cluster, but not for its synchronous shard.
     pub(super) fn is_unelected(&self) -> bool {
-        self.myself().is_primary() && self.facts.period.is_some() && !self.is_elected()
+        self.myself().is_primary() && self.facts.is_synchronous() && !self.is_elected()
     }
 
     /// Whether this primary may act on something that its successors must know too: its committed
     /// log `contains` it, or its shard is asynchronous.
     pub(super) fn has_committed(&self, contains: impl FnOnce(&SlotRecord) -> bool) -> bool {
-        self.facts.period.is_none()
+        !self.facts.is_synchronous()
             || self.is_elected() && self.committed.as_ref().is_some_and(contains)
     }
 

@@ -239,6 +239,12 @@ pub struct DataFacts {
     pub is_stalled: bool,
 }
 
+impl DataFacts {
+    fn is_synchronous(&self) -> bool {
+        self.period.is_some()
+    }
+}
+
 /// State about another node that is local to this one and is not gossiped or persisted.
 #[derive(Debug, Default)]
 struct Peer {

@@ -214,7 +214,7 @@ impl Machine {
         let Some(claimed) = self.claimed_move.take() else { return };
         self.forget_old_decisions();
         self.decisions.accepted.insert(claimed.source_shard, claimed.name);
-        if self.facts.period.is_none() {
+        if !self.facts.is_synchronous() {
             let import = UnreplicatedImport { offset: claimed.offset, accepted_ms: self.now_ms };
             let was_waiting = self.unreplicated.replace(import).is_some();
             if !was_waiting && !self.has_replica_without_keys() {

@@ -427,7 +427,7 @@ impl Machine {
             return error("Source node is target node itself");
         }
         // An earlier primary's keys are older than those in the log, which they would replace.
-        if self.facts.period.is_some() && self.is_in_own_shard(source) {
+        if self.facts.is_synchronous() && self.is_in_own_shard(source) {
             return error("The source is in the target's synchronous shard");
         }
         if !self.peers[&source].is_ringfort {
@@ -522,7 +522,7 @@ impl Machine {
         };
         let is_busy = || self.slot_moves.iter().any(|each| !each.stage.has_ended());
         // In a synchronous shard, the successor finds the slots and their keys in its log.
-        let is_synchronous = self.facts.period.is_some();
+        let is_synchronous = self.facts.is_synchronous();
         if !myself.may_vote() || self.is_unconfirmed() || self.doubt.is_some() || is_synchronous {
             return;
         }

@@ -23,6 +23,8 @@ pub enum ErrorKind {
     Loading,
     /// A replica without a link to its primary is configured not to serve stale data.
     PrimaryDown,
+    /// The whole cluster is down, as opposed to one slot.
+    ClusterDown,
     /// The client should look for another primary, so its connection is closed.
     Unavailable,
     /// A value is in the tier, and cannot be read from there.

@@ -37,9 +37,10 @@ impl Restrictions {
     }
 
     pub fn set(&self, cause: Cause, is_active: bool) {
+        let Causes(bit) = Causes::of(cause);
         match is_active {
-            true => self.causes.fetch_or(1 << cause as u32, Relaxed),
-            false => self.causes.fetch_and(!(1 << cause as u32), Relaxed),
+            true => self.causes.fetch_or(bit, Relaxed),
+            false => self.causes.fetch_and(!bit, Relaxed),
         };
     }
 

@@ -192,11 +192,10 @@ impl<N: Node> ScriptHost<'_, N> {
         if !holds_node {
             let stripes = worker.stripes_of(command);
             let locked = worker.add_keys(&stripes, command.keys(), self.narrowed.map(|it| it.id()));
-            let reservations = worker.keyspace().lock_set().reservations();
             match locked {
                 // Their holders wait for nothing, and end soon.
                 Err(Refusal::Busy | Refusal::Parked) => return Err(HostCallStatus::Again),
-                Ok(()) if !stripes.iter().any(|it| reservations.is_for_blocked_clients(it)) => {}
+                Ok(()) if !worker.is_kept_for_blocked(&stripes) => {}
                 Ok(()) | Err(Refusal::Locked) => return Err(self.ask_for_all_stripes()),
             }
         }
@@ -335,13 +334,11 @@ impl<N: Node> ScriptHost<'_, N> {
             })?;
         }
         let admitted = worker.admit_under(progress.admission.as_deref(), command, database, caller);
-        let permit = admitted.map_err(|error| {
-            match error.0.starts_with("CLUSTERDOWN The cluster is down") {
-                true => Error::new(
-                    "ERR Script attempted to execute a command while the cluster is down",
-                ),
-                false => NON_LOCAL_KEY,
+        let permit = admitted.map_err(|error| match error.kind() {
+            ErrorKind::ClusterDown => {
+                Error::new("ERR Script attempted to execute a command while the cluster is down")
             }
+            _ => NON_LOCAL_KEY,
         })?;
         if worker.is_clustered() {
             if self.has_lost_slot(&command) {

@@ -41,6 +41,8 @@ pub struct RunningScript {
     pub by_primary: bool,
     /// The script has run for `busy-reply-threshold`, so clients that need its stripes get BUSY.
     pub is_busy: AtomicBool,
+    /// SCRIPT KILL or FUNCTION KILL waits for the script's end. Set before it looks the script up.
+    pub is_awaited: AtomicBool,
     /// The frozen clock of a script that cannot restart. It may still need any key that expires later.
     pub keeps_from_ms: AtomicI64,
     pub fate: KillState,
@@ -144,8 +146,9 @@ impl<N: Node> Worker<N> {
         let Some(ended) = ended else { return };
         lock(&self.shared().running).retain(|running| !Arc::ptr_eq(running, &ended));
         self.update_busy();
-        // SCRIPT KILL may be waiting for the script.
-        wake_all(self);
+        if ended.is_awaited.load(Relaxed) {
+            wake_all(self);
+        }
     }
 
     /// Starts or ends the hold that makes commands check for busy scripts.
@@ -214,7 +217,7 @@ impl<N: Node> Worker<N> {
         busy.find(has).map(|running| running.busy())
     }
 
-    fn is_kept_for_blocked(&self, stripes: &NumberSet) -> bool {
+    pub(super) fn is_kept_for_blocked(&self, stripes: &NumberSet) -> bool {
         let reservations = self.keyspace().lock_set().reservations();
         stripes.iter().any(|stripe| reservations.is_for_blocked_clients(stripe))
     }
@@ -253,6 +256,7 @@ mod tests {
             stripes: Mutex::default(),
             by_primary: false,
             is_busy: false.into(),
+            is_awaited: false.into(),
             keeps_from_ms: i64::MAX.into(),
             fate: KillState::new(has_written),
         }

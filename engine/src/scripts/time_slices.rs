@@ -417,6 +417,7 @@ impl<N: Node> Worker<N> {
                 stripes: stripes.into(),
                 by_primary: run.progress.context.caller.is_primary,
                 is_busy: false.into(),
+                is_awaited: false.into(),
                 keeps_from_ms: i64::MAX.into(),
                 fate: KillState::new(run.progress.done == Progress::Written),
             });

@@ -54,6 +54,7 @@ pub(super) struct Execution {
     user: Option<Arc<User>>,
     pub watched: WatchedKeys,
     is_aborted: bool,
+    has_promoted: bool,
     pub now: i64,
     /// `None` if the cluster checks must be repeated for each command.
     permit: Option<Permit>,
@@ -161,6 +162,26 @@ impl Execution {
         client.with_session(|_, _, connection| connection.session_mut().database = self.database);
     }
 
+    /// Whether the transaction has stopped at a promotion between commands on data, and can start
+    /// again after it. Later writes would fail if the promotion were postponed.
+    pub fn starts_again_after_promotion(&mut self, progress: Progress) -> bool {
+        let command = self.stopped_at().get();
+        let is_promotion = matches!(command.spec.handler, Handler::Node(NodeCommand::Replicaof))
+            && command.args.is(1, "no");
+        let earlier = self.commands().take(self.next - 1);
+        let is_repeatable = |it: Command| Progress::after(it.spec) == Progress::Repeatable;
+        let uses_data = |it: Command| it.spec.uses_data();
+        let starts_again = is_promotion
+            && progress != Progress::Written
+            && self.watched.is_empty()
+            && earlier.clone().all(is_repeatable)
+            && earlier.clone().any(uses_data)
+            && self.remaining().any(uses_data);
+        drop(earlier);
+        // A promotion that has failed is not tried again here.
+        starts_again && !std::mem::replace(&mut self.has_promoted, true)
+    }
+
     /// Postpones the command at which the transaction has stopped, if it would otherwise separate two
     /// commands on data, or demote a primary before one. Returns whether it has.
     pub fn postpone(&mut self, must_unlock: bool, is_replica: bool) -> bool {
@@ -230,9 +251,7 @@ impl Execution {
         unit.keep_exclusive(exclusive);
         let is_repeatable =
             |command: Command| Progress::after(command.spec) == Progress::Repeatable;
-        let only_reads_keys = !self.contents.needs_node
-            && !self.contents.writes()
-            && self.commands().all(is_repeatable);
+        let only_reads_keys = !self.contents.needs_node && self.commands().all(is_repeatable);
         let keys = only_reads_keys.then(|| self.commands().flat_map(|command| command.keys()));
         unit.allow_yielding(keys, self.lost);
         unit

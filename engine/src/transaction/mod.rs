@@ -6,7 +6,8 @@
 //!
 //! A change of the node's role or cluster waits for work that needs those locks, so the transaction
 //! must unlock for it. No other client writes meanwhile. Such a command never runs between two
-//! commands on data, which therefore stay atomic: it is postponed until after the last.
+//! commands on data, which therefore stay atomic: it is postponed until after the last. A promotion
+//! that follows only reads runs at once instead, and the transaction then starts again.
 
 mod execution;
 
@@ -279,7 +280,11 @@ async fn finish<N: Node>(mut unit: Unit<N>, mut execution: Execution, mut step: 
     while step != Step::Done {
         let must_unlock = step == Step::NeedsTask && must_unlock(&unit, execution.stopped_at());
         let is_replica = handle.borrow().keyspace().settings.is_replica;
-        if step == Step::NeedsTask && !execution.postpone(must_unlock, is_replica) {
+        if must_unlock && is_replica && execution.starts_again_after_promotion(unit.progress()) {
+            let command = execution.stopped_at().clone();
+            (unit, _) = run_in_task(unit, &mut execution, command).await;
+            execution.rewind(&mut unit.client);
+        } else if step == Step::NeedsTask && !execution.postpone(must_unlock, is_replica) {
             let command = execution.stopped_at().clone();
             let answer;
             (unit, answer) = run_in_task(unit, &mut execution, command).await;

@@ -14,7 +14,7 @@ use ringfort_cluster::slots::SlotSet;
 use ringfort_cluster::state::Node;
 use ringfort_cluster::view::{Address, Client, View};
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_resp::error::Error;
+use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_resp::slot::{SLOTS, Slot};
 
 #[derive(Clone, Debug)]
@@ -248,12 +248,11 @@ impl ringfort_engine::SlotMap for SlotMap {
         if owner == NOBODY {
             return Some(Error::new("CLUSTERDOWN Hash slot not served"));
         }
+        let down = |text| Some(Error::new(text).with_kind(ErrorKind::ClusterDown));
         match self.service {
-            Service::Nothing => return Some(Error::new("CLUSTERDOWN The cluster is down")),
+            Service::Nothing => return down("CLUSTERDOWN The cluster is down"),
             Service::Reads if writes => {
-                return Some(Error::new(
-                    "CLUSTERDOWN The cluster is down and only accepts read commands",
-                ));
+                return down("CLUSTERDOWN The cluster is down and only accepts read commands");
             }
             Service::Reads | Service::Everything => {}
         }

@@ -205,6 +205,9 @@ pub struct Replication {
     log_end_seen: u64,
     /// The replication log's end offset after this worker last appended to it.
     log_written_to: u64,
+    /// At its last periodic check, the link had unread input and was waiting for locks. What it
+    /// applies until the next check does not count as progress.
+    is_link_starved: bool,
     /// When this worker last found the snapshot and replica buffers too large for the container's
     /// memory limit, in monotonic milliseconds.
     buffers_limited_ms: u64,
@@ -233,6 +236,7 @@ impl Replication {
             readers: Vec::new(),
             log_end_seen: 0,
             log_written_to: 0,
+            is_link_starved: false,
             buffers_limited_ms: 0,
             held: Vec::new(),
             gate: Default::default(),

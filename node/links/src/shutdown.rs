@@ -8,7 +8,8 @@ use crate::role::close_link;
 use crate::synchronous::driver::{reopen_link, step_locked};
 use crate::{Context, Shared};
 
-/// Keeps the log and its ID unchanged while the data is stored. The caller must have paused writes.
+/// Keeps the primary and elections from changing the log and its ID while the data is stored. The
+/// caller pauses the writes of clients.
 pub struct ClosedLink<'a> {
     /// A candidate that won its election meanwhile would append to its log.
     _role_changes: AsyncMutexGuard<'a>,

@@ -185,12 +185,18 @@ impl Causes {
     }
 
     #[inline]
+    pub fn of(cause: Cause) -> Causes {
+        Causes(1 << cause as u32)
+    }
+
+    #[inline]
     pub fn has(self, cause: Cause) -> bool {
-        self.0 & 1 << cause as u32 != 0
+        self.0 & Causes::of(cause).0 != 0
     }
 
     pub fn set(&mut self, cause: Cause, is_active: bool) {
-        self.0 = self.0 & !(1 << cause as u32) | u64::from(is_active) << cause as u32;
+        let Causes(bit) = Causes::of(cause);
+        self.0 = if is_active { self.0 | bit } else { self.0 & !bit };
     }
 
     /// Returns the first of the causes that forbids one of `actions`.

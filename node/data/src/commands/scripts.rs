@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_commands::table::Command;
 use ringfort_engine::locks::all_stripes;
@@ -67,6 +68,7 @@ fn check_flush_mode(args: &Args, text: &str) -> Result<(), Error> {
 /// of the running scripts has, or all of those have ended. Redis would not read the command earlier.
 async fn busy_scripts(client: &Client) -> Vec<Arc<RunningScript>> {
     let mut scripts = lock(&client.worker.borrow().shared().running).clone();
+    scripts.iter().for_each(|script| script.is_awaited.store(true, Relaxed));
     loop {
         let (now_ms, threshold_ms) = {
             let worker = client.worker.borrow();

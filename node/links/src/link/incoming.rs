@@ -403,7 +403,8 @@ pub(super) fn resume_receiving(cx: &mut impl Context) {
 /// Leaves or reenters the loading state, for a sync whose RDB is incomplete.
 pub(super) fn set_load_suspended(cx: &mut impl Context, is_suspended: bool) {
     if let Some(mode) = incoming(cx).map(|sync| sync.loading_mode) {
-        cx.replication().shared.persistence.set_loading_mode(mode.filter(|_| !is_suspended));
+        let mode = if is_suspended { None } else { mode };
+        cx.replication().shared.persistence.set_loading_mode(mode);
     }
 }
 

@@ -16,8 +16,9 @@
 //! stream begins. A synchronous replica also sends one whenever it has applied something, or with
 //! `appendfsync always` whenever it has synced something.
 //!
-//! A replica that has input but applies none is **stalled**. It then sends no periodic
-//! acknowledgement, so that its primary does not count it as good.
+//! A replica that has input but applies none is **stalled**, and so is one that falls behind because
+//! it nearly always waits for locks. It then sends no periodic acknowledgement, so that its primary
+//! does not count it as good.
 //!
 //! **Closing.** The primary may have acknowledged every write that it has sent, and may be gone. So a
 //! link that ends, for whatever reason, first shuts its socket down, reads what has arrived there,
@@ -315,7 +316,9 @@ fn log_applied(cx: &mut impl Context, bytes: &[u8], database: usize) {
         log_with_records(cx, bytes);
     }
     cx.stream_mut().database = database;
-    cx.replication().shared.progress_ms.store(cx.now().mono_ms(), Relaxed);
+    if !cx.replication().is_link_starved {
+        cx.replication().shared.progress_ms.store(cx.now().mono_ms(), Relaxed);
+    }
     log_grew(cx);
 }
 
@@ -434,7 +437,10 @@ pub fn may_close_link<C: Context>(
     connection: &mut Connection<C>,
 ) -> bool {
     let is_finished = is_finished(connection);
-    let Some(link) = connection.kind_mut().link_mut().filter(|_| !is_finished) else { return true };
+    if is_finished {
+        return true;
+    }
+    let Some(link) = connection.kind_mut().link_mut() else { return true };
     if !std::mem::replace(&mut link.closing, true) {
         cx.server_mut().sockets_mut().hang_up(connection.slot());
     }
@@ -558,10 +564,12 @@ pub fn watch_link(cx: &mut impl Context) {
 /// Counts having nothing to apply as progress, and reports a stalled link that has ended.
 fn note_progress(cx: &mut impl Context) {
     let link = cx.replication().link_index.and_then(|index| cx.server_mut().connection(index));
+    let has_backlog = link.as_ref().is_some_and(|connection| connection.is_receiving_paused());
     let is_waiting = link.is_some_and(|connection| {
         connection.kind().link().is_some_and(PrimaryLink::is_streaming)
             && has_pending_commands(connection)
     });
+    cx.replication_mut().is_link_starved = has_backlog && cx.awaits_stripes();
     let now_ms = cx.now().mono_ms();
     if !is_waiting {
         cx.replication().shared.progress_ms.store(now_ms, Relaxed);
