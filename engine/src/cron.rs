@@ -70,7 +70,7 @@ impl<N: Node> Worker<N> {
 
     /// Runs the timer-driven work: expiry, eviction, defragmentation and statistics.
     pub(crate) fn run_periodic_cron(&mut self) {
-        self.cancel_abandoned_requests();
+        self.review_lock_queue();
         self.report_conflicts();
         self.run_active_expiry(None);
         epoch::collect();

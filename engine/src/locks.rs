@@ -7,8 +7,6 @@
 //! awaits, and it can lend each stripe to its owner worker. Parking all stripes stops all key access
 //! on the node.
 
-use std::sync::Arc;
-
 use ringfort_commands::table::Command;
 use ringfort_core::keyspace::effects::Effects;
 use ringfort_core::keyspace::guards::{Loan, LockHolder, LockedKeys, ParkedStripes, StripeGuard};
@@ -19,16 +17,16 @@ use ringfort_resp::slot::{STRIPES, slot_of};
 use ringfort_server::conditions::until;
 use ringfort_server::holds::Actions;
 use ringfort_server::tasks::{on_all_workers, on_worker};
-use ringfort_server::{ConnectionId, Flow, Handle, Scheduler, Wait, input};
-use ringfort_store::lock_queue::{LockQueue, Place};
+use ringfort_server::{ConnectionId, Flow, Handle, Wait, input};
+use ringfort_store::lock_queue::{LockQueue, Place, RequestKind};
 use ringfort_store::number_set::NumberSet;
-use ringfort_store::{KeyChanges, KeyLockId, KeySet, Priority, Refusal};
+use ringfort_store::{Exclusive, KeyChanges, KeyLockId, KeySet, Priority, Refusal};
 use tokio::sync::oneshot;
 
 use crate::conflicts::Requester;
 use crate::key_access::KeyAccess;
 use crate::node::Node;
-use crate::unit::Exclusive;
+
 use crate::worker::{Worker, WorkerHandle};
 
 /// A worker that holds the locks of one atomic unit. Dropping it commits the unit, and then unlocks.
@@ -47,7 +45,7 @@ impl<N: Node> LockHolder for Worker<N> {
         if !self.keyspace().lock_set().is_visiting() {
             ringfort_net::simulation::preempt();
         }
-        self.stripe_waits_mut().commands_together = 0;
+
         self.commit();
     }
 
@@ -56,20 +54,13 @@ impl<N: Node> LockHolder for Worker<N> {
     }
 }
 
-/// Ends a pipelined command, like dropping its guard. A few consecutive writes are logged together,
-/// which halves the cost; their stripes stay locked until then, or [`Worker::unlock_kept`].
+/// Ends a command, like dropping its guard. A very long write is logged only once its input has been
+/// freed, which saves a third copy. Its stripe stays locked until [`Worker::unlock_kept`].
 #[inline(always)]
 pub fn end_command<N: Node>(mut worker: Locked<N>) {
-    const COMMANDS_TOGETHER: u32 = 8;
-    if !worker.keyspace().propagated.is_empty()
-        && worker.stripe_waits().commands_together < COMMANDS_TOGETHER
-    {
-        worker.serve_waiters();
-        // After a visit, the next command would not check for locked keys.
-        if !worker.keyspace().lock_set().is_visiting() {
-            worker.stripe_waits_mut().commands_together += 1;
-            return worker.keep();
-        }
+    if worker.keyspace().propagated.has_reference() && !worker.keyspace().lock_set().is_visiting() {
+        worker.stripe_waits_mut().has_kept_locks = true;
+        return worker.keep();
     }
     worker.end();
 }
@@ -79,8 +70,10 @@ pub struct StripeWaits {
     queue: LockQueue<Request>,
     /// The priority of the request that is being retried. New requests have the last.
     priority: Priority,
-    /// The number of pipelined commands whose stripes are still locked; see [`end_command`].
-    commands_together: u32,
+    /// When that request began to wait.
+    since_us: Option<u64>,
+    /// See [`end_command`].
+    has_kept_locks: bool,
 }
 
 enum Request {
@@ -100,7 +93,12 @@ impl Request {
 
 impl Default for StripeWaits {
     fn default() -> Self {
-        StripeWaits { queue: LockQueue::default(), priority: Priority::LAST, commands_together: 0 }
+        StripeWaits {
+            queue: LockQueue::default(),
+            priority: Priority::LAST,
+            since_us: None,
+            has_kept_locks: false,
+        }
     }
 }
 
@@ -138,7 +136,7 @@ impl<N: Node> Worker<N> {
     }
 
     pub(crate) fn try_exclusive(&self) -> Option<Exclusive> {
-        Arc::clone(&self.shared().exclusive).try_lock_owned().ok()
+        self.keyspace().lock_set().try_lock_exclusive()
     }
 
     pub(crate) fn exclusive_with_all_stripes(&self) -> Exclusive {
@@ -157,8 +155,12 @@ impl<N: Node> Worker<N> {
         // Never wait for a lock while holding another one: that could deadlock.
         self.unlock_kept();
         let priority = self.stripe_waits().priority;
-        StripeGuard::try_lock(self, stripes)
-            .filter(|worker| worker.keyspace().lock_set().is_turn_of(stripes, priority))
+        let is_turn = |worker: &Self| worker.keyspace().lock_set().is_turn_of(stripes, priority);
+        // Only the second check is binding. The first keeps a hopeless attempt out of others' way.
+        if !is_turn(self) {
+            return None;
+        }
+        StripeGuard::try_lock(self, stripes).filter(|worker| is_turn(worker))
     }
 
     /// Like [`Worker::lock`], but is a guest in the stripes in which only other `keys` are locked.
@@ -212,12 +214,7 @@ impl<N: Node> Worker<N> {
     /// Tries to lock a single stripe. Returns `None` if it is locked or reserved.
     #[inline]
     pub fn lock_one(&mut self, stripe: usize) -> Option<Locked<'_, N>> {
-        if self.has_kept_locks() {
-            let worker = self.guard();
-            if worker.keyspace().lock_set().try_lock_once(stripe) {
-                worker.keep();
-            }
-        }
+        self.unlock_kept();
         let worker = self.guard();
         let locks = worker.keyspace().lock_set();
         let is_locked = locks.try_lock(stripe)
@@ -225,62 +222,79 @@ impl<N: Node> Worker<N> {
         is_locked.then_some(worker)
     }
 
-    #[inline]
-    fn has_kept_locks(&self) -> bool {
-        self.stripe_waits().commands_together > 0
-    }
-
-    /// Logs the pipelined writes that [`end_command`] has held back, and unlocks their stripes.
+    /// Logs the write that [`end_command`] has held back, and unlocks its stripe.
     #[inline]
     pub(crate) fn unlock_kept(&mut self) {
-        if self.has_kept_locks() {
+        if self.stripe_waits().has_kept_locks {
+            self.stripe_waits_mut().has_kept_locks = false;
             drop(self.guard());
         }
     }
 
     /// Whether [`Worker::retry_locks_if_due`] has something to do.
     pub(crate) fn has_locks_to_retry(&self) -> bool {
-        self.stripe_waits().queue.is_due() || self.keyspace().has_abandoned()
+        self.stripe_waits().queue.is_due(self.keyspace().lock_set())
+            || self.keyspace().has_abandoned()
     }
 
     /// Suspends a connection until the stripes that its next command needs may be free.
     #[cold]
     pub(crate) fn wait_for_stripes(&mut self, index: ConnectionId, stripes: &NumberSet) -> Flow {
-        self.suspend(index, stripes, false)
+        self.suspend(index, stripes, RequestKind::Plain)
     }
 
     /// Like [`Worker::wait_for_stripes`], for a transaction, script or long write.
     #[cold]
     pub(crate) fn wait_as_unit(&mut self, index: ConnectionId, stripes: &NumberSet) -> Flow {
-        self.suspend(index, stripes, true)
+        self.suspend(index, stripes, RequestKind::Unit)
     }
 
-    fn suspend(&mut self, index: ConnectionId, stripes: &NumberSet, is_unit: bool) -> Flow {
+    /// Like [`Worker::wait_as_unit`], for one that must also be [`Exclusive`].
+    #[cold]
+    pub(crate) fn wait_as_exclusive_unit(
+        &mut self,
+        index: ConnectionId,
+        stripes: &NumberSet,
+    ) -> Flow {
+        self.suspend(index, stripes, RequestKind::ExclusiveUnit)
+    }
+
+    /// Whether the command that is being retried has waited for so long that it must lock all stripes.
+    /// Tickets cover neither the exclusive lock nor a script's undeclared keys, so it could starve.
+    pub(crate) fn has_lost_patience(&self) -> bool {
+        const PATIENCE_US: u64 = 200_000;
+        let now_us = self.server().now().mono_us;
+        self.stripe_waits().since_us.is_some_and(|since_us| now_us >= since_us + PATIENCE_US)
+    }
+
+    fn suspend(&mut self, index: ConnectionId, stripes: &NumberSet, kind: RequestKind) -> Flow {
         self.stats_mut().lock_waits += 1;
-        self.enqueue(Request::Connection(index), *stripes, is_unit);
+        self.enqueue(Request::Connection(index), *stripes, kind);
         Flow::Wait(Wait::Stripes)
     }
 
     /// Removes a closing connection from the lock queue, so that its reservation ends and a new
     /// connection with the same index does not inherit its place.
     pub(crate) fn stop_waiting_for_stripes(&mut self, index: ConnectionId) {
-        if self.stripe_waits_mut().queue.cancel(|request| request.is_of_connection(index)) {
-            self.post_all(Worker::wake_lock_queue);
-        }
+        self.stripe_waits_mut().queue.cancel(|request| request.is_of_connection(index));
     }
 
-    fn enqueue(&mut self, request: Request, stripes: NumberSet, is_unit: bool) {
+    fn enqueue(&mut self, request: Request, stripes: NumberSet, kind: RequestKind) {
         let now_us = self.server().now().mono_us;
         let (waits, locks) = self.stripe_waits_and_locks();
-        waits.queue.push(request, stripes, is_unit, locks, now_us);
+        waits.queue.push(request, stripes, kind, locks, now_us);
     }
 
-    /// Removes the requests of tasks that have given up, whose reservations would delay others.
-    pub(crate) fn cancel_abandoned_requests(&mut self) {
+    /// Removes the requests of tasks that have given up, whose reservations would delay others. Also
+    /// retries the others, because a release may have woken a worker that is too busy to pass its turn
+    /// on. Runs periodically.
+    pub(crate) fn review_lock_queue(&mut self) {
         let has_given_up =
             |request: &Request| matches!(request, Request::Task { grant, .. } if grant.is_closed());
-        if self.stripe_waits_mut().queue.cancel(has_given_up) {
-            self.post_all(Worker::wake_lock_queue);
+        let queue = &mut self.stripe_waits_mut().queue;
+        queue.cancel(has_given_up);
+        if !queue.is_empty() {
+            queue.wake();
         }
     }
 
@@ -308,9 +322,7 @@ impl<N: Node> Worker<N> {
     /// been served. An empty set ends that.
     pub(crate) fn reserve_for_blocked_clients(&mut self, stripes: NumberSet) {
         let (waits, locks) = self.stripe_waits_and_locks();
-        if waits.queue.reserve_for_blocked_clients(stripes, locks) {
-            self.post_all(Worker::wake_lock_queue);
-        }
+        waits.queue.reserve_for_blocked_clients(stripes, locks);
     }
 
     /// Makes the waiting connections, tasks and blocked clients retry their locks in the next event
@@ -324,7 +336,8 @@ impl<N: Node> Worker<N> {
     #[inline]
     pub(crate) fn retry_locks_if_due(&mut self) {
         // Taken first, because a blocked client that cannot be served makes the queue due again.
-        let is_due = self.stripe_waits_mut().queue.take_due();
+        let (waits, locks) = self.stripe_waits_and_locks();
+        let is_due = waits.queue.take_due(locks);
         if self.keyspace().has_touched() {
             drop(self.guard());
         }
@@ -341,13 +354,17 @@ impl<N: Node> Worker<N> {
     fn retry_locks(&mut self) {
         let (mut round, waiting) = self.stripe_waits_mut().queue.begin_round();
         for (request, mut place) in waiting {
-            // A connection always tries, because its command may run as a guest.
+            // A connection with the same stripes may still run as a guest.
             if matches!(request, Request::Task { .. }) && round.would_fail_too(&place) {
                 round.keep_untried(request, place);
                 continue;
             }
             self.stripe_waits_mut().priority = round.priority_of(&place);
+            self.stripe_waits_mut().since_us = Some(place.since_us());
+            let would_fail =
+                round.would_fail(&place, self.keyspace().lock_set()) && !self.has_lost_patience();
             let still_waiting = match request {
+                request if would_fail => Some(request),
                 Request::Connection(index) => self.retry_connection(index, &mut place),
                 Request::Task { grant, requester } => {
                     self.retry_task(grant, place.stripes(), requester)
@@ -357,15 +374,15 @@ impl<N: Node> Worker<N> {
             match still_waiting {
                 None => round.leave(place),
                 Some(request) if self.busy_error_for(place.stripes()).is_some() => {
-                    round.keep_without_ticket(request, place, locks)
+                    round.keep_without_ticket(request, place)
                 }
                 Some(request) => round.keep(request, place, locks, self.server().now().mono_us),
             }
         }
-        self.stripe_waits_mut().priority = Priority::LAST;
-        if self.stripe_waits_mut().queue.end_round(round) {
-            self.post_all(Worker::wake_lock_queue);
-        }
+        let (waits, locks) = self.stripe_waits_and_locks();
+        waits.priority = Priority::LAST;
+        waits.since_us = None;
+        waits.queue.end_round(round, locks);
     }
 
     /// Runs a waiting connection's input. Returns its request if the same command still waits.
@@ -431,9 +448,7 @@ impl<N: Node> Worker<N> {
         if self.keyspace().has_touched() {
             parked.loan().with(self, Worker::commit);
         }
-        if parked.unlock(self.keyspace_mut()) {
-            self.post_all(Worker::wake_lock_queue);
-        }
+        parked.unlock(self.keyspace_mut());
     }
 }
 
@@ -490,7 +505,7 @@ pub(crate) async fn lock_or_refuse<N: Node>(
         return outcome;
     }
     let (grant, granted) = oneshot::channel();
-    worker.borrow_mut().enqueue(Request::Task { grant, requester }, stripes, false);
+    worker.borrow_mut().enqueue(Request::Task { grant, requester }, stripes, RequestKind::Plain);
     granted.await.expect("the worker keeps a request until it is answered")
 }
 

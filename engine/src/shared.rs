@@ -59,8 +59,7 @@ pub struct Shared {
     /// The databases that all workers share. Empty with a single worker, which keeps its own.
     pub(crate) databases: SharedKeyspace,
     pub key_waits: KeyWaits,
-    /// See [`Exclusive`](crate::unit::Exclusive).
-    pub(crate) exclusive: Arc<tokio::sync::Mutex<()>>,
+
     pub(crate) tier: Option<Arc<SharedTier>>,
 }
 
@@ -93,7 +92,7 @@ impl Shared {
             hash_seeds,
             databases: SharedKeyspace::new(if workers > 1 { databases } else { 0 }),
             key_waits: KeyWaits::default(),
-            exclusive: Arc::default(),
+
             tier,
         }
     }

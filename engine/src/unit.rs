@@ -17,10 +17,10 @@ use ringfort_core::keyspace::effects::Effects;
 use ringfort_core::keyspace::guards::LockedKeys;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
-use ringfort_server::Scheduler;
+
 use ringfort_server::tasks::sleep_ms;
-use ringfort_store::KeySet;
 use ringfort_store::number_set::NumberSet;
+use ringfort_store::{Exclusive, KeySet};
 
 use crate::client::Client;
 use crate::conflicts::{Conflict, LostAttempts, Progress};
@@ -29,11 +29,6 @@ use crate::locks::{Locked, TaskGuard, all_stripes};
 use crate::node::Node;
 use crate::node_commands;
 use crate::worker::Worker;
-
-/// The right to wait for further locks, and so to do without an undo log. One unit has it at a time.
-/// It takes it while it holds a lock, and drops it before its last one, so a unit that holds all
-/// stripes can always get it.
-pub type Exclusive = tokio::sync::OwnedMutexGuard<()>;
 
 /// The most units of one worker that read copies.
 const COPYING_UNITS_MAX: usize = 16;
@@ -69,10 +64,7 @@ impl Locks {
     fn commit<N: Node>(self, worker: &mut Worker<N>, effects: Effects) {
         match self {
             Locks::Stripes(guard, _) => guard.commit(worker, effects),
-            Locks::Keys(keys) => {
-                keys.unlock(worker).commit_unit(effects);
-                worker.post_all(Worker::wake_lock_queue);
-            }
+            Locks::Keys(keys) => keys.unlock(worker).commit_unit(effects),
             Locks::Copies(copies) => {
                 worker.commit_unit(effects);
                 copies.free(worker);
@@ -147,12 +139,7 @@ impl<N: Node> Unit<N> {
     /// to give them up.
     pub fn new(client: &Client<N>, locks: Locks) -> Self {
         let worker = &mut *client.worker.borrow_mut();
-        let mut first_stripes = None;
-        if matches!(locks, Locks::Keys(_)) {
-            // Older requests must learn that a unit has passed them.
-            worker.post_all(Worker::wake_lock_queue);
-            first_stripes = Some(locks.stripes(worker));
-        }
+        let first_stripes = matches!(locks, Locks::Keys(_)).then(|| locks.stripes(worker));
         let state = Rc::new(UnitState {
             client: client.clone(),
             locks: RefCell::new(Some(locks)),
@@ -279,7 +266,6 @@ impl<N: Node> Unit<N> {
         let locks = match self.state.locks.take().expect(HAS_LOCKS) {
             Locks::Stripes(guard, Some(keys)) if guard.is_owner() => {
                 let locks = Locks::Keys(guard.narrow(worker, keys));
-                worker.post_all(Worker::wake_lock_queue);
                 self.first_stripes.get_or_insert(locks.stripes(worker));
                 locks
             }
@@ -295,16 +281,14 @@ impl<N: Node> Unit<N> {
         let own = self.stripes();
         let handle = self.client.worker.clone();
         let mut ticket = handle.borrow().keyspace().lock_set().reservations().urgent_ticket();
-        ticket.wait_for(all_stripes());
+        ticket.update(all_stripes(), NumberSet::default());
         while !self.is_interrupted() && !self.try_widen() {
             // Another unit may run for long, and must not stop single commands.
             if handle.borrow().keyspace().lock_set().shared() == own {
-                ticket.reserve(all_stripes().without(&own));
+                ticket.update(all_stripes(), all_stripes().without(&own));
             }
             sleep_ms(&handle, 1).await;
         }
-        drop(ticket);
-        handle.borrow_mut().post_all(Worker::wake_lock_queue);
     }
 
     /// Ignores reservations, because their owners may be waiting for this unit.

@@ -84,6 +84,8 @@ impl<N: Node> Worker<N> {
                 seed,
             ),
         };
+        let waker = server.mailbox().waker().clone();
+        keyspace.lock_set().waiter().set_interrupt(move || waker.wake());
         keyspace.settings = settings.keyspace.clone();
         keyspace.settings.is_replica = shared.restrictions.has(Cause::Replica);
         keyspace.tracking.set_limit(settings.tracked_keys_max);

@@ -4,7 +4,7 @@
 // - A *transfer* is a read of a cache line that another thread wrote since this one last used it,
 //   or a write to a line that another thread has used since. The caches are infinite.
 // - A *mutex* is a 32-bit word that atomic instructions change from zero and back to zero. A
-//   *stripe lock* is a byte that an atomic instruction sets and a store clears.
+//   *stripe lock* is such a byte.
 //
 // A thread is counted from its call of a function whose name contains `resume_counting` to its call
 // of `pause_counting`. `print_counts` prints all counts and resets them.
@@ -97,14 +97,12 @@ static void release(Addr address, ULong *total) {
 
 static void on_read(Addr address, Addr code) { access_line(address, False, code); }
 
-static void on_write(Addr address, Addr code, UWord bytes) {
-    access_line(address, True, code);
-    if (bytes == 1) release(address, &stripe_instructions);
-}
+static void on_write(Addr address, Addr code) { access_line(address, True, code); }
 
 static void on_exchange(Addr address, Addr code, UWord bytes, UWord old, UWord new) {
     access_line(address, True, code);
     if (bytes == 4 && new == 0) release(address, &mutex_instructions);
+    if (bytes == 1 && new == 0) release(address, &stripe_instructions);
     if ((bytes == 4 || bytes == 1) && old == 0 && new != 0 && held_count < HELD_MAX) {
         held[held_count++] = (HeldLock){address, code, instructions};
     }
@@ -231,9 +229,7 @@ static IRSB *instrument(VgCallbackClosure *closure, IRSB *original, const VexGue
             IRExpr *address = statement->Ist.WrTmp.data->Iex.Load.addr;
             call_if_counting(block, on_read, mkIRExprVec_2(address, code));
         } else if (statement->tag == Ist_Store) {
-            IRExpr *bytes = size_of(block, statement->Ist.Store.data);
-            if (bytes->Iex.Const.con->Ico.U64 == 1) add_instructions(block, &pending);
-            call_if_counting(block, on_write, mkIRExprVec_3(statement->Ist.Store.addr, code, bytes));
+            call_if_counting(block, on_write, mkIRExprVec_2(statement->Ist.Store.addr, code));
         } else if (statement->tag == Ist_CAS) {
             IRCAS *exchange = statement->Ist.CAS.details;
             add_instructions(block, &pending);

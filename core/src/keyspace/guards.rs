@@ -198,13 +198,13 @@ impl ParkedStripes {
         }
     }
 
-    /// Unlocks the stripes, on the worker that parked them. Returns whether a worker may be waiting
-    /// for one. If a loan is in use, they count as abandoned once that ends.
-    pub fn unlock(self, keyspace: &mut Keyspace) -> bool {
+    /// Unlocks the stripes, on the worker that parked them. If a loan is in use, they count as
+    /// abandoned once that ends.
+    pub fn unlock(self, keyspace: &mut Keyspace) {
         assert!(Arc::ptr_eq(&self.0.abandoned, &keyspace.abandoned), "another worker parked them");
-        Arc::into_inner(self.0).is_some_and(|mut parked| {
-            keyspace.lock_set().free(&std::mem::take(&mut parked.stripes))
-        })
+        if let Some(mut parked) = Arc::into_inner(self.0) {
+            keyspace.lock_set().free(&std::mem::take(&mut parked.stripes));
+        }
     }
 }
 

@@ -105,6 +105,12 @@ impl PropagatedCommands {
         self.ends.push((db as u32, Targets::BOTH, self.bytes.len()));
     }
 
+    /// Whether the buffer refers to a stored string; see [`PropagatedCommands::set_by_reference`].
+    #[inline]
+    pub fn has_reference(&self) -> bool {
+        self.reference.is_some()
+    }
+
     /// Copies the string that the buffer refers to, if any, into its command.
     #[inline]
     pub fn copy_reference(&mut self) {
@@ -261,6 +267,15 @@ impl PropagatedCommands {
             start = end;
             (database as usize, commands)
         })
+    }
+
+    /// Returns the database and the encoding of the only command, if there is exactly one.
+    #[inline]
+    pub fn only_command(&self) -> Option<(usize, &[u8])> {
+        match self.ends[..] {
+            [(database, ..)] if self.reference.is_none() => Some((database as usize, &self.bytes)),
+            _ => None,
+        }
     }
 
     /// Returns the number of propagated commands in the buffer.

@@ -70,7 +70,9 @@ pub use expiry_index::ExpiryIndex;
 pub use garbage::DropSome;
 pub use journal::KeyJournal;
 pub use layout::ACCESS_MAX;
-pub use locks::{KeyLockId, KeySet, LockSet, Refusal, SavedLockSet, StripeLocks};
+pub use locks::{
+    Exclusive, KeyLockId, KeySet, LockSet, Refusal, SavedLockSet, StripeLocks, Waiter,
+};
 pub use point_read::{POINT_READ_BYTES_MAX, POINT_READ_KEYS_MAX, PointRead, PointReadLimits};
 pub use prefetch::{prefetch, prefetch_to_write};
 pub use reservations::Priority;

@@ -12,13 +12,14 @@
 //! A transaction, script or long write may become such a task. It therefore also waits for older
 //! requests that have not reserved its stripes, unless [`LockSet::admits_unit`].
 //!
-//! The worker retries its requests in **rounds**, oldest first. A request behind a reservation of
-//! its own worker takes no ticket, and shares the turn of the request in front. Otherwise the
-//! clients of a hot key would be served one at a time, with a wake-up between workers for each.
+//! The worker retries its requests in **rounds**, oldest first, when a release has woken it. A request
+//! behind a reservation of its own worker takes no ticket, and shares the turn of the request in
+//! front. Otherwise the clients of a hot key would be served one at a time, with a wake-up between
+//! workers for each.
 
 use ringfort_resp::slot::STRIPES;
 
-use super::locks::LockSet;
+use super::locks::{Awaited, LockSet};
 use super::number_set::NumberSet;
 use super::reservations::{Priority, Ticket, TicketKind};
 
@@ -26,11 +27,20 @@ use super::reservations::{Priority, Ticket, TicketKind};
 /// sooner, and a reservation would only prolong them.
 const PATIENCE_US: u64 = 1000;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestKind {
+    /// A single command, or a task.
+    Plain,
+    /// A transaction, script or long write.
+    Unit,
+    /// A unit that must be [`Exclusive`](crate::Exclusive).
+    ExclusiveUnit,
+}
+
 /// The stripes that a waiting request needs, and the state of its reservation.
 pub struct Place {
     stripes: NumberSet,
-    /// Whether the request is a transaction, script or long write.
-    is_unit: bool,
+    kind: RequestKind,
     since_us: u64,
     /// The stripes that suspended tasks have held since the request got its ticket.
     held_by_tasks: NumberSet,
@@ -42,29 +52,88 @@ impl Place {
         &self.stripes
     }
 
+    pub fn since_us(&self) -> u64 {
+        self.since_us
+    }
+
     fn priority(&self) -> Priority {
         self.ticket.as_ref().map_or(Priority::LAST, Ticket::priority)
     }
 
-    /// Whether the request is a unit that must not pass an older request. The end of that request,
-    /// or of the unit that has passed it, wakes the queue.
-    fn must_yield(&self, locks: &LockSet) -> bool {
-        self.is_unit && !locks.admits_unit(&self.stripes, self.priority())
+    /// Returns the last older request that this one must not pass, if it is a unit.
+    fn yields_to(&self, locks: &LockSet) -> Option<Priority> {
+        if self.kind == RequestKind::Plain || locks.reservations().is_empty() {
+            return None;
+        }
+        locks.ticket_in_the_way(&self.stripes, self.priority())
+    }
+
+    fn awaits_exclusive(&self, locks: &LockSet) -> bool {
+        self.kind == RequestKind::ExclusiveUnit && locks.is_exclusive_held()
+    }
+
+    /// Has the end of the request's obstacle wake the worker, and adds that obstacle to `awaited`.
+    /// Returns `false` if the worker must try again instead. The worker's earlier requests reserve
+    /// `own`.
+    fn wait(&self, locks: &LockSet, own: &NumberSet, awaited: &mut Awaited) -> bool {
+        let reservations = locks.reservations();
+        let is_behind = || {
+            let shares_turn = self.ticket.is_none() && self.stripes.meets(own);
+            shares_turn
+                || !reservations.is_empty()
+                    && reservations.wait_behind(&self.stripes, self.priority(), locks.waiter())
+        };
+        let mut key_locks = self.stripes;
+        let mut is_waiting = true;
+        if let Some(ticket) = self.yields_to(locks) {
+            // The key locks in that request's stripes decide whether this one may pass it.
+            key_locks = NumberSet::FULL;
+            is_waiting = reservations.wait_for(ticket, &self.stripes, locks.waiter());
+        } else if is_behind() {
+            // It can still become a guest.
+        } else if let Some(stripe) = locks.find_locked(&self.stripes) {
+            awaited.stripes.insert(stripe);
+            is_waiting = locks.wait_for_stripe(stripe);
+            // If the holder parks it later, that wakes the worker.
+            if !locks.is_parked(stripe) {
+                return is_waiting;
+            }
+        } else if self.kind == RequestKind::ExclusiveUnit {
+            awaited.exclusive = true;
+            return locks.wait_for_exclusive();
+        } else {
+            return false;
+        }
+        awaited.key_locks = awaited.key_locks.union(key_locks);
+        locks.wait_for_key_locks(key_locks) && is_waiting
+    }
+
+    fn is_like(&self, other: &Place) -> bool {
+        self.ticket.is_none() && self.stripes == other.stripes && self.kind == other.kind
     }
 }
 
 /// A worker's waiting requests of type `R`, oldest first.
 pub struct LockQueue<R> {
     waiting: Vec<(R, Place)>,
-    /// Reserves the stripes that serving this worker's ready blocked clients needs.
-    blocked_clients: Option<Ticket>,
-    /// Whether to run a round in the next event loop iteration.
+    /// The stripes that those requests reserve.
+    reserved: NumberSet,
+    /// The stripes that serving this worker's ready blocked clients needs, and their reservation.
+    blocked_clients: Option<(NumberSet, Ticket)>,
+    /// Whether to run a round in the next event loop iteration, even without a wake-up.
     is_due: bool,
+    is_in_round: bool,
 }
 
 impl<R> Default for LockQueue<R> {
     fn default() -> Self {
-        LockQueue { waiting: Vec::new(), blocked_clients: None, is_due: false }
+        LockQueue {
+            waiting: Vec::new(),
+            reserved: NumberSet::default(),
+            blocked_clients: None,
+            is_due: false,
+            is_in_round: false,
+        }
     }
 }
 
@@ -74,14 +143,15 @@ impl<R> LockQueue<R> {
         &mut self,
         request: R,
         stripes: NumberSet,
-        is_unit: bool,
+        kind: RequestKind,
         locks: &LockSet,
         now_us: u64,
     ) {
         let held_by_tasks = NumberSet::default();
-        let place = Place { stripes, is_unit, since_us: now_us, held_by_tasks, ticket: None };
-        let ahead = locks.reservations().ahead_of(&stripes, Priority::LAST);
-        self.is_due |= !locks.want(&stripes) && ahead.is_empty() && !place.must_yield(locks);
+        let place = Place { stripes, kind, since_us: now_us, held_by_tasks, ticket: None };
+        if !self.is_in_round && !self.is_due {
+            self.is_due = !place.wait(locks, &self.reserved, &mut Awaited::default());
+        }
         self.waiting.push((request, place));
     }
 
@@ -91,16 +161,16 @@ impl<R> LockQueue<R> {
     pub fn pop_if(&mut self, place: &mut Place, is_meant: impl FnOnce(&R) -> bool) -> Option<R> {
         let (request, again) = self.waiting.pop_if(|(request, _)| is_meant(request))?;
         place.stripes = again.stripes;
-        place.is_unit = again.is_unit;
+        place.kind = again.kind;
         Some(request)
     }
 
-    /// Removes the requests that satisfy `is_meant`. Returns whether a reservation has ended, in
-    /// which case the caller must wake all workers' queues.
-    #[must_use]
-    pub fn cancel(&mut self, is_meant: impl Fn(&R) -> bool) -> bool {
-        let cancelled = self.waiting.extract_if(.., |(request, _)| is_meant(request));
-        cancelled.filter(|(_, place)| place.ticket.is_some()).count() > 0
+    /// Removes the requests that satisfy `is_meant`.
+    pub fn cancel(&mut self, is_meant: impl Fn(&R) -> bool) {
+        let before = self.waiting.len();
+        self.waiting.retain(|(request, _)| !is_meant(request));
+        // Others may have shared their turn.
+        self.is_due |= self.waiting.len() < before;
     }
 
     /// Returns the requests that have been waiting since `since_us` or longer, with their stripes.
@@ -109,10 +179,14 @@ impl<R> LockQueue<R> {
         old.map(|(request, place)| (request, place.stripes))
     }
 
-    /// Whether a round is due. Otherwise the worker may sleep: it is told when a task unlocks a
-    /// stripe that it waits for, and when a reservation ends.
-    pub fn is_due(&self) -> bool {
-        self.is_due
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Whether a round is due. Otherwise the worker may sleep.
+    #[inline]
+    pub fn is_due(&self, locks: &LockSet) -> bool {
+        self.is_due || locks.waiter().is_woken()
     }
 
     /// Schedules a round.
@@ -121,46 +195,60 @@ impl<R> LockQueue<R> {
     }
 
     /// Returns whether a round is due, and clears that.
-    pub fn take_due(&mut self) -> bool {
-        std::mem::take(&mut self.is_due)
+    #[inline]
+    pub fn take_due(&mut self, locks: &LockSet) -> bool {
+        locks.waiter().take_woken() | std::mem::take(&mut self.is_due)
     }
 
     /// Takes out all requests. The caller retries them in order, and reports each outcome to the
     /// round.
     pub fn begin_round(&mut self) -> (Round<R>, Vec<(R, Place)>) {
+        self.is_in_round = true;
         let round = Round {
             still_waiting: Vec::new(),
             reserved: NumberSet::default(),
             awaited: NumberSet::default(),
             used_tickets: Vec::new(),
             shared_turn: Priority::LAST,
-            must_poll: false,
-            has_released: false,
             last_refused: None,
         };
         (round, std::mem::take(&mut self.waiting))
     }
 
-    /// Puts the requests that still wait in front of those that arrived during the round. Returns
-    /// whether a reservation has ended, in which case the caller must wake all workers' queues.
-    #[must_use]
-    pub fn end_round(&mut self, mut round: Round<R>) -> bool {
+    /// Puts the requests that still wait in front of those that arrived during the round, and has
+    /// the worker woken for them.
+    pub fn end_round(&mut self, mut round: Round<R>, locks: &LockSet) {
         round.still_waiting.append(&mut self.waiting);
         self.waiting = round.still_waiting;
-        self.is_due |= round.must_poll;
-        round.has_released || !round.used_tickets.is_empty()
+        self.reserved = round.reserved;
+        self.is_in_round = false;
+        drop(round.used_tickets);
+
+        let blocked = self.blocked_clients.as_ref().map_or_else(NumberSet::default, |it| it.0);
+        let mut awaited = Awaited { stripes: blocked, exclusive: false, key_locks: blocked };
+        let mut previous: Option<&Place> = None;
+        for (_, place) in &self.waiting {
+            if !previous.is_some_and(|previous| place.is_like(previous)) {
+                self.is_due |= !place.wait(locks, &self.reserved, &mut awaited);
+            }
+            previous = Some(place);
+        }
+        locks.keep_waiting_for(awaited);
     }
 
     /// Reserves `stripes` ahead of all requests, for blocked clients that are ready but could not
     /// be served, instead of those reserved for them before. Call it before unlocking the stripes
-    /// of the ready keys. Returns whether the caller must wake all workers' queues.
-    #[must_use]
-    pub fn reserve_for_blocked_clients(&mut self, stripes: NumberSet, locks: &LockSet) -> bool {
+    /// of the ready keys.
+    pub fn reserve_for_blocked_clients(&mut self, stripes: NumberSet, locks: &LockSet) {
         if stripes.is_empty() {
-            return self.blocked_clients.take().is_some();
+            self.blocked_clients = None;
+            return;
         }
-        let issue = || locks.reservations().ticket(TicketKind::BlockedClients);
-        self.blocked_clients.get_or_insert_with(issue).reserve(stripes)
+        let issue = || (stripes, locks.reservations().ticket(TicketKind::BlockedClients));
+        let (reserved, ticket) = self.blocked_clients.get_or_insert_with(issue);
+        *reserved = stripes;
+        ticket.update(NumberSet::default(), stripes);
+        self.is_due |= !locks.wait_for_key_locks(stripes);
     }
 }
 
@@ -175,8 +263,6 @@ pub struct Round<R> {
     /// ends, and the best of their priorities is `shared_turn`.
     used_tickets: Vec<Ticket>,
     shared_turn: Priority,
-    must_poll: bool,
-    has_released: bool,
     /// The stripes of the previous request, if that was [kept](Round::keep).
     last_refused: Option<NumberSet>,
 }
@@ -193,8 +279,16 @@ impl<R> Round<R> {
         place.ticket.is_none() && self.last_refused == Some(place.stripes)
     }
 
-    /// Keeps a request that [would fail too](Round::would_fail_too). The previous one has arranged
-    /// the next round.
+    /// Whether a try is useless, even for a guest. That spares a connection the parsing of its command.
+    pub fn would_fail(&self, place: &Place, locks: &LockSet) -> bool {
+        // The first request spins for a lock, which may be about to be released.
+        let has_obstacle = !locks.is_turn_of(&place.stripes, self.priority_of(place))
+            || self.last_refused.is_some()
+                && (place.awaits_exclusive(locks) || locks.find_locked(&place.stripes).is_some());
+        has_obstacle && !locks.is_any_parked(&place.stripes)
+    }
+
+    /// Keeps a request that [would fail too](Round::would_fail_too).
     pub fn keep_untried(&mut self, request: R, place: Place) {
         self.still_waiting.push((request, place));
     }
@@ -208,6 +302,12 @@ impl<R> Round<R> {
 
     /// Reports that a request has failed again, and updates its reservation.
     pub fn keep(&mut self, request: R, mut place: Place, locks: &LockSet, now_us: u64) {
+        if place.awaits_exclusive(locks) {
+            // The exclusive unit may run for long, and need these stripes.
+            self.last_refused = Some(NumberSet::default());
+            place.ticket = None;
+            return self.still_waiting.push((request, place));
+        }
         let has_waited_long = now_us >= place.since_us + PATIENCE_US;
         let parked: NumberSet = place.stripes.iter().filter(|it| locks.is_parked(*it)).collect();
         // Behind a request that waits for a task, new units could still take the other stripes.
@@ -216,34 +316,36 @@ impl<R> Round<R> {
         if place.ticket.is_none() && has_waited_long && !is_behind {
             place.ticket = Some(locks.reservations().ticket(TicketKind::Request));
         }
-        let ahead = locks.reservations().ahead_of(&place.stripes, place.priority());
-        let must_yield = place.must_yield(locks);
-        self.must_poll |= !locks.want(&parked) && ahead.is_empty() && !must_yield;
-        if let Some(ticket) = &mut place.ticket {
-            ticket.wait_for(place.stripes);
-            self.awaited = self.awaited.union(place.stripes);
-            // A task that holds most of the node leaves no other task behind when it ends, and
-            // remembering its stripes would stop everything behind the next slow task.
-            if parked.len() <= STRIPES / 2 {
-                place.held_by_tasks = place.held_by_tasks.union(parked);
-            }
-            let stripes = match parked.is_empty() && ahead.is_empty() && !must_yield {
-                true => place.stripes,
-                false => place.held_by_tasks.union(parked).union(ahead),
-            };
-            self.has_released |= ticket.reserve(stripes);
-            self.reserved = self.reserved.union(stripes);
+        if place.ticket.is_some() {
+            self.reserve(&mut place, parked, locks);
         }
         self.last_refused = Some(place.stripes);
         self.still_waiting.push((request, place));
     }
 
+    /// Updates the ticket of a request, of whose stripes tasks hold those that are `parked`.
+    fn reserve(&mut self, place: &mut Place, parked: NumberSet, locks: &LockSet) {
+        let ahead = locks.reservations().ahead_of(&place.stripes, place.priority());
+        // A task that holds most of the node leaves no other task behind when it ends, and
+        // remembering its stripes would stop everything behind the next slow task.
+        if parked.len() <= STRIPES / 2 {
+            place.held_by_tasks = place.held_by_tasks.union(parked);
+        }
+        let is_next = parked.is_empty() && ahead.is_empty() && place.yields_to(locks).is_none();
+        let stripes = match is_next {
+            true => place.stripes,
+            false => place.held_by_tasks.union(parked).union(ahead),
+        };
+        place.ticket.iter_mut().for_each(|ticket| ticket.update(place.stripes, stripes));
+        self.awaited = self.awaited.union(place.stripes);
+        self.reserved = self.reserved.union(stripes);
+    }
+
     /// Reports that a request has failed because of a holder that may never finish. It gives up its
     /// ticket, so that other requests can pass it.
-    pub fn keep_without_ticket(&mut self, request: R, mut place: Place, locks: &LockSet) {
-        self.has_released |= place.ticket.take().is_some();
+    pub fn keep_without_ticket(&mut self, request: R, mut place: Place) {
+        place.ticket = None;
         place.held_by_tasks = NumberSet::default();
-        self.must_poll |= !locks.want(&place.stripes);
         self.last_refused = None;
         self.still_waiting.push((request, place));
     }

@@ -1,13 +1,12 @@
 //! Stripe locks: each stripe is used by one worker at a time.
 //!
 //! Any worker may lock any stripe. A lock is one atomic word, used as a try-lock: a worker that
-//! fails to get it spins for about a microsecond and then does other work, but never sleeps. A lock
-//! is normally held briefly, to run commands or a step of maintenance.
+//! fails to get it spins for about a microsecond and then does other work, until a release wakes it
+//! ([`waiting`]). A lock is normally held briefly, to run commands or a step of maintenance.
 //! Forwarding a command to the stripe's owner instead cost 1.5 to 4 times as much.
 //!
 //! A task that needs stripes for longer **parks** them while it is suspended. Other workers then
-//! know that spinning is useless, and can ask to be woken when the stripes are unlocked
-//! ([`LockSet::want`]).
+//! know that spinning is useless.
 //!
 //! A suspended command, transaction or script locks only its [`keys`] instead, if it can.
 //!
@@ -28,6 +27,9 @@ use keys::KeyLocks;
 pub use keys::{KeyLockId, KeySet, Refusal};
 pub(super) use lock::{StripeLock, Version};
 use ringfort_resp::slot::STRIPES;
+pub(super) use waiter::WaitList;
+pub use waiter::Waiter;
+pub(super) use waiting::Awaited;
 
 use super::prefetch::{prefetch, prefetch_to_write};
 use super::reservations::{Priority, Reservations};
@@ -35,11 +37,14 @@ use crate::number_set::{NumberCells, NumberSet};
 
 mod keys;
 mod lock;
+mod waiter;
+mod waiting;
 mod sync {
-    pub(super) use std::sync::atomic::{AtomicU8, AtomicU64, Ordering, fence};
+    pub(super) use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering, fence};
+    pub(super) use std::sync::{Mutex, MutexGuard};
 }
 
-// Includes `lock.rs` a second time, to build it with loom's atomics.
+// Includes `lock.rs` and `waiter.rs` a second time, to build them with loom's atomics.
 #[cfg(test)]
 #[allow(clippy::duplicate_mod)]
 mod model;
@@ -47,6 +52,7 @@ mod model;
 /// A node's stripe locks, one per stripe.
 pub struct StripeLocks {
     stripes: Box<[StripeLock]>,
+    exclusive: Arc<StripeLock>,
     reservations: Arc<Reservations>,
     key_locks: Arc<KeyLocks>,
 }
@@ -54,7 +60,12 @@ pub struct StripeLocks {
 impl Default for StripeLocks {
     fn default() -> StripeLocks {
         let stripes = (0..STRIPES).map(|_| StripeLock::new()).collect();
-        StripeLocks { stripes, reservations: Arc::default(), key_locks: Arc::default() }
+        StripeLocks {
+            stripes,
+            exclusive: Arc::new(StripeLock::new()),
+            reservations: Arc::default(),
+            key_locks: Arc::default(),
+        }
     }
 }
 
@@ -63,6 +74,8 @@ pub struct LockSet {
     /// The node's stripe locks, or `None` if this is the only worker. It then has access to all
     /// stripes except those that its suspended tasks keep locked (have parked).
     locks: Option<Arc<StripeLocks>>,
+    /// See [`Exclusive`].
+    exclusive: Arc<StripeLock>,
     reservations: Arc<Reservations>,
     key_locks: Arc<KeyLocks>,
     has: NumberCells,
@@ -77,6 +90,20 @@ pub struct LockSet {
     missed: NumberCells,
     /// The number of this worker's nested guards. Only the outermost one unlocks.
     guards: Cell<u32>,
+    waiter: Arc<Waiter>,
+    /// What `waiter` has been registered for, apart from tickets.
+    awaited: Cell<Awaited>,
+}
+
+/// The right to wait for further locks while holding some, and so to do without an undo log. One unit
+/// has it at a time. It takes it while it holds a stripe, and drops it before its last one, so a unit
+/// that holds all stripes can always get it.
+pub struct Exclusive(Arc<StripeLock>);
+
+impl Drop for Exclusive {
+    fn drop(&mut self) {
+        self.0.unlock();
+    }
 }
 
 /// The stripes that a worker held before [`LockSet::enter`], and those that the call added.
@@ -87,7 +114,7 @@ pub struct SavedLockSet {
 
 /// The number of attempts to take a busy stripe lock in one burst of spinning, which takes about a
 /// microsecond.
-const SPINS_MAX: u32 = 50;
+const SPINS_MAX: u32 = 100;
 
 impl LockSet {
     /// Creates the lock set for a node's only worker, which has access to all stripes from the
@@ -95,6 +122,9 @@ impl LockSet {
     pub fn of_all() -> LockSet {
         LockSet {
             locks: None,
+            exclusive: Arc::new(StripeLock::new()),
+            waiter: Arc::default(),
+            awaited: Cell::default(),
             reservations: Arc::default(),
             key_locks: Arc::default(),
             has: NumberCells::new(NumberSet::all(STRIPES)),
@@ -113,7 +143,10 @@ impl LockSet {
         LockSet {
             reservations: Arc::clone(&locks.reservations),
             key_locks: Arc::clone(&locks.key_locks),
+            exclusive: Arc::clone(&locks.exclusive),
             locks: Some(locks),
+            waiter: Arc::default(),
+            awaited: Cell::default(),
             has: NumberCells::default(),
             visiting: NumberCells::default(),
             is_visiting: Cell::new(false),
@@ -207,18 +240,11 @@ impl LockSet {
         self.has.get().has_all(stripes)
     }
 
-    /// Tries once to lock a stripe, without spinning. Returns whether this worker now holds the
-    /// lock.
-    #[inline]
-    pub fn try_lock_once(&self, stripe: usize) -> bool {
-        if self.has(stripe) {
-            return true;
-        }
-        let is_taken = self.locks.as_ref().is_some_and(|locks| locks.stripes[stripe].try_lock());
-        if is_taken {
-            self.add(stripe);
-        }
-        is_taken
+    /// Tries to become [`Exclusive`], spinning briefly if another unit is.
+    pub fn try_lock_exclusive(&self) -> Option<Exclusive> {
+        let is_locked =
+            self.exclusive.try_lock() || self.locks.is_some() && spin_for(&self.exclusive);
+        is_locked.then(|| Exclusive(Arc::clone(&self.exclusive)))
     }
 
     /// Whether an async task keeps the stripe locked across suspensions (has parked it), so that
@@ -241,7 +267,7 @@ impl LockSet {
         }
         // With a single worker, a stripe is unavailable only if a task has parked it.
         let Some(locks) = &self.locks else { return false };
-        if !locks.stripes[stripe].try_lock() && !LockSet::look_again(locks, stripe) {
+        if !locks.stripes[stripe].try_lock() && !spin_for(&locks.stripes[stripe]) {
             return false;
         }
         self.add(stripe);
@@ -272,41 +298,12 @@ impl LockSet {
         missed
     }
 
-    #[cold]
-    fn look_again(locks: &StripeLocks, stripe: usize) -> bool {
-        let counter = || {
-            (0..SPINS_MAX).any(|_| {
-                spin_loop();
-                locks.stripes[stripe].try_lock()
-            })
-        };
-        if locks.stripes[stripe].is_parked() {
-            return false;
-        }
-        if counter() {
-            return true;
-        }
-        // The lock holder may be waiting for the CPU that this thread runs on.
-        std::thread::yield_now();
-        counter()
-    }
-
     /// Tries to lock these stripes in ascending order, and returns whether it got them all. If not,
     /// the caller must drop its guard before it waits, or workers could deadlock.
     pub fn try_lock_all(&self, stripes: &NumberSet) -> bool {
         match self.locks {
             None => self.has_all(stripes),
             Some(_) => stripes.iter().all(|stripe| self.try_lock(stripe)),
-        }
-    }
-
-    /// Registers this worker as waiting, if a suspended task keeps one of these stripes locked
-    /// (parked): [`LockSet::free`] will then report a waiter. Returns `false` if none is parked, in
-    /// which case the caller should retry soon.
-    pub fn want(&self, stripes: &NumberSet) -> bool {
-        match &self.locks {
-            Some(locks) => stripes.iter().any(|stripe| locks.stripes[stripe].want()),
-            None => !self.has_all(stripes),
         }
     }
 
@@ -358,14 +355,17 @@ impl LockSet {
         self.close_guard();
     }
 
-    /// Unlocks stripes that an async task kept locked while suspended (had parked). Returns whether
-    /// a worker may be waiting for one.
-    pub fn free(&self, stripes: &NumberSet) -> bool {
-        let Some(locks) = &self.locks else {
-            self.set_held(self.has.get().union(*stripes));
-            return true;
-        };
-        stripes.iter().fold(false, |is_wanted, stripe| locks.stripes[stripe].free() | is_wanted)
+    /// Unlocks stripes that an async task kept locked while suspended (had parked).
+    pub fn free(&self, stripes: &NumberSet) {
+        match &self.locks {
+            Some(locks) => stripes.iter().for_each(|stripe| locks.stripes[stripe].unlock()),
+            None => {
+                self.set_held(self.has.get().union(*stripes));
+                if stripes.meets(&self.awaited.get().stripes) {
+                    self.waiter.wake();
+                }
+            }
+        }
     }
 
     /// Prefetches the lock of a stripe that will be used soon. A point read leaves the cache line
@@ -378,6 +378,16 @@ impl LockSet {
             None => {}
         }
     }
+}
+
+/// Tries to take a lock that another worker holds, for about a microsecond.
+#[cold]
+fn spin_for(lock: &StripeLock) -> bool {
+    let try_lock = |_| {
+        spin_loop();
+        !lock.is_held() && lock.try_lock()
+    };
+    !lock.is_parked() && (0..SPINS_MAX).any(try_lock)
 }
 
 impl Drop for LockSet {

@@ -3,14 +3,17 @@
 //! A reservation is not a lock, and no memory safety depends on it. A request checks the
 //! reservations *after* it has locked its stripes, and unlocks them again if it is not its turn. So
 //! a reservation that is made under a stripe's lock binds the next holder of that lock.
+//!
+//! A request waits for the last ticket in its way, so the end of a ticket wakes only its successor.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use ringfort_resp::slot::STRIPES;
 
+use super::locks::{WaitList, Waiter};
 use super::number_set::NumberSet;
 
 /// A request's rank among those that compete for stripes. The lower value goes first.
@@ -37,10 +40,16 @@ pub struct Reservations {
     issued: AtomicU64,
     /// For each stripe, the best priority in `all`, so that checks need no mutex.
     first: [AtomicU64; STRIPES],
-    /// The stripes of each ticket that reserves any.
-    all: Mutex<BTreeMap<Priority, NumberSet>>,
-    /// The stripes that each ticket's request needs. It may reserve fewer.
-    awaited: Mutex<BTreeMap<Priority, NumberSet>>,
+    all: Mutex<BTreeMap<Priority, TicketState>>,
+}
+
+#[derive(Default)]
+struct TicketState {
+    reserved: NumberSet,
+    /// The stripes that the ticket's request needs. It may reserve fewer.
+    awaited: NumberSet,
+    /// The workers to wake when either set loses a stripe.
+    waiters: WaitList,
 }
 
 impl Default for Reservations {
@@ -50,12 +59,15 @@ impl Default for Reservations {
             issued: AtomicU64::new(0),
             first: [const { AtomicU64::new(Priority::LAST.0) }; STRIPES],
             all: Mutex::default(),
-            awaited: Mutex::default(),
         }
     }
 }
 
 impl Reservations {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<Priority, TicketState>> {
+        self.all.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.tickets.load(Relaxed) == 0
@@ -86,18 +98,44 @@ impl Reservations {
         stripes: &NumberSet,
         priority: Priority,
     ) -> Vec<(Priority, NumberSet)> {
-        let all = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
-        let ahead = all.range(..priority).filter(|(_, awaited)| awaited.meets(stripes));
-        ahead.map(|(ticket, awaited)| (*ticket, *awaited)).collect()
+        let all = self.all();
+        let ahead = all.range(..priority).filter(|(_, state)| state.awaited.meets(stripes));
+        ahead.map(|(ticket, state)| (*ticket, state.awaited)).collect()
+    }
+
+    /// Has the last ticket ahead of `priority` that reserves one of `stripes` wake `waiter`. Returns
+    /// `false` if there is none.
+    pub(super) fn wait_behind(
+        &self,
+        stripes: &NumberSet,
+        priority: Priority,
+        waiter: &Arc<Waiter>,
+    ) -> bool {
+        let mut all = self.all();
+        let last = all.range_mut(..priority).rfind(|(_, state)| state.reserved.meets(stripes));
+        last.map(|(_, state)| state.waiters.add(waiter)).is_some()
+    }
+
+    /// Has `ticket` wake `waiter`. Returns `false` if it no longer needs any of `stripes`.
+    pub(super) fn wait_for(
+        &self,
+        ticket: Priority,
+        stripes: &NumberSet,
+        waiter: &Arc<Waiter>,
+    ) -> bool {
+        let mut all = self.all();
+        let state = all.get_mut(&ticket).filter(|state| state.awaited.meets(stripes));
+        state.map(|state| state.waiters.add(waiter)).is_some()
     }
 
     /// Adds to `stripes` those of the waiting requests that need any of them, and so on.
     pub fn awaited_with(&self, mut stripes: NumberSet) -> NumberSet {
-        let all = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.all();
+        let awaited = || all.values().map(|state| state.awaited);
         while let Some(more) =
-            all.values().find(|other| other.meets(&stripes) && !stripes.has_all(other))
+            awaited().find(|other| other.meets(&stripes) && !stripes.has_all(other))
         {
-            stripes = stripes.union(*more);
+            stripes = stripes.union(more);
         }
         stripes
     }
@@ -141,51 +179,50 @@ impl Ticket {
         self.priority
     }
 
-    /// Tells newer units which stripes the request needs; see
-    /// [`LockSet::admits_unit`](crate::LockSet::admits_unit).
-    pub fn wait_for(&mut self, stripes: NumberSet) {
-        if std::mem::replace(&mut self.awaited, stripes) == stripes {
+    /// Tells newer units which stripes the request needs (see
+    /// [`LockSet::admits_unit`](crate::LockSet::admits_unit)), and reserves exactly `reserved`.
+    pub fn update(&mut self, awaited: NumberSet, reserved: NumberSet) {
+        if awaited == self.awaited && reserved == self.stripes {
             return;
         }
-        let mut all = self.reservations.awaited.lock().unwrap_or_else(PoisonError::into_inner);
-        match stripes.is_empty() {
-            true => all.remove(&self.priority),
-            false => all.insert(self.priority, stripes),
-        };
+        let changed = reserved.without(&self.stripes).union(self.stripes.without(&reserved));
+        let has_released = !reserved.has_all(&self.stripes) || !awaited.has_all(&self.awaited);
+        self.awaited = awaited;
+        self.stripes = reserved;
+
+        let mut all = self.reservations.all();
+        let state = all.entry(self.priority).or_default();
+        state.awaited = awaited;
+        state.reserved = reserved;
+        let waiters = has_released.then(|| std::mem::take(&mut state.waiters));
+        if awaited.is_empty() && reserved.is_empty() {
+            all.remove(&self.priority);
+        }
+        self.assign(changed, &all);
+        drop(all);
+        waiters.into_iter().for_each(WaitList::wake_all);
     }
 
-    /// Reserves exactly `stripes` from now on. Returns whether that released any, in which case the
-    /// caller must wake the requests that may be waiting for them.
-    pub fn reserve(&mut self, stripes: NumberSet) -> bool {
-        let (added, released) = (stripes.without(&self.stripes), self.stripes.without(&stripes));
-        if stripes == self.stripes {
-            return false;
-        }
-        self.stripes = stripes;
-        let Reservations { first, all, .. } = &*self.reservations;
-        let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
-        match stripes.is_empty() {
-            true => all.remove(&self.priority),
-            false => all.insert(self.priority, stripes),
-        };
-        let assign = |stripes: NumberSet, priority: Priority| {
+    /// Gives each of `stripes` to the first of `all` tickets that reserves it.
+    fn assign(&self, mut stripes: NumberSet, all: &BTreeMap<Priority, TicketState>) {
+        let give = |stripes: NumberSet, priority: Priority| {
+            let first = &self.reservations.first;
             stripes.iter().for_each(|stripe| first[stripe].store(priority.0, Relaxed));
         };
-        let mut unassigned = added.union(released);
-        for (priority, reserved) in all.iter() {
-            let rest = unassigned.without(reserved);
-            assign(unassigned.without(&rest), *priority);
-            unassigned = rest;
+        for (priority, state) in all {
+            if stripes.is_empty() {
+                break;
+            }
+            give(stripes.within(&state.reserved), *priority);
+            stripes = stripes.without(&state.reserved);
         }
-        assign(unassigned, Priority::LAST);
-        !released.is_empty()
+        give(stripes, Priority::LAST);
     }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.reserve(NumberSet::default());
-        self.wait_for(NumberSet::default());
+        self.update(NumberSet::default(), NumberSet::default());
         self.reservations.tickets.fetch_sub(1, Relaxed);
     }
 }
@@ -200,17 +237,39 @@ mod tests {
         let kinds = [TicketKind::Request, TicketKind::Request, TicketKind::BlockedClients];
         let [mut early, mut late, mut blocked] = kinds.map(|kind| all.ticket(kind));
         let allowed = |priority| (0..4).filter(|it| all.allow(*it, priority)).collect::<Vec<_>>();
-        assert!(!late.reserve([0, 1, 2].into_iter().collect()));
-        assert!(!early.reserve([1, 2].into_iter().collect()));
-        assert!(!blocked.reserve(NumberSet::of(2)));
+        let reserve = |ticket: &mut Ticket, stripes: &[usize]| {
+            ticket.update(NumberSet::default(), stripes.iter().copied().collect());
+        };
+        reserve(&mut late, &[0, 1, 2]);
+        reserve(&mut early, &[1, 2]);
+        reserve(&mut blocked, &[2]);
         assert_eq!(allowed(Priority::LAST), [3]);
         assert_eq!(allowed(late.priority()), [0, 3]);
         assert_eq!(allowed(early.priority()), [0, 1, 3]);
         assert_eq!(allowed(blocked.priority()), [0, 1, 2, 3]);
-        assert!(early.reserve(NumberSet::of(2)));
+        reserve(&mut early, &[2]);
         assert_eq!(allowed(late.priority()), [0, 1, 3]);
         drop((early, late, blocked));
         assert!(all.is_empty());
         assert!(all.first.iter().all(|first| first.load(Relaxed) == Priority::LAST.0));
+    }
+
+    #[test]
+    fn the_end_of_a_ticket_wakes_only_its_successor() {
+        let all = Arc::<Reservations>::default();
+        let stripes = NumberSet::of(1);
+        let queue = |_| {
+            let waiter = Arc::<Waiter>::default();
+            let mut ticket = all.ticket(TicketKind::Request);
+            ticket.update(stripes, stripes);
+            all.wait_behind(&stripes, ticket.priority(), &waiter);
+            (ticket, waiter)
+        };
+        let (tickets, waiters): (Vec<_>, Vec<_>) = (0..4).map(queue).unzip();
+        for (at, ticket) in tickets.into_iter().enumerate().take(3) {
+            drop(ticket);
+            let woken: Vec<usize> = (0..4).filter(|it| waiters[*it].take_woken()).collect();
+            assert_eq!(woken, [at + 1]);
+        }
     }
 }

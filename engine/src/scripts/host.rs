@@ -19,7 +19,7 @@ use ringfort_resp::slot::{Slot, slot_of};
 use ringfort_resp::{Protocol, Reply};
 use ringfort_script::{FunctionFlags, Host, HostCallStatus, LogLevel, TickAction};
 use ringfort_store::number_set::NumberSet;
-use ringfort_store::{EntryRef, Fingerprint, Refusal, Type};
+use ringfort_store::{EntryRef, Exclusive, Fingerprint, Refusal, Type};
 
 use super::reports::Reports;
 use super::running::RunningScript;
@@ -29,7 +29,7 @@ use crate::conflicts::Progress;
 use crate::execute::Context;
 use crate::node::Node;
 use crate::pubsub::{home_of, published_kind};
-use crate::unit::Exclusive;
+
 use crate::worker::Worker;
 
 /// A script's first time slice, in nanoseconds. It is long enough that few scripts become tasks.

@@ -18,7 +18,7 @@ use ringfort_server::access::{self, Sender};
 use ringfort_server::holds::Actions;
 use ringfort_server::session::{Session, Transaction, WatchedKeys};
 use ringfort_server::{ConnectionId, monitor};
-use ringfort_store::KeySet;
+use ringfort_store::{Exclusive, KeySet};
 
 use super::Contents;
 use crate::admission::{Admission, Permit};
@@ -27,7 +27,7 @@ use crate::conflicts::{LostAttempts, Progress};
 use crate::execute::Context;
 use crate::locks::{TaskGuard, stripes_of_keys};
 use crate::node::Node;
-use crate::unit::{Exclusive, Locks, Unit};
+use crate::unit::{Locks, Unit};
 use crate::worker::{Connection, Worker};
 
 /// How often a transaction checks the time. Each command is shorter than a time slice.

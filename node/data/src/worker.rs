@@ -162,9 +162,12 @@ impl ringfort_engine::Node for DataNode {
     }
 
     fn sleep(worker: &mut Worker, until_us: u64, tasks: &Tasks) -> io::Result<()> {
-        let (node, server, _) = worker.parts();
+        let (node, server, keyspace) = worker.parts();
         let (replication, aof, id) = (&node.replication, node.persistence.aof(), server.id());
-        server.sleep(until_us, tasks, || barrier::has_work_or_waits(replication, aof, id))
+        let waiter = keyspace.lock_set().waiter();
+        server.sleep(until_us, tasks, || {
+            waiter.is_woken() || barrier::has_work_or_waits(replication, aof, id)
+        })
     }
 
     fn unready_reason(worker: &Worker) -> Option<&'static str> {

@@ -29,8 +29,7 @@ impl<H: LockHolder> StripeGuard<'_, H> {
 }
 
 impl ParkedStripes {
-    /// Unlocks everything but `keys`, among which all changes must be. The caller must wake all lock
-    /// queues.
+    /// Unlocks everything but `keys`, among which all changes must be.
     ///
     /// # Panics
     /// If a loan is in use.
@@ -68,8 +67,7 @@ impl LockedKeys {
         result
     }
 
-    /// Hands the keys and their changes to a guard, which finishes the unit and unlocks them. The
-    /// caller must then wake all lock queues.
+    /// Hands the keys and their changes to a guard, which finishes the unit and unlocks them.
     pub fn unlock<H: LockHolder>(self, holder: &mut H) -> StripeGuard<'_, H> {
         let guard = StripeGuard::new(holder);
         let keyspace = guard.0.keyspace_mut();

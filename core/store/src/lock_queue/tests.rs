@@ -31,6 +31,8 @@ struct Node {
     workers: Vec<(LockSet, LockQueue<usize>)>,
     clients: Vec<(Client, State)>,
     step: u64,
+    rounds: u64,
+    grants: u64,
 }
 
 impl Node {
@@ -42,6 +44,8 @@ impl Node {
             workers: (0..workers).map(|_| (lock_set(), LockQueue::default())).collect(),
             clients: clients.into_iter().map(|client| (client, State::Idle)).collect(),
             step: 0,
+            rounds: 0,
+            grants: 0,
         }
     }
 
@@ -53,15 +57,12 @@ impl Node {
             locks.try_lock_all(&client.stripes) && locks.is_turn_of(&client.stripes, priority);
         if is_locked {
             locks.park(&client.stripes);
+            self.grants += 1;
             *state = State::Holding { until: self.step + client.hold_steps };
         }
         locks.unlock();
         locks.close_guard();
         is_locked
-    }
-
-    fn wake_all(&mut self) {
-        self.workers.iter_mut().for_each(|(_, queue)| queue.wake());
     }
 
     /// Runs one step. New requests come before the queues, which is the worst case for fairness.
@@ -72,9 +73,7 @@ impl Node {
             let (Client { worker, stripes, .. }, state) = self.clients[number].clone();
             match state {
                 State::Holding { until } if until <= self.step => {
-                    if self.workers[worker].0.free(&stripes) {
-                        self.wake_all();
-                    }
+                    self.workers[worker].0.free(&stripes);
                 }
                 State::Idle => {}
                 _ => continue,
@@ -82,13 +81,15 @@ impl Node {
             if !self.try_lock(number, Priority::LAST) {
                 self.clients[number].1 = State::Waiting { since: self.step };
                 let (locks, queue) = &mut self.workers[worker];
-                queue.push(number, stripes, false, locks, now_us);
+                queue.push(number, stripes, RequestKind::Plain, locks, now_us);
             }
         }
         for worker in 0..self.workers.len() {
-            if !self.workers[worker].1.take_due() {
+            let (locks, queue) = &mut self.workers[worker];
+            if !queue.take_due(locks) {
                 continue;
             }
+            self.rounds += 1;
             let (mut round, waiting) = self.workers[worker].1.begin_round();
             for (number, place) in waiting {
                 if round.would_fail_too(&place) {
@@ -100,9 +101,8 @@ impl Node {
                     false => round.keep(number, place, &self.workers[worker].0, now_us),
                 }
             }
-            if self.workers[worker].1.end_round(round) {
-                self.wake_all();
-            }
+            let (locks, queue) = &mut self.workers[worker];
+            queue.end_round(round, locks);
         }
     }
 
@@ -154,12 +154,16 @@ fn requests_for_all_stripes_behind_an_endless_task_delay_nobody_else() {
         ];
         let mut node = Node::new(workers, clients);
         for _ in 0..20 {
-            node.wake_all();
+            // As the periodic retry does.
+            node.workers.iter_mut().for_each(|(_, queue)| queue.wake());
             node.advance();
         }
         let reserved = node.workers[0].0.reservations().ahead_of(&NumberSet::FULL, Priority::LAST);
         assert_eq!(reserved, NumberSet::of(1));
-        assert!(node.workers.iter().all(|(_, queue)| !queue.is_due()), "the workers may sleep");
+        assert!(
+            node.workers.iter().all(|(locks, queue)| !queue.is_due(locks)),
+            "the workers may sleep"
+        );
     }
 }
 
@@ -167,12 +171,52 @@ fn requests_for_all_stripes_behind_an_endless_task_delay_nobody_else() {
 #[test]
 fn a_request_reserves_the_stripes_of_its_last_attempt() {
     let (locks, mut queue) = (LockSet::of_all(), LockQueue::default());
-    queue.push((), NumberSet::of(1), false, &locks, 0);
+    queue.push((), NumberSet::of(1), RequestKind::Plain, &locks, 0);
     let (mut round, mut waiting) = queue.begin_round();
     let ((), mut place) = waiting.remove(0);
-    queue.push((), NumberSet::of(2), false, &locks, PATIENCE_US);
+    queue.push((), NumberSet::of(2), RequestKind::Plain, &locks, PATIENCE_US);
     assert_eq!(queue.pop_if(&mut place, |()| true), Some(()));
     round.keep((), place, &locks, PATIENCE_US);
     let reserved = locks.reservations().ahead_of(&NumberSet::FULL, Priority::LAST);
     assert_eq!(reserved, NumberSet::of(2));
+}
+
+/// Regression: each release woke all workers.
+#[test]
+fn rounds_per_request_do_not_grow_with_the_workers() {
+    let rounds_per_grant = |workers: usize| {
+        let client = |worker| Client { worker, stripes: NumberSet::all(STRIPES), hold_steps: 1 };
+        let mut node = Node::new(workers, (0..workers).map(client).collect());
+        (0..2000).for_each(|_| node.advance());
+        assert!(node.grants > 500, "only {} requests were served", node.grants);
+        node.rounds as f64 / node.grants as f64
+    };
+    for workers in [4, 48] {
+        assert!(rounds_per_grant(workers) < 5.0, "{workers}: {}", rounds_per_grant(workers));
+    }
+}
+
+#[test]
+fn the_end_of_the_exclusive_unit_wakes_one_worker_at_a_time() {
+    let node = Arc::new(StripeLocks::default());
+    let holder = LockSet::new(Arc::clone(&node));
+    let exclusive = holder.try_lock_exclusive().unwrap();
+    let mut workers = [1, 2].map(|stripe| {
+        let locks = LockSet::new(Arc::clone(&node));
+        let mut queue = LockQueue::default();
+        queue.push((), NumberSet::of(stripe), RequestKind::ExclusiveUnit, &locks, 0);
+        (locks, queue)
+    });
+    let due = |workers: &[(LockSet, LockQueue<()>); 2]| {
+        workers.each_ref().map(|(locks, queue)| queue.is_due(locks))
+    };
+    assert_eq!(due(&workers), [false, false]);
+    drop(exclusive);
+    assert_eq!(due(&workers), [true, false]);
+
+    let (locks, queue) = &mut workers[0];
+    assert!(queue.take_due(locks));
+    let (round, _served) = queue.begin_round();
+    queue.end_round(round, locks);
+    assert_eq!(due(&workers), [false, true]);
 }

@@ -8,11 +8,11 @@
 //! A worker waits for another's visit only while it has none itself, so there are no deadlocks.
 //! Nothing here is touched until a stripe turns out to be parked.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use ahash::HashSet;
 
-use super::LockSet;
+use super::{LockSet, WaitList, Waiter};
 use crate::number_set::NumberSet;
 use crate::{Fingerprint, Priority};
 
@@ -56,7 +56,7 @@ pub struct KeyLockId(Priority);
 pub enum Refusal {
     /// Another worker is running a command in one of the stripes. Nothing reports its end.
     Busy,
-    /// A task has parked one of the stripes, and [`LockSet::free`] will report a waiter.
+    /// A task has parked one of the stripes. Its release will wake this worker.
     Parked,
     /// One of the keys is locked.
     Locked,
@@ -78,12 +78,22 @@ struct Table {
     waiting: usize,
     /// How many of them hold key locks. They go first, because they may need many stripes at once.
     waiting_holders: usize,
+    /// The workers whose requests depend on key locks, with the stripes of those.
+    waiters: Vec<(Arc<Waiter>, NumberSet)>,
 }
 
 impl Table {
     fn keys_of(&mut self, id: KeyLockId) -> &mut KeySet {
         let lock = self.locks.iter_mut().find(|(own, _)| *own == id);
         &mut lock.expect("the keys are still locked").1
+    }
+
+    /// Returns the workers to wake when a key lock in `stripes` begins or ends.
+    fn waiters_of(&self, stripes: &NumberSet) -> WaitList {
+        let mut list = WaitList::default();
+        let concerned = self.waiters.iter().filter(|(_, awaited)| awaited.meets(stripes));
+        concerned.for_each(|(waiter, _)| list.add(waiter));
+        list
     }
 
     /// Whether a lock other than `own` has one of the keys, which are in `stripes`.
@@ -112,6 +122,14 @@ impl KeyLocks {
         let mut table = self.visit_ended.wait(table).unwrap_or_else(PoisonError::into_inner);
         table.waiting -= 1;
         table
+    }
+
+    pub(super) fn set_waiter(&self, waiter: &Arc<Waiter>, stripes: NumberSet) {
+        let mut table = self.table();
+        table.waiters.retain(|(other, _)| !Arc::ptr_eq(other, waiter));
+        if !stripes.is_empty() {
+            table.waiters.push((Arc::clone(waiter), stripes));
+        }
     }
 
     fn notify(&self, table: &Table) {
@@ -175,7 +193,9 @@ impl LockSet {
             None => Ok(()),
             // A stripe that has become shared meanwhile may stay parked for long.
             Some(stripe) if self.shared().contains(stripe) => Err(Refusal::Busy),
-            Some(stripe) if self.want(&NumberSet::of(stripe)) => Err(Refusal::Parked),
+            Some(stripe) if self.is_parked(stripe) && self.wait_for_stripe(stripe) => {
+                Err(Refusal::Parked)
+            }
             Some(_) => Err(Refusal::Busy),
         }
     }
@@ -210,7 +230,10 @@ impl LockSet {
         let id = KeyLockId(self.reservations.next_priority());
         let mut table = self.key_locks.table();
         self.share(&mut table, keys.stripes);
+        let waiters = table.waiters_of(&keys.stripes);
         table.locks.push((id, keys));
+        drop(table);
+        waiters.wake_all();
         id
     }
 
@@ -238,10 +261,14 @@ impl LockSet {
         self.key_locks.table().keys_of(id).stripes
     }
 
-    /// Removes the lock `id`, whose stripes this worker is visiting. The caller must wake all lock
-    /// queues when the visit has ended.
+    /// Removes the lock `id`, whose stripes this worker is visiting.
     pub fn unlock_keys(&self, id: KeyLockId) {
-        self.key_locks.table().locks.retain(|(own, _)| *own != id);
+        let mut table = self.key_locks.table();
+        let stripes = table.keys_of(id).stripes;
+        table.locks.retain(|(own, _)| *own != id);
+        let waiters = table.waiters_of(&stripes);
+        drop(table);
+        waiters.wake_all();
     }
 
     /// Exchanges the lock `id`, whose stripes this worker is visiting, for all stripes. Returns
@@ -281,21 +308,25 @@ impl LockSet {
     /// a stream of long ones delays a request by only one of them.
     #[inline]
     pub fn admits_unit(&self, stripes: &NumberSet, priority: Priority) -> bool {
-        self.reservations.is_empty() || self.may_pass(stripes, priority)
+        self.reservations.is_empty() || self.ticket_in_the_way(stripes, priority).is_none()
     }
 
+    /// Returns the last of the requests that such a unit may not pass.
     #[cold]
-    fn may_pass(&self, stripes: &NumberSet, priority: Priority) -> bool {
-        self.reservations.waiting_ahead_of(stripes, priority).into_iter().all(
-            |(ticket, awaited)| {
-                let is_held_up =
-                    awaited.meets(&self.visiting.get()) || self.is_any_parked(&awaited);
-                let has_passed = |(id, keys): &(KeyLockId, KeySet)| {
-                    id.0 > ticket && keys.stripes.meets(&awaited)
-                };
-                is_held_up && !self.key_locks.table().locks.iter().any(has_passed)
-            },
-        )
+    pub(crate) fn ticket_in_the_way(
+        &self,
+        stripes: &NumberSet,
+        priority: Priority,
+    ) -> Option<Priority> {
+        let may_pass = |ticket: Priority, awaited: &NumberSet| {
+            let is_held_up = awaited.meets(&self.visiting.get()) || self.is_any_parked(awaited);
+            let has_passed =
+                |(id, keys): &(KeyLockId, KeySet)| id.0 > ticket && keys.stripes.meets(awaited);
+            is_held_up && !self.key_locks.table().locks.iter().any(has_passed)
+        };
+        let ahead = self.reservations.waiting_ahead_of(stripes, priority);
+        let last = ahead.into_iter().rfind(|(ticket, awaited)| !may_pass(*ticket, awaited));
+        last.map(|(ticket, _)| ticket)
     }
 }
 
@@ -398,7 +429,7 @@ mod tests {
             let admits = || locks.admits_unit(&stripe(), Priority::LAST);
             let older = lock_key(&locks, "older");
             let mut ticket = locks.reservations().ticket(TicketKind::Request);
-            ticket.wait_for(NumberSet::FULL);
+            ticket.update(NumberSet::FULL, NumberSet::default());
             assert!(admits());
             let passing = lock_key(&locks, "passing");
             assert!(!admits());

@@ -4,17 +4,22 @@
 //! until it unlocks. The fences are those of Boehm, "Can Seqlocks Get Along with Programming
 //! Language Memory Models?" (2012).
 //!
+//! A release wakes only the first waiting worker. After its attempt, that one
+//! [passes the turn on](StripeLock::pass_on), so a release costs the same however many wait.
+//!
 //! This file is compiled twice: with std's atomics for production, and with loom's in `model`.
 
+use std::sync::{Arc, PoisonError};
+
 use super::sync::Ordering::{Acquire, Relaxed, Release};
-use super::sync::{AtomicU8, AtomicU64, fence};
+use super::sync::{AtomicU8, AtomicU64, Mutex, MutexGuard, fence};
+use super::waiter::{WaitList, Waiter};
 
 const FREE: u8 = 0;
 const TAKEN: u8 = 1;
 const PARKED: u8 = 2;
-/// The state of a stripe lock that a suspended task holds (has parked) while a worker is waiting
-/// for it.
-const WANTED: u8 = 3;
+/// Added to either state while a worker waits for the release.
+const WANTED: u8 = 4;
 
 /// A stripe lock. It has its own cache line, because workers contend for it.
 #[repr(align(64))]
@@ -22,6 +27,8 @@ pub struct StripeLock {
     state: AtomicU8,
     /// Only the holder of the lock writes it.
     version: AtomicU64,
+    /// Unless it is empty, the lock is [`WANTED`], or a woken worker has yet to pass the turn on.
+    waiters: Mutex<WaitList>,
 }
 
 /// A stripe's version at a time when it was not being changed.
@@ -30,53 +37,88 @@ pub struct Version(u64);
 
 impl StripeLock {
     pub fn new() -> StripeLock {
-        StripeLock { state: AtomicU8::new(FREE), version: AtomicU64::new(0) }
-    }
-
-    /// Tries once to take the lock. Returns `false` if it is already held.
-    #[inline]
-    pub fn try_lock(&self) -> bool {
-        // Load first: unlike a failed exchange, a load does not take the cache line away from the
-        // holder.
-        self.state.load(Relaxed) == FREE
-            && self.state.compare_exchange(FREE, TAKEN, Acquire, Relaxed).is_ok()
-    }
-
-    /// Releases a lock taken with [`StripeLock::try_lock`].
-    #[inline]
-    pub fn unlock(&self) {
-        self.end_change();
-        self.state.store(FREE, Release);
-    }
-
-    /// Marks the held stripe lock as parked: it stays locked for a suspended task, which may be
-    /// resumed on another thread.
-    ///
-    /// This counts as a change. A task's messages, such as those of PUBLISH, may leave before its
-    /// first write, and a client that has received one must not read the old value.
-    pub fn park(&self) {
-        self.begin_change();
-        self.state.store(PARKED, Release);
-    }
-
-    pub fn is_parked(&self) -> bool {
-        self.state.load(Relaxed) >= PARKED
-    }
-
-    /// Registers a waiter on a stripe lock that a suspended task holds (has parked), which
-    /// [`StripeLock::free`] will report. Returns `false` if the stripe is not parked.
-    pub fn want(&self) -> bool {
-        match self.state.compare_exchange(PARKED, WANTED, Relaxed, Relaxed) {
-            Ok(_) => true,
-            Err(state) => state == WANTED,
+        StripeLock {
+            state: AtomicU8::new(FREE),
+            version: AtomicU64::new(0),
+            waiters: Mutex::default(),
         }
     }
 
-    /// Releases a stripe lock that was held for a suspended task (parked). Returns whether a worker
-    /// is waiting for it.
-    pub fn free(&self) -> bool {
+    /// Tries once to take the lock. Returns `false` if it is already held. A failure takes the cache
+    /// line away from the holder, so a loop should test [`StripeLock::is_held`] first.
+    #[inline]
+    pub fn try_lock(&self) -> bool {
+        self.state.compare_exchange(FREE, TAKEN, Acquire, Relaxed).is_ok()
+    }
+
+    #[inline]
+    pub fn is_held(&self) -> bool {
+        self.state.load(Relaxed) != FREE
+    }
+
+    /// Releases the lock, whether it is parked or not.
+    #[inline]
+    pub fn unlock(&self) {
         self.end_change();
-        self.state.swap(FREE, Release) == WANTED
+        if self.state.swap(FREE, Release) >= WANTED {
+            self.wake_first();
+        }
+    }
+
+    #[cold]
+    fn wake_first(&self) {
+        let first = self.waiters().take_first();
+        first.iter().for_each(|waiter| waiter.wake());
+    }
+
+    /// Marks the held stripe lock as parked: it stays locked for a suspended task, which may be
+    /// resumed on another thread. All waiting workers are woken, because they have expected a short
+    /// wait, and may have reserved other stripes.
+    ///
+    /// This counts as a change. A task's messages may leave before its first write, and a client that
+    /// has received one must not read the old value.
+    pub fn park(&self) {
+        self.begin_change();
+        if self.state.swap(PARKED, Release) >= WANTED {
+            let waiters = std::mem::take(&mut *self.waiters());
+            waiters.wake_all();
+        }
+    }
+
+    pub fn is_parked(&self) -> bool {
+        self.state.load(Relaxed) & PARKED != 0
+    }
+
+    /// Queues `waiter` for a release. Returns `false` if the lock is free. In either case, the worker
+    /// must call [`StripeLock::pass_on`] after its next attempt.
+    pub fn wait(&self, waiter: &Arc<Waiter>) -> bool {
+        let mut waiters = self.waiters();
+        let is_held = self.mark_wanted();
+        if is_held {
+            waiters.add(waiter);
+        }
+        is_held
+    }
+
+    /// Makes sure that the next waiting worker is woken: now if the lock is free, or else by its
+    /// release. `leaving` is a worker that no longer waits.
+    pub fn pass_on(&self, leaving: Option<&Arc<Waiter>>) {
+        let mut waiters = self.waiters();
+        leaving.into_iter().for_each(|waiter| waiters.remove(waiter));
+        if !waiters.is_empty() && !self.mark_wanted() {
+            drop(waiters);
+            self.wake_first();
+        }
+    }
+
+    /// Returns `false` if the lock is free.
+    fn mark_wanted(&self) -> bool {
+        let mark = |state| (state != FREE).then_some(state | WANTED);
+        self.state.fetch_update(Relaxed, Relaxed, mark).is_ok()
+    }
+
+    fn waiters(&self) -> MutexGuard<'_, WaitList> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Keeps point reads out until the lock is released. The holder must call this before it

@@ -2,13 +2,17 @@
 //! for a task, wait for it, and read it without the lock.
 
 mod sync {
-    pub(super) use loom::sync::atomic::{AtomicU8, AtomicU64, Ordering, fence};
+    pub(super) use loom::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering, fence};
+    pub(super) use loom::sync::{Mutex, MutexGuard};
 }
 #[allow(dead_code, reason = "the model of `epoch` checks the scans")]
 #[path = "../epoch/counter.rs"]
 mod counter;
 #[path = "lock.rs"]
 mod lock;
+#[allow(dead_code, reason = "a modelled worker does not sleep")]
+#[path = "waiter.rs"]
+mod waiter;
 
 use counter::EpochCounter;
 use lock::StripeLock;
@@ -17,6 +21,7 @@ use loom::sync::Arc;
 use loom::sync::atomic::Ordering::{Relaxed, SeqCst};
 use loom::sync::atomic::{AtomicUsize, fence};
 use loom::thread;
+use waiter::Waiter;
 
 /// A stand-in for a stripe in the loom model: a stripe lock and a counter that it protects. Loom
 /// fails if two threads access the counter concurrently or without synchronization.
@@ -58,7 +63,7 @@ fn locked_stripe_is_used_by_one_worker_at_a_time() {
                             stripe.lock.park();
                             stripe.change();
                             taken += 1;
-                            stripe.lock.free();
+                            stripe.lock.unlock();
                         } else {
                             stripe.lock.unlock();
                         }
@@ -74,20 +79,52 @@ fn locked_stripe_is_used_by_one_worker_at_a_time() {
     });
 }
 
-/// If one worker starts waiting for a stripe that a suspended task holds (has parked) while another
-/// thread frees it, the freeing thread sees the waiter whenever it was registered. Otherwise the
-/// waiter would sleep forever.
+/// A worker starts to wait while the holder releases the lock, directly or after parking it. If the
+/// worker has been queued, it is woken. Otherwise it would sleep for ever.
 #[test]
-fn waiter_on_parked_stripe_is_always_reported() {
+fn a_queued_waiter_is_always_woken() {
+    for parks in [false, true] {
+        loom::model(move || {
+            let stripe = Stripe::new();
+            let waiter = std::sync::Arc::<Waiter>::default();
+            assert!(stripe.lock.try_lock());
+            let theirs = (Arc::clone(&stripe), waiter.clone());
+            let waits = thread::spawn(move || theirs.0.lock.wait(&theirs.1));
+            if parks {
+                stripe.lock.park();
+                assert!(stripe.lock.is_parked());
+            }
+            stripe.lock.unlock();
+            assert_eq!(waits.join().unwrap(), waiter.take_woken());
+            assert!(!stripe.lock.is_held());
+        });
+    }
+}
+
+/// The first of two waiters is woken, and passes its turn on whether or not it has got the lock. A
+/// third worker takes the lock without waiting. The second waiter is never left behind.
+#[test]
+fn the_turn_reaches_the_next_waiter() {
     loom::model(|| {
         let stripe = Stripe::new();
+        let [first, second] = [(); 2].map(|()| std::sync::Arc::<Waiter>::default());
         assert!(stripe.lock.try_lock());
-        stripe.lock.park();
-        assert!(stripe.lock.is_parked());
+        assert!(stripe.lock.wait(&first) && stripe.lock.wait(&second));
+        stripe.lock.unlock();
+        assert!(first.take_woken() && !second.is_woken());
+
+        let use_lock = |stripe: &Stripe| {
+            if stripe.lock.try_lock() {
+                stripe.change();
+                stripe.lock.unlock();
+            }
+        };
         let theirs = Arc::clone(&stripe);
-        let waits = thread::spawn(move || theirs.lock.want());
-        let is_told = stripe.lock.free();
-        assert_eq!(waits.join().unwrap(), is_told);
+        let third = thread::spawn(move || use_lock(&theirs));
+        use_lock(&stripe);
+        stripe.lock.pass_on(Some(&first));
+        third.join().unwrap();
+        assert!(second.take_woken());
     });
 }
 

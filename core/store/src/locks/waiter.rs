@@ -1,0 +1,71 @@
+//! The signal with which a release tells a worker to retry its waiting requests.
+//!
+//! This file is compiled twice: with std's atomics for production, and with loom's in `model`.
+
+use std::sync::{Arc, OnceLock};
+
+use super::sync::AtomicBool;
+use super::sync::Ordering::{Acquire, Relaxed, Release};
+
+/// A worker, as the locks and tickets that it waits for see it.
+#[derive(Default)]
+#[repr(align(64))]
+pub struct Waiter {
+    is_woken: AtomicBool,
+    interrupt: OnceLock<Box<dyn Fn() + Send + Sync>>,
+}
+
+impl Waiter {
+    /// Sets the function that ends the worker's sleep. The worker must check [`Waiter::is_woken`]
+    /// after it has announced a sleep.
+    pub fn set_interrupt(&self, interrupt: impl Fn() + Send + Sync + 'static) {
+        assert!(self.interrupt.set(Box::new(interrupt)).is_ok(), "a waiter has one worker");
+    }
+
+    pub fn wake(&self) {
+        let was_woken = self.is_woken.swap(true, Release);
+        if !was_woken && let Some(interrupt) = self.interrupt.get() {
+            interrupt();
+        }
+    }
+
+    #[inline]
+    pub fn is_woken(&self) -> bool {
+        self.is_woken.load(Relaxed)
+    }
+
+    /// Returns whether the worker has been woken since the last call.
+    #[inline]
+    pub fn take_woken(&self) -> bool {
+        self.is_woken() && self.is_woken.swap(false, Acquire)
+    }
+}
+
+/// Workers in the order in which they began to wait, each at most once.
+#[derive(Default)]
+pub struct WaitList(Vec<Arc<Waiter>>);
+
+impl WaitList {
+    pub fn add(&mut self, waiter: &Arc<Waiter>) {
+        if !self.0.iter().any(|other| Arc::ptr_eq(other, waiter)) {
+            self.0.push(Arc::clone(waiter));
+        }
+    }
+
+    pub fn remove(&mut self, waiter: &Arc<Waiter>) {
+        self.0.retain(|other| !Arc::ptr_eq(other, waiter));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn take_first(&mut self) -> Option<Arc<Waiter>> {
+        (!self.is_empty()).then(|| self.0.remove(0))
+    }
+
+    /// Call it after unlocking the list, because a woken thread may preempt this one.
+    pub fn wake_all(self) {
+        self.0.iter().for_each(|waiter| waiter.wake());
+    }
+}
