@@ -11,7 +11,7 @@ use ringfort_engine::locks::TaskGuard;
 use ringfort_replication::apply::{Plan, Planner};
 use ringfort_resp::{Batch, Limits, Parser};
 use ringfort_server::Handle;
-use ringfort_server::tasks::on_all_workers;
+use ringfort_server::tasks::{on_all_workers, on_workers};
 
 use crate::Context;
 use crate::errors::{FatalError, note_failed_plan};
@@ -19,6 +19,9 @@ use crate::history::adopt_dialect;
 
 /// A shorter plan costs more in messages and locks than it saves.
 pub const PLAN_BYTES_MIN: usize = 8 << 10;
+/// Planning a SET takes about half as long as applying it, so three helpers keep a planner busy.
+const HELPERS_MAX: usize = 3;
+
 pub(crate) const BATCH_COMMANDS: usize = 64;
 
 /// Returns whether nothing observes or depends on the order of commands with different keys.
@@ -35,9 +38,15 @@ pub fn is_order_free(cx: &impl Context) -> bool {
 }
 
 pub fn new_planner(cx: &impl Context, database: usize) -> Planner {
-    let planner = Planner::new(cx.workers() - 1, database, cx.settings().databases);
-    // Planning a SET takes about half as long as applying it, so three helpers keep a planner busy.
-    if cx.workers() <= 3 { planner.with_own_share() } else { planner }
+    let helpers = helpers(cx).count();
+    let planner = Planner::new(helpers, database, cx.settings().databases);
+    if helpers < HELPERS_MAX { planner.with_own_share() } else { planner }
+}
+
+/// Returns the workers that apply the shares of this one's plans, in the order of those.
+fn helpers<C: Context>(cx: &C) -> impl Iterator<Item = usize> + use<C> {
+    let planner = cx.id();
+    (0..cx.workers()).filter(move |id| *id != planner).take(HELPERS_MAX)
 }
 
 /// Applies `plan`, whose stripes are `locked`. An error becomes this worker's
@@ -49,13 +58,14 @@ pub async fn run_plan<C: Context>(cx: &Handle<C>, plan: Plan, locked: &TaskGuard
     let own = async {
         // The others have their messages by now. Wake them before the end of this iteration.
         let cx = &mut *cx.borrow_mut();
-        (0..cx.workers()).filter(|id| *id != planner).for_each(|id| cx.waker_of(id).wake());
+        helpers(cx).for_each(|id| cx.waker_of(id).wake());
         apply_share(cx, &plan, plan.has_own_share.then(|| plan.shares.len() - 1)?, &loan, now)
     };
     let (their_plan, their_loan) = (Arc::clone(&plan), loan.clone());
-    let theirs = on_all_workers(cx, move |cx: &mut C| {
+    let helpers = helpers(&*cx.borrow());
+    let theirs = on_workers(cx, helpers, move |cx: &mut C| {
         // The shares are numbered like the workers, without the one that has planned.
-        let share = (cx.id() != planner).then(|| cx.id() - usize::from(cx.id() > planner))?;
+        let share = cx.id() - usize::from(cx.id() > planner);
         apply_share(cx, &their_plan, share, &their_loan, now)
     });
     let (theirs, own) = futures_util::future::join(theirs, own).await;
