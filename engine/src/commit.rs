@@ -92,23 +92,27 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    #[cold]
+    #[inline(never)]
     fn publish_pending(&mut self) {
         N::on_propagated(self);
         let (log, propagated) = (&self.shared().log, &self.keyspace().propagated);
-        if propagated.bytes_len() < LONG_BYTES_MIN {
-            append(log, propagated, |numbers| propagated.runs_in(numbers));
-        } else {
-            // The log has pages of its own, and cannot reuse those of the command's input.
-            ringfort_heap::purge_now(propagated.bytes_len());
-            append(log, propagated, |numbers| propagated.pieces_in(numbers));
-        }
         let bytes = propagated.bytes_len();
+        if bytes >= LONG_BYTES_MIN {
+            // The log has pages of its own, and cannot reuse those of the command's input.
+            ringfort_heap::purge_now(bytes);
+            append(log, propagated, |numbers| propagated.pieces_in(numbers));
+        } else if let Some((database, command)) = propagated.only_command() {
+            log.append_run(database, command);
+        } else {
+            append(log, propagated, |numbers| propagated.runs_in(numbers));
+        }
         self.cron_mut().allowance.note_logged(bytes);
         self.keyspace_mut().propagated.clear();
         self.note_appended();
         // Copying a large value can take a long time.
-        self.server_mut().clock_mut().refresh_wall_clock();
+        if bytes > UNLOGGED_BYTES_MAX {
+            self.server_mut().clock_mut().refresh_wall_clock();
+        }
     }
 
     /// Wakes the workers that send the replication log to replicas, and trims the backlog if due,

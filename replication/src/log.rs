@@ -4,8 +4,8 @@
 //! The log is a chain of reference-counted blocks and a committed end offset.
 //!
 //! - **Writing.** A worker reserves a range for a batch of propagated commands, under a lock that it
-//!   holds for a few instructions. It copies the batch without the lock, and returns once the end
-//!   has passed the whole range (`commit`). So no reader sees a partial batch.
+//!   holds for a few instructions. It copies the batch without the lock. The end passes the whole
+//!   range once the earlier ones are copied too (`commit`), so no reader sees a partial batch.
 //! - **Reading** takes no lock. Each replica has a position in the chain, a [`Reader`], which keeps
 //!   the blocks from there on alive. The backlog is the blocks that the log itself keeps. Ten
 //!   replicas therefore cost no more memory than the slowest of them.
@@ -29,14 +29,13 @@ mod page;
 mod substitutes;
 mod sync {
     pub(super) use std::hint::spin_loop;
-    pub(super) use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
-    pub(super) use std::sync::{Condvar, Mutex};
+    pub(super) use std::sync::atomic::{AtomicU64, Ordering, fence};
+    pub(super) use std::sync::{Condvar, Mutex, MutexGuard};
 
     pub(super) use super::page::{PAGE_BYTES, Page};
 
-    /// An append spins this often, some ten microseconds, before it sleeps. An earlier append may
-    /// have to fault a page in.
-    pub(super) const SPINS_MAX: u32 = 500;
+    /// An append spins this often, about a microsecond, before it defers its range.
+    pub(super) const SPINS_MAX: u32 = 50;
 }
 
 use std::fmt;
@@ -135,9 +134,23 @@ impl Log {
     }
 
     /// Returns the replication log's committed end offset, which is the number of bytes in the
-    /// replication stream so far.
+    /// replication stream so far. It covers all appends that have returned, so it waits if one of them
+    /// is behind an append that has not. Code that runs in every iteration uses one of the next two.
+    #[inline]
     pub fn end(&self) -> u64 {
+        self.end.settled()
+    }
+
+    /// Returns the offset up to which the log can be read now.
+    #[inline]
+    pub fn readable_end(&self) -> u64 {
         self.end.get()
+    }
+
+    /// Returns an offset that covers all appends that have returned. It may not be readable yet.
+    #[inline]
+    pub fn written_end(&self) -> u64 {
+        self.end.written()
     }
 
     /// Returns an offset from which the log has nothing but writes and SELECTs, up to any
@@ -157,7 +170,7 @@ impl Log {
     /// block.
     pub fn backlog_bytes(&self) -> u64 {
         let first = self.first();
-        self.end().saturating_sub(first)
+        self.readable_end().saturating_sub(first)
     }
 
     /// Returns the total size of the replication log's allocated blocks, including those that only
@@ -178,6 +191,21 @@ impl Log {
     /// `runs` must have only writes. It is iterated twice, first for its size.
     pub fn append_propagated<'b>(&self, runs: impl Runs<'b>) -> u64 {
         self.append(1, runs, |_, _| {})
+    }
+
+    /// Like [`Log::append_propagated`], for one run. With several workers, every write takes this path.
+    pub fn append_run(&self, database: usize, bytes: &[u8]) {
+        let mut state = self.lock();
+        let is_selected = state.database == Some(number_of(database)) && !state.is_sealed;
+        let Some(chain) = state.chain.as_mut().filter(|_| is_selected) else {
+            drop(state);
+            self.append_propagated(std::iter::once((database, bytes)));
+            return;
+        };
+        let mut reservation = chain.reserve(bytes.len() as u64);
+        drop(state);
+        reservation.write(bytes);
+        self.commit(reservation);
     }
 
     /// Like [`Log::append_propagated`], for a transaction of `commands` commands. Wraps them in
@@ -270,7 +298,7 @@ impl Log {
     pub fn trim_before(&self, offset: u64, backlog_bytes: u64) {
         let mut state = self.lock();
         if let Some(chain) = &mut state.chain {
-            let dropped = chain.trim(backlog_bytes.max(self.end().saturating_sub(offset)));
+            let dropped = chain.trim(backlog_bytes.max(self.readable_end().saturating_sub(offset)));
             self.first.store(chain.first(), Ordering::Release);
             // Free the blocks after unlocking, so that workers do not wait for it.
             drop(state);
@@ -340,6 +368,7 @@ impl Log {
         Some(reservation)
     }
 
+    #[inline]
     fn commit(&self, reservation: Reservation) -> u64 {
         let range = reservation.range();
         if !range.is_empty() {

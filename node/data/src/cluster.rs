@@ -93,7 +93,7 @@ impl Data for NodeData {
         DataFacts {
             period: synchronous.is_member().then(|| synchronous.period()),
             needs_primary: synchronous.needs_primary(),
-            offset: shared.history.log.end(),
+            offset: shared.history.log.readable_end(),
             in_step_ms: shared.replication.in_step_ms(),
             is_whole: shared.history.is_whole(),
             is_stalled: shared.replication.is_stalled(ringfort_net::clock::monotonic_us() / 1000),

@@ -96,7 +96,7 @@ pub fn has_work(cx: &impl Context) -> bool {
 #[inline]
 pub fn has_work_or_waits(replication: &Replication, aof: &AofProgress, id: usize) -> bool {
     let (shared, awaited) = (&replication.shared, replication.barrier.awaited());
-    !replication.readers.is_empty() && shared.history.log.end() != replication.log_end_seen
+    !replication.readers.is_empty() && shared.history.log.readable_end() != replication.log_end_seen
         || awaited.committed.is_some_and(|it| shared.synchronous.commit.await_offset(id, it))
         || aof.has_news_or_waits(awaited.written, id)
 }

@@ -94,7 +94,7 @@ impl<C: Context> PeerHandler<C> for Peers {
     }
 
     fn replica_bytes(cx: &C, connection: &Connection<C>) -> usize {
-        let end = cx.history().log.end();
+        let end = cx.history().log.readable_end();
         let Some(replica) = connection.kind().replica() else { return 0 };
         let log_bytes = replica.limited_bytes(end) as usize;
         log_bytes + snapshot_bytes_for(cx, replica.stage(), log_bytes)

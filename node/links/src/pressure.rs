@@ -12,7 +12,7 @@ use crate::Context;
 pub(crate) fn produced(cx: &impl Context) -> Produced {
     let workers = cx.counters().iter();
     Produced {
-        log_end: cx.history().log.end(),
+        log_end: cx.history().log.readable_end(),
         old_value_bytes: workers.map(|it| it.handed_over_bytes.load(Relaxed) as u64).sum(),
     }
 }

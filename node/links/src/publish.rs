@@ -33,7 +33,7 @@ pub fn log_grew(cx: &mut impl Context) {
     const TRIM_BYTES: u64 = 256 << 10;
     wake_readers(cx);
     pressure::update(cx);
-    let end = cx.history().log.end();
+    let end = cx.history().log.written_end();
     cx.replication_mut().log_written_to = end;
     let trimmed_at = &cx.replication().shared.log_trimmed_at;
     if end.abs_diff(trimmed_at.load(Relaxed)) > TRIM_BYTES {

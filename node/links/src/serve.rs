@@ -43,7 +43,8 @@ fn publish_readers(cx: &impl Context) {
 /// Returns whether the replication log has grown since this worker last scheduled sends to its
 /// replicas. False if it has none.
 pub fn has_log_to_send(cx: &impl Context) -> bool {
-    !cx.replication().readers.is_empty() && cx.history().log.end() != cx.replication().log_end_seen
+    !cx.replication().readers.is_empty()
+        && cx.history().log.readable_end() != cx.replication().log_end_seen
 }
 
 /// Schedules a send to this worker's replicas if the log has grown. Runs at the end of each
@@ -53,7 +54,7 @@ pub fn list_readers(cx: &mut impl Context) {
     if !has_log_to_send(cx) {
         return;
     }
-    cx.replication_mut().log_end_seen = cx.history().log.end();
+    cx.replication_mut().log_end_seen = cx.history().log.readable_end();
     for at in 0..cx.replication().readers.len() {
         let index = cx.replication().readers[at];
         cx.server_mut().list_dirty(index);
@@ -63,7 +64,7 @@ pub fn list_readers(cx: &mut impl Context) {
 /// Sends the next snapshot or replication log bytes to a replica, unless a send to it is
 /// already in flight.
 pub fn send_to_replica<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
-    let log_end = cx.history().log.end();
+    let log_end = cx.history().log.written_end();
     let (now_ms, address) = (cx.now().mono_ms(), address_of(cx, connection.index()));
     // Send nothing more to a closing replica, or the stream might keep it open forever.
     let must_wait =

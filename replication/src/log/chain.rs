@@ -92,7 +92,7 @@ pub(super) struct Chain {
     blocks: VecDeque<Arc<Block>>,
 }
 
-/// A range of the log that one append fills. Later appends wait until it is committed.
+/// A range of the log that one append fills. Later ones become readable only after it.
 #[must_use]
 pub(super) struct Reservation {
     range: Range<u64>,
@@ -107,6 +107,7 @@ impl Reservation {
     }
 
     /// Fills the next part of the range. Panics if `bytes` do not fit.
+    #[inline]
     pub(super) fn write(&mut self, mut bytes: &[u8]) {
         assert!(
             bytes.len() as u64 <= self.range.end - self.written,
@@ -129,6 +130,7 @@ impl Reservation {
 
     /// Publishes the filled range to readers as a whole. `end` is the one that its chain was
     /// created with.
+    #[inline]
     pub(super) fn commit(self, end: &CommittedEnd) {
         assert_eq!(self.written, self.range.end, "the reservation is not filled");
         end.commit(self.range);

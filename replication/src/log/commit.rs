@@ -1,23 +1,24 @@
 //! The log's committed end offset, which concurrent appends advance in the order of their ranges.
 //!
-//! An append normally finds the end at the start of its range, or spins until it is. If that takes
-//! long, it leaves its range to the append ahead of it, and sleeps. So later appends never wait for
-//! a sleeping thread to wake up, which would make all of them sleep in turn.
+//! An append normally finds the end at the start of its range. If an earlier one is still copying,
+//! or has been preempted, it **defers** its range: the earlier one commits both. So no append waits
+//! for another. Only a caller that needs to read all finished appends does.
 //!
 //! This file is compiled twice: with std's primitives for production, and with loom's in `model`.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::PoisonError;
 
-use super::sync::{AtomicBool, AtomicU64, Condvar, Mutex, Ordering, SPINS_MAX, fence, spin_loop};
+use super::sync::{AtomicU64, Condvar, Mutex, MutexGuard, Ordering, SPINS_MAX, fence, spin_loop};
 
 #[repr(align(128))]
 pub(super) struct CommittedEnd {
     offset: AtomicU64,
-    /// Whether `written` is not empty. It changes only under that lock.
-    has_sleepers: AtomicBool,
-    /// The ranges of the appends that sleep.
-    written: Mutex<Vec<Range<u64>>>,
+    /// The highest end of a range that has been deferred. It changes only under the next lock.
+    deferred_end: AtomicU64,
+    /// The end of each deferred range, by its start.
+    deferred: Mutex<BTreeMap<u64, u64>>,
     advanced: Condvar,
 }
 
@@ -25,8 +26,8 @@ impl CommittedEnd {
     pub(super) fn new() -> CommittedEnd {
         CommittedEnd {
             offset: AtomicU64::new(0),
-            has_sleepers: AtomicBool::new(false),
-            written: Mutex::new(Vec::new()),
+            deferred_end: AtomicU64::new(0),
+            deferred: Mutex::new(BTreeMap::new()),
             advanced: Condvar::new(),
         }
     }
@@ -36,52 +37,84 @@ impl CommittedEnd {
         self.offset.load(Ordering::Acquire)
     }
 
+    /// Returns an offset that covers all finished appends, but may not be committed yet.
+    #[inline]
+    pub(super) fn written(&self) -> u64 {
+        self.deferred_end.load(Ordering::Acquire).max(self.get())
+    }
+
+    /// Returns the committed end, after waiting until it covers all finished appends.
+    #[inline]
+    pub(super) fn settled(&self) -> u64 {
+        let deferred_end = self.deferred_end.load(Ordering::Acquire);
+        let end = self.get();
+        if end >= deferred_end { end } else { self.wait_for(deferred_end) }
+    }
+
+    #[cold]
+    fn wait_for(&self, offset: u64) -> u64 {
+        let mut deferred = self.lock();
+        // The log may start again at a lower offset meanwhile.
+        while self.get() < offset && !deferred.is_empty() {
+            deferred = self.advanced.wait(deferred).unwrap_or_else(PoisonError::into_inner);
+        }
+        self.get()
+    }
+
     /// Moves the end to the start of a new chain. No append may be in progress.
     pub(super) fn reset(&self, offset: u64) {
+        let _deferred = self.lock();
+        self.deferred_end.store(0, Ordering::Release);
         self.offset.store(offset, Ordering::Release);
     }
 
-    /// Publishes the written `range`, after all earlier ones. Returns once it is committed.
+    /// Publishes the written `range`, now or together with the earlier ones.
+    #[inline]
     pub(super) fn commit(&self, range: Range<u64>) {
-        for _ in 0..SPINS_MAX {
-            if self.get() == range.start {
-                self.offset.store(range.end, Ordering::Release);
-                // A sleeper stores the flag, fences and loads the end. So at least one of the two
-                // sees the other's store.
-                fence(Ordering::SeqCst);
-                if self.has_sleepers.load(Ordering::Relaxed) {
-                    self.advance(&mut self.written.lock().unwrap_or_else(PoisonError::into_inner));
-                }
-                return;
-            }
-            spin_loop();
+        if self.get() != range.start && !self.spin_until(range.start) {
+            return self.defer(range);
         }
-        self.sleep_until_committed(range);
-    }
-
-    #[cold]
-    fn sleep_until_committed(&self, range: Range<u64>) {
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
-        written.push(range.clone());
-        self.has_sleepers.store(true, Ordering::Relaxed);
+        self.offset.store(range.end, Ordering::Release);
+        // A deferring append stores `deferred_end`, fences and loads the end. So at least one of the
+        // two sees the other's store.
         fence(Ordering::SeqCst);
-        self.advance(&mut written);
-        while written.contains(&range) {
-            written = self.advanced.wait(written).unwrap_or_else(PoisonError::into_inner);
+        if self.deferred_end.load(Ordering::Relaxed) > range.end {
+            self.advance(&mut self.lock());
         }
     }
 
-    /// Commits the sleepers' ranges that follow the end without a gap.
     #[cold]
-    fn advance(&self, written: &mut Vec<Range<u64>>) {
-        let (sleepers, mut end) = (written.len(), self.get());
-        while let Some(next) = written.iter().position(|range| range.start == end) {
-            end = written.swap_remove(next).end;
+    fn spin_until(&self, offset: u64) -> bool {
+        (0..SPINS_MAX).any(|_| {
+            spin_loop();
+            self.get() == offset
+        })
+    }
+
+    #[cold]
+    fn defer(&self, range: Range<u64>) {
+        let mut deferred = self.lock();
+        deferred.insert(range.start, range.end);
+        self.deferred_end.fetch_max(range.end, Ordering::Release);
+        fence(Ordering::SeqCst);
+        self.advance(&mut deferred);
+    }
+
+    /// Commits the deferred ranges that follow the end without a gap.
+    #[cold]
+    fn advance(&self, deferred: &mut BTreeMap<u64, u64>) {
+        let before = self.get();
+        let mut end = before;
+        while let Some(next) = deferred.remove(&end) {
+            end = next;
         }
-        if written.len() < sleepers {
+        if end > before {
             self.offset.store(end, Ordering::Release);
-            self.has_sleepers.store(!written.is_empty(), Ordering::Relaxed);
             self.advanced.notify_all();
         }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
+        self.deferred.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -8,8 +8,8 @@ mod sync {
     use loom::cell::UnsafeCell;
     use std::cell::Cell;
 
-    pub(super) use loom::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
-    pub(super) use loom::sync::{Condvar, Mutex};
+    pub(super) use loom::sync::atomic::{AtomicU64, Ordering, fence};
+    pub(super) use loom::sync::{Condvar, Mutex, MutexGuard};
     pub(super) use std::hint::spin_loop;
 
     pub(super) const SPINS_MAX: u32 = 1;
@@ -72,7 +72,7 @@ fn append(mut reservation: Reservation, end: &CommittedEnd) {
     reservation.write(&bytes[..1]);
     reservation.write(&bytes[1..]);
     reservation.commit(end);
-    assert!(end.get() >= range.end, "an append returned before it was committed");
+    assert!(end.written() >= range.end, "an append returned before it was written");
 }
 
 /// Reads all available bytes of the log, checks that each equals its position in the stream,
@@ -111,7 +111,25 @@ fn readers_see_complete_appends_and_nothing_of_a_later_chain() {
     });
 }
 
-/// With three writers, one commits for two that sleep, or for one while the other spins.
+/// An append returns although an earlier one has yet to begin, and a caller that needs to read it
+/// waits for both.
+#[test]
+fn a_stalled_append_delays_only_readers() {
+    loom::model(|| {
+        let (mut chain, end) = start();
+        let mut reader = chain.reader_at(0).unwrap();
+        let stalled = chain.reserve(2);
+        append(chain.reserve(2), &end);
+        assert_eq!((end.get(), end.written()), (0, 4));
+        let theirs = end.clone();
+        let writer = thread::spawn(move || append(stalled, &theirs));
+        assert_eq!(end.settled(), 4);
+        assert_eq!(follow(&mut reader), 4);
+        writer.join().unwrap();
+    });
+}
+
+/// With three writers, one commits for two that have deferred, or for one while the other spins.
 #[test]
 fn concurrent_appends_are_committed_in_order() {
     let mut model = loom::model::Builder::new();

@@ -161,7 +161,8 @@ fn note_other_command<C: Context>(
     let reads = match command.spec.handler {
         // Hashing all keys is worth it only if some write is uncommitted.
         Handler::Keys(_)
-            if !command.has_pattern_keys() && commit_offset(cx) < cx.history().log.end() =>
+            if !command.has_pattern_keys()
+                && commit_offset(cx) < cx.history().log.written_end() =>
         {
             let mark = gate(cx).mark(index, token, start, Scope::Slots);
             return command.keys().for_each(|key| mark.add(slot_of(key)));
@@ -213,7 +214,7 @@ pub fn decide<C: Context>(cx: &mut C, connection: &Connection<C>, writes: bool) 
                 return Some(Verdict::Fail { start, reason: Failure::Deposed });
             }
             request_acks(cx);
-            cx.history().log.end() + cx.replication().held.len() as u64
+            cx.history().log.written_end() + cx.replication().held.len() as u64
         }
         _ => offset_for_read(cx, at, scope),
     };
@@ -235,7 +236,7 @@ fn offset_for_write(cx: &mut impl Context) -> u64 {
         request_acks(cx);
         gate(cx).written_to = cx.replication().log_written_to;
     }
-    cx.history().log.end()
+    cx.history().log.written_end()
 }
 
 #[inline]

@@ -315,7 +315,8 @@ impl Appender {
     }
 
     pub(super) fn unwritten_bytes(&self) -> u64 {
-        self.log.end().saturating_sub(self.status.written.load(Relaxed)) + self.substitutes.bytes()
+        self.log.readable_end().saturating_sub(self.status.written.load(Relaxed))
+            + self.substitutes.bytes()
     }
 
     /// Returns whether so much is unwritten that clients and the primary's stream must wait.
@@ -523,7 +524,9 @@ impl Appender {
     /// has already reported.
     fn step_writer(&self) -> Next {
         let is_called = self.writer.take_call();
-        match self.update(|machine| machine.poll_writer(is_called, self.log.end(), now_ms())) {
+        match self
+            .update(|machine| machine.poll_writer(is_called, self.log.readable_end(), now_ms()))
+        {
             WriterStep::Sleep(until_ms) => return ControlFlow::Continue(Pause::Until(until_ms)),
             WriterStep::Write => drop(self.write_all()),
             WriterStep::Commit => self.commit(),

@@ -43,8 +43,9 @@ impl AofProgress {
     #[inline]
     pub fn store(&mut self) {
         if let Some(appender) = &self.appender {
-            self.log_end = self.shared.history.log.end();
-            appender.store(self.log_end);
+            self.log_end = self.shared.history.log.written_end();
+            // The worker whose append is unfinished stores the rest.
+            appender.store(self.shared.history.log.readable_end());
         }
     }
 
