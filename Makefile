@@ -283,7 +283,7 @@ compare-search-text: dist ## WHAT=search-text: only text queries, compared with 
 instructions: build ## count the instructions of a GET under different ACL rules; ARGS='OTHER_BINARY'
 	perf/instructions.sh target/release/ringfort $(ARGS)
 
-contention: ## count instructions, cache line transfers and lock use on 2 to 192 workers; ARGS='workload …'
+contention: ## count instructions, cache line transfers and lock use on 2 and 48 workers; ARGS='workload …'
 	scripts/install-test-tools contention
 	CARGO="$(CARGO)" perf/contention/run "$(TARGET_DIRECTORY)/contention" $(ARGS)
 

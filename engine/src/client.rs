@@ -20,7 +20,7 @@ use crate::admission::Admission;
 use crate::conflicts::{INTERRUPTED, LostAttempts};
 use crate::execute::Context;
 use crate::key_access::KeyAccess;
-use crate::locks::{TaskGuard, all_stripes, lock_unless_busy};
+use crate::locks::{OWN_WORK, TaskGuard, all_stripes, lock_unless_busy};
 use crate::node::Node;
 use crate::worker::{Connection, Worker, WorkerHandle};
 
@@ -28,6 +28,8 @@ use crate::worker::{Connection, Worker, WorkerHandle};
 pub struct Client<N: Node> {
     client: ringfort_server::Client<Worker<N>>,
     outcome: Rc<Outcome>,
+    /// The name of the command that has started the task.
+    pub(crate) command: &'static str,
     /// The locks of the enclosing transaction or script, if there is one.
     enclosing: Option<Loan>,
     pub(crate) admission: Option<Rc<Admission>>,
@@ -50,6 +52,7 @@ impl<N: Node> Clone for Client<N> {
         Client {
             client: self.client.clone(),
             outcome: Rc::clone(&self.outcome),
+            command: self.command,
             enclosing: self.enclosing.clone(),
             admission: self.admission.clone(),
             string_bytes_max: self.string_bytes_max,
@@ -85,13 +88,18 @@ impl<N: Node> Client<N> {
             now: context.now,
             inside: false,
         };
-        Client::new(client, usize::MAX)
+        Client::new(client, OWN_WORK, usize::MAX)
     }
 
-    fn new(client: ringfort_server::Client<Worker<N>>, string_bytes_max: usize) -> Client<N> {
+    fn new(
+        client: ringfort_server::Client<Worker<N>>,
+        command: &'static str,
+        string_bytes_max: usize,
+    ) -> Client<N> {
         Client {
             client,
             outcome: Rc::default(),
+            command,
             enclosing: None,
             admission: None,
             string_bytes_max,
@@ -157,9 +165,13 @@ impl<N: Node> Client<N> {
         if let Some(enclosing) = &self.enclosing {
             return Ok(TaskGuard::of_transaction(enclosing, stripes));
         }
+        debug_assert!(!self.inside, "a command of a unit locks more than its row declares");
         let is_partial = || N::is_data_partial(&self.worker.borrow());
         let was_partial = is_partial();
         let locked = lock_unless_busy(&self.worker, stripes, self.caller).await?;
+        if stripes == all_stripes() {
+            self.worker.borrow_mut().count_node_lock(self.command);
+        }
         if !was_partial && !self.caller.is_primary && is_partial() {
             locked.release(&self.worker);
             return Err(Error::LOADING);
@@ -190,11 +202,12 @@ impl<N: Node> Client<N> {
         }
     }
 
-    /// Locks all stripes for the `commands` of a unit that starts again, and repeats their admission.
+    /// Locks `stripes` for the `commands` of a unit that starts again, and repeats their admission.
     /// Fails if it has `lost` an attempt on a replica that has been promoted since: it might block
     /// the new primary for ever.
     pub(crate) async fn enter_again<'c>(
         &self,
+        stripes: NumberSet,
         commands: impl Iterator<Item = Command<'c>> + Clone,
         lost: LostAttempts,
     ) -> Result<TaskGuard, Error> {
@@ -207,7 +220,7 @@ impl<N: Node> Client<N> {
             worker.holds().forbid(Actions::RESTART)
                 || commands.clone().any(|command| worker.may_write(&command))
         };
-        let locked = self.enter_late_if(all_stripes(), must_wait).await?;
+        let locked = self.enter_late_if(stripes, must_wait).await?;
         let admitted = if lost.any() && was_replica && !is_replica() {
             Err(INTERRUPTED)
         } else {
@@ -350,6 +363,9 @@ impl<N: Node> Worker<N> {
         T: Future<Output = Vec<u8>> + 'static,
     {
         let bytes_max = self.keyspace().settings.string_bytes_max;
-        ringfort_server::start_task(self, index, connection, |it| task(Client::new(it, bytes_max)))
+        let command = connection.last_command();
+        ringfort_server::start_task(self, index, connection, |it| {
+            task(Client::new(it, command, bytes_max))
+        })
     }
 }

@@ -50,20 +50,32 @@ impl<N: Node> Worker<N> {
         result
     }
 
-    /// Logs the writes of a unit as one transaction, and publishes its events. The guard of its keys
-    /// does the rest.
+    /// Logs the writes of a unit as one transaction, and publishes its events and messages. The
+    /// guard of its keys does the rest.
     pub(crate) fn commit_unit(&mut self, mut effects: Effects) {
-        if !effects.propagated.is_empty() {
-            self.record(&mut effects, N::on_propagated);
-            let is_small = effects.propagated.bytes_len() <= UNLOGGED_BYTES_MAX;
-            self.log_transaction(&mut effects.propagated);
-            // Keep the buffer for the next unit.
-            if is_small && self.keyspace().propagated.is_empty() {
-                std::mem::swap(&mut self.keyspace_mut().propagated, &mut effects.propagated);
-            }
+        if effects.events.messages().is_empty() {
+            self.log_unit(&mut effects);
+        } else {
+            self.publish_key_events();
+            let messages = effects.events.take_messages();
+            let events = std::mem::take(&mut effects.events.list);
+            self.send_held(&events, messages, |worker| worker.log_unit(&mut effects));
         }
         self.keyspace_mut().add_effects(effects);
         self.publish_key_events();
+    }
+
+    fn log_unit(&mut self, effects: &mut Effects) {
+        if effects.propagated.is_empty() {
+            return;
+        }
+        self.record(effects, N::on_propagated);
+        let is_small = effects.propagated.bytes_len() <= UNLOGGED_BYTES_MAX;
+        self.log_transaction(&mut effects.propagated);
+        // Keep the buffer for the next unit.
+        if is_small && self.keyspace().propagated.is_empty() {
+            std::mem::swap(&mut self.keyspace_mut().propagated, &mut effects.propagated);
+        }
     }
 
     /// Moves `propagated` to the log, wrapped in MULTI and EXEC if it has more than one command.

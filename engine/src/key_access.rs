@@ -52,6 +52,9 @@ pub trait KeyAccess: Scheduler + LockHolder {
     /// Returns whether the node's own work, such as the primary's stream, waits for stripes here.
     fn awaits_stripes(&mut self) -> bool;
 
+    /// See [`Worker::count_node_lock`].
+    fn count_node_lock(&mut self, command: &'static str);
+
     fn unlock_parked(&mut self, parked: ParkedStripes);
 
     fn queued_work(&mut self) -> &mut QueuedWork;
@@ -111,6 +114,10 @@ impl<N: Node> KeyAccess for Worker<N> {
 
     fn awaits_stripes(&mut self) -> bool {
         !self.stripes_awaited_by(Requester::Node, 0).is_empty()
+    }
+
+    fn count_node_lock(&mut self, command: &'static str) {
+        Worker::count_node_lock(self, command);
     }
 
     fn unlock_parked(&mut self, parked: ParkedStripes) {

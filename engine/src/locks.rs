@@ -7,6 +7,8 @@
 //! awaits, and it can lend each stripe to its owner worker. Parking all stripes stops all key access
 //! on the node.
 
+use std::collections::BTreeMap;
+
 use ringfort_commands::table::Command;
 use ringfort_core::keyspace::effects::Effects;
 use ringfort_core::keyspace::guards::{Loan, LockHolder, LockedKeys, ParkedStripes, StripeGuard};
@@ -70,10 +72,32 @@ pub struct StripeWaits {
     queue: LockQueue<Request>,
     /// The priority of the request that is being retried. New requests have the last.
     priority: Priority,
-    /// When that request began to wait.
-    since_us: Option<u64>,
+    /// That request's past, until a transaction or script takes it.
+    retry: Retry,
+    /// How often each command has locked all stripes.
+    node_locks: BTreeMap<&'static str, u64>,
     /// See [`end_command`].
     has_kept_locks: bool,
+}
+
+/// How the transaction or script that is being retried has waited so far.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Retry {
+    pub needs_exclusive: bool,
+    /// Whether it has waited for so long that it must lock all stripes at its next conflict. Tickets
+    /// cover neither the exclusive lock nor a script's undeclared keys, so it could starve.
+    pub has_lost_patience: bool,
+}
+
+impl Retry {
+    fn of(place: &Place, now_us: u64) -> Retry {
+        const PATIENCE_US: u64 = 200_000;
+        Retry {
+            needs_exclusive: place.kind() == RequestKind::ExclusiveUnit,
+            has_lost_patience: place.kind() != RequestKind::Plain
+                && now_us >= place.since_us() + PATIENCE_US,
+        }
+    }
 }
 
 enum Request {
@@ -96,11 +120,21 @@ impl Default for StripeWaits {
         StripeWaits {
             queue: LockQueue::default(),
             priority: Priority::LAST,
-            since_us: None,
+            retry: Retry::default(),
+            node_locks: BTreeMap::new(),
             has_kept_locks: false,
         }
     }
 }
+
+impl StripeWaits {
+    pub(crate) fn reset_statistics(&mut self) {
+        self.node_locks.clear();
+    }
+}
+
+/// Stands for a command in the statistics of locks that the node takes for its own work.
+pub const OWN_WORK: &str = "internal";
 
 pub fn all_stripes() -> NumberSet {
     NumberSet::all(STRIPES)
@@ -259,16 +293,32 @@ impl<N: Node> Worker<N> {
         self.suspend(index, stripes, RequestKind::ExclusiveUnit)
     }
 
-    /// Whether the command that is being retried has waited for so long that it must lock all stripes.
-    /// Tickets cover neither the exclusive lock nor a script's undeclared keys, so it could starve.
-    pub(crate) fn has_lost_patience(&self) -> bool {
-        const PATIENCE_US: u64 = 200_000;
-        let now_us = self.server().now().mono_us;
-        self.stripe_waits().since_us.is_some_and(|since_us| now_us >= since_us + PATIENCE_US)
+    /// The later commands of the same pipeline have not waited, and get the default.
+    pub(crate) fn take_retry(&mut self) -> Retry {
+        std::mem::take(&mut self.stripe_waits_mut().retry)
+    }
+
+    /// Records that `command` has locked all stripes.
+    #[cold]
+    pub fn count_node_lock(&mut self, command: &'static str) {
+        *self.stripe_waits_mut().node_locks.entry(command).or_default() += 1;
+    }
+
+    /// Returns how often each command, or [`OWN_WORK`], has locked all stripes on this worker.
+    pub fn node_locks(&self) -> &BTreeMap<&'static str, u64> {
+        &self.stripe_waits().node_locks
     }
 
     fn suspend(&mut self, index: ConnectionId, stripes: &NumberSet, kind: RequestKind) -> Flow {
         self.stats_mut().lock_waits += 1;
+        let locks = self.keyspace().lock_set();
+        // The lock may be free again by now.
+        let obstacle = locks.find_locked(stripes).or(stripes.iter().next());
+        if let Some(stripe) = obstacle.filter(|stripe| !locks.is_parked(*stripe))
+            && self.server().workers() > 1
+        {
+            self.server_mut().note_collision(index, stripe);
+        }
         self.enqueue(Request::Connection(index), *stripes, kind);
         Flow::Wait(Wait::Stripes)
     }
@@ -360,9 +410,10 @@ impl<N: Node> Worker<N> {
                 continue;
             }
             self.stripe_waits_mut().priority = round.priority_of(&place);
-            self.stripe_waits_mut().since_us = Some(place.since_us());
+            let retry = Retry::of(&place, self.server().now().mono_us);
+            self.stripe_waits_mut().retry = retry;
             let would_fail =
-                round.would_fail(&place, self.keyspace().lock_set()) && !self.has_lost_patience();
+                round.would_fail(&place, self.keyspace().lock_set()) && !retry.has_lost_patience;
             let still_waiting = match request {
                 request if would_fail => Some(request),
                 Request::Connection(index) => self.retry_connection(index, &mut place),
@@ -381,7 +432,7 @@ impl<N: Node> Worker<N> {
         }
         let (waits, locks) = self.stripe_waits_and_locks();
         waits.priority = Priority::LAST;
-        waits.since_us = None;
+        waits.retry = Retry::default();
         waits.queue.end_round(round, locks);
     }
 
@@ -477,7 +528,9 @@ pub async fn lock_for<W: KeyAccess>(
 
 /// Like [`lock`], for all stripes.
 pub async fn lock_all<W: KeyAccess>(worker: &Handle<W>) -> TaskGuard {
-    lock(worker, all_stripes()).await
+    let locked = lock(worker, all_stripes()).await;
+    worker.borrow_mut().count_node_lock(OWN_WORK);
+    locked
 }
 
 /// Waits for the writes that started before a pause to finish, by briefly locking all stripes.

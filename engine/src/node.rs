@@ -47,8 +47,16 @@ pub trait Node: Sized + 'static {
         args: &Args,
     ) -> bool;
 
-    /// Passes the message of a PUBLISH or SPUBLISH on to other nodes.
+    /// Passes the message of a PUBLISH or SPUBLISH outside a unit on to other nodes.
     fn forward_published(worker: &mut Worker<Self>, kind: SubscriptionKind, args: &Args);
+
+    /// Passes a message on to the other nodes of the cluster.
+    fn publish_on_bus(
+        worker: &mut Worker<Self>,
+        kind: SubscriptionKind,
+        channel: &[u8],
+        message: &[u8],
+    );
 
     /// Acts on an event, after the engine has.
     fn handle(worker: &mut Worker<Self>, event: ServiceEvent<Worker<Self>>);

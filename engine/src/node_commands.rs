@@ -23,9 +23,7 @@ pub fn start<N: Node>(
         return worker.reject(connection, command.spec, error);
     }
     let command = OwnedCommand::from(*command);
-    if matches!(which, NodeCommand::Publish | NodeCommand::Spublish) {
-        connection.hold_pushes();
-    }
+
     // As for every write, invalidations of its changes are sent after its reply.
     if command.spec.flags.contains(Flags::WRITE) {
         connection.hold_invalidations();

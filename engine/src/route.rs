@@ -2,13 +2,13 @@
 //! starts its task.
 
 use ringfort_commands::table::spec::KeysHandler;
-use ringfort_commands::table::{Command, Flags, Handler, NodeCommand, SessionCommand};
+use ringfort_commands::table::{Command, Flags, Handler, Needs, NodeCommand, SessionCommand};
 use ringfort_resp::error::Error;
 use ringfort_server::session::ReplyMode;
 use ringfort_server::{ConnectionId, Flow, Role};
 
 use crate::execute::Attempted;
-use crate::locks::{Locked, end_command};
+use crate::locks::{Locked, all_stripes, end_command};
 use crate::node::Node;
 use crate::point_read::Attempt;
 use crate::prepare::Prepared;
@@ -53,32 +53,40 @@ impl<N: Node> Worker<N> {
                 }
                 flow
             }
-            Handler::Node(which) => {
-                if spec.flags.contains(Flags::PROTECTED)
-                    && let Err(error) = self.check_protected(connection, spec)
-                {
-                    return self.reject(connection, spec, error);
-                }
-                if !connection.session().caller.is_primary
-                    && let Err(error) = self.check_memory(spec)
-                {
-                    return self.reject(connection, spec, error);
-                }
-                if matches!(which, NodeCommand::Publish | NodeCommand::Spublish)
-                    && let Some(flow) = self.publish_here(index, connection, which, command)
-                {
-                    return flow;
-                }
-                self.server_mut().feed_monitors(connection, command);
-                if N::answer_at_once(self, connection, which, &command.args) {
-                    self.count_command(command, connection.id(), false);
-                    return Flow::Next;
-                }
-                node_commands::start(self, index, connection, which, command)
-            }
+            Handler::Node(which) => self.route_node_command(index, connection, command, which),
             Handler::Script(which) => scripts::start(self, index, connection, which, command),
             Handler::Container => self.reject(connection, spec, Error::arity(spec.name)),
         }
+    }
+
+    #[inline(never)]
+    fn route_node_command(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection<N>,
+        command: &Command,
+        which: NodeCommand,
+    ) -> Flow {
+        let spec = command.spec;
+        if spec.flags.contains(Flags::PROTECTED)
+            && let Err(error) = self.check_protected(connection, spec)
+        {
+            return self.reject(connection, spec, error);
+        }
+        if !connection.session().caller.is_primary
+            && let Err(error) = self.check_memory(spec)
+        {
+            return self.reject(connection, spec, error);
+        }
+        if spec.needs == Needs::Channel {
+            return self.run_publish(index, connection, command);
+        }
+        self.server_mut().feed_monitors(connection, command);
+        if N::answer_at_once(self, connection, which, &command.args) {
+            self.count_command(command, connection.id(), false);
+            return Flow::Next;
+        }
+        node_commands::start(self, index, connection, which, command)
     }
 
     /// Runs a key command immediately, or makes the connection wait if another worker holds its
@@ -125,8 +133,16 @@ impl<N: Node> Worker<N> {
     fn lock_stripes_of(&mut self, command: &Command, prepared: &Prepared) -> Option<Locked<'_, N>> {
         match command.spec.only_key() {
             Some(_) => self.lock_one(prepared.slot.stripe()),
+            None if command.has_pattern_keys() => self.lock_node_for(command),
             None => self.lock(&self.stripes_of(command)),
         }
+    }
+
+    #[cold]
+    fn lock_node_for(&mut self, command: &Command) -> Option<Locked<'_, N>> {
+        let mut worker = self.lock(&all_stripes())?;
+        worker.count_node_lock(command.spec.name);
+        Some(worker)
     }
 
     /// Handles a command whose stripes are not available.

@@ -96,6 +96,7 @@ impl<N: Node> Service for Worker<N> {
             ServiceEvent::Work => self.work(),
             ServiceEvent::BeforeFlush => {
                 self.publish_propagated();
+                self.deliver_some_messages();
                 self.notify_log_readers();
                 self.renew_outdated_allowance();
             }
@@ -141,6 +142,7 @@ impl<N: Node> Service for Worker<N> {
     fn has_work(&self) -> bool {
         self.cron().has_work()
             || self.has_locks_to_retry()
+            || self.pubsub().has_mail()
             || garbage::pending() > 0
             || self.tier().is_some_and(|tier| tier.reads().has_work())
             || N::has_work(self)

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 
 use crossbeam_utils::CachePadded;
+use ringfort_core::clients::pubsub::Directory;
 use ringfort_core::keyspace::view::SharedKeyspace;
 use ringfort_replication::log::Log;
 use ringfort_server::facts::Fact;
@@ -46,11 +47,7 @@ pub struct Shared {
     pub(crate) fill: CachePadded<SharedFill>,
     /// Whether some worker is evicting keys in the background.
     pub(crate) is_evicting: CachePadded<AtomicBool>,
-    /// The number of channel and pattern subscriptions of all clients. While it is zero, keyspace
-    /// events need not be published.
-    pub subscriptions: AtomicUsize,
-    /// Held while a keyspace event is sent to the workers of its subscribers.
-    pub(crate) event_order: CachePadded<Mutex<()>>,
+    pub(crate) subscriptions: Arc<Directory>,
     pub message_backlog: CachePadded<MessageBacklog>,
     /// The memory of the messages from the cluster bus that no worker has published yet.
     pub bus_message_bytes: CachePadded<AtomicUsize>,
@@ -85,8 +82,7 @@ impl Shared {
             peak_memory_bytes: AtomicI64::new(0),
             fill: CachePadded::default(),
             is_evicting: CachePadded::default(),
-            subscriptions: AtomicUsize::new(0),
-            event_order: CachePadded::default(),
+            subscriptions: Arc::new(Directory::new(workers)),
             message_backlog: CachePadded::default(),
             bus_message_bytes: CachePadded::default(),
             hash_seeds,

@@ -12,7 +12,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use ringfort_commands::table::{NodeCommand, OwnedCommand};
+use ringfort_commands::table::{Needs, NodeCommand, OwnedCommand};
 use ringfort_core::keyspace::effects::Effects;
 use ringfort_core::keyspace::guards::LockedKeys;
 use ringfort_resp::args::OwnedArgs;
@@ -45,8 +45,14 @@ pub enum Locks {
 
 impl Locks {
     /// Takes over the locks of a unit that has to continue as a task: `keys`, or else all stripes.
-    pub(crate) fn keep<N: Node>(mut locked: Locked<N>, keys: Option<KeySet>) -> Locks {
+    /// `command` has started the unit.
+    pub(crate) fn keep<N: Node>(
+        mut locked: Locked<N>,
+        keys: Option<KeySet>,
+        command: &'static str,
+    ) -> Locks {
         let Some(keys) = keys else {
+            locked.count_node_lock(command);
             return Locks::Stripes(TaskGuard::park(locked, all_stripes()), None);
         };
         Locks::Keys(locked.lock_keys(keys))
@@ -173,6 +179,11 @@ impl<N: Node> Unit<N> {
         conflict.is_interrupted &= conflict.progress != Progress::Written;
     }
 
+    /// Records what remains of the unit's `progress` after a rollback.
+    pub(crate) fn note_rollback(&self, progress: Progress) {
+        self.state.conflict.borrow_mut().progress = progress;
+    }
+
     /// Records that the unit has used more than its declared keys. Call it before the next await.
     pub(crate) fn note_other_keys(&self) {
         self.state.conflict.borrow_mut().keys = None;
@@ -280,6 +291,7 @@ impl<N: Node> Unit<N> {
         self.note_other_keys();
         let own = self.stripes();
         let handle = self.client.worker.clone();
+        handle.borrow_mut().count_node_lock(self.client.command);
         let mut ticket = handle.borrow().keyspace().lock_set().reservations().urgent_ticket();
         ticket.update(all_stripes(), NumberSet::default());
         while !self.is_interrupted() && !self.try_widen() {
@@ -303,7 +315,7 @@ impl<N: Node> Unit<N> {
         is_widened
     }
 
-    /// Runs a command such as INFO or FLUSHALL as part of the unit, which must hold all stripes.
+    /// Runs a command such as INFO or FLUSHALL as part of the unit, which must hold what it needs.
     /// `client` is a copy of the unit's client.
     pub(crate) async fn run_node_command(
         &mut self,
@@ -311,25 +323,36 @@ impl<N: Node> Unit<N> {
         which: NodeCommand,
         command: OwnedCommand,
     ) -> Vec<u8> {
+        if command.get().needs() != Needs::WholeNode {
+            client.inside = true;
+            return node_commands::run(client, which, command).await;
+        }
         self.keep_stripes();
         self.note_other_keys();
         match &*self.state.locks.borrow() {
             Some(Locks::Stripes(guard, _)) => client.run_inside(guard),
             _ => unreachable!("a command that concerns the node has all stripes"),
         }
-        {
-            // Earlier events precede the command's messages. A synchronous primary can hold an event
-            // back only if its write is in the log.
-            let worker = &mut *client.worker.borrow_mut();
-            if !N::is_synchronous_primary(worker) {
-                worker.keyspace_mut().events.list.append(&mut client.effects().events);
-                worker.publish_key_events();
-            }
-        }
+        // The command may change the subscriptions, or the settings of events.
+        self.send_effects_early();
         self.state.is_lending.set(true);
         let reply = node_commands::run(client, which, command).await;
         self.state.is_lending.set(false);
         reply
+    }
+
+    /// Sends the unit's messages and events so far. It must hold all stripes, so that no receiver can
+    /// read what it has yet to write.
+    pub(crate) fn send_effects_early(&self) {
+        let worker = &mut *self.client.worker.borrow_mut();
+        let events = &mut self.client.effects().events;
+        let messages = events.take_messages();
+        // A synchronous primary can hold an event back only if its write is in the log.
+        let events = match N::is_synchronous_primary(worker) {
+            true => Vec::new(),
+            false => std::mem::take(&mut events.list),
+        };
+        worker.send_held(&events, messages, |_| {});
     }
 
     /// Commits the unit's effects and unlocks, unless an enclosing transaction holds its locks.
@@ -339,7 +362,11 @@ impl<N: Node> Unit<N> {
             Locks::Stripes(guard, _) if !guard.is_owner() => {}
             locks => {
                 let effects = self.client.end_unit();
-                locks.commit(&mut self.client.worker.borrow_mut(), effects);
+                let worker = &mut *self.client.worker.borrow_mut();
+                locks.commit(worker, effects);
+                if self.client.caller.is_subscriber {
+                    worker.deliver_all_messages();
+                }
             }
         }
     }

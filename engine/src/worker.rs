@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use ringfort_commands::cost;
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_net::Mailbox;
-use ringfort_server::Message;
+
 use ringfort_server::compute::ReadPermit;
 use ringfort_server::holds::Cause;
 use ringfort_server::{Server, tasks};
@@ -89,6 +88,7 @@ impl<N: Node> Worker<N> {
         keyspace.settings = settings.keyspace.clone();
         keyspace.settings.is_replica = shared.restrictions.has(Cause::Replica);
         keyspace.tracking.set_limit(settings.tracked_keys_max);
+        let pubsub = PubSub::new(Arc::clone(&shared.subscriptions));
         let tier = shared.tier.clone().map(|tier| Box::new(WorkerTier::new(tier, &server)));
         Worker {
             server,
@@ -103,7 +103,7 @@ impl<N: Node> Worker<N> {
             units: Units::default(),
             offered_turn: None,
             queued_work: QueuedWork::default(),
-            pubsub: PubSub::default(),
+            pubsub,
             cron: CronState::default(),
             memory_use: MemoryUse::default(),
             defrag: DefragSchedule::default(),
@@ -130,10 +130,6 @@ impl<N: Node> Worker<N> {
         self.shared.fill.note_freed();
     }
 
-    pub(crate) fn shared_and_mailbox(&mut self) -> (&Shared, &mut Mailbox<Message>) {
-        (&self.shared, self.server.mailbox_mut())
-    }
-
     #[inline]
     pub(crate) fn allowance_and_fill(&mut self) -> (&mut Allowance, &SharedFill) {
         (&mut self.cron.allowance, &self.shared.fill)
@@ -146,6 +142,7 @@ impl<N: Node> Worker<N> {
         }
         self.server.reset_statistics();
         self.stats = WorkerStats::default();
+        self.stripe_waits.reset_statistics();
         self.keyspace.stats = ringfort_core::keyspace::view::KeyspaceStats {
             dirty: self.keyspace.stats.dirty,
             ..Default::default()

@@ -44,7 +44,7 @@ pub use connection::state::{Connection, Unblock, Wait};
 pub use connection::table::Connections;
 pub use event_loop::command_source::CommandSource;
 pub use event_loop::output::close_on_output_limit;
-pub use event_loop::{input, launch, lookahead, reactor};
+pub use event_loop::{input, launch, reactor};
 pub use features::eviction::enforce_client_limit;
 pub use features::{holds, info, memory, monitor, outgoing};
 pub use role::client::{Client, start_task};

@@ -6,7 +6,7 @@ use ringfort_store::PointRead;
 
 use super::spec::{
     Acl, Argument, ArgumentKind, BeginSearch, Docs, FindKeys, Flags, Handler, KeyFlags, KeySpec,
-    NodeCommand, OtherDatabase, ScriptCommand, SessionCommand, Spec, Split, WaitsFor,
+    Needs, NodeCommand, OtherDatabase, ScriptCommand, SessionCommand, Spec, Split, WaitsFor,
 };
 use crate::handlers::context::Cx;
 
@@ -29,6 +29,7 @@ impl Spec {
             subcommand_count: 0,
             first_subcommand: 0,
             acl: Acl::empty(),
+            needs: Needs::Nothing,
             other_database: OtherDatabase::Never,
             keys: &[],
             declared_subcommands: &[],
@@ -49,6 +50,7 @@ impl Spec {
 
     pub const fn run(mut self, function: fn(&mut Cx, &Args) -> CommandResult) -> Spec {
         self.handler = Handler::Keys(function);
+        self.needs = Needs::Keys;
         self
     }
 
@@ -59,11 +61,19 @@ impl Spec {
 
     pub const fn node(mut self, which: NodeCommand) -> Spec {
         self.handler = Handler::Node(which);
+        self.needs = which.needs();
         self
     }
 
     pub const fn script(mut self, which: ScriptCommand) -> Spec {
         self.handler = Handler::Script(which);
+        self.needs = Needs::Keys;
+        self
+    }
+
+    /// Overrides the needs that the row's handler implies.
+    pub const fn needs(mut self, needs: Needs) -> Spec {
+        self.needs = needs;
         self
     }
 

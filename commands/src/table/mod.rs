@@ -16,6 +16,6 @@ pub use lookup::{lookup, resolve, resolve_for};
 pub use renames::{RenameOutcome, Renames};
 pub use secrets::SECRET_DIRECTIVES;
 pub use spec::{
-    Acl, Flags, Handler, KeySpec, NodeCommand, OtherDatabase, ProcessRole, ScriptCommand,
+    Acl, Flags, Handler, KeySpec, Needs, NodeCommand, OtherDatabase, ProcessRole, ScriptCommand,
     SearchCommand, SessionCommand, Spec, Split, WaitsFor,
 };

@@ -43,6 +43,7 @@ pub struct Spec {
     /// The command ID of this command's first subcommand. See [`Spec::subcommands`].
     pub(super) first_subcommand: u16,
     pub acl: Acl,
+    pub needs: Needs,
     pub other_database: OtherDatabase,
     pub keys: &'static [KeySpec],
     /// The command's subcommands as declared in its command group's source file, before they get
@@ -114,6 +115,18 @@ pub enum Handler {
     Script(ScriptCommand),
     /// A container command, which has no handler. Only its subcommands run.
     Container,
+}
+
+/// What a transaction or script must lock for a command. It takes the union for all of its commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Needs {
+    /// The command uses only its connection, or reads state that is not data.
+    Nothing,
+    Keys,
+    /// The command publishes on a channel, which is an effect of its unit.
+    Channel,
+    /// All stripes: the command can use any key, or changes the node for all clients.
+    WholeNode,
 }
 
 /// Commands that need only the state of their own connection.
@@ -273,6 +286,22 @@ pub enum NodeCommand {
     ProxyRebalance,
     ProxySlots,
     Search(SearchCommand),
+}
+
+impl NodeCommand {
+    /// Returns the needs of a row with this handler, unless the row declares others.
+    pub(super) const fn needs(self) -> Needs {
+        use NodeCommand::*;
+        match self {
+            Publish | Spublish => Needs::Channel,
+            PubsubChannels | PubsubNumsub | PubsubNumpat | PubsubShardchannels
+            | PubsubShardnumsub | AclCat | AclDryrun | AclGenpass | AclGetuser | AclList
+            | AclUsers | AclWhoami | SlowlogGet | SlowlogLen | CommandlogGet | CommandlogLen
+            | LatencyLatest | LatencyHistory | LatencyGraph | LatencyDoctor | LatencyHistogram
+            | Info | ConfigGet | ClientList | Lastsave | Role | Wait | Waitaof => Needs::Nothing,
+            _ => Needs::WholeNode,
+        }
+    }
 }
 
 /// The kinds of `FT.*` command.

@@ -2,6 +2,7 @@
 //! time.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 
@@ -17,7 +18,7 @@ use crate::libraries;
 use crate::lua::{LuaError, LuaState, LuaType, Reference, Results, Stack};
 use crate::reply;
 use crate::sandbox::Sandbox;
-use crate::state_analysis;
+use crate::state_analysis::{self, LibraryState, LoadedTables};
 
 /// The memory limit in bytes of a worker's Lua interpreter, which all its scripts share.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
@@ -38,6 +39,8 @@ pub struct Interpreter {
     /// The baseline for deciding when to collect garbage between scripts: the lowest memory use of
     /// the Lua state, in bytes, since the last such collection.
     kept_bytes: usize,
+    /// By the number of their reference.
+    loaded_tables: BTreeMap<i32, LoadedTables>,
 }
 
 /// An interpreter that runs no script, and can therefore move to another thread.
@@ -117,7 +120,15 @@ impl Interpreter {
         let error_handler = stack.refer();
         state.watch(HOOK_INSTRUCTIONS);
         let state = Rc::new(RefCell::new(state));
-        Interpreter { state, inside, sandbox, error_handler, outcome: Rc::default(), kept_bytes: 0 }
+        Interpreter {
+            state,
+            inside,
+            sandbox,
+            error_handler,
+            outcome: Rc::default(),
+            kept_bytes: 0,
+            loaded_tables: BTreeMap::new(),
+        }
     }
 
     /// Prepares the interpreter for moving to another thread. Panics if a script is suspended.
@@ -126,13 +137,23 @@ impl Interpreter {
         IdleInterpreter(self)
     }
 
-    /// Returns whether a library's functions may keep state between calls, in its local
-    /// variables. A `true` may be wrong, a `false` is not.
-    pub fn may_keep_state<'a>(
+    /// Returns what the `functions` of a library that has just been loaded can keep between calls. The
+    /// answer may be more than they do keep. Its reference, if any, must be forgotten.
+    pub fn analyse_state<'a>(
         &mut self,
         functions: impl IntoIterator<Item = &'a Reference>,
-    ) -> bool {
-        state_analysis::may_keep_state(&mut self.state.borrow_mut().stack(), functions)
+    ) -> LibraryState {
+        let (state, tables) =
+            state_analysis::analyse(&mut self.state.borrow_mut().stack(), functions);
+        if let LibraryState::Tables(reference) = &state {
+            self.loaded_tables.insert(reference.number(), tables);
+        }
+        state
+    }
+
+    /// Returns whether a function has written to the `tables` of its library since their analysis.
+    pub fn have_tables_changed(&self, tables: &Reference) -> bool {
+        self.loaded_tables[&tables.number()].have_changed()
     }
 
     /// Returns the bytes used by the interpreter. While a script is suspended, this is the value at
@@ -179,8 +200,9 @@ impl Interpreter {
         self.kept_bytes = state.used_bytes();
     }
 
-    pub fn forget(&mut self, function: Reference) {
-        self.state.borrow_mut().stack().forget(function);
+    pub fn forget(&mut self, reference: Reference) {
+        self.loaded_tables.remove(&reference.number());
+        self.state.borrow_mut().stack().forget(reference);
     }
 
     /// Compiles and runs a function library's Lua code, as for FUNCTION LOAD. Returns the functions

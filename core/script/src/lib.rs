@@ -17,6 +17,7 @@ mod lua;
 mod reply;
 mod sandbox;
 mod state_analysis;
+mod table_copy;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -28,6 +29,7 @@ pub use interpreter::{IdleInterpreter, Interpreter, ScriptInvocation, ScriptName
 pub use lua::Reference;
 use ringfort_resp::Protocol;
 use ringfort_resp::args::Args;
+pub use state_analysis::LibraryState;
 
 /// The interface through which a running script calls into the node.
 pub trait Host {

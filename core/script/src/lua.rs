@@ -45,6 +45,13 @@ pub const ALL: c_int = ffi::LUA_MULTRET;
 #[derive(Debug, PartialEq, Eq)]
 pub struct Reference(c_int);
 
+impl Reference {
+    /// Identifies the reference among those of its state, until it is forgotten.
+    pub(crate) fn number(&self) -> c_int {
+        self.0
+    }
+}
+
 /// The current source location of a function on the Lua call stack.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SourceLocation {
@@ -753,9 +760,9 @@ impl Stack<'_> {
     }
 
     /// Returns an address that identifies the table or function at `at` while it is alive.
-    pub fn address(&self, at: c_int) -> usize {
+    pub fn address(&self, at: c_int) -> *const c_void {
         // SAFETY: see above.
-        unsafe { ffi::lua_topointer(self.lua, at) }.addr()
+        unsafe { ffi::lua_topointer(self.lua, at) }
     }
 
     /// Pushes upvalue `number`, counted from 1, of the function at `at`. Returns false, and pushes

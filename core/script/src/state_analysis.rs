@@ -1,53 +1,140 @@
 //! Decides whether a library's functions can keep state from one call to the next.
 //!
 //! Globals are read-only, so such state must be in an upvalue: a local variable of the library. The
-//! analysis is conservative. A function counts as stateless only if every upvalue that it can reach
-//! is a scalar, a string or a stateless function, and no code assigns to an upvalue.
+//! analysis visits every value that the functions can reach through those. Code that may assign to an
+//! upvalue makes the library stateful. Whether a table is written to shows only when the functions
+//! run, so the tables are copied for a comparison after each call.
 
 use std::collections::HashSet;
+use std::ffi::c_void;
 
 use crate::lua::{LuaType, Reference, Stack};
 use crate::sandbox::unwrap_proxy;
+use crate::table_copy::TableCopy;
 
 /// The amount of bytecode that the analysis of one library reads. A library can create millions of
 /// closures from the same code, and counts as stateful if they exceed this.
 const BYTECODE_BYTES_MAX: usize = 16 << 20;
 
-pub fn may_keep_state<'a>(
-    stack: &mut Stack,
-    functions: impl IntoIterator<Item = &'a Reference>,
-) -> bool {
-    let mut analysis = Analysis { seen: HashSet::new(), bytecode_bytes: 0 };
-    functions.into_iter().any(|function| reaches_state(stack, function, &mut analysis))
+/// A library with larger tables counts as stateful. Comparing this much takes about ten microseconds.
+const TABLE_BYTES_MAX: usize = 256 << 10;
+
+/// What a library's functions can keep between calls.
+#[derive(Debug, PartialEq, Eq)]
+pub enum LibraryState {
+    None,
+    /// Nothing, until they write to one of the library's tables. Pass the reference to
+    /// [`Interpreter::have_tables_changed`](crate::Interpreter::have_tables_changed).
+    Tables(Reference),
+    Variables,
 }
 
+/// The tables of a library as they were when it was loaded. They belong to the interpreter whose
+/// stack was analysed, and must be dropped before their reference is forgotten.
+#[derive(Default)]
+pub struct LoadedTables(Vec<TableCopy>);
+
+impl LoadedTables {
+    pub fn have_changed(&self) -> bool {
+        // SAFETY: the reference keeps the tables, and all that they contained, alive.
+        self.0.iter().any(|copy| !unsafe { copy.is_current() })
+    }
+}
+
+pub fn analyse<'a>(
+    stack: &mut Stack,
+    functions: impl IntoIterator<Item = &'a Reference>,
+) -> (LibraryState, LoadedTables) {
+    let top = stack.top();
+    stack.push_table(0, 0);
+    let mut analysis = Analysis { found: top + 1, ..Analysis::default() };
+    for function in functions {
+        stack.push_referred(function);
+        analysis.add_top(stack);
+    }
+    let mut examined = 0;
+    let mut is_stateful = false;
+    while examined < analysis.found_len && !is_stateful {
+        examined += 1;
+        stack.get_element(analysis.found, examined);
+        is_stateful = analysis.examine_top(stack);
+        stack.set_top(analysis.found);
+    }
+    let state = match is_stateful {
+        true => LibraryState::Variables,
+        false if analysis.tables.0.is_empty() => LibraryState::None,
+        false => LibraryState::Tables(stack.refer()),
+    };
+    stack.set_top(top);
+    (state, analysis.tables)
+}
+
+#[derive(Default)]
 struct Analysis {
-    /// The addresses of the functions that have been examined.
-    seen: HashSet<usize>,
+    /// The stack index of a list of the values that have been found, and its length.
+    found: i32,
+    found_len: usize,
+    /// The addresses of the functions and tables among them.
+    seen: HashSet<*const c_void>,
+    tables: LoadedTables,
+    table_bytes: usize,
     bytecode_bytes: usize,
 }
 
-fn reaches_state(stack: &mut Stack, function: &Reference, analysis: &mut Analysis) -> bool {
-    let top = stack.top();
-    stack.push_referred(function);
-    // The values above `top` are yet to be examined.
-    let mut is_stateful = false;
-    while stack.top() > top && !is_stateful {
+impl Analysis {
+    /// Pops a value, and adds it to those that have been found.
+    fn add_top(&mut self, stack: &mut Stack) {
+        let is_new = match stack.kind(-1) {
+            LuaType::Function | LuaType::Table => self.seen.insert(stack.address(-1)),
+            LuaType::Nil | LuaType::Boolean | LuaType::Number => false,
+            _ => true,
+        };
+        if is_new {
+            self.found_len += 1;
+            stack.set_element(self.found, self.found_len);
+        } else {
+            stack.pop(1);
+        }
+    }
+
+    /// Adds what the value on top of the stack refers to. Returns whether it makes the library
+    /// stateful.
+    fn examine_top(&mut self, stack: &mut Stack) -> bool {
         let at = stack.top();
-        is_stateful = match stack.kind(at) {
-            LuaType::Function if analysis.seen.insert(stack.address(at)) => {
-                push_upvalues(stack, at, analysis)
+        match stack.kind(at) {
+            LuaType::Function => {
+                let is_stateful = push_upvalues(stack, at, self);
+                while stack.top() > at {
+                    self.add_top(stack);
+                }
+                is_stateful
             }
             // The sandbox's own tables, such as `redis`, are read-only.
-            LuaType::Table => !unwrap_proxy(stack, at),
-            LuaType::Other => true,
-            _ => false,
-        };
-        // Remove the examined value.
-        if stack.top() > at { stack.replace(at) } else { stack.pop(1) }
+            LuaType::Table => !unwrap_proxy(stack, at) && !self.add_table(stack, at),
+            kind => kind == LuaType::Other,
+        }
     }
-    stack.set_top(top);
-    is_stateful
+
+    /// Copies the table at `at`, and adds its contents. Returns false if the tables are too large.
+    fn add_table(&mut self, stack: &mut Stack, at: i32) -> bool {
+        // SAFETY: the table is on the stack.
+        self.table_bytes += unsafe { TableCopy::bytes_of(stack.address(at)) };
+        if self.table_bytes > TABLE_BYTES_MAX {
+            return false;
+        }
+        // SAFETY: as above.
+        self.tables.0.push(unsafe { TableCopy::new(stack.address(at)) });
+        if stack.get_metatable(at) {
+            self.add_top(stack);
+        }
+        stack.push_nil();
+        while stack.next(at) {
+            self.add_top(stack);
+            stack.push_copy(-1);
+            self.add_top(stack);
+        }
+        true
+    }
 }
 
 /// Pushes the upvalues of the function at `at`. Returns true if the function may assign to one, or

@@ -3,6 +3,7 @@
 use ringfort_resp::Protocol;
 use ringfort_resp::args::{Args, OwnedArgs};
 
+use crate::LibraryState;
 use crate::{
     Host, HostCallStatus, Interpreter, LogLevel, Reference, ScriptInvocation, ScriptName,
     TickAction,
@@ -376,12 +377,13 @@ fn libraries_register_functions() {
 }
 
 #[test]
-fn functions_that_can_reach_mutable_locals_may_keep_state() {
+fn functions_that_can_assign_to_locals_are_stateful() {
     let mut runner = Runner::new();
     let mut keeps_state = |locals: &str, body: &str| {
         let code = format!("{locals} redis.register_function('f', function() {body} end)");
         let registered = runner.machine.load_library(code.as_bytes(), &mut runner.host).unwrap();
-        runner.machine.may_keep_state(registered.iter().map(|it| &it.function))
+        runner.machine.analyse_state(registered.iter().map(|it| &it.function))
+            == LibraryState::Variables
     };
     let stateless = [
         ("", "local n = 0 local function add() n = n + 1 end add() return n"),
@@ -401,12 +403,60 @@ fn functions_that_can_reach_mutable_locals_may_keep_state() {
         ("local n = 0", "n = n + 1"),
         ("local n = 0", "pcall(function() return function() n = 1 end end)"),
         ("local n = 0 local function add() n = n + 1 end", "add()"),
-        ("local a, seen, z = 1, {}, 2", "return a, seen, z"),
-        ("local seen = {} local function get() return seen end", "get().x = 1"),
+        ("local n, t = 0, {} function t.add() n = n + 1 end", "t.add()"),
+        ("local t = {} for n = 1, 20000 do t[n] = n end", "return t[1]"),
         ("local f for _ = 1, 2e5 do local before = f f = function() return before end end", "f()"),
         ("local word = ('a b'):gmatch('%a')", "return word()"),
     ];
     for (locals, body) in stateful {
         assert!(keeps_state(locals, body), "{locals} … {body}");
+    }
+}
+
+#[test]
+fn a_write_to_a_local_table_is_noticed_after_the_call() {
+    const LOCALS: &str = "local t = {1, 2, 3, name = 'x', nested = {{n = 1}}, [{}] = true}
+        function t:get(key) return self[key] end";
+    let mut runner = Runner::new();
+    let mut changes_tables = |body: &str| {
+        let code = format!("{LOCALS} redis.register_function('f', function() {body} end)");
+        let mut registered =
+            runner.machine.load_library(code.as_bytes(), &mut runner.host).unwrap();
+        let function = registered.remove(0).function;
+        let LibraryState::Tables(tables) = runner.machine.analyse_state([&function]) else {
+            panic!("{body} uses the tables");
+        };
+        let reply = runner.call(function, Protocol::Resp2, &[], &[]);
+        assert!(!reply.contains("ERR"), "{body}: {reply}");
+        let has_changed = runner.machine.have_tables_changed(&tables);
+        runner.machine.forget(tables);
+        has_changed
+    };
+    let reads = [
+        "return t:get('name')",
+        "for key, value in pairs(t) do end collectgarbage()",
+        "return {#t, unpack(t), table.concat(t), cjson.encode(t.nested)}",
+        "local own = {t} own[2] = t.nested table.insert(own, t.missing)",
+        "t[1] = t[1]",
+    ];
+    for body in reads {
+        assert!(!changes_tables(body), "{body}");
+    }
+    let writes = [
+        "t[3] = 4",
+        "t[4] = 4",
+        "t.name = nil",
+        "t.other = false",
+        "t.nested[1].n = 1.5",
+        "t.name = nil collectgarbage() t.name = string.rep('y', 1)",
+        "t.nested = nil collectgarbage()",
+        "for key in pairs(t) do if type(key) == 'table' then key.n = 1 end end",
+        "table.remove(t)",
+        "table.sort(t, function(a, b) return a > b end)",
+        "rawset(t, 'name', 'y')",
+        "setmetatable(t.nested, {})",
+    ];
+    for body in writes {
+        assert!(changes_tables(body), "{body}");
     }
 }

@@ -1,7 +1,7 @@
 //! What commands have caused apart from changes of keys, until their unit is committed.
 
 use crate::clients::waiters::WaitedKey;
-use crate::keyspace::notify::KeyEvent;
+use crate::keyspace::notify::KeyEvents;
 use crate::keyspace::view::Keyspace;
 use crate::propagation::commands::PropagatedCommands;
 
@@ -11,7 +11,7 @@ use crate::propagation::commands::PropagatedCommands;
 #[derive(Default)]
 pub struct Effects {
     pub propagated: PropagatedCommands,
-    pub events: Vec<KeyEvent>,
+    pub events: KeyEvents,
     /// The keys whose blocked clients may have become ready.
     ready: Vec<WaitedKey>,
 }
@@ -25,7 +25,7 @@ impl Keyspace {
         if !self.propagated.is_empty() || !effects.propagated.is_empty() {
             std::mem::swap(&mut self.propagated, &mut effects.propagated);
         }
-        std::mem::swap(&mut self.events.list, &mut effects.events);
+        std::mem::swap(&mut self.events, &mut effects.events);
         std::mem::swap(&mut self.touched, &mut effects.ready);
     }
 
@@ -35,8 +35,9 @@ impl Keyspace {
         if !effects.propagated.is_empty() {
             self.propagated.append_all(effects.propagated.take());
         }
-        if !effects.events.is_empty() {
-            self.events.list.append(&mut effects.events);
+        debug_assert!(effects.events.messages().is_empty(), "messages leave at the commit");
+        if !effects.events.list.is_empty() {
+            self.events.list.append(&mut effects.events.list);
         }
         for (database, name) in &effects.ready {
             self.note_touched(*database, name);

@@ -2,6 +2,8 @@
 //!
 //! Source: redis.io, "Redis keyspace notifications". The node publishes the collected events.
 
+use crate::clients::pubsub::HeldMessage;
+
 bitflags::bitflags! {
     /// A set of event classes, the letters of `notify-keyspace-events`.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -97,6 +99,32 @@ pub struct KeyEvent {
 #[derive(Debug, Default)]
 pub struct KeyEvents {
     pub list: Vec<KeyEvent>,
+    /// The messages of an unfinished unit, each with the number of events that precede it.
+    messages: Vec<(usize, HeldMessage)>,
+    message_bytes: usize,
+}
+
+impl KeyEvents {
+    /// Adds a message behind the events so far.
+    pub fn push_message(&mut self, message: HeldMessage) {
+        self.message_bytes += message.publication.bytes();
+        self.messages.push((self.list.len(), message));
+    }
+
+    #[inline]
+    pub fn messages(&self) -> &[(usize, HeldMessage)] {
+        &self.messages
+    }
+
+    /// Returns the memory of the messages.
+    pub fn message_bytes(&self) -> usize {
+        self.message_bytes
+    }
+
+    pub fn take_messages(&mut self) -> Vec<(usize, HeldMessage)> {
+        self.message_bytes = 0;
+        std::mem::take(&mut self.messages)
+    }
 }
 
 #[cfg(test)]

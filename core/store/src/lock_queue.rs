@@ -33,7 +33,7 @@ pub enum RequestKind {
     Plain,
     /// A transaction, script or long write.
     Unit,
-    /// A unit that must be [`Exclusive`](crate::Exclusive).
+    /// A unit whose last attempt has failed for lack of the [`Exclusive`](crate::Exclusive) lock.
     ExclusiveUnit,
 }
 
@@ -50,6 +50,10 @@ pub struct Place {
 impl Place {
     pub fn stripes(&self) -> &NumberSet {
         &self.stripes
+    }
+
+    pub fn kind(&self) -> RequestKind {
+        self.kind
     }
 
     pub fn since_us(&self) -> u64 {
@@ -76,6 +80,16 @@ impl Place {
     /// Returns `false` if the worker must try again instead. The worker's earlier requests reserve
     /// `own`.
     fn wait(&self, locks: &LockSet, own: &NumberSet, awaited: &mut Awaited) -> bool {
+        if self.kind == RequestKind::ExclusiveUnit {
+            awaited.exclusive = true;
+            if locks.wait_for_exclusive() {
+                return true;
+            }
+            // Only an attempt shows whether it can be a guest.
+            if locks.is_any_parked(&self.stripes) {
+                return false;
+            }
+        }
         let reservations = locks.reservations();
         let is_behind = || {
             let shares_turn = self.ticket.is_none() && self.stripes.meets(own);
@@ -98,9 +112,6 @@ impl Place {
             if !locks.is_parked(stripe) {
                 return is_waiting;
             }
-        } else if self.kind == RequestKind::ExclusiveUnit {
-            awaited.exclusive = true;
-            return locks.wait_for_exclusive();
         } else {
             return false;
         }

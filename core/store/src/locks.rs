@@ -116,6 +116,28 @@ pub struct SavedLockSet {
 /// microsecond.
 const SPINS_MAX: u32 = 100;
 
+impl StripeLocks {
+    /// Unlocks and removes all of `stripes`. Waiting workers are woken only after the last, because
+    /// they may need several.
+    #[inline(always)]
+    fn unlock(&self, stripes: &NumberCells) {
+        let mut wanted: Option<NumberSet> = None;
+        stripes.drain(|stripe| {
+            if self.stripes[stripe].release() {
+                wanted.get_or_insert_default().insert(stripe);
+            }
+        });
+        if let Some(wanted) = &wanted {
+            self.wake_waiters(wanted);
+        }
+    }
+
+    #[cold]
+    fn wake_waiters(&self, stripes: &NumberSet) {
+        stripes.iter().for_each(|stripe| self.stripes[stripe].wake_first());
+    }
+}
+
 impl LockSet {
     /// Creates the lock set for a node's only worker, which has access to all stripes from the
     /// start and needs no locks.
@@ -315,7 +337,7 @@ impl LockSet {
             self.end_visit();
         }
         if let Some(locks) = &self.locks {
-            self.has.drain(|stripe| locks.stripes[stripe].unlock());
+            locks.unlock(&self.has);
         }
     }
 
@@ -349,7 +371,7 @@ impl LockSet {
         // Unlock the stripes that were locked since `enter`.
         let taken = self.has.get().without(&before.has).without(&before.entered);
         if let Some(locks) = &self.locks {
-            taken.iter().for_each(|stripe| locks.stripes[stripe].unlock());
+            locks.unlock(&taken.into());
         }
         self.set_held(before.has.without(&visited));
         self.close_guard();
@@ -358,7 +380,7 @@ impl LockSet {
     /// Unlocks stripes that an async task kept locked while suspended (had parked).
     pub fn free(&self, stripes: &NumberSet) {
         match &self.locks {
-            Some(locks) => stripes.iter().for_each(|stripe| locks.stripes[stripe].unlock()),
+            Some(locks) => locks.unlock(&(*stripes).into()),
             None => {
                 self.set_held(self.has.get().union(*stripes));
                 if stripes.meets(&self.awaited.get().stripes) {

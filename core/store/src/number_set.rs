@@ -15,6 +15,12 @@ pub struct NumberSet([u64; NUMBERS_MAX / 64]);
 #[derive(Debug, Default)]
 pub struct NumberCells([Cell<u64>; NUMBERS_MAX / 64]);
 
+impl From<NumberSet> for NumberCells {
+    fn from(set: NumberSet) -> NumberCells {
+        NumberCells(set.0.map(Cell::new))
+    }
+}
+
 impl NumberCells {
     pub fn new(set: NumberSet) -> NumberCells {
         NumberCells(set.0.map(Cell::new))

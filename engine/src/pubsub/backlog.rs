@@ -1,6 +1,6 @@
 //! Bounds the published messages and keyspace events that are on their way between threads.
 //!
-//! The bound is node-wide, because a message makes two hops and only its origin can wait. While the
+//! The bound is node-wide, because a message can be in many inboxes at once. While the
 //! backlog is full, publishers wait, and so does whatever raises keyspace events: writes, active
 //! expiry and background eviction. Delivery needs no lock, so the backlog always drains.
 
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use ringfort_commands::table::Command;
 use ringfort_core::keyspace::notify::EventClasses;
-use ringfort_core::tracking::InFlightBytes;
+
 use ringfort_server::conditions::wake_all;
 use ringfort_server::{ConnectionId, Flow, Service, Wait};
 
@@ -17,9 +17,6 @@ use crate::node::Node;
 use crate::worker::{Connection, Worker};
 
 const BACKLOG_BYTES_MAX: usize = 2 << 20;
-
-/// The approximate memory of a queued message, apart from its channel and payload.
-pub const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
 #[derive(Default)]
 pub struct MessageBacklog {
@@ -52,17 +49,8 @@ impl MessageBacklog {
 }
 
 impl<N: Node> Worker<N> {
-    /// Adds a message for a worker to the backlog, until [`Worker::leave_backlog`]. Its memory does
-    /// not count against `maxmemory`, because evictions raise more events.
-    pub(super) fn enter_backlog(&self, channel: &[u8], message: &[u8]) -> InFlightBytes {
-        let mut queued = InFlightBytes::default();
-        queued.set(channel.len() + message.len() + MESSAGE_OVERHEAD_BYTES);
-        self.shared().message_backlog.add(queued.bytes());
-        queued
-    }
-
-    pub(super) fn leave_backlog(&mut self, queued: InFlightBytes) {
-        if self.shared().message_backlog.remove(queued.bytes()) {
+    pub(super) fn leave_backlog(&mut self, bytes: usize) {
+        if self.shared().message_backlog.remove(bytes) {
             wake_all(self);
         }
     }
@@ -72,7 +60,7 @@ impl<N: Node> Worker<N> {
         self.shared().message_backlog.is_full()
     }
 
-    /// Makes the connection wait if its command may raise keyspace events. Call this while
+    /// Makes the connection wait if its command may publish or raise events. Call this while
     /// [`PubSub::are_events_backlogged`](super::PubSub::are_events_backlogged).
     #[cold]
     pub(crate) fn delay_event_source(

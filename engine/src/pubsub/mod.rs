@@ -1,201 +1,163 @@
-//! Pub/sub message routing between workers.
+//! Publishing: PUBLISH, SPUBLISH and keyspace events.
 //!
-//! A message goes from the publisher's worker to the channel's *home* worker, and from there once
-//! to every worker with subscribers, which encodes it once per protocol. The registries and
-//! ordering rules are in [`ringfort_core::clients::pubsub`]; SUBSCRIBE and related commands belong
-//! to the node.
+//! A message goes from the publisher's worker into the inbox of every worker with subscribers, which
+//! encodes it once per protocol. The registries and ordering rules are in
+//! [`ringfort_core::clients::pubsub`]; SUBSCRIBE and related commands belong to the node.
 
 mod backlog;
-mod home;
-mod key_events;
+mod delivery;
+mod effects;
 
+use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
-pub use backlog::{MESSAGE_OVERHEAD_BYTES, MessageBacklog};
-pub use home::{by_home, home_of, homes_of};
-use ringfort_commands::table::{Command, NodeCommand};
-use ringfort_core::clients::pubsub::{ChannelDirectory, Subscribers, SubscriptionKind};
-use ringfort_core::tracking::InFlightBytes;
-use ringfort_resp::args::Args;
+pub use backlog::MessageBacklog;
+use ringfort_commands::table::{Command, Handler, NodeCommand};
+use ringfort_core::clients::pubsub::{Directory, Subscribers, SubscriptionKind};
 use ringfort_server::session::ReplyMode;
-use ringfort_server::{ConnectionId, Flow, Role, Scheduler, subscribe};
+use ringfort_server::{ConnectionId, Flow, Role};
 
 use crate::node::Node;
 use crate::worker::{Connection, Worker};
 
-/// One worker's subscription registries.
-#[derive(Debug, Default)]
+/// One worker's part in pub/sub.
 pub struct PubSub {
-    pub directory: ChannelDirectory,
+    /// It can be cloned without writing to memory that other workers use.
+    #[expect(clippy::redundant_allocation)]
+    directory: Rc<Arc<Directory>>,
     pub subscribers: Subscribers,
+    /// Whether the worker's inbox may have messages.
+    has_mail: bool,
     /// The connections that wait for room in the [`MessageBacklog`].
     backlogged: Vec<ConnectionId>,
     are_events_backlogged: bool,
 }
 
-/// One worker's pub/sub statistics for INFO. Channel counts are summed over workers; the pattern
-/// count is the same on all.
+/// The node's numbers of subscribed names, for INFO.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PubSubFigures {
     pub channels: usize,
     pub patterns: usize,
     pub shard_channels: usize,
-    pub clients: usize,
-}
-
-impl PubSubFigures {
-    /// Adds another worker's pub/sub channel and client counts. The pattern count is the same on
-    /// all workers, so it is copied.
-    pub fn add(&mut self, other: &PubSubFigures) {
-        self.channels += other.channels;
-        self.patterns = other.patterns;
-        self.shard_channels += other.shard_channels;
-        self.clients += other.clients;
-    }
-}
-
-/// A pub/sub message, sent from the worker that routes its channel to a worker with subscribers.
-struct Published {
-    home: usize,
-    kind: SubscriptionKind,
-    channel: Box<[u8]>,
-    message: Box<[u8]>,
-    queued: InFlightBytes,
 }
 
 impl PubSub {
-    /// Returns whether this worker's last keyspace event has found the [`MessageBacklog`] full.
+    pub(crate) fn new(directory: Arc<Directory>) -> PubSub {
+        PubSub {
+            directory: Rc::new(directory),
+            subscribers: Subscribers::default(),
+            has_mail: false,
+            backlogged: Vec::new(),
+            are_events_backlogged: false,
+        }
+    }
+
+    #[inline]
+    pub fn directory(&self) -> &Directory {
+        &self.directory
+    }
+
+    /// Returns whether this worker's last events or messages have found the [`MessageBacklog`] full.
     #[inline]
     pub(crate) fn are_events_backlogged(&self) -> bool {
         self.are_events_backlogged
     }
 
-    pub fn figures(&self) -> PubSubFigures {
-        PubSubFigures {
-            channels: self.directory.len(SubscriptionKind::Channel),
-            patterns: self.directory.len(SubscriptionKind::Pattern),
-            shard_channels: self.directory.len(SubscriptionKind::ShardChannel),
-            clients: self.subscribers.clients(),
-        }
+    #[inline]
+    pub(crate) fn has_mail(&self) -> bool {
+        self.has_mail
     }
 }
 
-/// Returns the channel kind that PUBLISH or SPUBLISH publishes to.
-pub fn published_kind(which: NodeCommand) -> SubscriptionKind {
-    if which == NodeCommand::Spublish {
-        SubscriptionKind::ShardChannel
-    } else {
-        SubscriptionKind::Channel
+/// Returns the kind of channel that PUBLISH or SPUBLISH publishes to.
+fn published_kind(command: &Command) -> SubscriptionKind {
+    match command.spec.handler {
+        Handler::Node(NodeCommand::Spublish) => SubscriptionKind::ShardChannel,
+        _ => SubscriptionKind::Channel,
     }
 }
 
 impl<N: Node> Worker<N> {
-    /// Runs PUBLISH or SPUBLISH (`which`) on this worker and replies, or makes the connection wait
-    /// under backpressure. Returns `None`, without running it, if another worker routes the
-    /// channel's messages.
-    pub(crate) fn publish_here(
+    /// Runs a connection's PUBLISH or SPUBLISH and replies, or makes the connection wait under
+    /// backpressure. It touches no key, so it needs no stripe.
+    pub(crate) fn run_publish(
         &mut self,
         index: ConnectionId,
         connection: &mut Connection<N>,
-        which: NodeCommand,
         command: &Command,
-    ) -> Option<Flow> {
-        let (kind, args) = (published_kind(which), &command.args);
-        if home_of(&args[1], self.server().workers()) != self.server().id() {
-            return None;
-        }
+    ) -> Flow {
+        let kind = published_kind(command);
+        let args = &command.args;
         if kind == SubscriptionKind::ShardChannel
             && let Err(error) =
                 self.check_channels(std::iter::once(&args[1]), connection.session().caller)
         {
-            return Some(self.reject(connection, command.spec, error));
+            return self.reject(connection, command.spec, error);
         }
         if self.is_publishing_backlogged() {
-            return Some(self.wait_for_backlog(index));
+            return self.wait_for_backlog(index);
         }
         self.server_mut().feed_monitors(connection, command);
-        let receivers = self.publish_command(kind, args);
+        let forward = |worker: &mut Self| N::forward_published(worker, kind, args);
+        let receivers = self.publish(kind, &args[1], &args[2], forward);
         let reply_start = connection.reply_buffer().len();
         connection.reply().int(receivers as i64);
         let reply_bytes = connection.reply_buffer().len() - reply_start;
         self.count_answered(command, connection.id(), false, reply_bytes);
-        // A publisher that is also subscribed gets its message after the reply. With replies turned
-        // off it gets the message later, after the reply has been discarded.
-        if self.server().connections().has_deferred_pushes()
-            && connection.session().reply_mode == ReplyMode::On
-        {
+        self.deliver_to_publisher(index, connection);
+        Flow::Next
+    }
+
+    /// Gives a publisher that is also subscribed its messages, after its reply. With replies turned
+    /// off it gets them later, after the reply has been discarded.
+    #[inline]
+    pub(crate) fn deliver_to_publisher(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection<N>,
+    ) {
+        if !connection.is_subscriber() {
+            return;
+        }
+        self.deliver_all_messages();
+        if connection.session().reply_mode == ReplyMode::On {
             self.server_mut().connections_mut().deliver_deferred_pushes(index, connection);
         }
-        Some(Flow::Next)
     }
 
-    /// Runs PUBLISH or SPUBLISH: delivers the message, forwards it to the replicas or the cluster
-    /// bus, and returns the number of receivers on this node. Call this on the worker that routes
-    /// the channel. It touches no key, so it needs no lock and is propagated immediately.
-    pub fn publish_command(&mut self, kind: SubscriptionKind, args: &Args) -> usize {
-        N::forward_published(self, kind, args);
-        self.publish(kind, &args[1], &args[2])
-    }
-
-    /// Delivers a pub/sub message to its subscribers on all workers of this node, and returns their
-    /// number. Call this on the worker that routes the channel (its home).
-    pub fn publish(&mut self, kind: SubscriptionKind, channel: &[u8], message: &[u8]) -> usize {
-        let audience = self.pubsub().directory.audience(kind, channel);
-        self.stats_mut().pubsub_messages += 1;
-        if audience.receivers == 0 {
-            return 0;
-        }
-        let (home, here) = (self.server().id(), audience.workers.contains(self.server().id()));
-        let others = audience.workers.len() - usize::from(here);
-        if others > 0 {
-            let references =
-                std::iter::repeat_n(self.queue_message(home, kind, channel, message), others);
-            for (to, published) in audience.workers.iter().filter(|to| *to != home).zip(references)
-            {
-                self.post(to, move |worker| worker.deliver_queued(published));
-            }
-        }
-        if here {
-            self.deliver_published(home, kind, channel, message);
-        }
-        audience.receivers
-    }
-
-    /// Copies a message from `home`. It is in the backlog until its last reference has
-    /// been passed to [`Worker::deliver_queued`].
-    fn queue_message(
-        &self,
-        home: usize,
-        kind: SubscriptionKind,
-        channel: &[u8],
-        message: &[u8],
-    ) -> Arc<Published> {
-        let queued = self.enter_backlog(channel, message);
-        Arc::new(Published { home, kind, channel: channel.into(), message: message.into(), queued })
-    }
-
-    fn deliver_queued(&mut self, published: Arc<Published>) {
-        let Published { home, kind, channel, message, .. } = &*published;
-        self.deliver_published(*home, *kind, channel, message);
-        if let Some(last) = Arc::into_inner(published) {
-            self.leave_backlog(last.queued);
-        }
-    }
-
-    /// Delivers a pub/sub message, routed by worker `home`, to this worker's subscribers.
-    fn deliver_published(
+    /// Sends a message to its subscribers on this node, and returns their number. `forward` passes it
+    /// on to other nodes, whose subscribers then see the channel's messages in the same order.
+    pub fn publish(
         &mut self,
-        home: usize,
         kind: SubscriptionKind,
         channel: &[u8],
         message: &[u8],
-    ) {
-        let (pubsub, server) = self.pubsub_and_server();
-        subscribe::deliver(server, &pubsub.subscribers, home, kind, channel, message);
-        if N::is_synchronous_primary(self) && channel.starts_with(b"__key") {
-            self.report_event_receivers(home, channel);
+        forward: impl FnOnce(&mut Self),
+    ) -> usize {
+        self.stats_mut().pubsub_messages += 1;
+        let directory = Rc::clone(&self.pubsub().directory);
+        let (audience, guard) = directory.count(self.server().id(), kind, channel);
+        forward(self);
+        let workers = audience.counted.workers;
+        if workers.len() == 1 && workers.contains(self.server().id()) {
+            // No other worker sees the order, so the message needs no copy.
+            self.deliver_all_messages();
+            drop(guard);
+            self.deliver(audience.version, kind, channel, message);
+        } else if !workers.is_empty() {
+            self.send_messages(vec![audience.address(message)]);
         }
+        audience.counted.receivers
+    }
+
+    pub fn pubsub_figures(&self) -> PubSubFigures {
+        let mut figures = PubSubFigures::default();
+        self.pubsub().directory.visit_counts(self.server().id(), |counts| {
+            figures.channels += counts.names(SubscriptionKind::Channel).len();
+            figures.patterns += counts.names(SubscriptionKind::Pattern).len();
+            figures.shard_channels += counts.names(SubscriptionKind::ShardChannel).len();
+        });
+        figures
     }
 
     /// Ends all subscriptions of a connection that is closed or reset.
@@ -204,18 +166,13 @@ impl<N: Node> Worker<N> {
         if session.subscriptions + session.shard_subscriptions == 0 {
             return;
         }
-        self.shared().subscriptions.fetch_sub(session.subscriptions, Relaxed);
         (session.subscriptions, session.shard_subscriptions, session.patterns) = (0, 0, 0);
         (session.subscription_bytes, session.caller.is_subscriber) = (0, false);
-        for (kind, names) in self.pubsub_mut().subscribers.forget(connection.subscriber()) {
-            let names: Vec<Box<[u8]>> = names.iter().map(|name| (**name).into()).collect();
-            let from = self.server().id();
-            for (home, names) in home::by_home(kind, names, self.server().workers()) {
-                self.post(home, move |worker| {
-                    for name in names.iter() {
-                        worker.pubsub_mut().directory.remove(kind, name, from);
-                    }
-                });
+        let worker = self.server().id();
+        let pubsub = self.pubsub_mut();
+        for (kind, names) in pubsub.subscribers.forget(connection.subscriber()) {
+            for name in names {
+                pubsub.directory.remove(kind, &name, worker);
             }
         }
     }

@@ -12,7 +12,7 @@ use ringfort_server::facts::Version;
 use super::cache::{Digest, Source};
 use super::error::SourceError;
 use super::libraries::{Functions, Library};
-use super::loaded::{LoadedLibraries, check_library_in};
+use super::loaded::{LibraryTables, LoadedLibraries, check_library_in};
 use crate::node::Node;
 use crate::worker::Worker;
 
@@ -39,6 +39,12 @@ impl Scripts {
     #[inline]
     pub(super) fn at(&mut self, index: usize) -> &mut Compiled {
         &mut self.all[index]
+    }
+
+    /// Returns the source of a script that interpreter `index` has compiled.
+    #[inline]
+    pub(super) fn source(&self, index: usize, digest: &Digest) -> Option<&Source> {
+        self.all[index].script(digest).map(|(source, _)| &**source)
     }
 
     #[inline]
@@ -159,20 +165,21 @@ impl Compiled {
         }
     }
 
-    /// Prepares the call of a stateless function of `all`, and takes the interpreter for it.
-    /// Returns `None` if the function's library could not be loaded, for example for lack of
+    /// Prepares the call of a stateless function of `all`, and takes the interpreter for it. Also
+    /// returns the library's tables. Returns `None` if the function's library could not be loaded, for example for lack of
     /// memory.
     pub fn begin_function(
         &mut self,
         name: &str,
         all: &Version<Functions>,
         call: ScriptInvocation,
-    ) -> Option<Interpreter> {
+    ) -> Option<(Interpreter, Option<Arc<LibraryTables>>)> {
         self.machine();
         let machine = self.machine.as_mut().expect("created above");
         let function = self.libraries.function(machine, all.number, all, name)?;
-        machine.begin(function, call);
-        Some(self.take_machine())
+        machine.begin(&function.reference, call);
+        let tables = function.tables.clone();
+        Some((self.take_machine(), tables))
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ringfort_acl::{DenialReason, User};
 use ringfort_commands::cold;
 use ringfort_commands::table::{
-    Command, Flags, Handler, NodeCommand, OwnedCommand, ProcessRole, SessionCommand,
+    Command, Flags, Handler, Needs, NodeCommand, OwnedCommand, ProcessRole, SessionCommand,
 };
 use ringfort_core::keyspace::guards::LockedKeys;
 use ringfort_core::propagation::commands::Targets;
@@ -28,7 +28,6 @@ use crate::admission::{Admission, Permit};
 use crate::conflicts::Progress;
 use crate::execute::Context;
 use crate::node::Node;
-use crate::pubsub::{home_of, published_kind};
 
 use crate::worker::Worker;
 
@@ -44,6 +43,9 @@ const LOCKED_KEYS_MAX: usize = 1 << 20;
 /// A script's clock is frozen. A key that it locks this much later may have been written at a time
 /// that the script would notice as its future.
 const LATE_MS: i64 = 5;
+
+/// A script whose held messages exceed this size locks all stripes, and then sends them.
+const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 const NON_LOCAL_KEY: Error =
     Error::new("ERR Script attempted to access a non local key in a cluster node");
@@ -88,8 +90,10 @@ pub struct ScriptState {
     /// holds all stripes or is [`Exclusive`].
     pub undo: Option<Undo>,
     pub exclusive: Option<Exclusive>,
-    /// Whether the script is being aborted and rolled back, to restart with all stripes locked.
-    pub needs_all_stripes: bool,
+    /// Whether it runs in a worker's copy of a library with tables. It must then stay able to restart.
+    pub uses_copied_library: bool,
+    /// Set while the script is being aborted and rolled back.
+    pub restart: Option<Restart>,
     /// The undeclared keys that it has used while it was not narrowed. `None` once it has called a
     /// command that concerns the whole node.
     pub other_keys: Option<Vec<Fingerprint>>,
@@ -116,12 +120,32 @@ impl ScriptState {
     pub(super) fn turn_ns(&self) -> u32 {
         if self.running.is_none() { FIRST_TURN_NS } else { TURN_NS }
     }
+
+    /// Has a function that has just ended start again, if it has used an outdated copy of its library.
+    pub(super) fn note_library_stateful(&mut self) {
+        let is_killed = self.running.as_ref().is_some_and(|running| running.is_killed());
+        if self.uses_copied_library && !is_killed {
+            self.restart.get_or_insert(Restart::Exclusive);
+        }
+    }
+}
+
+/// What the next attempt of a script must wait for.
+#[derive(Clone, Copy)]
+pub enum Restart {
+    /// The stripes of undeclared keys that were locked, or that it has needed too [late](LATE_MS).
+    Keys(NumberSet),
+    Exclusive,
+    /// It needs the whole node, or has been interrupted.
+    AllStripes,
 }
 
 pub enum Asked {
     Command(DeferredCommand),
     /// See [`Unit::widen`](crate::unit::Unit::widen).
     AllStripes,
+    /// See [`MESSAGE_BYTES_MAX`].
+    SendMessages,
 }
 
 /// A command that a script cannot run synchronously, and hands to its task.
@@ -148,9 +172,10 @@ fn has_times(entry: EntryRef) -> bool {
 
 /// Why a script's command has not run.
 enum NotRun {
-    /// It needs other workers or the client's connection, or could not be rolled back.
-    NeedsMore,
-    Long,
+    /// It could not be rolled back, and another unit is exclusive.
+    NotExclusive,
+    /// It is long, or needs other workers or the client's connection.
+    NeedsTask,
 }
 
 impl<N: Node> ScriptHost<'_, N> {
@@ -168,16 +193,23 @@ impl<N: Node> ScriptHost<'_, N> {
             (Handler::Keys(_), None) => {
                 !command.has_pattern_keys() && command.keys().all(is_declared)
             }
-            (Handler::Node(_), _) => false,
+            (Handler::Node(_), _) => match command.needs() {
+                Needs::Channel => !self.progress.reads_copies && !self.has_many_messages(),
+                needs => needs == Needs::Nothing,
+            },
             (Handler::Session(_) | Handler::Script(_) | Handler::Container, _) => true,
         }
+    }
+
+    fn has_many_messages(&self) -> bool {
+        self.worker.keyspace().events.message_bytes() > MESSAGE_BYTES_MAX
     }
 
     /// Locks the undeclared keys of `command`, or else returns how the script continues.
     fn lock_more(&mut self, command: &Command) -> Result<(), HostCallStatus> {
         if self.progress.reads_copies || self.progress.undo.is_some() && self.has_lost_slot(command)
         {
-            return Err(self.restart());
+            return Err(self.restart(Restart::AllStripes));
         }
         self.progress.has_other_keys = true;
         let worker = &mut *self.worker;
@@ -187,30 +219,43 @@ impl<N: Node> ScriptHost<'_, N> {
                 return Err(self.ask_for_all_stripes());
             }
             self.progress.other_keys = None;
+            if command.spec.needs == Needs::Channel {
+                self.progress.asked = Some(Asked::SendMessages);
+                return Err(HostCallStatus::Again);
+            }
             return Ok(());
         }
         if !holds_node {
             let stripes = worker.stripes_of(command);
             let locked = worker.add_keys(&stripes, command.keys(), self.narrowed.map(|it| it.id()));
             match locked {
-                // Their holders wait for nothing, and end soon.
-                Err(Refusal::Busy | Refusal::Parked) => return Err(HostCallStatus::Again),
+                // Their holders wait for nothing, and end soon. A script that has just begun is cheaper
+                // to roll back than to suspend.
+                Err(Refusal::Busy | Refusal::Parked)
+                    if self.narrowed.is_some() || self.progress.undo.is_none() =>
+                {
+                    return Err(HostCallStatus::Again);
+                }
                 Ok(()) if !worker.is_kept_for_blocked(&stripes) => {}
-                Ok(()) | Err(Refusal::Locked) => return Err(self.ask_for_all_stripes()),
+                Ok(()) | Err(_) => return Err(self.restart_or_widen(Restart::Keys(stripes))),
             }
         }
         let keyspace = worker.keyspace();
-        let keys = || command.keys().map(|name| keyspace.hasher.key(name));
-        let fingerprints = keys().map(|key| key.fingerprint());
         let Context { database, now, .. } = self.progress.context;
-        self.progress.has_timed_keys |= command.spec.name.starts_with("object")
-            || keys().any(|key| keyspace.databases[database].get(&key).is_some_and(has_times));
-        let Some(own) = self.narrowed else {
-            if let Some(other_keys) = &mut self.progress.other_keys {
-                other_keys.extend(fingerprints);
+        self.progress.has_timed_keys |= command.spec.name.starts_with("object");
+        let mut fingerprints = Vec::new();
+        for key in command.keys().map(|name| keyspace.hasher.key(name)) {
+            if !self.progress.has_timed_keys {
+                self.progress.has_timed_keys =
+                    keyspace.databases[database].get(&key).is_some_and(has_times);
             }
-            return Ok(());
-        };
+            match (self.narrowed, &mut self.progress.other_keys) {
+                (Some(_), _) => fingerprints.push(key.fingerprint()),
+                (None, Some(other_keys)) => other_keys.push(key.fingerprint()),
+                (None, None) => {}
+            }
+        }
+        let Some(own) = self.narrowed else { return Ok(()) };
         if worker.server().now().wall_ms > now + LATE_MS {
             // Even a missing key can reveal the time, if it has expired after one of the others.
             let has_time = |name| {
@@ -221,11 +266,12 @@ impl<N: Node> ScriptHost<'_, N> {
                 || self.progress.has_timed_keys
                 || !self.progress.has_late_keys && self.keys.iter().any(has_time)
             {
-                return Err(self.ask_for_all_stripes());
+                let stripes = worker.stripes_of(command);
+                return Err(self.restart_or_widen(Restart::Keys(stripes)));
             }
             self.progress.has_late_keys = true;
         }
-        let count = keyspace.lock_set().lock_more_keys(own.id(), &fingerprints.collect::<Vec<_>>());
+        let count = keyspace.lock_set().lock_more_keys(own.id(), &fingerprints);
         if count > LOCKED_KEYS_MAX { Err(self.ask_for_all_stripes()) } else { Ok(()) }
     }
 
@@ -255,9 +301,14 @@ impl<N: Node> ScriptHost<'_, N> {
     }
 
     fn ask_for_all_stripes(&mut self) -> HostCallStatus {
+        self.restart_or_widen(Restart::AllStripes)
+    }
+
+    /// Restarts the script, or has it wait for all stripes if it cannot be rolled back.
+    fn restart_or_widen(&mut self, restart: Restart) -> HostCallStatus {
         self.progress.has_late_keys = false;
         if self.progress.undo.is_some() || self.progress.reads_copies {
-            return self.restart();
+            return self.restart(restart);
         }
         self.progress.asked = Some(Asked::AllStripes);
         HostCallStatus::Again
@@ -396,7 +447,10 @@ impl<N: Node> ScriptHost<'_, N> {
         match command.spec.handler {
             Handler::Keys(handler) => {
                 if progress.undo.as_mut().is_some_and(|it| !it.prepare(worker, command, context)) {
-                    progress.exclusive = Some(worker.try_exclusive().ok_or(NotRun::NeedsMore)?);
+                    if progress.uses_copied_library {
+                        return Err(NotRun::NotExclusive);
+                    }
+                    progress.exclusive = Some(worker.try_exclusive().ok_or(NotRun::NotExclusive)?);
                     progress.undo = None;
                 }
                 worker.server_mut().clock_mut().start_timing();
@@ -404,7 +458,7 @@ impl<N: Node> ScriptHost<'_, N> {
                 let admitted = permit.admit(*command, handler, context);
                 let has_run = worker.run_if_short(&admitted, reply, Some(&mut progress.reports));
                 worker.keyspace_mut().propagated.restrict_from(propagated, progress.targets);
-                return if has_run { Ok(()) } else { Err(NotRun::Long) };
+                return if has_run { Ok(()) } else { Err(NotRun::NeedsTask) };
             }
             Handler::Session(SessionCommand::Select) => {
                 let mut reply = Reply::new(reply, protocol);
@@ -423,29 +477,23 @@ impl<N: Node> ScriptHost<'_, N> {
             Handler::Session(SessionCommand::Time) => {
                 ringfort_server::commands::write_time(&mut Reply::new(reply, protocol));
             }
-            Handler::Node(which @ NodeCommand::Publish)
-                if worker.slot_map().is_none()
-                    && worker.keyspace().events.list.is_empty()
-                    && !worker.is_publishing_backlogged()
-                    && home_of(&args[1], worker.server().workers()) == worker.server().id() =>
-            {
+            Handler::Node(_) if command.spec.needs == Needs::Channel => {
                 progress.done = progress.done.max(Progress::Unrepeatable);
-                worker.keyspace().lock_set().exclude_point_reads();
-                let receivers = worker.publish(published_kind(which), &args[1], &args[2]);
-                if progress.targets.contains(Targets::REPLICAS) {
-                    worker.keyspace_mut().propagated.verbatim(context.database, args);
-                }
+                progress.undo.iter_mut().for_each(|undo| undo.note_effect(worker));
+                let propagated = worker.keyspace().propagated.len();
+                let receivers = worker.hold_message(command, context.database);
+                worker.keyspace_mut().propagated.restrict_from(propagated, progress.targets);
                 Reply::new(reply, protocol).int(receivers as i64);
             }
-            _ => return Err(NotRun::NeedsMore),
+            _ => return Err(NotRun::NeedsTask),
         }
         worker.server_mut().clock_mut().start_timing();
         progress.reports.ran(worker, command, failed);
         Ok(())
     }
 
-    fn restart(&mut self) -> HostCallStatus {
-        self.progress.needs_all_stripes = true;
+    fn restart(&mut self, restart: Restart) -> HostCallStatus {
+        self.progress.restart = Some(restart);
         HostCallStatus::Never
     }
 
@@ -492,8 +540,8 @@ impl<N: Node> ScriptHost<'_, N> {
         }
         match self.run(&command, permit, protocol, reply) {
             Ok(()) => HostCallStatus::Done,
-            Err(NotRun::NeedsMore) if self.progress.undo.is_some() => self.restart(),
-            Err(NotRun::NeedsMore | NotRun::Long) => {
+            Err(NotRun::NotExclusive) => self.restart(Restart::Exclusive),
+            Err(NotRun::NeedsTask) => {
                 self.progress.done = self.progress.done.max(Progress::after(command.spec));
                 let command = DeferredCommand { command: command.into(), protocol };
                 self.progress.asked = Some(Asked::Command(command));
@@ -520,7 +568,7 @@ impl<N: Node> ScriptHost<'_, N> {
 
 impl<N: Node> Host for ScriptHost<'_, N> {
     fn call(&mut self, args: &Args, protocol: Protocol, reply: &mut Vec<u8>) -> HostCallStatus {
-        if self.progress.needs_all_stripes {
+        if self.progress.restart.is_some() {
             return HostCallStatus::Never;
         }
         // A script can call a thousand commands between two ticks.
@@ -545,7 +593,7 @@ impl<N: Node> Host for ScriptHost<'_, N> {
         #[cfg(feature = "simulation")]
         ringfort_net::simulation::advance_us((self.progress.turn_ns() / 2000).into());
         let progress = &self.progress;
-        if progress.needs_all_stripes || progress.redirection.is_some() {
+        if progress.restart.is_some() || progress.redirection.is_some() {
             return TickAction::End("Script is being aborted".to_owned());
         }
         if let Some(running) = &progress.running

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use ahash::{HashSet, HashSetExt};
-use ringfort_script::{FunctionFlags, is_name};
+use ringfort_script::{FunctionFlags, LibraryState, is_name};
 use ringfort_store::rdb::{opcode, string};
 use rpds::RedBlackTreeMapSync;
 
@@ -25,8 +27,21 @@ pub struct Library {
     pub name: String,
     pub source: Box<[u8]>,
     pub functions: Vec<FunctionInfo>,
-    /// Whether its local variables may change between calls; see [`super::loaded`].
-    pub is_stateful: bool,
+    /// See [`super::loaded`].
+    pub has_tables: bool,
+    is_stateful: AtomicBool,
+}
+
+impl Library {
+    /// Whether its local variables may have changed since it was loaded.
+    pub fn is_stateful(&self) -> bool {
+        self.is_stateful.load(Relaxed)
+    }
+
+    /// Records a write to one of its tables. Call it before the function's keys are unlocked.
+    pub fn note_written(&self) {
+        self.is_stateful.store(true, Relaxed);
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -59,7 +74,7 @@ pub fn library_of(
     name: String,
     source: &[u8],
     functions: Vec<FunctionInfo>,
-    is_stateful: bool,
+    state: &LibraryState,
 ) -> Result<Library, SourceError> {
     let mut names = HashSet::with_capacity(functions.len());
     for function in &functions {
@@ -73,7 +88,9 @@ pub fn library_of(
     if functions.is_empty() {
         return Err(SourceError::NoFunctions);
     }
-    Ok(Library { name, source: source.into(), functions, is_stateful })
+    let has_tables = matches!(state, LibraryState::Tables(_));
+    let is_stateful = AtomicBool::new(*state == LibraryState::Variables);
+    Ok(Library { name, source: source.into(), functions, has_tables, is_stateful })
 }
 
 impl Functions {
@@ -182,7 +199,7 @@ mod tests {
             description: None,
             flags: FunctionFlags::default(),
         };
-        library_of(name.to_owned(), b"", functions.iter().map(info).collect(), false)
+        library_of(name.to_owned(), b"", functions.iter().map(info).collect(), &LibraryState::None)
     }
 
     #[test]

@@ -2,8 +2,13 @@
 //!
 //! Each worker loads its own copy of the stateless libraries. A stateful library, whose local
 //! variables can change between calls, must exist once and must never run twice for one call. It is
-//! therefore loaded into one more interpreter ([`StatefulLibraries`]), which a worker borrows while
-//! it has locked all stripes.
+//! therefore loaded into one more interpreter ([`StatefulLibraries`]), which the
+//! [exclusive](ringfort_store::Exclusive) unit borrows.
+//!
+//! A library with local tables is stateless until a call has written to one, which is checked at the
+//! end of each call. If that call has used a worker's copy, it is rolled back and repeated in the
+//! shared interpreter, whose tables are still as they were loaded. So a call that could not be rolled
+//! back uses that interpreter from the start.
 
 use std::sync::{Arc, Mutex};
 
@@ -11,7 +16,8 @@ use ahash::HashMap;
 use ringfort_resp::Protocol;
 use ringfort_resp::args::Args;
 use ringfort_script::{
-    Host, HostCallStatus, IdleInterpreter, Interpreter, LogLevel, Reference, TickAction,
+    Host, HostCallStatus, IdleInterpreter, Interpreter, LibraryState, LogLevel, Reference,
+    TickAction,
 };
 use ringfort_server::facts::Fact;
 use ringfort_server::{REDIS_VERSION, lock};
@@ -28,11 +34,38 @@ pub struct LoadedLibraries {
     swept_version: u64,
 }
 
-struct LoadedFunction {
+/// The local tables of a library in one interpreter.
+pub struct LibraryTables {
     reference: Reference,
+    library: Arc<Library>,
+}
+
+impl LibraryTables {
+    /// Returns whether the library is stateful after a call in `interpreter`.
+    pub fn check(&self, interpreter: &Interpreter) -> bool {
+        if !self.library.is_stateful() && interpreter.have_tables_changed(&self.reference) {
+            self.library.note_written();
+        }
+        self.library.is_stateful()
+    }
+}
+
+pub struct LoadedFunction {
+    pub reference: Reference,
+    /// `None` if its library has none.
+    pub tables: Option<Arc<LibraryTables>>,
     library: Arc<Library>,
     /// The last version of the node's libraries that is known to contain `library`.
     version: u64,
+}
+
+impl LoadedFunction {
+    fn forget(self, interpreter: &mut Interpreter) {
+        interpreter.forget(self.reference);
+        if let Some(tables) = self.tables.and_then(Arc::into_inner) {
+            interpreter.forget(tables.reference);
+        }
+    }
 }
 
 impl LoadedLibraries {
@@ -44,7 +77,7 @@ impl LoadedLibraries {
         version: u64,
         all: &Functions,
         name: &str,
-    ) -> Option<&Reference> {
+    ) -> Option<&LoadedFunction> {
         self.drop_deleted_if_due(interpreter, version, all);
         let key = name.to_ascii_lowercase();
         match self.functions.get_mut(&key) {
@@ -53,7 +86,7 @@ impl LoadedLibraries {
             }
             _ => self.load_library(interpreter, all.library_with(&key)?, version)?,
         }
-        self.functions.get(&key).map(|function| &function.reference)
+        self.functions.get(&key)
     }
 
     fn load_library(
@@ -69,10 +102,27 @@ impl LoadedLibraries {
                 ringfort_server::warning!("Library {} cannot be loaded: {text}", library.name)
             })
             .ok()?;
+        let mut tables = None;
+        // Even if it is stateful by now: the caller may have chosen its own copy just before that.
+        if library.has_tables {
+            match interpreter.analyse_state(functions.iter().map(|(_, function)| function)) {
+                LibraryState::Tables(reference) => {
+                    tables =
+                        Some(Arc::new(LibraryTables { reference, library: Arc::clone(library) }))
+                }
+                // Loading has no input, so it gives the same result each time.
+                LibraryState::None | LibraryState::Variables => return None,
+            }
+        }
         for (info, reference) in functions {
-            let function = LoadedFunction { reference, library: Arc::clone(library), version };
+            let function = LoadedFunction {
+                reference,
+                tables: tables.clone(),
+                library: Arc::clone(library),
+                version,
+            };
             if let Some(replaced) = self.functions.insert(info.key(), function) {
-                interpreter.forget(replaced.reference);
+                replaced.forget(interpreter);
             }
         }
         Some(())
@@ -93,7 +143,7 @@ impl LoadedLibraries {
         if changes > 0 && is_due {
             self.swept_version = version;
             for (_, deleted) in self.functions.extract_if(|_, it| !all.contains(&it.library)) {
-                interpreter.forget(deleted.reference);
+                deleted.forget(interpreter);
             }
         }
     }
@@ -105,8 +155,8 @@ impl LoadedLibraries {
 pub struct StatefulLibraries(Mutex<Option<(IdleInterpreter, LoadedLibraries)>>);
 
 impl StatefulLibraries {
-    /// Takes the interpreter and its libraries. The caller must keep all stripes locked until it
-    /// has given them back. Also returns the interpreter's size at that last return, or 0 if it is
+    /// Takes the interpreter and its libraries. The caller must stay exclusive until it has
+    /// given them back. Also returns the interpreter's size at that last return, or 0 if it is
     /// new.
     pub fn take(&self) -> (Interpreter, LoadedLibraries, usize) {
         let Some((idle, libraries)) = lock(&self.0).take() else {
@@ -155,10 +205,14 @@ pub(super) fn check_library_in(
     let loading =
         if is_new { LibraryLoadHost::of_new() } else { LibraryLoadHost::without_timeout() };
     let functions = load(interpreter, code, loading)?;
-    let is_stateful = interpreter.may_keep_state(functions.iter().map(|(_, function)| function));
+    let state = interpreter.analyse_state(functions.iter().map(|(_, function)| function));
     let (infos, references): (_, Vec<_>) = functions.into_iter().unzip();
     references.into_iter().for_each(|function| interpreter.forget(function));
-    library_of(name, source, infos, is_stateful)
+    let library = library_of(name, source, infos, &state);
+    if let LibraryState::Tables(reference) = state {
+        interpreter.forget(reference);
+    }
+    library
 }
 
 /// Runs a library's code and returns the functions that it registers.

@@ -6,6 +6,7 @@
 //! | [`compiled`] | one worker's Lua interpreter and compiled code |
 //! | [`loaded`] | function libraries in an interpreter, and the one interpreter of the stateful ones |
 //! | [`run`] | where a script runs, and which stripes it locks |
+//! | [`inline`] | the scripts of a transaction that is not a task |
 //! | [`time_slices`] | runs one script from start to end, in time slices |
 //! | [`host`] | the commands that a script calls |
 //! | [`undo`] | rolls back a script that has to restart |
@@ -16,6 +17,7 @@ mod cache;
 mod compiled;
 mod error;
 mod host;
+mod inline;
 mod libraries;
 mod loaded;
 mod reports;
@@ -27,6 +29,7 @@ mod undo;
 pub use cache::{Cache, Source, digest, read_digest, write_digest};
 pub use compiled::Scripts;
 pub use error::SourceError;
+pub(crate) use inline::InlineScripts;
 pub use libraries::{Functions, Library, LibraryPolicy};
 pub use loaded::{StatefulLibraries, check_library};
 pub use reports::Reports;

@@ -50,6 +50,12 @@ pub struct ReportCounts {
     keys: KeyCounters,
 }
 
+impl ReportCounts {
+    pub fn is_empty(&self) -> bool {
+        self.kinds.iter().chain(&self.keys.0).all(|count| *count == 0)
+    }
+}
+
 /// The reports of a running script.
 #[derive(Default)]
 pub struct Reports {

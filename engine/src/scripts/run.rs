@@ -2,8 +2,9 @@
 //!
 //! 1. A script runs on the worker that received it, with its declared keys locked ([`start`]). It
 //!    locks other keys as it uses them.
-//! 2. If it needs the whole node, or a key that it cannot lock now, it is rolled back
-//!    ([`undo`](super::undo)) and restarted with all stripes locked.
+//! 2. If it needs a key that it cannot lock now, it is rolled back ([`undo`](super::undo)), waits for
+//!    that key and starts again. If it needs the whole node, or keeps failing, it starts again with
+//!    all stripes locked.
 //! 3. A script that runs for longer than a time slice becomes a task ([`Unit`]). It yields after each
 //!    slice, so that its worker can serve other connections.
 //! 4. That task also runs the commands that are long, involve other workers or need the client's
@@ -17,11 +18,12 @@ use ringfort_commands::table::{
 use ringfort_core::keyspace::effects::Effects;
 use ringfort_net::Ticks;
 use ringfort_resp::Reply;
+use ringfort_server::conditions::until;
 use ringfort_server::tasks::next_iteration;
 use ringfort_server::{ConnectionId, Flow, Role};
 use ringfort_store::number_set::NumberSet;
 
-use super::host::{Asked, DeferredCommand, TURN_NS};
+use super::host::{Asked, DeferredCommand, Restart, TURN_NS};
 use super::reports::ReportCounts;
 use super::time_slices::{Request, ScriptRun, SliceOutcome};
 use crate::client::Client;
@@ -33,7 +35,7 @@ use crate::node::Node;
 use crate::unit::{Locks, Unit};
 use crate::worker::{Connection, Worker};
 
-/// What a script keeps when it restarts with all stripes locked.
+/// What a script keeps when it starts again.
 #[derive(Clone, Copy)]
 struct Attempt {
     which: ScriptCommand,
@@ -42,6 +44,25 @@ struct Attempt {
     /// What its first attempt has reported.
     published: ReportCounts,
     lost: LostAttempts,
+    restart: Restart,
+}
+
+impl Attempt {
+    fn new(which: ScriptCommand, out_of_memory: bool, published: ReportCounts) -> Attempt {
+        Attempt {
+            which,
+            out_of_memory,
+            published,
+            lost: LostAttempts::default(),
+            restart: Restart::AllStripes,
+        }
+    }
+}
+
+/// The end of an attempt that has left no writes.
+pub(super) struct RolledBack {
+    published: ReportCounts,
+    restart: Restart,
 }
 
 /// The end of a script that need not start again.
@@ -62,7 +83,7 @@ impl<N: Node> Worker<N> {
 }
 
 /// Runs a connection's EVAL, EVALSHA or FCALL command. It continues as a task if it outlasts one
-/// time slice or must restart with all stripes locked.
+/// time slice or must start again with all stripes locked.
 pub fn start<N: Node>(
     worker: &mut Worker<N>,
     index: ConnectionId,
@@ -78,6 +99,7 @@ pub fn start<N: Node>(
         Ok(Some(wait)) => return wait,
         Err(error) => return worker.reject(connection, command.spec, error),
     }
+    let retry = worker.take_retry();
     let out_of_memory = worker.make_room_for(connection.session().caller).is_err();
     // On a single worker all stripes are free of charge, and spare the script its undo log. Without a
     // free interpreter, they make it wait for the suspended scripts.
@@ -89,10 +111,10 @@ pub fn start<N: Node>(
     }) else {
         return worker.wait_as_unit(index, &stripes);
     };
+    if is_exclusive && locked.server().workers() > 1 {
+        locked.count_node_lock(command.spec.name);
+    }
     connection.invalidate_before_reply();
-    // The script may become a task.
-    connection.hold_invalidations();
-    locked.server_mut().feed_monitors(connection, command);
     let request = Request {
         which,
         command: *command,
@@ -100,16 +122,25 @@ pub fn start<N: Node>(
         user: connection.session().restricted_user(),
         admission: None,
         is_exclusive,
+        wants_exclusive: retry.needs_exclusive,
         out_of_memory,
     };
-    let attempt =
-        |published| Attempt { which, out_of_memory, published, lost: LostAttempts::default() };
-    let mut run = match locked.begin_script(&request) {
+    let attempt = |published| Attempt::new(which, out_of_memory, published);
+    let begun = locked.begin_script(&request);
+    if matches!(begun, Ok(None)) && !retry.has_lost_patience {
+        drop(locked);
+        return worker.wait_as_exclusive_unit(index, &stripes);
+    }
+    // The script may become a task.
+    connection.hold_invalidations();
+    locked.server_mut().feed_monitors(connection, command);
+    let mut run = match begun {
         Ok(Some(run)) => run,
         Ok(None) => {
             let command = OwnedCommand::from(*command);
             let attempt = attempt(ReportCounts::default());
-            return locked.start_task(index, connection, |it| run_with_all(it, command, attempt));
+            connection.hold_pushes();
+            return locked.start_task(index, connection, |it| run_again(it, command, attempt));
         }
         Err(error) => return locked.fail(connection, command, error),
     };
@@ -125,15 +156,31 @@ pub fn start<N: Node>(
         locked.commit_unit(effects);
         drop(locked);
         connection.reply_buffer().extend_from_slice(&outcome.reply);
+        worker.deliver_to_publisher(index, connection);
         return Flow::Next;
     }
     let attempt = attempt(run.progress.reports.published());
-    let command = OwnedCommand::from(*command);
-    if matches!(outcome, SliceOutcome::NeedsAllStripes) {
+    if let SliceOutcome::Restart(restart) = outcome {
         locked.finish_script(run);
         locked.commit_unit(effects);
-        return locked.start_task(index, connection, |it| run_with_all(it, command, attempt));
+        drop(locked);
+        // A repeated command would repeat its reports too.
+        let may_wait = attempt.published.is_empty()
+            && !worker.server().has_monitors()
+            && !retry.has_lost_patience;
+        return match restart {
+            Restart::Keys(more) if may_wait => worker.wait_as_unit(index, &stripes.union(more)),
+            Restart::Exclusive if may_wait => worker.wait_as_exclusive_unit(index, &stripes),
+            _ => {
+                let command = OwnedCommand::from(*command);
+                connection.hold_pushes();
+                worker.start_task(index, connection, |it| run_again(it, command, attempt))
+            }
+        };
     }
+    let command = OwnedCommand::from(*command);
+    // Messages that the script publishes to its own client follow its reply.
+    connection.hold_pushes();
     if is_exclusive && !run.allow_restart() {
         run.progress.exclusive = Some(locked.exclusive_with_all_stripes());
         run.progress.other_keys.take_if(|other_keys| !other_keys.is_empty());
@@ -143,7 +190,7 @@ pub fn start<N: Node>(
         keys.extend(other_keys.drain(..));
         keys
     });
-    let locks = Locks::keep(locked, keys);
+    let locks = Locks::keep(locked, keys, command.spec.name);
     worker.start_task(index, connection, move |client| async move {
         *client.effects() = effects;
         let mut unit = Unit::new(&client, locks);
@@ -152,7 +199,7 @@ pub fn start<N: Node>(
         let mut attempt = attempt;
         match end_attempt(unit, ended, &command.get(), &mut attempt) {
             Some(reply) => reply,
-            None => run_with_all(client, command, attempt).await,
+            None => run_again(client, command, attempt).await,
         }
     })
 }
@@ -160,7 +207,7 @@ pub fn start<N: Node>(
 /// Ends the unit of a script, and returns its reply, or `None` if it must start again.
 fn end_attempt<N: Node>(
     unit: Unit<N>,
-    ended: Result<Ended, ReportCounts>,
+    ended: Result<Ended, RolledBack>,
     command: &Command,
     attempt: &mut Attempt,
 ) -> Option<Vec<u8>> {
@@ -170,8 +217,9 @@ fn end_attempt<N: Node>(
             unit.commit();
             Some(client.uncommitted_error().unwrap_or(ended.reply))
         }
-        Err(published) => {
+        Err(RolledBack { published, restart }) => {
             attempt.published = published;
+            attempt.restart = restart;
             let error = unit.abandon(&mut attempt.lost).err()?;
             let worker = &client.worker;
             worker.borrow_mut().server_mut().clock_mut().start_timing();
@@ -181,33 +229,45 @@ fn end_attempt<N: Node>(
     }
 }
 
-/// Locks all stripes, runs a script, and returns its reply.
-async fn run_with_all<N: Node>(
+/// Runs a script again, and returns its reply. One that has only missed a key gets one more attempt
+/// without all stripes, because a short script is sometimes suspended just for having been preempted.
+async fn run_again<N: Node>(
     mut client: Client<N>,
     command: OwnedCommand,
     mut attempt: Attempt,
 ) -> Vec<u8> {
     let command = &command.get();
     client.worker.borrow_mut().stats_mut().transactions += 1;
+    let mut stripes = match attempt.restart {
+        Restart::Keys(more) if !attempt.lost.any() => {
+            client.worker.borrow().stripes_of_script(command).union(more)
+        }
+        _ => all_stripes(),
+    };
     loop {
-        let locked = match client.enter_again(std::iter::once(*command), attempt.lost).await {
-            Ok(locked) => locked,
-            Err(error) => return client.error(error),
-        };
+        let locked =
+            match client.enter_again(stripes, std::iter::once(*command), attempt.lost).await {
+                Ok(locked) => locked,
+                Err(error) => return client.error(error),
+            };
         // Other commands ran while the script waited, and its time must not be earlier than theirs.
         let now = client.worker.borrow().server().now().wall_ms;
         client.now = now;
         client.renew_user();
         client.hold_invalidations();
-        let exclusive = client.worker.borrow().exclusive_with_all_stripes();
+        let is_exclusive = stripes == all_stripes();
         let keys = client.worker.borrow().key_set(command.keys());
         let mut unit = Unit::new(&client, Locks::Stripes(locked, Some(keys)));
-        unit.keep_exclusive(Some(exclusive));
+        match is_exclusive {
+            true => unit.keep_exclusive(Some(client.worker.borrow().exclusive_with_all_stripes())),
+            false => unit.narrow(),
+        }
         unit.allow_yielding(Some(command.keys()), attempt.lost);
-        let ended = run_exclusive(&mut unit, command, attempt).await;
+        let ended = run_in_task(&mut unit, command, attempt, is_exclusive).await;
         if let Some(reply) = end_attempt(unit, ended, command, &mut attempt) {
             return reply;
         }
+        stripes = all_stripes();
     }
 }
 
@@ -220,23 +280,20 @@ pub async fn run_inside<N: Node>(
     command: &Command<'_>,
     out_of_memory: bool,
 ) -> Option<Ended> {
-    let attempt = Attempt {
-        which,
-        out_of_memory,
-        published: ReportCounts::default(),
-        lost: LostAttempts::default(),
-    };
-    run_exclusive(unit, command, attempt).await.ok()
+    let attempt = Attempt::new(which, out_of_memory, ReportCounts::default());
+    run_in_task(unit, command, attempt, true).await.ok()
 }
 
-async fn run_exclusive<N: Node>(
+async fn run_in_task<N: Node>(
     unit: &mut Unit<N>,
     command: &Command<'_>,
     Attempt { which, out_of_memory, published, .. }: Attempt,
-) -> Result<Ended, ReportCounts> {
+    is_exclusive: bool,
+) -> Result<Ended, RolledBack> {
+    let not_begun = RolledBack { published, restart: Restart::AllStripes };
     // Functions and cached scripts may have changed since the unit unlocked.
     if unit.reads_copies() && !matches!(which, ScriptCommand::Eval) {
-        return Err(published);
+        return Err(not_begun);
     }
     let client = &unit.client;
     let request = Request {
@@ -245,13 +302,15 @@ async fn run_exclusive<N: Node>(
         context: client.context(),
         user: client.restricted_user(),
         admission: client.admission.as_ref(),
-        is_exclusive: true,
+        is_exclusive,
+        wants_exclusive: false,
         out_of_memory,
     };
     // The wait for the locks is not part of a refused script's duration.
     client.worker.borrow_mut().server_mut().clock_mut().start_timing();
     let mut run = match unit.with(|worker| worker.begin_script(&request)) {
-        Ok(run) => run.expect("the unit is exclusive"),
+        Ok(Some(run)) => run,
+        Ok(None) => return Err(not_begun),
         Err(error) => {
             if client.caller.is_primary {
                 client.worker.borrow_mut().note_primary_error(command.spec, &error);
@@ -269,7 +328,9 @@ async fn run_exclusive<N: Node>(
 /// Runs one time slice of a script in `unit`.
 fn step<N: Node>(unit: &mut Unit<N>, run: &mut ScriptRun, command: &Command) -> SliceOutcome {
     let progress = &mut run.progress;
-    progress.needs_all_stripes |= unit.is_interrupted();
+    if unit.is_interrupted() {
+        progress.restart = Some(Restart::AllStripes);
+    }
     progress.reads_copies = unit.reads_copies();
     progress.first_stripes = unit.first_stripes();
     if progress.reads_copies {
@@ -303,14 +364,13 @@ async fn wait_for(run: &ScriptRun, other_work: impl Future<Output = ()>) {
     }
 }
 
-/// Runs the rest of a script whose last time slice has ended with `outcome`. If it has been rolled
-/// back and must restart, returns the counts of its published reports.
-async fn finish<N: Node>(
+/// Runs the rest of a script whose last time slice has ended with `outcome`.
+pub(super) async fn finish<N: Node>(
     unit: &mut Unit<N>,
     mut run: ScriptRun,
     command: &Command<'_>,
     mut outcome: SliceOutcome,
-) -> Result<Ended, ReportCounts> {
+) -> Result<Ended, RolledBack> {
     let worker = unit.client.worker.clone();
     let narrow = |unit: &mut Unit<N>, run: &mut ScriptRun| {
         unit.narrow();
@@ -325,6 +385,11 @@ async fn finish<N: Node>(
         match asked {
             None => {}
             Some(Asked::AllStripes) => wait_for(&run, unit.widen()).await,
+            Some(Asked::SendMessages) => {
+                unit.send_effects_early();
+                let has_room = |worker: &mut Worker<N>| !worker.is_publishing_backlogged();
+                wait_for(&run, until(&worker, has_room)).await;
+            }
             Some(Asked::Command(asked)) => {
                 if matches!(asked.command.spec.handler, Handler::Keys(_)) {
                     narrow(unit, &mut run);
@@ -359,7 +424,11 @@ async fn finish<N: Node>(
                 run.progress.running.as_ref().is_some_and(|running| running.is_killed());
             Ok(Ended { reply: outcome.reply, is_killed })
         }
-        _ => Err(run.progress.reports.published()),
+        SliceOutcome::Restart(restart) => {
+            unit.note_rollback(run.progress.done);
+            Err(RolledBack { published: run.progress.reports.published(), restart })
+        }
+        SliceOutcome::Yielded => unreachable!("the loop has ended"),
     };
     worker.finish_script(run);
     ended

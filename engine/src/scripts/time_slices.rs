@@ -21,9 +21,9 @@ use ringfort_server::{Role, Scheduler, lock};
 use ringfort_store::number_set::NumberSet;
 
 use super::cache::{Digest, Source, digest, read_digest};
-use super::host::{ScriptHost, ScriptState};
+use super::host::{Restart, ScriptHost, ScriptState};
 use super::libraries::Functions;
-use super::loaded::LoadedLibraries;
+use super::loaded::{LibraryTables, LoadedLibraries};
 use super::reports::Reports;
 use super::running::{KillState, RunningScript};
 use super::undo::Undo;
@@ -45,6 +45,8 @@ pub struct Request<'a> {
     pub admission: Option<&'a Rc<Admission>>,
     /// Whether it needs no undo log, because it holds all stripes or its transaction is exclusive.
     pub is_exclusive: bool,
+    /// Whether it is known to need the exclusive lock.
+    pub wants_exclusive: bool,
     /// Whether the node stayed over `maxmemory` after evicting for the script
     /// ([`Worker::make_room_for`]), which happens before the stripes are locked.
     pub out_of_memory: bool,
@@ -54,6 +56,8 @@ pub struct Request<'a> {
 pub struct ScriptRun {
     machine: Interpreter,
     home: Home,
+    /// The tables of its function library, which it may turn out to change.
+    tables: Option<Arc<LibraryTables>>,
     pub progress: ScriptState,
     name: ScriptName,
     started: Ticks,
@@ -64,7 +68,7 @@ impl ScriptRun {
     pub(super) fn allow_restart(&mut self) -> bool {
         let progress = &mut self.progress;
         let is_stateless = matches!(self.home, Home::Worker(_));
-        if is_stateless && !progress.has_written && progress.other_keys.is_some() {
+        if is_stateless && progress.done == Progress::Repeatable && progress.other_keys.is_some() {
             progress.undo = Some(Undo::default());
         }
         progress.undo.is_some()
@@ -93,9 +97,8 @@ struct Borrowed {
 /// How a time slice of a script ended.
 pub enum SliceOutcome {
     Ended(ScriptOutcome),
-    /// The script needs more locks, or has been interrupted. It was rolled back and must restart
-    /// with all stripes locked.
-    NeedsAllStripes,
+    /// The script has been rolled back, and must start again.
+    Restart(Restart),
     /// The script is suspended, because its time slice is used up or its task must run a command
     /// for it.
     Yielded,
@@ -135,7 +138,7 @@ impl<N: Node> Worker<N> {
 
     /// Finds the requested script or function, compiles it if necessary, and returns it ready to
     /// run. Fails if it is missing or invalid, or if its flags, its keys or the node's state forbid
-    /// running it. Returns `None` if it can run only with all stripes locked.
+    /// running it. Returns `None` if it must wait for the exclusive unit.
     pub(crate) fn begin_script(&mut self, request: &Request) -> Result<Option<ScriptRun>, Error> {
         let Request { which, command, context, user, admission, is_exclusive, .. } = request;
         let index = self.scripts_mut().free_index();
@@ -157,16 +160,18 @@ impl<N: Node> Worker<N> {
         };
         let functions = found.is_none().then(|| self.shared().functions.current());
         let mut is_stateful = false;
+        let mut wants_exclusive = request.wants_exclusive;
         let (name, flags) = match (found, &functions) {
             (Some(digest), _) => {
                 let text = (*which == ScriptCommand::Eval).then(|| &args[1]);
-                let source = self.known_script(index, digest, text)?;
-                (ScriptName::Script(digest), source.flags)
+                (ScriptName::Script(digest), self.compile_script(index, digest, text)?)
             }
             (None, functions) => {
                 let functions = functions.as_ref().expect("FCALL has read the libraries");
                 let (info, library) = functions.find(&args[1]).ok_or(NO_FUNCTION)?;
-                is_stateful = library.is_stateful;
+                is_stateful = library.is_stateful()
+                    || library.has_tables && (*is_exclusive || wants_exclusive);
+                wants_exclusive |= is_stateful;
                 (ScriptName::Function(info.name.clone()), Some(info.flags))
             }
         };
@@ -182,7 +187,7 @@ impl<N: Node> Worker<N> {
         let out_of_memory = self.admit_script(request, flags, reads_only)?;
         // The stateful libraries have one interpreter, whose state cannot be rolled back.
         let mut exclusive = None;
-        if is_stateful && !is_exclusive {
+        if wants_exclusive && !is_exclusive {
             let Some(own) = self.try_exclusive() else { return Ok(None) };
             exclusive = Some(own);
         }
@@ -193,20 +198,21 @@ impl<N: Node> Worker<N> {
             protocol: context.protocol,
             reply_bytes_max: self.keyspace().settings.reply_limit(context.caller.is_subscriber),
         };
-        let (machine, home) = match (&name, functions) {
+        let (machine, home, tables) = match (&name, functions) {
             (ScriptName::Function(name), Some(all)) if is_stateful => {
                 self.begin_stateful_function(name, &all, call)?
             }
             (ScriptName::Function(name), Some(all)) => {
-                let machine = self.scripts_mut().at(index).begin_function(name, &all, call);
-                (machine.ok_or(NO_FUNCTION)?, Home::Worker(index))
+                let begun = self.scripts_mut().at(index).begin_function(name, &all, call);
+                let (machine, tables) = begun.ok_or(NO_FUNCTION)?;
+                (machine, Home::Worker(index), tables)
             }
             _ => {
                 let compiled = self.scripts_mut().at(index);
                 let mut machine = compiled.take_machine();
                 let script = found.and_then(|digest| compiled.script(&digest));
                 machine.begin(&script.expect("the script was compiled above").1, call);
-                (machine, Home::Worker(index))
+                (machine, Home::Worker(index), None)
             }
         };
         let has = |flag| flags.is_some_and(|flags| flags.intersects(flag));
@@ -228,19 +234,20 @@ impl<N: Node> Worker<N> {
             out_of_memory,
             slot,
             turn_ends: started,
-            undo: (!is_exclusive && !is_stateful).then(Undo::default),
+            undo: (!is_exclusive && !wants_exclusive).then(Undo::default),
+            uses_copied_library: tables.is_some() && !is_stateful,
             exclusive,
             other_keys: Some(Vec::new()),
             has_late_keys: false,
             has_timed_keys: false,
             last_key: 0,
-            needs_all_stripes: false,
+            restart: None,
             asked: None,
             answer: Vec::new(),
             running: None,
             reports: Reports::default(),
         };
-        Ok(Some(ScriptRun { machine, home, progress, name, started }))
+        Ok(Some(ScriptRun { machine, home, tables, progress, name, started }))
     }
 
     /// Borrows the interpreter of the stateful libraries, and prepares the call in it.
@@ -249,17 +256,20 @@ impl<N: Node> Worker<N> {
         name: &str,
         all: &Version<Functions>,
         call: ScriptInvocation,
-    ) -> Result<(Interpreter, Home), Error> {
+    ) -> Result<(Interpreter, Home, Option<Arc<LibraryTables>>), Error> {
         let (mut machine, mut libraries, counted_bytes) = self.shared().stateful_libraries.take();
         let function = libraries.function(&mut machine, all.number, all, name);
-        let begun = function.map(|function| machine.begin(function, call));
+        let begun = function.map(|function| {
+            machine.begin(&function.reference, call);
+            function.tables.clone()
+        });
         let mut home = Home::StatefulLibraries(Borrowed { libraries, counted_bytes });
-        if begun.is_none() {
+        let Some(tables) = begun else {
             self.count_interpreter(&machine, &mut home);
             self.give_back(machine, home);
             return Err(NO_FUNCTION);
-        }
-        Ok((machine, home))
+        };
+        Ok((machine, home, tables))
     }
 
     fn give_back(&mut self, machine: Interpreter, home: Home) {
@@ -292,17 +302,16 @@ impl<N: Node> Worker<N> {
     }
 
     /// Looks up the script with this digest, and has interpreter `index` compile it if necessary.
-    /// `text` is the source from EVAL, which is added to the cache if new.
-    fn known_script(
+    /// `text` is the source from EVAL, which is added to the cache if new. Returns the script's flags.
+    fn compile_script(
         &mut self,
         index: usize,
         digest: Digest,
         text: Option<&[u8]>,
-    ) -> Result<Arc<Source>, Error> {
-        if let Some((source, _)) = self.scripts_mut().at(index).script(&digest) {
-            let source = Arc::clone(source);
-            self.shared().scripts.use_again(&source);
-            return Ok(source);
+    ) -> Result<Option<FunctionFlags>, Error> {
+        if let Some(source) = self.scripts().source(index, &digest) {
+            self.shared().scripts.use_again(source);
+            return Ok(source.flags);
         }
         let known = self.shared().scripts.get(&digest);
         let source = match (known, text) {
@@ -316,7 +325,7 @@ impl<N: Node> Worker<N> {
                 self.post_all(move |worker| worker.scripts_mut().forget(&evicted));
             }
         }
-        Ok(source)
+        Ok(source.flags)
     }
 
     /// Fails if a script with these declared flags may not run now. `reads_only` marks an `_RO`
@@ -354,7 +363,7 @@ impl<N: Node> Worker<N> {
         Ok(false)
     }
 
-    /// Runs a script until it ends or yields, and rolls it back if it needs all stripes. The caller
+    /// Runs a script until it ends or yields, and rolls it back if it must start again. The caller
     /// records its effects. Its keys must be accessible, unless it passes their guard as `narrowed`.
     pub(crate) fn step(
         &mut self,
@@ -362,7 +371,7 @@ impl<N: Node> Worker<N> {
         command: &Command,
         narrowed: Option<&LockedKeys>,
     ) -> SliceOutcome {
-        let ScriptRun { machine, home, progress, .. } = run;
+        let ScriptRun { machine, home, tables, progress, .. } = run;
         let count = number::parse_count(command.args.at(2)).expect("the script has begun");
         let keys = command.args.from(3).first(count);
         progress.turn_ends = Ticks::now().plus_ns(progress.turn_ns());
@@ -376,24 +385,27 @@ impl<N: Node> Worker<N> {
         });
         self.hold_key_counters(counters, &mut progress.reports);
         self.count_interpreter(machine, home);
-        if !progress.needs_all_stripes {
+        if outcome.is_some() && tables.as_ref().is_some_and(|tables| tables.check(machine)) {
+            progress.note_library_stateful();
+        }
+        if progress.restart.is_none() {
             self.publish_reports(progress);
         }
-        match outcome {
-            None => {
+        match (outcome, progress.restart) {
+            (None, _) => {
                 if progress.has_written && progress.admission.is_none() {
                     progress.admission = Some(self.admission(progress.context.caller, true));
                 }
                 SliceOutcome::Yielded
             }
-            Some(_) if progress.needs_all_stripes => {
+            (Some(_), Some(restart)) => {
                 match narrowed {
                     Some(keys) => keys.with(self, |worker| worker.take_back(progress)),
                     None => self.take_back(progress),
                 }
-                SliceOutcome::NeedsAllStripes
+                SliceOutcome::Restart(restart)
             }
-            Some(mut outcome) => {
+            (Some(mut outcome), None) => {
                 if let Some(error) = progress.redirection.take() {
                     outcome.reply.clear();
                     Reply::new(&mut outcome.reply, progress.context.protocol).error(&error);
@@ -437,6 +449,8 @@ impl<N: Node> Worker<N> {
 
     /// Ends a script and gives its interpreter back. Call this before its keys are unlocked.
     pub(crate) fn finish_script(&mut self, run: ScriptRun) {
+        // The next user of the interpreter may have to free them.
+        drop(run.tables);
         self.give_back(run.machine, run.home);
         self.end_running(run.progress.running);
     }

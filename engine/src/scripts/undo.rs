@@ -1,15 +1,17 @@
-//! Rolls back a script that needs the whole node, or a key that another unit has locked.
+//! Rolls back a script that needs the whole node or a key that another unit has locked, or that has
+//! written to a table in its worker's copy of a function library.
 //!
 //! Before the script first changes a key, the key's entry is copied; the copy shares the parts of
-//! large collections. A rollback restores these copies and drops the propagated commands and events
-//! since the first write. None of them has left the worker yet, so the script can restart as if it
-//! had never run.
+//! large collections. A rollback restores these copies and drops the propagated commands, events and
+//! messages since the first write. None of them has left the worker yet, so the script can restart as
+//! if it had never run.
 
-use ahash::{HashMap, HashSet};
+use ahash::HashMap;
 use ringfort_commands::table::{Command, OtherDatabase};
-use ringfort_store::OwnedEntry;
+use ringfort_store::{EntryRef, OwnedEntry, Value};
 
 use super::host::ScriptState;
+use crate::conflicts::Progress;
 use crate::execute::Context;
 use crate::node::Node;
 use crate::worker::Worker;
@@ -20,28 +22,85 @@ pub struct Undo {
     entries: Vec<UndoEntry>,
     /// The approximate memory of `entries` and `known`.
     bytes: usize,
-    /// The keys already saved in the script's undo log (`entries`), by database.
-    known: HashMap<usize, HashSet<Box<[u8]>>>,
-    /// The numbers of propagated commands and of keyspace events before the script's first write,
-    /// for a rollback. `None` until it writes.
+    /// The size of the large collections among `entries`, which share their parts.
+    shared_bytes: usize,
+    /// The index in `entries` of each key after the first [`SEARCHED_ENTRIES`], by its database and hash.
+    known: HashMap<(usize, u64), usize>,
+    /// The numbers of propagated commands and of keyspace events before the script's first write or
+    /// message. `None` until then.
     first_write: Option<(usize, usize)>,
 }
 
-/// The previous entry of a key. `entry` is `None` if the key did not exist.
+/// The previous state of a key.
 struct UndoEntry {
     database: usize,
-    key: Box<[u8]>,
-    entry: Option<OwnedEntry>,
+    hash: u64,
+    old: Old,
 }
 
-/// Entries of more than this many bytes are not copied to a script's undo log. A script that would
-/// change one has to become [`Exclusive`](crate::unit::Exclusive), and then needs no undo log.
+enum Old {
+    Entry(OwnedEntry),
+    Missing { key: Box<[u8]> },
+}
+
+impl UndoEntry {
+    fn key(&self) -> &[u8] {
+        match &self.old {
+            Old::Entry(entry) => entry.get().key(),
+            Old::Missing { key } => key,
+        }
+    }
+}
+
+/// Most scripts change fewer keys than this, and a linear search is cheaper than a hash table.
+const SEARCHED_ENTRIES: usize = 16;
+
+/// Entries of more than this many bytes are not copied to a script's undo log, unless they share their
+/// parts. A script that would change one has to become [`Exclusive`](ringfort_store::Exclusive), and
+/// then needs no undo log.
 const COPIED_BYTES_MAX: usize = 64 << 10;
 
 /// A script whose undo log would exceed this size does the same.
 const LOG_BYTES_MAX: usize = 4 << 20;
 
+/// Likewise for the collections that share their parts. A typical write copies only one or two parts.
+const SHARED_BYTES_MAX: usize = 16 << 20;
+
+fn shares_parts(entry: EntryRef) -> bool {
+    !entry.is_cold()
+        && matches!(
+            entry.value(),
+            Value::List(_)
+                | Value::Set(_)
+                | Value::Hash(_)
+                | Value::SortedSet(_)
+                | Value::Stream(_)
+        )
+}
+
 impl Undo {
+    fn has_saved(&self, database: usize, hash: u64, key: &[u8]) -> bool {
+        let is_same = |saved: &UndoEntry| {
+            saved.hash == hash && saved.database == database && saved.key() == key
+        };
+        self.entries.iter().take(SEARCHED_ENTRIES).any(is_same)
+            || self.known.get(&(database, hash)).is_some_and(|index| is_same(&self.entries[*index]))
+    }
+
+    fn save(&mut self, saved: UndoEntry) {
+        if self.entries.is_empty() {
+            self.entries.reserve(SEARCHED_ENTRIES);
+        } else if self.entries.len() >= SEARCHED_ENTRIES {
+            self.known.insert((saved.database, saved.hash), self.entries.len());
+        }
+        self.entries.push(saved);
+    }
+    /// Marks the point to which a rollback returns, unless that is known already.
+    pub fn note_effect<N: Node>(&mut self, worker: &Worker<N>) {
+        let keyspace = worker.keyspace();
+        self.first_write.get_or_insert((keyspace.propagated.len(), keyspace.events.list.len()));
+    }
+
     /// Saves the entries that a script's key command may change in the undo log. Call this before the
     /// command, with its keys locked. Returns false if the command could not be undone.
     pub fn prepare<N: Node>(
@@ -58,32 +117,38 @@ impl Undo {
             // The key may be in another database.
             return false;
         }
+        self.note_effect(worker);
         let keyspace = worker.keyspace();
-        self.first_write.get_or_insert((keyspace.propagated.len(), keyspace.events.list.len()));
         for bytes in command.keys() {
-            let known = self.known.entry(database).or_default();
-            if known.contains(bytes) {
+            let key = keyspace.hasher.key(bytes);
+            let hash = key.fingerprint().hash;
+            if self.has_saved(database, hash, bytes) {
                 continue;
             }
-            let entry =
-                worker.keyspace().databases[database].get(&worker.keyspace().hasher.key(bytes));
+            let entry = keyspace.databases[database].get(&key);
             // The only entries that a read removes are expired ones.
             let may_go = |at: i64| at < now;
             if !writes && !entry.is_some_and(|entry| entry.expire_at().is_some_and(may_go)) {
                 continue;
             }
-            let copied_bytes = entry.map_or(0, |entry| entry.memory_bytes());
+            let mut copied_bytes = entry.map_or(0, |entry| entry.memory_bytes());
+            if copied_bytes > COPIED_BYTES_MAX && entry.is_some_and(shares_parts) {
+                self.shared_bytes += std::mem::take(&mut copied_bytes);
+            }
             self.bytes += copied_bytes + 2 * (size_of::<UndoEntry>() + bytes.len());
             // A rollback would not restore a WATCH that the write has invalidated.
             if copied_bytes > COPIED_BYTES_MAX
                 || self.bytes > LOG_BYTES_MAX
-                || worker.keyspace().followers.is_watched(database, bytes)
+                || self.shared_bytes > SHARED_BYTES_MAX
+                || keyspace.followers.is_watched(database, bytes)
             {
                 return false;
             }
-            let entry = entry.map(|entry| entry.copy_as(bytes));
-            known.insert(bytes.into());
-            self.entries.push(UndoEntry { database, key: bytes.into(), entry });
+            let old = match entry {
+                Some(entry) => Old::Entry(entry.copy_as(bytes)),
+                None => Old::Missing { key: bytes.into() },
+            };
+            self.save(UndoEntry { database, hash, old });
         }
         true
     }
@@ -94,20 +159,24 @@ impl<N: Node> Worker<N> {
     /// that they would have propagated.
     pub fn take_back(&mut self, progress: &mut ScriptState) {
         let Some(undo) = progress.undo.take() else { return };
+        progress.done = Progress::Repeatable;
         let keyspace = self.keyspace_mut();
         if let Some((propagated, events)) = undo.first_write {
             keyspace.propagated.truncate(propagated);
             keyspace.events.list.truncate(events);
+            keyspace.events.take_messages();
         }
         // The earlier events stay for the expiries that they report, which are not undone. The
         // script's next attempt repeats its misses.
         keyspace.events.list.retain(|event| event.name != "keymiss");
-        for UndoEntry { database, key, entry } in undo.entries {
+        // Keys with the same hash may have been saved twice, and then the earlier copy counts.
+        for saved in undo.entries.into_iter().rev() {
+            let key = saved.key().to_vec();
             let hashed = keyspace.hasher.key(&key);
-            let keys = &mut keyspace.databases[database];
-            match entry {
-                Some(entry) => drop(keys.insert(&hashed, entry)),
-                None => drop(keys.remove(&hashed)),
+            let keys = &mut keyspace.databases[saved.database];
+            match saved.old {
+                Old::Entry(entry) => drop(keys.insert(&hashed, entry)),
+                Old::Missing { .. } => drop(keys.remove(&hashed)),
             }
         }
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use ringfort_acl::User;
 use ringfort_commands::table::{
-    Command, Flags, Handler, NodeCommand, OwnedCommand, SessionCommand,
+    Command, Flags, Handler, Needs, NodeCommand, OwnedCommand, SessionCommand,
 };
 use ringfort_core::clients::watch::{Presence, Watcher};
 use ringfort_core::keyspace::keys::{Caller, presence};
@@ -17,7 +17,7 @@ use ringfort_resp::error::Error;
 use ringfort_server::access::{self, Sender};
 use ringfort_server::holds::Actions;
 use ringfort_server::session::{Session, Transaction, WatchedKeys};
-use ringfort_server::{ConnectionId, monitor};
+use ringfort_server::{ConnectionId, Role, monitor};
 use ringfort_store::{Exclusive, KeySet};
 
 use super::Contents;
@@ -27,6 +27,7 @@ use crate::conflicts::{LostAttempts, Progress};
 use crate::execute::Context;
 use crate::locks::{TaskGuard, stripes_of_keys};
 use crate::node::Node;
+use crate::scripts::InlineScripts;
 use crate::unit::{Locks, Unit};
 use crate::worker::{Connection, Worker};
 
@@ -38,7 +39,8 @@ const COMMANDS_PER_CHECK: usize = 4;
 pub(super) enum Step {
     Done,
     TimeIsUp,
-    /// The command [`Execution::stopped_at`] is long, a script, or one that concerns the node.
+    /// The command [`Execution::stopped_at`] is long, or one that concerns the node. In a task, it may
+    /// also be any script.
     NeedsTask,
 }
 
@@ -60,6 +62,8 @@ pub(super) struct Execution {
     permit: Option<Permit>,
     /// Set if a command may check the node's state itself.
     pub admission: Option<Rc<Admission>>,
+    /// Set while its scripts can run at once, and afterwards while one of those is suspended.
+    inline_scripts: Option<Box<InlineScripts>>,
     /// The database that was selected when it began.
     database: usize,
     pub lost: LostAttempts,
@@ -169,7 +173,11 @@ impl Execution {
         let is_promotion = matches!(command.spec.handler, Handler::Node(NodeCommand::Replicaof))
             && command.args.is(1, "no");
         let earlier = self.commands().take(self.next - 1);
-        let is_repeatable = |it: Command| Progress::after(it.spec) == Progress::Repeatable;
+        // A script may have published, or changed its library's variables.
+        let is_repeatable = |it: Command| {
+            Progress::after(it.spec) == Progress::Repeatable
+                && !matches!(it.spec.handler, Handler::Script(_))
+        };
         let uses_data = |it: Command| it.spec.uses_data();
         let starts_again = is_promotion
             && progress != Progress::Written
@@ -229,11 +237,15 @@ impl Execution {
     /// Returns the keys that the transaction keeps while it is suspended, or `None` for all stripes.
     pub fn key_set<N: Node>(&self, worker: &Worker<N>) -> Option<KeySet> {
         let keys = self.commands().flat_map(|command| command.keys()).chain(self.watched.keys());
-        (!self.contents.needs_node).then(|| worker.key_set(keys))
+        let keys = (!self.contents.needs_node).then(|| worker.key_set(keys))?;
+        match &self.inline_scripts {
+            Some(scripts) => scripts.add_keys(keys),
+            None => Some(keys),
+        }
     }
 
     /// Returns the unit of a transaction that has waited for its stripes.
-    pub fn unit_of<N: Node>(&self, client: &Client<N>, locked: TaskGuard) -> Unit<N> {
+    pub fn unit_of<N: Node>(&mut self, client: &Client<N>, locked: TaskGuard) -> Unit<N> {
         let keys = self.key_set(&client.worker.borrow());
         let is_exclusive = self.contents.has_script && !locked.stripes().is_empty();
         let exclusive = is_exclusive.then(|| client.worker.borrow().exclusive_with_all_stripes());
@@ -242,7 +254,7 @@ impl Execution {
 
     /// Returns the unit of a transaction that has `locks`, and is `exclusive` if it has a script.
     pub fn unit_with<N: Node>(
-        &self,
+        &mut self,
         client: &Client<N>,
         locks: Locks,
         exclusive: Option<Exclusive>,
@@ -254,7 +266,22 @@ impl Execution {
         let only_reads_keys = !self.contents.needs_node && self.commands().all(is_repeatable);
         let keys = only_reads_keys.then(|| self.commands().flat_map(|command| command.keys()));
         unit.allow_yielding(keys, self.lost);
+        self.inline_scripts.iter().for_each(|scripts| scripts.report(&unit));
+        self.inline_scripts.take_if(|scripts| !scripts.has_suspended());
         unit
+    }
+
+    /// Lets a transaction that has begun under its guard run scripts there.
+    pub fn allow_inline_scripts(&mut self) {
+        if self.contents.has_script {
+            let admission = self.admission.clone().expect("the transaction has begun");
+            self.inline_scripts =
+                Some(Box::new(InlineScripts::new(admission, self.contents.is_out_of_memory)));
+        }
+    }
+
+    pub fn take_suspended_script(&mut self) -> Option<Box<InlineScripts>> {
+        self.inline_scripts.take()
     }
 
     pub fn renew_user<N: Node>(&mut self, client: &mut Client<N>) {
@@ -346,7 +373,11 @@ impl Execution {
             let step = match has_run {
                 false => Step::NeedsTask,
                 true if self.next == self.queue.len() => break,
-                true if !self.next.is_multiple_of(COMMANDS_PER_CHECK) => continue,
+                true if !self.contents.has_script
+                    && !self.next.is_multiple_of(COMMANDS_PER_CHECK) =>
+                {
+                    continue;
+                }
                 true if !is_time_up(worker, since) => continue,
                 true => Step::TimeIsUp,
             };
@@ -389,7 +420,19 @@ impl Execution {
                 }
                 true
             }
-            Handler::Node(_) | Handler::Script(_) | Handler::Container => false,
+            Handler::Node(_) if command.spec.needs == Needs::Channel => {
+                let receivers = worker.hold_message(&command, context.database);
+                let reply_start = connection.reply_buffer().len();
+                connection.reply().int(receivers as i64);
+                let reply_bytes = connection.reply_buffer().len() - reply_start;
+                worker.count_answered(&command, context.client, false, reply_bytes);
+                true
+            }
+            Handler::Script(_) => self
+                .inline_scripts
+                .as_mut()
+                .is_some_and(|scripts| scripts.run(worker, connection, &command, context)),
+            Handler::Node(_) | Handler::Container => false,
         };
         if let Some(feed) = &mut self.feed {
             let database = connection.session().database;

@@ -1,6 +1,6 @@
 //! EXEC: locks the transaction's keys, then runs its commands in order ([`execution`]).
 //!
-//! Key and session commands run at once. If they take long, or a command needs a task, the rest runs
+//! Most commands and scripts run at once. If they take long, or a command needs a task, the rest runs
 //! as a [`Unit`]. A transaction with a command that concerns the whole node is a task from the start,
 //! and locks all stripes.
 //!
@@ -12,7 +12,7 @@
 mod execution;
 
 use execution::{Execution, Step};
-use ringfort_commands::table::{Command, Flags, Handler, NodeCommand, OwnedCommand};
+use ringfort_commands::table::{Command, Flags, Handler, Needs, NodeCommand, OwnedCommand};
 use ringfort_core::keyspace::effects::Effects;
 use ringfort_net::Ticks;
 use ringfort_resp::error::Error;
@@ -25,7 +25,7 @@ use ringfort_store::number_set::NumberSet;
 
 use crate::client::Client;
 use crate::conflicts::Progress;
-use crate::locks::{TaskGuard, all_stripes, lock_all, stripes_of_keys};
+use crate::locks::{TaskGuard, all_stripes, any_own_stripe, lock_all, stripes_of_keys};
 use crate::node::Node;
 use crate::unit::{Locks, Unit};
 use crate::worker::{Connection, Worker};
@@ -47,6 +47,7 @@ pub fn exec<N: Node>(
         worker.server_mut().feed_monitors(connection, command);
         return worker.fail(connection, command, Error::EXEC_ABORT);
     }
+    let retry = worker.take_retry();
     let contents = Contents::of(&transaction.queued);
     // The transaction is all-or-nothing, so check memory once, up front.
     let wants_memory = contents.flags.contains(Flags::DENYOOM);
@@ -82,9 +83,12 @@ pub fn exec<N: Node>(
         let named = commands.clone().flat_map(|command| command.keys());
         named.chain(connection.session().watched.keys())
     };
-    let stripes = stripes_of_keys(keys());
-    if contents.needs_node || contents.has_script && stripes.is_empty() {
+    if contents.needs_node {
         return start_with_all(worker, index, connection, command, *transaction, contents);
+    }
+    let mut stripes = stripes_of_keys(keys());
+    if stripes.is_empty() && contents.needs_stripe {
+        stripes = any_own_stripe(worker.keyspace());
     }
     let Some(mut locked) = worker.lock_unit(&stripes, keys) else {
         connection.session_mut().transaction = Some(transaction);
@@ -94,7 +98,11 @@ pub fn exec<N: Node>(
     let exclusive = if contents.has_script { locked.try_exclusive() } else { None };
     if contents.has_script && exclusive.is_none() {
         drop(locked);
-        return start_with_all(worker, index, connection, command, *transaction, contents);
+        if retry.has_lost_patience {
+            return start_with_all(worker, index, connection, command, *transaction, contents);
+        }
+        connection.session_mut().transaction = Some(transaction);
+        return worker.wait_as_exclusive_unit(index, &stripes);
     }
     connection.invalidate_before_reply();
     // The transaction may become a task.
@@ -105,12 +113,13 @@ pub fn exec<N: Node>(
         drop(exclusive);
         return locked.reject(connection, command.spec, error);
     }
+    execution.allow_inline_scripts();
     let started = locked.server().clock().timed_since();
     let mut effects = Effects::default();
     let step = locked.record(&mut effects, |it| execution.run(it, index, connection, started));
     if step != Step::Done {
         let keys = execution.key_set(&locked);
-        let locks = Locks::keep(locked, keys);
+        let locks = Locks::keep(locked, keys, command.spec.name);
         return spawn(worker, index, connection, command, started, async move |client| {
             *client.effects() = effects;
             finish(execution.unit_with(&client, locks, exclusive), execution, step).await
@@ -124,6 +133,7 @@ pub fn exec<N: Node>(
     drop(locked);
     worker.server_mut().clock_mut().time_since(started);
     worker.count_command(command, connection.id(), false);
+    worker.deliver_to_publisher(index, connection);
     Flow::Next
 }
 
@@ -133,8 +143,10 @@ struct Contents {
     /// The union of their flags.
     flags: Flags,
     has_script: bool,
-    /// Whether one may use any key, or other workers.
+    /// Whether one needs all stripes.
     needs_node: bool,
+    /// Whether a holder of all stripes must wait for one, even if it has no keys.
+    needs_stripe: bool,
     /// Whether the node has stayed over `maxmemory` after evicting for the transaction.
     is_out_of_memory: bool,
 }
@@ -144,11 +156,10 @@ impl Contents {
         let mut contents = Contents::default();
         for command in queue {
             contents.flags |= command.spec.flags;
-            match command.spec.handler {
-                Handler::Script(_) => contents.has_script = true,
-                Handler::Node(_) => contents.needs_node = true,
-                _ => contents.needs_node |= command.get().has_pattern_keys(),
-            }
+            contents.has_script |= matches!(command.spec.handler, Handler::Script(_));
+            contents.needs_stripe |=
+                matches!(command.spec.handler, Handler::Script(_) | Handler::Node(_));
+            contents.needs_node |= command.get().needs() == Needs::WholeNode;
         }
         contents
     }
@@ -349,7 +360,7 @@ async fn abandon<N: Node>(unit: Unit<N>, mut execution: Execution, stop: Stop) -
     if !execution.watched.is_empty() {
         return client.reply(|reply| reply.null_array());
     }
-    match client.enter_again(execution.commands(), execution.lost).await {
+    match client.enter_again(all_stripes(), execution.commands(), execution.lost).await {
         Ok(locked) => {
             execution.renew_user(&mut client);
             run_locked(client, execution, locked).await
@@ -420,8 +431,12 @@ async fn run_in_task<N: Node>(
         }
         Handler::Script(which) => {
             let is_out_of_memory = execution.contents.is_out_of_memory;
-            let ended =
-                scripts::run_inside(&mut unit, which, &command.get(), is_out_of_memory).await;
+            let ended = match execution.take_suspended_script() {
+                Some(scripts) => scripts.finish(&mut unit, &command.get()).await,
+                None => {
+                    scripts::run_inside(&mut unit, which, &command.get(), is_out_of_memory).await
+                }
+            };
             let may_write = |command: Command| client.worker.borrow().may_write(&command);
             match ended {
                 None => return (unit, Err(Stop::Yielded)),

@@ -13,11 +13,11 @@ use ringfort_cluster::machine::{DataFacts, missed_after_ms};
 use ringfort_cluster::slots::SlotSet;
 use ringfort_commands::table::{self, Command, Handler};
 use ringfort_control::{Data, Order, SlotMap};
+use ringfort_core::clients::pubsub::MESSAGE_OVERHEAD_BYTES;
 use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::keyspace::scan;
 use ringfort_core::tracking::parts_of;
 use ringfort_engine::locks::{lock, lock_all, write_with, writes_settled};
-use ringfort_engine::pubsub::{MESSAGE_OVERHEAD_BYTES, home_of};
 use ringfort_engine::{Context, Permit};
 use ringfort_links::publish::replicate_set_slot;
 use ringfort_links::synchronous::driver::step;
@@ -127,14 +127,15 @@ impl Data for NodeData {
         engine.bus_message_bytes.fetch_add(bytes, Relaxed);
         let kind =
             if is_sharded { SubscriptionKind::ShardChannel } else { SubscriptionKind::Channel };
-        let home = home_of(&channel, control.server().workers());
+        // A channel's messages keep their order, because they pass through one worker.
+        let to = ringfort_resp::slot::owner_of(slot_of(&channel), control.server().workers());
         let publish = move |worker: &mut Worker| {
-            worker.publish(kind, &channel, &message);
+            worker.publish(kind, &channel, &message, |_| {});
             drop((channel, message));
             worker.publish_memory_use();
             worker.shared().bus_message_bytes.fetch_sub(bytes, Relaxed);
         };
-        control.send(home, Message::post(publish));
+        control.send(to, Message::post(publish));
     }
 }
 

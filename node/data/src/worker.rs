@@ -107,6 +107,10 @@ impl ringfort_engine::Node for DataNode {
         }
     }
 
+    fn publish_on_bus(worker: &mut Worker, kind: SubscriptionKind, channel: &[u8], message: &[u8]) {
+        publish_on_bus(worker, kind, channel, message);
+    }
+
     #[inline(always)]
     fn handle(worker: &mut Worker, event: ServiceEvent<Worker>) {
         match event {

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use ringfort_commands::table::NodeCommand;
-use ringfort_core::clients::pubsub::{ChannelDirectory, SubscriptionKind};
+use ringfort_core::clients::pubsub::{SubscriberCounts, SubscriptionKind};
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_routing::cluster_slots::Address;
@@ -17,10 +17,10 @@ use super::queries::{ask_each, integer, primaries};
 /// The subscriptions of all workers.
 #[derive(Default)]
 pub struct Audience {
-    pub clients: ChannelDirectory,
+    pub clients: SubscriberCounts,
     /// What each worker has subscribed to at each node. An entry lasts from the request until the
     /// node confirms its end, so that a connection is never taken for another subscriber.
-    links: HashMap<Address, HashMap<usize, ChannelDirectory>>,
+    links: HashMap<Address, HashMap<usize, SubscriberCounts>>,
 }
 
 /// How many of the subscribers that a node counts are this proxy's connections, and for how many
@@ -42,14 +42,14 @@ impl Correction {
 }
 
 impl Audience {
-    pub fn of_link(&mut self, node: &Address, worker: usize) -> &mut ChannelDirectory {
+    pub fn of_link(&mut self, node: &Address, worker: usize) -> &mut SubscriberCounts {
         self.links.entry(node.clone()).or_default().entry(worker).or_default()
     }
 
     pub fn correction(
         &self,
         node: &Address,
-        count: impl Fn(&ChannelDirectory) -> usize,
+        count: impl Fn(&SubscriberCounts) -> usize,
     ) -> Correction {
         let links = self.links.get(node).into_iter().flat_map(HashMap::values);
         Correction {

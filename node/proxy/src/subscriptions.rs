@@ -7,7 +7,7 @@
 use std::collections::{HashMap, HashSet};
 
 use ringfort_commands::table::NodeCommand;
-use ringfort_core::clients::pubsub::{ChannelDirectory, Subscribers, SubscriptionKind};
+use ringfort_core::clients::pubsub::{SubscriberCounts, Subscribers, SubscriptionKind, Version};
 use ringfort_net::{Stream, Token};
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
@@ -17,16 +17,14 @@ use ringfort_server::outgoing::encoded;
 use ringfort_server::subscribe::{self, Change};
 use ringfort_server::tasks::sleep_ms;
 use ringfort_server::{ConnectionId, Flow, Push, lock, start_task};
-use ringfort_store::number_set::NumberSet;
 
 use super::routing::NodeNumber;
 use super::upstream::UpstreamKind;
 use super::upstreams::Link;
 use super::{Client, Connection, Proxy};
 
-/// The index of the worker that owns a channel, as passed to the Pub/Sub subscriber registry. It is
-/// always 0 in the proxy, because each worker has its own registry and every channel is local.
-const HOME: usize = 0;
+/// The worker under which subscribers are counted. The proxy needs only their total.
+const ANY_WORKER: usize = 0;
 
 /// The delay before the proxy reopens its Pub/Sub connection to a backend node.
 const PAUSE_MS: u64 = 100;
@@ -106,10 +104,6 @@ fn words(kind: SubscriptionKind) -> [&'static [u8]; 2] {
     }
 }
 
-fn homes() -> NumberSet {
-    NumberSet::from_iter([HOME])
-}
-
 impl Proxy {
     /// Runs SUBSCRIBE, UNSUBSCRIBE, or one of their pattern and shard variants for a proxy client.
     /// Subscribing continues as a task, which waits for the backend nodes to confirm.
@@ -137,9 +131,9 @@ impl Proxy {
         let listeners = &mut self.subscriptions.listeners;
         let names = subscribe::names(listeners, subscriber, kind, given);
         let (confirmation, left) =
-            subscribe::register(listeners, connection, kind, Change::Leave, &names, |_| homes());
+            subscribe::register(listeners, connection, kind, Change::Leave, &names);
         for name in left {
-            self.subscriptions.listeners.ack_unsubscribe(subscriber, kind, &name, HOME, homes());
+            self.subscriptions.listeners.stop_delivery(subscriber, kind, &name);
             self.release_name(kind, &name);
         }
         connection.reply_buffer().extend_from_slice(&confirmation);
@@ -177,7 +171,7 @@ impl Proxy {
     }
 
     /// Changes the record of this worker's subscriptions at `node`.
-    fn change_link(&self, node: NodeNumber, change: impl FnOnce(&mut ChannelDirectory)) {
+    fn change_link(&self, node: NodeNumber, change: impl FnOnce(&mut SubscriberCounts)) {
         let address = &self.nodes[usize::from(node)].address;
         change(lock(&self.shared.audience).of_link(address, self.server.id()));
     }
@@ -195,7 +189,7 @@ impl Proxy {
             self.subscriptions.names.insert(key.clone(), NodeSubscription::default());
             self.place_subscription(&key, &self.places.nodes());
         }
-        lock(&self.shared.audience).clients.add(kind, name, HOME, false);
+        lock(&self.shared.audience).clients.add(kind, name, ANY_WORKER);
         let timeout_us = self.shared.backends.timeout_ms * 1000;
         let source = self.subscriptions.names.get_mut(&key).expect("made above");
         source.users += 1;
@@ -213,7 +207,7 @@ impl Proxy {
     fn release_name(&mut self, kind: SubscriptionKind, name: &[u8]) {
         let key: Name = (kind as u8, name.into());
         let Some(source) = self.subscriptions.names.get_mut(&key) else { return };
-        lock(&self.shared.audience).clients.remove(kind, name, HOME);
+        lock(&self.shared.audience).clients.remove(kind, name, ANY_WORKER);
         source.users -= 1;
         if source.users == 0 {
             let nodes = std::mem::take(&mut source.nodes);
@@ -236,7 +230,7 @@ impl Proxy {
             Some(PublisherState::Connecting) => {}
             Some(&PublisherState::Open { index }) => {
                 if !leaves {
-                    self.change_link(node, |link| link.add(kind, name, HOME, false));
+                    self.change_link(node, |link| link.add(kind, name, ANY_WORKER));
                 }
                 if let Some(connection) = self.server.connection(index) {
                     connection
@@ -277,7 +271,7 @@ impl Proxy {
             if source.nodes.contains(&node) {
                 let kind = KINDS[usize::from(*kind)];
                 output.extend(encoded([words(kind)[0], name]));
-                self.change_link(node, |link| link.add(kind, name, HOME, false));
+                self.change_link(node, |link| link.add(kind, name, ANY_WORKER));
                 has_names = true;
             }
         }
@@ -295,7 +289,7 @@ impl Proxy {
     /// any subscription still needs the node.
     pub(super) fn publisher_ended(&mut self, node: NodeNumber) {
         self.subscriptions.publishers.remove(&node);
-        self.change_link(node, |link| *link = ChannelDirectory::default());
+        self.change_link(node, |link| *link = SubscriberCounts::default());
         let mut is_wanted = false;
         for source in self.subscriptions.names.values_mut() {
             if source.nodes.contains(&node) {
@@ -381,20 +375,20 @@ impl Proxy {
             [b"psubscribe", name, ..] => return self.confirmed(node, Pattern, name),
             [b"ssubscribe", name, ..] => return self.confirmed(node, ShardChannel, name),
             [b"unsubscribe", name, ..] => {
-                return self.change_link(node, |it| it.remove(Channel, name, HOME));
+                return self.change_link(node, |it| it.remove(Channel, name, ANY_WORKER));
             }
             [b"punsubscribe", name, ..] => {
-                return self.change_link(node, |it| it.remove(Pattern, name, HOME));
+                return self.change_link(node, |it| it.remove(Pattern, name, ANY_WORKER));
             }
             // If the slot has moved or the node returned an error, the topology is outdated.
             [b"sunsubscribe", name, ..] => {
-                self.change_link(node, |it| it.remove(ShardChannel, name, HOME));
+                self.change_link(node, |it| it.remove(ShardChannel, name, ANY_WORKER));
                 return self.look_again();
             }
             _ if value.is_error() => return self.look_again(),
             _ => return,
         };
-        for subscriber in self.subscriptions.listeners.receivers(kind, name, HOME) {
+        for subscriber in self.subscriptions.listeners.receivers(kind, name, Version::default()) {
             self.server.connections_mut().push(Token(subscriber.0), &mut push);
         }
     }
@@ -449,12 +443,8 @@ async fn join(client: &Client, kind: SubscriptionKind, args: &OwnedArgs) -> Resu
         if !is_confirmed {
             return None;
         }
-        let subscriber = connection.subscriber();
         let listeners = &mut proxy.subscriptions.listeners;
-        let (confirmation, joined) =
-            subscribe::register(listeners, connection, kind, Change::Join, &names, |_| homes());
-        joined.iter().for_each(|name| listeners.hear(subscriber, kind, name, HOME));
-        Some((confirmation, joined))
+        Some(subscribe::register(listeners, connection, kind, Change::Join, &names))
     });
     let (confirmation, joined) = joined.flatten().unzip();
     // Count only once the names to which the client was already subscribed.

@@ -9,7 +9,7 @@ use std::process::{Command, ExitStatus};
 
 use ringfort_cluster::sentinel::{Action, Level, Line, NAMES, ScriptExit};
 use ringfort_config::{LogLevel, rewrite_sentinel};
-use ringfort_core::clients::pubsub::SubscriptionKind;
+use ringfort_core::clients::pubsub::{SubscriptionKind, Version};
 use ringfort_process::configure_log;
 use ringfort_resp::text::utf8::readable;
 use ringfort_server::tasks::{Handle, blocking};
@@ -127,7 +127,14 @@ impl Sentinel {
                 if level != Level::Debug {
                     let (kind, text) = (kind.as_bytes(), text.as_slice());
                     let (server, listeners) = (&mut self.server, &self.subscribers);
-                    subscribe::deliver(server, listeners, 0, SubscriptionKind::Channel, kind, text);
+                    subscribe::deliver(
+                        server,
+                        listeners,
+                        Version::default(),
+                        SubscriptionKind::Channel,
+                        kind,
+                        text,
+                    );
                 }
             }
             Action::Log { level, text } => log::log(log_level(level), format_args!("{text}")),

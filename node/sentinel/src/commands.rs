@@ -16,7 +16,6 @@ use ringfort_resp::error::{CommandResult, Error};
 use ringfort_server::conditions::until;
 use ringfort_server::subscribe::{self, Change};
 use ringfort_server::{Client, Connection, ConnectionId, Flow, Role, commands, start_task};
-use ringfort_store::number_set::NumberSet;
 
 use super::{Sentinel, actions, info};
 
@@ -196,21 +195,14 @@ impl Sentinel {
         change: Change,
         args: &Args,
     ) {
-        /// The index of the sentinel's only worker, which owns every Pub/Sub channel.
-        const HOME: usize = 0;
         let (subscriber, given) = (connection.subscriber(), args.from(1).iter());
         let names = subscribe::names(&self.subscribers, subscriber, kind, given);
-        let homes = || NumberSet::from_iter([HOME]);
+
         let subscribers = &mut self.subscribers;
         let (confirmation, changed) =
-            subscribe::register(subscribers, connection, kind, change, &names, |_| homes());
-        for name in changed {
-            match change {
-                Change::Join => subscribers.hear(subscriber, kind, &name, HOME),
-                Change::Leave => {
-                    subscribers.ack_unsubscribe(subscriber, kind, &name, HOME, homes())
-                }
-            }
+            subscribe::register(subscribers, connection, kind, change, &names);
+        if change == Change::Leave {
+            changed.iter().for_each(|name| subscribers.stop_delivery(subscriber, kind, name));
         }
         connection.reply_buffer().extend_from_slice(&confirmation);
     }

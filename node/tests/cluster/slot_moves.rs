@@ -466,9 +466,8 @@ fn restarted_script_is_applied_once_on_the_target() {
         let keys = to.connect().run("CLUSTER COUNTKEYSINSLOT 3300");
         (keys == Reply::Integer(1001)).then_some(())
     });
-    // PUBLISH involves other workers, which forces the restart.
-    let script =
-        "redis.call('INCR', KEYS[1]) redis.call('SET', KEYS[2], 1) redis.call('PUBLISH', 'c', 'x')";
+    // DBSIZE needs all stripes, which forces the restart.
+    let script = "redis.call('INCR', KEYS[1]) redis.call('SET', KEYS[2], 1) redis.call('DBSIZE')";
     client.call(&["EVAL", script, "2", "{b}count", "{b}new"]);
     client.run("DEBUG SLOTMIGRATION PREVENT-PAUSE 0");
     assert_eq!(outcome(from).0, "success");

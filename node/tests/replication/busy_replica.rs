@@ -126,6 +126,28 @@ fn a_stalled_replica_does_not_satisfy_min_replicas_to_write() {
     }
 }
 
+/// Regression: what the replica applied between two scripts counted as progress, although it fell
+/// further and further behind.
+#[test]
+fn a_replica_that_falls_behind_a_series_of_scripts_is_stalled() {
+    const SCRIPT: &str = "local function now() local time = redis.call('TIME')
+        return time[1] + time[2] / 1e6 end
+        local ends = now() + 0.6 + 0 * redis.call('DBSIZE') while now() < ends do end";
+    let primary = OURS.node();
+    let replica = replica_of(&primary, OURS);
+    wait_until_caught_up(&primary, &replica);
+    let mut reader = replica.connect();
+    reader.send(&frame(&["EVAL_RO", SCRIPT, "0"]).repeat(100));
+    let mut writer = primary.connect();
+    let writes = vec![vec!["SET".to_owned(), "key".to_owned(), "x".repeat(1000)]; 200];
+    let mut sentinel = replica.connect();
+    run_all(&mut sentinel, &["CLIENT SETNAME sentinel-01234567-cmd"]);
+    eventually("sentinels see the worst priority", || {
+        writer.pipeline(&writes);
+        sentinel.run("INFO replication").text().contains("slave_priority:2147483647").then_some(())
+    });
+}
+
 /// Regression: the end of the sync cancelled the save, and the node stayed up.
 #[test]
 fn a_shutdown_completes_during_a_full_sync() {

@@ -70,7 +70,7 @@ fn a_stateful_library_counts_the_calls_on_all_workers() {
     }
 }
 
-/// Regression: a script that restarts, here for PUBLISH, leaves no trace of its first attempt, even
+/// Regression: a script that restarts, here for DBSIZE, leaves no trace of its first attempt, even
 /// if that took several time slices.
 #[test]
 fn a_restarted_script_is_logged_monitored_and_counted_once() {
@@ -78,17 +78,17 @@ fn a_restarted_script_is_logged_monitored_and_counted_once() {
         redis.call('GET', KEYS[1]) redis.call('SET', KEYS[1], 'x') redis.call('GET', KEYS[1])
         redis.pcall('INCR', KEYS[1]) redis.pcall('DEL', KEYS[1])
         for _ = 1, ARGV[1] do end
-        return redis.call('PUBLISH', 'channel', 'end')";
+        return redis.call('DBSIZE')";
     for iterations in ["0", "30000000"] {
         let mut node = Start::ringfort(4).option("--slowlog-log-slower-than", "0").node();
         let [mut admin, mut monitor, mut client] = [(); 3].map(|()| node.connect());
         admin.run("ACL SETUSER app on nopass ~* &* +@all -del");
         assert_eq!(client.run("AUTH app any"), Reply::ok());
         assert_eq!(monitor.run("MONITOR"), Reply::ok());
-        assert_eq!(client.call(&["EVAL", SCRIPT, "1", "key", iterations]), Reply::Integer(0));
+        assert_eq!(client.call(&["EVAL", SCRIPT, "1", "key", iterations]), Reply::Integer(1));
 
         monitor.read();
-        for name in ["GET", "SET", "GET", "INCR", "PUBLISH"] {
+        for name in ["GET", "SET", "GET", "INCR", "DBSIZE"] {
             let line = monitor.read().text().to_owned();
             assert!(line.contains(&format!("lua] \"{name}\"")), "{name}: {line}");
         }

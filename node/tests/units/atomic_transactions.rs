@@ -148,3 +148,26 @@ fn a_transaction_outlasts_the_deletion_of_its_user() {
     exec(&mut client, &["INCR first", "ACL DELUSER ann", "INCR second"]);
     assert_eq!(node.connect().run("EXISTS first second"), Reply::Integer(2));
 }
+
+/// Regression: the promotion was postponed, and so the script failed with READONLY.
+#[test]
+fn a_script_can_write_after_a_read_and_a_promotion() {
+    let primary = OURS.node();
+    run_all(&mut primary.connect(), &["SET count 1"]);
+    let replica = replica_of(&primary, OURS);
+    wait_until_caught_up(&primary, &replica);
+    let script = "EVAL \"return redis.call('INCR', KEYS[1])\" 1 count";
+    let reply = exec(&mut replica.connect(), &["STRLEN count", "REPLICAOF NO ONE", script]);
+    assert_eq!(reply.to_string(), "[:1, +OK, :2]");
+}
+
+#[test]
+fn a_script_before_a_promotion_runs_once() {
+    let primary = OURS.node();
+    let replica = replica_of(&primary, OURS);
+    let client = &mut replica.connect();
+    let script = "EVAL \"return redis.call('PUBLISH', 'channel', 'message')\" 0";
+    exec(client, &[script, "GET first", "REPLICAOF NO ONE", "GET second"]);
+    let statistics = client.run("INFO commandstats").text();
+    assert!(statistics.contains("cmdstat_publish:calls=1,"), "{statistics}");
+}

@@ -115,14 +115,14 @@ fn a_transaction_starts_again_before_its_first_write() {
 }
 
 #[test]
-fn a_script_that_has_published_is_not_repeated() {
+fn a_script_that_is_repeated_publishes_once() {
     let [primary, replica] = pair(Server::Ours(4));
     config_set(&replica, "read-conflict-timeout", "0");
     let mut subscriber = replica.connect();
     run_all(&mut subscriber, &["SUBSCRIBE news"]);
     let script = HeldScript::start_around(&replica, "redis.call('PUBLISH', 'news', 'once')", "");
     overwrite(&primary, &replica);
-    assert!(script.read().error().starts_with("TRYAGAIN"));
+    assert_eq!(script.release().read(), Reply::ok());
     assert_eq!(subscriber.read().texts(), ["message", "news", "once"]);
     assert_eq!(subscriber.run("PING").texts(), ["pong", ""]);
 }

@@ -4,5 +4,7 @@ mod atomic_transactions;
 mod conflicts;
 mod guests;
 mod long_reads;
+mod messages;
+mod node_locks;
 mod sessions;
 mod state_changes;

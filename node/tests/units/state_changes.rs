@@ -1,5 +1,6 @@
 //! Random transactions and scripts stop at a random point while the node's state changes. Each must
-//! have all of its effects or none, and the replies of a node that never suspends a command.
+//! have all of its effects or none, and the replies, messages and keyspace events of a node that never
+//! suspends a command.
 //!
 //! With `long-command-threshold 0`, they also yield at every other point at which they can.
 
@@ -10,7 +11,10 @@ use crate::common::extent::scaled;
 use crate::common::replication::{Server, config_set, digest};
 use crate::common::{Client, Node, Random, Reply, Start, eventually};
 
-const SETUP: [&str; 6] = [
+const SETUP: [&str; 7] = [
+    "FUNCTION LOAD REPLACE \"#!lua name=state\\nlocal calls = {} \
+        redis.register_function('add', function(keys) calls[#calls + 1] = 1 \
+        return redis.call('PUBLISH', 'calls', #calls) + redis.call('INCRBY', keys[1], #calls) end)\"",
     "FLUSHALL",
     "SET {b}gate 1",
     "SET {b}string 1",
@@ -35,7 +39,8 @@ const KEY_COMMANDS: [&str; 12] = [
     "DEL {b}sorted {b}union",
 ];
 
-const NODE_COMMANDS: [&str; 3] = ["DBSIZE", "PUBLISH channel message", "FLUSHDB"];
+const NODE_COMMANDS: [&str; 5] =
+    ["DBSIZE", "PUBLISH channel message", "PUBLISH other message", "PUBSUB NUMPAT", "FLUSHDB"];
 
 const ARRIVED: &str = "the unit is at its gate";
 
@@ -74,7 +79,7 @@ fn gate() -> String {
 }
 
 fn random_command(random: &mut Random, may_flush: bool) -> &'static str {
-    if !random.one_in(8) {
+    if !random.one_in(4) {
         return KEY_COMMANDS[random.below(KEY_COMMANDS.len())];
     }
     // The gate needs its key.
@@ -107,7 +112,12 @@ fn random_unit(random: &mut Random, control: &mut Client) -> Unit {
     for at in 0..count {
         let may_flush = at >= gate_at;
         if at != gate_at && !random.one_in(3) {
-            unit.requests.push(words(random_command(random, may_flush)));
+            let command = if random.one_in(5) {
+                "FCALL add 1 {b}counter"
+            } else {
+                random_command(random, may_flush)
+            };
+            unit.requests.push(words(command));
             continue;
         }
         let middle = if at == gate_at { gate() } else { "for i = 1, 3e5 do end".to_owned() };
@@ -157,6 +167,21 @@ fn run_after_change(node: &Node, unit: &Unit, change: &Change) -> (Reply, String
     (reply, digest(node))
 }
 
+fn subscribe(node: &Node) -> Client {
+    config_set(node, "notify-keyspace-events", "EA");
+    let mut subscriber = node.connect();
+    subscriber.run("PSUBSCRIBE *");
+    subscriber
+}
+
+/// Returns the messages that `subscriber` has received since the last call.
+fn take_messages(node: &Node, subscriber: &mut Client) -> Vec<Vec<String>> {
+    // A cluster that is down still publishes.
+    run_all(&mut node.connect(), &["PUBLISH end end"]);
+    let messages = std::iter::repeat_with(|| subscriber.read().texts());
+    messages.take_while(|message| message[2] != "end").collect()
+}
+
 /// Checks one random unit for each of `seeds`. The first of `nodes` runs them.
 fn check(nodes: &[&Node], changes: &[Change], seeds: std::ops::Range<u64>) {
     let control = Start::ringfort(1).option("--long-command-threshold", "-1");
@@ -166,11 +191,15 @@ fn check(nodes: &[&Node], changes: &[Change], seeds: std::ops::Range<u64>) {
     run_all(&mut admin, &["ACL SETUSER app on nopass ~* &* +@all"]);
     config_set(node, "long-command-threshold", "0");
     config_set(node, "busy-reply-threshold", "0");
+    let mut subscriber = subscribe(node);
+    let mut control_subscriber = subscribe(&control);
     for seed in seeds {
         let mut random = Random::new(seed);
         run_all(&mut admin, &SETUP);
         run_all(&mut control_client, &SETUP);
         let initial = digest(&control);
+        take_messages(node, &mut subscriber);
+        take_messages(&control, &mut control_subscriber);
         let unit = random_unit(&mut random, &mut control_client);
         let expected = control_client.pipeline(&unit.requests).pop().expect("a request");
         let change = &changes[seed as usize % changes.len()];
@@ -178,6 +207,8 @@ fn check(nodes: &[&Node], changes: &[Change], seeds: std::ops::Range<u64>) {
         if nodes.len() > 1 {
             wait_until_settled(nodes);
         }
+        let messages = take_messages(node, &mut subscriber);
+        let expected_messages = take_messages(&control, &mut control_subscriber);
         let case = format!("seed {seed}, {}: {reply}", change.command);
         if reply.to_string().starts_with("-UNCOMMITTED") {
             assert!(change.command.starts_with("REPLICAOF"), "{case}");
@@ -194,6 +225,7 @@ fn check(nodes: &[&Node], changes: &[Change], seeds: std::ops::Range<u64>) {
             }
         } else {
             assert_eq!(reply, expected, "{case}");
+            assert_eq!(messages, expected_messages, "{case}");
             assert_eq!(digest(node), digest(&control), "{case}");
         }
     }

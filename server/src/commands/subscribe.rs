@@ -1,9 +1,8 @@
 //! The connection side of pub/sub on one worker: confirming subscriptions and delivering messages.
 
-use ringfort_core::clients::pubsub::{Subscriber, Subscribers, SubscriptionKind};
+use ringfort_core::clients::pubsub::{Subscriber, Subscribers, SubscriptionKind, Version};
 use ringfort_net::Token;
 use ringfort_resp::Reply;
-use ringfort_store::number_set::NumberSet;
 
 use crate::access::may_listen;
 use crate::connection::push::Push;
@@ -15,14 +14,13 @@ use crate::role::server::Server;
 
 /// Subscribes the connection to the channels or patterns in `names`, or unsubscribes it, on this
 /// worker. Returns the encoded confirmations and the names whose subscription actually changed.
-/// `homes` returns the workers that route the messages for a name; see [`Subscribers::join`].
+/// After an unsubscription, the caller must [stop the delivery](Subscribers::stop_delivery).
 pub fn register<R: Role>(
     subscribers: &mut Subscribers,
     connection: &mut Connection<R>,
     kind: SubscriptionKind,
     change: Change,
     names: &[Box<[u8]>],
-    homes: impl Fn(&[u8]) -> NumberSet,
 ) -> (Vec<u8>, Vec<Box<[u8]>>) {
     let mut confirmation = Vec::new();
     let mut reply = Reply::new(&mut confirmation, connection.session().protocol);
@@ -48,7 +46,7 @@ pub fn register<R: Role>(
             connection.close_after_reply();
         }
         let changes = match change {
-            Change::Join => subscribers.join(subscriber, kind, name, homes(name)),
+            Change::Join => subscribers.join(subscriber, kind, name),
             Change::Leave => subscribers.leave(subscriber, kind, name),
         };
         if changes {
@@ -82,7 +80,7 @@ fn count<R: Role>(
     name: &[u8],
 ) {
     /// The estimated bytes of a pub/sub subscription in addition to its name: its entries in the
-    /// tables of this worker and of the worker that routes the channel.
+    /// tables of this worker and in the node's directory.
     const PLACES_BYTES: usize = 100;
     let session = connection.session_mut();
     match change {
@@ -104,22 +102,22 @@ fn count<R: Role>(
     session.caller.is_subscriber = session.subscriptions + session.shard_subscriptions > 0;
 }
 
-/// Delivers a pub/sub message, routed by worker `home`, to this worker's subscribers of the channel
-/// and of matching patterns.
+/// Delivers a pub/sub message of this `version` to this worker's subscribers of the channel and of
+/// matching patterns.
 pub fn deliver<R: Role>(
     server: &mut Server<R>,
     subscribers: &Subscribers,
-    home: usize,
+    version: Version,
     kind: SubscriptionKind,
     channel: &[u8],
     message: &[u8],
 ) {
     let mut push = Push::by_name(kind, channel, message);
-    for subscriber in subscribers.receivers(kind, channel, home) {
+    for subscriber in subscribers.receivers(kind, channel, version) {
         server.connections_mut().push(Token(subscriber.0), &mut push);
     }
     if kind == SubscriptionKind::Channel {
-        for (pattern, listeners) in subscribers.matching(channel, home) {
+        for (pattern, listeners) in subscribers.matching(channel, version) {
             let mut push = Push::by_pattern(pattern, channel, message);
             listeners.for_each(|subscriber| {
                 server.connections_mut().push(Token(subscriber.0), &mut push)

@@ -33,20 +33,28 @@ impl Balancing {
         if is_period_over {
             // A client that is not idle by now may be waiting for its worker to read.
             server.cancel_moves();
-            let load =
-                Load::between(&self.at_start, server.stats(), now_us - self.started_us, now_us);
+            let contested = server.collisions_mut().end_period();
+            let load = Load::between(
+                &self.at_start,
+                server.stats(),
+                contested,
+                now_us - self.started_us,
+                now_us,
+            );
             *lock(&server.shared().workers[server.id()].load) = load;
             (self.started_us, self.at_start) = (now_us, *server.stats());
         }
         if server.shuffles_clients() {
-            move_clients(server, &[((server.id() + 1) % server.workers(), 1.0)], 0);
+            let from = server.id();
+            let shares = vec![((from + 1) % server.workers(), 1.0)];
+            move_clients(server, &Order { from, shares, only_colliding: false }, 0);
         } else if is_period_over && server.id() == 0 && server.settings().balances_connections {
             let workers = &server.shared().workers[..server.workers()];
             let loads: Vec<Load> = workers.iter().map(|worker| *lock(&worker.load)).collect();
-            for Order { from, shares } in self.balancer.plan(&loads, now_us) {
+            for order in self.balancer.plan(&loads, now_us) {
                 let active_since_ms = (now_us - PERIOD_US) / 1000;
-                role.post(from, move |role| {
-                    move_clients(role.server_mut(), &shares, active_since_ms)
+                role.post(order.from, move |role| {
+                    move_clients(role.server_mut(), &order, active_since_ms)
                 });
             }
         }
@@ -54,12 +62,14 @@ impl Balancing {
 }
 
 /// Starts to move shares of the clients that have been active since `active_since_ms`.
-fn move_clients<R: Role>(server: &mut Server<R>, shares: &[(usize, f64)], active_since_ms: u64) {
+fn move_clients<R: Role>(server: &mut Server<R>, order: &Order, active_since_ms: u64) {
+    let shares = &order.shares;
     server.cancel_moves();
     let connections = server.connections().iter();
     let active = connections.filter(|(_, it)| it.active_ms() >= active_since_ms && it.is_movable());
-    let mut clients: Vec<(ConnectionId, u64)> =
-        active.map(|(index, it)| (index, it.id())).collect();
+    let meant = active
+        .filter(|(index, _)| !order.only_colliding || server.collisions().has_collided(*index));
+    let mut clients: Vec<(ConnectionId, u64)> = meant.map(|(index, it)| (index, it.id())).collect();
     // The cost of a client is unknown. If two demanding ones move together, a different choice
     // separates them the next time.
     let salt = server.now().mono_us;

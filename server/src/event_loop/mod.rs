@@ -6,7 +6,7 @@ pub mod command_source;
 pub mod dispatch;
 pub mod input;
 pub mod launch;
-pub mod lookahead;
+
 pub mod maintenance;
 pub mod output;
 pub mod reactor;

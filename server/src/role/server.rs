@@ -22,6 +22,7 @@ use crate::connection::state::{Connection, Wait};
 use crate::connection::table::Connections;
 use crate::role::moves::PendingMove;
 use crate::role::service::Service;
+use crate::state::collisions::Collisions;
 use crate::state::handshakes::Handshakes;
 use crate::state::holds::Holds;
 use crate::state::monitors::Monitors;
@@ -88,6 +89,7 @@ pub struct Server<R: Service> {
     /// The worker that gets the next connection if several have equally few.
     next_worker: usize,
     pending_moves: Vec<PendingMove>,
+    collisions: Collisions,
     /// DEBUG SHUFFLE-CLIENTS: every client keeps moving to the next worker.
     shuffles_clients: bool,
     is_maintenance_paused: bool,
@@ -141,6 +143,7 @@ impl<R: Service> Server<R> {
             truncated_clients: Vec::new(),
             next_worker: 0,
             pending_moves: Vec::new(),
+            collisions: Collisions::default(),
             shuffles_clients: false,
             is_maintenance_paused: false,
             is_stopped: false,
@@ -342,6 +345,19 @@ impl<R: Service> Server<R> {
     #[inline]
     pub(crate) fn pending_moves_mut(&mut self) -> &mut Vec<PendingMove> {
         &mut self.pending_moves
+    }
+
+    /// Records that a client waits for `stripe`, in which another worker is running a command.
+    pub fn note_collision(&mut self, client: ConnectionId, stripe: usize) {
+        self.collisions.note(client, stripe);
+    }
+
+    pub(crate) fn collisions(&self) -> &Collisions {
+        &self.collisions
+    }
+
+    pub(crate) fn collisions_mut(&mut self) -> &mut Collisions {
+        &mut self.collisions
     }
 
     pub(crate) fn targets_and_connections(&mut self) -> (&mut Targets, &mut Connections<R>) {

@@ -204,7 +204,7 @@ pub async fn on_worker<R: Scheduler, T: Send + 'static>(
     to: usize,
     job: impl FnOnce(&mut R) -> T + Send + 'static,
 ) -> T {
-    // PUBLISH often takes this path, which should not allocate.
+    // This path does not allocate.
     if worker.borrow().id() == to {
         return job(&mut worker.borrow_mut());
     }

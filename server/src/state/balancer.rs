@@ -5,8 +5,13 @@
 //! busy clients of two such workers saves that time. A saturated worker passes some of its clients
 //! to workers with spare capacity, which undoes a merge, and also separates demanding clients that
 //! happen to share a worker.
+//!
+//! Clients that share hot keys run one at a time anyway, and on different workers they also wait for
+//! each other. They are **gathered** on one worker. Only a trial shows whether that worker can do
+//! their network I/O too: if it serves as many commands as all did, it keeps them even when saturated.
 
 use ringfort_sort::ColdSort;
+use ringfort_store::number_set::NumberSet;
 
 use crate::stats::counters::ServerStats;
 
@@ -36,6 +41,16 @@ const SPARE_MIN: f64 = 0.25;
 const BACKOFF_US_MIN: u64 = 1_000_000;
 const BACKOFF_US_MAX: u64 = 64_000_000;
 
+/// The limit on the sum of the loads in a gathering. Much of it is the cost of the conflicts.
+const GATHERED_BUSY_MAX: f64 = 1.9;
+
+/// A gathering has failed if the rate of commands falls below this share of the earlier one.
+const GATHERED_RATE_MIN: f64 = 0.85;
+
+/// After this time, a saturated worker passes gathered clients on again. They may have other keys by
+/// then, and otherwise soon return.
+const GATHERED_US: u64 = 5_000_000;
+
 /// A worker's load in one period.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Load {
@@ -48,6 +63,10 @@ pub(crate) struct Load {
     /// Whether the worker mostly spun instead of sleeping. Its few clients then have the lowest
     /// latency where they are.
     spins: bool,
+    /// The number of commands per second.
+    rate: f64,
+    /// The stripes for which its clients have kept waiting.
+    contested: NumberSet,
 }
 
 impl Load {
@@ -55,6 +74,7 @@ impl Load {
     pub(crate) fn between(
         before: &ServerStats,
         after: &ServerStats,
+        contested: NumberSet,
         period_us: u64,
         at_us: u64,
     ) -> Load {
@@ -67,6 +87,8 @@ impl Load {
             busy: busy_us / period_us as f64,
             run_us: busy_us / (sleeps + spins + 1.0),
             spins: spins > sleeps,
+            rate: growth(|it| it.commands) * 1e6 / period_us as f64,
+            contested,
         }
     }
 
@@ -86,6 +108,18 @@ pub(crate) struct Order {
     pub from: usize,
     /// Each receiving worker, with its share of those clients.
     pub shares: Vec<(usize, f64)>,
+    /// Whether it concerns only the clients that have waited for contested stripes.
+    pub only_colliding: bool,
+}
+
+/// The move of some workers' colliding clients to another worker.
+#[derive(Debug)]
+struct Gathering {
+    from: Vec<usize>,
+    to: usize,
+    at_us: u64,
+    /// The commands per second of all these workers before the move.
+    rate: f64,
 }
 
 #[derive(Debug, Default)]
@@ -98,6 +132,9 @@ pub(crate) struct Balancer {
     merged_us: u64,
     next_merge_us: u64,
     backoff_us: u64,
+    gatherings: Vec<Gathering>,
+    next_gathering_us: u64,
+    gathering_backoff_us: u64,
 }
 
 impl Balancer {
@@ -108,12 +145,72 @@ impl Balancer {
         let mut workers: Vec<(usize, Load)> =
             loads.iter().copied().enumerate().filter(|(_, load)| load.at_us >= oldest_us).collect();
         workers.cold_sort_by(|(_, left), (_, right)| left.busy.total_cmp(&right.busy));
-        let orders = match workers.iter().any(|(_, load)| load.is_saturated()) {
-            true => self.spread(workers, now_us),
-            false => self.merge(workers, now_us),
-        };
+        self.review_gatherings(&workers, now_us);
+        let mut orders = self.gather(workers.clone(), now_us);
+        if orders.is_empty() {
+            workers.retain(|(worker, _)| self.gatherings.iter().all(|it| it.to != *worker));
+            orders = match workers.iter().any(|(_, load)| load.is_saturated()) {
+                true => self.spread(workers, now_us),
+                false => self.merge(workers, now_us),
+            };
+        }
         if !orders.is_empty() {
             self.settled_us = now_us + PERIOD_US;
+        }
+        orders
+    }
+
+    /// Ends the gatherings that have failed or are old.
+    fn review_gatherings(&mut self, workers: &[(usize, Load)], now_us: u64) {
+        let load_of = |worker| workers.iter().find(|(id, _)| *id == worker).map(|(_, load)| load);
+        let has_failed = |gathering: &Gathering| {
+            let left_behind: Option<f64> =
+                gathering.from.iter().map(|from| Some(load_of(*from)?.rate)).sum();
+            let (Some(left_behind), Some(to)) = (left_behind, load_of(gathering.to)) else {
+                return false;
+            };
+            to.is_saturated() && left_behind + to.rate < GATHERED_RATE_MIN * gathering.rate
+        };
+        if self.gatherings.extract_if(.., |it| has_failed(it)).count() > 0 {
+            self.gathering_backoff_us =
+                (2 * self.gathering_backoff_us).clamp(BACKOFF_US_MIN, BACKOFF_US_MAX);
+            self.next_gathering_us = now_us + self.gathering_backoff_us;
+        }
+        if self.gatherings.extract_if(.., |it| now_us >= it.at_us + GATHERED_US).count() > 0 {
+            self.gathering_backoff_us = 0;
+        }
+    }
+
+    /// Gives each of the busiest workers the clients that collide with its own, from as many of the
+    /// least busy workers as it may have room for.
+    fn gather(&mut self, mut workers: Vec<(usize, Load)>, now_us: u64) -> Vec<Order> {
+        let mut orders = Vec::new();
+        workers.retain(|(_, load)| !load.contested.is_empty());
+        while now_us >= self.next_gathering_us
+            && let Some((to, target)) = workers.pop()
+        {
+            let mut gathering =
+                Gathering { from: Vec::new(), to, at_us: now_us, rate: target.rate };
+            let mut busy = target.busy;
+            workers.retain(|(from, load)| {
+                let joins = load.contested.meets(&target.contested)
+                    && busy + load.busy <= GATHERED_BUSY_MAX;
+                if joins {
+                    busy += load.busy;
+                    gathering.rate += load.rate;
+                    gathering.from.push(*from);
+                    orders.push(Order {
+                        from: *from,
+                        shares: vec![(to, 1.0)],
+                        only_colliding: true,
+                    });
+                }
+                !joins
+            });
+            if !gathering.from.is_empty() {
+                self.gatherings.retain(|old| old.to != to && !gathering.from.contains(&old.to));
+                self.gatherings.push(gathering);
+            }
         }
         orders
     }
@@ -140,7 +237,11 @@ impl Balancer {
             let room: f64 = below.iter().map(|(_, it)| mean - it.busy).sum();
             let surplus = (load.busy - mean) / load.busy;
             let shares = below.iter().map(|(to, it)| (*to, surplus * (mean - it.busy) / room));
-            (!below.is_empty()).then(|| Order { from: *from, shares: shares.collect() })
+            (!below.is_empty()).then(|| Order {
+                from: *from,
+                shares: shares.collect(),
+                only_colliding: false,
+            })
         };
         saturated.iter().rev().enumerate().filter_map(order).collect()
     }
@@ -157,7 +258,7 @@ impl Balancer {
             self.emptied.retain(|worker| ![from, to].contains(worker));
             self.emptied.push(from);
             self.merged_us = now_us;
-            orders.push(Order { from, shares: vec![(to, 1.0)] });
+            orders.push(Order { from, shares: vec![(to, 1.0)], only_colliding: false });
         }
         orders
     }
@@ -174,7 +275,7 @@ mod tests {
     const SATURATED: (f64, f64) = (1.0, 50_000.0);
 
     fn load((busy, run_us): (f64, f64), at_us: u64) -> Load {
-        Load { at_us, busy, run_us, spins: false }
+        Load { at_us, busy, run_us, ..Load::default() }
     }
 
     fn plan(balancer: &mut Balancer, now_ms: u64, loads: &[(f64, f64)]) -> Vec<Order> {
@@ -187,7 +288,7 @@ mod tests {
     }
 
     fn order(from: usize, shares: &[(usize, f64)]) -> Order {
-        Order { from, shares: shares.to_vec() }
+        Order { from, shares: shares.to_vec(), only_colliding: false }
     }
 
     #[test]
@@ -245,6 +346,59 @@ mod tests {
         assert_eq!(merges_s, [0, 1, 3, 7, 15, 31, 63, 127, 191]);
     }
 
+    /// Plans at `now_ms` for workers with these loads, rates of commands and contested stripes.
+    fn plan_hot(
+        balancer: &mut Balancer,
+        now_ms: u64,
+        loads: &[((f64, f64), f64, &[usize])],
+    ) -> Vec<Order> {
+        let hot = |(own, rate, stripes): &(_, f64, &[usize])| Load {
+            rate: *rate,
+            contested: stripes.iter().copied().collect(),
+            ..load(*own, now_ms * 1000)
+        };
+        balancer.plan(&loads.iter().map(hot).collect::<Vec<_>>(), now_ms * 1000)
+    }
+
+    const FIGHTING: (f64, f64) = (0.7, 500.0);
+
+    fn gathering(from: usize, to: usize) -> Order {
+        Order { only_colliding: true, ..order(from, &[(to, 1.0)]) }
+    }
+
+    #[test]
+    fn clients_are_gathered_with_those_that_they_collide_with() {
+        let loads = [&[1][..], &[2], &[3], &[2, 9], &[1]].map(|stripes| (FIGHTING, 100.0, stripes));
+        assert_eq!(
+            plan_hot(&mut Balancer::default(), 1000, &loads),
+            [gathering(0, 4), gathering(1, 3)]
+        );
+    }
+
+    #[test]
+    fn one_gathering_takes_from_as_many_workers_as_fit() {
+        let loads = [((0.45, 500.0), 100.0, &[1][..]); 6];
+        assert_eq!(
+            plan_hot(&mut Balancer::default(), 1000, &loads),
+            [gathering(0, 5), gathering(1, 5), gathering(2, 5), gathering(3, 4)]
+        );
+    }
+
+    #[test]
+    fn a_saturated_worker_keeps_gathered_clients_only_while_it_serves_as_many_commands() {
+        let fighting = [(FIGHTING, 100.0, &[1][..]); 2];
+        let gathered = |rate| [(IDLE, 0.0, &[][..]), (SATURATED, rate, &[])];
+        let spread = [order(1, &[(0, 0.5)])];
+        let mut balancer = Balancer::default();
+        assert_eq!(plan_hot(&mut balancer, 1000, &fighting), [gathering(0, 1)]);
+        assert_eq!(plan_hot(&mut balancer, 2000, &gathered(210.0)), []);
+        assert_eq!(plan_hot(&mut balancer, 6000, &gathered(210.0)), spread, "another trial");
+        assert_eq!(plan_hot(&mut balancer, 6200, &fighting), [gathering(0, 1)]);
+        assert_eq!(plan_hot(&mut balancer, 6400, &gathered(120.0)), spread);
+        assert_eq!(plan_hot(&mut balancer, 6600, &fighting), [], "it has just failed");
+        assert_eq!(plan_hot(&mut balancer, 7400, &fighting), [gathering(0, 1)]);
+    }
+
     proptest! {
         #[test]
         fn no_worker_is_in_two_orders_and_none_gives_more_than_it_has(
@@ -256,7 +410,7 @@ mod tests {
             let mut balancer = Balancer::default();
             for (round, loads) in (1..).zip(&rounds) {
                 let mut involved = std::collections::BTreeSet::new();
-                for Order { from, shares } in plan(&mut balancer, round * 700, loads) {
+                for Order { from, shares, .. } in plan(&mut balancer, round * 700, loads) {
                     prop_assert!(involved.insert(from));
                     prop_assert!(shares.iter().all(|(to, it)| involved.insert(*to) && *it > 0.0));
                     prop_assert!(shares.iter().map(|(_, share)| share).sum::<f64>() <= 1.0);

@@ -3,6 +3,7 @@
 
 pub mod balancer;
 pub mod certificates;
+pub mod collisions;
 pub mod handshakes;
 pub mod holds;
 pub mod monitors;

@@ -2,7 +2,7 @@
 
 use super::common::*;
 use crate::table::build::*;
-use crate::table::spec::{Argument, KeySpec, NodeCommand, SessionCommand, Spec};
+use crate::table::spec::{Argument, KeySpec, Needs, NodeCommand, SessionCommand, Spec};
 
 const O_NODES: &str = "O(N), where N is the number of nodes";
 const O_MIGRATIONS: &str = "O(N), where N is the number of migrations";
@@ -150,11 +150,11 @@ const CLUSTER: &[Spec] = &[
     report("cluster|info", 2)
         .docs("3.0.0", "O(1)", "Reports the cluster's state as seen by this node.")
         .tips(&["nondeterministic_output"]),
-    subcommand("cluster|keyslot", 3).flags("stale").arguments(&[string("key")]).docs(
-        "3.0.0",
-        "O(N), where N is the length of the key",
-        "Computes the slot of a key.",
-    ),
+    subcommand("cluster|keyslot", 3)
+        .needs(Needs::Nothing)
+        .flags("stale")
+        .arguments(&[string("key")])
+        .docs("3.0.0", "O(N), where N is the length of the key", "Computes the slot of a key."),
     subcommand("cluster|links", 2)
         .flags("stale")
         .docs("7.0.0", O_NODES, "Lists the connections of this node on the cluster bus.")

@@ -2,7 +2,7 @@
 
 use super::common::*;
 use crate::table::build::*;
-use crate::table::spec::{Argument, KeySpec, NodeCommand, ScriptCommand, Spec, Split};
+use crate::table::spec::{Argument, KeySpec, Needs, NodeCommand, ScriptCommand, Spec, Split};
 
 const O_SCRIPTS: &str = "O(N), where N is the number of scripts";
 const O_FUNCTIONS: &str = "O(N), where N is the number of functions";
@@ -61,6 +61,7 @@ const SCRIPT: &[Spec] = &[
         .docs("3.2.0", "O(1)", "Sets the script debugging mode. Debugging is not supported."),
     Spec::new("script|exists", -3)
         .node(NodeCommand::Script)
+        .needs(Needs::Nothing)
         .flags("noscript stale")
         .split(Split::All)
         .arguments(&[string("sha1").multiple()])
@@ -82,6 +83,7 @@ const SCRIPT: &[Spec] = &[
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
     Spec::new("script|load", 3)
         .node(NodeCommand::Script)
+        .needs(Needs::Nothing)
         .flags("noscript stale streamed")
         .arguments(&[string("script")])
         .docs(
@@ -92,6 +94,7 @@ const SCRIPT: &[Spec] = &[
         .tips(TO_ALL_NODES),
     Spec::new("script|show", 3)
         .node(NodeCommand::Script)
+        .needs(Needs::Nothing)
         .flags("noscript stale")
         .arguments(&[string("sha1")])
         .docs("8.0.0", "O(1)", "Returns the source of a cached script."),

@@ -220,3 +220,19 @@ fn the_end_of_the_exclusive_unit_wakes_one_worker_at_a_time() {
     queue.end_round(round, locks);
     assert_eq!(due(&workers), [false, true]);
 }
+
+/// Regression: it waited for the key locks of its stripe instead.
+#[test]
+fn the_end_of_the_exclusive_unit_wakes_a_guest() {
+    let node = Arc::new(StripeLocks::default());
+    let (holder, locks) = (LockSet::new(Arc::clone(&node)), LockSet::new(node));
+    let stripes = NumberSet::of(1);
+    assert!(holder.try_lock_all(&stripes));
+    holder.park(&stripes);
+    let exclusive = holder.try_lock_exclusive().unwrap();
+    let mut queue = LockQueue::default();
+    queue.push((), stripes, RequestKind::ExclusiveUnit, &locks, 0);
+    assert!(!queue.is_due(&locks));
+    drop(exclusive);
+    assert!(queue.is_due(&locks));
+}

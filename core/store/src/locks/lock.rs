@@ -57,16 +57,23 @@ impl StripeLock {
     }
 
     /// Releases the lock, whether it is parked or not.
-    #[inline]
     pub fn unlock(&self) {
-        self.end_change();
-        if self.state.swap(FREE, Release) >= WANTED {
+        if self.release() {
             self.wake_first();
         }
     }
 
+    /// Like [`StripeLock::unlock`], but returns whether the caller must call
+    /// [`StripeLock::wake_first`].
+    #[inline]
+    #[must_use]
+    pub fn release(&self) -> bool {
+        self.end_change();
+        self.state.swap(FREE, Release) >= WANTED
+    }
+
     #[cold]
-    fn wake_first(&self) {
+    pub fn wake_first(&self) {
         let first = self.waiters().take_first();
         first.iter().for_each(|waiter| waiter.wake());
     }
@@ -93,11 +100,15 @@ impl StripeLock {
     /// must call [`StripeLock::pass_on`] after its next attempt.
     pub fn wait(&self, waiter: &Arc<Waiter>) -> bool {
         let mut waiters = self.waiters();
-        let is_held = self.mark_wanted();
-        if is_held {
+        let state = self.mark_wanted();
+        let uninformed =
+            if state == PARKED { std::mem::take(&mut *waiters) } else { WaitList::default() };
+        if state != FREE {
             waiters.add(waiter);
         }
-        is_held
+        drop(waiters);
+        uninformed.wake_all();
+        state != FREE
     }
 
     /// Makes sure that the next waiting worker is woken: now if the lock is free, or else by its
@@ -105,16 +116,28 @@ impl StripeLock {
     pub fn pass_on(&self, leaving: Option<&Arc<Waiter>>) {
         let mut waiters = self.waiters();
         leaving.into_iter().for_each(|waiter| waiters.remove(waiter));
-        if !waiters.is_empty() && !self.mark_wanted() {
-            drop(waiters);
-            self.wake_first();
+        if waiters.is_empty() {
+            return;
+        }
+        match self.mark_wanted() {
+            FREE => {
+                drop(waiters);
+                self.wake_first();
+            }
+            PARKED => {
+                let uninformed = std::mem::take(&mut *waiters);
+                drop(waiters);
+                uninformed.wake_all();
+            }
+            _ => {}
         }
     }
 
-    /// Returns `false` if the lock is free.
-    fn mark_wanted(&self) -> bool {
+    /// Returns the previous state. If that is just [`PARKED`], the lock was parked while the turn was
+    /// being passed on, and the queued workers have not been told.
+    fn mark_wanted(&self) -> u8 {
         let mark = |state| (state != FREE).then_some(state | WANTED);
-        self.state.fetch_update(Relaxed, Relaxed, mark).is_ok()
+        self.state.fetch_update(Relaxed, Relaxed, mark).unwrap_or(FREE)
     }
 
     fn waiters(&self) -> MutexGuard<'_, WaitList> {

@@ -128,6 +128,27 @@ fn the_turn_reaches_the_next_waiter() {
     });
 }
 
+/// The woken worker parks the lock. The second waiter may be able to run as a guest, so it must learn
+/// of that before the release, also if a third worker begins to wait meanwhile.
+#[test]
+fn parking_reaches_a_waiter_that_has_not_had_its_turn() {
+    loom::model(|| {
+        let stripe = Stripe::new();
+        let [first, second, third] = [(); 3].map(|()| std::sync::Arc::<Waiter>::default());
+        assert!(stripe.lock.try_lock());
+        assert!(stripe.lock.wait(&first) && stripe.lock.wait(&second));
+        stripe.lock.unlock();
+        assert!(stripe.lock.try_lock());
+
+        let theirs = Arc::clone(&stripe);
+        let waits = thread::spawn(move || theirs.lock.wait(&third));
+        stripe.lock.park();
+        stripe.lock.pass_on(Some(&first));
+        assert!(waits.join().unwrap());
+        assert!(second.take_woken());
+    });
+}
+
 /// A transaction changes one value in each of two stripes, while MGET reads both. Whichever the
 /// order of the unlocks, a validated read sees all of the transaction or none of it.
 #[test]

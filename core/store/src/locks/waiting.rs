@@ -24,7 +24,7 @@ impl LockSet {
     }
 
     /// Returns one of `stripes` that is locked, and a parked one if possible.
-    pub(crate) fn find_locked(&self, stripes: &NumberSet) -> Option<usize> {
+    pub fn find_locked(&self, stripes: &NumberSet) -> Option<usize> {
         let is_held = |stripe: &usize| self.lock_of(*stripe).is_some_and(|lock| lock.is_held());
         let parked = stripes.iter().find(|stripe| self.is_parked(*stripe));
         parked.or_else(|| stripes.iter().find(is_held))

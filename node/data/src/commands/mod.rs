@@ -130,8 +130,8 @@ pub async fn answer(
         Script => scripts::script(client, args).await,
         Function => scripts::function(client, args).await,
         Subscribe | Unsubscribe | Psubscribe | Punsubscribe | Ssubscribe | Sunsubscribe
-        | Publish | Spublish | PubsubChannels | PubsubNumsub | PubsubNumpat
-        | PubsubShardchannels | PubsubShardnumsub => pubsub::run(client, which, args).await,
+        | PubsubChannels | PubsubNumsub | PubsubNumpat | PubsubShardchannels
+        | PubsubShardnumsub => pubsub::run(client, which, args).await,
         ClientList | ClientKill | ClientPause | ClientUnpause | ClientUnblock | ClientTracking
         | SlowlogGet | SlowlogLen | SlowlogReset | CommandlogGet | CommandlogLen
         | CommandlogReset | LatencyLatest | LatencyHistory | LatencyReset | LatencyGraph
@@ -140,6 +140,7 @@ pub async fn answer(
         | AclUsers | AclWhoami => {
             unreachable!("handled by the code that all roles share")
         }
+        Publish | Spublish => unreachable!("the engine publishes"),
         Sentinel | SentinelFailover | ProxyKeep | ProxyMove | ProxyRebalance | ProxySlots => {
             unreachable!("not a command of the data role")
         }

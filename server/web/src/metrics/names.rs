@@ -184,6 +184,9 @@ pub const RECORDS: &[Record] = &[
         ("keys", "ringfort_core_keys", Gauge, 1.0),
         ("log_offset", "ringfort_core_log_offset_bytes", Gauge, 1.0),
     ] },
+    Record { field: "whole_node_lock", labels: &[("cmd", Label::Value("command"))], values: &[
+        ("count", "ringfort_whole_node_locks_total", Counter, 1.0),
+    ] },
     Record { field: "snapshot_core", labels: &[("core", Label::Number)], values: &[
         ("keys", "ringfort_core_snapshot_keys", Gauge, 1.0),
         ("bytes", "ringfort_core_snapshot_bytes", Gauge, 1.0),

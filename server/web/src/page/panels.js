@@ -44,6 +44,16 @@ const panels = {
     ]))];
   },
 
+  locks({ info }) {
+    if (!info.whole_node_locks) return;
+    const locks = records(info, 'whole_node_lock').sort((a, b) => b.count - a.count);
+    if (!locks.length) return [note('None.')];
+    return [
+      table(['command', '#locks'], locks.map(it => [it.command, count(it.count)])),
+      note('Each stops all workers. Counted since startup or CONFIG RESETSTAT.'),
+    ];
+  },
+
   latency({ commands }) {
     if (!commands.length) return [note('No commands yet.')];
     const rows = commands.sort((a, b) => b.ns - a.ns).map(it =>

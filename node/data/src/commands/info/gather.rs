@@ -1,5 +1,7 @@
 //! Collects a summary from each worker for INFO and adds them up.
 
+use std::collections::BTreeMap;
+
 use ringfort_core::keyspace::snapshot::handed_over_bytes;
 use ringfort_core::keyspace::view::KeyspaceStats;
 use ringfort_core::tracking;
@@ -96,6 +98,7 @@ pub struct Summary {
     /// The bytes queued on cluster bus links. 0 without [`Summary::add_cluster_links`].
     pub cluster_links_bytes: u64,
     pub pubsub: PubSubFigures,
+    pub pubsub_clients: usize,
     pub blocked_clients: usize,
     /// Client tracking statistics for the whole node.
     pub tracking: tracking::TrackingStats,
@@ -121,6 +124,8 @@ pub struct Summary {
     pub defrag_cpu_percent: u32,
     pub defrag_running_ms: u64,
     pub commands: CommandTotals,
+    /// How often each command has locked all stripes.
+    pub node_locks: BTreeMap<&'static str, u64>,
 }
 
 impl Summary {
@@ -137,8 +142,9 @@ impl Summary {
             tasks_on_all_workers(worker, move |worker| Summary::of_worker(worker, steps())).await;
         drop(block);
         let tracking = worker.borrow().keyspace().tracking.figures();
+        let pubsub = worker.borrow().pubsub_figures();
         let mut steps = steps();
-        let mut whole = Summary { tracking, ..Summary::default() };
+        let mut whole = Summary { tracking, pubsub, ..Summary::default() };
         for part in parts {
             whole.add(&part);
             steps.next().await;
@@ -205,7 +211,8 @@ impl Summary {
             handed_over_bytes: handed_over_bytes(worker.keyspace()),
             defrag_cpu_percent: worker.defrag().cpu_percent(),
             defrag_running_ms: worker.defrag().running_ms(worker.server().now().mono_ms()),
-            pubsub: worker.pubsub().figures(),
+            node_locks: worker.node_locks().clone(),
+            pubsub_clients: worker.pubsub().subscribers.clients(),
             ..Summary::default()
         }
     }
@@ -249,7 +256,7 @@ impl Summary {
         self.dataset_bytes += other.dataset_bytes;
         self.clients += other.clients;
         self.clients_bytes += other.clients_bytes;
-        self.pubsub.add(&other.pubsub);
+        self.pubsub_clients += other.pubsub_clients;
         self.blocked_clients += other.blocked_clients;
         self.watching_clients += other.watching_clients;
         self.watched_keys += other.watched_keys;
@@ -264,6 +271,9 @@ impl Summary {
         self.defrag_cpu_percent = self.defrag_cpu_percent.max(other.defrag_cpu_percent);
         self.defrag_running_ms = self.defrag_running_ms.max(other.defrag_running_ms);
         self.commands.add_errors(&other.commands.errors);
+        for (command, count) in &other.node_locks {
+            *self.node_locks.entry(command).or_default() += count;
+        }
     }
 
     /// Returns the sum of one counter over all workers.

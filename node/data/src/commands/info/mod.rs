@@ -232,7 +232,7 @@ impl Info<'_> {
             "client_recent_max_output_buffer": self.summary.output_bytes_max,
             "blocked_clients": self.summary.blocked_clients,
             "tracking_clients": self.summary.tracking.clients,
-            "pubsub_clients": self.summary.pubsub.clients,
+            "pubsub_clients": self.summary.pubsub_clients,
             "watching_clients": self.summary.watching_clients,
             "clients_in_timeout_table": 0,
             "total_watched_keys": self.summary.watched_keys,
@@ -458,6 +458,7 @@ impl Info<'_> {
             "hops": 0,
             "hop_batches": 0,
             "claim_waits": summary.total(|worker| worker.stats.lock_waits),
+            "whole_node_locks": summary.node_locks.values().sum::<u64>(),
             "long_commands": summary.total(|worker| worker.stats.long_commands),
             "multi_shard_commands": summary.total(|worker| worker.stats.transactions),
             "ring_rounds": summary.total(|worker| worker.server.iterations),
@@ -469,6 +470,9 @@ impl Info<'_> {
             "spins": summary.total(|worker| worker.server.spins),
             "spins_fruitful": summary.total(|worker| worker.server.spins_fruitful),
         );
+        for (at, (command, count)) in summary.node_locks.iter().enumerate() {
+            let _ = write!(text, "whole_node_lock{at}:command={command},count={count}\r\n");
+        }
         ringfort_links::info::write_own_fields(self.worker, self.summary.handed_over_bytes, text);
         let uptime_us =
             (ringfort_net::clock::wall_clock_ms() - self.worker.shared().server.started_ms).max(1)

@@ -1,0 +1,125 @@
+//! The keyspace events and messages that commands cause, which leave after their writes are logged.
+//!
+//! A single command's events leave when it ends. A transaction or script holds its events and
+//! messages until its commit. They then leave together, in the order in which they happened. An
+//! event without subscribers touches nothing that is shared.
+//!
+//! Source: redis.io, "Redis keyspace notifications".
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use ringfort_commands::table::Command;
+use ringfort_core::clients::pubsub::{HeldMessage, Publication};
+use ringfort_core::keyspace::notify::{EventClasses, KeyEvent};
+
+use super::published_kind;
+use crate::node::Node;
+use crate::worker::Worker;
+
+impl<N: Node> Worker<N> {
+    /// Publishes this worker's pending keyspace events, oldest first, unless they belong to an
+    /// unfinished unit.
+    #[inline]
+    pub(crate) fn publish_key_events(&mut self) {
+        if !self.keyspace().events.list.is_empty() && !self.is_inside() {
+            self.send_key_events();
+        }
+    }
+
+    fn send_key_events(&mut self) {
+        let mut events = std::mem::take(&mut self.keyspace_mut().events.list);
+        let mut publications = Vec::new();
+        self.address_events(&events, &mut publications);
+        events.clear();
+        self.keyspace_mut().events.list = events;
+        if !publications.is_empty() {
+            // No client may learn of a write that is not logged. Only one worker logs later.
+            if self.server().workers() > 1 {
+                self.publish_propagated();
+            }
+            self.send_messages(publications);
+        }
+    }
+
+    /// Adds the messages for those of `events` that have subscribers to `publications`.
+    fn address_events(&mut self, events: &[KeyEvent], publications: &mut Vec<Arc<Publication>>) {
+        if events.is_empty() {
+            return;
+        }
+        let subscriptions = self.pubsub().directory.event_subscriptions(self.server().id());
+        // Many nodes have events enabled but no subscribers.
+        if subscriptions.is_empty() {
+            return;
+        }
+        let classes = self.keyspace().settings.notify;
+        let mut messages = 0;
+        let mut address = |channel: &[&[u8]], message: &[u8]| {
+            let channel = channel.concat();
+            let audience = subscriptions.audience(&channel);
+            messages += 1;
+            if audience.counted.receivers > 0 {
+                publications.push(audience.address(message));
+            }
+        };
+        for KeyEvent { database, name, key } in events {
+            let mut digits = itoa::Buffer::new();
+            let database = digits.format(*database).as_bytes();
+            if classes.contains(EventClasses::KEYSPACE) {
+                address(&[b"__keyspace@", database, b"__:", key], name.as_bytes());
+            }
+            if classes.contains(EventClasses::KEYEVENT) {
+                address(&[b"__keyevent@", database, b"__:", name.as_bytes()], key);
+            }
+        }
+        drop(subscriptions);
+        self.stats_mut().pubsub_messages += messages;
+    }
+
+    /// Runs PUBLISH or SPUBLISH as part of the running unit, and returns the number of receivers.
+    pub(crate) fn hold_message(&mut self, command: &Command, database: usize) -> usize {
+        let (channel, message) = (&command.args[1], &command.args[2]);
+        let directory = self.pubsub().directory();
+        let (audience, guard) =
+            directory.count(self.server().id(), published_kind(command), channel);
+        let is_needed = audience.counted.receivers > 0 || self.is_clustered();
+        let publication = audience.address(if is_needed { message } else { b"" });
+        let held = directory.hold(guard, publication);
+        self.keyspace_mut().events.push_message(held);
+        // The cluster bus also delivers the message to replicas.
+        if !self.is_clustered() {
+            self.keyspace_mut().propagated.verbatim(database, &command.args);
+        }
+        audience.counted.receivers
+    }
+
+    /// Sends a unit's `messages` among its `events`, after `log` has logged its writes.
+    pub(crate) fn send_held(
+        &mut self,
+        events: &[KeyEvent],
+        messages: Vec<(usize, HeldMessage)>,
+        log: impl FnOnce(&mut Self),
+    ) {
+        let mut publications = Vec::new();
+        let mut addressed = 0;
+        for (earlier, held) in &messages {
+            let earlier = events.len().min(*earlier);
+            self.address_events(&events[addressed..earlier], &mut publications);
+            addressed = earlier;
+            publications.push(Arc::clone(&held.publication));
+        }
+        self.address_events(&events[addressed..], &mut publications);
+        self.stats_mut().pubsub_messages += messages.len() as u64;
+
+        let published = || messages.iter().map(|(_, held)| &held.publication);
+        let directory = Rc::clone(&self.pubsub().directory);
+        let guards = directory.lock_channels(published().map(|it| &*it.channel));
+        log(self);
+        if self.is_clustered() {
+            published().for_each(|it| N::publish_on_bus(self, it.kind, &it.channel, &it.message));
+            self.pubsub_mut().are_events_backlogged |= self.is_publishing_backlogged();
+        }
+        self.send_messages(publications);
+        drop(guards);
+    }
+}
