@@ -227,8 +227,10 @@ fn the_end_of_the_exclusive_unit_wakes_a_guest() {
     let node = Arc::new(StripeLocks::default());
     let (holder, locks) = (LockSet::new(Arc::clone(&node)), LockSet::new(node));
     let stripes = NumberSet::of(1);
+    holder.open_guard();
     assert!(holder.try_lock_all(&stripes));
     holder.park(&stripes);
+    holder.close_guard();
     let exclusive = holder.try_lock_exclusive().unwrap();
     let mut queue = LockQueue::default();
     queue.push((), stripes, RequestKind::ExclusiveUnit, &locks, 0);

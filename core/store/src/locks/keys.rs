@@ -74,6 +74,8 @@ struct Table {
     locks: Vec<(KeyLockId, KeySet)>,
     shared: NumberSet,
     visited: NumberSet,
+    /// The visited stripes in which a key lock has ended.
+    unlocked: NumberSet,
     /// The number of workers that wait for a visit to end.
     waiting: usize,
     /// How many of them hold key locks. They go first, because they may need many stripes at once.
@@ -261,14 +263,14 @@ impl LockSet {
         self.key_locks.table().keys_of(id).stripes
     }
 
-    /// Removes the lock `id`, whose stripes this worker is visiting.
+    /// Removes the lock `id`, whose stripes this worker is visiting. The waiting workers are woken only
+    /// at the end of the visit. While the stripes are still parked, their units could pass a request
+    /// that waits for those stripes, and starve it.
     pub fn unlock_keys(&self, id: KeyLockId) {
         let mut table = self.key_locks.table();
         let stripes = table.keys_of(id).stripes;
         table.locks.retain(|(own, _)| *own != id);
-        let waiters = table.waiters_of(&stripes);
-        drop(table);
-        waiters.wake_all();
+        table.unlocked = table.unlocked.union(stripes);
     }
 
     /// Exchanges the lock `id`, whose stripes this worker is visiting, for all stripes. Returns
@@ -299,6 +301,10 @@ impl LockSet {
         table.visited = table.visited.without(&stripes);
         self.free(&unused);
         self.key_locks.notify(&table);
+        let waiters = table.waiters_of(&table.unlocked.within(&stripes));
+        table.unlocked = table.unlocked.without(&stripes);
+        drop(table);
+        waiters.wake_all();
     }
 
     /// Whether a unit with `priority` may start in `stripes`, although it may turn out to be long.
