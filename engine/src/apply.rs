@@ -1,6 +1,6 @@
 //! Runs commands from a primary or an AOF that belong to no connection. Their replies are dropped.
 
-use ringfort_commands::table::{Command, Handler, OwnedCommand};
+use ringfort_commands::table::{Command, Handler, Needs, OwnedCommand};
 use ringfort_server::monitor;
 
 use crate::admission::Permit;
@@ -51,6 +51,7 @@ pub async fn apply_unit<N: Node>(
     let client = Client::without_connection(worker, context);
     if let [only] = &commands[..]
         && let Handler::Node(which) = only.spec.handler
+        && only.spec.needs != Needs::Channel
     {
         worker.borrow_mut().show_applied(context.database, &only.get());
         return drop(node_commands::run(client, which, commands.remove(0)).await);

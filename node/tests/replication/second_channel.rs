@@ -65,6 +65,26 @@ fn the_replica_holds_the_log_while_the_snapshot_is_slow() {
     }
 }
 
+/// Regression: the replica crashed.
+#[test]
+fn the_replica_publishes_a_message_from_the_buffered_log() {
+    let primary = start(2, &REDIS).option("--rdb-key-save-delay", "100000").node();
+    let replica = start(2, &REDIS).node();
+    let mut subscriber = replica.connect();
+    subscriber.run("SUBSCRIBE news");
+    fill(&primary);
+    follow(&replica, &primary);
+    wait_for_info(&replica, "master_sync_in_progress", "1");
+    primary.connect().run("PUBLISH news buffered");
+    write_bytes(&primary, 100_000);
+    eventually("the replica buffers the log", || {
+        (number(&replica, "full_sync_buffered_bytes") >= 100_000).then_some(())
+    });
+    config_set(&primary, "rdb-key-save-delay", "0");
+    assert_eq!(subscriber.read().texts(), ["message", "news", "buffered"]);
+    assert_same_data(&[&primary, &replica]);
+}
+
 /// Regression: a keepalive must not reset the second connection, which the primary closes while the
 /// end of the RDB is still in its socket.
 #[test]
