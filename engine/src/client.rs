@@ -297,7 +297,7 @@ impl<N: Node> Client<N> {
     pub fn leave(&self, locked: TaskGuard) {
         if locked.is_owner() {
             let effects = self.end_unit();
-            locked.commit(&mut self.worker.borrow_mut(), effects);
+            locked.commit(&mut self.worker.borrow_mut(), effects, None);
         }
     }
 

@@ -665,9 +665,15 @@ impl TaskGuard {
         on_all_workers(worker, move |worker| with_lent(worker, &loan, &job)).await
     }
 
-    /// Commits a unit's `effects`, and unlocks the stripes, which must be the guard's own.
-    pub(crate) fn commit<N: Node>(self, worker: &mut Worker<N>, effects: Effects) {
+    /// Commits a unit's `effects`, ends `exclusive`, and unlocks the stripes, which must be the guard's own.
+    pub(crate) fn commit<N: Node>(
+        self,
+        worker: &mut Worker<N>,
+        effects: Effects,
+        exclusive: Option<Exclusive>,
+    ) {
         self.loan.with(worker, |worker| worker.commit_unit(effects));
+        drop(exclusive);
         worker.unlock_parked(self.parked.expect("the guard owns its locks"));
     }
 

@@ -66,11 +66,21 @@ impl Locks {
         }
     }
 
-    /// Commits `effects`, and unlocks.
-    fn commit<N: Node>(self, worker: &mut Worker<N>, effects: Effects) {
+    /// Commits `effects`, and unlocks. `exclusive` ends in between: the next exclusive unit must not
+    /// commit first, and a holder of all stripes expects to find that lock free.
+    fn commit<N: Node>(
+        self,
+        worker: &mut Worker<N>,
+        effects: Effects,
+        exclusive: Option<Exclusive>,
+    ) {
         match self {
-            Locks::Stripes(guard, _) => guard.commit(worker, effects),
-            Locks::Keys(keys) => keys.unlock(worker).commit_unit(effects),
+            Locks::Stripes(guard, _) => guard.commit(worker, effects, exclusive),
+            Locks::Keys(keys) => {
+                let mut locked = keys.unlock(worker);
+                locked.commit_unit(effects);
+                drop(exclusive);
+            }
             Locks::Copies(copies) => {
                 worker.commit_unit(effects);
                 copies.free(worker);
@@ -127,7 +137,7 @@ impl<N: Node> UnitState<N> {
         self.locks.replace(Some(Locks::Copies(copies)));
         self.exclusive.set(None);
         // Reads may have deleted expired keys.
-        held.commit(worker, std::mem::take(&mut self.client.effects()));
+        held.commit(worker, std::mem::take(&mut self.client.effects()), None);
     }
 
     pub fn reads_copies(&self) -> bool {
@@ -357,13 +367,13 @@ impl<N: Node> Unit<N> {
 
     /// Commits the unit's effects and unlocks, unless an enclosing transaction holds its locks.
     pub fn commit(self) {
-        self.state.exclusive.set(None);
+        let exclusive = self.state.exclusive.take();
         match self.state.locks.take().expect(HAS_LOCKS) {
             Locks::Stripes(guard, _) if !guard.is_owner() => {}
             locks => {
                 let effects = self.client.end_unit();
                 let worker = &mut *self.client.worker.borrow_mut();
-                locks.commit(worker, effects);
+                locks.commit(worker, effects, exclusive);
                 if self.client.caller.is_subscriber {
                     worker.deliver_all_messages();
                 }

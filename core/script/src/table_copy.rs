@@ -73,14 +73,15 @@ impl TableCopy {
     pub unsafe fn is_current(&self) -> bool {
         // SAFETY: the caller's guarantee.
         let (metatable, parts) = unsafe { ((*self.table).metatable, parts_of(self.table)) };
-        let is_same = |(now, before): (&&Memory, &Box<Memory>)| {
+        let is_same = |(now, before): (&Memory, &Memory)| {
             // SAFETY: both have that many bytes.
             now.len() == before.len()
                 && (now.is_empty()
                     || unsafe { memcmp(now.as_ptr().cast(), before.as_ptr().cast(), now.len()) }
                         == 0)
         };
-        metatable == self.metatable && parts.iter().zip(&self.parts).all(is_same)
+        metatable == self.metatable
+            && parts.into_iter().zip(self.parts.iter().map(Box::as_ref)).all(is_same)
     }
 }
 

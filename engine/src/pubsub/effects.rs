@@ -114,6 +114,11 @@ impl<N: Node> Worker<N> {
         let published = || messages.iter().map(|(_, held)| &held.publication);
         let directory = Rc::clone(&self.pubsub().directory);
         let guards = directory.lock_channels(published().map(|it| &*it.channel));
+        let has_receivers = publications.iter().any(|publication| !publication.workers.is_empty());
+        let needs_order =
+            has_receivers && self.server().workers() > 1 && self.shared().log.is_active();
+        let order = needs_order.then(|| Arc::clone(&self.shared().message_order));
+        let _order = order.as_deref().map(ringfort_server::lock);
         log(self);
         if self.is_clustered() {
             published().for_each(|it| N::publish_on_bus(self, it.kind, &it.channel, &it.message));

@@ -10,13 +10,15 @@ mod effects;
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Waker;
 
 pub use backlog::MessageBacklog;
-use ringfort_commands::table::{Command, Handler, NodeCommand};
-use ringfort_core::clients::pubsub::{Directory, Subscribers, SubscriptionKind};
+use ringfort_commands::table::{Command, Handler, NodeCommand, SessionCommand};
+use ringfort_core::clients::pubsub::{Directory, Subscriber, Subscribers, SubscriptionKind};
 use ringfort_server::session::ReplyMode;
 use ringfort_server::{ConnectionId, Flow, Role};
 
+use crate::locks::all_stripes;
 use crate::node::Node;
 use crate::worker::{Connection, Worker};
 
@@ -104,14 +106,50 @@ impl<N: Node> Worker<N> {
         connection.reply().int(receivers as i64);
         let reply_bytes = connection.reply_buffer().len() - reply_start;
         self.count_answered(command, connection.id(), false, reply_bytes);
-        self.deliver_to_publisher(index, connection);
+        self.deliver_to_subscriber(index, connection);
         Flow::Next
     }
 
-    /// Gives a publisher that is also subscribed its messages, after its reply. With replies turned
+    /// Gives a subscriber the messages that have been sent so far, before its command runs. Otherwise
+    /// it could read a unit's writes before it has the unit's messages.
+    ///
+    /// A command that may end its subscriptions also waits for the unfinished units that have counted
+    /// it as a receiver. Those hold a stripe each.
+    #[cold]
+    pub(crate) fn catch_up_subscriber(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection<N>,
+        command: &Command,
+    ) -> Option<Flow> {
+        use SessionCommand::{Exec, Quit, Reset};
+        let may_unsubscribe = matches!(command.spec.handler, Handler::Session(Exec | Quit | Reset));
+        if may_unsubscribe && self.has_held_messages_for(connection.subscriber()) {
+            return Some(self.wait_for_stripes(index, &all_stripes()));
+        }
+        self.deliver_to_subscriber(index, connection);
+        None
+    }
+
+    fn has_held_messages_for(&mut self, subscriber: Subscriber) -> bool {
+        use SubscriptionKind::{Channel, Pattern, ShardChannel};
+        let pubsub = self.pubsub_mut();
+        for kind in [Channel, Pattern, ShardChannel] {
+            for name in pubsub.subscribers.names_of(subscriber, kind) {
+                let versions = pubsub.subscribers.versions_mut(subscriber, kind, &name);
+                let end = versions.expect("the client subscribes to it").end;
+                if pubsub.directory.poll_sent(kind, &name, end, Waker::noop()).is_pending() {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
+    /// Appends the messages that have been sent to a subscriber to its output. With replies turned
     /// off it gets them later, after the reply has been discarded.
     #[inline]
-    pub(crate) fn deliver_to_publisher(
+    pub(crate) fn deliver_to_subscriber(
         &mut self,
         index: ConnectionId,
         connection: &mut Connection<N>,

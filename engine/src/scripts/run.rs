@@ -152,11 +152,13 @@ pub fn start<N: Node>(
     if let SliceOutcome::Ended(outcome) = outcome {
         locked.count_script(&run, command, &outcome);
         connection.note_writes(false, run.progress.has_written || !effects.propagated.is_empty());
+        let exclusive = run.progress.exclusive.take();
         locked.finish_script(run);
         locked.commit_unit(effects);
+        drop(exclusive);
         drop(locked);
         connection.reply_buffer().extend_from_slice(&outcome.reply);
-        worker.deliver_to_publisher(index, connection);
+        worker.deliver_to_subscriber(index, connection);
         return Flow::Next;
     }
     let attempt = attempt(run.progress.reports.published());

@@ -128,12 +128,12 @@ pub fn exec<N: Node>(
     if let Some(lines) = execution.monitor_lines(connection.session().database) {
         locked.server_mut().tell_monitors(&lines);
     }
-    drop(exclusive);
     locked.commit_unit(effects);
+    drop(exclusive);
     drop(locked);
     worker.server_mut().clock_mut().time_since(started);
     worker.count_command(command, connection.id(), false);
-    worker.deliver_to_publisher(index, connection);
+    worker.deliver_to_subscriber(index, connection);
     Flow::Next
 }
 

@@ -72,11 +72,12 @@ fn a_transaction_fails_if_its_replica_becomes_a_candidate() {
     let [_primary, replica, _other] = trio();
     let _script = start_delaying_script(&replica, &["key"]);
     let mut reader = replica.connect();
-    submit(&replica, &mut reader, &["MULTI", "ROLE", "GET key", "EXEC"]);
+    // With DBSIZE it waits after its admission. One on keys alone is admitted again after its wait.
+    submit(&replica, &mut reader, &["MULTI", "ROLE", "GET key", "DBSIZE", "EXEC"]);
     let mut admin = replica.connect();
     admin.send_command(&["REPLICAOF", "NO", "ONE"]);
     eventually("the node is nominated", || (field(&replica, "role") == "master").then_some(()));
     kill_script(&replica);
-    let [.., result] = [(); 4].map(|()| reader.read());
+    let [.., result] = [(); 5].map(|()| reader.read());
     assert_error(&result, "UNCOMMITTED");
 }

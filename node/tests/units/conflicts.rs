@@ -187,7 +187,8 @@ fn a_snapshot_ends_beside_an_endless_script_with_undeclared_keys() {
     let node = Server::Ours(4).node();
     run_all(&mut node.connect(), &["SET {b}from 1", "CONFIG SET read-conflict-timeout 10"]);
     let script = HeldScript::start_around(&node, "redis.call('GET', 'other')", "");
-    save(&node);
+    // Each snapshot interrupts it at least once, and it has three attempts.
+    (0..3).for_each(|_| save(&node));
     assert!(script.read().error().starts_with("TRYAGAIN"));
 }
 

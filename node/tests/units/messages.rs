@@ -188,6 +188,57 @@ fn a_subscription_change_waits_for_a_unit_that_has_published_on_its_channel() {
     }
 }
 
+/// Regression: the message was lost, or followed the command's reply.
+#[test]
+fn a_subscriber_gets_a_held_message_before_its_next_reply() {
+    let units = [&["RESET"][..], &["QUIT"], &["MULTI", "UNSUBSCRIBE", "EXEC"], &["EXISTS {b}from"]];
+    for workers in [1, 4] {
+        for unit in units {
+            let node = Node::ringfort(workers);
+            run_all(&mut node.connect(), &["SET {b}from 1"]);
+            let mut subscriber = node.connect_resp3();
+            subscriber.run("SUBSCRIBE news");
+            let (last, earlier) = unit.split_last().unwrap();
+            run_all(&mut subscriber, earlier);
+            let publish = "result = redis.call('PUBLISH', 'news', 'held')";
+            let script = HeldScript::start_around(&node, publish, "");
+            let waits = number(&node, "claim_waits");
+            subscriber.send_command(&words(last));
+            eventually("the command waits", || {
+                (number(&node, "claim_waits") > waits).then_some(())
+            });
+            assert_eq!(script.release().read(), Reply::Integer(1));
+            assert_eq!(subscriber.read().texts(), ["message", "news", "held"], "{unit:?}");
+        }
+    }
+}
+
+/// Regression: units without a common key or channel were logged in another order than they were sent.
+#[test]
+fn a_replica_publishes_units_on_different_channels_in_the_same_order() {
+    const PUBLISHERS: usize = 6;
+    let units = scaled(2000);
+    let node = Node::ringfort(4);
+    let replica = replica_of(&node, OURS);
+    let mut subscribers = [&node, &replica].map(subscribe);
+    thread::scope(|scope| {
+        for number in 0..PUBLISHERS {
+            let mut client = node.connect();
+            let lines = [
+                "MULTI",
+                &format!("INCR key{number}"),
+                &format!("PUBLISH channel{number} x"),
+                "EXEC",
+            ]
+            .map(words);
+            scope.spawn(move || (0..units).for_each(|_| drop(client.pipeline(&lines))));
+        }
+    });
+    let [local, remote] =
+        subscribers.each_mut().map(|client| read_messages(client, PUBLISHERS * units));
+    assert!(local == remote, "the orders differ");
+}
+
 #[test]
 fn a_script_does_not_hold_more_than_a_megabyte_of_messages() {
     const PUBLISH: &str =
