@@ -51,9 +51,11 @@ pub async fn apply_unit<N: Node>(
     let client = Client::without_connection(worker, context);
     if let [only] = &commands[..]
         && let Handler::Node(which) = only.spec.handler
-        && only.spec.needs != Needs::Channel
     {
         worker.borrow_mut().show_applied(context.database, &only.get());
+        if only.spec.needs == Needs::Channel {
+            return worker.borrow_mut().apply_publish(&only.get(), context.client);
+        }
         return drop(node_commands::run(client, which, commands.remove(0)).await);
     }
     let label = worker.borrow().server().has_monitors().then(|| MONITOR_LABEL.into());

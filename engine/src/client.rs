@@ -339,10 +339,16 @@ impl<N: Node> Client<N> {
         Some(self.error(Error::text(text)))
     }
 
-    /// Holds back this client's CLIENT TRACKING invalidations for later key changes until after its
-    /// reply. Call this after locking the stripes.
-    pub fn hold_invalidations(&mut self) {
-        if self.with_connection(|_, connection| connection.hold_invalidations()).is_none() {
+    /// Gives the client the messages from before its unit, and holds back later messages and CLIENT
+    /// TRACKING invalidations until after its reply. Call this after locking the stripes.
+    pub fn hold_later_pushes(&mut self) {
+        let hold = |worker: &mut Worker<N>, connection: &mut Connection<N>| {
+            connection.hold_invalidations();
+            worker.deliver_to_subscriber(connection.index(), connection);
+            connection.release_pushes();
+            connection.hold_pushes();
+        };
+        if self.with_connection(hold).is_none() {
             // The connection closed while waiting, and its tracker ID may have been reused.
             self.caller.tracker = None;
         }

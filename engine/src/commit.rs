@@ -14,6 +14,7 @@ use std::ops::Range;
 use ringfort_core::keyspace::effects::Effects;
 use ringfort_core::propagation::commands::{LONG_BYTES_MIN, PropagatedCommands, Targets};
 use ringfort_replication::log::{Log, Runs};
+use ringfort_store::Exclusive;
 
 use crate::node::Node;
 use crate::worker::Worker;
@@ -52,7 +53,10 @@ impl<N: Node> Worker<N> {
 
     /// Logs the writes of a unit as one transaction, and publishes its events and messages. The
     /// guard of its keys does the rest.
-    pub(crate) fn commit_unit(&mut self, mut effects: Effects) {
+    ///
+    /// The unit's `exclusive` lock ends here. Any earlier, the next exclusive unit could commit first.
+    /// Any later, a holder of all stripes could find that lock taken.
+    pub(crate) fn commit_unit(&mut self, mut effects: Effects, exclusive: Option<Exclusive>) {
         if effects.events.messages().is_empty() {
             self.log_unit(&mut effects);
         } else {
@@ -63,6 +67,7 @@ impl<N: Node> Worker<N> {
         }
         self.keyspace_mut().add_effects(effects);
         self.publish_key_events();
+        drop(exclusive);
     }
 
     fn log_unit(&mut self, effects: &mut Effects) {

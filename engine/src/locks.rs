@@ -72,7 +72,7 @@ pub struct StripeWaits {
     queue: LockQueue<Request>,
     /// The priority of the request that is being retried. New requests have the last.
     priority: Priority,
-    /// That request's past, until a transaction or script takes it.
+    /// How that request has waited so far. A transaction or script takes it.
     retry: Retry,
     /// How often each command has locked all stripes.
     node_locks: BTreeMap<&'static str, u64>,
@@ -84,18 +84,18 @@ pub struct StripeWaits {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Retry {
     pub needs_exclusive: bool,
-    /// Whether it has waited for so long that it must lock all stripes at its next conflict. Tickets
-    /// cover neither the exclusive lock nor a script's undeclared keys, so it could starve.
-    pub has_lost_patience: bool,
+    /// Reservations cover neither the exclusive lock nor a script's undeclared keys, so a unit could
+    /// starve. After a long wait, it locks all stripes at its next conflict.
+    pub is_starving: bool,
 }
 
 impl Retry {
     fn of(place: &Place, now_us: u64) -> Retry {
-        const PATIENCE_US: u64 = 200_000;
+        const STARVING_US: u64 = 200_000;
         Retry {
             needs_exclusive: place.kind() == RequestKind::ExclusiveUnit,
-            has_lost_patience: place.kind() != RequestKind::Plain
-                && now_us >= place.since_us() + PATIENCE_US,
+            is_starving: place.kind() != RequestKind::Plain
+                && now_us >= place.since_us() + STARVING_US,
         }
     }
 }
@@ -190,7 +190,8 @@ impl<N: Node> Worker<N> {
         self.unlock_kept();
         let priority = self.stripe_waits().priority;
         let is_turn = |worker: &Self| worker.keyspace().lock_set().is_turn_of(stripes, priority);
-        // Only the second check is binding. The first keeps a hopeless attempt out of others' way.
+        // A reservation can appear after the first check, so only the second is reliable. The first
+        // avoids taking locks that would be released at once.
         if !is_turn(self) {
             return None;
         }
@@ -293,7 +294,7 @@ impl<N: Node> Worker<N> {
         self.suspend(index, stripes, RequestKind::ExclusiveUnit)
     }
 
-    /// The later commands of the same pipeline have not waited, and get the default.
+    /// Returns how the current command has waited. Later commands of its pipeline get the default.
     pub(crate) fn take_retry(&mut self) -> Retry {
         std::mem::take(&mut self.stripe_waits_mut().retry)
     }
@@ -413,7 +414,7 @@ impl<N: Node> Worker<N> {
             let retry = Retry::of(&place, self.server().now().mono_us);
             self.stripe_waits_mut().retry = retry;
             let would_fail =
-                round.would_fail(&place, self.keyspace().lock_set()) && !retry.has_lost_patience;
+                round.would_fail(&place, self.keyspace().lock_set()) && !retry.is_starving;
             let still_waiting = match request {
                 request if would_fail => Some(request),
                 Request::Connection(index) => self.retry_connection(index, &mut place),
@@ -665,15 +666,14 @@ impl TaskGuard {
         on_all_workers(worker, move |worker| with_lent(worker, &loan, &job)).await
     }
 
-    /// Commits a unit's `effects`, ends `exclusive`, and unlocks the stripes, which must be the guard's own.
+    /// Commits a unit, and unlocks the stripes, which must be the guard's own.
     pub(crate) fn commit<N: Node>(
         self,
         worker: &mut Worker<N>,
         effects: Effects,
         exclusive: Option<Exclusive>,
     ) {
-        self.loan.with(worker, |worker| worker.commit_unit(effects));
-        drop(exclusive);
+        self.loan.with(worker, |worker| worker.commit_unit(effects, exclusive));
         worker.unlock_parked(self.parked.expect("the guard owns its locks"));
     }
 

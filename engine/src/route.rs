@@ -31,11 +31,7 @@ impl<N: Node> Worker<N> {
         {
             return flow;
         }
-        if connection.session().caller.is_subscriber
-            && let Some(flow) = self.catch_up_subscriber(index, connection, command)
-        {
-            return flow;
-        }
+
         if let Some(flow) = N::before_command(self, index, connection, command, prepared) {
             return flow;
         }

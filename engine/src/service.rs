@@ -2,7 +2,7 @@
 
 use std::io;
 
-use ringfort_commands::table::{Command, Spec};
+use ringfort_commands::table::{Command, Handler, SessionCommand, Spec};
 use ringfort_core::clients::pubsub::Subscribers;
 use ringfort_core::tracking::Tracking;
 use ringfort_resp::Batch;
@@ -77,6 +77,22 @@ impl<N: Node> Service for Worker<N> {
         }
         self.redirect_to_primary(connection, command)
             .or_else(|| self.refuse_restricted(connection, command))
+    }
+
+    fn catch_up_subscriber(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection<N>,
+        command: &Command,
+    ) -> Option<Flow> {
+        if let Handler::Session(SessionCommand::Quit | SessionCommand::Reset) = command.spec.handler
+            && let Some(wait) = self.wait_for_last_messages(index, connection)
+        {
+            return Some(wait);
+        }
+        // Otherwise it could read a unit's writes before it has the unit's messages.
+        self.deliver_to_subscriber(index, connection);
+        None
     }
 
     fn may_write(&self, command: &Command) -> bool {

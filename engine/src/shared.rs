@@ -49,9 +49,7 @@ pub struct Shared {
     pub(crate) is_evicting: CachePadded<AtomicBool>,
     pub(crate) subscriptions: Arc<Directory>,
     pub message_backlog: CachePadded<MessageBacklog>,
-    /// A unit with subscribers holds it while it logs and sends its messages. Otherwise a replica's
-    /// subscribers could see units on different channels in another order.
-    pub(crate) message_order: Arc<Mutex<()>>,
+
     /// The memory of the messages from the cluster bus that no worker has published yet.
     pub bus_message_bytes: CachePadded<AtomicUsize>,
     /// The seeds of the key hash, which are the same on every worker.
@@ -87,7 +85,7 @@ impl Shared {
             is_evicting: CachePadded::default(),
             subscriptions: Arc::new(Directory::new(workers)),
             message_backlog: CachePadded::default(),
-            message_order: Arc::default(),
+
             bus_message_bytes: CachePadded::default(),
             hash_seeds,
             databases: SharedKeyspace::new(if workers > 1 { databases } else { 0 }),

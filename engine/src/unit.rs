@@ -66,8 +66,7 @@ impl Locks {
         }
     }
 
-    /// Commits `effects`, and unlocks. `exclusive` ends in between: the next exclusive unit must not
-    /// commit first, and a holder of all stripes expects to find that lock free.
+    /// Commits the unit, and unlocks.
     fn commit<N: Node>(
         self,
         worker: &mut Worker<N>,
@@ -76,13 +75,9 @@ impl Locks {
     ) {
         match self {
             Locks::Stripes(guard, _) => guard.commit(worker, effects, exclusive),
-            Locks::Keys(keys) => {
-                let mut locked = keys.unlock(worker);
-                locked.commit_unit(effects);
-                drop(exclusive);
-            }
+            Locks::Keys(keys) => keys.unlock(worker).commit_unit(effects, exclusive),
             Locks::Copies(copies) => {
-                worker.commit_unit(effects);
+                worker.commit_unit(effects, exclusive);
                 copies.free(worker);
             }
         }
@@ -135,9 +130,9 @@ impl<N: Node> UnitState<N> {
             Locks::Copies(_) => unreachable!("it has no stripes"),
         };
         self.locks.replace(Some(Locks::Copies(copies)));
-        self.exclusive.set(None);
         // Reads may have deleted expired keys.
-        held.commit(worker, std::mem::take(&mut self.client.effects()), None);
+        let effects = std::mem::take(&mut *self.client.effects());
+        held.commit(worker, effects, self.exclusive.take());
     }
 
     pub fn reads_copies(&self) -> bool {

@@ -197,7 +197,7 @@ impl Log {
     pub fn append_run(&self, database: usize, bytes: &[u8]) {
         let mut state = self.lock();
         let is_selected = state.database == Some(number_of(database)) && !state.is_sealed;
-        let Some(chain) = state.chain.as_mut().filter(|_| is_selected) else {
+        let (true, Some(chain)) = (is_selected, &mut state.chain) else {
             drop(state);
             self.append_propagated(std::iter::once((database, bytes)));
             return;

@@ -39,7 +39,7 @@ pub struct Interpreter {
     /// The baseline for deciding when to collect garbage between scripts: the lowest memory use of
     /// the Lua state, in bytes, since the last such collection.
     kept_bytes: usize,
-    /// By the number of their reference.
+    /// The copies of each library's tables, by the number of the reference that keeps those alive.
     loaded_tables: BTreeMap<i32, LoadedTables>,
 }
 
@@ -137,8 +137,8 @@ impl Interpreter {
         IdleInterpreter(self)
     }
 
-    /// Returns what the `functions` of a library that has just been loaded can keep between calls. The
-    /// answer may be more than they do keep. Its reference, if any, must be forgotten.
+    /// Returns the state that the `functions` of a newly loaded library can keep between calls. The
+    /// analysis is conservative. The caller must release the reference in the result.
     pub fn analyse_state<'a>(
         &mut self,
         functions: impl IntoIterator<Item = &'a Reference>,

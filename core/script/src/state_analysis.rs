@@ -19,7 +19,7 @@ const BYTECODE_BYTES_MAX: usize = 16 << 20;
 /// A library with larger tables counts as stateful. Comparing this much takes about ten microseconds.
 const TABLE_BYTES_MAX: usize = 256 << 10;
 
-/// What a library's functions can keep between calls.
+/// The state that a library's functions can keep between calls.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LibraryState {
     None,

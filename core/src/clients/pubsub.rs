@@ -22,7 +22,7 @@ pub use directory::{
     Audience, ChannelGuard, Directory, EventSubscriptions, HeldMessage, MESSAGE_OVERHEAD_BYTES,
     Publication,
 };
-pub use subscribers::{Names, Subscriber, Subscribers};
+pub use subscribers::{Name, Names, Subscriber, Subscribers};
 
 /// The type of a Pub/Sub subscription: to a channel, a pattern or a shard channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,8 @@ const KINDS: usize = 3;
 pub struct Version(u64);
 
 impl Version {
-    const NEVER: Version = Version(u64::MAX);
+    /// The end of a subscription that has not ended.
+    pub const NEVER: Version = Version(u64::MAX);
 }
 
 // Includes `directory.rs` a second time, to build it with loom's mutexes.

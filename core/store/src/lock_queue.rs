@@ -180,7 +180,7 @@ impl<R> LockQueue<R> {
     pub fn cancel(&mut self, is_meant: impl Fn(&R) -> bool) {
         let before = self.waiting.len();
         self.waiting.retain(|(request, _)| !is_meant(request));
-        // Others may have shared their turn.
+        // Requests behind them have no ticket of their own, so nothing else would wake those.
         self.is_due |= self.waiting.len() < before;
     }
 
@@ -235,7 +235,10 @@ impl<R> LockQueue<R> {
         self.is_in_round = false;
         drop(round.used_tickets);
 
-        let blocked = self.blocked_clients.as_ref().map_or_else(NumberSet::default, |it| it.0);
+        let blocked = match &self.blocked_clients {
+            Some((stripes, _)) => *stripes,
+            None => NumberSet::default(),
+        };
         let mut awaited = Awaited { stripes: blocked, exclusive: false, key_locks: blocked };
         let mut previous: Option<&Place> = None;
         for (_, place) in &self.waiting {
@@ -290,7 +293,7 @@ impl<R> Round<R> {
         place.ticket.is_none() && self.last_refused == Some(place.stripes)
     }
 
-    /// Whether a try is useless, even for a guest. That spares a connection the parsing of its command.
+    /// Whether an attempt is certain to fail. Skipping it saves parsing the connection's command again.
     pub fn would_fail(&self, place: &Place, locks: &LockSet) -> bool {
         // The first request spins for a lock, which may be about to be released.
         let has_obstacle = !locks.is_turn_of(&place.stripes, self.priority_of(place))

@@ -25,10 +25,12 @@ impl<N: Node> Worker<N> {
             }
             return;
         }
-        self.shared().message_backlog.add(publications.iter().map(|it| it.bytes()).sum());
+        let bytes = publications.iter().map(|publication| publication.bytes()).sum();
+        self.shared().message_backlog.add(bytes);
         self.pubsub_mut().are_events_backlogged |= self.is_publishing_backlogged();
         let here = self.server().id();
-        self.pubsub_mut().has_mail |= publications.iter().any(|it| it.workers.contains(here));
+        self.pubsub_mut().has_mail |=
+            publications.iter().any(|publication| publication.workers.contains(here));
         let idle = self.pubsub().directory.send(publications);
         for to in idle.iter().filter(|to| *to != here) {
             let notify = |worker: &mut Self| worker.pubsub_mut().has_mail = true;

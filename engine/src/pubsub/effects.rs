@@ -34,7 +34,8 @@ impl<N: Node> Worker<N> {
         events.clear();
         self.keyspace_mut().events.list = events;
         if !publications.is_empty() {
-            // No client may learn of a write that is not logged. Only one worker logs later.
+            // No client may learn of a write that is not logged. A single worker logs before it
+            // sends any output.
             if self.server().workers() > 1 {
                 self.publish_propagated();
             }
@@ -78,12 +79,12 @@ impl<N: Node> Worker<N> {
 
     /// Runs PUBLISH or SPUBLISH as part of the running unit, and returns the number of receivers.
     pub(crate) fn hold_message(&mut self, command: &Command, database: usize) -> usize {
-        let (channel, message) = (&command.args[1], &command.args[2]);
+        let channel = &command.args[1];
         let directory = self.pubsub().directory();
         let (audience, guard) =
             directory.count(self.server().id(), published_kind(command), channel);
         let is_needed = audience.counted.receivers > 0 || self.is_clustered();
-        let publication = audience.address(if is_needed { message } else { b"" });
+        let publication = audience.address(if is_needed { &command.args[2] } else { b"" });
         let held = directory.hold(guard, publication);
         self.keyspace_mut().events.push_message(held);
         // The cluster bus also delivers the message to replicas.
@@ -113,15 +114,21 @@ impl<N: Node> Worker<N> {
 
         let published = || messages.iter().map(|(_, held)| &held.publication);
         let directory = Rc::clone(&self.pubsub().directory);
-        let guards = directory.lock_channels(published().map(|it| &*it.channel));
+        let guards = directory.lock_channels(published().map(|publication| &*publication.channel));
         let has_receivers = publications.iter().any(|publication| !publication.workers.is_empty());
         let needs_order =
             has_receivers && self.server().workers() > 1 && self.shared().log.is_active();
-        let order = needs_order.then(|| Arc::clone(&self.shared().message_order));
-        let _order = order.as_deref().map(ringfort_server::lock);
+        let _order = needs_order.then(|| directory.lock_order());
         log(self);
         if self.is_clustered() {
-            published().for_each(|it| N::publish_on_bus(self, it.kind, &it.channel, &it.message));
+            for publication in published() {
+                N::publish_on_bus(
+                    self,
+                    publication.kind,
+                    &publication.channel,
+                    &publication.message,
+                );
+            }
             self.pubsub_mut().are_events_backlogged |= self.is_publishing_backlogged();
         }
         self.send_messages(publications);

@@ -7,18 +7,18 @@
 mod backlog;
 mod delivery;
 mod effects;
+mod unsubscribe;
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Waker;
 
 pub use backlog::MessageBacklog;
-use ringfort_commands::table::{Command, Handler, NodeCommand, SessionCommand};
-use ringfort_core::clients::pubsub::{Directory, Subscriber, Subscribers, SubscriptionKind};
+use ringfort_commands::table::{Command, Handler, NodeCommand};
+use ringfort_core::clients::pubsub::{Directory, Subscribers, SubscriptionKind};
 use ringfort_server::session::ReplyMode;
 use ringfort_server::{ConnectionId, Flow, Role};
+pub use unsubscribe::until_sent;
 
-use crate::locks::all_stripes;
 use crate::node::Node;
 use crate::worker::{Connection, Worker};
 
@@ -102,48 +102,31 @@ impl<N: Node> Worker<N> {
         self.server_mut().feed_monitors(connection, command);
         let forward = |worker: &mut Self| N::forward_published(worker, kind, args);
         let receivers = self.publish(kind, &args[1], &args[2], forward);
-        let reply_start = connection.reply_buffer().len();
-        connection.reply().int(receivers as i64);
-        let reply_bytes = connection.reply_buffer().len() - reply_start;
-        self.count_answered(command, connection.id(), false, reply_bytes);
+        let client = connection.id();
+        self.answer_publish(connection, command, client, receivers);
         self.deliver_to_subscriber(index, connection);
         Flow::Next
     }
 
-    /// Gives a subscriber the messages that have been sent so far, before its command runs. Otherwise
-    /// it could read a unit's writes before it has the unit's messages.
-    ///
-    /// A command that may end its subscriptions also waits for the unfinished units that have counted
-    /// it as a receiver. Those hold a stripe each.
-    #[cold]
-    pub(crate) fn catch_up_subscriber(
-        &mut self,
-        index: ConnectionId,
-        connection: &mut Connection<N>,
-        command: &Command,
-    ) -> Option<Flow> {
-        use SessionCommand::{Exec, Quit, Reset};
-        let may_unsubscribe = matches!(command.spec.handler, Handler::Session(Exec | Quit | Reset));
-        if may_unsubscribe && self.has_held_messages_for(connection.subscriber()) {
-            return Some(self.wait_for_stripes(index, &all_stripes()));
-        }
-        self.deliver_to_subscriber(index, connection);
-        None
+    /// Publishes the message of a PUBLISH or SPUBLISH from a primary's stream.
+    pub(crate) fn apply_publish(&mut self, command: &Command, client: u64) {
+        self.server_mut().clock_mut().start_timing();
+        self.publish(published_kind(command), &command.args[1], &command.args[2], |_| {});
+        self.count_command(command, client, false);
     }
 
-    fn has_held_messages_for(&mut self, subscriber: Subscriber) -> bool {
-        use SubscriptionKind::{Channel, Pattern, ShardChannel};
-        let pubsub = self.pubsub_mut();
-        for kind in [Channel, Pattern, ShardChannel] {
-            for name in pubsub.subscribers.names_of(subscriber, kind) {
-                let versions = pubsub.subscribers.versions_mut(subscriber, kind, &name);
-                let end = versions.expect("the client subscribes to it").end;
-                if pubsub.directory.poll_sent(kind, &name, end, Waker::noop()).is_pending() {
-                    return true;
-                }
-            }
-        }
-        false
+    /// Replies to a PUBLISH or SPUBLISH of `client`, and counts the command.
+    pub(crate) fn answer_publish(
+        &mut self,
+        connection: &mut Connection<N>,
+        command: &Command,
+        client: u64,
+        receivers: usize,
+    ) {
+        let reply_start = connection.reply_buffer().len();
+        connection.reply().int(receivers as i64);
+        let reply_bytes = connection.reply_buffer().len() - reply_start;
+        self.count_answered(command, client, false, reply_bytes);
     }
 
     /// Appends the messages that have been sent to a subscriber to its output. With replies turned
@@ -196,22 +179,5 @@ impl<N: Node> Worker<N> {
             figures.shard_channels += counts.names(SubscriptionKind::ShardChannel).len();
         });
         figures
-    }
-
-    /// Ends all subscriptions of a connection that is closed or reset.
-    pub(crate) fn forget_subscriptions(&mut self, connection: &mut Connection<N>) {
-        let session = connection.session_mut();
-        if session.subscriptions + session.shard_subscriptions == 0 {
-            return;
-        }
-        (session.subscriptions, session.shard_subscriptions, session.patterns) = (0, 0, 0);
-        (session.subscription_bytes, session.caller.is_subscriber) = (0, false);
-        let worker = self.server().id();
-        let pubsub = self.pubsub_mut();
-        for (kind, names) in pubsub.subscribers.forget(connection.subscriber()) {
-            for name in names {
-                pubsub.directory.remove(kind, &name, worker);
-            }
-        }
     }
 }

@@ -130,7 +130,7 @@ impl ScriptState {
     }
 }
 
-/// What the next attempt of a script must wait for.
+/// The locks that a script lacked, and must wait for before it starts again.
 #[derive(Clone, Copy)]
 pub enum Restart {
     /// The stripes of undeclared keys that were locked, or that it has needed too [late](LATE_MS).
@@ -229,8 +229,8 @@ impl<N: Node> ScriptHost<'_, N> {
             let stripes = worker.stripes_of(command);
             let locked = worker.add_keys(&stripes, command.keys(), self.narrowed.map(|it| it.id()));
             match locked {
-                // Their holders wait for nothing, and end soon. A script that has just begun is cheaper
-                // to roll back than to suspend.
+                // The stripes' holders never wait, so spinning is brief. A script that has just begun is
+                // cheaper to roll back than to suspend.
                 Err(Refusal::Busy | Refusal::Parked)
                     if self.narrowed.is_some() || self.progress.undo.is_none() =>
                 {

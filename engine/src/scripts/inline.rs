@@ -3,8 +3,7 @@
 use std::rc::Rc;
 
 use ringfort_commands::table::{Command, Handler};
-use ringfort_resp::error::Error;
-use ringfort_server::Role;
+
 use ringfort_store::{Fingerprint, KeySet};
 
 use super::run::{Ended, finish};
@@ -16,7 +15,7 @@ use crate::node::Node;
 use crate::unit::Unit;
 use crate::worker::{Connection, Worker};
 
-/// What those scripts have done, which the transaction's unit must know if it becomes a task.
+/// The progress and undeclared keys of those scripts, for the transaction's unit if it becomes a task.
 pub struct InlineScripts {
     admission: Rc<Admission>,
     /// Whether the node has stayed over `maxmemory` after evicting for the transaction.
@@ -66,7 +65,9 @@ impl InlineScripts {
         let mut run = match worker.begin_script(&request) {
             Ok(run) => run.expect("the transaction is exclusive"),
             Err(error) => {
-                refuse(worker, connection, command, context, &error);
+                worker.count_refused_script(command, context, &error);
+                worker.server_mut().command_stats_mut().error(error.0.as_bytes());
+                connection.reply().error(&error);
                 return true;
             }
         };
@@ -118,19 +119,4 @@ impl InlineScripts {
         run.progress.done = run.progress.done.max(unit.progress());
         finish(unit, run, command, SliceOutcome::Yielded).await.ok()
     }
-}
-
-fn refuse<N: Node>(
-    worker: &mut Worker<N>,
-    connection: &mut Connection<N>,
-    command: &Command,
-    context: Context,
-    error: &Error,
-) {
-    if context.caller.is_primary {
-        worker.note_primary_error(command.spec, error);
-    }
-    worker.count_command(command, context.client, true);
-    worker.server_mut().command_stats_mut().error(error.0.as_bytes());
-    connection.reply().error(error);
 }

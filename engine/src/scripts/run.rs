@@ -18,6 +18,7 @@ use ringfort_commands::table::{
 use ringfort_core::keyspace::effects::Effects;
 use ringfort_net::Ticks;
 use ringfort_resp::Reply;
+use ringfort_resp::error::Error;
 use ringfort_server::conditions::until;
 use ringfort_server::tasks::next_iteration;
 use ringfort_server::{ConnectionId, Flow, Role};
@@ -29,30 +30,30 @@ use super::time_slices::{Request, ScriptRun, SliceOutcome};
 use crate::client::Client;
 use crate::conflicts::LostAttempts;
 use crate::execute::Context;
-use crate::locks::{all_stripes, any_own_stripe};
+use crate::locks::{Locked, all_stripes, any_own_stripe};
 use crate::long_commands::run_in_unit;
 use crate::node::Node;
 use crate::unit::{Locks, Unit};
 use crate::worker::{Connection, Worker};
 
-/// What a script keeps when it starts again.
+/// The state that carries over from one attempt to run a script to the next.
 #[derive(Clone, Copy)]
 struct Attempt {
     which: ScriptCommand,
     /// Whether the node stayed over `maxmemory` after evicting for the script.
     out_of_memory: bool,
-    /// What its first attempt has reported.
+    /// The monitor lines and statistics of earlier attempts, which must not be reported twice.
     published: ReportCounts,
     lost: LostAttempts,
     restart: Restart,
 }
 
 impl Attempt {
-    fn new(which: ScriptCommand, out_of_memory: bool, published: ReportCounts) -> Attempt {
+    fn new(which: ScriptCommand, out_of_memory: bool) -> Attempt {
         Attempt {
             which,
             out_of_memory,
-            published,
+            published: ReportCounts::default(),
             lost: LostAttempts::default(),
             restart: Restart::AllStripes,
         }
@@ -80,6 +81,19 @@ impl<N: Node> Worker<N> {
             _ => any_own_stripe(self.keyspace()),
         }
     }
+
+    /// Counts a script that fails before it begins, in a transaction or task.
+    pub(super) fn count_refused_script(
+        &mut self,
+        command: &Command,
+        context: Context,
+        error: &Error,
+    ) {
+        if context.caller.is_primary {
+            self.note_primary_error(command.spec, error);
+        }
+        self.count_command(command, context.client, true);
+    }
 }
 
 /// Runs a connection's EVAL, EVALSHA or FCALL command. It continues as a task if it outlasts one
@@ -101,9 +115,14 @@ pub fn start<N: Node>(
     }
     let retry = worker.take_retry();
     let out_of_memory = worker.make_room_for(connection.session().caller).is_err();
-    // On a single worker all stripes are free of charge, and spare the script its undo log. Without a
-    // free interpreter, they make it wait for the suspended scripts.
-    let is_exclusive = worker.keyspace().lock_set().has_everything() || worker.scripts().is_full();
+    let mut attempt = Attempt::new(which, out_of_memory);
+    // On a single worker, locking all stripes costs nothing and spares the script its undo log.
+    let is_exclusive = worker.keyspace().lock_set().has_everything();
+    if !is_exclusive && worker.scripts().is_full() {
+        // All interpreters are in use. Locking all stripes waits for the suspended scripts.
+        worker.server_mut().feed_monitors(connection, command);
+        return restart_in_task(worker, index, connection, command, attempt);
+    }
     let stripes = if is_exclusive { all_stripes() } else { worker.stripes_of_script(command) };
     let Some(mut locked) = (match is_exclusive {
         true => worker.lock(&stripes),
@@ -111,9 +130,6 @@ pub fn start<N: Node>(
     }) else {
         return worker.wait_as_unit(index, &stripes);
     };
-    if is_exclusive && locked.server().workers() > 1 {
-        locked.count_node_lock(command.spec.name);
-    }
     connection.invalidate_before_reply();
     let request = Request {
         which,
@@ -125,9 +141,8 @@ pub fn start<N: Node>(
         wants_exclusive: retry.needs_exclusive,
         out_of_memory,
     };
-    let attempt = |published| Attempt::new(which, out_of_memory, published);
     let begun = locked.begin_script(&request);
-    if matches!(begun, Ok(None)) && !retry.has_lost_patience {
+    if matches!(begun, Ok(None)) && !retry.is_starving {
         drop(locked);
         return worker.wait_as_exclusive_unit(index, &stripes);
     }
@@ -136,74 +151,108 @@ pub fn start<N: Node>(
     locked.server_mut().feed_monitors(connection, command);
     let mut run = match begun {
         Ok(Some(run)) => run,
-        Ok(None) => {
-            let command = OwnedCommand::from(*command);
-            let attempt = attempt(ReportCounts::default());
-            connection.hold_pushes();
-            return locked.start_task(index, connection, |it| run_again(it, command, attempt));
-        }
+        Ok(None) => return restart_in_task(&mut locked, index, connection, command, attempt),
         Err(error) => return locked.fail(connection, command, error),
     };
+
     let mut effects = Effects::default();
     let outcome = locked.record(&mut effects, |worker| worker.step(&mut run, command, None));
     if run.progress.was_denied {
         locked.server().complete_acl_log_entries(connection);
     }
-    if let SliceOutcome::Ended(outcome) = outcome {
-        locked.count_script(&run, command, &outcome);
-        connection.note_writes(false, run.progress.has_written || !effects.propagated.is_empty());
-        let exclusive = run.progress.exclusive.take();
-        locked.finish_script(run);
-        locked.commit_unit(effects);
-        drop(exclusive);
-        drop(locked);
-        connection.reply_buffer().extend_from_slice(&outcome.reply);
-        worker.deliver_to_subscriber(index, connection);
-        return Flow::Next;
-    }
-    let attempt = attempt(run.progress.reports.published());
-    if let SliceOutcome::Restart(restart) = outcome {
-        locked.finish_script(run);
-        locked.commit_unit(effects);
-        drop(locked);
-        // A repeated command would repeat its reports too.
-        let may_wait = attempt.published.is_empty()
-            && !worker.server().has_monitors()
-            && !retry.has_lost_patience;
-        return match restart {
-            Restart::Keys(more) if may_wait => worker.wait_as_unit(index, &stripes.union(more)),
-            Restart::Exclusive if may_wait => worker.wait_as_exclusive_unit(index, &stripes),
-            _ => {
-                let command = OwnedCommand::from(*command);
-                connection.hold_pushes();
-                worker.start_task(index, connection, |it| run_again(it, command, attempt))
+    match outcome {
+        SliceOutcome::Ended(outcome) => {
+            locked.count_script(&run, command, &outcome);
+            let has_written = run.progress.has_written || !effects.propagated.is_empty();
+            connection.note_writes(false, has_written);
+            commit_script(locked, run, effects);
+            connection.reply_buffer().extend_from_slice(&outcome.reply);
+            worker.deliver_to_subscriber(index, connection);
+            Flow::Next
+        }
+        SliceOutcome::Restart(restart) => {
+            attempt.published = run.progress.reports.published();
+            commit_script(locked, run, effects);
+            // A connection that waits repeats its command, which would show it to monitors again.
+            let may_wait = attempt.published.is_empty()
+                && !worker.server().has_monitors()
+                && !retry.is_starving;
+            match restart {
+                Restart::Keys(more) if may_wait => worker.wait_as_unit(index, &stripes.union(more)),
+                Restart::Exclusive if may_wait => worker.wait_as_exclusive_unit(index, &stripes),
+                _ => restart_in_task(worker, index, connection, command, attempt),
             }
-        };
+        }
+        SliceOutcome::Yielded => {
+            attempt.published = run.progress.reports.published();
+            let locks = keep_locks(locked, &mut run, command, is_exclusive);
+            let command = OwnedCommand::from(*command);
+            // Messages that the script publishes to its own client follow its reply.
+            connection.hold_pushes();
+            worker.start_task(index, connection, move |client| {
+                *client.effects() = effects;
+                continue_in_task(client, locks, run, command, attempt)
+            })
+        }
     }
-    let command = OwnedCommand::from(*command);
-    // Messages that the script publishes to its own client follow its reply.
-    connection.hold_pushes();
-    if is_exclusive && !run.allow_restart() {
+}
+
+/// Commits and unlocks for a script that has ended or was rolled back in its first time slice.
+#[inline]
+fn commit_script<N: Node>(mut locked: Locked<N>, mut run: ScriptRun, effects: Effects) {
+    let exclusive = run.progress.exclusive.take();
+    locked.finish_script(run);
+    locked.commit_unit(effects, exclusive);
+}
+
+/// Returns the locks that a script keeps while it is suspended.
+fn keep_locks<N: Node>(
+    locked: Locked<N>,
+    run: &mut ScriptRun,
+    command: &Command,
+    has_all_stripes: bool,
+) -> Locks {
+    if has_all_stripes && !run.allow_restart() {
         run.progress.exclusive = Some(locked.exclusive_with_all_stripes());
         run.progress.other_keys.take_if(|other_keys| !other_keys.is_empty());
     }
     let keys = run.progress.other_keys.as_mut().map(|other_keys| {
-        let mut keys = locked.key_set(command.get().keys());
+        let mut keys = locked.key_set(command.keys());
         keys.extend(other_keys.drain(..));
         keys
     });
-    let locks = Locks::keep(locked, keys, command.spec.name);
-    worker.start_task(index, connection, move |client| async move {
-        *client.effects() = effects;
-        let mut unit = Unit::new(&client, locks);
-        unit.allow_yielding(Some(command.get().keys()), attempt.lost);
-        let ended = finish(&mut unit, run, &command.get(), outcome).await;
-        let mut attempt = attempt;
-        match end_attempt(unit, ended, &command.get(), &mut attempt) {
-            Some(reply) => reply,
-            None => run_again(client, command, attempt).await,
-        }
-    })
+    Locks::keep(locked, keys, command.spec.name)
+}
+
+/// Runs the rest of a script that has yielded after its first time slice, and returns its reply.
+async fn continue_in_task<N: Node>(
+    client: Client<N>,
+    locks: Locks,
+    run: ScriptRun,
+    command: OwnedCommand,
+    mut attempt: Attempt,
+) -> Vec<u8> {
+    let mut unit = Unit::new(&client, locks);
+    unit.allow_yielding(Some(command.get().keys()), attempt.lost);
+    let ended = finish(&mut unit, run, &command.get(), SliceOutcome::Yielded).await;
+    match end_attempt(unit, ended, &command.get(), &mut attempt) {
+        Some(reply) => reply,
+        None => run_again(client, command, attempt).await,
+    }
+}
+
+/// Starts a task that locks all stripes, and runs the script from its beginning.
+#[cold]
+fn restart_in_task<N: Node>(
+    worker: &mut Worker<N>,
+    index: ConnectionId,
+    connection: &mut Connection<N>,
+    command: &Command,
+    attempt: Attempt,
+) -> Flow {
+    let command = OwnedCommand::from(*command);
+    connection.hold_pushes();
+    worker.start_task(index, connection, |client| run_again(client, command, attempt))
 }
 
 /// Ends the unit of a script, and returns its reply, or `None` if it must start again.
@@ -256,7 +305,7 @@ async fn run_again<N: Node>(
         let now = client.worker.borrow().server().now().wall_ms;
         client.now = now;
         client.renew_user();
-        client.hold_invalidations();
+        client.hold_later_pushes();
         let is_exclusive = stripes == all_stripes();
         let keys = client.worker.borrow().key_set(command.keys());
         let mut unit = Unit::new(&client, Locks::Stripes(locked, Some(keys)));
@@ -282,7 +331,7 @@ pub async fn run_inside<N: Node>(
     command: &Command<'_>,
     out_of_memory: bool,
 ) -> Option<Ended> {
-    let attempt = Attempt::new(which, out_of_memory, ReportCounts::default());
+    let attempt = Attempt::new(which, out_of_memory);
     run_in_task(unit, command, attempt, true).await.ok()
 }
 
@@ -314,10 +363,7 @@ async fn run_in_task<N: Node>(
         Ok(Some(run)) => run,
         Ok(None) => return Err(not_begun),
         Err(error) => {
-            if client.caller.is_primary {
-                client.worker.borrow_mut().note_primary_error(command.spec, &error);
-            }
-            client.worker.borrow_mut().count_command(command, client.id, true);
+            client.worker.borrow_mut().count_refused_script(command, client.context(), &error);
             return Ok(Ended { reply: client.error(error), is_killed: false });
         }
     };

@@ -17,7 +17,7 @@ use ringfort_resp::error::Error;
 use ringfort_server::access::{self, Sender};
 use ringfort_server::holds::Actions;
 use ringfort_server::session::{Session, Transaction, WatchedKeys};
-use ringfort_server::{ConnectionId, Role, monitor};
+use ringfort_server::{ConnectionId, monitor};
 use ringfort_store::{Exclusive, KeySet};
 
 use super::Contents;
@@ -422,10 +422,7 @@ impl Execution {
             }
             Handler::Node(_) if command.spec.needs == Needs::Channel => {
                 let receivers = worker.hold_message(&command, context.database);
-                let reply_start = connection.reply_buffer().len();
-                connection.reply().int(receivers as i64);
-                let reply_bytes = connection.reply_buffer().len() - reply_start;
-                worker.count_answered(&command, context.client, false, reply_bytes);
+                worker.answer_publish(connection, &command, context.client, receivers);
                 true
             }
             Handler::Script(_) => self

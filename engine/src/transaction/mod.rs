@@ -98,7 +98,7 @@ pub fn exec<N: Node>(
     let exclusive = if contents.has_script { locked.try_exclusive() } else { None };
     if contents.has_script && exclusive.is_none() {
         drop(locked);
-        if retry.has_lost_patience {
+        if retry.is_starving {
             return start_with_all(worker, index, connection, command, *transaction, contents);
         }
         connection.session_mut().transaction = Some(transaction);
@@ -128,8 +128,7 @@ pub fn exec<N: Node>(
     if let Some(lines) = execution.monitor_lines(connection.session().database) {
         locked.server_mut().tell_monitors(&lines);
     }
-    locked.commit_unit(effects);
-    drop(exclusive);
+    locked.commit_unit(effects, exclusive);
     drop(locked);
     worker.server_mut().clock_mut().time_since(started);
     worker.count_command(command, connection.id(), false);
@@ -261,7 +260,7 @@ async fn run_locked<N: Node>(
     mut execution: Execution,
     locked: TaskGuard,
 ) -> Vec<u8> {
-    client.hold_invalidations();
+    client.hold_later_pushes();
     let mut unit = execution.unit_of(&client, locked);
     let role = client.check_role(execution.contents.writes());
     let begun = client.with_session(|worker, _, connection| {

@@ -120,11 +120,13 @@ fn concurrent_units_are_published_whole_and_in_one_order() {
         let mut remote = subscribe(&replica);
         let is_done = AtomicBool::new(false);
         let (outcomes, churned) = thread::scope(|scope| {
-            let (node, is_done) = (&node, &is_done);
+            let node = &node;
+            let is_done = &is_done;
             let churners = [["SUBSCRIBE first", "UNSUBSCRIBE"], ["PSUBSCRIBE s*", "PUNSUBSCRIBE"]]
                 .map(|commands| scope.spawn(move || churn(node, commands, is_done)));
             let publish = move |seed| {
-                let (mut client, mut random) = (node.connect(), Random::new(seed));
+                let mut client = node.connect();
+                let mut random = Random::new(seed);
                 let names = (0..units).map(|unit| format!("{seed}-{unit}"));
                 let run =
                     |name: String| (name.clone(), run_random_unit(&mut client, &mut random, &name));

@@ -139,6 +139,11 @@ fn dispatch_checked<R: Role>(
     if !role.server().holds().paused().is_empty() && holds::delays(role, command, connection) {
         return holds::wait(role, index);
     }
+    if connection.is_subscriber()
+        && let Some(flow) = role.catch_up_subscriber(index, connection, command)
+    {
+        return flow;
+    }
     if connection.session().reply_mode == ReplyMode::On {
         return route(role, index, connection, command, prepared);
     }

@@ -186,6 +186,17 @@ pub trait Service: Peers {
         None
     }
 
+    /// Gives a subscriber the messages that must precede the reply to `command`. Returns how it waits,
+    /// if some are not ready yet.
+    fn catch_up_subscriber(
+        &mut self,
+        _index: ConnectionId,
+        _connection: &mut Connection<Self>,
+        _command: &Command,
+    ) -> Option<Flow> {
+        None
+    }
+
     /// Whether a command may change data or append to the replication log, so that a pause of
     /// writes delays it.
     fn may_write(&self, command: &Command) -> bool {

@@ -8,7 +8,7 @@
 //!   the message until it commits. A subscription change that it has not counted comes after the
 //!   unit, and is confirmed only then ([`Directory::poll_sent`]).
 //!
-//! Mutexes are locked in the order copies, buckets, inboxes, and each kind by ascending index.
+//! Mutexes are locked in the order copies, buckets, order, inboxes; each kind by ascending index.
 //!
 //! This file is compiled twice: with std's mutexes for production, and with loom's in `model`.
 
@@ -30,12 +30,14 @@ use crate::tracking::InFlightBytes;
 pub const MESSAGE_OVERHEAD_BYTES: usize = 128;
 
 pub struct Directory {
-    /// By worker.
+    /// Each worker's copy of the counts of patterns and event channels.
     copies: Box<[CachePadded<Mutex<SubscriberCounts>>]>,
     buckets: Box<[Arc<Mutex<Bucket>>]>,
+    /// See [`Directory::lock_order`].
+    order: Mutex<()>,
     /// By worker.
     inboxes: Box<[CachePadded<Mutex<Inbox>>]>,
-    /// It changes under the mutexes of the changed name.
+    /// The number of subscription changes. It rises under the mutexes of the changed name.
     version: CachePadded<AtomicU64>,
 }
 
@@ -166,6 +168,7 @@ impl Directory {
         Directory {
             copies: (0..workers).map(|_| CachePadded::default()).collect(),
             buckets: (0..buckets).map(|_| Arc::default()).collect(),
+            order: Mutex::default(),
             inboxes: (0..workers).map(|_| CachePadded::default()).collect(),
             version: CachePadded::new(AtomicU64::new(0)),
         }
@@ -259,6 +262,12 @@ impl Directory {
         buckets.iter().map(|index| ChannelGuard(lock(&self.buckets[index]))).collect()
     }
 
+    /// Keeps other units from sending until the guard is dropped. Without it, a replica's subscribers
+    /// could see units on different channels in another order. Lock the channels first.
+    pub fn lock_order(&self) -> MutexGuard<'_, ()> {
+        lock(&self.order)
+    }
+
     pub fn event_subscriptions(&self, worker: usize) -> EventSubscriptions<'_> {
         EventSubscriptions { copy: lock(&self.copies[worker]), version: &self.version }
     }
@@ -266,7 +275,8 @@ impl Directory {
     /// Adds `publications` to their inboxes, as one step. Returns the workers whose inboxes were
     /// empty, which the caller must notify.
     pub fn send(&self, publications: Vec<Arc<Publication>>) -> NumberSet {
-        let all = publications.iter().fold(NumberSet::default(), |all, it| all.union(it.workers));
+        let all =
+            publications.iter().fold(NumberSet::default(), |all, next| all.union(next.workers));
         let mut inboxes: Vec<_> = all.iter().map(|to| (to, lock(&self.inboxes[to]))).collect();
         let idle =
             inboxes.iter().filter(|(_, inbox)| inbox.is_empty()).map(|(to, _)| *to).collect();

@@ -13,7 +13,7 @@ use super::{KINDS, SubscriptionKind, Version};
 pub struct Subscriber(pub u64);
 
 /// A channel name or pattern, shared by all its subscribers on one worker.
-type Name = Rc<[u8]>;
+pub type Name = Rc<[u8]>;
 
 /// A list of channel names or patterns, with their subscription type.
 pub type Names = (SubscriptionKind, Vec<Name>);
@@ -161,7 +161,8 @@ mod tests {
     /// Returns the sorted IDs of the clients that receive a message to `channel`, one per delivery. A
     /// delivery through a pattern has the prefix `p`.
     fn heard(subscribers: &Subscribers, channel: &str, version: u64) -> Vec<String> {
-        let (channel, version) = (channel.as_bytes(), Version(version));
+        let channel = channel.as_bytes();
+        let version = Version(version);
         let by_name = subscribers.receivers(Channel, channel, version);
         let mut all: Vec<String> = by_name.map(|client| client.0.to_string()).collect();
         for (_, listeners) in subscribers.matching(channel, version) {

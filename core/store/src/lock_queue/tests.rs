@@ -225,7 +225,8 @@ fn the_end_of_the_exclusive_unit_wakes_one_worker_at_a_time() {
 #[test]
 fn the_end_of_the_exclusive_unit_wakes_a_guest() {
     let node = Arc::new(StripeLocks::default());
-    let (holder, locks) = (LockSet::new(Arc::clone(&node)), LockSet::new(node));
+    let holder = LockSet::new(Arc::clone(&node));
+    let locks = LockSet::new(node);
     let stripes = NumberSet::of(1);
     holder.open_guard();
     assert!(holder.try_lock_all(&stripes));

@@ -1,9 +1,8 @@
 //! SUBSCRIBE, UNSUBSCRIBE and their variants, and PUBSUB.
 
-use std::future::poll_fn;
-
 use ringfort_commands::table::NodeCommand;
 use ringfort_core::clients::pubsub::{Subscriber, SubscriptionKind, Version};
+use ringfort_engine::pubsub::until_sent;
 use ringfort_resp::Reply;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
@@ -66,11 +65,7 @@ async fn change(
     // A transaction has locked all stripes, so no unit that has published is unfinished.
     if !client.inside {
         for (name, version) in &changed {
-            let poll = |context: &mut std::task::Context| {
-                let worker = client.worker.borrow();
-                worker.pubsub().directory().poll_sent(kind, name, *version, context.waker())
-            };
-            poll_fn(poll).await;
+            until_sent(&client.worker, kind, name, *version).await;
         }
     }
     if change == Change::Leave {

@@ -60,7 +60,7 @@ struct Seat {
     unread: Vec<u8>,
     turns: mpsc::Receiver<Turn>,
     outcomes: mpsc::Sender<Outcome>,
-    /// The number of unlocks after which the worker is interrupted, if it is to be.
+    /// With conflicts, the number of unlocks after which the worker is interrupted.
     unlocks_left: Option<usize>,
 }
 
@@ -90,7 +90,8 @@ fn run_worker(
 ) {
     simulation::begin();
     ringfort_heap::register_worker();
-    let (network, loaded) = (Network::default(), mpsc::channel().0);
+    let network = Network::default();
+    let (loaded, _) = mpsc::channel();
     let loaded = (mailbox.worker() == 0).then_some(loaded);
     let sockets = network.add_worker(listeners::PLAIN);
     let worker = create_worker(shared, sockets, mailbox, None, loaded);
