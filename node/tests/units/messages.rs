@@ -204,10 +204,11 @@ fn a_subscriber_gets_a_held_message_before_its_next_reply() {
             run_all(&mut subscriber, earlier);
             let publish = "result = redis.call('PUBLISH', 'news', 'held')";
             let script = HeldScript::start_around(&node, publish, "");
-            let waits = number(&node, "claim_waits");
             subscriber.send_command(&words(last));
+            let name = last.split(' ').next().unwrap();
+            let waiting = format!(" cmd={} ", name.to_lowercase());
             eventually("the command waits", || {
-                (number(&node, "claim_waits") > waits).then_some(())
+                node.connect().run("CLIENT LIST").text().contains(&waiting).then_some(())
             });
             assert_eq!(script.release().read(), Reply::Integer(1));
             assert_eq!(subscriber.read().texts(), ["message", "news", "held"], "{unit:?}");
