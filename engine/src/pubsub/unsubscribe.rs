@@ -45,23 +45,18 @@ impl<N: Node> Worker<N> {
         if ended.is_empty() {
             return None;
         }
-        self.stats_mut().lock_waits += 1;
-        let generation = self.server().generation(index);
         let handle = self.task_handle();
         self.spawn(async move {
             for Ended { kind, name, version } in ended {
                 until_sent(&handle, kind, &name, version).await;
             }
-            let worker = &mut *handle.borrow_mut();
-            if worker.server_mut().connection_of(index, generation).is_some() {
-                worker.server_mut().end_wait(index, Wait::Backlog);
-            }
+            handle.borrow_mut().server_mut().end_wait(index, Wait::Backlog);
         });
         Some(Flow::Wait(Wait::Backlog))
     }
 
-    /// Removes a client's subscriptions from the directory, and returns those that it still had
-    /// there. The client keeps receiving earlier messages.
+    /// Removes a client's subscriptions from the directory, unless that has happened already,
+    /// and returns them. The client keeps receiving earlier messages.
     fn stop_counting(&mut self, subscriber: Subscriber) -> Vec<Ended> {
         use SubscriptionKind::{Channel, Pattern, ShardChannel};
         let worker = self.server().id();
@@ -73,8 +68,8 @@ impl<N: Node> Worker<N> {
                 let versions = versions.expect("the client subscribes to it");
                 if versions.end == Version::NEVER {
                     versions.end = pubsub.directory.remove(kind, &name, worker);
-                    ended.push(Ended { kind, name, version: versions.end });
                 }
+                ended.push(Ended { kind, name, version: versions.end });
             }
         }
         ended
@@ -91,7 +86,7 @@ impl<N: Node> Worker<N> {
         session.subscriptions = 0;
         session.shard_subscriptions = 0;
         session.patterns = 0;
-        session.subscription_bytes = 0;
+        session.registry_bytes = 0;
         session.caller.is_subscriber = false;
     }
 }

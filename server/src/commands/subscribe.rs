@@ -84,8 +84,8 @@ fn count<R: Role>(
     const PLACES_BYTES: usize = 100;
     let session = connection.session_mut();
     match change {
-        Change::Join => session.subscription_bytes += PLACES_BYTES + name.len(),
-        Change::Leave => session.subscription_bytes -= PLACES_BYTES + name.len(),
+        Change::Join => session.registry_bytes += PLACES_BYTES + name.len(),
+        Change::Leave => session.registry_bytes -= PLACES_BYTES + name.len(),
     }
     let apply = |count: &mut usize| match change {
         Change::Join => *count += 1,
