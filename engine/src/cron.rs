@@ -82,6 +82,8 @@ impl<N: Node> Worker<N> {
         self.maintain_tier();
         self.evict_if_over_memory();
         self.shared().peak_memory_bytes.fetch_max(self.memory_bytes() as i64, Relaxed);
+        // This releases libraries that have been deleted since the last FCALL.
+        self.functions();
         self.defragment_if_due();
         if self.server().id() == 0 {
             self.free_deleted_libraries();

@@ -7,7 +7,7 @@ use ahash::HashMap;
 use ringfort_resp::error::Error;
 use ringfort_script::{Interpreter, Reference, ScriptInvocation};
 use ringfort_server::REDIS_VERSION;
-use ringfort_server::facts::Version;
+use ringfort_server::facts::{FactReader, Version};
 
 use super::cache::{Digest, Source};
 use super::error::SourceError;
@@ -22,6 +22,7 @@ const SUSPENDED_MAX: usize = 4;
 #[derive(Default)]
 pub struct Scripts {
     all: Vec<Compiled>,
+    pub(super) functions: FactReader<Functions>,
     /// Set by DEBUG SET-DISABLE-DENY-SCRIPTS: scripts may call DEBUG and CLIENT LIST.
     pub may_debug: bool,
 }

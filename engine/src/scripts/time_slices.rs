@@ -16,7 +16,7 @@ use ringfort_resp::error::Error;
 use ringfort_resp::slot::slot_of;
 use ringfort_resp::text::number;
 use ringfort_script::{FunctionFlags, Interpreter, ScriptInvocation, ScriptName, ScriptOutcome};
-use ringfort_server::facts::Version;
+use ringfort_server::facts::{LocalVersion, Version};
 use ringfort_server::{Role, Scheduler, lock};
 use ringfort_store::number_set::NumberSet;
 
@@ -125,7 +125,7 @@ impl<N: Node> Worker<N> {
         match which {
             ScriptCommand::Eval => ringfort_script::read_script(name).ok()?.flags,
             ScriptCommand::Evalsha => self.shared().scripts.get(&read_digest(name)?)?.flags,
-            ScriptCommand::Fcall => Some(self.shared().functions.current().find(name)?.0.flags),
+            ScriptCommand::Fcall => Some(self.functions().find(name)?.0.flags),
         }
     }
 
@@ -151,7 +151,7 @@ impl<N: Node> Worker<N> {
             ScriptCommand::Eval => Some(digest(&args[1])),
             ScriptCommand::Evalsha => Some(read_digest(&args[1]).ok_or(NO_SCRIPT)?),
         };
-        let functions = found.is_none().then(|| self.shared().functions.current());
+        let functions = found.is_none().then(|| self.functions());
         let mut is_stateful = false;
         let mut wants_exclusive = request.wants_exclusive;
         let (name, flags) = match (found, &functions) {
@@ -271,6 +271,12 @@ impl<N: Node> Worker<N> {
                 self.shared().stateful_libraries.give_back(machine, libraries)
             }
         }
+    }
+
+    /// Returns the node's function libraries.
+    #[inline]
+    pub(crate) fn functions(&self) -> LocalVersion<Functions> {
+        self.scripts().functions.current(&self.shared().functions)
     }
 
     /// Frees the interpreter of the stateful libraries once they have all been deleted. Called

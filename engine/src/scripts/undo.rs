@@ -25,7 +25,8 @@ pub struct Undo {
     /// The size of the large collections among `entries`, which share their parts.
     shared_bytes: usize,
     /// The index in `entries` of each key after the first [`SEARCHED_ENTRIES`], by its database and hash.
-    known: HashMap<(usize, u64), usize>,
+    /// It is created late, because seeding a table writes to a counter that all threads share.
+    known: Option<HashMap<(usize, u64), usize>>,
     /// The numbers of propagated commands and of keyspace events before the script's first write or
     /// message. `None` until then.
     first_write: Option<(usize, usize)>,
@@ -83,15 +84,18 @@ impl Undo {
         let is_same = |saved: &UndoEntry| {
             saved.hash == hash && saved.database == database && saved.key() == key
         };
+        let index = || self.known.as_ref()?.get(&(database, hash));
         self.entries.iter().take(SEARCHED_ENTRIES).any(is_same)
-            || self.known.get(&(database, hash)).is_some_and(|index| is_same(&self.entries[*index]))
+            || index().is_some_and(|index| is_same(&self.entries[*index]))
     }
 
     fn save(&mut self, saved: UndoEntry) {
         if self.entries.is_empty() {
             self.entries.reserve(SEARCHED_ENTRIES);
         } else if self.entries.len() >= SEARCHED_ENTRIES {
-            self.known.insert((saved.database, saved.hash), self.entries.len());
+            self.known
+                .get_or_insert_default()
+                .insert((saved.database, saved.hash), self.entries.len());
         }
         self.entries.push(saved);
     }

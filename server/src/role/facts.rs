@@ -3,6 +3,10 @@
 //!
 //! A command that changes such a value replies once the change is in effect on every worker.
 
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::OwnedMutexGuard;
@@ -31,6 +35,8 @@ impl<T> std::ops::Deref for Version<T> {
 #[derive(Debug)]
 pub struct Fact<T> {
     current: Mutex<Arc<Version<T>>>,
+    /// The number of `current`.
+    number: AtomicU64,
     changes: Arc<AsyncMutex>,
 }
 
@@ -38,12 +44,35 @@ impl<T> Fact<T> {
     pub fn new(value: T) -> Self {
         Fact {
             current: Mutex::new(Arc::new(Version { number: 0, value })),
+            number: AtomicU64::new(0),
             changes: Arc::default(),
         }
     }
 
     pub fn current(&self) -> Arc<Version<T>> {
         Arc::clone(&lock(&self.current))
+    }
+}
+
+/// One worker's reference to the current version of a [`Fact`]. Unlike [`Fact::current`], reading an
+/// unchanged value writes to nothing that workers share.
+pub struct FactReader<T>(RefCell<Option<LocalVersion<T>>>);
+
+/// A version whose clones change only a counter of their own worker.
+pub type LocalVersion<T> = Rc<Arc<Version<T>>>;
+
+impl<T> Default for FactReader<T> {
+    fn default() -> Self {
+        FactReader(RefCell::new(None))
+    }
+}
+
+impl<T> FactReader<T> {
+    #[inline]
+    pub fn current(&self, fact: &Fact<T>) -> LocalVersion<T> {
+        let mut known = self.0.borrow_mut();
+        known.take_if(|version| version.number != fact.number.load(Acquire));
+        Rc::clone(known.get_or_insert_with(|| Rc::new(fact.current())))
     }
 }
 
@@ -79,11 +108,12 @@ impl<T: Send + Sync + 'static> Change<T> {
         on_all_workers(worker, move |role| put(role, Arc::clone(&version))).await;
     }
 
-    /// Stores `value` as the new version without telling the workers, for a value that they do not
-    /// cache.
+    /// Stores `value` as the new version without telling the workers, for a value that they read
+    /// through a [`FactReader`] or not at all.
     pub fn store(&self, value: T) -> Arc<Version<T>> {
         let version = Arc::new(Version { number: self.fact.current().number + 1, value });
         *lock(&self.fact.current) = Arc::clone(&version);
+        self.fact.number.store(version.number, Release);
         version
     }
 }

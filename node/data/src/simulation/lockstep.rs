@@ -127,7 +127,10 @@ impl Seat {
             if turn.has_conflicts && !turn.requests.is_empty() {
                 self.unlocks_left = Some(PIPELINE / 2);
             }
-            if turn.is_counted {
+            let is_counted = turn.is_counted;
+            // Another thread has allocated it, so freeing it would count as a transfer.
+            drop(turn);
+            if is_counted {
                 resume_counting();
             }
             return true;
