@@ -171,10 +171,11 @@ fn state_outside_the_values_counts() {
         "FT.ALIASADD alias$ index",
         "FT.CREATE index$ PREFIX 1 prefix$ SCHEMA title TEXT year NUMERIC",
         "WATCH key$",
+        "SUBSCRIBE channel$",
     ];
     for line in lines {
         let node = Start::ringfort(1).option("--slowlog-log-slower-than", "-1").node();
-        let mut client = node.connect();
+        let mut client = node.connect_resp3();
         run_all(&mut client, &["FT.CREATE index PREFIX 1 none SCHEMA title TEXT"]);
         let counted_before = counted_bytes(&node);
         let other_before = account(&mut client, "other");

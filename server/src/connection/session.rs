@@ -67,7 +67,8 @@ impl WatchedKeys {
         let is_new = list.keys.insert((database, key.into()));
         if is_new {
             // The key is stored twice: here and in its stripe's watch table.
-            list.bytes += 2 * (size_of::<(usize, Box<[u8]>)>() + key.len());
+            const PLACES_BYTES: usize = 340;
+            list.bytes += PLACES_BYTES + 2 * key.len();
         }
         is_new
     }
