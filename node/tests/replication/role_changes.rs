@@ -191,11 +191,7 @@ fn start_pair(start: &Start, change: RoleChange, case: Case) -> [Node; 2] {
     wait_until_caught_up(old, new);
     if case.is_at_maxmemory {
         config_set(old, "maxmemory-policy", "volatile-lru");
-        config_set(
-            old,
-            "maxmemory",
-            &(number(old, "mem_counted_for_evict") + CACHE_BYTES).to_string(),
-        );
+        config_set(old, "maxmemory", &(number(old, "used_memory") + CACHE_BYTES).to_string());
         let mut next = 0..;
         eventually("the primary evicts, or its tier takes values instead", || {
             let batch: Vec<_> = next.by_ref().take(20).map(cache_write).collect();

@@ -187,7 +187,7 @@ fn a_slot_moves_back_only_to_an_owner_that_can_hold_its_keys() {
     run(&move_back).is(1, &["{b}document", "ReJSON-RL"]);
 
     run_all(&mut nodes[1].connect(), &["ASKING", "SETRANGE {b}document2 9000000 x"]);
-    let limit = number(&nodes[0], "mem_counted_for_evict") + (2 << 20);
+    let limit = number(&nodes[0], "used_memory") + (2 << 20);
     config_set(&nodes[0], "maxmemory", &limit.to_string());
     run(&move_back).is(1, &["left below its maxmemory"]);
     assert!(nodes[0].connect().run("EXISTS {b}document").error().starts_with("ASK"));
