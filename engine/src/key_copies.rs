@@ -3,8 +3,10 @@
 //! As for a long read, the copies share their parts with the originals. They are a key space of
 //! their own, which takes the place of the worker's while the unit runs.
 
+use std::sync::Arc;
+
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_store::{DatasetCharge, thread_dataset_bytes};
+use ringfort_store::thread_dataset_bytes;
 
 use crate::execute::Context;
 use crate::node::Node;
@@ -12,8 +14,8 @@ use crate::worker::Worker;
 
 pub struct KeyCopies {
     keyspace: Keyspace,
-    /// Keeps the copies from counting as a second part of the dataset.
-    correction: DatasetCharge,
+    /// Values that the copies keep alive must not count against `maxmemory`.
+    _retention: Arc<()>,
 }
 
 impl KeyCopies {
@@ -24,8 +26,7 @@ impl KeyCopies {
         context: Context,
     ) -> Box<KeyCopies> {
         let tracker = if context.caller.caches { context.caller.tracker } else { None };
-        let mut correction = DatasetCharge::default();
-        let keyspace = outside_dataset(&mut correction, || {
+        let keyspace = outside_dataset(worker, |worker| {
             let original = worker.keyspace_mut();
             let seed = original.next_random() | 1;
             let mut copies = Keyspace::new(original.hasher.clone(), original.databases.len(), seed);
@@ -45,7 +46,7 @@ impl KeyCopies {
             }
             copies
         });
-        Box::new(KeyCopies { keyspace, correction })
+        Box::new(KeyCopies { keyspace, _retention: Arc::clone(&worker.memory_use().jobs) })
     }
 
     /// Runs `work`, for which the copies are the worker's only keys.
@@ -57,17 +58,24 @@ impl KeyCopies {
         self.keyspace.settings = worker.keyspace().settings.clone();
         self.keyspace.settings.writes_held = true;
         std::mem::swap(worker.keyspace_mut(), &mut self.keyspace);
-        let result = outside_dataset(&mut self.correction, || work(worker));
+        let result = outside_dataset(worker, work);
         std::mem::swap(worker.keyspace_mut(), &mut self.keyspace);
         worker.keyspace_mut().stats.add(&std::mem::take(&mut self.keyspace.stats));
         result
     }
+
+    pub(crate) fn free<N: Node>(self: Box<Self>, worker: &mut Worker<N>) {
+        outside_dataset(worker, |_| drop(self));
+    }
 }
 
-/// Runs `work`, and adds the opposite of its change in the dataset's size to `correction`.
-fn outside_dataset<T>(correction: &mut DatasetCharge, work: impl FnOnce() -> T) -> T {
+/// Runs `work`, whose entries would otherwise count as a second part of the dataset.
+fn outside_dataset<N: Node, T>(
+    worker: &mut Worker<N>,
+    work: impl FnOnce(&mut Worker<N>) -> T,
+) -> T {
     let before = thread_dataset_bytes();
-    let result = work();
-    correction.add(before - thread_dataset_bytes());
+    let result = work(worker);
+    worker.memory_use_mut().job_entry_bytes -= thread_dataset_bytes() - before;
     result
 }

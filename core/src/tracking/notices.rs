@@ -5,6 +5,7 @@ use std::ops::Range;
 use ringfort_collections::key::same_bytes;
 use ringfort_resp::{Protocol, Reply};
 
+use super::in_flight::InFlightBytes;
 use super::trackers::ReadPermissions;
 
 /// If more than this many bytes are pending in a CLIENT TRACKING client's queue of invalidations or
@@ -58,6 +59,7 @@ pub(super) enum NoticeKind {
 pub struct Notices {
     list: Vec<StoredNotice>,
     names: Vec<u8>,
+    in_flight: InFlightBytes,
 }
 
 #[derive(Debug)]
@@ -140,6 +142,8 @@ impl Notices {
         let start = self.names.len();
         self.names.extend_from_slice(name);
         self.list.push(StoredNotice { kind, name: start..self.names.len(), is_redirected });
+        self.in_flight
+            .set(self.names.capacity() + self.list.capacity() * size_of::<StoredNotice>());
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = Notice<'_>> {

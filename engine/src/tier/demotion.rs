@@ -20,7 +20,7 @@ use ringfort_core::maintenance::demotion::{Demoter, Demotion, Lap};
 use ringfort_net::clock::monotonic_us;
 use ringfort_server::Scheduler;
 use ringfort_server::tasks::{next_iteration, sleep_ms};
-use ringfort_store::{Database, thread_dataset_bytes};
+use ringfort_store::Database;
 use ringfort_tier::Room;
 
 use super::backpressure::MemorySum;
@@ -135,11 +135,10 @@ impl<N: Node> Worker<N> {
         self.tier().is_some_and(WorkerTier::prevents_eviction)
     }
 
-    /// Notes that eviction has made room for `bytes` of new data, which may be movable. That can end
-    /// eviction until the next lap, so the node must be within its limit.
-    pub(crate) fn note_room_made(&mut self, bytes: isize) {
+    /// Notes that eviction has made room for `bytes` of new data, which may be movable.
+    pub(crate) fn note_evicted(&mut self, bytes: usize) {
         if let Some(tier) = self.tier_mut() {
-            tier.demotion.note_added(bytes.max(0) as u64);
+            tier.demotion.note_added(bytes as u64);
         }
     }
 
@@ -151,7 +150,7 @@ impl<N: Node> Worker<N> {
             return false;
         }
         // The snapshot would keep the value's record, while a displaced value needs a new one. Spare
-        // room does not rule that out, because writes may take it.
+        // room does not rule that out: during a snapshot, the workers' sums of the memory differ.
         // Only a script could read the value any number of times while it holds its locks.
         if N::holds_snapshot_data(self) && !caller.is_script {
             return false;
@@ -174,7 +173,7 @@ impl<N: Node> Worker<N> {
     /// because another worker may have allocated them.
     fn growing_bytes(&mut self) -> isize {
         let staged = self.node_mut().staged_databases().map(|database| database.memory_bytes());
-        staged.sum::<usize>() as isize + thread_dataset_bytes()
+        staged.sum::<usize>() as isize + self.own_bytes().total
     }
 
     pub(super) fn demote_if_grown(&mut self) {
@@ -286,8 +285,7 @@ impl<N: Node> Worker<N> {
     fn fixed_bytes(&mut self, lap: Lap) -> u64 {
         if !lap.is_partial && self.node_mut().staged_databases().next().is_some() {
             // The lap lacks what the other workers stage.
-            let ledger = self.ledger();
-            return ledger.keys + ledger.indexes;
+            return self.account_memory().dataset_bytes;
         }
         lap.fixed_bytes as u64 + N::index_bytes(self).max(0) as u64
     }

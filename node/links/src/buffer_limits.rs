@@ -7,7 +7,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_config::cgroup;
-use ringfort_engine::Ledger;
+use ringfort_engine::AccountedMemory;
 use ringfort_persistence::snapshot;
 use ringfort_server::holds::Actions;
 
@@ -22,9 +22,9 @@ const RESERVE_BYTES: u64 = 16 << 20;
 /// a container with little memory to spare.
 const ROOM_BYTES_MIN: u64 = 8 << 20;
 
-/// Returns the memory that a container's limit leaves for what does not count against `maxmemory`,
-/// given the bytes that do.
-pub fn room_bytes(container_bytes: u64, counted_bytes: u64) -> u64 {
+/// Returns the memory that a container's limit leaves for snapshot and replica buffers, given the
+/// bytes that count against `maxmemory`.
+fn room_bytes(container_bytes: u64, counted_bytes: u64) -> u64 {
     let needed = counted_bytes + counted_bytes / 16 + RESERVE_BYTES;
     container_bytes.saturating_sub(needed).max(ROOM_BYTES_MIN)
 }
@@ -45,14 +45,11 @@ pub fn snapshot_bytes_for(cx: &impl Context, stage: ReplicaStage, log_bytes: usi
 
 /// Aborts the running snapshot or disconnects lagging replicas if their buffers would exceed
 /// the container's memory limit.
-pub fn limit_buffers_to_container(cx: &mut impl Context, ledger: &Ledger) {
+pub fn limit_buffers_to_container(cx: &mut impl Context, accounted: AccountedMemory) {
     const RETRY_MS: u64 = 20;
+    let AccountedMemory { counted_bytes, retained_bytes, lagging_log_bytes, .. } = accounted;
     let Some(container_bytes) = cgroup::memory_limit() else { return };
-    let counted_bytes = ledger.counted_bytes();
-    let retained_bytes = cx.snapshot_bytes(ledger);
-    let lagging_log_bytes = ledger.lagging_log;
-    let room = room_bytes(container_bytes, counted_bytes);
-    let now_ms = cx.now().mono_ms();
+    let (room, now_ms) = (room_bytes(container_bytes, counted_bytes), cx.now().mono_ms());
     // A node that is over the limit and still runs has swap.
     if retained_bytes + lagging_log_bytes <= room
         || counted_bytes > container_bytes

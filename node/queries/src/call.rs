@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use futures_util::future::{Either, select};
 use ringfort_commands::table::spec::KeyFlags;
@@ -45,6 +45,9 @@ pub struct Call<'a, R: Role> {
     pub args: Arc<OwnedArgs>,
     pub defaults: Defaults,
     pub budget: Budget,
+    /// While this has a further strong reference, the values that a running query keeps after their
+    /// keys have changed do not count against `maxmemory`. Eviction could not free them.
+    pub retention: Weak<()>,
     /// The index that the query reads. It ends when that is dropped.
     pub index: Option<Arc<Index>>,
     /// Whether SCRIPT KILL has hit the script that runs the command.
@@ -61,6 +64,7 @@ impl<R: Role> Clone for Call<'_, R> {
         Call {
             args: Arc::clone(&self.args),
             budget: self.budget.clone(),
+            retention: self.retention.clone(),
             index: self.index.clone(),
             memory: Arc::clone(&self.memory),
             ..*self
@@ -85,6 +89,7 @@ impl<'a, R: Role> Call<'a, R> {
             args: Arc::new(args.clone()),
             defaults,
             budget: Budget::new(monotonic_us).with_timeout(defaults.timeout_ms),
+            retention: Weak::new(),
             index: None,
             is_script_killed: |_| false,
             memory_limit: |_| None,
@@ -193,6 +198,7 @@ impl<'a, R: Role> Call<'a, R> {
         &self,
         work: impl FnOnce(&mut Budget) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
+        let _retention = self.retention.upgrade();
         self.update_memory_limit();
         let supervision = Supervision::new(Charge::new(&self.memory));
         let of_thread = Arc::clone(&supervision);

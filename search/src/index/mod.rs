@@ -21,7 +21,7 @@ pub use pace::Backlog;
 use queue::Queue;
 pub use queue::{MemoryGauge, Progress};
 use ringfort_resp::slot::Slot;
-use ringfort_store::{Cursor, Hasher};
+use ringfort_store::{Cursor, Hasher, ReleasedBytes};
 pub use scan::ScanPosition;
 
 use crate::contents::{Change, Contents, Statistics};
@@ -136,7 +136,7 @@ impl Index {
     pub fn push(
         &self,
         changes: Vec<Change>,
-        released_bytes: usize,
+        released: Option<&Arc<ReleasedBytes>>,
         is_removed: impl Fn(&[u8]) -> bool,
     ) -> Backlog {
         let mut queue = lock(&self.queue);
@@ -144,7 +144,9 @@ impl Index {
             let is_removed = change.source.is_none() && is_removed(&change.key);
             queue.push(change, is_removed, &self.hasher);
         }
-        queue.pending.add_freeing(released_bytes);
+        if let Some(released) = released {
+            queue.pending.release(released);
+        }
         queue.backlog()
     }
 

@@ -22,6 +22,7 @@ mod scan;
 
 use std::sync::Arc;
 
+pub use memory::counted_bytes_of_queries;
 use ringfort_commands::table::spec::KeyFlags;
 use ringfort_commands::table::{NodeCommand, SearchCommand};
 use ringfort_core::propagation::dialect::Dialect;
@@ -89,6 +90,7 @@ pub async fn run(
     let shared = Arc::clone(&client.worker.borrow().node().shared);
     let config = Arc::clone(&client.worker.borrow().node().config);
     let mut call = Call::new(client, args, &shared.queries, &config)?;
+    call.retention = Arc::downgrade(&client.worker.borrow().memory_use().jobs);
     call.is_script_killed = Worker::is_exclusive_script_killed;
     call.memory_limit = memory::limit_of_queries;
     settle(client).await?;
