@@ -122,7 +122,7 @@ pub trait Node: Sized + 'static {
     /// Returns the databases that this worker is filling for a load or a slot import.
     fn staged_databases(&mut self) -> impl Iterator<Item = &mut Database>;
 
-    /// Returns the memory of the node's search indexes and running queries, which always counts.
+    /// Returns the memory of the node's search indexes, which always counts.
     fn index_bytes(worker: &Worker<Self>) -> i64;
 
     /// Returns whether a snapshot is running, or its output is yet to be sent or written.

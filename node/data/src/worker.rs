@@ -243,7 +243,6 @@ impl ringfort_engine::Node for DataNode {
     #[inline]
     fn index_bytes(worker: &Worker) -> i64 {
         worker.node().search.indexes.memory_bytes()
-            + crate::search::counted_bytes_of_queries(worker) as i64
     }
 
     #[inline]

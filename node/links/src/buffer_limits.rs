@@ -22,9 +22,9 @@ const RESERVE_BYTES: u64 = 16 << 20;
 /// a container with little memory to spare.
 const ROOM_BYTES_MIN: u64 = 8 << 20;
 
-/// Returns the memory that a container's limit leaves for snapshot and replica buffers, given the
-/// bytes that count against `maxmemory`.
-fn room_bytes(container_bytes: u64, counted_bytes: u64) -> u64 {
+/// Returns the memory that a container's limit leaves for what does not count against `maxmemory`,
+/// given the bytes that do.
+pub fn room_bytes(container_bytes: u64, counted_bytes: u64) -> u64 {
     let needed = counted_bytes + counted_bytes / 16 + RESERVE_BYTES;
     container_bytes.saturating_sub(needed).max(ROOM_BYTES_MIN)
 }

@@ -205,9 +205,9 @@ fn query_concurrently(node: &Node, clients: usize, query: impl Fn(&mut Client) +
     });
 }
 
-/// Regression: the memory that one query has had evicted must not let the next one take more.
+/// Regression: an eighth of the keys was evicted for queries, and more for their rows between two steps.
 #[test]
-fn queries_fail_before_they_empty_a_full_node() {
+fn queries_fail_instead_of_evicting_keys() {
     let node = Node::ringfort(4);
     fill_cache(&node, 20_000);
     query_concurrently(&node, 4, |client| {
@@ -217,7 +217,7 @@ fn queries_fail_before_they_empty_a_full_node() {
     assert_eq!(number(&node, "search_used_memory_queries"), 0);
     let mut client = node.connect();
     let kept = keys(&mut client);
-    assert!(kept > 12_000, "{kept} keys");
+    assert!(kept > 18_000, "{kept} keys");
 
     let proxy = proxy_for_servers(&[&node], &[]);
     assert!(run_large_query(&mut proxy.connect()).error().starts_with("OOM "));
@@ -244,7 +244,7 @@ fn a_full_node_keeps_its_keys_while_it_coordinates_queries() {
         assert!(!reply.is_error() || reply.error().starts_with("OOM "), "{reply}");
     });
     let kept = keys(&mut client);
-    assert!(kept > before / 3, "{kept} of {before} keys");
+    assert!(kept > before * 3 / 4, "{kept} of {before} keys");
 }
 
 /// Regression: a coordinator received all rows before it found that it had no room for them.

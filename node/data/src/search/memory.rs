@@ -1,12 +1,14 @@
 //! Keeps queries and cursors from taking the memory of the keys.
 //!
-//! A running query counts against `maxmemory`, and fails before it has much of the data evicted.
+//! No key is evicted for a long query. It has a budget of its own, and fails beyond that.
 //!
 //! A cursor's rows and snapshot count against `maxmemory`. Evicting a document that a snapshot has
 //! frees nothing, so eviction would go on until the node is empty. The cursor is closed instead.
 
 use std::sync::Arc;
 
+use ringfort_config::cgroup;
+use ringfort_links::buffer_limits::room_bytes;
 use ringfort_queries::Queries;
 use ringfort_store::ReleasedBytes;
 
@@ -15,23 +17,16 @@ use crate::worker::Worker;
 /// The queries, and also the cursors, may take this part of `maxmemory`, once less than that is free.
 const SHARE_DIVISOR: u64 = 8;
 
-/// Returns the part of the running queries' memory for which keys are evicted. If that had no fixed
-/// bound, the memory that one query has had evicted would let the next one take more.
-#[inline]
-pub fn counted_bytes_of_queries(worker: &Worker) -> u64 {
-    let share_bytes = worker.settings().maxmemory / SHARE_DIVISOR;
-    worker.node().shared.queries.running_bytes().min(share_bytes)
-}
-
 /// Returns how many bytes all running queries may take together, if there is a limit.
 pub fn limit_of_queries(worker: &Worker) -> Option<u64> {
     let maxmemory = worker.settings().maxmemory;
     if maxmemory == 0 {
         return None;
     }
-    let other_bytes =
-        worker.counted_memory_bytes().saturating_sub(counted_bytes_of_queries(worker));
-    Some(maxmemory.saturating_sub(other_bytes).max(maxmemory / SHARE_DIVISOR))
+    let free_bytes = maxmemory.saturating_sub(worker.counted_memory_bytes());
+    let container_room = cgroup::memory_limit().map(|limit| room_bytes(limit, maxmemory));
+    let share_bytes = (maxmemory / SHARE_DIVISOR).min(container_room.unwrap_or(u64::MAX));
+    Some(free_bytes.max(share_bytes))
 }
 
 /// Closes the largest cursors if they keep too much memory on a node that is nearly full.

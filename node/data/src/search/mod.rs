@@ -22,7 +22,6 @@ mod scan;
 
 use std::sync::Arc;
 
-pub use memory::counted_bytes_of_queries;
 use ringfort_commands::table::spec::KeyFlags;
 use ringfort_commands::table::{NodeCommand, SearchCommand};
 use ringfort_core::propagation::dialect::Dialect;
