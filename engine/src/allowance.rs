@@ -10,15 +10,13 @@
 use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::memory_use::OwnBytes;
-
 /// The writes that an allowance covers, per other worker.
 const WRITES_PER_WORKER: usize = 16;
 
 /// A node counts as full until each worker's share of the room is this large.
 const FULL_SHARE_BYTES: isize = 1 << 10;
 
-/// Returns the most that a worker allocates, frees or logs between two sums.
+/// Returns the most that a worker adds, removes or logs between two sums.
 fn bytes_max(workers: usize) -> isize {
     (4 << 10) + 512 * workers as isize
 }
@@ -63,12 +61,11 @@ impl SharedFill {
 #[derive(Debug, Default)]
 pub(crate) struct Allowance {
     writes_left: usize,
-    /// The worker's counters at the last sum.
-    summed: OwnBytes,
+    /// The bytes of the worker's keys at the last sum.
+    summed: isize,
     logged_bytes: isize,
     share_bytes: isize,
     bytes_max: isize,
-    is_used: bool,
 }
 
 impl Allowance {
@@ -76,7 +73,7 @@ impl Allowance {
     pub(crate) fn renew(
         &mut self,
         fill: &SharedFill,
-        own: OwnBytes,
+        own: isize,
         workers: usize,
         room_bytes: isize,
         has_evicted: bool,
@@ -90,19 +87,18 @@ impl Allowance {
             false => Fill::HasRoom,
         });
         let writes_left = if room_bytes < 0 { 0 } else { WRITES_PER_WORKER * (workers - 1) };
-        *self = Allowance { writes_left, summed: own, share_bytes, bytes_max, ..Self::default() };
+        *self = Allowance { writes_left, summed: own, share_bytes, bytes_max, logged_bytes: 0 };
     }
 
     /// Covers one write. Returns the bytes to evict for it, or `None` if it needs a new sum.
     #[inline]
-    pub(crate) fn spend(&mut self, fill: &SharedFill, own: OwnBytes) -> Option<usize> {
+    pub(crate) fn spend(&mut self, fill: &SharedFill, own: isize) -> Option<usize> {
         self.writes_left = self.writes_left.checked_sub(1)?;
-        self.is_used = true;
-        let grown_bytes = own.total - self.summed.total + self.logged_bytes;
-        let added_bytes = own.dataset - self.summed.dataset;
+        let added_bytes = own - self.summed;
+        let grown_bytes = added_bytes + self.logged_bytes;
         match fill.get() {
-            Fill::HasRoom => (grown_bytes.max(added_bytes) <= self.share_bytes).then_some(0),
-            Fill::Full => (grown_bytes.max(added_bytes) <= self.bytes_max)
+            Fill::HasRoom => (grown_bytes <= self.share_bytes).then_some(0),
+            Fill::Full => (grown_bytes <= self.bytes_max)
                 .then_some((added_bytes - self.share_bytes).max(0) as usize),
             Fill::Over => None,
         }
@@ -114,18 +110,12 @@ impl Allowance {
         self.logged_bytes = self.logged_bytes.saturating_add(bytes as isize);
     }
 
-    /// Whether the worker has allocated so much that the node may be over its limit, or freed so
+    /// Whether the worker has added so much that the node may be over its limit, or removed so
     /// much that it may no longer be full. The other workers must then learn that.
     #[inline]
-    pub(crate) fn is_outdated(&self, fill: &SharedFill, own: OwnBytes) -> bool {
-        let (grown, added) = (own.total - self.summed.total, own.dataset - self.summed.dataset);
-        grown.max(added) > self.bytes_max
-            || grown.min(added) < -self.bytes_max && fill.get() == Fill::Full
-    }
-
-    /// Whether there were writes since the last sum.
-    pub(crate) fn is_used(&self) -> bool {
-        self.is_used
+    pub(crate) fn is_outdated(&self, fill: &SharedFill, own: isize) -> bool {
+        let added_bytes = own - self.summed;
+        added_bytes > self.bytes_max || added_bytes < -self.bytes_max && fill.get() == Fill::Full
     }
 
     pub(crate) fn end(&mut self) {
@@ -137,13 +127,9 @@ impl Allowance {
 mod tests {
     use super::*;
 
-    fn own(bytes: isize) -> OwnBytes {
-        OwnBytes { total: bytes, dataset: bytes }
-    }
-
     fn renewed(fill: &SharedFill, workers: usize, room: isize, has_evicted: bool) -> Allowance {
         let mut allowance = Allowance::default();
-        allowance.renew(fill, own(0), workers, room, has_evicted);
+        allowance.renew(fill, 0, workers, room, has_evicted);
         allowance
     }
 
@@ -151,27 +137,26 @@ mod tests {
     fn a_worker_uses_only_its_share_of_the_room() {
         let fill = SharedFill::default();
         let mut allowance = renewed(&fill, 4, 4000, false);
-        assert_eq!(allowance.spend(&fill, own(1000)), Some(0));
-        assert_eq!(allowance.spend(&fill, own(1001)), None);
+        assert_eq!(allowance.spend(&fill, 1000), Some(0));
+        assert_eq!(allowance.spend(&fill, 1001), None);
         allowance.note_logged(600);
-        assert_eq!(allowance.spend(&fill, own(500)), None);
-        assert_eq!(renewed(&fill, 4, 1 << 30, false).spend(&fill, own(bytes_max(4) + 1)), None);
-        assert_eq!(renewed(&fill, 1, 1 << 30, false).spend(&fill, own(0)), None);
+        assert_eq!(allowance.spend(&fill, 500), None);
+        assert_eq!(renewed(&fill, 4, 1 << 30, false).spend(&fill, bytes_max(4) + 1), None);
+        assert_eq!(renewed(&fill, 1, 1 << 30, false).spend(&fill, 0), None);
     }
 
     #[test]
     fn a_worker_evicts_what_it_adds_only_while_the_node_is_full() {
         let fill = SharedFill::default();
         let mut allowance = renewed(&fill, 4, 40, true);
-        assert_eq!(allowance.spend(&fill, own(110)), Some(100));
-        let is_outdated =
-            [-10_000, -100, 100, 10_000].map(|it| allowance.is_outdated(&fill, own(it)));
+        assert_eq!(allowance.spend(&fill, 110), Some(100));
+        let is_outdated = [-10_000, -100, 100, 10_000].map(|it| allowance.is_outdated(&fill, it));
         assert_eq!(is_outdated, [true, false, false, true]);
         renewed(&fill, 4, 400, false);
-        assert_eq!(allowance.spend(&fill, own(110)), Some(100));
+        assert_eq!(allowance.spend(&fill, 110), Some(100));
         // Another worker has evicted a large value.
         renewed(&fill, 4, 1 << 20, true);
-        assert_eq!(allowance.spend(&fill, own(110)), None);
+        assert_eq!(allowance.spend(&fill, 110), None);
     }
 
     #[test]
@@ -179,6 +164,6 @@ mod tests {
         let fill = SharedFill::default();
         let mut allowance = renewed(&fill, 4, 1 << 20, false);
         renewed(&fill, 4, -1, false);
-        assert_eq!(allowance.spend(&fill, own(0)), None);
+        assert_eq!(allowance.spend(&fill, 0), None);
     }
 }

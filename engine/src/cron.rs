@@ -9,7 +9,7 @@ use ringfort_store::{DetachedTables, epoch};
 
 use crate::allowance::Allowance;
 use crate::background::{self, BackgroundWork};
-use crate::memory_use::AccountedMemory;
+use crate::ledger::Ledger;
 use crate::node::Node;
 use crate::worker::Worker;
 
@@ -30,7 +30,9 @@ pub struct CronState {
     pub unevicted_bytes: Option<u64>,
     pub(crate) allowance: Allowance,
     /// The last sum of the node's memory, until the node has been told.
-    pub(crate) unreported_memory: Option<AccountedMemory>,
+    pub(crate) unreported_memory: Option<Ledger>,
+    /// The worker's number of changes when it last considered evicting in the background.
+    pub(crate) checked_changes: u64,
 
     next_ticket_stripe: usize,
 }
@@ -74,11 +76,11 @@ impl<N: Node> Worker<N> {
         self.report_conflicts();
         self.run_active_expiry(None);
         epoch::collect();
-        self.maintain_tier();
-        if !self.evict_if_over_memory() {
-            // This keeps the baseline of memory outside the dataset current even without writes.
-            self.account_memory();
+        if self.server().id() == 0 {
+            self.measure_slow_accounts();
         }
+        self.maintain_tier();
+        self.evict_if_over_memory();
         self.shared().peak_memory_bytes.fetch_max(self.memory_bytes() as i64, Relaxed);
         // This releases libraries that have been deleted since the last FCALL.
         self.functions();

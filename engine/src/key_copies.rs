@@ -3,10 +3,8 @@
 //! As for a long read, the copies share their parts with the originals. They are a key space of
 //! their own, which takes the place of the worker's while the unit runs.
 
-use std::sync::Arc;
-
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_store::thread_dataset_bytes;
+use ringfort_store::{DatasetCharge, thread_dataset_bytes};
 
 use crate::execute::Context;
 use crate::node::Node;
@@ -14,8 +12,8 @@ use crate::worker::Worker;
 
 pub struct KeyCopies {
     keyspace: Keyspace,
-    /// Values that the copies keep alive must not count against `maxmemory`.
-    _retention: Arc<()>,
+    /// Keeps the copies from counting as a second part of the dataset.
+    correction: DatasetCharge,
 }
 
 impl KeyCopies {
@@ -26,7 +24,8 @@ impl KeyCopies {
         context: Context,
     ) -> Box<KeyCopies> {
         let tracker = if context.caller.caches { context.caller.tracker } else { None };
-        let keyspace = outside_dataset(worker, |worker| {
+        let mut correction = DatasetCharge::default();
+        let keyspace = outside_dataset(&mut correction, || {
             let original = worker.keyspace_mut();
             let seed = original.next_random() | 1;
             let mut copies = Keyspace::new(original.hasher.clone(), original.databases.len(), seed);
@@ -46,7 +45,7 @@ impl KeyCopies {
             }
             copies
         });
-        Box::new(KeyCopies { keyspace, _retention: Arc::clone(&worker.memory_use().jobs) })
+        Box::new(KeyCopies { keyspace, correction })
     }
 
     /// Runs `work`, for which the copies are the worker's only keys.
@@ -58,24 +57,17 @@ impl KeyCopies {
         self.keyspace.settings = worker.keyspace().settings.clone();
         self.keyspace.settings.writes_held = true;
         std::mem::swap(worker.keyspace_mut(), &mut self.keyspace);
-        let result = outside_dataset(worker, work);
+        let result = outside_dataset(&mut self.correction, || work(worker));
         std::mem::swap(worker.keyspace_mut(), &mut self.keyspace);
         worker.keyspace_mut().stats.add(&std::mem::take(&mut self.keyspace.stats));
         result
     }
-
-    pub(crate) fn free<N: Node>(self: Box<Self>, worker: &mut Worker<N>) {
-        outside_dataset(worker, |_| drop(self));
-    }
 }
 
-/// Runs `work`, whose entries would otherwise count as a second part of the dataset.
-fn outside_dataset<N: Node, T>(
-    worker: &mut Worker<N>,
-    work: impl FnOnce(&mut Worker<N>) -> T,
-) -> T {
+/// Runs `work`, and adds the opposite of its change in the dataset's size to `correction`.
+fn outside_dataset<T>(correction: &mut DatasetCharge, work: impl FnOnce() -> T) -> T {
     let before = thread_dataset_bytes();
-    let result = work(worker);
-    worker.memory_use_mut().job_entry_bytes -= thread_dataset_bytes() - before;
+    let result = work();
+    correction.add(before - thread_dataset_bytes());
     result
 }

@@ -80,6 +80,14 @@ impl Blocked {
         lock(&self.reply_to).take()
     }
 
+    /// Estimates the memory of the wait: its task, the command, and a place in each key's queue.
+    fn memory_bytes(&self) -> usize {
+        const TASK_BYTES: usize = 1024;
+        const PLACE_BYTES: usize = 96;
+        let place_bytes: usize = self.sources().map(|key| PLACE_BYTES + key.len()).sum();
+        TASK_BYTES + self.command.get().args.frame_bytes_max() + place_bytes
+    }
+
     /// Returns the keys that the client waits for. This excludes the destination of commands such
     /// as BLMOVE.
     fn sources(&self) -> impl Iterator<Item = &[u8]> {
@@ -146,6 +154,7 @@ pub fn block<N: Node>(
     // XREADGROUP may have created its consumer.
     worker.publish_key_events();
     connection.block_on(parked.ended_call);
+    connection.session_mut().registry_bytes += parked.blocked.memory_bytes();
     worker.start_task(index, connection, move |client| wait(client, parked))
 }
 
@@ -173,6 +182,7 @@ async fn wait<N: Node>(client: Client<N>, parked: Parked) -> Vec<u8> {
     client.with_connection(|_, connection| {
         connection.end_blocking();
         connection.take_unblocked();
+        connection.session_mut().registry_bytes -= blocked.memory_bytes();
     });
     client.worker.borrow_mut().server_mut().calls_mut().forget(ended_call);
     reply

@@ -19,7 +19,7 @@ use ringfort_resp::{Protocol, Reply};
 use ringfort_server::compute::{ComputePermit, ReadPermit, Reader, Work};
 use ringfort_server::tasks::executor;
 use ringfort_server::{ConnectionId, Flow, LongReply, Wait, input, lock};
-use ringfort_store::{epoch, garbage, thread_dataset_bytes};
+use ringfort_store::{DatasetCharge, epoch, garbage, thread_dataset_bytes};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::admission::{Admitted, Permit};
@@ -175,17 +175,17 @@ pub async fn run_in_unit<N: Node>(
         unit.with(|worker| worker.release_loaded(loaded, &context));
         return Vec::new();
     }
-    let (job, entry_bytes) = unit.with(|worker| {
+    let (job, taken_entries) = unit.with(|worker| {
         let before = thread_dataset_bytes();
         let job = worker.begin_job(&command, context);
-        let entry_bytes = before - thread_dataset_bytes();
+        // The entries that the job takes out of the databases still count.
+        let taken_entries = DatasetCharge::new(before - thread_dataset_bytes());
         worker.release_loaded(loaded, &context);
-        (job, entry_bytes)
+        (job, taken_entries)
     });
-    worker.borrow_mut().memory_use_mut().job_entry_bytes += entry_bytes;
     let finished = run(worker, job, turn, context.protocol, None).await;
     unit.with(|worker| {
-        worker.memory_use_mut().job_entry_bytes -= entry_bytes;
+        drop(taken_entries);
         worker.finish_job(&command, context, finished, reports)
     })
 }
@@ -228,8 +228,6 @@ async fn run<N: Node>(
     protocol: Protocol,
     client: Option<Recipient<'_, N>>,
 ) -> Finished {
-    let retaining = Arc::clone(&worker.borrow().memory_use().jobs);
-    worker.borrow().publish_memory_use();
     let is_threaded = !is_simulated(worker).await;
     let (sender, mut parts) = mpsc::channel(if is_threaded { 1 } else { usize::MAX >> 4 });
     let part_bytes = worker.borrow().server().settings().reply_part_bytes();
@@ -244,7 +242,7 @@ async fn run<N: Node>(
     };
     if !is_threaded {
         on_thread();
-    } else if spawn(on_thread, client.is_none().then(|| Arc::clone(&retaining))).is_err()
+    } else if spawn(on_thread).is_err()
         && let Some((job, done)) = lock(&handed).take()
     {
         let _ = done.send(execute(job, protocol, None));
@@ -253,7 +251,7 @@ async fn run<N: Node>(
     let (Some(first), Some(client)) = (parts.recv().await, client) else {
         return finished.await.expect("the job has not panicked");
     };
-    drop((turn, retaining));
+    drop(turn);
     let is_refused = client.reader.is_none();
     let is_wanted = client.send_all(first, parts).await;
     let mut finished = finished.await.expect("the job has not panicked");
@@ -282,14 +280,12 @@ impl<N: Node> Recipient<'_, N> {
     }
 }
 
-/// Has another thread run `work`, which then frees the values that it has deleted and drops
-/// `retaining`.
-fn spawn(work: impl FnOnce() + Send + 'static, retaining: Option<Arc<()>>) -> std::io::Result<()> {
+/// Has another thread run `work`, which then frees the values that it has deleted.
+fn spawn(work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
     let work = || {
         work();
         while garbage::free_some(1 << 20) {}
         epoch::collect();
-        drop(retaining);
     };
     THREADS.run(Box::new(work))
 }

@@ -1,4 +1,4 @@
-//! Enforces `maxmemory` by evicting keys or rejecting writes. [`super::memory_use`] defines which
+//! Enforces `maxmemory` by evicting keys or rejecting writes. [`super::ledger`] defines which
 //! memory counts, [`super::allowance`] when it is added up, and
 //! [`ringfort_core::maintenance::eviction`] selects the keys. With a [tier](crate::tier), both are a
 //! last resort.
@@ -10,7 +10,9 @@ use ringfort_core::keyspace::view::MaxmemoryPolicy;
 use ringfort_core::maintenance::eviction;
 use ringfort_net::clock::monotonic_us;
 use ringfort_resp::error::Error;
+use ringfort_store::thread_dataset_bytes;
 
+use crate::ledger::Ledger;
 use crate::node::Node;
 use crate::worker::Worker;
 
@@ -21,40 +23,45 @@ const EVICTIONS_PER_STEP: usize = 64;
 /// `maxmemory` from growing. They take some tens of milliseconds.
 const CATCH_UP_STEPS_MAX: usize = 1024;
 
-/// The bytes per worker by which the node may exceed `maxmemory` without evicting, as long as
-/// nothing has been written. Commands such as INFO need this memory only while they run.
-const TRANSIENT_BYTES: u64 = 32 << 10;
-
 impl<N: Node> Worker<N> {
     /// Evicts keys if the node is over `maxmemory`. Runs periodically, and after each event loop
-    /// iteration with writes. Returns whether it has reported a new sum to the node.
-    pub(crate) fn evict_if_over_memory(&mut self) -> bool {
+    /// iteration with writes.
+    pub(crate) fn evict_if_over_memory(&mut self) {
         let is_due = std::mem::take(&mut self.cron_mut().eviction_is_due);
         if self.settings().maxmemory == 0 || N::is_data_partial(self) {
-            return false;
+            return;
         }
+        let has_written = self.has_unchecked_writes();
+        self.cron_mut().checked_changes = self.keyspace().stats.dirty;
         if !is_due || !self.spend_allowance() {
-            self.sum_and_evict(is_due || self.cron().allowance.is_used());
+            self.sum_and_evict(is_due || has_written);
         }
-        let accounted = self.cron_mut().unreported_memory.take();
-        accounted.inspect(|accounted| N::on_memory_accounted(self, *accounted)).is_some()
+        if let Some(ledger) = self.cron_mut().unreported_memory.take() {
+            N::on_memory_accounted(self, ledger);
+        }
     }
 
     /// Starts to evict for a changed limit or policy. Call it on one worker, once all have the new
-    /// configuration. Any earlier, keys would also be evicted for the memory of the old one.
+    /// configuration.
     pub fn enforce_maxmemory(&mut self) {
+        self.measure_slow_accounts();
         self.cron_mut().eviction_is_due = true;
         self.evict_if_over_memory();
     }
 
+    /// Whether this worker has changed keys since it last considered evicting in the background.
+    fn has_unchecked_writes(&self) -> bool {
+        self.keyspace().stats.dirty != self.cron().checked_changes
+    }
+
     fn sum_and_evict(&mut self, has_written: bool) {
-        let counted_bytes = self.sum_memory();
+        let ledger = self.read_ledger();
+        let counted_bytes = ledger.counted_bytes();
         let excess = counted_bytes.saturating_sub(self.settings().maxmemory);
         if excess == 0 {
             self.cron_mut().unevicted_bytes = None;
         }
-        let tolerated_bytes =
-            if has_written { 0 } else { TRANSIENT_BYTES * self.server().workers() as u64 };
+        let tolerated_bytes = if has_written { 0 } else { ledger.bytes_of_readers() };
         if excess <= tolerated_bytes || !self.may_evict_early() {
             return self.renew_allowance(counted_bytes, false);
         }
@@ -67,24 +74,30 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    /// Tells the other workers of a large change in this one's memory. Runs before replies are sent.
+    /// Tells the other workers of a large change in this one's keys. Runs before replies are sent.
     #[inline]
     pub(crate) fn renew_outdated_allowance(&mut self) {
         if self.settings().maxmemory > 0
             && self.server().workers() > 1
-            && self.cron().allowance.is_outdated(&self.shared().fill, self.own_bytes())
+            && self.cron().allowance.is_outdated(&self.shared().fill, thread_dataset_bytes())
         {
-            let (counted_bytes, has_written) = (self.sum_memory(), self.cron().allowance.is_used());
+            let counted_bytes = self.sum_memory();
+            let has_written = self.has_unchecked_writes();
             self.cron_mut().eviction_is_due |=
                 has_written && counted_bytes > self.settings().maxmemory;
             self.renew_allowance(counted_bytes, false);
         }
     }
 
-    /// Returns the memory that counts against `maxmemory`, and keeps the details for the node.
+    /// Returns the node's balances, and keeps them for [`Node::on_memory_accounted`].
+    fn read_ledger(&mut self) -> Ledger {
+        let ledger = self.ledger();
+        self.cron_mut().unreported_memory = Some(ledger);
+        ledger
+    }
+
     fn sum_memory(&mut self) -> u64 {
-        let accounted = self.account_memory();
-        self.cron_mut().unreported_memory.insert(accounted).counted_bytes
+        self.read_ledger().counted_bytes()
     }
 
     fn renew_allowance(&mut self, counted_bytes: u64, has_evicted: bool) {
@@ -93,7 +106,8 @@ impl<N: Node> Worker<N> {
             return;
         }
         let limit_bytes = isize::try_from(self.settings().maxmemory).unwrap_or(isize::MAX);
-        let (room_bytes, own) = (limit_bytes - counted_bytes as isize, self.own_bytes());
+        let room_bytes = limit_bytes - counted_bytes as isize;
+        let own = thread_dataset_bytes();
         let (allowance, fill) = self.allowance_and_fill();
         allowance.renew(fill, own, workers, room_bytes, has_evicted);
     }
@@ -104,14 +118,18 @@ impl<N: Node> Worker<N> {
         if self.server().workers() == 1 {
             return false;
         }
-        let own = self.own_bytes();
+        let own = thread_dataset_bytes();
         let (allowance, fill) = self.allowance_and_fill();
         allowance.spend(fill, own).is_some_and(|bytes| bytes == 0 || self.evict_own(bytes))
     }
 
     /// Evicts `bytes` that this worker has added to a full cache. Returns whether it could.
     fn evict_own(&mut self, bytes: usize) -> bool {
-        self.may_evict_early() && !self.is_eviction_held() && self.evict_step(bytes)
+        let key_bytes = thread_dataset_bytes();
+        let has_evicted =
+            self.may_evict_early() && !self.is_eviction_held() && self.evict_step(bytes);
+        self.note_room_made(key_bytes - thread_dataset_bytes());
+        has_evicted
     }
 
     /// Whether to evict although no sum has shown that a command needs the room.
@@ -146,6 +164,31 @@ impl<N: Node> Worker<N> {
             let _ = self.make_room();
         }
         Ok(())
+    }
+
+    /// Like [`Worker::make_room_for`], for a command that needs memory but may only read. No key is
+    /// evicted unless it `may_write`. It fails in the same cases.
+    #[inline]
+    pub(crate) fn make_room_if(
+        &mut self,
+        caller: Caller,
+        may_write: impl FnOnce(&Self) -> bool,
+    ) -> Result<(), Error> {
+        if self.settings().maxmemory == 0 {
+            return Ok(());
+        }
+        let policy = self.keyspace().settings.maxmemory_policy;
+        if caller.is_primary || policy == MaxmemoryPolicy::NoEviction {
+            return self.make_room_for(caller);
+        }
+        if self.spend_allowance() {
+            return Ok(());
+        }
+        // The last two checks are slow, so they are left for a node that is over its limit.
+        if self.is_over_memory() && !may_write(self) && self.has_victims() {
+            return Ok(());
+        }
+        self.make_room_for(caller)
     }
 
     /// Evicts keys to get under `maxmemory`. Fails with OOM if the node is over the limit and
@@ -187,6 +230,7 @@ impl<N: Node> Worker<N> {
             return !self.is_eviction_forbidden();
         }
         let (started_us, slice_us) = (monotonic_us(), self.settings().eviction_slice_us);
+        let key_bytes = thread_dataset_bytes();
         let mut steps = 0;
         let may_write = loop {
             let excess = counted_bytes.saturating_sub(self.settings().maxmemory);
@@ -202,21 +246,28 @@ impl<N: Node> Worker<N> {
                 break true;
             }
             // Aim for half the excess, because a key may free more than its entry, such as its
-            // tracking state.
+            // part of an index.
             let has_evicted = self.evict_step(excess.div_ceil(2) as usize);
             // Sum once per step, because other workers allocate and free meanwhile.
             counted_bytes = self.sum_memory();
             if !has_evicted {
                 break steps > 0
-                    || eviction::has_victims(self.keyspace())
+                    || self.has_victims()
                     || counted_bytes <= self.settings().maxmemory;
             }
             steps += 1;
         };
+        if counted_bytes <= self.settings().maxmemory {
+            self.note_room_made(key_bytes - thread_dataset_bytes());
+        }
         self.renew_allowance(counted_bytes, steps > 0);
         self.server_mut().clock_mut().refresh_wall_clock();
         self.server_mut().note_latency("eviction-cycle", monotonic_us() - started_us);
         may_write
+    }
+
+    fn has_victims(&self) -> bool {
+        eviction::has_victims(self.keyspace())
     }
 
     fn is_eviction_held(&self) -> bool {
@@ -239,8 +290,6 @@ impl<N: Node> Worker<N> {
             N::on_replica_eviction(&worker);
         }
         drop(worker);
-        self.note_evicted(done.map_or(0, |evicted| evicted.bytes));
-        // Events hold copies of the evicted keys, which would count in the next step.
         self.publish_key_events();
         done.is_some()
     }

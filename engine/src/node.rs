@@ -17,7 +17,7 @@ use ringfort_store::{Database, KeyChanges};
 
 use crate::client::Client;
 use crate::execute::Context;
-use crate::memory_use::AccountedMemory;
+use crate::ledger::Ledger;
 use crate::prepare::Prepared;
 use crate::worker::{Connection, Worker};
 
@@ -122,10 +122,13 @@ pub trait Node: Sized + 'static {
     /// Returns the databases that this worker is filling for a load or a slot import.
     fn staged_databases(&mut self) -> impl Iterator<Item = &mut Database>;
 
-    /// Returns the memory of the node's search indexes, which always counts.
+    /// Returns the memory of the node's search indexes.
     fn index_bytes(worker: &Worker<Self>) -> i64;
 
-    /// Returns whether a snapshot is running, or its output is yet to be sent or written.
+    /// Returns the memory of the definitions of search. It takes a step for each index and alias.
+    fn catalog_bytes(worker: &Worker<Self>) -> usize;
+
+    /// Returns whether this worker takes part in a snapshot, or has yet to write the end of one.
     fn holds_snapshot_data(worker: &Worker<Self>) -> bool;
 
     /// Called before a command is routed. Makes the connection wait if the command writes while a
@@ -163,16 +166,13 @@ pub trait Node: Sized + 'static {
     fn on_log_grown(worker: &mut Worker<Self>);
 
     /// Called with the node's memory, whenever background eviction has compared it to `maxmemory`.
-    fn on_memory_accounted(worker: &mut Worker<Self>, memory: AccountedMemory);
+    fn on_memory_accounted(worker: &mut Worker<Self>, ledger: Ledger);
 
     /// Returns this worker's slot map, or `None` if cluster mode is off.
     fn slot_map(worker: &Worker<Self>) -> Option<&Self::SlotMap>;
 
     /// Returns whether this node has given `slot` to another shard, or is in the last step of that.
     fn has_handed_over(worker: &Worker<Self>, slot: Slot) -> bool;
-
-    /// Returns whether slots are being copied to another node.
-    fn is_exporting(worker: &Worker<Self>) -> bool;
 
     /// Called before the worker's pending propagated commands are taken, with their stripes locked.
     fn on_propagated(worker: &mut Worker<Self>);

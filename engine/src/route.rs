@@ -5,7 +5,7 @@ use ringfort_commands::table::spec::KeysHandler;
 use ringfort_commands::table::{Command, Flags, Handler, Needs, NodeCommand, SessionCommand};
 use ringfort_resp::error::Error;
 use ringfort_server::session::ReplyMode;
-use ringfort_server::{ConnectionId, Flow, Role};
+use ringfort_server::{ConnectionId, Flow, Role, Service};
 
 use crate::execute::Attempted;
 use crate::locks::{Locked, all_stripes, end_command};
@@ -31,7 +31,6 @@ impl<N: Node> Worker<N> {
         {
             return flow;
         }
-
         if let Some(flow) = N::before_command(self, index, connection, command, prepared) {
             return flow;
         }
@@ -178,7 +177,8 @@ impl<N: Node> Worker<N> {
             return self.reject(connection, spec, error);
         }
         // Queueing takes memory, whatever the command.
-        if let Err(error) = self.make_room_for(connection.session().caller) {
+        let may_write = |worker: &Self| worker.may_write(command);
+        if let Err(error) = self.make_room_if(connection.session().caller, may_write) {
             return self.reject(connection, spec, error);
         }
         if spec.flags.contains(Flags::PROTECTED)

@@ -119,7 +119,7 @@ impl<N: Node> Service for Worker<N> {
             ServiceEvent::AfterFlush => {
                 self.end_backlog_waits();
                 N::handle(self, event);
-                return self.publish_memory_use();
+                return self.publish_balances();
             }
             ServiceEvent::Sending => self.publish_propagated(),
             ServiceEvent::TrimBuffers => self.trim_buffers(),

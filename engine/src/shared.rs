@@ -12,7 +12,7 @@ use ringfort_server::facts::Fact;
 use crate::admission::Restrictions;
 use crate::allowance::SharedFill;
 use crate::key_wait::KeyWaits;
-use crate::memory_use::PublishedUse;
+use crate::ledger::SharedLedger;
 use crate::pubsub::MessageBacklog;
 use crate::scripts;
 use crate::tier::SharedTier;
@@ -28,7 +28,6 @@ pub struct KeyspaceCounters {
     /// The size of the old values that a snapshot has copied from this worker's stripes and not yet
     /// sent.
     pub handed_over_bytes: AtomicUsize,
-    pub memory: PublishedUse,
 }
 
 pub struct Shared {
@@ -44,12 +43,12 @@ pub struct Shared {
     pub running: Mutex<scripts::Running>,
     /// The peak of the node's allocated memory.
     pub peak_memory_bytes: AtomicI64,
+    pub(crate) ledger: SharedLedger,
     pub(crate) fill: CachePadded<SharedFill>,
     /// Whether some worker is evicting keys in the background.
     pub(crate) is_evicting: CachePadded<AtomicBool>,
     pub(crate) subscriptions: Arc<Directory>,
     pub message_backlog: CachePadded<MessageBacklog>,
-
     /// The memory of the messages from the cluster bus that no worker has published yet.
     pub bus_message_bytes: CachePadded<AtomicUsize>,
     /// The seeds of the key hash, which are the same on every worker.
@@ -81,11 +80,11 @@ impl Shared {
             stateful_libraries: scripts::StatefulLibraries::default(),
             running: Mutex::default(),
             peak_memory_bytes: AtomicI64::new(0),
+            ledger: SharedLedger::new(workers),
             fill: CachePadded::default(),
             is_evicting: CachePadded::default(),
             subscriptions: Arc::new(Directory::new(workers)),
             message_backlog: CachePadded::default(),
-
             bus_message_bytes: CachePadded::default(),
             hash_seeds,
             databases: SharedKeyspace::new(if workers > 1 { databases } else { 0 }),

@@ -76,10 +76,7 @@ impl Locks {
         match self {
             Locks::Stripes(guard, _) => guard.commit(worker, effects, exclusive),
             Locks::Keys(keys) => keys.unlock(worker).commit_unit(effects, exclusive),
-            Locks::Copies(copies) => {
-                worker.commit_unit(effects, exclusive);
-                copies.free(worker);
-            }
+            Locks::Copies(_) => worker.commit_unit(effects, exclusive),
         }
     }
 }

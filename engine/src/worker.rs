@@ -20,7 +20,6 @@ use crate::conflicts::Units;
 use crate::cron::CronState;
 use crate::defrag::DefragSchedule;
 use crate::locks::StripeWaits;
-use crate::memory_use::MemoryUse;
 use crate::node::Node;
 use crate::pubsub::PubSub;
 use crate::scripts::Scripts;
@@ -62,7 +61,6 @@ pub struct Worker<N: Node> {
     queued_work: QueuedWork,
     pubsub: PubSub,
     cron: CronState,
-    memory_use: MemoryUse,
     defrag: DefragSchedule,
     scripts: Scripts,
     tier: Option<Box<WorkerTier>>,
@@ -105,7 +103,6 @@ impl<N: Node> Worker<N> {
             queued_work: QueuedWork::default(),
             pubsub,
             cron: CronState::default(),
-            memory_use: MemoryUse::default(),
             defrag: DefragSchedule::default(),
             scripts: Scripts::default(),
             tier,
@@ -273,16 +270,6 @@ impl<N: Node> Worker<N> {
     #[inline]
     pub(crate) fn cron_mut(&mut self) -> &mut CronState {
         &mut self.cron
-    }
-
-    #[inline]
-    pub fn memory_use(&self) -> &MemoryUse {
-        &self.memory_use
-    }
-
-    #[inline]
-    pub(crate) fn memory_use_mut(&mut self) -> &mut MemoryUse {
-        &mut self.memory_use
     }
 
     #[inline]

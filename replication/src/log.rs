@@ -179,13 +179,6 @@ impl Log {
         self.memory.load(Ordering::Relaxed)
     }
 
-    /// Returns the estimated bytes that the replication log takes from the allocator for its
-    /// blocks' headers and their index.
-    pub fn header_bytes(&self) -> u64 {
-        const PER_BLOCK: u64 = 72;
-        self.memory_bytes() / BLOCK_BYTES * PER_BLOCK
-    }
-
     /// Atomically appends `runs`, pairs of a database number and RESP-encoded commands, to the
     /// replication log. Inserts SELECT wherever the database changes. Returns the new end offset.
     /// `runs` must have only writes. It is iterated twice, first for its size.

@@ -179,7 +179,6 @@ fn store(cx: &mut Cx, args: &Args, operation: Operation, event: &'static str) ->
     let mut found = SetBuilder::new(&hasher, limits);
     let sets = read_all(&mut cx.keys, args.from(2).iter(), operation)?;
     collect(&sets, operation, &hasher, &mut found)?;
-    found.unshare();
     let count = found.view().len();
     let set = (count > 0).then(|| found.finish());
     if store_result(&mut cx.keys, &destination, EventClasses::SET, event, |_| set) {

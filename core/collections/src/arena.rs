@@ -351,14 +351,6 @@ impl Arena {
         LiveRecords { arena: self, page: first.page(), at: first.at() }
     }
 
-    /// Copies the pages and the long payloads that a clone shares.
-    pub(crate) fn unshare(&mut self) {
-        self.pages.iter_mut().for_each(Page::unshare);
-        for number in 0..self.away.len() {
-            self.away[number].to_mut();
-        }
-    }
-
     /// Frees about `budget` of the arena's pages and separately stored payloads, to drop it
     /// incrementally. Returns whether any remain. All records are invalid after the first call.
     pub fn drop_some(&mut self, budget: usize) -> bool {

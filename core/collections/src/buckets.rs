@@ -190,11 +190,6 @@ impl Buckets {
         Buckets { buckets: CopyOnWrite::filled(Bucket::EMPTY, count), bits }
     }
 
-    /// Copies the buckets if a clone shares them.
-    pub(super) fn unshare(&mut self) {
-        self.buckets.to_mut();
-    }
-
     /// The number of buckets in the hash table.
     #[inline]
     pub(super) fn count(&self) -> usize {

@@ -188,11 +188,6 @@ impl HashIndex {
         }
     }
 
-    /// Copies the segments that a clone shares.
-    pub(super) fn unshare(&mut self) {
-        self.segments.iter_mut().for_each(|segment| segment.buckets.unshare());
-    }
-
     /// Frees up to `budget` segments of the hash index, to drop it incrementally. Returns whether
     /// any remain.
     pub(super) fn drop_some(&mut self, budget: usize) -> bool {

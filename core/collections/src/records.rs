@@ -216,12 +216,6 @@ impl<L: Layout> Records<L> {
         RecordsSnapshot::new(self.arena.clone(), self.len())
     }
 
-    /// Copies the memory that a clone shares.
-    pub fn unshare(&mut self) {
-        self.arena.unshare();
-        self.index.unshare();
-    }
-
     /// Frees about `budget` of the collection's allocations, to drop it incrementally. Returns
     /// whether any remain. After the first call, no other method may be used.
     pub fn drop_some(&mut self, budget: usize) -> bool {

@@ -102,11 +102,6 @@ impl Set {
         self.members.hold()
     }
 
-    /// Copies the memory that a clone shares.
-    pub fn unshare(&mut self) {
-        self.members.unshare();
-    }
-
     /// Frees about `budget` of the set's allocations, to drop it incrementally. Returns whether
     /// more remain. See [`Records::drop_some`].
     pub fn drop_some(&mut self, budget: usize) -> bool {
@@ -133,22 +128,6 @@ mod tests {
     use super::*;
 
     fn is_send<T: Send>(_: &T) {}
-
-    #[test]
-    fn an_unshared_clone_has_the_same_members_at_other_addresses() {
-        let hasher = Hasher::new([1, 2, 3, 4]);
-        let mut set = Set::new();
-        for number in 0..2_000 {
-            let width = if number % 100 == 0 { 5_000 } else { 50 };
-            let member = format!("{number:width$}").into_bytes();
-            set.insert(&hasher, hasher.hash(&member), &member);
-        }
-        let mut copy = set.clone();
-        copy.unshare();
-        assert!(copy.iter().eq(set.iter()));
-        assert!(set.iter().all(|member| copy.contains(hasher.hash(member), member)));
-        assert!(copy.iter().zip(set.iter()).all(|(own, other)| own.as_ptr() != other.as_ptr()));
-    }
 
     #[test]
     fn a_set_holds_each_member_once() {

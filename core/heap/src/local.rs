@@ -1,6 +1,6 @@
 //! The allocator's state in each thread: the byte count, the scope and the cache.
 //!
-//! `maxmemory` needs the allocated bytes before every write, so each worker counts in a plain
+//! Every allocation is counted, so each worker counts in a plain
 //! thread-local variable. A block that another thread frees counts negative there, so only the sum
 //! over all threads is meaningful. Threads that are not workers share one atomic counter.
 

@@ -153,7 +153,7 @@ unsafe extern "C" fn allocate(
         return old;
     }
     let old_bytes = if old.is_null() { 0 } else { old_bytes };
-    // Count as the heap does, or its rounding would count against `maxmemory`.
+    // Count as the heap does, so that INFO attributes its rounding to Lua.
     let counted =
         |block: usize, bytes| if bytes == 0 { 0 } else { counted_bytes(block, layout(bytes)) };
     let other_bytes = memory.used_bytes - counted(old.addr(), old_bytes);

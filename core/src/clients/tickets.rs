@@ -8,14 +8,20 @@
 
 use std::collections::HashMap;
 
+use ringfort_store::DatasetCharge;
+
 /// The time after which an unused ticket is dropped, in milliseconds.
 const LIFETIME_MS: i64 = 600_000;
+
+/// The approximate memory of a ticket, apart from its key.
+const TICKET_BYTES: usize = 96;
 
 #[derive(Debug)]
 struct Ticket {
     number: i64,
     /// Unix milliseconds.
     issued_ms: i64,
+    _memory: DatasetCharge,
 }
 
 #[derive(Debug, Default)]
@@ -32,7 +38,8 @@ impl Tickets {
     /// Returns the number of the key's ticket, which is `new_number` if it had none. An existing
     /// ticket stays valid, so that a delayed request for one does not disturb a later attempt.
     pub fn issue(&mut self, database: usize, key: &[u8], new_number: i64, now_ms: i64) -> i64 {
-        let new = Ticket { number: new_number, issued_ms: now_ms };
+        let memory = DatasetCharge::new((TICKET_BYTES + key.len()) as isize);
+        let new = Ticket { number: new_number, issued_ms: now_ms, _memory: memory };
         let ticket = self.by_key.entry((database, key.into())).or_insert(new);
         ticket.issued_ms = now_ms;
         ticket.number

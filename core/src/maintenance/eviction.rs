@@ -135,7 +135,7 @@ pub struct Evictor {
 }
 
 /// The buffer for an evicted key's name is reused up to this many bytes. A larger one is freed
-/// after use, because it would count against `maxmemory`.
+/// after use.
 const KEPT_KEY_BYTES_MAX: usize = 256;
 
 /// An eviction samples this many times `maxmemory-samples` keys. Consecutive keys are cheap to

@@ -16,7 +16,6 @@
 //!
 //! Source: redis.io, "Client-side caching reference".
 
-mod in_flight;
 mod inbox;
 mod names;
 mod notices;
@@ -42,7 +41,6 @@ mod tests;
 use std::any::Any;
 use std::sync::Arc;
 
-pub use in_flight::InFlightBytes;
 pub use inbox::Inbox;
 pub use notices::{BACKLOG_BYTES_MAX, ConnectionAddress, Notices};
 pub use options::{TrackingMode, TrackingOptions, TrackingRequest};
@@ -161,6 +159,11 @@ impl Tracking {
         let (keys, items) = table.keys_and_items();
         let (clients, prefixes) = (trackers.count(), trackers.read().prefixes.len());
         TrackingStats { clients, keys, items, prefixes }
+    }
+
+    /// Returns the memory of the node's tracking table.
+    pub fn table_bytes(&self) -> usize {
+        self.shared.table.memory_bytes()
     }
 }
 

@@ -34,6 +34,10 @@ fn stored_bytes(rest: &[u8]) -> usize {
 }
 
 impl NameBuffer {
+    pub fn memory_bytes(&self) -> usize {
+        self.model.len() + self.bytes.capacity()
+    }
+
     pub fn add(&mut self, name: &[u8]) -> Result<NameOffset, NameBufferFull> {
         if self.bytes.is_empty() {
             self.model = name[..name.len().min(u8::MAX.into())].into();

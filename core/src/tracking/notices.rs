@@ -5,7 +5,6 @@ use std::ops::Range;
 use ringfort_collections::key::same_bytes;
 use ringfort_resp::{Protocol, Reply};
 
-use super::in_flight::InFlightBytes;
 use super::trackers::ReadPermissions;
 
 /// If more than this many bytes are pending in a CLIENT TRACKING client's queue of invalidations or
@@ -59,7 +58,6 @@ pub(super) enum NoticeKind {
 pub struct Notices {
     list: Vec<StoredNotice>,
     names: Vec<u8>,
-    in_flight: InFlightBytes,
 }
 
 #[derive(Debug)]
@@ -142,8 +140,6 @@ impl Notices {
         let start = self.names.len();
         self.names.extend_from_slice(name);
         self.list.push(StoredNotice { kind, name: start..self.names.len(), is_redirected });
-        self.in_flight
-            .set(self.names.capacity() + self.list.capacity() * size_of::<StoredNotice>());
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = Notice<'_>> {

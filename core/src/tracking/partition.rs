@@ -57,6 +57,12 @@ impl TablePartition {
         self.items
     }
 
+    /// Estimates the partition's memory. A key's readers are a sparse bitmap, of which each reader after
+    /// the first is taken to need a byte.
+    pub fn memory_bytes(&self) -> usize {
+        size_of_val(&self.places[..]) + self.names.memory_bytes() + (self.items - self.len)
+    }
+
     #[inline]
     pub fn places(&self) -> &[PartitionCell] {
         &self.places

@@ -133,11 +133,17 @@ impl TrackingTable {
     }
 
     pub fn keys_and_items(&self) -> (usize, usize) {
+        (self.sum_over_parts(TablePartition::len), self.sum_over_parts(TablePartition::items))
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.sum_over_parts(TablePartition::memory_bytes)
+    }
+
+    fn sum_over_parts(&self, figure: impl Fn(&TablePartition) -> usize) -> usize {
         // Most nodes track nothing, and locking every partition would be a tenth of INFO's cost.
         let has_cells = |number: &usize| self.cell_arrays[*number].len.load(Relaxed) > 0;
-        (0..PARTS).filter(has_cells).fold((0, 0), |(keys, items), number| {
-            self.with_part(number, |part| (keys + part.len(), items + part.items()))
-        })
+        (0..PARTS).filter(has_cells).map(|number| self.with_part(number, |part| figure(part))).sum()
     }
 
     pub fn add_to_key_count(&self, keys: isize) {

@@ -30,33 +30,8 @@ pub struct KeyChanges {
     pub is_replaced: bool,
     /// The slots that have received keys in bulk.
     pub merged: Vec<Slot>,
-    pub released: ReleasedBytes,
-}
-
-/// The size of removed values that the observer still shares. They do not count as allocated until
-/// this is dropped, or eviction would continue as if it had freed nothing.
-#[derive(Default)]
-pub struct ReleasedBytes(usize);
-
-impl ReleasedBytes {
-    pub fn add(&mut self, bytes: usize) {
-        ringfort_heap::adjust_count(-(bytes as isize));
-        self.0 += bytes;
-    }
-
-    pub fn get(&self) -> usize {
-        self.0
-    }
-
-    pub fn append(&mut self, mut other: ReleasedBytes) {
-        self.0 += std::mem::take(&mut other.0);
-    }
-}
-
-impl Drop for ReleasedBytes {
-    fn drop(&mut self) {
-        ringfort_heap::adjust_count(self.0 as isize);
-    }
+    /// The size of the removed values, which the observer may be the last to hold.
+    pub released_bytes: usize,
 }
 
 impl KeyChanges {
@@ -69,7 +44,7 @@ impl KeyChanges {
         self.keys.append(&mut other.keys);
         self.is_replaced |= other.is_replaced;
         self.merged.append(&mut other.merged);
-        self.released.append(other.released);
+        self.released_bytes += other.released_bytes;
     }
 
     /// Removes and returns the changes of single keys outside `stripes`.
@@ -95,7 +70,7 @@ impl ChangeFeed {
             self.changes.keys.push(key.into());
         }
         if is_released && !entry.is_cold() {
-            self.changes.released.add(entry.value().outside_bytes());
+            self.changes.released_bytes += entry.value().outside_bytes();
         }
     }
 }

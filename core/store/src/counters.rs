@@ -93,6 +93,30 @@ pub fn swap_thread_dataset_bytes(bytes: isize) -> isize {
     DATASET_BYTES.replace(bytes)
 }
 
+/// Bytes that count towards the size of the dataset until this is dropped, for state of keys that is
+/// outside the databases. A negative charge cancels the count of a private copy of keys.
+#[derive(Debug, Default)]
+pub struct DatasetCharge(isize);
+
+impl DatasetCharge {
+    pub fn new(bytes: isize) -> DatasetCharge {
+        let mut charge = DatasetCharge(0);
+        charge.add(bytes);
+        charge
+    }
+
+    pub fn add(&mut self, bytes: isize) {
+        self.0 += bytes;
+        DATASET_BYTES.set(DATASET_BYTES.get() + bytes);
+    }
+}
+
+impl Drop for DatasetCharge {
+    fn drop(&mut self) {
+        self.add(-self.0);
+    }
+}
+
 /// A per-stripe byte count ([`StripeCounter`]) whose changes also count towards the size of the
 /// dataset ([`thread_dataset_bytes`]).
 #[derive(Debug, Default)]

@@ -748,8 +748,7 @@ impl Database {
         for stripe in self.stripes.own_used() {
             let (data, sums) = self.stripes.get_or_create(stripe);
             if let Some(due_keys) = &mut data.stripe.due_keys {
-                due_keys.own_expiries = Default::default();
-                sums.own_expiries.set(0);
+                due_keys.change(sums, |due| due.own_expiries = Default::default());
             }
         }
     }

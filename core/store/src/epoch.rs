@@ -16,7 +16,7 @@
 //! batches that any thread completed before it began. So busy threads share their scans, and the
 //! cost per batch does not grow with their number.
 //!
-//! Retired memory counts as freed at once, so `maxmemory` does not evict keys for it. A thread
+//! Retired memory counts as freed at once, so `used_memory` follows the data. A thread
 //! normally keeps at most two batches, and more only while another thread is preempted with a
 //! guard.
 //!

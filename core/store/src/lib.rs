@@ -61,8 +61,10 @@ pub mod values;
 
 pub use buckets::HomeBucket;
 pub use capture::{CaptureOptions, SnapshotPart};
-pub use changes::{KeyChanges, KeyFilter, ReleasedBytes};
-pub use counters::{DatabaseTotals, swap_thread_dataset_bytes, thread_dataset_bytes};
+pub use changes::{KeyChanges, KeyFilter};
+pub use counters::{
+    DatabaseTotals, DatasetCharge, swap_thread_dataset_bytes, thread_dataset_bytes,
+};
 pub use database::{Database, Databases, EntryLocation, Expiry, OldAccess, PreviousKeyState};
 pub use detached::DetachedTables;
 pub use entry::{EntryRef, OwnedEntry, PackedMut, ValueMut};

@@ -130,9 +130,8 @@ impl StripeData {
                 .change(was_extended.into(), entry.get().is_extended_stream().into());
             let next_field_now = entry.get().field_deadline();
             if next_field != next_field_now {
-                let field_expiries = &mut due_keys.get_or_insert_default().field_expiries;
-                field_expiries.set(entry.get().key(), next_field_now);
-                sums.field_expiries.set(field_expiries.len());
+                let due = due_keys.get_or_insert_default();
+                due.change(sums, |due| due.field_expiries.set(entry.get().key(), next_field_now));
             }
             let is_earlier = |at: &i64| old_expiry.is_none_or(|old| *at < old);
             (before, entry.get().footprint(), entry.get().expire_at().filter(is_earlier))
@@ -219,10 +218,10 @@ impl StripeData {
         sums.entry_bytes.change(entry.memory_bytes(), 0);
         sums.extended_streams.change(entry.is_extended_stream().into(), 0);
         if let Some(due) = &mut self.stripe.due_keys {
-            due.field_expiries.set(entry.key(), None);
-            sums.field_expiries.set(due.field_expiries.len());
-            due.own_expiries.set(entry.key(), None);
-            sums.own_expiries.set(due.own_expiries.len());
+            due.change(sums, |due| {
+                due.field_expiries.set(entry.key(), None);
+                due.own_expiries.set(entry.key(), None);
+            });
         }
     }
 
@@ -310,9 +309,9 @@ impl StripeData {
         let expire_at =
             if is_own { self.find(key).and_then(|(_, it)| it.expire_at()) } else { None };
         if expire_at.is_some() || self.stripe.due_keys.is_some() {
-            let own_expiries = &mut self.stripe.due_keys.get_or_insert_default().own_expiries;
-            own_expiries.set(key.bytes, expire_at.map(|at| Deadline { at, is_cold: false }));
-            sums.own_expiries.set(own_expiries.len());
+            let deadline = expire_at.map(|at| Deadline { at, is_cold: false });
+            let due = self.stripe.due_keys.get_or_insert_default();
+            due.change(sums, |due| due.own_expiries.set(key.bytes, deadline));
         }
     }
 

@@ -52,6 +52,21 @@ pub(super) struct ExpiryIndexes {
     pub(super) own_expiries: ExpiryIndex,
 }
 
+impl ExpiryIndexes {
+    fn memory_bytes(&self) -> usize {
+        self.field_expiries.memory_bytes() + self.own_expiries.memory_bytes()
+    }
+
+    /// Runs `change`, and updates the stripe's counters for it.
+    pub(super) fn change(&mut self, sums: &StripeCounters, change: impl FnOnce(&mut Self)) {
+        let bytes_before = self.memory_bytes();
+        change(self);
+        sums.table_bytes.change(bytes_before, self.memory_bytes());
+        sums.field_expiries.set(self.field_expiries.len());
+        sums.own_expiries.set(self.own_expiries.len());
+    }
+}
+
 impl StripeTables {
     #[inline]
     pub(super) fn is_per_slot(&self) -> bool {
@@ -169,11 +184,12 @@ impl StripeTables {
         sums.table_bytes.set(self.memory_bytes());
     }
 
-    /// Returns the bytes used by a stripe's hash tables and its active expiry queue, excluding the
-    /// entries.
+    /// Returns the bytes used by a stripe's hash tables, its active expiry queue and its expiry
+    /// indexes, excluding the entries.
     pub(super) fn memory_bytes(&self) -> usize {
         let buckets: usize = self.tables.iter().map(|table| table.counts().table_bytes).sum();
-        size_of_val(&*self.tables) + buckets + self.expiry_queue_bytes()
+        let index_bytes = self.due_keys.as_deref().map_or(0, ExpiryIndexes::memory_bytes);
+        size_of_val(&*self.tables) + buckets + self.expiry_queue_bytes() + index_bytes
     }
 
     pub(super) fn expiry_queue_bytes(&self) -> usize {
@@ -188,9 +204,7 @@ impl StripeTables {
         key: &[u8],
         next: Option<Deadline>,
     ) {
-        let field_expiries = &mut self.due_keys.get_or_insert_default().field_expiries;
-        field_expiries.set(key, next);
-        sums.field_expiries.set(field_expiries.len());
+        self.due_keys.get_or_insert_default().change(sums, |due| due.field_expiries.set(key, next));
     }
 
     /// Visits the entries of a range of slots, given as indexes within the stripe, until `visited`

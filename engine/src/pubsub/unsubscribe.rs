@@ -86,7 +86,7 @@ impl<N: Node> Worker<N> {
         session.subscriptions = 0;
         session.shard_subscriptions = 0;
         session.patterns = 0;
-        session.subscription_bytes = 0;
+        session.registry_bytes = 0;
         session.caller.is_subscriber = false;
     }
 }

@@ -114,6 +114,13 @@ impl Cache {
         ScriptCacheStats { scripts: known.sources.len(), text_bytes, evicted }
     }
 
+    pub fn memory_bytes(&self) -> usize {
+        /// A script's place in the table, and the allocation of its [`Source`].
+        const ENTRY_BYTES: usize = 112;
+        let known = lock(&self.known);
+        known.text_bytes + known.sources.len() * ENTRY_BYTES
+    }
+
     pub fn reset_statistics(&self) {
         lock(&self.known).evicted = 0;
     }

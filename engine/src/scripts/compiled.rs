@@ -203,7 +203,6 @@ impl<N: Node> Worker<N> {
         let machine = compiled.machine();
         let result = work(machine);
         machine.collect_garbage_if_grown();
-        // The remaining garbage must not count against `maxmemory`.
         compiled.bytes = machine.used_bytes();
         result
     }

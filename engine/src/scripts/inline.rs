@@ -3,7 +3,6 @@
 use std::rc::Rc;
 
 use ringfort_commands::table::{Command, Handler};
-
 use ringfort_store::{Fingerprint, KeySet};
 
 use super::run::{Ended, finish};

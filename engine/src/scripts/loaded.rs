@@ -156,31 +156,28 @@ pub struct StatefulLibraries(Mutex<Option<(IdleInterpreter, LoadedLibraries)>>);
 
 impl StatefulLibraries {
     /// Takes the interpreter and its libraries. The caller must stay exclusive until it has
-    /// given them back. Also returns the interpreter's size at that last return, or 0 if it is
-    /// new.
-    pub fn take(&self) -> (Interpreter, LoadedLibraries, usize) {
-        let Some((idle, libraries)) = lock(&self.0).take() else {
-            return (Interpreter::new(REDIS_VERSION), LoadedLibraries::default(), 0);
-        };
-        let interpreter = idle.into_interpreter();
-        let bytes = interpreter.used_bytes();
-        (interpreter, libraries, bytes)
+    /// given them back.
+    pub fn take(&self) -> (Interpreter, LoadedLibraries) {
+        match lock(&self.0).take() {
+            Some((idle, libraries)) => (idle.into_interpreter(), libraries),
+            None => (Interpreter::new(REDIS_VERSION), LoadedLibraries::default()),
+        }
     }
 
     pub fn give_back(&self, interpreter: Interpreter, libraries: LoadedLibraries) {
         *lock(&self.0) = Some((interpreter.into_idle(), libraries));
     }
 
-    /// Frees the interpreter if it is not in use and `all` has none of its libraries. Returns the
-    /// bytes that it had.
-    pub fn free_if_unused(&self, all: &Fact<Functions>) -> usize {
+    /// Frees the interpreter if it is not in use and `all` has none of its libraries.
+    pub fn free_if_unused(&self, all: &Fact<Functions>) {
         let is_unused = |(_, loaded): &mut (IdleInterpreter, LoadedLibraries)| {
             // Read under the mutex, or a library that was loaded just now would seem deleted.
             let all = all.current();
             !loaded.functions.values().any(|function| all.contains(&function.library))
         };
         let unused = lock(&self.0).take_if(is_unused);
-        unused.map_or(0, |(idle, _)| idle.used_bytes())
+        // Freeing it takes long, and must not hold the mutex.
+        drop(unused);
     }
 
     /// Returns the interpreter's memory, or 0 while it is in use.

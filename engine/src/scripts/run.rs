@@ -21,7 +21,7 @@ use ringfort_resp::Reply;
 use ringfort_resp::error::Error;
 use ringfort_server::conditions::until;
 use ringfort_server::tasks::next_iteration;
-use ringfort_server::{ConnectionId, Flow, Role};
+use ringfort_server::{ConnectionId, Flow, Role, Service};
 use ringfort_store::number_set::NumberSet;
 
 use super::host::{Asked, DeferredCommand, Restart, TURN_NS};
@@ -114,7 +114,8 @@ pub fn start<N: Node>(
         Err(error) => return worker.reject(connection, command.spec, error),
     }
     let retry = worker.take_retry();
-    let out_of_memory = worker.make_room_for(connection.session().caller).is_err();
+    let caller = connection.session().caller;
+    let out_of_memory = worker.make_room_if(caller, |worker| worker.may_write(command)).is_err();
     let mut attempt = Attempt::new(which, out_of_memory);
     // On a single worker, locking all stripes costs nothing and spares the script its undo log.
     let is_exclusive = worker.keyspace().lock_set().has_everything();

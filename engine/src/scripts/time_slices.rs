@@ -84,14 +84,7 @@ impl ScriptRun {
 enum Home {
     /// The index among the worker's interpreters.
     Worker(usize),
-    StatefulLibraries(Borrowed),
-}
-
-/// The stateful libraries and their memory accounting, while a worker has their interpreter.
-struct Borrowed {
-    libraries: LoadedLibraries,
-    /// The interpreter's size that the workers' memory accounting includes.
-    counted_bytes: usize,
+    StatefulLibraries(LoadedLibraries),
 }
 
 /// How a time slice of a script ended.
@@ -257,15 +250,14 @@ impl<N: Node> Worker<N> {
         all: &Version<Functions>,
         call: ScriptInvocation,
     ) -> Result<(Interpreter, Home, Option<Arc<LibraryTables>>), Error> {
-        let (mut machine, mut libraries, counted_bytes) = self.shared().stateful_libraries.take();
+        let (mut machine, mut libraries) = self.shared().stateful_libraries.take();
         let function = libraries.function(&mut machine, all.number, all, name);
         let begun = function.map(|function| {
             machine.begin(&function.reference, call);
             function.tables.clone()
         });
-        let mut home = Home::StatefulLibraries(Borrowed { libraries, counted_bytes });
+        let home = Home::StatefulLibraries(libraries);
         let Some(tables) = begun else {
-            self.count_interpreter(&machine, &mut home);
             self.give_back(machine, home);
             return Err(NO_FUNCTION);
         };
@@ -275,8 +267,8 @@ impl<N: Node> Worker<N> {
     fn give_back(&mut self, machine: Interpreter, home: Home) {
         match home {
             Home::Worker(index) => self.scripts_mut().at(index).give_back(machine),
-            Home::StatefulLibraries(it) => {
-                self.shared().stateful_libraries.give_back(machine, it.libraries)
+            Home::StatefulLibraries(libraries) => {
+                self.shared().stateful_libraries.give_back(machine, libraries)
             }
         }
     }
@@ -290,20 +282,13 @@ impl<N: Node> Worker<N> {
     /// Frees the interpreter of the stateful libraries once they have all been deleted. Called
     /// periodically on one worker.
     pub(crate) fn free_deleted_libraries(&mut self) {
-        let bytes = self.shared().stateful_libraries.free_if_unused(&self.shared().functions);
-        self.memory_use_mut().stateful_libraries_bytes -= bytes as isize;
+        self.shared().stateful_libraries.free_if_unused(&self.shared().functions);
     }
 
-    /// Updates the memory of Lua, which does not count against `maxmemory`, after `machine` has
-    /// run.
-    fn count_interpreter(&mut self, machine: &Interpreter, home: &mut Home) {
-        let bytes = machine.used_bytes();
-        match home {
-            Home::Worker(index) => self.scripts_mut().at(*index).bytes = bytes,
-            Home::StatefulLibraries(Borrowed { counted_bytes, .. }) => {
-                let before = std::mem::replace(counted_bytes, bytes);
-                self.memory_use_mut().stateful_libraries_bytes += bytes as isize - before as isize;
-            }
+    /// Updates the memory of Lua for INFO, after `machine` has run.
+    fn count_interpreter(&mut self, machine: &Interpreter, home: &Home) {
+        if let Home::Worker(index) = home {
+            self.scripts_mut().at(*index).bytes = machine.used_bytes();
         }
     }
 

@@ -20,7 +20,7 @@ use ringfort_core::maintenance::demotion::{Demoter, Demotion, Lap};
 use ringfort_net::clock::monotonic_us;
 use ringfort_server::Scheduler;
 use ringfort_server::tasks::{next_iteration, sleep_ms};
-use ringfort_store::Database;
+use ringfort_store::{Database, thread_dataset_bytes};
 use ringfort_tier::Room;
 
 use super::backpressure::MemorySum;
@@ -135,10 +135,11 @@ impl<N: Node> Worker<N> {
         self.tier().is_some_and(WorkerTier::prevents_eviction)
     }
 
-    /// Notes that eviction has made room for `bytes` of new data, which may be movable.
-    pub(crate) fn note_evicted(&mut self, bytes: usize) {
+    /// Notes that eviction has made room for `bytes` of new data, which may be movable. That can end
+    /// eviction until the next lap, so the node must be within its limit.
+    pub(crate) fn note_room_made(&mut self, bytes: isize) {
         if let Some(tier) = self.tier_mut() {
-            tier.demotion.note_added(bytes as u64);
+            tier.demotion.note_added(bytes.max(0) as u64);
         }
     }
 
@@ -150,7 +151,7 @@ impl<N: Node> Worker<N> {
             return false;
         }
         // The snapshot would keep the value's record, while a displaced value needs a new one. Spare
-        // room does not rule that out: during a snapshot, the workers' sums of the memory differ.
+        // room does not rule that out, because writes may take it.
         // Only a script could read the value any number of times while it holds its locks.
         if N::holds_snapshot_data(self) && !caller.is_script {
             return false;
@@ -173,7 +174,7 @@ impl<N: Node> Worker<N> {
     /// because another worker may have allocated them.
     fn growing_bytes(&mut self) -> isize {
         let staged = self.node_mut().staged_databases().map(|database| database.memory_bytes());
-        staged.sum::<usize>() as isize + self.own_bytes().total
+        staged.sum::<usize>() as isize + thread_dataset_bytes()
     }
 
     pub(super) fn demote_if_grown(&mut self) {
@@ -285,7 +286,8 @@ impl<N: Node> Worker<N> {
     fn fixed_bytes(&mut self, lap: Lap) -> u64 {
         if !lap.is_partial && self.node_mut().staged_databases().next().is_some() {
             // The lap lacks what the other workers stage.
-            return self.account_memory().dataset_bytes;
+            let ledger = self.ledger();
+            return ledger.keys + ledger.indexes;
         }
         lap.fixed_bytes as u64 + N::index_bytes(self).max(0) as u64
     }

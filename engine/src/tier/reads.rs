@@ -108,7 +108,7 @@ impl Reads {
         self.reader.borrow_mut().has_work()
     }
 
-    pub(crate) fn buffer_bytes(&self) -> usize {
+    pub fn buffer_bytes(&self) -> usize {
         self.registry.borrow().buffer_bytes
     }
 

@@ -51,8 +51,11 @@ pub fn exec<N: Node>(
     let contents = Contents::of(&transaction.queued);
     // The transaction is all-or-nothing, so check memory once, up front.
     let wants_memory = contents.flags.contains(Flags::DENYOOM);
+    let may_write = |worker: &Worker<N>| {
+        transaction.queued.iter().any(|queued| worker.may_write(&queued.get()))
+    };
     let room = match wants_memory || contents.has_script {
-        true => worker.make_room_for(connection.session().caller),
+        true => worker.make_room_if(connection.session().caller, may_write),
         false => Ok(()),
     };
     if wants_memory && let Err(error) = &room {

@@ -131,8 +131,6 @@ impl Data for NodeData {
         let to = ringfort_resp::slot::owner_of(slot_of(&channel), control.server().workers());
         let publish = move |worker: &mut Worker| {
             worker.publish(kind, &channel, &message, |_| {});
-            drop((channel, message));
-            worker.publish_memory_use();
             worker.shared().bus_message_bytes.fetch_sub(bytes, Relaxed);
         };
         control.send(to, Message::post(publish));

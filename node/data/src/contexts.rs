@@ -155,8 +155,8 @@ impl ringfort_persistence::Host<DataNode> for Worker {
         Worker::memory_bytes(self)
     }
 
-    fn account_memory(&self) {
-        Worker::account_memory(self);
+    fn note_snapshot_point(&self) {
+        Worker::note_snapshot_point(self);
     }
 
     fn note_latency(&mut self, event: &'static str, us: u64) {
@@ -196,6 +196,10 @@ impl ringfort_links::Host<DataNode> for Worker {
 
     fn counted_memory_bytes(&self) -> u64 {
         Worker::counted_memory_bytes(self)
+    }
+
+    fn snapshot_bytes(&self, ledger: &ringfort_engine::Ledger) -> u64 {
+        Worker::snapshot_bytes(self, ledger)
     }
 
     fn note_deposed(&mut self) {

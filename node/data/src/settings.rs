@@ -146,7 +146,7 @@ impl Reconfigure<super::worker::DataNode> for Worker {
         if (has_changed("min-sync-replicas") || has_changed("dir")) && !client.inside {
             step(worker, |_, _| ()).await;
         }
-        // In another task, so that no key is evicted for the memory of this one.
+        // In another task, because a transaction's locks are still held in this one.
         let handle = worker.clone();
         let evict = async move { handle.borrow_mut().enforce_maxmemory() };
         worker.borrow_mut().server_mut().spawn(evict);

@@ -12,7 +12,7 @@ use ringfort_config::Config;
 use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_engine::tier::WorkerTier;
-use ringfort_engine::{AccountedMemory, Context, Prepared, SlotMap};
+use ringfort_engine::{Context, Ledger, Prepared, SlotMap};
 use ringfort_links::synchronous::gate;
 use ringfort_links::{
     PrimaryLink, ReplicaSession, Replication, barrier, buffer_limits, link, publish, requests,
@@ -245,10 +245,13 @@ impl ringfort_engine::Node for DataNode {
         worker.node().search.indexes.memory_bytes()
     }
 
+    fn catalog_bytes(worker: &Worker) -> usize {
+        worker.node().search.indexes.catalog.memory_bytes()
+    }
+
     #[inline]
     fn holds_snapshot_data(worker: &Worker) -> bool {
         worker.node().persistence.snapshot().holds_data()
-            || worker.node().replication.holds_payload()
     }
 
     #[inline]
@@ -304,8 +307,8 @@ impl ringfort_engine::Node for DataNode {
         publish::log_grew(worker);
     }
 
-    fn on_memory_accounted(worker: &mut Worker, memory: AccountedMemory) {
-        buffer_limits::limit_buffers_to_container(worker, memory);
+    fn on_memory_accounted(worker: &mut Worker, ledger: Ledger) {
+        buffer_limits::limit_buffers_to_container(worker, &ledger);
     }
 
     #[inline]
@@ -319,11 +322,6 @@ impl ringfort_engine::Node for DataNode {
         };
         worker.node().migrations.is_handing_over(slot)
             || worker.node().cluster.as_ref().is_some_and(has_left)
-    }
-
-    #[inline]
-    fn is_exporting(worker: &Worker) -> bool {
-        worker.node().migrations.has_exports()
     }
 
     #[inline]

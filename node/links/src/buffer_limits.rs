@@ -7,7 +7,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_config::cgroup;
-use ringfort_engine::AccountedMemory;
+use ringfort_engine::Ledger;
 use ringfort_persistence::snapshot;
 use ringfort_server::holds::Actions;
 
@@ -45,11 +45,14 @@ pub fn snapshot_bytes_for(cx: &impl Context, stage: ReplicaStage, log_bytes: usi
 
 /// Aborts the running snapshot or disconnects lagging replicas if their buffers would exceed
 /// the container's memory limit.
-pub fn limit_buffers_to_container(cx: &mut impl Context, accounted: AccountedMemory) {
+pub fn limit_buffers_to_container(cx: &mut impl Context, ledger: &Ledger) {
     const RETRY_MS: u64 = 20;
-    let AccountedMemory { counted_bytes, retained_bytes, lagging_log_bytes, .. } = accounted;
     let Some(container_bytes) = cgroup::memory_limit() else { return };
-    let (room, now_ms) = (room_bytes(container_bytes, counted_bytes), cx.now().mono_ms());
+    let counted_bytes = ledger.counted_bytes();
+    let retained_bytes = cx.snapshot_bytes(ledger);
+    let lagging_log_bytes = ledger.lagging_log;
+    let room = room_bytes(container_bytes, counted_bytes);
+    let now_ms = cx.now().mono_ms();
     // A node that is over the limit and still runs has swap.
     if retained_bytes + lagging_log_bytes <= room
         || counted_bytes > container_bytes

@@ -103,6 +103,9 @@ pub trait Host<N>: Service {
     /// Returns the memory that counts against `maxmemory`.
     fn counted_memory_bytes(&self) -> u64;
 
+    /// See [`ringfort_engine::Worker::snapshot_bytes`].
+    fn snapshot_bytes(&self, ledger: &ringfort_engine::Ledger) -> u64;
+
     /// Answers the waiting clients, because the node has stopped accepting writes. Commands that had
     /// begun may still be running.
     fn note_deposed(&mut self);
@@ -197,8 +200,6 @@ pub struct Replication {
     barrier: OutputBarrier<barrier::HeldOutput>,
     /// Whether a reader of the log was behind after this worker's last append.
     is_pressured: bool,
-    /// Whether a replica of this worker had unsent snapshot data at the last periodic check.
-    holds_payload: bool,
     /// The indexes of this worker's replica connections that receive the replication log.
     /// `log_end_seen` is the log's end when they were last served.
     readers: Vec<ConnectionId>,
@@ -232,7 +233,6 @@ impl Replication {
             shared,
             barrier: OutputBarrier::default(),
             is_pressured: false,
-            holds_payload: false,
             readers: Vec::new(),
             log_end_seen: 0,
             log_written_to: 0,
@@ -263,13 +263,6 @@ impl Replication {
     /// Returns the log's end after this worker's last append.
     pub fn log_written_to(&self) -> u64 {
         self.log_written_to
-    }
-
-    /// Returns whether a replica has yet to receive snapshot data. A slow one does so long after
-    /// the snapshot has ended.
-    #[inline]
-    pub fn holds_payload(&self) -> bool {
-        self.holds_payload
     }
 }
 

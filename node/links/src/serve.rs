@@ -176,14 +176,13 @@ pub fn watch_replicas(cx: &mut impl Context) {
     let log_end = cx.history().log.end();
     let is_throttling = cx.config().valkey.repl_throttling_enabled;
     let limits = cx.server().settings().output_replica.lowest_bytes().filter(|_| is_throttling);
-    let mut holds_payload = watch_transfers(cx, is_throttling);
+    update_may_throttle(cx, is_throttling);
     for index in replica_connections(cx) {
         let Some(connection) = cx.server_mut().connection(index) else { continue };
         let (heard_ms, is_sending) = (connection.active_ms(), connection.is_sending());
         let Some(session) = connection.kind_mut().replica_mut() else { continue };
         let Some(replica) = session.shared.clone() else { continue };
         replica.pending_bytes.store(session.pending_bytes(log_end), Relaxed);
-        holds_payload |= session.feed().held_payload_bytes() > 0;
         if session.transfer.is_none() {
             let limits = limits.filter(|_| session.feed().sends_log()).map(Limits::for_stream);
             lock(&replica.throttle).set_limits(limits);
@@ -211,15 +210,13 @@ pub fn watch_replicas(cx: &mut impl Context) {
         // This also checks the replica's output buffer limit.
         cx.server_mut().list_dirty(index);
     }
-    cx.replication_mut().holds_payload = holds_payload;
 }
 
-/// Returns whether there is any interleaved sync, and updates whether writes may be throttled.
-fn watch_transfers(cx: &impl Context, is_throttling: bool) -> bool {
+/// Writes may also be throttled during an interleaved sync.
+fn update_may_throttle(cx: &impl Context, is_throttling: bool) {
     let replication = &cx.replication().shared;
     let transfers = lock(&replication.transfers);
     replication.may_throttle.store(is_throttling || !transfers.is_empty(), Relaxed);
-    !transfers.is_empty()
 }
 
 /// Unregisters a replica whose connection is closing. Its interleaved sync is only suspended.

@@ -82,8 +82,8 @@ pub trait Host<N>: Sized {
 
     fn memory_bytes(&self) -> u64;
 
-    /// Publishes this worker's memory use, and adds up the node's for `maxmemory`.
-    fn account_memory(&self);
+    /// Starts to measure the memory of a snapshot that is about to begin.
+    fn note_snapshot_point(&self);
 
     fn note_latency(&mut self, event: &'static str, us: u64);
 

@@ -164,8 +164,6 @@ async fn set<R: Reconfigure<S>, S>(client: &Client<R>, args: &OwnedArgs) -> Resu
     // The limit on clients may be a percentage of `maxmemory`.
     let limits_clients = change.touches("maxmemory-clients") || change.touches("maxmemory");
     put_change(client, &begun, change.config).await;
-    // Free all other memory before the role evicts keys for a lower `maxmemory`.
-    drop(old);
     if limits_clients {
         ringfort_server::enforce_client_limit(&client.worker).await;
     }

@@ -419,7 +419,7 @@ impl Proxy {
     pub(super) fn end_subscriptions(&mut self, connection: &mut Connection) {
         let session = connection.session_mut();
         (session.subscriptions, session.shard_subscriptions) = (0, 0);
-        (session.patterns, session.subscription_bytes) = (0, 0);
+        (session.patterns, session.registry_bytes) = (0, 0);
         for (kind, names) in self.subscriptions.listeners.forget(connection.subscriber()) {
             names.iter().for_each(|name| self.release_name(kind, name));
         }

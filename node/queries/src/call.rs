@@ -1,10 +1,8 @@
 //! One `FT.*` command: its permissions, the thread that it runs on, and when it ends.
 
-use std::cell::Cell;
 use std::collections::HashSet;
 use std::pin::pin;
-use std::rc::Rc;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use futures_util::future::{Either, select};
 use ringfort_commands::table::spec::KeyFlags;
@@ -47,12 +45,6 @@ pub struct Call<'a, R: Role> {
     pub args: Arc<OwnedArgs>,
     pub defaults: Defaults,
     pub budget: Budget,
-    /// While this has a further strong reference, the values that a running query keeps after their
-    /// keys have changed do not count against `maxmemory`. Eviction could not free them.
-    pub retention: Weak<()>,
-    /// That reference, from the query's first step on a thread until its end. Between two steps it
-    /// still has its rows.
-    retained: Rc<Cell<Option<Arc<()>>>>,
     /// The index that the query reads. It ends when that is dropped.
     pub index: Option<Arc<Index>>,
     /// Whether SCRIPT KILL has hit the script that runs the command.
@@ -69,8 +61,6 @@ impl<R: Role> Clone for Call<'_, R> {
         Call {
             args: Arc::clone(&self.args),
             budget: self.budget.clone(),
-            retention: self.retention.clone(),
-            retained: Rc::clone(&self.retained),
             index: self.index.clone(),
             memory: Arc::clone(&self.memory),
             ..*self
@@ -95,8 +85,6 @@ impl<'a, R: Role> Call<'a, R> {
             args: Arc::new(args.clone()),
             defaults,
             budget: Budget::new(monotonic_us).with_timeout(defaults.timeout_ms),
-            retention: Weak::new(),
-            retained: Rc::default(),
             index: None,
             is_script_killed: |_| false,
             memory_limit: |_| None,
@@ -205,7 +193,6 @@ impl<'a, R: Role> Call<'a, R> {
         &self,
         work: impl FnOnce(&mut Budget) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        self.retained.set(self.retention.upgrade());
         self.update_memory_limit();
         let supervision = Supervision::new(Charge::new(&self.memory));
         let of_thread = Arc::clone(&supervision);

@@ -169,7 +169,7 @@ impl Service for Sentinel {
             }
             ServiceEvent::SessionEnded(connection) => {
                 let session = connection.session_mut();
-                (session.subscriptions, session.patterns, session.subscription_bytes) = (0, 0, 0);
+                (session.subscriptions, session.patterns, session.registry_bytes) = (0, 0, 0);
                 self.subscribers.forget(connection.subscriber());
             }
             _ => {}

@@ -150,7 +150,11 @@ fn clients_that_a_worker_refers_to_keep_working() {
 fn moves_lose_nothing_in_a_full_cache_with_snapshots_and_a_replica() {
     let primary = shuffling(Server::Ours(4).start().option("--maxmemory-policy", "allkeys-lru"));
     assert_eq!(primary.connect().run("DEBUG POPULATE 8000 key 1000"), Reply::ok());
-    config_set(&primary, "maxmemory", &(number(&primary, "used_memory") - (2 << 20)).to_string());
+    config_set(
+        &primary,
+        "maxmemory",
+        &(number(&primary, "mem_counted_for_evict") - (2 << 20)).to_string(),
+    );
     let writers = [1, 2, 3].map(|seed| Writer::start(&primary, seed));
     let replica = replica_of(&primary, Server::Ours(2));
     let save = |client: &mut Client| drop(client.run("SAVE"));

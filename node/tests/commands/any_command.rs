@@ -6,135 +6,19 @@
 //! and in a full cache during a snapshot.
 
 use crate::common::cluster::{cluster, id};
+use crate::common::documented_commands::{Known, Values, known_commands};
 use crate::common::replication::{
     Server, assert_same_data, config_set, info_number_with, number, replica_of,
 };
 use crate::common::scaled;
 use crate::common::{Client, Node, Random, Reply};
 
-/// The commands that the random command test never sends, because they stop the node, close the
-/// connection, change the role, or block indefinitely.
-const NOT_TRIED: &[&str] = &[
-    "shutdown",
-    "debug",
-    "quit",
-    "monitor",
-    "psync",
-    "sync",
-    "replicaof",
-    "slaveof",
-    "failover",
-    "auth",
-    "hello",
-    "wait",
-    "waitaof",
-    "client|kill",
-    "client|pause",
-    "client|reply",
-    "client|unblock",
-    "config|set",
-    "config|rewrite",
-    "cluster|reset",
-    "cluster|forget",
-    "cluster|replicate",
-    "cluster|failover",
-    "cluster|delslots",
-    "cluster|delslotsrange",
-    "cluster|flushslots",
-    "cluster|meet",
-    "cluster|set-config-epoch",
-    "cluster|bumpepoch",
-    "subscribe",
-    "psubscribe",
-    "ssubscribe",
-    "save",
-    "bgsave",
-    "replconf",
-    "script|debug",
-    "client|no-evict",
-    "migrate",
-];
-
-/// A command's name and its argument specifications from COMMAND DOCS.
-struct Known {
-    words: Vec<String>,
-    arguments: Vec<Reply>,
-}
-
-fn known_commands(client: &mut Client) -> Vec<Known> {
-    let mut known = Vec::new();
-    for (name, docs) in client.run("COMMAND DOCS").pairs() {
-        add(&mut known, &name.text(), &docs);
-    }
-    assert!(known.len() > 200, "COMMAND DOCS has {} commands", known.len());
-    known
-}
-
-fn add(known: &mut Vec<Known>, name: &str, docs: &Reply) {
-    let field = |wanted: &str| {
-        docs.pairs().into_iter().find(|(key, _)| key.text() == wanted).map(|(_, value)| value)
-    };
-    let subcommands = field("subcommands").map(|all| all.pairs()).unwrap_or_default();
-    subcommands.iter().for_each(|(name, docs)| add(known, &name.text(), docs));
-    if subcommands.is_empty() && !NOT_TRIED.contains(&name) {
-        let arguments = field("arguments").map(|all| all.members().to_vec()).unwrap_or_default();
-        known.push(Known { words: name.split('|').map(str::to_owned).collect(), arguments });
-    }
-}
-
-/// Appends random values for `argument`, a specification from COMMAND DOCS, to the command `words`.
-/// `keys` carries the count from a `numkeys` argument to the next key argument.
-fn write(random: &mut Random, argument: &Reply, keys: &mut usize, words: &mut Vec<String>) {
-    let pairs = argument.pairs();
-    let field = |wanted: &str| {
-        pairs.iter().find(|(key, _)| key.text() == wanted).map(|(_, value)| value.clone())
-    };
-    let flags = field("flags").map(|flags| flags.texts()).unwrap_or_default();
-    let has = |flag: &str| flags.iter().any(|it| it == flag);
-    if has("optional") && random.one_in(2) {
-        return;
-    }
-    let (name, kind) = (field("name").unwrap().text(), field("type").unwrap().text());
-    if let Some(token) = field("token") {
-        words.push(token.text());
-    }
-    let mut times = if has("multiple") { 1 + random.below(3) } else { 1 };
-    if kind == "key" && *keys > 0 {
-        times = std::mem::take(keys);
-    }
-    for _ in 0..times {
-        let children = || field("arguments").unwrap().members().to_vec();
-        match &*kind {
-            // A few keys: in a migrating slot, in a stable slot, and in another slot.
-            "key" => {
-                words.push((*random.pick(&["{b}1", "{b}2", "{b}3", "{c}1", "{c}2", "x"])).into())
-            }
-            "integer" if name == "numkeys" => {
-                *keys = 1 + random.below(2);
-                words.push(keys.to_string());
-            }
-            // XREAD would block forever with 0.
-            "integer" if name == "milliseconds" => words.push("1".into()),
-            "integer" => words.push(random.below(3).to_string()),
-            "double" => words.push("0.01".into()),
-            "unix-time" => words.push("4000000000".into()),
-            "pattern" => words.push("*".into()),
-            "pure-token" => {}
-            "oneof" => {
-                let one = random.pick(&children()).clone();
-                write(random, &one, keys, words);
-            }
-            "block" => children().iter().for_each(|child| write(random, child, keys, words)),
-            _ => words.push((*random.pick(&["a", "1", "0-1", "$", "-", "+", "(1", "[a"])).into()),
-        }
-    }
-}
+/// A few keys: in a migrating slot, in a stable slot, and in another slot.
+const VALUES: Values =
+    Values { keys: &["{b}1", "{b}2", "{b}3", "{c}1", "{c}2", "x"], integers: &["0", "1", "2"] };
 
 fn command(random: &mut Random, known: &[Known]) -> Vec<String> {
-    let known = random.pick(known);
-    let (mut words, mut keys) = (known.words.clone(), 0);
-    known.arguments.iter().for_each(|argument| write(random, argument, &mut keys, &mut words));
-    words
+    random.pick(known).generate(random, VALUES)
 }
 
 /// Sends random commands to the nodes and asserts that each gets a reply and that no node crashes.
@@ -231,7 +115,11 @@ fn no_command_crashes_a_full_cache_during_a_snapshot() {
         let node = start.option("--rdb-key-save-delay", "2000").node();
         let replica = replica_of(&node, Server::Ours(2));
         config_set(&node, "maxmemory-policy", "allkeys-lru");
-        config_set(&node, "maxmemory", &(number(&node, "used_memory") + (2 << 20)).to_string());
+        config_set(
+            &node,
+            "maxmemory",
+            &(number(&node, "mem_counted_for_evict") + (2 << 20)).to_string(),
+        );
         let (mut steps, mut evicting, mut saving, mut evicted) = (0, 0, 0, 0);
         let client = &mut node.connect();
         try_commands_with(&[&node], &mut || {

@@ -117,7 +117,10 @@ fn background_work_reaches_a_stripe_that_is_never_free() {
         client.run("DEBUG POPULATE 1000 {hot}kept 100");
         let fill = "for n = 1, 400 do redis.call('SET', n, string.rep('v', 10000), 'EX', 1000) end";
         client.call(&["EVAL", fill, "0"]);
-        client.run(&format!("CONFIG SET maxmemory {}", number(&node, "used_memory") - 1_000_000));
+        client.run(&format!(
+            "CONFIG SET maxmemory {}",
+            number(&node, "mem_counted_for_evict") - 1_000_000
+        ));
         let load = |_| vec![line(&["EVAL", SLOW_SCRIPT, "1", "{hot}counter"]); 2];
         let mut replica = None;
         under_load(&node, load, || {

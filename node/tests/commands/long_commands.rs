@@ -387,7 +387,11 @@ fn the_temporary_memory_of_a_long_command_evicts_nothing() {
         let node = Start::ringfort(workers).option("--maxmemory-policy", "allkeys-lru").node();
         let (mut sorter, mut writer) = (node.connect(), node.connect());
         fill(&mut writer, "RPUSH list", 300_000, |n| format!("element{n}"));
-        config_set(&node, "maxmemory", &(number(&node, "used_memory") + (2 << 20)).to_string());
+        config_set(
+            &node,
+            "maxmemory",
+            &(number(&node, "mem_counted_for_evict") + (2 << 20)).to_string(),
+        );
         sorter.send_command(&["SORT_RO", "list", "ALPHA", "LIMIT", "0", "1"]);
         let sorted = eventually("the list is sorted", || {
             assert_eq!(writer.run("SET key value"), Reply::ok());

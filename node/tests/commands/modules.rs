@@ -100,7 +100,7 @@ fn a_script_that_is_run_again_with_more_keys_changes_each_value_once() {
 fn documents_count_towards_maxmemory_and_are_freed() {
     let node = Node::ringfort(4);
     let mut client = node.connect();
-    let empty = number(&node, "used_memory");
+    let empty = number(&node, "mem_counted_for_evict");
     config_set(&node, "maxmemory-policy", "allkeys-lru");
     config_set(&node, "maxmemory", &(empty + (8 << 20)).to_string());
     let document = rows(4000);
@@ -113,7 +113,7 @@ fn documents_count_towards_maxmemory_and_are_freed() {
     assert!((document.len() / 2..document.len()).contains(&(bytes as usize)), "{bytes}");
     run(&mut client, "FLUSHALL");
     eventually("the memory is freed", || {
-        (number(&node, "used_memory") < empty + (3 << 20)).then_some(())
+        (number(&node, "mem_counted_for_evict") < empty + (3 << 20)).then_some(())
     });
 }
 
@@ -139,7 +139,11 @@ fn values_that_are_evicted_during_snapshots_leave_a_replica_and_the_aof_equal() 
         assert!(!replies.members().iter().any(Reply::is_error), "{replies}");
     };
     config_set(&primary, "maxmemory-policy", "allkeys-random");
-    config_set(&primary, "maxmemory", &(number(&primary, "used_memory") + (12 << 20)).to_string());
+    config_set(
+        &primary,
+        "maxmemory",
+        &(number(&primary, "mem_counted_for_evict") + (12 << 20)).to_string(),
+    );
     let mut rounds = 0..;
     while number(&primary, "evicted_keys") == 0 {
         write(&mut client, rounds.next().unwrap());

@@ -61,7 +61,8 @@ fn lowering_maxmemory_evicts_on_every_worker() {
     let commands: Vec<Vec<String>> =
         (0..2000).map(|number| vec!["SET".into(), format!("k{number}"), value.clone()]).collect();
     assert!(client.pipeline(&commands).iter().all(|reply| *reply == Reply::ok()));
-    let used = |client: &mut Client| info_field(client, "used_memory").parse::<i64>().unwrap();
+    let used =
+        |client: &mut Client| info_field(client, "mem_counted_for_evict").parse::<i64>().unwrap();
     let limit = used(&mut client) - 10_000_000;
     assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", &limit.to_string()]), Reply::ok());
     eventually("memory is below its limit", || (used(&mut client) <= limit).then_some(()));

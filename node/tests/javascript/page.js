@@ -53,7 +53,7 @@ const scenes = {
     await shows(page, '#cores tr', /^0[1-9]\d* %/);
     await shows(page, '#cores tr', /^1[1-9]\d* %/);
     await shows(page, '#latency tr', /^set[\d,.]+ [µm]s[\d,.]+ [µm]s/);
-    await shows(page, '#memory tr', /^keys and values[\d.]+ [KM]iB/);
+    await shows(page, '#memory tr', /^keys[\d.]+ [KM]iB/);
     await shows(page, '#replication tr', `${address(ports[1])}online`);
     await client.call('debug', 'sleep', '0.02');
     await client.save();

@@ -1,12 +1,12 @@
 //! A full cache's resident memory, and how many keys it keeps while snapshots or lazy freeing
 //! retain removed values.
 
-use super::used_memory;
 use crate::common::append_only::wait_for_info;
 use crate::common::cgroup::MemoryLimit;
+use crate::common::ledger::{account, counted_bytes, leave_room};
 use crate::common::replication::{
-    Server, Stopped, assert_same_data, begin_stalled_sync, config_set, follow, number, syncs,
-    wait_for_link,
+    Server, Stopped, assert_same_data, begin_stalled_sync, config_set, follow, info_number_with,
+    number, syncs, wait_for_link,
 };
 use crate::common::{Client, Node, Random, Reply, Start, eventually};
 
@@ -55,62 +55,30 @@ fn key_count(client: &mut Client) -> i64 {
     client.run("DBSIZE").integer()
 }
 
-/// Lowers `maxmemory` to `bytes` below the used memory, and returns how many keys that evicts.
-fn evict_by_lower_limit(client: &mut Client, bytes: u64) -> i64 {
-    // With this tenacity, eviction ends before its worker runs the next command.
-    assert_eq!(client.run("CONFIG SET maxmemory-eviction-tenacity 100"), Reply::ok());
-    let keys_before = key_count(client);
-    let limit = used_memory(client) - bytes;
-    assert_eq!(client.run(&format!("CONFIG SET maxmemory {limit}")), Reply::ok());
-    // Not INFO: if it ran during the eviction, more keys would go for its memory.
-    eventually("keys are evicted", || Some(keys_before - key_count(client)).filter(|it| *it > 0))
-}
-
-/// Regression: each worker began to evict while the others still had the old configuration.
+/// Regression: keys were also evicted for the memory of CONFIG SET and INFO.
 #[test]
-fn a_lower_limit_evicts_nothing_for_the_old_configuration() {
-    let node = cache(4, 0).node();
+fn a_lower_limit_evicts_only_the_excess() {
+    const EXCESS_BYTES: i64 = 100_000;
+    // With this tenacity, eviction ends before its worker runs the next command.
+    let node = cache(4, 0).option("--maxmemory-eviction-tenacity", "100").node();
     let mut client = node.connect();
     write_strings(&mut client, "key", 1_000, 400_000);
-    // The first rounds also make room for state that eviction and INFO allocate once.
-    let evicted = [(); 5].map(|()| evict_by_lower_limit(&mut client, 40_000));
-    assert!(evicted.iter().any(|keys| (35..=40).contains(keys)), "evicted keys: {evicted:?}");
-}
+    // Otherwise the client buffers would change when they are trimmed.
+    assert_eq!(client.run("DEBUG PAUSE-CRON 1"), Reply::ok());
+    assert_eq!(client.run("MEMORY PURGE"), Reply::ok());
+    let key_bytes = account(&mut client, "keys");
+    let limit = info_number_with(&mut client, "mem_counted_for_evict") - EXCESS_BYTES;
+    assert_eq!(client.run(&format!("CONFIG SET maxmemory {limit}")), Reply::ok());
+    let freed_bytes = key_bytes - account(&mut client, "keys");
+    // A connection's reply buffer and input are the only other memory that changes.
+    assert!(freed_bytes.abs_diff(EXCESS_BYTES) < 10_000, "{freed_bytes} bytes were evicted");
 
-/// Fills the cache, and asserts that polling INFO then evicts nothing.
-#[track_caller]
-fn check_info_on_full_cache(client: &mut Client) {
-    write_strings(client, "key", 1_000, 400_000);
-    evict_by_lower_limit(client, 40_000);
-    let keys_before = key_count(client);
+    assert_eq!(client.run("DEBUG PAUSE-CRON 0"), Reply::ok());
+    let keys_before = key_count(&mut client);
     for _ in 0..200 {
         assert!(client.run("INFO everything").text().contains("cmdstat_set"));
     }
-    assert_eq!(key_count(client), keys_before);
-}
-
-/// Regression: INFO copied each worker's counters of all commands, used or not.
-#[test]
-fn info_evicts_nothing_from_a_full_cache() {
-    let node = cache(4, 0).option("--hz", "500").node();
-    check_info_on_full_cache(&mut node.connect());
-}
-
-/// Regression: INFO needs the memory of only one set of counters, however many workers use them.
-#[test]
-fn info_evicts_nothing_when_each_worker_has_run_many_commands() {
-    // Four copies of their histograms exceed the memory that is tolerated for running commands.
-    const READS: &str = "GET STRLEN EXISTS TYPE TTL PTTL EXPIRETIME PEXPIRETIME DUMP TOUCH MGET \
-        BITCOUNT PFCOUNT LLEN HLEN HKEYS HVALS HGETALL SCARD SMEMBERS SRANDMEMBER ZCARD XLEN \
-        SUNION";
-    let node = cache(4, 0).option("--hz", "500").node();
-    // New connections go to the worker that has the fewest.
-    let mut clients = [(); 4].map(|()| node.connect());
-    let reads: Vec<_> = READS.split(' ').map(|name| vec![name, "missing"]).collect();
-    for client in &mut clients {
-        assert!(!client.pipeline(&reads).iter().any(Reply::is_error));
-    }
-    check_info_on_full_cache(&mut clients[0]);
+    assert_eq!(key_count(&mut client), keys_before);
 }
 
 /// Regression: memory that one worker frees must be reused by the others, and size classes must not
@@ -265,11 +233,7 @@ fn evicting_a_large_collection_evicts_nothing_else() {
         assert_eq!(client.run("EXPIRE big 100"), Reply::Integer(1));
         write_all(&mut client, &[b"SET", &element, b"EX", b"10000"], keys("small", 20));
         config_set(&node, "maxmemory-samples", "64");
-        config_set(
-            &node,
-            "maxmemory",
-            &(number(&node, "used_memory") as u64 - 10 * MB).to_string(),
-        );
+        leave_room(&node, -10 * (MB as i64));
         assert_eq!(client.run("SET next write"), Reply::ok());
         eventually("the list is evicted", || {
             (client.run("EXISTS big") == Reply::Integer(0)).then_some(())
@@ -314,7 +278,7 @@ fn invalidations_of_evicted_keys_evict_no_more_keys() {
         }
         // Spare buffers may be freed in the meantime, so the limit may have to be lowered again.
         eventually("keys are evicted", || {
-            config_set(&node, "maxmemory", &(number(&node, "used_memory") - 40_000).to_string());
+            leave_room(&node, -40_000);
             (number(&node, "evicted_keys") > 0).then_some(())
         });
         trackers.iter_mut().for_each(|tracker| drop(tracker.read()));
@@ -380,8 +344,7 @@ fn evicting_long_keys_frees_their_memory_at_once() {
         let names = keys("", 400).map(|key| key + &"x".repeat(KEY_BYTES));
         write_all(&mut client, &[b"SET", b"v"], names);
         assert_eq!(client.run("MEMORY PURGE"), Reply::ok());
-        let limit = number(&node, "used_memory") as usize - 40 * KEY_BYTES;
-        config_set(&node, "maxmemory", &limit.to_string());
+        leave_room(&node, -40 * (KEY_BYTES as i64));
         assert_eq!(client.run("SET next write"), Reply::ok());
         let evicted = number(&node, "evicted_keys");
         assert!((30..50).contains(&evicted), "{evicted} keys were evicted");
@@ -483,7 +446,7 @@ fn disable_thp_turns_huge_pages_off() {
 /// Regression: a union must count in full against `maxmemory`, even if it nearly equals an operand.
 /// It needs that much after a restart.
 #[test]
-fn a_stored_union_shares_no_memory_with_its_operands() {
+fn a_stored_union_counts_in_full() {
     let node = Node::ringfort(4);
     let mut client = node.connect();
     let mut add = vec!["SADD".to_owned(), "large".to_owned()];
@@ -491,7 +454,7 @@ fn a_stored_union_shares_no_memory_with_its_operands() {
     client.call(&add);
     client.run("SADD small x");
     let set_bytes = client.run("MEMORY USAGE large").integer();
-    let used_bytes = || node.info("used_memory").parse::<i64>().unwrap();
+    let used_bytes = || counted_bytes(&node);
     let before_bytes = used_bytes();
     for number in 0..10 {
         assert_eq!(

@@ -190,13 +190,13 @@ fn a_watched_key_that_expires_fails_the_transaction() {
 
 /// Sets `maxmemory` to the current usage plus `extra` bytes, and returns the limit.
 fn limit_memory(client: &mut Client, extra: i64) -> i64 {
-    let limit = used_memory(client) + extra;
+    let limit = counted_memory(client) + extra;
     assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", &limit.to_string()]), Reply::ok());
     limit
 }
 
-fn used_memory(client: &mut Client) -> i64 {
-    info_field(client, "used_memory").parse().unwrap()
+fn counted_memory(client: &mut Client) -> i64 {
+    info_field(client, "mem_counted_for_evict").parse().unwrap()
 }
 
 fn evicted_keys(client: &mut Client) -> i64 {
@@ -253,7 +253,7 @@ fn without_eviction_writes_are_refused() {
             (1500..4200).contains(&worked),
             "{worked} values of 1 KB fit in 4 MiB with {workers} workers"
         );
-        assert!(used_memory(&mut client) < limit + MEGABYTE / 2);
+        assert!(counted_memory(&mut client) < limit + MEGABYTE / 2);
         assert_eq!(evicted_keys(&mut client), 0);
         // Set the limit well below current usage, so that even small writes fail.
         assert_eq!(client.run("CONFIG SET maxmemory 100kb"), Reply::ok());
@@ -324,7 +324,7 @@ fn check_policy(policy: &str) {
                 1000,
                 "{policy}"
             );
-            let used = used_memory(&mut client);
+            let used = counted_memory(&mut client);
             assert!(
                 used < limit + MEGABYTE / 2,
                 "{policy}, {workers} workers: {used} used of {limit}"
@@ -351,7 +351,7 @@ fn check_policy(policy: &str) {
         } else {
             assert_eq!(fill(&mut client, "more", 0..6000, &[]), 6000, "{policy}");
         }
-        let used = used_memory(&mut client);
+        let used = counted_memory(&mut client);
         assert!(used < limit + MEGABYTE / 2, "{policy}, {workers} workers: {used} used of {limit}");
     }
 }

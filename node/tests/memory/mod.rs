@@ -5,6 +5,7 @@ mod bounds;
 mod cache;
 mod cache_memory;
 mod expiry_and_eviction;
+mod ledger;
 mod many_databases;
 mod maxmemory_percent;
 mod overhead;

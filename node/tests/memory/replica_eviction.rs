@@ -26,7 +26,7 @@ fn linked(start: Start, primary: &Node) -> Node {
 /// Sets the replica's `maxmemory` to its current usage plus a quarter of the data that [`fill`]
 /// writes, and returns that limit in bytes.
 fn limit(replica: &Node) -> i64 {
-    let bytes = number(replica, "used_memory") + KEYS * VALUE_BYTES / 4;
+    let bytes = number(replica, "mem_counted_for_evict") + KEYS * VALUE_BYTES / 4;
     config_set(replica, "maxmemory", &bytes.to_string());
     bytes
 }

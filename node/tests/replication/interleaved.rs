@@ -223,7 +223,7 @@ fn a_sync_completes_across_swapdb() {
 fn a_sync_completes_while_the_primary_evicts() {
     let (primary, mut data) = filled(Server::Ours(4).start(), 60 * MB);
     config_set(&primary, "maxmemory-policy", "allkeys-random");
-    config_set(&primary, "maxmemory", &primary.info("used_memory"));
+    config_set(&primary, "maxmemory", &primary.info("mem_counted_for_evict"));
     let (replica, relay) = stalled_replica(Server::Ours(4).start(), &primary, MB);
     data.keys *= 10;
     (0..60).for_each(|_| data.write_some(&mut primary.connect(), &["SET"], MB / 2));

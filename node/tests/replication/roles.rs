@@ -340,7 +340,7 @@ fn client_limits_do_not_apply_to_the_primary_link() {
 fn slow_replica_does_not_count_against_maxmemory() {
     let primary = Server::Ours(2).node();
     let replica = replica_of(&primary, Server::Ours(1));
-    let limit = number(&primary, "used_memory") + (10 << 20);
+    let limit = number(&primary, "mem_counted_for_evict") + (10 << 20);
     config_set(&primary, "maxmemory", &limit.to_string());
     let _stopped = Stopped::stop(&replica);
     let (mut client, value) = (primary.connect(), vec![b'v'; 100_000]);

@@ -8,7 +8,7 @@ const WORKERS: [usize; 2] = [1, 4];
 /// Sets the node's eviction `policy`, and its `maxmemory` to 3 MB more than it currently uses.
 fn limit(node: &Node, policy: &str) {
     config_set(node, "maxmemory-policy", policy);
-    config_set(node, "maxmemory", &(number(node, "used_memory") + (3 << 20)).to_string());
+    config_set(node, "maxmemory", &(number(node, "mem_counted_for_evict") + (3 << 20)).to_string());
 }
 
 fn fill_to_limit(node: &Node) -> Client {

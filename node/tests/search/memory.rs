@@ -3,6 +3,7 @@
 use super::{count, run};
 use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::cluster::cluster;
+use crate::common::ledger::{counted_bytes, leave_room};
 use crate::common::proxy::{proxy_for_cluster, proxy_for_servers};
 use crate::common::replication::{Server, Stopped, config_set, number};
 use crate::common::{Client, Node, Reply, eventually, field_in};
@@ -26,12 +27,12 @@ fn write_texts(client: &mut Client, numbers: std::ops::Range<u64>, vocabulary: u
     }
 }
 
-/// Returns the memory that is in use once the index has caught up and eviction has ended.
+/// Returns the memory that counts against the limit once the index has caught up and eviction has ended.
 fn settled_bytes(node: &Node, client: &mut Client) -> i64 {
     let mut before = 0;
     eventually("the memory use settles", || {
         count(client, "*");
-        let used = number(node, "used_memory");
+        let used = counted_bytes(node);
         let limit = number(node, "maxmemory");
         let is_steady = std::mem::replace(&mut before, used).abs_diff(used) < 32 << 10;
         (is_steady && (limit == 0 || used < limit + (256 << 10))).then_some(used)
@@ -95,7 +96,7 @@ fn eviction_keeps_about_as_many_documents_as_fit() {
         check(&mut client, "a pipelined load");
         run(&mut client, "FT.DROPINDEX i");
         eventually("the index is freed", || {
-            (number(&node, "used_memory") < empty + (limit - empty) / 2).then_some(())
+            (counted_bytes(&node) < empty + (limit - empty) / 2).then_some(())
         });
         write_texts(&mut client, 2 * documents..3 * documents, vocabulary);
         run(&mut client, TEXT_INDEX);
@@ -189,9 +190,14 @@ fn fill_cache(node: &Node, documents: u64) {
     let mut client = node.connect();
     run(&mut client, "FT.CREATE i PREFIX 1 d: SCHEMA g TAG");
     write_texts(&mut client, 0..documents, 1 << 30);
-    let used = settled_bytes(node, &mut client);
+    fill_to_limit(node, &mut client);
+}
+
+/// Sets a limit that the node has reached, apart from room for the connections of a test.
+fn fill_to_limit(node: &Node, client: &mut Client) {
+    settled_bytes(node, client);
     config_set(node, "maxmemory-policy", "allkeys-lru");
-    config_set(node, "maxmemory", &used.to_string());
+    leave_room(node, 256 << 10);
 }
 
 /// Has several clients of `node` call `query` repeatedly.
@@ -205,9 +211,9 @@ fn query_concurrently(node: &Node, clients: usize, query: impl Fn(&mut Client) +
     });
 }
 
-/// Regression: an eighth of the keys was evicted for queries, and more for their rows between two steps.
+/// Regression: keys were evicted for queries, even for those that then failed.
 #[test]
-fn queries_fail_instead_of_evicting_keys() {
+fn queries_evict_nothing_from_a_full_node() {
     let node = Node::ringfort(4);
     fill_cache(&node, 20_000);
     query_concurrently(&node, 4, |client| {
@@ -216,8 +222,7 @@ fn queries_fail_instead_of_evicting_keys() {
     });
     assert_eq!(number(&node, "search_used_memory_queries"), 0);
     let mut client = node.connect();
-    let kept = keys(&mut client);
-    assert!(kept > 18_000, "{kept} keys");
+    assert_eq!(keys(&mut client), 20_000);
 
     let proxy = proxy_for_servers(&[&node], &[]);
     assert!(run_large_query(&mut proxy.connect()).error().starts_with("OOM "));
@@ -225,7 +230,7 @@ fn queries_fail_instead_of_evicting_keys() {
     assert!(!run_large_query(&mut client).is_error());
 }
 
-/// Regression: the rows that a coordinator has received must not make it evict all its keys.
+/// Regression: the rows that a coordinator has received must not make it evict keys.
 #[test]
 fn a_full_node_keeps_its_keys_while_it_coordinates_queries() {
     let nodes = cluster(&[Server::Ours(1), Server::Ours(1)], &[]);
@@ -236,15 +241,12 @@ fn a_full_node_keeps_its_keys_while_it_coordinates_queries() {
     let coordinator = &nodes[0];
     let mut client = coordinator.connect();
     let before = keys(&mut client);
-    let used = settled_bytes(coordinator, &mut client);
-    config_set(coordinator, "maxmemory-policy", "allkeys-lru");
-    config_set(coordinator, "maxmemory", &used.to_string());
+    fill_to_limit(coordinator, &mut client);
     query_concurrently(coordinator, 12, |client| {
         let reply = client.run("FT.SEARCH i * LIMIT 1000 10 TIMEOUT 0");
         assert!(!reply.is_error() || reply.error().starts_with("OOM "), "{reply}");
     });
-    let kept = keys(&mut client);
-    assert!(kept > before * 3 / 4, "{kept} of {before} keys");
+    assert_eq!(keys(&mut client), before);
 }
 
 /// Regression: a coordinator received all rows before it found that it had no room for them.
@@ -261,7 +263,7 @@ fn a_coordinator_refuses_rows_before_they_take_its_memory() {
         run(&mut writer, &format!("HSET d:{{a}}{number} g tag t {text}"));
     }
     assert_eq!(count(&mut client, "*"), 1000);
-    let limit = number(coordinator, "used_memory") + (8 << 20);
+    let limit = counted_bytes(coordinator) + (8 << 20);
     config_set(coordinator, "maxmemory", &limit.to_string());
     let peak_before = coordinator.status_bytes("VmHWM");
     for query in [
@@ -288,7 +290,7 @@ fn a_refused_query_does_not_wait_for_the_other_shards() {
     let text = "x".repeat(4 << 20);
     run(&mut nodes[2].connect(), &format!("HSET d:{{a}} g tag t {text}"));
     assert_eq!(count(&mut client, "*"), 1);
-    let limit = number(&nodes[0], "used_memory") + (1 << 20);
+    let limit = counted_bytes(&nodes[0]) + (1 << 20);
     config_set(&nodes[0], "maxmemory", &limit.to_string());
     let stopped = Stopped::stop(&nodes[1]);
     assert!(client.run("FT.SEARCH i * TIMEOUT 0").error().starts_with("OOM "));

@@ -184,7 +184,7 @@ fn a_slow_query_times_out_and_delays_no_other_client() {
 #[test]
 fn a_full_cache_stays_full_and_indexed_during_a_snapshot_and_with_a_cursor() {
     let (node, mut client) = indexed(10);
-    let (empty, room) = (number(&node, "used_memory"), 3 << 20);
+    let (empty, room) = (number(&node, "mem_counted_for_evict"), 3 << 20);
     config_set(&node, "maxmemory-policy", "allkeys-lru");
     config_set(&node, "maxmemory", &(empty + room).to_string());
     write(&mut client, 0..6000);
@@ -201,7 +201,7 @@ fn a_full_cache_stays_full_and_indexed_during_a_snapshot_and_with_a_cursor() {
     run(&mut client, "FT.DROPINDEX i DD");
     assert_eq!(run(&mut client, "DBSIZE").integer(), 0);
     eventually("the memory is freed", || {
-        (number(&node, "used_memory") < empty + room / 2).then_some(())
+        (number(&node, "mem_counted_for_evict") < empty + room / 2).then_some(())
     });
 }
 

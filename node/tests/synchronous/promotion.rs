@@ -48,7 +48,7 @@ fn a_full_cache_that_is_being_saved_keeps_its_persistent_keys_in_a_failover() {
     let [mut old, new, other] = shard_of([4; 3].map(|workers| {
         member(workers).option("--maxmemory-policy", "volatile-lru").option("--appendonly", "yes")
     }));
-    let (limit, value) = (number(&old, "used_memory") + (16 << 20), "v".repeat(50_000));
+    let (limit, value) = (number(&old, "mem_counted_for_evict") + (16 << 20), "v".repeat(50_000));
     let overfill = |node: &Node| {
         let (mut client, evicted) = (node.connect(), number(node, "evicted_keys"));
         for number in 0..500 {

@@ -111,7 +111,11 @@ fn eviction_is_invisible_until_it_is_committed() {
 fn a_primary_at_maxmemory_keeps_committing_writes() {
     let [primary, replica] = pair();
     config_set(&primary, "maxmemory-policy", "allkeys-lru");
-    config_set(&primary, "maxmemory", &(number(&primary, "used_memory") + (6 << 20)).to_string());
+    config_set(
+        &primary,
+        "maxmemory",
+        &(number(&primary, "mem_counted_for_evict") + (6 << 20)).to_string(),
+    );
     let (mut client, value) = (primary.connect(), "v".repeat(50_000));
     for number in 0..300 {
         assert_eq!(client.call(&["SET", &format!("key:{number}"), &value]), Reply::ok());

@@ -279,6 +279,22 @@ fn memory_outside_the_keys_evicts_nothing() {
     assert_filled(&node, 2000, 4000);
 }
 
+/// Regression: the disk space of evicted keys counted as free memory, so the node grew to eight times
+/// its limit.
+#[test]
+fn values_too_large_for_the_tier_stay_within_the_memory() {
+    for workers in [1, 4] {
+        let node = limited(workers).option("--maxmemory-policy", "allkeys-lru").node();
+        fill(&node, 20_000, 1000);
+        let mut client = node.connect();
+        let large = "x".repeat(MB as usize);
+        for number in 0..100 {
+            assert_eq!(client.call(&["SET", &format!("large:{number}"), &large]), Reply::ok());
+        }
+        assert_within_memory(&node);
+    }
+}
+
 /// Regression: keys were evicted for the segments that waited for the disk.
 #[test]
 fn the_limit_may_be_smaller_than_the_buffers() {

@@ -101,7 +101,7 @@ fn slots_move_to_a_shard_without_room_only_with_consent() {
     let nodes = cluster(&[OURS; 2], &[]);
     write_lines(&nodes, (0..1000).map(|number| format!("SETRANGE {number} 10000 x")));
     let before = nodes.iter().map(keys_len).collect::<Vec<_>>();
-    let limit = number(&nodes[0], "used_memory") + (2 << 20);
+    let limit = number(&nodes[0], "mem_counted_for_evict") + (2 << 20);
     config_set(&nodes[0], "maxmemory", &limit.to_string());
     let remove = format!("cluster remove {} {}", nodes[0].address(), nodes[1].address());
     run(&format!("{remove} --allow-eviction")).is(1, &["left below its maxmemory"]);

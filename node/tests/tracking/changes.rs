@@ -194,7 +194,7 @@ fn invalidations_of_evicted_keys_cause_no_further_evictions() {
         let mut admin = node.connect();
         run_all(&mut admin, &[&format!("DEBUG POPULATE 40000 {}", "x".repeat(200))]);
         let mut clients = [0; 20].map(|_| tracking(node.connect(), "BCAST"));
-        let limit = number(&node, "used_memory") - 200_000;
+        let limit = number(&node, "mem_counted_for_evict") - 200_000;
         let policy = "maxmemory-policy allkeys-random maxmemory-eviction-tenacity 100";
         run_all(&mut admin, &[&format!("CONFIG SET {policy} maxmemory {limit}")]);
         for client in &mut clients {

@@ -185,7 +185,7 @@ fn guests_evict_other_keys_but_no_locked_one() {
         let locked: Vec<_> = (0..3000).map(|number| format!("{{t}}locked{number}")).collect();
         let locked: Vec<_> = locked.iter().map(String::as_str).collect();
         client.pipeline(&locked.iter().map(|key| vec!["SET", key, "old"]).collect::<Vec<_>>());
-        let limit = number(&node, "used_memory") + 50 * VALUE_BYTES;
+        let limit = number(&node, "mem_counted_for_evict") + 50 * VALUE_BYTES;
         let mut script = start_endless_script(&node, &locked);
         config_set(&node, "maxmemory-policy", "allkeys-lru");
         config_set(&node, "maxmemory", &limit.to_string());

@@ -82,7 +82,7 @@ impl StreamCursor {
         &self.unlogged
     }
 
-    /// Releases the memory of a past burst, which would count against `maxmemory`.
+    /// Releases the memory of a past burst.
     pub fn shrink(&mut self) {
         const BYTES_KEPT: usize = 64 << 10;
         self.unlogged.shrink_to(BYTES_KEPT.max(2 * self.unlogged.len()));

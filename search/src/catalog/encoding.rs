@@ -21,14 +21,17 @@ impl Catalog {
             let name = name.as_bytes();
             commands.push(command(&[b"FT.CREATE", name], &entry.definition.words));
             for (group, words) in entry.synonyms.by_group() {
-                commands.push(command(&[b"FT.SYNUPDATE", name, group, b"SKIPINITIALSCAN"], words));
+                commands.push(command(
+                    &[b"FT.SYNUPDATE", name, group, b"SKIPINITIALSCAN"],
+                    words.iter(),
+                ));
             }
         }
         for (alias, name) in &self.aliases {
             commands.push(vec![b"FT.ALIASADD", alias.as_bytes(), name.as_bytes()]);
         }
         for (name, words) in &self.dictionaries {
-            commands.push(command(&[b"FT.DICTADD", name], words));
+            commands.push(command(&[b"FT.DICTADD", name], words.iter()));
         }
         commands
     }

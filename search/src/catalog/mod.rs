@@ -16,6 +16,7 @@ use recent::RecentChanges;
 use ringfort_resp::Reply;
 use ringfort_resp::error::{Error, ErrorKind};
 use rpds::RedBlackTreeMapSync;
+use synonyms::NODE_BYTES;
 pub(crate) use synonyms::{Synonyms, WordSet};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -105,6 +106,26 @@ impl Catalog {
     /// Two catalogs with the same stamp are equal.
     pub fn stamp(&self) -> Stamp {
         self.stamp
+    }
+
+    /// Estimates the catalog's memory, with that of an empty index for each definition.
+    pub fn memory_bytes(&self) -> usize {
+        const INDEX_BYTES: usize = 8 << 10;
+        const FIELD_BYTES: usize = 600;
+        let mut bytes = 0;
+        for Entry { definition, synonyms } in self.indexes.values() {
+            // Most words of a definition are also stored in their parsed form.
+            let word_bytes: usize = definition.words.iter().map(|word| 32 + word.len()).sum();
+            bytes += INDEX_BYTES + definition.fields.len() * FIELD_BYTES + 2 * word_bytes;
+            bytes += synonyms.memory_bytes();
+        }
+        for (alias, name) in &self.aliases {
+            bytes += NODE_BYTES + 2 * size_of::<String>() + alias.len() + name.len();
+        }
+        for (name, words) in &self.dictionaries {
+            bytes += NODE_BYTES + name.len() + words.memory_bytes();
+        }
+        bytes
     }
 
     /// Whether nothing is defined.
@@ -237,9 +258,9 @@ impl Catalog {
         let len_before = dictionary.size();
         for word in words.rest() {
             if adds {
-                dictionary.insert_mut(word.to_vec());
+                dictionary.insert(word);
             } else {
-                dictionary.remove_mut(*word);
+                dictionary.remove(word);
             }
         }
         let count = dictionary.size().abs_diff(len_before);

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use ringfort_store::{Hasher, ReleasedBytes};
+use ringfort_store::Hasher;
 
 use crate::contents::Change;
 use crate::schema::Definition;
@@ -35,8 +35,7 @@ pub struct Batch {
     /// The number of keys that have been removed.
     pub removals: u64,
     /// An estimate of the index's own memory that those will free.
-    pub freed: ReleasedBytes,
-    released: Vec<Arc<ReleasedBytes>>,
+    pub freed_bytes: usize,
 }
 
 fn work_of(Change { key, source }: &Change) -> usize {
@@ -68,9 +67,8 @@ impl Batch {
         true
     }
 
-    /// Keeps `released` until the batch has been applied.
-    pub fn release(&mut self, released: &Arc<ReleasedBytes>) {
-        self.work += released.get() / FREED_BYTES_PER_WORK;
-        self.released.push(Arc::clone(released));
+    /// Adds the work of freeing removed values of this size.
+    pub fn add_freeing(&mut self, released_bytes: usize) {
+        self.work += released_bytes / FREED_BYTES_PER_WORK;
     }
 }

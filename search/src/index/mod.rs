@@ -21,7 +21,7 @@ pub use pace::Backlog;
 use queue::Queue;
 pub use queue::{MemoryGauge, Progress};
 use ringfort_resp::slot::Slot;
-use ringfort_store::{Cursor, Hasher, ReleasedBytes};
+use ringfort_store::{Cursor, Hasher};
 pub use scan::ScanPosition;
 
 use crate::contents::{Change, Contents, Statistics};
@@ -136,7 +136,7 @@ impl Index {
     pub fn push(
         &self,
         changes: Vec<Change>,
-        released: Option<&Arc<ReleasedBytes>>,
+        released_bytes: usize,
         is_removed: impl Fn(&[u8]) -> bool,
     ) -> Backlog {
         let mut queue = lock(&self.queue);
@@ -144,9 +144,7 @@ impl Index {
             let is_removed = change.source.is_none() && is_removed(&change.key);
             queue.push(change, is_removed, &self.hasher);
         }
-        if let Some(released) = released {
-            queue.pending.release(released);
-        }
+        queue.pending.add_freeing(released_bytes);
         queue.backlog()
     }
 

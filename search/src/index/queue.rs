@@ -139,7 +139,7 @@ impl Queue {
         self.pending.removals += 1;
         if self.queued_removals() <= documents as u64 {
             let average_bytes = (document_bytes + inverted_bytes) / documents;
-            self.pending.freed.add(average_bytes);
+            self.pending.freed_bytes += average_bytes;
             self.publish();
         }
     }
@@ -165,7 +165,7 @@ impl Queue {
         self.in_progress = Some(InProgress {
             work: batch.work,
             removals: batch.removals,
-            freed_bytes: batch.freed.get(),
+            freed_bytes: batch.freed_bytes,
             ends_scan: batch.scanned_fields_len.is_some(),
             is_complete: !self.scan.lacks_documents(),
         });
@@ -193,7 +193,7 @@ impl Queue {
 
     fn publish(&mut self) {
         let freed_bytes =
-            self.pending.freed.get() + self.in_progress.unwrap_or_default().freed_bytes;
+            self.pending.freed_bytes + self.in_progress.unwrap_or_default().freed_bytes;
         let mut bytes = self.statistics.memory_bytes() as i64 - freed_bytes as i64;
         let mut removals = self.statistics.removals + self.queued_removals();
         if self.is_retired {

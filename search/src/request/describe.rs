@@ -52,7 +52,7 @@ pub fn write(
         reply.map(entry.synonyms.by_word().len());
         for (word, groups) in entry.synonyms.by_word() {
             reply.bulk(word);
-            reply.array_of(groups, |reply, group| reply.bulk(group));
+            reply.array_of(groups.iter(), |reply, group| reply.bulk(group));
         }
         return Ok(());
     }

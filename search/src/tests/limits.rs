@@ -72,9 +72,9 @@ fn a_query_applies_only_a_short_queue_on_its_worker() {
         let blueprint = Blueprint::of(fixture.catalog.clone(), true);
         let indexes = Indexes::default().with(blueprint, &fixture.keys.keyspace.hasher).indexes;
         let index = indexes.get("i").unwrap();
-        index.push(vec![fixture.change(first)], None, |_| false);
+        index.push(vec![fixture.change(first)], 0, |_| false);
         assert!(index.work(1, || 0));
-        index.push(vec![fixture.change(second)], None, |_| false);
+        index.push(vec![fixture.change(second)], 0, |_| false);
         CatchUp::default().attempt(index).is_ok()
     };
     let short = ["HSET", "k", "t", "short"];
@@ -99,7 +99,7 @@ fn an_index_is_in_use_until_its_last_snapshot_is_freed() {
 
     let snapshot = index.poll_contents(&mut None).unwrap();
     assert!(!index.is_unused());
-    index.push(vec![fixture.change(&["HSET", "k", "t", "text"])], None, |_| false);
+    index.push(vec![fixture.change(&["HSET", "k", "t", "text"])], 0, |_| false);
     assert!(index.work(1, || 0));
     assert!(!index.is_unused());
     drop(snapshot);

@@ -29,7 +29,7 @@ struct Slot {
     /// it.
     sample: Option<(Sample, usize)>,
     /// The buffer for a profiler sample's copy of the stack. It is mapped directly so that it does
-    /// not count against `maxmemory`.
+    /// not count as used memory.
     stack: MmapMut,
 }
 

@@ -79,13 +79,13 @@ fn count<R: Role>(
     change: Change,
     name: &[u8],
 ) {
-    /// The estimated bytes of a pub/sub subscription in addition to its name: its entries in the
+    /// The estimated bytes of a pub/sub subscription besides two copies of its name: its entries in the
     /// tables of this worker and in the node's directory.
-    const PLACES_BYTES: usize = 100;
+    const PLACES_BYTES: usize = 420;
     let session = connection.session_mut();
     match change {
-        Change::Join => session.subscription_bytes += PLACES_BYTES + name.len(),
-        Change::Leave => session.subscription_bytes -= PLACES_BYTES + name.len(),
+        Change::Join => session.registry_bytes += PLACES_BYTES + 2 * name.len(),
+        Change::Leave => session.registry_bytes -= PLACES_BYTES + 2 * name.len(),
     }
     let apply = |count: &mut usize| match change {
         Change::Join => *count += 1,

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use ringfort_core::tracking::{BACKLOG_BYTES_MAX, ConnectionAddress, InFlightBytes, Inbox};
+use ringfort_core::tracking::{BACKLOG_BYTES_MAX, ConnectionAddress, Inbox};
 use ringfort_resp::{Protocol, Reply};
 
 use crate::connection::peer_handler::Peers;
@@ -17,11 +17,10 @@ pub(crate) struct Invalidations {
     /// The offset in the pending output after the last invalidate-all message that replaced
     /// individual invalidations for a slow tracking client. `None` if there is none.
     collapsed_at: Option<usize>,
-    /// The capacity of the pending output buffer if it contains client tracking invalidations, and
-    /// otherwise 0. It is excluded from `maxmemory`. `sending` is the same for the output in
-    /// flight.
-    waiting: InFlightBytes,
-    sending: InFlightBytes,
+    /// Whether the pending output contains invalidations.
+    is_waiting: bool,
+    /// Whether the output in flight does.
+    is_sending: bool,
 }
 
 impl<R: Peers> Connection<R> {
@@ -37,8 +36,8 @@ impl<R: Peers> Connection<R> {
         let new = || Invalidations {
             inbox: Arc::new(Inbox::new(address)),
             collapsed_at: None,
-            waiting: InFlightBytes::default(),
-            sending: InFlightBytes::default(),
+            is_waiting: false,
+            is_sending: false,
         };
         Arc::clone(&self.invalidations_mut().get_or_insert_with(|| Box::new(new())).inbox)
     }
@@ -112,32 +111,33 @@ impl<R: Peers> Connection<R> {
             Protocol::Resp3 => self.reply_buffer().extend(messages),
         }
         let end = self.waiting_output_bytes();
-        let capacity = self.output_capacity();
         if let Some(invalidations) =
             self.invalidations_mut().as_mut().filter(|_| end > waiting_bytes)
         {
             invalidations.collapsed_at = is_too_slow.then_some(end);
-            invalidations.waiting.set(capacity);
+            invalidations.is_waiting = true;
         }
     }
 }
 
 impl Invalidations {
-    /// Records that the pending output is now being sent, in a buffer of capacity `buffer_bytes`.
-    /// If it contains invalidations, that memory stays excluded from `maxmemory`.
-    pub fn note_send(&mut self, buffer_bytes: usize) {
+    /// Records that the pending output is now being sent.
+    pub fn note_send(&mut self) {
         self.collapsed_at = None;
-        if std::mem::take(&mut self.waiting).bytes() > 0 {
-            self.sending.set(buffer_bytes);
-        }
+        self.is_sending = std::mem::take(&mut self.is_waiting);
     }
 
-    /// Returns whether the output in flight contains client tracking invalidations.
+    /// Returns whether the output in flight contains invalidations.
     pub fn is_sending(&self) -> bool {
-        self.sending.bytes() > 0
+        self.is_sending
+    }
+
+    /// Returns whether any output that the client has not received contains invalidations.
+    pub fn are_unsent(&self) -> bool {
+        self.is_waiting || self.is_sending
     }
 
     pub fn note_sent(&mut self) {
-        self.sending.set(0);
+        self.is_sending = false;
     }
 }

@@ -67,7 +67,8 @@ impl WatchedKeys {
         let is_new = list.keys.insert((database, key.into()));
         if is_new {
             // The key is stored twice: here and in its stripe's watch table.
-            list.bytes += 2 * (size_of::<(usize, Box<[u8]>)>() + key.len());
+            const PLACES_BYTES: usize = 340;
+            list.bytes += PLACES_BYTES + 2 * key.len();
         }
         is_new
     }
@@ -115,8 +116,8 @@ pub struct Session {
     /// How many of the client's Pub/Sub subscriptions are to patterns.
     pub patterns: usize,
     pub shard_subscriptions: usize,
-    /// The approximate memory used by this client's Pub/Sub subscriptions, in bytes.
-    pub subscription_bytes: usize,
+    /// The approximate memory of the client's subscriptions, and of the command that it is blocked in.
+    pub registry_bytes: usize,
     pub monitor: bool,
     /// The connection's CLIENT TRACKING options, or `None` if tracking is off. `caller` caches the
     /// parts of these and of `has_opted` that command handlers need.
@@ -179,12 +180,13 @@ impl Session {
         self.name.starts_with("sentinel-")
     }
 
-    /// Returns the approximate bytes used by queued commands, watched keys, subscriptions and
-    /// tracking prefixes.
+    /// Returns the approximate bytes used by queued commands, watched keys, subscriptions, a blocked
+    /// command, tracking prefixes and names.
     pub fn memory_bytes(&self) -> usize {
         let tracking = self.tracking().map_or(0, tracking::TrackingOptions::memory_bytes);
         let watched = self.watched.0.as_ref().map_or(0, |list| list.bytes);
-        self.queued_bytes() + watched + self.subscription_bytes + tracking
+        let names = self.name.len() + self.library_name.len() + self.library_version.len();
+        self.queued_bytes() + watched + self.registry_bytes + tracking + names
     }
 
     /// Heap bytes of the commands queued since MULTI.

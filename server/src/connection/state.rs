@@ -144,10 +144,11 @@ pub struct Connection<R: Peers> {
     acknowledges_writes: bool,
     /// The connection's memory use when it was last measured for `maxmemory-clients`.
     measured_bytes: usize,
-    /// This connection's part of [`Connections::deferred_input_bytes`].
-    ///
-    /// [`Connections::deferred_input_bytes`]: super::table::Connections::deferred_input_bytes
-    deferred_input_bytes: usize,
+    /// The last value of [`Connection::counted_bytes`] that was added to its worker's sum.
+    /// To keep a connection small, this and the next saturate at 4 GiB.
+    charged_bytes: u32,
+    /// The capacity of the buffer that is being sent.
+    sending_capacity: u32,
     /// The number of times that a command was dispatched, and how many of them were in vain.
     commands: u64,
     retries: u64,
@@ -208,7 +209,8 @@ impl<R: Peers> Connection<R> {
             has_written: false,
             acknowledges_writes: false,
             measured_bytes: 0,
-            deferred_input_bytes: 0,
+            charged_bytes: 0,
+            sending_capacity: 0,
             commands: 0,
             retries: 0,
             input_bytes: 0,

@@ -22,7 +22,8 @@ pub struct Connections<R: Peers> {
     dirty: Vec<ConnectionId>,
     /// The connections whose wait has ended, and whose buffered commands are to run next.
     resumed: Vec<ConnectionId>,
-    deferred_input_bytes: usize,
+    is_charging: bool,
+    charged_bytes: usize,
 }
 
 struct Entry<R: Peers> {
@@ -45,7 +46,8 @@ impl<R: Peers> Default for Connections<R> {
             late: Vec::new(),
             dirty: Vec::new(),
             resumed: Vec::new(),
-            deferred_input_bytes: 0,
+            is_charging: false,
+            charged_bytes: 0,
         }
     }
 }
@@ -66,21 +68,52 @@ impl<R: Peers> Connections<R> {
         (index, Token(u64::from(generation) << 32 | u64::from(index.0)))
     }
 
-    pub fn insert(&mut self, index: ConnectionId, connection: Box<Connection<R>>) {
+    pub fn insert(&mut self, index: ConnectionId, mut connection: Box<Connection<R>>) {
+        self.charge(&mut connection);
         self.clients.insert(connection.id(), index);
         self.entries[index.0 as usize].connection = Some(connection);
     }
 
-    /// Returns the memory of input that waits for its turn, a lock, the tier or backpressure. A
-    /// server that runs one command at a time would have left that input in the kernel.
-    pub fn deferred_input_bytes(&self) -> usize {
-        self.deferred_input_bytes
+    /// Returns the connections' memory that counts against `maxmemory`, or 0 if there is no limit.
+    #[inline]
+    pub fn charged_bytes(&self) -> usize {
+        self.charged_bytes
     }
 
+    /// Starts or stops adding up the connections' memory, which only `maxmemory` needs.
+    pub(crate) fn set_charging(&mut self, is_charging: bool) {
+        if std::mem::replace(&mut self.is_charging, is_charging) == is_charging {
+            return;
+        }
+        for connection in self.entries.iter_mut().flat_map(|entry| &mut entry.connection) {
+            let bytes = if is_charging { connection.counted_bytes() } else { 0 };
+            self.charged_bytes += bytes;
+            self.charged_bytes -= connection.replace_charged_bytes(bytes);
+        }
+    }
+
+    /// Updates the sum for a connection that is out of the table.
     #[inline]
-    pub(crate) fn set_deferred_input(&mut self, connection: &mut Connection<R>, bytes: usize) {
-        self.deferred_input_bytes += bytes;
-        self.deferred_input_bytes -= connection.replace_deferred_input_bytes(bytes);
+    pub(crate) fn charge(&mut self, connection: &mut Connection<R>) {
+        if self.is_charging {
+            self.set_charge(connection, connection.counted_bytes());
+        }
+    }
+
+    /// Like [`Connections::charge`], for one in the table.
+    #[inline]
+    pub(crate) fn charge_at(&mut self, index: ConnectionId) {
+        if self.is_charging
+            && let Some(mut connection) = self.take(index)
+        {
+            self.charge(&mut connection);
+            self.entries[index.0 as usize].connection = Some(connection);
+        }
+    }
+
+    fn set_charge(&mut self, connection: &mut Connection<R>, bytes: usize) {
+        self.charged_bytes += bytes;
+        self.charged_bytes -= connection.replace_charged_bytes(bytes);
     }
 
     /// Returns the index of the connection that `token` identifies, unless it has been closed.
@@ -203,7 +236,8 @@ impl<R: Peers> Connections<R> {
     }
 
     /// Frees the entry of a connection that was taken out of the table.
-    pub(crate) fn remove(&mut self, connection: &Connection<R>) {
+    pub(crate) fn remove(&mut self, connection: &mut Connection<R>) {
+        self.set_charge(connection, 0);
         self.clients.remove(&connection.id());
         let entry = &mut self.entries[connection.index().0 as usize];
         entry.generation = entry.generation.wrapping_add(1) & GENERATION_MASK;

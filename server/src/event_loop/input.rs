@@ -201,10 +201,7 @@ fn settle_client<R: Role>(role: &mut R, index: ConnectionId, mut connection: Box
     // input is better left in the kernel.
     let bytes_max = if connection.wait() == Wait::NextIteration { 0 } else { INPUT_PAUSE_BYTES };
     let pauses = waiting_bytes > bytes_max && !connection.waits_only_for_client();
-    let deferred_bytes =
-        if connection.wait().defers_input() { connection.input().capacity() } else { 0 };
     let server = role.server_mut();
-    server.connections_mut().set_deferred_input(&mut connection, deferred_bytes);
     settle_receiving(server, &mut connection, pauses);
     if !connection.output().is_empty() || connection.is_closing() {
         server.mark_dirty(index, &mut connection);
@@ -225,6 +222,7 @@ fn settle_receiving<R: Role>(server: &mut Server<R>, connection: &mut Connection
 #[inline(always)]
 fn finish_input<R: Role>(role: &mut R, index: ConnectionId, mut connection: Box<Connection<R>>) {
     let server = role.server_mut();
+    server.connections_mut().charge(&mut connection);
     let is_over_client_limit = eviction::count_output(server, &mut connection);
     server.put_connection(index, connection);
     if is_over_client_limit {

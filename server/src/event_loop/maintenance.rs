@@ -113,9 +113,11 @@ impl Maintenance {
 }
 
 fn measure<R: Role>(server: &mut Server<R>) {
-    let startup_bytes = &server.shared().workers[server.id()].startup_bytes;
-    if startup_bytes.load(Relaxed) == 0 {
-        startup_bytes.store(ringfort_heap::thread_bytes() as i64, Relaxed);
+    let counters = &server.shared().workers[server.id()];
+    if counters.startup_bytes.load(Relaxed) == 0 {
+        let bytes = ringfort_heap::thread_bytes() as i64;
+        counters.startup_bytes.store(bytes, Relaxed);
+        counters.fixed_bytes.store(bytes - server.counted_client_bytes() as i64, Relaxed);
     }
     server.sample_rates(process::cpu_times(libc::RUSAGE_THREAD).total_us());
 }

@@ -70,6 +70,7 @@ fn flush_connection<R: Role>(role: &mut R, index: ConnectionId) {
     if connection.is_over_soft_limit() && !was_over_soft {
         server.over_soft_limit_mut().push(index);
     }
+    server.connections_mut().charge(&mut connection);
     // Published messages make a client's output grow without any input of its own.
     let is_over_client_limit = eviction::count_output(server, &mut connection);
     server.put_connection(index, connection);
@@ -209,6 +210,7 @@ pub fn sent<R: Role>(role: &mut R, token: Token, buffer: Vec<u8>, result: std::i
         let idle = std::mem::take(connection.output_mut());
         server.buffers_mut().reuse(idle);
     }
+    server.connections_mut().charge_at(index);
     if continues {
         server.connections_mut().resume(index);
     }

@@ -23,6 +23,12 @@ impl<R: Role> Server<R> {
     pub fn shared_buffer_bytes(&self) -> usize {
         self.sockets().receive_buffer_bytes() + self.buffers().spare_bytes()
     }
+
+    /// The memory of this worker's clients that counts against `maxmemory`.
+    #[inline]
+    pub fn counted_client_bytes(&self) -> usize {
+        self.connections().charged_bytes() + self.shared_buffer_bytes()
+    }
 }
 
 impl HeapMaintenance {

@@ -56,7 +56,6 @@ impl<R: Service> Server<R> {
             self.targets_mut().closed(peer);
         }
         self.sockets_mut().close(connection.slot());
-        self.connections_mut().set_deferred_input(connection, 0);
         self.connections_mut().remove(connection);
         self.shared().clients.fetch_sub(1, Relaxed);
         self.shared().workers[self.id()].connections.fetch_sub(1, Relaxed);

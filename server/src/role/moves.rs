@@ -89,8 +89,7 @@ impl<R: Service> Server<R> {
         let slot = self.connection(index)?.slot();
         let stream = self.sockets_mut().detach(slot)?;
         let mut connection = self.take_connection(index)?;
-        self.connections_mut().set_deferred_input(&mut connection, 0);
-        self.connections_mut().remove(&connection);
+        self.connections_mut().remove(&mut connection);
         Some(Arrival { stream, client: connection.into_portable() })
     }
 

@@ -111,6 +111,8 @@ impl<R: Service> Server<R> {
         sockets: Sockets,
         mailbox: Mailbox<Message>,
     ) -> Self {
+        let mut connections = Connections::default();
+        connections.set_charging(settings.maxmemory_bytes > 0);
         Server {
             id: mailbox.worker(),
             workers,
@@ -120,7 +122,7 @@ impl<R: Service> Server<R> {
             settings,
             clock: Clock::default(),
             sockets,
-            connections: Connections::default(),
+            connections,
             stalled: StalledClients::default(),
             buffers: BufferPool::default(),
             targets: Targets::default(),
@@ -162,6 +164,7 @@ impl<R: Service> Server<R> {
                 .iter_mut()
                 .for_each(|it| it.session_mut().caller.is_import_source = false);
         }
+        self.connections.set_charging(settings.maxmemory_bytes > 0);
         self.slow_ns_min = settings.slow_ns_min();
         self.settings = settings;
         self.measure_commands(self.measures_commands);

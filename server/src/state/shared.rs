@@ -24,6 +24,8 @@ pub struct WorkerCounters {
     pub memory_bytes: AtomicI64,
     /// The bytes that the worker's thread had allocated just after it started.
     pub startup_bytes: AtomicI64,
+    /// The part of `startup_bytes` that is not for clients.
+    pub fixed_bytes: AtomicI64,
     /// The number of open connections assigned to the worker.
     pub connections: AtomicUsize,
     /// The number of the worker's clients in MONITOR mode.
@@ -144,6 +146,11 @@ impl Shared {
     /// Returns the bytes that were allocated just after the workers started.
     pub fn startup_bytes(&self) -> u64 {
         self.sum_of(|worker| &worker.startup_bytes, self.base_memory_bytes.load(Relaxed))
+    }
+
+    /// Like [`Self::startup_bytes`], without the buffers for clients.
+    pub fn fixed_bytes(&self) -> u64 {
+        self.sum_of(|worker| &worker.fixed_bytes, self.base_memory_bytes.load(Relaxed))
     }
 
     fn sum_of(&self, counter: impl Fn(&WorkerCounters) -> &AtomicI64, beside: i64) -> u64 {

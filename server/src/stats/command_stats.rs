@@ -46,7 +46,7 @@ pub struct CommandStats {
     pub track_latency: bool,
 }
 
-/// The sum of the counters of one or more workers. A full cache evicts keys for its memory, so it
+/// The sum of the counters of one or more workers. To stay small, it
 /// omits unused commands, and a request passes a single one from worker to worker.
 #[derive(Clone, Debug, Default)]
 pub struct CommandTotals {

@@ -245,11 +245,6 @@ impl Page {
         self.capacity() - self.len()
     }
 
-    /// Copies the page if a clone shares it.
-    pub(super) fn unshare(&mut self) {
-        self.memory.to_mut();
-    }
-
     /// Reallocates the arena page with `capacity` bytes, keeping its records.
     pub(super) fn grow(&mut self, capacity: usize) {
         let mut memory = CopyOnWrite::filled(0, capacity);

@@ -24,7 +24,6 @@ use ringfort_store::number_set::NumberSet;
 use super::sync::Ordering::Relaxed;
 use super::sync::{AtomicU64, Mutex, MutexGuard};
 use super::{MessageReceivers, SubscriberCounts, SubscriptionKind, Version};
-use crate::tracking::InFlightBytes;
 
 /// The approximate memory of a message, apart from its channel and payload.
 pub const MESSAGE_OVERHEAD_BYTES: usize = 128;
@@ -65,15 +64,13 @@ pub struct Publication {
     pub message: Box<[u8]>,
     pub version: Version,
     pub workers: NumberSet,
-    /// Its memory does not count against `maxmemory`, because evictions raise more events.
-    memory: InFlightBytes,
     /// The number of `workers` that have delivered it.
     deliveries: AtomicU64,
 }
 
 impl Publication {
     pub fn bytes(&self) -> usize {
-        self.memory.bytes()
+        self.channel.len() + self.message.len() + MESSAGE_OVERHEAD_BYTES
     }
 
     /// Records that one of its workers has delivered it. Returns whether that was the last.
@@ -104,15 +101,12 @@ pub struct Audience<'c> {
 impl Audience<'_> {
     /// Copies `message` for these receivers.
     pub fn address(&self, message: &[u8]) -> Arc<Publication> {
-        let mut memory = InFlightBytes::default();
-        memory.set(self.channel.len() + message.len() + MESSAGE_OVERHEAD_BYTES);
         Arc::new(Publication {
             kind: self.kind,
             channel: self.channel.into(),
             message: message.into(),
             version: self.version,
             workers: self.counted.workers,
-            memory,
             deliveries: AtomicU64::new(0),
         })
     }

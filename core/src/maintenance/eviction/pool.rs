@@ -1,8 +1,7 @@
 //! The eviction pool: the best candidates that sampling has found, kept from one eviction to the
 //! next, so that a few samples each time come close to the best of all keys.
 //!
-//! A candidate is a key's fingerprint. Copies of long keys would count against `maxmemory` and
-//! cause more evictions.
+//! A candidate is a key's fingerprint, because a key may be long.
 
 use ringfort_store::{Fingerprint, Hasher};
 

@@ -308,14 +308,6 @@ impl<'h> SetBuilder<'h> {
         }
     }
 
-    /// Copies what [`Self::start_from`] has shared. A set that is stored needs this, because shared
-    /// pages would count only once against `maxmemory`, until a restart.
-    pub fn unshare(&mut self) {
-        if let Form::Large(set) = &mut self.form {
-            set.unshare();
-        }
-    }
-
     /// Creates a builder that adds more members to a set that [`Self::finish`] has returned. Panics
     /// on any other type.
     pub fn resume(set: Collection, hasher: &'h Hasher, limits: Limits) -> SetBuilder<'h> {

@@ -44,11 +44,8 @@ pub async fn install(worker: &WorkerHandle, locked: &TaskGuard, blueprint: Bluep
     locked.on_all_workers(worker, replace).await;
     let mut borrowed = worker.borrow_mut();
     for index in dropped {
-        // The index and its snapshots have their documents, so evicting those frees nothing for now.
-        let retaining = Arc::clone(&borrowed.memory_use().jobs);
-        borrowed.publish_memory_use();
         index.retire();
-        borrowed.server_mut().spawn(free(worker.clone(), index, retaining));
+        borrowed.server_mut().spawn(free(worker.clone(), index));
     }
     scan::start(&mut borrowed, changed.iter());
 }
@@ -70,13 +67,13 @@ pub async fn flush(worker: &WorkerHandle, locked: &TaskGuard) {
 
 /// Frees a dropped index on another thread, once no worker could be left with its last reference,
 /// and its snapshots are gone.
-async fn free(worker: WorkerHandle, index: Arc<Index>, retaining: Arc<()>) {
+async fn free(worker: WorkerHandle, index: Arc<Index>) {
     let mut pause_ms = 1;
     while Arc::strong_count(&index) > 1 || !index.is_unused() {
         sleep_ms(&worker, pause_ms).await;
         pause_ms = (2 * pause_ms).min(100);
     }
-    let _ = blocking(&worker, move || drop((index, retaining))).await;
+    let _ = blocking(&worker, move || drop(index)).await;
 }
 
 /// New indexes, and the commands that give them to replicas and the AOF.

@@ -69,7 +69,7 @@ struct Queued {
     has_removal: bool,
 }
 
-fn queue_keys(worker: &Worker, KeyChanges { keys, released, .. }: KeyChanges) -> Queued {
+fn queue_keys(worker: &Worker, KeyChanges { keys, released_bytes, .. }: KeyChanges) -> Queued {
     let database = &worker.keyspace().databases[0];
     let routes = &worker.node().search.indexes.routes;
     let mut by_index: BTreeMap<&str, Vec<Change>> = BTreeMap::new();
@@ -79,13 +79,12 @@ fn queue_keys(worker: &Worker, KeyChanges { keys, released, .. }: KeyChanges) ->
             by_index.entry(&index.definition.name).or_default().push(change);
         }
     }
-    let released = if released.get() > 0 { Some(Arc::new(released)) } else { None };
     let is_removed = |key: &[u8]| database.get(&database.hasher().key(key)).is_none();
     let has_removal = by_index.values().flatten().any(|change| change.source.is_none());
     let mut fullest = Backlog::Small;
     for (name, changes) in by_index {
         let index = routes.get(name).expect("it covers a key");
-        let backlog = index.push(changes, released.as_ref(), is_removed);
+        let backlog = index.push(changes, released_bytes, is_removed);
         fullest = fullest.max(backlog);
     }
     Queued { fullest, has_removal }

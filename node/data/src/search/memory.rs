@@ -1,59 +1,56 @@
-//! Keeps queries and cursors from taking the memory of the keys.
+//! The memory budget of queries and cursors.
 //!
-//! No key is evicted for a long query. It has a budget of its own, and fails beyond that.
-//!
-//! A cursor's rows and snapshot count against `maxmemory`. Evicting a document that a snapshot has
-//! frees nothing, so eviction would go on until the node is empty. The cursor is closed instead.
-
-use std::sync::Arc;
+//! No key is evicted for them. Together they may take the memory that `maxmemory` leaves free, or a
+//! share of it on a full node. Beyond that, a query fails and the largest cursors are closed.
 
 use ringfort_config::cgroup;
 use ringfort_links::buffer_limits::room_bytes;
 use ringfort_queries::Queries;
-use ringfort_store::ReleasedBytes;
 
 use crate::worker::Worker;
 
-/// The queries, and also the cursors, may take this part of `maxmemory`, once less than that is free.
-const SHARE_DIVISOR: u64 = 8;
+/// Returns the budget of a full node: an eighth of `maxmemory`, if the container has room for that.
+fn smallest_budget_bytes(maxmemory: u64) -> u64 {
+    let container_room = cgroup::memory_limit().map(|limit| room_bytes(limit, maxmemory));
+    (maxmemory / 8).min(container_room.unwrap_or(u64::MAX))
+}
 
-/// Returns how many bytes all running queries may take together, if there is a limit.
-pub fn limit_of_queries(worker: &Worker) -> Option<u64> {
+/// Returns the budget, if the node has a limit.
+fn budget_bytes(worker: &Worker) -> Option<u64> {
     let maxmemory = worker.settings().maxmemory;
     if maxmemory == 0 {
         return None;
     }
     let free_bytes = maxmemory.saturating_sub(worker.counted_memory_bytes());
-    let container_room = cgroup::memory_limit().map(|limit| room_bytes(limit, maxmemory));
-    let share_bytes = (maxmemory / SHARE_DIVISOR).min(container_room.unwrap_or(u64::MAX));
-    Some(free_bytes.max(share_bytes))
+    Some(free_bytes.max(smallest_budget_bytes(maxmemory)))
 }
 
-/// Closes the largest cursors if they keep too much memory on a node that is nearly full.
+/// Returns how many bytes all running queries may take together, if there is a limit.
+pub fn limit_of_queries(worker: &Worker) -> Option<u64> {
+    let budget_bytes = budget_bytes(worker)?;
+    let cursor_bytes = worker.node().shared.queries.cursors.memory_bytes();
+    Some(budget_bytes.saturating_sub(cursor_bytes as u64))
+}
+
+/// Closes the largest cursors while all together exceed the budget.
 pub fn close_large_cursors(worker: &mut Worker) {
-    let maxmemory = worker.settings().maxmemory;
-    let share_bytes = maxmemory / SHARE_DIVISOR;
     let cursors = &worker.node().shared.queries.cursors;
-    if maxmemory == 0
-        || cursors.memory_bytes() <= share_bytes as usize
-        || worker.counted_memory_bytes() < maxmemory - share_bytes
-    {
+    let cursor_bytes = cursors.memory_bytes() as u64;
+    // This runs after writes, and is cheaper than reading the ledger.
+    if cursor_bytes <= smallest_budget_bytes(worker.settings().maxmemory) {
         return;
     }
-    let closed = cursors.take_largest(share_bytes as usize);
-    let mut largest_bytes = 0;
+    let Some(budget_bytes) = budget_bytes(worker).filter(|bytes| cursor_bytes > *bytes) else {
+        return;
+    };
+    let closed = cursors.take_largest(budget_bytes as usize);
     for cursor in &closed {
-        let bytes = cursor.memory_bytes();
-        largest_bytes = largest_bytes.max(bytes);
         ringfort_server::warning!(
-            "Closed a cursor of the index {:?}, because it kept about {bytes} bytes, and the node \
-             is at 'maxmemory'",
-            cursor.definition.name
+            "Closed a cursor of the index {:?}, because it kept about {} bytes, and the node is at \
+             'maxmemory'",
+            cursor.definition.name,
+            cursor.memory_bytes()
         );
     }
-    // Eviction must not continue while they are freed. Their snapshots may share all documents.
-    let mut released = ReleasedBytes::default();
-    released.add(largest_bytes);
-    let retaining = Arc::clone(&worker.memory_use().jobs);
-    Queries::free(worker, (closed, released, retaining));
+    Queries::free(worker, closed);
 }

@@ -89,7 +89,6 @@ pub async fn run(
     let shared = Arc::clone(&client.worker.borrow().node().shared);
     let config = Arc::clone(&client.worker.borrow().node().config);
     let mut call = Call::new(client, args, &shared.queries, &config)?;
-    call.retention = Arc::downgrade(&client.worker.borrow().memory_use().jobs);
     call.is_script_killed = Worker::is_exclusive_script_killed;
     call.memory_limit = memory::limit_of_queries;
     settle(client).await?;

@@ -315,7 +315,7 @@ fn run(workload: &Workload, workers: usize, has_conflicts: bool, divisor: usize)
     let mut next_key = 0..;
     node.run(keys, false, || line(SET.request, next_key.next().unwrap(), &mut random));
     if workload.is_full {
-        let bytes = node.info_number("memory", "used_memory");
+        let bytes = node.info_number("memory", "mem_counted_for_evict");
         assert_eq!(node.call(words(&format!("CONFIG SET maxmemory {bytes}"))), Frame::OK);
     }
     let requests = (workers * PIPELINE * 8).max(workload.requests) / divisor;

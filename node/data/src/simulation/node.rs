@@ -14,7 +14,6 @@ use std::task::{Context, Wake, Waker};
 use ringfort_cluster::machine::MigrationStage;
 use ringfort_config::{ConfigSource, Loader};
 use ringfort_control::{Member, SlotMap};
-use ringfort_core::tracking::InFlightBytes;
 use ringfort_engine::KeyAccess;
 use ringfort_engine::locks::all_stripes;
 use ringfort_links::failover::is_failing_over;
@@ -27,7 +26,7 @@ use ringfort_replication::identity::Replid;
 use ringfort_server::holds::{Actions, Cause};
 use ringfort_server::reactor::EventLoop;
 use ringfort_server::{Role, listeners};
-use ringfort_store::swap_thread_dataset_bytes;
+use ringfort_store::{Database, swap_thread_dataset_bytes};
 
 use super::model::Model;
 use super::{Random, stored};
@@ -41,7 +40,6 @@ use crate::worker::Worker;
 struct ThreadCounters {
     heap_bytes: isize,
     dataset_bytes: isize,
-    in_flight_bytes: isize,
 }
 
 impl ThreadCounters {
@@ -49,11 +47,7 @@ impl ThreadCounters {
     fn install(self) -> ThreadCounters {
         let heap_bytes = ringfort_heap::thread_bytes();
         ringfort_heap::adjust_count(self.heap_bytes - heap_bytes);
-        ThreadCounters {
-            heap_bytes,
-            dataset_bytes: swap_thread_dataset_bytes(self.dataset_bytes),
-            in_flight_bytes: InFlightBytes::swap_thread_bytes(self.in_flight_bytes),
-        }
+        ThreadCounters { heap_bytes, dataset_bytes: swap_thread_dataset_bytes(self.dataset_bytes) }
     }
 }
 
@@ -345,6 +339,38 @@ impl Node {
         let heap_bytes = self.workers.iter().map(|it| it.counters.get().heap_bytes).sum::<isize>();
         let bytes = heap_bytes.max(0) as u64 + self.shared.history.log.memory_bytes();
         assert!(bytes <= maxmemory + maxmemory / 10 + (16 << 20), "the node takes {bytes} bytes");
+    }
+
+    /// Asserts that each worker's running sum of its clients' memory is exact.
+    pub fn check_client_account(&self) {
+        for worker in &self.workers {
+            let worker = worker.handle.borrow();
+            if worker.settings().maxmemory > 0 {
+                let connections = worker.server().connections();
+                let sizes = connections.iter().map(|(_, connection)| connection.counted_bytes());
+                assert_eq!(connections.charged_bytes(), sizes.sum::<usize>());
+            }
+        }
+    }
+
+    /// Asserts that an idle node's account of the keys is exact, and that little memory is outside
+    /// the accounts.
+    pub fn check_accounts(&self) {
+        const UNACCOUNTED_BYTES_MAX: i64 = 2 << 20;
+        let mut key_bytes = 0;
+        for worker in &self.workers {
+            let worker = worker.handle.borrow();
+            key_bytes +=
+                worker.keyspace().databases.iter().map(Database::memory_bytes).sum::<usize>();
+        }
+        let first = &self.workers[0];
+        on_thread(&first.counters, || {
+            let worker = first.handle.borrow();
+            let ledger = worker.ledger();
+            assert_eq!(ledger.keys, key_bytes as u64);
+            let bytes = worker.unaccounted_bytes(&ledger);
+            assert!(bytes <= UNACCOUNTED_BYTES_MAX, "{bytes} bytes are outside the accounts");
+        });
     }
 
     /// Returns the memory that counts against `maxmemory`.

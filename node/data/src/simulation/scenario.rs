@@ -26,9 +26,6 @@ const CACHE_BYTES: u64 = 2 << 20;
 /// the clients can have under way.
 const EXCESS_BYTES_MAX: u64 = 512 << 10;
 
-/// A time after which a finished snapshot no longer affects the counted memory.
-const SNAPSHOT_LINGER_US: u64 = 500_000;
-
 /// The longest time in which no checked client may finish an operation.
 const STANDSTILL_US_MAX: u64 = 60_000_000;
 
@@ -214,9 +211,6 @@ impl Run {
             self.run_until("the indexes", |run| run.administrator.is_done());
         }
         if self.scenario.policy.is_some() {
-            // Right after a snapshot, the growth of buffers does not count. The clients' first
-            // requests allocate many, which would all be charged later to a cache that is full.
-            self.pause_us(SNAPSHOT_LINGER_US);
             let maxmemory = self.node.counted_bytes() + CACHE_BYTES;
             self.administer(&format!("CONFIG SET maxmemory {maxmemory}"));
             self.maxmemory = Some(maxmemory);
@@ -377,6 +371,7 @@ impl Run {
         while is_saving(self.administer("INFO persistence")) {
             self.pause_us(50_000);
         }
+        self.node.check_client_account();
         self.maxmemory = None;
         self.administer("CONFIG SET maxmemory 0");
         // Long enough for active expiry to remove the keys with short lives.
@@ -425,6 +420,7 @@ impl Run {
             });
         }
         self.check_denials();
+        self.node.check_accounts();
         self.check_copies(&history, snapshot_after);
         history.check_claims(&[MAIN, FILLED]);
         assert!(self.was_full || self.scenario.policy.is_none(), "the cache was never full");

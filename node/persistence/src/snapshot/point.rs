@@ -177,12 +177,8 @@ pub(super) async fn snapshot_frozen<C: Context>(
 ) -> SnapshotPoint {
     let SnapshotOptions { purpose, mut options, newer_versions, log_end, .. } = snapshot_options;
     let SnapshotOptions { log_it, readers, keeps_imports, omits, .. } = snapshot_options;
-    let prepare = |cx: &mut C| {
-        // From the snapshot point on, memory outside the dataset counts only up to the last sum.
-        cx.account_memory();
-        newer_data(cx)
-    };
-    let parts = on_all_workers(cx, prepare).await;
+    let parts = on_all_workers(cx, |cx| newer_data(cx)).await;
+    cx.borrow().note_snapshot_point();
     let newer_data = parts.into_iter().fold(NewerData::default(), NewerData::union);
     options.format.version = newer_versions.best_for(newer_data).unwrap_or(options.format.version);
     let version = options.format.version;
@@ -204,8 +200,6 @@ pub(super) async fn snapshot_frozen<C: Context>(
         cx.keyspace_mut().propagated.enabled |= primary && logged;
         cx.keyspace_mut().snapshot_omits = omits;
         cx.persistence_mut().snapshot.early_parts = Some(Vec::new());
-        // This tells the other workers that values are retained from now on.
-        cx.account_memory();
         let mut sizes = snapshot::begin(cx.keyspace_mut(), options);
         let lacks_imports =
             begin_arrivals_capture(cx, options, keeps_imports, &mut sizes, primary && logged);

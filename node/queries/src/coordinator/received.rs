@@ -19,18 +19,12 @@ pub struct Received {
     memory: Arc<QueryMemory>,
     /// One for each reply.
     charges: RefCell<Vec<Rc<Charge>>>,
-    /// The replies must not also count as buffers, for which keys would be evicted without a limit.
-    _retention: Option<Arc<()>>,
 }
 
 impl Received {
     pub fn new<R: Role>(call: &Call<'_, R>) -> Received {
         call.update_memory_limit();
-        Received {
-            memory: Arc::clone(&call.memory),
-            charges: RefCell::default(),
-            _retention: call.retention.upgrade(),
-        }
+        Received { memory: Arc::clone(&call.memory), charges: RefCell::default() }
     }
 
     /// Returns the meter for one further reply. It refuses that once the query has ended.

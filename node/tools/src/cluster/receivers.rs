@@ -48,6 +48,8 @@ fn check_memory(
     let limit = memory.number("maxmemory");
     let used =
         memory.number("used_memory").saturating_sub(memory.number("mem_not_counted_for_evict"));
+    // On a Ringfort node, copies of a value can count more than they use.
+    let used = used.max(memory.number("mem_counted_for_evict"));
     let room = limit.saturating_sub(used);
     let evicts = memory.field("maxmemory_policy") != Some("noeviction");
     if limit == 0 || bytes <= room || evicts && allows_eviction {

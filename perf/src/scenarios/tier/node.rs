@@ -150,8 +150,7 @@ impl Node {
     /// Returns the memory in use, without the tier's buffers.
     fn counted_bytes(&self) -> Result<f64, Failure> {
         let info = self.server.client()?.info("memory")?;
-        Ok(self.number_in(&info, "used_memory")?
-            - self.number_in(&info, "mem_not_counted_for_evict")?)
+        self.number_in(&info, "mem_counted_for_evict")
     }
 
     fn number(&self, field: &str) -> Result<f64, Failure> {

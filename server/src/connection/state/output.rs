@@ -190,9 +190,11 @@ impl<R: Peers> Connection<R> {
     #[inline]
     pub(crate) fn begin_send(&mut self) -> (Vec<u8>, bool) {
         let output = std::mem::take(&mut self.output);
-        (self.is_sending, self.sending_bytes) = (true, output.len() + self.inserted_bytes());
+        self.is_sending = true;
+        self.sending_bytes = output.len() + self.inserted_bytes();
+        self.sending_capacity = u32::try_from(output.capacity()).unwrap_or(u32::MAX);
         if let Some(invalidations) = &mut self.invalidations {
-            invalidations.note_send(output.capacity());
+            invalidations.note_send();
         }
         let acknowledges_writes = self.acknowledges_writes;
         if acknowledges_writes {
@@ -217,7 +219,9 @@ impl<R: Peers> Connection<R> {
     #[inline]
     pub fn end_send(&mut self) {
         self.output_bytes += self.sending_bytes as u64;
-        (self.is_sending, self.sending_bytes) = (false, 0);
+        self.is_sending = false;
+        self.sending_bytes = 0;
+        self.sending_capacity = 0;
         if let Some(invalidations) = &mut self.invalidations {
             invalidations.note_sent();
         }

@@ -3,6 +3,7 @@
 use ringfort_net::Sockets;
 
 use super::Connection;
+use crate::connection::invalidations::Invalidations;
 use crate::connection::peer_handler::Peers;
 use crate::support::activity::Activity;
 
@@ -90,8 +91,27 @@ impl<R: Peers> Connection<R> {
         self.measured_bytes = bytes;
     }
 
-    /// Returns the previous value.
-    pub(crate) fn replace_deferred_input_bytes(&mut self, bytes: usize) -> usize {
-        std::mem::replace(&mut self.deferred_input_bytes, bytes)
+    /// Returns the part of the connection's memory that counts against `maxmemory`. Long strings that
+    /// are sent by reference belong to their keys, or to a message that its subscribers share.
+    pub fn counted_bytes(&self) -> usize {
+        if !self.kind.is_client() {
+            return 0;
+        }
+        let mut bytes = size_of_val(self) + self.session.memory_bytes();
+        // A server that runs one command at a time would have left deferred input in the kernel.
+        if !self.wait.defers_input() {
+            bytes += self.input.capacity();
+        }
+        // Invalidations can be larger than the evicted keys, so each eviction would cause others.
+        if !self.invalidations().is_some_and(Invalidations::are_unsent) {
+            let held_bytes = self.held_pushes.as_deref().map_or(0, Vec::capacity);
+            bytes += self.output.capacity() + self.sending_capacity as usize + held_bytes;
+        }
+        bytes.min(u32::MAX as usize)
+    }
+
+    /// Stores a result of [`Connection::counted_bytes`], and returns the previous one.
+    pub(crate) fn replace_charged_bytes(&mut self, bytes: usize) -> usize {
+        std::mem::replace(&mut self.charged_bytes, bytes as u32) as usize
     }
 }

@@ -118,6 +118,7 @@ fn irregular(field: &str) -> Option<(&'static str, MetricKind, f64)> {
         "master_link_status" => gauge("redis_master_link_up"),
         "maxclients" => gauge("redis_max_clients"),
         "maxmemory" => gauge("redis_memory_max_bytes"),
+        "mem_counted_for_evict" => gauge("ringfort_memory_counted_bytes"),
         "mem_not_counted_for_evict" => gauge("redis_mem_not_counted_for_eviction_bytes"),
         "quorum_commit_offset" => gauge("ringfort_quorum_commit_offset_bytes"),
         "rdb_current_bgsave_time_sec" => gauge("redis_rdb_current_bgsave_duration_sec"),
@@ -186,6 +187,9 @@ pub const RECORDS: &[Record] = &[
     ] },
     Record { field: "whole_node_lock", labels: &[("cmd", Label::Value("command"))], values: &[
         ("count", "ringfort_whole_node_locks_total", Counter, 1.0),
+    ] },
+    Record { field: "mem_account", labels: &[("account", Label::Value("name")), ("counted", Label::Value("counted"))], values: &[
+        ("bytes", "ringfort_memory_account_bytes", Gauge, 1.0),
     ] },
     Record { field: "snapshot_core", labels: &[("core", Label::Number)], values: &[
         ("keys", "ringfort_core_snapshot_keys", Gauge, 1.0),

@@ -66,19 +66,13 @@ const panels = {
 
   memory({ info }) {
     if (!info.used_memory_dataset) return;
-    const kinds = {
-      'keys and values': info.used_memory_dataset,
-      'replication log': info.mem_total_replication_buffers,
-      'clients': info.mem_clients_normal,
-      'scripts': sum([info.used_memory_vm_total, info.used_memory_scripts]),
-      'snapshot copies': info.snapshot_handed_over_bytes,
-    };
-    kinds['buffers and other'] = Math.max(0, info.used_memory - sum(Object.values(kinds)));
-    const rows = Object.entries(kinds).map(([kind, used]) => [kind, track(stretch(0, used, info.used_memory)), bytes(used)]);
+    const rows = records(info, 'mem_account').filter(account => +account.bytes).map(account => [
+      account.name.replace('_', ' '), track(stretch(0, account.bytes, info.used_memory)), bytes(account.bytes), +account.counted ? 'yes' : 'no',
+    ]);
     const limit = +info.maxmemory ? `limit ${bytes(info.maxmemory)} (${info.maxmemory_policy})` : 'no limit';
-    // The peak and the limit refer to used memory. Resident memory also has code, stacks and free pages.
-    const total = `Used ${bytes(info.used_memory)}, peak ${bytes(info.used_memory_peak)}, ${limit}.`;
-    const panel = [table(['category', '', '#used'], rows), note(`${total} The whole process has ${bytes(info.used_memory_rss)} resident.`)];
+    // The limit refers to the counted memory. Resident memory also has code, stacks and free pages.
+    const total = `Used ${bytes(info.used_memory)}, peak ${bytes(info.used_memory_peak)}, counted ${bytes(info.mem_counted_for_evict)}, ${limit}.`;
+    const panel = [table(['account', '', '#used', 'counts'], rows), note(`${total} The whole process has ${bytes(info.used_memory_rss)} resident.`)];
     if (+info.tier_enabled) {
       const cold = `${count(info.tier_keys)} values take ${bytes(info.tier_live_bytes)} of ${bytes(info.tier_size_bytes)}`;
       panel.push(note(`Tier (${info.tier_status}): ${cold}. Read errors: ${count(info.tier_read_errors)}.`));

@@ -95,6 +95,9 @@ pub struct Summary {
     pub dataset_bytes: usize,
     pub clients: usize,
     pub clients_bytes: usize,
+    /// The part of that which counts against `maxmemory`.
+    pub counted_client_bytes: usize,
+    pub tier_read_bytes: usize,
     /// The bytes queued on cluster bus links. 0 without [`Summary::add_cluster_links`].
     pub cluster_links_bytes: u64,
     pub pubsub: PubSubFigures,
@@ -178,7 +181,7 @@ impl Summary {
                 .add_database(&worker.keyspace().databases[number], worker.server().now().wall_ms);
         }
         steps.each_connection(&worker, |connection| summary.add_connection(connection)).await;
-        worker.borrow().publish_memory_use();
+        worker.borrow().publish_balances();
         summary
     }
 
@@ -208,6 +211,8 @@ impl Summary {
             detached_tables: worker.tables_to_free(),
             scripts_bytes: worker.scripts().memory_bytes(),
             clients_bytes: worker.server().shared_buffer_bytes(),
+            counted_client_bytes: worker.server().shared_buffer_bytes(),
+            tier_read_bytes: worker.tier().map_or(0, |tier| tier.reads().buffer_bytes()),
             handed_over_bytes: handed_over_bytes(worker.keyspace()),
             defrag_cpu_percent: worker.defrag().cpu_percent(),
             defrag_running_ms: worker.defrag().running_ms(worker.server().now().mono_ms()),
@@ -236,6 +241,7 @@ impl Summary {
         self.input_bytes_max = self.input_bytes_max.max(connection.input().capacity());
         self.output_bytes_max = self.output_bytes_max.max(connection.output_memory_bytes());
         self.clients_bytes += connection.memory_bytes();
+        self.counted_client_bytes += connection.counted_bytes();
     }
 
     fn add(&mut self, other: &Summary) {
@@ -256,6 +262,8 @@ impl Summary {
         self.dataset_bytes += other.dataset_bytes;
         self.clients += other.clients;
         self.clients_bytes += other.clients_bytes;
+        self.counted_client_bytes += other.counted_client_bytes;
+        self.tier_read_bytes += other.tier_read_bytes;
         self.pubsub_clients += other.pubsub_clients;
         self.blocked_clients += other.blocked_clients;
         self.watching_clients += other.watching_clients;

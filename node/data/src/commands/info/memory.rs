@@ -6,6 +6,7 @@ use ringfort_resp::Reply;
 use ringfort_server::process;
 use ringfort_server::tasks::Steps;
 
+use super::accounts::Accounts;
 use super::gather::Summary;
 use super::used_memory;
 use crate::worker::{Client, Worker};
@@ -58,10 +59,11 @@ pub async fn stats(client: &Client) -> Vec<u8> {
     let filled: Vec<_> =
         summary.databases.iter().enumerate().filter(|(_, database)| database.keys > 0).collect();
     let percent = |part: u64, whole: u64| part as f64 / whole.max(1) as f64 * 100.0;
+    let accounts = Accounts::of(&worker, &summary, used);
     let ratio = resident as f64 / used.max(1) as f64;
     client.reply(|reply| {
         let int = |reply: &mut Reply, name: &str, value: u64| reply.field(name).int(value as i64);
-        reply.map(27 + filled.len());
+        reply.map(27 + filled.len() + accounts.all.len());
         int(reply, "peak.allocated", peak);
         int(reply, "total.allocated", used);
         int(reply, "startup.allocated", startup);
@@ -97,5 +99,8 @@ pub async fn stats(client: &Client) -> Vec<u8> {
         reply.field("rss-overhead.bytes").int(resident as i64 - active as i64);
         reply.field("fragmentation").double(ratio);
         reply.field("fragmentation.bytes").int(resident as i64 - used as i64);
+        for account in &accounts.all {
+            int(reply, &format!("account.{}", account.name), account.bytes);
+        }
     })
 }

@@ -3,6 +3,7 @@
 //! Statistics are collected without stopping the workers, so two workers' values may be a few
 //! microseconds apart.
 
+mod accounts;
 mod gather;
 pub mod memory;
 mod used_memory;
@@ -245,6 +246,7 @@ impl Info<'_> {
     fn memory(&self, text: &mut String) {
         let shared = &self.worker.node().shared;
         let used = self.used_bytes;
+        let accounts = accounts::Accounts::of(self.worker, self.summary, used);
         let MemoryFigures { peak, resident, active, backlog, replicas } =
             MemoryFigures::of(self.worker, used);
         let startup = shared.server.startup_bytes();
@@ -305,7 +307,7 @@ impl Info<'_> {
             "rss_overhead_bytes": resident as i64 - active as i64,
             "mem_fragmentation_ratio": format!("{ratio:.2}"),
             "mem_fragmentation_bytes": excess,
-            "mem_not_counted_for_evict": used_memory::not_counted_bytes(self.worker, used),
+            "mem_not_counted_for_evict": used.saturating_sub(accounts.counted_bytes),
             "mem_replication_backlog": backlog,
             "mem_total_replication_buffers": backlog + replicas,
             "mem_clients_slaves": replicas,
@@ -316,7 +318,12 @@ impl Info<'_> {
             "active_defrag_running": self.summary.defrag_cpu_percent,
             "lazyfree_pending_objects": self.summary.detached_tables,
             "lazyfreed_objects": 0,
+            "mem_counted_for_evict": accounts.counted_bytes,
         );
+        for (at, accounts::Account { name, bytes, is_counted }) in accounts.all.iter().enumerate() {
+            let counted = u8::from(*is_counted);
+            let _ = write!(text, "mem_account{at}:name={name},bytes={bytes},counted={counted}\r\n");
+        }
     }
 
     fn stats(&self, text: &mut String) {

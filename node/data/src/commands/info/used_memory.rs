@@ -28,12 +28,3 @@ pub async fn before_task(client: &Client<Worker>) -> u64 {
     let growth = thread_bytes() as i64 - own_bytes;
     client.worker.borrow().memory_bytes().saturating_add_signed(-growth)
 }
-
-/// Returns the part of `used_bytes`, the node's used memory from [`before_task`], that does not
-/// count against `maxmemory`.
-pub fn not_counted_bytes(worker: &Worker, used_bytes: u64) -> u64 {
-    let (accounted, current_bytes) = (worker.account_memory(), worker.memory_bytes());
-    // During a snapshot, INFO's own memory looks like retained values, but is not in `used_bytes`.
-    let own_bytes = current_bytes.saturating_sub(used_bytes).min(accounted.retained_bytes);
-    current_bytes.saturating_sub(accounted.counted_bytes + own_bytes)
-}

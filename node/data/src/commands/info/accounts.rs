@@ -1,0 +1,50 @@
+//! The node's memory by account, for INFO, MEMORY STATS, the metrics and the dashboard.
+
+use super::gather::Summary;
+use crate::worker::Worker;
+
+pub(super) struct Account {
+    pub name: &'static str,
+    pub bytes: u64,
+    /// Whether it counts against `maxmemory`.
+    pub is_counted: bool,
+}
+
+pub(super) struct Accounts {
+    pub all: Vec<Account>,
+    pub counted_bytes: u64,
+}
+
+impl Accounts {
+    /// Divides `used_bytes`, the node's used memory.
+    pub(super) fn of(worker: &Worker, summary: &Summary, used_bytes: u64) -> Accounts {
+        worker.measure_slow_accounts();
+        let mut ledger = worker.ledger();
+        // Without `maxmemory`, the workers do not keep this balance.
+        ledger.clients = summary.counted_client_bytes as u64;
+        let counted = [
+            ("keys", ledger.keys),
+            ("indexes", ledger.indexes),
+            ("backlog", ledger.backlog),
+            ("clients", ledger.clients),
+            ("caches", ledger.caches),
+            ("startup", ledger.startup),
+        ];
+        let queries = &worker.node().shared.queries;
+        let lua_bytes = summary.scripts_bytes + worker.shared().stateful_libraries.memory_bytes();
+        let tier_bytes = worker.tier().map_or(0, |tier| tier.shared().tier().buffer_bytes());
+        let uncounted = [
+            ("lagging_log", ledger.lagging_log),
+            ("queries", queries.running_bytes() + queries.cursors.memory_bytes() as u64),
+            ("lua", lua_bytes as u64),
+            ("tier_buffers", tier_bytes + summary.tier_read_bytes as u64),
+        ];
+        let mut all = Vec::new();
+        all.extend(counted.map(|(name, bytes)| Account { name, bytes, is_counted: true }));
+        all.extend(uncounted.map(|(name, bytes)| Account { name, bytes, is_counted: false }));
+        let explained_bytes = all.iter().map(|account| account.bytes).sum();
+        let bytes = used_bytes.saturating_sub(explained_bytes);
+        all.push(Account { name: "other", bytes, is_counted: false });
+        Accounts { all, counted_bytes: ledger.counted_bytes() }
+    }
+}
