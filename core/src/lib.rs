@@ -4,11 +4,13 @@
 //! This crate and those nested in its directory open no sockets, read no clocks and start no
 //! threads. Time and randomness are passed in as arguments.
 
+pub mod account;
 pub mod clients;
 pub mod command;
 pub mod keyspace;
 pub mod maintenance;
 pub mod propagation;
+pub mod signal;
 pub mod tracking;
 
 // The unit tests use the same allocator as the binary.

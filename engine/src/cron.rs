@@ -67,6 +67,7 @@ impl<N: Node> Worker<N> {
         }
         if self.cron().eviction_is_due {
             self.evict_if_over_memory();
+            self.defragment_after_evictions();
         }
     }
 

@@ -3,10 +3,15 @@
 //!
 //! Each worker decides independently, based on the state of the shared heap, and scans its own
 //! stripes.
+//!
+//! Writes of new sizes can scatter a full cache faster than a pass at its usual share compacts it.
+//! Near the resident size that the manual promises, passes are therefore **urgent**: they follow
+//! each other at once, and take most of the worker's time.
 
 use ringfort_core::maintenance::defrag::DefragPass;
 use ringfort_heap::{Scope, Usage};
 use ringfort_net::clock::monotonic_us;
+use ringfort_server::Scheduler;
 use ringfort_server::tasks::sleep_us;
 
 use crate::node::Node;
@@ -26,10 +31,24 @@ const FULL_SLICE_PERCENT: u64 = 20;
 const PAUSE_MS_MIN: u64 = 1_000;
 const PAUSE_MS_MAX: u64 = 3_600_000;
 
+/// Passes are urgent when this fraction of `maxmemory`, plus the bytes, is wasted on top of it.
+const URGENT_SHARE: usize = 20;
+const URGENT_BYTES: usize = 4 << 20;
+
+/// An urgent slice takes this many times as long as the clients had before it, up to the maximum.
+const URGENT_FACTOR: u64 = 3;
+const URGENT_SLICE_US_MAX: u64 = 20_000;
+
+/// A worker checks the heap after this many evictions, because the periodic check may be too late.
+const EVICTIONS_PER_CHECK: u64 = 1024;
+
 #[derive(Debug, Default)]
 pub struct DefragSchedule {
     running: Option<Running>,
     last: Option<Finished>,
+    /// The waste that a pass could not remove, and that does not make another one urgent.
+    stuck_bytes: usize,
+    checked_evictions: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -84,6 +103,12 @@ impl DefragSchedule {
         true
     }
 
+    fn is_urgent(&mut self, maxmemory: usize, heap: Usage) -> bool {
+        self.stuck_bytes = self.stuck_bytes.min(heap.wasted_bytes());
+        let allowed_bytes = maxmemory / URGENT_SHARE + URGENT_BYTES + self.stuck_bytes;
+        maxmemory > 0 && heap.resident_bytes > heap.allocated_bytes.max(maxmemory) + allowed_bytes
+    }
+
     fn finish(&mut self, now_ms: u64) {
         self.last = self.running.take().map(|Running { wasted_bytes, pause_ms, .. }| Finished {
             at_ms: now_ms,
@@ -94,11 +119,16 @@ impl DefragSchedule {
 }
 
 /// The percentage of a worker's time that defragmentation should take. `None` if none is needed.
-fn wanted_cpu_percent(settings: &DefragSettings, maxmemory: u64, heap: Usage) -> Option<u32> {
+fn wanted_cpu_percent(
+    settings: &DefragSettings,
+    maxmemory: u64,
+    heap: Usage,
+    is_urgent: bool,
+) -> Option<u32> {
     let percent = (heap.wasted_bytes() * 100 / heap.allocated_bytes.max(1)) as u64;
     let lower = u64::from(settings.threshold_lower);
     let upper = u64::from(settings.threshold_upper).max(lower + 1);
-    if percent < lower || (heap.wasted_bytes() as i64) < settings.ignore_bytes {
+    if percent < lower && !is_urgent || (heap.wasted_bytes() as i64) < settings.ignore_bytes {
         return None;
     }
     let min = settings.cycle_min;
@@ -121,13 +151,32 @@ impl<N: Node> Worker<N> {
         if !self.may_defragment() {
             return;
         }
-        let (heap, now_ms) = (ringfort_heap::usage(), self.server().now().mono_ms());
-        if let Some(percent) =
-            wanted_cpu_percent(&self.settings().defrag, self.settings().maxmemory, heap)
-            && self.defrag_mut().request(percent, heap.wasted_bytes(), now_ms)
-        {
-            let worker = self.server().handle();
-            self.server_mut().spawn(run_pass(worker));
+        let heap = ringfort_heap::usage();
+        let now_ms = self.server().now().mono_ms();
+        let maxmemory = self.settings().maxmemory;
+        let is_urgent = self.defrag_mut().is_urgent(maxmemory as usize, heap);
+        if is_urgent {
+            self.defrag_mut().last = None;
+        }
+        let Some(percent) = wanted_cpu_percent(&self.settings().defrag, maxmemory, heap, is_urgent)
+        else {
+            return;
+        };
+        if !self.defrag_mut().request(percent, heap.wasted_bytes(), now_ms) {
+            return;
+        }
+        self.spawn(run_pass(self.task_handle()));
+        if is_urgent {
+            self.post_all(Self::defragment_if_due);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn defragment_after_evictions(&mut self) {
+        let evictions = self.keyspace().stats.evicted_keys;
+        if evictions.abs_diff(self.defrag().checked_evictions) >= EVICTIONS_PER_CHECK {
+            self.defrag_mut().checked_evictions = evictions;
+            self.defragment_if_due();
         }
     }
 
@@ -137,9 +186,14 @@ impl<N: Node> Worker<N> {
 
     /// Runs the defragmentation `pass` for one time slice. Returns the microseconds to sleep to
     /// stay within its CPU share, or `None` if the pass has ended.
-    fn defragment_slice(&mut self, pass: &mut DefragPass) -> Option<u64> {
+    fn defragment_slice(&mut self, pass: &mut DefragPass, rested_us: u64) -> Option<u64> {
         let percent = u64::from(self.defrag().cpu_percent());
-        let slice_us = slice_us(&self.settings().defrag, percent);
+        let mut slice_us = slice_us(&self.settings().defrag, percent);
+        let maxmemory = self.settings().maxmemory as usize;
+        let is_urgent = self.defrag_mut().is_urgent(maxmemory, ringfort_heap::usage());
+        if is_urgent {
+            slice_us = slice_us.max((URGENT_FACTOR * rested_us).min(URGENT_SLICE_US_MAX));
+        }
         let started_us = monotonic_us();
         let has_more = self.may_defragment()
             && Scope::compacting(|| {
@@ -152,19 +206,32 @@ impl<N: Node> Worker<N> {
         let took_us = monotonic_us() - started_us;
         self.keyspace_mut().stats.defrag.cpu_us += took_us;
         self.server_mut().note_latency("active-defrag-cycle", took_us);
-        has_more.then(|| took_us * (100 - percent) / percent)
+        has_more.then(|| if is_urgent { 0 } else { took_us * (100 - percent) / percent })
     }
 }
 
 async fn run_pass<N: Node>(worker: WorkerHandle<N>) {
     let mut pass = DefragPass::default();
+    let before = worker.borrow().keyspace().stats.defrag;
+    let mut rested_us = 0;
     loop {
-        let Some(rest_us) = worker.borrow_mut().defragment_slice(&mut pass) else { break };
+        let Some(rest_us) = worker.borrow_mut().defragment_slice(&mut pass, rested_us) else {
+            break;
+        };
+        let since_us = monotonic_us();
         sleep_us(&worker, rest_us).await;
+        rested_us = (monotonic_us() - since_us).saturating_sub(rest_us);
     }
     let mut worker = worker.borrow_mut();
     let now_ms = worker.server().now().mono_ms();
     worker.defrag_mut().finish(now_ms);
+    let after = worker.keyspace().stats.defrag;
+    let has_moved_little =
+        after.hits.saturating_sub(before.hits) <= after.misses.saturating_sub(before.misses) / 16;
+    if has_moved_little {
+        worker.defrag_mut().stuck_bytes = ringfort_heap::usage().wasted_bytes();
+    }
+    worker.defragment_if_due();
 }
 
 #[cfg(test)]
@@ -192,7 +259,7 @@ mod tests {
         const MB: usize = 1 << 20;
         let percent = |allocated: usize, resident: usize, maxmemory: usize| {
             let heap = Usage { allocated_bytes: allocated * MB, resident_bytes: resident * MB };
-            wanted_cpu_percent(&DEFAULTS, (maxmemory * MB) as u64, heap)
+            wanted_cpu_percent(&DEFAULTS, (maxmemory * MB) as u64, heap, false)
         };
         assert_eq!(percent(1, 6, 0), None);
         assert_eq!(percent(1000, 1099, 0), None);

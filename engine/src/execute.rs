@@ -5,8 +5,9 @@ use ringfort_commands::handlers::context::{Cx, Wait};
 use ringfort_commands::job::Job;
 use ringfort_commands::omission;
 use ringfort_commands::table::Command;
+use ringfort_core::command::growth;
 use ringfort_core::keyspace::keys::{Caller, Keys};
-use ringfort_core::keyspace::view::Keyspace;
+use ringfort_core::keyspace::view::{Keyspace, KeyspaceStats};
 use ringfort_heap::Scope;
 use ringfort_resp::error::{Error, ErrorKind};
 use ringfort_resp::{Protocol, Reply};
@@ -203,7 +204,7 @@ impl<N: Node> Worker<N> {
             Ok(()) => false,
             Err(error) if error.kind() == ErrorKind::Long => {
                 out.truncate(reply_start);
-                return self.give_up(admitted, out, reports);
+                return self.give_up(admitted, &error, out, reports);
             }
             Err(error) => {
                 cx.reply.error(&error);
@@ -224,17 +225,27 @@ impl<N: Node> Worker<N> {
         Attempted::Done
     }
 
-    /// Ends the attempt of a long command, or runs it after all if it cannot become a job.
+    /// Ends the attempt of a long command, or repeats it if it cannot become a job or has only asked
+    /// for a limit on its [`growth`].
     #[cold]
     fn give_up(
         &mut self,
         admitted: &Admitted,
+        error: &Error,
         out: &mut Vec<u8>,
         reports: Option<&mut Reports>,
     ) -> Attempted {
         let Admitted { command, context, .. } = admitted;
         // The attempt's reply is dropped. It may have found expired or missing keys.
         std::mem::take(&mut self.keyspace_mut().insertions);
+        if *error == growth::NEEDS_LIMIT {
+            let KeyspaceStats { keyspace_hits, keyspace_misses, .. } = self.keyspace().stats;
+            let limit = self.growth_limit(context.caller, self.is_inside());
+            let (attempted, _) = limit.apply(|| self.attempt_in_memory(admitted, out, reports));
+            let stats = &mut self.keyspace_mut().stats;
+            *stats = KeyspaceStats { keyspace_hits, keyspace_misses, ..*stats };
+            return attempted;
+        }
         self.publish_key_events();
         if !command.spec.may_write()
             || Job::may_write(&context.keys(self.keyspace_mut(), None), command)

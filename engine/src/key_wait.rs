@@ -202,7 +202,10 @@ async fn serve_when_due<N: Node>(client: &Client<N>, blocked: &Arc<Blocked>) {
         let stripes = worker.stripes_of(&command);
         // If a stripe is locked, the next check tries again.
         if let Some(mut worker) = worker.lock_keys(&stripes, || command.keys()) {
-            let _ = blocked.sources().try_for_each(|name| worker.serve(blocked, name));
+            let unserved = blocked.sources().find(|name| worker.serve(blocked, name).is_err());
+            if let Some(name) = unserved {
+                worker.keyspace_mut().note_touched(blocked.context.database, name);
+            }
         }
     }
 }
@@ -294,7 +297,9 @@ impl<N: Node> Worker<N> {
     #[cold]
     fn serve_touched(&mut self) {
         let started_us = (self.server().settings().latency_ms > 0).then(monotonic_us);
-        let (mut left, mut needed) = (Vec::new(), NumberSet::default());
+        let _reads = self.take_waiter_reads();
+        let mut left = Vec::new();
+        let mut needed = NumberSet::default();
         while self.keyspace().has_touched() {
             for (database, name) in self.keyspace_mut().take_touched() {
                 if let Err(stripes) = self.serve_key(database, &name) {
@@ -387,7 +392,7 @@ impl<N: Node> Worker<N> {
             Ok(()) => Ok(Ok(())),
             Err(NotLoaded::Failed(error)) => Ok(Err(error)),
             Err(NotLoaded::Reading(reads)) => {
-                self.hold_for_waiter(blocked.waiter, reads);
+                self.hold_for_waiter(*reads);
                 Err(self.stripes_of(&blocked.command.get()))
             }
         }

@@ -15,6 +15,10 @@ use ringfort_store::thread_dataset_bytes;
 use crate::node::Node;
 use crate::worker::Worker;
 
+/// What a node allocates for itself after its start, such as statistics and logs of commands.
+const LATER_BYTES: u64 = 192 << 10;
+const LATER_BYTES_PER_WORKER: u64 = 32 << 10;
+
 /// The balances of the node's accounts, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ledger {
@@ -23,8 +27,8 @@ pub struct Ledger {
     pub indexes: u64,
     /// The replication log, up to `repl-backlog-size`.
     pub backlog: u64,
-    /// The memory that the node had when it started.
-    pub startup: u64,
+    /// The memory that the node had when it started, and a constant for its statistics.
+    pub overhead: u64,
     /// Connections with their buffers, transactions, watches and subscriptions.
     pub clients: u64,
     /// The sources of scripts and functions, the catalog of search, and the table of client-side caching.
@@ -37,7 +41,7 @@ impl Ledger {
     /// Returns the memory that counts against `maxmemory`.
     #[inline]
     pub fn counted_bytes(&self) -> u64 {
-        self.keys + self.indexes + self.backlog + self.startup + self.bytes_of_readers()
+        self.keys + self.indexes + self.backlog + self.overhead + self.bytes_of_readers()
     }
 
     /// Returns the balance of the accounts that reads can raise. Only a write evicts keys for those.
@@ -50,7 +54,7 @@ impl Ledger {
 /// The balances that the workers publish to each other.
 pub(crate) struct SharedLedger {
     workers: Box<[CachePadded<WorkerBalances>]>,
-    startup_bytes: AtomicI64,
+    overhead_bytes: AtomicI64,
     cache_bytes: AtomicI64,
     /// The memory outside the accounts at the last snapshot point.
     unaccounted_before_snapshot: AtomicI64,
@@ -61,13 +65,15 @@ struct WorkerBalances {
     /// Any worker can delete the keys that another has added, so this may be negative.
     key_bytes: AtomicI64,
     client_bytes: AtomicI64,
+    /// See [`Charge::referenced_bytes`](ringfort_server::Charge::referenced_bytes).
+    referenced_bytes: AtomicI64,
 }
 
 impl SharedLedger {
     pub(crate) fn new(workers: usize) -> SharedLedger {
         SharedLedger {
             workers: (0..workers).map(|_| CachePadded::default()).collect(),
-            startup_bytes: AtomicI64::new(0),
+            overhead_bytes: AtomicI64::new(0),
             cache_bytes: AtomicI64::new(0),
             unaccounted_before_snapshot: AtomicI64::new(0),
         }
@@ -81,6 +87,8 @@ impl<N: Node> Worker<N> {
         let own = &self.shared().ledger.workers[self.server().id()];
         own.key_bytes.store(thread_dataset_bytes() as i64, Relaxed);
         own.client_bytes.store(self.server().counted_client_bytes() as i64, Relaxed);
+        own.referenced_bytes
+            .store(self.server().connections().total_charge().referenced_bytes as i64, Relaxed);
     }
 
     /// Updates the accounts that change slowly and take long to measure. Runs periodically on one
@@ -92,7 +100,11 @@ impl<N: Node> Worker<N> {
             + N::catalog_bytes(self)
             + self.keyspace().tracking.table_bytes();
         shared.ledger.cache_bytes.store(cache_bytes as i64, Relaxed);
-        shared.ledger.startup_bytes.store(shared.server.fixed_bytes() as i64, Relaxed);
+        let later_bytes = LATER_BYTES + LATER_BYTES_PER_WORKER * self.server().workers() as u64;
+        shared
+            .ledger
+            .overhead_bytes
+            .store((shared.server.fixed_bytes() + later_bytes) as i64, Relaxed);
     }
 
     /// Returns the node's balances. This worker's part is current. The others' parts are as of their
@@ -103,25 +115,43 @@ impl<N: Node> Worker<N> {
         let shared = &self.shared().ledger;
         let mut key_bytes = 0;
         let mut client_bytes = 0;
+        let mut referenced_bytes = 0;
         for worker in &shared.workers {
             key_bytes += worker.key_bytes.load(Relaxed);
             client_bytes += worker.client_bytes.load(Relaxed);
+            referenced_bytes += worker.referenced_bytes.load(Relaxed);
         }
         let log_bytes = self.shared().log.memory_bytes();
         let backlog = log_bytes.min(self.settings().backlog_bytes);
-        Ledger {
+        let mut ledger = Ledger {
             keys: key_bytes.max(0) as u64,
             indexes: N::index_bytes(self).max(0) as u64,
             backlog,
-            startup: shared.startup_bytes.load(Relaxed) as u64,
+            overhead: shared.overhead_bytes.load(Relaxed) as u64,
             clients: client_bytes as u64,
             caches: shared.cache_bytes.load(Relaxed) as u64,
             lagging_log: log_bytes - backlog,
+        };
+        if referenced_bytes > 0 {
+            self.add_referenced(&mut ledger, referenced_bytes as u64);
         }
+        ledger
+    }
+
+    /// Adds the strings that clients have yet to receive. Many clients and a key may share one, so
+    /// they count only as far as other accounts do not explain the allocated memory.
+    #[cold]
+    pub fn add_referenced(&self, ledger: &mut Ledger, referenced_bytes: u64) {
+        ledger.clients += referenced_bytes.min(self.unaccounted_bytes(ledger).max(0) as u64);
     }
 
     pub fn counted_memory_bytes(&self) -> u64 {
         self.ledger().counted_bytes()
+    }
+
+    /// Returns what running commands have reserved for their work and their results.
+    pub fn reserved_bytes(&self) -> u64 {
+        (self.server().shared().executor.memory.bytes() + self.shared().growth.bytes()) as u64
     }
 
     /// Returns the allocated memory that `ledger` does not explain. It is negative if keys share

@@ -48,6 +48,7 @@ pub use conflicts::Requester;
 pub use execute::Context;
 pub use key_access::KeyAccess;
 pub use ledger::Ledger;
+pub use maxmemory::RoomToGrow;
 pub use node::{Node, SlotMap};
 pub use prepare::Prepared;
 pub use settings::{DefragSettings, Settings};

@@ -28,7 +28,6 @@ use tokio::sync::oneshot;
 use crate::conflicts::Requester;
 use crate::key_access::KeyAccess;
 use crate::node::Node;
-
 use crate::worker::{Worker, WorkerHandle};
 
 /// A worker that holds the locks of one atomic unit. Dropping it commits the unit, and then unlocks.

@@ -10,15 +10,18 @@
 use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 
+use futures_util::FutureExt;
 use ringfort_commands::job::{Job, Outcome};
 use ringfort_commands::table::{Command, Handler, OwnedCommand};
+use ringfort_core::account::Reservation;
+use ringfort_core::command::growth::{GrowthLimit, UNRESERVED_BYTES_MAX};
 use ringfort_net::Ticks;
 use ringfort_net::spare_threads::SpareThreads;
 use ringfort_resp::error::Error;
 use ringfort_resp::{Protocol, Reply};
-use ringfort_server::compute::{ComputePermit, ReadPermit, Reader, Work};
+use ringfort_server::compute::{ComputePermit, ReadPermit, Reader, WorkingMemory};
 use ringfort_server::tasks::executor;
-use ringfort_server::{ConnectionId, Flow, LongReply, Wait, input, lock};
+use ringfort_server::{ConnectionId, Flow, LongReply, Wait, lock};
 use ringfort_store::{DatasetCharge, epoch, garbage, thread_dataset_bytes};
 use tokio::sync::{mpsc, oneshot};
 
@@ -34,11 +37,18 @@ use crate::worker::{Connection, Worker, WorkerHandle};
 const TOO_MANY_READERS: Error =
     Error::new("ERR Too many clients have stopped reading their long replies. Try again later");
 
+/// The working memory of all jobs is limited to this fraction of `maxmemory`.
+const WORKING_SHARE: u64 = 8;
+
 static THREADS: SpareThreads = SpareThreads::new("ringfort-long");
+
+/// A job with the limit on what it adds.
+type LimitedJob = (Job, GrowthLimit);
 
 /// A job that has ended.
 struct Finished {
     outcome: Outcome,
+    growth: Reservation,
     /// The part of the reply that has not been sent.
     reply: Vec<u8>,
     reply_bytes: usize,
@@ -81,6 +91,7 @@ pub fn start<N: Node>(
     let command = OwnedCommand::from(command);
     worker.start_task(index, connection, move |client| async move {
         let mut unit = Unit::new(&client, locks);
+        unit.is_single_command = true;
         let reply = run_in_unit(&mut unit, command.get(), context, None).await;
         client.note_write();
         unit.commit();
@@ -94,14 +105,25 @@ fn start_read<N: Node>(
     connection: &mut Connection<N>,
     admitted: &Admitted,
 ) -> Flow {
-    let offered = worker.offered_turn_mut().take();
-    let turn = offered.or_else(|| worker.server().shared().executor.try_read_turn());
-    let Some(ReadPermit { turn, reader }) = turn else { return wait_for_turn(worker, index) };
     let Admitted { command, context, .. } = *admitted;
+    let held = worker.server_mut().connections_mut().held_mut().take::<ReadPermit>(index);
+    let ReadPermit { turn, reader } = match held {
+        Some(permit) => *permit,
+        None => {
+            let memory = worker.working_memory(&command, context);
+            let executor = Arc::clone(&worker.server().shared().executor);
+            let mut permit = Box::pin(async move { executor.read_turn(memory).await });
+            match permit.as_mut().now_or_never() {
+                Some(permit) => permit,
+                // Until its turn it retains no values, so a client that leaves costs nothing.
+                None => return worker.server_mut().suspend(index, Wait::Executor, permit),
+            }
+        }
+    };
     worker.server_mut().feed_monitors(connection, &command);
     connection.hold_invalidations();
     connection.hold_pushes();
-    let job = worker.begin_job(&command, context);
+    let job = worker.begin_job(&command, context, true);
     let command = OwnedCommand::from(command);
     // A reply that exceeds a hard limit must not be sent even in part.
     let is_streamed = worker.server().settings().reply_bytes_max(connection) == usize::MAX;
@@ -112,23 +134,6 @@ fn start_read<N: Node>(
         let rest = client.worker.borrow_mut().finish_job(&command.get(), context, finished, None);
         reply.end(rest).await
     })
-}
-
-/// Makes a connection repeat its long read when that can compute. Until then it retains no values,
-/// and a client that leaves costs nothing.
-fn wait_for_turn<N: Node>(worker: &mut Worker<N>, index: ConnectionId) -> Flow {
-    let handle = worker.server().handle();
-    let generation = worker.server().generation(index);
-    worker.server_mut().spawn(async move {
-        let turn = executor(&handle).read_turn().await;
-        let worker = &mut *handle.borrow_mut();
-        let Some(connection) = worker.server_mut().connection_of(index, generation) else { return };
-        connection.set_wait(Wait::None);
-        *worker.offered_turn_mut() = Some(turn);
-        input::resumed(worker, index);
-        *worker.offered_turn_mut() = None;
-    });
-    Flow::Wait(Wait::Executor)
 }
 
 /// Waits for a command's cold values and attempts it again, which leaves it done or long.
@@ -169,7 +174,8 @@ pub async fn run_in_unit<N: Node>(
         }
     }
     let worker = &unit.client.worker;
-    let turn = executor(worker).turn(Work::Command).await;
+    let memory = unit.with(|worker| worker.working_memory(&command, context));
+    let turn = executor(worker).command_turn(memory).await;
     if unit.is_interrupted() && unit.reads_copies() {
         // Its keys are gone, and its caller discards the reply.
         unit.with(|worker| worker.release_loaded(loaded, &context));
@@ -177,7 +183,7 @@ pub async fn run_in_unit<N: Node>(
     }
     let (job, taken_entries) = unit.with(|worker| {
         let before = thread_dataset_bytes();
-        let job = worker.begin_job(&command, context);
+        let job = worker.begin_job(&command, context, !unit.is_single_command);
         // The entries that the job takes out of the databases still count.
         let taken_entries = DatasetCharge::new(before - thread_dataset_bytes());
         worker.release_loaded(loaded, &context);
@@ -191,10 +197,25 @@ pub async fn run_in_unit<N: Node>(
 }
 
 impl<N: Node> Worker<N> {
-    fn begin_job(&mut self, command: &Command, context: Context) -> Job {
+    /// Estimates a job's working memory as the size of its arguments and values, whose keys must be
+    /// locked. Returns `None` if it needs no reservation.
+    fn working_memory(&self, command: &Command, context: Context) -> Option<WorkingMemory> {
+        let limit_bytes = (self.settings().maxmemory / WORKING_SHARE) as usize;
+        if limit_bytes == 0 {
+            return None;
+        }
+        let database = &self.keyspace().databases[context.database];
+        let entries = command.keys().filter_map(|name| database.get(&database.hasher().key(name)));
+        let value_bytes: usize = entries.map(|entry| entry.memory_bytes()).sum();
+        let bytes = value_bytes + command.args.frame_bytes_max();
+        (bytes > UNRESERVED_BYTES_MAX).then_some(WorkingMemory { bytes, limit_bytes })
+    }
+
+    fn begin_job(&mut self, command: &Command, context: Context, is_admitted: bool) -> LimitedJob {
         self.stats_mut().long_commands += 1;
         self.remember_keys(command, &context, None);
-        Job::new(context.keys(self.keyspace_mut(), None), (*command).into())
+        let limit = self.growth_limit(context.caller, is_admitted);
+        (Job::new(context.keys(self.keyspace_mut(), None), (*command).into()), limit)
     }
 
     /// Applies and counts a job's command, and returns the rest of its reply. The stripes of a
@@ -206,7 +227,7 @@ impl<N: Node> Worker<N> {
         finished: Finished,
         mut reports: Option<&mut Reports>,
     ) -> Vec<u8> {
-        let Finished { outcome, reply, reply_bytes, ns } = finished;
+        let Finished { outcome, growth: _growth, reply, reply_bytes, ns } = finished;
         outcome.changes.install(&mut context.keys(self.keyspace_mut(), None));
         if let Err(error) = &outcome.result {
             self.count_error(command, &context, error, reports.as_deref_mut());
@@ -223,7 +244,7 @@ impl<N: Node> Worker<N> {
 /// Runs `job` on another thread. Sends the parts of its reply to `client`, if there is one.
 async fn run<N: Node>(
     worker: &WorkerHandle<N>,
-    job: Job,
+    job: LimitedJob,
     turn: ComputePermit,
     protocol: Protocol,
     client: Option<Recipient<'_, N>>,
@@ -302,13 +323,13 @@ async fn is_simulated<N: Node>(_worker: &WorkerHandle<N>) -> bool {
 
 /// Runs `job` on the calling thread. `parts` takes the reply in parts of about the given size.
 fn execute(
-    job: Job,
+    (job, limit): LimitedJob,
     protocol: Protocol,
     parts: Option<(mpsc::Sender<Vec<u8>>, usize)>,
 ) -> Finished {
     let (started, waited_ns, sent_bytes) = (Ticks::now(), Cell::new(0), Cell::new(0));
     let mut reply = Vec::new();
-    let outcome = match parts {
+    let (outcome, growth) = limit.apply(|| match parts {
         None => job.run(Reply::new(&mut reply, protocol)),
         Some((sender, part_bytes)) => {
             let sink = |buffer: &mut Vec<u8>| {
@@ -322,7 +343,7 @@ fn execute(
             reply.reserve_exact(part_bytes);
             job.run(Reply::new(&mut reply, protocol).streamed(&sink))
         }
-    };
+    });
     let ns = Ticks::now().since_ns(started).saturating_sub(waited_ns.get());
-    Finished { outcome, reply_bytes: sent_bytes.get() + reply.len(), reply, ns }
+    Finished { outcome, growth, reply_bytes: sent_bytes.get() + reply.len(), reply, ns }
 }

@@ -5,6 +5,7 @@
 
 use std::sync::atomic::Ordering::{Acquire, Release};
 
+use ringfort_core::command::growth::GrowthLimit;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::view::MaxmemoryPolicy;
 use ringfort_core::maintenance::eviction;
@@ -14,6 +15,7 @@ use ringfort_store::thread_dataset_bytes;
 
 use crate::ledger::Ledger;
 use crate::node::Node;
+use crate::tier::WorkerTier;
 use crate::worker::Worker;
 
 /// The maximum number of keys evicted between two checks of the memory use and the clock.
@@ -22,6 +24,20 @@ const EVICTIONS_PER_STEP: usize = 64;
 /// The maximum number of eviction batches that one write may run to keep the excess over
 /// `maxmemory` from growing. They take some tens of milliseconds.
 const CATCH_UP_STEPS_MAX: usize = 1024;
+
+/// Stalled clients may keep this fraction of `maxmemory` on top of it, until the next write.
+const STALLED_SHARE: u64 = 8;
+
+/// An index may exceed `maxmemory` by this fraction, because its size varies when it is built again.
+const REBUILD_SHARE: u64 = 16;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum RoomToGrow {
+    Free,
+    /// Eviction or the tier is making room.
+    Later,
+    None,
+}
 
 impl<N: Node> Worker<N> {
     /// Evicts keys if the node is over `maxmemory`. Runs periodically, and after each event loop
@@ -61,8 +77,10 @@ impl<N: Node> Worker<N> {
         if excess == 0 {
             self.cron_mut().unevicted_bytes = None;
         }
-        let tolerated_bytes = if has_written { 0 } else { ledger.bytes_of_readers() };
-        if excess <= tolerated_bytes || !self.may_evict_early() {
+        if excess == 0
+            || !has_written && excess <= self.tolerated_bytes(&ledger)
+            || !self.may_evict_early()
+        {
             return self.renew_allowance(counted_bytes, false);
         }
         // One worker at a time, or each would evict for the same excess. That worker continues
@@ -72,6 +90,76 @@ impl<N: Node> Worker<N> {
             self.evict(counted_bytes, u64::MAX);
             self.shared().is_evicting.store(false, Release);
         }
+    }
+
+    /// Returns the excess over `maxmemory` for which only a write evicts keys. Subscribers and
+    /// senders that have stalled could otherwise keep their memory on top of a full cache.
+    fn tolerated_bytes(&self, ledger: &Ledger) -> u64 {
+        let stalled_bytes_max =
+            self.settings().maxmemory / STALLED_SHARE / self.server().workers() as u64;
+        if ledger.clients <= stalled_bytes_max {
+            return ledger.bytes_of_readers();
+        }
+        let now_ms = self.server().now().mono_ms();
+        let connections = self.server().connections().iter();
+        let stalled_bytes: u64 = connections.map(|(_, it)| it.stalled_bytes(now_ms) as u64).sum();
+        if stalled_bytes > stalled_bytes_max { 0 } else { ledger.bytes_of_readers() }
+    }
+
+    /// Returns the limit on what a command of `caller` adds at once. There is none for one that
+    /// `is_admitted` as part of a transaction or script, which must run to its end.
+    pub(crate) fn growth_limit(&self, caller: Caller, is_admitted: bool) -> GrowthLimit {
+        let account = &self.shared().growth;
+        let maxmemory = self.settings().maxmemory;
+        if maxmemory == 0 || is_admitted || caller.is_primary || self.leaves_memory_to_primary() {
+            return GrowthLimit::new(account, usize::MAX);
+        }
+        let ledger = self.ledger();
+        let mut kept_bytes = ledger.counted_bytes();
+        if self.does_tier_prevent_eviction() || self.can_evict() {
+            kept_bytes -= ledger.keys + ledger.indexes;
+        }
+        GrowthLimit::new(account, maxmemory.saturating_sub(kept_bytes) as usize)
+    }
+
+    /// Returns whether a background task, such as the scan for an index, may add data. If it may
+    /// not, starts to make room. What it adds `is_restored` if it has fitted before.
+    pub fn room_to_grow(&mut self, is_restored: bool) -> RoomToGrow {
+        let maxmemory = self.settings().maxmemory;
+        if maxmemory == 0 {
+            return RoomToGrow::Free;
+        }
+        let ledger = self.ledger();
+        let is_exempt = self.leaves_memory_to_primary();
+        // Evicting cold keys frees so little that a new index would empty the tier.
+        let spares_tier =
+            !is_restored && !is_exempt && self.tier().is_some_and(|tier| !tier.is_full());
+        let limit_bytes = match spares_tier {
+            true => maxmemory - self.margin_bytes() / 2,
+            false => maxmemory + maxmemory / REBUILD_SHARE,
+        };
+        if ledger.counted_bytes() - ledger.bytes_of_readers() <= limit_bytes {
+            return RoomToGrow::Free;
+        }
+        if self.tier().is_some_and(WorkerTier::can_demote) {
+            self.demote_if_due();
+            return RoomToGrow::Later;
+        }
+        if is_exempt {
+            return RoomToGrow::Free;
+        }
+        if spares_tier || !self.can_evict() {
+            return RoomToGrow::None;
+        }
+        // An eviction that cannot run must not keep the worker awake.
+        self.cron_mut().eviction_is_due |= self.may_evict_early() && !self.is_eviction_held();
+        RoomToGrow::Later
+    }
+
+    fn can_evict(&self) -> bool {
+        self.keyspace().settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
+            && !self.is_eviction_forbidden()
+            && self.has_victims()
     }
 
     /// Tells the other workers of a large change in this one's keys. Runs before replies are sent.

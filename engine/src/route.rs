@@ -223,7 +223,7 @@ fn run_locked<N: Node>(
         Attempted::Long(loaded) => {
             return long_commands::start(worker, index, connection, &admitted, loaded);
         }
-        Attempted::Cold(reads) => return worker.wait_for_reads(index, reads, ReadsFor::Command),
+        Attempted::Cold(reads) => return worker.wait_for_reads(index, *reads, ReadsFor::Command),
         Attempted::Blocked(wait) => {
             return key_wait::block(worker, index, connection, &admitted, wait);
         }

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 
 use crossbeam_utils::CachePadded;
+use ringfort_core::account::Account;
 use ringfort_core::clients::pubsub::Directory;
 use ringfort_core::keyspace::view::SharedKeyspace;
 use ringfort_replication::log::Log;
@@ -44,6 +45,8 @@ pub struct Shared {
     /// The peak of the node's allocated memory.
     pub peak_memory_bytes: AtomicI64,
     pub(crate) ledger: SharedLedger,
+    /// What running writes are about to add to the dataset.
+    pub(crate) growth: Account,
     pub(crate) fill: CachePadded<SharedFill>,
     /// Whether some worker is evicting keys in the background.
     pub(crate) is_evicting: CachePadded<AtomicBool>,
@@ -56,7 +59,6 @@ pub struct Shared {
     /// The databases that all workers share. Empty with a single worker, which keeps its own.
     pub(crate) databases: SharedKeyspace,
     pub key_waits: KeyWaits,
-
     pub(crate) tier: Option<Arc<SharedTier>>,
 }
 
@@ -81,6 +83,7 @@ impl Shared {
             running: Mutex::default(),
             peak_memory_bytes: AtomicI64::new(0),
             ledger: SharedLedger::new(workers),
+            growth: Account::default(),
             fill: CachePadded::default(),
             is_evicting: CachePadded::default(),
             subscriptions: Arc::new(Directory::new(workers)),
@@ -89,7 +92,6 @@ impl Shared {
             hash_seeds,
             databases: SharedKeyspace::new(if workers > 1 { databases } else { 0 }),
             key_waits: KeyWaits::default(),
-
             tier,
         }
     }

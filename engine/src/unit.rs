@@ -17,8 +17,7 @@ use ringfort_core::keyspace::effects::Effects;
 use ringfort_core::keyspace::guards::LockedKeys;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
-
-use ringfort_server::tasks::sleep_ms;
+use ringfort_server::conditions::until;
 use ringfort_store::number_set::NumberSet;
 use ringfort_store::{Exclusive, KeySet};
 
@@ -85,6 +84,8 @@ impl Locks {
 pub struct Unit<N: Node> {
     pub client: Client<N>,
     state: Rc<UnitState<N>>,
+    /// Whether it is a long write, and not a transaction or script.
+    pub(crate) is_single_command: bool,
     /// Whether it has let its worker continue while it kept all keys locked.
     has_stopped_node: bool,
     /// The stripes that it held when it first let other work run.
@@ -132,6 +133,18 @@ impl<N: Node> UnitState<N> {
         held.commit(worker, effects, self.exclusive.take());
     }
 
+    /// Ignores reservations, because their owners may be waiting for this unit.
+    fn try_widen(&self, worker: &mut Worker<N>) -> bool {
+        let mut locks = self.locks.borrow_mut();
+        let Some(Locks::Keys(keys)) = locks.take_if(|locks| matches!(locks, Locks::Keys(_))) else {
+            return true;
+        };
+        let widened = keys.try_widen(worker);
+        let is_widened = widened.is_ok();
+        *locks = Some(widened.map_or_else(Locks::Keys, |all| Locks::Stripes(all.into(), None)));
+        is_widened
+    }
+
     pub fn reads_copies(&self) -> bool {
         matches!(*self.locks.borrow(), Some(Locks::Copies(_)))
     }
@@ -156,7 +169,13 @@ impl<N: Node> Unit<N> {
             conflict: RefCell::new(Conflict::new(Progress::Written, None)),
         });
         worker.units_mut().add(&state);
-        Unit { client: client.clone(), state, has_stopped_node: false, first_stripes }
+        Unit {
+            client: client.clone(),
+            state,
+            is_single_command: false,
+            has_stopped_node: false,
+            first_stripes,
+        }
     }
 
     /// Makes a client's new unit yield to the node's work until it writes. `keys` are its declared
@@ -292,29 +311,27 @@ impl<N: Node> Unit<N> {
     pub(crate) async fn widen(&mut self) {
         self.note_other_keys();
         let own = self.stripes();
-        let handle = self.client.worker.clone();
+        let handle = &self.client.worker;
         handle.borrow_mut().count_node_lock(self.client.command);
         let mut ticket = handle.borrow().keyspace().lock_set().reservations().urgent_ticket();
         ticket.update(all_stripes(), NumberSet::default());
-        while !self.is_interrupted() && !self.try_widen() {
-            // Another unit may run for long, and must not stop single commands.
-            if handle.borrow().keyspace().lock_set().shared() == own {
-                ticket.update(all_stripes(), all_stripes().without(&own));
+        let ticket = RefCell::new(ticket);
+        let state = Rc::clone(&self.state);
+        let has_ended = move |worker: &mut Worker<N>| {
+            let is_waiting = worker.keyspace().lock_set().wait_for_all_stripes();
+            if state.conflict.borrow().is_interrupted || state.try_widen(worker) {
+                return true;
             }
-            sleep_ms(&handle, 1).await;
-        }
-    }
-
-    /// Ignores reservations, because their owners may be waiting for this unit.
-    fn try_widen(&self) -> bool {
-        let mut locks = self.state.locks.borrow_mut();
-        let Some(Locks::Keys(keys)) = locks.take_if(|locks| matches!(locks, Locks::Keys(_))) else {
-            return true;
+            // Another unit may run for long, and must not stop single commands.
+            if worker.keyspace().lock_set().shared() == own {
+                ticket.borrow_mut().update(all_stripes(), all_stripes().without(&own));
+            }
+            if !is_waiting {
+                worker.wake_lock_queue();
+            }
+            false
         };
-        let widened = keys.try_widen(&mut *self.client.worker.borrow_mut());
-        let is_widened = widened.is_ok();
-        *locks = Some(widened.map_or_else(Locks::Keys, |all| Locks::Stripes(all.into(), None)));
-        is_widened
+        until(handle, has_ended).await;
     }
 
     /// Runs a command such as INFO or FLUSHALL as part of the unit, which must hold what it needs.

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use ringfort_commands::cost;
 use ringfort_core::keyspace::view::Keyspace;
 
-use ringfort_server::compute::ReadPermit;
 use ringfort_server::holds::Cause;
 use ringfort_server::{Server, tasks};
 use ringfort_store::{Hasher, LockSet, OwnedStripes};
@@ -56,8 +55,6 @@ pub struct Worker<N: Node> {
     has_appended: bool,
     stripe_waits: StripeWaits,
     units: Units<N>,
-    /// The turn that a long read has waited for, while its connection resumes.
-    offered_turn: Option<ReadPermit>,
     queued_work: QueuedWork,
     pubsub: PubSub,
     cron: CronState,
@@ -86,7 +83,7 @@ impl<N: Node> Worker<N> {
         keyspace.settings = settings.keyspace.clone();
         keyspace.settings.is_replica = shared.restrictions.has(Cause::Replica);
         keyspace.tracking.set_limit(settings.tracked_keys_max);
-        let pubsub = PubSub::new(Arc::clone(&shared.subscriptions));
+        let pubsub = PubSub::new(Arc::clone(&shared.subscriptions), server.workers());
         let tier = shared.tier.clone().map(|tier| Box::new(WorkerTier::new(tier, &server)));
         Worker {
             server,
@@ -99,7 +96,6 @@ impl<N: Node> Worker<N> {
             has_appended: false,
             stripe_waits: StripeWaits::default(),
             units: Units::default(),
-            offered_turn: None,
             queued_work: QueuedWork::default(),
             pubsub,
             cron: CronState::default(),
@@ -302,10 +298,6 @@ impl<N: Node> Worker<N> {
 
     pub(crate) fn units_mut(&mut self) -> &mut Units<N> {
         &mut self.units
-    }
-
-    pub(crate) fn offered_turn_mut(&mut self) -> &mut Option<ReadPermit> {
-        &mut self.offered_turn
     }
 
     /// Returns the parts that the node's code needs at the same time.

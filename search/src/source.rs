@@ -97,6 +97,11 @@ impl Source {
         }
     }
 
+    /// Whether an index shares its vectors. Otherwise it has copies.
+    pub(crate) fn shares_vectors(&self) -> bool {
+        matches!(self.content, Content::Hash(_))
+    }
+
     /// Whether the key itself has expired at `now`, in Unix milliseconds. Fields are not checked.
     pub(crate) fn has_expired(&self, now: i64) -> bool {
         now > self.expire_at

@@ -35,12 +35,13 @@ mod stats;
 mod support;
 
 pub use commands::subscribe;
+pub use connection::held::Held;
 pub use connection::id::ConnectionId;
 pub use connection::kind::ConnectionKind;
 pub use connection::peer_handler::{PeerHandler, Peers, PendingReplies};
 pub use connection::push::Push;
 pub use connection::session;
-pub use connection::state::{Connection, Unblock, Wait};
+pub use connection::state::{Charge, Connection, Unblock, Wait};
 pub use connection::table::Connections;
 pub use event_loop::command_source::CommandSource;
 pub use event_loop::output::close_on_output_limit;

@@ -73,6 +73,7 @@ pub fn bitop(cx: &mut Cx, args: &Args) -> CommandResult {
     finish(&mut result, &mut mask, operation);
     let target = cx.keys.key(args.at(2));
     let len = result.len();
+    super::reserve_replacement(&mut cx.keys, &target, len)?;
     if len > 0 {
         set_raw(&mut cx.keys, &target, result);
         cx.keys.changed(&target, EventClasses::STRING, "set");

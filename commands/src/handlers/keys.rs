@@ -132,7 +132,7 @@ pub fn copy(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     let copied = keys.read(&source).is_some()
         && (keys.in_database(target_database).write(&target).is_none() || replace)
-        && duplicate(keys, &source, target_database, &target);
+        && duplicate(keys, &source, target_database, &target)?;
     if copied {
         keys.propagate_verbatim(args);
     }
@@ -142,18 +142,19 @@ pub fn copy(cx: &mut Cx, args: &Args) -> CommandResult {
 
 /// Copies the value and TTL of `source` to `target` in `database`, replacing any key there, and
 /// emits the `new` and `copy_to` events. Returns `false` if the source does not exist.
-fn duplicate(keys: &mut Keys, source: &Key, database: usize, target: &Key) -> bool {
+fn duplicate(keys: &mut Keys, source: &Key, database: usize, target: &Key) -> Result<bool, Error> {
     let access = eviction::first_access(&keys.keyspace.settings, keys.now);
     let Some(entry) = keys.peek(source).map(|entry| entry.copy_as(target.bytes)) else {
-        return false;
+        return Ok(false);
     };
     entry.get().set_access(access);
     let mut there = keys.in_database(database);
+    super::reserve_replacement(&mut there, target, entry.get().memory_bytes())?;
     let replaced = there.before_replacement(target);
     put_new(&mut there, target, entry);
     there.changed(target, EventClasses::GENERIC, "copy_to");
     there.notify_replaced(target, replaced);
-    true
+    Ok(true)
 }
 
 /// Implements `MOVE key db [REPLACE]`. A replacement is propagated as DEL and a plain MOVE.

@@ -43,6 +43,7 @@ pub mod strings;
 use std::ops::Range;
 
 use context::Cx;
+use ringfort_core::command::growth;
 use ringfort_core::keyspace::keys::{EditOutcome, Keys};
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::Reply;
@@ -172,13 +173,20 @@ fn count_common_members<'a>(
     Ok(found)
 }
 
-/// Checks the [`cost`] of [`Keys::string_mut`].
+/// Checks the [`cost`] and the [`growth`] of [`Keys::string_mut`].
 #[inline]
 fn check_resize(keys: &mut Keys, key: &Key, len: usize) -> CommandResult {
-    if !cost::exceeds(cost::copying_ns(len), 1) {
+    if len <= growth::UNRESERVED_BYTES_MAX && !cost::exceeds(cost::copying_ns(len), 1) {
         return Ok(());
     }
-    cost::check_bytes(keys.peek(key).map_or(len, |entry| entry.bytes_to_resize(len)))
+    cost::check_bytes(keys.peek(key).map_or(len, |entry| entry.bytes_to_resize(len)))?;
+    reserve_replacement(keys, key, len)
+}
+
+/// Reserves the [`growth`] of a write that leaves a value of `bytes` at `key`.
+fn reserve_replacement(keys: &mut Keys, key: &Key, bytes: usize) -> CommandResult {
+    let old_bytes = keys.peek(key).map_or(0, |entry| entry.memory_bytes());
+    growth::reserve(bytes.saturating_sub(old_bytes))
 }
 
 /// Ends a command such as HDEL, whose edit has returned the number of elements that it removed:
@@ -201,24 +209,24 @@ fn finish_removal(
     Ok(())
 }
 
-/// Stores the result of a command such as SUNIONSTORE: replaces the value at `key` with the one
-/// that `build` returns and emits `event`, or only deletes the key if it returns `None`. Returns
-/// whether anything changed.
+/// Stores the result of a command such as SUNIONSTORE: replaces the value at `key` with `result`
+/// and emits `event`, or only deletes the key if there is none. Returns whether anything changed.
 fn store_result(
     keys: &mut Keys,
     key: &Key,
     class: EventClasses,
     event: &'static str,
-    build: impl FnOnce(&Keys) -> Option<Collection>,
-) -> bool {
+    result: Option<Collection>,
+) -> Result<bool, Error> {
+    reserve_replacement(keys, key, result.as_ref().map_or(0, Collection::memory_bytes))?;
     let access = keys.access_of_replacement(key);
     let replaced = keys.before_replacement(key);
     let was_there = keys.remove(key);
-    let Some(collection) = build(keys) else {
+    let Some(collection) = result else {
         if was_there {
             keys.changed(key, EventClasses::GENERIC, "del");
         }
-        return was_there;
+        return Ok(was_there);
     };
     keys.put(key, OwnedEntry::collection(key.bytes, collection, None, access));
     if !was_there {
@@ -226,7 +234,7 @@ fn store_result(
     }
     keys.notify_replaced(key, replaced);
     keys.changed(key, class, event);
-    true
+    Ok(true)
 }
 
 /// Writes a reply of the SCAN family up to its `elements`.

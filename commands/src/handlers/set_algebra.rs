@@ -181,7 +181,7 @@ fn store(cx: &mut Cx, args: &Args, operation: Operation, event: &'static str) ->
     collect(&sets, operation, &hasher, &mut found)?;
     let count = found.view().len();
     let set = (count > 0).then(|| found.finish());
-    if store_result(&mut cx.keys, &destination, EventClasses::SET, event, |_| set) {
+    if store_result(&mut cx.keys, &destination, EventClasses::SET, event, set)? {
         cx.keys.propagate_verbatim(args);
     }
     cx.reply.int(count as i64);

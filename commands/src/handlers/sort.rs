@@ -50,7 +50,7 @@ fn run(cx: &mut Cx, args: &Args, may_store: bool) -> CommandResult {
     let mut text = Vec::new();
     let sorted = sorted(&mut Lookup::new(keys), &key, &options, &mut text)?;
     if let Some(destination) = options.store {
-        let stored = store(keys, destination, &sorted, &options.gets);
+        let stored = store(keys, destination, &sorted, &options.gets)?;
         cx.reply.int(stored as i64);
         return Ok(());
     }
@@ -457,7 +457,12 @@ fn number(element: Element) -> Result<f64, Error> {
 /// Implements SORT's STORE option: replaces `destination` with a list of the `sorted` elements, or
 /// of the values that the GET patterns `gets` yield for them. Deletes it if the result is empty.
 /// Returns the number of elements stored.
-fn store(keys: &mut Keys, destination: &[u8], sorted: &[Element], gets: &[Pattern]) -> usize {
+fn store(
+    keys: &mut Keys,
+    destination: &[u8],
+    sorted: &[Element],
+    gets: &[Pattern],
+) -> Result<usize, Error> {
     let gets = if gets.is_empty() { &[Pattern::Element] } else { gets };
     let mut lookup = Lookup::new(keys);
     let mut elements = Vec::with_capacity(sorted.len() * gets.len());
@@ -468,6 +473,7 @@ fn store(keys: &mut Keys, destination: &[u8], sorted: &[Element], gets: &[Patter
         }
     }
     let key = keys.key(destination);
+    super::reserve_replacement(keys, &key, elements.iter().map(|element| element.len() + 2).sum())?;
     let access = keys.access_of_replacement(&key);
     let old = keys.before_replacement(&key);
     let replaced = keys.remove(&key);
@@ -478,7 +484,7 @@ fn store(keys: &mut Keys, destination: &[u8], sorted: &[Element], gets: &[Patter
         if replaced {
             keys.changed(&key, EventClasses::GENERIC, "del");
         }
-        return 0;
+        return Ok(0);
     }
     let limit = super::lists::limit(keys);
     let texts = elements.iter().map(Vec::as_slice);
@@ -490,7 +496,7 @@ fn store(keys: &mut Keys, destination: &[u8], sorted: &[Element], gets: &[Patter
     for part in elements.chunks(ELEMENTS_PER_COMMAND) {
         keys.propagate_list(&[b"RPUSH", key.bytes], part.iter().map(Vec::as_slice));
     }
-    elements.len()
+    Ok(elements.len())
 }
 
 #[cfg(test)]

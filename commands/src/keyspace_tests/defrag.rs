@@ -131,7 +131,11 @@ fn thread_dataset_bytes_match_the_databases() {
     let before = thread_dataset_bytes();
     let mut test = with_holes("RPUSH KEY TEXT", 3000, 4, 40);
     let check = |keyspace: &Keyspace| {
-        assert_eq!((thread_dataset_bytes() - before) as usize, contents(keyspace).1);
+        let directory_bytes: usize = keyspace.databases.iter().map(Database::directory_bytes).sum();
+        assert_eq!(
+            (thread_dataset_bytes() - before) as usize,
+            contents(keyspace).1 + directory_bytes
+        );
     };
     check(&test.keyspace);
     test.check(&[("COPY key:0 copy DB 1", "1"), ("MOVE key:4 2", "1")]);

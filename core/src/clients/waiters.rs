@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ahash::HashMap;
 
+use super::remove_and_shrink;
+
 /// The ID of a blocked client, unique within the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Waiter(pub u64);
@@ -58,7 +60,7 @@ impl Waiters {
         let Some(queue) = keys.get_mut(key) else { return };
         queue.retain(|other| *other != waiter);
         if queue.is_empty() {
-            keys.remove(key);
+            remove_and_shrink(keys, key);
         }
         if keys.is_empty() {
             self.queues.remove(&database);

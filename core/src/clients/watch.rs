@@ -5,6 +5,8 @@
 
 use ahash::{HashMap, HashSet};
 
+use super::remove_and_shrink;
+
 /// The ID of a connection that uses WATCH, unique within the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Watcher(pub u64);
@@ -85,7 +87,7 @@ impl Watches {
             if let Some(watches) = self.by_key.get_mut(&watched) {
                 watches.retain(|watch| watch.watcher != watcher);
                 if watches.is_empty() {
-                    self.by_key.remove(&watched);
+                    remove_and_shrink(&mut self.by_key, &watched);
                 }
             }
         }

@@ -88,6 +88,11 @@ pub fn thread_dataset_bytes() -> isize {
     DATASET_BYTES.get()
 }
 
+#[inline]
+pub(super) fn add_dataset_bytes(bytes: isize) {
+    DATASET_BYTES.set(DATASET_BYTES.get() + bytes);
+}
+
 /// Replaces [`thread_dataset_bytes`], for a simulation in which workers take turns on one thread.
 pub fn swap_thread_dataset_bytes(bytes: isize) -> isize {
     DATASET_BYTES.replace(bytes)
@@ -107,7 +112,7 @@ impl DatasetCharge {
 
     pub fn add(&mut self, bytes: isize) {
         self.0 += bytes;
-        DATASET_BYTES.set(DATASET_BYTES.get() + bytes);
+        add_dataset_bytes(bytes);
     }
 }
 
@@ -136,7 +141,7 @@ impl DatasetBytes {
     pub(super) fn change(&self, before: usize, after: usize) {
         if before != after {
             self.0.change(before, after);
-            DATASET_BYTES.set(DATASET_BYTES.get() + after as isize - before as isize);
+            add_dataset_bytes(after as isize - before as isize);
         }
     }
 }

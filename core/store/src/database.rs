@@ -246,6 +246,11 @@ impl Database {
         self.entry_bytes() + self.table_bytes()
     }
 
+    /// Returns the bytes that find the stripes, which remain when the database is emptied.
+    pub fn directory_bytes(&self) -> usize {
+        self.stripes.directory_bytes()
+    }
+
     /// Returns the number of hash keys that have fields with a TTL, in the stripes that this worker
     /// owns.
     pub fn field_expiries(&self) -> usize {

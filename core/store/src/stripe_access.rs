@@ -7,18 +7,18 @@
 //! each stripe that has had a key. Other workers read both without a lock, so neither is freed.
 
 use std::cell::UnsafeCell;
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::ptr;
 use std::rc::Rc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use once_cell::race::OnceBox;
 use ringfort_resp::slot::{STRIPE_SLOTS, STRIPES, Slot};
 
 use super::buckets::BucketAddress;
-use super::counters::StripeCounters;
+use super::counters::{StripeCounters, add_dataset_bytes};
 use super::epoch::{self, EpochGuard};
 use super::locks::LockSet;
 use super::prefetch::prefetch;
@@ -46,6 +46,8 @@ struct StripeDirectory {
     tables: [AtomicU64; STRIPES],
     /// The [`TableAddress`] of each slot. It is 0 unless the slot's stripe has a table per slot.
     buckets: [OnceBox<[AtomicU64; STRIPE_SLOTS]>; STRIPES],
+    /// The memory of all this, which counts as part of the dataset.
+    bytes: AtomicUsize,
 }
 
 /// The flag in a stripe's published address (`StripeDirectory::tables`) that marks the stripe as
@@ -65,7 +67,15 @@ impl StripeDirectory {
             used: [const { AtomicU64::new(0) }; STRIPES / 64],
             tables: [const { AtomicU64::new(0) }; STRIPES],
             buckets: [const { OnceBox::new() }; STRIPES],
+            bytes: AtomicUsize::new(0),
         })
+    }
+
+    /// Counts the memory of a part that has just been allocated.
+    fn charge<P: Deref<Target: Sized>>(&self, part: P) -> P {
+        self.bytes.fetch_add(size_of::<P::Target>(), Relaxed);
+        add_dataset_bytes(size_of::<P::Target>() as isize);
+        part
     }
 
     /// Returns the buckets that would hold a key, and the key's position in them.
@@ -88,6 +98,12 @@ impl StripeDirectory {
         // SAFETY: addresses are current whenever the stripe is not being changed, so this one was
         // current after the caller took its guard.
         unsafe { TableAddress(word).buckets(position) }
+    }
+}
+
+impl Drop for StripeDirectory {
+    fn drop(&mut self) {
+        add_dataset_bytes(-(self.bytes.load(Relaxed) as isize));
     }
 }
 
@@ -248,13 +264,24 @@ impl StripeAccess {
 
     #[cold]
     fn create(&mut self, stripe: usize) -> &StripeCell {
-        self.directory = Arc::clone(self.all.0.get_or_init(StripeDirectory::new));
+        let directory = self.all.0.get_or_init(|| {
+            let directory = StripeDirectory::new();
+            directory.charge(Arc::clone(&directory))
+        });
+        self.directory = Arc::clone(directory);
         let cell = self.directory.stripes[stripe].get_or_init(|| {
             let data = StripeData { phase: self.phase, ..StripeData::default() };
-            Box::new(StripeCell { sums: StripeCounters::default(), data: UnsafeCell::new(data) })
+            directory.charge(Box::new(StripeCell {
+                sums: StripeCounters::default(),
+                data: UnsafeCell::new(data),
+            }))
         });
         self.directory.used[stripe / 64].fetch_or(1 << (stripe % 64), Relaxed);
         cell
+    }
+
+    pub(super) fn directory_bytes(&self) -> usize {
+        self.all.0.get().map_or(0, |directory| directory.bytes.load(Relaxed))
     }
 
     /// The stripes that have had a key, whichever worker owns them.
@@ -314,8 +341,9 @@ impl StripeAccess {
         }
         let buckets = &directory.buckets[number];
         if stripe.is_per_slot() {
-            let buckets =
-                buckets.get_or_init(|| Box::new([const { AtomicU64::new(0) }; STRIPE_SLOTS]));
+            let buckets = buckets.get_or_init(|| {
+                directory.charge(Box::new([const { AtomicU64::new(0) }; STRIPE_SLOTS]))
+            });
             for place in places {
                 tell(&buckets[place], stripe.tables[place].address().0);
             }

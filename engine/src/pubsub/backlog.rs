@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use ringfort_commands::table::Command;
 use ringfort_core::keyspace::notify::EventClasses;
-
-use ringfort_server::conditions::wake_all;
+use ringfort_server::conditions::{until, wake_all};
 use ringfort_server::{ConnectionId, Flow, Service, Wait};
 
 use crate::node::Node;
@@ -75,21 +74,23 @@ impl<N: Node> Worker<N> {
     }
 
     pub(super) fn wait_for_backlog(&mut self, index: ConnectionId) -> Flow {
-        self.pubsub_mut().backlogged.push(index);
-        Flow::Wait(Wait::Backlog)
+        let handle = self.server().handle();
+        let has_room = |worker: &mut Self| {
+            !worker.pubsub().are_events_backlogged && !worker.is_publishing_backlogged()
+        };
+        self.server_mut().suspend(
+            index,
+            Wait::Backlog,
+            async move { until(&handle, has_room).await },
+        )
     }
 
-    /// Resumes the waiting clients and background work once the backlog has room. Until then they
-    /// are not scheduled at all: retrying in every iteration would keep this worker spinning.
+    /// Resumes whatever raises events once the backlog has room.
     #[inline]
     pub(crate) fn end_backlog_waits(&mut self) {
-        let waits = self.pubsub().are_events_backlogged || !self.pubsub().backlogged.is_empty();
-        if waits && !self.is_publishing_backlogged() {
-            self.cron_mut().eviction_is_due |=
-                std::mem::take(&mut self.pubsub_mut().are_events_backlogged);
-            for index in std::mem::take(&mut self.pubsub_mut().backlogged) {
-                self.server_mut().end_wait(index, Wait::Backlog);
-            }
+        if self.pubsub().are_events_backlogged && !self.is_publishing_backlogged() {
+            self.pubsub_mut().are_events_backlogged = false;
+            self.cron_mut().eviction_is_due = true;
         }
     }
 }

@@ -30,8 +30,6 @@ pub struct PubSub {
     pub subscribers: Subscribers,
     /// Whether the worker's inbox may have messages.
     has_mail: bool,
-    /// The connections that wait for room in the [`MessageBacklog`].
-    backlogged: Vec<ConnectionId>,
     are_events_backlogged: bool,
 }
 
@@ -44,12 +42,11 @@ pub struct PubSubFigures {
 }
 
 impl PubSub {
-    pub(crate) fn new(directory: Arc<Directory>) -> PubSub {
+    pub(crate) fn new(directory: Arc<Directory>, workers: usize) -> PubSub {
         PubSub {
             directory: Rc::new(directory),
-            subscribers: Subscribers::default(),
+            subscribers: Subscribers::for_workers(workers),
             has_mail: false,
-            backlogged: Vec::new(),
             are_events_backlogged: false,
         }
     }

@@ -37,7 +37,8 @@ impl<N: Node> Worker<N> {
         index: ConnectionId,
         connection: &Connection<N>,
     ) -> Option<Flow> {
-        let mut ended = self.stop_counting(connection.subscriber());
+        let mut ended = Vec::new();
+        self.stop_counting(connection.subscriber(), |subscription| ended.push(subscription));
         let directory = &self.pubsub().directory;
         ended.retain(|Ended { kind, name, version }| {
             directory.poll_sent(*kind, name, *version, Waker::noop()).is_pending()
@@ -46,33 +47,41 @@ impl<N: Node> Worker<N> {
             return None;
         }
         let handle = self.task_handle();
-        self.spawn(async move {
+        let all_sent = async move {
             for Ended { kind, name, version } in ended {
                 until_sent(&handle, kind, &name, version).await;
             }
-            handle.borrow_mut().server_mut().end_wait(index, Wait::Backlog);
-        });
-        Some(Flow::Wait(Wait::Backlog))
+        };
+        Some(self.server_mut().suspend(index, Wait::Backlog, all_sent))
     }
 
-    /// Removes a client's subscriptions from the directory, unless that has happened already,
-    /// and returns them. The client keeps receiving earlier messages.
-    fn stop_counting(&mut self, subscriber: Subscriber) -> Vec<Ended> {
+    /// Does [`Worker::end_subscription`] for all of a client's subscriptions.
+    fn stop_counting(&mut self, subscriber: Subscriber, mut visit: impl FnMut(Ended)) {
         use SubscriptionKind::{Channel, Pattern, ShardChannel};
-        let worker = self.server().id();
-        let pubsub = self.pubsub_mut();
-        let mut ended = Vec::new();
         for kind in [Channel, Pattern, ShardChannel] {
-            for name in pubsub.subscribers.names_of(subscriber, kind) {
-                let versions = pubsub.subscribers.versions_mut(subscriber, kind, &name);
-                let versions = versions.expect("the client subscribes to it");
-                if versions.end == Version::NEVER {
-                    versions.end = pubsub.directory.remove(kind, &name, worker);
-                }
-                ended.push(Ended { kind, name, version: versions.end });
+            for name in self.pubsub().subscribers.names_of(subscriber, kind) {
+                let version = self.end_subscription(subscriber, kind, &name);
+                visit(Ended { kind, name, version });
             }
         }
-        ended
+    }
+
+    /// Removes a subscription from the directory, unless that has happened already, and returns the
+    /// version at which it ended. The client keeps receiving earlier messages.
+    pub fn end_subscription(
+        &mut self,
+        subscriber: Subscriber,
+        kind: SubscriptionKind,
+        name: &[u8],
+    ) -> Version {
+        let worker = self.server().id();
+        let pubsub = self.pubsub_mut();
+        let versions = pubsub.subscribers.versions_mut(subscriber, kind, name);
+        let versions = versions.expect("the client subscribes to it");
+        if versions.end == Version::NEVER {
+            versions.end = pubsub.directory.remove(kind, name, worker);
+        }
+        versions.end
     }
 
     /// Ends all subscriptions of a connection that is closed or reset.
@@ -80,7 +89,7 @@ impl<N: Node> Worker<N> {
         if !connection.is_subscriber() {
             return;
         }
-        self.stop_counting(connection.subscriber());
+        self.stop_counting(connection.subscriber(), drop);
         self.pubsub_mut().subscribers.forget(connection.subscriber());
         let session = connection.session_mut();
         session.subscriptions = 0;

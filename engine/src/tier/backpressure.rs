@@ -6,10 +6,10 @@
 use ringfort_net::clock::monotonic_us;
 use ringfort_resp::error::Error;
 use ringfort_server::Handle;
-use ringfort_server::tasks::sleep_ms;
+use ringfort_server::conditions::until;
 use ringfort_tier::{Room, Tier};
 
-use super::{POLL_MS, WorkerTier};
+use super::WorkerTier;
 use crate::key_access::KeyAccess;
 
 /// Transactions, scripts and field expiry keep values that they read until the node is this far over
@@ -113,7 +113,5 @@ impl Backpressure {
 
 /// Waits while the tier is behind. For whatever adds data without a client's command.
 pub async fn wait_for_room<W: KeyAccess>(worker: &Handle<W>) {
-    while worker.borrow().tier().is_some_and(WorkerTier::is_behind) {
-        sleep_ms(worker, POLL_MS).await;
-    }
+    until(worker, |worker| !worker.tier().is_some_and(WorkerTier::is_behind)).await;
 }

@@ -55,6 +55,7 @@ async fn collect<N: Node>(worker: WorkerHandle<N>) {
         }
         drop(read);
         drop(segment);
+        shared.progress.raise();
         shared.start_writing(false);
     }
     shared.end_collecting();

@@ -19,13 +19,13 @@ use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::maintenance::demotion::{Demoter, Demotion, Lap};
 use ringfort_net::clock::monotonic_us;
 use ringfort_server::Scheduler;
-use ringfort_server::tasks::{next_iteration, sleep_ms};
+use ringfort_server::tasks::next_iteration;
 use ringfort_store::{Database, thread_dataset_bytes};
 use ringfort_tier::Room;
 
+use super::WorkerTier;
 use super::backpressure::MemorySum;
 use super::eager::EagerPace;
-use super::{POLL_MS, WorkerTier};
 use crate::node::Node;
 use crate::worker::{Worker, WorkerHandle};
 
@@ -86,7 +86,7 @@ impl DemotionState {
 /// The task's next step after a time slice.
 enum Next {
     Continue,
-    Poll,
+    Wait,
     End,
 }
 
@@ -96,14 +96,17 @@ impl WorkerTier {
         self.shared.staging_workers().load(Relaxed) > usize::from(self.demotion.is_staging)
     }
 
-    fn can_demote(&self) -> bool {
-        (self.demotion.rest.is_none() || self.is_staged_elsewhere())
-            && self.shared.tier().room() != Room::Full
+    pub(crate) fn is_full(&self) -> bool {
+        self.shared.tier().room() == Room::Full
+    }
+
+    pub(crate) fn can_demote(&self) -> bool {
+        (self.demotion.rest.is_none() || self.is_staged_elsewhere()) && !self.is_full()
     }
 
     fn prevents_eviction(&self) -> bool {
         let is_filled = self.demotion.rest.as_ref().is_some_and(|rest| rest.is_filled);
-        (!is_filled || self.is_staged_elsewhere()) && self.shared.tier().room() != Room::Full
+        (!is_filled || self.is_staged_elsewhere()) && !self.is_full()
     }
 
     /// Returns `None` if the lap ends like that of any tier, because the memory is short.
@@ -198,7 +201,7 @@ impl<N: Node> Worker<N> {
         }
     }
 
-    fn margin_bytes(&self) -> u64 {
+    pub(crate) fn margin_bytes(&self) -> u64 {
         (self.settings().maxmemory / MARGIN_SHARE).min(MARGIN_BYTES_MAX)
     }
 
@@ -238,7 +241,7 @@ impl<N: Node> Worker<N> {
                 break Next::End;
             }
             if self.own_tier().demotion.rest.is_some() || shared.tier().room() != Room::Free {
-                break Next::Poll;
+                break Next::Wait;
             }
             let step_began_us = monotonic_us();
             let (freed_bytes, ended_lap) = self.demote_some(wanted_bytes.min(STEP_BYTES_MAX));
@@ -316,11 +319,16 @@ impl<N: Node> Worker<N> {
 }
 
 async fn demote<N: Node>(worker: WorkerHandle<N>) {
+    let signal = worker.borrow_mut().own_tier().shared.progress.clone();
     loop {
+        let progress = signal.next();
         let next = worker.borrow_mut().demote_for_one_slice();
         match next {
-            Next::Continue => next_iteration().await,
-            Next::Poll => sleep_ms(&worker, POLL_MS).await,
+            Next::Continue => {
+                signal.raise();
+                next_iteration().await
+            }
+            Next::Wait => progress.await,
             Next::End => break,
         }
     }

@@ -93,11 +93,12 @@ pub(crate) struct LoadedValues(Vec<Loaded>);
 fn load(
     reads: Option<&Reads>,
     keyspace: &mut Keyspace,
+    limit: &LoadLimit,
     mut find: impl FnMut(&mut Keyspace) -> Vec<ColdValue>,
 ) -> Result<(), NotLoaded> {
     let Some(reads) = reads else { return Ok(()) };
     let values = find(keyspace);
-    let loaded = install_all(reads, keyspace, &LoadLimit::None, values, find)?;
+    let loaded = install_all(reads, keyspace, limit, values, find)?;
     loaded.into_iter().for_each(|value| value.keep(keyspace, reads));
     Ok(())
 }
@@ -109,7 +110,7 @@ pub fn load_for(
     command: &Command,
 ) -> Result<(), NotLoaded> {
     let Keys { database, now, caller, .. } = *keys;
-    load(reads, keys.keyspace, |keyspace| {
+    load(reads, keys.keyspace, &LoadLimit::None, |keyspace| {
         cold::needed_by(&mut Keys { keyspace, database, now, caller, first: None }, command)
     })
 }
@@ -216,7 +217,8 @@ impl<N: Node> Worker<N> {
         find: impl FnMut(&mut Keyspace) -> Vec<ColdValue>,
     ) -> Result<(), NotLoaded> {
         let reads = self.tier().map(|tier| tier.reads.clone());
-        load(reads.as_ref(), self.keyspace_mut(), find)
+        let limit = self.load_bytes_limit();
+        load(reads.as_ref(), self.keyspace_mut(), &limit, find)
     }
 
     /// Does [`Worker::attempt`] on a node that has a tier.
@@ -295,6 +297,10 @@ impl<N: Node> Worker<N> {
         {
             return LoadLimit::Refused(error);
         }
+        self.load_bytes_limit()
+    }
+
+    fn load_bytes_limit(&self) -> LoadLimit {
         match self.settings().maxmemory {
             0 => LoadLimit::None,
             // Reads must work however low the limit is.

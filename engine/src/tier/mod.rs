@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 use backpressure::Backpressure;
 pub use backpressure::wait_for_room;
-use budget::Share;
+
 use demotion::DemotionState;
 use field_expiry::FieldExpiry;
 pub(crate) use loading::LoadedValues;
@@ -43,23 +43,19 @@ use ringfort_net::disk::DiskReader;
 use ringfort_resp::error::Error;
 use ringfort_server::{Scheduler, Server};
 pub use shared::{SharedTier, TierCounters, TierSettings};
-use waiting::Holds;
+
 pub(crate) use waiting::ReadsFor;
 
 use crate::node::Node;
 use crate::worker::Worker;
-
-/// How often a task checks whether the disk, the collector or a lock's holder has made progress.
-const POLL_MS: u64 = 1;
 
 /// One worker's state of the tier.
 pub struct WorkerTier {
     shared: Arc<SharedTier>,
     reads: Reads,
     read_pace: ReadPace,
-    holds: Holds,
-    /// The share of the connection that is being resumed, in case it has to read again.
-    offered_share: Option<Share>,
+    /// The reads for blocked clients whose keys are ready.
+    waiter_reads: Vec<ReadSet>,
     demotion: DemotionState,
     backpressure: Backpressure,
     field_expiry: FieldExpiry,
@@ -73,8 +69,7 @@ impl WorkerTier {
             shared,
             reads: Reads::new(reader),
             read_pace: ReadPace::default(),
-            holds: Holds::default(),
-            offered_share: None,
+            waiter_reads: Vec::new(),
             demotion: DemotionState::default(),
             backpressure: Backpressure::default(),
             field_expiry: FieldExpiry::default(),
@@ -124,15 +119,16 @@ impl<N: Node> Worker<N> {
         self.demote_if_grown();
     }
 
-    /// Retries what has failed, and frees what nobody has come back for. Runs periodically.
+    /// Retries what has failed. Runs periodically.
     pub(crate) fn maintain_tier(&mut self) {
         let Some(tier) = self.tier() else { return };
         if self.id() == 0 {
             tier.shared.start_writing(true);
+            // A snapshot or a deletion may have released segments, which raises no signal.
+            tier.shared.progress.raise();
             self.collect_if_due(true);
         }
-        let now_ms = self.now().mono_ms();
-        self.own_tier().holds.expire(now_ms);
+
         self.demote_if_due();
     }
 }

@@ -65,7 +65,7 @@ impl ReadSet {
     }
 
     /// Returns whether all reads have ended. It begins them only if they need no
-    /// [share](super::budget::ReadBudget::share).
+    /// [reservation](super::budget).
     pub(super) fn is_ready(&mut self) -> bool {
         if self.bytes <= FREE_BYTES { self.advance() } else { self.list.iter().all(Read::is_done) }
     }

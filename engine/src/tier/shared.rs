@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use ringfort_net::blocking::BackgroundThread;
 use ringfort_net::disk::ScratchFile;
+use ringfort_server::conditions::Signal;
 use ringfort_server::os_error_text;
 use ringfort_store::cold::ValueSizes;
 use ringfort_tier::{SegmentWrite, Tier};
@@ -65,6 +66,8 @@ pub struct SharedTier {
     /// The workers that fill databases for a load or an import, and may have values to demote there.
     staging_workers: AtomicUsize,
     read_budget: ReadBudget,
+    /// Raised when the tier may have more room, or the node less to demote.
+    pub(super) progress: Signal,
 }
 
 impl SharedTier {
@@ -78,7 +81,8 @@ impl SharedTier {
             write_errors: AtomicU64::new(0),
             is_collecting: AtomicBool::new(false),
             staging_workers: AtomicUsize::new(0),
-            read_budget: ReadBudget::new(),
+            progress: Signal::default(),
+            read_budget: ReadBudget::default(),
         })
     }
 
@@ -118,6 +122,7 @@ impl SharedTier {
         let was_failing = self.tier.usage().has_write_failed;
         let result = self.file.write(write.offset, &write.bytes);
         self.tier.end_write(write, result.is_ok());
+        self.progress.raise();
         match result {
             Ok(()) if was_failing => ringfort_server::notice!("The tier can be written again"),
             Ok(()) => {}

@@ -2,18 +2,17 @@
 
 use std::sync::Arc;
 
-use ahash::{HashMap, HashSet};
-use futures_util::FutureExt;
+use ahash::HashSet;
 use ringfort_commands::cold;
 use ringfort_commands::table::{Command, Handler, SessionCommand};
-use ringfort_core::clients::waiters::Waiter;
+use ringfort_core::account::{Account, Reservation};
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::slot_of;
 use ringfort_resp::{Batch, Limits, Parser};
-use ringfort_server::conditions::{until, until_or_deadline};
-use ringfort_server::{ConnectionId, Flow, Scheduler, Wait, input};
 
-use super::budget::{LARGE_BYTES, ReadBudget, Share};
+use ringfort_server::{ConnectionId, Flow, Held, Scheduler, Wait};
+
+use super::budget::{LARGE_BYTES, ReadBudget};
 use super::read_set::ReadSet;
 use crate::execute::Context;
 use crate::node::Node;
@@ -24,9 +23,6 @@ const AHEAD_COMMANDS_MAX: usize = 64;
 const AHEAD_INPUT_BYTES_MAX: usize = 16 << 10;
 const AHEAD_VALUE_BYTES_MAX: usize = 256 << 10;
 
-/// How long finished reads are kept for a command that waits for neither a lock nor a turn.
-const HOLD_MS: u64 = 1000;
-
 /// What needs a connection's reads. This decides when they stop counting against the read budget.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReadsFor {
@@ -36,13 +32,43 @@ pub(crate) enum ReadsFor {
     Unit,
 }
 
-/// The reads that blocked clients will ask for again, and until when they are kept.
-#[derive(Default)]
-pub(super) struct Holds(HashMap<Waiter, (Box<ReadSet>, u64)>);
+/// The finished reads of a connection's next commands.
+struct HeldReads {
+    _sets: [ReadSet; 2],
+    reservation: Option<Reservation>,
+    /// The account to which the reservation has yet to move, if the command waits again.
+    waiting: Option<Account>,
+    purpose: ReadsFor,
+}
 
-impl Holds {
-    pub(super) fn expire(&mut self, now_ms: u64) {
-        self.0.retain(|_, (_, until_ms)| *until_ms > now_ms);
+impl Held for HeldReads {
+    fn outlasts(&mut self, wait: Wait) -> bool {
+        match wait {
+            Wait::NextIteration => true,
+            // Without its values, a command would lose each of its turns to the disk.
+            Wait::Executor => {
+                self.leave_read_budget();
+                true
+            }
+            Wait::Stripes | Wait::Backlog => self.leave_read_budget(),
+            Wait::Task => self.purpose == ReadsFor::Unit && self.leave_read_budget(),
+            _ => false,
+        }
+    }
+}
+
+impl HeldReads {
+    /// Lets other commands read while this one waits. Returns `false` if there is no room for that.
+    fn leave_read_budget(&mut self) -> bool {
+        let (Some(reservation), Some(waiting)) = (&mut self.reservation, &self.waiting) else {
+            return true;
+        };
+        let Some(moved) = waiting.try_reserve(reservation.bytes() as usize, LARGE_BYTES) else {
+            return false;
+        };
+        *reservation = moved;
+        self.waiting = None;
+        true
     }
 }
 
@@ -52,34 +78,30 @@ impl<N: Node> Worker<N> {
     pub(crate) fn wait_for_reads(
         &mut self,
         index: ConnectionId,
-        reads: Box<ReadSet>,
+        reads: ReadSet,
         purpose: ReadsFor,
     ) -> Flow {
-        let generation = self.server().generation(index);
-        let share = self.own_tier().offered_share.take();
-        self.spawn(resume_when_read(self.task_handle(), index, generation, reads, purpose, share));
-        Flow::Wait(Wait::Disk)
+        let previous = self.server_mut().connections_mut().held_mut().take::<HeldReads>(index);
+        // A command that has most of its values needs the few that were demoted while it waited. If
+        // it queued for the budget again, the same could happen again.
+        let is_completing = 2 * reads.unbegun_bytes() < reads.bytes();
+        let reservation = previous.filter(|_| is_completing).and_then(|held| held.reservation);
+        let done = read(self.task_handle(), index, reads, purpose, reservation);
+        self.server_mut().suspend(index, Wait::Disk, done)
     }
 
-    /// Starts the reads of a blocked client, and keeps them for its next attempt.
-    pub(crate) fn hold_for_waiter(&mut self, waiter: Waiter, mut reads: Box<ReadSet>) {
+    /// Starts the reads of a blocked client, and keeps them for the next attempt to serve it.
+    pub(crate) fn hold_for_waiter(&mut self, mut reads: ReadSet) {
         if reads.advance() {
             // No read will end, and cause the iteration for that attempt.
             self.spawn(async {});
         }
-        let until_ms = self.now().mono_ms() + HOLD_MS;
-        self.own_tier().holds.0.insert(waiter, (reads, until_ms));
+        self.own_tier().waiter_reads.push(reads);
     }
 
-    fn resume_from_disk(&mut self, index: ConnectionId, generation: u32) {
-        if let Some(connection) = self.server_mut().connection_of(index, generation) {
-            connection.set_wait(Wait::None);
-            input::resumed(self, index);
-        }
-    }
-
-    fn wait_of(&mut self, index: ConnectionId, generation: u32) -> Wait {
-        self.server_mut().connection_of(index, generation).map_or(Wait::None, |it| it.wait())
+    /// Returns the reads of earlier attempts to serve blocked clients. Keep them during the next.
+    pub(crate) fn take_waiter_reads(&mut self) -> Option<Vec<ReadSet>> {
+        Some(std::mem::take(&mut self.tier_mut()?.waiter_reads))
     }
 
     /// Makes a connection wait until the values of a transaction or script have been read, so that
@@ -98,7 +120,7 @@ impl<N: Node> Worker<N> {
         let may_write = commands.clone().any(|command| command.spec.may_write());
         let mut reads = self.reads_for(commands, context, LARGE_BYTES);
         if !reads.is_ready() {
-            return Ok(Some(self.wait_for_reads(index, Box::new(reads), ReadsFor::Unit)));
+            return Ok(Some(self.wait_for_reads(index, reads, ReadsFor::Unit)));
         }
         // The primary's stream learns of the error from the command itself.
         if context.caller.is_primary {
@@ -154,84 +176,46 @@ impl<N: Node> Worker<N> {
     }
 
     /// Returns the reads for the commands in the input of a connection that waits.
-    fn read_ahead_for(&mut self, index: ConnectionId, generation: u32) -> Option<ReadSet> {
-        self.server_mut().connection_of(index, generation)?;
-        let connection = self.server_mut().take_connection(index)?;
+    fn read_ahead_for(&mut self, index: ConnectionId) -> ReadSet {
+        let connection = self.server_mut().take_connection(index).expect("closing ends the wait");
         let reads = self.read_ahead(connection.input(), self.context_of(&connection));
         self.server_mut().put_connection(index, connection);
-        Some(reads)
+        reads
     }
 }
 
-/// `previous_share` is that of the connection's last reads, if those have only just ended.
-async fn resume_when_read<N: Node>(
+async fn read<N: Node>(
     worker: WorkerHandle<N>,
     index: ConnectionId,
-    generation: u32,
-    mut reads: Box<ReadSet>,
+    mut reads: ReadSet,
     purpose: ReadsFor,
-    previous_share: Option<Share>,
-) {
+    mut reservation: Option<Reservation>,
+) -> HeldReads {
     // The connection has its remaining input only now.
-    let Some(mut ahead) = worker.borrow_mut().read_ahead_for(index, generation) else { return };
+    let mut ahead = worker.borrow_mut().read_ahead_for(index);
     let shared = Arc::clone(&worker.borrow_mut().own_tier().shared);
-    // A command that has most of its values needs the few that were demoted while it waited. In a
-    // second wait, the same could happen again.
-    let is_completing = 2 * reads.unbegun_bytes() < reads.bytes();
-    let mut share = previous_share;
-    if !is_completing {
-        share = None;
-    }
-    if share.is_none() {
-        share = take_share(shared.read_budget(), &mut reads, &mut ahead).await;
-    }
-    if worker.borrow_mut().wait_of(index, generation) != Wait::Disk {
-        return;
+    if reservation.is_none() {
+        reservation = reserve(shared.read_budget(), &mut reads, &mut ahead).await;
     }
     reads.advance();
     ahead.done().await;
     reads.done().await;
-    worker.borrow_mut().own_tier().offered_share = share;
-    worker.borrow_mut().resume_from_disk(index, generation);
-    let share = worker.borrow_mut().own_tier().offered_share.take();
-    wait_until_run(&worker, index, generation, purpose, share).await;
+    let waiting = reservation.as_ref().map(|_| shared.read_budget().waiting.clone());
+    HeldReads { _sets: [reads, ahead], reservation, waiting, purpose }
 }
 
 /// Waits until the budget has room for both sets. The command's values count even if another one is
 /// reading them, because that may end first.
-async fn take_share(
+async fn reserve(
     budget: &ReadBudget,
     reads: &mut ReadSet,
     ahead: &mut ReadSet,
-) -> Option<Share> {
+) -> Option<Reservation> {
     let bytes = reads.bytes() + ahead.unbegun_bytes();
-    if let Some(share) = budget.share(bytes).now_or_never() {
-        return share;
+    let account = budget.account_for(bytes)?;
+    if let Some(reservation) = account.try_reserve(bytes, LARGE_BYTES) {
+        return Some(reservation);
     }
-    reads.release_during(ahead.release_during(budget.share(bytes))).await
-}
-
-/// Waits until a resumed command has run, or has passed its reads to another task.
-async fn wait_until_run<N: Node>(
-    worker: &WorkerHandle<N>,
-    index: ConnectionId,
-    generation: u32,
-    purpose: ReadsFor,
-    share: Option<Share>,
-) {
-    let wait_of = move |worker: &mut Worker<N>| worker.wait_of(index, generation);
-    let has_run = move |worker: &mut Worker<N>| match wait_of(worker) {
-        Wait::None | Wait::Output | Wait::Disk => true,
-        // It may be blocked, or have a client that does not read. Other reads must not wait for that.
-        Wait::Task => purpose == ReadsFor::Command,
-        _ => false,
-    };
-    if has_run(&mut worker.borrow_mut()) {
-        return;
-    }
-    let deadline_us = worker.borrow().now().mono_us + HOLD_MS * 1000;
-    until_or_deadline(worker, deadline_us, has_run).await;
-    drop(share);
-    // Or a command could lose each of its turns, for a lock or to compute, to the disk.
-    until(worker, move |worker| !matches!(wait_of(worker), Wait::Stripes | Wait::Executor)).await;
+    let reservation = account.reserve(bytes, LARGE_BYTES);
+    Some(reads.release_during(ahead.release_during(reservation)).await)
 }

@@ -21,7 +21,7 @@ use ringfort_process::ShutdownSignal;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_resp::log_text;
-use ringfort_server::calls::Answer;
+use ringfort_server::conditions::Signal;
 use ringfort_server::tasks::{call_on, on_all_workers, on_worker};
 use ringfort_server::{Scheduler, lock};
 
@@ -69,9 +69,8 @@ pub struct Shutdown {
     /// When the shutdown stops waiting for replicas, in monotonic milliseconds. `None` outside that
     /// wait.
     pub deadline_ms: Option<u64>,
-    /// The tasks to wake if the shutdown fails or is aborted, as pairs of worker index and one-shot
-    /// wait ID.
-    joined: Vec<(usize, u64)>,
+    /// Raised if the shutdown fails or is aborted.
+    failed: Signal,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -116,18 +115,16 @@ async fn shut_down(worker: &WorkerHandle, how: ShutdownOn) -> bool {
         ringfort_server::warning!("{}", log_text::SHUTDOWN_FAILED);
     }
     on_all_workers(worker, |worker| holds::end(worker, Cause::Shutdown)).await;
-    let mut worker = worker.borrow_mut();
+    let worker = worker.borrow();
     worker.node().shared.signals.clear();
     let ended = std::mem::take(&mut *lock(&worker.node().shared.shutdown));
-    for (to, number) in ended.joined {
-        worker.post(to, move |worker| worker.server_mut().calls_mut().finish(number, ()));
-    }
+    ended.failed.raise();
     false
 }
 
 /// Starts a shutdown and returns `None`, or joins the one in progress, hurrying it if `now` is set.
 /// In that case returns whether it was already aborted, and a future that completes if it fails.
-fn join(worker: &WorkerHandle, now: bool) -> Option<(bool, Answer)> {
+fn join(worker: &WorkerHandle, now: bool) -> Option<(bool, impl Future<Output = ()> + use<>)> {
     let mut worker = worker.borrow_mut();
     let shared = Arc::clone(&worker.node().shared);
     let mut shutdown = lock(&shared.shutdown);
@@ -137,12 +134,11 @@ fn join(worker: &WorkerHandle, now: bool) -> Option<(bool, Answer)> {
         return None;
     }
     shutdown.now |= now;
-    let (number, answer) = worker.server_mut().calls_mut().expect();
-    shutdown.joined.push((worker.server().id(), number));
+    let failed = shutdown.failed.next();
     let was_aborted = shutdown.stage == ShutdownStage::Aborted;
     drop(shutdown);
     wake_ack_waiters(&mut *worker);
-    Some((was_aborted, answer))
+    Some((was_aborted, failed))
 }
 
 /// Waits for replicas, saves, and stops all workers, which ends the process. Returns false if the

@@ -14,31 +14,29 @@ use ringfort_engine::tier::WorkerTier;
 use ringfort_links::pressure;
 use ringfort_migration::backlog;
 use ringfort_replication::throttle::Pressure;
-use ringfort_server::conditions::{until_or_deadline, wake_all};
-use ringfort_server::tasks::sleep_ms;
+use ringfort_server::conditions::{Signal, until_or_deadline, wake_all};
 use ringfort_server::{ConnectionId, Flow, Service, Wait};
 
 use crate::search::feed;
-use crate::worker::{Connection, Worker};
+use crate::worker::{Connection, Worker, WorkerHandle};
 
-/// Delayed writes are retried when an export has caught up or ended. This timer covers a target
-/// that has stalled, which sends nothing.
-const STALL_CHECK_MS: u64 = 100;
+/// Delayed writes are retried after this time. A stalled target or a failing disk causes no event.
+const STALL_CHECK_US: u64 = 100_000;
 
 /// One worker's state of the throttle.
 #[derive(Default)]
 pub struct WriteThrottle {
-    /// For each [`Cause`], the delayed connections and whether a task will resume them.
-    delayed: [Vec<ConnectionId>; 4],
-    has_task: [bool; 4],
+    /// For each [`Cause`] that delays connections, the signal that resumes them.
+    relief: [Option<Signal>; 3],
+    /// How often an export has caught up or ended.
+    export_steps: u64,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 enum Cause {
     /// A replica or the AOF, which delays all writes.
     LogReader,
     Export,
-    Index,
     Tier,
 }
 
@@ -54,25 +52,6 @@ pub fn delay_write(
     if !writes {
         return None;
     }
-    let cause = cause_of_delay(worker, connection, command)?;
-    let throttle = &mut worker.node_mut().throttle;
-    let is_first = throttle.delayed[cause as usize].is_empty();
-    throttle.delayed[cause as usize].push(index);
-    if !std::mem::replace(&mut throttle.has_task[cause as usize], true) {
-        resume_later(worker, cause);
-    }
-    if is_first && cause == Cause::Export {
-        // The worker that sends the full queue may be idle.
-        wake_all(worker);
-    }
-    Some(Flow::Wait(Wait::Backlog))
-}
-
-fn cause_of_delay(
-    worker: &mut Worker,
-    connection: &Connection,
-    command: &Command,
-) -> Option<Cause> {
     let session = connection.session();
     // A promotion or a shutdown waits for the rest of the stream, which is short.
     if session.caller.is_primary && !worker.node().shared.replication.follower().is_following() {
@@ -82,15 +61,17 @@ fn cause_of_delay(
         // With one worker, writes would otherwise be published only once per iteration.
         worker.publish_propagated();
         if session.runs_any(command, |it| worker.may_write(it) && backlog::delays(worker, it)) {
-            return Some(Cause::Export);
+            return Some(wait_for(worker, index, Cause::Export));
         }
         if worker.node().replication.is_pressured() && pressure::update(worker) == Pressure::Full {
             worker.node().shared.replication.counters().throttled_writes.fetch_add(1, Relaxed);
-            return Some(Cause::LogReader);
+            return Some(wait_for(worker, index, Cause::LogReader));
         }
     }
-    if worker.node().search.is_behind && feed::delays(worker, connection, command) {
-        return Some(Cause::Index);
+    if worker.node().search.is_behind
+        && let Some(room) = feed::delay(worker, connection, command)
+    {
+        return Some(worker.server_mut().suspend(index, Wait::Backlog, room));
     }
     // Deleting keys needs no memory, but any write that loads a value does.
     let adds_data = |it: &Command| {
@@ -101,7 +82,7 @@ fn cause_of_delay(
     if worker.tier().is_some_and(|tier| waits_for(tier, session.caller))
         && session.runs_any(command, adds_data)
     {
-        return Some(Cause::Tier);
+        return Some(wait_for(worker, index, Cause::Tier));
     }
     None
 }
@@ -111,34 +92,39 @@ fn waits_for(tier: &WorkerTier, caller: Caller) -> bool {
     tier.is_behind() && (caller.is_primary || tier.check_disk().is_ok())
 }
 
-fn resume_later(worker: &mut Worker, cause: Cause) {
-    let handle = worker.server().handle();
-    worker.server_mut().spawn(async move {
-        match cause {
-            Cause::LogReader => pressure::wait_for_relief(&handle).await,
-            Cause::Export => sleep_ms(&handle, STALL_CHECK_MS).await,
-            Cause::Index => sleep_ms(&handle, 1).await,
-            Cause::Tier => {
-                // The deadline covers a disk that has begun to fail.
-                let deadline_us = handle.borrow().server().now().mono_us + STALL_CHECK_MS * 1000;
-                let has_room =
-                    |worker: &mut Worker| !worker.tier().is_some_and(WorkerTier::is_behind);
-                until_or_deadline(&handle, deadline_us, has_room).await;
-            }
-        }
-        let mut worker = handle.borrow_mut();
-        worker.node_mut().throttle.has_task[cause as usize] = false;
-        resume(&mut worker, cause);
-    });
+/// Suspends a connection. One task watches each cause, however many connections it delays.
+fn wait_for(worker: &mut Worker, index: ConnectionId, cause: Cause) -> Flow {
+    let signal = &mut worker.node_mut().throttle.relief[cause as usize];
+    let is_first = signal.is_none();
+    let relief = signal.get_or_insert_default().next();
+    if is_first {
+        let task = watch(worker.server().handle(), cause, worker.node().throttle.export_steps);
+        worker.server_mut().spawn(task);
+    }
+    worker.server_mut().suspend(index, Wait::Backlog, relief)
 }
 
-fn resume(worker: &mut Worker, cause: Cause) {
-    for index in std::mem::take(&mut worker.node_mut().throttle.delayed[cause as usize]) {
-        worker.server_mut().end_wait(index, Wait::Backlog);
+async fn watch(worker: WorkerHandle, cause: Cause, export_steps: u64) {
+    let deadline_us = worker.borrow().server().now().mono_us + STALL_CHECK_US;
+    match cause {
+        Cause::LogReader => pressure::wait_for_relief(&worker).await,
+        Cause::Export => {
+            // The worker that sends the full queue may be idle.
+            wake_all(&mut *worker.borrow_mut());
+            let has_moved =
+                move |worker: &mut Worker| worker.node().throttle.export_steps != export_steps;
+            until_or_deadline(&worker, deadline_us, has_moved).await;
+        }
+        Cause::Tier => {
+            let has_room = |worker: &mut Worker| !worker.tier().is_some_and(WorkerTier::is_behind);
+            until_or_deadline(&worker, deadline_us, has_room).await;
+        }
     }
+    let relief = worker.borrow_mut().node_mut().throttle.relief[cause as usize].take();
+    relief.expect("only this task ends the wait").raise();
 }
 
 /// Resumes the writers that an export has delayed. They wait again if it is still behind.
 pub fn retry_throttled(worker: &mut Worker) {
-    resume(worker, Cause::Export);
+    worker.node_mut().throttle.export_steps += 1;
 }

@@ -3,21 +3,17 @@
 //! Each of these requests an acknowledgement (REPLCONF GETACK) and rechecks the replicas whenever
 //! one arrives ([`next_ack`]).
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
 
+use futures_util::future::{FutureExt, LocalBoxFuture, select};
+use ringfort_server::Handle;
 use ringfort_server::calls::Answer;
-use ringfort_server::{Handle, lock};
 
 use crate::publish::{append_during_pause, append_keyless};
-use crate::{Context, ReplicaStage, Shared};
+use crate::{Context, ReplicaStage};
 
 const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
-
-/// The tasks to wake when any replica acknowledges, as pairs of worker index and one-shot wait ID.
-#[derive(Debug, Default)]
-pub struct AckWaiters(Mutex<BTreeSet<(usize, u64)>>);
 
 /// Counts the online replicas that have acknowledged `offset`.
 pub fn replicas_at(cx: &impl Context, offset: u64) -> usize {
@@ -40,10 +36,7 @@ pub fn replicas_synced_at(cx: &impl Context, offset: u64) -> usize {
 /// Wakes all tasks that wait for acknowledgements from replicas, such as WAIT, so that they
 /// recheck their condition.
 pub fn wake_ack_waiters(cx: &mut impl Context) {
-    let calls = std::mem::take(&mut *lock(&cx.replication().shared.acks.0));
-    for (to, number) in calls {
-        cx.post(to, move |cx| cx.calls().finish(number, ()));
-    }
+    cx.replication().shared.acks.raise();
 }
 
 /// Requests an acknowledgement from all replicas. If the stream is paused, the request is sent
@@ -65,10 +58,9 @@ pub fn request_last_acks(cx: &mut impl Context) {
 /// A wait for the next acknowledgement from any replica; see [`next_ack`].
 pub struct NextAck<C: Context> {
     cx: Handle<C>,
-    shared: Arc<Shared>,
-    /// The index of the worker that waits for a replica's acknowledgement, and the ID of its
-    /// one-shot wait.
-    call: (usize, u64),
+    ack: LocalBoxFuture<'static, ()>,
+    /// The one-shot wait that ends at the deadline.
+    call: u64,
     answer: Answer,
 }
 
@@ -85,30 +77,25 @@ pub fn next_ack<C: Context>(cx: &Handle<C>, deadline_ms: Option<u64>) -> Option<
     if let Some(deadline_ms) = deadline_ms {
         borrowed.calls().limit(number, deadline_ms.saturating_mul(1000));
     }
-    let shared = Arc::clone(&borrowed.replication().shared);
-    let call = (borrowed.id(), number);
-    lock(&shared.acks.0).insert(call);
-    Some(NextAck { cx: cx.clone(), shared, call, answer })
+    let ack = borrowed.replication().shared.acks.next().boxed_local();
+    Some(NextAck { cx: cx.clone(), ack, call: number, answer })
 }
 
 impl<C: Context> NextAck<C> {
     /// Returns the ID of the one-shot wait on this worker. Completing it ends the wait for a
     /// replica's acknowledgement.
     pub fn call(&self) -> u64 {
-        self.call.1
+        self.call
     }
 
     pub async fn arrives(mut self) {
-        (&mut self.answer).await;
+        select(&mut self.ack, &mut self.answer).await;
     }
 }
 
-/// Unregisters the wait for a replica's acknowledgement. Most waits time out, and on a primary
-/// without replicas nothing else would ever remove them.
 impl<C: Context> Drop for NextAck<C> {
     fn drop(&mut self) {
-        lock(&self.shared.acks.0).remove(&self.call);
-        self.cx.borrow_mut().calls().forget(self.call.1);
+        self.cx.borrow_mut().calls().forget(self.call);
     }
 }
 

@@ -51,7 +51,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-pub use ack::{AckWaiters, NextAck, next_ack};
+pub use ack::{NextAck, next_ack};
 pub use link::PrimaryLink;
 pub use peers::Peers;
 use ringfort_apply::history::History;
@@ -66,6 +66,7 @@ pub use ringfort_replication::primary::ReplicaStage;
 use ringfort_replication::replica::Follower;
 use ringfort_replication::synchronous::{Record, Slots, Ticket};
 use ringfort_replication::throttle::Throttle;
+use ringfort_server::conditions::Signal;
 use ringfort_server::facts::Fact;
 use ringfort_server::tasks::AsyncMutex;
 use ringfort_server::{ConnectionId, Handle, Role, Server, Service, lock};
@@ -160,7 +161,8 @@ pub struct Shared {
     log_trimmed_at: AtomicU64,
     /// The number of replicas whose last acknowledgement is within `min-replicas-max-lag`.
     good_replicas: AtomicUsize,
-    acks: AckWaiters,
+    /// Raised whenever a replica acknowledges, connects or disconnects.
+    acks: Signal,
     /// Any worker may read it. Inputs go through [`link::update_follower`].
     follower: Mutex<Follower>,
     /// The full sync from the primary, which may outlast a link.
@@ -360,7 +362,7 @@ impl Shared {
             readers: Default::default(),
             log_trimmed_at: AtomicU64::new(0),
             good_replicas: AtomicUsize::new(0),
-            acks: AckWaiters::default(),
+            acks: Signal::default(),
             follower: Mutex::default(),
             incoming: Mutex::default(),
             is_syncing: AtomicBool::new(false),

@@ -112,8 +112,8 @@ impl Proxy {
         let kind = self.upstream_kind(index, connection, node, is_read);
         let upstream = self.shared_upstream(kind);
         if self.upstream(upstream).is_full() {
-            self.upstream(upstream).held_up.push(index);
-            return Flow::Wait(Wait::Backlog);
+            let room = self.upstream(upstream).room.next();
+            return self.server.suspend(index, Wait::Backlog, room);
         }
         self.server.feed_monitors(connection, command);
         let waiting = PendingCommand {

@@ -14,6 +14,7 @@ use std::collections::{HashSet, VecDeque};
 use ringfort_resp::text::number;
 use ringfort_resp::{Protocol, ReplyError, ReplyFrame};
 use ringfort_server::ConnectionId;
+use ringfort_server::conditions::Signal;
 
 use super::audience::Correction;
 use super::routing::NodeNumber;
@@ -157,9 +158,8 @@ pub struct Upstream {
     /// Whether this backend connection is listed for flushing at the end of the event loop
     /// iteration.
     pub is_listed: bool,
-    /// The connection indexes of the clients whose next command waits for this backend connection's
-    /// backlog to shrink.
-    pub held_up: Vec<ConnectionId>,
+    /// Raised when the backlog has shrunk.
+    pub room: Signal,
     /// Since when the node has been silent with replies pending, in milliseconds on the monotonic
     /// clock.
     pub quiet_since_ms: u64,
@@ -446,12 +446,12 @@ impl Upstream {
             (self.bytes[start..at].to_vec(), waiting, start < self.sent)
         });
         let unanswered = unanswered.collect();
-        let held_up = std::mem::take(&mut self.held_up);
+
         *self = Upstream {
             attempts: self.attempts,
             pushed: self.pushed,
             is_listed: self.is_listed,
-            held_up,
+            room: self.room.clone(),
             ..Upstream::new(self.kind)
         };
         unanswered

@@ -5,7 +5,7 @@ use ringfort_resp::Protocol;
 use ringfort_routing::cluster_slots::Address;
 use ringfort_server::outgoing::{self, Backoff};
 use ringfort_server::session::Session;
-use ringfort_server::{ConnectionId, ConnectionKind, Role, Wait, os_error_text};
+use ringfort_server::{ConnectionId, ConnectionKind, Role, os_error_text};
 
 use super::Proxy;
 use super::retry::RetryTarget;
@@ -183,8 +183,7 @@ impl Proxy {
     fn take_back(&mut self, number: usize) {
         let upstream = self.upstream(number);
         let (kind, unsent) = (upstream.kind, upstream.take_back_unsent());
-        let held_up = std::mem::take(&mut upstream.held_up);
-        held_up.into_iter().for_each(|client| self.server.end_wait(client, Wait::Backlog));
+        upstream.room.raise();
         for (command, waiting) in unsent {
             self.lose(kind, command, waiting, false, "has not renewed this proxy's lease");
         }
@@ -284,9 +283,9 @@ impl Proxy {
         let was_greeting = upstream.greetings > 0;
         upstream.quiet_since_ms = self.server.now().mono_ms();
         let received = upstream.receive(data, |upstream, reply| self.replied(upstream, reply));
-        let has_room = !upstream.held_up.is_empty() && upstream.has_room();
-        let held_up = if has_room { std::mem::take(&mut upstream.held_up) } else { Vec::new() };
-        held_up.into_iter().for_each(|client| self.server.end_wait(client, Wait::Backlog));
+        if upstream.has_room() {
+            upstream.room.raise();
+        }
         self.nodes[usize::from(upstream.kind.node)].backoff.succeeded();
         if let Err(fault) = received {
             upstream.fault = Some(fault);
@@ -337,8 +336,7 @@ impl Proxy {
         self.break_watches(number);
         self.nodes[usize::from(kind.node)].losses += 1;
         let upstream = self.upstream(number);
-        let held_up = std::mem::take(&mut upstream.held_up);
-        held_up.into_iter().for_each(|client| self.server.end_wait(client, Wait::Backlog));
+        upstream.room.raise();
         if is_idle && fault.is_none() {
             // Nodes close idle connections.
             return;

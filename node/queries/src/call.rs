@@ -90,7 +90,7 @@ impl<'a, R: Role> Call<'a, R> {
             memory_limit: |_| None,
             spec: Command::of(args.args())?.spec,
             queries,
-            memory: QueryMemory::new(&queries.running_bytes),
+            memory: QueryMemory::new(&queries.running),
         })
     }
 

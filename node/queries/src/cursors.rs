@@ -1,8 +1,8 @@
 //! Keeps the cursors of a process, and frees them outside its workers.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicIsize, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use ringfort_core::account::Account;
 use ringfort_net::clock::wall_clock_ms;
 use ringfort_search::cursors::Cursors;
 use ringfort_search::schema::Definition;
@@ -13,14 +13,14 @@ use ringfort_server::tasks::blocking;
 pub struct Queries {
     pub cursors: Cursors,
     next_cursor: AtomicU64,
-    pub(crate) running_bytes: Arc<AtomicIsize>,
+    pub(crate) running: Account,
 }
 
 impl Default for Queries {
     fn default() -> Queries {
         // A cursor's number is unlikely to be one from before a restart, and is exact as a double.
         let next_cursor = AtomicU64::new((wall_clock_ms() as u64) << 10 | 1);
-        Queries { cursors: Cursors::default(), next_cursor, running_bytes: Arc::default() }
+        Queries { cursors: Cursors::default(), next_cursor, running: Account::default() }
     }
 }
 
@@ -28,7 +28,7 @@ impl Queries {
     /// Returns the memory of the queries that are running on other threads.
     #[inline]
     pub fn running_bytes(&self) -> u64 {
-        self.running_bytes.load(Ordering::Relaxed) as u64
+        self.running.bytes() as u64
     }
 
     pub(crate) fn new_cursor_id(&self) -> u64 {

@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicIsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
+use ringfort_core::account::{Account, Reservation};
 use ringfort_resp::error::Error;
 use ringfort_server::lock;
 
@@ -15,12 +16,10 @@ const SMALL_BYTES: isize = 1 << 20;
 
 /// The memory of one query, which is the sum of its [`Charge`]s.
 pub struct QueryMemory {
-    /// The memory of all running queries.
-    all_bytes: Arc<AtomicIsize>,
     all_bytes_max: AtomicIsize,
-    /// This query's part of `all_bytes`. `None` once it has been refused: it is about to free its
-    /// memory, and other queries must not fail because of it meanwhile.
-    own_bytes: Mutex<Option<isize>>,
+    /// `None` once the query has been refused: it is about to free its memory, and other queries must
+    /// not fail because of it meanwhile.
+    reservation: Mutex<Option<Reservation>>,
 }
 
 /// A part of a query's memory, which counts until this is dropped.
@@ -31,11 +30,10 @@ pub struct Charge {
 
 impl QueryMemory {
     /// Has no limit at first.
-    pub fn new(all_bytes: &Arc<AtomicIsize>) -> Arc<QueryMemory> {
+    pub fn new(account: &Account) -> Arc<QueryMemory> {
         Arc::new(QueryMemory {
-            all_bytes: Arc::clone(all_bytes),
             all_bytes_max: AtomicIsize::new(isize::MAX),
-            own_bytes: Mutex::new(Some(0)),
+            reservation: Mutex::new(Some(account.charge(0))),
         })
     }
 
@@ -45,15 +43,16 @@ impl QueryMemory {
     }
 
     fn add(&self, growth: isize) -> Result<(), Error> {
-        let mut own = lock(&self.own_bytes);
-        let own_bytes = own.ok_or(NO_ROOM)? + growth;
-        let all_bytes = self.all_bytes.fetch_add(growth, Relaxed) + growth;
-        if growth > 0 && own_bytes > SMALL_BYTES && all_bytes > self.all_bytes_max.load(Relaxed) {
-            self.all_bytes.fetch_sub(own_bytes, Relaxed);
+        let mut own = lock(&self.reservation);
+        let reservation = own.as_mut().ok_or(NO_ROOM)?;
+        let all_bytes = reservation.add(growth);
+        if growth > 0
+            && reservation.bytes() > SMALL_BYTES
+            && all_bytes > self.all_bytes_max.load(Relaxed)
+        {
             *own = None;
             return Err(NO_ROOM);
         }
-        *own = Some(own_bytes);
         Ok(())
     }
 }
@@ -91,8 +90,8 @@ mod tests {
     /// Regression: two queries that fit one at a time both failed.
     #[test]
     fn a_refused_query_leaves_its_memory_to_the_others_at_once() {
-        let all_bytes = Arc::default();
-        let [first, second] = [(); 2].map(|()| QueryMemory::new(&all_bytes));
+        let account = Account::default();
+        let [first, second] = [(); 2].map(|()| QueryMemory::new(&account));
         first.set_limit(10 * MIB);
         second.set_limit(10 * MIB);
         let rows = Charge::new(&first);
@@ -104,6 +103,6 @@ mod tests {
         assert_eq!(other.set(10 * MIB), Ok(()));
         assert_eq!(rows.set(MIB), Err(NO_ROOM), "a refusal is final");
         drop((rows, merged, other));
-        assert_eq!(all_bytes.load(Relaxed), 0);
+        assert_eq!(account.bytes(), 0);
     }
 }

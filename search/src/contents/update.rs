@@ -50,6 +50,14 @@ struct Kept {
     length: u32,
 }
 
+fn vector_bytes(values: &[(usize, Values)]) -> usize {
+    let vectors = values.iter().flat_map(|(_, values)| match values {
+        Values::Vectors(list) => &list[..],
+        _ => &[],
+    });
+    vectors.map(|vector| shared_bytes(vector)).sum()
+}
+
 impl Contents {
     /// Applies `changes`. Up to `threads` threads analyse the documents.
     pub fn apply(&mut self, changes: Vec<Change>, threads: usize) {
@@ -240,9 +248,12 @@ impl Contents {
         kept: &mut Kept,
     ) -> Document {
         let length = length + kept.length;
+        let copied_bytes = if source.shares_vectors() { 0 } else { vector_bytes(&values) };
         let entries = self.index_values(number, &key, values, kept);
-        let mut own_bytes =
-            rounded_size(key.len()) + rounded_size(entries.memory_bytes()) + source.own_bytes();
+        let mut own_bytes = copied_bytes
+            + rounded_size(key.len())
+            + rounded_size(entries.memory_bytes())
+            + source.own_bytes();
         for (field, value) in columns {
             own_bytes += self.set_column(field, number, value);
         }

@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 pub use pace::Backlog;
 use queue::Queue;
 pub use queue::{MemoryGauge, Progress};
+use ringfort_resp::error::Error;
 use ringfort_resp::slot::Slot;
 use ringfort_store::{Cursor, Hasher};
 pub use scan::ScanPosition;
@@ -27,6 +28,10 @@ pub use scan::ScanPosition;
 use crate::contents::{Change, Contents, Statistics};
 use crate::lock;
 use crate::schema::Definition;
+
+pub const OUT_OF_MEMORY: Error = Error::new(
+    "OOM the index is incomplete, because it does not fit 'maxmemory'. Raise the limit, delete keys or drop the index",
+);
 
 /// An index that workers and indexing threads share.
 pub struct Index {
@@ -39,6 +44,8 @@ pub struct Index {
     contents: Mutex<Arc<Contents>>,
     /// Whether it came with loaded data, and has not caught up with that yet.
     is_restoring: AtomicBool,
+    /// Whether its scan has stopped at `maxmemory`.
+    is_out_of_memory: AtomicBool,
     uses: AtomicU64,
 }
 
@@ -122,6 +129,7 @@ impl Index {
             queue: Mutex::new(queue),
             contents: Mutex::new(Arc::new(contents)),
             is_restoring: AtomicBool::new(false),
+            is_out_of_memory: AtomicBool::new(false),
             uses: AtomicU64::new(0),
         }
     }
@@ -215,6 +223,15 @@ impl Index {
         if queue.is_scanning_or_ending() { Some(queue.scan.finished_share()) } else { None }
     }
 
+    /// Records whether the scan has stopped for lack of memory, and returns the previous value.
+    pub fn set_out_of_memory(&self, is_out_of_memory: bool) -> bool {
+        self.is_out_of_memory.swap(is_out_of_memory, Relaxed)
+    }
+
+    pub fn is_out_of_memory(&self) -> bool {
+        self.is_out_of_memory.load(Relaxed)
+    }
+
     /// Records that the index comes with data that is being loaded.
     pub fn begin_restoring(&self) {
         self.is_restoring.store(true, Relaxed);
@@ -228,10 +245,10 @@ impl Index {
         self.is_restoring.load(Relaxed)
     }
 
-    /// Returns a future for the next batch if the queue has reached `level`.
-    pub fn wait_if(&self, level: Backlog) -> Option<Progress> {
-        let mut queue = lock(&self.queue);
-        if queue.backlog() >= level { Some(queue.progress()) } else { None }
+    /// If the queue has reached `level`, returns a future for the time when it may have fallen.
+    pub fn wait_if(&self, level: Backlog) -> Option<impl Future<Output = ()> + use<>> {
+        let queue = lock(&self.queue);
+        (!queue.is_retired() && queue.backlog() >= level).then(|| queue.emptied.next())
     }
 
     /// Returns how full the queue is.

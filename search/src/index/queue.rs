@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use futures_channel::oneshot;
+use ringfort_core::signal::Signal;
 use ringfort_store::Hasher;
 
 use super::batch::Batch;
@@ -56,6 +57,8 @@ pub struct Queue {
     /// Whether the index has been dropped. It then has no work, and no task waits for it.
     is_retired: bool,
     waiters: Vec<oneshot::Sender<Applied>>,
+    /// Raised when `pending` has been taken or dropped.
+    pub emptied: Signal,
     /// These two are as of the last change of the contents.
     pub statistics: Statistics,
     pub has_graph_work: bool,
@@ -77,6 +80,7 @@ impl Queue {
             pace: Pace::default(),
             is_retired: false,
             waiters: Vec::new(),
+            emptied: Signal::default(),
             statistics: Statistics::default(),
             has_graph_work: false,
             gauge,
@@ -95,6 +99,7 @@ impl Queue {
 
     pub fn retire(&mut self) {
         self.is_retired = true;
+        self.emptied.raise();
         self.wake();
         self.publish();
     }
@@ -152,6 +157,7 @@ impl Queue {
     pub fn reset(&mut self) {
         let extension = self.pending.extension.take();
         self.pending = Batch::default();
+        self.emptied.raise();
         self.pending.extension = extension;
         // A new index has nothing to forget, and must keep its saved graphs.
         self.pending.is_reset = self.taken > 0;
@@ -161,6 +167,7 @@ impl Queue {
     /// Takes the queue as the next batch.
     pub fn begin_batch(&mut self) -> Batch {
         let batch = std::mem::take(&mut self.pending);
+        self.emptied.raise();
         self.taken += 1;
         self.in_progress = Some(InProgress {
             work: batch.work,

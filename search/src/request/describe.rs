@@ -7,7 +7,7 @@ use super::options::{Defaults, Options};
 use super::search::Search;
 use crate::catalog::Catalog;
 use crate::contents::{Failures, Statistics};
-use crate::index::Index;
+use crate::index::{Index, OUT_OF_MEMORY};
 use crate::replies::Keys;
 use crate::schema::{Definition, Field, FieldKind, KeyType};
 use crate::text::Language;
@@ -82,11 +82,12 @@ pub struct IndexState {
 impl IndexState {
     /// Reads the state of this node's part of the index.
     pub fn of(index: &Index) -> IndexState {
-        IndexState {
-            scanned: index.scanned_share(),
-            statistics: index.statistics(),
-            uses: index.uses(),
+        let scanned = index.scanned_share();
+        let mut statistics = index.statistics();
+        if index.is_out_of_memory() {
+            statistics.failures.last = Some((b"N/A"[..].into(), OUT_OF_MEMORY.0[..].into()));
         }
+        IndexState { scanned, statistics, uses: index.uses() }
     }
 
     fn counters(&mut self) -> [&mut usize; 7] {

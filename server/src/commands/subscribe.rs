@@ -51,7 +51,7 @@ pub fn register<R: Role>(
         };
         if changes {
             changed.push(name.clone());
-            count(connection, kind, change, name);
+            count(connection, kind, change, subscribers.bytes_of(kind, name));
         }
         confirm(connection, Some(name));
     }
@@ -77,15 +77,12 @@ fn count<R: Role>(
     connection: &mut Connection<R>,
     kind: SubscriptionKind,
     change: Change,
-    name: &[u8],
+    bytes: usize,
 ) {
-    /// The estimated bytes of a pub/sub subscription besides two copies of its name: its entries in the
-    /// tables of this worker and in the node's directory.
-    const PLACES_BYTES: usize = 420;
     let session = connection.session_mut();
     match change {
-        Change::Join => session.registry_bytes += PLACES_BYTES + 2 * name.len(),
-        Change::Leave => session.registry_bytes -= PLACES_BYTES + 2 * name.len(),
+        Change::Join => session.registry_bytes += bytes,
+        Change::Leave => session.registry_bytes -= bytes,
     }
     let apply = |count: &mut usize| match change {
         Change::Join => *count += 1,

@@ -1,6 +1,7 @@
 //! One connection, and a worker's table of them.
 
 pub mod description;
+pub mod held;
 pub mod id;
 pub mod input_buffer;
 pub mod invalidations;

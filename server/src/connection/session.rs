@@ -116,7 +116,8 @@ pub struct Session {
     /// How many of the client's Pub/Sub subscriptions are to patterns.
     pub patterns: usize,
     pub shard_subscriptions: usize,
-    /// The approximate memory of the client's subscriptions, and of the command that it is blocked in.
+    /// The approximate memory of the client's subscriptions, of the command that it is blocked in,
+    /// and of a long reply that waits for it.
     pub registry_bytes: usize,
     pub monitor: bool,
     /// The connection's CLIENT TRACKING options, or `None` if tracking is off. `caller` caches the

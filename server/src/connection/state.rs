@@ -14,6 +14,7 @@ pub(crate) use portable::PortableClient;
 use ringfort_core::clients::pubsub::Subscriber;
 use ringfort_net::{ConnectionSlot, Token};
 use ringfort_resp::{Insertions, Parser};
+pub use statistics::Charge;
 
 use crate::connection::id::ConnectionId;
 use crate::connection::input_buffer::InputBuffer;
@@ -144,9 +145,10 @@ pub struct Connection<R: Peers> {
     acknowledges_writes: bool,
     /// The connection's memory use when it was last measured for `maxmemory-clients`.
     measured_bytes: usize,
-    /// The last value of [`Connection::counted_bytes`] that was added to its worker's sum.
-    /// To keep a connection small, this and the next saturate at 4 GiB.
-    charged_bytes: u32,
+    /// The last [`Connection::charge`] that was added to its worker's sum. To keep a connection
+    /// small, these and the next saturate at 4 GiB.
+    charged_own_bytes: u32,
+    charged_referenced_bytes: u32,
     /// The capacity of the buffer that is being sent.
     sending_capacity: u32,
     /// The number of times that a command was dispatched, and how many of them were in vain.
@@ -209,7 +211,8 @@ impl<R: Peers> Connection<R> {
             has_written: false,
             acknowledges_writes: false,
             measured_bytes: 0,
-            charged_bytes: 0,
+            charged_own_bytes: 0,
+            charged_referenced_bytes: 0,
             sending_capacity: 0,
             commands: 0,
             retries: 0,

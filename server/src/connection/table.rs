@@ -5,10 +5,11 @@ use std::collections::HashMap;
 use ringfort_net::Token;
 use ringfort_resp::Protocol;
 
+use crate::connection::held::HeldResources;
 use crate::connection::id::ConnectionId;
 use crate::connection::peer_handler::Peers;
 use crate::connection::push::Push;
-use crate::connection::state::{Connection, Wait};
+use crate::connection::state::{Charge, Connection, Wait};
 
 pub struct Connections<R: Peers> {
     entries: Vec<Entry<R>>,
@@ -22,8 +23,9 @@ pub struct Connections<R: Peers> {
     dirty: Vec<ConnectionId>,
     /// The connections whose wait has ended, and whose buffered commands are to run next.
     resumed: Vec<ConnectionId>,
+    held: HeldResources,
     is_charging: bool,
-    charged_bytes: usize,
+    charge: Charge,
 }
 
 struct Entry<R: Peers> {
@@ -46,8 +48,9 @@ impl<R: Peers> Default for Connections<R> {
             late: Vec::new(),
             dirty: Vec::new(),
             resumed: Vec::new(),
+            held: HeldResources::default(),
             is_charging: false,
-            charged_bytes: 0,
+            charge: Charge::default(),
         }
     }
 }
@@ -74,10 +77,10 @@ impl<R: Peers> Connections<R> {
         self.entries[index.0 as usize].connection = Some(connection);
     }
 
-    /// Returns the connections' memory that counts against `maxmemory`, or 0 if there is no limit.
+    /// Returns the sum of the connections' charges, which is zero without `maxmemory`.
     #[inline]
-    pub fn charged_bytes(&self) -> usize {
-        self.charged_bytes
+    pub fn total_charge(&self) -> Charge {
+        self.charge
     }
 
     /// Starts or stops adding up the connections' memory, which only `maxmemory` needs.
@@ -86,9 +89,8 @@ impl<R: Peers> Connections<R> {
             return;
         }
         for connection in self.entries.iter_mut().flat_map(|entry| &mut entry.connection) {
-            let bytes = if is_charging { connection.counted_bytes() } else { 0 };
-            self.charged_bytes += bytes;
-            self.charged_bytes -= connection.replace_charged_bytes(bytes);
+            let charge = if is_charging { connection.charge() } else { Charge::default() };
+            connection.replace_charge(charge, &mut self.charge);
         }
     }
 
@@ -96,7 +98,7 @@ impl<R: Peers> Connections<R> {
     #[inline]
     pub(crate) fn charge(&mut self, connection: &mut Connection<R>) {
         if self.is_charging {
-            self.set_charge(connection, connection.counted_bytes());
+            connection.replace_charge(connection.charge(), &mut self.charge);
         }
     }
 
@@ -109,11 +111,6 @@ impl<R: Peers> Connections<R> {
             self.charge(&mut connection);
             self.entries[index.0 as usize].connection = Some(connection);
         }
-    }
-
-    fn set_charge(&mut self, connection: &mut Connection<R>, bytes: usize) {
-        self.charged_bytes += bytes;
-        self.charged_bytes -= connection.replace_charged_bytes(bytes);
     }
 
     /// Returns the index of the connection that `token` identifies, unless it has been closed.
@@ -237,7 +234,8 @@ impl<R: Peers> Connections<R> {
 
     /// Frees the entry of a connection that was taken out of the table.
     pub(crate) fn remove(&mut self, connection: &mut Connection<R>) {
-        self.set_charge(connection, 0);
+        connection.replace_charge(Charge::default(), &mut self.charge);
+        self.held.release(connection.index(), Wait::None);
         self.clients.remove(&connection.id());
         let entry = &mut self.entries[connection.index().0 as usize];
         entry.generation = entry.generation.wrapping_add(1) & GENERATION_MASK;
@@ -280,6 +278,11 @@ impl<R: Peers> Connections<R> {
     /// Returns whether connection `index` is about to run its buffered input.
     pub fn is_resumed(&self, index: ConnectionId) -> bool {
         self.resumed.contains(&index)
+    }
+
+    #[inline]
+    pub fn held_mut(&mut self) -> &mut HeldResources {
+        &mut self.held
     }
 
     /// Resumes connection `index` if it is still waiting for the reason `wait`.

@@ -107,9 +107,11 @@ pub fn resumed<R: Role>(role: &mut R, index: ConnectionId) {
     role.server_mut().restart_time_budget_interval();
     if let ConnectionKind::Link(_) = connection.kind() {
         R::PeerHandler::link_resumed(role, index, &mut connection);
+        role.server_mut().connections_mut().held_mut().release(index, connection.wait());
         return settle_link(role, index, connection);
     }
     run_kept::<R, FromClient>(role, index, &mut connection);
+    role.server_mut().connections_mut().held_mut().release(index, connection.wait());
     if connection.input().is_empty() {
         // A task may have taken the last commands.
         let input = std::mem::take(connection.input_mut());

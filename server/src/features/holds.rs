@@ -45,9 +45,7 @@ fn end_where<R: Role>(role: &mut R, is_over: impl Fn(Cause, u64) -> bool) -> boo
 
 /// Makes the paused connections repeat their checks, which may now refuse their commands.
 pub fn retry_waiters<R: Role>(role: &mut R) {
-    for index in std::mem::take(&mut role.server_mut().holds_mut().waiters) {
-        role.server_mut().end_wait(index, Wait::Paused);
-    }
+    role.server().holds().changed.raise();
 }
 
 /// Returns whether a hold delays this command. The primary and replicas are never delayed.
@@ -63,6 +61,6 @@ pub fn delays<R: Role>(role: &R, command: &Command, connection: &Connection<R>) 
 
 /// Makes connection `index` retry its command when a hold ends.
 pub fn wait<R: Role>(role: &mut R, index: ConnectionId) -> Flow {
-    role.server_mut().holds_mut().waiters.push(index);
-    Flow::Wait(Wait::Paused)
+    let changed = role.server().holds().changed.next();
+    role.server_mut().suspend(index, Wait::Paused, changed)
 }

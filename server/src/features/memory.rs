@@ -27,7 +27,7 @@ impl<R: Role> Server<R> {
     /// The memory of this worker's clients that counts against `maxmemory`.
     #[inline]
     pub fn counted_client_bytes(&self) -> usize {
-        self.connections().charged_bytes() + self.shared_buffer_bytes()
+        self.connections().total_charge().own_bytes + self.shared_buffer_bytes()
     }
 }
 

@@ -117,8 +117,7 @@ where
     T: Future<Output = Vec<u8>> + 'static,
 {
     let server = role.server_mut();
-    // INFO reports this figure, which does not include its own task.
-    server.publish_memory();
+
     let (worker, generation) = (server.handle(), server.generation(index));
     let future = task(Client {
         worker: Rc::clone(&worker),

@@ -6,6 +6,8 @@
 
 use std::rc::Rc;
 
+pub use ringfort_core::signal::Signal;
+
 use crate::role::operations::Role;
 use crate::role::scheduler::Scheduler;
 use crate::role::server::Condition;

@@ -41,6 +41,9 @@ impl<R: Role> LongReply<R> {
     pub async fn send_paced(&self, bytes: &[u8], mut on_stall: impl FnMut(bool)) -> bool {
         let Some(is_limited) = self.begin() else { return false };
         let part_bytes = self.worker.borrow().server().settings().reply_part_bytes();
+        // With limits, the parts soon join the output, and count there.
+        let waiting_bytes = if is_limited { 0 } else { bytes.len() as isize };
+        self.charge(waiting_bytes);
         for part in bytes.chunks(part_bytes) {
             if is_limited {
                 self.has_room_within(PATIENCE_US).await;
@@ -55,6 +58,7 @@ impl<R: Role> LongReply<R> {
             connection.reply_buffer().extend_from_slice(part);
             server.list_dirty(self.index);
         }
+        self.charge(-waiting_bytes);
         true
     }
 
@@ -79,6 +83,16 @@ impl<R: Role> LongReply<R> {
             connection.set_mid_reply(false);
         }
         Vec::new()
+    }
+
+    /// Changes the client's memory by `bytes`.
+    fn charge(&self, bytes: isize) {
+        let mut role = self.worker.borrow_mut();
+        if let Some(connection) = role.server_mut().connection_of(self.index, self.generation) {
+            let reply_bytes = &mut connection.session_mut().registry_bytes;
+            *reply_bytes = reply_bytes.saturating_add_signed(bytes);
+            role.server_mut().connections_mut().charge_at(self.index);
+        }
     }
 
     /// Waits until the previous part is being sent.

@@ -14,4 +14,5 @@ pub mod operations;
 pub mod scheduler;
 pub mod server;
 pub mod service;
+mod suspension;
 pub mod tasks;

@@ -6,7 +6,7 @@
 
 use ringfort_commands::table::{Flags, Handler, NodeCommand, SessionCommand, Spec};
 
-use crate::connection::id::ConnectionId;
+use ringfort_core::signal::Signal;
 
 bitflags::bitflags! {
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -228,8 +228,8 @@ pub struct Holds {
     causes: Causes,
     /// What clients may not do. Cached, because every command checks it.
     paused: Actions,
-    /// The connections that wait for a hold to end.
-    pub(crate) waiters: Vec<ConnectionId>,
+    /// Makes the paused connections repeat their commands.
+    pub(crate) changed: Signal,
 }
 
 impl Holds {

@@ -12,6 +12,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::{Either, select};
+use ringfort_core::account::{Account, Reservation};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 /// How many long reads may send their replies in parts at once. Each takes up to 2 MB.
@@ -29,6 +30,14 @@ pub enum Work {
 #[must_use]
 pub struct ComputePermit {
     _permit: OwnedSemaphorePermit,
+    _memory: Option<Reservation>,
+}
+
+/// The estimated working memory of a long command, and the limit for that of all together.
+#[derive(Clone, Copy)]
+pub struct WorkingMemory {
+    pub bytes: usize,
+    pub limit_bytes: usize,
 }
 
 /// The right to keep a thread waiting for a client, until it is dropped.
@@ -52,6 +61,8 @@ pub struct Executor {
     readers: Arc<Semaphore>,
     /// The number of readers whose clients have stopped reading.
     stalled: watch::Sender<usize>,
+    /// The working memory of the long commands that have a turn.
+    pub memory: Account,
 }
 
 impl Executor {
@@ -63,29 +74,34 @@ impl Executor {
             shared: semaphore(workers.max(2) - 1),
             readers: semaphore(READERS_MAX),
             stalled: watch::Sender::new(0),
+            memory: Account::default(),
         }
     }
 
     /// Returns a turn, if one is free and no other work is waiting for it.
     pub fn try_turn(&self, work: Work) -> Option<ComputePermit> {
         let permit = try_acquire(&self.own[work as usize]).or_else(|| try_acquire(&self.shared))?;
-        Some(ComputePermit { _permit: permit })
+        Some(ComputePermit { _permit: permit, _memory: None })
     }
 
     /// Waits for a turn, after the earlier work of the same kind.
     pub async fn turn(&self, work: Work) -> ComputePermit {
         let own = pin!(acquire(&self.own[work as usize]));
         let shared = pin!(acquire(&self.shared));
-        ComputePermit { _permit: select(own, shared).await.factor_first().0 }
+        ComputePermit { _permit: select(own, shared).await.factor_first().0, _memory: None }
     }
 
-    pub fn try_read_turn(&self) -> Option<ReadPermit> {
-        let reader = self.reader(try_acquire(&self.readers)?);
-        Some(ReadPermit { turn: self.try_turn(Work::Command)?, reader: Some(reader) })
+    /// Waits for a long command's `memory`, if that is limited, and then for its turn.
+    pub async fn command_turn(&self, memory: Option<WorkingMemory>) -> ComputePermit {
+        let mut reserved = None;
+        if let Some(WorkingMemory { bytes, limit_bytes }) = memory {
+            reserved = Some(self.memory.reserve(bytes, limit_bytes).await);
+        }
+        ComputePermit { _memory: reserved, ..self.turn(Work::Command).await }
     }
 
     /// Waits for a reader, unless none may ever be free, and then for a turn.
-    pub async fn read_turn(&self) -> ReadPermit {
+    pub async fn read_turn(&self, memory: Option<WorkingMemory>) -> ReadPermit {
         let mut stalled = self.stalled.subscribe();
         let all_stalled = async move {
             let _ = stalled.wait_for(|count| *count == READERS_MAX).await;
@@ -94,7 +110,7 @@ impl Executor {
             Either::Left((permit, _)) => Some(self.reader(permit)),
             Either::Right(_) => None,
         };
-        ReadPermit { turn: self.turn(Work::Command).await, reader }
+        ReadPermit { turn: self.command_turn(memory).await, reader }
     }
 
     fn reader(&self, permit: OwnedSemaphorePermit) -> Reader {
@@ -149,14 +165,15 @@ mod tests {
     #[test]
     fn a_read_waits_for_a_reader_unless_all_have_stalled() {
         let executor = Executor::new(1);
-        let mut readers: Vec<_> = std::iter::from_fn(|| executor.try_read_turn()?.reader).collect();
+        let mut readers: Vec<_> =
+            std::iter::from_fn(|| executor.read_turn(None).now_or_never()?.reader).collect();
         assert_eq!(readers.len(), READERS_MAX);
-        let mut read = pin!(executor.read_turn());
+        let mut read = pin!(executor.read_turn(None));
         readers[1..].iter_mut().for_each(|reader| reader.set_stalled(true));
         assert!((&mut read).now_or_never().is_none());
         readers[0].set_stalled(true);
         assert!(read.now_or_never().unwrap().reader.is_none());
         readers.pop();
-        assert!(executor.read_turn().now_or_never().unwrap().reader.is_some());
+        assert!(executor.read_turn(None).now_or_never().unwrap().reader.is_some());
     }
 }

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use ringfort_core::command::context::Cx;
-use ringfort_core::command::cost;
+use ringfort_core::command::{cost, growth};
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::Reply;
 use ringfort_resp::args::Args;
@@ -11,6 +11,8 @@ use ringfort_resp::error::{CommandResult, Error};
 use ringfort_resp::text::number::parse_integer;
 use ringfort_store::Key;
 use ringfort_store::extension::ExtensionValue;
+
+use crate::paged::PAGE_BYTES;
 
 /// Records a change and propagates its command. As in Redis, these types have no keyspace events.
 #[inline]
@@ -37,6 +39,22 @@ pub fn create(cx: &mut Cx, key: &Key, args: &Args, value: impl ExtensionValue) -
 pub fn check_items(items: &Args, passes: usize, each_ns: usize) -> CommandResult {
     let hashing_ns = cost::copying_ns(items.frame_bytes_max()).saturating_mul(passes);
     cost::check(items.len().saturating_mul(each_ns).saturating_add(hashing_ns), 1)
+}
+
+/// Reserves the pages that this many `writes` to random places of `value` may allocate. `new_bytes`
+/// estimates the arrays that they add.
+#[inline]
+pub fn reserve_pages(
+    value: &impl ExtensionValue,
+    writes: usize,
+    new_bytes: impl FnOnce() -> u64,
+) -> CommandResult {
+    let written_bytes = writes.saturating_mul(PAGE_BYTES);
+    if written_bytes <= growth::UNRESERVED_BYTES_MAX {
+        return Ok(());
+    }
+    let missing_bytes = value.expanded_bytes().saturating_sub(value.memory_bytes());
+    growth::reserve(written_bytes.min(missing_bytes.saturating_add(new_bytes() as usize)))
 }
 
 /// Returns the index of the first argument that is `word`. Redis looks for most options of these

@@ -13,7 +13,7 @@ use ringfort_store::DropSome;
 use ringfort_store::extension::{Parts, Saved};
 
 /// With its reference counts, a page fills a size class of the heap.
-const PAGE_BYTES: usize = 8192 - COUNTS_BYTES;
+pub const PAGE_BYTES: usize = 8192 - COUNTS_BYTES;
 const GROUP_PAGES: usize = 128;
 
 /// An integer, which is stored in little-endian order.

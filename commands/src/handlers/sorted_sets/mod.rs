@@ -63,7 +63,7 @@ pub(super) fn store(
 ) -> Result<bool, Error> {
     let limits = cx.keys.keyspace.settings.limits;
     limits.check_room(0, Growth::of(members.len(), members.text_bytes()))?;
-    Ok(store_result(&mut cx.keys, key, EventClasses::ZSET, event, |keys| {
-        (!members.is_empty()).then(|| collect(members.pairs(), &keys.keyspace.hasher, &limits))
-    }))
+    let hasher = &cx.keys.keyspace.hasher;
+    let result = (!members.is_empty()).then(|| collect(members.pairs(), hasher, &limits));
+    store_result(&mut cx.keys, key, EventClasses::ZSET, event, result)
 }

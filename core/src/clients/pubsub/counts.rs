@@ -5,6 +5,7 @@ use ringfort_resp::text::glob::{self, Case};
 use ringfort_store::number_set::NumberSet;
 
 use super::{KINDS, SubscriptionKind};
+use crate::clients::remove_and_shrink;
 
 #[derive(Debug, Default)]
 pub struct SubscriberCounts {
@@ -59,7 +60,7 @@ impl SubscriberCounts {
             }
         }
         if counts.is_empty() {
-            names.remove(name);
+            remove_and_shrink(names, name);
         }
     }
 

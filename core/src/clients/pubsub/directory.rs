@@ -316,7 +316,7 @@ impl Directory {
     }
 }
 
-fn is_copied(kind: SubscriptionKind, name: &[u8]) -> bool {
+pub(super) fn is_copied(kind: SubscriptionKind, name: &[u8]) -> bool {
     match kind {
         SubscriptionKind::Pattern => true,
         SubscriptionKind::Channel => {

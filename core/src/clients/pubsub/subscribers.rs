@@ -6,7 +6,9 @@ use std::rc::Rc;
 use ahash::{HashMap, HashSet};
 use ringfort_resp::text::glob::{self, Case};
 
+use super::directory::is_copied;
 use super::{KINDS, SubscriptionKind, Version};
+use crate::clients::remove_and_shrink;
 
 /// Identifies a Pub/Sub client of this worker. The worker never reuses an ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -26,6 +28,8 @@ type Listeners = HashMap<Subscriber, Range<Version>>;
 pub struct Subscribers {
     names: [HashMap<Name, Listeners>; KINDS],
     clients: HashMap<Subscriber, Client>,
+    /// The number of copies that the directory has of a pattern, besides the first.
+    further_copies: usize,
 }
 
 /// The channels, patterns and shard channels that one client subscribes to.
@@ -35,6 +39,18 @@ struct Client {
 }
 
 impl Subscribers {
+    pub fn for_workers(workers: usize) -> Subscribers {
+        Subscribers { further_copies: workers - 1, ..Subscribers::default() }
+    }
+
+    /// Estimates the memory of a subscription, here and in the node's directory.
+    pub fn bytes_of(&self, kind: SubscriptionKind, name: &[u8]) -> usize {
+        const LOCAL_BYTES: usize = 300;
+        const DIRECTORY_BYTES: usize = 120;
+        let copies = if is_copied(kind, name) { 1 + self.further_copies } else { 1 };
+        LOCAL_BYTES + name.len() + copies * (DIRECTORY_BYTES + name.len())
+    }
+
     /// Subscribes `client` to all messages for the channel or pattern `name`. Returns `false` if it
     /// was already subscribed.
     pub fn join(&mut self, client: Subscriber, kind: SubscriptionKind, name: &[u8]) -> bool {
@@ -81,7 +97,7 @@ impl Subscribers {
         if let Some(listeners) = names.get_mut(name) {
             listeners.remove(&client);
             if listeners.is_empty() {
-                names.remove(name);
+                remove_and_shrink(names, name);
             }
         }
     }

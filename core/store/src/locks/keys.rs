@@ -289,6 +289,17 @@ impl LockSet {
         true
     }
 
+    /// Has the end of an obstacle to [`LockSet::try_widen`] wake this worker. Returns `false` if it
+    /// has found none.
+    pub fn wait_for_all_stripes(&self) -> bool {
+        self.wait_for_key_locks(NumberSet::FULL);
+        if self.key_locks.table().locks.len() > 1 {
+            return true;
+        }
+        let locked = self.find_locked(&NumberSet::FULL.without(&self.shared()));
+        locked.is_some_and(|stripe| self.wait_for_stripe(stripe))
+    }
+
     #[cold]
     pub(super) fn end_visit(&self) {
         let stripes = self.visiting.get();

@@ -122,17 +122,16 @@ fn register(
     let pubsub = worker.pubsub_mut();
     let (confirmation, names) =
         subscribe::register(&mut pubsub.subscribers, connection, kind, change, names);
+    let subscriber = connection.subscriber();
     let count = |name: Box<[u8]>| {
-        let version = match change {
-            Change::Join => pubsub.directory().add(kind, &name, here),
-            Change::Leave => pubsub.directory().remove(kind, &name, here),
-        };
-        let versions = pubsub.subscribers.versions_mut(connection.subscriber(), kind, &name);
-        let versions = versions.expect("the subscription was just changed");
-        match change {
-            Change::Join => versions.start = version,
-            Change::Leave => versions.end = version,
+        if change == Change::Leave {
+            let version = worker.end_subscription(subscriber, kind, &name);
+            return (name, version);
         }
+        let pubsub = worker.pubsub_mut();
+        let version = pubsub.directory().add(kind, &name, here);
+        let versions = pubsub.subscribers.versions_mut(subscriber, kind, &name);
+        versions.expect("the subscription was just added").start = version;
         (name, version)
     };
     (confirmation, names.into_iter().map(count).collect())

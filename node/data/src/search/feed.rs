@@ -90,20 +90,27 @@ fn queue_keys(worker: &Worker, KeyChanges { keys, released_bytes, .. }: KeyChang
     Queued { fullest, has_removal }
 }
 
-/// Returns whether the write `command` must wait, because an index of its keys is behind.
-pub fn delays(worker: &mut Worker, connection: &Connection, command: &Command) -> bool {
+/// Returns what the write `command` must wait for, if an index of its keys is behind.
+pub fn delay(
+    worker: &mut Worker,
+    connection: &Connection,
+    command: &Command,
+) -> Option<impl Future<Output = ()> + use<>> {
     let search = &mut worker.node_mut().search;
-    let is_full = |index: &Arc<Index>| index.backlog() == Backlog::Full;
-    search.is_behind = search.indexes.iter().any(is_full);
-    let is_covered = |key: &[u8]| search.indexes.routes.covering(key).any(is_full);
-    let may_write_covered = |command: &Command| {
+    search.is_behind = search.indexes.iter().any(|index| index.backlog() == Backlog::Full);
+    let session = connection.session();
+    if !search.is_behind || session.database != 0 {
+        return None;
+    }
+    let wait_if_full = |index: &Arc<Index>| index.wait_if(Backlog::Full);
+    let mut commands = std::iter::once(*command).chain(session.queued_for(command.spec));
+    commands.find_map(|command| {
         // A script without declared keys may write any.
-        let is_script = matches!(command.spec.handler, Handler::Script(_));
-        command.keys().any(is_covered) || is_script && command.keys().next().is_none()
-    };
-    search.is_behind
-        && connection.session().database == 0
-        && connection.session().runs_any(command, may_write_covered)
+        if matches!(command.spec.handler, Handler::Script(_)) && command.keys().next().is_none() {
+            return search.indexes.iter().find_map(wait_if_full);
+        }
+        command.keys().find_map(|key| search.indexes.routes.covering(key).find_map(wait_if_full))
+    })
 }
 
 /// Starts this worker's indexing thread, if there is work for it.

@@ -169,7 +169,7 @@ pub fn restoring_indexes(worker: &Worker) -> usize {
     if is_data_partial(worker) {
         return indexes.len();
     }
-    indexes.filter(|index| index.is_restoring()).count()
+    indexes.filter(|index| index.is_restoring() && !index.is_out_of_memory()).count()
 }
 
 /// Writes INFO's section `search`. It names no index, because INFO needs no access to their keys.

@@ -9,7 +9,7 @@ use ringfort_resp::error::Error;
 use ringfort_search::budget::{Budget, TIMED_OUT};
 use ringfort_search::catalog::UNKNOWN_INDEX;
 use ringfort_search::contents::{Change, Contents, FIELD_BEING_BUILT};
-use ringfort_search::index::{CatchUp, Fields, Index};
+use ringfort_search::index::{CatchUp, Fields, Index, OUT_OF_MEMORY};
 use ringfort_search::request::describe::IndexState;
 use ringfort_search::request::{Answer, Request};
 
@@ -42,6 +42,9 @@ async fn catch_up(
         };
         if index.is_retired() {
             return Err(UNKNOWN_INDEX);
+        }
+        if index.is_out_of_memory() && index.is_scanning(fields) {
+            return Err(OUT_OF_MEMORY);
         }
         if call.budget.is_over() {
             return Err(if index.scanned_share().is_some() { BEING_BUILT } else { TIMED_OUT });

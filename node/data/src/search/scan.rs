@@ -6,15 +6,16 @@ use std::sync::Arc;
 
 use ringfort_commands::cold::ColdValue;
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_engine::Requester;
 use ringfort_engine::locks::lock_for;
 use ringfort_engine::tier::{NotLoaded, when_loaded};
+use ringfort_engine::{Requester, RoomToGrow};
 use ringfort_resp::slot::SLOTS;
 use ringfort_search::contents::Change;
 use ringfort_search::index::{Backlog, Index, ScanPosition};
 use ringfort_search::routes::Routes;
 use ringfort_search::schema::Definition;
 use ringfort_search::source::Source;
+use ringfort_server::conditions::until;
 use ringfort_server::tasks::{Steps, sleep_ms};
 use ringfort_store::number_set::NumberSet;
 use ringfort_store::{Cursor, EntryRef};
@@ -26,6 +27,7 @@ use crate::worker::{Worker, WorkerHandle};
 /// yield more than this many documents.
 const STEP_KEYS_MAX: usize = 128;
 const STEP_DOCUMENTS_MAX: usize = 4096;
+const STEP_COLD_BYTES_MAX: usize = 256 << 10;
 
 /// The pause after a cold document could not be read.
 const RETRY_MS: u64 = 1000;
@@ -88,7 +90,12 @@ async fn run(worker: WorkerHandle, claimed: Routes) {
         let full = routes.iter().find_map(|index| index.wait_if(Backlog::Large));
         if let Some(progress) = full {
             start_indexer(&mut worker.borrow_mut());
-            progress.wait().await;
+            progress.await;
+            continue;
+        }
+        if !has_room(&mut worker.borrow_mut(), &routes) {
+            let waiting = routes.clone();
+            until(&worker, move |worker| has_room(worker, &waiting)).await;
             continue;
         }
         let attempt = async || {
@@ -108,6 +115,22 @@ async fn run(worker: WorkerHandle, claimed: Routes) {
     }
 }
 
+/// Returns whether the scan may continue, and tells its indexes if it has stopped.
+fn has_room(worker: &mut Worker, routes: &Routes) -> bool {
+    let room = worker.room_to_grow(routes.iter().any(|index| index.is_restoring()));
+    for index in routes.iter().filter(|_| room != RoomToGrow::Later) {
+        let is_stopped = room == RoomToGrow::None;
+        let was_stopped = index.set_out_of_memory(is_stopped);
+        if is_stopped && !was_stopped {
+            ringfort_server::warning!(
+                "Building the index {:?} has stopped, because it does not fit 'maxmemory'. Its queries fail until there is room",
+                index.definition.name
+            );
+        }
+    }
+    room == RoomToGrow::Free || routes.iter().all(|index| index.is_retired())
+}
+
 /// Removes the indexes whose scans have ended, and returns the earliest position of the others.
 fn next_position(routes: &mut Routes) -> Option<ScanPosition> {
     let mut positions = Vec::new();
@@ -125,11 +148,21 @@ fn step(worker: &mut Worker, routes: &Routes, position: ScanPosition) -> Result<
     let reading: Vec<_> = routes.iter().filter(|index| index.is_scan_at(position)).collect();
     let mut found: BTreeMap<&str, Vec<Change>> =
         reading.iter().map(|index| (index.definition.name.as_str(), Vec::new())).collect();
-    let limit = (STEP_DOCUMENTS_MAX / routes.overlap().max(1)).clamp(1, STEP_KEYS_MAX);
+    let mut limit = (STEP_DOCUMENTS_MAX / routes.overlap().max(1)).clamp(1, STEP_KEYS_MAX);
     let covers = |key: &[u8]| routes.covering(key).next().is_some();
-    worker.load(|keyspace| {
+    let cold = |keyspace: &Keyspace, limit| {
         cold_documents(keyspace, position.slots(), position.cursor, limit, covers)
-    })?;
+    };
+    let bytes_of = |values: Vec<ColdValue>| {
+        values.iter().map(|value| value.extent.id().bytes()).sum::<usize>()
+    };
+    while worker.tier().is_some()
+        && limit > 1
+        && bytes_of(cold(worker.keyspace(), limit)) > STEP_COLD_BYTES_MAX
+    {
+        limit /= 2;
+    }
+    worker.load(|keyspace| cold(keyspace, limit))?;
     let database = &worker.keyspace().databases[0];
     let next = database.scan_slots(position.slots(), position.cursor, limit, |entry| {
         if !entry.value_type().can_be_document() {

@@ -347,8 +347,9 @@ impl Node {
             let worker = worker.handle.borrow();
             if worker.settings().maxmemory > 0 {
                 let connections = worker.server().connections();
-                let sizes = connections.iter().map(|(_, connection)| connection.counted_bytes());
-                assert_eq!(connections.charged_bytes(), sizes.sum::<usize>());
+                let mut sum = ringfort_server::Charge::default();
+                connections.iter().for_each(|(_, connection)| sum += connection.charge());
+                assert_eq!(connections.total_charge(), sum);
             }
         }
     }
@@ -367,7 +368,10 @@ impl Node {
         on_thread(&first.counters, || {
             let worker = first.handle.borrow();
             let ledger = worker.ledger();
-            assert_eq!(ledger.keys, key_bytes as u64);
+            let directory_bytes: usize =
+                worker.keyspace().databases.iter().map(Database::directory_bytes).sum();
+            assert_eq!(ledger.keys, (key_bytes + directory_bytes) as u64);
+            assert_eq!(worker.reserved_bytes(), 0);
             let bytes = worker.unaccounted_bytes(&ledger);
             assert!(bytes <= UNACCOUNTED_BYTES_MAX, "{bytes} bytes are outside the accounts");
         });

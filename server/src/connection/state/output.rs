@@ -100,7 +100,7 @@ impl<R: Peers> Connection<R> {
     }
 
     #[inline]
-    fn inserted_bytes(&self) -> usize {
+    pub(super) fn inserted_bytes(&self) -> usize {
         self.insertions.as_deref().map_or(0, Insertions::bytes)
     }
 

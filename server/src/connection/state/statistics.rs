@@ -1,11 +1,28 @@
 //! A connection's activity, counters and measured memory.
 
+use std::mem::replace;
+
 use ringfort_net::Sockets;
 
-use super::Connection;
+use super::{Connection, Wait};
 use crate::connection::invalidations::Invalidations;
 use crate::connection::peer_handler::Peers;
 use crate::support::activity::Activity;
+
+/// The memory of connections that counts against `maxmemory`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Charge {
+    pub own_bytes: usize,
+    /// Long strings that are sent by reference, from a key or a message.
+    pub referenced_bytes: usize,
+}
+
+impl std::ops::AddAssign for Charge {
+    fn add_assign(&mut self, other: Charge) {
+        self.own_bytes += other.own_bytes;
+        self.referenced_bytes += other.referenced_bytes;
+    }
+}
 
 impl<R: Peers> Connection<R> {
     #[inline]
@@ -77,7 +94,7 @@ impl<R: Peers> Connection<R> {
 
     /// Counts the connection as active if its peer has received more of the send in flight.
     pub(crate) fn note_send_progress(&mut self, progress: u64, now_ms: u64) {
-        if std::mem::replace(&mut self.send_progress, progress) != progress {
+        if replace(&mut self.send_progress, progress) != progress {
             self.active_ms = now_ms;
         }
     }
@@ -91,11 +108,9 @@ impl<R: Peers> Connection<R> {
         self.measured_bytes = bytes;
     }
 
-    /// Returns the part of the connection's memory that counts against `maxmemory`. Long strings that
-    /// are sent by reference belong to their keys, or to a message that its subscribers share.
-    pub fn counted_bytes(&self) -> usize {
+    pub fn charge(&self) -> Charge {
         if !self.kind.is_client() {
-            return 0;
+            return Charge::default();
         }
         let mut bytes = size_of_val(self) + self.session.memory_bytes();
         // A server that runs one command at a time would have left deferred input in the kernel.
@@ -107,11 +122,31 @@ impl<R: Peers> Connection<R> {
             let held_bytes = self.held_pushes.as_deref().map_or(0, Vec::capacity);
             bytes += self.output.capacity() + self.sending_capacity as usize + held_bytes;
         }
-        bytes.min(u32::MAX as usize)
+        let referenced_bytes = self.inserted_bytes()
+            + self.sending_bytes.saturating_sub(self.sending_capacity as usize);
+        Charge {
+            own_bytes: bytes.min(u32::MAX as usize),
+            referenced_bytes: referenced_bytes.min(u32::MAX as usize),
+        }
     }
 
-    /// Stores a result of [`Connection::counted_bytes`], and returns the previous one.
-    pub(crate) fn replace_charged_bytes(&mut self, bytes: usize) -> usize {
-        std::mem::replace(&mut self.charged_bytes, bytes as u32) as usize
+    /// Replaces the connection's part of `total` with `charge`.
+    pub(crate) fn replace_charge(&mut self, charge: Charge, total: &mut Charge) {
+        *total += charge;
+        total.own_bytes -= replace(&mut self.charged_own_bytes, charge.own_bytes as u32) as usize;
+        total.referenced_bytes -=
+            replace(&mut self.charged_referenced_bytes, charge.referenced_bytes as u32) as usize;
+    }
+
+    /// Returns the memory of a subscriber's unsent messages, or of a command whose rest is overdue.
+    pub fn stalled_bytes(&self, now_ms: u64) -> usize {
+        const OVERDUE_MS: u64 = 200;
+        if self.is_subscriber() {
+            return self.unsent_output_bytes() + self.sending_bytes;
+        }
+        let is_overdue = self.kind.is_client()
+            && self.wait == Wait::None
+            && now_ms > self.active_ms + OVERDUE_MS;
+        if is_overdue { self.input.len() } else { 0 }
     }
 }

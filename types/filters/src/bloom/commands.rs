@@ -117,7 +117,7 @@ pub fn reserve(cx: &mut Cx, args: &Args) -> CommandResult {
 /// Implements `BF.ADD key item`.
 pub fn add(cx: &mut Cx, args: &Args) -> CommandResult {
     write(cx, args, Some(DEFAULTS), |filter, reply| {
-        check_cost(filter, &args.from(2))?;
+        check_insertion(filter, &args.from(2))?;
         let is_added = outcome(filter.insert(args.at(2)))?;
         reply.boolean(is_added);
         Ok(is_added)
@@ -193,7 +193,7 @@ fn write(
 
 /// The reply ends with the first item that a non-scaling filter has no room for.
 fn insert_all(filter: &mut Bloom, items: &Args, reply: &mut Reply) -> Result<bool, Error> {
-    check_cost(filter, items)?;
+    check_insertion(filter, items)?;
     let (array, mut replies, mut is_changed) = (reply.deferred(), 0, false);
     for item in items.iter() {
         let insertion = filter.insert(item);
@@ -219,6 +219,19 @@ fn outcome(insertion: Insertion) -> Result<bool, Error> {
         Insertion::Full => Err(Error::state("ERR non scaling filter is full")),
         Insertion::CannotGrow => Err(Error::state("ERR problem inserting into filter")),
     }
+}
+
+#[inline]
+fn check_insertion(filter: &Bloom, items: &Args) -> CommandResult {
+    check_cost(filter, items)?;
+    let Layer { shape, items: present, .. } = filter.newest();
+    let total = present.saturating_add(items.len() as u64);
+    // The last layer that the items reach holds at most `expansion` times as many as those before.
+    let new_bytes = || match filter.is_scaling() && total > shape.capacity {
+        true => (total as f64 * f64::from(filter.expansion) * shape.bits_per_item / 4.0) as u64,
+        false => 0,
+    };
+    command::reserve_pages(filter, items.len() * shape.hashes as usize, new_bytes)
 }
 
 #[inline]

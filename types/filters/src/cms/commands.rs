@@ -1,7 +1,7 @@
 //! The CMS commands.
 
 use ringfort_core::command::context::Cx;
-use ringfort_core::command::cost;
+use ringfort_core::command::{cost, growth};
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_resp::args::Args;
 use ringfort_resp::error::{CommandResult, Error};
@@ -64,6 +64,7 @@ pub fn incrby(cx: &mut Cx, args: &Args) -> CommandResult {
     let edited = cx.keys.edit_extension(&key, |sketch: &mut Sketch| {
         check_cost(sketch, &args.from(2))?;
         pairs.clone().try_for_each(|index| increment(index).map(drop))?;
+        command::reserve_pages(sketch, pairs.len() * sketch.depth, || 0)?;
         cx.reply.array_of(pairs, |reply, index| {
             match sketch.increase(args.at(index), increment(index).expect("it was validated")) {
                 u32::MAX => reply.error(&Error::new("CMS: INCRBY overflow")),
@@ -118,6 +119,9 @@ pub fn merge(cx: &mut Cx, args: &Args) -> CommandResult {
     }
     let sum = Sketch::sum(&sources).ok_or(Error::state("CMS: MERGE overflow"))?;
     cx.keys.edit_extension(&key, |sketch: &mut Sketch| {
+        growth::reserve(
+            sum.counters.memory_bytes().saturating_sub(sketch.counters.memory_bytes()),
+        )?;
         *sketch = sum;
         Ok(())
     })?;

@@ -187,7 +187,14 @@ fn check_insertion(filter: &Cuckoo, items: &Args) -> CommandResult {
         return Err(Error::new("Maximum expansions reached").with_kind(ErrorKind::CollectionFull));
     }
     let buckets = 2 * filter.tables.len() + usize::from(filter.shape.iterations);
-    command::check_items(items, 1, buckets * bucket_ns(filter))
+    command::check_items(items, 1, buckets * bucket_ns(filter))?;
+    // A table refuses items when about 80 % of its slots are taken.
+    let new_bytes =
+        || match filter.items.saturating_add(items.len() as u64) > filter.table_bytes() / 5 * 4 {
+            true => filter.shape.table_bytes(filter.tables.len()).unwrap_or(0),
+            false => 0,
+        };
+    command::reserve_pages(filter, items.len(), new_bytes)
 }
 
 fn bucket_ns(filter: &Cuckoo) -> usize {

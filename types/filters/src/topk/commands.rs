@@ -87,6 +87,7 @@ fn add_all<'a>(
         check_cost(top, &args.from(2))?;
         let draws = valid.clone().map(|(_, increment)| increment as usize).sum();
         cost::check(draws, top.depth as usize * cost::SCAN)?;
+        command::reserve_pages(top, count * top.depth as usize, || 0)?;
         cx.reply.array(count);
         let mut added = 0;
         for (item, increment) in valid {

@@ -9,6 +9,7 @@ use ringfort_engine::WorkerStats;
 use ringfort_engine::pubsub::PubSubFigures;
 use ringfort_engine::tier::TierCounters;
 use ringfort_heap::thread_bytes;
+use ringfort_server::Charge;
 use ringfort_server::command_stats::CommandTotals;
 use ringfort_server::tasks::{Steps, call_on, sum_over_workers, tasks_on_all_workers};
 use ringfort_server::{METERS, ServerStats};
@@ -96,7 +97,7 @@ pub struct Summary {
     pub clients: usize,
     pub clients_bytes: usize,
     /// The part of that which counts against `maxmemory`.
-    pub counted_client_bytes: usize,
+    pub client_charge: Charge,
     pub tier_read_bytes: usize,
     /// The bytes queued on cluster bus links. 0 without [`Summary::add_cluster_links`].
     pub cluster_links_bytes: u64,
@@ -182,6 +183,7 @@ impl Summary {
         }
         steps.each_connection(&worker, |connection| summary.add_connection(connection)).await;
         worker.borrow().publish_balances();
+        worker.borrow().server().publish_memory();
         summary
     }
 
@@ -211,7 +213,10 @@ impl Summary {
             detached_tables: worker.tables_to_free(),
             scripts_bytes: worker.scripts().memory_bytes(),
             clients_bytes: worker.server().shared_buffer_bytes(),
-            counted_client_bytes: worker.server().shared_buffer_bytes(),
+            client_charge: Charge {
+                own_bytes: worker.server().shared_buffer_bytes(),
+                referenced_bytes: 0,
+            },
             tier_read_bytes: worker.tier().map_or(0, |tier| tier.reads().buffer_bytes()),
             handed_over_bytes: handed_over_bytes(worker.keyspace()),
             defrag_cpu_percent: worker.defrag().cpu_percent(),
@@ -241,7 +246,7 @@ impl Summary {
         self.input_bytes_max = self.input_bytes_max.max(connection.input().capacity());
         self.output_bytes_max = self.output_bytes_max.max(connection.output_memory_bytes());
         self.clients_bytes += connection.memory_bytes();
-        self.counted_client_bytes += connection.counted_bytes();
+        self.client_charge += connection.charge();
     }
 
     fn add(&mut self, other: &Summary) {
@@ -262,7 +267,7 @@ impl Summary {
         self.dataset_bytes += other.dataset_bytes;
         self.clients += other.clients;
         self.clients_bytes += other.clients_bytes;
-        self.counted_client_bytes += other.counted_client_bytes;
+        self.client_charge += other.client_charge;
         self.tier_read_bytes += other.tier_read_bytes;
         self.pubsub_clients += other.pubsub_clients;
         self.blocked_clients += other.blocked_clients;

@@ -8,14 +8,15 @@ use ringfort_server::tasks::Steps;
 
 use super::accounts::Accounts;
 use super::gather::Summary;
-use super::used_memory;
+
 use crate::worker::{Client, Worker};
 
 /// The node-wide byte counts that both INFO and MEMORY STATS derive.
 pub(super) struct MemoryFigures {
+    pub accounts: Accounts,
     pub peak: u64,
     pub resident: u64,
-    /// The used memory plus the data heap's fragmentation.
+    /// The allocated memory plus the data heap's fragmentation.
     pub active: u64,
     pub backlog: u64,
     /// The part of the replication log beyond the backlog, which is retained for lagging replicas.
@@ -23,8 +24,10 @@ pub(super) struct MemoryFigures {
 }
 
 impl MemoryFigures {
-    /// Also raises the recorded peak to `used`, the node's used memory.
-    pub(super) fn of(worker: &Worker, used: u64) -> MemoryFigures {
+    /// Also raises the recorded peak.
+    pub(super) fn of(worker: &Worker, summary: &Summary) -> MemoryFigures {
+        let accounts = Accounts::of(worker, summary);
+        let used = accounts.used_bytes;
         let shared = &worker.node().shared;
         let peak = shared.engine.peak_memory_bytes.fetch_max(used as i64, Relaxed);
         let log_bytes = shared.history.log.memory_bytes();
@@ -36,21 +39,22 @@ impl MemoryFigures {
         MemoryFigures {
             peak: peak.max(used as i64) as u64,
             resident: process::resident_bytes(),
-            active: used + ringfort_heap::usage().wasted_bytes() as u64,
+            active: accounts.allocated_bytes + ringfort_heap::usage().wasted_bytes() as u64,
             backlog,
             replicas: log_bytes - backlog,
+            accounts,
         }
     }
 }
 
 pub async fn stats(client: &Client) -> Vec<u8> {
-    let used = used_memory::before_task(client).await;
     let mut summary = Summary::of_node(&client.worker, false, Steps::at_once).await;
     summary.add_cluster_links(&client.worker).await;
     let worker = client.worker.borrow();
     let shared = &worker.node().shared;
-    let MemoryFigures { peak, resident, active, backlog, replicas } =
-        MemoryFigures::of(&worker, used);
+    let MemoryFigures { accounts, peak, resident, active, backlog, replicas } =
+        MemoryFigures::of(&worker, &summary);
+    let Accounts { used_bytes: used, allocated_bytes: allocated, .. } = accounts;
     let startup = shared.server.startup_bytes();
     let keys: u64 = summary.databases.iter().map(|database| database.keys as u64).sum();
     let bytes_per_key = used.saturating_sub(startup).checked_div(keys).unwrap_or(0);
@@ -59,7 +63,7 @@ pub async fn stats(client: &Client) -> Vec<u8> {
     let filled: Vec<_> =
         summary.databases.iter().enumerate().filter(|(_, database)| database.keys > 0).collect();
     let percent = |part: u64, whole: u64| part as f64 / whole.max(1) as f64 * 100.0;
-    let accounts = Accounts::of(&worker, &summary, used);
+
     let ratio = resident as f64 / used.max(1) as f64;
     client.reply(|reply| {
         let int = |reply: &mut Reply, name: &str, value: u64| reply.field(name).int(value as i64);
@@ -87,11 +91,13 @@ pub async fn stats(client: &Client) -> Vec<u8> {
         int(reply, "dataset.bytes", dataset);
         reply.field("dataset.percentage").double(percent(dataset, used.saturating_sub(startup)));
         reply.field("peak.percentage").double(percent(used, peak));
-        int(reply, "allocator.allocated", used);
+        int(reply, "allocator.allocated", allocated);
         int(reply, "allocator.active", active);
         int(reply, "allocator.resident", active);
-        reply.field("allocator-fragmentation.ratio").double(active as f64 / used.max(1) as f64);
-        int(reply, "allocator-fragmentation.bytes", active - used);
+        reply
+            .field("allocator-fragmentation.ratio")
+            .double(active as f64 / allocated.max(1) as f64);
+        int(reply, "allocator-fragmentation.bytes", active - allocated);
         // The data heap's unused resident pages count as fragmentation.
         reply.field("allocator-rss.ratio").double(1.0);
         int(reply, "allocator-rss.bytes", 0);

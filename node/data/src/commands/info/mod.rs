@@ -6,11 +6,11 @@
 mod accounts;
 mod gather;
 pub mod memory;
-mod used_memory;
 
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
+use accounts::{Account, Accounts};
 use gather::Summary;
 use memory::MemoryFigures;
 use ringfort_config::{Config, Percentiles};
@@ -51,7 +51,6 @@ const NOT_DEFAULT: [&str; 3] = ["commandstats", "latencystats", "ringfort"];
 const BY_COMMAND: [&str; 3] = ["commandstats", "errorstats", "latencystats"];
 
 pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
-    let used_bytes = used_memory::before_task(&client).await;
     let asked = args.args().from(1);
     let is_asked = |name: &str| asked.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
     let wants_all = is_asked("all") || is_asked("everything");
@@ -62,19 +61,18 @@ pub async fn run(client: Client, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
         let mut worker = client.worker.borrow_mut();
         worker.server_mut().connection(client.index).is_some_and(|it| it.session().is_sentinel())
     };
-    let text = text(&client.worker, &wanted, used_bytes, is_for_sentinel, Steps::at_once).await;
+    let text = text(&client.worker, &wanted, is_for_sentinel, Steps::at_once).await;
     Ok(client.reply(|reply| reply.verbatim("txt", &text)))
 }
 
 /// Collects a data node's status, such as its INFO text, for metrics and the dashboard; see
 /// [`ringfort_server::Service::describe`].
 pub async fn describe(observer: &impl Observer<Worker>) -> Description {
-    let used_bytes = used_memory::before_task(observer.client()).await;
     let worker = &observer.client().worker;
     let wanted: Vec<&str> =
         ALL.into_iter().filter(|section| !BY_COMMAND.contains(section)).collect();
     let mut description = Description {
-        info: text(worker, &wanted, used_bytes, false, Steps::begin).await,
+        info: text(worker, &wanted, false, Steps::begin).await,
         ..Description::default()
     };
     if observer.is_page() && observer.may_run("HOTKEYS GET") {
@@ -117,7 +115,6 @@ fn index_summaries(client: &ringfort_server::Client<Worker>) -> Option<Vec<Index
 async fn text(
     worker: &WorkerHandle,
     wanted: &[&str],
-    used_bytes: u64,
     is_for_sentinel: bool,
     steps: fn() -> Steps,
 ) -> String {
@@ -133,14 +130,8 @@ async fn text(
         }
         steps.next().await;
         let worker = worker.borrow();
-        Info {
-            worker: &worker,
-            config: &worker.node().config,
-            summary: &summary,
-            used_bytes,
-            is_for_sentinel,
-        }
-        .section(section, &mut text);
+        Info { worker: &worker, config: &worker.node().config, summary: &summary, is_for_sentinel }
+            .section(section, &mut text);
     }
     text
 }
@@ -149,7 +140,6 @@ struct Info<'a> {
     worker: &'a Worker,
     config: &'a Config,
     summary: &'a Summary,
-    used_bytes: u64,
     is_for_sentinel: bool,
 }
 
@@ -245,10 +235,9 @@ impl Info<'_> {
 
     fn memory(&self, text: &mut String) {
         let shared = &self.worker.node().shared;
-        let used = self.used_bytes;
-        let accounts = accounts::Accounts::of(self.worker, self.summary, used);
-        let MemoryFigures { peak, resident, active, backlog, replicas } =
-            MemoryFigures::of(self.worker, used);
+        let MemoryFigures { accounts, peak, resident, active, backlog, replicas } =
+            MemoryFigures::of(self.worker, self.summary);
+        let Accounts { used_bytes: used, allocated_bytes: allocated, .. } = accounts;
         let startup = shared.server.startup_bytes();
         let dataset = self.summary.dataset_bytes as u64;
         let overhead = used.saturating_sub(dataset);
@@ -276,7 +265,7 @@ impl Info<'_> {
             "used_memory_dataset": dataset,
             "used_memory_dataset_perc":
                 format!("{:.2}%", dataset as f64 / used.saturating_sub(startup).max(1) as f64 * 100.0),
-            "allocator_allocated": used,
+            "allocator_allocated": allocated,
             "allocator_active": active,
             "allocator_resident": active,
             "total_system_memory": system,
@@ -299,8 +288,8 @@ impl Info<'_> {
             "maxmemory": limit,
             "maxmemory_human": human(limit),
             "maxmemory_policy": self.config.memory.maxmemory_policy.word(),
-            "allocator_frag_ratio": format!("{:.2}", active as f64 / used.max(1) as f64),
-            "allocator_frag_bytes": active - used,
+            "allocator_frag_ratio": format!("{:.2}", active as f64 / allocated.max(1) as f64),
+            "allocator_frag_bytes": active - allocated,
             "allocator_rss_ratio": "1.00",
             "allocator_rss_bytes": 0,
             "rss_overhead_ratio": format!("{:.2}", resident as f64 / active.max(1) as f64),
@@ -320,7 +309,7 @@ impl Info<'_> {
             "lazyfreed_objects": 0,
             "mem_counted_for_evict": accounts.counted_bytes,
         );
-        for (at, accounts::Account { name, bytes, is_counted }) in accounts.all.iter().enumerate() {
+        for (at, Account { name, bytes, is_counted }) in accounts.all.iter().enumerate() {
             let counted = u8::from(*is_counted);
             let _ = write!(text, "mem_account{at}:name={name},bytes={bytes},counted={counted}\r\n");
         }
