@@ -270,6 +270,24 @@ mod tests {
     }
 
     #[test]
+    fn only_removable_waste_above_the_limit_is_urgent() {
+        const MB: usize = 1 << 20;
+        let heap = |allocated: usize, resident: usize| Usage {
+            allocated_bytes: allocated * MB,
+            resident_bytes: resident * MB,
+        };
+        let mut schedule = DefragSchedule::default();
+        assert!(schedule.is_urgent(100 * MB, heap(100, 110)));
+        assert!(!schedule.is_urgent(0, heap(100, 200)));
+        assert!(!schedule.is_urgent(100 * MB, heap(10, 105)));
+        assert!(!schedule.is_urgent(100 * MB, heap(150, 155)));
+        schedule.stuck_bytes = 20 * MB;
+        assert!(!schedule.is_urgent(100 * MB, heap(100, 120)));
+        assert!(!schedule.is_urgent(100 * MB, heap(100, 100)));
+        assert!(schedule.is_urgent(100 * MB, heap(100, 110)));
+    }
+
+    #[test]
     fn ineffective_passes_back_off_until_fragmentation_changes() {
         let (mut schedule, mut starts) = (DefragSchedule::default(), Vec::new());
         for second in 0..100 {

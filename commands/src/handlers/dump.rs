@@ -80,6 +80,13 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
     cost::check(payload.len(), 8 * NS_PER_BYTE)?;
     let LoadedPayload { value, version } =
         dump::load(payload, &keys.keyspace.builder()).map_err(refusal)?;
+    let value_bytes = match &value {
+        StoredValue::String(bytes) => bytes.len(),
+        StoredValue::Integer(_) => 0,
+        StoredValue::Collection(collection) => collection.memory_bytes(),
+    };
+    // The payload counts already, as the client's input.
+    super::reserve_replacement(keys, &key, value_bytes.saturating_sub(payload.len()))?;
 
     let old = keys.before_replacement(&key);
     let replaced = options.replace && keys.remove(&key);

@@ -41,7 +41,8 @@ impl GrowthLimit {
     }
 }
 
-/// Reserves `bytes` for the running command. It cannot fail under [`cost::unlimited`] alone.
+/// Raises the running command's reservation to `bytes`. It cannot fail under [`cost::unlimited`]
+/// alone.
 #[inline]
 pub fn reserve(bytes: usize) -> CommandResult {
     if bytes > UNRESERVED_BYTES_MAX { reserve_large(bytes) } else { Ok(()) }
@@ -53,8 +54,9 @@ fn reserve_large(bytes: usize) -> CommandResult {
         let Some(GrowthLimit { reservation, room_bytes }) = limit else {
             return cost::check(usize::MAX, 1).map_err(|_| NEEDS_LIMIT);
         };
-        if reservation.add(bytes as isize) as usize > *room_bytes {
-            reservation.add(-(bytes as isize));
+        let more_bytes = bytes as isize - reservation.bytes();
+        if more_bytes > 0 && reservation.add(more_bytes) as usize > *room_bytes {
+            reservation.add(-more_bytes);
             return Err(Error::OUT_OF_MEMORY);
         }
         Ok(())

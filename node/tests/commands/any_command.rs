@@ -6,7 +6,7 @@
 //! and in a full cache during a snapshot.
 
 use crate::common::cluster::{cluster, id};
-use crate::common::documented_commands::{Known, Values, known_commands};
+use crate::common::documented_commands::{Known, SHORT_TEXTS, Values, known_commands};
 use crate::common::replication::{
     Server, assert_same_data, config_set, info_number_with, number, replica_of,
 };
@@ -14,8 +14,11 @@ use crate::common::scaled;
 use crate::common::{Client, Node, Random, Reply};
 
 /// A few keys: in a migrating slot, in a stable slot, and in another slot.
-const VALUES: Values =
-    Values { keys: &["{b}1", "{b}2", "{b}3", "{c}1", "{c}2", "x"], integers: &["0", "1", "2"] };
+const VALUES: Values = Values {
+    keys: &["{b}1", "{b}2", "{b}3", "{c}1", "{c}2", "x"],
+    integers: &["0", "1", "2"],
+    texts: SHORT_TEXTS,
+};
 
 fn command(random: &mut Random, known: &[Known]) -> Vec<String> {
     random.pick(known).generate(random, VALUES)

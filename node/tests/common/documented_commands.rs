@@ -57,7 +57,11 @@ pub struct Known {
 pub struct Values<'a> {
     pub keys: &'a [&'a str],
     pub integers: &'a [&'a str],
+    pub texts: &'a [&'a str],
 }
+
+/// Texts that are valid as members, IDs, paths or bounds of ranges.
+pub const SHORT_TEXTS: &[&str] = &["a", "1", "0-1", "$", "-", "+", "(1", "[a"];
 
 pub fn known_commands(client: &mut Client) -> Vec<Known> {
     let mut known = Vec::new();
@@ -128,7 +132,7 @@ fn write(
             "block" => {
                 children().iter().for_each(|child| write(random, child, values, keys, words))
             }
-            _ => words.push((*random.pick(&["a", "1", "0-1", "$", "-", "+", "(1", "[a"])).into()),
+            _ => words.push((*random.pick(values.texts)).into()),
         }
     }
 }

@@ -465,3 +465,21 @@ fn a_stored_union_counts_in_full() {
     let added_bytes = used_bytes() - before_bytes;
     assert!(added_bytes > 7 * set_bytes, "ten copies of {set_bytes} bytes took {added_bytes}");
 }
+
+/// Regression: the resident size reached 2.8 times the limit, because the evicted values left their
+/// pages partly used.
+#[test]
+fn resident_memory_stays_near_maxmemory_while_value_sizes_shift() {
+    const LIMIT: u64 = 48 * MB;
+    for workers in [1, 4] {
+        let node = cache(workers, LIMIT).option("--maxmemory-policy", "allkeys-random").node();
+        for value_bytes in [300, 1_000, 3_000, 10_000] {
+            write_strings(&mut node.connect(), &value_bytes.to_string(), value_bytes, LIMIT);
+        }
+        let peak_bytes = node.status_bytes("VmHWM") - node.status_bytes("RssFile");
+        assert!(
+            peak_bytes <= LIMIT * 11 / 10 + 16 * MB + workers as u64 * 400 * 1024,
+            "{peak_bytes} bytes with {workers} workers"
+        );
+    }
+}

@@ -1,16 +1,16 @@
 //! The memory accounts: what they contain, and that nothing else evicts keys.
 
-use std::thread;
-
 use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::client::words;
-use crate::common::documented_commands::{Known, Values, known_commands};
+use crate::common::documented_commands::{SHORT_TEXTS, Values, known_commands};
 use crate::common::http::get;
 use crate::common::ledger::{account, counted_bytes, leave_room};
 use crate::common::replication::{Server, assert_same_data, config_set, number, replica_of};
 use crate::common::{Client, Node, Random, Reply, Start, eventually, scaled};
 
 const KB: i64 = 1 << 10;
+
+const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 /// A large value of each type, as a key and the commands that add an element `$` to it.
 const LARGE_VALUES: [(&str, &str); 8] = [
@@ -35,66 +35,6 @@ fn write_large_values(client: &mut Client) {
         let add = |number| words(&line.replace('$', &element(number)));
         let replies = client.pipeline(&(0..1000).map(add).collect::<Vec<_>>());
         assert_eq!(replies.iter().find(|reply| reply.is_error()), None);
-    }
-}
-
-fn read_only_commands(client: &mut Client) -> Vec<Known> {
-    let mut known = known_commands(client);
-    known.retain(|command| {
-        let info = client.call(&["COMMAND", "INFO", &command.name()]);
-        info.members()[0].members()[2].texts().iter().any(|flag| flag == "readonly")
-    });
-    assert!(known.len() > 100, "{} commands only read", known.len());
-    known
-}
-
-/// Runs each of `commands` on each large value, and returns how many calls have succeeded.
-fn read_large_values(client: &mut Client, commands: &[Known], seed: u64) -> usize {
-    let random = &mut Random::new(seed);
-    let mut succeeded = 0;
-    for command in commands {
-        for (key, _) in LARGE_VALUES {
-            let values = Values { keys: &[key], integers: &["0", "-1", "100000"] };
-            succeeded += usize::from(!client.call(&command.generate(random, values)).is_error());
-        }
-    }
-    run_all(client, &["MULTI", "HGETALL hash", "EVAL_RO \"return 1\" 0", "EXEC"]);
-    succeeded
-}
-
-fn check_that_no_read_evicts(start: Start) {
-    let node = start.node();
-    let mut client = node.connect();
-    let commands = read_only_commands(&mut client);
-    run_all(&mut client, &["DEBUG POPULATE 5000 key 100"]);
-    write_large_values(&mut client);
-    leave_room(&node, -50 * KB);
-    // A write ends only when the node is within its limit.
-    config_set(&node, "maxmemory-eviction-tenacity", "100");
-    run_all(&mut client, &["SET last write"]);
-    let keys = client.run("DBSIZE");
-    thread::scope(|scope| {
-        for seed in 1..=3 {
-            let mut client = node.connect();
-            let commands = &commands;
-            scope.spawn(move || assert!(read_large_values(&mut client, commands, seed) > 100));
-        }
-    });
-    assert_eq!(client.run("DBSIZE"), keys);
-}
-
-#[test]
-fn no_read_evicts_a_key() {
-    for workers in [1, 4] {
-        check_that_no_read_evicts(cache(workers).option("--hz", "500"));
-    }
-}
-
-#[test]
-fn no_read_evicts_a_key_from_a_node_with_a_tier() {
-    for workers in [1, 4] {
-        let start = cache(workers).option("--tier-dir", env!("CARGO_TARGET_TMPDIR"));
-        check_that_no_read_evicts(start.option("--tier-size", "256mb"));
     }
 }
 
@@ -147,12 +87,12 @@ fn accounts_are_empty_when_their_owners_are_gone() {
         write_large_values(&mut client);
         assert!(account(&mut client, "other") < OTHER_BYTES_MAX);
         for _ in 0..scaled(10_000) {
-            let values = Values { keys: &keys, integers: &["0", "1", "2"] };
+            let values = Values { keys: &keys, integers: &["0", "1", "2"], texts: SHORT_TEXTS };
             client.call(&random.pick(&known).generate(random, values));
         }
         let mut client = node.connect();
         run_all(&mut client, &["FLUSHALL SYNC", "FUNCTION FLUSH", "SCRIPT FLUSH"]);
-        for name in ["keys", "indexes", "queries"] {
+        for name in ["keys", "indexes", "commands", "queries"] {
             eventually(name, || (account(&mut client, name) == 0).then_some(()));
         }
         eventually("the rest is small", || {
@@ -172,9 +112,10 @@ fn state_outside_the_values_counts() {
         "FT.CREATE index$ PREFIX 1 prefix$ SCHEMA title TEXT year NUMERIC",
         "WATCH key$",
         "SUBSCRIBE channel$",
+        "PSUBSCRIBE pattern$",
     ];
     for line in lines {
-        let node = Start::ringfort(1).option("--slowlog-log-slower-than", "-1").node();
+        let node = Start::ringfort(4).option("--slowlog-log-slower-than", "-1").node();
         let mut client = node.connect_resp3();
         run_all(&mut client, &["FT.CREATE index PREFIX 1 none SCHEMA title TEXT"]);
         let counted_before = counted_bytes(&node);
@@ -265,4 +206,109 @@ fn info_and_the_metrics_show_the_accounts() {
     let line =
         format!("ringfort_memory_account_bytes{{account=\"keys\",counted=\"1\"}} {key_bytes}\n");
     assert!(get(&node, "/metrics", &[]).body.contains(&line));
+}
+
+/// Regression: one command took a node to several times its limit.
+#[test]
+fn a_write_that_does_not_fit_changes_nothing() {
+    let items: String = (0..2000).map(|item| format!(" {item}")).collect();
+    let pairs: String = (0..2000).map(|item| format!(" {item} 1")).collect();
+    let lines = [
+        "SETRANGE new 100000000 x".to_owned(),
+        "SETRANGE string 100000000 x".to_owned(),
+        "SETBIT new 800000000 1".to_owned(),
+        "BITFIELD new SET u8 800000000 1".to_owned(),
+        "BITOP NOT new string".to_owned(),
+        "COPY string new".to_owned(),
+        "COPY string new DB 1".to_owned(),
+        "SUNIONSTORE new set".to_owned(),
+        "ZUNIONSTORE new 1 set".to_owned(),
+        "SORT set BY nosort STORE new".to_owned(),
+        format!("BF.MADD bloom{items}"),
+        format!("BF.INSERT new CAPACITY 100000000 ITEMS{items}"),
+        format!("CF.INSERT new CAPACITY 100000000 ITEMS{items}"),
+        format!("CMS.INCRBY sketch{pairs}"),
+        format!("TOPK.ADD top{items}"),
+        format!("JSON.SET json $[*] [\"{}\"]", "x".repeat(100_000)),
+        format!("JSON.MSET json $[*] [\"{}\"]", "x".repeat(100_000)),
+    ];
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
+        let mut client = node.connect();
+        let array = format!("JSON.SET json $ [{}0]", "0,".repeat(99));
+        run_all(
+            &mut client,
+            &["SETRANGE string 4000000 x", "BF.RESERVE bloom 0.001 100000000", &array],
+        );
+        run_all(
+            &mut client,
+            &["CMS.INITBYDIM sketch 2000000 2", "TOPK.RESERVE top 5 1000000 2 0.9"],
+        );
+        for member in 0..400 {
+            run_all(&mut client, &[&format!("SADD set {member:0>10000}")]);
+        }
+        leave_room(&node, 2048 * KB);
+        let digest = client.run("DEBUG DIGEST");
+        for line in &lines {
+            assert_eq!(client.run(line).error(), OUT_OF_MEMORY, "{line:.40}");
+        }
+        assert_eq!(client.run("DEBUG DIGEST"), digest);
+        assert_eq!(account(&mut client, "commands"), 0);
+        // These replace a value, fit, or are part of a transaction.
+        run_all(
+            &mut client,
+            &["BITOP NOT string string", "SUNIONSTORE set set", "SETRANGE new 1500000 x"],
+        );
+        assert_eq!(client.run("DEL new"), Reply::Integer(1));
+        run_all(&mut client, &["MULTI", "SET first write", "COPY string new"]);
+        assert_eq!(client.run("EXEC").members()[1], Reply::Integer(1));
+    }
+}
+
+#[test]
+fn a_cache_evicts_for_a_large_write_unless_it_can_never_fit() {
+    let node = cache(4).option("--maxmemory", "16mb").node();
+    let mut client = node.connect();
+    run_all(&mut client, &["DEBUG POPULATE 10000 key 1000"]);
+    assert_eq!(client.run("SETRANGE new 100000000 x").error(), OUT_OF_MEMORY);
+    assert_eq!(number(&node, "evicted_keys"), 0);
+    assert_eq!(client.run("SETRANGE new 7999999 x"), Reply::Integer(8_000_000));
+    eventually("keys are evicted", || (number(&node, "evicted_keys") > 0).then_some(()));
+    let replica = replica_of(&node, Server::Ours(1));
+    config_set(&replica, "maxmemory", "3mb");
+    config_set(&node, "maxmemory", "0");
+    run_all(&mut client, &["SETRANGE other 7999999 x"]);
+    assert_same_data(&[&node, &replica]);
+}
+
+/// Regression: values that only stalled clients still referred to were in no account.
+#[test]
+fn an_unsent_value_counts_once_its_key_has_changed() {
+    const VALUE_BYTES: i64 = 20_000 * KB;
+    let node = Start::ringfort(4).option("--maxmemory", "1gb").node();
+    let mut client = node.connect();
+    run_all(&mut client, &[&format!("SETRANGE key {VALUE_BYTES} x")]);
+    let mut stalled = [node.connect(), node.connect()];
+    for reader in &mut stalled {
+        reader.send_command(&["GET", "key"]);
+        assert_eq!(reader.read_bytes(1), b"$");
+    }
+    assert!(account(&mut client, "clients") < VALUE_BYTES / 4);
+    run_all(&mut client, &["DEL key"]);
+    let client_bytes = account(&mut client, "clients");
+    assert!(client_bytes.abs_diff(VALUE_BYTES) < VALUE_BYTES as u64 / 4, "{client_bytes} bytes");
+    drop(stalled);
+    eventually("it is freed", || (account(&mut client, "clients") < VALUE_BYTES / 4).then_some(()));
+}
+
+#[test]
+fn the_directories_of_databases_count_as_overhead() {
+    let node = Start::ringfort(4).option("--databases", "1000").node();
+    let mut client = node.connect();
+    let before = account(&mut client, "overhead");
+    for database in 0..1000 {
+        run_all(&mut client, &[&format!("SELECT {database}"), "SET key value", "DEL key"]);
+    }
+    assert!(account(&mut client, "overhead") > before + 6000 * KB);
+    assert!(account(&mut client, "other") < 1536 * KB);
 }

@@ -4,6 +4,7 @@ mod big_key_load;
 mod bounds;
 mod cache;
 mod cache_memory;
+mod every_command;
 mod expiry_and_eviction;
 mod ledger;
 mod many_databases;

@@ -3,7 +3,7 @@
 use super::{count, run};
 use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::cluster::cluster;
-use crate::common::ledger::{counted_bytes, leave_room};
+use crate::common::ledger::{account, counted_bytes, leave_room};
 use crate::common::proxy::{proxy_for_cluster, proxy_for_servers};
 use crate::common::replication::{Server, Stopped, config_set, number};
 use crate::common::{Client, Node, Reply, eventually, field_in};
@@ -53,7 +53,7 @@ fn the_reported_size_of_an_index_is_what_it_has_allocated() {
         let without_buffers = || {
             let info = run(&mut node.connect(), "INFO memory").text();
             let field = |name| field_in(&info, name).unwrap().parse::<f64>().unwrap();
-            field("used_memory") - field("mem_clients_normal")
+            field("allocator_allocated") - field("mem_clients_normal")
         };
         let before = without_buffers();
         run(&mut client, TEXT_INDEX);
@@ -295,4 +295,46 @@ fn a_refused_query_does_not_wait_for_the_other_shards() {
     let stopped = Stopped::stop(&nodes[1]);
     assert!(client.run("FT.SEARCH i * TIMEOUT 0").error().starts_with("OOM "));
     drop(stopped);
+}
+
+/// Regression: FT.CREATE took a node to six times its limit.
+#[test]
+fn an_index_that_does_not_fit_stops_until_there_is_room() {
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
+        let mut client = node.connect();
+        write_texts(&mut client, 0..5000, 1 << 30);
+        leave_room(&node, 1 << 20);
+        let limit = number(&node, "maxmemory");
+        run_all(&mut client, &[TEXT_INDEX]);
+        let error = run(&mut client, "FT.SEARCH i * LIMIT 0 0 TIMEOUT 0").error().to_owned();
+        assert!(error.starts_with("OOM the index is incomplete"), "{error}");
+        assert!(run(&mut client, "FT.INFO i").to_string().contains(&error));
+        assert!(node.log().contains("Building the index \"i\" has stopped"));
+        assert!(counted_bytes(&node) < limit + (4 << 20));
+
+        config_set(&node, "maxmemory", "0");
+        wait_for_info(&node, "search_number_of_active_indexes_indexing", "0");
+        assert_eq!(count(&mut client, "*"), 5000);
+        assert!(counted_bytes(&node) > limit + (8 << 20), "the index must be too large");
+    }
+}
+
+/// Regression: the binary copies of vectors were in no account.
+#[test]
+fn the_vectors_of_json_documents_count() {
+    let node = Node::ringfort(1);
+    let mut client = node.connect();
+    run_all(
+        &mut client,
+        &[
+            "FT.CREATE i ON JSON SCHEMA $.v AS v VECTOR FLAT 6 TYPE FLOAT64 DIM 1000 DISTANCE_METRIC L2",
+        ],
+    );
+    let document = format!("{{\"v\":[{}1]}}", "1,".repeat(999));
+    for key in 0..200 {
+        assert_eq!(client.call(&["JSON.SET", &key.to_string(), "$", &document]), Reply::ok());
+    }
+    assert_eq!(count(&mut client, "*"), 200);
+    assert!(account(&mut client, "indexes") > 200 * 8000);
 }

@@ -316,3 +316,35 @@ fn a_scan_of_large_values_displaces_next_to_nothing() {
     assert!(number(&node, "tier_reads") > 10);
     assert!(number(&node, "tier_promotions") <= 2);
 }
+
+/// Regression: the scan loaded all cold documents, whatever the limit.
+#[test]
+fn an_index_of_cold_documents_stops_at_the_limit() {
+    let node = limited(4).option("--maxmemory-policy", "allkeys-lru").node();
+    let mut client = node.connect();
+    for_each_key(&mut client, 0..1500, |number, key| {
+        vec![
+            b"HSET".to_vec(),
+            key,
+            b"n".to_vec(),
+            b"1".to_vec(),
+            b"rest".to_vec(),
+            value(number, 40_000),
+        ]
+    });
+    assert_eq!(client.run("FT.CREATE i SCHEMA n NUMERIC"), Reply::ok());
+    let error = client.run("FT.SEARCH i * LIMIT 0 0 TIMEOUT 0").error().to_owned();
+    assert!(error.starts_with("OOM the index is incomplete"), "{error}");
+    assert!(number(&node, "mem_counted_for_evict") < (MAXMEMORY + MB) as i64);
+    assert!(client.run("DBSIZE").integer() > 1400);
+}
+
+/// Regression: DEBUG POPULATE added all its keys before any value could move.
+#[test]
+fn populating_waits_for_the_tier() {
+    let node = limited(4).node();
+    assert_eq!(node.connect().run("DEBUG POPULATE 10000 key 10000"), Reply::ok());
+    assert_eq!(node.connect().run("DBSIZE"), Reply::Integer(10_000));
+    let peak_bytes = node.status_bytes("VmHWM") - node.status_bytes("RssFile");
+    assert!(peak_bytes < MAXMEMORY + 48 * MB, "{peak_bytes} bytes");
+}

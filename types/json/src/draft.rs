@@ -3,7 +3,7 @@
 //! One change, which is the usual case, is kept until the end and then made in place. More are made
 //! on a copy that shares everything else with the document.
 
-use ringfort_core::command::cost;
+use ringfort_core::command::{cost, growth};
 use ringfort_resp::error::{CommandResult, Error};
 
 use crate::path::{Hop, TOO_COSTLY};
@@ -49,6 +49,8 @@ pub struct Draft<'a> {
     edits: Edits,
     limits: Limits,
     spent_ns: usize,
+    /// What the changes after the first have added. Only that can exceed the size of the command.
+    repeated_bytes: usize,
     /// The changes that were made on the copy, if the write is propagated.
     effects: Option<Effects>,
 }
@@ -88,7 +90,14 @@ fn fits(hops: usize, change: &Change) -> bool {
 impl<'a> Draft<'a> {
     /// Starts a draft that records nothing for propagation. It copies nothing yet.
     pub fn new(original: &'a Value, limits: Limits) -> Draft<'a> {
-        Draft { original, edits: Edits::default(), limits, spent_ns: 0, effects: None }
+        Draft {
+            original,
+            edits: Edits::default(),
+            limits,
+            spent_ns: 0,
+            repeated_bytes: 0,
+            effects: None,
+        }
     }
 
     /// Prepares for [`Draft::finish_write`], if the write `is_propagated`.
@@ -187,6 +196,10 @@ impl<'a> Draft<'a> {
             let replaced = if let Change::Replace(_) = change { node.memory_bytes() } else { 0 };
             if added > replaced && root.memory_bytes() + added - replaced > self.limits.bytes_max {
                 return Err(TOO_LARGE);
+            }
+            if copy.is_some() {
+                self.repeated_bytes += added.saturating_sub(replaced);
+                growth::reserve(self.repeated_bytes)?;
             }
             let dropped = match &change {
                 Change::Remove(position) => {

@@ -106,6 +106,18 @@ pub struct Node {
     pub frozen_worker: Cell<Option<usize>>,
 }
 
+/// The most memory outside the accounts, on an idle node and when any simulated node stops.
+const IDLE_UNACCOUNTED_BYTES_MAX: i64 = 2 << 20;
+const UNACCOUNTED_BYTES_MAX: i64 = 8 << 20;
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            self.check_unaccounted(UNACCOUNTED_BYTES_MAX);
+        }
+    }
+}
+
 impl Node {
     /// Starts a node with the configuration `text` on this thread, which must be in a simulation.
     pub fn start(workers: usize, text: &str, mut random: Random) -> Rc<Node> {
@@ -357,7 +369,6 @@ impl Node {
     /// Asserts that an idle node's account of the keys is exact, and that little memory is outside
     /// the accounts.
     pub fn check_accounts(&self) {
-        const UNACCOUNTED_BYTES_MAX: i64 = 2 << 20;
         let mut key_bytes = 0;
         for worker in &self.workers {
             let worker = worker.handle.borrow();
@@ -372,8 +383,16 @@ impl Node {
                 worker.keyspace().databases.iter().map(Database::directory_bytes).sum();
             assert_eq!(ledger.keys, (key_bytes + directory_bytes) as u64);
             assert_eq!(worker.reserved_bytes(), 0);
-            let bytes = worker.unaccounted_bytes(&ledger);
-            assert!(bytes <= UNACCOUNTED_BYTES_MAX, "{bytes} bytes are outside the accounts");
+        });
+        self.check_unaccounted(IDLE_UNACCOUNTED_BYTES_MAX);
+    }
+
+    fn check_unaccounted(&self, bytes_max: i64) {
+        let first = &self.workers[0];
+        on_thread(&first.counters, || {
+            let worker = first.handle.borrow();
+            let bytes = worker.unaccounted_bytes(&worker.ledger());
+            assert!(bytes <= bytes_max, "{bytes} bytes are outside the accounts");
         });
     }
 

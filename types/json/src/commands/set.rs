@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use ringfort_core::command::context::Cx;
-use ringfort_core::command::cost;
+use ringfort_core::command::{cost, growth};
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::propagation::dialect::Dialect;
@@ -411,6 +411,9 @@ pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
     // No write may fail once another has been made, so this assumes that all go to one document.
     if document_bytes > 0 && document_bytes.saturating_add(added_bytes) > limits.bytes_max {
         return Err(TOO_LARGE);
+    }
+    if changes > writes.len() {
+        growth::reserve(added_bytes)?;
     }
     let is_propagated = cx.keys.keyspace.propagated.enabled;
     // Valkey evaluates each path after the earlier changes.

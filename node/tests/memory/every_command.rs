@@ -1,0 +1,212 @@
+//! Runs every documented command on a full node, with large values and large arguments.
+
+use std::thread;
+
+use crate::common::append_only::run_all;
+use crate::common::client::words;
+use crate::common::documented_commands::{Known, SHORT_TEXTS, Values, known_commands};
+use crate::common::ledger::account;
+use crate::common::replication::number;
+use crate::common::{Client, Node, Random, Reply, Start, eventually};
+
+const MB: u64 = 1 << 20;
+const MAXMEMORY: u64 = 16 * MB;
+
+/// A key of each type, with the command that adds an element `$` to it.
+const LARGE_VALUES: [(&str, &str); 12] = [
+    ("string", "APPEND string $"),
+    ("list", "RPUSH list $"),
+    ("hash", "HSET hash $ 1"),
+    ("set", "SADD set $"),
+    ("zset", "ZADD zset 1 $"),
+    ("stream", "XADD stream * field $"),
+    ("json", r#"JSON.ARRAPPEND json . ["$"]"#),
+    ("bloom", "BF.ADD bloom $"),
+    ("cuckoo", "CF.ADD cuckoo $"),
+    ("sketch", "CMS.INCRBY sketch $ 1"),
+    ("top", "TOPK.ADD top $"),
+    ("suggestions", "FT.SUGADD suggestions $ 1"),
+];
+
+/// A node that evicts only its filler, so that the large values remain.
+struct FullNode {
+    node: Node,
+    client: Client,
+    /// The DUMP payload of each large value.
+    payloads: Vec<Vec<u8>>,
+    resident_bytes_max: u64,
+}
+
+impl FullNode {
+    fn start(workers: usize, has_tier: bool) -> FullNode {
+        let mut start = Start::ringfort(workers)
+            .option("--maxmemory", &MAXMEMORY.to_string())
+            .option("--maxmemory-policy", "volatile-lru")
+            .option("--maxmemory-eviction-tenacity", "100")
+            .option("--hz", "100");
+        // The manual's formula, with the limits of the accounts `commands` and `tier_buffers`.
+        let mut resident_bytes_max =
+            MAXMEMORY * 11 / 10 + 16 * MB + workers as u64 * 400 * 1024 + MAXMEMORY / 8;
+        if has_tier {
+            start = start
+                .option("--tier-dir", env!("CARGO_TARGET_TMPDIR"))
+                .option("--tier-size", "256mb");
+            resident_bytes_max += 32 * MB;
+        }
+        let node = start.node();
+        let mut client = node.connect();
+        run_all(
+            &mut client,
+            &[
+                "JSON.SET json . []",
+                "CMS.INITBYDIM sketch 20000 4",
+                "TOPK.RESERVE top 100 10000 4 0.9",
+            ],
+        );
+        let mut payloads = Vec::new();
+        for (key, line) in LARGE_VALUES {
+            let add = |number| words(&line.replace('$', &format!("{number:0>90}")));
+            let replies = client.pipeline(&(0..3000).map(add).collect::<Vec<_>>());
+            assert_eq!(replies.iter().find(|reply| reply.is_error()), None);
+            let Reply::Bulk(payload) = client.call(&["DUMP", key]) else {
+                panic!("{key} is missing")
+            };
+            payloads.push(payload);
+        }
+        FullNode { node, client, payloads, resident_bytes_max }
+    }
+
+    /// Writes until keys are evicted. The names are long, so that they also fill a node with a tier.
+    fn fill(&mut self) {
+        let evicted_before = number(&self.node, "evicted_keys");
+        let mut numbers = 0..;
+        while number(&self.node, "evicted_keys") == evicted_before {
+            let write = |number: u64| words(&format!("SETEX {number:0>4000} 10000 {number:0>500}"));
+            let replies =
+                self.client.pipeline(&numbers.by_ref().take(20).map(write).collect::<Vec<_>>());
+            assert_eq!(replies.iter().find(|reply| reply.is_error()), None);
+        }
+    }
+
+    fn restore(&mut self, index: usize) {
+        let key = LARGE_VALUES[index].0.as_bytes();
+        let reply = self.client.call(&[b"RESTORE", key, b"0", &self.payloads[index], b"REPLACE"]);
+        assert!(!reply.is_error(), "{reply}");
+    }
+
+    /// Has each of `clients` run `command` on `key` at the same time. Returns how many have succeeded.
+    fn run(
+        &self,
+        clients: &mut [Client],
+        command: &Known,
+        key: &str,
+        random: &mut Random,
+    ) -> usize {
+        let long_text = "1".repeat(200_000);
+        let texts = [SHORT_TEXTS, &[&long_text, &long_text]].concat();
+        let values =
+            Values { keys: &[key], integers: &["0", "-1", "100000", "100000000"], texts: &texts };
+        thread::scope(|scope| {
+            let start = |client| {
+                let line = command.generate(random, values);
+                scope.spawn(move || Client::call(client, &line))
+            };
+            let calls: Vec<_> = clients.iter_mut().map(start).collect();
+            calls
+                .into_iter()
+                .map(|call| call.join().unwrap())
+                .filter(|reply| !reply.is_error())
+                .count()
+        })
+    }
+
+    fn check_resident_size(&self, command: &Known) {
+        // The program's code is large in a debug build.
+        let peak_bytes =
+            self.node.status_bytes("VmHWM").saturating_sub(self.node.status_bytes("RssFile"));
+        assert!(
+            peak_bytes <= self.resident_bytes_max,
+            "{peak_bytes} bytes after {}",
+            command.name()
+        );
+    }
+
+    fn flags(&mut self, command: &Known) -> Vec<String> {
+        self.client.call(&["COMMAND", "INFO", &command.name()]).members()[0].members()[2].texts()
+    }
+
+    fn check_reads(&mut self, commands: &[Known], clients: &mut [Client], random: &mut Random) {
+        self.fill();
+        let mut succeeded = 0;
+        // The last write may be followed by evictions on its worker, which INFO waits for.
+        let evicted = number(&self.node, "evicted_keys");
+        for command in commands {
+            for (key, _) in LARGE_VALUES {
+                succeeded += self.run(clients, command, key, random);
+            }
+            assert_eq!(number(&self.node, "evicted_keys"), evicted, "{}", command.name());
+            self.check_resident_size(command);
+        }
+        assert!(succeeded > 150 * clients.len(), "{succeeded} reads have succeeded");
+    }
+
+    fn check_others(&mut self, commands: &[Known], clients: &mut [Client], random: &mut Random) {
+        let mut succeeded = 0;
+        for command in commands {
+            for (index, (key, _)) in LARGE_VALUES.iter().enumerate() {
+                let usage = ["MEMORY", "USAGE", key];
+                let bytes = self.client.call(&usage);
+                succeeded += self.run(clients, command, key, random);
+                self.client.call(&["PERSIST", key]);
+                if self.client.call(&usage) != bytes {
+                    self.restore(index);
+                }
+            }
+            if self.client.run("DBSIZE").integer() < 100 {
+                (0..LARGE_VALUES.len()).for_each(|index| self.restore(index));
+                self.fill();
+            }
+            self.check_resident_size(command);
+            clients.iter_mut().for_each(|client| run_all(client, &["RESET"]));
+        }
+        assert!(succeeded > 150 * clients.len(), "{succeeded} commands have succeeded");
+    }
+}
+
+fn check(workers: usize, has_tier: bool) {
+    let mut full = FullNode::start(workers, has_tier);
+    let random = &mut Random::new(workers as u64);
+    let commands = known_commands(&mut full.client).into_iter();
+    let (reads, others): (Vec<_>, Vec<_>) =
+        commands.partition(|command| full.flags(command).iter().any(|flag| flag == "readonly"));
+    let mut clients: Vec<_> = (0..4).map(|_| full.node.connect()).collect();
+    for count in [1, 4] {
+        full.check_reads(&reads, &mut clients[..count], random);
+    }
+    for count in [1, 4] {
+        full.check_others(&others, &mut clients[..count], random);
+    }
+    eventually("no memory is reserved", || {
+        (account(&mut full.client, "commands") == 0).then_some(())
+    });
+}
+
+#[test]
+fn on_one_worker() {
+    check(1, false);
+}
+
+#[test]
+fn on_four_workers() {
+    check(4, false);
+}
+
+#[test]
+fn on_one_worker_with_a_tier() {
+    check(1, true);
+}
+
+#[test]
+fn on_four_workers_with_a_tier() {
+    check(4, true);
+}
