@@ -8,6 +8,8 @@
 //! Near the resident size that the manual promises, passes are therefore **urgent**: they follow
 //! each other at once, and take most of the worker's time.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use ringfort_core::maintenance::defrag::DefragPass;
 use ringfort_heap::{Scope, Usage};
 use ringfort_net::clock::monotonic_us;
@@ -39,16 +41,15 @@ const URGENT_BYTES: usize = 4 << 20;
 const URGENT_FACTOR: u64 = 3;
 const URGENT_SLICE_US_MAX: u64 = 20_000;
 
-/// A worker checks the heap after this many evictions, because the periodic check may be too late.
-const EVICTIONS_PER_CHECK: u64 = 1024;
+/// A worker that evicts checks the heap this often, because the periodic check may be too late.
+const CHECK_MS: u64 = 10;
 
 #[derive(Debug, Default)]
 pub struct DefragSchedule {
     running: Option<Running>,
     last: Option<Finished>,
-    /// The waste that a pass could not remove, and that does not make another one urgent.
-    stuck_bytes: usize,
     checked_evictions: u64,
+    checked_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -103,12 +104,6 @@ impl DefragSchedule {
         true
     }
 
-    fn is_urgent(&mut self, maxmemory: usize, heap: Usage) -> bool {
-        self.stuck_bytes = self.stuck_bytes.min(heap.wasted_bytes());
-        let allowed_bytes = maxmemory / URGENT_SHARE + URGENT_BYTES + self.stuck_bytes;
-        maxmemory > 0 && heap.resident_bytes > heap.allocated_bytes.max(maxmemory) + allowed_bytes
-    }
-
     fn finish(&mut self, now_ms: u64) {
         self.last = self.running.take().map(|Running { wasted_bytes, pause_ms, .. }| Finished {
             at_ms: now_ms,
@@ -140,6 +135,12 @@ fn wanted_cpu_percent(
     Some(min + (u64::from(max - min) * (percent.min(upper) - lower) / (upper - lower)) as u32)
 }
 
+/// `stuck_bytes` is the waste that passes cannot remove.
+fn is_urgent(maxmemory: usize, heap: Usage, stuck_bytes: usize) -> bool {
+    let allowed_bytes = maxmemory / URGENT_SHARE + URGENT_BYTES + stuck_bytes;
+    maxmemory > 0 && heap.resident_bytes > heap.allocated_bytes.max(maxmemory) + allowed_bytes
+}
+
 /// The length of a time slice for a pass that may use `cpu_percent` of the worker's time.
 fn slice_us(settings: &DefragSettings, cpu_percent: u64) -> u64 {
     u64::from(settings.slice_us) * cpu_percent.min(FULL_SLICE_PERCENT) / FULL_SLICE_PERCENT
@@ -154,7 +155,7 @@ impl<N: Node> Worker<N> {
         let heap = ringfort_heap::usage();
         let now_ms = self.server().now().mono_ms();
         let maxmemory = self.settings().maxmemory;
-        let is_urgent = self.defrag_mut().is_urgent(maxmemory as usize, heap);
+        let is_urgent = self.is_defrag_urgent(heap);
         if is_urgent {
             self.defrag_mut().last = None;
         }
@@ -174,10 +175,22 @@ impl<N: Node> Worker<N> {
     #[inline]
     pub(crate) fn defragment_after_evictions(&mut self) {
         let evictions = self.keyspace().stats.evicted_keys;
-        if evictions.abs_diff(self.defrag().checked_evictions) >= EVICTIONS_PER_CHECK {
-            self.defrag_mut().checked_evictions = evictions;
+        let now_ms = self.server().now().mono_ms();
+        let schedule = self.defrag_mut();
+        if evictions != schedule.checked_evictions && now_ms >= schedule.checked_ms + CHECK_MS {
+            schedule.checked_evictions = evictions;
+            schedule.checked_ms = now_ms;
             self.defragment_if_due();
         }
+    }
+
+    /// A page is free only when every worker has moved its keys away, so waste is stuck only if all
+    /// have found that.
+    fn is_defrag_urgent(&self, heap: Usage) -> bool {
+        let workers = &self.shared().workers;
+        workers[self.id()].stuck_bytes.fetch_min(heap.wasted_bytes(), Relaxed);
+        let stuck_bytes = workers.iter().map(|worker| worker.stuck_bytes.load(Relaxed)).min();
+        is_urgent(self.settings().maxmemory as usize, heap, stuck_bytes.unwrap_or(0))
     }
 
     fn may_defragment(&self) -> bool {
@@ -189,8 +202,7 @@ impl<N: Node> Worker<N> {
     fn defragment_slice(&mut self, pass: &mut DefragPass, rested_us: u64) -> Option<u64> {
         let percent = u64::from(self.defrag().cpu_percent());
         let mut slice_us = slice_us(&self.settings().defrag, percent);
-        let maxmemory = self.settings().maxmemory as usize;
-        let is_urgent = self.defrag_mut().is_urgent(maxmemory, ringfort_heap::usage());
+        let is_urgent = self.is_defrag_urgent(ringfort_heap::usage());
         if is_urgent {
             slice_us = slice_us.max((URGENT_FACTOR * rested_us).min(URGENT_SLICE_US_MAX));
         }
@@ -229,7 +241,8 @@ async fn run_pass<N: Node>(worker: WorkerHandle<N>) {
     let has_moved_little =
         after.hits.saturating_sub(before.hits) <= after.misses.saturating_sub(before.misses) / 16;
     if has_moved_little {
-        worker.defrag_mut().stuck_bytes = ringfort_heap::usage().wasted_bytes();
+        let wasted_bytes = ringfort_heap::usage().wasted_bytes();
+        worker.shared().workers[worker.id()].stuck_bytes.store(wasted_bytes, Relaxed);
     }
     worker.defragment_if_due();
 }
@@ -276,15 +289,11 @@ mod tests {
             allocated_bytes: allocated * MB,
             resident_bytes: resident * MB,
         };
-        let mut schedule = DefragSchedule::default();
-        assert!(schedule.is_urgent(100 * MB, heap(100, 110)));
-        assert!(!schedule.is_urgent(0, heap(100, 200)));
-        assert!(!schedule.is_urgent(100 * MB, heap(10, 105)));
-        assert!(!schedule.is_urgent(100 * MB, heap(150, 155)));
-        schedule.stuck_bytes = 20 * MB;
-        assert!(!schedule.is_urgent(100 * MB, heap(100, 120)));
-        assert!(!schedule.is_urgent(100 * MB, heap(100, 100)));
-        assert!(schedule.is_urgent(100 * MB, heap(100, 110)));
+        assert!(is_urgent(100 * MB, heap(100, 110), 0));
+        assert!(!is_urgent(100 * MB, heap(100, 110), 5 * MB));
+        assert!(!is_urgent(0, heap(100, 200), 0));
+        assert!(!is_urgent(100 * MB, heap(10, 105), 0));
+        assert!(!is_urgent(100 * MB, heap(150, 155), 0));
     }
 
     #[test]

@@ -29,6 +29,8 @@ pub struct KeyspaceCounters {
     /// The size of the old values that a snapshot has copied from this worker's stripes and not yet
     /// sent.
     pub handed_over_bytes: AtomicUsize,
+    /// The heap's waste that a defragmentation pass of this worker could not remove.
+    pub(crate) stuck_bytes: AtomicUsize,
 }
 
 pub struct Shared {
