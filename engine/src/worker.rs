@@ -38,7 +38,6 @@ pub struct WorkerStats {
     pub lock_waits: u64,
     /// The number of transactions and scripts that held their locks as a task.
     pub transactions: u64,
-    pub pubsub_messages: u64,
     /// The number of commands that ran on a thread of their own.
     pub long_commands: u64,
 }

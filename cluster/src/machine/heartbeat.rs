@@ -212,7 +212,6 @@ impl Machine {
             HeartbeatKind::Ping | HeartbeatKind::Meet => HeartbeatKind::Ping,
         };
         if kind != HeartbeatKind::Pong {
-            peer.pinged_ms = now_ms;
             // The next pong may answer a ping that is already in flight.
             if node.ping_sent_ms.is_none() {
                 peer.asked_ms = now_ms;

@@ -259,7 +259,6 @@ struct Peer {
     looked_up_ms: Option<u64>,
     /// When any cluster bus message from the peer last arrived.
     heard_ms: u64,
-    pinged_ms: u64,
     /// When the oldest ping that the cluster peer has not answered was sent.
     asked_ms: u64,
     /// The send time of the ping that the cluster peer most recently answered (the earliest, if

@@ -69,7 +69,6 @@ pub struct KeyspaceSettings {
     pub active_expire: bool,
     pub lazyfree_lazy_expire: bool,
     pub lazyfree_lazy_eviction: bool,
-    pub lazyfree_lazy_user_del: bool,
 }
 
 impl KeyspaceSettings {
@@ -133,7 +132,6 @@ impl Default for KeyspaceSettings {
             active_expire: true,
             lazyfree_lazy_expire: false,
             lazyfree_lazy_eviction: false,
-            lazyfree_lazy_user_del: false,
         }
     }
 }

@@ -19,7 +19,6 @@ const FIELDS_PER_COMMAND: usize = 128;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExpiryProgress {
     pub expired: usize,
-    pub expired_fields: usize,
     /// The work done by one step of active expiry: the number of keys with a TTL that were
     /// examined, plus the hash fields removed.
     pub looked_at: usize,
@@ -142,7 +141,6 @@ fn expire_fields(
         });
         let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
         fields_expired(&mut keys, &key, &names, removed);
-        step.expired_fields += names.len();
         step.looked_at += names.len();
     }
 }

@@ -618,7 +618,7 @@ impl Database {
             if let Some(capture) = &mut data.capture {
                 capture.handle_flush(omits, || detached.share(&mut stripe, data.phase));
             }
-            detached.add(stripe, sums.memory_bytes());
+            detached.add(stripe);
             sums.copy_counts_from(&StripeCounters::default());
             self.stripes.publish_stripe_buckets(number);
         }

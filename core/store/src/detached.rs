@@ -14,13 +14,11 @@ pub struct DetachedTables {
     stripes: Vec<StripeTables>,
     captured: Vec<CapturedTables>,
     len: usize,
-    memory_bytes: usize,
 }
 
 impl DetachedTables {
-    pub(super) fn add(&mut self, stripe: StripeTables, memory_bytes: usize) {
+    pub(super) fn add(&mut self, stripe: StripeTables) {
         self.len += stripe.tables.iter().map(SlotTable::len).sum::<usize>();
-        self.memory_bytes += memory_bytes;
         self.stripes.push(stripe);
     }
 
@@ -41,12 +39,6 @@ impl DetachedTables {
 
     pub fn is_empty(&self) -> bool {
         self.stripes.is_empty()
-    }
-
-    /// Returns the bytes that a flushed database's hash tables and entries occupied at the time of
-    /// the flush.
-    pub fn memory_bytes(&self) -> usize {
-        self.memory_bytes
     }
 
     /// Frees about `entries` entries of a flushed database, exceeding that by at most one hash

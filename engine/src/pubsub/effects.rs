@@ -54,11 +54,9 @@ impl<N: Node> Worker<N> {
             return;
         }
         let classes = self.keyspace().settings.notify;
-        let mut messages = 0;
         let mut address = |channel: &[&[u8]], message: &[u8]| {
             let channel = channel.concat();
             let audience = subscriptions.audience(&channel);
-            messages += 1;
             if audience.counted.receivers > 0 {
                 publications.push(audience.address(message));
             }
@@ -73,8 +71,6 @@ impl<N: Node> Worker<N> {
                 address(&[b"__keyevent@", database, b"__:", name.as_bytes()], key);
             }
         }
-        drop(subscriptions);
-        self.stats_mut().pubsub_messages += messages;
     }
 
     /// Runs PUBLISH or SPUBLISH as part of the running unit, and returns the number of receivers.
@@ -110,7 +106,6 @@ impl<N: Node> Worker<N> {
             publications.push(Arc::clone(&held.publication));
         }
         self.address_events(&events[addressed..], &mut publications);
-        self.stats_mut().pubsub_messages += messages.len() as u64;
 
         let published = || messages.iter().map(|(_, held)| &held.publication);
         let directory = Rc::clone(&self.pubsub().directory);

@@ -152,7 +152,6 @@ impl<N: Node> Worker<N> {
         message: &[u8],
         forward: impl FnOnce(&mut Self),
     ) -> usize {
-        self.stats_mut().pubsub_messages += 1;
         let directory = Rc::clone(&self.pubsub().directory);
         let (audience, guard) = directory.count(self.server().id(), kind, channel);
         forward(self);

@@ -224,7 +224,6 @@ fn keyspace_settings(config: &Config) -> KeyspaceSettings {
         import_mode: config.valkey.import_mode,
         lazyfree_lazy_expire: memory.lazyfree_lazy_expire,
         lazyfree_lazy_eviction: memory.lazyfree_lazy_eviction,
-        lazyfree_lazy_user_del: memory.lazyfree_lazy_user_del,
         ..KeyspaceSettings::default()
     }
 }

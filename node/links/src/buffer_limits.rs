@@ -65,7 +65,7 @@ pub fn limit_buffers_to_container(cx: &mut impl Context, ledger: &Ledger) {
         cx.post_all(move |cx| close_lagging_replicas(cx, room / 2));
         let log_end = cx.history().log.end();
         for transfer in transfers::suspended(cx) {
-            if transfer.held_bytes(log_end).0 >= room / 2 {
+            if transfer.held_log_bytes(log_end) >= room / 2 {
                 transfers::cancel_because(cx, &transfer, "the container is short of memory");
             }
         }

@@ -313,8 +313,6 @@ pub struct Replica {
     pub synced: AtomicU64,
     /// When the replica last acknowledged, in monotonic milliseconds.
     pub ack_ms: AtomicU64,
-    /// The bytes of log and snapshot that this node retains for the replica.
-    pub pending_bytes: AtomicU64,
     /// The replica's read position in the log, or `u64::MAX` if it has none yet.
     pub position: AtomicU64,
     /// The replica accepts CLUSTER SETSLOT in the replication stream.

@@ -307,7 +307,6 @@ fn describe_replica<C: Context>(cx: &C, connection: &mut Connection<C>) -> Optio
         ack: AtomicU64::new(0),
         synced: AtomicU64::new(0),
         ack_ms: AtomicU64::new(cx.now().mono_ms()),
-        pending_bytes: AtomicU64::new(0),
         position: AtomicU64::new(u64::MAX),
         reads_open_slots: session.version >= READS_OPEN_SLOTS,
         takes_successors: session.version >= TAKES_SUCCESSORS,

@@ -87,7 +87,6 @@ pub fn send_to_replica<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
     if !cx.replication().shared.has_history_of(&replica) {
         return connection.close_after_reply();
     }
-    replica.pending_bytes.store(session.pending_bytes(log_end), Relaxed);
     if pieces.is_empty() {
         let action = session.update(|feed| feed.handle_idle(now_ms));
         return action.into_iter().for_each(|it| perform_feed_action(cx, connection, it));
@@ -182,7 +181,6 @@ pub fn watch_replicas(cx: &mut impl Context) {
         let (heard_ms, is_sending) = (connection.active_ms(), connection.is_sending());
         let Some(session) = connection.kind_mut().replica_mut() else { continue };
         let Some(replica) = session.shared.clone() else { continue };
-        replica.pending_bytes.store(session.pending_bytes(log_end), Relaxed);
         if session.transfer.is_none() {
             let limits = limits.filter(|_| session.feed().sends_log()).map(Limits::for_stream);
             lock(&replica.throttle).set_limits(limits);

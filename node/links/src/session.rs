@@ -73,19 +73,12 @@ impl ReplicaSession {
         result
     }
 
-    /// Returns the bytes that the node retains for this replica: unsent snapshot data, and the log
-    /// after its position.
-    pub fn pending_bytes(&self, log_end: u64) -> u64 {
-        let unconfirmed_bytes = self.transfer.as_ref().map_or(0, |it| it.held_bytes(log_end).1);
-        self.limited_bytes(log_end) + unconfirmed_bytes + self.feed.held_payload_bytes() as u64
-    }
-
     /// Returns the bytes that count against `client-output-buffer-limit replica`: the unsent part
     /// of the log. Snapshot data does not count. It is bounded anyway, and a replica disconnected
     /// because of it would restart the sync and never finish.
     pub fn limited_bytes(&self, log_end: u64) -> u64 {
         match &self.transfer {
-            Some(transfer) => transfer.held_bytes(log_end).0,
+            Some(transfer) => transfer.held_log_bytes(log_end),
             None => self.feed.held_log_bytes(log_end),
         }
     }

@@ -174,16 +174,16 @@ impl Transfer {
         });
     }
 
-    /// Returns the unsent bytes of the log, and the sent bytes that the replica has yet to confirm.
-    pub fn held_bytes(&self, log_end: u64) -> (u64, u64) {
-        lock(&self.state).held_bytes(log_end)
+    /// Returns the unsent bytes of the log.
+    pub fn held_log_bytes(&self, log_end: u64) -> u64 {
+        lock(&self.state).held_log_bytes(log_end)
     }
 
     /// Checks `client-output-buffer-limit replica`, and starts or stops the timer of its soft
     /// limit.
     fn is_over_limit(&self, cx: &impl Context) -> bool {
         let (limit, now_ms) = (cx.server().settings().output_replica, cx.now().mono_ms());
-        let log_bytes = self.held_bytes(cx.history().log.end()).0 as usize;
+        let log_bytes = self.held_log_bytes(cx.history().log.end()) as usize;
         let bytes = log_bytes + snapshot_bytes_for(cx, self.replica.stage(), log_bytes);
         let (hard_bytes, soft_bytes, soft_ms) = (limit.hard_bytes, limit.soft_bytes, limit.soft_ms);
         lock(&self.state).check_limit(

@@ -9,5 +9,5 @@ mod replica;
 
 pub use replconf::{ReplconfOption, ReplconfRequest, ReplicaCapabilities, parse_replconf};
 pub use replica::{
-    Handshake, HandshakeError, HandshakeOutcome, IgnoredAnswer, ReplicaHandshakeConfig, SyncRequest,
+    Handshake, HandshakeError, HandshakeOutcome, ReplicaHandshakeConfig, SyncRequest,
 };

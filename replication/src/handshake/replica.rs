@@ -140,15 +140,6 @@ pub enum HandshakeError {
     LineTooLong { to: &'static str },
 }
 
-/// A harmless error reply from the primary in the replication handshake, such as to an unknown
-/// REPLCONF option. It is only logged.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IgnoredAnswer {
-    /// The replication handshake command, with its option, that the primary rejected.
-    pub to: &'static str,
-    pub answer: String,
-}
-
 /// A replication handshake command whose reply from the primary is pending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Command {
@@ -181,7 +172,6 @@ pub struct Handshake {
     /// first. Empty once the handshake has ended.
     awaited: VecDeque<Command>,
     send: Vec<u8>,
-    ignored: VecDeque<IgnoredAnswer>,
     outcome: Option<HandshakeOutcome>,
     dialect: Option<Dialect>,
     hello: ReplyParser,
@@ -194,7 +184,6 @@ impl Handshake {
             config,
             awaited: VecDeque::new(),
             send: Vec::new(),
-            ignored: VecDeque::new(),
             outcome: None,
             dialect: None,
             hello: ReplyParser::new(HELLO_LIMITS),
@@ -215,12 +204,6 @@ impl Handshake {
     /// and after every `receive`, before polling the outcome.
     pub fn poll_send(&mut self) -> Option<Vec<u8>> {
         (!self.send.is_empty()).then(|| std::mem::take(&mut self.send))
-    }
-
-    /// Takes the next harmless error reply that the primary sent in the replication handshake, for
-    /// logging.
-    pub fn poll_ignored(&mut self) -> Option<IgnoredAnswer> {
-        self.ignored.pop_front()
     }
 
     /// Takes the outcome once the handshake is complete. Returns it only once.
@@ -318,9 +301,6 @@ impl Handshake {
             }
             Command::Required(_) if is_error => return Err(unexpected()),
             Command::Replconf(name) | Command::Required(name) => {
-                if is_error {
-                    self.ignored.push_back(IgnoredAnswer { to: name, answer: text() });
-                }
                 if name == VERSION && is_error {
                     self.command(Command::Hello, &["HELLO", "2"]);
                 } else if name == VERSION {
@@ -433,7 +413,6 @@ impl Handshake {
         if code.is_denial() || !is_main || self.config.ticket.is_some() {
             return Err(HandshakeError::Refused(text));
         }
-        self.ignored.push_back(IgnoredAnswer { to: Command::Psync.name(), answer: text });
         self.send.extend_from_slice(b"SYNC\r\n");
         self.outcome = Some(HandshakeOutcome::Sync);
         Ok(())
@@ -627,8 +606,6 @@ mod tests {
         assert_eq!(handshake.receive(b"-ERR Unrecognized REPLCONF option: version\r\n"), Ok(44));
         assert_eq!(sent(&mut handshake), "HELLO 2");
         assert_eq!(handshake.receive(b"+OK\r\n*0\r\n"), Ok(9));
-        let ignored = handshake.poll_ignored().unwrap();
-        assert_eq!(ignored.to, "REPLCONF version");
         assert_eq!(sent(&mut handshake), format!("PSYNC {ID} 1"));
         assert_eq!(handshake.receive(b"\n\n+CONT"), Ok(2));
         assert_eq!(handshake.receive(b"+CONTINUE\r\n*1\r\n"), Ok(11));
@@ -727,7 +704,6 @@ mod tests {
         assert_eq!(handshake.receive(b"-ERR unknown command 'PSYNC'\r\n$5"), Ok(30));
         assert_eq!(handshake.poll_send().as_deref(), Some(&b"SYNC\r\n"[..]));
         assert_eq!(handshake.poll_outcome(), Some(HandshakeOutcome::Sync));
-        assert_eq!(handshake.poll_ignored().unwrap().to, "PSYNC");
     }
 
     #[test]

@@ -180,11 +180,9 @@ impl<C: Copy + PartialEq> Transfer<C> {
         Some((sender.log_offset(), sender.log_offset().saturating_sub(kept_bytes)))
     }
 
-    /// Returns the unsent bytes of the log, and the sent bytes that the replica has yet to confirm.
-    pub fn held_bytes(&self, log_end: u64) -> (u64, u64) {
-        self.sender.as_ref().map_or((0, 0), |sender| {
-            (log_end.saturating_sub(sender.log_offset()), sender.unconfirmed_bytes())
-        })
+    /// Returns the unsent bytes of the log.
+    pub fn held_log_bytes(&self, log_end: u64) -> u64 {
+        self.sender.as_ref().map_or(0, |sender| log_end.saturating_sub(sender.log_offset()))
     }
 
     /// Returns whether the replica may have received the whole snapshot.

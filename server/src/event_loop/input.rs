@@ -321,7 +321,6 @@ fn run_input<R: Role, S: CommandSource<R>>(
         }
         used += span;
         if let Err(error) = parsed {
-            role.server_mut().stats_mut().protocol_errors += 1;
             match S::on_protocol_error(role, index, connection, error.text()) {
                 true => used = buffer.len(),
                 false => connection.parser_mut().restart(),

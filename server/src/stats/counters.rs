@@ -20,7 +20,6 @@ pub struct ServerStats {
     pub spins: u64,
     pub spins_fruitful: u64,
     pub spin_us: u64,
-    pub protocol_errors: u64,
     pub output_limit_disconnections: u64,
     pub query_limit_disconnections: u64,
     pub evicted_clients: u64,
