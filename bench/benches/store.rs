@@ -165,7 +165,8 @@ fn expiry(criterion: &mut Criterion) {
     group.bench_function("nothing due", |b| {
         b.iter(|| {
             let mut cursor = Cursor::START;
-            let looked_at = idle.expire_step(&mut cursor, 1_000, usize::MAX, |_| unreachable!());
+            let looked_at =
+                idle.expire_step(&mut cursor, 1_000, usize::MAX, false, |_| unreachable!());
             assert_eq!((looked_at, cursor), (0, Cursor::END));
         })
     });
@@ -176,7 +177,7 @@ fn expiry(criterion: &mut Criterion) {
             |mut database| {
                 let mut cursor = Cursor::START;
                 while cursor != Cursor::END {
-                    database.expire_step(&mut cursor, 2, 1_000, drop);
+                    database.expire_step(&mut cursor, 2, 1_000, false, drop);
                 }
                 assert!(database.is_empty());
             },

@@ -87,11 +87,6 @@ impl Ticks {
         Ticks(self.0.saturating_sub(ticks as u64))
     }
 
-    /// Microseconds from `earlier` to `self`; 0 if that is negative.
-    pub fn since_us(self, earlier: Ticks) -> u64 {
-        self.since_ns(earlier) / 1000
-    }
-
     /// Measures the rate of the CPU's time stamp counter now, which takes a few milliseconds,
     /// instead of at first use. Also enables the fast path of [`Ticks::now`].
     pub fn calibrate() {
@@ -186,7 +181,7 @@ mod tests {
             std::hint::spin_loop();
         }
         let elapsed_us = start.elapsed().as_micros() as u64;
-        let measured_us = Ticks::now().since_us(ticks);
+        let measured_us = Ticks::now().since_ns(ticks) / 1000;
         // The bounds are loose: they catch only a grossly wrong scale, such as a factor of 1,000.
         assert!(
             measured_us >= 10_000 && measured_us / 10 <= elapsed_us.max(1),

@@ -5,7 +5,7 @@
 //! caller.
 
 use std::io;
-use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::os::fd::{OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
@@ -89,18 +89,12 @@ pub fn set_nodelay(fd: RawFd, on: bool) -> io::Result<()> {
     with_socket(fd, |socket| socket.set_tcp_nodelay(on))
 }
 
-/// Shuts down both directions of a socket, which wakes any blocked call or io_uring operation on
-/// it. Fails if the socket is not connected.
-pub fn shut_down(fd: RawFd) -> io::Result<()> {
-    with_socket(fd, |socket| socket.shutdown(Shutdown::Both))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::listen::{listen_tcp, peer_ip};
     use std::io::Read;
-    use std::net::TcpListener;
+    use std::net::{Shutdown, TcpListener};
     use std::os::fd::AsRawFd;
 
     const TIMEOUT: Duration = Duration::from_secs(10);
@@ -124,7 +118,7 @@ mod tests {
             set_nodelay(socket.as_raw_fd(), true).unwrap();
             let stream = TcpStream::from(socket);
             assert!(stream.nodelay().unwrap());
-            shut_down(stream.as_raw_fd()).unwrap();
+            stream.shutdown(Shutdown::Both).unwrap();
             assert_eq!(accepted.read(&mut [0]).unwrap(), 0);
         }
     }

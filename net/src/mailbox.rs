@@ -107,11 +107,6 @@ impl<T: Send> Mailbox<T> {
         self.worker
     }
 
-    /// Returns the number of workers whose mailboxes are connected, including this one.
-    pub fn workers(&self) -> usize {
-        self.peers.len()
-    }
-
     /// Returns the waker that ends this worker's sleep, for its driver and for threads that have
     /// no mailbox.
     pub fn waker(&self) -> &Waker {

@@ -58,9 +58,6 @@ pub enum BulkError {
     /// The RDB is not followed by the announced end marker.
     #[error("the RDB is not followed by the announced EOF marker")]
     WrongMark,
-    /// The link to the primary was lost after `received` bytes of the full sync's RDB payload.
-    #[error("the link was lost after {received} bytes of the full sync")]
-    Cut { received: u64 },
 }
 
 enum BulkState {
@@ -175,15 +172,6 @@ impl BulkReader {
         self.ended = Some(ended);
         Ok(())
     }
-
-    /// Checks, after the link to the primary was lost, that the full sync's RDB payload is
-    /// complete. Fails if it is not.
-    pub fn link_lost(&self) -> Result<(), BulkError> {
-        match self.state {
-            BulkState::Done => Ok(()),
-            _ => Err(BulkError::Cut { received: self.passed }),
-        }
-    }
 }
 
 impl Default for BulkReader {
@@ -296,11 +284,10 @@ mod tests {
                 .push(&wire[cut[0]..cut[1]], &mut |piece| payload.extend_from_slice(piece))?;
             if let PayloadProgress::Done { consumed } = progress {
                 assert_eq!(reader.passed_bytes(), payload.len() as u64);
-                assert_eq!(reader.link_lost(), Ok(()));
                 return Ok((payload, Some(wire[cut[0] + consumed..].to_vec())));
             }
         }
-        assert_eq!(reader.link_lost(), Err(BulkError::Cut { received: payload.len() as u64 }));
+        assert_eq!(reader.passed_bytes(), payload.len() as u64);
         Ok((payload, None))
     }
 

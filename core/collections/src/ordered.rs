@@ -112,15 +112,6 @@ impl RankTree {
         Some(before + place.at)
     }
 
-    /// The number of sorted set elements that sort before `(score, member)`. `members` resolves
-    /// their record IDs to members, to break ties.
-    pub fn rank_of<M: Members + ?Sized>(&self, score: f64, member: &[u8], members: &M) -> usize {
-        self.count(
-            |leaf| leaf.lower((score, member), members),
-            |inner| inner.lower((score, member), members),
-        )
-    }
-
     /// The number of elements with a score less than `score`.
     pub fn count_below(&self, score: f64) -> usize {
         let smaller = |scores: &[f64]| scores.iter().map(|&each| usize::from(each < score)).sum();
@@ -155,10 +146,6 @@ impl RankTree {
     /// `None` if it is out of range.
     pub fn nth(&self, rank: usize) -> Option<Element> {
         self.place_at(rank).map(|place| self.element(place))
-    }
-
-    pub fn first(&self) -> Option<Element> {
-        (self.len > 0).then(|| self.element(LeafSlot { leaf: self.first, at: 0 }))
     }
 
     pub fn last(&self) -> Option<Element> {

@@ -328,21 +328,10 @@ impl SortedSet {
         self.order.count_members_through(member, &self.records)
     }
 
-    /// Picks a member approximately uniformly, using the bits of `random`.
-    pub fn random(&self, random: u64) -> Option<(&[u8], f64)> {
-        let id = self.records.random(random)?;
-        Some((self.records.key(id), self.records.score(id)))
-    }
-
     /// Runs one ZSCAN step: calls `f` with about `limit` members and their scores from `cursor`.
     /// Returns the next cursor, or 0 at the end. See [`Records::scan`].
     pub fn scan(&self, cursor: u64, limit: usize, mut f: impl FnMut(&[u8], f64)) -> u64 {
         self.records.scan(cursor, limit, |id, _| f(self.records.key(id), self.records.score(id)))
-    }
-
-    /// Iterates over all members and scores in memory order, which is unsorted but the fastest.
-    pub fn iter(&self) -> impl Iterator<Item = (&[u8], f64)> {
-        self.records.iter().map(|(id, record)| (self.records.key(id), Scored::score(record)))
     }
 
     /// Returns a copy-on-write snapshot, unaffected by later writes. Costs one step per 64 KiB.

@@ -65,7 +65,7 @@ pub fn step_scaled(
 ) -> Option<SnapshotPart> {
     while let Some(next) = next_database(keyspace) {
         let entries_max = entries_max.saturating_mul(scale);
-        let captured = keyspace.databases[next].capture_scaled(entries_max, scale);
+        let captured = keyspace.databases[next].capture_some(entries_max, scale);
         if captured.is_some() {
             return captured;
         }

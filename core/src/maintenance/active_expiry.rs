@@ -50,7 +50,7 @@ pub fn step(keyspace: &mut Keyspace, now: i64, entries_max: usize) -> ExpiryProg
             break;
         }
         let omits = keyspace.may_omit();
-        step.looked_at += keyspace.databases[database].expire_step_omitting(
+        step.looked_at += keyspace.databases[database].expire_step(
             &mut cursor,
             now,
             entries_max - step.looked_at,

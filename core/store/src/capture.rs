@@ -569,13 +569,8 @@ impl Database {
     /// Returns the next part of the snapshot: buffered old entries first, otherwise the result of
     /// sweeping up to about `entries_max` entries. The part is empty while other workers have
     /// locked the remaining stripes. Returns `None` if the capture is complete or none is in
-    /// progress.
-    pub fn capture_some(&mut self, entries_max: usize) -> Option<SnapshotPart> {
-        self.capture_scaled(entries_max, 1)
-    }
-
-    /// Like [`Self::capture_some`], but the part may be `scale` times the usual size.
-    pub fn capture_scaled(&mut self, entries_max: usize, scale: usize) -> Option<SnapshotPart> {
+    /// progress. The part may be `scale` times the usual size.
+    pub fn capture_some(&mut self, entries_max: usize, scale: usize) -> Option<SnapshotPart> {
         loop {
             // Prefer the stripe with the most buffered bytes, because only those cost extra memory.
             let fullest = |captured: &&mut CapturedStripe| {

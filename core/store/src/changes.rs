@@ -169,7 +169,7 @@ mod tests {
             |database, key| database.set_plain_string(key, b"text", Expiry::Clear, 0),
             |database, key| database.set_integer(key, 1, Expiry::Clear, 0),
             |database, key| _ = database.insert(key, OwnedEntry::integer(key.bytes, 1, None, 0)),
-            |database, _| _ = database.expire_step(&mut { Cursor::START }, 6, 100, drop),
+            |database, _| _ = database.expire_step(&mut { Cursor::START }, 6, 100, false, drop),
         ];
         for change in changes {
             for (name, is_observed) in [(&b"doc:1"[..], true), (b"other", false)] {

@@ -47,11 +47,12 @@ impl Timed {
         self.now += ms;
         let mut cursor = Cursor::START;
         while cursor != Cursor::END {
-            let looked_at = self.database.expire_step(&mut cursor, self.now, LIMIT, |entry| {
-                let key = std::str::from_utf8(entry.get().key()).unwrap();
-                assert!(self.times.remove(key).unwrap() < self.now);
-                self.expired += 1;
-            });
+            let looked_at =
+                self.database.expire_step(&mut cursor, self.now, LIMIT, false, |entry| {
+                    let key = std::str::from_utf8(entry.get().key()).unwrap();
+                    assert!(self.times.remove(key).unwrap() < self.now);
+                    self.expired += 1;
+                });
             assert!(looked_at < LIMIT + 4_000, "a step examined {looked_at} entries");
             self.looked_at += looked_at;
         }
@@ -151,7 +152,7 @@ fn writes_between_the_steps_of_a_scan_are_not_missed() {
             timed.set(tagged(number), ttl_ms as i64);
         }
         timed.now += 50;
-        timed.database.expire_step(&mut { Cursor::START }, timed.now, LIMIT, |entry| {
+        timed.database.expire_step(&mut { Cursor::START }, timed.now, LIMIT, false, |entry| {
             timed.times.remove(std::str::from_utf8(entry.get().key()).unwrap());
         });
         if step % 10 == 3 {

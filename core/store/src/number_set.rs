@@ -97,13 +97,6 @@ impl NumberSet {
         self.0[number / 64] & 1 << (number % 64) != 0
     }
 
-    /// Removes a number. Returns `false` if it was not in the set.
-    pub fn remove(&mut self, number: usize) -> bool {
-        let had = self.contains(number);
-        self.0[number / 64] &= !(1 << (number % 64));
-        had
-    }
-
     /// Whether this set is a superset of `other`.
     #[inline]
     pub fn has_all(&self, other: &NumberSet) -> bool {

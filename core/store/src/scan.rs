@@ -191,18 +191,9 @@ impl Database {
     /// Starts at the cursor's stripe, and stops after examining about `limit` entries. Sets the
     /// cursor to [`Cursor::END`] when all stripes are done. Returns the number of entries examined:
     /// see [`super::expiry_queue`].
+    ///
+    /// With `omits`, a running snapshot leaves out the removed entries.
     pub fn expire_step(
-        &mut self,
-        cursor: &mut Cursor,
-        now: i64,
-        limit: usize,
-        f: impl FnMut(OwnedEntry),
-    ) -> usize {
-        self.expire_step_omitting(cursor, now, limit, false, f)
-    }
-
-    /// Like [`Self::expire_step`]. With `omits`, a running snapshot leaves out the removed entries.
-    pub fn expire_step_omitting(
         &mut self,
         cursor: &mut Cursor,
         now: i64,

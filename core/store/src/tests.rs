@@ -76,7 +76,7 @@ impl Checked {
         let mut cursor = Cursor::START;
         let mut expired = HashSet::new();
         while cursor != Cursor::END {
-            self.database.expire_step(&mut cursor, now, limit, |entry| {
+            self.database.expire_step(&mut cursor, now, limit, false, |entry| {
                 assert!(expired.insert(entry.get().key().to_vec()));
             });
         }
@@ -282,13 +282,13 @@ fn snapshot_writes_each_key_once_while_its_stripe_changes_form() {
         let mut checked = Checked::new();
         keys[..before].iter().for_each(|key| checked.set(key.as_bytes(), b"v", Expiry::Clear));
         checked.database.begin_capture(0, options, AccessClock::Unused);
-        let mut taken = checked.database.capture_some(100).unwrap().entries;
+        let mut taken = checked.database.capture_some(100, 1).unwrap().entries;
         assert!(taken > 0 && taken < before as u64);
         keys[..after].iter().skip(before).for_each(|key| {
             checked.set(key.as_bytes(), b"v", Expiry::Clear);
         });
         keys[after..].iter().for_each(|key| checked.remove(key.as_bytes()));
-        while let Some(part) = checked.database.capture_some(100) {
+        while let Some(part) = checked.database.capture_some(100, 1) {
             taken += part.entries;
         }
         assert_eq!(taken, before as u64);

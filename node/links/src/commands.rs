@@ -39,7 +39,7 @@ async fn replica_of<C: Context>(client: &Client<C>, args: &OwnedArgs) -> Result<
     if is_failing_over(&*client.worker.borrow()) {
         return Err(REPLICAOF_REFUSED);
     }
-    let describe = |cx: &mut C, connection: &mut Connection<C>| connection.describe(cx.now(), 0);
+    let describe = |cx: &mut C, connection: &mut Connection<C>| connection.describe(cx.now());
     let user = client.with_connection(describe).unwrap_or_default();
     if args.is(1, "no") && args.is(2, "one") {
         let was_replica = shared.history.restrictions.shows_replica();

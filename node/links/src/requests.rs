@@ -487,7 +487,7 @@ fn take_over<C: Context>(
     start_task(cx, index, connection, move |client| async move {
         super::become_primary(&client.worker).await;
         let answered = client.with_connection(|cx, connection| {
-            let sender = connection.describe(cx.now(), 0);
+            let sender = connection.describe(cx.now());
             ringfort_server::notice!(
                 "This node is now a primary, after a FAILOVER from '{sender}'"
             );

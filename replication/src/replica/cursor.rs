@@ -73,15 +73,6 @@ impl StreamCursor {
         self.ack_at.take_if(|at| self.logged >= *at).is_some()
     }
 
-    /// Returns the number of bytes up to the last whole command or transaction.
-    pub fn whole_bytes(&self) -> u64 {
-        self.whole
-    }
-
-    pub fn unlogged(&self) -> &[u8] {
-        &self.unlogged
-    }
-
     /// Releases the memory of a past burst.
     pub fn shrink(&mut self) {
         const BYTES_KEPT: usize = 64 << 10;

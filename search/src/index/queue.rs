@@ -27,13 +27,6 @@ pub struct Applied {
 /// Completes when a batch has been applied, or with [`Index::wake`](super::Index::wake).
 pub struct Progress(pub(super) oneshot::Receiver<Applied>);
 
-impl Progress {
-    /// Waits for that.
-    pub async fn wait(self) {
-        let _ = self.0.await;
-    }
-}
-
 /// A summary of the batch that a thread is applying.
 #[derive(Clone, Copy, Default)]
 struct InProgress {

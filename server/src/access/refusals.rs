@@ -24,7 +24,7 @@ impl<R: Role> Server<R> {
             Sender::Here(connection) => (connection.id(), Some(connection)),
             Sender::Client(id) => (id, self.connections().client_in_place(id)),
         };
-        let line = connection.map(|it| it.describe(self.now(), 0)).unwrap_or_default();
+        let line = connection.map(|it| it.describe(self.now())).unwrap_or_default();
         let (now_ms, entries_max) = (self.now().wall_ms, self.settings().acl_log_max);
         lock(&self.shared().refusals).add(&refusal, (id, &line), now_ms, entries_max);
     }
@@ -33,7 +33,7 @@ impl<R: Role> Server<R> {
     /// unavailable; see [`Sender::Client`].
     #[cold]
     pub fn complete_acl_log_entries(&self, connection: &Connection<R>) {
-        let line = connection.describe(self.now(), 0);
+        let line = connection.describe(self.now());
         lock(&self.shared().refusals).describe_client(connection.id(), &line);
     }
 }

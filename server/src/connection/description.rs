@@ -112,8 +112,8 @@ impl<R: Peers> Connection<R> {
     }
 
     /// Returns [`Self::list_line`] as text, for logs.
-    pub fn describe(&self, now: Now, argument_bytes: usize) -> String {
-        readable(&self.list_line(now, argument_bytes))
+    pub fn describe(&self, now: Now) -> String {
+        readable(&self.list_line(now, 0))
     }
 }
 

@@ -139,9 +139,4 @@ impl<R: Service> Server<R> {
     pub fn list_dirty(&mut self, index: ConnectionId) {
         self.connections_mut().list_dirty(index);
     }
-
-    #[inline]
-    pub fn end_wait(&mut self, index: ConnectionId, wait: Wait) {
-        self.connections_mut().end_wait(index, wait);
-    }
 }

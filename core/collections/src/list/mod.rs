@@ -168,16 +168,6 @@ impl List {
         self.chunks.iter().map(|chunk| chunk.nodes.len()).sum()
     }
 
-    #[inline]
-    pub fn front(&self) -> Option<Element<'_>> {
-        Some(self.chunks.front()?.nodes.front()?.first())
-    }
-
-    #[inline]
-    pub fn back(&self) -> Option<Element<'_>> {
-        Some(self.chunks.back()?.nodes.back()?.last())
-    }
-
     /// Returns the element at `index`.
     pub fn get(&self, index: usize) -> Option<Element<'_>> {
         let place = self.seek(index)?;

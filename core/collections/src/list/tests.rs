@@ -144,8 +144,6 @@ fn check_against(list: &List, model: &[Vec<u8>]) {
     assert_eq!((list.len(), list.is_empty()), (model.len(), model.is_empty()));
     let all: Vec<_> = list.iter().map(Element::to_vec).collect();
     assert_eq!(all, model);
-    assert_eq!(list.front().map(Element::to_vec).as_ref(), model.first());
-    assert_eq!(list.back().map(Element::to_vec).as_ref(), model.last());
     for index in 0..model.len() + 2 {
         assert_eq!(list.get(index).map(Element::to_vec).as_ref(), model.get(index));
     }

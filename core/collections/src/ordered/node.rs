@@ -155,11 +155,6 @@ impl Leaf {
     }
 
     #[inline]
-    pub(super) fn lower<M: Members + ?Sized>(&self, key: (f64, &[u8]), members: &M) -> usize {
-        lower(self.scores(), self.ids(), key, members)
-    }
-
-    #[inline]
     pub(super) fn insert(&mut self, at: usize, score: f64, id: u32) {
         let len = self.len();
         insert(&mut self.scores, len, at, score);
@@ -237,13 +232,6 @@ impl Inner {
     #[inline]
     pub(super) fn counts(&self) -> &[u32] {
         &self.counts[..self.len as usize]
-    }
-
-    /// The number of this B+tree node's children whose first element sorts before `key`, a score
-    /// and a member.
-    #[inline]
-    pub(super) fn lower<M: Members + ?Sized>(&self, key: (f64, &[u8]), members: &M) -> usize {
-        lower(self.scores(), self.ids(), key, members)
     }
 
     #[inline]

@@ -237,7 +237,6 @@ proptest! {
             let before = |f: &dyn Fn(f64) -> bool| model.0.iter().filter(|each| f(each.0)).count();
             prop_assert_eq!(tree.count_below(score), before(&|each| each < score));
             prop_assert_eq!(tree.count_through(score), before(&|each| each <= score));
-            prop_assert_eq!(tree.rank_of(score, member, &names), model.position(score, id, &names));
             let position = members.position(1.5, id, &names);
             let there = usize::from(elements.contains_key(&id));
             prop_assert_eq!(equal.count_members_below(member, &names), position);
@@ -344,7 +343,7 @@ fn elements_can_be_popped_from_both_ends() {
             tree.check(&names);
         }
     }
-    assert_eq!((tree.first(), tree.last()), (None, None));
+    assert_eq!((tree.nth(0), tree.last()), (None, None));
     tree.check(&names);
 }
 
@@ -360,7 +359,7 @@ fn tree_is_freed_incrementally() {
     }
     assert!(steps > 5, "{steps} steps");
     assert!(tree.memory_bytes() < 1000);
-    assert!(tree.is_empty() && tree.first().is_none());
+    assert!(tree.is_empty() && tree.nth(0).is_none());
 }
 
 #[test]

@@ -442,14 +442,9 @@ impl Group {
             + tree_bytes::<ConsumerId, Box<Consumer>>(self.consumers.len())
     }
 
-    /// Frees about `budget` pending entries or consumers and returns whether any remain. After the
-    /// first call, no other method may be used.
-    pub fn drop_some(&mut self, mut budget: usize) -> bool {
-        self.drop_parts(&mut budget)
-    }
-
     /// Frees about `budget` of a consumer group's pending entries or consumers and returns whether
-    /// any remain, like [`Group::drop_some`], but also subtracts the work done from `budget`.
+    /// any remain. Subtracts the work done from `budget`. After the first call, no other method may
+    /// be used.
     pub(super) fn drop_parts(&mut self, budget: &mut usize) -> bool {
         if self.pending.drop_some(budget)
             || self.released.as_mut().is_some_and(|queue| queue.drop_some(budget))
@@ -578,7 +573,7 @@ mod tests {
             }
             let clone = group.clone();
             let mut rounds = 0;
-            while group.drop_some(3) {
+            while group.drop_parts(&mut 3) {
                 rounds += 1;
                 prop_assert!(rounds <= 100);
             }

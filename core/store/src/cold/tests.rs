@@ -69,7 +69,7 @@ impl Fixture {
 
     fn finish_capture(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
-        while let Some(part) = self.database.capture_some(100) {
+        while let Some(part) = self.database.capture_some(100, 1) {
             out.extend(part.bytes.into_list().concat());
             for cold in part.cold {
                 assert_eq!(cold.database, 3);
@@ -155,7 +155,9 @@ fn every_way_to_drop_a_cold_value_frees_its_record() {
         |fixture| fixture.set(b"other"),
         |fixture| drop(fixture.database.remove(&fixture.key())),
         |fixture| drop(fixture.database.clear()),
-        |fixture| _ = fixture.database.expire_step(&mut { crate::Cursor::START }, 6, 100, drop),
+        |fixture| {
+            _ = fixture.database.expire_step(&mut { crate::Cursor::START }, 6, 100, false, drop)
+        },
     ];
     for drop_value in drops {
         let mut fixture = Fixture::new();

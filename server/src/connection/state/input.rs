@@ -71,12 +71,6 @@ impl<R: Peers> Connection<R> {
         &mut self.parser
     }
 
-    /// Drops the input that has not run.
-    pub fn discard_input(&mut self) {
-        self.input.clear();
-        self.parser.restart();
-    }
-
     /// Removes the first `bytes` of the input, whole commands that the role runs by other means,
     /// and passes them to `each`.
     pub fn consume_input(&mut self, bytes: usize, each: impl FnOnce(&mut Self, &[u8])) {
