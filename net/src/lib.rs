@@ -21,6 +21,7 @@ pub mod handshaker;
 pub mod listen;
 pub mod locked_memory;
 pub mod mailbox;
+pub mod os_error;
 pub mod park;
 #[cfg(feature = "simulation")]
 pub mod simulation;

@@ -12,6 +12,8 @@ use std::time::Duration;
 
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 
+use crate::os_error::os_error_text;
+
 /// A failure to create a listening socket. Its `Display` output is the log line.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
@@ -69,7 +71,10 @@ pub fn listen_tcp_overlapping(
     };
     let step = |step: &'static str| {
         move |source: io::Error| ListenError {
-            text: format!("Failed to open a listener on {host}:{port}: {step}{}", plain(&source)),
+            text: format!(
+                "Failed to open a listener on {host}:{port}: {step}{}",
+                os_error_text(&source)
+            ),
             source,
         }
     };
@@ -135,7 +140,7 @@ fn remove_stale_socket(path: &Path) {
 pub fn listen_unix(path: &Path, permissions: u32, backlog: i32) -> Result<OwnedFd, ListenError> {
     let step = |step: &'static str| {
         move |source: io::Error| ListenError {
-            text: format!("Failed opening Unix socket: {step}{}", plain(&source)),
+            text: format!("Failed opening Unix socket: {step}{}", os_error_text(&source)),
             source,
         }
     };
@@ -251,15 +256,6 @@ fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
         .to_socket_addrs()?
         .next()
         .ok_or_else(|| io::Error::other("Name or service not known"))
-}
-
-/// Returns the error's message without Rust's "(os error N)" suffix.
-fn plain(error: &io::Error) -> String {
-    let text = error.to_string();
-    match text.find(" (os error") {
-        Some(end) => text[..end].to_owned(),
-        None => text,
-    }
 }
 
 #[cfg(test)]

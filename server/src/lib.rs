@@ -48,6 +48,7 @@ pub use event_loop::output::close_on_output_limit;
 pub use event_loop::{input, launch, reactor};
 pub use features::eviction::enforce_client_limit;
 pub use features::{holds, info, memory, monitor, outgoing};
+pub use ringfort_net::os_error::{OsError, os_error_text};
 pub use role::client::{Client, start_task};
 pub use role::errors::{abort_exec, discard_transaction, lookup_error};
 pub use role::long_reply::LongReply;
@@ -68,7 +69,6 @@ pub use stats::counters::{METERS, ServerStats};
 pub use support::clock::{Clock, Now};
 pub use support::message::{Message, WorkerId};
 pub use support::mutex::lock;
-pub use support::os_error::{OsError, os_error_text};
 pub use support::{calls, compute, listeners, log, process};
 
 /// The Redis version that is reported to clients and whose behaviour is implemented. redis-py

@@ -7,6 +7,8 @@
 //!
 //! Source: the RESP specification. Limits and error texts match Redis 7.2.
 
+use std::io::Write;
+
 use crate::args::{ArgRange, Args, OwnedArgs};
 
 /// The size limits for a client's requests.
@@ -499,6 +501,24 @@ pub fn split_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
         }
         words.push(word);
     }
+}
+
+/// Appends `word` in double quotes, escaped so that [`split_words`] returns exactly these bytes.
+pub fn quote_into(out: &mut Vec<u8>, word: &[u8]) {
+    out.push(b'"');
+    for &byte in word {
+        match byte {
+            b'"' | b'\\' => out.extend_from_slice(&[b'\\', byte]),
+            b'\n' => out.extend_from_slice(b"\\n"),
+            b'\r' => out.extend_from_slice(b"\\r"),
+            b'\t' => out.extend_from_slice(b"\\t"),
+            7 => out.extend_from_slice(b"\\a"),
+            8 => out.extend_from_slice(b"\\b"),
+            b' '..=b'~' => out.push(byte),
+            _ => write!(out, "\\x{byte:02x}").expect("writing to a Vec cannot fail"),
+        }
+    }
+    out.push(b'"');
 }
 
 /// Appends to `word` the unescaped bytes of `rest` before the closing `quote`, and returns those

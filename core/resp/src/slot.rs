@@ -81,12 +81,6 @@ fn crc_of_tag(key: &[u8]) -> u16 {
     crc16(hash_tag(key))
 }
 
-/// Returns the index of the worker that owns `slot`, given the number of workers.
-#[inline]
-pub const fn owner_of(slot: Slot, workers: usize) -> usize {
-    slot.worker(workers)
-}
-
 /// Returns the part of a key that determines its slot: the text between the first `{` and the next
 /// `}` if it is not empty, and otherwise the whole key.
 pub fn hash_tag(key: &[u8]) -> &[u8] {
@@ -219,7 +213,7 @@ mod tests {
         for workers in 1..=17 {
             let mut owned = vec![0; workers];
             for number in 0..SLOTS as u16 {
-                owned[owner_of(Slot::new(number).unwrap(), workers)] += 1;
+                owned[Slot::new(number).unwrap().worker(workers)] += 1;
             }
             let (least, most) = (owned.iter().min().unwrap(), owned.iter().max().unwrap());
             assert!(

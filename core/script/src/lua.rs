@@ -723,15 +723,8 @@ impl Stack<'_> {
     /// The function and its arguments are replaced with `results` return values, or with the raised
     /// value on error.
     pub fn call(&mut self, arguments: c_int, results: c_int) -> Result<(), LuaError> {
-        let memory = memory_of(self.lua);
-        // SAFETY: see above; the call is protected, so no `longjmp` crosses this frame.
-        let status = unsafe {
-            let was_lifted = std::mem::replace(&mut (*memory).is_limit_suspended, false);
-            let status = ffi::lua_pcall(self.lua, arguments, results, 0);
-            (*memory).is_limit_suspended = was_lifted;
-            status
-        };
-        if status == ffi::LUA_OK { Ok(()) } else { Err(LuaError::Value) }
+        // To Lua, index 0 means that there is no error handler.
+        self.call_handled(arguments, results, 0)
     }
 
     /// Like [`Stack::call`], with an error handler at index `handler`. The handler runs where the
@@ -743,7 +736,7 @@ impl Stack<'_> {
         handler: c_int,
     ) -> Result<(), LuaError> {
         let memory = memory_of(self.lua);
-        // SAFETY: as in `call`.
+        // SAFETY: see above; the call is protected, so no `longjmp` crosses this frame.
         let status = unsafe {
             let was_lifted = std::mem::replace(&mut (*memory).is_limit_suspended, false);
             let status = ffi::lua_pcall(self.lua, arguments, results, handler);

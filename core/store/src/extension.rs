@@ -8,7 +8,7 @@ use std::any::Any;
 use std::fmt::Debug;
 use std::sync::OnceLock;
 
-use ringfort_collections::defrag::Mover;
+use ringfort_collections::defrag::{Defragment, Mover};
 
 use crate::DropSome;
 
@@ -31,7 +31,7 @@ pub type LoadError = &'static str;
 pub const UNKNOWN_VERSION: LoadError = "a module value has an unsupported encoding version";
 pub const INVALID_FIELDS: LoadError = "a module value has invalid fields";
 
-pub trait ExtensionValue: Any + Debug + DropSome + Send {
+pub trait ExtensionValue: Any + BoxedValue + Debug + DropSome + Send {
     fn extension_type(&self) -> &'static ExtensionType;
 
     /// Returns the bytes allocated outside the value's own box, in constant time. A part that is
@@ -44,15 +44,29 @@ pub trait ExtensionValue: Any + Debug + DropSome + Send {
         self.memory_bytes()
     }
 
+    /// Returns the fields to store. A large value must return its bulk as [`Saved::Parts`].
+    fn save(&self) -> Vec<Saved>;
+}
+
+/// The operations of an [`ExtensionValue`] that return its box. They follow from [`Clone`] and
+/// [`Defragment`] if a type has both.
+pub trait BoxedValue {
     /// Returns a copy, for COPY, long reads and the rollback of scripts. A large value must share
     /// its parts with the copy until either changes them.
     fn duplicate(&self) -> Box<dyn ExtensionValue>;
 
     /// Moves the value's box and its allocations as `mover` wishes, without changing their sizes.
     fn defragment(self: Box<Self>, mover: &mut Mover) -> Box<dyn ExtensionValue>;
+}
 
-    /// Returns the fields to store. A large value must return its bulk as [`Saved::Parts`].
-    fn save(&self) -> Vec<Saved>;
+impl<T: ExtensionValue + Clone + Defragment> BoxedValue for T {
+    fn duplicate(&self) -> Box<dyn ExtensionValue> {
+        Box::new(self.clone())
+    }
+
+    fn defragment(self: Box<Self>, mover: &mut Mover) -> Box<dyn ExtensionValue> {
+        mover.boxed::<Self>(self)
+    }
 }
 
 /// One field of a value in an RDB.

@@ -44,7 +44,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Adds the messages for those of `events` that have subscribers to `publications`.
-    fn address_events(&mut self, events: &[KeyEvent], publications: &mut Vec<Arc<Publication>>) {
+    fn address_events(&self, events: &[KeyEvent], publications: &mut Vec<Arc<Publication>>) {
         if events.is_empty() {
             return;
         }

@@ -44,11 +44,6 @@ pub enum SetError {
 }
 
 impl SetError {
-    /// Builds the CONFIG SET error for a valid value of `directive` that the node failed to apply.
-    pub fn could_not_apply(directive: &Directive, reason: impl Into<Reason>) -> SetError {
-        SetError::Failed { argument: directive.name.into(), reason: reason.into() }
-    }
-
     /// The error reply without its leading `-`.
     pub fn reply(&self) -> Vec<u8> {
         match self {

@@ -8,7 +8,7 @@
 //!
 //! Source: the behaviour of Redis 7.2's configuration parser.
 
-pub use ringfort_resp::request::split_words as split;
+pub use ringfort_resp::request::{quote_into, split_words as split};
 
 /// Removes leading and trailing spaces, tabs, CR and LF.
 pub fn trim(line: &[u8]) -> &[u8] {
@@ -16,24 +16,6 @@ pub fn trim(line: &[u8]) -> &[u8] {
     let start = line.iter().position(|byte| !is_padding(byte)).unwrap_or(line.len());
     let end = line.iter().rposition(|byte| !is_padding(byte)).map_or(start, |last| last + 1);
     &line[start..end]
-}
-
-/// Appends `word` in double quotes, escaped so that [`split`] returns exactly these bytes.
-pub fn quote_into(line: &mut Vec<u8>, word: &[u8]) {
-    line.push(b'"');
-    for &byte in word {
-        match byte {
-            b'\\' | b'"' => line.extend([b'\\', byte]),
-            b'\n' => line.extend(b"\\n"),
-            b'\r' => line.extend(b"\\r"),
-            b'\t' => line.extend(b"\\t"),
-            0x07 => line.extend(b"\\a"),
-            0x08 => line.extend(b"\\b"),
-            b' '..=b'~' => line.push(byte),
-            _ => line.extend(format!("\\x{byte:02x}").bytes()),
-        }
-    }
-    line.push(b'"');
 }
 
 /// Joins `words` into a configuration line, quoting only the words that need it.

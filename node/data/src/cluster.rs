@@ -128,7 +128,7 @@ impl Data for NodeData {
         let kind =
             if is_sharded { SubscriptionKind::ShardChannel } else { SubscriptionKind::Channel };
         // A channel's messages keep their order, because they pass through one worker.
-        let to = ringfort_resp::slot::owner_of(slot_of(&channel), control.server().workers());
+        let to = slot_of(&channel).worker(control.server().workers());
         let publish = move |worker: &mut Worker| {
             worker.publish(kind, &channel, &message, |_| {});
             worker.shared().bus_message_bytes.fetch_sub(bytes, Relaxed);

@@ -15,7 +15,7 @@ use ringfort_links::synchronous::service::restrict_at_start;
 use ringfort_net::files::FileExecutor;
 use ringfort_net::{Mailbox, Sockets};
 use ringfort_persistence::{PersistenceError, stored};
-use ringfort_process::random;
+use ringfort_process::{fail, random};
 use ringfort_resp::log_text;
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::listeners::{self, CannotListen, Listen, Listeners};
@@ -61,10 +61,7 @@ pub fn serve(mut loaded: LoadedConfig) -> ExitCode {
     ringfort_process::announce_running(mode, &loaded.config, &layout);
     let opened = ringfort_process::open_listeners(&loaded.config, &server.certificates);
     let opened = opened.and_then(|opened| Ok((opened, open_shard_ports(&loaded.config, workers)?)));
-    let ((listeners, listening), mut shard_ports) = match opened {
-        Ok(opened) => opened,
-        Err(CannotListen) => return ExitCode::FAILURE,
-    };
+    let Ok(((listeners, listening), mut shard_ports)) = opened else { return ExitCode::FAILURE };
     ringfort_process::announce_initialized();
     ringfort_net::Ticks::calibrate();
 
@@ -256,11 +253,6 @@ fn advise_check(config: &Config) {
             path.display()
         );
     }
-}
-
-fn fail(text: std::fmt::Arguments) -> ExitCode {
-    ringfort_server::warning!("{text}");
-    ExitCode::FAILURE
 }
 
 /// Opens the listening sockets of each worker's own port (`cluster-shard-ports`), and returns them

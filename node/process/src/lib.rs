@@ -27,6 +27,7 @@ mod topology;
 use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::sync::Arc;
 
 pub use banner::{
@@ -123,6 +124,12 @@ pub fn server_state(config: &Config, threads: usize) -> Result<Arc<Shared>, Ring
     };
     let shared = Shared::new(threads, backend, crate::random::hex());
     shared.map(Arc::new).inspect_err(|error| ringfort_server::warning!("{error}"))
+}
+
+/// Logs why a role cannot start or continue, and returns the process's exit code.
+pub fn fail(reason: std::fmt::Arguments) -> ExitCode {
+    ringfort_server::warning!("{reason}");
+    ExitCode::FAILURE
 }
 
 /// Applies `loglevel`, `logfile` and `crash-log-enabled`.

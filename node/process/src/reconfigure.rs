@@ -202,7 +202,8 @@ fn cannot_listen(change: &ConfigChange, name: &str) -> SetError {
 
 pub fn could_not_apply(change: &ConfigChange, name: &str, reason: String) -> SetError {
     let directive = change.changed.iter().find(|directive| directive.name == name);
-    SetError::could_not_apply(directive.expect("the directive is part of the change"), reason)
+    let directive = directive.expect("the directive is part of the change");
+    SetError::Failed { argument: directive.name.into(), reason: reason.into() }
 }
 
 /// Applies the process-wide parts of a change: the open file limit, the working directory and

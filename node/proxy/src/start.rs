@@ -8,8 +8,7 @@ use std::sync::{Arc, mpsc};
 
 use ringfort_config::{ConfigError, LoadedConfig};
 use ringfort_core::tracking::Tracking;
-use ringfort_process::layout;
-use ringfort_process::random;
+use ringfort_process::{fail, layout, random};
 use ringfort_server::facts::Fact;
 use ringfort_server::launch::{Start, launch};
 use ringfort_server::listeners::Listeners;
@@ -183,9 +182,4 @@ fn reserved_files(backends: &backends::Backends, workers: usize) -> u64 {
     // Pub/Sub has a connection of its own to each node.
     let per_worker = FILES_PER_WORKER + nodes * (backends.connections + 1);
     ringfort_process::FILES_RESERVED + FILES_FOR_NODES + (workers * per_worker) as u64
-}
-
-fn fail(text: std::fmt::Arguments) -> ExitCode {
-    ringfort_server::warning!("{text}");
-    ExitCode::FAILURE
 }

@@ -10,10 +10,9 @@ use ringfort_cluster::sentinel::{Machine, SentinelOptions};
 use ringfort_config::{Config, ConfigError, LoadedConfig};
 use ringfort_core::clients::pubsub::Subscribers;
 use ringfort_core::tracking::Tracking;
-use ringfort_process::Signals;
 use ringfort_process::layout::WorkerLayout;
 use ringfort_process::pinning::PinnedCpus;
-use ringfort_process::random;
+use ringfort_process::{Signals, fail, random};
 use ringfort_resp::log_text;
 use ringfort_server::facts::Fact;
 use ringfort_server::launch::{Start, launch};
@@ -142,9 +141,4 @@ fn start(
         };
         reactor::run(&Rc::new(RefCell::new(sentinel)))
     })
-}
-
-fn fail(text: std::fmt::Arguments) -> ExitCode {
-    ringfort_server::warning!("{text}");
-    ExitCode::FAILURE
 }

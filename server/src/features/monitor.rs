@@ -9,6 +9,7 @@ use std::io::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringfort_commands::table::{Command, Flags, Handler};
+use ringfort_resp::request::quote_into;
 
 use crate::connection::state::Connection;
 use crate::role::operations::Role;
@@ -180,27 +181,9 @@ pub fn write_line(lines: &mut Vec<u8>, database: usize, label: &str, command: &C
         .expect("writing to a Vec cannot fail");
     for arg in command.shown_args() {
         lines.push(b' ');
-        write_quoted(lines, arg);
+        quote_into(lines, arg);
     }
     lines.extend_from_slice(b"\r\n");
-}
-
-/// Appends `text` in double quotes, with unprintable bytes escaped.
-fn write_quoted(out: &mut Vec<u8>, text: &[u8]) {
-    out.push(b'"');
-    for &byte in text {
-        match byte {
-            b'"' | b'\\' => out.extend_from_slice(&[b'\\', byte]),
-            b'\n' => out.extend_from_slice(b"\\n"),
-            b'\r' => out.extend_from_slice(b"\\r"),
-            b'\t' => out.extend_from_slice(b"\\t"),
-            7 => out.extend_from_slice(b"\\a"),
-            8 => out.extend_from_slice(b"\\b"),
-            b' '..=b'~' => out.push(byte),
-            _ => write!(out, "\\x{byte:02x}").expect("writing to a Vec cannot fail"),
-        }
-    }
-    out.push(b'"');
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ringfort_net::os_error::os_error_text;
 use ringfort_net::{Stream, Token, connect};
 
 use crate::connection::kind::ConnectionKind;
@@ -21,7 +22,6 @@ use crate::connection::session::Session;
 use crate::role::operations::Role;
 use crate::role::tasks::{Handle, blocking};
 pub use crate::state::targets::Backoff;
-use crate::support::os_error::os_error_text;
 
 /// Connects to another server on a background thread, because name resolution and the TLS handshake
 /// block. Connecting and the handshake may each take `timeout`. `source` is the local address to

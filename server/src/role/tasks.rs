@@ -18,6 +18,7 @@ use std::task::{Context, Poll};
 
 use futures_channel::oneshot;
 use futures_util::future::{FutureExt, JoinAll, LocalBoxFuture};
+use ringfort_net::os_error::OsError;
 use ringfort_net::{Ticks, Waker};
 
 use crate::connection::id::ConnectionId;
@@ -27,7 +28,6 @@ use crate::role::scheduler::Scheduler;
 use crate::support::compute::Executor;
 pub use crate::support::executor::{Tasks, next_iteration};
 use crate::support::message::{Message, WorkerId};
-use crate::support::os_error::OsError;
 
 /// A handle to the worker that a task runs on.
 pub type Handle<R> = Rc<RefCell<R>>;

@@ -11,6 +11,5 @@ pub mod listeners;
 pub mod log;
 pub mod message;
 pub mod mutex;
-pub mod os_error;
 pub mod process;
 pub mod warning_limiter;

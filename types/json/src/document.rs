@@ -8,7 +8,8 @@ use ringfort_collections::cow::COUNTS_BYTES;
 use ringfort_collections::defrag::Mover;
 use ringfort_store::DropSome;
 use ringfort_store::extension::{
-    ExtensionType, ExtensionValue, Field, Fields, LoadError, Parts, Saved, UNKNOWN_VERSION,
+    BoxedValue, ExtensionType, ExtensionValue, Field, Fields, LoadError, Parts, Saved,
+    UNKNOWN_VERSION,
 };
 
 use crate::value::{Large, Value};
@@ -49,18 +50,7 @@ fn load(version: u16, fields: &mut Fields) -> Result<Box<dyn ExtensionValue>, Lo
     Ok(Box::new(Document { root: root.ok_or("a JSON document is invalid")? }))
 }
 
-impl ExtensionValue for Document {
-    fn extension_type(&self) -> &'static ExtensionType {
-        &TYPE
-    }
-
-    fn memory_bytes(&self) -> usize {
-        match &self.root {
-            Value::Packed(bytes) => COUNTS_BYTES + bytes.len(),
-            Value::Large(large) => large.memory_bytes(),
-        }
-    }
-
+impl BoxedValue for Document {
     fn duplicate(&self) -> Box<dyn ExtensionValue> {
         Box::new(Document { root: self.root.clone() })
     }
@@ -71,6 +61,19 @@ impl ExtensionValue for Document {
             Value::Large(large) => Large::defragment(large, mover),
         }
         if mover.wants_value(&*self) { Box::new(*self) } else { self }
+    }
+}
+
+impl ExtensionValue for Document {
+    fn extension_type(&self) -> &'static ExtensionType {
+        &TYPE
+    }
+
+    fn memory_bytes(&self) -> usize {
+        match &self.root {
+            Value::Packed(bytes) => COUNTS_BYTES + bytes.len(),
+            Value::Large(large) => large.memory_bytes(),
+        }
     }
 
     fn save(&self) -> Vec<Saved> {

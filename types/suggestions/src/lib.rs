@@ -98,14 +98,6 @@ impl ExtensionValue for Dictionary {
         self.all.memory_bytes() + self.text_bytes
     }
 
-    fn duplicate(&self) -> Box<dyn ExtensionValue> {
-        Box::new(self.clone())
-    }
-
-    fn defragment(self: Box<Self>, mover: &mut Mover) -> Box<dyn ExtensionValue> {
-        mover.boxed::<Self>(self)
-    }
-
     fn save(&self) -> Vec<Saved> {
         let terminated = |bytes: &[u8]| Field::Bytes([bytes, b"\0"].concat());
         let fields = self.all.range(..).flat_map(|(_, Suggestion { text, score, payload })| {

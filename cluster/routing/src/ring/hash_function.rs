@@ -187,24 +187,8 @@ fn hsieh(key: &[u8]) -> u32 {
 
 /// MurmurHash2 with a seed derived from the key length.
 fn murmur(key: &[u8]) -> u32 {
-    const FACTOR: u32 = 0x5bd1_e995;
-    let length = Wrapping(key.len() as u32);
-    let mut hash = (length * Wrapping(0xdead_beef)) ^ length;
-    let blocks = key.chunks_exact(4);
-    let rest = blocks.remainder();
-    for block in blocks {
-        let mut mixed = Wrapping(little_endian(block)) * Wrapping(FACTOR);
-        mixed ^= mixed >> 24;
-        hash = (hash * Wrapping(FACTOR)) ^ (mixed * Wrapping(FACTOR));
-    }
-    if !rest.is_empty() {
-        hash ^= little_endian(rest);
-        hash *= FACTOR;
-    }
-    hash ^= hash >> 13;
-    hash *= FACTOR;
-    hash ^= hash >> 15;
-    hash.0
+    let seed = (key.len() as u32).wrapping_mul(0xdead_beef);
+    ringfort_collections::murmur::hash32(key, seed)
 }
 
 /// `hashlittle` from lookup3, with an initial value of 13.

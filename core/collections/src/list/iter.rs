@@ -24,15 +24,8 @@ enum Elements<'l> {
 }
 
 impl<'l> Iter<'l> {
-    pub(super) fn forwards(list: &'l List, index: usize) -> Iter<'l> {
-        Iter::at(list, index, list.len().saturating_sub(index), false)
-    }
-
-    pub(super) fn backwards(list: &'l List, index: usize) -> Iter<'l> {
-        Iter::at(list, index, if index < list.len() { index + 1 } else { 0 }, true)
-    }
-
-    fn at(list: &'l List, index: usize, left: usize, is_backwards: bool) -> Iter<'l> {
+    /// Returns an iterator over `left` elements, starting at `index`.
+    pub(super) fn at(list: &'l List, index: usize, left: usize, is_backwards: bool) -> Iter<'l> {
         let (mut chunk, mut node, mut elements) = (0, 0, Elements::Plain(None));
         if let Some(place) = list.seek(index) {
             (chunk, node) = (place.chunk, place.node);

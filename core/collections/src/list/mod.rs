@@ -181,12 +181,13 @@ impl List {
 
     /// Iterates forwards from `index`. Yields nothing if `index` is out of range.
     pub fn iter_from(&self, index: usize) -> Iter<'_> {
-        Iter::forwards(self, index)
+        Iter::at(self, index, self.len().saturating_sub(index), false)
     }
 
     /// Iterates backwards from `index`. Yields nothing if `index` is out of range.
     pub fn iter_back_from(&self, index: usize) -> Iter<'_> {
-        Iter::backwards(self, index)
+        let left = if index < self.len() { index + 1 } else { 0 };
+        Iter::at(self, index, left, true)
     }
 
     /// Frees about `budget` nodes, in whole chunks, and returns whether any remain. After the first

@@ -114,14 +114,6 @@ impl ExtensionValue for Bloom {
         self.layers.iter().map(|layer| layer.bitmap.expanded_bytes()).sum()
     }
 
-    fn duplicate(&self) -> Box<dyn ExtensionValue> {
-        Box::new(self.clone())
-    }
-
-    fn defragment(self: Box<Self>, mover: &mut Mover) -> Box<dyn ExtensionValue> {
-        mover.boxed::<Self>(self)
-    }
-
     fn save(&self) -> Vec<Saved> {
         format::save(self)
     }

@@ -102,14 +102,6 @@ impl ExtensionValue for Sketch {
         self.counters.expanded_bytes()
     }
 
-    fn duplicate(&self) -> Box<dyn ExtensionValue> {
-        Box::new(self.clone())
-    }
-
-    fn defragment(self: Box<Self>, mover: &mut Mover) -> Box<dyn ExtensionValue> {
-        mover.boxed::<Self>(self)
-    }
-
     fn save(&self) -> Vec<Saved> {
         let head = [self.width as u64, self.depth as u64, self.total].map(Field::Integer);
         head.into_iter().map(Saved::Field).chain([self.counters.save()]).collect()

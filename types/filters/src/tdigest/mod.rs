@@ -74,14 +74,6 @@ impl ExtensionValue for Digest {
         paged::slice_bytes::<Centroid>(self.centroids.len())
     }
 
-    fn duplicate(&self) -> Box<dyn ExtensionValue> {
-        Box::new(self.clone())
-    }
-
-    fn defragment(self: Box<Self>, mover: &mut Mover) -> Box<dyn ExtensionValue> {
-        mover.boxed::<Self>(self)
-    }
-
     fn save(&self) -> Vec<Saved> {
         format::save(self)
     }

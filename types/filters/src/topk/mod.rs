@@ -143,14 +143,6 @@ impl ExtensionValue for TopK {
         self.buckets.expanded_bytes() + self.heap.memory_bytes()
     }
 
-    fn duplicate(&self) -> Box<dyn ExtensionValue> {
-        Box::new(self.clone())
-    }
-
-    fn defragment(self: Box<Self>, mover: &mut Mover) -> Box<dyn ExtensionValue> {
-        mover.boxed::<Self>(self)
-    }
-
     fn save(&self) -> Vec<Saved> {
         format::save(self)
     }
