@@ -77,7 +77,7 @@ impl Shared {
         Shared {
             server,
             workers: (0..workers).map(|_| KeyspaceCounters::default()).collect(),
-            log: Arc::new(Log::new()),
+            log: Arc::new(Log::default()),
             restrictions: Arc::default(),
             scripts: scripts::Cache::default(),
             functions: Arc::new(Fact::new(scripts::Functions::default())),

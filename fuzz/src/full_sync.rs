@@ -23,7 +23,7 @@ pub fn run(input: &[u8]) {
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
-    let log = Log::new();
+    let log = Log::default();
     log.start(0);
     let mut sender = Sender::new(log.reader_at(0).expect("the log is active"), u64::MAX);
     sender.handle_snapshot([b"REDIS0010\xff".to_vec().into()], Progress::COMPLETE);

@@ -59,6 +59,7 @@ const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
 /// A node's in-memory replication log, which is both the backlog and the output buffer of all
 /// replicas. It starts inactive, and appending to an inactive log does nothing.
+#[derive(Default)]
 pub struct Log {
     state: CachePadded<Mutex<LogState>>,
     end: Arc<CommittedEnd>,
@@ -71,6 +72,7 @@ pub struct Log {
     memory: Arc<AtomicU64>,
 }
 
+#[derive(Default)]
 struct LogState {
     chain: Option<Chain>,
     /// The database that the replication stream last selected, or `None` if a reader may have any
@@ -81,23 +83,6 @@ struct LogState {
 }
 
 impl Log {
-    pub fn new() -> Log {
-        Log {
-            state: Mutex::new(LogState {
-                chain: None,
-                database: None,
-                substitutes: Weak::new(),
-                is_sealed: false,
-            })
-            .into(),
-            end: Arc::new(CommittedEnd::new()),
-            first: AtomicU64::new(0),
-            active: AtomicBool::new(false),
-            only_writes_from: AtomicU64::new(0),
-            memory: Arc::default(),
-        }
-    }
-
     /// Activates the replication log at `offset`, and drops any previous contents. The next
     /// propagated command is preceded by SELECT. Existing readers can read the old log to its end,
     /// and never see the new one.
@@ -386,12 +371,6 @@ impl Log {
 
     fn lock(&self) -> MutexGuard<'_, LogState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Default for Log {
-    fn default() -> Log {
-        Log::new()
     }
 }
 

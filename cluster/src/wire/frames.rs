@@ -12,7 +12,7 @@ use crate::message::{Header, NodeFlags};
 /// It buffers at most one partial message, provided that [`Frames::take`] is called until it
 /// returns `None`. Messages of unknown types, from modules or later versions, are skipped without
 /// being buffered.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Frames {
     bytes: Vec<u8>,
     /// The number of bytes at the front of the bus link's receive buffer that have already been
@@ -33,14 +33,7 @@ impl Frames {
     /// Creates a decoder that rejects messages longer than `message_bytes_max`. Normally only
     /// Pub/Sub messages exceed a few hundred KiB. The longest possible heartbeat is about 10 MiB.
     pub fn new(message_bytes_max: usize) -> Frames {
-        Frames {
-            bytes: Vec::new(),
-            taken: 0,
-            passing: 0,
-            last_message_bytes: 0,
-            message_bytes_max,
-            announced: NodeFlags::default(),
-        }
+        Frames { message_bytes_max, ..Frames::default() }
     }
 
     /// Returns the capabilities that the peer has announced on this link, for [`super::encode()`]:

@@ -115,7 +115,7 @@ struct OpenAggregate {
 }
 
 /// An incremental parser for the replies on one connection.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ReplyParser {
     limits: ReplyLimits,
     /// The RESP aggregates, such as arrays and maps, that the reply parser has started but not
@@ -138,15 +138,7 @@ pub struct ReplyParser {
 
 impl ReplyParser {
     pub fn new(limits: ReplyLimits) -> Self {
-        ReplyParser {
-            limits,
-            open: Vec::new(),
-            partial: Vec::new(),
-            string: None,
-            bytes: 0,
-            last_bytes: 0,
-            is_discarding: false,
-        }
+        ReplyParser { limits, ..ReplyParser::default() }
     }
 
     /// Returns about how much memory the incomplete reply takes with the elements that it has

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::lock;
 
+#[derive(Default)]
 pub(crate) struct Space {
     segment_bytes: usize,
     place_count: u32,
@@ -30,15 +31,7 @@ struct Places {
 
 impl Space {
     pub(crate) fn new(segment_bytes: usize, place_count: u32) -> Space {
-        Space {
-            segment_bytes,
-            place_count,
-            places: Mutex::default(),
-            live_bytes: AtomicU64::new(0),
-            live_records: AtomicU64::new(0),
-            filled_bytes: AtomicU64::new(0),
-            buffers: AtomicU64::new(0),
-        }
+        Space { segment_bytes, place_count, ..Space::default() }
     }
 
     pub(crate) fn segment_bytes(&self) -> usize {

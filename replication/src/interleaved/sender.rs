@@ -274,7 +274,7 @@ mod tests {
 
     /// Returns a sender with a megabyte each of log and snapshot.
     fn sender(window_bytes: u64) -> Sender {
-        let log = Log::new();
+        let log = Log::default();
         log.start(0);
         let mut sender = Sender::new(log.reader_at(0).unwrap(), window_bytes);
         log.append_raw(&vec![b'l'; 1 << 20]);
@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn a_trickle_of_log_leaves_the_rest_of_each_send_to_the_snapshot() {
-        let log = Log::new();
+        let log = Log::default();
         log.start(0);
         let mut sender = Sender::new(log.reader_at(0).unwrap(), u64::MAX);
         sender.handle_snapshot([vec![b's'; 1 << 20].into()], Progress::COMPLETE);

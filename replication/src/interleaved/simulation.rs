@@ -77,7 +77,7 @@ struct Simulation {
 
 impl Simulation {
     fn run(events: &[Event], window_bytes: u64) -> Simulation {
-        let log = Log::new();
+        let log = Log::default();
         log.start(START);
         let mut run = Simulation {
             sender: Sender::new(log.reader_at(START).unwrap(), window_bytes),

@@ -12,6 +12,7 @@ use std::sync::PoisonError;
 
 use super::sync::{AtomicU64, Condvar, Mutex, MutexGuard, Ordering, SPINS_MAX, fence, spin_loop};
 
+#[derive(Default)]
 #[repr(align(128))]
 pub(super) struct CommittedEnd {
     offset: AtomicU64,
@@ -23,15 +24,6 @@ pub(super) struct CommittedEnd {
 }
 
 impl CommittedEnd {
-    pub(super) fn new() -> CommittedEnd {
-        CommittedEnd {
-            offset: AtomicU64::new(0),
-            deferred_end: AtomicU64::new(0),
-            deferred: Mutex::new(BTreeMap::new()),
-            advanced: Condvar::new(),
-        }
-    }
-
     #[inline]
     pub(super) fn get(&self) -> u64 {
         self.offset.load(Ordering::Acquire)

@@ -61,7 +61,7 @@ use commit::CommittedEnd;
 use loom::thread;
 
 fn start() -> (Chain, Arc<CommittedEnd>) {
-    let end = Arc::new(CommittedEnd::new());
+    let end = Arc::new(CommittedEnd::default());
     (Chain::new(0, end.clone(), &Default::default()), end)
 }
 

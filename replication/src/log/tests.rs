@@ -23,7 +23,7 @@ fn read_all(reader: &mut Reader) -> Vec<u8> {
 /// Runs `append` on a new replication log that starts at offset 100, and asserts that the log then
 /// holds the concatenation of `expected`.
 fn check(append: impl FnOnce(&Log), expected: &[&[u8]]) {
-    let log = Log::new();
+    let log = Log::default();
     log.start(100);
     let mut reader = log.reader_at(100).unwrap();
     append(&log);
@@ -87,7 +87,7 @@ fn keyless_commands_and_a_primarys_bytes_need_no_select() {
 
 #[test]
 fn inactive_log_ignores_appends_and_keeps_its_end() {
-    let log = Log::new();
+    let log = Log::default();
     assert_eq!(log.append_propagated([(0, SET)].into_iter()), 0);
     assert!(log.reader_at(0).is_none());
     log.start(7);
@@ -101,7 +101,7 @@ fn inactive_log_ignores_appends_and_keeps_its_end() {
 
 #[test]
 fn readers_start_anywhere_from_first_to_end_and_nowhere_else() {
-    let log = Log::new();
+    let log = Log::default();
     log.start(10);
     log.append_raw(b"abc");
     for (offset, expected) in
@@ -114,7 +114,7 @@ fn readers_start_anywhere_from_first_to_end_and_nowhere_else() {
 
 #[test]
 fn reader_at_the_end_of_a_full_block_continues_in_the_next() {
-    let log = Log::new();
+    let log = Log::default();
     log.start(0);
     log.append_raw(&vec![1; BLOCK_BYTES as usize]);
     let mut reader = log.reader_at(BLOCK_BYTES).unwrap();
@@ -131,7 +131,7 @@ fn reader_at_the_end_of_a_full_block_continues_in_the_next() {
 
 #[test]
 fn trim_keeps_at_least_the_requested_backlog() {
-    let log = Log::new();
+    let log = Log::default();
     log.start(5);
     log.append_raw(&vec![0; 3 * BLOCK_BYTES as usize]);
     for (keep, first) in [
@@ -147,7 +147,7 @@ fn trim_keeps_at_least_the_requested_backlog() {
 
 #[test]
 fn slow_reader_keeps_its_unread_blocks_alive() {
-    let log = Log::new();
+    let log = Log::default();
     log.start(0);
     let mut reader = log.reader_at(0).unwrap();
     for number in 0..10 {
@@ -169,7 +169,7 @@ fn slow_reader_keeps_its_unread_blocks_alive() {
 #[test]
 fn large_log_is_freed_incrementally() {
     const BLOCKS: u64 = 300;
-    let log = Log::new();
+    let log = Log::default();
     log.start(0);
     let mut reader = log.reader_at(0).unwrap();
     for _ in 0..BLOCKS {
@@ -195,7 +195,7 @@ fn large_log_is_freed_incrementally() {
 
 #[test]
 fn bytes_outlive_the_log_they_came_from() {
-    let log = Log::new();
+    let log = Log::default();
     log.start(0);
     let mut reader = log.reader_at(0).unwrap();
     log.append_raw(b"abc");
@@ -208,7 +208,7 @@ fn bytes_outlive_the_log_they_came_from() {
 
 #[test]
 fn reader_stays_on_the_old_log_after_a_restart() {
-    let log = Log::new();
+    let log = Log::default();
     log.start(0);
     let mut reader = log.reader_at(0).unwrap();
     log.append_raw(b"old");
@@ -220,7 +220,7 @@ fn reader_stays_on_the_old_log_after_a_restart() {
 
 #[test]
 fn long_chain_is_dropped_without_recursion() {
-    let log = Log::new();
+    let log = Log::default();
     log.start(0);
     let reader = log.reader_at(0).unwrap();
     let piece = vec![0; BLOCK_BYTES as usize];
@@ -236,7 +236,7 @@ fn long_chain_is_dropped_without_recursion() {
 
 #[test]
 fn append_that_panics_has_no_effect() {
-    let log = Log::new();
+    let log = Log::default();
     log.start(0);
     log.set_database(1);
     let halfway = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
@@ -256,7 +256,7 @@ fn concurrent_appends_are_not_interleaved() {
     const PIECES: u64 = 3_000;
     // More than most machines have CPUs to spare, so that some are preempted during an append.
     const WRITERS: usize = 8;
-    let log = Arc::new(Log::new());
+    let log = Arc::new(Log::default());
     log.start(0);
     let mut reader = log.reader_at(0).unwrap();
     let writers: Vec<_> = (0..WRITERS as u8)
@@ -371,7 +371,7 @@ proptest! {
 
     #[test]
     fn log_matches_a_reference_stream(steps in steps()) {
-        let (log, mut plain) = (Log::new(), Plain::default());
+        let (log, mut plain) = (Log::default(), Plain::default());
         // Each reader and the index of the log it reads, keyed by step number.
         let mut readers = BTreeMap::<usize, (Reader, usize)>::new();
         for (number, step) in steps.into_iter().enumerate() {
@@ -481,7 +481,7 @@ proptest! {
 
 #[test]
 fn a_sealed_log_refuses_appends() {
-    let log = Log::new();
+    let log = Log::default();
     log.start(0);
     let end = log.append_keyless(PING);
     log.seal();

@@ -342,7 +342,7 @@ mod tests {
 
     /// Returns a feed at its snapshot point, after which the log has the bytes `log`.
     fn at_snapshot_point() -> Feed {
-        let (log, mut feed) = (Log::new(), Feed::default());
+        let (log, mut feed) = (Log::default(), Feed::default());
         log.start(0);
         feed.await_snapshot();
         feed.handle_snapshot_point(log.reader_at(0), 0);
@@ -403,7 +403,7 @@ mod tests {
 
     #[test]
     fn a_send_grows_with_the_duration_of_the_iteration() {
-        let (log, mut feed) = (Log::new(), Feed::default());
+        let (log, mut feed) = (Log::default(), Feed::default());
         log.start(0);
         feed.handle_continue(log.reader_at(0).unwrap(), 0);
         log.append_raw(&vec![0; 100 * SEND_BYTES_MAX]);

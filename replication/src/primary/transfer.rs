@@ -209,7 +209,7 @@ mod tests {
 
     /// Returns a transfer that has sent some of its snapshot, or all, on connection 1.
     fn transfer(is_whole: bool) -> Transfer<u8> {
-        let log = Log::new();
+        let log = Log::default();
         log.start(0);
         let mut transfer = Transfer::new(1, log.reader_at(0).unwrap(), 0, 0);
         let (pieces, consistent_at) = (vec!["rdb".into()], is_whole.then_some(0));

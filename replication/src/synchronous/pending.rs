@@ -108,7 +108,7 @@ mod tests {
     ];
 
     fn started_log() -> Log {
-        let log = Log::new();
+        let log = Log::default();
         log.start(0);
         log
     }

@@ -120,7 +120,7 @@ impl Consumer {
     }
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Group {
     /// The ID of the last stream entry delivered to the consumer group: its read position. Later
     /// entries have not been delivered.
@@ -143,17 +143,7 @@ pub struct Group {
 
 impl Group {
     pub fn new(last_delivered_id: StreamId, entries_read: Option<u64>) -> Self {
-        Group {
-            last_delivered_id,
-            entries_read,
-            pending: SortedChunks::default(),
-            released: None,
-            by_time: None,
-            names: BTreeMap::new(),
-            consumers: BTreeMap::new(),
-            next_consumer: 0,
-            consumer_bytes: 0,
-        }
+        Group { last_delivered_id, entries_read, ..Group::default() }
     }
 
     // Consumers.

@@ -51,6 +51,7 @@ use ringfort_server::lock;
 use crate::{Context, PersistenceError, configure_appender};
 
 /// The AOF state that all workers share.
+#[derive(Default)]
 pub struct AppendOnly {
     restrictions: Arc<Restrictions>,
     appender: Mutex<Option<Arc<Appender>>>,
@@ -71,17 +72,7 @@ pub struct AppendOnly {
 
 impl AppendOnly {
     pub(super) fn new(restrictions: Arc<Restrictions>) -> AppendOnly {
-        AppendOnly {
-            restrictions,
-            appender: Mutex::default(),
-            generation: AtomicU64::new(0),
-            failure: Mutex::default(),
-            rewrites: Mutex::default(),
-            known_files: Arc::default(),
-            locked: Arc::default(),
-            marks: OnceLock::new(),
-            loaded_mark: OnceLock::new(),
-        }
+        AppendOnly { restrictions, ..AppendOnly::default() }
     }
 
     /// Must be called once, before the workers start.

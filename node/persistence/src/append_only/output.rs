@@ -241,7 +241,7 @@ mod tests {
         fn the_file_has_only_the_writes_however_they_are_batched(
             steps in prop::collection::vec((0..7, 0..200_000usize, any::<bool>()), 1..12),
         ) {
-            let log = Log::new();
+            let log = Log::default();
             log.start(0);
             log.set_database(0);
             let file = File::from(memfd_create("aof", MemfdFlags::CLOEXEC).unwrap());
