@@ -29,7 +29,7 @@ fn member(number: u64) -> Vec<u8> {
 
 /// Builds one large collection of each type except stream.
 fn collections(hasher: &Hasher) -> Vec<(&'static str, LargeValue)> {
-    let (mut set, mut hash, mut sorted_set) = (Set::new(), Hash::new(), SortedSet::new());
+    let (mut set, mut hash, mut sorted_set) = (Set::new(), Hash::new(), SortedSet::default());
     let (mut list, limit) = (List::new(), Limit::of_setting(-2));
     for number in 0..ELEMENTS {
         let member = member(number);

@@ -102,10 +102,6 @@ impl std::fmt::Debug for SortedSet {
 }
 
 impl SortedSet {
-    pub fn new() -> SortedSet {
-        SortedSet::default()
-    }
-
     /// Creates an empty sorted set that expects `len` members.
     pub fn with_capacity(len: usize) -> SortedSet {
         SortedSet { records: Records::with_capacity(len), order: RankTree::default() }
@@ -403,7 +399,7 @@ mod tests {
         #[test]
         fn sorted_set_behaves_like_a_map(steps in prop::collection::vec(step(), 0..24)) {
             let hasher = hasher();
-            let mut set = SortedSet::new();
+            let mut set = SortedSet::default();
             let mut model: BTreeMap<Vec<u8>, f64> = BTreeMap::new();
             let sorted = |model: &BTreeMap<Vec<u8>, f64>| {
                 let mut all: Vec<_> = model.iter().map(|(member, score)| (member.clone(), *score)).collect();
@@ -448,7 +444,7 @@ mod tests {
             for (rank, (member, score)) in all.iter().enumerate() {
                 prop_assert_eq!(set.rank(&hasher, member), Some((rank, *score)));
             }
-            let mut copy = SortedSet::new();
+            let mut copy = SortedSet::default();
             all.iter().for_each(|(member, score)| assert!(copy.push_back(&hasher, member, *score)));
             prop_assert!(copy.from(0).eq(set.clone().from(0)));
             if let Some((member, score)) = all.last() {
@@ -460,7 +456,7 @@ mod tests {
     #[test]
     fn tree_tracks_moved_records_with_equal_scores() {
         let hasher = hasher();
-        let mut set = SortedSet::new();
+        let mut set = SortedSet::default();
         for number in 0..60_000 {
             set.set(&hasher, &member(number), 1.0);
         }
@@ -480,7 +476,7 @@ mod tests {
     fn twelve_byte_member_uses_under_50_bytes() {
         let hasher = hasher();
         for count in [100_000u64, 300_000] {
-            let mut set = SortedSet::new();
+            let mut set = SortedSet::default();
             for number in 0..count {
                 let number = number * 7_919 % count;
                 set.set(&hasher, format!("member{number:06}").as_bytes(), number as f64 * 0.5);
@@ -494,7 +490,7 @@ mod tests {
     fn incremental_drop_frees_everything() {
         fn is_send<T: Send>(_: &T) {}
         let hasher = hasher();
-        let mut set = SortedSet::new();
+        let mut set = SortedSet::default();
         is_send(&set);
         for number in 0..50_000 {
             set.set(&hasher, &member(number), f64::from(number));

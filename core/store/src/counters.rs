@@ -172,11 +172,6 @@ impl StripeCounters {
         }
     }
 
-    /// Returns the bytes used by a stripe's entries (keys and values) and hash tables.
-    pub(super) fn memory_bytes(&self) -> usize {
-        self.entry_bytes.get() + self.table_bytes.get()
-    }
-
     /// Overwrites all counters with those of `other`.
     pub(super) fn copy_counts_from(&self, other: &StripeCounters) {
         // Destructured, so that a new field cannot be forgotten here.

@@ -172,7 +172,6 @@ fn replica_connections(cx: &impl Context) -> Vec<ConnectionId> {
 pub fn watch_replicas(cx: &mut impl Context) {
     let now_ms = cx.now().mono_ms();
     let timeout_ms = u64::from(cx.config().replication.repl_timeout_seconds) * 1000;
-    let log_end = cx.history().log.end();
     let is_throttling = cx.config().valkey.repl_throttling_enabled;
     let limits = cx.server().settings().output_replica.lowest_bytes().filter(|_| is_throttling);
     update_may_throttle(cx, is_throttling);

@@ -10,7 +10,7 @@ use ringfort_resp::Insertions;
 use crate::connection::id::ConnectionId;
 use crate::connection::kind::ConnectionKind;
 use crate::connection::session::Session;
-use crate::connection::state::{Connection, Wait};
+use crate::connection::state::Connection;
 use crate::role::server::Server;
 use crate::role::service::Service;
 

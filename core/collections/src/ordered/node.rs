@@ -76,19 +76,6 @@ fn ties(scores: &[f64], score: f64) -> Range<usize> {
     smaller..end
 }
 
-/// The number of a B+tree node's entries, given as sorted parallel `scores` and record `ids`, that
-/// sort before `(score, member)`. `members` resolves the IDs, to break ties.
-#[inline]
-fn lower<M: Members + ?Sized>(
-    scores: &[f64],
-    ids: &[u32],
-    (score, member): (f64, &[u8]),
-    members: &M,
-) -> usize {
-    let ties = ties(scores, score);
-    ties.start + before_member(&ids[ties], member, false, members)
-}
-
 /// The number of `ids`, sorted by member, whose member is less than `member`, or also equal if
 /// `through`.
 pub(super) fn before_member<M: Members + ?Sized>(
