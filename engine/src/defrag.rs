@@ -10,7 +10,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::maintenance::defrag::DefragPass;
+use ringfort_core::maintenance::defrag::{DefragPass, DefragStats};
 use ringfort_heap::{Scope, Usage};
 use ringfort_net::clock::monotonic_us;
 use ringfort_server::Scheduler;
@@ -193,6 +193,24 @@ impl<N: Node> Worker<N> {
         is_urgent(self.settings().maxmemory as usize, heap, stuck_bytes.unwrap_or(0))
     }
 
+    /// `before` has the statistics from the start of the pass.
+    fn end_defrag_pass(&mut self, before: DefragStats) {
+        let now_ms = self.server().now().mono_ms();
+        self.defrag_mut().finish(now_ms);
+        if !self.is_defrag_urgent(ringfort_heap::usage()) {
+            return;
+        }
+        // The pages that the pass has emptied would otherwise look like waste that it cannot remove.
+        let is_purged = purge_free_pages();
+        let after = self.keyspace().stats.defrag;
+        let moved = after.hits.saturating_sub(before.hits);
+        if is_purged && moved <= after.misses.saturating_sub(before.misses) / 16 {
+            let wasted_bytes = ringfort_heap::usage().wasted_bytes();
+            self.shared().workers[self.id()].stuck_bytes.store(wasted_bytes, Relaxed);
+        }
+        self.defragment_if_due();
+    }
+
     fn may_defragment(&self) -> bool {
         self.settings().defrag.is_enabled && !N::is_data_partial(self)
     }
@@ -234,17 +252,19 @@ async fn run_pass<N: Node>(worker: WorkerHandle<N>) {
         sleep_us(&worker, rest_us).await;
         rested_us = (monotonic_us() - since_us).saturating_sub(rest_us);
     }
-    let mut worker = worker.borrow_mut();
-    let now_ms = worker.server().now().mono_ms();
-    worker.defrag_mut().finish(now_ms);
-    let after = worker.keyspace().stats.defrag;
-    let has_moved_little =
-        after.hits.saturating_sub(before.hits) <= after.misses.saturating_sub(before.misses) / 16;
-    if has_moved_little {
-        let wasted_bytes = ringfort_heap::usage().wasted_bytes();
-        worker.shared().workers[worker.id()].stuck_bytes.store(wasted_bytes, Relaxed);
+    worker.borrow_mut().end_defrag_pass(before);
+}
+
+/// Returns free pages to the kernel for one urgent slice. Returns whether none is left.
+fn purge_free_pages() -> bool {
+    let until_us = monotonic_us() + URGENT_SLICE_US_MAX;
+    ringfort_heap::schedule_all_pages();
+    while ringfort_heap::purge_step() {
+        if monotonic_us() > until_us {
+            return false;
+        }
     }
-    worker.defragment_if_due();
+    true
 }
 
 #[cfg(test)]
