@@ -66,6 +66,8 @@ pub(crate) struct Allowance {
     logged_bytes: isize,
     share_bytes: isize,
     bytes_max: isize,
+    /// The memory of the worker's clients from which a write needs a new sum.
+    pub(crate) client_bytes_max: usize,
 }
 
 impl Allowance {
@@ -87,7 +89,14 @@ impl Allowance {
             false => Fill::HasRoom,
         });
         let writes_left = if room_bytes < 0 { 0 } else { WRITES_PER_WORKER * (workers - 1) };
-        *self = Allowance { writes_left, summed: own, share_bytes, bytes_max, logged_bytes: 0 };
+        *self = Allowance {
+            writes_left,
+            summed: own,
+            share_bytes,
+            bytes_max,
+            logged_bytes: 0,
+            ..*self
+        };
     }
 
     /// Covers one write. Returns the bytes to evict for it, or `None` if it needs a new sum.

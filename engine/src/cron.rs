@@ -118,7 +118,7 @@ impl<N: Node> Worker<N> {
             let step = background::step(self, loan, |worker| {
                 active_expiry::step(worker.keyspace_mut(), now, EXPIRY_STEP_ENTRIES)
             });
-            self.keyspace_mut().stats.active_expired_keys += step.expired as u64;
+
             if step.finished_pass {
                 self.load_expiring_hashes(loan, now);
                 break;

@@ -14,7 +14,7 @@ use ringfort_core::maintenance::defrag::{DefragPass, DefragStats};
 use ringfort_heap::{Scope, Usage};
 use ringfort_net::clock::monotonic_us;
 use ringfort_server::Scheduler;
-use ringfort_server::tasks::sleep_us;
+use ringfort_server::tasks::{next_iteration, sleep_us};
 
 use crate::node::Node;
 use crate::settings::DefragSettings;
@@ -167,9 +167,6 @@ impl<N: Node> Worker<N> {
             return;
         }
         self.spawn(run_pass(self.task_handle()));
-        if is_urgent {
-            self.post_all(Self::defragment_if_due);
-        }
     }
 
     #[inline]
@@ -180,7 +177,9 @@ impl<N: Node> Worker<N> {
         if evictions != schedule.checked_evictions && now_ms >= schedule.checked_ms + CHECK_MS {
             schedule.checked_evictions = evictions;
             schedule.checked_ms = now_ms;
-            self.defragment_if_due();
+            if self.defrag().running.is_none() && self.is_defrag_urgent(ringfort_heap::usage()) {
+                self.post_all(Self::defragment_if_due);
+            }
         }
     }
 
@@ -204,11 +203,11 @@ impl<N: Node> Worker<N> {
         let is_purged = purge_free_pages();
         let after = self.keyspace().stats.defrag;
         let moved = after.hits.saturating_sub(before.hits);
-        if is_purged && moved <= after.misses.saturating_sub(before.misses) / 16 {
-            let wasted_bytes = ringfort_heap::usage().wasted_bytes();
-            self.shared().workers[self.id()].stuck_bytes.store(wasted_bytes, Relaxed);
+        if !is_purged || moved > after.misses.saturating_sub(before.misses) / 16 {
+            return self.defragment_if_due();
         }
-        self.defragment_if_due();
+        let wasted_bytes = ringfort_heap::usage().wasted_bytes();
+        self.shared().workers[self.id()].stuck_bytes.store(wasted_bytes, Relaxed);
     }
 
     fn may_defragment(&self) -> bool {
@@ -241,6 +240,8 @@ impl<N: Node> Worker<N> {
 }
 
 async fn run_pass<N: Node>(worker: WorkerHandle<N>) {
+    // Short passes that follow each other must not keep the worker from its clients.
+    next_iteration().await;
     let mut pass = DefragPass::default();
     let before = worker.borrow().keyspace().stats.defrag;
     let mut rested_us = 0;

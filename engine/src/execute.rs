@@ -7,6 +7,7 @@ use ringfort_commands::omission;
 use ringfort_commands::table::Command;
 use ringfort_core::command::growth;
 use ringfort_core::keyspace::keys::{Caller, Keys};
+use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::keyspace::view::{Keyspace, KeyspaceStats};
 use ringfort_heap::Scope;
 use ringfort_resp::error::{Error, ErrorKind};
@@ -238,21 +239,34 @@ impl<N: Node> Worker<N> {
         let Admitted { command, context, .. } = admitted;
         // The attempt's reply is dropped. It may have found expired or missing keys.
         std::mem::take(&mut self.keyspace_mut().insertions);
-        if *error == growth::NEEDS_LIMIT {
-            let KeyspaceStats { keyspace_hits, keyspace_misses, .. } = self.keyspace().stats;
-            let limit = self.growth_limit(context.caller, self.is_inside());
-            let (attempted, _) = limit.apply(|| self.attempt_in_memory(admitted, out, reports));
-            let stats = &mut self.keyspace_mut().stats;
-            *stats = KeyspaceStats { keyspace_hits, keyspace_misses, ..*stats };
-            return attempted;
-        }
         self.publish_key_events();
+        if *error == growth::NEEDS_LIMIT {
+            return self.repeat_with_growth_limit(admitted, out, reports);
+        }
         if !command.spec.may_write()
             || Job::may_write(&context.keys(self.keyspace_mut(), None), command)
         {
             return Attempted::Long(LoadedValues::default());
         }
         cost::unlimited(|| self.attempt_in_memory(admitted, out, reports))
+    }
+
+    /// The first attempt has counted and reported the command's hits and misses.
+    fn repeat_with_growth_limit(
+        &mut self,
+        admitted: &Admitted,
+        out: &mut Vec<u8>,
+        reports: Option<&mut Reports>,
+    ) -> Attempted {
+        let KeyspaceStats { keyspace_hits, keyspace_misses, .. } = self.keyspace().stats;
+        let notify = self.keyspace().settings.notify;
+        self.keyspace_mut().settings.notify.remove(EventClasses::KEY_MISS);
+        let limit = self.growth_limit(admitted.context.caller, self.is_inside());
+        let (attempted, _) = limit.apply(|| self.attempt_in_memory(admitted, out, reports));
+        let keyspace = self.keyspace_mut();
+        keyspace.settings.notify = notify;
+        keyspace.stats = KeyspaceStats { keyspace_hits, keyspace_misses, ..keyspace.stats };
+        attempted
     }
 
     #[cold]

@@ -142,7 +142,9 @@ impl<N: Node> Worker<N> {
     /// they count only as far as other accounts do not explain the allocated memory.
     #[cold]
     pub fn add_referenced(&self, ledger: &mut Ledger, referenced_bytes: u64) {
-        ledger.clients += referenced_bytes.min(self.unaccounted_bytes(ledger).max(0) as u64);
+        // Evicting keys adds to a snapshot's memory.
+        let unexplained_bytes = self.unaccounted_bytes(ledger) - self.snapshot_bytes(ledger) as i64;
+        ledger.clients += referenced_bytes.min(unexplained_bytes.max(0) as u64);
     }
 
     pub fn counted_memory_bytes(&self) -> u64 {

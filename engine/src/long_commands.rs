@@ -56,6 +56,12 @@ struct Finished {
     ns: u64,
 }
 
+/// A part of a reply, and the memory that its job has allocated so far.
+struct Part {
+    bytes: Vec<u8>,
+    job_bytes: usize,
+}
+
 /// The client of a read whose reply is sent in parts.
 struct Recipient<'a, N: Node> {
     reply: &'a LongReply<Worker<N>>,
@@ -290,10 +296,16 @@ async fn run<N: Node>(
 
 impl<N: Node> Recipient<'_, N> {
     /// Sends `first` and all further `parts`. Returns `false` if the client does not get them all.
-    async fn send_all(self, first: Vec<u8>, mut parts: mpsc::Receiver<Vec<u8>>) -> bool {
+    async fn send_all(self, first: Part, mut parts: mpsc::Receiver<Part>) -> bool {
         let Some(mut reader) = self.reader else { return false };
+        // Later figures also include the parts that have been sent.
+        let source_bytes = first.job_bytes;
         let mut part = first;
-        while self.reply.send_paced(&part, |is_stalled| reader.set_stalled(is_stalled)).await {
+        while self
+            .reply
+            .send_paced(&part.bytes, source_bytes, |is_stalled| reader.set_stalled(is_stalled))
+            .await
+        {
             let Some(next) = parts.recv().await else { return true };
             part = next;
         }
@@ -325,9 +337,10 @@ async fn is_simulated<N: Node>(_worker: &WorkerHandle<N>) -> bool {
 fn execute(
     (job, limit): LimitedJob,
     protocol: Protocol,
-    parts: Option<(mpsc::Sender<Vec<u8>>, usize)>,
+    parts: Option<(mpsc::Sender<Part>, usize)>,
 ) -> Finished {
     let (started, waited_ns, sent_bytes) = (Ticks::now(), Cell::new(0), Cell::new(0));
+    let bytes_before = ringfort_heap::thread_bytes();
     let mut reply = Vec::new();
     let (outcome, growth) = limit.apply(|| match parts {
         None => job.run(Reply::new(&mut reply, protocol)),
@@ -335,8 +348,9 @@ fn execute(
             let sink = |buffer: &mut Vec<u8>| {
                 let part = std::mem::replace(buffer, Vec::with_capacity(part_bytes));
                 sent_bytes.set(sent_bytes.get() + part.len());
+                let job_bytes = (ringfort_heap::thread_bytes() - bytes_before).max(0) as usize;
                 let since = Ticks::now();
-                let is_wanted = sender.blocking_send(part).is_ok();
+                let is_wanted = sender.blocking_send(Part { bytes: part, job_bytes }).is_ok();
                 waited_ns.set(waited_ns.get() + Ticks::now().since_ns(since));
                 is_wanted
             };

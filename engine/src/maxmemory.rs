@@ -25,11 +25,17 @@ const EVICTIONS_PER_STEP: usize = 64;
 /// `maxmemory` from growing. They take some tens of milliseconds.
 const CATCH_UP_STEPS_MAX: usize = 1024;
 
+/// An allowance ends when the worker's clients have grown by this much, as by a large argument.
+const CLIENT_GROWTH_BYTES_MAX: usize = 64 << 10;
+
 /// Stalled clients may keep this fraction of `maxmemory` on top of it, until the next write.
 const STALLED_SHARE: u64 = 8;
 
 /// An index may exceed `maxmemory` by this fraction, because its size varies when it is built again.
 const REBUILD_SHARE: u64 = 16;
+
+/// About the most documents that a scan has loaded, but its index does not count yet.
+const QUEUED_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum RoomToGrow {
@@ -123,8 +129,9 @@ impl<N: Node> Worker<N> {
     }
 
     /// Returns whether a background task, such as the scan for an index, may add data. If it may
-    /// not, starts to make room. What it adds `is_restored` if it has fitted before.
-    pub fn room_to_grow(&mut self, is_restored: bool) -> RoomToGrow {
+    /// not, starts to make room. What it adds `is_restored` if it has fitted before. It keeps
+    /// `pinned_bytes` of values from moving to the tier.
+    pub fn room_to_grow(&mut self, is_restored: bool, pinned_bytes: u64) -> RoomToGrow {
         let maxmemory = self.settings().maxmemory;
         if maxmemory == 0 {
             return RoomToGrow::Free;
@@ -134,6 +141,10 @@ impl<N: Node> Worker<N> {
         // Evicting cold keys frees so little that a new index would empty the tier.
         let spares_tier =
             !is_restored && !is_exempt && self.tier().is_some_and(|tier| !tier.is_full());
+        let fixed_bytes = ledger.overhead + ledger.indexes + pinned_bytes;
+        if spares_tier && fixed_bytes + maxmemory / REBUILD_SHARE + QUEUED_BYTES_MAX > maxmemory {
+            return RoomToGrow::None;
+        }
         let limit_bytes = match spares_tier {
             true => maxmemory - self.margin_bytes() / 2,
             false => maxmemory + maxmemory / REBUILD_SHARE,
@@ -196,14 +207,17 @@ impl<N: Node> Worker<N> {
         let limit_bytes = isize::try_from(self.settings().maxmemory).unwrap_or(isize::MAX);
         let room_bytes = limit_bytes - counted_bytes as isize;
         let own = thread_dataset_bytes();
+        let client_bytes = self.server().connections().total_charge().own_bytes;
         let (allowance, fill) = self.allowance_and_fill();
         allowance.renew(fill, own, workers, room_bytes, has_evicted);
+        allowance.client_bytes_max = client_bytes + CLIENT_GROWTH_BYTES_MAX;
     }
 
     /// Returns whether this worker's allowance covers a write, after evicting what it demands.
     #[inline]
     fn spend_allowance(&mut self) -> bool {
-        if self.server().workers() == 1 {
+        let client_bytes = self.server().connections().total_charge().own_bytes;
+        if self.server().workers() == 1 || client_bytes > self.cron().allowance.client_bytes_max {
             return false;
         }
         let own = thread_dataset_bytes();

@@ -65,7 +65,7 @@ pub struct Worker<N: Node> {
 impl<N: Node> Worker<N> {
     pub fn new(server: Server<Self>, shared: Arc<Shared>, settings: Settings, node: N) -> Self {
         let (id, workers) = (server.id(), server.workers());
-        cost::set_limit_ns(server.settings().long_command_ns);
+        set_cost_limit(server.settings().long_command_ns);
         let hasher = Hasher::new(shared.hash_seeds);
         let seed = shared.hash_seeds[0] ^ (id as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         let mut keyspace = match workers {
@@ -106,7 +106,7 @@ impl<N: Node> Worker<N> {
 
     /// Applies a changed configuration. [`Worker::enforce_maxmemory`] then evicts for it.
     pub fn apply_settings(&mut self, of_server: ringfort_server::Settings, settings: Settings) {
-        cost::set_limit_ns(of_server.long_command_ns);
+        set_cost_limit(of_server.long_command_ns);
         self.server.configure(of_server);
         self.settings = settings;
         let old = std::mem::replace(&mut self.keyspace.settings, self.settings.keyspace.clone());
@@ -173,6 +173,11 @@ impl<N: Node> Worker<N> {
     pub(crate) fn take_appended(&mut self) -> bool {
         std::mem::take(&mut self.has_appended)
     }
+}
+
+/// A thread without any limit could not ask for one on a command's growth.
+fn set_cost_limit(long_command_ns: usize) {
+    cost::set_limit_ns(long_command_ns.min(usize::MAX - 1));
 }
 
 /// The parts of a worker.

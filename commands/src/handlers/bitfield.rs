@@ -186,7 +186,7 @@ fn write(cx: &mut Cx, args: &Args, operations: &[Operation]) -> CommandResult {
     let old_len = cx.keys.write_string(&key)?.map(|old| old.len());
     let len = old_len.unwrap_or(0).max(end);
     let grown = old_len != Some(len);
-    super::check_resize(&mut cx.keys, &key, len)?;
+    super::check_resize(&mut cx.keys, &key, len, 0)?;
     let bytes = cx.keys.string_mut(&key, len);
     cx.reply.array(operations.len());
     let mut changes = 0;

@@ -33,7 +33,7 @@ pub fn setbit(cx: &mut Cx, args: &Args) -> CommandResult {
     let (byte, mask) = ((offset >> 3) as usize, 0x80u8 >> (offset & 7));
     let old_len = cx.keys.write_string(&key)?.map(|old| old.len());
     let len = old_len.unwrap_or(0).max(byte + 1);
-    super::check_resize(&mut cx.keys, &key, len)?;
+    super::check_resize(&mut cx.keys, &key, len, 0)?;
     let target = &mut cx.keys.string_mut(&key, len)[byte];
     let was_on = *target & mask != 0;
     *target = if on { *target | mask } else { *target & !mask };

@@ -173,14 +173,15 @@ fn count_common_members<'a>(
     Ok(found)
 }
 
-/// Checks the [`cost`] and the [`growth`] of [`Keys::string_mut`].
+/// Checks the [`cost`] and the [`growth`] of [`Keys::string_mut`]. The `given_bytes` count
+/// already, as the client's input.
 #[inline]
-fn check_resize(keys: &mut Keys, key: &Key, len: usize) -> CommandResult {
+fn check_resize(keys: &mut Keys, key: &Key, len: usize, given_bytes: usize) -> CommandResult {
     if len <= growth::UNRESERVED_BYTES_MAX && !cost::exceeds(cost::copying_ns(len), 1) {
         return Ok(());
     }
     cost::check_bytes(keys.peek(key).map_or(len, |entry| entry.bytes_to_resize(len)))?;
-    reserve_replacement(keys, key, len)
+    reserve_replacement(keys, key, len.saturating_sub(given_bytes))
 }
 
 /// Reserves the [`growth`] of a write that leaves a value of `bytes` at `key`.

@@ -12,6 +12,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use ringfort_collections::listpack::Element;
+use ringfort_core::command::growth;
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_resp::Reply;
@@ -464,16 +465,21 @@ fn store(
     gets: &[Pattern],
 ) -> Result<usize, Error> {
     let gets = if gets.is_empty() { &[Pattern::Element] } else { gets };
+    let key = keys.key(destination);
+    let old_bytes = keys.peek(&key).map_or(0, |entry| entry.memory_bytes());
     let mut lookup = Lookup::new(keys);
     let mut elements = Vec::with_capacity(sorted.len() * gets.len());
+    let mut bytes = 0;
     for &element in sorted {
         for get in gets {
             // A missing value is stored as an empty string.
-            elements.push(lookup.value(get, element).map_or(Vec::new(), Element::to_vec));
+            let value = lookup.value(get, element).map_or(Vec::new(), Element::to_vec);
+            bytes += value.len() + 2;
+            growth::reserve(bytes.saturating_sub(old_bytes))?;
+            elements.push(value);
         }
     }
-    let key = keys.key(destination);
-    super::reserve_replacement(keys, &key, elements.iter().map(|element| element.len() + 2).sum())?;
+
     let access = keys.access_of_replacement(&key);
     let old = keys.before_replacement(&key);
     let replaced = keys.remove(&key);

@@ -63,7 +63,7 @@ pub fn setrange(cx: &mut Cx, args: &Args) -> CommandResult {
     check_length(cx, offset, value.len())?;
     let end = offset + value.len();
     let len = old_len.max(end);
-    check_resize(&mut cx.keys, &key, len)?;
+    check_resize(&mut cx.keys, &key, len, args.bytes())?;
     cx.keys.string_mut(&key, len)[offset..end].copy_from_slice(value);
     cx.keys.changed(&key, EventClasses::STRING, "setrange");
     cx.keys.propagate_verbatim(args);
@@ -83,7 +83,7 @@ pub fn append(cx: &mut Cx, args: &Args) -> CommandResult {
         Some(old_len) => {
             check_length(cx, old_len, value.len())?;
             let len = old_len + value.len();
-            check_resize(&mut cx.keys, &key, len)?;
+            check_resize(&mut cx.keys, &key, len, args.bytes())?;
             cx.keys.string_mut(&key, len)[old_len..].copy_from_slice(value);
             len
         }

@@ -41,8 +41,8 @@ impl GrowthLimit {
     }
 }
 
-/// Raises the running command's reservation to `bytes`. It cannot fail under [`cost::unlimited`]
-/// alone.
+/// Raises the running command's reservation to `bytes`. It fails only under a [`GrowthLimit`], or
+/// with [`NEEDS_LIMIT`] where a [`cost`] check could fail too.
 #[inline]
 pub fn reserve(bytes: usize) -> CommandResult {
     if bytes > UNRESERVED_BYTES_MAX { reserve_large(bytes) } else { Ok(()) }

@@ -181,7 +181,6 @@ pub struct KeyspaceStats {
     /// Number of changes since startup. `rdb_changes_since_last_save` is the increase since the
     /// last save.
     pub dirty: u64,
-    pub active_expired_keys: u64,
     pub expire_cycle_cpu_us: u64,
     pub expired_time_cap_reached: u64,
     pub defrag: DefragStats,
@@ -198,7 +197,6 @@ impl KeyspaceStats {
             keyspace_hits,
             keyspace_misses,
             dirty,
-            active_expired_keys,
             expire_cycle_cpu_us,
             expired_time_cap_reached,
             defrag,
@@ -209,7 +207,6 @@ impl KeyspaceStats {
         self.keyspace_hits += keyspace_hits;
         self.keyspace_misses += keyspace_misses;
         self.dirty += dirty;
-        self.active_expired_keys += active_expired_keys;
         self.expire_cycle_cpu_us += expire_cycle_cpu_us;
         self.expired_time_cap_reached += expired_time_cap_reached;
         self.defrag.add(defrag);

@@ -5,8 +5,8 @@
 //! which allocations are worth moving. The node decides when a pass runs and how fast. This module
 //! has no clock.
 //!
-//! Allocations shared with a snapshot or a copy are not moved. Neither are the indexes of field
-//! expiry times and of consumer groups, because the standard library hides their nodes.
+//! Allocations shared with a snapshot or a copy are not moved. Neither are the indexes of
+//! consumer groups, because the standard library hides their nodes.
 
 use ringfort_collections::defrag::Mover;
 use ringfort_heap::Scope;

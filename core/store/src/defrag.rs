@@ -34,6 +34,9 @@ impl Database {
         // Here the cursor's slot is an index into the stripe's tables. A compact stripe has only
         // one.
         let (data, _) = self.stripes.get_or_create(stripe);
+        if let Some(due) = &mut data.stripe.due_keys {
+            due.field_expiries.defragment();
+        }
         let Some(table) = data.stripe.tables.get_mut(slot.place_in_stripe()) else {
             return Cursor::at_slot((stripe + 1) * STRIPE_SLOTS);
         };

@@ -29,6 +29,8 @@ pub struct ExpiryIndex {
     by_time: BTreeSet<(i64, Arc<[u8]>)>,
     cold_by_time: BTreeSet<(i64, Arc<[u8]>)>,
     key_bytes: usize,
+    /// The most keys that it has had since it was built.
+    len_max: usize,
 }
 
 impl ExpiryIndex {
@@ -83,6 +85,15 @@ impl ExpiryIndex {
         let by_time = if is_cold { &mut self.cold_by_time } else { &mut self.by_time };
         by_time.insert((at, key.clone()));
         self.by_key.insert(key, at);
+        self.len_max = self.len_max.max(self.len());
+    }
+
+    /// Builds the index again if many keys have left. The nodes of a B-tree cannot be moved singly.
+    pub(super) fn defragment(&mut self) {
+        if self.len() < self.len_max / 4 * 3 {
+            let scattered = std::mem::take(self);
+            scattered.iter().for_each(|(key, deadline)| self.set(key, Some(deadline)));
+        }
     }
 
     /// Removes `key` from the set that is ordered by time, and returns its shared copy.
@@ -115,34 +126,35 @@ mod tests {
     use super::*;
 
     proptest! {
-        #[test]
-        fn earliest_key_matches_a_reference_map(
-            steps in prop::collection::vec(
-                (0..20u8, prop::option::of((0..50i64, any::<bool>()))),
-                0..200,
-            ),
-        ) {
-            const NOW: i64 = 25;
-            let (mut expiries, mut model) = (ExpiryIndex::default(), BTreeMap::new());
-            for (key, next) in steps {
-                let next = next.map(|(at, is_cold)| Deadline { at, is_cold });
-                expiries.set(&vec![b'k'; key.into()], next);
-                match next {
-                    Some(next) => model.insert(key, next),
-                    None => model.remove(&key),
-                };
-                let due = |is_cold| -> BTreeSet<(i64, usize)> {
-                    let due = model.iter().filter(|(_, it)| it.is_cold == is_cold && it.at < NOW);
-                    due.map(|(key, it)| (it.at, usize::from(*key))).collect()
-                };
-                let first = due(false).first().map(|(_, key)| *key);
-                prop_assert_eq!(expiries.due(NOW).map(<[u8]>::len), first);
-                let cold = due(true).into_iter().map(|(_, key)| key);
-                prop_assert!(expiries.cold_due(NOW).map(<[u8]>::len).eq(cold));
-                prop_assert_eq!(expiries.len(), model.len());
-                let key_bytes: usize = model.keys().map(|key| usize::from(*key)).sum();
-                prop_assert_eq!(expiries.memory_bytes(), model.len() * OVERHEAD_BYTES + key_bytes);
+            #[test]
+            fn earliest_key_matches_a_reference_map(
+                steps in prop::collection::vec(
+                    (0..20u8, prop::option::of((0..50i64, any::<bool>()))),
+                    0..200,
+                ),
+            ) {
+                const NOW: i64 = 25;
+                let (mut expiries, mut model) = (ExpiryIndex::default(), BTreeMap::new());
+                for (key, next) in steps {
+                    let next = next.map(|(at, is_cold)| Deadline { at, is_cold });
+                    expiries.set(&vec![b'k'; key.into()], next);
+    expiries.defragment();
+                    match next {
+                        Some(next) => model.insert(key, next),
+                        None => model.remove(&key),
+                    };
+                    let due = |is_cold| -> BTreeSet<(i64, usize)> {
+                        let due = model.iter().filter(|(_, it)| it.is_cold == is_cold && it.at < NOW);
+                        due.map(|(key, it)| (it.at, usize::from(*key))).collect()
+                    };
+                    let first = due(false).first().map(|(_, key)| *key);
+                    prop_assert_eq!(expiries.due(NOW).map(<[u8]>::len), first);
+                    let cold = due(true).into_iter().map(|(_, key)| key);
+                    prop_assert!(expiries.cold_due(NOW).map(<[u8]>::len).eq(cold));
+                    prop_assert_eq!(expiries.len(), model.len());
+                    let key_bytes: usize = model.keys().map(|key| usize::from(*key)).sum();
+                    prop_assert_eq!(expiries.memory_bytes(), model.len() * OVERHEAD_BYTES + key_bytes);
+                }
             }
         }
-    }
 }

@@ -19,6 +19,8 @@ pub(super) const OVERHEAD_BYTES: usize = 40;
 /// Point reads leave a buffer with more capacity than this alone, so it can be freed at once.
 pub(super) const READABLE_CAPACITY_MAX: usize = 128 << 10;
 
+const DOUBLED_BYTES_MAX: usize = 1 << 20;
+
 /// Drops an entry's reference to its string.
 pub(super) fn retire(mut large: Arc<Large>) {
     if !epoch::is_enabled() {
@@ -64,6 +66,10 @@ pub(super) fn resize(large: &mut Arc<Large>, len: usize) {
     let capacity = buffer.capacity();
     if len > capacity && capacity <= READABLE_CAPACITY_MAX {
         replace_buffer(buffer, len.max(2 * capacity));
+    } else if len > capacity {
+        // Spare capacity counts against `maxmemory`, so a huge string must not double.
+        let step = capacity.min(DOUBLED_BYTES_MAX).max(capacity / 16);
+        buffer.reserve_exact(len.max(capacity + step) - buffer.len());
     }
     buffer.resize(len, 0);
 }

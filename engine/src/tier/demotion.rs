@@ -313,7 +313,7 @@ impl<N: Node> Worker<N> {
             is_filled: self.fixed_bytes(lap) >= self.settings().maxmemory / 100 * FILLED_PERCENT,
         };
         self.own_tier().demotion.rest = Some(rest);
-        self.cron_mut().eviction_is_due = true;
+        self.evict_if_over_memory();
         Some(Next::Continue)
     }
 }

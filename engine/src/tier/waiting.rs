@@ -38,11 +38,12 @@ struct HeldReads {
     reservation: Option<Reservation>,
     /// The account to which the reservation has yet to move, if the command waits again.
     waiting: Option<Account>,
-    purpose: ReadsFor,
+    /// If they are for a transaction or script, its number among the connection's commands.
+    unit: Option<u64>,
 }
 
 impl Held for HeldReads {
-    fn outlasts(&mut self, wait: Wait) -> bool {
+    fn outlasts(&mut self, wait: Wait, commands: u64) -> bool {
         match wait {
             Wait::NextIteration => true,
             // Without its values, a command would lose each of its turns to the disk.
@@ -51,7 +52,7 @@ impl Held for HeldReads {
                 true
             }
             Wait::Stripes | Wait::Backlog => self.leave_read_budget(),
-            Wait::Task => self.purpose == ReadsFor::Unit && self.leave_read_budget(),
+            Wait::Task => self.unit == Some(commands) && self.leave_read_budget(),
             _ => false,
         }
     }
@@ -201,7 +202,10 @@ async fn read<N: Node>(
     ahead.done().await;
     reads.done().await;
     let waiting = reservation.as_ref().map(|_| shared.read_budget().waiting.clone());
-    HeldReads { _sets: [reads, ahead], reservation, waiting, purpose }
+    let started =
+        worker.borrow_mut().server_mut().connection(index).map(|it| it.started_commands());
+    let unit = started.filter(|_| purpose == ReadsFor::Unit).map(|started| started + 1);
+    HeldReads { _sets: [reads, ahead], reservation, waiting, unit }
 }
 
 /// Waits until the budget has room for both sets. The command's values count even if another one is

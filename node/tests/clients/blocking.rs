@@ -629,3 +629,18 @@ fn role_change_unblocks_all_clients() {
         wait_for_blocked(&node, 0);
     }
 }
+
+/// Regression: the node stopped reading from such a client, and so popped an element for it.
+#[test]
+fn a_client_that_leaves_with_a_long_pipeline_is_not_served() {
+    let node = Node::ringfort(4);
+    let mut blocked = node.connect();
+    blocked.send_command(&["BLPOP", "list", "0"]);
+    blocked.send(&b"PING\r\n".repeat(100_000));
+    eventually("it is blocked", || (node.info("blocked_clients") == "1").then_some(()));
+    drop(blocked);
+    eventually("it has left", || (node.info("blocked_clients") == "0").then_some(()));
+    let mut client = node.connect();
+    assert_eq!(client.run("RPUSH list element").integer(), 1);
+    assert_eq!(client.run("LLEN list").integer(), 1);
+}

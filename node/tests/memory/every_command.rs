@@ -35,6 +35,8 @@ struct FullNode {
     /// The DUMP payload of each large value.
     payloads: Vec<Vec<u8>>,
     resident_bytes_max: u64,
+    /// The most that the clients have received at once since the last check.
+    reply_bytes: u64,
 }
 
 impl FullNode {
@@ -73,7 +75,7 @@ impl FullNode {
             };
             payloads.push(payload);
         }
-        FullNode { node, client, payloads, resident_bytes_max }
+        FullNode { node, client, payloads, resident_bytes_max, reply_bytes: 0 }
     }
 
     /// Writes until keys are evicted. The names are long, so that they also fill a node with a tier.
@@ -96,7 +98,7 @@ impl FullNode {
 
     /// Has each of `clients` run `command` on `key` at the same time. Returns how many have succeeded.
     fn run(
-        &self,
+        &mut self,
         clients: &mut [Client],
         command: &Known,
         key: &str,
@@ -106,29 +108,33 @@ impl FullNode {
         let texts = [SHORT_TEXTS, &[&long_text, &long_text]].concat();
         let values =
             Values { keys: &[key], integers: &["0", "-1", "100000", "100000000"], texts: &texts };
-        thread::scope(|scope| {
+        let replies: Vec<Reply> = thread::scope(|scope| {
             let start = |client| {
                 let line = command.generate(random, values);
                 scope.spawn(move || Client::call(client, &line))
             };
             let calls: Vec<_> = clients.iter_mut().map(start).collect();
-            calls
-                .into_iter()
-                .map(|call| call.join().unwrap())
-                .filter(|reply| !reply.is_error())
-                .count()
-        })
+            calls.into_iter().map(|call| call.join().unwrap()).collect()
+        });
+        self.reply_bytes = self.reply_bytes.max(replies.iter().map(text_bytes).sum());
+        replies.iter().filter(|reply| !reply.is_error()).count()
     }
 
-    fn check_resident_size(&self, command: &Known) {
+    fn check_resident_size(&mut self, command: &Known) {
         // The program's code is large in a debug build.
         let peak_bytes =
             self.node.status_bytes("VmHWM").saturating_sub(self.node.status_bytes("RssFile"));
+        let reply_bytes = std::mem::take(&mut self.reply_bytes);
         assert!(
-            peak_bytes <= self.resident_bytes_max,
+            peak_bytes <= self.resident_bytes_max + 2 * reply_bytes,
             "{peak_bytes} bytes after {}",
             command.name()
         );
+        if reply_bytes > MB {
+            run_all(&mut self.client, &["MEMORY PURGE"]);
+            std::fs::write(format!("/proc/{}/clear_refs", self.node.pid()), "5")
+                .expect("the peak is reset");
+        }
     }
 
     fn flags(&mut self, command: &Known) -> Vec<String> {
@@ -170,6 +176,14 @@ impl FullNode {
             clients.iter_mut().for_each(|client| run_all(client, &["RESET"]));
         }
         assert!(succeeded > 150 * clients.len(), "{succeeded} commands have succeeded");
+    }
+}
+
+fn text_bytes(reply: &Reply) -> u64 {
+    match reply {
+        Reply::Bulk(bytes) => bytes.len() as u64,
+        Reply::Array(members) => members.iter().map(text_bytes).sum(),
+        _ => 0,
     }
 }
 

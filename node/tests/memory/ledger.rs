@@ -231,9 +231,14 @@ fn a_write_that_does_not_fit_changes_nothing() {
         format!("TOPK.ADD top{items}"),
         format!("JSON.SET json $[*] [\"{}\"]", "x".repeat(100_000)),
         format!("JSON.MSET json $[*] [\"{}\"]", "x".repeat(100_000)),
+        format!(
+            "JSON.MSET json $[*] [\"{}\"]{}",
+            "x".repeat(100_000),
+            " json $.no.match 1".repeat(99)
+        ),
     ];
-    for workers in [1, 4] {
-        let node = Node::ringfort(workers);
+    for (workers, threshold) in [(1, "1000"), (4, "1000"), (4, "-1")] {
+        let node = Start::ringfort(workers).option("--long-command-threshold", threshold).node();
         let mut client = node.connect();
         let array = format!("JSON.SET json $ [{}0]", "0,".repeat(99));
         run_all(
@@ -311,4 +316,43 @@ fn the_directories_of_databases_count_as_overhead() {
     }
     assert!(account(&mut client, "overhead") > before + 6000 * KB);
     assert!(account(&mut client, "other") < 1536 * KB);
+}
+
+/// Regression: the results that long reads kept for stalled clients were in no account.
+#[test]
+fn a_result_that_waits_for_its_client_counts() {
+    let node = Start::ringfort(4).option("--maxmemory", "1gb").node();
+    let mut client = node.connect();
+    for element in 0..2000 {
+        run_all(&mut client, &[&format!("ZADD zset 1 {element:0>10000}")]);
+    }
+    let mut stalled = node.connect();
+    stalled.send_command(&["ZUNION", "1", "zset"]);
+    eventually("the result counts", || {
+        (account(&mut client, "clients") > 15_000 * KB).then_some(())
+    });
+    assert_eq!(stalled.read().members().len(), 2000);
+    eventually("it is freed", || (account(&mut client, "clients") < 5000 * KB).then_some(()));
+}
+
+/// Regression: a worker's allowance covered a write of any size.
+#[test]
+fn a_large_argument_counts_before_its_write() {
+    let node = Node::ringfort(4);
+    let mut client = node.connect();
+    leave_room(&node, 2048 * KB);
+    let value = "x".repeat(4096 * KB as usize);
+    for _ in 0..20 {
+        run_all(&mut client, &["SET small write"]);
+        assert_eq!(client.call(&["SET", "large", &value]).error(), OUT_OF_MEMORY);
+    }
+}
+
+/// Regression: appending a byte doubled a string's memory.
+#[test]
+fn a_large_string_grows_by_a_small_share() {
+    let node = Node::ringfort(1);
+    let mut client = node.connect();
+    run_all(&mut client, &["SETRANGE key 32000000 x", "APPEND key x"]);
+    assert!(account(&mut client, "keys") < 34_100_000);
 }

@@ -9,8 +9,8 @@ use crate::common::{Client, Node, Reply, Start, eventually};
 
 const KB: usize = 1 << 10;
 
-fn used_memory(client: &mut Client) -> usize {
-    info_field(client, "used_memory").parse().unwrap()
+fn allocated_bytes(client: &mut Client) -> usize {
+    info_field(client, "allocator_allocated").parse().unwrap()
 }
 
 /// Starts a node with one database, so that [`overhead_bytes_max`] covers only the workers. The
@@ -60,9 +60,9 @@ fn run_load(node: &Node) {
 #[test]
 fn an_empty_node_uses_little_memory() {
     for workers in [1, 4, 24, 64] {
-        let used = used_memory(&mut start(workers).connect());
+        let used = allocated_bytes(&mut start(workers).connect());
         assert!(used <= overhead_bytes_max(workers), "{used} bytes with {workers} workers");
-        let used = used_memory(&mut Node::ringfort(workers).connect());
+        let used = allocated_bytes(&mut Node::ringfort(workers).connect());
         assert!(used <= 2048 * KB + workers * 256 * KB, "{used} bytes with {workers} workers");
     }
 }
@@ -79,7 +79,7 @@ fn buffers_are_freed_after_load() {
     for (workers, node) in nodes {
         let mut client = node.connect();
         eventually(&format!("{workers} workers free their buffers"), || {
-            (used_memory(&mut client) <= overhead_bytes_max(workers)).then_some(())
+            (allocated_bytes(&mut client) <= overhead_bytes_max(workers)).then_some(())
         });
     }
 }
@@ -112,13 +112,13 @@ fn a_large_propagated_command_leaves_no_buffer_behind() {
     for workers in [1, 4] {
         let node = Start::ringfort(workers).option("--appendonly", "yes").node();
         let mut client = node.connect();
-        let before = used_memory(&mut client);
+        let before = allocated_bytes(&mut client);
         assert_eq!(client.call(&["SET", "key", &"v".repeat(8192 * KB)]), Reply::ok());
         assert_eq!(client.run("DEL key"), Reply::Integer(1));
         eventually("the buffer is freed", || {
             let log: usize =
                 info_field(&mut client, "mem_total_replication_buffers").parse().unwrap();
-            (used_memory(&mut client) < before + log + 1024 * KB).then_some(())
+            (allocated_bytes(&mut client) < before + log + 1024 * KB).then_some(())
         });
     }
 }
@@ -162,7 +162,7 @@ fn input_that_waits_for_a_lock_evicts_no_keys() {
     send_on_all(std::slice::from_mut(&mut script), &["EVAL", endless, "1", "key"], 1);
     eventually("the script runs", || node.log().contains("locked").then_some(()));
     send_on_all(&mut clients, &["SET", "key", &value], 6);
-    eventually("the input is buffered", || (used_memory(&mut client) > 5 << 20).then_some(()));
+    eventually("the input is buffered", || (allocated_bytes(&mut client) > 5 << 20).then_some(()));
     assert_eq!(client.run("SCRIPT KILL"), Reply::ok());
     read_on_all(&mut clients, 6);
     assert_eq!(node.info("evicted_keys"), "0");
@@ -203,7 +203,7 @@ fn delayed_writes_evict_no_keys() {
 #[test]
 fn a_maxmemory_without_room_for_keys_is_reported() {
     for workers in [1, 4, 24] {
-        let mut maxmemory = used_memory(&mut Node::ringfort(workers).connect()) * 9 / 10;
+        let mut maxmemory = allocated_bytes(&mut Node::ringfort(workers).connect()) * 9 / 10;
         let mut warnings = 0;
         // Finds the smallest setting without a warning, to within a quarter.
         let node = loop {

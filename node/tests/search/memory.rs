@@ -307,7 +307,7 @@ fn an_index_that_does_not_fit_stops_until_there_is_room() {
         leave_room(&node, 1 << 20);
         let limit = number(&node, "maxmemory");
         run_all(&mut client, &[TEXT_INDEX]);
-        let error = run(&mut client, "FT.SEARCH i * LIMIT 0 0 TIMEOUT 0").error().to_owned();
+        let error = client.run("FT.SEARCH i * LIMIT 0 0 TIMEOUT 0").error().to_owned();
         assert!(error.starts_with("OOM the index is incomplete"), "{error}");
         assert!(run(&mut client, "FT.INFO i").to_string().contains(&error));
         assert!(node.log().contains("Building the index \"i\" has stopped"));

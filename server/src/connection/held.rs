@@ -9,8 +9,9 @@ use super::state::Wait;
 /// A resource of a waiting command. It is dropped when the connection closes, or after an attempt
 /// to run the command.
 pub trait Held: Any {
-    /// Returns whether to keep it for another attempt, after one that has ended in `wait`.
-    fn outlasts(&mut self, _wait: Wait) -> bool {
+    /// Returns whether to keep it after an attempt that has ended in `wait`. By then the connection
+    /// has started `commands` commands.
+    fn outlasts(&mut self, _wait: Wait, _commands: u64) -> bool {
         false
     }
 }
@@ -36,12 +37,12 @@ impl HeldResources {
 
     /// Drops the connection's resources that it does not need during `wait`.
     #[inline]
-    pub(crate) fn release(&mut self, index: ConnectionId, wait: Wait) {
+    pub(crate) fn release(&mut self, index: ConnectionId, wait: Wait, commands: u64) {
         if self.0.is_empty() {
             return;
         }
         let Some(resources) = self.0.get_mut(&index.0) else { return };
-        resources.retain_mut(|held| wait != Wait::None && held.outlasts(wait));
+        resources.retain_mut(|held| wait != Wait::None && held.outlasts(wait, commands));
         if resources.is_empty() {
             self.0.remove(&index.0);
         }

@@ -85,7 +85,7 @@ pub struct Connection<R: Peers> {
     /// Input that was received but has not run yet.
     input: InputBuffer,
     /// The length of the input after the last direct read of a long argument.
-    long_input_bytes: usize,
+    long_input_bytes: u32,
     /// The connection's output buffer: the bytes for its next send.
     output: Vec<u8>,
     /// The long strings that `output` leaves out.
@@ -237,6 +237,10 @@ impl<R: Peers> Connection<R> {
     pub fn is_blocked(&self) -> bool {
         let shuts_down = self.wait == Wait::Task && self.last_command == "shutdown";
         self.wait == Wait::Paused || self.blocked_on.is_some() || shuts_down
+    }
+
+    pub(crate) fn is_blocked_on_keys(&self) -> bool {
+        self.blocked_on.is_some() && !matches!(self.last_command, "wait" | "waitaof")
     }
 
     pub fn is_unix(&self) -> bool {

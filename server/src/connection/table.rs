@@ -235,7 +235,7 @@ impl<R: Peers> Connections<R> {
     /// Frees the entry of a connection that was taken out of the table.
     pub(crate) fn remove(&mut self, connection: &mut Connection<R>) {
         connection.replace_charge(Charge::default(), &mut self.charge);
-        self.held.release(connection.index(), Wait::None);
+        self.held.release(connection.index(), Wait::None, 0);
         self.clients.remove(&connection.id());
         let entry = &mut self.entries[connection.index().0 as usize];
         entry.generation = entry.generation.wrapping_add(1) & GENERATION_MASK;

@@ -29,7 +29,8 @@ pub const TLS_AT_PLAIN_PORT: &str = "the peer speaks TLS at a port that expects 
 
 /// Receiving stops for a waiting connection with more than this many bytes of input. It continues
 /// if the connection waits for its client to read, because many clients write a whole pipeline
-/// before reading the first reply.
+/// before reading the first reply. It also continues for one that is blocked on keys, which would
+/// otherwise be served after its client has left.
 pub const INPUT_PAUSE_BYTES: usize = 1 << 16;
 
 /// Handles bytes received on connection `index`: runs the complete commands and buffers the rest.
@@ -95,6 +96,7 @@ fn run_grown_input<R: Role>(
         eviction::evict_clients(role);
         connection = role.server_mut().take_connection(index)?;
     }
+    role.server_mut().connections_mut().charge(&mut connection);
     run_kept::<R, FromClient>(role, index, &mut connection);
     Some(connection)
 }
@@ -107,17 +109,23 @@ pub fn resumed<R: Role>(role: &mut R, index: ConnectionId) {
     role.server_mut().restart_time_budget_interval();
     if let ConnectionKind::Link(_) = connection.kind() {
         R::PeerHandler::link_resumed(role, index, &mut connection);
-        role.server_mut().connections_mut().held_mut().release(index, connection.wait());
+        release_held(role, &connection);
         return settle_link(role, index, connection);
     }
     run_kept::<R, FromClient>(role, index, &mut connection);
-    role.server_mut().connections_mut().held_mut().release(index, connection.wait());
+    release_held(role, &connection);
     if connection.input().is_empty() {
         // A task may have taken the last commands.
         let input = std::mem::take(connection.input_mut());
         role.server_mut().buffers_mut().reuse(input.into_buffer());
     }
     settle_client(role, index, connection);
+}
+
+#[inline]
+fn release_held<R: Role>(role: &mut R, connection: &Connection<R>) {
+    let held = role.server_mut().connections_mut().held_mut();
+    held.release(connection.index(), connection.wait(), connection.started_commands());
 }
 
 /// Runs the commands in `data` without copying them, and buffers those that cannot run yet. The
@@ -202,7 +210,9 @@ fn settle_client<R: Role>(role: &mut R, index: ConnectionId, mut connection: Box
     // A connection that is out of time already sends faster than the worker runs its commands. More
     // input is better left in the kernel.
     let bytes_max = if connection.wait() == Wait::NextIteration { 0 } else { INPUT_PAUSE_BYTES };
-    let pauses = waiting_bytes > bytes_max && !connection.waits_only_for_client();
+    let pauses = waiting_bytes > bytes_max
+        && !connection.waits_only_for_client()
+        && !connection.is_blocked_on_keys();
     let server = role.server_mut();
     settle_receiving(server, &mut connection, pauses);
     if !connection.output().is_empty() || connection.is_closing() {

@@ -33,16 +33,21 @@ pub struct LongReply<R: Role> {
 impl<R: Role> LongReply<R> {
     /// Sends the next bytes of the reply. Returns `false` if no client wants them.
     pub async fn send(&self, bytes: &[u8]) -> bool {
-        self.send_paced(bytes, |_| ()).await
+        self.send_paced(bytes, 0, |_| ()).await
     }
 
     /// Like [`LongReply::send`]. While a part waits, tells `on_stall` repeatedly whether the client
-    /// has stopped reading.
-    pub async fn send_paced(&self, bytes: &[u8], mut on_stall: impl FnMut(bool)) -> bool {
+    /// has stopped reading, and counts the `source_bytes` of the rest of the reply as its memory.
+    pub async fn send_paced(
+        &self,
+        bytes: &[u8],
+        source_bytes: usize,
+        mut on_stall: impl FnMut(bool),
+    ) -> bool {
         let Some(is_limited) = self.begin() else { return false };
         let part_bytes = self.worker.borrow().server().settings().reply_part_bytes();
         // With limits, the parts soon join the output, and count there.
-        let waiting_bytes = if is_limited { 0 } else { bytes.len() as isize };
+        let waiting_bytes = if is_limited { 0 } else { (bytes.len() + source_bytes) as isize };
         self.charge(waiting_bytes);
         for part in bytes.chunks(part_bytes) {
             if is_limited {

@@ -16,7 +16,7 @@ struct Suspension {
 }
 
 impl Held for Suspension {
-    fn outlasts(&mut self, wait: Wait) -> bool {
+    fn outlasts(&mut self, wait: Wait, _commands: u64) -> bool {
         wait == self.wait
     }
 }

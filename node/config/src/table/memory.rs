@@ -21,6 +21,7 @@ directives! {
         lazyfree_lazy_eviction: bool = "lazyfree-lazy-eviction", ValueSyntax::Own, 0, "no";
         lazyfree_lazy_expire: bool = "lazyfree-lazy-expire", ValueSyntax::Own, 0, "no";
         lazyfree_lazy_server_del: bool = "lazyfree-lazy-server-del", ValueSyntax::Own, INERT, "no";
+        /// No effect: DEL always frees a large value in steps.
         lazyfree_lazy_user_del: bool = "lazyfree-lazy-user-del", ValueSyntax::Own, 0, "no";
         lazyfree_lazy_user_flush: bool = "lazyfree-lazy-user-flush", ValueSyntax::Own, 0, "no";
         activerehashing: bool = "activerehashing", ValueSyntax::Own, INERT, "yes";
@@ -31,7 +32,7 @@ directives! {
         /// The percentage of each worker's time used for defragmentation at the lower threshold.
         active_defrag_cycle_min: u32 = "active-defrag-cycle-min", number(1, 99), 0, "1";
         /// The percentage used at the upper threshold, and while fragmentation pushes the node over
-        /// `maxmemory`.
+        /// `maxmemory`. [Far above it](memory.md#fragmentation), more is used.
         active_defrag_cycle_max: u32 = "active-defrag-cycle-max", number(1, 99), 0, "25";
         /// The wasted memory, as a percentage of allocated memory, at which defragmentation starts.
         active_defrag_threshold_lower: u32 = "active-defrag-threshold-lower", number(0, 1000), 0, "10";

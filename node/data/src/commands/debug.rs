@@ -4,6 +4,7 @@ use futures_util::{StreamExt, TryStreamExt};
 use ringfort_commands::cold::ColdValue;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::keyspace::{debug, digest};
+use ringfort_engine::locks::all_stripes;
 use ringfort_engine::tier::wait_for_room;
 use ringfort_engine::tier::{resident, when_loaded};
 use ringfort_links::publish::replicate_keyless;
@@ -257,7 +258,7 @@ async fn with_values<T>(
 
 /// `DEBUG POPULATE count [prefix [size]]`: each worker creates the keys in its own stripes.
 async fn populate(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
-    const POPULATE_STEP_BYTES: usize = 2 << 20;
+    const POPULATE_STEP_BYTES: usize = 1 << 20;
     let positive = |word: &[u8]| {
         let number = number::parse_integer(word).and_then(|number| u64::try_from(number).ok());
         number.ok_or(Error::new("ERR value is out of range, must be positive"))
@@ -266,30 +267,25 @@ async fn populate(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     let prefix: Box<[u8]> = words.get(3).unwrap_or(b"key").into();
     let size = words.get(4).map_or(Ok(0), positive)? as usize;
     let (database, now) = (client.database, client.now);
-    // The tier can make room only between two steps.
-    let has_steps = client.worker.borrow().tier().is_some() && !client.inside;
-    let step_len = if has_steps { (POPULATE_STEP_BYTES / (size + 64)).max(1) } else { usize::MAX };
-    for first in (0..count).step_by(step_len) {
-        if first > 0 {
-            next_iteration().await;
-            wait_for_room(&client.worker).await;
-        }
-        let numbers = first..count.min(first.saturating_add(step_len as u64));
-        let prefix = prefix.clone();
+    if client.worker.borrow().tier().is_none() || client.inside {
         let populate = move |worker: &mut Worker| {
             let own = worker.keyspace().own;
             let owns = |slot: Slot| own.has(slot.stripe());
-            debug::populate(
-                worker.keyspace_mut(),
-                database,
-                now,
-                numbers.clone(),
-                &prefix,
-                size,
-                owns,
-            );
+            debug::populate(worker.keyspace_mut(), database, now, 0..count, &prefix, size, owns);
         };
         with_all_workers(client, populate).await?;
+        return Ok(client.reply(|reply| reply.ok()));
+    }
+    // The tier can make room only while the stripes are unlocked.
+    let step_len = (POPULATE_STEP_BYTES / (size + 64)).max(1);
+    for first in (0..count).step_by(step_len) {
+        let numbers = first..count.min(first + step_len as u64);
+        let populate = |worker: &mut Worker| {
+            debug::populate(worker.keyspace_mut(), database, now, numbers, &prefix, size, |_| true)
+        };
+        super::with_stripes(client, all_stripes(), populate).await?;
+        next_iteration().await;
+        wait_for_room(&client.worker).await;
     }
     Ok(client.reply(|reply| reply.ok()))
 }

@@ -95,12 +95,16 @@ pub(super) async fn send(client: &Client, mut front: Vec<u8>, parts: Vec<Part>) 
     let long_reply = client.long_reply();
     let part_bytes = client.worker.borrow().server().settings().reply_part_bytes();
     Reply::new(&mut front, client.protocol).array(parts.iter().map(|part| part.count).sum());
+    let mut unsent_bytes: usize = parts.iter().map(|part| part.bytes.len()).sum();
     for part in parts {
-        front.extend_from_slice(&part.bytes);
-        if front.len() > part_bytes && !client.inside {
-            long_reply.send(&front).await;
-            front.clear();
+        for chunk in part.bytes.chunks(part_bytes) {
+            front.extend_from_slice(chunk);
+            if front.len() > part_bytes && !client.inside {
+                long_reply.send_paced(&front, unsent_bytes, |_| ()).await;
+                front.clear();
+            }
         }
+        unsent_bytes -= part.bytes.len();
     }
     if client.inside { front } else { long_reply.end(front).await }
 }

@@ -117,7 +117,9 @@ async fn run(worker: WorkerHandle, claimed: Routes) {
 
 /// Returns whether the scan may continue, and tells its indexes if it has stopped.
 fn has_room(worker: &mut Worker, routes: &Routes) -> bool {
-    let room = worker.room_to_grow(routes.iter().any(|index| index.is_restoring()));
+    let is_restored = routes.iter().any(|index| index.is_restoring());
+    let pinned_bytes = routes.iter().map(|index| index.statistics().shared_value_bytes).max();
+    let room = worker.room_to_grow(is_restored, pinned_bytes.unwrap_or(0) as u64);
     for index in routes.iter().filter(|_| room != RoomToGrow::Later) {
         let is_stopped = room == RoomToGrow::None;
         let was_stopped = index.set_out_of_memory(is_stopped);

@@ -41,13 +41,17 @@ impl<R: Peers> Connection<R> {
     pub(crate) fn receive_long_argument(&mut self, sockets: &mut Sockets) -> usize {
         self.reserve_input(1);
         let bytes = sockets.receive_into(self.slot, self.input.bytes_mut());
-        self.long_input_bytes = self.input.len();
+        self.long_input_bytes = self.input.len().try_into().unwrap_or(u32::MAX);
         bytes
     }
 
     fn reserve_input(&mut self, bytes: usize) {
         if self.parser.wanted() >= self.input.len() + bytes {
-            self.input.reserve_for(self.parser.expected_bytes(), bytes, self.long_input_bytes);
+            self.input.reserve_for(
+                self.parser.expected_bytes(),
+                bytes,
+                self.long_input_bytes as usize,
+            );
         }
     }
 

@@ -45,7 +45,7 @@ impl<R: Peers> Connection<R> {
     }
 
     /// Returns the number of commands that have started. One that had to wait counts once.
-    pub(crate) fn started_commands(&self) -> u64 {
+    pub fn started_commands(&self) -> u64 {
         self.commands.saturating_sub(self.retries)
     }
 
@@ -138,15 +138,15 @@ impl<R: Peers> Connection<R> {
             replace(&mut self.charged_referenced_bytes, charge.referenced_bytes as u32) as usize;
     }
 
-    /// Returns the memory of a subscriber's unsent messages, or of a command whose rest is overdue.
+    /// Returns the memory of the messages or the incomplete command of a client that has stalled.
     pub fn stalled_bytes(&self, now_ms: u64) -> usize {
-        const OVERDUE_MS: u64 = 200;
+        const STALL_MS: u64 = 200;
+        if !self.kind.is_client() || now_ms < self.active_ms + STALL_MS {
+            return 0;
+        }
         if self.is_subscriber() {
             return self.unsent_output_bytes() + self.sending_bytes;
         }
-        let is_overdue = self.kind.is_client()
-            && self.wait == Wait::None
-            && now_ms > self.active_ms + OVERDUE_MS;
-        if is_overdue { self.input.len() } else { 0 }
+        if self.wait == Wait::None { self.input.len() } else { 0 }
     }
 }

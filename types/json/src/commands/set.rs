@@ -401,7 +401,7 @@ pub fn mset(cx: &mut Cx, args: &Args) -> CommandResult {
         let value = access::value(argument(2)?, None)?;
         targets.check_depth(&search, &value)?;
         let places = if let Targets::Values(all) = &targets { all.len() } else { 1 };
-        changes += places;
+        changes += places.max(1);
         added_bytes = added_bytes.saturating_add(places * value.node().memory_bytes());
         limits.check_time(
             added_bytes.saturating_mul(MSET_NS_PER_BYTE).saturating_add(changes * CHANGE_NS),
