@@ -28,6 +28,8 @@ pub struct CronState {
     /// time slice of this worker ended. `None` again once the node is under its limit. Writes evict
     /// for longer while the excess is above this.
     pub unevicted_bytes: Option<u64>,
+    /// Whether the last check has left no eviction to do for this worker's writes, or for the first load.
+    pub(crate) is_eviction_settled: bool,
     pub(crate) allowance: Allowance,
     /// The last sum of the node's memory, until the node has been told.
     pub(crate) unreported_memory: Option<Ledger>,

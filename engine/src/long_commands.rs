@@ -15,6 +15,7 @@ use ringfort_commands::job::{Job, Outcome};
 use ringfort_commands::table::{Command, Handler, OwnedCommand};
 use ringfort_core::account::Reservation;
 use ringfort_core::command::growth::{GrowthLimit, UNRESERVED_BYTES_MAX};
+use ringfort_heap::background_thread_bytes;
 use ringfort_net::Ticks;
 use ringfort_net::spare_threads::SpareThreads;
 use ringfort_resp::error::Error;
@@ -340,7 +341,7 @@ fn execute(
     parts: Option<(mpsc::Sender<Part>, usize)>,
 ) -> Finished {
     let (started, waited_ns, sent_bytes) = (Ticks::now(), Cell::new(0), Cell::new(0));
-    let bytes_before = ringfort_heap::thread_bytes();
+    let bytes_before = background_thread_bytes();
     let mut reply = Vec::new();
     let (outcome, growth) = limit.apply(|| match parts {
         None => job.run(Reply::new(&mut reply, protocol)),
@@ -348,7 +349,7 @@ fn execute(
             let sink = |buffer: &mut Vec<u8>| {
                 let part = std::mem::replace(buffer, Vec::with_capacity(part_bytes));
                 sent_bytes.set(sent_bytes.get() + part.len());
-                let job_bytes = (ringfort_heap::thread_bytes() - bytes_before).max(0) as usize;
+                let job_bytes = (background_thread_bytes() - bytes_before).max(0) as usize;
                 let since = Ticks::now();
                 let is_wanted = sender.blocking_send(Part { bytes: part, job_bytes }).is_ok();
                 waited_ns.set(waited_ns.get() + Ticks::now().since_ns(since));

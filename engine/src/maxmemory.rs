@@ -34,9 +34,6 @@ const STALLED_SHARE: u64 = 8;
 /// An index may exceed `maxmemory` by this fraction, because its size varies when it is built again.
 const REBUILD_SHARE: u64 = 16;
 
-/// About the most documents that a scan has loaded, but its index does not count yet.
-const QUEUED_BYTES_MAX: u64 = 1 << 20;
-
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum RoomToGrow {
     Free,
@@ -83,10 +80,12 @@ impl<N: Node> Worker<N> {
         if excess == 0 {
             self.cron_mut().unevicted_bytes = None;
         }
-        if excess == 0
-            || !has_written && excess <= self.tolerated_bytes(&ledger)
-            || !self.may_evict_early()
-        {
+        // A tier postpones a write's eviction until it has found nothing to demote.
+        let is_for_write = has_written || self.tier().is_some() && !self.cron().is_eviction_settled;
+        let is_needed = excess > 0 && (is_for_write || excess > self.tolerated_bytes(&ledger));
+        let is_postponed = is_needed && !self.may_evict_early();
+        self.cron_mut().is_eviction_settled = !is_postponed;
+        if !is_needed || is_postponed {
             return self.renew_allowance(counted_bytes, false);
         }
         // One worker at a time, or each would evict for the same excess. That worker continues
@@ -101,6 +100,10 @@ impl<N: Node> Worker<N> {
     /// Returns the excess over `maxmemory` for which only a write evicts keys. Subscribers and
     /// senders that have stalled could otherwise keep their memory on top of a full cache.
     fn tolerated_bytes(&self, ledger: &Ledger) -> u64 {
+        // Reads also bring values into memory.
+        if self.tier().is_some() {
+            return u64::MAX;
+        }
         let stalled_bytes_max =
             self.settings().maxmemory / STALLED_SHARE / self.server().workers() as u64;
         if ledger.clients <= stalled_bytes_max {
@@ -129,9 +132,8 @@ impl<N: Node> Worker<N> {
     }
 
     /// Returns whether a background task, such as the scan for an index, may add data. If it may
-    /// not, starts to make room. What it adds `is_restored` if it has fitted before. It keeps
-    /// `pinned_bytes` of values from moving to the tier.
-    pub fn room_to_grow(&mut self, is_restored: bool, pinned_bytes: u64) -> RoomToGrow {
+    /// not, starts to make room. What it adds `is_restored` if it has fitted before.
+    pub fn room_to_grow(&mut self, is_restored: bool) -> RoomToGrow {
         let maxmemory = self.settings().maxmemory;
         if maxmemory == 0 {
             return RoomToGrow::Free;
@@ -141,10 +143,6 @@ impl<N: Node> Worker<N> {
         // Evicting cold keys frees so little that a new index would empty the tier.
         let spares_tier =
             !is_restored && !is_exempt && self.tier().is_some_and(|tier| !tier.is_full());
-        let fixed_bytes = ledger.overhead + ledger.indexes + pinned_bytes;
-        if spares_tier && fixed_bytes + maxmemory / REBUILD_SHARE + QUEUED_BYTES_MAX > maxmemory {
-            return RoomToGrow::None;
-        }
         let limit_bytes = match spares_tier {
             true => maxmemory - self.margin_bytes() / 2,
             false => maxmemory + maxmemory / REBUILD_SHARE,

@@ -6,7 +6,7 @@ use crate::common::append_only::run_all;
 use crate::common::client::words;
 use crate::common::documented_commands::{Known, SHORT_TEXTS, Values, known_commands};
 use crate::common::ledger::account;
-use crate::common::replication::number;
+use crate::common::replication::{info_number_with, number};
 use crate::common::{Client, Node, Random, Reply, Start, eventually};
 
 const MB: u64 = 1 << 20;
@@ -37,6 +37,8 @@ struct FullNode {
     resident_bytes_max: u64,
     /// The most that the clients have received at once since the last check.
     reply_bytes: u64,
+    /// The number of changes after the last restore.
+    changes: i64,
 }
 
 impl FullNode {
@@ -67,15 +69,15 @@ impl FullNode {
         );
         let mut payloads = Vec::new();
         for (key, line) in LARGE_VALUES {
-            let add = |number| words(&line.replace('$', &format!("{number:0>90}")));
-            let replies = client.pipeline(&(0..3000).map(add).collect::<Vec<_>>());
+            let add = |number| words(&line.replace('$', &format!("{number:0>180}")));
+            let replies = client.pipeline(&(0..1500).map(add).collect::<Vec<_>>());
             assert_eq!(replies.iter().find(|reply| reply.is_error()), None);
             let Reply::Bulk(payload) = client.call(&["DUMP", key]) else {
                 panic!("{key} is missing")
             };
             payloads.push(payload);
         }
-        FullNode { node, client, payloads, resident_bytes_max, reply_bytes: 0 }
+        FullNode { node, client, payloads, resident_bytes_max, reply_bytes: 0, changes: 0 }
     }
 
     /// Writes until keys are evicted. The names are long, so that they also fill a node with a tier.
@@ -92,19 +94,22 @@ impl FullNode {
 
     fn restore(&mut self, index: usize) {
         let key = LARGE_VALUES[index].0.as_bytes();
-        let reply = self.client.call(&[b"RESTORE", key, b"0", &self.payloads[index], b"REPLACE"]);
+        self.client.call(&[b"DEL", key]);
+        let reply = self.client.call(&[b"RESTORE", key, b"0", &self.payloads[index]]);
         assert!(!reply.is_error(), "{reply}");
+        self.changes = self.count_changes();
     }
 
-    /// Has each of `clients` run `command` on `key` at the same time. Returns how many have succeeded.
+    /// Has each of `clients` run `command` on `key` at the same time, and returns the replies.
     fn run(
         &mut self,
         clients: &mut [Client],
         command: &Known,
         key: &str,
         random: &mut Random,
-    ) -> usize {
-        let long_text = "1".repeat(200_000);
+    ) -> Vec<Reply> {
+        // JSON.GET repeats its formatting options for each element, up to a reply of 1 GiB.
+        let long_text = "1".repeat(if command.name() == "json.get" { 200 } else { 200_000 });
         let texts = [SHORT_TEXTS, &[&long_text, &long_text]].concat();
         let values =
             Values { keys: &[key], integers: &["0", "-1", "100000", "100000000"], texts: &texts };
@@ -117,7 +122,41 @@ impl FullNode {
             calls.into_iter().map(|call| call.join().unwrap()).collect()
         });
         self.reply_bytes = self.reply_bytes.max(replies.iter().map(text_bytes).sum());
-        replies.iter().filter(|reply| !reply.is_error()).count()
+        replies
+    }
+
+    /// Runs `command` on each large value by one client, and then by four, unless its type is wrong.
+    /// Restores the values that it `may_change`. Returns how many calls have succeeded.
+    fn run_on_all(&mut self, command: &Known, may_change: bool, random: &mut Random) -> usize {
+        let mut succeeded = 0;
+        let is_wrong_type =
+            |reply: &Reply| reply.is_error() && reply.error().starts_with("WRONGTYPE");
+        // The command may change the sessions.
+        let mut clients = [(); 4].map(|()| self.node.connect());
+        for (index, (key, _)) in LARGE_VALUES.iter().enumerate() {
+            for count in [1, 4] {
+                let replies = self.run(&mut clients[..count], command, key, random);
+                if replies.iter().all(is_wrong_type) {
+                    break;
+                }
+                let successes = replies.iter().filter(|reply| !reply.is_error()).count();
+                succeeded += successes;
+                if may_change && successes > 0 && self.has_changed() {
+                    self.restore(index);
+                }
+            }
+        }
+        self.check_resident_size(command);
+        succeeded
+    }
+
+    /// Whether any key has changed since the last restore.
+    fn has_changed(&mut self) -> bool {
+        self.count_changes() != self.changes
+    }
+
+    fn count_changes(&mut self) -> i64 {
+        info_number_with(&mut self.client, "rdb_changes_since_last_save")
     }
 
     fn check_resident_size(&mut self, command: &Known) {
@@ -141,41 +180,29 @@ impl FullNode {
         self.client.call(&["COMMAND", "INFO", &command.name()]).members()[0].members()[2].texts()
     }
 
-    fn check_reads(&mut self, commands: &[Known], clients: &mut [Client], random: &mut Random) {
+    fn check_reads(&mut self, commands: &[Known], random: &mut Random) {
         self.fill();
         let mut succeeded = 0;
         // The last write may be followed by evictions on its worker, which INFO waits for.
         let evicted = number(&self.node, "evicted_keys");
         for command in commands {
-            for (key, _) in LARGE_VALUES {
-                succeeded += self.run(clients, command, key, random);
-            }
+            succeeded += self.run_on_all(command, false, random);
             assert_eq!(number(&self.node, "evicted_keys"), evicted, "{}", command.name());
-            self.check_resident_size(command);
         }
-        assert!(succeeded > 150 * clients.len(), "{succeeded} reads have succeeded");
+        assert!(succeeded > 750, "{succeeded} reads have succeeded");
     }
 
-    fn check_others(&mut self, commands: &[Known], clients: &mut [Client], random: &mut Random) {
+    fn check_others(&mut self, commands: &[Known], random: &mut Random) {
         let mut succeeded = 0;
         for command in commands {
-            for (index, (key, _)) in LARGE_VALUES.iter().enumerate() {
-                let usage = ["MEMORY", "USAGE", key];
-                let bytes = self.client.call(&usage);
-                succeeded += self.run(clients, command, key, random);
-                self.client.call(&["PERSIST", key]);
-                if self.client.call(&usage) != bytes {
-                    self.restore(index);
-                }
-            }
-            if self.client.run("DBSIZE").integer() < 100 {
+            succeeded += self.run_on_all(command, true, random);
+            // The command has flushed the keys, or evicted the filler.
+            if self.client.run("DBSIZE").integer() < 500 {
                 (0..LARGE_VALUES.len()).for_each(|index| self.restore(index));
                 self.fill();
             }
-            self.check_resident_size(command);
-            clients.iter_mut().for_each(|client| run_all(client, &["RESET"]));
         }
-        assert!(succeeded > 150 * clients.len(), "{succeeded} commands have succeeded");
+        assert!(succeeded > 750, "{succeeded} commands have succeeded");
     }
 }
 
@@ -193,13 +220,8 @@ fn check(workers: usize, has_tier: bool) {
     let commands = known_commands(&mut full.client).into_iter();
     let (reads, others): (Vec<_>, Vec<_>) =
         commands.partition(|command| full.flags(command).iter().any(|flag| flag == "readonly"));
-    let mut clients: Vec<_> = (0..4).map(|_| full.node.connect()).collect();
-    for count in [1, 4] {
-        full.check_reads(&reads, &mut clients[..count], random);
-    }
-    for count in [1, 4] {
-        full.check_others(&others, &mut clients[..count], random);
-    }
+    full.check_reads(&reads, random);
+    full.check_others(&others, random);
     eventually("no memory is reserved", || {
         (account(&mut full.client, "commands") == 0).then_some(())
     });

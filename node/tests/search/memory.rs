@@ -309,7 +309,8 @@ fn an_index_that_does_not_fit_stops_until_there_is_room() {
         run_all(&mut client, &[TEXT_INDEX]);
         let error = client.run("FT.SEARCH i * LIMIT 0 0 TIMEOUT 0").error().to_owned();
         assert!(error.starts_with("OOM the index is incomplete"), "{error}");
-        assert!(run(&mut client, "FT.INFO i").to_string().contains(&error));
+        let errors = run(&mut client, "FT.INFO i").field("Index Errors");
+        assert_eq!(errors.field("last indexing error").text(), error);
         assert!(node.log().contains("Building the index \"i\" has stopped"));
         assert!(counted_bytes(&node) < limit + (4 << 20));
 

@@ -322,21 +322,21 @@ fn a_scan_of_large_values_displaces_next_to_nothing() {
 fn an_index_of_cold_documents_stops_at_the_limit() {
     let node = limited(4).option("--maxmemory-policy", "allkeys-lru").node();
     let mut client = node.connect();
-    for_each_key(&mut client, 0..1500, |number, key| {
+    for_each_key(&mut client, 0..10_000, |number, key| {
         vec![
             b"HSET".to_vec(),
             key,
             b"n".to_vec(),
             b"1".to_vec(),
             b"rest".to_vec(),
-            value(number, 40_000),
+            value(number, 4000),
         ]
     });
     assert_eq!(client.run("FT.CREATE i SCHEMA n NUMERIC"), Reply::ok());
     let error = client.run("FT.SEARCH i * LIMIT 0 0 TIMEOUT 0").error().to_owned();
     assert!(error.starts_with("OOM the index is incomplete"), "{error}");
     assert!(number(&node, "mem_counted_for_evict") < (MAXMEMORY + MB) as i64);
-    assert!(client.run("DBSIZE").integer() > 1400);
+    assert_eq!(client.run("DBSIZE"), Reply::Integer(10_000));
 }
 
 /// Regression: DEBUG POPULATE added all its keys before any value could move.

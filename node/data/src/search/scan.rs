@@ -27,7 +27,10 @@ use crate::worker::{Worker, WorkerHandle};
 /// yield more than this many documents.
 const STEP_KEYS_MAX: usize = 128;
 const STEP_DOCUMENTS_MAX: usize = 4096;
-const STEP_COLD_BYTES_MAX: usize = 256 << 10;
+
+/// A step loads at most this fraction of `maxmemory`, which is well within the tier's margin.
+const STEP_COLD_SHARE: u64 = 256;
+const STEP_COLD_BYTES_MAX: u64 = 4 << 20;
 
 /// The pause after a cold document could not be read.
 const RETRY_MS: u64 = 1000;
@@ -118,8 +121,7 @@ async fn run(worker: WorkerHandle, claimed: Routes) {
 /// Returns whether the scan may continue, and tells its indexes if it has stopped.
 fn has_room(worker: &mut Worker, routes: &Routes) -> bool {
     let is_restored = routes.iter().any(|index| index.is_restoring());
-    let pinned_bytes = routes.iter().map(|index| index.statistics().shared_value_bytes).max();
-    let room = worker.room_to_grow(is_restored, pinned_bytes.unwrap_or(0) as u64);
+    let room = worker.room_to_grow(is_restored);
     for index in routes.iter().filter(|_| room != RoomToGrow::Later) {
         let is_stopped = room == RoomToGrow::None;
         let was_stopped = index.set_out_of_memory(is_stopped);
@@ -158,9 +160,12 @@ fn step(worker: &mut Worker, routes: &Routes, position: ScanPosition) -> Result<
     let bytes_of = |values: Vec<ColdValue>| {
         values.iter().map(|value| value.extent.id().bytes()).sum::<usize>()
     };
+    let cold_bytes_max =
+        (worker.settings().maxmemory / STEP_COLD_SHARE).min(STEP_COLD_BYTES_MAX) as usize;
     while worker.tier().is_some()
+        && cold_bytes_max > 0
         && limit > 1
-        && bytes_of(cold(worker.keyspace(), limit)) > STEP_COLD_BYTES_MAX
+        && bytes_of(cold(worker.keyspace(), limit)) > cold_bytes_max
     {
         limit /= 2;
     }
