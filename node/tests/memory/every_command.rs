@@ -37,6 +37,8 @@ struct FullNode {
     resident_bytes_max: u64,
     /// The most that the clients have received at once since the last check.
     reply_bytes: u64,
+    /// The largest value that a write has left since the last check.
+    result_bytes: u64,
     /// The number of changes after the last restore.
     changes: i64,
 }
@@ -77,7 +79,15 @@ impl FullNode {
             };
             payloads.push(payload);
         }
-        FullNode { node, client, payloads, resident_bytes_max, reply_bytes: 0, changes: 0 }
+        FullNode {
+            node,
+            client,
+            payloads,
+            resident_bytes_max,
+            reply_bytes: 0,
+            result_bytes: 0,
+            changes: 0,
+        }
     }
 
     /// Writes until keys are evicted. The names are long, so that they also fill a node with a tier.
@@ -142,6 +152,10 @@ impl FullNode {
                 let successes = replies.iter().filter(|reply| !reply.is_error()).count();
                 succeeded += successes;
                 if may_change && successes > 0 && self.has_changed() {
+                    // A write's result is in `commands` until keys have been evicted for it.
+                    if let Reply::Integer(bytes) = self.client.call(&["MEMORY", "USAGE", key]) {
+                        self.result_bytes = self.result_bytes.max(bytes as u64);
+                    }
                     self.restore(index);
                 }
             }
@@ -163,13 +177,14 @@ impl FullNode {
         // The program's code is large in a debug build.
         let peak_bytes =
             self.node.status_bytes("VmHWM").saturating_sub(self.node.status_bytes("RssFile"));
-        let reply_bytes = std::mem::take(&mut self.reply_bytes);
+        let extra_bytes =
+            2 * std::mem::take(&mut self.reply_bytes) + std::mem::take(&mut self.result_bytes);
         assert!(
-            peak_bytes <= self.resident_bytes_max + 2 * reply_bytes,
+            peak_bytes <= self.resident_bytes_max + extra_bytes,
             "{peak_bytes} bytes after {}",
             command.name()
         );
-        if reply_bytes > MB {
+        if extra_bytes > 2 * MB {
             run_all(&mut self.client, &["MEMORY PURGE"]);
             std::fs::write(format!("/proc/{}/clear_refs", self.node.pid()), "5")
                 .expect("the peak is reset");
