@@ -93,11 +93,12 @@ impl<N: Node> Worker<N> {
     }
 
     /// Whether a read has an effect that its lock must order against the writes of its key: client
-    /// tracking, a MONITOR line or a `keymiss` event. A slot that is being migrated key by key
-    /// needs the lock for its redirections.
+    /// tracking, a subscriber's messages, a MONITOR line or a `keymiss` event. A slot that is being
+    /// migrated key by key needs the lock for its redirections.
     #[inline]
     fn needs_lock_to_read(&self, connection: &Connection<N>, prepared: &Prepared) -> bool {
         connection.session().caller.tracker.is_some()
+            || connection.is_subscriber()
             || self.server().has_monitors()
             || self.keyspace().settings.notify.contains(EventClasses::KEY_MISS)
             || self

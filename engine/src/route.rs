@@ -213,6 +213,8 @@ fn run_locked<N: Node>(
     handler: KeysHandler,
 ) -> Flow {
     connection.invalidate_before_reply();
+    // A unit on these keys may have sent its messages while the command waited for the locks.
+    worker.deliver_to_subscriber(index, connection);
     let context = worker.context_of(connection);
     let admitted = match worker.admit(*command, handler, context, prepared.first_key_of(command)) {
         Ok(admitted) => admitted,

@@ -216,6 +216,35 @@ fn a_subscriber_gets_a_held_message_before_its_next_reply() {
     }
 }
 
+/// Regression: a unit that ended just before the read had its locks sent its message too late.
+#[test]
+fn a_subscriber_reads_no_write_before_the_message_of_its_unit() {
+    let units = scaled(20_000) as i64;
+    let node = Node::ringfort(4);
+    let mut subscriber = node.connect_resp3();
+    subscriber.run("SET count 0");
+    subscriber.run("SUBSCRIBE news");
+    let mut publisher = node.connect();
+    let unit = ["MULTI", "INCR count", "PUBLISH news x", "EXEC"].map(words);
+    thread::scope(|scope| {
+        scope.spawn(|| (0..units).for_each(|_| drop(publisher.pipeline(&unit))));
+        let mut messages = 0;
+        while messages < units {
+            (0..50).for_each(|_| subscriber.send_command(&["GET", "count"]));
+            let mut replies = 0;
+            while replies < 50 {
+                match subscriber.read() {
+                    Reply::Push(_) => messages += 1,
+                    count => {
+                        assert!(count.number() <= messages, "{count} after {messages} messages");
+                        replies += 1;
+                    }
+                }
+            }
+        }
+    });
+}
+
 /// Regression: units without a common key or channel were logged in another order than they were sent.
 #[test]
 fn a_replica_publishes_units_on_different_channels_in_the_same_order() {
