@@ -18,11 +18,16 @@ const LOAD_CLIENTS: usize = 8;
 const SLOW_SCRIPT: &str = "local function now() local t = redis.call('TIME') return t[1] * 1e6 + t[2] end \
     local stop = now() + 15000 while now() < stop do end return redis.call('INCR', KEYS[1])";
 
-/// Runs `probe` while several clients each keep sending the pipeline `load(client number)`.
-fn under_load(node: &Node, load: impl Fn(usize) -> Vec<Vec<String>>, probe: impl FnOnce() + Send) {
+/// Runs `probe` while several `clients` each keep sending the pipeline `load(client number)`.
+fn under_load(
+    node: &Node,
+    clients: usize,
+    load: impl Fn(usize) -> Vec<Vec<String>>,
+    probe: impl FnOnce() + Send,
+) {
     let (started, is_done) = (AtomicUsize::new(0), AtomicBool::new(false));
     thread::scope(|scope| {
-        for number in 0..LOAD_CLIENTS {
+        for number in 0..clients {
             let (mut client, pipeline) = (node.connect(), load(number));
             let (started, is_done) = (&started, &is_done);
             scope.spawn(move || {
@@ -34,7 +39,7 @@ fn under_load(node: &Node, load: impl Fn(usize) -> Vec<Vec<String>>, probe: impl
             });
         }
         let prober = scope.spawn(|| {
-            eventually("all clients run", || (started.load(Relaxed) == LOAD_CLIENTS).then_some(()));
+            eventually("all clients run", || (started.load(Relaxed) == clients).then_some(()));
             probe();
         });
         let outcome = prober.join();
@@ -55,7 +60,7 @@ fn overlapping_scripts_do_not_starve_requests_for_all_stripes() {
         let node = Start::ringfort(workers).option("--repl-diskless-sync-delay", "0").node();
         let load = |number| vec![line(&["EVAL", SLOW_SCRIPT, "1", &format!("key:{number}")]); 2];
         let mut replica = None;
-        under_load(&node, load, || {
+        under_load(&node, LOAD_CLIENTS, load, || {
             let mut client = node.connect();
             for probe in ["SAVE", "DBSIZE", "FLUSHALL", "EVAL \"return redis.call('INCR', 'u')\" 0"]
             {
@@ -71,6 +76,9 @@ fn overlapping_scripts_do_not_starve_requests_for_all_stripes() {
 /// Regression: scripts kept starting on the stripes that the request had not reserved yet.
 #[test]
 fn a_request_for_all_stripes_is_passed_by_few_later_scripts() {
+    /// A worker has this many interpreters. Further scripts would wait for all stripes themselves,
+    /// ahead of the request, and each of those may be passed too.
+    const CLIENTS: usize = 4;
     const KEYS_PER_CLIENT: usize = 40;
     const LOG_START: &str =
         "local function now() local t = redis.call('TIME') return t[1] * 1e6 + t[2] end
@@ -84,7 +92,7 @@ fn a_request_for_all_stripes_is_passed_by_few_later_scripts() {
         let load = |client| keys(client).map(|key| line(&["EVAL", LOG_START, "1", &key])).collect();
         let mut client = node.connect();
         let mut waits = Vec::new();
-        under_load(&node, load, || {
+        under_load(&node, CLIENTS, load, || {
             for _ in 0..5 {
                 let replies =
                     client.pipeline(&[vec!["TIME"], vec!["FUNCTION", "FLUSH"], vec!["TIME"]]);
@@ -92,7 +100,7 @@ fn a_request_for_all_stripes_is_passed_by_few_later_scripts() {
             }
         });
         let mut starts = Vec::new();
-        for key in (0..LOAD_CLIENTS).flat_map(keys) {
+        for key in (0..CLIENTS).flat_map(keys) {
             starts.extend(
                 client.run(&format!("LRANGE {key} 0 -1")).members().iter().map(Reply::number),
             );
@@ -102,7 +110,7 @@ fn a_request_for_all_stripes_is_passed_by_few_later_scripts() {
         started.sort_unstable();
         // Each client may have had a script waiting, and may start one before the reply. A descheduled
         // worker can let more pass, so the median counts.
-        assert!(started[2] <= 2 * LOAD_CLIENTS, "{started:?} scripts started during the wait");
+        assert!(started[2] <= 2 * CLIENTS, "{started:?} scripts started during the wait");
     }
 }
 
@@ -123,7 +131,7 @@ fn background_work_reaches_a_stripe_that_is_never_free() {
         ));
         let load = |_| vec![line(&["EVAL", SLOW_SCRIPT, "1", "{hot}counter"]); 2];
         let mut replica = None;
-        under_load(&node, load, || {
+        under_load(&node, LOAD_CLIENTS, load, || {
             // A key with a TTL can be evicted before it expires, so each eviction calls for another.
             let mut evicted_before = None;
             eventually("a key expires", || {
@@ -147,7 +155,7 @@ fn background_work_reaches_a_stripe_that_is_never_free() {
 fn requests_for_all_stripes_do_not_starve_single_key_commands() {
     let node = Node::ringfort(4);
     let load = |_| vec![line(&["KEYS", "none"]); 64];
-    under_load(&node, load, || {
+    under_load(&node, LOAD_CLIENTS, load, || {
         let mut clients = [(); 4].map(|()| node.connect());
         for expected in 1..=40 {
             assert_eq!(clients[expected % 4].run("INCR counter").integer(), expected as i64);
