@@ -16,6 +16,9 @@ const WRITES_PER_WORKER: usize = 16;
 /// A node counts as full until each worker's share of the room is this large.
 const FULL_SHARE_BYTES: isize = 1 << 10;
 
+/// An allowance ends when the worker's clients have grown by this much, as by a large argument.
+const CLIENT_GROWTH_BYTES_MAX: usize = 64 << 10;
+
 /// Returns the most that a worker adds, removes or logs between two sums.
 fn bytes_max(workers: usize) -> isize {
     (4 << 10) + 512 * workers as isize
@@ -67,7 +70,7 @@ pub(crate) struct Allowance {
     share_bytes: isize,
     bytes_max: isize,
     /// The memory of the worker's clients from which a write needs a new sum.
-    pub(crate) client_bytes_max: usize,
+    client_bytes_max: usize,
 }
 
 impl Allowance {
@@ -97,6 +100,16 @@ impl Allowance {
             logged_bytes: 0,
             ..*self
         };
+    }
+
+    /// Notes the memory of the worker's clients at the last sum.
+    pub(crate) fn note_clients(&mut self, bytes: usize) {
+        self.client_bytes_max = bytes + CLIENT_GROWTH_BYTES_MAX;
+    }
+
+    #[inline]
+    pub(crate) fn covers_clients(&self, bytes: usize) -> bool {
+        bytes <= self.client_bytes_max
     }
 
     /// Covers one write. Returns the bytes to evict for it, or `None` if it needs a new sum.

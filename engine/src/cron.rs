@@ -21,14 +21,14 @@ pub struct CronState {
     pub expiry_unfinished: bool,
     /// For each flush, the key tables that are being freed incrementally.
     pub detached: Vec<Vec<DetachedTables>>,
-    /// The node may be over `maxmemory`: a command has allocated, the limit has changed, or this
-    /// worker's last eviction slice was not enough.
-    pub eviction_is_due: bool,
+    /// Whether to compare the memory with `maxmemory` at the end of this iteration.
+    pub(crate) eviction_is_due: bool,
     /// The smallest number of bytes by which the node was still over `maxmemory` when an eviction
     /// time slice of this worker ended. `None` again once the node is under its limit. Writes evict
     /// for longer while the excess is above this.
     pub unevicted_bytes: Option<u64>,
-    /// Whether the last check has left no eviction to do for this worker's writes, or for the first load.
+    /// Whether this worker has evicted all that its writes and the first load need. Only then is an
+    /// excess due to reads, which evict nothing.
     pub(crate) is_eviction_settled: bool,
     pub(crate) allowance: Allowance,
     /// The last sum of the node's memory, until the node has been told.
@@ -49,6 +49,13 @@ const EXPIRY_SLICE_US: u64 = 1_000;
 const FREED_PER_ITERATION: usize = 2_000;
 
 impl CronState {
+    /// Has keys evicted at the end of this iteration, if the node is over `maxmemory` by then.
+    #[inline]
+    pub(crate) fn request_eviction(&mut self) {
+        self.eviction_is_due = true;
+        self.is_eviction_settled = false;
+    }
+
     /// Returns whether eviction is due or flushed tables remain to be freed, so that the event loop
     /// must not sleep.
     pub fn has_work(&self) -> bool {
@@ -120,7 +127,6 @@ impl<N: Node> Worker<N> {
             let step = background::step(self, loan, |worker| {
                 active_expiry::step(worker.keyspace_mut(), now, EXPIRY_STEP_ENTRIES)
             });
-
             if step.finished_pass {
                 self.load_expiring_hashes(loan, now);
                 break;

@@ -219,7 +219,8 @@ impl<N: Node> Worker<N> {
     fn defragment_slice(&mut self, pass: &mut DefragPass, rested_us: u64) -> Option<u64> {
         let percent = u64::from(self.defrag().cpu_percent());
         let mut slice_us = slice_us(&self.settings().defrag, percent);
-        let is_urgent = self.is_defrag_urgent(ringfort_heap::usage());
+        let is_urgent =
+            self.settings().maxmemory > 0 && self.is_defrag_urgent(ringfort_heap::usage());
         if is_urgent {
             slice_us = slice_us.max((URGENT_FACTOR * rested_us).min(URGENT_SLICE_US_MAX));
         }

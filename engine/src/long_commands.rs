@@ -98,8 +98,7 @@ pub fn start<N: Node>(
     let command = OwnedCommand::from(command);
     worker.start_task(index, connection, move |client| async move {
         let mut unit = Unit::new(&client, locks);
-        unit.is_single_command = true;
-        let reply = run_in_unit(&mut unit, command.get(), context, None).await;
+        let reply = run_as_job(&mut unit, command.get(), context, None, false).await;
         client.note_write();
         unit.commit();
         client.uncommitted_error().unwrap_or(reply)
@@ -167,7 +166,18 @@ pub async fn run_in_unit<N: Node>(
     unit: &mut Unit<N>,
     command: Command<'_>,
     context: Context,
+    reports: Option<&mut Reports>,
+) -> Vec<u8> {
+    run_as_job(unit, command, context, reports, true).await
+}
+
+/// A command that `is_admitted` with its transaction or script is not refused for its size.
+async fn run_as_job<N: Node>(
+    unit: &mut Unit<N>,
+    command: Command<'_>,
+    context: Context,
     mut reports: Option<&mut Reports>,
+    is_admitted: bool,
 ) -> Vec<u8> {
     let Handler::Keys(handler) = command.spec.handler else { panic!("not a key command") };
     let admitted = Permit::OF_NODE.admit(command, handler, context);
@@ -190,7 +200,7 @@ pub async fn run_in_unit<N: Node>(
     }
     let (job, taken_entries) = unit.with(|worker| {
         let before = thread_dataset_bytes();
-        let job = worker.begin_job(&command, context, !unit.is_single_command);
+        let job = worker.begin_job(&command, context, is_admitted);
         // The entries that the job takes out of the databases still count.
         let taken_entries = DatasetCharge::new(before - thread_dataset_bytes());
         worker.release_loaded(loaded, &context);

@@ -5,7 +5,6 @@
 
 use std::sync::atomic::Ordering::{Acquire, Release};
 
-use ringfort_core::command::growth::GrowthLimit;
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::keyspace::view::MaxmemoryPolicy;
 use ringfort_core::maintenance::eviction;
@@ -15,7 +14,6 @@ use ringfort_store::thread_dataset_bytes;
 
 use crate::ledger::Ledger;
 use crate::node::Node;
-use crate::tier::WorkerTier;
 use crate::worker::Worker;
 
 /// The maximum number of keys evicted between two checks of the memory use and the clock.
@@ -25,22 +23,8 @@ const EVICTIONS_PER_STEP: usize = 64;
 /// `maxmemory` from growing. They take some tens of milliseconds.
 const CATCH_UP_STEPS_MAX: usize = 1024;
 
-/// An allowance ends when the worker's clients have grown by this much, as by a large argument.
-const CLIENT_GROWTH_BYTES_MAX: usize = 64 << 10;
-
 /// Stalled clients may keep this fraction of `maxmemory` on top of it, until the next write.
 const STALLED_SHARE: u64 = 8;
-
-/// An index may exceed `maxmemory` by this fraction, because its size varies when it is built again.
-const REBUILD_SHARE: u64 = 16;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum RoomToGrow {
-    Free,
-    /// Eviction or the tier is making room.
-    Later,
-    None,
-}
 
 impl<N: Node> Worker<N> {
     /// Evicts keys if the node is over `maxmemory`. Runs periodically, and after each event loop
@@ -50,10 +34,11 @@ impl<N: Node> Worker<N> {
         if self.settings().maxmemory == 0 || N::is_data_partial(self) {
             return;
         }
-        let has_written = self.has_unchecked_writes();
+        let has_written = self.has_unchecked_writes() || !self.cron().is_eviction_settled;
         self.cron_mut().checked_changes = self.keyspace().stats.dirty;
+        self.cron_mut().is_eviction_settled = true;
         if !is_due || !self.spend_allowance() {
-            self.sum_and_evict(is_due || has_written);
+            self.sum_and_evict(has_written);
         }
         if let Some(ledger) = self.cron_mut().unreported_memory.take() {
             N::on_memory_accounted(self, ledger);
@@ -64,7 +49,7 @@ impl<N: Node> Worker<N> {
     /// configuration.
     pub fn enforce_maxmemory(&mut self) {
         self.measure_slow_accounts();
-        self.cron_mut().eviction_is_due = true;
+        self.cron_mut().request_eviction();
         self.evict_if_over_memory();
     }
 
@@ -80,11 +65,9 @@ impl<N: Node> Worker<N> {
         if excess == 0 {
             self.cron_mut().unevicted_bytes = None;
         }
-        // A tier postpones a write's eviction until it has found nothing to demote.
-        let is_for_write = has_written || self.tier().is_some() && !self.cron().is_eviction_settled;
-        let is_needed = excess > 0 && (is_for_write || excess > self.tolerated_bytes(&ledger));
+        let is_needed = excess > 0 && (has_written || excess > self.tolerated_bytes(&ledger));
         let is_postponed = is_needed && !self.may_evict_early();
-        self.cron_mut().is_eviction_settled = !is_postponed;
+        self.cron_mut().is_eviction_settled = !(is_postponed && has_written);
         if !is_needed || is_postponed {
             return self.renew_allowance(counted_bytes, false);
         }
@@ -113,62 +96,6 @@ impl<N: Node> Worker<N> {
         let connections = self.server().connections().iter();
         let stalled_bytes: u64 = connections.map(|(_, it)| it.stalled_bytes(now_ms) as u64).sum();
         if stalled_bytes > stalled_bytes_max { 0 } else { ledger.bytes_of_readers() }
-    }
-
-    /// Returns the limit on what a command of `caller` adds at once. There is none for one that
-    /// `is_admitted` as part of a transaction or script, which must run to its end.
-    pub(crate) fn growth_limit(&self, caller: Caller, is_admitted: bool) -> GrowthLimit {
-        let account = &self.shared().growth;
-        let maxmemory = self.settings().maxmemory;
-        if maxmemory == 0 || is_admitted || caller.is_primary || self.leaves_memory_to_primary() {
-            return GrowthLimit::new(account, usize::MAX);
-        }
-        let ledger = self.ledger();
-        let mut kept_bytes = ledger.counted_bytes();
-        if self.does_tier_prevent_eviction() || self.can_evict() {
-            kept_bytes -= ledger.keys + ledger.indexes;
-        }
-        GrowthLimit::new(account, maxmemory.saturating_sub(kept_bytes) as usize)
-    }
-
-    /// Returns whether a background task, such as the scan for an index, may add data. If it may
-    /// not, starts to make room. What it adds `is_restored` if it has fitted before.
-    pub fn room_to_grow(&mut self, is_restored: bool) -> RoomToGrow {
-        let maxmemory = self.settings().maxmemory;
-        if maxmemory == 0 {
-            return RoomToGrow::Free;
-        }
-        let ledger = self.ledger();
-        let is_exempt = self.leaves_memory_to_primary();
-        // Evicting cold keys frees so little that a new index would empty the tier.
-        let spares_tier =
-            !is_restored && !is_exempt && self.tier().is_some_and(|tier| !tier.is_full());
-        let limit_bytes = match spares_tier {
-            true => maxmemory - self.margin_bytes() / 2,
-            false => maxmemory + maxmemory / REBUILD_SHARE,
-        };
-        if ledger.counted_bytes() - ledger.bytes_of_readers() <= limit_bytes {
-            return RoomToGrow::Free;
-        }
-        if self.tier().is_some_and(WorkerTier::can_demote) {
-            self.demote_if_due();
-            return RoomToGrow::Later;
-        }
-        if is_exempt {
-            return RoomToGrow::Free;
-        }
-        if spares_tier || !self.can_evict() {
-            return RoomToGrow::None;
-        }
-        // An eviction that cannot run must not keep the worker awake.
-        self.cron_mut().eviction_is_due |= self.may_evict_early() && !self.is_eviction_held();
-        RoomToGrow::Later
-    }
-
-    fn can_evict(&self) -> bool {
-        self.keyspace().settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
-            && !self.is_eviction_forbidden()
-            && self.has_victims()
     }
 
     /// Tells the other workers of a large change in this one's keys. Runs before replies are sent.
@@ -208,14 +135,14 @@ impl<N: Node> Worker<N> {
         let client_bytes = self.server().connections().total_charge().own_bytes;
         let (allowance, fill) = self.allowance_and_fill();
         allowance.renew(fill, own, workers, room_bytes, has_evicted);
-        allowance.client_bytes_max = client_bytes + CLIENT_GROWTH_BYTES_MAX;
+        allowance.note_clients(client_bytes);
     }
 
     /// Returns whether this worker's allowance covers a write, after evicting what it demands.
     #[inline]
     fn spend_allowance(&mut self) -> bool {
         let client_bytes = self.server().connections().total_charge().own_bytes;
-        if self.server().workers() == 1 || client_bytes > self.cron().allowance.client_bytes_max {
+        if self.server().workers() == 1 || !self.cron().allowance.covers_clients(client_bytes) {
             return false;
         }
         let own = thread_dataset_bytes();
@@ -233,7 +160,7 @@ impl<N: Node> Worker<N> {
     }
 
     /// Whether to evict although no sum has shown that a command needs the room.
-    fn may_evict_early(&self) -> bool {
+    pub(crate) fn may_evict_early(&self) -> bool {
         self.keyspace().settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
             && !self.pubsub().are_events_backlogged()
             && !self.does_tier_prevent_eviction()
@@ -241,7 +168,7 @@ impl<N: Node> Worker<N> {
 
     /// Returns whether this is a replica that ignores `maxmemory` and leaves eviction to its
     /// primary.
-    fn leaves_memory_to_primary(&self) -> bool {
+    pub(crate) fn leaves_memory_to_primary(&self) -> bool {
         self.keyspace().settings.is_replica && self.settings().replica_ignores_maxmemory
     }
 
@@ -260,7 +187,7 @@ impl<N: Node> Worker<N> {
             return self.make_room();
         }
         if N::may_evict_as_replica(self) {
-            self.cron_mut().eviction_is_due = true;
+            self.cron_mut().request_eviction();
             let _ = self.make_room();
         }
         Ok(())
@@ -342,7 +269,7 @@ impl<N: Node> Worker<N> {
             if steps > 0 && !is_behind && monotonic_us() - started_us > slice_us {
                 let lowest = self.cron().unevicted_bytes.unwrap_or(u64::MAX).min(excess);
                 self.cron_mut().unevicted_bytes = Some(lowest);
-                self.cron_mut().eviction_is_due = true;
+                self.cron_mut().request_eviction();
                 break true;
             }
             // Aim for half the excess, because a key may free more than its entry, such as its
@@ -366,15 +293,15 @@ impl<N: Node> Worker<N> {
         may_write
     }
 
-    fn has_victims(&self) -> bool {
+    pub(crate) fn has_victims(&self) -> bool {
         eviction::has_victims(self.keyspace())
     }
 
-    fn is_eviction_held(&self) -> bool {
+    pub(crate) fn is_eviction_held(&self) -> bool {
         self.is_eviction_forbidden() || self.keyspace().settings.writes_held
     }
 
-    fn is_eviction_forbidden(&self) -> bool {
+    pub(crate) fn is_eviction_forbidden(&self) -> bool {
         match self.keyspace().settings.is_replica {
             true => !N::may_evict_as_replica(self),
             false => self.keyspace().settings.import_mode,

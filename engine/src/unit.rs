@@ -84,8 +84,7 @@ impl Locks {
 pub struct Unit<N: Node> {
     pub client: Client<N>,
     state: Rc<UnitState<N>>,
-    /// Whether it is a long write, and not a transaction or script.
-    pub(crate) is_single_command: bool,
+
     /// Whether it has let its worker continue while it kept all keys locked.
     has_stopped_node: bool,
     /// The stripes that it held when it first let other work run.
@@ -169,13 +168,7 @@ impl<N: Node> Unit<N> {
             conflict: RefCell::new(Conflict::new(Progress::Written, None)),
         });
         worker.units_mut().add(&state);
-        Unit {
-            client: client.clone(),
-            state,
-            is_single_command: false,
-            has_stopped_node: false,
-            first_stripes,
-        }
+        Unit { client: client.clone(), state, has_stopped_node: false, first_stripes }
     }
 
     /// Makes a client's new unit yield to the node's work until it writes. `keys` are its declared

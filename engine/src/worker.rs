@@ -175,7 +175,7 @@ impl<N: Node> Worker<N> {
     }
 }
 
-/// A thread without any limit could not ask for one on a command's growth.
+/// A worker stays [limited](cost::is_limited), so that a handler can ask for a limit on its growth.
 fn set_cost_limit(long_command_ns: usize) {
     cost::set_limit_ns(long_command_ns.min(usize::MAX - 1));
 }

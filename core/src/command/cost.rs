@@ -35,6 +35,11 @@ pub fn set_limit_ns(ns: usize) {
     LIMIT_NS.set(ns);
 }
 
+/// Whether a check can fail, because the caller is able to run the handler again.
+pub fn is_limited() -> bool {
+    LIMIT_NS.get() < usize::MAX
+}
+
 /// Runs `work` without a limit, for a caller that cannot hand a command over.
 #[inline]
 pub fn unlimited<T>(work: impl FnOnce() -> T) -> T {

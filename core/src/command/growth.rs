@@ -52,7 +52,7 @@ pub fn reserve(bytes: usize) -> CommandResult {
 fn reserve_large(bytes: usize) -> CommandResult {
     LIMIT.with_borrow_mut(|limit| {
         let Some(GrowthLimit { reservation, room_bytes }) = limit else {
-            return cost::check(usize::MAX, 1).map_err(|_| NEEDS_LIMIT);
+            return if cost::is_limited() { Err(NEEDS_LIMIT) } else { Ok(()) };
         };
         let more_bytes = bytes as isize - reservation.bytes();
         if more_bytes > 0 && reservation.add(more_bytes) as usize > *room_bytes {

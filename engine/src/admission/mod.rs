@@ -175,7 +175,7 @@ impl<N: Node> Worker<N> {
         }
         // Evict for this command's allocations at the end of the iteration, even if only reads
         // follow.
-        self.cron_mut().eviction_is_due = true;
+        self.cron_mut().request_eviction();
         self.make_room()
     }
 

@@ -31,7 +31,6 @@ use std::sync::Arc;
 
 use backpressure::Backpressure;
 pub use backpressure::wait_for_room;
-
 use demotion::DemotionState;
 use field_expiry::FieldExpiry;
 pub(crate) use loading::LoadedValues;
@@ -43,7 +42,6 @@ use ringfort_net::disk::DiskReader;
 use ringfort_resp::error::Error;
 use ringfort_server::{Scheduler, Server};
 pub use shared::{SharedTier, TierCounters, TierSettings};
-
 pub(crate) use waiting::ReadsFor;
 
 use crate::node::Node;

@@ -9,7 +9,6 @@ use ringfort_core::account::{Account, Reservation};
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::slot_of;
 use ringfort_resp::{Batch, Limits, Parser};
-
 use ringfort_server::{ConnectionId, Flow, Held, Scheduler, Wait};
 
 use super::budget::{LARGE_BYTES, ReadBudget};
@@ -23,7 +22,7 @@ const AHEAD_COMMANDS_MAX: usize = 64;
 const AHEAD_INPUT_BYTES_MAX: usize = 16 << 10;
 const AHEAD_VALUE_BYTES_MAX: usize = 256 << 10;
 
-/// What needs a connection's reads. This decides when they stop counting against the read budget.
+/// The user of a connection's reads. This decides when they stop counting against the read budget.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReadsFor {
     /// A key command, which has loaded its values by the time it becomes a task.
@@ -86,7 +85,10 @@ impl<N: Node> Worker<N> {
         // A command that has most of its values needs the few that were demoted while it waited. If
         // it queued for the budget again, the same could happen again.
         let is_completing = 2 * reads.unbegun_bytes() < reads.bytes();
-        let reservation = previous.filter(|_| is_completing).and_then(|held| held.reservation);
+        let reservation = match previous {
+            Some(held) if is_completing => held.reservation,
+            _ => None,
+        };
         let done = read(self.task_handle(), index, reads, purpose, reservation);
         self.server_mut().suspend(index, Wait::Disk, done)
     }
@@ -204,7 +206,10 @@ async fn read<N: Node>(
     let waiting = reservation.as_ref().map(|_| shared.read_budget().waiting.clone());
     let started =
         worker.borrow_mut().server_mut().connection(index).map(|it| it.started_commands());
-    let unit = started.filter(|_| purpose == ReadsFor::Unit).map(|started| started + 1);
+    let unit = match purpose {
+        ReadsFor::Unit => started.map(|started| started + 1),
+        ReadsFor::Command => None,
+    };
     HeldReads { _sets: [reads, ahead], reservation, waiting, unit }
 }
 

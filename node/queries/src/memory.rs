@@ -5,14 +5,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use ringfort_core::account::{Account, Reservation};
+use ringfort_core::command::growth::UNRESERVED_BYTES_MAX;
 use ringfort_resp::error::Error;
 use ringfort_server::lock;
 
 pub const NO_ROOM: Error =
     Error::new("OOM the query needs more memory than 'maxmemory' leaves for it");
-
-/// A query that takes no more than this does not fail because of the others.
-const SMALL_BYTES: isize = 1 << 20;
 
 /// The memory of one query, which is the sum of its [`Charge`]s.
 pub struct QueryMemory {
@@ -46,8 +44,9 @@ impl QueryMemory {
         let mut own = lock(&self.reservation);
         let reservation = own.as_mut().ok_or(NO_ROOM)?;
         let all_bytes = reservation.add(growth);
+        // A small query does not fail because of the others.
         if growth > 0
-            && reservation.bytes() > SMALL_BYTES
+            && reservation.bytes() > UNRESERVED_BYTES_MAX as isize
             && all_bytes > self.all_bytes_max.load(Relaxed)
         {
             *own = None;

@@ -1,4 +1,4 @@
-//! What a connection's next command owns while it waits, such as its cold reads or its permit.
+//! The resources that a connection's next command owns while it waits, such as its cold reads or its permit.
 
 use std::any::Any;
 use std::collections::HashMap;

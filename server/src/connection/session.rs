@@ -202,6 +202,14 @@ impl Session {
         transaction.map_or(&[][..], |it| &it.queued).iter().map(OwnedCommand::get)
     }
 
+    /// Returns `command` and, if that is EXEC, the queued commands.
+    pub fn with_queued<'a>(
+        &'a self,
+        command: &Command<'a>,
+    ) -> impl Iterator<Item = Command<'a>> + use<'a> {
+        std::iter::once(*command).chain(self.queued_for(command.spec))
+    }
+
     /// Returns whether `test` holds for `command` or, if that is EXEC, for any queued command.
     pub fn runs_any(&self, command: &Command, test: impl Fn(&Command) -> bool) -> bool {
         match command.spec.is_exec() {

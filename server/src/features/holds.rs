@@ -51,7 +51,7 @@ pub fn retry_waiters<R: Role>(role: &mut R) {
 /// Returns whether a hold delays this command. The primary and replicas are never delayed.
 pub fn delays<R: Role>(role: &R, command: &Command, connection: &Connection<R>) -> bool {
     let session = connection.session();
-    let mut commands = std::iter::once(*command).chain(session.queued_for(command.spec));
+    let mut commands = session.with_queued(command);
     let causes = role.server().holds().causes();
     !session.caller.is_primary
         && connection.kind().is_client()

@@ -103,8 +103,7 @@ pub fn delay(
         return None;
     }
     let wait_if_full = |index: &Arc<Index>| index.wait_if(Backlog::Full);
-    let mut commands = std::iter::once(*command).chain(session.queued_for(command.spec));
-    commands.find_map(|command| {
+    session.with_queued(command).find_map(|command| {
         // A script without declared keys may write any.
         if matches!(command.spec.handler, Handler::Script(_)) && command.keys().next().is_none() {
             return search.indexes.iter().find_map(wait_if_full);

@@ -122,17 +122,20 @@ async fn run(worker: WorkerHandle, claimed: Routes) {
 fn has_room(worker: &mut Worker, routes: &Routes) -> bool {
     let is_restored = routes.iter().any(|index| index.is_restoring());
     let room = worker.room_to_grow(is_restored);
-    for index in routes.iter().filter(|_| room != RoomToGrow::Later) {
-        let is_stopped = room == RoomToGrow::None;
-        let was_stopped = index.set_out_of_memory(is_stopped);
-        if is_stopped && !was_stopped {
-            ringfort_server::warning!(
-                "Building the index {:?} has stopped, because it does not fit 'maxmemory'. Its queries fail until there is room",
-                index.definition.name
-            );
-        }
+    if room != RoomToGrow::Later {
+        routes.iter().for_each(|index| note_stopped(index, room == RoomToGrow::None));
     }
     room == RoomToGrow::Free || routes.iter().all(|index| index.is_retired())
+}
+
+fn note_stopped(index: &Index, is_stopped: bool) {
+    let was_stopped = index.set_out_of_memory(is_stopped);
+    if is_stopped && !was_stopped {
+        ringfort_server::warning!(
+            "Building the index {:?} has stopped, because it does not fit 'maxmemory'. Its queries fail until there is room",
+            index.definition.name
+        );
+    }
 }
 
 /// Removes the indexes whose scans have ended, and returns the earliest position of the others.

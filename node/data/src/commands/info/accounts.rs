@@ -5,7 +5,7 @@ use ringfort_store::Database;
 use super::gather::Summary;
 use crate::worker::Worker;
 
-pub(super) struct Account {
+pub(super) struct Balance {
     pub name: &'static str,
     pub bytes: u64,
     /// Whether it counts against `maxmemory`.
@@ -13,7 +13,7 @@ pub(super) struct Account {
 }
 
 pub(super) struct Accounts {
-    pub all: Vec<Account>,
+    pub all: Vec<Balance>,
     pub counted_bytes: u64,
     pub allocated_bytes: u64,
     /// The higher of those two, because a copy that shares its memory counts in full.
@@ -52,11 +52,11 @@ impl Accounts {
             ("tier_buffers", tier_bytes + summary.tier_read_bytes as u64),
         ];
         let mut all = Vec::new();
-        all.extend(counted.map(|(name, bytes)| Account { name, bytes, is_counted: true }));
-        all.extend(uncounted.map(|(name, bytes)| Account { name, bytes, is_counted: false }));
+        all.extend(counted.map(|(name, bytes)| Balance { name, bytes, is_counted: true }));
+        all.extend(uncounted.map(|(name, bytes)| Balance { name, bytes, is_counted: false }));
         let explained_bytes = all.iter().map(|account| account.bytes).sum();
         let bytes = used_bytes.saturating_sub(explained_bytes);
-        all.push(Account { name: "other", bytes, is_counted: false });
+        all.push(Balance { name: "other", bytes, is_counted: false });
         Accounts { all, counted_bytes, allocated_bytes, used_bytes }
     }
 }

@@ -96,7 +96,7 @@ pub struct Summary {
     pub dataset_bytes: usize,
     pub clients: usize,
     pub clients_bytes: usize,
-    /// The part of that which counts against `maxmemory`.
+    /// The memory of the clients that count against `maxmemory`.
     pub client_charge: Charge,
     pub tier_read_bytes: usize,
     /// The bytes queued on cluster bus links. 0 without [`Summary::add_cluster_links`].

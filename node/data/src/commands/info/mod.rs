@@ -10,7 +10,7 @@ pub mod memory;
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
-use accounts::{Account, Accounts};
+use accounts::{Accounts, Balance};
 use gather::Summary;
 use memory::MemoryFigures;
 use ringfort_config::{Config, Percentiles};
@@ -309,7 +309,7 @@ impl Info<'_> {
             "lazyfreed_objects": 0,
             "mem_counted_for_evict": accounts.counted_bytes,
         );
-        for (at, Account { name, bytes, is_counted }) in accounts.all.iter().enumerate() {
+        for (at, Balance { name, bytes, is_counted }) in accounts.all.iter().enumerate() {
             let counted = u8::from(*is_counted);
             let _ = write!(text, "mem_account{at}:name={name},bytes={bytes},counted={counted}\r\n");
         }
