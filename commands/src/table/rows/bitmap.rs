@@ -1,7 +1,6 @@
 //! The bitmap commands, which operate on the bits of strings.
 
-use ringfort_store::PointRead;
-
+use super::common::*;
 use crate::handlers::{bitfield, bitop, bits};
 use crate::table::build::*;
 use crate::table::keys::flags_of_bitfield;
@@ -28,30 +27,21 @@ const OVERFLOW: Argument =
 const WRITE: Argument = block("write", &[OVERFLOW, one_of("write-operation", &[SET, INCRBY])]);
 
 pub const COMMANDS: &[Spec] = &[
-    Spec::new("setbit", 4)
-        .run(bits::setbit)
-        .flags("write denyoom")
-        .keys(&[KeySpec::at(1, "RW access update")])
-        .arguments(&[KEY, OFFSET, integer("value")])
-        .docs("2.2.0", "O(1)", "Sets or clears one bit of a string and returns its old value."),
-    Spec::new("getbit", 3)
-        .run(bits::getbit)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY, OFFSET])
-        .docs("2.2.0", "O(1)", "Reads one bit of a string."),
-    Spec::new("bitcount", -2)
-        .run(bits::bitcount)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    modify("setbit", 4, bits::setbit).arguments(&[KEY, OFFSET, integer("value")]).docs(
+        "2.2.0",
+        "O(1)",
+        "Sets or clears one bit of a string and returns its old value.",
+    ),
+    point_read_fast("getbit", 3, bits::getbit).arguments(&[KEY, OFFSET]).docs(
+        "2.2.0",
+        "O(1)",
+        "Reads one bit of a string.",
+    ),
+    read_key("bitcount", -2, bits::bitcount)
         .arguments(&[KEY, RANGE])
         .docs("2.6.0", "O(N)", "Counts the set bits in a string or a range of it.")
         .history(&[("7.0.0", "`BYTE` and `BIT`."), ("8.0.0", "`end` is optional.")]),
-    Spec::new("bitpos", -3)
-        .run(bits::bitpos)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    read_key("bitpos", -3, bits::bitpos)
         .arguments(&[KEY, integer("bit"), RANGE])
         .docs("2.8.7", "O(N)", "Finds the first set or clear bit in a string.")
         .history(&[("7.0.0", "`BYTE` and `BIT`.")]),
@@ -89,10 +79,7 @@ pub const COMMANDS: &[Spec] = &[
             "O(1) for each operation",
             "Reads and writes integers of any width at any bit offset of a string.",
         ),
-    Spec::new("bitfield_ro", -2)
-        .run(bitfield::bitfield_ro)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO access")])
+    read_key_fast("bitfield_ro", -2, bitfield::bitfield_ro)
         .arguments(&[KEY, GET.optional().multiple().multiple_token()])
         .docs(
             "6.0.0",

@@ -1,7 +1,9 @@
 //! The definitions that the rows of several command groups share.
 
+use ringfort_store::PointRead;
+
 use crate::table::build::*;
-use crate::table::spec::{Argument, SessionCommand, Spec};
+use crate::table::spec::{Argument, KeySpec, KeysHandler, SessionCommand, Spec};
 
 pub const NX: Argument = token("nx", "NX");
 pub const XX: Argument = token("xx", "XX");
@@ -46,4 +48,70 @@ pub const fn container(name: &'static str, since: &'static str, summary: &'stati
 pub const fn help(name: &'static str, since: &'static str) -> Spec {
     let spec = Spec::new(name, 2).session(SessionCommand::Help).flags("loading stale");
     spec.docs(since, "O(1)", "Lists the subcommands.")
+}
+
+/// Starts the row of a command that reads the value of one key.
+pub const fn read_key(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    const KEYS: &[KeySpec] = &[KeySpec::at(1, "RO access")];
+    Spec::new(name, arity).run(handler).flags("readonly").keys(KEYS)
+}
+
+/// Starts the row of a command that reads the value of one key, and is in `@fast`.
+pub const fn read_key_fast(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    read_key(name, arity, handler).flags("fast")
+}
+
+/// Starts the row of a command that is a point read of a value.
+pub const fn point_read(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    read_key(name, arity, handler).point_read(PointRead::Value)
+}
+
+/// Starts the row of a command that is a point read of a value, and is in `@fast`.
+pub const fn point_read_fast(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    point_read(name, arity, handler).flags("fast")
+}
+
+/// Starts the row of a command that is a point read that reveals no data, such as a length.
+pub const fn inspect_fast(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    point_read_fast(name, arity, handler).keys(const { &[KeySpec::at(1, "RO")] })
+}
+
+/// Starts the row of a command that only adds data to one key, and is in `@fast`.
+pub const fn insert_fast(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    const KEYS: &[KeySpec] = &[KeySpec::at(1, "RW insert")];
+    Spec::new(name, arity).run(handler).flags("write denyoom fast").keys(KEYS)
+}
+
+/// Starts the row of a command that may overwrite data of one key, and is in `@fast`.
+pub const fn update_fast(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    const KEYS: &[KeySpec] = &[KeySpec::at(1, "RW update")];
+    Spec::new(name, arity).run(handler).flags("write denyoom fast").keys(KEYS)
+}
+
+/// Starts the row of a command that reads and changes the value of one key.
+pub const fn modify(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    const KEYS: &[KeySpec] = &[KeySpec::at(1, "RW access update")];
+    Spec::new(name, arity).run(handler).flags("write denyoom").keys(KEYS)
+}
+
+/// Starts the row of a command that reads and changes the value of one key, and is in `@fast`.
+pub const fn modify_fast(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    modify(name, arity, handler).flags("fast")
+}
+
+/// Starts the row of a command that removes data from one key and replies with it.
+pub const fn take_fast(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    const KEYS: &[KeySpec] = &[KeySpec::at(1, "RW access delete")];
+    Spec::new(name, arity).run(handler).flags("write fast").keys(KEYS)
+}
+
+/// Starts the row of a command that removes data from one key.
+pub const fn remove(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    const KEYS: &[KeySpec] = &[KeySpec::at(1, "RW delete")];
+    Spec::new(name, arity).run(handler).flags("write").keys(KEYS)
+}
+
+/// Starts the row of a command that removes data from one key, and is in `@fast`.
+pub const fn remove_fast(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
+    remove(name, arity, handler).flags("fast")
 }

@@ -6,19 +6,21 @@ use ringfort_filters::cuckoo::commands as cuckoo;
 use ringfort_filters::tdigest::commands as tdigest;
 use ringfort_filters::topk::commands as topk;
 
+use super::common::*;
 use crate::table::build::*;
 use crate::table::spec::{Argument, KeySpec, Spec};
 
 const ITEM: Argument = string("item");
-const INSERT: &[KeySpec] = &[KeySpec::at(1, "RW insert")];
-const READ: &[KeySpec] = &[KeySpec::at(1, "RO access")];
-const UPDATE: &[KeySpec] = &[KeySpec::at(1, "RW access update")];
+const CUCKOO_INSERT: &[Argument] = &[
+    KEY,
+    integer("capacity").token("CAPACITY").optional(),
+    token("nocreate", "NOCREATE").optional(),
+    token("items", "ITEMS"),
+    ITEM.multiple(),
+];
 
 pub const BLOOM: &[Spec] = &[
-    Spec::new("bf.reserve", -4)
-        .run(bloom::reserve)
-        .flags("write denyoom fast")
-        .keys(INSERT)
+    insert_fast("bf.reserve", -4, bloom::reserve)
         .arguments(&[
             KEY,
             double("error_rate"),
@@ -27,30 +29,17 @@ pub const BLOOM: &[Spec] = &[
             token("nonscaling", "NONSCALING").optional(),
         ])
         .docs("1.0.0", "O(1)", "Creates an empty Bloom filter."),
-    Spec::new("bf.add", 3)
-        .run(bloom::add)
-        .flags("write denyoom")
-        .keys(UPDATE)
-        .arguments(&[KEY, ITEM])
-        .docs(
-            "1.0.0",
-            "O(K) for K hash functions in all layers",
-            "Adds an item to a Bloom filter, creating it if needed.",
-        ),
-    Spec::new("bf.madd", -3)
-        .run(bloom::madd)
-        .flags("write denyoom")
-        .keys(UPDATE)
-        .arguments(&[KEY, ITEM.multiple()])
-        .docs(
-            "1.0.0",
-            "O(K) for each item, with K hash functions in all layers",
-            "Adds items to a Bloom filter, creating it if needed.",
-        ),
-    Spec::new("bf.insert", -4)
-        .run(bloom::insert)
-        .flags("write denyoom")
-        .keys(UPDATE)
+    modify("bf.add", 3, bloom::add).arguments(&[KEY, ITEM]).docs(
+        "1.0.0",
+        "O(K) for K hash functions in all layers",
+        "Adds an item to a Bloom filter, creating it if needed.",
+    ),
+    modify("bf.madd", -3, bloom::madd).arguments(&[KEY, ITEM.multiple()]).docs(
+        "1.0.0",
+        "O(K) for each item, with K hash functions in all layers",
+        "Adds items to a Bloom filter, creating it if needed.",
+    ),
+    modify("bf.insert", -4, bloom::insert)
         .arguments(&[
             KEY,
             integer("capacity").token("CAPACITY").optional(),
@@ -66,36 +55,22 @@ pub const BLOOM: &[Spec] = &[
             "O(K) for each item, with K hash functions in all layers",
             "Adds items to a Bloom filter, with options for creating it.",
         ),
-    Spec::new("bf.exists", 3)
-        .run(bloom::exists)
-        .flags("readonly")
-        .keys(READ)
-        .arguments(&[KEY, ITEM])
-        .docs(
-            "1.0.0",
-            "O(K) for K hash functions in all layers",
-            "Returns whether a Bloom filter may contain an item.",
-        ),
-    Spec::new("bf.mexists", -3)
-        .run(bloom::mexists)
-        .flags("readonly")
-        .keys(READ)
-        .arguments(&[KEY, ITEM.multiple()])
-        .docs(
-            "1.0.0",
-            "O(K) for each item, with K hash functions in all layers",
-            "Returns for each item whether a Bloom filter may contain it.",
-        ),
-    Spec::new("bf.card", 2)
-        .run(bloom::card)
-        .flags("readonly fast")
-        .keys(READ)
-        .arguments(&[KEY])
-        .docs("2.4.4", "O(1)", "Returns the number of items added to a Bloom filter."),
-    Spec::new("bf.info", -2)
-        .run(bloom::info)
-        .flags("readonly fast")
-        .keys(READ)
+    read_key("bf.exists", 3, bloom::exists).arguments(&[KEY, ITEM]).docs(
+        "1.0.0",
+        "O(K) for K hash functions in all layers",
+        "Returns whether a Bloom filter may contain an item.",
+    ),
+    read_key("bf.mexists", -3, bloom::mexists).arguments(&[KEY, ITEM.multiple()]).docs(
+        "1.0.0",
+        "O(K) for each item, with K hash functions in all layers",
+        "Returns for each item whether a Bloom filter may contain it.",
+    ),
+    read_key_fast("bf.card", 2, bloom::card).arguments(&[KEY]).docs(
+        "2.4.4",
+        "O(1)",
+        "Returns the number of items added to a Bloom filter.",
+    ),
+    read_key_fast("bf.info", -2, bloom::info)
         .arguments(&[
             KEY,
             one_of(
@@ -111,30 +86,23 @@ pub const BLOOM: &[Spec] = &[
             .optional(),
         ])
         .docs("1.0.0", "O(1)", "Returns the parameters and the size of a Bloom filter."),
-    Spec::new("bf.debug", 2).run(bloom::debug).flags("readonly").keys(READ).arguments(&[KEY]).docs(
+    read_key("bf.debug", 2, bloom::debug).arguments(&[KEY]).docs(
         "1.0.0",
         "O(N) for N layers",
         "Describes each layer of a Bloom filter.",
     ),
-    Spec::new("bf.scandump", 3)
-        .run(bloom::scandump)
-        .flags("readonly")
-        .keys(READ)
-        .arguments(&[KEY, integer("iterator")])
-        .docs("1.0.0", "O(N) for N bytes", "Returns the next chunk of a Bloom filter."),
-    Spec::new("bf.loadchunk", 4)
-        .run(bloom::loadchunk)
-        .flags("write denyoom")
-        .keys(UPDATE)
+    read_key("bf.scandump", 3, bloom::scandump).arguments(&[KEY, integer("iterator")]).docs(
+        "1.0.0",
+        "O(N) for N bytes",
+        "Returns the next chunk of a Bloom filter.",
+    ),
+    modify("bf.loadchunk", 4, bloom::loadchunk)
         .arguments(&[KEY, integer("iterator"), string("data")])
         .docs("1.0.0", "O(N) for N bytes", "Restores a chunk from BF.SCANDUMP."),
 ];
 
 pub const CUCKOO: &[Spec] = &[
-    Spec::new("cf.reserve", -3)
-        .run(cuckoo::reserve)
-        .flags("write denyoom fast")
-        .keys(INSERT)
+    insert_fast("cf.reserve", -3, cuckoo::reserve)
         .arguments(&[
             KEY,
             integer("capacity"),
@@ -143,84 +111,41 @@ pub const CUCKOO: &[Spec] = &[
             integer("expansion").token("EXPANSION").optional(),
         ])
         .docs("1.0.0", "O(1)", "Creates an empty cuckoo filter."),
-    Spec::new("cf.add", 3)
-        .run(cuckoo::add)
-        .flags("write denyoom")
-        .keys(UPDATE)
-        .arguments(&[KEY, ITEM])
-        .docs(
-            "1.0.0",
-            "O(T + I) for T tables and I iterations",
-            "Adds an item to a cuckoo filter, creating it if needed.",
-        ),
-    Spec::new("cf.addnx", 3)
-        .run(cuckoo::addnx)
-        .flags("write denyoom")
-        .keys(UPDATE)
-        .arguments(&[KEY, ITEM])
-        .docs(
-            "1.0.0",
-            "O(T + I) for T tables and I iterations",
-            "Adds an item to a cuckoo filter unless it may be present.",
-        ),
-    Spec::new("cf.insert", -4)
-        .run(cuckoo::insert)
-        .flags("write denyoom")
-        .keys(UPDATE)
-        .arguments(&[
-            KEY,
-            integer("capacity").token("CAPACITY").optional(),
-            token("nocreate", "NOCREATE").optional(),
-            token("items", "ITEMS"),
-            ITEM.multiple(),
-        ])
-        .docs(
-            "1.0.0",
-            "O(T + I) for T tables and I iterations, for each item",
-            "Adds items to a cuckoo filter, with options for creating it.",
-        ),
-    Spec::new("cf.insertnx", -4)
-        .run(cuckoo::insertnx)
-        .flags("write denyoom")
-        .keys(UPDATE)
-        .arguments(&[
-            KEY,
-            integer("capacity").token("CAPACITY").optional(),
-            token("nocreate", "NOCREATE").optional(),
-            token("items", "ITEMS"),
-            ITEM.multiple(),
-        ])
-        .docs(
-            "1.0.0",
-            "O(T + I) for T tables and I iterations, for each item",
-            "Adds the items that a cuckoo filter does not contain, with options for creating it.",
-        ),
-    Spec::new("cf.exists", 3)
-        .run(cuckoo::exists)
-        .flags("readonly")
-        .keys(READ)
-        .arguments(&[KEY, ITEM])
-        .docs("1.0.0", "O(T) for T tables", "Returns whether a cuckoo filter may contain an item."),
-    Spec::new("cf.mexists", -3)
-        .run(cuckoo::mexists)
-        .flags("readonly")
-        .keys(READ)
-        .arguments(&[KEY, ITEM.multiple()])
-        .docs(
-            "1.0.0",
-            "O(T) for T tables, for each item",
-            "Returns for each item whether a cuckoo filter may contain it.",
-        ),
-    Spec::new("cf.count", 3)
-        .run(cuckoo::count)
-        .flags("readonly")
-        .keys(READ)
-        .arguments(&[KEY, ITEM])
-        .docs(
-            "1.0.0",
-            "O(T) for T tables",
-            "Estimates how often a cuckoo filter contains an item.",
-        ),
+    modify("cf.add", 3, cuckoo::add).arguments(&[KEY, ITEM]).docs(
+        "1.0.0",
+        "O(T + I) for T tables and I iterations",
+        "Adds an item to a cuckoo filter, creating it if needed.",
+    ),
+    modify("cf.addnx", 3, cuckoo::addnx).arguments(&[KEY, ITEM]).docs(
+        "1.0.0",
+        "O(T + I) for T tables and I iterations",
+        "Adds an item to a cuckoo filter unless it may be present.",
+    ),
+    modify("cf.insert", -4, cuckoo::insert).arguments(CUCKOO_INSERT).docs(
+        "1.0.0",
+        "O(T + I) for T tables and I iterations, for each item",
+        "Adds items to a cuckoo filter, with options for creating it.",
+    ),
+    modify("cf.insertnx", -4, cuckoo::insertnx).arguments(CUCKOO_INSERT).docs(
+        "1.0.0",
+        "O(T + I) for T tables and I iterations, for each item",
+        "Adds the items that a cuckoo filter does not contain, with options for creating it.",
+    ),
+    read_key("cf.exists", 3, cuckoo::exists).arguments(&[KEY, ITEM]).docs(
+        "1.0.0",
+        "O(T) for T tables",
+        "Returns whether a cuckoo filter may contain an item.",
+    ),
+    read_key("cf.mexists", -3, cuckoo::mexists).arguments(&[KEY, ITEM.multiple()]).docs(
+        "1.0.0",
+        "O(T) for T tables, for each item",
+        "Returns for each item whether a cuckoo filter may contain it.",
+    ),
+    read_key("cf.count", 3, cuckoo::count).arguments(&[KEY, ITEM]).docs(
+        "1.0.0",
+        "O(T) for T tables",
+        "Estimates how often a cuckoo filter contains an item.",
+    ),
     Spec::new("cf.del", 3)
         .run(cuckoo::del)
         .flags("write")
@@ -241,65 +166,45 @@ pub const CUCKOO: &[Spec] = &[
             "O(N) for N slots",
             "Moves the items of a cuckoo filter to its older tables, and frees empty ones.",
         ),
-    Spec::new("cf.info", 2)
-        .run(cuckoo::info)
-        .flags("readonly fast")
-        .keys(READ)
-        .arguments(&[KEY])
-        .docs("1.0.0", "O(1)", "Returns the parameters and the size of a cuckoo filter."),
-    Spec::new("cf.debug", 2)
-        .run(cuckoo::debug)
-        .flags("readonly")
-        .keys(READ)
-        .arguments(&[KEY])
-        .docs("1.0.0", "O(1)", "Describes a cuckoo filter in one line."),
-    Spec::new("cf.scandump", 3)
-        .run(cuckoo::scandump)
-        .flags("readonly")
-        .keys(READ)
-        .arguments(&[KEY, integer("iterator")])
-        .docs("1.0.0", "O(N) for N bytes", "Returns the next chunk of a cuckoo filter."),
-    Spec::new("cf.loadchunk", 4)
-        .run(cuckoo::loadchunk)
-        .flags("write denyoom")
-        .keys(UPDATE)
+    read_key_fast("cf.info", 2, cuckoo::info).arguments(&[KEY]).docs(
+        "1.0.0",
+        "O(1)",
+        "Returns the parameters and the size of a cuckoo filter.",
+    ),
+    read_key("cf.debug", 2, cuckoo::debug).arguments(&[KEY]).docs(
+        "1.0.0",
+        "O(1)",
+        "Describes a cuckoo filter in one line.",
+    ),
+    read_key("cf.scandump", 3, cuckoo::scandump).arguments(&[KEY, integer("iterator")]).docs(
+        "1.0.0",
+        "O(N) for N bytes",
+        "Returns the next chunk of a cuckoo filter.",
+    ),
+    modify("cf.loadchunk", 4, cuckoo::loadchunk)
         .arguments(&[KEY, integer("iterator"), string("data")])
         .docs("1.0.0", "O(N) for N bytes", "Restores a chunk from CF.SCANDUMP."),
 ];
 
 pub const CMS: &[Spec] = &[
-    Spec::new("cms.initbydim", 4)
-        .run(cms::initbydim)
-        .flags("write denyoom fast")
-        .keys(INSERT)
+    insert_fast("cms.initbydim", 4, cms::initbydim)
         .arguments(&[KEY, integer("width"), integer("depth")])
         .docs("2.0.0", "O(1)", "Creates a count-min sketch with the given dimensions."),
-    Spec::new("cms.initbyprob", 4)
-        .run(cms::initbyprob)
-        .flags("write denyoom fast")
-        .keys(INSERT)
+    insert_fast("cms.initbyprob", 4, cms::initbyprob)
         .arguments(&[KEY, double("error"), double("probability")])
         .docs("2.0.0", "O(1)", "Creates a count-min sketch with the given error bounds."),
-    Spec::new("cms.incrby", -4)
-        .run(cms::incrby)
-        .flags("write denyoom")
-        .keys(UPDATE)
+    modify("cms.incrby", -4, cms::incrby)
         .arguments(&[KEY, block("items", &[ITEM, integer("increment")]).multiple()])
         .docs(
             "2.0.0",
             "O(D) for each item, with depth D",
             "Increases the counts of items in a count-min sketch.",
         ),
-    Spec::new("cms.query", -3)
-        .run(cms::query)
-        .flags("readonly")
-        .keys(READ)
-        .arguments(&[KEY, ITEM.multiple()])
-        .docs(
-            "2.0.0",
-            "O(D) for each item, with depth D",
-            "Estimates the counts of items in a count-min sketch.",
-        ),
+    read_key("cms.query", -3, cms::query).arguments(&[KEY, ITEM.multiple()]).docs(
+        "2.0.0",
+        "O(D) for each item, with depth D",
+        "Estimates the counts of items in a count-min sketch.",
+    ),
     Spec::new("cms.merge", -4)
         .run(cms::merge)
         .flags("write denyoom")
@@ -315,84 +220,55 @@ pub const CMS: &[Spec] = &[
             "O(N) for N counters in all sources",
             "Replaces a count-min sketch with the weighted sum of others.",
         ),
-    Spec::new("cms.info", 2)
-        .run(cms::info)
-        .flags("readonly fast")
-        .keys(READ)
-        .arguments(&[KEY])
-        .docs("2.0.0", "O(1)", "Returns the dimensions and the total count of a count-min sketch."),
+    read_key_fast("cms.info", 2, cms::info).arguments(&[KEY]).docs(
+        "2.0.0",
+        "O(1)",
+        "Returns the dimensions and the total count of a count-min sketch.",
+    ),
 ];
 
 pub const TOPK: &[Spec] = &[
-    Spec::new("topk.reserve", -3)
-        .run(topk::reserve)
-        .flags("write denyoom fast")
-        .keys(INSERT)
+    insert_fast("topk.reserve", -3, topk::reserve)
         .arguments(&[
             KEY,
             integer("topk"),
             block("parameters", &[integer("width"), integer("depth"), double("decay")]).optional(),
         ])
         .docs("2.0.0", "O(K)", "Creates an empty Top-K."),
-    Spec::new("topk.add", -3)
-        .run(topk::add)
-        .flags("write denyoom")
-        .keys(UPDATE)
-        .arguments(&[KEY, ITEM.multiple()])
-        .docs(
-            "2.0.0",
-            "O(K + D) for each item, with depth D",
-            "Counts items in a Top-K, and returns those that they expel.",
-        ),
-    Spec::new("topk.incrby", -4)
-        .run(topk::incrby)
-        .flags("write denyoom")
-        .keys(UPDATE)
+    modify("topk.add", -3, topk::add).arguments(&[KEY, ITEM.multiple()]).docs(
+        "2.0.0",
+        "O(K + D) for each item, with depth D",
+        "Counts items in a Top-K, and returns those that they expel.",
+    ),
+    modify("topk.incrby", -4, topk::incrby)
         .arguments(&[KEY, block("items", &[ITEM, integer("increment")]).multiple()])
         .docs(
             "2.0.0",
             "O(K + D * I) for each item, with depth D and increment I",
             "Increases the counts of items in a Top-K, and returns those that they expel.",
         ),
-    Spec::new("topk.query", -3)
-        .run(topk::query)
-        .flags("readonly")
-        .keys(READ)
-        .arguments(&[KEY, ITEM.multiple()])
-        .docs(
-            "2.0.0",
-            "O(K) for each item",
-            "Returns for each item whether it is among the top K.",
-        ),
-    Spec::new("topk.count", -3)
-        .run(topk::count)
-        .flags("readonly")
-        .keys(READ)
-        .arguments(&[KEY, ITEM.multiple()])
-        .docs(
-            "2.0.0",
-            "O(K + D) for each item, with depth D",
-            "Estimates the counts of items in a Top-K.",
-        ),
-    Spec::new("topk.list", -2)
-        .run(topk::list)
-        .flags("readonly")
-        .keys(READ)
+    read_key("topk.query", -3, topk::query).arguments(&[KEY, ITEM.multiple()]).docs(
+        "2.0.0",
+        "O(K) for each item",
+        "Returns for each item whether it is among the top K.",
+    ),
+    read_key("topk.count", -3, topk::count).arguments(&[KEY, ITEM.multiple()]).docs(
+        "2.0.0",
+        "O(K + D) for each item, with depth D",
+        "Estimates the counts of items in a Top-K.",
+    ),
+    read_key("topk.list", -2, topk::list)
         .arguments(&[KEY, token("withcount", "WITHCOUNT").optional()])
         .docs("2.0.0", "O(K log K)", "Returns the top K items, most frequent first."),
-    Spec::new("topk.info", 2)
-        .run(topk::info)
-        .flags("readonly fast")
-        .keys(READ)
-        .arguments(&[KEY])
-        .docs("2.0.0", "O(1)", "Returns the parameters of a Top-K."),
+    read_key_fast("topk.info", 2, topk::info).arguments(&[KEY]).docs(
+        "2.0.0",
+        "O(1)",
+        "Returns the parameters of a Top-K.",
+    ),
 ];
 
 pub const TDIGEST: &[Spec] = &[
-    Spec::new("tdigest.create", -2)
-        .run(tdigest::create)
-        .flags("write denyoom fast")
-        .keys(INSERT)
+    insert_fast("tdigest.create", -2, tdigest::create)
         .arguments(&[KEY, integer("compression").token("COMPRESSION").optional()])
         .docs("2.4.0", "O(1)", "Creates an empty t-digest."),
     Spec::new("tdigest.reset", 2)
@@ -404,7 +280,7 @@ pub const TDIGEST: &[Spec] = &[
     Spec::new("tdigest.add", -3)
         .run(tdigest::add)
         .flags("write denyoom")
-        .keys(INSERT)
+        .keys(&[KeySpec::at(1, "RW insert")])
         .arguments(&[KEY, double("value").multiple()])
         .docs(
             "2.4.0",
@@ -427,92 +303,68 @@ pub const TDIGEST: &[Spec] = &[
             "O(C) for each source, with C centroids",
             "Merges t-digests into a destination key.",
         ),
-    Spec::new("tdigest.min", 2)
-        .run(tdigest::min)
-        .flags("readonly fast")
-        .keys(READ)
-        .arguments(&[KEY])
-        .docs("2.4.0", "O(1)", "Returns the smallest observation of a t-digest."),
-    Spec::new("tdigest.max", 2)
-        .run(tdigest::max)
-        .flags("readonly fast")
-        .keys(READ)
-        .arguments(&[KEY])
-        .docs("2.4.0", "O(1)", "Returns the largest observation of a t-digest."),
-    Spec::new("tdigest.quantile", -3)
-        .run(tdigest::quantile)
-        .flags("readonly fast")
-        .keys(READ)
+    read_key_fast("tdigest.min", 2, tdigest::min).arguments(&[KEY]).docs(
+        "2.4.0",
+        "O(1)",
+        "Returns the smallest observation of a t-digest.",
+    ),
+    read_key_fast("tdigest.max", 2, tdigest::max).arguments(&[KEY]).docs(
+        "2.4.0",
+        "O(1)",
+        "Returns the largest observation of a t-digest.",
+    ),
+    read_key_fast("tdigest.quantile", -3, tdigest::quantile)
         .arguments(&[KEY, double("quantile").multiple()])
         .docs(
             "2.4.0",
             "O(C) for each argument, with C centroids",
             "Estimates the values at quantiles of a t-digest.",
         ),
-    Spec::new("tdigest.cdf", -3)
-        .run(tdigest::cdf)
-        .flags("readonly fast")
-        .keys(READ)
+    read_key_fast("tdigest.cdf", -3, tdigest::cdf)
         .arguments(&[KEY, double("value").multiple()])
         .docs(
             "2.4.0",
             "O(C) for each argument, with C centroids",
             "Estimates the fraction of a t-digest's observations below each value.",
         ),
-    Spec::new("tdigest.rank", -3)
-        .run(tdigest::rank)
-        .flags("readonly fast")
-        .keys(READ)
+    read_key_fast("tdigest.rank", -3, tdigest::rank)
         .arguments(&[KEY, double("value").multiple()])
         .docs(
             "2.4.0",
             "O(C) for each argument, with C centroids",
             "Estimates the number of a t-digest's observations below each value.",
         ),
-    Spec::new("tdigest.revrank", -3)
-        .run(tdigest::revrank)
-        .flags("readonly fast")
-        .keys(READ)
+    read_key_fast("tdigest.revrank", -3, tdigest::revrank)
         .arguments(&[KEY, double("value").multiple()])
         .docs(
             "2.4.0",
             "O(C) for each argument, with C centroids",
             "Estimates the number of a t-digest's observations above each value.",
         ),
-    Spec::new("tdigest.byrank", -3)
-        .run(tdigest::byrank)
-        .flags("readonly fast")
-        .keys(READ)
+    read_key_fast("tdigest.byrank", -3, tdigest::byrank)
         .arguments(&[KEY, integer("rank").multiple()])
         .docs(
             "2.4.0",
             "O(C) for each argument, with C centroids",
             "Estimates the values at ranks of a t-digest, counted from the smallest.",
         ),
-    Spec::new("tdigest.byrevrank", -3)
-        .run(tdigest::byrevrank)
-        .flags("readonly fast")
-        .keys(READ)
+    read_key_fast("tdigest.byrevrank", -3, tdigest::byrevrank)
         .arguments(&[KEY, integer("reverse_rank").multiple()])
         .docs(
             "2.4.0",
             "O(C) for each argument, with C centroids",
             "Estimates the values at ranks of a t-digest, counted from the largest.",
         ),
-    Spec::new("tdigest.trimmed_mean", 4)
-        .run(tdigest::trimmed_mean)
-        .flags("readonly")
-        .keys(READ)
+    read_key("tdigest.trimmed_mean", 4, tdigest::trimmed_mean)
         .arguments(&[KEY, double("low_cut_quantile"), double("high_cut_quantile")])
         .docs(
             "2.4.0",
             "O(C) for C centroids",
             "Estimates the mean of a t-digest's observations between two quantiles.",
         ),
-    Spec::new("tdigest.info", 2)
-        .run(tdigest::info)
-        .flags("readonly fast")
-        .keys(READ)
-        .arguments(&[KEY])
-        .docs("2.4.0", "O(1)", "Returns the parameters and the size of a t-digest."),
+    read_key_fast("tdigest.info", 2, tdigest::info).arguments(&[KEY]).docs(
+        "2.4.0",
+        "O(1)",
+        "Returns the parameters and the size of a t-digest.",
+    ),
 ];

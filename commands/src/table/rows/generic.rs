@@ -212,11 +212,8 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RO access"), SORT_PATTERN_KEYS])
         .arguments(&[KEY, SORT_BY, SORT_LIMIT, SORT_GET, ORDER, SORT_ALPHA])
         .docs("7.0.0", SORT_COST, "Sorts a list, set or sorted set, and returns the result."),
-    Spec::new("dump", 2)
-        .run(dump::dump)
-        .flags("readonly")
+    read_key("dump", 2, dump::dump)
         .acl("keyspace")
-        .keys(&[KeySpec::at(1, "RO access")])
         .arguments(&[KEY])
         .docs("2.6.0", O_BYTES, "Serializes a key's value for RESTORE.")
         .tips(&["nondeterministic_output"]),

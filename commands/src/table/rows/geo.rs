@@ -3,7 +3,7 @@
 use super::common::*;
 use crate::handlers::geo::{radius, read, search, write};
 use crate::table::build::*;
-use crate::table::spec::{Argument, BeginSearch, FindKeys, KeySpec, KeysHandler, Spec};
+use crate::table::spec::{Argument, BeginSearch, FindKeys, KeySpec, Spec};
 
 const LONGITUDE: Argument = double("longitude");
 const LATITUDE: Argument = double("latitude");
@@ -51,14 +51,6 @@ const SHAPE: Argument = one_of(
 );
 
 const O_SEARCH: &str = "O(N+log(M)) for N nearby members in an index of M";
-
-/// Starts the row of a command that reads one index.
-const fn query(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
-    Spec::new(name, arity)
-        .run(handler)
-        .flags("readonly")
-        .keys(const { &[KeySpec::at(1, "RO access")] })
-}
 
 pub const COMMANDS: &[Spec] = &[
     Spec::new("geoadd", -5)
@@ -128,7 +120,7 @@ pub const COMMANDS: &[Spec] = &[
             "6.2.0",
             "`GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",
         ),
-    query("georadius_ro", -6, radius::georadius_ro)
+    read_key("georadius_ro", -6, radius::georadius_ro)
         .arguments(&[
             KEY,
             LONGITUDE,
@@ -144,24 +136,24 @@ pub const COMMANDS: &[Spec] = &[
         .docs("3.2.10", O_SEARCH, "Finds the members within a radius of a point.")
         .history(&[("6.2.0", "`ANY` with `COUNT`.")])
         .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument"),
-    query("georadiusbymember_ro", -5, radius::georadiusbymember_ro)
+    read_key("georadiusbymember_ro", -5, radius::georadiusbymember_ro)
         .arguments(&[KEY, MEMBER, RADIUS, UNIT, WITHCOORD, WITHDIST, WITHHASH, COUNT_ANY, ORDER])
         .docs("3.2.10", O_SEARCH, "Finds the members within a radius of a member.")
         .deprecated("6.2.0", "`GEOSEARCH` with the `BYRADIUS` and `FROMMEMBER` arguments"),
-    query("geohash", -2, read::geohash).arguments(&[KEY, MEMBER.multiple()]).docs(
+    read_key("geohash", -2, read::geohash).arguments(&[KEY, MEMBER.multiple()]).docs(
         "3.2.0",
         "O(N) for N members",
         "Returns the Geohash strings of members.",
     ),
-    query("geopos", -2, read::geopos).arguments(&[KEY, MEMBER.multiple()]).docs(
+    read_key("geopos", -2, read::geopos).arguments(&[KEY, MEMBER.multiple()]).docs(
         "3.2.0",
         "O(N) for N members",
         "Returns the longitude and latitude of members.",
     ),
-    query("geodist", -4, read::geodist)
+    read_key("geodist", -4, read::geodist)
         .arguments(&[KEY, string("member1"), string("member2"), UNIT.optional()])
         .docs("3.2.0", "O(1)", "Returns the distance between two members."),
-    query("geosearch", -7, search::geosearch)
+    read_key("geosearch", -7, search::geosearch)
         .arguments(&[KEY, CENTER, SHAPE, ORDER, COUNT_ANY, WITHCOORD, WITHDIST, WITHHASH])
         .docs("6.2.0", O_SEARCH, "Finds the members inside a circle, box or polygon.")
         .history(&[("7.0.0", "Units are case-insensitive.")]),

@@ -1,7 +1,5 @@
 //! The hash commands. The field expiry commands follow Valkey 9, which has all of them.
 
-use ringfort_store::PointRead;
-
 use super::common::*;
 use crate::handlers::hashes::{counters, expiry, get_and_set, random, read, scan, write};
 use crate::table::build::*;
@@ -16,22 +14,7 @@ const O_HASH: &str = "O(N), where N is the size of the hash";
 
 /// Starts the row of a command that reads a whole hash.
 const fn read_all(name: &'static str, handler: KeysHandler) -> Spec {
-    Spec::new(name, 2)
-        .run(handler)
-        .point_read(PointRead::Value)
-        .flags("readonly")
-        .keys(const { &[KeySpec::at(1, "RO access")] })
-        .arguments(&[KEY])
-        .tips(&["nondeterministic_output_order"])
-}
-
-/// Starts the row of a command that reveals no field's value.
-const fn inspect(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
-    Spec::new(name, arity)
-        .run(handler)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(const { &[KeySpec::at(1, "RO")] })
+    point_read(name, 2, handler).arguments(&[KEY]).tips(&["nondeterministic_output_order"])
 }
 
 /// Starts the row of a command that changes when fields expire.
@@ -44,48 +27,33 @@ const fn set_expiry(name: &'static str, arity: i16, handler: KeysHandler) -> Spe
 
 /// Starts the row of HTTL or one of its variants.
 const fn read_expiry(name: &'static str, handler: KeysHandler) -> Spec {
-    Spec::new(name, -5)
-        .run(handler)
-        .flags("readonly fast")
-        .keys(const { &[KeySpec::at(1, "RO access")] })
-        .arguments(&[KEY, FIELDS])
+    read_key_fast(name, -5, handler).arguments(&[KEY, FIELDS])
 }
 
 pub const COMMANDS: &[Spec] = &[
-    Spec::new("hset", -4)
-        .run(write::hset)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW update")])
+    update_fast("hset", -4, write::hset)
         .arguments(&[KEY, PAIRS])
         .docs("2.0.0", O_FIELDS, "Sets fields of a hash, creating the hash if needed.")
         .history(&[("4.0.0", "Accepts multiple fields.")]),
-    Spec::new("hsetnx", 4)
-        .run(write::hsetnx)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW insert")])
-        .arguments(&[KEY, FIELD, string("value")])
-        .docs("2.0.0", "O(1)", "Sets a field of a hash unless it exists."),
-    Spec::new("hmset", -4)
-        .run(write::hmset)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW update")])
+    insert_fast("hsetnx", 4, write::hsetnx).arguments(&[KEY, FIELD, string("value")]).docs(
+        "2.0.0",
+        "O(1)",
+        "Sets a field of a hash unless it exists.",
+    ),
+    update_fast("hmset", -4, write::hmset)
         .arguments(&[KEY, PAIRS])
         .docs("2.0.0", O_FIELDS, "Sets several fields of a hash to values.")
         .deprecated("4.0.0", "`HSET` with multiple field-value pairs"),
-    Spec::new("hget", 3)
-        .run(read::hget)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY, FIELD])
-        .docs("2.0.0", "O(1)", "Reads a field of a hash."),
-    Spec::new("hmget", -3)
-        .run(read::hmget)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO access")])
-        .arguments(&[KEY, FIELD.multiple()])
-        .docs("2.0.0", O_FIELDS, "Reads several fields of a hash."),
+    point_read_fast("hget", 3, read::hget).arguments(&[KEY, FIELD]).docs(
+        "2.0.0",
+        "O(1)",
+        "Reads a field of a hash.",
+    ),
+    point_read_fast("hmget", -3, read::hmget).arguments(&[KEY, FIELD.multiple()]).docs(
+        "2.0.0",
+        O_FIELDS,
+        "Reads several fields of a hash.",
+    ),
     read_all("hgetall", read::hgetall).docs(
         "2.0.0",
         O_HASH,
@@ -93,25 +61,22 @@ pub const COMMANDS: &[Spec] = &[
     ),
     read_all("hkeys", read::hkeys).docs("2.0.0", O_HASH, "Lists the fields of a hash."),
     read_all("hvals", read::hvals).docs("2.0.0", O_HASH, "Lists the values of a hash."),
-    inspect("hlen", 2, read::hlen).arguments(&[KEY]).docs(
+    inspect_fast("hlen", 2, read::hlen).arguments(&[KEY]).docs(
         "2.0.0",
         "O(1)",
         "Counts the fields of a hash.",
     ),
-    inspect("hstrlen", 3, read::hstrlen).arguments(&[KEY, FIELD]).docs(
+    inspect_fast("hstrlen", 3, read::hstrlen).arguments(&[KEY, FIELD]).docs(
         "3.2.0",
         "O(1)",
         "Returns the length of a field's value in bytes.",
     ),
-    inspect("hexists", 3, read::hexists).arguments(&[KEY, FIELD]).docs(
+    inspect_fast("hexists", 3, read::hexists).arguments(&[KEY, FIELD]).docs(
         "2.0.0",
         "O(1)",
         "Checks whether a hash has a field.",
     ),
-    Spec::new("hdel", -3)
-        .run(write::hdel)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW delete")])
+    remove_fast("hdel", -3, write::hdel)
         .arguments(&[KEY, FIELD.multiple()])
         .docs(
             "2.0.0",
@@ -119,26 +84,17 @@ pub const COMMANDS: &[Spec] = &[
             "Removes fields from a hash, and deletes the hash if it becomes empty.",
         )
         .history(&[("2.4.0", "Accepts multiple fields.")]),
-    Spec::new("hincrby", 4)
-        .run(counters::hincrby)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW access update")])
+    modify_fast("hincrby", 4, counters::hincrby)
         .arguments(&[KEY, FIELD, integer("increment")])
         .docs("2.0.0", "O(1)", "Adds an integer to a field. A missing field counts as 0."),
-    Spec::new("hincrbyfloat", 4)
-        .run(counters::hincrbyfloat)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW access update")])
+    modify_fast("hincrbyfloat", 4, counters::hincrbyfloat)
         .arguments(&[KEY, FIELD, double("increment")])
         .docs(
             "2.6.0",
             "O(1)",
             "Adds a floating-point number to a field. A missing field counts as 0.",
         ),
-    Spec::new("hrandfield", -2)
-        .run(random::hrandfield)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    read_key("hrandfield", -2, random::hrandfield)
         .arguments(&[
             KEY,
             block("options", &[integer("count"), token("withvalues", "WITHVALUES").optional()])
@@ -150,10 +106,7 @@ pub const COMMANDS: &[Spec] = &[
             "Returns random fields of a hash.",
         )
         .tips(&["nondeterministic_output"]),
-    Spec::new("hscan", -3)
-        .run(scan::hscan)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    read_key("hscan", -3, scan::hscan)
         .arguments(&[
             KEY,
             integer("cursor"),
@@ -210,10 +163,7 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RW access update")])
         .arguments(&[KEY, EXPIRY_OR_PERSIST, FIELDS])
         .docs("9.0.0", O_FIELDS, "Reads hash fields and optionally sets or removes their expiry."),
-    Spec::new("hsetex", -6)
-        .run(get_and_set::hsetex)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW insert")])
+    insert_fast("hsetex", -6, get_and_set::hsetex)
         .arguments(&[
             KEY,
             one_of("key-condition", &[NX, XX]).optional(),
@@ -226,10 +176,9 @@ pub const COMMANDS: &[Spec] = &[
             .token("FIELDS"),
         ])
         .docs("9.0.0", O_FIELDS, "Sets hash fields and optionally their expiry."),
-    Spec::new("hgetdel", -5)
-        .run(get_and_set::hgetdel)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW access delete")])
-        .arguments(&[KEY, FIELDS])
-        .docs("9.1.0", O_FIELDS, "Reads fields of a hash and removes them."),
+    take_fast("hgetdel", -5, get_and_set::hgetdel).arguments(&[KEY, FIELDS]).docs(
+        "9.1.0",
+        O_FIELDS,
+        "Reads fields of a hash and removes them.",
+    ),
 ];

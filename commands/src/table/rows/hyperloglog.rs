@@ -1,14 +1,12 @@
 //! The HyperLogLog commands.
 
+use super::common::*;
 use crate::handlers::hyperloglogs;
 use crate::table::build::*;
 use crate::table::spec::{KeySpec, Spec};
 
 pub const COMMANDS: &[Spec] = &[
-    Spec::new("pfadd", -2)
-        .run(hyperloglogs::pfadd)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW insert")])
+    insert_fast("pfadd", -2, hyperloglogs::pfadd)
         .arguments(&[KEY, string("element").optional().multiple()])
         .docs("2.8.9", "O(1) for each element", "Adds elements to a HyperLogLog, creating it if needed."),
     Spec::new("pfcount", -2)

@@ -2,6 +2,7 @@
 
 use ringfort_json::commands::{arrays, get, inspect, scalars, set};
 
+use super::common::read_key;
 use crate::table::build::*;
 use crate::table::spec::{Argument, KeySpec, KeysHandler, SessionCommand, Spec, Split};
 
@@ -12,8 +13,7 @@ const PER_MATCH: &str = "O(N) for N values that the path visits";
 const PER_BYTE: &str = "O(N + M) for N values that the path visits and values of M bytes";
 
 const fn read(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
-    const KEYS: &[KeySpec] = &[KeySpec::at(1, "RO access")];
-    Spec::new(name, arity).run(handler).flags("readonly").keys(KEYS).arguments(KEY_AND_PATH)
+    read_key(name, arity, handler).arguments(KEY_AND_PATH)
 }
 
 const fn write(name: &'static str, arity: i16, handler: KeysHandler, flags: &str) -> Spec {

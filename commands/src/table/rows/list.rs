@@ -1,7 +1,5 @@
 //! The list commands.
 
-use ringfort_store::PointRead;
-
 use super::common::*;
 use crate::handlers::lists;
 use crate::table::build::*;
@@ -36,11 +34,7 @@ const O_NODE: &str = "O(N), where N is the number of elements in one list node";
 
 /// Starts the row of LPUSH or one of its variants.
 const fn push(name: &'static str, handler: KeysHandler) -> Spec {
-    Spec::new(name, -3)
-        .run(handler)
-        .flags("write denyoom fast")
-        .keys(const { &[KeySpec::at(1, "RW insert")] })
-        .arguments(const { &[KEY, string("element").multiple()] })
+    insert_fast(name, -3, handler).arguments(const { &[KEY, string("element").multiple()] })
 }
 
 /// Starts the row of a command that moves elements between lists without blocking.
@@ -86,10 +80,7 @@ pub const COMMANDS: &[Spec] = &[
             "Pushes elements onto the tail of an existing list.",
         )
         .history(&[("4.0.0", "Accepts multiple elements.")]),
-    Spec::new("lpop", -2)
-        .run(lists::lpop)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, POPPED)])
+    take_fast("lpop", -2, lists::lpop)
         .arguments(&[KEY, integer("count").since("6.2.0").optional()])
         .docs(
             "1.0.0",
@@ -97,10 +88,7 @@ pub const COMMANDS: &[Spec] = &[
             "Pops elements from the head of a list.",
         )
         .history(&[("6.2.0", "`count`.")]),
-    Spec::new("rpop", -2)
-        .run(lists::rpop)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, POPPED)])
+    take_fast("rpop", -2, lists::rpop)
         .arguments(&[KEY, integer("count").since("6.2.0").optional()])
         .docs(
             "1.0.0",
@@ -108,29 +96,17 @@ pub const COMMANDS: &[Spec] = &[
             "Pops elements from the tail of a list.",
         )
         .history(&[("6.2.0", "`count`.")]),
-    Spec::new("llen", 2)
-        .run(lists::llen)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO")])
+    inspect_fast("llen", 2, lists::llen)
         .arguments(&[KEY])
         .docs("1.0.0", "O(1)", "Counts the elements of a list."),
-    Spec::new("lindex", 3)
-        .run(lists::lindex)
-        .point_read(PointRead::Value)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    point_read("lindex", 3, lists::lindex)
         .arguments(&[KEY, integer("index")])
         .docs(
             "1.0.0",
             O_NODE,
             "Reads an element of a list by its index.",
         ),
-    Spec::new("lrange", 4)
-        .run(lists::lrange)
-        .point_read(PointRead::Value)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    point_read("lrange", 4, lists::lrange)
         .arguments(&[KEY, integer("start"), integer("stop")])
         .docs(
             "1.0.0",
@@ -162,30 +138,21 @@ pub const COMMANDS: &[Spec] = &[
             "O(N), where N is the number of elements before the pivot",
             "Inserts an element before or after a pivot element in a list.",
         ),
-    Spec::new("ltrim", 4)
-        .run(lists::ltrim)
-        .flags("write")
-        .keys(&[KeySpec::at(1, "RW delete")])
+    remove("ltrim", 4, lists::ltrim)
         .arguments(&[KEY, integer("start"), integer("stop")])
         .docs(
             "1.0.0",
             "O(N), where N is the number of nodes removed",
             "Trims a list to a range of indices.",
         ),
-    Spec::new("lrem", 4)
-        .run(lists::lrem)
-        .flags("write")
-        .keys(&[KeySpec::at(1, "RW delete")])
+    remove("lrem", 4, lists::lrem)
         .arguments(&[KEY, integer("count"), string("element")])
         .docs(
             "1.0.0",
             "O(N), where N is the length of the list",
             "Removes occurrences of an element from a list.",
         ),
-    Spec::new("lpos", -3)
-        .run(lists::lpos)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    read_key("lpos", -3, lists::lpos)
         .arguments(&[
             KEY,
             string("element"),

@@ -2,6 +2,7 @@
 
 use ringfort_suggestions::commands as suggestions;
 
+use super::common::*;
 use crate::handlers::keys;
 use crate::table::build::*;
 use crate::table::spec::{Argument, KeySpec, NodeCommand, SearchCommand, Spec};
@@ -15,8 +16,6 @@ const OPTIONS: Argument = string("option").optional().multiple();
 const FIELDS: Argument = string("field").token("SCHEMA").multiple();
 
 const ARGUMENTS: &[Argument] = &[string("argument").multiple()];
-
-const READ: &[KeySpec] = &[KeySpec::at(1, "RO access")];
 
 const O_MATCHES: &str = "O(N) for N matching documents";
 
@@ -201,10 +200,7 @@ pub const COMMANDS: &[Spec] = &[
             string("payload").token("PAYLOAD").optional(),
         ])
         .docs("1.0.0", "O(log N) for N suggestions", "Adds a suggestion to a dictionary."),
-    Spec::new("ft.sugget", -3)
-        .run(suggestions::get)
-        .flags("readonly")
-        .keys(READ)
+    read_key("ft.sugget", -3, suggestions::get)
         .arguments(&[
             KEY,
             string("prefix"),
@@ -218,18 +214,16 @@ pub const COMMANDS: &[Spec] = &[
             "O(N) for N suggestions with the prefix, or all with FUZZY",
             "Returns the best completions of a prefix.",
         ),
-    Spec::new("ft.sugdel", 3)
-        .run(suggestions::del)
-        .flags("write")
-        .keys(&[KeySpec::at(1, "RW delete")])
-        .arguments(&[KEY, string("string")])
-        .docs("1.0.0", "O(log N) for N suggestions", "Removes a suggestion from a dictionary."),
-    Spec::new("ft.suglen", 2)
-        .run(suggestions::len)
-        .flags("readonly")
-        .keys(READ)
-        .arguments(&[KEY])
-        .docs("1.0.0", "O(1)", "Returns the number of suggestions in a dictionary."),
+    remove("ft.sugdel", 3, suggestions::del).arguments(&[KEY, string("string")]).docs(
+        "1.0.0",
+        "O(log N) for N suggestions",
+        "Removes a suggestion from a dictionary.",
+    ),
+    read_key("ft.suglen", 2, suggestions::len).arguments(&[KEY]).docs(
+        "1.0.0",
+        "O(1)",
+        "Returns the number of suggestions in a dictionary.",
+    ),
     row("ft.config", -3, SearchCommand::Config)
         .flags("admin noscript")
         .arguments(&[

@@ -1,7 +1,5 @@
 //! The set commands.
 
-use ringfort_store::PointRead;
-
 use super::common::*;
 use crate::handlers::{set_algebra, sets};
 use crate::table::build::*;
@@ -40,17 +38,11 @@ const fn combine_and_count(name: &'static str, handler: KeysHandler) -> Spec {
 }
 
 pub const COMMANDS: &[Spec] = &[
-    Spec::new("sadd", -3)
-        .run(sets::sadd)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW insert")])
+    insert_fast("sadd", -3, sets::sadd)
         .arguments(&[KEY, string("member").multiple()])
         .docs("1.0.0", O_MEMBERS, "Adds members to a set, creating it if needed.")
         .history(&[("2.4.0", "Accepts multiple members.")]),
-    Spec::new("srem", -3)
-        .run(sets::srem)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW delete")])
+    remove_fast("srem", -3, sets::srem)
         .arguments(&[KEY, string("member").multiple()])
         .docs(
             "1.0.0",
@@ -58,32 +50,20 @@ pub const COMMANDS: &[Spec] = &[
             "Removes members from a set, and deletes the set if it becomes empty.",
         )
         .history(&[("2.4.0", "Accepts multiple members.")]),
-    Spec::new("scard", 2)
-        .run(sets::scard)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO")])
-        .arguments(&[KEY])
-        .docs("1.0.0", "O(1)", "Counts the members of a set."),
-    Spec::new("sismember", 3)
-        .run(sets::sismember)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO")])
-        .arguments(&[KEY, string("member")])
-        .docs("1.0.0", "O(1)", "Checks whether a set contains a member."),
-    Spec::new("smismember", -3)
-        .run(sets::smismember)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO access")])
+    inspect_fast("scard", 2, sets::scard).arguments(&[KEY]).docs(
+        "1.0.0",
+        "O(1)",
+        "Counts the members of a set.",
+    ),
+    inspect_fast("sismember", 3, sets::sismember).arguments(&[KEY, string("member")]).docs(
+        "1.0.0",
+        "O(1)",
+        "Checks whether a set contains a member.",
+    ),
+    point_read_fast("smismember", -3, sets::smismember)
         .arguments(&[KEY, string("member").multiple()])
         .docs("6.2.0", O_MEMBERS, "Checks for each given member whether a set contains it."),
-    Spec::new("smembers", 2)
-        .run(sets::smembers)
-        .point_read(PointRead::Value)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    point_read("smembers", 2, sets::smembers)
         .arguments(&[KEY])
         .docs("1.0.0", "O(N), where N is the number of members", "Lists the members of a set.")
         .tips(&["nondeterministic_output_order"]),
@@ -93,10 +73,7 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RW access delete"), KeySpec::at(2, "RW insert")])
         .arguments(&[key("source"), key("destination").key_spec(1), string("member")])
         .docs("1.0.0", "O(1)", "Moves a member from one set to another."),
-    Spec::new("spop", -2)
-        .run(sets::spop)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW access delete")])
+    take_fast("spop", -2, sets::spop)
         .arguments(&[KEY, integer("count").since("3.2.0").optional()])
         .docs(
             "1.0.0",
@@ -105,10 +82,7 @@ pub const COMMANDS: &[Spec] = &[
         )
         .history(&[("3.2.0", "Accepts a count.")])
         .tips(&["nondeterministic_output"]),
-    Spec::new("srandmember", -2)
-        .run(sets::srandmember)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    read_key("srandmember", -2, sets::srandmember)
         .arguments(&[KEY, integer("count").since("2.6.0").optional()])
         .docs(
             "1.0.0",
@@ -156,10 +130,7 @@ pub const COMMANDS: &[Spec] = &[
             ALL_MEMBERS_COST,
             "Stores the members of the first set that are in none of the others.",
         ),
-    Spec::new("sscan", -3)
-        .run(sets::sscan)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    read_key("sscan", -3, sets::sscan)
         .arguments(&[KEY, integer("cursor"), MATCH, COUNT])
         .docs(
             "2.8.0",

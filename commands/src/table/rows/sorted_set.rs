@@ -1,7 +1,5 @@
 //! The sorted set commands.
 
-use ringfort_store::PointRead;
-
 use super::common::*;
 use crate::handlers::sorted_sets::{combine, pop, range, read, write};
 use crate::table::build::*;
@@ -37,11 +35,6 @@ const O_INTERSECTION: &str =
 const O_DIFFERENCE: &str =
     "O(L+(N-K)*log(N)) for L input members, N in the first set and K in the result";
 
-/// Starts the row of a command that removes a range of members.
-const fn remove_range(name: &'static str, handler: KeysHandler) -> Spec {
-    Spec::new(name, 4).run(handler).flags("write").keys(const { &[KeySpec::at(1, "RW delete")] })
-}
-
 /// Starts the row of ZUNIONSTORE, ZINTERSTORE or ZDIFFSTORE.
 const fn combine_and_store(name: &'static str, handler: KeysHandler) -> Spec {
     Spec::new(name, -4)
@@ -58,24 +51,6 @@ const fn combine_and_reply(name: &'static str, handler: KeysHandler) -> Spec {
         .keys(const { &[KeySpec::counted(1, "RO access")] })
 }
 
-/// Starts the row of ZRANGE or one of its older variants.
-const fn read_range(name: &'static str, handler: KeysHandler) -> Spec {
-    Spec::new(name, -4)
-        .run(handler)
-        .point_read(PointRead::Value)
-        .flags("readonly")
-        .keys(const { &[KeySpec::at(1, "RO access")] })
-}
-
-/// Starts the row of a command that looks up scores or ranks.
-const fn look_up(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
-    Spec::new(name, arity)
-        .run(handler)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(const { &[KeySpec::at(1, "RO access")] })
-}
-
 /// Starts the row of BZPOPMIN or BZPOPMAX.
 const fn pop_or_block(name: &'static str, handler: KeysHandler) -> Spec {
     Spec::new(name, -3)
@@ -88,10 +63,7 @@ const fn pop_or_block(name: &'static str, handler: KeysHandler) -> Spec {
 }
 
 pub const COMMANDS: &[Spec] = &[
-    Spec::new("zadd", -4)
-        .run(write::zadd)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW update")])
+    update_fast("zadd", -4, write::zadd)
         .arguments(&[
             KEY,
             NX_OR_XX.since("3.0.2"),
@@ -110,16 +82,10 @@ pub const COMMANDS: &[Spec] = &[
             ("3.0.2", "`XX`, `NX`, `CH` and `INCR`."),
             ("6.2.0", "`GT` and `LT`."),
         ]),
-    Spec::new("zincrby", 4)
-        .run(write::zincrby)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW access update")])
+    modify_fast("zincrby", 4, write::zincrby)
         .arguments(&[KEY, integer("increment"), string("member")])
         .docs("1.2.0", O_LOG, "Adds to a member's score. A missing member counts as 0."),
-    Spec::new("zrem", -3)
-        .run(write::zrem)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW delete")])
+    remove_fast("zrem", -3, write::zrem)
         .arguments(&[KEY, string("member").multiple()])
         .docs(
             "1.2.0",
@@ -127,13 +93,13 @@ pub const COMMANDS: &[Spec] = &[
             "Removes members from a sorted set, and deletes the set if it becomes empty.",
         )
         .history(&[("2.4.0", "Accepts multiple members.")]),
-    remove_range("zremrangebyscore", write::zremrangebyscore)
+    remove("zremrangebyscore", 4, write::zremrangebyscore)
         .arguments(&[KEY, double("min"), double("max")])
         .docs("1.2.0", O_REMOVED, "Removes the members in a range of scores."),
-    remove_range("zremrangebyrank", write::zremrangebyrank)
+    remove("zremrangebyrank", 4, write::zremrangebyrank)
         .arguments(&[KEY, integer("start"), integer("stop")])
         .docs("2.0.0", O_REMOVED, "Removes the members in a range of ranks."),
-    remove_range("zremrangebylex", write::zremrangebylex)
+    remove("zremrangebylex", 4, write::zremrangebylex)
         .arguments(&[KEY, string("min"), string("max")])
         .docs(
             "2.8.9",
@@ -173,7 +139,7 @@ pub const COMMANDS: &[Spec] = &[
             O_DIFFERENCE,
             "Returns the members of the first sorted set that are in none of the others.",
         ),
-    read_range("zrange", range::zrange)
+    point_read("zrange", -4, range::zrange)
         .arguments(&[
             KEY,
             string("start"),
@@ -207,12 +173,12 @@ pub const COMMANDS: &[Spec] = &[
             "O(log(N)+M) to store M of N members",
             "Stores the members in a range under another key.",
         ),
-    read_range("zrangebyscore", range::zrangebyscore)
+    point_read("zrangebyscore", -4, range::zrangebyscore)
         .arguments(&[KEY, double("min"), double("max"), WITHSCORES.since("2.0.0"), RANGE_LIMIT])
         .docs("1.0.5", O_RETURNED, "Returns the members whose scores are in a range.")
         .history(&[("2.0.0", "`WITHSCORES`.")])
         .deprecated("6.2.0", "`ZRANGE` with the `BYSCORE` argument"),
-    read_range("zrevrangebyscore", range::zrevrangebyscore)
+    point_read("zrevrangebyscore", -4, range::zrevrangebyscore)
         .arguments(&[KEY, double("max"), double("min"), WITHSCORES, RANGE_LIMIT])
         .docs(
             "2.2.0",
@@ -221,7 +187,7 @@ pub const COMMANDS: &[Spec] = &[
         )
         .history(&[("2.1.6", "`min` and `max` can be exclusive bounds.")])
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments"),
-    read_range("zrangebylex", range::zrangebylex)
+    point_read("zrangebylex", -4, range::zrangebylex)
         .arguments(&[KEY, string("min"), string("max"), RANGE_LIMIT])
         .docs(
             "2.8.9",
@@ -229,7 +195,7 @@ pub const COMMANDS: &[Spec] = &[
             "Returns the members in a lexicographic range. All scores must be equal.",
         )
         .deprecated("6.2.0", "`ZRANGE` with the `BYLEX` argument"),
-    read_range("zrevrangebylex", range::zrevrangebylex)
+    point_read("zrevrangebylex", -4, range::zrevrangebylex)
         .arguments(&[KEY, string("max"), string("min"), RANGE_LIMIT])
         .docs(
             "2.8.9",
@@ -237,17 +203,17 @@ pub const COMMANDS: &[Spec] = &[
             "Returns the members in a lexicographic range, in reverse. All scores must be equal.",
         )
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments"),
-    look_up("zcount", 4, read::zcount).arguments(&[KEY, double("min"), double("max")]).docs(
-        "2.0.0",
-        O_LOG,
-        "Counts the members whose scores are in a range.",
-    ),
-    look_up("zlexcount", 4, read::zlexcount).arguments(&[KEY, string("min"), string("max")]).docs(
-        "2.8.9",
-        O_LOG,
-        "Counts the members in a lexicographic range. All scores must be equal.",
-    ),
-    read_range("zrevrange", range::zrevrange)
+    point_read_fast("zcount", 4, read::zcount)
+        .arguments(&[KEY, double("min"), double("max")])
+        .docs("2.0.0", O_LOG, "Counts the members whose scores are in a range."),
+    point_read_fast("zlexcount", 4, read::zlexcount)
+        .arguments(&[KEY, string("min"), string("max")])
+        .docs(
+            "2.8.9",
+            O_LOG,
+            "Counts the members in a lexicographic range. All scores must be equal.",
+        ),
+    point_read("zrevrange", -4, range::zrevrange)
         .arguments(&[KEY, integer("start"), integer("stop"), WITHSCORES])
         .docs(
             "1.2.0",
@@ -255,35 +221,32 @@ pub const COMMANDS: &[Spec] = &[
             "Returns the members in a range of ranks, counted from the highest score.",
         )
         .deprecated("6.2.0", "`ZRANGE` with the `REV` argument"),
-    Spec::new("zcard", 2)
-        .run(read::zcard)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO")])
-        .arguments(&[KEY])
-        .docs("1.2.0", "O(1)", "Counts the members of a sorted set."),
-    look_up("zscore", 3, read::zscore).arguments(&[KEY, string("member")]).docs(
+    inspect_fast("zcard", 2, read::zcard).arguments(&[KEY]).docs(
+        "1.2.0",
+        "O(1)",
+        "Counts the members of a sorted set.",
+    ),
+    point_read_fast("zscore", 3, read::zscore).arguments(&[KEY, string("member")]).docs(
         "1.2.0",
         "O(1)",
         "Returns the score of a member.",
     ),
-    look_up("zmscore", -3, read::zmscore).arguments(&[KEY, string("member").multiple()]).docs(
-        "6.2.0",
-        "O(N), where N is the number of members requested",
-        "Returns the scores of members.",
-    ),
-    look_up("zrank", -3, read::zrank)
+    point_read_fast("zmscore", -3, read::zmscore)
+        .arguments(&[KEY, string("member").multiple()])
+        .docs(
+            "6.2.0",
+            "O(N), where N is the number of members requested",
+            "Returns the scores of members.",
+        ),
+    point_read_fast("zrank", -3, read::zrank)
         .arguments(&[KEY, string("member"), token("withscore", "WITHSCORE").optional()])
         .docs("2.0.0", O_LOG, "Returns a member's rank, counted from the lowest score.")
         .history(&[("7.2.0", "`WITHSCORE`.")]),
-    look_up("zrevrank", -3, read::zrevrank)
+    point_read_fast("zrevrank", -3, read::zrevrank)
         .arguments(&[KEY, string("member"), token("withscore", "WITHSCORE").optional()])
         .docs("2.0.0", O_LOG, "Returns a member's rank, counted from the highest score.")
         .history(&[("7.2.0", "`WITHSCORE`.")]),
-    Spec::new("zscan", -3)
-        .run(read::zscan)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    read_key("zscan", -3, read::zscan)
         .arguments(&[
             KEY,
             integer("cursor"),
@@ -297,18 +260,16 @@ pub const COMMANDS: &[Spec] = &[
             "Iterates incrementally over members and their scores.",
         )
         .tips(&["nondeterministic_output"]),
-    Spec::new("zpopmin", -2)
-        .run(pop::zpopmin)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW access delete")])
-        .arguments(&[KEY, integer("count").optional()])
-        .docs("5.0.0", O_POPPED, "Pops the members with the lowest scores."),
-    Spec::new("zpopmax", -2)
-        .run(pop::zpopmax)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW access delete")])
-        .arguments(&[KEY, integer("count").optional()])
-        .docs("5.0.0", O_POPPED, "Pops the members with the highest scores."),
+    take_fast("zpopmin", -2, pop::zpopmin).arguments(&[KEY, integer("count").optional()]).docs(
+        "5.0.0",
+        O_POPPED,
+        "Pops the members with the lowest scores.",
+    ),
+    take_fast("zpopmax", -2, pop::zpopmax).arguments(&[KEY, integer("count").optional()]).docs(
+        "5.0.0",
+        O_POPPED,
+        "Pops the members with the highest scores.",
+    ),
     Spec::new("zmpop", -4)
         .run(pop::zmpop)
         .flags("write")
@@ -340,10 +301,7 @@ pub const COMMANDS: &[Spec] = &[
             "O(K)+O(M*log(N)) to check K keys and pop M of N members",
             "Pops members from the first non-empty sorted set, or blocks until there is one.",
         ),
-    Spec::new("zrandmember", -2)
-        .run(read::zrandmember)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    read_key("zrandmember", -2, read::zrandmember)
         .arguments(&[KEY, block("options", &[integer("count"), WITHSCORES]).optional()])
         .docs(
             "6.2.0",

@@ -89,34 +89,22 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::at(1, "RO")])
         .arguments(&[KEY])
         .docs("5.0.0", "O(1)", "Counts the entries of a stream."),
-    Spec::new("xrange", -4)
-        .run(range::xrange)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    read_key("xrange", -4, range::xrange)
         .arguments(&[KEY, string("start"), string("end"), COUNT])
         .docs("5.0.0", O_RETURNED, "Returns the stream entries in a range of IDs, oldest first.")
         .history(&[("6.2.0", "Accepts exclusive bounds.")]),
-    Spec::new("xrevrange", -4)
-        .run(range::xrevrange)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    read_key("xrevrange", -4, range::xrevrange)
         .arguments(&[KEY, string("end"), string("start"), COUNT])
         .docs("5.0.0", O_RETURNED, "Returns the stream entries in a range of IDs, newest first.")
         .history(&[("6.2.0", "Accepts exclusive bounds.")]),
-    Spec::new("xdel", -3)
-        .run(delete::xdel)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW delete")])
+    remove_fast("xdel", -3, delete::xdel)
         .arguments(&[KEY, string("id").multiple()])
         .docs(
             "5.0.0",
             "O(1) for each ID",
             "Deletes stream entries and returns how many were deleted.",
         ),
-    Spec::new("xdelex", -5)
-        .run(delete::xdelex)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW delete")])
+    remove_fast("xdelex", -5, delete::xdelex)
         .arguments(&[KEY, REFERENCES, IDS])
         .docs("8.2.0", O_GROUPS, "Deletes stream entries, taking consumer groups into account."),
     Spec::new("xackdel", -6)
@@ -153,20 +141,14 @@ pub const COMMANDS: &[Spec] = &[
             "O(N) for N discarded records",
             "Sets how long a stream remembers idempotent messages, and how many.",
         ),
-    Spec::new("xidmprecord", 5)
-        .run(idempotence::xidmprecord)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW update")])
+    update_fast("xidmprecord", 5, idempotence::xidmprecord)
         .arguments(&[KEY, string("pid"), string("iid"), string("stream-id")])
         .docs(
             "8.6.2",
             "O(1)",
             "Records the idempotent ID of a stream entry. Used for replication.",
         ),
-    Spec::new("xtrim", -4)
-        .run(trim::xtrim)
-        .flags("write")
-        .keys(&[KeySpec::at(1, "RW delete")])
+    remove("xtrim", -4, trim::xtrim)
         .arguments(&[KEY, block("trim", TRIM), REFERENCES.since("8.2.0")])
         .docs(
             "5.0.0",
@@ -178,10 +160,7 @@ pub const COMMANDS: &[Spec] = &[
             ("8.2.0", "`KEEPREF`, `DELREF` and `ACKED`."),
         ])
         .tips(&["nondeterministic_output"]),
-    Spec::new("xsetid", -3)
-        .run(set_id::xsetid)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW update")])
+    update_fast("xsetid", -3, set_id::xsetid)
         .arguments(&[
             KEY,
             string("last-id"),
@@ -226,10 +205,7 @@ pub const COMMANDS: &[Spec] = &[
             "O(1) for each ID",
             "Acknowledges entries and returns how many were pending.",
         ),
-    Spec::new("xpending", -3)
-        .run(pending::xpending)
-        .flags("readonly")
-        .keys(&[KeySpec::at(1, "RO access")])
+    read_key("xpending", -3, pending::xpending)
         .arguments(&[
             KEY,
             string("group"),
@@ -272,10 +248,7 @@ pub const COMMANDS: &[Spec] = &[
             "Transfers pending entries to another consumer.",
         )
         .tips(&["nondeterministic_output"]),
-    Spec::new("xautoclaim", -6)
-        .run(claim::xautoclaim)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW delete")])
+    remove_fast("xautoclaim", -6, claim::xautoclaim)
         .arguments(&[
             KEY,
             string("group"),

@@ -13,14 +13,6 @@ const IFDEQ: Argument = string("ifdeq-digest").token("IFDEQ");
 const IFDNE: Argument = string("ifdne-digest").token("IFDNE");
 const PAIRS: Argument = block("data", &[KEY, string("value")]).multiple();
 
-/// Starts the row of a command that adds to a number.
-const fn counter(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
-    Spec::new(name, arity)
-        .run(handler)
-        .flags("write denyoom fast")
-        .keys(const { &[KeySpec::at(1, "RW access update")] })
-}
-
 /// Starts the row of a point read of a string's contents.
 const fn read_string(name: &'static str, arity: i16, handler: KeysHandler) -> Spec {
     Spec::new(name, arity)
@@ -87,16 +79,12 @@ pub const COMMANDS: &[Spec] = &[
         ])
         .arguments(&[KEY, EXPIRY_OR_PERSIST])
         .docs("6.2.0", "O(1)", "Reads a string and optionally sets or removes its expiry."),
-    Spec::new("getdel", 2)
-        .run(strings::getdel)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW access delete")])
-        .arguments(&[KEY])
-        .docs("6.2.0", "O(1)", "Reads a string and removes its key."),
-    Spec::new("getset", 3)
-        .run(strings::getset)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW access update")])
+    take_fast("getdel", 2, strings::getdel).arguments(&[KEY]).docs(
+        "6.2.0",
+        "O(1)",
+        "Reads a string and removes its key.",
+    ),
+    modify_fast("getset", 3, strings::getset)
         .arguments(&[KEY, string("value")])
         .docs("1.0.0", "O(1)", "Stores a string and returns the old value.")
         .deprecated("6.2.0", "`SET` with the `!GET` argument"),
@@ -119,44 +107,35 @@ pub const COMMANDS: &[Spec] = &[
             "O(M), M the length of the value",
             "Overwrites a string from an offset, padding with zero bytes if needed.",
         ),
-    Spec::new("append", 3)
-        .run(string_ranges::append)
-        .flags("write denyoom fast")
-        .keys(&[KeySpec::at(1, "RW insert")])
-        .arguments(&[KEY, string("value")])
-        .docs(
-            "2.0.0",
-            "O(1) amortized, for short values",
-            "Appends bytes to a string, creating it if needed.",
-        ),
-    Spec::new("strlen", 2)
-        .run(strings::strlen)
-        .point_read(PointRead::Value)
-        .flags("readonly fast")
-        .keys(&[KeySpec::at(1, "RO")])
-        .arguments(&[KEY])
-        .docs("2.2.0", "O(1)", "Returns the length of a string in bytes."),
-    counter("incr", 2, counters::incr).arguments(&[KEY]).docs(
+    insert_fast("append", 3, string_ranges::append).arguments(&[KEY, string("value")]).docs(
+        "2.0.0",
+        "O(1) amortized, for short values",
+        "Appends bytes to a string, creating it if needed.",
+    ),
+    inspect_fast("strlen", 2, strings::strlen).arguments(&[KEY]).docs(
+        "2.2.0",
+        "O(1)",
+        "Returns the length of a string in bytes.",
+    ),
+    modify_fast("incr", 2, counters::incr).arguments(&[KEY]).docs(
         "1.0.0",
         "O(1)",
         "Adds 1 to an integer value. A missing key counts as 0.",
     ),
-    counter("incrby", 3, counters::incrby).arguments(&[KEY, integer("increment")]).docs(
+    modify_fast("incrby", 3, counters::incrby).arguments(&[KEY, integer("increment")]).docs(
         "1.0.0",
         "O(1)",
         "Adds to an integer value. A missing key counts as 0.",
     ),
-    counter("incrbyfloat", 3, counters::incrbyfloat).arguments(&[KEY, double("increment")]).docs(
-        "2.6.0",
-        "O(1)",
-        "Adds to a floating-point value. A missing key counts as 0.",
-    ),
-    counter("decr", 2, counters::decr).arguments(&[KEY]).docs(
+    modify_fast("incrbyfloat", 3, counters::incrbyfloat)
+        .arguments(&[KEY, double("increment")])
+        .docs("2.6.0", "O(1)", "Adds to a floating-point value. A missing key counts as 0."),
+    modify_fast("decr", 2, counters::decr).arguments(&[KEY]).docs(
         "1.0.0",
         "O(1)",
         "Subtracts 1 from an integer value. A missing key counts as 0.",
     ),
-    counter("decrby", 3, counters::decrby).arguments(&[KEY, integer("decrement")]).docs(
+    modify_fast("decrby", 3, counters::decrby).arguments(&[KEY, integer("decrement")]).docs(
         "1.0.0",
         "O(1)",
         "Subtracts from an integer value. A missing key counts as 0.",
@@ -181,12 +160,11 @@ pub const COMMANDS: &[Spec] = &[
         .keys(&[KeySpec::counted(1, "OW update").step(2)])
         .arguments(&[NUMKEYS, PAIRS, NX_OR_XX, EXPIRY_OR_KEEPTTL])
         .docs("9.1.0", O_KEYS, "Stores several strings at once, with a shared expiry."),
-    Spec::new("delifeq", 3)
-        .run(strings::delifeq)
-        .flags("write fast")
-        .keys(&[KeySpec::at(1, "RW access delete")])
-        .arguments(&[KEY, string("value")])
-        .docs("9.0.0", "O(1)", "Removes a key if its value equals the given string."),
+    take_fast("delifeq", 3, strings::delifeq).arguments(&[KEY, string("value")]).docs(
+        "9.0.0",
+        "O(1)",
+        "Removes a key if its value equals the given string.",
+    ),
     Spec::new("delex", -2)
         .run(strings::delex)
         .flags("write fast")
@@ -206,7 +184,7 @@ pub const COMMANDS: &[Spec] = &[
         "O(N), where N is the length of the string",
         "Returns the XXH3 hash of a string.",
     ),
-    counter("increx", -2, increx::increx)
+    modify_fast("increx", -2, increx::increx)
         .arguments(&[
             KEY,
             NX_OR_XX,
