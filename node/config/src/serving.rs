@@ -2,7 +2,8 @@
 
 use ringfort_resp::Limits;
 use ringfort_server::access::UserField;
-use ringfort_server::{CommandLogLimits, LoggedArgumentLimits, Settings, http};
+use ringfort_server::info::{self, ProcessInfo};
+use ringfort_server::{CommandLogLimits, LoggedArgumentLimits, Service, Settings, http};
 use ringfort_sort::ColdSort;
 
 use super::{Config, HttpEnabled, OutputLimit, TlsUserField};
@@ -79,6 +80,20 @@ impl Config {
             hz: self.process.hz as u64,
             ..Settings::default()
         }
+    }
+
+    /// Appends the fields of INFO's `server` section that all roles share, without its title.
+    pub fn write_process_info(&self, role: &impl Service, text: &mut String) {
+        let process = ProcessInfo {
+            shared: role.server().shared(),
+            mode: role.mode().0,
+            supervised: self.process.supervisor(),
+            port: self.port_or_other(false),
+            hz: self.process.hz,
+            file: self.file.as_deref(),
+            has_several_workers: role.server().workers() > 1,
+        };
+        info::write_process(text, &process);
     }
 
     fn http_settings(&self) -> http::Settings {

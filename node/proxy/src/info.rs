@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use ringfort_resp::args::OwnedArgs;
-use ringfort_server::info::{self, ProcessInfo};
-use ringfort_server::tasks::join_all;
-use ringfort_server::tasks::{Handle, Steps, tasks_on_all_workers};
-use ringfort_server::{RINGFORT_VERSION, ServerStats, Service, fields};
+use ringfort_server::info;
+use ringfort_server::tasks::{Handle, Steps, join_all, tasks_on_all_workers};
+use ringfort_server::{RINGFORT_VERSION, ServerStats, fields};
 
 use super::queries::{self, info_field};
 use super::{Client, Connection, Proxy, Stats, scatter_gather};
@@ -214,19 +213,9 @@ fn sum(parts: &[WorkerInfo], of: impl Fn(&WorkerInfo) -> u64) -> u64 {
 }
 
 fn server(proxy: &Proxy, text: &mut String) {
-    let config = &proxy.config;
-    let process = ProcessInfo {
-        shared: proxy.server.shared(),
-        mode: proxy.mode().0,
-        supervised: config.process.supervisor(),
-        port: config.port_or_other(false),
-        hz: config.process.hz,
-        file: config.file.as_deref(),
-        has_several_workers: proxy.server.workers() > 1,
-    };
-    info::write_process(text, &process);
+    proxy.config.write_process_info(proxy, text);
     fields!(text,
-        "availability_zone": config.valkey.availability_zone.to_string(),
+        "availability_zone": proxy.config.valkey.availability_zone.to_string(),
         "ringfort_version": RINGFORT_VERSION,
         "ringfort_role": "proxy",
     );

@@ -3,9 +3,9 @@
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::text::utf8::readable;
 use ringfort_server::http::Observer;
-use ringfort_server::info::{self, ProcessInfo};
+use ringfort_server::info;
 use ringfort_server::tasks::Steps;
-use ringfort_server::{RINGFORT_VERSION, Service, fields};
+use ringfort_server::{RINGFORT_VERSION, fields};
 
 use super::Sentinel;
 
@@ -46,19 +46,7 @@ fn sections(sentinel: &Sentinel, args: &Args, connected: usize) -> Vec<u8> {
 }
 
 fn server(sentinel: &Sentinel, text: &mut String) {
-    let config = &sentinel.config;
-    info::write_process(
-        text,
-        &ProcessInfo {
-            shared: sentinel.server.shared(),
-            mode: sentinel.mode().0,
-            supervised: config.process.supervisor(),
-            port: config.port_or_other(false),
-            hz: config.process.hz,
-            file: config.file.as_deref(),
-            has_several_workers: false,
-        },
-    );
+    sentinel.config.write_process_info(sentinel, text);
     fields!(text, "ringfort_version": RINGFORT_VERSION);
 }
 

@@ -9,12 +9,10 @@ use ringfort_engine::WorkerStats;
 use ringfort_engine::pubsub::PubSubFigures;
 use ringfort_engine::tier::TierCounters;
 use ringfort_heap::thread_bytes;
-use ringfort_server::Charge;
 use ringfort_server::command_stats::CommandTotals;
 use ringfort_server::tasks::{Steps, call_on, sum_over_workers, tasks_on_all_workers};
-use ringfort_server::{METERS, ServerStats};
-use ringfort_store::Database;
-use ringfort_store::DatabaseTotals;
+use ringfort_server::{Charge, METERS, ServerStats};
+use ringfort_store::{Database, DatabaseTotals};
 
 use crate::commands::control_thread;
 use crate::worker::{Connection, Worker, WorkerHandle};
@@ -149,6 +147,9 @@ impl Summary {
         let pubsub = worker.borrow().pubsub_figures();
         let mut steps = steps();
         let mut whole = Summary { tracking, pubsub, ..Summary::default() };
+        // These counts are node-wide, so one worker reports them.
+        whole.waited_keys = worker.borrow().keyspace().followers.waited_keys();
+        whole.waited_keys_of_groups = worker.borrow().shared().key_waits.keys_of_groups();
         for part in parts {
             whole.add(&part);
             steps.next().await;
@@ -188,7 +189,8 @@ impl Summary {
     }
 
     fn of_counters(worker: &Worker) -> Summary {
-        let (is_first, commands) = (worker.server().id() == 0, worker.server().command_stats());
+        let commands = worker.server().command_stats();
+        let shared_buffer_bytes = worker.server().shared_buffer_bytes();
         Summary {
             workers: vec![WorkerSummary {
                 stats: *worker.stats(),
@@ -203,20 +205,10 @@ impl Summary {
             keyspace: worker.keyspace().stats,
             tier: worker.tier().map(|tier| tier.reads().counters()).unwrap_or_default(),
             rates: worker.server().meter().rates(),
-            // These counts are node-wide, so only the first worker reports them.
-            waited_keys: if is_first { worker.keyspace().followers.waited_keys() } else { 0 },
-            waited_keys_of_groups: if is_first {
-                worker.shared().key_waits.keys_of_groups()
-            } else {
-                0
-            },
             detached_tables: worker.tables_to_free(),
             scripts_bytes: worker.scripts().memory_bytes(),
-            clients_bytes: worker.server().shared_buffer_bytes(),
-            client_charge: Charge {
-                own_bytes: worker.server().shared_buffer_bytes(),
-                referenced_bytes: 0,
-            },
+            clients_bytes: shared_buffer_bytes,
+            client_charge: Charge { own_bytes: shared_buffer_bytes, referenced_bytes: 0 },
             tier_read_bytes: worker.tier().map_or(0, |tier| tier.reads().buffer_bytes()),
             handed_over_bytes: handed_over_bytes(worker.keyspace()),
             defrag_cpu_percent: worker.defrag().cpu_percent(),
@@ -273,8 +265,6 @@ impl Summary {
         self.blocked_clients += other.blocked_clients;
         self.watching_clients += other.watching_clients;
         self.watched_keys += other.watched_keys;
-        self.waited_keys += other.waited_keys;
-        self.waited_keys_of_groups += other.waited_keys_of_groups;
         self.own_expiries += other.own_expiries;
         self.input_bytes_max = self.input_bytes_max.max(other.input_bytes_max);
         self.output_bytes_max = self.output_bytes_max.max(other.output_bytes_max);

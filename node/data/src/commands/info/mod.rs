@@ -18,10 +18,9 @@ use ringfort_queries::Call;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
 use ringfort_server::http::{Description, IndexSummary, Observer};
-use ringfort_server::info::human;
-use ringfort_server::info::{self, ProcessInfo};
+use ringfort_server::info::{self, human};
 use ringfort_server::tasks::{Steps, call_on};
-use ringfort_server::{RINGFORT_VERSION, Service, fields, lock, process};
+use ringfort_server::{RINGFORT_VERSION, fields, lock, process};
 
 use crate::commands::{control_thread, hot_keys};
 use crate::worker::{Client, Worker, WorkerHandle};
@@ -177,16 +176,7 @@ impl Info<'_> {
     }
 
     fn server(&self, text: &mut String) {
-        let process = ProcessInfo {
-            shared: &self.worker.shared().server,
-            mode: self.worker.mode().0,
-            supervised: self.config.process.supervisor(),
-            port: self.config.port_or_other(false),
-            hz: self.config.process.hz,
-            file: self.config.file.as_deref(),
-            has_several_workers: self.worker.server().workers() > 1,
-        };
-        info::write_process(text, &process);
+        self.config.write_process_info(self.worker, text);
         fields!(text, "availability_zone": self.config.valkey.availability_zone.to_string());
         if let Some(deadline_ms) = lock(&self.worker.node().shared.shutdown).deadline_ms {
             let left_ms = deadline_ms.saturating_sub(self.worker.server().now().mono_ms());
