@@ -60,22 +60,16 @@ pub fn write(state: &ClusterState) -> String {
         text.push_str(" awaitsSync 1");
     }
     if let Some((from, slots)) = &state.taken {
-        text += &format!(" takenFrom {from}:{}", ranges_text(slots));
+        text += &format!(" takenFrom {from}:{}", slots.ranges_text(","));
     }
     if !state.given.is_empty() {
-        text += &format!(" givenSlots {}", ranges_text(&state.given));
+        text += &format!(" givenSlots {}", state.given.ranges_text(","));
     }
     for (source, slots) in &state.awaited_keys {
-        text += &format!(" awaitsKeys {source}:{}", ranges_text(slots));
+        text += &format!(" awaitsKeys {source}:{}", slots.ranges_text(","));
     }
     text.push('\n');
     text
-}
-
-fn ranges_text(slots: &SlotSet) -> String {
-    let ranges =
-        slots.ranges().map(|(first, last)| format!("{}-{}", first.number(), last.number()));
-    ranges.collect::<Vec<_>>().join(",")
 }
 
 fn parse_ranges(text: &str) -> Parsed<SlotSet> {

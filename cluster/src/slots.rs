@@ -93,6 +93,12 @@ impl SlotSet {
         self.ranges().flat_map(|(first, last)| first.number()..=last.number()).filter_map(Slot::new)
     }
 
+    /// Formats each contiguous range as `first-last`, with `separator` between the ranges.
+    pub fn ranges_text(&self, separator: &str) -> String {
+        let text = |(first, last): (Slot, Slot)| format!("{}-{}", first.number(), last.number());
+        self.ranges().map(text).collect::<Vec<_>>().join(separator)
+    }
+
     /// Returns the first and last slot of each contiguous range.
     pub fn ranges(&self) -> impl Iterator<Item = (Slot, Slot)> {
         let mut end = 0;

@@ -296,8 +296,7 @@ impl Machine {
         let asked: Vec<_> = all.iter().filter(|(name, _)| is_asked(name)).collect();
         reply.map(asked.len());
         for (name, value) in asked {
-            reply.text(name);
-            reply.bulk(value);
+            reply.field(name).bulk(value);
         }
         Ok(())
     }
@@ -381,16 +380,13 @@ impl Machine {
                 false => ("scheduled", "run-delay", script.since_ms.saturating_sub(now_ms)),
             };
             reply.map(5);
-            reply.text("argv");
-            reply.array(script.command.len());
+            reply.field("argv").array(script.command.len());
             script.command.iter().for_each(|word| reply.bulk(word));
-            reply.text("flags");
-            reply.text(word);
+            reply.field("flags").text(word);
             for (name, value) in
                 [("pid", script.pid.into()), (time, ms as i64), ("retry-num", script.tries.into())]
             {
-                reply.text(name);
-                reply.bulk_int(value);
+                reply.field(name).bulk_int(value);
             }
         }
     }
@@ -424,8 +420,7 @@ impl Machine {
             let all = self.own.periods.all();
             reply.map(all.len());
             for (name, value) in all {
-                reply.text(&name.to_ascii_uppercase());
-                reply.bulk_int(*value as i64);
+                reply.field(&name.to_ascii_uppercase()).bulk_int(*value as i64);
             }
             return Ok(());
         }

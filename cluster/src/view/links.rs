@@ -19,17 +19,12 @@ pub fn write_links(reply: &mut Reply, links: &[Link]) {
     reply.array(links.len());
     for link in links {
         reply.map(6);
-        reply.text("direction");
-        reply.text(if link.is_inbound { "from" } else { "to" });
-        reply.text("node");
-        reply.text(link.node.as_str());
-        reply.text("create-time");
-        reply.int(link.created_unix_ms as i64);
-        reply.text("events");
-        reply.text(if link.waiting_bytes > 0 { "rw" } else { "r" });
+        reply.field("direction").text(if link.is_inbound { "from" } else { "to" });
+        reply.field("node").text(link.node.as_str());
+        reply.field("create-time").int(link.created_unix_ms as i64);
+        reply.field("events").text(if link.waiting_bytes > 0 { "rw" } else { "r" });
         for name in ["send-buffer-allocated", "send-buffer-used"] {
-            reply.text(name);
-            reply.int(link.waiting_bytes as i64);
+            reply.field(name).int(link.waiting_bytes as i64);
         }
     }
 }

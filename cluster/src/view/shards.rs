@@ -36,17 +36,14 @@ impl View<'_> {
                 _ => plain_port(node),
             };
             reply.map(3);
-            reply.text("slots");
-            reply.array(slots.len() * 2);
+            reply.field("slots").array(slots.len() * 2);
             for (first, last) in slots {
                 reply.int(first.number().into());
                 reply.int(last.number().into());
             }
-            reply.text("nodes");
-            reply.array(nodes.len());
+            reply.field("nodes").array(nodes.len());
             nodes.iter().for_each(|node| self.write_member(reply, node, port(node)));
-            reply.text("id");
-            reply.text(id.as_str());
+            reply.field("id").text(id.as_str());
         }
     }
 
@@ -66,39 +63,27 @@ impl View<'_> {
             () if node.is_replica() && offset == 0 => "loading",
             () => "online",
         };
-        let fields = reply.deferred();
-        let mut count = 0;
-        let mut field = |reply: &mut Reply, name: &str, value: Value| {
-            reply.text(name);
-            match value {
-                Value::Text(text) => reply.text(text),
-                Value::Number(number) => reply.int(number as i64),
-            }
-            count += 1;
-        };
-        field(reply, "id", Value::Text(node.id.as_str()));
-        if node.ports.client > 0 {
-            field(reply, "port", Value::Number(port.into()));
+        let (has_port, has_tls_port) = (node.ports.client > 0, node.ports.client_tls > 0);
+        let (host_name, zone) = (&node.announced.host_name, &node.announced.availability_zone);
+        let optional = [has_port, has_tls_port, !host_name.is_empty(), !zone.is_empty()];
+        reply.map(6 + optional.into_iter().map(usize::from).sum::<usize>());
+        reply.field("id").text(node.id.as_str());
+        if has_port {
+            reply.field("port").int(port.into());
         }
-        if node.ports.client_tls > 0 {
-            field(reply, "tls-port", Value::Number(tls_port(node).into()));
+        if has_tls_port {
+            reply.field("tls-port").int(tls_port(node).into());
         }
-        field(reply, "ip", Value::Text(&self.ip(node)));
-        field(reply, "endpoint", Value::Text(&self.endpoint(node)));
-        if !node.announced.host_name.is_empty() {
-            field(reply, "hostname", Value::Text(&node.announced.host_name));
+        reply.field("ip").text(&self.ip(node));
+        reply.field("endpoint").text(&self.endpoint(node));
+        if !host_name.is_empty() {
+            reply.field("hostname").text(host_name);
         }
-        field(reply, "role", Value::Text(if node.is_replica() { "replica" } else { "master" }));
-        field(reply, "replication-offset", Value::Number(offset));
-        field(reply, "health", Value::Text(health));
-        if !node.announced.availability_zone.is_empty() {
-            field(reply, "availability-zone", Value::Text(&node.announced.availability_zone));
+        reply.field("role").text(if node.is_replica() { "replica" } else { "master" });
+        reply.field("replication-offset").int(offset as i64);
+        reply.field("health").text(health);
+        if !zone.is_empty() {
+            reply.field("availability-zone").text(zone);
         }
-        reply.finish_map(fields, count);
     }
-}
-
-enum Value<'a> {
-    Text(&'a str),
-    Number(u64),
 }

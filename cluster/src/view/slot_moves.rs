@@ -11,10 +11,7 @@ impl View<'_> {
         reply.array(moves.len());
         for each in moves {
             let is_export = each.source == self.state.myself().id;
-            let ranges = each.slots.ranges();
-            let ranges =
-                ranges.map(|(first, last)| format!("{}-{}", first.number(), last.number()));
-            let ranges = ranges.collect::<Vec<_>>().join(" ");
+            let ranges = each.slots.ranges_text(" ");
             reply.map(12);
             for (name, text) in [
                 ("name", each.name.as_str()),
@@ -23,26 +20,20 @@ impl View<'_> {
                 ("target_node", each.target.as_str()),
                 ("source_node", each.source.as_str()),
             ] {
-                reply.text(name);
-                reply.text(text);
+                reply.field(name).text(text);
             }
             for (name, time_ms) in [
                 ("create_time", each.created_ms),
                 ("last_update_time", each.updated_ms),
                 ("last_ack_time", each.heard_ms),
             ] {
-                reply.text(name);
-                reply.int(seconds(time_ms));
+                reply.field(name).int(seconds(time_ms));
             }
-            reply.text("state");
-            reply.text(each.stage.name());
-            reply.text("message");
-            reply.text(&each.message);
+            reply.field("state").text(each.stage.name());
+            reply.field("message").text(&each.message);
             // There is no fork, so there is no copy-on-write memory.
-            reply.text("cow_size");
-            reply.int(0);
-            reply.text("remaining_repl_size");
-            reply.int(each.waiting_bytes as i64);
+            reply.field("cow_size").int(0);
+            reply.field("remaining_repl_size").int(each.waiting_bytes as i64);
         }
     }
 }

@@ -54,8 +54,7 @@ impl View<'_> {
         let more = more.iter().filter_map(|(name, value)| Some((name, (*value)?)));
         reply.map(more.clone().count());
         for (name, value) in more {
-            reply.text(name);
-            reply.text(value);
+            reply.field(name).text(value);
         }
     }
 }

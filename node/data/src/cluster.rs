@@ -614,9 +614,7 @@ async fn drop_keys_while(
         }
     }
     if deleted > 0 {
-        let ranges =
-            slots.ranges().map(|(first, last)| format!("{}-{}", first.number(), last.number()));
-        let ranges = ranges.collect::<Vec<_>>().join(" ");
+        let ranges = slots.ranges_text(" ");
         ringfort_server::warning!("Deleted {deleted} keys of the slots {ranges}");
     }
 }
