@@ -6,6 +6,8 @@
 //! workers, which the trait [`Data`] abstracts. The rules of the protocol are in the state machine,
 //! not here.
 
+#![forbid(unsafe_code)]
+
 mod actions;
 mod bus;
 mod commands;

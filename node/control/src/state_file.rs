@@ -5,9 +5,8 @@
 //! a write that failed for lack of a thread would force the node to exit. The caller starts one
 //! write at a time.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Write};
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -94,12 +93,11 @@ fn replace(path: &Path, temporary: &Path, text: &str, synced: bool) -> io::Resul
 
 /// Tries to take an exclusive `flock` on the file. Returns `Ok(false)` if another process holds it.
 fn try_lock(file: &File) -> io::Result<bool> {
-    // SAFETY: flock takes a descriptor, which is open, and flags.
-    if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
-        return Ok(true);
+    match file.try_lock() {
+        Ok(()) => Ok(true),
+        Err(TryLockError::WouldBlock) => Ok(false),
+        Err(TryLockError::Error(error)) => Err(error),
     }
-    let error = io::Error::last_os_error();
-    if error.kind() == io::ErrorKind::WouldBlock { Ok(false) } else { Err(error) }
 }
 
 #[cfg(test)]
