@@ -6,6 +6,8 @@
 use std::fmt::Display;
 use std::path::Path;
 
+use jiff::SignedDuration;
+use jiff::civil::date;
 pub use ringfort_client::terminal::{
     NAME_BYTES_MAX, complain, counted, listed, print, quoted, say,
 };
@@ -100,20 +102,6 @@ pub fn moment(unix_s: i64) -> String {
     if !(0..YEAR_10000_S).contains(&unix_s) {
         return unix_s.to_string();
     }
-    let (mut days, second) = (unix_s / 86_400, unix_s % 86_400);
-    let (mut year, mut month) = (1970, 1);
-    loop {
-        let length = match month {
-            2 => 28 + i64::from(year % 4 == 0 && year % 100 != 0 || year % 400 == 0),
-            4 | 6 | 9 | 11 => 30,
-            _ => 31,
-        };
-        if days < length {
-            break;
-        }
-        days -= length;
-        (year, month) = (year + month / 12, month % 12 + 1);
-    }
-    let (day, hour, minute, second) = (days + 1, second / 3600, second / 60 % 60, second % 60);
-    format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC ({unix_s})")
+    let time = date(1970, 1, 1).at(0, 0, 0, 0) + SignedDuration::from_secs(unix_s);
+    format!("{} {} UTC ({unix_s})", time.date(), time.time())
 }
