@@ -112,24 +112,20 @@ fn move_atomically(session: &mut Session, from: &Member, to: &Member, slots: &[u
 
 /// Moves one slot with MIGRATE. Every step can be repeated.
 fn move_keys(session: &mut Session, from: &Member, to: &Member, slot: u16) -> Result<()> {
-    let number = &slot.to_string();
-    let set_slot = |session: &mut Session, node: &Member, state: &str, other: &Member| {
-        session.server(node)?.call(&["CLUSTER", "SETSLOT", number, state, &other.id])
-    };
     if !session.own_view(to)?.owns(slot) {
-        set_slot(session, to, "IMPORTING", from)?;
-        set_slot(session, from, "MIGRATING", to)?;
+        session.set_slot(to, slot, &["IMPORTING", &from.id])?;
+        session.set_slot(from, slot, &["MIGRATING", &to.id])?;
         KeyMover::new(session, to, slot)?.move_all(session.server(from)?)?;
         // The source deletes what is left once the target claims the slot.
         if has_keys(session, from, slot)? {
             return Err(Error::temporary(format!("{from} still has keys in slot {slot}")));
         }
-        set_slot(session, to, "NODE", to)?;
+        session.set_slot(to, slot, &["NODE", &to.id])?;
     }
-    match set_slot(session, from, "NODE", to) {
+    match session.set_slot(from, slot, &["NODE", &to.id]) {
         // A primary that has lost its last slot may have become a replica.
         Err(_) if session.own_view(from)?.primary.is_some() => Ok(()),
-        outcome => outcome.map(drop),
+        outcome => outcome,
     }
 }
 

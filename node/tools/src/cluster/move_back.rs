@@ -38,7 +38,7 @@ pub fn plan(session: &mut Session, is_dry_run: bool) -> Result<Plan> {
             let from = Member { slots: vec![slot], importing, ..node.clone() };
             // It may have lost its mark in a restart, and shows the keys only with it.
             if node.open_slots().all(|it| it != slot) && !is_dry_run {
-                set_slot(session, node, slot, &["IMPORTING", &owner.id])?;
+                session.set_slot(node, slot, &["IMPORTING", &owner.id])?;
             }
             if has_keys(session, node, slot)? {
                 plan.warnings.push(format!(
@@ -71,10 +71,10 @@ pub fn run(session: &mut Session, migration: &Migration) -> Result<()> {
     let slot = slots[0];
     let mover = KeyMover::new(session, to, slot)?;
     let was_open = session.own_view(to)?.open_slots().any(|it| it == slot);
-    set_slot(session, to, slot, &["STABLE"])?;
+    session.set_slot(to, slot, &["STABLE"])?;
     let conflicts = match mover.move_unless_present(session.server(from)?) {
         Err(error) if was_open && !error.is_temporary() => {
-            set_slot(session, to, slot, &["MIGRATING", &from.id])?;
+            session.set_slot(to, slot, &["MIGRATING", &from.id])?;
             return Err(error.and("The slot is open again, so clients find all its keys"));
         }
         outcome => outcome?,
@@ -89,10 +89,5 @@ pub fn run(session: &mut Session, migration: &Migration) -> Result<()> {
             "Clients get those of {to}. Delete one copy of each; on {from}, send ASKING first"
         )));
     }
-    set_slot(session, from, slot, &["STABLE"])
-}
-
-fn set_slot(session: &mut Session, node: &Member, slot: u16, state: &[&str]) -> Result<()> {
-    let number = slot.to_string();
-    session.server(node)?.call(&[&["CLUSTER", "SETSLOT", &number], state].concat()).map(drop)
+    session.set_slot(from, slot, &["STABLE"])
 }

@@ -154,7 +154,7 @@ fn change_all(session: &mut Session, steps: &[Step]) -> Result<()> {
             Step::Assign { primary, slots, members_len } => {
                 assign(session, primary, slots, *members_len)
             }
-            Step::Close { node, slot } => close(session, node, *slot),
+            Step::Close { node, slot } => session.set_slot(node, *slot, &["STABLE"]),
             Step::LoadLibrary { primary, code, .. } => load_library(session, primary, code),
             Step::MoveBack(migration) => move_back::run(session, migration),
             Step::AwaitClients { node } => await_clients(session, node),
@@ -216,10 +216,6 @@ fn assign(
     let mut words = vec!["CLUSTER".to_owned(), "ADDSLOTSRANGE".to_owned()];
     words.extend(ranges(&missing).flat_map(|(first, last)| [first.to_string(), last.to_string()]));
     session.server(primary)?.call(&words).map(drop)
-}
-
-fn close(session: &mut Session, node: &Member, slot: u16) -> Result<()> {
-    session.server(node)?.call(&["CLUSTER", "SETSLOT", &slot.to_string(), "STABLE"]).map(drop)
 }
 
 fn load_library(session: &mut Session, primary: &Member, code: &[u8]) -> Result<()> {

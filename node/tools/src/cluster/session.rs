@@ -73,6 +73,12 @@ impl Session {
         Ok(self.servers.get_mut(&member.id).expect("just inserted"))
     }
 
+    /// Sends CLUSTER SETSLOT to `node`, with the words of `state` after the slot.
+    pub fn set_slot(&mut self, node: &Member, slot: u16, state: &[&str]) -> Result<()> {
+        let number = slot.to_string();
+        self.server(node)?.call(&[&["CLUSTER", "SETSLOT", &number], state].concat()).map(drop)
+    }
+
     /// Returns a node's own view of itself.
     pub fn own_view(&mut self, member: &Member) -> Result<Member> {
         Ok(self.server(member)?.members()?.swap_remove(0))
