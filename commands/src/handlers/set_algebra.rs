@@ -19,8 +19,9 @@ use ringfort_store::{Hasher, Type};
 use super::store_result;
 use crate::handlers::context::Cx;
 
+/// The operation that a command applies to its input sets or sorted sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Operation {
+pub(super) enum Operation {
     Intersection,
     Union,
     Difference,

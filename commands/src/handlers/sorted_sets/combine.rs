@@ -18,15 +18,8 @@ use ringfort_store::{Hasher, Type};
 
 use super::{reply_pair, start_pairs, store};
 use crate::handlers::context::Cx;
+use crate::handlers::set_algebra::Operation;
 use crate::handlers::{check_algebra, count_common_members};
-
-/// The operation that ZUNION, ZINTER, ZDIFF or their STORE variants apply to the input keys.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Operation {
-    Union,
-    Intersection,
-    Difference,
-}
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Aggregate {
