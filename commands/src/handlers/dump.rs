@@ -138,6 +138,7 @@ fn propagate(keys: &mut Keys, key: &Key, expire_at: Option<i64>, payload: &[u8],
     keys.propagate(&parts);
 }
 
+#[derive(Default)]
 struct RestoreOptions {
     replace: bool,
     /// Whether the TTL argument is a Unix time in milliseconds (ABSTTL).
@@ -150,13 +151,7 @@ struct RestoreOptions {
 impl RestoreOptions {
     /// Parses the options of RESTORE. IDLETIME and FREQ are mutually exclusive. TICKET comes first.
     fn parse(args: &Args) -> Result<RestoreOptions, Error> {
-        let mut options = RestoreOptions {
-            replace: false,
-            absolute: false,
-            access: AccessHint::None,
-            reserves: false,
-            ticket: None,
-        };
+        let mut options = RestoreOptions::default();
         let mut at = 4;
         while at < args.len() {
             let value = args.get(at + 1);

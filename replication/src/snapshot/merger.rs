@@ -82,6 +82,7 @@ struct Debt {
     bytes: usize,
 }
 
+#[derive(Default)]
 pub struct Merger {
     sinks: Vec<Sink>,
     workers_left: usize,
@@ -119,19 +120,11 @@ impl Merger {
         Merger {
             sinks: sinks.map(sink).collect(),
             workers_left: workers,
-            open: None,
-            waiting: VecDeque::new(),
-            database: None,
             keys_total: sizes.iter().map(|size| size.keys).sum(),
-            keys_done: 0,
-            keys_omitted: 0,
-            has_omitted: false,
             sizes: sizes.into_iter().map(Some).collect(),
             checksum: has_checksum.then_some(0),
-            total_bytes: 0,
-            debts: VecDeque::new(),
             offset,
-            actions: VecDeque::new(),
+            ..Merger::default()
         }
     }
 

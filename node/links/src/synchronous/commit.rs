@@ -18,6 +18,7 @@ use crate::ack::{next_ack, request_acks};
 use crate::publish::log_grew;
 use crate::synchronous::driver::request_tick;
 
+#[derive(Default)]
 pub struct Commit {
     /// It stays at its last value when the node steps down.
     offset: AtomicU64,
@@ -34,14 +35,8 @@ pub struct Commit {
 
 impl Commit {
     pub(super) fn new(workers: usize) -> Commit {
-        Commit {
-            offset: AtomicU64::new(0),
-            awaited: (0..workers).map(|_| AtomicU64::new(u64::MAX)).collect(),
-            pending: Mutex::default(),
-            period: AtomicU64::new(0),
-            lease_until_ms: AtomicU64::new(0),
-            slots_end: AtomicU64::new(0),
-        }
+        let awaited = (0..workers).map(|_| AtomicU64::new(u64::MAX)).collect();
+        Commit { awaited, ..Commit::default() }
     }
 
     #[inline]

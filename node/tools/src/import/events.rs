@@ -37,6 +37,7 @@ struct Shared {
     has_keys: Condvar,
 }
 
+#[derive(Default)]
 struct Queue {
     /// The changed keys, each with a time before which all writes are in earlier entries.
     keys: VecDeque<(Key, Instant)>,
@@ -61,12 +62,9 @@ impl Events {
     pub fn subscribe(source: &mut Deployment) -> Result<Events> {
         let (endpoint, primaries) = (source.endpoint().clone(), source.primaries());
         let queue = Queue {
-            keys: VecDeque::new(),
-            queued: HashSet::new(),
-            bytes: 0,
             heard: vec![Instant::now(); primaries.len()],
             counts: vec![0; primaries.len()],
-            failure: None,
+            ..Queue::default()
         };
         let shared = Arc::new(Shared { queue: Mutex::new(queue), has_keys: Condvar::new() });
         for (primary, server) in primaries.iter_mut().enumerate() {

@@ -12,7 +12,7 @@ use super::identity::DataSet;
 use super::scan::Scan;
 use crate::error::{Error, Result};
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct State {
     source: String,
     target: String,
@@ -45,20 +45,7 @@ fn name_of(endpoint: &Endpoint) -> String {
 
 impl State {
     pub fn new(source: &Endpoint, target: &Endpoint) -> State {
-        let (source, target) = (name_of(source), name_of(target));
-        State {
-            source,
-            target,
-            scan: None,
-            failed: BTreeSet::new(),
-            layout: String::new(),
-            evictions: 0,
-            is_merged: false,
-            own_libraries: BTreeSet::new(),
-            own_definitions: BTreeSet::new(),
-            source_data: None,
-            target_data: None,
-        }
+        State { source: name_of(source), target: name_of(target), ..State::default() }
     }
 
     pub fn is_from(&self, source: &DataSet) -> bool {
