@@ -14,7 +14,7 @@ use ringfort_cluster::view::Link;
 use ringfort_cluster::wire::{Frames, Received, encode};
 use ringfort_net::{Stream, listen};
 use ringfort_server::session::Session;
-use ringfort_server::{Connection, ConnectionId, ConnectionKind, Role, input};
+use ringfort_server::{Connection, ConnectionKind, Role, input};
 use ringfort_sort::ColdSort;
 use ringfort_tls::looks_like_tls;
 
@@ -105,10 +105,8 @@ impl<D: Data> Control<D> {
             published: VecDeque::new(),
             published_bytes: 0,
         };
-        let session = Session::own();
-        let (index, connection) =
-            self.server.attach_own(socket, session, ConnectionKind::Link(Box::new(link)));
-        self.server.insert_connection(index, connection);
+        let kind = ConnectionKind::Link(Box::new(link));
+        let index = self.server.attach_own(socket, Session::own(), kind, Vec::new());
         self.links.insert(id, Some(index));
     }
 
@@ -138,12 +136,7 @@ impl<D: Data> Control<D> {
 
     /// Decodes bytes received on a cluster bus link, and queues the messages until all sockets have
     /// been served. Closes the link on a protocol error, or if an unknown node sends too much.
-    pub(super) fn receive(
-        &mut self,
-        index: ConnectionId,
-        connection: &mut Connection<Control<D>>,
-        data: &[u8],
-    ) {
+    pub(super) fn receive(&mut self, connection: &mut Connection<Control<D>>, data: &[u8]) {
         let is_first = connection.input_bytes() == data.len() as u64;
         let ConnectionKind::Link(link) = connection.kind_mut() else { return };
         self.traffic.bytes_received += data.len() as u64;
@@ -180,7 +173,7 @@ impl<D: Data> Control<D> {
         link.frames = Frames::new(MESSAGE_BYTES_MAX);
         self.complain(connection.peer(), &fault);
         connection.close_after_reply();
-        self.server.mark_dirty(index, connection);
+        self.server.mark_dirty(connection.index(), connection);
     }
 
     fn is_member(&self, node: Option<NodeId>) -> bool {

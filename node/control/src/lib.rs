@@ -330,11 +330,11 @@ impl<D: Data> PeerHandler<Self> for Control<D> {
 
     fn link_received(
         control: &mut Self,
-        index: ConnectionId,
+        _: ConnectionId,
         connection: &mut Connection<Self>,
         data: &[u8],
     ) {
-        control.receive(index, connection, data);
+        control.receive(connection, data);
     }
 
     fn flush_peer(_: &mut Self, connection: &mut Connection<Self>) -> bool {

@@ -31,7 +31,7 @@ impl<C: Context> PeerHandler<C> for Peers {
     fn link_received(cx: &mut C, index: ConnectionId, connection: &mut Connection<C>, data: &[u8]) {
         note_link_input(cx, connection, data.len());
         if connection.is_ready_for_input() {
-            let command_bytes = receive_from_primary(cx, index, connection, data);
+            let command_bytes = receive_from_primary(cx, connection, data);
             let commands = &data[data.len() - command_bytes..];
             let is_short = commands.len() < PLAN_BYTES_MIN && !is_planning(connection);
             if is_short || cx.workers() == 1 {
@@ -100,14 +100,14 @@ impl<C: Context> PeerHandler<C> for Peers {
         log_bytes + snapshot_bytes_for(cx, replica.stage(), log_bytes)
     }
 
-    fn may_close(cx: &mut C, index: ConnectionId, connection: &mut Connection<C>) -> bool {
-        may_close_link(cx, index, connection)
+    fn may_close(cx: &mut C, _: ConnectionId, connection: &mut Connection<C>) -> bool {
+        may_close_link(cx, connection)
     }
 }
 
 /// Runs the buffered input of a link that is not waiting.
 fn run_kept<C: Context>(cx: &mut C, index: ConnectionId, connection: &mut Connection<C>) {
-    if start_plan(cx, index, connection, FromPrimary::is_held) {
+    if start_plan(cx, connection, FromPrimary::is_held) {
         return;
     }
     let start_us = monotonic_us();
@@ -166,7 +166,7 @@ impl<C: Context> CommandSource<C> for FromPrimary {
                 }))
             }
             Err(fault) => {
-                break_link(cx, index, connection, &fault);
+                break_link(cx, connection, &fault);
                 Some(Flow::Wait(Wait::None))
             }
         }
@@ -181,18 +181,13 @@ impl<C: Context> CommandSource<C> for FromPrimary {
         note_begun(cx, connection, bytes);
     }
 
-    fn on_unknown(cx: &mut C, index: ConnectionId, link: &mut Connection<C>, args: &Args) -> Flow {
-        break_link(cx, index, link, &unknown_command(args));
+    fn on_unknown(cx: &mut C, link: &mut Connection<C>, args: &Args) -> Flow {
+        break_link(cx, link, &unknown_command(args));
         Flow::Wait(Wait::None)
     }
 
-    fn on_protocol_error(
-        cx: &mut C,
-        index: ConnectionId,
-        link: &mut Connection<C>,
-        text: String,
-    ) -> bool {
-        break_link(cx, index, link, &text);
+    fn on_protocol_error(cx: &mut C, link: &mut Connection<C>, text: String) -> bool {
+        break_link(cx, link, &text);
         false
     }
 }

@@ -71,10 +71,10 @@ pub fn replconf<C: Context>(
     for option in request.options {
         match option {
             ReplconfOption::Ack { offset, fsynced } => {
-                acknowledged(cx, index, connection, offset, fsynced.unwrap_or(0));
+                acknowledged(cx, connection, offset, fsynced.unwrap_or(0));
             }
             ReplconfOption::Received(_) | ReplconfOption::Cancel => {
-                control_transfer(cx, index, connection, option);
+                control_transfer(cx, connection, option);
             }
             _ if connection.kind().is_replica() => {}
             _ => {
@@ -131,10 +131,10 @@ fn announce(
 /// Handles a replica's confirmation or cancellation of its interleaved sync.
 fn control_transfer<C: Context>(
     cx: &mut C,
-    index: ConnectionId,
     connection: &mut Connection<C>,
     option: ReplconfOption,
 ) {
+    let index = connection.index();
     let Some(transfer) = connection.kind().replica().and_then(|it| it.transfer.clone()) else {
         return;
     };
@@ -192,7 +192,7 @@ pub fn psync<C: Context>(
         has_pending_output,
     };
     if facts.admit(requester, args)? == Admission::TakeOver {
-        return Ok(take_over(cx, index, connection, args));
+        return Ok(take_over(cx, connection, args));
     }
     cx.publish_propagated();
     let asked = if args.len() == 3 { Some(PsyncRequest::parse(args)?) } else { None };
@@ -202,7 +202,7 @@ pub fn psync<C: Context>(
     if session.without_keys && session.rdb_only {
         send_functions(cx, connection, asked.is_some());
     } else if let Some(point) = session.resume.take() {
-        resume_transfer(cx, index, connection, point)?;
+        resume_transfer(cx, connection, point)?;
     } else {
         synchronize(cx, index, connection, asked)?;
     }
@@ -432,10 +432,10 @@ fn wait_for_snapshot(cx: &mut impl Context, waiting: WaitingReplica) {
 
 fn resume_transfer<C: Context>(
     cx: &mut C,
-    index: ConnectionId,
     connection: &mut Connection<C>,
     point: ResumePoint,
 ) -> Result<(), Error> {
+    let index = connection.index();
     let transfer = transfers::resume(cx, point, address_of(cx, index))?;
     let (ResumePoint { token, position }, replica) = (point, Arc::clone(&transfer.replica));
     ringfort_server::notice!(
@@ -473,18 +473,13 @@ fn send_functions<C: Context>(cx: &C, connection: &mut Connection<C>, is_psync: 
 
 /// Handles PSYNC ... FAILOVER from this node's primary: promotes this node, then serves the
 /// former primary as a replica.
-fn take_over<C: Context>(
-    cx: &mut C,
-    index: ConnectionId,
-    connection: &mut Connection<C>,
-    args: &Args,
-) -> Flow {
+fn take_over<C: Context>(cx: &mut C, connection: &mut Connection<C>, args: &Args) -> Flow {
     let replid = String::from_utf8_lossy(args.at(1)).escape_debug().to_string();
     ringfort_server::notice!(
         "The primary with replication ID {replid} asks this node to take over"
     );
     let own = OwnedArgs::new(args.iter().take(3));
-    start_task(cx, index, connection, move |client| async move {
+    start_task(cx, connection.index(), connection, move |client| async move {
         super::become_primary(&client.worker).await;
         let answered = client.with_connection(|cx, connection| {
             let sender = connection.describe(cx.now());
@@ -502,13 +497,8 @@ fn take_over<C: Context>(
 
 /// Handles a REPLCONF ACK from a replica: records its applied and fsynced offsets, ends its full
 /// sync, and wakes waiters such as WAIT. Closes the link if `offset` is past the end of the log.
-fn acknowledged<C: Context>(
-    cx: &mut C,
-    index: ConnectionId,
-    connection: &mut Connection<C>,
-    offset: u64,
-    synced: u64,
-) {
+fn acknowledged<C: Context>(cx: &mut C, connection: &mut Connection<C>, offset: u64, synced: u64) {
+    let index = connection.index();
     let Some(session) = connection.kind_mut().replica_mut() else { return };
     let Some(replica) = session.shared.clone() else { return };
     let end = cx.history().log.end();

@@ -8,7 +8,7 @@ use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
 use ringfort_routing::support::{self, Support};
-use ringfort_server::{ConnectionId, Flow, Role, commands, start_task};
+use ringfort_server::{Flow, Role, commands, start_task};
 
 use super::{
     Client, Connection, Proxy, audience, config, group_commands, info, own_upstreams, scan,
@@ -17,39 +17,33 @@ use super::{
 
 impl Proxy {
     #[inline]
-    pub(super) fn run(
-        &mut self,
-        index: ConnectionId,
-        connection: &mut Connection,
-        command: &Command,
-    ) -> Flow {
+    pub(super) fn run(&mut self, connection: &mut Connection, command: &Command) -> Flow {
         let spec = command.spec;
         match spec.handler {
-            Handler::Keys(_) | Handler::Script(_) => self.forward(index, connection, command),
-            Handler::Session(which) => self.session(index, connection, which, command),
-            Handler::Node(which) => self.node_command(index, connection, which, command),
+            Handler::Keys(_) | Handler::Script(_) => self.forward(connection, command),
+            Handler::Session(which) => self.session(connection, which, command),
+            Handler::Node(which) => self.node_command(connection, which, command),
             Handler::Container => self.reject(connection, spec, Error::arity(spec.name)),
         }
     }
 
     fn session(
         &mut self,
-        index: ConnectionId,
         connection: &mut Connection,
         which: SessionCommand,
         command: &Command,
     ) -> Flow {
         use SessionCommand::*;
         match which {
-            Exec => return self.exec(index, connection, command),
-            Watch => return self.watch(index, connection, command),
+            Exec => return self.exec(connection, command),
+            Watch => return self.watch(connection, command),
             // Later commands may use a different connection to the same node, and could overtake
             // earlier ones.
             Select | Hello | Reset if connection.pending_replies().outstanding() > 0 => {
                 return Flow::Wait(ringfort_server::Wait::Remote);
             }
             Ping if connection.inbox().is_some() && command.args.len() <= 2 => {
-                return self.ping_after_invalidations(index, connection, command);
+                return self.ping_after_invalidations(connection, command);
             }
             _ => {}
         }
@@ -68,12 +62,7 @@ impl Proxy {
         }
     }
 
-    fn ping_after_invalidations(
-        &mut self,
-        index: ConnectionId,
-        connection: &mut Connection,
-        command: &Command,
-    ) -> Flow {
+    fn ping_after_invalidations(&mut self, connection: &mut Connection, command: &Command) -> Flow {
         if connection.pending_replies().outstanding() > 0 {
             return Flow::Wait(ringfort_server::Wait::Remote);
         }
@@ -81,7 +70,7 @@ impl Proxy {
         self.count_command(command, connection.id(), false);
         let (text, is_subscriber) =
             (command.args.get(1).map(<[u8]>::to_vec), connection.session().is_subscriber_only());
-        start_task(self, index, connection, move |client| async move {
+        start_task(self, connection.index(), connection, move |client| async move {
             tracking::catch_up(&client).await;
             client.reply(|reply| match &text {
                 _ if is_subscriber => {
@@ -140,7 +129,6 @@ impl Proxy {
 
     fn node_command(
         &mut self,
-        index: ConnectionId,
         connection: &mut Connection,
         which: NodeCommand,
         command: &Command,
@@ -148,7 +136,7 @@ impl Proxy {
         use NodeCommand::*;
         let args = &command.args;
         if matches!(which, Publish | Spublish) {
-            return self.publish(index, connection, command);
+            return self.publish(connection, command);
         }
         // Wait for earlier commands, whose effects this one may read or change.
         if connection.pending_replies().outstanding() > 0 {
@@ -173,10 +161,10 @@ impl Proxy {
                 return Flow::Close;
             }
             Subscribe | Psubscribe | Ssubscribe | Unsubscribe | Punsubscribe | Sunsubscribe => {
-                return self.change_subscriptions(index, connection, which, args);
+                return self.change_subscriptions(connection, which, args);
             }
             _ => {
-                let command = OwnedCommand::from(*command);
+                let (index, command) = (connection.index(), OwnedCommand::from(*command));
                 return start_task(self, index, connection, move |client| async move {
                     let reply = run_as_task(&client, which, &command).await;
                     if matches!(

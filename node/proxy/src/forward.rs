@@ -7,7 +7,7 @@ use ringfort_resp::error::Error;
 use ringfort_routing::gather::take_apart;
 use ringfort_server::outgoing::encoded;
 use ringfort_server::session::ReplyMode;
-use ringfort_server::{ConnectionId, Flow, OUTPUT_PAUSE_BYTES, Role, Wait, lock};
+use ringfort_server::{Flow, OUTPUT_PAUSE_BYTES, Role, Wait, lock};
 
 use super::audience::Correction;
 use super::routing::{KeyPartition, NOBODY, NodeNumber, RoutingTable};
@@ -45,13 +45,8 @@ impl Proxy {
     /// spans slots or servers is split or rejected, and a blocking one gets its own connection. The
     /// client may first have to wait for earlier replies.
     #[inline]
-    pub(super) fn forward(
-        &mut self,
-        index: ConnectionId,
-        connection: &mut Connection,
-        command: &Command,
-    ) -> Flow {
-        if self.must_wait(index, connection, command) {
+    pub(super) fn forward(&mut self, connection: &mut Connection, command: &Command) -> Flow {
+        if self.must_wait(connection, command) {
             return Flow::Wait(Wait::Remote);
         }
         if connection.session().caller.tracker.is_some() {
@@ -63,14 +58,14 @@ impl Proxy {
                 KeySpread::One(place) => place,
                 KeySpread::NoKeys => self.places.any(),
                 KeySpread::Several(one, other) => {
-                    return self.forward_parts(index, connection, command, [one, other]);
+                    return self.forward_parts(connection, command, [one, other]);
                 }
             },
         };
         if command.waits_for_keys() {
-            return self.forward_blocking(index, connection, command, place);
+            return self.forward_blocking(connection, command, place);
         }
-        self.forward_to(index, connection, command, place)
+        self.forward_to(connection, command, place)
     }
 
     /// Forwards a proxy client's command to the backend node that serves the slot or ring server
@@ -79,7 +74,6 @@ impl Proxy {
     #[inline]
     fn forward_to(
         &mut self,
-        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
         place: KeyPartition,
@@ -90,38 +84,33 @@ impl Proxy {
                 is_read,
                 is_write: writes(command),
                 extra,
-                ..self.owe(index, connection)
+                ..self.owe(connection)
             };
-            let kind = self.upstream_kind(index, connection, 0, false);
+            let kind = self.upstream_kind(connection, 0, false);
             self.retry_unroutable(kind, encoded(command.args.iter()), waiting, place);
             return Flow::Next;
         };
-        self.forward_to_node(index, connection, command, node, extra)
+        self.forward_to_node(connection, command, node, extra)
     }
 
     #[inline]
     fn forward_to_node(
         &mut self,
-        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
         node: NodeNumber,
         extra: Extra,
     ) -> Flow {
         let is_read = Self::only_reads(command.spec);
-        let kind = self.upstream_kind(index, connection, node, is_read);
+        let kind = self.upstream_kind(connection, node, is_read);
         let upstream = self.shared_upstream(kind);
         if self.upstream(upstream).is_full() {
             let room = self.upstream(upstream).room.next();
-            return self.server.suspend(index, Wait::Backlog, room);
+            return self.server.suspend(connection.index(), Wait::Backlog, room);
         }
         self.server.feed_monitors(connection, command);
-        let waiting = PendingCommand {
-            is_read,
-            is_write: writes(command),
-            extra,
-            ..self.owe(index, connection)
-        };
+        let waiting =
+            PendingCommand { is_read, is_write: writes(command), extra, ..self.owe(connection) };
         self.submit_args(upstream, &command.args, waiting);
         self.count_command(command, connection.id(), false);
         Flow::Next
@@ -129,13 +118,8 @@ impl Proxy {
 
     /// Forwards PUBLISH or SPUBLISH to the backend node at which this proxy subscribes to the
     /// channel, or rejects it if there is none.
-    pub(super) fn publish(
-        &mut self,
-        index: ConnectionId,
-        connection: &mut Connection,
-        command: &Command,
-    ) -> Flow {
-        if self.must_wait(index, connection, command) {
+    pub(super) fn publish(&mut self, connection: &mut Connection, command: &Command) -> Flow {
+        if self.must_wait(connection, command) {
             return Flow::Wait(Wait::Remote);
         }
         let channel = command.args.at(1);
@@ -152,7 +136,7 @@ impl Proxy {
             .correction(address, |it| it.audience(kind, channel).receivers);
         let has_none = correction == Correction::default();
         let extra = if has_none { Extra::Nothing } else { Extra::CountReceivers(correction) };
-        self.forward_to_node(index, connection, command, node, extra)
+        self.forward_to_node(connection, command, node, extra)
     }
 
     /// Returns the backend node at which this proxy publishes and subscribes to a channel, chosen
@@ -176,12 +160,7 @@ impl Proxy {
     /// Whether a proxy client's next command must wait for the replies to earlier ones, because too
     /// many are in flight, their replies may be too large, or one may be retried.
     #[inline]
-    pub(super) fn must_wait(
-        &self,
-        index: ConnectionId,
-        connection: &Connection,
-        command: &Command,
-    ) -> bool {
+    pub(super) fn must_wait(&self, connection: &Connection, command: &Command) -> bool {
         let outstanding = connection.pending_replies().outstanding();
         if outstanding == 0 {
             return false;
@@ -194,17 +173,14 @@ impl Proxy {
             || outstanding >= large_max && !has_short_reply(command)
             || outstanding as usize * last_reply_bytes > OUTPUT_PAUSE_BYTES
             || request_bytes > REMOTE_DOCUMENT_BYTES_MAX && may_be_indexed(command)
-            || !self.held.is_empty() && self.held.contains(&index)
+            || !self.held.is_empty() && self.held.contains(&connection.index())
     }
 
     /// Reserves the next position in the client's reply order for a command that the proxy
     /// forwards, and returns the record that matches the reply to it.
     #[inline]
-    pub(super) fn owe(
-        &mut self,
-        index: ConnectionId,
-        connection: &mut Connection,
-    ) -> PendingCommand {
+    pub(super) fn owe(&mut self, connection: &mut Connection) -> PendingCommand {
+        let index = connection.index();
         self.stats.forwarded += 1;
         let generation = self.server.generation(index);
         let is_silent = connection.session().reply_mode != ReplyMode::On;
@@ -216,7 +192,6 @@ impl Proxy {
     #[inline]
     pub(super) fn upstream_kind(
         &self,
-        index: ConnectionId,
         connection: &Connection,
         node: NodeNumber,
         is_read: bool,
@@ -228,7 +203,7 @@ impl Proxy {
             reads_copies: is_read && self.reads_copies() && may_read_copies(connection),
             number: match self.shared.backends.connections {
                 1 => 0,
-                several => (index.number() % several) as u8,
+                several => (connection.index().number() % several) as u8,
             },
         }
     }
@@ -334,19 +309,18 @@ impl Proxy {
     /// CROSSSLOT error that names the keys at the argument indexes `apart`.
     fn forward_parts(
         &mut self,
-        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
         apart: [usize; 2],
     ) -> Flow {
         let is_read = Self::only_reads(command.spec);
-        let (kind, places) = (self.upstream_kind(index, connection, 0, is_read), &self.places);
+        let (kind, places) = (self.upstream_kind(connection, 0, is_read), &self.places);
         if Self::runs_across(command) {
             if connection.pending_replies().outstanding() > 0 {
                 return Flow::Wait(Wait::Remote);
             }
             self.server.feed_monitors(connection, command);
-            let origin = self.owe(index, connection).origin;
+            let origin = self.owe(connection).origin;
             self.run_across((*command).into(), kind, origin);
             self.count_command(command, connection.id(), false);
             return Flow::Taken(Wait::Remote);
@@ -355,7 +329,7 @@ impl Proxy {
             return self.reject(connection, command.spec, self.cross_slot(&command.args, apart));
         };
         self.server.feed_monitors(connection, command);
-        let whole = PendingCommand { is_read, is_write: !is_read, ..self.owe(index, connection) };
+        let whole = PendingCommand { is_read, is_write: !is_read, ..self.owe(connection) };
         let gather = self.gathers.add(gather, whole.origin);
         for (number, part) in parts.into_iter().enumerate() {
             let waiting =

@@ -201,12 +201,12 @@ impl Service for Proxy {
     #[inline]
     fn route(
         &mut self,
-        index: ConnectionId,
+        _: ConnectionId,
         connection: &mut Connection,
         command: &Command,
         _: &Option<&'static Spec>,
     ) -> Flow {
-        self.run(index, connection, command)
+        self.run(connection, command)
     }
 
     fn queue(&mut self, connection: &mut Connection, command: &Command) -> Flow {

@@ -169,7 +169,6 @@ impl Proxy {
     /// itself, once its earlier commands are answered. Registers the client as blocked.
     pub(super) fn forward_blocking(
         &mut self,
-        index: ConnectionId,
         connection: &mut Connection,
         command: &Command,
         place: KeyPartition,
@@ -179,14 +178,14 @@ impl Proxy {
         }
         self.server.feed_monitors(connection, command);
         let node = self.node_of(place, false);
-        let kind = self.upstream_kind(index, connection, node.unwrap_or(0), false);
+        let kind = self.upstream_kind(connection, node.unwrap_or(0), false);
         let waiting = PendingCommand {
             alone: Exclusivity::Blocked,
             is_write: writes(command),
-            ..self.owe(index, connection)
+            ..self.owe(connection)
         };
         if node.is_some() {
-            let upstream = self.own_upstream(index, kind);
+            let upstream = self.own_upstream(connection.index(), kind);
             self.submit_args(upstream, &command.args, waiting);
         } else {
             self.retry_unroutable(kind, encoded(command.args.iter()), waiting, place);

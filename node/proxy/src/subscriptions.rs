@@ -109,7 +109,6 @@ impl Proxy {
     /// Subscribing continues as a task, which waits for the backend nodes to confirm.
     pub(super) fn change_subscriptions(
         &mut self,
-        index: ConnectionId,
         connection: &mut Connection,
         which: NodeCommand,
         args: &Args,
@@ -122,7 +121,7 @@ impl Proxy {
         };
         if matches!(which, Subscribe | Psubscribe | Ssubscribe) {
             let args = OwnedArgs::from(*args);
-            return start_task(self, index, connection, move |client| async move {
+            return start_task(self, connection.index(), connection, move |client| async move {
                 let joined = join(&client, kind, &args).await;
                 joined.unwrap_or_else(|error| client.error(error))
             });

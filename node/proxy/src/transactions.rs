@@ -11,7 +11,7 @@ use ringfort_resp::error::Error;
 use ringfort_server::access::Context;
 use ringfort_server::outgoing::encoded;
 use ringfort_server::session::{ReplyMode, Transaction};
-use ringfort_server::{ConnectionId, Flow, Role, Wait};
+use ringfort_server::{Flow, Role, Wait};
 
 use super::forward::{KeySpread, extra_of, writes};
 use super::own_upstreams::null_array;
@@ -91,18 +91,13 @@ impl Proxy {
         Ok(common.map(|(place, _)| place))
     }
 
-    pub(super) fn exec(
-        &mut self,
-        index: ConnectionId,
-        connection: &mut Connection,
-        command: &Command,
-    ) -> Flow {
+    pub(super) fn exec(&mut self, connection: &mut Connection, command: &Command) -> Flow {
         let spec = command.spec;
         if connection.session().transaction.is_none() {
             return self.fail(connection, command, Error::EXEC_WITHOUT_MULTI);
         }
-        let watching = self.watching_upstream(index);
-        if self.must_wait(index, connection, command)
+        let watching = self.watching_upstream(connection.index());
+        if self.must_wait(connection, command)
             || watching.is_some() && connection.pending_replies().outstanding() > 0
         {
             return Flow::Wait(Wait::Remote);
@@ -164,13 +159,12 @@ impl Proxy {
         let before = transaction.queued.len() as u32 + 1;
         let alone = if upstream.is_some() { Exclusivity::Exec } else { Exclusivity::No };
         let is_write = transaction.queued.iter().any(|it| writes(&it.get()));
-        let waiting =
-            PendingCommand { before, alone, extra, is_write, ..self.owe(index, connection) };
+        let waiting = PendingCommand { before, alone, extra, is_write, ..self.owe(connection) };
         let place = place.unwrap_or_else(|| self.places.any());
         match upstream {
             Some(upstream) => self.submit(upstream, &commands, waiting),
             None => {
-                let kind = self.upstream_kind(index, connection, 0, false);
+                let kind = self.upstream_kind(connection, 0, false);
                 self.submit_shared(kind, place, commands, waiting)
             }
         }
@@ -185,12 +179,8 @@ impl Proxy {
 
     /// Forwards WATCH on a backend connection that the client has to itself until it stops
     /// watching. Rejects it inside MULTI, or if the watched keys would span slots or servers.
-    pub(super) fn watch(
-        &mut self,
-        index: ConnectionId,
-        connection: &mut Connection,
-        command: &Command,
-    ) -> Flow {
+    pub(super) fn watch(&mut self, connection: &mut Connection, command: &Command) -> Flow {
+        let index = connection.index();
         let Command { spec, args } = command;
         if connection.session().in_transaction() {
             return self.fail(connection, command, Error::WATCH_INSIDE_MULTI);
@@ -214,10 +204,10 @@ impl Proxy {
             return self.reject(connection, spec, self.keys_apart(text));
         }
         let node = self.node_of(place, false);
-        let kind = self.upstream_kind(index, connection, node.unwrap_or(0), false);
+        let kind = self.upstream_kind(connection, node.unwrap_or(0), false);
         let upstream = self.own_upstream(index, kind);
         self.begin_watching(index, place);
-        let waiting = PendingCommand { alone: Exclusivity::Watch, ..self.owe(index, connection) };
+        let waiting = PendingCommand { alone: Exclusivity::Watch, ..self.owe(connection) };
         if node.is_some() {
             self.submit_args(upstream, args, waiting);
         } else {

@@ -236,9 +236,7 @@ impl Proxy {
         output: Vec<u8>,
     ) -> ConnectionId {
         let purpose = ConnectionKind::Link(Box::new(link));
-        let (index, mut connection) = self.server.attach_own(socket, Session::own(), purpose);
-        *connection.output_mut() = output;
-        self.server.insert_connection(index, connection);
+        let index = self.server.attach_own(socket, Session::own(), purpose, output);
         self.server.list_dirty(index);
         index
     }

@@ -15,7 +15,7 @@ use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::{CommandResult, Error};
 use ringfort_server::conditions::until;
 use ringfort_server::subscribe::{self, Change};
-use ringfort_server::{Client, Connection, ConnectionId, Flow, Role, commands, start_task};
+use ringfort_server::{Client, Connection, Flow, Role, commands, start_task};
 
 use super::{Sentinel, actions, info};
 
@@ -72,12 +72,7 @@ async fn when_saved(
 }
 
 impl Sentinel {
-    pub(super) fn run(
-        &mut self,
-        index: ConnectionId,
-        connection: &mut Connection<Sentinel>,
-        command: &Command,
-    ) -> Flow {
+    pub(super) fn run(&mut self, connection: &mut Connection<Sentinel>, command: &Command) -> Flow {
         self.server.clock_mut().start_timing();
         let result = match command.spec.handler {
             Handler::Session(which) => {
@@ -89,9 +84,9 @@ impl Sentinel {
             Handler::Container => Err(Error::arity(command.spec.name)),
             Handler::Keys(_) | Handler::Script(_) => unreachable!("a sentinel has no keys"),
             Handler::Node(which @ (NodeCommand::Sentinel | NodeCommand::SentinelFailover)) => {
-                self.sentinel(index, connection, which, &command.args)
+                self.sentinel(connection, which, &command.args)
             }
-            Handler::Node(which) => self.node_command(index, connection, which, &command.args),
+            Handler::Node(which) => self.node_command(connection, which, &command.args),
         };
         match result {
             Ok(flow) => {
@@ -112,11 +107,11 @@ impl Sentinel {
 
     fn sentinel(
         &mut self,
-        index: ConnectionId,
         connection: &mut Connection<Sentinel>,
         which: NodeCommand,
         args: &Args,
     ) -> Result<Flow, Error> {
+        let index = connection.index();
         if let Some(host) = self.machine.host_to_look_up(args) {
             let (host, args) = (host.to_owned(), OwnedArgs::from(*args));
             return Ok(start_task(self, index, connection, |client| {
@@ -140,7 +135,6 @@ impl Sentinel {
 
     fn node_command(
         &mut self,
-        index: ConnectionId,
         connection: &mut Connection<Sentinel>,
         which: NodeCommand,
         args: &Args,
@@ -179,7 +173,7 @@ impl Sentinel {
             }
             _ => {
                 let args = OwnedArgs::from(*args);
-                return Ok(start_task(self, index, connection, |client| {
+                return Ok(start_task(self, connection.index(), connection, |client| {
                     run_on_clients(client, which, args)
                 }));
             }

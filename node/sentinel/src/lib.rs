@@ -128,12 +128,12 @@ impl Service for Sentinel {
 
     fn route(
         &mut self,
-        index: ringfort_server::ConnectionId,
+        _: ringfort_server::ConnectionId,
         connection: &mut Connection<Self>,
         command: &Command,
         _: &Option<&'static Spec>,
     ) -> Flow {
-        self.run(index, connection, command)
+        self.run(connection, command)
     }
 
     fn mode(&self) -> (&'static str, Option<&'static str>) {
@@ -186,10 +186,10 @@ impl Peers for Sentinel {
 impl PeerHandler<Self> for Sentinel {
     fn link_received(
         sentinel: &mut Self,
-        index: ringfort_server::ConnectionId,
+        _: ringfort_server::ConnectionId,
         connection: &mut Connection<Self>,
         data: &[u8],
     ) {
-        sentinel.receive(index, connection, data);
+        sentinel.receive(connection, data);
     }
 }

@@ -53,10 +53,8 @@ impl Sentinel {
         }
         let local_ip = listen::local_ip(socket.as_raw_fd());
         let stream = ReplyStream { id, parser: ReplyParser::new(LIMITS) };
-        let session = Session::own();
-        let (index, connection) =
-            self.server.attach_own(socket, session, ConnectionKind::Link(Box::new(stream)));
-        self.server.insert_connection(index, connection);
+        let kind = ConnectionKind::Link(Box::new(stream));
+        let index = self.server.attach_own(socket, Session::own(), kind, Vec::new());
         self.connections.insert(id, Some(index));
         let local_ip = local_ip.unwrap_or(IpAddr::from([127, 0, 0, 1]));
         self.machine.connected(self.now_ms(), id, local_ip);
@@ -86,12 +84,7 @@ impl Sentinel {
 
     /// Parses replies from a data node or another sentinel, and queues them until all sockets have
     /// been served. Closes the connection on a protocol error.
-    pub(super) fn receive(
-        &mut self,
-        index: ringfort_server::ConnectionId,
-        connection: &mut Connection<Sentinel>,
-        mut data: &[u8],
-    ) {
+    pub(super) fn receive(&mut self, connection: &mut Connection<Sentinel>, mut data: &[u8]) {
         let ConnectionKind::Link(stream) = connection.kind_mut() else { return };
         loop {
             match stream.parser.next(&mut data) {
@@ -103,7 +96,7 @@ impl Sentinel {
                         connection.peer()
                     );
                     connection.close_after_reply();
-                    self.server.mark_dirty(index, connection);
+                    self.server.mark_dirty(connection.index(), connection);
                     return;
                 }
             }

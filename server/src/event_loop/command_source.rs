@@ -44,20 +44,10 @@ pub trait CommandSource<R: Role> {
     fn on_consumed(_role: &mut R, _connection: &mut Connection<R>, _bytes: &[u8]) {}
 
     /// Handles a command that is unknown or has the wrong number of arguments.
-    fn on_unknown(
-        role: &mut R,
-        index: ConnectionId,
-        connection: &mut Connection<R>,
-        args: &Args,
-    ) -> Flow;
+    fn on_unknown(role: &mut R, connection: &mut Connection<R>, args: &Args) -> Flow;
 
     /// Handles invalid RESP. Returns whether the rest of the input counts as consumed.
-    fn on_protocol_error(
-        role: &mut R,
-        index: ConnectionId,
-        connection: &mut Connection<R>,
-        text: String,
-    ) -> bool;
+    fn on_protocol_error(role: &mut R, connection: &mut Connection<R>, text: String) -> bool;
 }
 
 /// The source for all connections except links.
@@ -66,21 +56,11 @@ pub(crate) struct FromClient;
 impl<R: Role> CommandSource<R> for FromClient {
     const IS_TRUSTED: bool = false;
 
-    fn on_unknown(
-        role: &mut R,
-        _: ConnectionId,
-        connection: &mut Connection<R>,
-        args: &Args,
-    ) -> Flow {
+    fn on_unknown(role: &mut R, connection: &mut Connection<R>, args: &Args) -> Flow {
         answer_unknown(role, connection, args)
     }
 
-    fn on_protocol_error(
-        _: &mut R,
-        _: ConnectionId,
-        connection: &mut Connection<R>,
-        text: String,
-    ) -> bool {
+    fn on_protocol_error(_: &mut R, connection: &mut Connection<R>, text: String) -> bool {
         connection.reply().error(&Error::text(text));
         connection.close_after_reply();
         true

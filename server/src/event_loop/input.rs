@@ -255,7 +255,7 @@ fn run_input<R: Role, S: CommandSource<R>>(
         return 0;
     }
     if !connection.has_run_command()
-        && let Some(used) = http::take_request(role, index, connection, buffer)
+        && let Some(used) = http::take_request(role, connection, buffer)
     {
         return used;
     }
@@ -331,7 +331,7 @@ fn run_input<R: Role, S: CommandSource<R>>(
         }
         used += span;
         if let Err(error) = parsed {
-            match S::on_protocol_error(role, index, connection, error.text()) {
+            match S::on_protocol_error(role, connection, error.text()) {
                 true => used = buffer.len(),
                 false => connection.parser_mut().restart(),
             }

@@ -35,9 +35,7 @@ pub(crate) fn dispatch_unknown<R: Role, S: CommandSource<R>>(
             connection.session_mut().fail_transaction();
             answer_error(role, connection, lookup::unknown_command(args))
         }
-        RenameOutcome::Nothing | RenameOutcome::Itself => {
-            S::on_unknown(role, index, connection, args)
-        }
+        RenameOutcome::Nothing | RenameOutcome::Itself => S::on_unknown(role, connection, args),
     }
 }
 
@@ -59,6 +57,6 @@ fn dispatch_as<R: Role, S: CommandSource<R>>(
     }
     match prepared.spec() {
         Some(spec) => dispatch(role, index, connection, &Command { spec, args }, prepared),
-        None => S::on_unknown(role, index, connection, &args),
+        None => S::on_unknown(role, connection, &args),
     }
 }

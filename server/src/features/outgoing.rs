@@ -130,9 +130,7 @@ async fn connect_target<R: Role>(worker: Handle<R>, target: Target, timeout_ms: 
     };
     let (peer, output) = server.targets_mut().new_peer(&target);
     let kind = ConnectionKind::Peer(Box::new(peer));
-    let (index, mut connection) = server.attach_own(stream, Session::own(), kind);
-    *connection.output_mut() = output;
-    server.insert_connection(index, connection);
+    let index = server.attach_own(stream, Session::own(), kind, output);
     server.list_dirty(index);
     let generation = server.generation(index);
     server.targets_mut().opened(target, index, generation);

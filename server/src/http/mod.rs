@@ -20,7 +20,6 @@ use ringfort_web::request::{ConnectionPreface, Method, Request, Resource, openin
 use ringfort_web::response::{MediaType, Refusal, Status, head, options};
 use ringfort_web::{origin, page};
 
-use crate::connection::id::ConnectionId;
 use crate::connection::state::{Connection, Wait};
 use crate::role::client::{Client, start_task};
 use crate::role::operations::Role;
@@ -46,7 +45,6 @@ const ITERATION_BYTES: usize = 16 << 10;
 #[cold]
 pub(crate) fn take_request<R: Role>(
     role: &mut R,
-    index: ConnectionId,
     connection: &mut Connection<R>,
     input: &[u8],
 ) -> Option<usize> {
@@ -69,7 +67,7 @@ pub(crate) fn take_request<R: Role>(
                 }
                 Ok(resource) => {
                     let task = move |client| serve(HttpClient { client, resource }, method);
-                    start_task(role, index, connection, task);
+                    start_task(role, connection.index(), connection, task);
                     connection.set_wait(Wait::Task);
                 }
                 Err(refusal) => connection.output_mut().extend(refusal.response(method).as_bytes()),

@@ -15,17 +15,21 @@ use crate::role::server::Server;
 use crate::role::service::Service;
 
 impl<R: Service> Server<R> {
-    /// Creates the connection for a socket that this process has opened itself, and returns it with
-    /// its index, at which the caller must insert it. It counts towards the number of clients.
+    /// Creates the connection for a socket that this process has opened itself, with `output`
+    /// queued, and returns its index. It counts towards the number of clients.
     pub fn attach_own(
         &mut self,
         stream: Stream,
         session: Session,
         kind: ConnectionKind<R>,
-    ) -> (ConnectionId, Box<Connection<R>>) {
+        output: Vec<u8>,
+    ) -> ConnectionId {
         self.shared().clients.fetch_add(1, Relaxed);
         self.shared().workers[self.id()].connections.fetch_add(1, Relaxed);
-        self.attach(stream, session, kind)
+        let (index, mut connection) = self.attach(stream, session, kind);
+        *connection.output_mut() = output;
+        self.insert_connection(index, connection);
+        index
     }
 
     /// Registers the socket with the worker's driver and creates its connection. The caller must

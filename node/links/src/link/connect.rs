@@ -201,8 +201,7 @@ fn attach(
     let (phase, now_ms) = (LinkPhase::Handshake(Box::new(pending)), cx.now().mono_ms());
     let link = PrimaryLink { output, is_synchronous, ..PrimaryLink::new(phase, now_ms) };
     let server = cx.server_mut();
-    let (index, connection) = server.attach_own(socket, session, ConnectionKind::Link(link.into()));
-    server.insert_connection(index, connection);
+    let index = server.attach_own(socket, session, ConnectionKind::Link(link.into()), Vec::new());
     server.list_dirty(index);
     index
 }
@@ -211,10 +210,10 @@ fn attach(
 /// outcome. Returns the number of bytes consumed, or `None` if the connection must close.
 pub(super) fn advance_handshake<C: Context>(
     cx: &mut C,
-    index: ConnectionId,
     connection: &mut Connection<C>,
     data: &[u8],
 ) -> Option<usize> {
+    let index = connection.index();
     let link = connection.kind_mut().link_mut()?;
     let LinkPhase::Handshake(pending) = &mut link.phase else { return Some(0) };
     if pending.handshake.awaits().is_none() {
@@ -235,7 +234,7 @@ pub(super) fn advance_handshake<C: Context>(
         }
         HandshakeOutcome::Continue { replid } if pending.is_at_joined_point(cx.history()) => {
             continue_history(cx, replid);
-            become_streaming(cx, index, connection);
+            become_streaming(cx, connection);
             return Some(used);
         }
         // A primary without PSYNC has no replication ID either.

@@ -99,7 +99,7 @@ fn hand_over_to_link(cx: &mut impl Context, unapplied: &[u8]) {
     let Some(mut connection) = cx.server_mut().take_connection(index) else { return };
     let link = connection.kind().link();
     if link.is_some_and(|link| !matches!(link.phase, LinkPhase::Handshake(_))) {
-        become_streaming(cx, index, &mut connection);
+        become_streaming(cx, &mut connection);
         connection.keep_input(unapplied);
     }
     cx.server_mut().put_connection(index, connection);

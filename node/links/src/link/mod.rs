@@ -178,7 +178,6 @@ pub fn note_link_input<C: Context>(cx: &mut C, connection: &mut Connection<C>, b
 /// `data` belong to the command stream.
 pub fn receive_from_primary<C: Context>(
     cx: &mut C,
-    index: ConnectionId,
     connection: &mut Connection<C>,
     mut data: &[u8],
 ) -> usize {
@@ -187,7 +186,7 @@ pub fn receive_from_primary<C: Context>(
     {
         let used = match link.phase {
             LinkPhase::Stream | LinkPhase::Finishing => return data.len(),
-            LinkPhase::Handshake(_) => advance_handshake(cx, index, connection, data),
+            LinkPhase::Handshake(_) => advance_handshake(cx, connection, data),
             LinkPhase::Buffering if incoming(cx).is_none() => {
                 link.early_log.extend_from_slice(data);
                 Some(data.len())
@@ -195,7 +194,7 @@ pub fn receive_from_primary<C: Context>(
             LinkPhase::Buffering => receive_sync(cx, true, data),
             LinkPhase::Snapshot | LinkPhase::Interleaved => receive_snapshot(cx, link, data),
         };
-        cx.server_mut().mark_dirty(index, connection);
+        cx.server_mut().mark_dirty(connection.index(), connection);
         let Some(used) = used else {
             connection.close_after_reply();
             break;
@@ -230,7 +229,7 @@ fn stream_database(cx: &impl Context) -> Result<usize, String> {
     })
 }
 
-fn become_streaming<C: Context>(cx: &mut C, index: ConnectionId, connection: &mut Connection<C>) {
+fn become_streaming<C: Context>(cx: &mut C, connection: &mut Connection<C>) {
     let now_ms = cx.now().mono_ms();
     let Some(link) = connection.kind_mut().link_mut() else { return };
     link.phase = LinkPhase::Stream;
@@ -242,7 +241,7 @@ fn become_streaming<C: Context>(cx: &mut C, index: ConnectionId, connection: &mu
     update_follower(cx, |follower, _| follower.handle_streaming());
     match stream_database(cx) {
         Ok(database) => connection.session_mut().database = database,
-        Err(fault) => break_link(cx, index, connection, &fault),
+        Err(fault) => break_link(cx, connection, &fault),
     }
 }
 
@@ -333,7 +332,7 @@ pub fn break_link_after_error<C: Context>(cx: &mut C, connection: &mut Connectio
         return false;
     };
     connection.kind_mut().link_mut().into_iter().for_each(|link| link.cursor.handle_failure());
-    break_link(cx, connection.index(), connection, &error.reason);
+    break_link(cx, connection, &error.reason);
     forget_history_if_partial(cx, &error);
     true
 }
@@ -406,19 +405,14 @@ pub fn acknowledge_sync(cx: &mut impl Context) {
 
 /// Closes the link to the primary, and logs `reason`, because its stream cannot be applied. The
 /// data and the replication offset stay unchanged.
-pub fn break_link<C: Context>(
-    cx: &mut C,
-    index: ConnectionId,
-    connection: &mut Connection<C>,
-    reason: &str,
-) {
+pub fn break_link<C: Context>(cx: &mut C, connection: &mut Connection<C>, reason: &str) {
     log_broken_stream(&cx.replication().shared, reason);
     update_follower(cx, |follower, now_ms| follower.handle_fault(reason, now_ms));
     if let Some(link) = connection.kind_mut().link_mut() {
         link.is_broken = true;
     }
     connection.close_after_reply();
-    cx.server_mut().mark_dirty(index, connection);
+    cx.server_mut().mark_dirty(connection.index(), connection);
 }
 
 fn log_broken_stream(shared: &Shared, reason: &str) {
@@ -431,11 +425,7 @@ fn log_broken_stream(shared: &Shared, reason: &str) {
 
 /// Returns whether a connection can be removed now. If it is the link to the primary and may have
 /// commands to apply, only shuts its socket down and returns false.
-pub fn may_close_link<C: Context>(
-    cx: &mut C,
-    index: ConnectionId,
-    connection: &mut Connection<C>,
-) -> bool {
+pub fn may_close_link<C: Context>(cx: &mut C, connection: &mut Connection<C>) -> bool {
     let is_finished = is_finished(connection);
     if is_finished {
         return true;
@@ -444,7 +434,7 @@ pub fn may_close_link<C: Context>(
     if !std::mem::replace(&mut link.closing, true) {
         cx.server_mut().sockets_mut().hang_up(connection.slot());
     }
-    cx.server_mut().mark_dirty(index, connection);
+    cx.server_mut().mark_dirty(connection.index(), connection);
     false
 }
 

@@ -7,7 +7,7 @@
 use ringfort_apply::plans::{self, PLAN_BYTES_MIN, is_order_free};
 use ringfort_engine::locks::lock;
 use ringfort_replication::apply::{Plan, Planner};
-use ringfort_server::{Client, Connection, ConnectionId, Wait, input, start_task};
+use ringfort_server::{Client, Connection, Wait, input, start_task};
 
 use crate::Context;
 use crate::link::{note_begun, note_ran, settle_link};
@@ -83,7 +83,6 @@ fn set_dispatching(connection: &mut Connection<impl Context>, is_dispatching: bo
 /// link must run the input itself. `is_held` tells whether it may start commands.
 pub fn start_plan<C: Context>(
     cx: &mut C,
-    index: ConnectionId,
     connection: &mut Connection<C>,
     is_held: fn(&C, &Connection<C>) -> bool,
 ) -> bool {
@@ -108,7 +107,7 @@ pub fn start_plan<C: Context>(
     connection.session_mut().database = plan.database;
     keep_planner(connection, new_planner(cx, connection.session().database));
     set_dispatching(connection, true);
-    start_task(cx, index, connection, |client| run_plan(client, plan));
+    start_task(cx, connection.index(), connection, |client| run_plan(client, plan));
     connection.set_wait(Wait::Task);
     true
 }

@@ -144,19 +144,15 @@ pub fn note_command<C: Context>(
     } else if spec.only_key().is_some() && prepared.first_key > 0 {
         gate(cx).mark(index, token, start, Scope::Slots).add(prepared.slot);
     } else {
-        note_other_command(cx, index, connection, command);
+        note_other_command(cx, connection, command);
     }
 }
 
 /// Marked as cold so that the inlined caller keeps its registers for the common commands.
 #[cold]
 #[inline(never)]
-fn note_other_command<C: Context>(
-    cx: &mut C,
-    index: ConnectionId,
-    connection: &Connection<C>,
-    command: &Command,
-) {
+fn note_other_command<C: Context>(cx: &mut C, connection: &Connection<C>, command: &Command) {
+    let index = connection.index();
     let (token, start) = (connection.token(), connection.unsent_output_bytes());
     let reads = match command.spec.handler {
         // Hashing all keys is worth it only if some write is uncommitted.
