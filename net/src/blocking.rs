@@ -3,14 +3,16 @@
 //!
 //! Each job gets its own thread, because jobs are rare and a pool could fill up with blocked ones.
 //! Jobs that must not fail for lack of threads use a [`BackgroundThread`] that is started in
-//! advance. The result is handed over under a mutex, which is held only to move it.
+//! advance.
 
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
-use std::task::{Context, Poll};
+use std::sync::mpsc;
+use std::task::{Context, Poll, ready};
 use std::thread::Thread;
+
+use futures_channel::oneshot;
 
 use crate::cpu;
 use crate::park::Waker;
@@ -21,20 +23,11 @@ use crate::park::Waker;
 /// Polling or taking the result panics if the job panicked. Polling also panics if the result was
 /// already taken.
 pub struct Pending<R> {
-    slot: Arc<ResultSlot<R>>,
+    /// `None` once the result has been taken.
+    result: Option<oneshot::Receiver<R>>,
 }
 
-struct ResultSlot<R> {
-    state: Mutex<JobState<R>>,
-}
-
-enum JobState<R> {
-    /// The background job is still running. Holds the waker of the task that awaits it, if any.
-    Running(Option<std::task::Waker>),
-    Done(R),
-    Panicked,
-    Taken,
-}
+const PANICKED: &str = "the blocking work panicked";
 
 /// Runs `work` on a new thread called `name`. The system shows 15 bytes of the name, and a NUL byte
 /// in it panics. On completion, wakes the task that awaits the result, and also the worker that
@@ -118,55 +111,38 @@ fn awaited<R: Send + 'static>(
     waker: &Waker,
     work: impl FnOnce() -> R + Send + 'static,
 ) -> (Pending<R>, impl FnOnce() + Send + 'static) {
-    let slot = Arc::new(ResultSlot { state: Mutex::new(JobState::Running(None)) });
-    let finish =
-        CompletionGuard { slot: slot.clone(), worker: waker.clone(), outcome: JobState::Panicked };
-    (Pending { slot }, move || finish.with(work()))
+    let (sender, receiver) = oneshot::channel();
+    let completion = Completion { sender, _worker: WakeOnDrop(waker.clone()) };
+    (Pending { result: Some(receiver) }, move || completion.finish(work()))
 }
 
-impl<R> ResultSlot<R> {
-    fn state(&self) -> MutexGuard<'_, JobState<R>> {
-        // Poisoning is harmless: no update under this mutex can be left incomplete.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+/// Delivers a background job's result. Dropping it unused reports a panic. Either way the worker is
+/// woken only afterwards, because fields are dropped in order.
+struct Completion<R> {
+    sender: oneshot::Sender<R>,
+    _worker: WakeOnDrop,
+}
+
+impl<R> Completion<R> {
+    fn finish(self, result: R) {
+        let _ = self.sender.send(result);
     }
 }
 
-/// Delivers a background job's outcome to its waiter when dropped, so that a panic is reported too.
-struct CompletionGuard<R> {
-    slot: Arc<ResultSlot<R>>,
-    worker: Waker,
-    outcome: JobState<R>,
-}
+struct WakeOnDrop(Waker);
 
-impl<R> CompletionGuard<R> {
-    fn with(mut self, result: R) {
-        self.outcome = JobState::Done(result);
-    }
-}
-
-impl<R> Drop for CompletionGuard<R> {
+impl Drop for WakeOnDrop {
     fn drop(&mut self) {
-        let outcome = std::mem::replace(&mut self.outcome, JobState::Taken);
-        let before = std::mem::replace(&mut *self.slot.state(), outcome);
-        if let JobState::Running(Some(waiting)) = before {
-            waiting.wake();
-        }
-        self.worker.wake();
+        self.0.wake();
     }
 }
 
 impl<R> Pending<R> {
     /// Returns the result, or `None` if the job is still running or the result was already taken.
     pub fn try_take(&mut self) -> Option<R> {
-        let mut state = self.slot.state();
-        match &*state {
-            JobState::Running(_) | JobState::Taken => None,
-            JobState::Panicked => panic!("the blocking work panicked"),
-            JobState::Done(_) => match std::mem::replace(&mut *state, JobState::Taken) {
-                JobState::Done(result) => Some(result),
-                _ => unreachable!("matched above"),
-            },
-        }
+        let result = self.result.as_mut()?.try_recv().expect(PANICKED)?;
+        self.result = None;
+        Some(result)
     }
 }
 
@@ -174,21 +150,16 @@ impl<R> Future for Pending<R> {
     type Output = R;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<R> {
-        match &mut *self.slot.state() {
-            JobState::Running(waiting) => {
-                *waiting = Some(context.waker().clone());
-                return Poll::Pending;
-            }
-            JobState::Taken => panic!("polled after the result was taken"),
-            JobState::Done(_) | JobState::Panicked => {}
-        }
-        // Only `self` can take the result, so it is still there.
-        Poll::Ready(self.try_take().expect("done"))
+        let receiver = self.result.as_mut().expect("polled after the result was taken");
+        let result = ready!(Pin::new(receiver).poll(context)).expect(PANICKED);
+        self.result = None;
+        Poll::Ready(result)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::sync::mpsc::channel;
 
     use super::*;

@@ -18,9 +18,7 @@ pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
     pub fn bytes(&mut self, len: usize) -> Result<&'a [u8], FieldError> {
-        let (taken, rest) = self.0.split_at_checked(len).ok_or(FieldError::Length)?;
-        self.0 = rest;
-        Ok(taken)
+        self.0.split_off(..len).ok_or(FieldError::Length)
     }
 
     pub fn array<const N: usize>(&mut self) -> Result<&'a [u8; N], FieldError> {

@@ -89,7 +89,7 @@ impl Signals {
     /// Registers `waker` to run on the signal thread for every shutdown signal. Also calls it
     /// immediately if a signal is pending.
     pub fn on_shutdown(&self, waker: impl Fn(ShutdownSignal) + Send + 'static) {
-        let mut wakers = self.wakers();
+        let mut wakers = ringfort_server::lock(&self.shared.wakers);
         let news = self.shared.news.load(Ordering::Acquire);
         if let Some(signal) = ShutdownSignal::from_number(news) {
             waker(signal);
@@ -97,12 +97,8 @@ impl Signals {
         wakers.push(Box::new(waker));
     }
 
-    fn wakers(&self) -> std::sync::MutexGuard<'_, Vec<Waker>> {
-        self.shared.wakers.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
-    }
-
     fn hear(&self, signal: ShutdownSignal) {
-        let wakers = self.wakers();
+        let wakers = ringfort_server::lock(&self.shared.wakers);
         let again = self.shared.pending.swap(true, Ordering::AcqRel);
         if again && signal == ShutdownSignal::Int {
             ringfort_server::warning!(

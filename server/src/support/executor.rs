@@ -7,7 +7,6 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::task::{Context, Poll, Wake, Waker};
 
-use futures_util::future::poll_fn;
 use futures_util::stream::{FuturesUnordered, Stream};
 
 pub type Task = Pin<Box<dyn Future<Output = ()>>>;
@@ -69,13 +68,5 @@ impl Tasks {
 
 /// Yields to the event loop for one iteration.
 pub async fn next_iteration() {
-    let mut waited = false;
-    poll_fn(|context| {
-        if std::mem::replace(&mut waited, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
+    futures_lite::future::yield_now().await;
 }
