@@ -178,10 +178,6 @@ pub struct Failover {
 }
 
 impl Failover {
-    pub fn new() -> Failover {
-        Failover::default()
-    }
-
     pub fn stage(&self) -> FailoverStage {
         self.stage
     }
@@ -406,7 +402,7 @@ mod tests {
     impl Primary {
         fn new(replicas: &[Replica]) -> Primary {
             let replicas = replicas.to_vec();
-            Primary { failover: Failover::new(), replicas, is_replica: false }
+            Primary { failover: Failover::default(), replicas, is_replica: false }
         }
 
         /// Runs a FAILOVER `command` of space-separated words, and returns the reply and the

@@ -110,7 +110,7 @@ impl fmt::Display for ConfigSource {
 
 /// The reason a configuration failed to load. Displays in Redis's format for standard error, which
 /// tools match on.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// A configuration line is invalid or requests an unsupported feature.
     Line { place: ConfigLine, reason: Cow<'static, str> },
@@ -154,8 +154,6 @@ impl fmt::Display for ConfigError {
         Ok(())
     }
 }
-
-impl std::error::Error for ConfigError {}
 
 /// Builds a configuration by reading its sources in order.
 #[derive(Default)]

@@ -331,6 +331,10 @@ impl Replica {
     pub fn name(&self) -> String {
         format!("{}:{}", lock(&self.address), self.port.load(Relaxed))
     }
+
+    pub fn stage(&self) -> ReplicaStage {
+        ReplicaStage::from_number(self.stage.load(Relaxed))
+    }
 }
 
 impl Shared {
@@ -379,7 +383,7 @@ impl Shared {
             // Start the PING period now, so that the first replica does not find a PING right after
             // the offset it requests.
             pinged_ms: AtomicU64::new(ringfort_net::clock::monotonic_us() / 1000),
-            failover: Mutex::new(Failover::new()),
+            failover: Mutex::default(),
         })
     }
 
@@ -433,11 +437,5 @@ impl Shared {
     pub fn online(&self) -> Vec<Arc<Replica>> {
         let online = |replica: &&Arc<Replica>| replica.stage() == ReplicaStage::Online;
         self.replicas().iter().filter(online).cloned().collect()
-    }
-}
-
-impl Replica {
-    pub fn stage(&self) -> ReplicaStage {
-        ReplicaStage::from_number(self.stage.load(Relaxed))
     }
 }

@@ -22,8 +22,9 @@ const SYNC_PERIOD_MS: u64 = 1000;
 
 const RETRY_MS: u64 = 100;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SyncPolicy {
+    #[default]
     Always,
     EverySecond,
     Never,
@@ -99,7 +100,7 @@ pub enum WriterAction {
     Recovered,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct AofWriter {
     policy: SyncPolicy,
     /// A snapshot is being written, which may stall writes.
@@ -125,18 +126,12 @@ impl AofWriter {
     pub fn new(offset: u64, now_ms: u64) -> AofWriter {
         AofWriter {
             policy: SyncPolicy::Always,
-            is_disk_busy: false,
             written: offset,
             synced: offset,
-            syncing: None,
-            closed_at: None,
-            has_base: false,
-            failures: Vec::new(),
-            has_recent_sync_failure: false,
             // The first write detects a full disk.
             retry_at_ms: Some(now_ms),
             sync_at_ms: now_ms + SYNC_PERIOD_MS,
-            actions: VecDeque::new(),
+            ..AofWriter::default()
         }
     }
 

@@ -6,7 +6,7 @@ use ringfort_store::rdb::DecodeError;
 
 /// The reason why an RDB could not be read to its end. The cause is the sender, the disk or the
 /// link.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct RdbError {
     /// The byte offset of the error from the start of the RDB.
     pub offset: u64,
@@ -58,5 +58,3 @@ impl fmt::Display for RdbError {
         }
     }
 }
-
-impl std::error::Error for RdbError {}

@@ -14,7 +14,7 @@ const HEADER: &str = "ringfort-quorum 1";
 /// The number of dissolved shards that a node remembers.
 const DISSOLVED_MAX: usize = 16;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     pub id: MemberId,
     /// `None` while the node replicates asynchronously.
@@ -61,17 +61,7 @@ pub enum StateError {
 impl State {
     /// Returns the state of a node that belongs to no shard.
     pub fn new(id: MemberId) -> State {
-        State {
-            id,
-            shard: None,
-            term: Term::default(),
-            log_term: Term::default(),
-            membership: None,
-            seal: None,
-            sealed_slots: None,
-            synced_from: None,
-            dissolved: Vec::new(),
-        }
+        State { id, ..State::default() }
     }
 
     /// Returns whether `text` is meant to be a state file, valid or not.
@@ -129,7 +119,7 @@ impl State {
             term: field(lines.next(), "term")?,
             log_term: field(lines.next(), "log-term")?,
             membership: field(lines.next(), "membership")?,
-            ..State::new(MemberId(0))
+            ..State::default()
         };
         if let Some(SealLine { seal, synced_from, slots }) = field(lines.next(), "seal")? {
             state.seal = Some(seal).filter(|it| *it != NO_SEAL);

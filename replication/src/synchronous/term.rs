@@ -8,7 +8,7 @@ use super::words::one_word;
 
 /// Identifies a node together with its stored state. A node that loses the state gets a new ID
 /// (rule 16).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MemberId(pub u64);
 
 /// Identifies a primary and its replicas across failovers. Terms of different shards are unrelated.

@@ -65,6 +65,13 @@ pub struct RouteMap {
     leases_until_ms: Vec<u64>,
 }
 
+impl Default for RouteMap {
+    fn default() -> RouteMap {
+        let routes = vec![Route::Nowhere(UnroutableReason::NotYetKnown); usize::from(SLOTS)].into();
+        RouteMap { serial: 0, routes, version: 0, leases_until_ms: Vec::new() }
+    }
+}
+
 impl RouteMap {
     /// Returns the backend group to which the proxy sends a command on `slot`, or why it cannot.
     /// The command is held if a lease that it needs has expired at `now_ms`. The result is valid
@@ -110,11 +117,6 @@ impl RouteMap {
         Slot::all()
             .all(is_known)
             .then(|| Layout { version: self.version.to_string(), has_open_slots })
-    }
-
-    pub(super) fn new() -> RouteMap {
-        let routes = vec![Route::Nowhere(UnroutableReason::NotYetKnown); usize::from(SLOTS)].into();
-        RouteMap { serial: 0, routes, version: 0, leases_until_ms: Vec::new() }
     }
 
     pub(super) fn set_lease(&mut self, group: Group, until_ms: u64) {

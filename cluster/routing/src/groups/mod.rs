@@ -100,6 +100,7 @@ pub struct GroupsConfig {
     pub home: BTreeMap<Slot, Group>,
 }
 
+#[derive(Default)]
 pub struct Machine {
     id: String,
     home: BTreeMap<Slot, Group>,
@@ -145,19 +146,10 @@ impl Machine {
             id: config.id,
             home: config.home,
             now_ms,
-            table: RecordTable::default(),
-            moves: BTreeSet::new(),
             links: links.collect(),
-            movers: BTreeMap::new(),
-            move_requests: BTreeMap::new(),
-            move_requests_due_ms: 0,
-            epoch: Epoch::default(),
-            out: GroupsOutput::default(),
-            map: RouteMap::new(),
             is_table_new: true,
             is_map_old: true,
-            #[cfg(test)]
-            fault: None,
+            ..Machine::default()
         }
     }
 

@@ -21,7 +21,7 @@ const PROFILE: &str = "Ringfort ships a seccomp profile that allows io_uring_set
     seccompProfile of type Localhost.";
 
 /// The reason why an io_uring could not be created.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum RingError {
     /// The kernel is older than Linux 6.1, the first version with the required io_uring
     /// features. Holds its release string.
@@ -129,8 +129,6 @@ impl fmt::Display for RingError {
         }
     }
 }
-
-impl std::error::Error for RingError {}
 
 #[cfg(test)]
 mod tests {

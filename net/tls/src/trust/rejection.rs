@@ -61,7 +61,7 @@ pub(super) enum RejectionReason {
     UncheckableName(String),
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 struct Rejection {
     subject: String,
     reason: RejectionReason,
@@ -73,8 +73,6 @@ impl RejectionReason {
         CertificateError::Other(OtherError(Arc::new(rejection)))
     }
 }
-
-impl std::error::Error for Rejection {}
 
 impl fmt::Display for Rejection {
     fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {

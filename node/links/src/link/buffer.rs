@@ -27,7 +27,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 const WRITE_QUEUE_BYTES_MAX: usize = 8 << 20;
 
 /// The limits on the memory of a [`StreamBuffer`].
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub struct BufferLimits {
     pub memory_bytes: usize,
     /// The limit if the file cannot be written.
@@ -38,6 +38,7 @@ pub struct BufferLimits {
 pub struct StreamBuffer(Rc<RefCell<Queue>>);
 
 /// The buffered bytes: those in the file, then the full chunks, then the open one.
+#[derive(Default)]
 struct Queue {
     limits: BufferLimits,
     file: Option<Arc<File>>,
@@ -97,17 +98,9 @@ impl Queue {
 
 impl StreamBuffer {
     pub fn new(limits: BufferLimits) -> StreamBuffer {
-        StreamBuffer(Rc::new(RefCell::new(Queue {
-            limits,
-            file: None,
-            stored: 0..0,
-            chunks: VecDeque::new(),
-            departed: 0,
-            open: Vec::new(),
-            is_writing: false,
-            write_error: None,
-            allowance_bytes: None,
-        })))
+        let mut queue = Queue::default();
+        queue.limits = limits;
+        StreamBuffer(Rc::new(RefCell::new(queue)))
     }
 
     /// Appends `bytes`. Calls `written` whenever a write to the file has ended.
