@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use ringfort_commands::handlers::blocking::deadline_in_ms;
-use ringfort_commands::table::NodeCommand;
-use ringfort_resp::args::{Args, OwnedArgs};
+use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 use ringfort_resp::text::number;
 use ringfort_sort::ColdSort;
@@ -19,28 +18,6 @@ use crate::role::operations::Role;
 use crate::role::tasks::on_all_workers;
 use crate::state::holds::Cause;
 
-pub async fn run<R: Role>(
-    client: &Client<R>,
-    which: NodeCommand,
-    args: &OwnedArgs,
-) -> Result<Vec<u8>, Error> {
-    match which {
-        NodeCommand::ClientList => list(client, &args.args()).await,
-        NodeCommand::ClientKill => kill(client, &args.args()).await,
-        NodeCommand::ClientPause => pause(client, &args.args()).await,
-        NodeCommand::ClientUnpause => {
-            let unpause = |role: &mut R| {
-                holds::end(role, Cause::ClientPause);
-                holds::end(role, Cause::ClientPauseAll);
-            };
-            on_all_workers(&client.worker, unpause).await;
-            Ok(client.reply(|reply| reply.ok()))
-        }
-        NodeCommand::ClientUnblock => unblock(client, &args.args()).await,
-        _ => unreachable!("not a CLIENT subcommand for all clients"),
-    }
-}
-
 fn parse_filter<R: Role>(
     client: &Client<R>,
     args: &Args,
@@ -49,7 +26,7 @@ fn parse_filter<R: Role>(
     ClientFilter::parse(args, used, client.worker.borrow().server().settings()).map(Arc::new)
 }
 
-async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
+pub async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let wanted = parse_filter(client, args, FilterUse::List)?;
     let (asking, argument_bytes) = (client.id, args.bytes());
     let on_workers = Arc::clone(&wanted);
@@ -85,7 +62,7 @@ async fn list<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, E
     Ok(client.reply(|reply| reply.verbatim("txt", &text)))
 }
 
-async fn kill<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
+pub async fn kill<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let filter = parse_filter(client, args, FilterUse::Kill)?;
     let killer = client.id;
     let killed: usize = on_all_workers(&client.worker, move |worker| {
@@ -107,7 +84,7 @@ async fn kill<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, E
 }
 
 /// `CLIENT PAUSE timeout [WRITE|ALL]`. Replies once every worker has started the pause.
-async fn pause<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
+pub async fn pause<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let cause = match args.len() {
         3 => Cause::ClientPauseAll,
         4 if args.is(3, "all") => Cause::ClientPauseAll,
@@ -122,9 +99,18 @@ async fn pause<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, 
     Ok(client.reply(|reply| reply.ok()))
 }
 
+pub async fn unpause<R: Role>(client: &Client<R>) -> Vec<u8> {
+    let end = |role: &mut R| {
+        holds::end(role, Cause::ClientPause);
+        holds::end(role, Cause::ClientPauseAll);
+    };
+    on_all_workers(&client.worker, end).await;
+    client.reply(|reply| reply.ok())
+}
+
 /// Handles `CLIENT UNBLOCK id [TIMEOUT | ERROR]` for a client on any worker. Replies 1 if it was
 /// blocked, and 0 otherwise.
-async fn unblock<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
+pub async fn unblock<R: Role>(client: &Client<R>, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     let how = match args.len() {
         3 => Unblock::Timeout,
         4 if args.is(3, "timeout") => Unblock::Timeout,

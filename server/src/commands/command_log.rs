@@ -97,14 +97,12 @@ async fn entries<R: Role>(client: &Client<R>, kind: CommandLogKind) -> Vec<Comma
         entries.iter().filter(|entry| entry.peer.is_empty()).map(|entry| entry.client).collect();
     if !unknown.is_empty() {
         let known = on_all_workers(&client.worker, move |worker: &mut R| {
-            let addresses = unknown.iter().filter_map(|id| {
-                let connection = worker.server_mut().connections_mut().client(*id)?;
-                Some((*id, connection.peer().to_owned(), connection.session().name.to_string()))
-            });
-            addresses.collect::<Vec<_>>()
+            let named =
+                unknown.iter().filter_map(|id| Some((*id, worker.server_mut().name_of(*id)?)));
+            named.collect::<Vec<_>>()
         })
         .await;
-        for (id, peer, name) in known.into_iter().flatten() {
+        for (id, (peer, name)) in known.into_iter().flatten() {
             for entry in entries.iter_mut().filter(|entry| entry.client == id) {
                 if entry.peer.is_empty() {
                     (entry.peer, entry.name) = (peer.clone(), name.clone());

@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use ringfort_commands::table::{self, NodeCommand, rows};
+use ringfort_commands::table::{self, rows};
 use ringfort_resp::Reply;
 use ringfort_resp::args::OwnedArgs;
 use ringfort_resp::error::Error;
@@ -15,22 +15,6 @@ use crate::role::tasks::{on_all_workers, sum_over_workers};
 use crate::stats::command_stats::CommandTotals;
 use crate::stats::latency::LatencyMonitor;
 
-pub async fn run<R: Role>(
-    client: &Client<R>,
-    which: NodeCommand,
-    args: &OwnedArgs,
-) -> Result<Vec<u8>, Error> {
-    match which {
-        NodeCommand::LatencyLatest => Ok(latest(client).await),
-        NodeCommand::LatencyHistory => Ok(history(client, args).await),
-        NodeCommand::LatencyReset => Ok(reset(client, args).await),
-        NodeCommand::LatencyGraph => graph(client, args).await,
-        NodeCommand::LatencyDoctor => Ok(doctor(client).await),
-        NodeCommand::LatencyHistogram => Ok(histogram(client, args).await),
-        _ => unreachable!("not a LATENCY command"),
-    }
-}
-
 async fn monitor<R: Role>(client: &Client<R>) -> LatencyMonitor {
     let monitors =
         on_all_workers(&client.worker, |worker: &mut R| worker.server_mut().latency().clone())
@@ -40,7 +24,7 @@ async fn monitor<R: Role>(client: &Client<R>) -> LatencyMonitor {
     whole
 }
 
-async fn latest<R: Role>(client: &Client<R>) -> Vec<u8> {
+pub async fn latest<R: Role>(client: &Client<R>) -> Vec<u8> {
     let monitor = monitor(client).await;
     client.reply(|reply| {
         reply.array(monitor.events.len());
@@ -55,7 +39,7 @@ async fn latest<R: Role>(client: &Client<R>) -> Vec<u8> {
     })
 }
 
-async fn history<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
+pub async fn history<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
     let monitor = monitor(client).await;
     let name = String::from_utf8_lossy(args.args().at(2)).into_owned();
     let samples = monitor.events.get(name.as_str()).map(|event| &event.samples);
@@ -67,7 +51,7 @@ async fn history<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
     })
 }
 
-async fn reset<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
+pub async fn reset<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
     let names: Vec<String> =
         args.args().from(2).iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect();
     let gone = on_all_workers(&client.worker, move |worker: &mut R| {
@@ -85,7 +69,7 @@ async fn reset<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
 }
 
 /// LATENCY GRAPH: draws one column per sample, scaled between the lowest and the highest.
-async fn graph<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
+pub async fn graph<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Result<Vec<u8>, Error> {
     const ROWS: usize = 4;
     let monitor = monitor(client).await;
     let name = String::from_utf8_lossy(args.args().at(2)).into_owned();
@@ -129,7 +113,7 @@ fn age(seconds: i64) -> String {
     }
 }
 
-async fn doctor<R: Role>(client: &Client<R>) -> Vec<u8> {
+pub async fn doctor<R: Role>(client: &Client<R>) -> Vec<u8> {
     let monitor = monitor(client).await;
     let mut text = String::new();
     if client.worker.borrow().server().settings().latency_ms == 0 {
@@ -159,7 +143,7 @@ async fn doctor<R: Role>(client: &Client<R>) -> Vec<u8> {
 
 /// LATENCY HISTOGRAM: for each command, the number of calls and their cumulative distribution in
 /// microseconds.
-async fn histogram<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
+pub async fn histogram<R: Role>(client: &Client<R>, args: &OwnedArgs) -> Vec<u8> {
     let add = |totals: &mut CommandTotals, worker: &R| {
         totals.add_commands(worker.server().command_stats());
     };

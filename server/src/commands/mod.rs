@@ -30,13 +30,19 @@ pub async fn run<R: Role>(
 ) -> Option<Result<Vec<u8>, Error>> {
     use NodeCommand::*;
     let answer = match which {
-        ClientList | ClientKill | ClientPause | ClientUnpause | ClientUnblock => {
-            clients::run(client, which, args).await
-        }
+        ClientList => clients::list(client, &args.args()).await,
+        ClientKill => clients::kill(client, &args.args()).await,
+        ClientPause => clients::pause(client, &args.args()).await,
+        ClientUnpause => Ok(clients::unpause(client).await),
+        ClientUnblock => clients::unblock(client, &args.args()).await,
         SlowlogGet | SlowlogLen | SlowlogReset | CommandlogGet | CommandlogLen
         | CommandlogReset => command_log::run(client, which, args).await,
-        LatencyLatest | LatencyHistory | LatencyReset | LatencyGraph | LatencyDoctor
-        | LatencyHistogram => latency::run(client, which, args).await,
+        LatencyLatest => Ok(latency::latest(client).await),
+        LatencyHistory => Ok(latency::history(client, args).await),
+        LatencyReset => Ok(latency::reset(client, args).await),
+        LatencyGraph => latency::graph(client, args).await,
+        LatencyDoctor => Ok(latency::doctor(client).await),
+        LatencyHistogram => Ok(latency::histogram(client, args).await),
         ClientTracking if client.worker.borrow_mut().tracking().is_some() => {
             tracking::switch(client, &args.args()).await
         }

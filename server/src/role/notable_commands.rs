@@ -112,7 +112,7 @@ impl<R: Role> Server<R> {
         }
     }
 
-    fn name_of(&mut self, client: u64) -> Option<(String, String)> {
+    pub(crate) fn name_of(&mut self, client: u64) -> Option<(String, String)> {
         let connection = self.connections_mut().client(client)?;
         Some((connection.peer().to_owned(), connection.session().name.to_string()))
     }
