@@ -345,7 +345,7 @@ mod tests {
         else {
             panic!("no ring")
         };
-        assert_eq!((options.hash.word(), options.hash_tag), ("md5", Some(*b"{}")));
+        assert_eq!((options.hash, options.hash_tag), (HashFunction::Md5, Some(*b"{}")));
         let told: Vec<_> =
             servers.iter().map(|it| (&*it.host, it.port, it.weight, it.name.as_deref())).collect();
         assert_eq!(told, [("10.0.0.1", 6379, 2, Some("one")), ("b", 1, 1, None)]);

@@ -43,45 +43,36 @@ pub struct ReplicaCapabilities {
 
 impl ReplicaCapabilities {
     /// Returns the union of both sets of capabilities.
-    pub fn with(self, other: ReplicaCapabilities) -> ReplicaCapabilities {
-        ReplicaCapabilities {
-            eof: self.eof || other.eof,
-            psync2: self.psync2 || other.psync2,
-            dual_channel: self.dual_channel || other.dual_channel,
-            rdb_channel_repl: self.rdb_channel_repl || other.rdb_channel_repl,
-            interleaved: self.interleaved || other.interleaved,
-            rdb_14: self.rdb_14 || other.rdb_14,
-            quorum: self.quorum || other.quorum,
-            redis_dialects: self.redis_dialects || other.redis_dialects,
+    pub fn with(mut self, mut other: ReplicaCapabilities) -> ReplicaCapabilities {
+        for ((_, own), (_, added)) in self.by_name().into_iter().zip(other.by_name()) {
+            *own |= *added;
         }
+        self
     }
 
     fn named(name: &[u8]) -> ReplicaCapabilities {
-        let is = |word: &str| name.eq_ignore_ascii_case(word.as_bytes());
-        ReplicaCapabilities {
-            eof: is("eof"),
-            psync2: is("psync2"),
-            dual_channel: is("dual-channel"),
-            rdb_channel_repl: is("rdb-channel-repl"),
-            interleaved: is("ringfort-interleaved"),
-            rdb_14: is("ringfort-rdb-14"),
-            quorum: is("ringfort-quorum"),
-            redis_dialects: is("ringfort-redis-dialects"),
+        let mut named = ReplicaCapabilities::default();
+        for (known, is_set) in named.by_name() {
+            *is_set = name.eq_ignore_ascii_case(known.as_bytes());
         }
+        named
     }
 
-    pub(super) fn names(self) -> impl Iterator<Item = &'static str> {
-        let all = [
-            "eof",
-            "psync2",
-            "dual-channel",
-            "rdb-channel-repl",
-            "ringfort-interleaved",
-            "ringfort-rdb-14",
-            "ringfort-quorum",
-            "ringfort-redis-dialects",
-        ];
-        all.into_iter().filter(move |name| self.with(Self::named(name.as_bytes())) == self)
+    pub(super) fn names(mut self) -> impl Iterator<Item = &'static str> {
+        self.by_name().map(|(name, is_set)| is_set.then_some(name)).into_iter().flatten()
+    }
+
+    fn by_name(&mut self) -> [(&'static str, &mut bool); 8] {
+        [
+            ("eof", &mut self.eof),
+            ("psync2", &mut self.psync2),
+            ("dual-channel", &mut self.dual_channel),
+            ("rdb-channel-repl", &mut self.rdb_channel_repl),
+            ("ringfort-interleaved", &mut self.interleaved),
+            ("ringfort-rdb-14", &mut self.rdb_14),
+            ("ringfort-quorum", &mut self.quorum),
+            ("ringfort-redis-dialects", &mut self.redis_dialects),
+        ]
     }
 }
 

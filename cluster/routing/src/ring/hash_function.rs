@@ -36,41 +36,24 @@ pub enum HashFunction {
 }
 
 impl HashFunction {
-    pub const ALL: [HashFunction; 12] = [
-        HashFunction::OneAtATime,
-        HashFunction::Md5,
-        HashFunction::Crc16,
-        HashFunction::Crc32,
-        HashFunction::Crc32a,
-        HashFunction::Fnv1_64,
-        HashFunction::Fnv1a64,
-        HashFunction::Fnv1_32,
-        HashFunction::Fnv1a32,
-        HashFunction::Hsieh,
-        HashFunction::Murmur,
-        HashFunction::Jenkins,
+    const NAMES: [(&str, HashFunction); 12] = [
+        ("one_at_a_time", HashFunction::OneAtATime),
+        ("md5", HashFunction::Md5),
+        ("crc16", HashFunction::Crc16),
+        ("crc32", HashFunction::Crc32),
+        ("crc32a", HashFunction::Crc32a),
+        ("fnv1_64", HashFunction::Fnv1_64),
+        ("fnv1a_64", HashFunction::Fnv1a64),
+        ("fnv1_32", HashFunction::Fnv1_32),
+        ("fnv1a_32", HashFunction::Fnv1a32),
+        ("hsieh", HashFunction::Hsieh),
+        ("murmur", HashFunction::Murmur),
+        ("jenkins", HashFunction::Jenkins),
     ];
 
     /// Returns the hash function whose configuration name is `word`.
     pub fn named(word: &str) -> Option<HashFunction> {
-        HashFunction::ALL.into_iter().find(|function| function.word() == word)
-    }
-
-    pub fn word(self) -> &'static str {
-        match self {
-            HashFunction::OneAtATime => "one_at_a_time",
-            HashFunction::Md5 => "md5",
-            HashFunction::Crc16 => "crc16",
-            HashFunction::Crc32 => "crc32",
-            HashFunction::Crc32a => "crc32a",
-            HashFunction::Fnv1_64 => "fnv1_64",
-            HashFunction::Fnv1a64 => "fnv1a_64",
-            HashFunction::Fnv1_32 => "fnv1_32",
-            HashFunction::Fnv1a32 => "fnv1a_32",
-            HashFunction::Hsieh => "hsieh",
-            HashFunction::Murmur => "murmur",
-            HashFunction::Jenkins => "jenkins",
-        }
+        HashFunction::NAMES.iter().find(|(name, _)| *name == word).map(|(_, function)| *function)
     }
 
     /// Hashes `key`. An empty key hashes to 0 with every function.
@@ -220,7 +203,7 @@ mod tests {
     use super::*;
 
     fn check(function: HashFunction, key: &str, hash: u32) {
-        assert_eq!(function.hash(key.as_bytes()), hash, "{} of {key}", function.word());
+        assert_eq!(function.hash(key.as_bytes()), hash, "{function:?} of {key}");
     }
 
     /// Checks the published test vectors of the functions that nutcracker did not modify.
@@ -237,8 +220,8 @@ mod tests {
 
     #[test]
     fn hash_function_names_round_trip() {
-        for function in HashFunction::ALL {
-            assert_eq!(HashFunction::named(function.word()), Some(function));
+        for (name, function) in HashFunction::NAMES {
+            assert_eq!(HashFunction::named(name), Some(function));
         }
         assert_eq!(HashFunction::named("FNV1A_64"), None);
     }

@@ -39,19 +39,13 @@ pub enum Distribution {
 }
 
 impl Distribution {
-    pub const ALL: [Distribution; 3] =
-        [Distribution::Ketama, Distribution::Modula, Distribution::Random];
-
     /// Returns the distribution whose configuration name is `word`.
     pub fn named(word: &str) -> Option<Distribution> {
-        Distribution::ALL.into_iter().find(|distribution| distribution.word() == word)
-    }
-
-    pub fn word(self) -> &'static str {
-        match self {
-            Distribution::Ketama => "ketama",
-            Distribution::Modula => "modula",
-            Distribution::Random => "random",
+        match word {
+            "ketama" => Some(Distribution::Ketama),
+            "modula" => Some(Distribution::Modula),
+            "random" => Some(Distribution::Random),
+            _ => None,
         }
     }
 }
@@ -254,7 +248,7 @@ mod tests {
 
     #[test]
     fn pool_without_a_live_server_maps_no_key() {
-        for distribution in Distribution::ALL {
+        for distribution in [Distribution::Ketama, Distribution::Modula, Distribution::Random] {
             assert_eq!(ring(distribution, &[1, 2], &|_| false).server_of(b"key"), None);
             assert_eq!(ring(distribution, &[], &|_| true).server_of(b"key"), None);
         }
@@ -262,7 +256,7 @@ mod tests {
 
     #[test]
     fn last_live_server_has_every_key() {
-        for distribution in Distribution::ALL {
+        for distribution in [Distribution::Ketama, Distribution::Modula, Distribution::Random] {
             let ring = ring(distribution, &[1, 2, 3], &|server| server == 1);
             assert!((0..100_u32).all(|key| ring.server_of(&key.to_le_bytes()) == Some(1)));
         }
