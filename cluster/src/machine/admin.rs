@@ -10,10 +10,10 @@ use ringfort_resp::slot::Slot;
 use ringfort_resp::text::number;
 
 use super::election::NO_COPY;
-use super::{Action, Level, Machine};
+use super::{Action, Machine};
 use crate::id::NodeId;
 use crate::message::{NodeFlags, Ports};
-use crate::slots::SlotSet;
+use crate::slots::{SlotSet, parse_slot};
 use crate::state::ClusterState;
 
 /// The facts about the key space that CLUSTER subcommands need: whether it is empty, and whether a
@@ -40,12 +40,6 @@ pub(super) fn error<T>(text: impl AsRef<str>) -> Result<T, Error> {
 
 pub(super) fn text(bytes: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(bytes)
-}
-
-pub(super) fn parse_slot(text: &[u8]) -> Result<Slot, Error> {
-    let slot =
-        number::parse_integer(text).and_then(|number| Slot::new(u16::try_from(number).ok()?));
-    slot.map_or_else(|| error("Invalid or out of range slot"), Ok)
 }
 
 impl Machine {
@@ -217,11 +211,9 @@ impl Machine {
         // Inbound links have no node until their senders are members again.
         self.links.values_mut().for_each(|link| link.node = None);
         self.end_manual_failover();
-        self.todo.persist = true;
-        self.todo.health = true;
-        self.todo.slots_changed = true;
+        self.todo.persist_slot_map();
         let kind = if is_hard { "hard" } else { "soft" };
-        self.log(Level::Notice, format!("Node {kind} reset, now I'm {}", self.my_id()));
+        self.notice(format!("Node {kind} reset, now I'm {}", self.my_id()));
         Ok(Reply::Ok)
     }
 
@@ -320,7 +312,7 @@ impl Machine {
                         "Closing slot {}, which another node owns. Its keys here are unreachable, and a restart deletes them",
                         slot.number()
                     );
-                    self.log(Level::Warning, text);
+                    self.warning(text);
                 }
                 self.keep_keys_if_open(slot);
                 self.state.migrating.remove(&slot);
@@ -439,7 +431,7 @@ impl Machine {
             }
             (false, false) => "CLUSTER FAILOVER: asking the primary to pause writes",
         };
-        self.log(Level::Notice, text.to_owned());
+        self.notice(text.to_owned());
         if takes_over {
             self.raise_epoch();
             self.replace_primary();

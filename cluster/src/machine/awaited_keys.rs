@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 
 use ringfort_resp::slot::Slot;
 
-use super::{Level, Machine};
+use super::Machine;
 use crate::id::NodeId;
 use crate::message::Header;
 use crate::slots::SlotSet;
@@ -210,7 +210,7 @@ impl Machine {
                 "Returning {} slots to {sender}, because their keys have not reached this node",
                 claimed.len()
             );
-            self.log(Level::Warning, text);
+            self.warning(text);
             self.return_slots(&claimed, sender);
         }
     }
@@ -241,7 +241,7 @@ impl Machine {
             "The shard of {source} has no keys of the slots {awaited:?} left. This node may have \
              missed some of them"
         );
-        self.log(Level::Warning, text);
+        self.warning(text);
         self.set_awaited(source, SlotSet::default());
         if !unserved.is_empty() {
             self.reclaim(&unserved);

@@ -7,7 +7,7 @@
 use ringfort_resp::slot::Slot;
 
 use super::strays::StrayKeys;
-use super::{Action, Level, LinkId, Machine};
+use super::{Action, LinkId, Machine};
 use crate::id::NodeId;
 use crate::message::{Body, Header, NodeFlags};
 use crate::slots::SlotSet;
@@ -21,9 +21,7 @@ impl Machine {
         self.state.assign_all(slots, Some(myself));
         self.disclaimed = self.disclaimed.without(slots);
         self.forget_strays(slots);
-        self.todo.persist = true;
-        self.todo.health = true;
-        self.todo.slots_changed = true;
+        self.todo.persist_slot_map();
     }
 
     /// Updates what this node knows of the member `sender` (epochs, flags, offset, last contact)
@@ -196,9 +194,7 @@ impl Machine {
             }
             let node = self.state.node_mut(&sender).expect("a member");
             node.flags -= NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO;
-            self.todo.persist = true;
-            self.todo.health = true;
-            self.todo.slots_changed = true;
+            self.todo.persist_slot_map();
         }
         let node = self.state.node_mut(&sender).expect("a member");
         node.flags.set(NodeFlags::REPLICA, true);
@@ -210,8 +206,7 @@ impl Machine {
             node.primary = Some(primary);
             node.shard_id = shard_id;
             self.state.node_mut(&primary).expect("a member").flags.set(NodeFlags::MIGRATE_TO, true);
-            self.todo.slots_changed = true;
-            self.todo.save = true;
+            self.todo.note_node_change();
         }
         // An outdated view of a third node may have led this one back to a known replica.
         if is_news || self.myself().primary == Some(sender) {
@@ -237,8 +232,7 @@ impl Machine {
         node.flags = node.flags.difference(NodeFlags::REPLICA).union(NodeFlags::PRIMARY);
         node.flags.set(NodeFlags::MIGRATE_TO, had_primary);
         self.todo.health = true;
-        self.todo.slots_changed = true;
-        self.todo.save = true;
+        self.todo.note_node_change();
     }
 
     /// Returns the config epoch of the node's shard: its primary's if it is a replica, otherwise
@@ -474,14 +468,11 @@ impl Machine {
         // While a grant is pending, a later heartbeat resolves the collision.
         if collides && myself.id < sender && !self.has_granted() && !must_yield {
             self.take_new_epoch();
-            self.log(
-                Level::Notice,
-                format!(
-                    "Node {} has the same config epoch, so this node changes its own to {}",
-                    self.named(sender),
-                    self.myself().config_epoch
-                ),
-            );
+            self.notice(format!(
+                "Node {} has the same config epoch, so this node changes its own to {}",
+                self.named(sender),
+                self.myself().config_epoch
+            ));
         }
     }
 
@@ -514,8 +505,7 @@ impl Machine {
             if is_my_primary {
                 self.state.myself_mut().shard_id = shard_id;
             }
-            self.todo.slots_changed = true;
-            self.todo.save = true;
+            self.todo.note_node_change();
         }
     }
 
@@ -541,15 +531,10 @@ impl Machine {
         self.heir = None;
         (self.doubt, self.needs_primary_ms, self.has_taken_over) = (None, None, false);
         self.primary_lost_data = false;
-        self.todo.persist = true;
-        self.todo.health = true;
-        self.todo.slots_changed = true;
+        self.todo.persist_slot_map();
         self.todo.tell_all = true;
         let named = self.named(primary);
-        self.log(
-            Level::Notice,
-            format!("The slot map has changed. This node becomes a replica of {named}"),
-        );
+        self.notice(format!("The slot map has changed. This node becomes a replica of {named}"));
         // Clients must be redirected before the data side refuses their writes, and without waiting
         // for the commands that delay its change of role.
         self.push(Action::SlotsChanged);

@@ -21,7 +21,7 @@ use crate::id::NodeId;
 use crate::message::NodeFlags;
 use crate::state::{ClusterState, Node};
 
-use super::{Level, Machine, Peer};
+use super::{Machine, Peer};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingConfirmation {
@@ -175,10 +175,9 @@ impl Machine {
         if has_candidate && age_ms <= TIMEOUTS_FOR_REPLICAS * self.config.node_timeout_ms {
             return false;
         }
-        self.log(
-            Level::Warning,
-            format!("Replica {ahead} has more data than this node but did not take over; continuing without that data"),
-        );
+        self.warning(format!(
+            "Replica {ahead} has more data than this node but did not take over; continuing without that data"
+        ));
         true
     }
 }

@@ -20,7 +20,7 @@ use ringfort_resp::log_text;
 use ringfort_resp::slot::Slot;
 
 use super::confirmation::PendingConfirmation;
-use super::{Action, Level, LinkId, Machine};
+use super::{Action, LinkId, Machine};
 use crate::id::NodeId;
 use crate::message::{Body, Header, NodeFlags};
 use crate::state::Node;
@@ -111,14 +111,11 @@ impl Machine {
                 self.announce_primary_failure();
             }
             let (delay_ms, rank) = (self.delay_ms(cause, random_ms), self.rank());
-            self.log(
-                Level::Notice,
-                format!(
-                    "{} {delay_ms} milliseconds (rank #{rank}, offset {}).",
-                    log_text::ELECTION_DELAYED,
-                    self.offset()
-                ),
-            );
+            self.notice(format!(
+                "{} {delay_ms} milliseconds (rank #{rank}, offset {}).",
+                log_text::ELECTION_DELAYED,
+                self.offset()
+            ));
         }
         let (now_ms, open_ms) = (self.now_ms, self.open_ms());
         self.ballots.retain(|_, ballot| now_ms < ballot.asked_ms + open_ms);
@@ -211,7 +208,7 @@ impl Machine {
     fn explain(&mut self, reason: String) {
         if self.state.why_no_failover != reason {
             if !reason.is_empty() {
-                self.log(Level::Notice, format!("This replica cannot take over yet: {reason}"));
+                self.notice(format!("This replica cannot take over yet: {reason}"));
             }
             self.state.why_no_failover = reason;
         }
@@ -304,7 +301,7 @@ impl Machine {
             ElectionCause::NoQuorum => "The primary has no quorum.",
             ElectionCause::ByHand => "Requested by an operator.",
         };
-        self.log(Level::Notice, format!("Requesting votes for epoch {epoch}. {why}"));
+        self.notice(format!("Requesting votes for epoch {epoch}. {why}"));
         // Let a voter that has not yet heard of the failure trust the best replica.
         let force_ack = cause != ElectionCause::PrimaryFailed || self.is_best();
         let ballot = Ballot { asked_ms: self.now_ms, votes: BTreeSet::new() };
@@ -334,10 +331,7 @@ impl Machine {
         match self.why_no_vote(candidate, header) {
             None => self.vote(link, candidate, epoch),
             Some(reason) => {
-                self.log(
-                    Level::Notice,
-                    format!("Refusing to vote for {}: {reason}", self.named(candidate)),
-                );
+                self.notice(format!("Refusing to vote for {}: {reason}", self.named(candidate)));
                 // Without this update, the candidate would retry forever if the owner is down too.
                 let behind = self.outdated_primary(candidate, header);
                 if let Some(owner) = self.newer_owner(header).or(behind) {
@@ -401,7 +395,7 @@ impl Machine {
             self.voted_for_own_replica_ms = Some(self.now_ms);
         }
         let named = self.named(candidate);
-        self.log(Level::Notice, format!("Voting for {named} in epoch {epoch}"));
+        self.notice(format!("Voting for {named} in epoch {epoch}"));
         #[cfg(test)]
         if self.has_fault(super::InjectedBug::VoteSentBeforePersisted) {
             self.todo.persist = false;
@@ -465,10 +459,10 @@ impl Machine {
     }
 
     fn win(&mut self, epoch: u64, asked_ms: u64) {
-        self.log(Level::Notice, "This node has won the election and is now a primary".to_owned());
+        self.notice("This node has won the election and is now a primary".to_owned());
         let myself = self.state.myself_mut();
         myself.config_epoch = myself.config_epoch.max(epoch);
-        self.log(Level::Notice, format!("This node's config epoch is now {epoch}"));
+        self.notice(format!("This node's config epoch is now {epoch}"));
         self.replace_primary();
         if self.now_ms >= asked_ms + VOTES_MS {
             // The votes may have been delayed while this node was frozen or partitioned, so the
@@ -496,9 +490,7 @@ impl Machine {
         self.state.awaits_sync = false;
         self.forget_inherited_imports();
         self.state.why_no_failover.clear();
-        self.todo.persist = true;
-        self.todo.health = true;
-        self.todo.slots_changed = true;
+        self.todo.persist_slot_map();
         self.todo.tell_all = true;
         self.push(Action::BecomePrimary);
     }

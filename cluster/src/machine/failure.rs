@@ -9,7 +9,7 @@
 use crate::id::NodeId;
 use crate::message::{Body, Gossip, NodeFlags};
 
-use super::{Level, Machine};
+use super::Machine;
 
 /// The largest cluster, in nodes, in which every `PFAIL` suspicion is immediately sent to all
 /// nodes.
@@ -25,7 +25,7 @@ impl Machine {
     pub(super) fn suspect(&mut self, suspects: Vec<NodeId>) {
         for id in &suspects {
             self.set_suspicion(*id, true);
-            self.log(Level::Notice, format!("Node {} is not responding (PFAIL)", self.named(*id)));
+            self.notice(format!("Node {} is not responding (PFAIL)", self.named(*id)));
         }
         if !suspects.is_empty() && self.myself().may_vote() {
             self.tell_suspicions(&suspects);
@@ -92,10 +92,7 @@ impl Machine {
         let agree = self.reports_len(id) + usize::from(self.myself().may_vote());
         if agree >= self.quorum() {
             let named = self.named(id);
-            self.log(
-                Level::Notice,
-                format!("A majority agrees that node {named} has failed (FAIL)"),
-            );
+            self.notice(format!("A majority agrees that node {named} has failed (FAIL)"));
             self.mark_failed(id);
             let members = self.connected_members();
             members.into_iter().for_each(|member| self.send_to(member, Body::Fail(id)));
@@ -106,10 +103,7 @@ impl Machine {
         let node = self.state.member(&id).filter(|node| !node.has_failed());
         if node.is_some() && id != self.my_id() {
             let (sender, named) = (self.named(sender), self.named(id));
-            self.log(
-                Level::Notice,
-                format!("Node {sender} reports that {named} has failed (FAIL)"),
-            );
+            self.notice(format!("Node {sender} reports that {named} has failed (FAIL)"));
             self.mark_failed(id);
         }
     }
@@ -126,8 +120,7 @@ impl Machine {
             self.todo.election = true;
         }
         self.todo.health = true;
-        self.todo.slots_changed = true;
-        self.todo.save = true;
+        self.todo.note_node_change();
     }
 
     /// Clears the `PFAIL` flag of a node that has answered. Also clears its `FAIL` flag, but for a
@@ -146,8 +139,7 @@ impl Machine {
         node.failed_ms = None;
         self.todo.election |= self.myself().primary == Some(id);
         self.todo.health = true;
-        self.todo.slots_changed = true;
-        self.todo.save = true;
+        self.todo.note_node_change();
         let who = match self.state.node(&id) {
             Some(node) if node.may_vote() => {
                 "it responds again, and no replica has taken over its slots"
@@ -155,10 +147,7 @@ impl Machine {
             Some(node) if node.is_replica() => "it responds again, and is a replica",
             _ => "it responds again, and has no slots",
         };
-        self.log(
-            Level::Notice,
-            format!("Node {} no longer counts as failed: {who}", self.named(id)),
-        );
+        self.notice(format!("Node {} no longer counts as failed: {who}", self.named(id)));
     }
 
     fn set_suspicion(&mut self, id: NodeId, is_suspect: bool) {

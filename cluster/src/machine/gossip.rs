@@ -212,8 +212,7 @@ impl Machine {
         let Some(node) = self.state.node_mut(&sender) else { return };
         if *node.announced != announced {
             node.announced = Arc::new(announced);
-            self.todo.slots_changed = true;
-            self.todo.save = true;
+            self.todo.note_node_change();
         }
         self.update_shard_id(sender, shard_id);
     }

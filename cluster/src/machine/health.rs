@@ -3,7 +3,7 @@
 use ringfort_resp::log_text;
 use ringfort_resp::slot::SLOTS;
 
-use super::{Level, Machine};
+use super::Machine;
 use crate::state::{FailReason, Health};
 
 /// Which client commands this node currently serves.
@@ -45,13 +45,13 @@ impl Machine {
             let was_ok = std::mem::replace(&mut self.state.health, health) == Health::Ok;
             self.todo.slots_changed = true;
             match health {
-                Health::Ok => self.log(Level::Notice, format!("{}: ok", log_text::CLUSTER_STATE)),
+                Health::Ok => self.notice(format!("{}: ok", log_text::CLUSTER_STATE)),
                 Health::Failed(reason) => {
                     if was_ok {
-                        self.log(Level::Warning, format!("{}: fail", log_text::CLUSTER_STATE));
+                        self.warning(format!("{}: fail", log_text::CLUSTER_STATE));
                     }
                     let text = format!("The cluster is down: {}", self.in_words(reason));
-                    self.log(Level::Warning, text);
+                    self.warning(text);
                 }
             }
         }

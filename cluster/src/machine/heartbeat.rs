@@ -30,7 +30,7 @@ use crate::ip_or_name::IpOrName;
 use crate::message::{Body, Gossip, Header, NodeFlags, Ports};
 use crate::state::Node;
 
-use super::{Action, Level, LinkId, Machine, Peer, gossip};
+use super::{Action, LinkId, Machine, Peer, gossip};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HeartbeatKind {
@@ -92,10 +92,7 @@ impl Machine {
                         self.state.node(&id).expect("a member").announced.host_name.clone();
                     self.push(Action::Resolve { node: id, host_name });
                 }
-                PeerAction::Reconnect => {
-                    let link = self.peer_mut(id).link;
-                    link.into_iter().for_each(|link| self.disconnect(link));
-                }
+                PeerAction::Reconnect => self.disconnect_peer(id),
                 PeerAction::Ping => self.send_heartbeat_to(id, HeartbeatKind::Ping),
                 PeerAction::Suspect => suspects.push(id),
             }
@@ -336,10 +333,9 @@ impl Machine {
         let (peer_ip, is_search) = (self.links[&link].peer_ip, self.peers[&expected].is_search);
         let node = self.state.node(&expected).expect("a node's links are removed with it");
         if !node.is_in_handshake() {
-            self.log(
-                Level::Notice,
-                format!("Node {answering} answered at the address of {expected}, whose address is now unknown"),
-            );
+            self.notice(format!(
+                "Node {answering} answered at the address of {expected}, whose address is now unknown"
+            ));
             self.lose_address(expected);
             if answering != self.my_id() && self.state.member(&answering).is_some() {
                 self.move_node(answering, header.ip.unwrap_or(peer_ip), header.ports);
@@ -395,12 +391,11 @@ impl Machine {
             self.links.get_mut(&link).expect("a peer's links exist").node = Some(node.id);
         }
         peer.heard_ms = self.now_ms;
-        self.log(Level::Notice, format!("Met node {}", node.id));
+        self.notice(format!("Met node {}", node.id));
         self.note_number(peer.number, node.id);
         self.peers.insert(node.id, peer);
         self.state.insert(node);
-        self.todo.slots_changed = true;
-        self.todo.save = true;
+        self.todo.note_node_change();
     }
 
     /// Whether to accept a MEET from an unknown node. It is refused if too many handshakes are in
@@ -479,16 +474,14 @@ impl Machine {
         let has_moved = (node.ip, node.ports.bus) != (Some(ip), ports.bus);
         (node.ip, node.ports) = (Some(ip), ports);
         node.flags.set(NodeFlags::NO_ADDRESS, false);
-        self.todo.slots_changed = true;
-        self.todo.save = true;
+        self.todo.note_node_change();
         let named = self.named(id);
-        self.log(
-            Level::Notice,
-            format!("Node {named} has moved to {ip}:{}", ports.for_clients(self.config.tls_bus)),
-        );
+        self.notice(format!(
+            "Node {named} has moved to {ip}:{}",
+            ports.for_clients(self.config.tls_bus)
+        ));
         if has_moved {
-            let link = self.peer_mut(id).link;
-            link.into_iter().for_each(|link| self.disconnect(link));
+            self.disconnect_peer(id);
             self.connect(id);
         }
         if self.myself().primary == Some(id) {
@@ -496,14 +489,18 @@ impl Machine {
         }
     }
 
+    fn disconnect_peer(&mut self, id: NodeId) {
+        if let Some(link) = self.peer_mut(id).link {
+            self.disconnect(link);
+        }
+    }
+
     fn lose_address(&mut self, id: NodeId) {
-        let link = self.peer_mut(id).link;
-        link.into_iter().for_each(|link| self.disconnect(link));
+        self.disconnect_peer(id);
         let node = self.state.node_mut(&id).expect("a member");
         node.ip = None;
         node.flags.set(NodeFlags::NO_ADDRESS, true);
-        self.todo.slots_changed = true;
-        self.todo.save = true;
+        self.todo.note_node_change();
     }
 
     fn learn_own_ip(&mut self, ip: Option<IpAddr>) {
@@ -511,8 +508,7 @@ impl Machine {
         let ip = ip.map(IpOrName::Ip);
         if self.config.ip.is_none() && ip.is_some() && self.myself().ip != ip {
             self.state.myself_mut().ip = ip;
-            self.todo.slots_changed = true;
-            self.todo.save = true;
+            self.todo.note_node_change();
         }
     }
 

@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use super::heartbeat::HeartbeatKind;
-use super::{Action, Level, Machine};
+use super::{Action, Machine};
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
 use crate::message::{Body, Header, Message, NodeFlags};
@@ -92,13 +92,10 @@ impl Machine {
         self.disconnect(oldest);
         if self.crowd_told_ms.is_none_or(|told_ms| self.now_ms >= told_ms + TELL_MS) {
             self.crowd_told_ms = Some(self.now_ms);
-            self.log(
-                Level::Warning,
-                format!(
-                    "More than {STRANGERS_MAX} cluster bus connections are from unknown nodes, including one from \
-                     {peer_ip}; closing the oldest"
-                ),
-            );
+            self.warning(format!(
+                "More than {STRANGERS_MAX} cluster bus connections are from unknown nodes, including one from \
+                 {peer_ip}; closing the oldest"
+            ));
         }
     }
 
@@ -342,7 +339,7 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
-    use crate::machine::{Config, DataFacts};
+    use crate::machine::{Config, DataFacts, Level};
     use crate::message::{Gossip, NodeFlags};
     use crate::state::{ClusterState, Node};
 

@@ -11,7 +11,7 @@ use ringfort_resp::slot::Slot;
 
 use super::slot_record::{Loss, SlotRecord};
 use super::strays::StrayKeys;
-use super::{Action, Level, Machine};
+use super::{Action, Machine};
 use crate::id::NodeId;
 use crate::slots::SlotSet;
 use crate::state::Node;
@@ -138,7 +138,7 @@ impl Machine {
         }
         if added > 0 || removed > 0 {
             let text = format!("Adopting the slots in the log: {added} more and {removed} fewer");
-            self.log(Level::Warning, text);
+            self.warning(text);
         }
         self.todo.persist = true;
         self.todo.health = true;

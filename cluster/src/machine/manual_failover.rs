@@ -7,7 +7,7 @@
 
 use ringfort_resp::log_text;
 
-use super::{Action, Level, Machine};
+use super::{Action, Machine};
 use crate::id::NodeId;
 use crate::message::{Body, Header};
 
@@ -99,7 +99,7 @@ impl Machine {
         }
         // A repeated request does not resume writes: the replica may still get the earlier offset.
         let named = self.named(replica);
-        self.log(Level::Notice, format!("{} {named}.", log_text::MANUAL_FAILOVER_REQUESTED));
+        self.notice(format!("{} {named}.", log_text::MANUAL_FAILOVER_REQUESTED));
         let timeout_ms = self.config.manual_failover_timeout_ms;
         let end_ms = self.now_ms + timeout_ms + MARGIN_MS;
         self.manual_failover = ManualFailover::Giving { replica, end_ms, is_paused: false };
@@ -140,7 +140,7 @@ impl Machine {
                 self.todo.election = true;
                 let text = "This replica has caught up with its paused primary, so the failover \
                      proceeds";
-                self.log(Level::Notice, text.to_owned());
+                self.notice(text.to_owned());
                 true
             }
             _ => false,
@@ -153,7 +153,7 @@ impl Machine {
             ManualFailover::Giving { end_ms, .. } | ManualFailover::Taking { end_ms, .. } => end_ms,
         };
         if self.now_ms > end_ms {
-            self.log(Level::Warning, log_text::MANUAL_FAILOVER_TIMED_OUT.to_owned());
+            self.warning(log_text::MANUAL_FAILOVER_TIMED_OUT.to_owned());
             self.end_manual_failover();
         }
     }

@@ -7,7 +7,7 @@ use crate::id::NodeId;
 use crate::message::NodeFlags;
 use crate::state::Health;
 
-use super::{Level, Machine};
+use super::Machine;
 
 /// The number of cluster timer ticks between checks for primaries without replicas, for replica
 /// migration.
@@ -40,10 +40,7 @@ impl Machine {
             && most > 1
             && spared == Some(self.my_id())
         {
-            self.log(
-                Level::Notice,
-                format!("Becoming a replica of {target}, which has no working replica"),
-            );
+            self.notice(format!("Becoming a replica of {target}, which has no working replica"));
             self.follow(target);
         }
     }

@@ -306,6 +306,21 @@ struct DeferredWork {
     tell_all: bool,
 }
 
+impl DeferredWork {
+    /// Notes a change of a node that clients may see at once and that is saved at the next tick.
+    fn note_node_change(&mut self) {
+        self.slots_changed = true;
+        self.save = true;
+    }
+
+    /// Notes a change of the slot map that must be on disk before any further action.
+    fn persist_slot_map(&mut self) {
+        self.persist = true;
+        self.health = true;
+        self.slots_changed = true;
+    }
+}
+
 /// Deliberately injected bugs that the simulation must detect.
 #[cfg(test)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -603,6 +618,14 @@ impl Machine {
 
     fn log(&mut self, level: Level, text: String) {
         self.actions.push_back(Action::Log { level, text });
+    }
+
+    fn notice(&mut self, text: String) {
+        self.log(Level::Notice, text);
+    }
+
+    fn warning(&mut self, text: String) {
+        self.log(Level::Warning, text);
     }
 
     /// Formats a node's ID and human-readable name as Redis does in its log.

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 use super::heartbeat::HeartbeatKind;
 use super::slot_moves::MigrationStage;
-use super::{Level, LinkId, Machine, Peer};
+use super::{LinkId, Machine, Peer};
 use crate::id::NodeId;
 use crate::message::{Body, Header, NodeFlags};
 use crate::slots::SlotSet;
@@ -167,7 +167,7 @@ impl Machine {
             (claimed.stage, claimed.message) =
                 (MigrationStage::Failed, "Outvoted by an election".to_owned());
         }
-        self.log(Level::Warning, format!("Returning {} claimed slots to {source}", ours.len()));
+        self.warning(format!("Returning {} claimed slots to {source}", ours.len()));
         self.return_slots(&ours, source);
     }
 
@@ -178,9 +178,7 @@ impl Machine {
         }
         self.strays.add_leftovers(slots);
         self.strays.find(slots);
-        self.todo.persist = true;
-        self.todo.health = true;
-        self.todo.slots_changed = true;
+        self.todo.persist_slot_map();
         self.todo.tell_all = true;
     }
 
@@ -233,7 +231,7 @@ impl Machine {
             }
             let text = "A replica has not received the keys of migrated slots. They will be lost \
                  if it takes over, because their source now deletes them";
-            self.log(Level::Warning, text.to_owned());
+            self.warning(text.to_owned());
         }
         self.unreplicated = None;
         self.todo.tell_all = true;

@@ -16,7 +16,7 @@ use ringfort_resp::slot::Slot;
 use super::confirmation::PendingConfirmation;
 use super::slot_moves::{MigrationStage, SlotMove};
 use super::slot_record::Offer;
-use super::{Action, Level, Machine};
+use super::{Action, Machine};
 use crate::id::NodeId;
 use crate::message::{Body, Header};
 use crate::slots::SlotSet;
@@ -99,7 +99,7 @@ impl Machine {
     pub(super) fn resume_offer(&mut self, offer: Offer) {
         let Offer { name, slots, target, target_shard, .. } = offer;
         let text = format!("Slot migration {name}: asking the target's shard for the outcome");
-        self.log(Level::Notice, text);
+        self.notice(text);
         self.slot_moves.retain(|each| each.name != name);
         self.remember(name, slots, self.my_id(), target, MigrationStage::Claimed);
         let given = self.given_move_mut();
@@ -255,6 +255,6 @@ impl Machine {
              If the shard is lost for good, remove all its nodes with CLUSTER FORGET",
             given.slots.len()
         );
-        self.log(Level::Warning, text);
+        self.warning(text);
     }
 }

@@ -24,12 +24,12 @@ use ringfort_resp::error::Error;
 use ringfort_resp::slot::Slot;
 use ringfort_resp::text::number;
 
-use super::admin::{Reply, error, parse_slot, text};
+use super::admin::{Reply, error, text};
 use super::confirmation::PendingConfirmation;
 use super::{Action, Level, Machine};
 use crate::id::NodeId;
 use crate::message::{Body, Header};
-use crate::slots::SlotSet;
+use crate::slots::{SlotSet, parse_slot};
 use crate::state::Node;
 
 /// The state of a slot migration, as seen by its source or its target.
@@ -186,10 +186,7 @@ impl Machine {
         }
         for (slots, target) in moves {
             let name = self.random.id();
-            self.log(
-                Level::Notice,
-                format!("Slot migration {name}: {} slots to {target}", slots.len()),
-            );
+            self.notice(format!("Slot migration {name}: {} slots to {target}", slots.len()));
             self.remember(name, slots, self.my_id(), target, MigrationStage::Waiting);
         }
         self.start_next_move();
@@ -454,10 +451,7 @@ impl Machine {
         for (earlier, _) in in_the_way {
             self.fail_move(earlier, "The source abandoned the migration");
         }
-        self.log(
-            Level::Notice,
-            format!("Slot migration {name}: {} slots from {source}", slots.len()),
-        );
+        self.notice(format!("Slot migration {name}: {} slots from {source}", slots.len()));
         // The import replaces any earlier keys.
         self.forget_strays(&slots);
         self.strays.add_leftovers(&slots);
@@ -533,13 +527,10 @@ impl Machine {
             return;
         }
         let (name, slots) = (self.random.id(), self.myself().slots().clone());
-        self.log(
-            Level::Notice,
-            format!(
-                "{successor} has replaced this node; moving the remaining {} slots to it in migration {name}",
-                slots.len()
-            ),
-        );
+        self.notice(format!(
+            "{successor} has replaced this node; moving the remaining {} slots to it in migration {name}",
+            slots.len()
+        ));
         self.remember(name, slots, self.my_id(), successor, MigrationStage::Waiting);
         self.start_next_move();
     }

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use ringfort_resp::slot::Slot;
 
 use super::confirmation::PendingConfirmation;
-use super::{Action, Level, Machine};
+use super::{Action, Machine};
 use crate::id::NodeId;
 use crate::message::Header;
 use crate::slots::SlotSet;
@@ -141,22 +141,19 @@ impl Machine {
                 self.state.owner(*slot).is_none() && !self.strays.leftovers.contains(*slot)
             });
         if !unowned.is_empty() {
-            self.log(
-                Level::Notice,
-                format!("Found keys in {} unassigned slots; claiming these slots", unowned.len()),
-            );
+            self.notice(format!(
+                "Found keys in {} unassigned slots; claiming these slots",
+                unowned.len()
+            ));
             self.take_slots(&unowned.into_iter().collect());
             // Another node may have claimed the slots while this node was down.
             self.doubt = self.doubt.or(PendingConfirmation::at_start(&self.state, self.now_ms));
         }
         if !others.is_empty() {
-            self.log(
-                Level::Warning,
-                format!(
-                    "Found keys in {} slots owned by other nodes; they will be deleted once the owners confirm",
-                    others.len()
-                ),
-            );
+            self.warning(format!(
+                "Found keys in {} slots owned by other nodes; they will be deleted once the owners confirm",
+                others.len()
+            ));
             self.strays.find(&others.into_iter().collect());
         }
         self.settle();
@@ -290,7 +287,7 @@ impl Machine {
              serve these keys with CLUSTER SETSLOT <slot> NODE {} and CLUSTER BUMPEPOCH",
             self.my_id()
         );
-        self.log(Level::Warning, text);
+        self.warning(text);
     }
 
     pub(super) fn forget_strays(&mut self, slots: &SlotSet) {
@@ -301,13 +298,10 @@ impl Machine {
     }
 
     pub(super) fn reclaim(&mut self, slots: &SlotSet) {
-        self.log(
-            Level::Warning,
-            format!(
-                "No node claims {} slots that have keys here; claiming these slots",
-                slots.len()
-            ),
-        );
+        self.warning(format!(
+            "No node claims {} slots that have keys here; claiming these slots",
+            slots.len()
+        ));
         self.take_slots(slots);
         self.state.importing.retain(|slot, _| !slots.contains(*slot));
         self.claimed_ms = Some(self.now_ms);

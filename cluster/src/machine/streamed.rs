@@ -13,9 +13,10 @@
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
 
-use super::admin::{error, parse_slot, text};
-use super::{Level, Machine};
+use super::Machine;
+use super::admin::{error, text};
 use crate::id::NodeId;
+use crate::slots::parse_slot;
 
 impl Machine {
     /// Applies a CLUSTER SETSLOT or CLUSTER FAILOVER received in the primary's replication stream.
@@ -80,7 +81,7 @@ impl Machine {
         }
         // Like any requested failover, this ignores `cluster-replica-no-failover`.
         let text = "Taking over at the request of the primary, which is shutting down";
-        self.log(Level::Notice, text.to_owned());
+        self.notice(text.to_owned());
         self.start_taking_over(true);
     }
 }
