@@ -98,6 +98,8 @@ pub(super) enum ParsedStep<'a> {
     },
 }
 
+pub(super) type Step<'a> = Result<ParsedStep<'a>, ParseStop>;
+
 /// The reason why a step of the RDB parser did not finish. Positions refer to the step's input.
 pub(super) enum ParseStop {
     CutShort { needs: usize },
@@ -169,11 +171,7 @@ impl RdbParser {
     }
 
     #[inline]
-    pub(super) fn step<'a>(
-        &mut self,
-        input: &mut Input<'a>,
-        builder: &DecodeContext,
-    ) -> Result<ParsedStep<'a>, ParseStop> {
+    pub(super) fn step<'a>(&mut self, input: &mut Input<'a>, builder: &DecodeContext) -> Step<'a> {
         match self.place {
             ParserState::Items => self.item(input, builder),
             ParserState::Value => self.resume_value(input, builder),
@@ -213,7 +211,7 @@ impl RdbParser {
     }
 
     #[cold]
-    fn header<'a>(&mut self, input: &mut Input<'a>) -> Result<ParsedStep<'a>, ParseStop> {
+    fn header<'a>(&mut self, input: &mut Input<'a>) -> Step<'a> {
         let header: [u8; 9] = input.array()?;
         let (family, digits, known) = match &header {
             [b'R', b'E', b'D', b'I', b'S', digits @ ..] => {
@@ -241,11 +239,7 @@ impl RdbParser {
     }
 
     #[inline]
-    fn item<'a>(
-        &mut self,
-        input: &mut Input<'a>,
-        builder: &DecodeContext,
-    ) -> Result<ParsedStep<'a>, ParseStop> {
+    fn item<'a>(&mut self, input: &mut Input<'a>, builder: &DecodeContext) -> Step<'a> {
         match input.byte()? {
             value::STRING => self.string_entry(input, builder),
             opcode::EXPIRE_AT_MS => {
@@ -265,11 +259,7 @@ impl RdbParser {
     }
 
     #[inline]
-    fn string_entry<'a>(
-        &mut self,
-        input: &mut Input<'a>,
-        builder: &DecodeContext,
-    ) -> Result<ParsedStep<'a>, ParseStop> {
+    fn string_entry<'a>(&mut self, input: &mut Input<'a>, builder: &DecodeContext) -> Step<'a> {
         let key = string::parse_bytes(input)?;
         if let Some(decoder) = ValueDecoder::of_long_string(input) {
             return self.begin_value(key, decoder, input, builder);
@@ -284,7 +274,7 @@ impl RdbParser {
         mut decoder: ValueDecoder,
         input: &mut Input<'a>,
         builder: &DecodeContext,
-    ) -> Result<ParsedStep<'a>, ParseStop> {
+    ) -> Step<'a> {
         let kept_from = input.position();
         let value = decoder.resume(input, builder, &self.templates);
         if let Err(DecodeError::CutShort { needs }) = value {
@@ -294,11 +284,7 @@ impl RdbParser {
         self.end_entry(key, value)
     }
 
-    fn resume_value<'a>(
-        &mut self,
-        input: &mut Input<'a>,
-        builder: &DecodeContext,
-    ) -> Result<ParsedStep<'a>, ParseStop> {
+    fn resume_value<'a>(&mut self, input: &mut Input<'a>, builder: &DecodeContext) -> Step<'a> {
         let mut entry =
             self.arriving.take().expect("`arriving` is set while a value is being parsed");
         let value = entry.decoder.resume(input, builder, &self.templates);
@@ -328,7 +314,7 @@ impl RdbParser {
         &mut self,
         key: Cow<'a, [u8]>,
         value: Result<StoredValue<'a>, DecodeError>,
-    ) -> Result<ParsedStep<'a>, ParseStop> {
+    ) -> Step<'a> {
         let value = match value {
             Ok(value) => value,
             Err(DecodeError::Empty { .. }) => {
@@ -346,7 +332,7 @@ impl RdbParser {
         first: u8,
         input: &mut Input<'a>,
         builder: &DecodeContext,
-    ) -> Result<ParsedStep<'a>, ParseStop> {
+    ) -> Step<'a> {
         let at = input.position() - 1;
         let unsupported =
             |text| Err(ParseStop::Wrong { at, reason: RdbErrorKind::Unsupported(text) });
