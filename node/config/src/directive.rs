@@ -93,15 +93,13 @@ pub const fn checked_optional_text(check: Check) -> ValueSyntax {
 
 /// A type that can be the value of a directive.
 pub trait Setting: Sized + Clone + PartialEq + Default {
+    /// Whether repeated lines of the directive add to a list. The first line during a startup, and
+    /// CONFIG SET, begin with an empty one.
+    const IS_LIST: bool = false;
+
     /// Parses a value from `words`, which has exactly one word unless the directive is [`MULTI`].
-    /// `current` is the previous value, for directives that build on it. `append` is true if the
-    /// directive was already set earlier during this startup.
-    fn parse(
-        current: &Self,
-        kind: &ValueSyntax,
-        words: &[Vec<u8>],
-        append: bool,
-    ) -> Result<Self, Reason>;
+    /// `current` is the previous value, for directives that build on it.
+    fn parse(current: &Self, kind: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason>;
 
     /// The value as CONFIG GET shows it.
     fn show(&self, kind: &ValueSyntax) -> Vec<u8>;
@@ -161,7 +159,8 @@ impl<T: Setting + 'static> Field for T {
         words: &[Vec<u8>],
         append: bool,
     ) -> Result<(), Reason> {
-        *self = T::parse(self, kind, words, append)?;
+        let current = if T::IS_LIST && !append { &T::default() } else { &*self };
+        *self = T::parse(current, kind, words)?;
         Ok(())
     }
 

@@ -32,7 +32,7 @@ impl Bind {
 }
 
 impl Setting for Bind {
-    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
         if words.len() > ADDRESSES_MAX {
             return Err("Too many bind addresses specified.".into());
         }
@@ -65,7 +65,7 @@ mod tests {
 
     fn parse(words: &[&str]) -> Result<Bind, Reason> {
         let words: Vec<Vec<u8>> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
-        Bind::parse(&Bind::default(), &ValueSyntax::Own, &words, false)
+        Bind::parse(&Bind::default(), &ValueSyntax::Own, &words)
     }
 
     #[test]

@@ -37,7 +37,7 @@ macro_rules! choices {
         }
 
         impl Setting for $name {
-            fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+            fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
                 let chosen = match words {
                     [word] => $name::WORDS
                         .iter()
@@ -230,7 +230,7 @@ mod tests {
 
     fn parse<T: Setting>(words: &[&str]) -> Result<T, Reason> {
         let words: Vec<Vec<u8>> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
-        T::parse(&T::default(), &ValueSyntax::Own, &words, false)
+        T::parse(&T::default(), &ValueSyntax::Own, &words)
     }
 
     #[test]

@@ -33,7 +33,7 @@ impl Default for ClientMemory {
 }
 
 impl Setting for ClientMemory {
-    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
         let word = &words[0];
         let Some(bytes) = parse_memory(word) else {
             let digits = word.strip_suffix(b"%").unwrap_or_default();
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     fn parse(word: &str) -> Result<ClientMemory, Reason> {
-        ClientMemory::parse(&ClientMemory::default(), &ValueSyntax::Own, &[word.into()], false)
+        ClientMemory::parse(&ClientMemory::default(), &ValueSyntax::Own, &[word.into()])
     }
 
     #[test]

@@ -21,7 +21,7 @@ impl Directory {
 }
 
 impl Setting for Directory {
-    fn parse(current: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(current: &Self, _: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
         let path = current.0.join(OsStr::from_bytes(&words[0]));
         // A stat of `path/.` verifies that the path is a directory and that it may be entered.
         let entered = if words[0].is_empty() {

@@ -6,7 +6,7 @@ use crate::directive::{Reason, RewriteLine, Setting, ValueSyntax};
 pub struct HostNames(pub Vec<String>);
 
 impl Setting for HostNames {
-    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
         let text = String::from_utf8_lossy(&words.join(&b' ')).into_owned();
         let is_letter = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
         let is_name = |name: &str| {
@@ -36,9 +36,8 @@ mod tests {
 
     #[test]
     fn wildcard_is_valid_only_as_a_subdomain_prefix() {
-        let parse = |word: &str| {
-            HostNames::parse(&HostNames::default(), &ValueSyntax::Own, &[word.into()], false)
-        };
+        let parse =
+            |word: &str| HostNames::parse(&HostNames::default(), &ValueSyntax::Own, &[word.into()]);
         assert_eq!(parse("a_1 *.b.example").unwrap().0, ["a_1", "*.b.example"]);
         for word in ["*", "*.", "*..", "*example", "a.*", "a:6379", "http://a"] {
             assert!(parse(word).is_err(), "{word}");

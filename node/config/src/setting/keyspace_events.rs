@@ -5,7 +5,7 @@ use ringfort_core::keyspace::notify::EventClasses;
 use crate::directive::{Reason, RewriteLine, Setting, ValueSyntax};
 
 impl Setting for EventClasses {
-    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
         let classes = std::str::from_utf8(&words[0]).ok().and_then(EventClasses::parse);
         Ok(classes.ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?)
     }
@@ -32,8 +32,7 @@ mod tests {
     fn check(written: &str, shown: &str) {
         let none = EventClasses::default();
         let events =
-            <EventClasses as Setting>::parse(&none, &ValueSyntax::Own, &[written.into()], false)
-                .unwrap();
+            <EventClasses as Setting>::parse(&none, &ValueSyntax::Own, &[written.into()]).unwrap();
         assert_eq!(String::from_utf8(events.show(&ValueSyntax::Own)).unwrap(), shown);
     }
 
@@ -61,8 +60,7 @@ mod tests {
     fn unknown_letters_are_refused() {
         let none = EventClasses::default();
         assert!(
-            <EventClasses as Setting>::parse(&none, &ValueSyntax::Own, &[b"Kq".to_vec()], false)
-                .is_err()
+            <EventClasses as Setting>::parse(&none, &ValueSyntax::Own, &[b"Kq".to_vec()]).is_err()
         );
     }
 }

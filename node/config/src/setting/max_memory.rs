@@ -29,15 +29,10 @@ impl MaxMemory {
 }
 
 impl Setting for MaxMemory {
-    fn parse(
-        _: &Self,
-        kind: &ValueSyntax,
-        words: &[Vec<u8>],
-        append: bool,
-    ) -> Result<Self, Reason> {
+    fn parse(_: &Self, kind: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
         match words[0].strip_suffix(b"%") {
             Some(digits) => MaxMemory::from_percent(digits, cgroup::available_memory_bytes()),
-            None => Ok(MaxMemory { bytes: u64::parse(&0, kind, words, append)?, percent: None }),
+            None => Ok(MaxMemory { bytes: u64::parse(&0, kind, words)?, percent: None }),
         }
     }
 

@@ -5,7 +5,7 @@ use ringfort_resp::text::number::parse_integer;
 use crate::directive::{Reason, RewriteLine, Setting, Unit, ValueSyntax};
 
 impl Setting for bool {
-    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
         match &words[0] {
             word if word.eq_ignore_ascii_case(b"yes") => Ok(true),
             word if word.eq_ignore_ascii_case(b"no") => Ok(false),
@@ -21,7 +21,7 @@ impl Setting for bool {
 macro_rules! number_settings {
     ($($type:ty),*) => {$(
         impl Setting for $type {
-            fn parse(_: &Self, kind: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+            fn parse(_: &Self, kind: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
                 let value = parse_number(kind, &words[0])?;
                 Ok(<$type>::try_from(value).expect("the directive's range fits the field's type"))
             }

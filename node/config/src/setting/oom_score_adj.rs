@@ -7,7 +7,7 @@ use crate::directive::{Reason, Setting, ValueSyntax};
 pub struct OomScoreAdjValues(pub [i32; 3]);
 
 impl Setting for OomScoreAdjValues {
-    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
         let words: &[_; 3] = words.try_into().map_err(|_| "wrong number of arguments")?;
         let score = |word: &Vec<u8>| loose_integer(word).filter(|it| (-2000..=2000).contains(it));
         match words.each_ref().map(score) {

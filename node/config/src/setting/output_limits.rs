@@ -36,7 +36,7 @@ impl OutputLimits {
 }
 
 impl Setting for OutputLimits {
-    fn parse(current: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(current: &Self, _: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
         if !words.len().is_multiple_of(4) {
             return Err("Wrong number of arguments in buffer limit configuration.".into());
         }
@@ -91,7 +91,7 @@ mod tests {
 
     fn parse(words: &str) -> Result<OutputLimits, Reason> {
         let words: Vec<Vec<u8>> = words.split(' ').map(Into::into).collect();
-        OutputLimits::parse(&OutputLimits::default(), &ValueSyntax::Own, &words, false)
+        OutputLimits::parse(&OutputLimits::default(), &ValueSyntax::Own, &words)
     }
 
     #[test]

@@ -16,7 +16,7 @@ impl Percentiles {
 }
 
 impl Setting for Percentiles {
-    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
         if matches!(words, [only] if only.is_empty()) {
             return Ok(Percentiles::default());
         }
@@ -54,7 +54,7 @@ mod tests {
     fn percentiles_lose_their_trailing_zeros() {
         let words: Vec<Vec<u8>> = ["50", "99.990", "0.1"].map(Into::into).to_vec();
         let percentiles =
-            Percentiles::parse(&Percentiles::default(), &ValueSyntax::Own, &words, false).unwrap();
+            Percentiles::parse(&Percentiles::default(), &ValueSyntax::Own, &words).unwrap();
         assert_eq!(percentiles.show(&ValueSyntax::Own), b"50 99.99 0.1");
     }
 
@@ -63,8 +63,7 @@ mod tests {
         for word in ["101", "-1", "x", "nan", "inf"] {
             let words = [word.into()];
             assert!(
-                Percentiles::parse(&Percentiles::default(), &ValueSyntax::Own, &words, false)
-                    .is_err(),
+                Percentiles::parse(&Percentiles::default(), &ValueSyntax::Own, &words).is_err(),
                 "{word}"
             );
         }

@@ -8,7 +8,7 @@ use crate::quote;
 pub struct ReplicaOf(pub Option<(Text, u16)>);
 
 impl Setting for ReplicaOf {
-    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
         match words {
             // The empty default means no primary.
             [only] if only.is_empty() => Ok(ReplicaOf(None)),

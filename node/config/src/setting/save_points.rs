@@ -12,16 +12,13 @@ use crate::directive::{Reason, RewriteLine, Setting, ValueSyntax};
 pub struct SavePoints(pub Vec<SavePoint>);
 
 impl Setting for SavePoints {
-    fn parse(
-        current: &Self,
-        _: &ValueSyntax,
-        words: &[Vec<u8>],
-        append: bool,
-    ) -> Result<Self, Reason> {
+    const IS_LIST: bool = true;
+
+    fn parse(current: &Self, _: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
         if matches!(words, [only] if only.is_empty()) {
             return Ok(SavePoints::default());
         }
-        let mut points = if append { current.0.clone() } else { Vec::new() };
+        let mut points = current.0.clone();
         for pair in words.chunks(2) {
             match (loose_integer(&pair[0]), pair.get(1).and_then(|word| loose_integer(word))) {
                 (Some(seconds @ 1..), Some(changes @ 0..)) => {
@@ -54,10 +51,12 @@ impl Setting for SavePoints {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::directive::Field;
 
     fn parse(before: &SavePoints, words: &str, append: bool) -> Result<SavePoints, Reason> {
         let words: Vec<Vec<u8>> = words.split(' ').map(Into::into).collect();
-        SavePoints::parse(before, &ValueSyntax::Own, &words, append)
+        let mut points = before.clone();
+        points.assign(&ValueSyntax::Own, &words, append).map(|()| points)
     }
 
     #[test]

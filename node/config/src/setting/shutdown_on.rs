@@ -54,7 +54,7 @@ impl ShutdownOn {
 }
 
 impl Setting for ShutdownOn {
-    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
         let names = ShutdownOn::default().options().map(|(name, _)| name);
         let invalid = || not_one_of(&mut ["default"].into_iter().chain(names));
         let mut flags = ShutdownOn::default();
@@ -86,7 +86,7 @@ mod tests {
 
     fn parse(words: &str) -> Result<ShutdownOn, Reason> {
         let words: Vec<Vec<u8>> = words.split(' ').map(Into::into).collect();
-        ShutdownOn::parse(&ShutdownOn::default(), &ValueSyntax::Own, &words, false)
+        ShutdownOn::parse(&ShutdownOn::default(), &ValueSyntax::Own, &words)
     }
 
     #[test]

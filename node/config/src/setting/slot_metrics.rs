@@ -15,7 +15,7 @@ pub struct SlotMetrics {
 const ALL: SlotMetrics = SlotMetrics { cpu: true, net: true, mem: true };
 
 impl Setting for SlotMetrics {
-    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, _: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
         let invalid = || not_one_of(&mut ["no", "yes", "cpu", "net", "mem"].into_iter());
         let mut metrics = SlotMetrics::default();
         for word in words {

@@ -48,7 +48,7 @@ impl std::fmt::Debug for Text {
 }
 
 impl Setting for Text {
-    fn parse(_: &Self, kind: &ValueSyntax, words: &[Vec<u8>], _: bool) -> Result<Self, Reason> {
+    fn parse(_: &Self, kind: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
         if let ValueSyntax::Text { check: Some(check), .. } = kind {
             check(&words[0])?;
         }
@@ -86,13 +86,8 @@ impl std::fmt::Debug for Secret {
 }
 
 impl Setting for Secret {
-    fn parse(
-        current: &Self,
-        kind: &ValueSyntax,
-        words: &[Vec<u8>],
-        append: bool,
-    ) -> Result<Self, Reason> {
-        Text::parse(&current.0, kind, words, append).map(Secret)
+    fn parse(current: &Self, kind: &ValueSyntax, words: &[Vec<u8>]) -> Result<Self, Reason> {
+        Text::parse(&current.0, kind, words).map(Secret)
     }
 
     fn show(&self, kind: &ValueSyntax) -> Vec<u8> {
