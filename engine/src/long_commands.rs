@@ -129,7 +129,7 @@ fn start_read<N: Node>(
     worker.server_mut().feed_monitors(connection, &command);
     connection.hold_invalidations();
     connection.hold_pushes();
-    let job = worker.begin_job(&command, context, true);
+    let job = worker.begin_job(&command, context, false);
     let command = OwnedCommand::from(command);
     // A reply that exceeds a hard limit must not be sent even in part.
     let is_streamed = worker.server().settings().reply_bytes_max(connection) == usize::MAX;

@@ -3,6 +3,9 @@
 //! Source: redis.io, "Commands", group generic. The order of checks and the propagated commands
 //! follow `restoreCommand` in Redis 7.2. The payload format is in `ringfort_store::rdb::dump`.
 
+use std::cell::Cell;
+
+use ringfort_core::command::growth;
 use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::notify::EventClasses;
 use ringfort_core::maintenance::eviction;
@@ -78,8 +81,17 @@ pub fn restore(cx: &mut Cx, args: &Args) -> CommandResult {
     let payload = args.at(3);
     // A short payload can expand to many elements.
     cost::check(payload.len(), 8 * NS_PER_BYTE)?;
+    // Compression can hide 88 times the payload's size, which must be refused before it exists.
+    let old_bytes = keys.peek(&key).map_or(0, |entry| entry.memory_bytes());
+    let expanded_bytes = Cell::new(0usize);
+    let reserve = || growth::reserve(expanded_bytes.get().saturating_sub(old_bytes));
+    let may_expand = |bytes| {
+        expanded_bytes.set(expanded_bytes.get() + bytes);
+        reserve().is_ok()
+    };
+    let loaded = dump::load_within(payload, &keys.keyspace.builder(), &may_expand);
     let LoadedPayload { value, version } =
-        dump::load(payload, &keys.keyspace.builder()).map_err(refusal)?;
+        loaded.map_err(|error| reserve().err().unwrap_or_else(|| refusal(error)))?;
     let value_bytes = match &value {
         StoredValue::String(bytes) => bytes.len(),
         StoredValue::Integer(_) => 0,

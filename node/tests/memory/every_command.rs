@@ -118,7 +118,7 @@ impl FullNode {
         key: &str,
         random: &mut Random,
     ) -> Vec<Reply> {
-        // JSON.GET repeats its formatting options for each element, up to a reply of 1 GiB.
+        // JSON.GET repeats its formatting options for each element, up to a reply of `maxmemory`.
         let long_text = "1".repeat(if command.name() == "json.get" { 200 } else { 200_000 });
         let texts = [SHORT_TEXTS, &[&long_text, &long_text]].concat();
         let values =

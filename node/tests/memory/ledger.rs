@@ -356,3 +356,32 @@ fn a_large_string_grows_by_a_small_share() {
     run_all(&mut client, &["SETRANGE key 32000000 x", "APPEND key x"]);
     assert!(account(&mut client, "keys") < 34_100_000);
 }
+
+/// Regression: a node of 30 MB reached 155 MB before it refused the value.
+#[test]
+fn a_compressed_payload_is_refused_before_it_expands() {
+    let source = Node::ringfort(1);
+    let mut client = source.connect();
+    client.run("SETRANGE string 60000000 x");
+    let element = "x".repeat(1_000_000);
+    (0..60).for_each(|_| _ = client.call(&["RPUSH", "list", &element]));
+    let target = Start::ringfort(1).option("--maxmemory", "8mb").node();
+    for key in ["string", "list"] {
+        let Reply::Bulk(payload) = client.call(&["DUMP", key]) else { panic!("{key} is missing") };
+        let reply = target.connect().call(&[b"RESTORE", key.as_bytes(), b"0", &payload]);
+        assert!(reply.error().starts_with("OOM"), "{reply}");
+    }
+    let peak_bytes = target.status_bytes("VmHWM").saturating_sub(target.status_bytes("RssFile"));
+    assert!(peak_bytes < 30 << 20, "{peak_bytes} bytes");
+}
+
+/// Regression: each such command could build a reply of 1 GiB.
+#[test]
+fn the_white_space_of_a_json_reply_must_fit() {
+    let node = Start::ringfort(1).option("--maxmemory", "8mb").node();
+    let mut client = node.connect();
+    client.call(&["JSON.SET", "json", ".", &format!("[{}1]", "1,".repeat(1000))]);
+    let mut get = |bytes| client.call(&["JSON.GET", "json", "INDENT", &" ".repeat(bytes)]);
+    assert!(get(100_000).error().starts_with("OOM"));
+    assert!(get(2000).text().len() > 2_000_000);
+}

@@ -1,6 +1,6 @@
 //! Writes values as JSON text, with the same bytes as Redis.
 
-use ringfort_core::command::cost;
+use ringfort_core::command::{cost, growth};
 use ringfort_resp::error::{CommandResult, Error};
 
 use crate::value::packed::{self, CONTAINER_HEAD_BYTES};
@@ -8,6 +8,8 @@ use crate::value::{Kind, Node, Number};
 
 /// Paths can select a value many times, and indentation multiplies its size.
 const REPLY_BYTES_MAX: usize = 1 << 30;
+/// Text beyond this multiple of the values' size must fit `maxmemory`.
+const UNRESERVED_FACTOR: usize = 16;
 /// The time to print a byte of a value.
 const NS_PER_BYTE: usize = 3;
 /// A plain string of up to this packed size is copied with a fixed length.
@@ -20,6 +22,11 @@ pub fn check_reply(bytes: usize) -> CommandResult {
         return Err(Error::state("ERR the JSON reply would exceed 1 GiB"));
     }
     cost::check(bytes, NS_PER_BYTE)
+}
+
+/// Fails if the `text_bytes` for values of `value_bytes` are mostly white space, and do not fit the memory.
+pub fn reserve_text(text_bytes: usize, value_bytes: usize) -> CommandResult {
+    growth::reserve(text_bytes.saturating_sub(UNRESERVED_FACTOR * value_bytes))
 }
 
 /// Returns a value as JSON text without white space. The caller checks the size.
@@ -203,13 +210,15 @@ pub struct Printer<'a> {
     pub out: Vec<u8>,
     layout: Layout<'a>,
     depth: usize,
+    value_bytes: usize,
 }
 
 impl<'a> Printer<'a> {
     /// Fails if values of `bytes` are too much for a reply.
     pub fn new(layout: Layout<'a>, bytes: usize) -> Result<Printer<'a>, Error> {
         check_reply(bytes)?;
-        Ok(Printer { out: Vec::with_capacity(text_capacity(bytes)), layout, depth: 0 })
+        let out = Vec::with_capacity(text_capacity(bytes));
+        Ok(Printer { out, layout, depth: 0, value_bytes: bytes })
     }
 
     /// Appends a value. With white space, it can fail as [`check_reply`] does.
@@ -265,7 +274,9 @@ impl<'a> Printer<'a> {
     }
 
     fn new_line(&mut self) -> CommandResult {
-        check_reply(self.out.len() + self.depth * self.layout.indent.len())?;
+        let bytes = self.out.len() + self.depth * self.layout.indent.len();
+        check_reply(bytes)?;
+        reserve_text(bytes, self.value_bytes)?;
         self.out.extend_from_slice(self.layout.newline);
         (0..self.depth).for_each(|_| self.out.extend_from_slice(self.layout.indent));
         Ok(())

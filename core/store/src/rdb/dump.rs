@@ -5,7 +5,7 @@
 //! for its replicas, and key metadata may precede the type.
 
 use super::hash::Templates;
-use super::input::{DecodeError, Input};
+use super::input::{DecodeError, Input, MayExpand};
 use super::value::{self, DecodeContext, Format, RdbFlavor, StoredValue};
 use super::version::{NewerData, NewerVersions};
 use super::{crc64, length, module, opcode};
@@ -93,8 +93,19 @@ pub fn load<'a>(
     payload: &'a [u8],
     builder: &DecodeContext,
 ) -> Result<LoadedPayload<'a>, LoadError> {
+    load_within(payload, builder, &|_| true)
+}
+
+/// Like [`load`], but fails at the first compressed string that `may_expand` refuses.
+pub fn load_within<'a>(
+    payload: &'a [u8],
+    builder: &DecodeContext,
+    may_expand: MayExpand<'a>,
+) -> Result<LoadedPayload<'a>, LoadError> {
     let (body, version) = unsealed(payload)?;
-    let value = parse(&mut Input::new(body), RdbFlavor::of_version(version), builder);
+    let mut input = Input::new(body);
+    input.limit_expansion(may_expand);
+    let value = parse(&mut input, RdbFlavor::of_version(version), builder);
     Ok(LoadedPayload { value: value.map_err(LoadError::Value)?, version })
 }
 

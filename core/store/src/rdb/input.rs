@@ -30,7 +30,7 @@ pub enum DecodeError {
 
 /// A cursor over the bytes of an RDB file or DUMP payload. After an error, the position is
 /// unspecified.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Input<'a> {
     bytes: &'a [u8],
     /// The byte position in the whole RDB file or payload at which this cursor's slice, `bytes`,
@@ -40,7 +40,11 @@ pub struct Input<'a> {
     /// such an index.
     at: usize,
     checkpoint: usize,
+    may_expand: Option<MayExpand<'a>>,
 }
+
+/// Decides whether a compressed string may grow by this many bytes.
+pub type MayExpand<'a> = &'a dyn Fn(usize) -> bool;
 
 impl<'a> Input<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
@@ -50,7 +54,15 @@ impl<'a> Input<'a> {
     /// Creates a cursor over the part of a longer input that starts at position `offset`.
     #[inline]
     pub fn at_offset(bytes: &'a [u8], offset: usize) -> Self {
-        Input { bytes, offset, at: 0, checkpoint: 0 }
+        Input { bytes, offset, at: 0, checkpoint: 0, may_expand: None }
+    }
+
+    pub(super) fn limit_expansion(&mut self, may_expand: MayExpand<'a>) {
+        self.may_expand = Some(may_expand);
+    }
+
+    pub(super) fn may_expand(&self, bytes: usize) -> bool {
+        self.may_expand.is_none_or(|may_expand| may_expand(bytes))
     }
 
     /// The position of the next unread byte, counted from the start of the whole RDB file or

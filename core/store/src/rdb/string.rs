@@ -13,6 +13,9 @@ use super::value::StoredValue;
 /// The maximum length of a string in an RDB, both before and after compression.
 pub const BYTES_MAX: u64 = 512 << 20;
 
+/// Three bytes of LZF expand to at most 264.
+const EXPANSION_MAX: usize = 88;
+
 const INT8: u8 = 0;
 const INT16: u8 = 1;
 const INT32: u8 = 2;
@@ -117,7 +120,13 @@ pub fn parse<'a>(input: &mut Input<'a>) -> Result<StoredValue<'a>, DecodeError> 
     match parse_header(input)? {
         Header::Plain { length } => Ok(StoredValue::String(Cow::Borrowed(input.take(length)?))),
         Header::Compressed { stored_bytes, length } => {
-            let string = lzf::decompress(input.take(stored_bytes)?, length);
+            let compressed = input.take(stored_bytes)?;
+            // A length that no data could have is corrupt, and fails below.
+            let growth = length.saturating_sub(stored_bytes);
+            if growth <= stored_bytes * EXPANSION_MAX && !input.may_expand(growth) {
+                return Err(too_long(at));
+            }
+            let string = lzf::decompress(compressed, length);
             Ok(StoredValue::String(Cow::Owned(string.map_err(|_| corrupt(at))?)))
         }
         Header::Integer(number) => Ok(StoredValue::Integer(number)),

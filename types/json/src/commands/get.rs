@@ -58,12 +58,11 @@ pub fn get(cx: &mut Cx, args: &Args) -> CommandResult {
                 .map(|path| Ok(select_if_valid(search, root, *path)?.unwrap_or_default()));
             let lists = lists.collect::<Result<Vec<_>, Error>>()?;
             replies::check_structured(&lists.concat())?;
-            let mut printed_bytes = 0;
+            let mut printed = replies::Printed::default();
             let mut prepared = Vec::new();
             for nodes in &lists {
-                let list = nodes
-                    .iter()
-                    .map(|node| Prepared::new(*node, format, layout, &mut printed_bytes));
+                let list =
+                    nodes.iter().map(|node| Prepared::new(*node, format, layout, &mut printed));
                 prepared.push(list.collect::<Result<Vec<_>, _>>()?);
             }
             cx.reply.array_of(prepared, |reply, list| {

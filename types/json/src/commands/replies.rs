@@ -81,21 +81,24 @@ impl<'a> Prepared<'a> {
         }
     }
 
-    /// Prepares a value in `layout`. `printed_bytes` counts the text of all values of the reply.
+    /// Prepares a value in `layout`. `printed` counts the text of all values of the reply.
     /// Fails as [`print::check_reply`] does for that total.
     pub fn new(
         node: Node<'a>,
         format: Format,
         layout: Layout,
-        printed_bytes: &mut usize,
+        printed: &mut Printed,
     ) -> Result<Prepared<'a>, Error> {
         if Prepared::is_expanded(node, format) {
             return Ok(Prepared::Expanded(node));
         }
         let mut printer = Printer::new(layout, node.memory_bytes())?;
         printer.value(node)?;
-        *printed_bytes += printer.out.len();
-        print::check_reply(*printed_bytes)?;
+        printed.text_bytes += printer.out.len();
+        printed.value_bytes += node.memory_bytes();
+        print::check_reply(printed.text_bytes)?;
+        print::reserve_text(printed.text_bytes, printed.value_bytes)?;
+
         Ok(Prepared::Text(printer.out))
     }
 
@@ -106,6 +109,13 @@ impl<'a> Prepared<'a> {
             Prepared::Expanded(node) => structured(reply, node, true),
         }
     }
+}
+
+/// The values of a reply that have been printed so far.
+#[derive(Default)]
+pub struct Printed {
+    text_bytes: usize,
+    value_bytes: usize,
 }
 
 /// Checks the size of a reply that has these values as RESP types.
