@@ -72,7 +72,7 @@ impl<N: Node> Worker<N> {
         RoomToGrow::Later
     }
 
-    fn can_evict(&self) -> bool {
+    pub(crate) fn can_evict(&self) -> bool {
         self.keyspace().settings.maxmemory_policy != MaxmemoryPolicy::NoEviction
             && !self.is_eviction_forbidden()
             && self.has_victims()

@@ -24,6 +24,7 @@ use ringfort_store::rdb::dump;
 use ringfort_store::{EntryRef, Key, OwnedEntry, Value};
 
 use super::large_value::LargeValueExport;
+use super::target_reads::TargetReads;
 use crate::table::{Command, OtherDatabase};
 
 #[derive(Default)]
@@ -49,6 +50,9 @@ pub struct SlotExporter {
     /// After this many more bytes have been taken for sending, the slot migration continues its
     /// scan of the keys even if forwarded writes are waiting.
     sweep_after_bytes: usize,
+    target_reads: TargetReads,
+    /// The sweep continues until it has made up for these bytes, which forwarded writes cost the target.
+    owed_bytes: usize,
     /// Scratch space for parsing propagated commands.
     parsed: Batch,
 }
@@ -57,6 +61,8 @@ pub struct SlotExporter {
 struct TargetQueue {
     queue: VecDeque<QueuedPart>,
     bytes: usize,
+    /// The number of forwarded writes in `queue`.
+    writes: usize,
     /// The number of large values (`QueuedPart::Held`) in a slot migration's output queue.
     held_len: usize,
     /// The number of items taken so far from a slot migration's output queue.
@@ -95,7 +101,8 @@ impl ColdBatch {
 /// An item in a slot migration's output queue: a batch of commands, a large value with its
 /// database, or cold entries. Each item starts in database 0.
 enum QueuedPart {
-    Commands(Vec<u8>),
+    /// With the number of forwarded writes among them.
+    Commands(Vec<u8>, usize),
     Held(usize, LargeValueExport),
     Cold(ColdBatch),
 }
@@ -109,6 +116,9 @@ const PART_COMMANDS: usize = 200;
 /// many bytes, which it checks every few entries.
 const SWEEP_BYTES_MAX: usize = 4 * PART_BYTES;
 const SWEEP_STRIDE_ENTRIES: usize = 16;
+
+/// This bounds what the sweep queues at once.
+const OWED_BYTES_MAX: usize = 1 << 20;
 
 /// The end position of each output queue of a slot migration ([`SlotExporter`]) at one point in
 /// time. It tells later whether everything queued until then has been taken.
@@ -168,6 +178,17 @@ impl SlotExporter {
         self.queues.iter().map(|queue| queue.bytes.saturating_sub(PART_BYTES)).sum()
     }
 
+    /// Like [`Self::backlog_bytes`], plus what the target will read from its tier for those commands.
+    pub fn backlog_cost(&self) -> usize {
+        let writes = self.queues.iter().map(|queue| queue.writes.saturating_sub(PART_COMMANDS));
+        self.backlog_bytes() + self.target_reads.bytes_for(writes.sum())
+    }
+
+    /// Notes that a part has made the target read `bytes` from its tier.
+    pub fn note_target_read(&mut self, bytes: usize) {
+        self.target_reads.note_read(bytes);
+    }
+
     pub fn has_slot(&self, slot: Slot) -> bool {
         self.slots.binary_search(&slot).is_ok()
     }
@@ -222,8 +243,7 @@ impl SlotExporter {
             if is_torn || sent && missing {
                 torn.extend(keys().map(|(database, key)| (database, key.bytes.into())));
             } else if sent {
-                let queue = self.queue_of(first.slot);
-                queue.add(database, |commands| commands.extend_from_slice(bytes));
+                self.queue_of(first.slot).forward(database, bytes);
             }
         }
         self.parsed = parsed;
@@ -277,6 +297,7 @@ impl SlotExporter {
         self.queues.iter_mut().for_each(TargetQueue::push_cold);
         // Under continuous writes, the sweep and the changes each get about half of the link.
         self.sweep_after_bytes = (2 * queued_bytes).max(PART_BYTES);
+        self.owed_bytes = self.owed_bytes.saturating_sub(self.sweep_after_bytes);
         if self.is_swept() {
             self.early.clear();
         }
@@ -288,11 +309,11 @@ impl SlotExporter {
         let is_swept = self.is_swept();
         // A queued large value has an unknown size, and the sweep's output would pile up behind it.
         let is_sweep_due = !is_swept
-            && self.sweep_after_bytes == 0
+            && (self.sweep_after_bytes == 0 || self.owed_bytes > 0)
             && self.queues.iter().all(|queue| queue.held_len == 0);
         let is_due = |queue: &TargetQueue| match queue.queue.front() {
             Some(QueuedPart::Held(..) | QueuedPart::Cold(_)) => true,
-            Some(QueuedPart::Commands(part)) => {
+            Some(QueuedPart::Commands(part, _)) => {
                 is_swept || queue.queue.len() > 1 || part.len() >= PART_BYTES
             }
             None => false,
@@ -344,12 +365,16 @@ impl SlotExporter {
                 }
                 Some(commands)
             }
-            QueuedPart::Commands(_) => {
-                let Some(QueuedPart::Commands(commands)) = queue.queue.pop_front() else {
+            QueuedPart::Commands(..) => {
+                let Some(QueuedPart::Commands(commands, writes)) = queue.queue.pop_front() else {
                     unreachable!("just seen")
                 };
                 queue.bytes -= commands.len();
+                queue.writes -= writes;
                 queue.taken_len += 1;
+                self.target_reads.note_sent(writes);
+                let owed_bytes = self.owed_bytes + self.target_reads.bytes_for(writes);
+                self.owed_bytes = owed_bytes.min(OWED_BYTES_MAX);
                 Some(commands)
             }
         }
@@ -441,7 +466,7 @@ impl TargetQueue {
         // The limits count bytes of commands, so a long queue must not occupy much more. A part of
         // short commands uses a tenth of its buffer, which `shrink_to_fit` may leave in place.
         if self.queue.len() >= SHORT_QUEUE_LEN
-            && let Some(QueuedPart::Commands(last)) = self.queue.back_mut()
+            && let Some(QueuedPart::Commands(last, _)) = self.queue.back_mut()
             && last.capacity() > last.len() + last.len() / 8
         {
             *last = last.as_slice().into();
@@ -449,19 +474,27 @@ impl TargetQueue {
         self.queue.push_back(item);
     }
 
+    fn forward(&mut self, database: usize, command: &[u8]) {
+        self.add(database, |commands| commands.extend_from_slice(command));
+        if let Some(QueuedPart::Commands(_, writes)) = self.queue.back_mut() {
+            *writes += 1;
+            self.writes += 1;
+        }
+    }
+
     /// Appends the command that `write` encodes to the last batch of a slot migration's output
     /// queue, or to a new batch if that one is full. Adds a SELECT of `database` first if needed.
     fn add(&mut self, database: usize, write: impl FnOnce(&mut Vec<u8>)) {
         let has_room = self.commands_len < PART_COMMANDS
-            && matches!(self.queue.back(), Some(QueuedPart::Commands(last)) if last.len() < PART_BYTES);
+            && matches!(self.queue.back(), Some(QueuedPart::Commands(last, _)) if last.len() < PART_BYTES);
         if !has_room {
             // The allocator reuses buffers of a fixed size between parts. Growing buffers would
             // need fresh memory.
-            self.push(QueuedPart::Commands(Vec::with_capacity(2 * PART_BYTES)));
+            self.push(QueuedPart::Commands(Vec::with_capacity(2 * PART_BYTES), 0));
             (self.commands_len, self.database) = (0, 0);
         }
         self.commands_len += 1;
-        let Some(QueuedPart::Commands(last)) = self.queue.back_mut() else {
+        let Some(QueuedPart::Commands(last, _)) = self.queue.back_mut() else {
             unreachable!("just made")
         };
         let before = last.len();

@@ -11,12 +11,16 @@ use ringfort_resp::text::number;
 use ringfort_resp::{Batch, Limits, Parser, Protocol, Reply};
 use ringfort_store::Cursor;
 
+use crate::cold::{self, ColdValue};
 use crate::handlers::context::Cx;
 use crate::table::{Command, Handler, SessionCommand};
 
 /// The maximum number of commands that a slot migration's target parses from its input in one
 /// batch.
 const PARSED_MAX: usize = 64;
+
+/// The commands for which cold values are read ahead.
+const AHEAD_COMMANDS_MAX: usize = 256;
 
 pub struct SlotImporter {
     keyspace: Keyspace,
@@ -101,6 +105,32 @@ impl SlotImporter {
             position.command = 0;
         }
         Ok(())
+    }
+
+    /// Returns the cold values that the `commands` after `position` will need, up to the next SELECT.
+    pub fn values_ahead(
+        &mut self,
+        commands: &[u8],
+        position: &ImportPosition,
+        now: i64,
+    ) -> Vec<ColdValue> {
+        let rest = &commands[position.batch_offset..];
+        self.parsed.clear();
+        // An error is reported when its command's turn comes.
+        let _ = Parser::default().parse(rest, &Limits::NONE, AHEAD_COMMANDS_MAX, &mut self.parsed);
+        let caller = Caller { is_primary: true, ..Caller::default() };
+        let database = position.database;
+        let keys = Keys { keyspace: &mut self.keyspace, database, now, caller, first: None };
+        let mut values = Vec::new();
+        for number in position.command + 1..self.parsed.len() {
+            let Ok(command) = Command::of(self.parsed.args(number, rest)) else { break };
+            if !matches!(command.spec.handler, Handler::Keys(_)) {
+                break;
+            }
+            values
+                .extend(cold::value_keys(&command).filter_map(|name| cold::value_of(&keys, name)));
+        }
+        values
     }
 
     /// Returns the buffer of the writes that an incoming slot migration has staged, to be

@@ -10,6 +10,7 @@
 mod export;
 mod import;
 mod large_value;
+mod target_reads;
 #[cfg(test)]
 mod tests;
 

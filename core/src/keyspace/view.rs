@@ -178,6 +178,8 @@ pub struct KeyspaceStats {
     pub evicted_keys: u64,
     pub keyspace_hits: u64,
     pub keyspace_misses: u64,
+    /// The values that reads have found in the tier.
+    pub cold_hits: u64,
     /// Number of changes since startup. `rdb_changes_since_last_save` is the increase since the
     /// last save.
     pub dirty: u64,
@@ -196,6 +198,7 @@ impl KeyspaceStats {
             evicted_keys,
             keyspace_hits,
             keyspace_misses,
+            cold_hits,
             dirty,
             expire_cycle_cpu_us,
             expired_time_cap_reached,
@@ -205,6 +208,7 @@ impl KeyspaceStats {
         self.expired_fields += expired_fields;
         self.evicted_keys += evicted_keys;
         self.keyspace_hits += keyspace_hits;
+        self.cold_hits += cold_hits;
         self.keyspace_misses += keyspace_misses;
         self.dirty += dirty;
         self.expire_cycle_cpu_us += expire_cycle_cpu_us;

@@ -1,29 +1,32 @@
-//! Chooses the values that move to the tier, and moves them.
+//! Decides which values belong in memory, and moves the others to the tier.
 //!
 //! Sampling, as for eviction, would mostly find keys that are cold already, and could never tell
-//! that none is left. So a worker sweeps over all keys, collects movable values as candidates, and
-//! demotes the coldest of every few. A **lap** is one pass over all databases.
+//! that none is left. So a worker sweeps over all keys, and collects movable values as candidates. A
+//! **lap** is one pass over all databases.
+//!
+//! The coldest quarter of each batch of candidates is demoted. The access clock at which that
+//! quarter ends is the node's **threshold**: a cold value returns when a read finds it warmer.
 
-use ringfort_resp::slot::{SLOTS, STRIPE_SLOTS};
+mod sweep;
+
 use ringfort_store::access_clock::{CLOCK_MASK, idle_seconds};
 use ringfort_store::cold::ValueSizes;
-use ringfort_store::{Cursor, Database, EntryRef, Fingerprint};
+use ringfort_store::{Database, EntryRef, Fingerprint};
 use ringfort_tier::Tier;
+use sweep::Sweep;
 
 use crate::keyspace::view::KeyspaceSettings;
 use crate::maintenance::eviction::frequency;
 
-/// The entries that a step examines, in some microseconds.
-const STEP_ENTRIES: usize = 64;
+/// A batch has this many candidates, so that they come from several stripes.
+const CANDIDATES: usize = 256;
 
-/// The coldest quarter of this many candidates is demoted. A smaller share would spare more warm
-/// values, but the sweep's cost per demotion grows by the same factor.
-const CANDIDATES: usize = 32;
+/// This fraction of a batch's bytes is demoted. A smaller one would spare more warm values, but the
+/// sweep's cost per demotion grows by the same factor.
 const DEMOTED_SHARE: usize = 4;
 
-/// A value that is read stays in memory if it was idle for this fraction of the time at which values
-/// are demoted. Under uniform reads, that promotes a few percent, and each costs a write.
-const KEPT_IDLE_SHARE: u32 = 32;
+/// The most candidates that one step demotes or discards.
+const STEP_CANDIDATES: usize = 16;
 
 /// An estimate, because the tables cannot be split by kind of entry.
 const TABLE_BYTES_PER_KEY: usize = 10;
@@ -44,18 +47,21 @@ pub struct Demotion<'a> {
 /// One worker's sweep.
 #[derive(Debug, Default)]
 pub struct Demoter {
-    database: usize,
-    cursor: Cursor,
+    sweep: Sweep,
+    /// While they are being demoted, the coldest is last.
     candidates: Vec<Candidate>,
+    /// The bytes of `candidates` that have yet to be demoted, or 0 while they are being collected.
+    quota_bytes: usize,
     lap: Lap,
-    /// The access clock of the value that was last demoted. Values as cold as that would follow.
-    last_access: Option<u32>,
+    /// Whether `candidates` are the last of `lap`, which has yet to be reported.
+    is_lap_ending: bool,
     scratch: Vec<u8>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Candidate {
-    coldness: u32,
+    access: u32,
+    bytes: usize,
     database: usize,
     key: Fingerprint,
 }
@@ -65,11 +71,40 @@ struct Candidate {
 pub struct Lap {
     pub visited_keys: usize,
     pub movable_bytes: usize,
-    /// The memory of the entries that have nothing to move, with their share of the tables.
-    pub fixed_bytes: usize,
+    pub unmovable: Unmovable,
     pub demoted_keys: usize,
     /// Whether the counts lack a stripe, because it was locked.
     pub is_partial: bool,
+}
+
+/// The memory of the entries that have nothing to move, with their share of the tables.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Unmovable {
+    /// The entries whose values are cold.
+    pub key_bytes: usize,
+    pub small_bytes: usize,
+    pub large_bytes: usize,
+    /// The entries that a search index covers.
+    pub document_bytes: usize,
+}
+
+impl Unmovable {
+    pub fn total_bytes(&self) -> usize {
+        self.key_bytes + self.small_bytes + self.large_bytes + self.document_bytes
+    }
+
+    fn add(&mut self, entry: EntryRef, database: &Database, sizes: &ValueSizes) {
+        let total = if entry.is_cold() {
+            &mut self.key_bytes
+        } else if database.is_document(entry) {
+            &mut self.document_bytes
+        } else if entry.value_bytes() < *sizes.start() {
+            &mut self.small_bytes
+        } else {
+            &mut self.large_bytes
+        };
+        *total += bytes_with_table(entry);
+    }
 }
 
 /// The result of a step.
@@ -77,6 +112,8 @@ pub struct Lap {
 pub struct Demoted {
     pub keys: usize,
     pub bytes: usize,
+    /// The new threshold, if the step has ranked a batch.
+    pub threshold: Option<u32>,
     pub ended_lap: Option<Lap>,
 }
 
@@ -89,116 +126,153 @@ impl Demoter {
         demotion: &Demotion,
         bytes_max: usize,
     ) -> Demoted {
-        let has_lap_ended = self.sweep(databases, demotion);
         let mut demoted = Demoted::default();
-        if self.candidates.len() >= CANDIDATES || has_lap_ended || demotion.is_eager {
-            demoted = self.demote_coldest(databases, demotion, bytes_max);
+        if self.quota_bytes == 0 {
+            self.collect(databases, demotion);
+            self.is_lap_ending = self.sweep.is_between_laps();
+            if self.candidates.len() >= CANDIDATES || self.is_lap_ending || demotion.is_eager {
+                demoted.threshold = self.rank(demotion);
+            }
+        }
+        for _ in 0..STEP_CANDIDATES {
+            if self.quota_bytes == 0 || demoted.bytes >= bytes_max {
+                break;
+            }
+            self.demote_coldest(databases, demotion, &mut demoted);
+        }
+        if self.scratch.capacity() > SCRATCH_BYTES_MAX {
+            self.scratch = Vec::new();
         }
         self.lap.demoted_keys += demoted.keys;
-        if has_lap_ended {
+        if self.is_lap_ending && self.quota_bytes == 0 {
             demoted.ended_lap = Some(std::mem::take(&mut self.lap));
         }
         demoted
     }
 
-    /// Returns whether a cold value with the clock `access` should stay in memory after a read, at
-    /// the expense of another one. A scan of all keys thus displaces nothing.
-    pub fn is_worth_keeping(&self, access: u32, settings: &KeyspaceSettings, now: i64) -> bool {
-        let own = coldness(access, settings, now);
-        let threshold = self.last_access.map(|access| coldness(access, settings, now));
-        if settings.maxmemory_policy.is_lfu() {
-            threshold.is_none_or(|threshold| own < threshold)
-        } else {
-            own * KEPT_IDLE_SHARE < threshold.unwrap_or(1)
-        }
+    fn collect(&mut self, databases: &[&mut Database], demotion: &Demotion) {
+        let is_complete = self.sweep.step(databases, |index, entry| {
+            let database = &*databases[index];
+            self.lap.visited_keys += 1;
+            let Some(bytes) = database.movable_bytes(entry, &demotion.sizes) else {
+                return self.lap.unmovable.add(entry, database, &demotion.sizes);
+            };
+            self.lap.movable_bytes += bytes;
+            self.candidates.push(Candidate {
+                access: entry.access(),
+                bytes: bytes.max(1),
+                database: index,
+                key: database.hasher().key(entry.key()).fingerprint(),
+            });
+        });
+        self.lap.is_partial |= !is_complete;
     }
 
-    /// Collects candidates from the next stripe that has keys. Returns whether the lap has ended.
-    fn sweep(&mut self, databases: &[&mut Database], demotion: &Demotion) -> bool {
-        while let Some(database) = databases.get(self.database) {
-            let first_stripe = self.cursor.slot().map_or(SLOTS, |slot| slot.stripe());
-            let mut stripes = database.stripe_lens(false);
-            let Some((stripe, _)) = stripes.find(|(stripe, _)| *stripe >= first_stripe) else {
-                self.database += 1;
-                self.cursor = Cursor::START;
-                continue;
-            };
-            let slots = stripe * STRIPE_SLOTS..(stripe + 1) * STRIPE_SLOTS;
-            if !database.try_lock_unless_reserved(stripe) {
-                self.lap.is_partial = true;
-                self.cursor = Cursor::at_slot(slots.end);
-                continue;
+    /// Sorts the candidates, and sets their quota. Returns the threshold, if there are any.
+    fn rank(&mut self, demotion: &Demotion) -> Option<u32> {
+        let Demotion { settings, now, .. } = *demotion;
+        self.candidates.sort_unstable_by_key(|candidate| coldness(candidate.access, settings, now));
+        let bytes: usize = self.candidates.iter().map(|candidate| candidate.bytes).sum();
+        self.quota_bytes = if demotion.is_eager { bytes } else { bytes.div_ceil(DEMOTED_SHARE) };
+        let mut colder_bytes = 0;
+        for candidate in self.candidates.iter().rev() {
+            colder_bytes += candidate.bytes;
+            if colder_bytes >= self.quota_bytes {
+                return Some(candidate.access);
             }
-            self.cursor = database.scan_slots(slots, self.cursor, STEP_ENTRIES, |entry| {
-                self.lap.visited_keys += 1;
-                let Some(bytes) = database.movable_bytes(entry, &demotion.sizes) else {
-                    self.lap.fixed_bytes += fixed_bytes(entry);
-                    return;
-                };
-                self.lap.movable_bytes += bytes;
-                self.candidates.push(Candidate {
-                    coldness: coldness(entry.access(), demotion.settings, demotion.now),
-                    database: self.database,
-                    key: database.hasher().key(entry.key()).fingerprint(),
-                });
-            });
-            return false;
         }
-        self.database = 0;
-        true
+        None
     }
 
     fn demote_coldest(
         &mut self,
         databases: &mut [&mut Database],
         demotion: &Demotion,
-        bytes_max: usize,
-    ) -> Demoted {
-        let mut count = self.candidates.len();
-        if !demotion.is_eager {
-            count = count.div_ceil(DEMOTED_SHARE);
-        }
-        self.candidates.sort_unstable_by_key(|candidate| std::cmp::Reverse(candidate.coldness));
-        let mut demoted = Demoted::default();
-        for Candidate { coldness: swept_coldness, database, key } in self.candidates.drain(..) {
-            if count == 0 || demoted.bytes >= bytes_max {
-                break;
-            }
-            count -= 1;
-            let Some(database) = databases.get_mut(database) else { continue };
-            if !database.try_lock_unless_reserved(key.slot.stripe()) {
-                continue;
-            }
-            // The key may have been changed or used since the sweep saw it.
-            let Some(entry) = database.find_by_fingerprint(key) else { continue };
-            let access = entry.access();
-            if coldness(access, demotion.settings, demotion.now) < swept_coldness {
-                continue;
-            }
-            let Some(bytes) = database.movable_bytes(entry, &demotion.sizes) else { continue };
-            let entry_bytes = fixed_bytes(entry);
-            if database.demote(key, demotion.tier, &mut self.scratch) {
+        demoted: &mut Demoted,
+    ) {
+        let candidate = self.candidates.pop().expect("the quota ends with the last candidate");
+        let outcome = match databases.get_mut(candidate.database) {
+            Some(database) => demote(database, candidate, demotion, &mut self.scratch),
+            None => Outcome::Skipped,
+        };
+        match outcome {
+            Outcome::Demoted { bytes } => {
                 demoted.keys += 1;
                 demoted.bytes += bytes;
-                self.last_access = Some(access);
-            } else {
-                // Only encoding shows that an entry does not fit in a record. The next candidate
-                // takes its turn, or such entries would hide the movable ones.
-                count += 1;
-                self.lap.movable_bytes = self.lap.movable_bytes.saturating_sub(bytes);
-                self.lap.fixed_bytes += entry_bytes;
+                self.quota_bytes = self.quota_bytes.saturating_sub(candidate.bytes);
+            }
+            Outcome::Skipped => self.quota_bytes = self.quota_bytes.saturating_sub(candidate.bytes),
+            // The next candidate takes its turn, or such entries would hide the movable ones.
+            Outcome::TooLarge { entry_bytes } => {
+                self.lap.movable_bytes = self.lap.movable_bytes.saturating_sub(candidate.bytes);
+                self.lap.unmovable.large_bytes += entry_bytes;
             }
         }
-        if self.scratch.capacity() > SCRATCH_BYTES_MAX {
-            self.scratch = Vec::new();
+        if self.quota_bytes == 0 || self.candidates.is_empty() {
+            self.quota_bytes = 0;
+            self.candidates.clear();
         }
-        demoted
     }
 }
 
-/// Returns the memory of an entry whose value cannot move.
-fn fixed_bytes(entry: EntryRef) -> usize {
+enum Outcome {
+    Demoted {
+        bytes: usize,
+    },
+    /// The key is locked, or has been changed or used since the sweep saw it.
+    Skipped,
+    /// Only encoding shows that an entry does not fit in a record.
+    TooLarge {
+        entry_bytes: usize,
+    },
+}
+
+fn demote(
+    database: &mut Database,
+    candidate: Candidate,
+    demotion: &Demotion,
+    scratch: &mut Vec<u8>,
+) -> Outcome {
+    if !database.try_lock_unless_reserved(candidate.key.slot.stripe()) {
+        return Outcome::Skipped;
+    }
+    let Some(entry) = database.find_by_fingerprint(candidate.key) else { return Outcome::Skipped };
+    let coldness_of = |access| coldness(access, demotion.settings, demotion.now);
+    if coldness_of(entry.access()) < coldness_of(candidate.access) {
+        return Outcome::Skipped;
+    }
+    let Some(bytes) = database.movable_bytes(entry, &demotion.sizes) else {
+        return Outcome::Skipped;
+    };
+    let entry_bytes = bytes_with_table(entry);
+    match database.demote(candidate.key, demotion.tier, scratch) {
+        true => Outcome::Demoted { bytes },
+        false => Outcome::TooLarge { entry_bytes },
+    }
+}
+
+fn bytes_with_table(entry: EntryRef) -> usize {
     Database::indexed_bytes(entry) + TABLE_BYTES_PER_KEY
+}
+
+/// The use of a cold value before the read that has just loaded it.
+#[derive(Clone, Copy)]
+pub struct EarlierUse {
+    pub access: u32,
+    /// Whether it has been read since its demotion.
+    pub was_read: bool,
+}
+
+impl EarlierUse {
+    /// Whether the value is warmer than those that are being demoted. The current read does not
+    /// count, so a scan of all keys displaces nothing.
+    pub fn is_hot(self, threshold: u32, settings: &KeyspaceSettings, now: i64) -> bool {
+        let own = coldness(self.access, settings, now);
+        let limit = coldness(threshold, settings, now);
+        // The clock counts seconds, and heavy writes can replace the memory's contents in one.
+        let wins_ties = self.was_read && !settings.maxmemory_policy.is_lfu();
+        own < limit || own == limit && wins_ties
+    }
 }
 
 /// Returns a number that is higher for a value that is less likely to be used soon.
@@ -227,6 +301,7 @@ mod tests {
         database: Database,
         tier: Tier,
         demoter: Demoter,
+        threshold: u32,
         settings: KeyspaceSettings,
     }
 
@@ -236,6 +311,7 @@ mod tests {
                 database: Database::new(Hasher::new([1, 2, 3, 4])),
                 tier: Tier::new(1 << 30, 1 << 20),
                 demoter: Demoter::default(),
+                threshold: 0,
                 settings: KeyspaceSettings::default(),
             }
         }
@@ -260,6 +336,7 @@ mod tests {
             };
             loop {
                 let demoted = self.demoter.step(&mut [&mut self.database], &demotion, usize::MAX);
+                self.threshold = demoted.threshold.unwrap_or(self.threshold);
                 if let Some(lap) = demoted.ended_lap {
                     return lap;
                 }
@@ -278,9 +355,30 @@ mod tests {
         assert!((0..4000).step_by(10).all(|number| !fixture.is_cold(&number.to_string())));
         let is_kept = |idle_seconds: i64| {
             let access = lru_clock(NOW - idle_seconds * 1000);
-            fixture.demoter.is_worth_keeping(access, &fixture.settings, NOW)
+            EarlierUse { access, was_read: false }.is_hot(fixture.threshold, &fixture.settings, NOW)
         };
-        assert_eq!([0, 19, 20].map(is_kept), [true, true, false]);
+        assert_eq!([0, 639, 640].map(is_kept), [true, true, false]);
+    }
+
+    /// Regression: neighbours were compared only with each other, so a quarter of them went per lap.
+    #[test]
+    fn hot_values_with_one_hash_tag_stay() {
+        let mut fixture = Fixture::new();
+        (0..5000).for_each(|number| fixture.set(&format!("{{hot}}{number}"), 100, 0));
+        (0..10_000).for_each(|number| fixture.set(&number.to_string(), 100, 640));
+        let demoted: usize = (0..2).map(|_| fixture.run_lap().demoted_keys).sum();
+        assert!(demoted > 6000, "{demoted} values");
+        let is_cold = |number: &usize| fixture.is_cold(&format!("{{hot}}{number}"));
+        assert!((0..5000).filter(is_cold).count() < 50);
+    }
+
+    #[test]
+    fn a_few_large_idle_values_go_before_many_small_hot_ones() {
+        let mut fixture = Fixture::new();
+        (0..200).for_each(|number| fixture.set(&format!("small{number}"), 64, 0));
+        (0..20).for_each(|number| fixture.set(&format!("large{number}"), 1000, 640));
+        assert_eq!(fixture.run_lap().demoted_keys, 9);
+        assert!((0..200).all(|number| !fixture.is_cold(&format!("small{number}"))));
     }
 
     #[test]
@@ -294,7 +392,9 @@ mod tests {
         assert!(fixture.is_cold("movable"));
         let lap = fixture.run_lap();
         assert_eq!((lap.movable_bytes, lap.demoted_keys), (0, 0));
-        let percent = lap.fixed_bytes * 100 / fixture.database.memory_bytes();
+        let Unmovable { key_bytes, small_bytes, large_bytes, .. } = lap.unmovable;
+        assert!(0 < key_bytes && key_bytes < large_bytes && large_bytes < small_bytes);
+        let percent = lap.unmovable.total_bytes() * 100 / fixture.database.memory_bytes();
         assert!((90..110).contains(&percent), "{percent} %");
     }
 
@@ -306,7 +406,7 @@ mod tests {
         fixture.set("movable", 1000, 0);
         let lap = fixture.run_lap();
         assert_eq!((lap.movable_bytes, lap.demoted_keys), (1000, 1));
-        assert!(lap.fixed_bytes > 100 * padding.len(), "{} bytes", lap.fixed_bytes);
+        assert!(lap.unmovable.large_bytes > 100 * padding.len(), "{lap:?}");
     }
 
     /// Regression: each lap hashed and encoded all such entries.
@@ -326,12 +426,16 @@ mod tests {
 
     /// Regression: when all clocks were in the same second, every read displaced a value.
     #[test]
-    fn a_value_is_kept_only_if_it_is_warmer_than_the_last_one_demoted() {
+    fn a_value_from_the_second_of_the_threshold_returns_at_its_second_read() {
         let mut fixture = Fixture::new();
         fixture.set("value", 100, 0);
         fixture.run_lap();
-        let is_kept =
-            |now| fixture.demoter.is_worth_keeping(lru_clock(now), &fixture.settings, now);
-        assert_eq!([NOW, NOW + 1000].map(is_kept), [false, true]);
+        let is_hot = |now, was_read| {
+            let earlier = EarlierUse { access: lru_clock(now), was_read };
+            earlier.is_hot(fixture.threshold, &fixture.settings, now)
+        };
+        assert!(!is_hot(NOW, false));
+        assert!(is_hot(NOW, true));
+        assert!(is_hot(NOW + 1000, false));
     }
 }

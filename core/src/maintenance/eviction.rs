@@ -146,6 +146,9 @@ const SAMPLES_FACTOR: usize = 2;
 /// share a hash tag, and then they are not independent.
 const WINDOW_MAX: usize = 8;
 
+/// Few keys may be cold, or none that the policy allows, so their search is bounded.
+const COLD_ATTEMPTS: usize = 16;
+
 /// The number of keys and bytes that an eviction freed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Evicted {
@@ -164,10 +167,52 @@ pub fn evict_some(
     entries_max: usize,
     bytes_wanted: usize,
 ) -> Option<Evicted> {
+    evict(keyspace, now, entries_max, bytes_wanted, Victims::Any)
+}
+
+/// Like [`evict_some`], but only evicts keys whose values are in the tier. Returns `None` if its
+/// samples have none.
+pub fn evict_cold(
+    keyspace: &mut Keyspace,
+    now: i64,
+    entries_max: usize,
+    bytes_wanted: usize,
+) -> Option<Evicted> {
+    evict(keyspace, now, entries_max, bytes_wanted, Victims::Cold)
+}
+
+/// The keys that may be evicted, among those that the policy allows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Victims {
+    Any,
+    Cold,
+}
+
+impl Victims {
+    fn include(self, entry: &EntryRef) -> bool {
+        self == Victims::Any || entry.is_cold()
+    }
+
+    /// Returns how often to sample before giving up.
+    fn attempts(self) -> usize {
+        match self {
+            Victims::Any => usize::MAX,
+            Victims::Cold => COLD_ATTEMPTS,
+        }
+    }
+}
+
+fn evict(
+    keyspace: &mut Keyspace,
+    now: i64,
+    entries_max: usize,
+    bytes_wanted: usize,
+    victims: Victims,
+) -> Option<Evicted> {
     let mut evicted = Evicted::default();
     let mut evictor = std::mem::take(&mut keyspace.evictor);
     while evicted.keys < entries_max && evicted.bytes < bytes_wanted {
-        let Some(database) = evictor.choose_victim(keyspace, now) else { break };
+        let Some(database) = evictor.choose_victim(keyspace, now, victims) else { break };
         let mut keys = Keys::internal(keyspace, database, now);
         let key = keys.key(&evictor.key);
         let omits = keys.keyspace.may_omit();
@@ -202,7 +247,12 @@ pub fn has_victims(keyspace: &Keyspace) -> bool {
 impl Evictor {
     /// Chooses the next entry to evict, locks its stripe, stores its key in `self.key`, and returns
     /// its database index. Returns `None` if nothing can be evicted now.
-    fn choose_victim(&mut self, keyspace: &mut Keyspace, now: i64) -> Option<usize> {
+    fn choose_victim(
+        &mut self,
+        keyspace: &mut Keyspace,
+        now: i64,
+        victims: Victims,
+    ) -> Option<usize> {
         let policy = keyspace.settings.maxmemory_policy;
         if self.policy != Some(policy) {
             *self = Evictor { policy: Some(policy), ..Evictor::default() };
@@ -211,28 +261,52 @@ impl Evictor {
         match policy {
             MaxmemoryPolicy::NoEviction => None,
             MaxmemoryPolicy::AllKeysRandom | MaxmemoryPolicy::VolatileRandom => {
-                self.choose_at_random(keyspace, now)
+                self.choose_at_random(keyspace, now, victims)
             }
-            _ => self.choose_by_score(keyspace, now),
+            _ => self.choose_by_score(keyspace, now, victims),
         }
     }
 
-    fn choose_at_random(&mut self, keyspace: &mut Keyspace, now: i64) -> Option<usize> {
+    fn choose_at_random(
+        &mut self,
+        keyspace: &mut Keyspace,
+        now: i64,
+        victims: Victims,
+    ) -> Option<usize> {
         let mut chosen = None;
-        self.sampler.sample(keyspace, now, 1, 1, |_, database, entry| {
-            entry.key().clone_into(&mut self.key);
-            chosen = Some(database);
-        })?;
+        for _ in 0..victims.attempts() {
+            self.sampler.sample(keyspace, now, 1, 1, |_, database, entry| {
+                if victims.include(&entry) {
+                    entry.key().clone_into(&mut self.key);
+                    chosen = Some(database);
+                }
+            })?;
+            if chosen.is_some() {
+                break;
+            }
+        }
         chosen
     }
 
-    fn choose_by_score(&mut self, keyspace: &mut Keyspace, now: i64) -> Option<usize> {
+    fn choose_by_score(
+        &mut self,
+        keyspace: &mut Keyspace,
+        now: i64,
+        victims: Victims,
+    ) -> Option<usize> {
         let samples = keyspace.settings.maxmemory_samples.max(1);
         let (count, window) = (samples.saturating_mul(SAMPLES_FACTOR), samples.min(WINDOW_MAX));
         let hasher = keyspace.hasher.clone();
-        loop {
+        for _ in 0..victims.attempts() {
             self.sampler.sample(keyspace, now, count, window, |settings, database, entry| {
-                self.pool.offer(&hasher, entry_score(&entry, settings, now), database, entry.key());
+                if victims.include(&entry) {
+                    self.pool.offer(
+                        &hasher,
+                        entry_score(&entry, settings, now),
+                        database,
+                        entry.key(),
+                    );
+                }
             })?;
             while let Some(Candidate { score, database, key }) = self.pool.pop() {
                 if !self.sampler.lock(keyspace, key.slot.stripe())? || is_locked(keyspace, key) {
@@ -242,6 +316,7 @@ impl Evictor {
                 // The key may have been deleted or used since it was sampled.
                 if let Some(entry) = keyspace.databases[database].find_by_fingerprint(key)
                     && (!settings.maxmemory_policy.is_volatile() || entry.expires())
+                    && victims.include(&entry)
                     && entry_score(&entry, settings, now) >= score
                 {
                     entry.key().clone_into(&mut self.key);
@@ -250,6 +325,7 @@ impl Evictor {
             }
             // All candidates were stale. The next samples are current, so one of them qualifies.
         }
+        None
     }
 }
 

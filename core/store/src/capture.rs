@@ -503,23 +503,33 @@ impl Database {
         }
     }
 
+    /// Whether a running snapshot has yet to reach the entry of `key`.
+    pub fn is_awaited_by_snapshot(&mut self, key: &Key<'_>) -> bool {
+        self.awaited_entry(key).is_some()
+    }
+
     /// Marks the entry of `key` as captured, if a running snapshot needs it and it `is_wanted`.
     fn claim_if(
         &mut self,
         key: &Key<'_>,
         is_wanted: impl FnOnce(EntryRef<'_>) -> bool,
     ) -> Option<(&mut Capture, EntryRef<'_>)> {
+        let (capture, entry) = self.awaited_entry(key)?;
+        if !is_wanted(entry) {
+            return None;
+        }
+        entry.set_phase(!entry.phase());
+        capture.left -= 1;
+        Some((capture, entry))
+    }
+
+    fn awaited_entry(&mut self, key: &Key<'_>) -> Option<(&mut Capture, EntryRef<'_>)> {
         let StripeData { stripe, capture, phase, .. } =
             self.stripes.get_for_snapshot(key.slot.stripe())?;
         let capture = capture.as_deref_mut().filter(|it| !it.progress.is_aborted.load(Relaxed))?;
         let (table, position) = stripe.locate(key)?;
         let (_, entry) = table.get(position, key.bytes)?;
-        if entry.phase() == *phase || !is_wanted(entry) {
-            return None;
-        }
-        entry.set_phase(*phase);
-        capture.left -= 1;
-        Some((capture, entry))
+        (entry.phase() != *phase).then_some((capture, entry))
     }
 
     /// Sets whether a running snapshot omits the entries of a locked stripe that change. Reset it

@@ -244,7 +244,7 @@ impl<'a> EntryRef<'a> {
 
     /// Returns the value's size in memory. A string counts without its spare capacity, and a sparse
     /// value in full.
-    pub(super) fn value_bytes(&self) -> usize {
+    pub fn value_bytes(&self) -> usize {
         match self.value() {
             Value::String(string) => string.len(),
             Value::Packed(_, packed) => packed.len(),

@@ -97,6 +97,7 @@ fn checksum(serial: u64, offset: u32, bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
 ///
 /// It skips a damaged record, and may lose the following ones if the damage is in a length. That is
 /// no loss of data: their entries still know where they are.
+#[derive(Clone)]
 pub struct Records {
     serial: u64,
     bytes: Bytes,

@@ -10,10 +10,13 @@ use crate::segment::Segment;
 /// An entry's reference to its value. The record counts as live until this is dropped.
 pub struct Record {
     segment: Arc<Segment>,
-    offset: u32,
+    /// The record's offset in its segment, and [`WAS_READ`].
+    offset_and_flag: u32,
     /// The record's length, shifted left by eight, and its tag.
     bytes_and_tag: u32,
 }
+
+const WAS_READ: u32 = 1 << 31;
 
 // Every cold key has one.
 const _: () = assert!(size_of::<Record>() == 16);
@@ -23,7 +26,7 @@ impl Record {
 
     pub(crate) fn new(segment: Arc<Segment>, offset: u32, bytes: u32, tag: u8) -> Record {
         segment.add_live(bytes);
-        Record { segment, offset, bytes_and_tag: bytes << 8 | u32::from(tag) }
+        Record { segment, offset_and_flag: offset, bytes_and_tag: bytes << 8 | u32::from(tag) }
     }
 
     /// Returns the byte that the record's owner wants to know without a read.
@@ -33,11 +36,24 @@ impl Record {
     }
 
     pub fn id(&self) -> ExtentId {
-        ExtentId { serial: self.segment.serial(), offset: self.offset, bytes: self.bytes() }
+        ExtentId { serial: self.segment.serial(), offset: self.offset(), bytes: self.bytes() }
     }
 
     pub fn extent(&self) -> Extent {
-        Extent { segment: Arc::clone(&self.segment), offset: self.offset, bytes: self.bytes() }
+        Extent { segment: Arc::clone(&self.segment), offset: self.offset(), bytes: self.bytes() }
+    }
+
+    /// Whether [`Record::mark_read`] has been called.
+    pub fn was_read(&self) -> bool {
+        self.offset_and_flag & WAS_READ != 0
+    }
+
+    pub fn mark_read(&mut self) {
+        self.offset_and_flag |= WAS_READ;
+    }
+
+    fn offset(&self) -> u32 {
+        self.offset_and_flag & !WAS_READ
     }
 
     fn bytes(&self) -> u32 {
@@ -47,7 +63,7 @@ impl Record {
 
 impl Clone for Record {
     fn clone(&self) -> Record {
-        Record::new(Arc::clone(&self.segment), self.offset, self.bytes(), self.tag())
+        Record::new(Arc::clone(&self.segment), self.offset(), self.bytes(), self.tag())
     }
 }
 
@@ -74,6 +90,11 @@ pub struct ExtentId {
 }
 
 impl ExtentId {
+    /// Returns the serial number of its segment.
+    pub fn segment(self) -> u64 {
+        self.serial
+    }
+
     pub fn bytes(self) -> usize {
         self.bytes as usize
     }
@@ -93,6 +114,11 @@ impl Extent {
 
     pub fn id(&self) -> ExtentId {
         ExtentId { serial: self.segment.serial(), offset: self.offset, bytes: self.bytes }
+    }
+
+    /// Whether any entry refers to a record in its segment.
+    pub fn has_live_records(&self) -> bool {
+        self.segment.live_bytes() > 0
     }
 
     pub fn locate(&self) -> Location {

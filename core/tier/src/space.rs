@@ -1,7 +1,6 @@
 //! The places of the file, and how much of it is live. Any thread that drops an entry updates this.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -26,7 +25,7 @@ struct Places {
     /// The places from this one on have never been used.
     first_unused: u32,
     /// The lowest is reused first, so that the file occupies as little of the disk as it can.
-    freed: BinaryHeap<Reverse<u32>>,
+    freed: BTreeSet<u32>,
 }
 
 impl Space {
@@ -54,7 +53,7 @@ impl Space {
 
     pub(crate) fn take_place(&self) -> Option<u32> {
         let mut places = lock(&self.places);
-        if let Some(Reverse(place)) = places.freed.pop() {
+        if let Some(place) = places.freed.pop_first() {
             return Some(place);
         }
         let place = places.first_unused;
@@ -66,7 +65,11 @@ impl Space {
     }
 
     pub(crate) fn free_place(&self, place: u32) {
-        lock(&self.places).freed.push(Reverse(place));
+        lock(&self.places).freed.insert(place);
+    }
+
+    pub(crate) fn is_freed(&self, place: u32) -> bool {
+        lock(&self.places).freed.contains(&place)
     }
 
     pub(crate) fn dead_bytes(&self) -> u64 {

@@ -21,6 +21,9 @@ const UNWRITTEN_MAX_TO_COLLECT: usize = UNWRITTEN_MAX + 2;
 /// each new one, and that factor rises steeply beyond.
 const FULL_PERCENT: u64 = 90;
 
+/// A cache evicts cold keys beyond this percentage, because it would otherwise always be full.
+const CACHE_PERCENT: u64 = 75;
+
 /// The collector runs while less than this percentage of the used places is live. Under uniform
 /// overwrites, the tier then writes less than twice the new bytes.
 const COLLECT_PERCENT: u64 = 75;
@@ -208,6 +211,20 @@ impl Tier {
     /// Whether the live records alone make the tier full.
     pub fn is_filled(&self) -> bool {
         self.space.live_bytes() * 100 > self.file_bytes() * FULL_PERCENT
+    }
+
+    /// Returns the live bytes that a cache should evict.
+    pub fn cache_excess_bytes(&self) -> u64 {
+        self.space.live_bytes().saturating_sub(self.cache_bytes_max())
+    }
+
+    pub fn cache_bytes_max(&self) -> u64 {
+        self.file_bytes() / 100 * CACHE_PERCENT
+    }
+
+    /// Whether the place at `offset` has been used, and is free now.
+    pub fn is_freed(&self, offset: u64) -> bool {
+        self.space.is_freed((offset / self.segment_bytes() as u64) as u32)
     }
 
     pub fn is_out_of_places(&self) -> bool {

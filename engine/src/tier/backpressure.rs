@@ -12,11 +12,10 @@ use ringfort_tier::{Room, Tier};
 use super::WorkerTier;
 use crate::key_access::KeyAccess;
 
-/// Transactions, scripts and field expiry keep values that they read until the node is this far over
-/// its limit.
+/// Values that are read never take the node further over its limit than this.
 const EXCESS_BYTES_MAX: u64 = 4 << 20;
 
-/// Clients wait this long for a blocked tier. That suffices to abort the snapshot that blocks it.
+/// Clients wait this long for a tier that is blocked although no snapshot runs.
 const BLOCKED_WAIT_US: u64 = 2_000_000;
 
 const IS_BLOCKED: Error = Error::new(
@@ -81,17 +80,19 @@ impl Backpressure {
     }
 
     /// Takes room for a value that stays in memory and displaces no other. Returns whether there is.
-    pub(super) fn take_room(&mut self, bytes: u64, is_in_unit: bool) -> bool {
-        if let Some(left_bytes) = self.spare_bytes.checked_sub(bytes) {
-            self.spare_bytes = left_bytes;
-            return true;
+    pub(super) fn take_spare(&mut self, bytes: u64) -> bool {
+        let Some(left_bytes) = self.spare_bytes.checked_sub(bytes) else { return false };
+        self.spare_bytes = left_bytes;
+        true
+    }
+
+    /// Like [`Backpressure::take_spare`], for room beyond the limit.
+    pub(super) fn take_excess(&mut self, bytes: u64) -> bool {
+        if self.is_far_over_limit() {
+            return false;
         }
-        // A unit may well use the value again, but its values cannot be demoted while it runs.
-        let may_exceed = is_in_unit && !self.is_far_over_limit();
-        if may_exceed {
-            self.over_limit_bytes += bytes;
-        }
-        may_exceed
+        self.over_limit_bytes += bytes;
+        true
     }
 
     /// Whether field expiry must wait before it loads values. It does not wait for a tier that live
@@ -99,6 +100,13 @@ impl Backpressure {
     pub(super) fn delays_expiry(&self, tier: &Tier) -> bool {
         let dead_records_take_the_room = tier.is_out_of_places() && !tier.is_filled();
         self.is_behind || self.is_far_over_limit() && dead_records_take_the_room
+    }
+
+    /// Lets clients wait for a blocked tier, because a running snapshot is about to free its records.
+    pub(super) fn extend_wait(&mut self) {
+        if let Some(since_us) = &mut self.blocked_since_us {
+            *since_us = monotonic_us();
+        }
     }
 
     pub(super) fn check_disk(&self, tier: &Tier) -> Result<(), Error> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ringfort_resp::slot::slot_of;
 use ringfort_server::Scheduler;
-use ringfort_server::tasks::{Steps, next_iteration};
+use ringfort_server::tasks::{Steps, next_iteration, task_on_worker};
 use ringfort_tier::{ExtentId, RecordContent, Records, Tier};
 
 use crate::node::Node;
@@ -39,6 +39,13 @@ impl<N: Node> Worker<N> {
         databases.any(|database| database.relocate(&key, id, content, tier));
         true
     }
+
+    /// Like [`Worker::relocate`], for the databases that this worker fills for a load or an import.
+    fn relocate_staged(&mut self, id: ExtentId, content: &RecordContent, tier: &Tier) {
+        let key = self.keyspace().hasher.key(content.key);
+        let mut databases = self.node_mut().staged_databases();
+        databases.any(|database| database.relocate(&key, id, content, tier));
+    }
 }
 
 async fn collect<N: Node>(worker: WorkerHandle<N>) {
@@ -50,7 +57,12 @@ async fn collect<N: Node>(worker: WorkerHandle<N>) {
         read.done().await;
         // The error is counted and logged. The records stay where they are.
         if let Ok(records) = read.records() {
-            relocate_all(&worker, records, shared.tier()).await;
+            relocate_all(&worker, records.clone(), shared.tier()).await;
+
+            if segment.has_live_records() {
+                relocate_all_staged(&worker, &records).await;
+            }
+
             reads.count(|counters| counters.collected_segments += 1);
         }
         drop(read);
@@ -71,5 +83,25 @@ async fn relocate_all<N: Node>(worker: &WorkerHandle<N>, mut records: Records, t
             next_iteration().await;
         }
         steps.next().await;
+    }
+}
+
+/// Only its own worker can reach a staged database, so each one looks at the records.
+async fn relocate_all_staged<N: Node>(worker: &WorkerHandle<N>, records: &Records) {
+    let workers = worker.borrow().workers();
+    for id in 0..workers {
+        let mut records = records.clone();
+        let relocate = async move |worker: WorkerHandle<N>| {
+            let shared = Arc::clone(&worker.borrow_mut().own_tier().shared);
+            let has_staged = || worker.borrow_mut().node_mut().staged_databases().next().is_some();
+            let mut steps = Steps::begin();
+            while has_staged()
+                && let Some((id, content)) = records.next_record()
+            {
+                worker.borrow_mut().relocate_staged(id, &content, shared.tier());
+                steps.next().await;
+            }
+        };
+        task_on_worker(worker, id, relocate).await;
     }
 }

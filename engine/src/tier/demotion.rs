@@ -3,8 +3,8 @@
 //! A worker whose memory has grown demotes values, as a task, until the node is a **margin** below
 //! its limit.
 //!
-//! Keys are evicted, or writes refused, only if the tier is full or the keys themselves fill the
-//! memory. Evicting a cold key frees so little that any other cause, such as the replies to slow
+//! For the memory's sake, keys are evicted or writes refused only if the tier is full, or the keys
+//! themselves fill the memory. Evicting a cold key frees so little that any other cause, such as the replies to slow
 //! clients, would empty the node. A tier that fails or stays blocked is no reason to delete keys
 //! either; see [`super::backpressure`].
 //!
@@ -15,7 +15,6 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::maintenance::demotion::{Demoter, Demotion, Lap};
 use ringfort_net::clock::monotonic_us;
 use ringfort_server::Scheduler;
@@ -100,8 +99,13 @@ impl WorkerTier {
         self.shared.tier().room() == Room::Full
     }
 
+    /// Whether the last lap has found nothing to demote.
+    pub(super) fn is_resting(&self) -> bool {
+        self.demotion.rest.is_some() && !self.is_staged_elsewhere()
+    }
+
     pub(crate) fn can_demote(&self) -> bool {
-        (self.demotion.rest.is_none() || self.is_staged_elsewhere()) && !self.is_full()
+        !self.is_resting() && !self.is_full()
     }
 
     fn prevents_eviction(&self) -> bool {
@@ -144,33 +148,6 @@ impl<N: Node> Worker<N> {
         if let Some(tier) = self.tier_mut() {
             tier.demotion.note_added(bytes.max(0) as u64);
         }
-    }
-
-    /// Decides whether a value of `bytes` that a command has only read stays in memory. `access` is
-    /// its key's clock before that command.
-    pub(super) fn decide_to_keep(&mut self, access: u32, bytes: u64, caller: Caller) -> bool {
-        let is_inside = self.is_inside();
-        if self.settings().tier.is_eager && !is_inside {
-            return false;
-        }
-        // The snapshot would keep the value's record, while a displaced value needs a new one. Spare
-        // room does not rule that out, because writes may take it.
-        // Only a script could read the value any number of times while it holds its locks.
-        if N::holds_snapshot_data(self) && !caller.is_script {
-            return false;
-        }
-        let backpressure = &mut self.own_tier().backpressure;
-        if backpressure.take_room(bytes, is_inside) {
-            return true;
-        }
-        // Nothing delays readers.
-        if backpressure.is_over_limit() {
-            return false;
-        }
-        let tier = self.tier().expect("a value was cold");
-        let settings = &self.keyspace().settings;
-        tier.can_demote()
-            && tier.demotion.demoter.is_worth_keeping(access, settings, self.now().wall_ms)
     }
 
     /// Returns a number that grows with the data that this worker adds. Staged values count again,
@@ -281,7 +258,11 @@ impl<N: Node> Worker<N> {
         };
         let demoted = demoter.step(&mut databases, &demotion, bytes_max as usize);
         drop(worker);
+        if let Some(threshold) = demoted.threshold {
+            shared.set_threshold(threshold);
+        }
         let tier = self.own_tier();
+        tier.cache.note_demoted(demoted.bytes as u64, shared.tier());
         tier.demotion.demoter = demoter;
         tier.reads.count(|counters| counters.demotions += demoted.keys as u64);
         (demoted.bytes as u64, demoted.ended_lap)
@@ -294,11 +275,12 @@ impl<N: Node> Worker<N> {
             let ledger = self.ledger();
             return ledger.keys + ledger.indexes;
         }
-        lap.fixed_bytes as u64 + N::index_bytes(self).max(0) as u64
+        lap.unmovable.total_bytes() as u64 + N::index_bytes(self).max(0) as u64
     }
 
     /// Returns the task's next step, unless it begins the next lap at once.
     fn end_lap(&mut self, lap: Lap) -> Option<Next> {
+        self.own_tier().shared.set_unmovable(lap.unmovable);
         let lap_us = std::mem::take(&mut self.own_tier().demotion.lap_us);
         if self.settings().tier.is_eager
             && let Some(next) = self.own_tier().end_eager_lap(lap, lap_us)
@@ -312,12 +294,17 @@ impl<N: Node> Worker<N> {
         let rest = Rest {
             until_us: monotonic_us() + (REST_FACTOR * lap_us).max(REST_US_MIN),
             bytes_left: (margin_bytes / self.workers() as u64).max(1),
-            is_filled: self.fixed_bytes(lap) >= self.settings().maxmemory / 100 * FILLED_PERCENT,
+            is_filled: fills_memory(self.fixed_bytes(lap), self.settings().maxmemory),
         };
         self.own_tier().demotion.rest = Some(rest);
         self.evict_if_over_memory();
         Some(Next::Continue)
     }
+}
+
+/// Whether so much memory cannot move that `maxmemory-policy` applies.
+pub(super) fn fills_memory(unmovable_bytes: u64, maxmemory: u64) -> bool {
+    unmovable_bytes >= maxmemory / 100 * FILLED_PERCENT
 }
 
 async fn demote<N: Node>(worker: WorkerHandle<N>) {

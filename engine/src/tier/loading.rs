@@ -10,9 +10,7 @@ use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_resp::Reply;
 use ringfort_resp::error::Error;
-use ringfort_server::Handle;
-use ringfort_store::OwnedEntry;
-use ringfort_store::cold::restore;
+
 use ringfort_tier::{ExtentId, Record};
 
 use super::budget::LARGE_BYTES;
@@ -20,7 +18,7 @@ use super::read_set::ReadSet;
 use super::reads::{Read, Reads};
 use crate::admission::Admitted;
 use crate::execute::{Attempted, Context};
-use crate::key_access::KeyAccess;
+
 use crate::node::Node;
 use crate::scripts::Reports;
 use crate::worker::Worker;
@@ -64,13 +62,18 @@ impl LoadLimit {
 pub(super) struct Loaded {
     database: usize,
     key: Box<[u8]>,
-    record: Record,
+    pub(super) record: Record,
     /// The key's access clock at that time.
-    access: u32,
+    pub(super) access: u32,
 }
 
 impl Loaded {
-    fn put_back(self, keyspace: &mut Keyspace) {
+    pub(super) fn is_awaited_by_snapshot(&self, keyspace: &mut Keyspace) -> bool {
+        let key = keyspace.hasher.key(&self.key);
+        keyspace.databases[self.database].is_awaited_by_snapshot(&key)
+    }
+
+    pub(super) fn put_back(self, keyspace: &mut Keyspace) {
         let key = keyspace.hasher.key(&self.key);
         keyspace.databases[self.database].make_cold(&key, self.record);
     }
@@ -130,19 +133,6 @@ pub async fn when_loaded<T>(
             }
         }
     }
-}
-
-/// Returns `entry`, which is in no database, with its value in memory.
-pub async fn resident<W: KeyAccess>(
-    worker: &Handle<W>,
-    mut entry: OwnedEntry,
-) -> Result<OwnedEntry, Error> {
-    let Some(extent) = entry.get().extent() else { return Ok(entry) };
-    let read = worker.borrow().tier().expect("a value is cold").reads().start(&extent);
-    read.done().await;
-    let context = worker.borrow().keyspace().builder();
-    read.with_record(|content| restore(&mut entry, content, &context))?;
-    Ok(entry)
 }
 
 /// Installs `values`, and then those that `find` returns, until it returns none.
@@ -256,12 +246,7 @@ impl<N: Node> Worker<N> {
     /// Returns the values of a read to their records, unless they are worth keeping.
     pub(crate) fn release_loaded(&mut self, loaded: LoadedValues, context: &Context) {
         for value in loaded.0 {
-            let bytes = value.record.id().bytes() as u64;
-            if self.decide_to_keep(value.access, bytes, context.caller) {
-                self.keep_loaded(value);
-            } else {
-                value.put_back(self.keyspace_mut());
-            }
+            self.settle(value, context.caller);
         }
     }
 

@@ -4,37 +4,52 @@
 //! | --- | --- |
 //! | `reads` | a worker's reads from the file |
 //! | `read_set` | those that one command needs |
+//! | `read_ahead` | those of snapshots, exports and digests |
 //! | `loading` | loads the values that a command needs, as the last step of its admission |
 //! | `waiting` | lets a connection wait for them, without a lock |
 //! | `budget` | bounds what all connections read at once |
 //! | `field_expiry` | loads the hashes whose fields have expired |
 //! | `demotion` | moves values out as memory runs short |
+//! | `promotion` | decides whether a value that was read stays in memory |
+//! | `cache` | evicts cold keys before the tier is full |
 //! | `eager` | makes it move every value at once, for tests |
-//! | `backpressure` | says when writes must wait, and whether a value that was read may stay |
+//! | `backpressure` | says when writes must wait |
 //! | `collector` | frees the segments that are mostly garbage |
+//! | `damage` | names the keys whose values cannot be read |
+//! | `status` | says why the tier takes no more values |
 //! | `shared` | the file, and the thread that writes it |
+//! | `blocks` | the file's space in its file system |
 
 mod backpressure;
+mod blocks;
 mod budget;
+mod cache;
 mod collector;
+mod damage;
 mod demotion;
 mod eager;
 mod field_expiry;
 mod loading;
+mod promotion;
+mod read_ahead;
 mod read_pace;
 mod read_set;
 mod reads;
 mod shared;
+mod status;
 mod waiting;
 
 use std::sync::Arc;
 
 use backpressure::Backpressure;
 pub use backpressure::wait_for_room;
+use cache::CacheEviction;
+use damage::DamageSearch;
 use demotion::DemotionState;
 use field_expiry::FieldExpiry;
 pub(crate) use loading::LoadedValues;
-pub use loading::{NotLoaded, load_for, resident, when_loaded};
+pub use loading::{NotLoaded, load_for, when_loaded};
+pub use read_ahead::{ReadAhead, ResidentEntries};
 use read_pace::ReadPace;
 pub use read_set::ReadSet;
 pub use reads::{Read, Reads};
@@ -42,6 +57,7 @@ use ringfort_net::disk::DiskReader;
 use ringfort_resp::error::Error;
 use ringfort_server::{Scheduler, Server};
 pub use shared::{SharedTier, TierCounters, TierSettings};
+use status::StatusLog;
 pub(crate) use waiting::ReadsFor;
 
 use crate::node::Node;
@@ -57,12 +73,22 @@ pub struct WorkerTier {
     demotion: DemotionState,
     backpressure: Backpressure,
     field_expiry: FieldExpiry,
+    cache: CacheEviction,
+    /// The values that reads have brought back although the running snapshot still needed them.
+    kept_for_snapshot_bytes: u64,
+    damage_search: DamageSearch,
+    status_log: StatusLog,
 }
 
 impl WorkerTier {
     pub(crate) fn new<N: Node>(shared: Arc<SharedTier>, server: &Server<Worker<N>>) -> WorkerTier {
         let file = Arc::clone(shared.file());
-        let reader = DiskReader::new(file, &server.shared().drivers, server.mailbox().waker());
+        let reader = DiskReader::new(
+            file,
+            &server.shared().drivers,
+            server.workers(),
+            server.mailbox().waker(),
+        );
         WorkerTier {
             shared,
             reads: Reads::new(reader),
@@ -71,6 +97,10 @@ impl WorkerTier {
             demotion: DemotionState::default(),
             backpressure: Backpressure::default(),
             field_expiry: FieldExpiry::default(),
+            cache: CacheEviction::default(),
+            kept_for_snapshot_bytes: 0,
+            damage_search: DamageSearch::default(),
+            status_log: StatusLog::default(),
         }
     }
 
@@ -115,6 +145,7 @@ impl<N: Node> Worker<N> {
         let count_max = tier.read_pace.reads_to_end(now_us);
         tier.reads.advance(count_max);
         self.demote_if_grown();
+        self.evict_cold_if_due();
     }
 
     /// Retries what has failed. Runs periodically.
@@ -122,10 +153,18 @@ impl<N: Node> Worker<N> {
         let Some(tier) = self.tier() else { return };
         if self.id() == 0 {
             tier.shared.start_writing(true);
+            tier.shared.start_releasing();
+
             // A snapshot or a deletion may have released segments, which raises no signal.
             tier.shared.progress.raise();
             self.collect_if_due(true);
+            self.log_tier_status();
         }
+        match N::is_snapshot_running(self) {
+            true => self.own_tier().backpressure.extend_wait(),
+            false => self.own_tier().kept_for_snapshot_bytes = 0,
+        }
+        self.search_for_damage();
 
         self.demote_if_due();
     }

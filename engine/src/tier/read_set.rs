@@ -3,6 +3,7 @@
 //! Only a **window** of them is in flight, so that another client's read does not queue behind all
 //! the values of a large command.
 
+use ringfort_commands::cold::ColdValue;
 use ringfort_tier::Extent;
 
 use super::budget::FREE_BYTES;
@@ -11,6 +12,10 @@ use super::reads::{Read, Reads};
 /// The window is full with this many reads, or this many bytes.
 const WINDOW_READS: usize = 64;
 const WINDOW_BYTES: usize = 1 << 20;
+
+pub(super) fn is_window_full(reads: usize, bytes: usize) -> bool {
+    reads >= WINDOW_READS || bytes >= WINDOW_BYTES
+}
 
 /// Dropping it frees the values that have been read, unless something else holds their reads.
 pub struct ReadSet {
@@ -38,6 +43,18 @@ impl ReadSet {
     pub(super) fn add(&mut self, extent: &Extent) {
         self.bytes += extent.id().bytes();
         self.list.push(self.reads.find_or_add(extent));
+    }
+
+    /// Adds the values that later commands will need, as far as they fit in a window's size. Returns
+    /// the bytes that this will read.
+    pub fn add_ahead(&mut self, values: Vec<ColdValue>) -> usize {
+        for value in values {
+            if self.bytes >= WINDOW_BYTES {
+                break;
+            }
+            self.add(&value.extent);
+        }
+        self.unbegun_bytes()
     }
 
     /// Returns the reads in the order in which they were added.
@@ -84,8 +101,7 @@ impl ReadSet {
     }
 
     fn fill_window(&mut self) {
-        while self.begun_len - self.done_len < WINDOW_READS
-            && self.window_bytes < WINDOW_BYTES
+        while !is_window_full(self.begun_len - self.done_len, self.window_bytes)
             && let Some(read) = self.list.get(self.begun_len)
         {
             self.reads.begin(read);

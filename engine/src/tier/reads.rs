@@ -5,6 +5,7 @@
 //! nothing is pinned in the key space.
 
 use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::future::poll_fn;
 use std::rc::{Rc, Weak};
@@ -32,6 +33,8 @@ struct Registry {
     /// The size of the reads that have begun.
     buffer_bytes: usize,
     counters: TierCounters,
+    /// The segments in which reads have failed.
+    failed_segments: BTreeSet<u64>,
 }
 
 /// A read of a record or a segment, which may have ended.
@@ -112,6 +115,10 @@ impl Reads {
         self.registry.borrow().buffer_bytes
     }
 
+    pub(super) fn take_failed_segments(&self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.registry.borrow_mut().failed_segments)
+    }
+
     pub fn counters(&self) -> TierCounters {
         self.registry.borrow().counters
     }
@@ -178,7 +185,9 @@ impl Read {
     /// Counts a failure, and returns its error reply.
     #[cold]
     fn fail(&self, reason: impl Display) -> Error {
-        let read_errors = &mut self.0.registry.borrow_mut().counters.read_errors;
+        let registry = &mut *self.0.registry.borrow_mut();
+        registry.failed_segments.insert(self.id().segment());
+        let read_errors = &mut registry.counters.read_errors;
         *read_errors += 1;
         // A broken disk would otherwise log a line for each command.
         if read_errors.is_power_of_two() {

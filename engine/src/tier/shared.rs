@@ -2,17 +2,19 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex};
 
+use ringfort_core::maintenance::demotion::Unmovable;
 use ringfort_net::blocking::BackgroundThread;
 use ringfort_net::disk::ScratchFile;
 use ringfort_server::conditions::Signal;
-use ringfort_server::os_error_text;
+use ringfort_server::{lock, os_error_text};
 use ringfort_store::cold::ValueSizes;
 use ringfort_tier::{SegmentWrite, Tier};
 
+use super::blocks::Blocks;
 use super::budget::ReadBudget;
 
 /// The directives of the tier that may change while it runs.
@@ -60,12 +62,21 @@ pub struct SharedTier {
     tier: Tier,
     file: Arc<ScratchFile>,
     writer: BackgroundThread,
+    blocks: Mutex<Blocks>,
+    /// Whether the writing thread has yet to look for blocks to release.
+    is_releasing: AtomicBool,
+
     write_errors: AtomicU64,
     /// Whether a worker runs the collector.
     is_collecting: AtomicBool,
     /// The workers that fill databases for a load or an import, and may have values to demote there.
     staging_workers: AtomicUsize,
     read_budget: ReadBudget,
+    /// See [`ringfort_core::maintenance::demotion`].
+    threshold: AtomicU32,
+    /// As of the last lap of any worker.
+    unmovable: Mutex<Unmovable>,
+
     /// Raised when the tier may have more room, or the node less to demote.
     pub(super) progress: Signal,
 }
@@ -78,11 +89,15 @@ impl SharedTier {
             file: Arc::new(ScratchFile::create(directory, tier.file_bytes())?),
             tier,
             writer: BackgroundThread::start("ringfort-tier")?,
+            blocks: Mutex::default(),
+            is_releasing: AtomicBool::new(false),
             write_errors: AtomicU64::new(0),
             is_collecting: AtomicBool::new(false),
             staging_workers: AtomicUsize::new(0),
             progress: Signal::default(),
             read_budget: ReadBudget::default(),
+            threshold: AtomicU32::new(0),
+            unmovable: Mutex::default(),
         })
     }
 
@@ -106,6 +121,37 @@ impl SharedTier {
         &self.read_budget
     }
 
+    pub(super) fn threshold(&self) -> u32 {
+        self.threshold.load(Relaxed)
+    }
+
+    pub(super) fn set_threshold(&self, access: u32) {
+        self.threshold.store(access, Relaxed);
+    }
+
+    pub fn unmovable(&self) -> Unmovable {
+        *lock(&self.unmovable)
+    }
+
+    pub(super) fn set_unmovable(&self, unmovable: Unmovable) {
+        *lock(&self.unmovable) = unmovable;
+    }
+
+    /// Has surplus free places returned to the file system.
+    pub(super) fn start_releasing(self: &Arc<Self>) {
+        // The writing thread holds the mutex while it waits for the disk.
+        let Ok(blocks) = self.blocks.try_lock() else { return };
+        if blocks.surplus_places(&self.tier) == 0 || self.is_releasing.swap(true, Relaxed) {
+            return;
+        }
+        drop(blocks);
+        let shared = Arc::clone(self);
+        self.writer.post(move || {
+            lock(&shared.blocks).release_surplus(&shared.file, &shared.tier);
+            shared.is_releasing.store(false, Relaxed);
+        });
+    }
+
     /// Has the full segments written, unless that is under way. See [`Tier::begin_write`].
     pub(super) fn start_writing(self: &Arc<Self>, is_retry: bool) {
         let Some(first) = self.tier.begin_write(is_retry) else { return };
@@ -120,7 +166,8 @@ impl SharedTier {
 
     fn write(&self, write: SegmentWrite) {
         let was_failing = self.tier.usage().has_write_failed;
-        let result = self.file.write(write.offset, &write.bytes);
+        let allocated = lock(&self.blocks).allocate(write.offset, &self.file, &self.tier);
+        let result = allocated.and_then(|()| self.file.write(write.offset, &write.bytes));
         self.tier.end_write(write, result.is_ok());
         self.progress.raise();
         match result {

@@ -13,10 +13,13 @@ use super::threads::Threads;
 use crate::driver::Drivers;
 use crate::park::Waker;
 
-/// The reads in flight on a ring. That saturates an NVMe disk.
-const RING_DEPTH: usize = 128;
+/// The most requests in flight with a ring. That saturates an NVMe disk.
+const RING_DEPTH_MAX: usize = 128;
 
-/// The reads in flight without one, each of which occupies a thread.
+/// If the device allows a worker fewer requests than this, threads are faster than a ring.
+const RING_DEPTH_MIN: usize = 8;
+
+/// The reads in flight without a ring, each of which occupies a thread.
 const THREAD_DEPTH: usize = 16;
 
 /// Reads ranges of a file. Each read has a token of type `T`, which comes back with its result.
@@ -24,32 +27,42 @@ const THREAD_DEPTH: usize = 16;
 /// A completion ends the worker's sleep, or else its next one.
 pub struct DiskReader<T> {
     file: Arc<ScratchFile>,
-    method: Method,
+    ring: Option<Ring>,
+    /// They also take the reads that the ring cannot start without sleeping, or has failed.
+    threads: Threads,
     waiting: VecDeque<(Range<u64>, T)>,
-    /// The tokens of the reads in flight, by their tags.
-    tokens: Vec<Option<T>>,
+    /// By their tags.
+    in_flight: Vec<Option<InFlight<T>>>,
     free_tags: Vec<usize>,
+    /// The device's requests that further reads may take.
+    free_requests: usize,
 }
 
-enum Method {
-    Ring(Box<Ring>),
-    Threads(Threads),
+struct InFlight<T> {
+    range: Range<u64>,
+    token: T,
 }
 
 impl<T> DiskReader<T> {
-    /// Creates the reader of the worker that owns `waker`.
-    pub fn new(file: Arc<ScratchFile>, drivers: &Drivers, waker: &Waker) -> DiskReader<T> {
-        let ring = if drivers.uses_io_uring() { Ring::new(RING_DEPTH, waker).ok() } else { None };
-        let (method, depth) = match ring {
-            Some(ring) => (Method::Ring(Box::new(ring)), RING_DEPTH),
-            None => (Method::Threads(Threads::new(waker)), THREAD_DEPTH),
-        };
+    /// Creates the reader of the worker that owns `waker`, which is one of `workers`.
+    pub fn new(
+        file: Arc<ScratchFile>,
+        drivers: &Drivers,
+        workers: usize,
+        waker: &Waker,
+    ) -> DiskReader<T> {
+        let share = file.queue().map_or(0, |queue| queue.requests_per_worker(workers));
+        let wants_ring = drivers.uses_io_uring() && share >= RING_DEPTH_MIN;
+        let ring = if wants_ring { Ring::new(RING_DEPTH_MAX, waker).ok() } else { None };
+        let depth = if ring.is_some() { share.min(RING_DEPTH_MAX) } else { THREAD_DEPTH };
         DiskReader {
             file,
-            method,
+            ring,
+            threads: Threads::new(waker),
             waiting: VecDeque::new(),
-            tokens: (0..depth).map(|_| None).collect(),
+            in_flight: (0..depth).map(|_| None).collect(),
             free_tags: (0..depth).collect(),
+            free_requests: depth,
         }
     }
 
@@ -61,38 +74,72 @@ impl<T> DiskReader<T> {
     /// Whether [`DiskReader::submit`] would start a read, or one has ended. A worker that polls before
     /// it sleeps may have used up the wake-up for that.
     pub fn has_work(&mut self) -> bool {
-        let has_method_work = match &mut self.method {
-            Method::Ring(ring) => ring.has_unsubmitted() || ring.has_completions(),
-            Method::Threads(threads) => threads.has_completions(),
-        };
-        has_method_work || !self.waiting.is_empty() && !self.free_tags.is_empty()
+        let ring = self.ring.as_mut();
+        ring.is_some_and(|ring| ring.has_unsubmitted() || ring.has_completions())
+            || self.threads.has_completions()
+            || self.can_start_next()
     }
 
     /// Starts as many of the queued reads as may be in flight.
     pub fn submit(&mut self) {
-        while let Some(&tag) = self.free_tags.last()
-            && let Some((range, token)) = self.waiting.pop_front()
-        {
-            self.free_tags.pop();
-            self.tokens[tag] = Some(token);
-            match &mut self.method {
-                Method::Ring(ring) => ring.start(&self.file, tag, self.file.buffer_for(range)),
-                Method::Threads(threads) => threads.start(&self.file, tag, range),
+        while self.can_start_next() {
+            let (range, token) = self.waiting.pop_front().expect("a read waits");
+            let tag = self.free_tags.pop().expect("each read takes at least one request");
+            let requests = self.requests_for(&range);
+            let is_large = requests == self.requests_max();
+            self.free_requests -= requests;
+            self.in_flight[tag] = Some(InFlight { range: range.clone(), token });
+            match &mut self.ring {
+                Some(ring) if !is_large => ring.start(&self.file, tag, self.file.buffer_for(range)),
+                _ => self.threads.start(&self.file, tag, range),
             }
         }
-        if let Method::Ring(ring) = &mut self.method {
+        if let Some(ring) = &mut self.ring {
             ring.submit();
         }
     }
 
-    /// Returns a read that has ended, without a system call.
+    fn can_start_next(&self) -> bool {
+        self.waiting
+            .front()
+            .is_some_and(|(range, _)| self.requests_for(range) <= self.free_requests)
+    }
+
+    fn requests_for(&self, range: &Range<u64>) -> usize {
+        match self.file.queue() {
+            Some(queue) if self.ring.is_some() => {
+                let requests = queue.requests_for((range.end - range.start) as usize);
+                requests.clamp(1, self.requests_max())
+            }
+            _ => 1,
+        }
+    }
+
+    /// A larger read counts as this many requests, so that small ones can run beside it.
+    fn requests_max(&self) -> usize {
+        self.in_flight.len() / 2
+    }
+
+    /// Returns a read that has ended.
     pub fn next_completion(&mut self) -> Option<(T, io::Result<Bytes>)> {
-        let (tag, result) = match &mut self.method {
-            Method::Ring(ring) => ring.next_completion()?,
-            Method::Threads(threads) => threads.next_completion()?,
-        };
+        let (tag, result) =
+            self.threads.next_completion().or_else(|| self.next_ring_completion())?;
+        let InFlight { range, token } = self.in_flight[tag].take().expect("the read is in flight");
         self.free_tags.push(tag);
-        Some((self.tokens[tag].take().expect("the read is in flight"), result))
+        self.free_requests += self.requests_for(&range);
+        Some((token, result))
+    }
+
+    fn next_ring_completion(&mut self) -> Option<(usize, io::Result<Bytes>)> {
+        loop {
+            let (tag, bytes) = self.ring.as_mut()?.next_completion()?;
+            if let Some(bytes) = bytes {
+                return Some((tag, Ok(bytes)));
+            }
+            // A ring also reports EAGAIN, EINTR and short reads, which a blocking read gets past.
+            let read = self.in_flight[tag].as_ref().expect("the read is in flight");
+            self.threads.start(&self.file, tag, read.range.clone());
+        }
     }
 }
 
@@ -119,7 +166,7 @@ mod tests {
         file.write(0, content).unwrap();
         let waker = Waker::new().unwrap();
         let drivers = Drivers::select(backend, 0).unwrap();
-        let mut reader = DiskReader::new(Arc::new(file), &drivers, &waker);
+        let mut reader = DiskReader::new(Arc::new(file), &drivers, 1, &waker);
         ranges.iter().enumerate().for_each(|(number, range)| reader.push(range.clone(), number));
         let mut results = Vec::new();
         while results.len() < ranges.len() {

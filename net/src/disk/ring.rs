@@ -55,16 +55,13 @@ impl Ring {
         !self.uring.completion().is_empty()
     }
 
-    pub(super) fn next_completion(&mut self) -> Option<(usize, io::Result<Bytes>)> {
+    /// Returns the tag of a read that has ended, and its bytes if it has got all of them.
+    pub(super) fn next_completion(&mut self) -> Option<(usize, Option<Bytes>)> {
         let completion = self.uring.completion().next()?;
         let tag = completion.user_data() as usize;
         let mut buffer = self.buffers[tag].take().expect("the read is in flight");
-        let result = match usize::try_from(completion.result()) {
-            Ok(bytes) if bytes == buffer.target().len() => Ok(buffer.into_wanted()),
-            Ok(_) => Err(io::ErrorKind::UnexpectedEof.into()),
-            Err(_) => Err(io::Error::from_raw_os_error(-completion.result())),
-        };
-        Some((tag, result))
+        let is_complete = usize::try_from(completion.result()) == Ok(buffer.target().len());
+        Some((tag, is_complete.then(|| buffer.into_wanted())))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reads on background threads, where io_uring is unavailable.
+//! Reads on background threads, where io_uring is unavailable or could block the worker.
 
 use std::io;
 use std::ops::Range;

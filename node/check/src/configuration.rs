@@ -41,7 +41,7 @@ pub fn report(path: &Path) -> Report {
             Role::Proxy => describe_proxy(&loaded, &mut report)?,
         }
         describe_any(&loaded.config, &mut report);
-        validate(&loaded.config, role).map_err(|what| Damage::new(what, CORRECT))
+        validate(&loaded.config, role, &mut report).map_err(|what| Damage::new(what, CORRECT))
     });
     report.damage = described.err();
     report
@@ -143,9 +143,6 @@ fn describe_node(config: &Config, report: &mut Report) {
     report.add("maxmemory", limit);
     if config.tier.is_on() {
         report.add("tier", format!("{} bytes in {}", value("tier-size"), value("tier-dir")));
-        if maxmemory.bytes() == 0 {
-            report.warnings.push("The tier stays empty until maxmemory is set.".to_owned());
-        }
     }
 }
 
@@ -218,13 +215,12 @@ fn describe_users(users: &Users, report: &mut Report) {
 
 /// Runs startup's checks on a loaded configuration: a data node's worker count and cluster ports,
 /// the listener and TLS settings, and whether the addresses can be bound.
-fn validate(config: &Config, role: Role) -> Result<(), String> {
+fn validate(config: &Config, role: Role, report: &mut Report) -> Result<(), String> {
     if role == Role::Node {
         // 0 lets startup choose by the number of CPUs.
         let workers = config.threading.workers.max(1) as usize;
         ringfort_data::validate_workers(workers)?;
-        config.tier.check()?;
-        validate_tier_directory(config)?;
+        validate_tier(config, report)?;
         if config.cluster.cluster_enabled {
             ringfort_control::validate_ports(config, workers)?;
         }
@@ -233,12 +229,17 @@ fn validate(config: &Config, role: Role) -> Result<(), String> {
     ringfort_process::probe_listeners(config)
 }
 
-fn validate_tier_directory(config: &Config) -> Result<(), String> {
+fn validate_tier(config: &Config, report: &mut Report) -> Result<(), String> {
+    config.tier.check()?;
+    if !config.tier.is_on() {
+        return Ok(());
+    }
     // Startup has entered `dir` by then.
     let path = Path::new(&value(config, "dir")).join(config.tier.dir.as_path());
-    if config.tier.is_on() && !path.is_dir() {
+    if !path.is_dir() {
         return Err(format!("tier-dir {} is not a directory", path.display()));
     }
+    report.warnings.extend(ringfort_data::examine_tier(config, &path)?.warnings);
     Ok(())
 }
 

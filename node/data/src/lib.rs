@@ -26,6 +26,7 @@ mod worker;
 
 pub use commands::check_stored;
 pub use start::{serve, validate_workers};
+pub use tier::examine_tier;
 
 // The unit tests use the same allocator as the binary.
 #[cfg(test)]

@@ -38,7 +38,8 @@ pub fn warn_about_setting(worker: &Worker) -> bool {
     let maxmemory = worker.settings().maxmemory;
     let (limit, available) = (cgroup::memory_limit(), cgroup::available_memory_bytes());
     let workers = worker.server().workers();
-    if let Some(warning) = out_of_memory_risk(maxmemory, workers, limit, available) {
+    let tier_bytes = worker.node().config.tier.buffer_bytes_max();
+    if let Some(warning) = out_of_memory_risk(maxmemory, workers, tier_bytes, limit, available) {
         ringfort_server::warning!("{warning}");
     }
     let (overhead, backlog) = (overhead_bytes(worker), backlog_bytes(worker));
@@ -82,10 +83,11 @@ fn backlog_bytes(worker: &Worker) -> u64 {
 fn out_of_memory_risk(
     maxmemory: u64,
     workers: usize,
+    tier_bytes: u64,
     limit: Option<u64>,
     available: u64,
 ) -> Option<String> {
-    let overhead = RSS_OVERHEAD_BYTES + workers as u64 * RSS_BYTES_PER_WORKER;
+    let overhead = RSS_OVERHEAD_BYTES + workers as u64 * RSS_BYTES_PER_WORKER + tier_bytes;
     let safe = available.saturating_sub(overhead) / 11 * 10;
     let bound = match limit == Some(available) {
         true => format!("the container's memory limit of {available} bytes"),
@@ -94,6 +96,10 @@ fn out_of_memory_risk(
     let advice = match safe * 100 / available.max(1) {
         0 => "Provide more memory".to_owned(),
         percent => format!("Set maxmemory to at most {safe} bytes or {percent}%"),
+    };
+    let tier = match tier_bytes {
+        0 => String::new(),
+        bytes => format!(" and {bytes} bytes for the tier"),
     };
     match maxmemory {
         0 => limit.map(|_| {
@@ -105,8 +111,8 @@ fn out_of_memory_risk(
         _ => (maxmemory > safe).then(|| {
             format!(
                 "maxmemory of {maxmemory} bytes does not fit in {bound}: resident memory can reach \
-                 1.1 times maxmemory plus 16 MB and 0.4 MB per worker, and the kernel may kill the \
-                 node. {advice}"
+                 1.1 times maxmemory plus 16 MB and 0.4 MB per worker{tier}, and the kernel may kill \
+                 the node. {advice}"
             )
         }),
     }
@@ -121,7 +127,7 @@ mod tests {
     #[track_caller]
     fn check(maxmemory: u64, limit: Option<u64>, expected: &[&str]) {
         let available = limit.unwrap_or(u64::MAX).min(1024 * MB);
-        let warning = out_of_memory_risk(maxmemory, 1, limit, available).unwrap_or_default();
+        let warning = out_of_memory_risk(maxmemory, 1, 0, limit, available).unwrap_or_default();
         assert_eq!(warning.is_empty(), expected.is_empty(), "{warning}");
         assert!(expected.iter().all(|part| warning.contains(part)), "{warning}");
     }
@@ -135,7 +141,7 @@ mod tests {
 
     #[test]
     fn each_worker_needs_room() {
-        let warns = |workers| out_of_memory_risk(192 * MB, workers, None, 256 * MB).is_some();
+        let warns = |workers| out_of_memory_risk(192 * MB, workers, 0, None, 256 * MB).is_some();
         assert_eq!([64, 96].map(warns), [false, true]);
     }
 

@@ -1,14 +1,65 @@
 //! Creates the tier at startup, keeps snapshots from blocking it, and reports on it in INFO.
 
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use ringfort_config::Config;
+use ringfort_core::keyspace::view::KeyspaceStats;
 use ringfort_engine::tier::{SharedTier, TierCounters};
+use ringfort_net::disk::ScratchFile;
 use ringfort_persistence::snapshot;
 use ringfort_server::{fields, os_error_text};
 use ringfort_tier::Room;
 
 use crate::worker::Worker;
+
+/// A tier that does not fit its disk takes this percentage of the free space.
+const FREE_SPACE_PERCENT: u64 = 90;
+
+/// The result of examining the tier's directory.
+pub struct Disk {
+    /// The size that the tier gets.
+    size_bytes: u64,
+    pub warnings: Vec<String>,
+}
+
+/// Finds out how the tier of `config` would work in `directory`. The error is a message for the user.
+pub fn examine_tier(config: &Config, directory: &Path) -> Result<Disk, String> {
+    let settings = &config.tier;
+    let probe = ScratchFile::create(directory, 0).map_err(|error| failure(directory, &error))?;
+    let free_bytes = probe.free_bytes().map_err(|error| failure(directory, &error))?;
+    let mut disk = Disk { size_bytes: settings.size_bytes as u64, warnings: Vec::new() };
+    if disk.size_bytes > free_bytes {
+        // A tier that fills its disk would refuse writes instead of evicting, and make saves fail.
+        disk.size_bytes = free_bytes / 100 * FREE_SPACE_PERCENT;
+        let problem = format!(
+            "tier-size exceeds the {free_bytes} bytes that are free in {}",
+            directory.display()
+        );
+        if disk.size_bytes < settings.size_bytes_min() {
+            return Err(format!("{problem}. Free some space, or choose another tier-dir"));
+        }
+        disk.warnings.push(format!("{problem}. The tier is limited to {} bytes.", disk.size_bytes));
+    }
+    if probe.is_in_memory() {
+        disk.warnings
+            .push("The file system of tier-dir is in memory, so the tier saves none.".to_owned());
+    } else if !probe.is_direct() {
+        disk.warnings.push(
+            "The file system of tier-dir has no direct I/O, so the tier will use the page cache."
+                .to_owned(),
+        );
+    }
+    if config.memory.maxmemory.bytes() == 0 && !settings.is_eager {
+        disk.warnings.push("The tier stays empty until maxmemory is set.".to_owned());
+    }
+    Ok(disk)
+}
+
+fn failure(directory: &Path, error: &io::Error) -> String {
+    format!("Cannot create the tier in {}: {}", directory.display(), os_error_text(error))
+}
 
 /// Returns the tier that `config` asks for, if any, or a message for the log.
 pub fn create(config: &Config) -> Result<Option<Arc<SharedTier>>, String> {
@@ -18,26 +69,23 @@ pub fn create(config: &Config) -> Result<Option<Arc<SharedTier>>, String> {
         return Ok(None);
     }
     let directory = settings.dir.as_path();
-    let created =
-        SharedTier::create(directory, settings.size_bytes as u64, settings.segment_bytes());
-    let tier = created.map_err(|error| {
-        format!("Cannot create the tier in {}: {}", directory.display(), os_error_text(&error))
-    })?;
-    if !tier.file().is_direct() {
-        ringfort_server::warning!(
-            "The file system of tier-dir has no direct I/O, so the tier will use the page cache"
-        );
+    let disk = examine_tier(config, directory)?;
+    for warning in &disk.warnings {
+        ringfort_server::warning!("{warning}");
     }
-    if config.memory.maxmemory.bytes() == 0 && !settings.is_eager {
-        ringfort_server::warning!("The tier stays empty until maxmemory is set");
-    }
+    let created = SharedTier::create(directory, disk.size_bytes, settings.segment_bytes());
+    let tier = created.map_err(|error| failure(directory, &error))?;
     Ok(Some(Arc::new(tier)))
 }
 
-/// Aborts the running snapshot if the records that it has yet to send leave the tier no room.
-pub fn abort_snapshot_if_blocked(worker: &mut Worker) {
-    let is_blocked = worker.tier().is_some_and(|it| it.shared().tier().room() == Room::Blocked);
-    if is_blocked && snapshot::abort(worker) {
+/// Aborts a full sync if the records that it has yet to send leave the tier no room. A replica may
+/// stall for any time, whereas writers can wait for a save to a file.
+pub fn abort_sync_if_blocked(worker: &mut Worker) {
+    if worker.tier_status() != Some(Room::Blocked) {
+        return;
+    }
+    let is_sync = worker.node().shared.persistence.snapshot_replicas().is_some();
+    if is_sync && snapshot::abort(worker) {
         ringfort_server::warning!(
             "Aborting the snapshot: the tier has no room for both its values and the newer ones. \
              Raise tier-size."
@@ -45,12 +93,23 @@ pub fn abort_snapshot_if_blocked(worker: &mut Worker) {
     }
 }
 
-/// Writes the fields of INFO's `tier` section. `counters` are the sums over all workers.
-pub fn write_info(worker: &Worker, counters: &TierCounters, text: &mut String) {
+/// Writes the fields of INFO's `tier` section. `counters` and `stats` are the sums over all workers.
+pub fn write_info(
+    worker: &Worker,
+    counters: &TierCounters,
+    stats: &KeyspaceStats,
+    text: &mut String,
+) {
     fields!(text, "tier_enabled": u8::from(worker.tier().is_some()));
-    let Some(shared) = worker.tier().map(|tier| tier.shared()) else { return };
+    let (Some(tier), Some(room)) = (worker.tier(), worker.tier_status()) else { return };
+    let shared = tier.shared();
+    let unmovable = shared.unmovable();
+    // A few reads, such as those of SORT's patterns, count no hit.
+    let cold_share =
+        stats.cold_hits as f64 / stats.keyspace_hits.max(stats.cold_hits).max(1) as f64;
+
     let usage = shared.tier().usage();
-    let status = match shared.tier().room() {
+    let status = match room {
         Room::Free => "ok",
         Room::Busy => "busy",
         Room::Full => "full",
@@ -71,5 +130,12 @@ pub fn write_info(worker: &Worker, counters: &TierCounters, text: &mut String) {
         "tier_written_bytes": usage.written_bytes,
         "tier_write_errors": shared.write_errors(),
         "tier_collected_segments": counters.collected_segments,
+        "tier_cold_hits": stats.cold_hits,
+        "tier_cold_hit_perc": format_args!("{:.2}%", 100.0 * cold_share),
+        "tier_unmovable_key_bytes": unmovable.key_bytes,
+        "tier_unmovable_small_bytes": unmovable.small_bytes,
+        "tier_unmovable_large_bytes": unmovable.large_bytes,
+        "tier_unmovable_document_bytes": unmovable.document_bytes,
+
     );
 }

@@ -254,6 +254,10 @@ impl ringfort_engine::Node for DataNode {
         worker.node().persistence.snapshot().holds_data()
     }
 
+    fn is_snapshot_running(worker: &Worker) -> bool {
+        worker.node().shared.persistence.is_snapshot_running()
+    }
+
     #[inline]
     fn before_command(
         worker: &mut Worker,

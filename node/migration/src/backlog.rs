@@ -31,7 +31,7 @@ pub(super) fn is_export_behind(cx: &impl Context, exporter: &SlotExporter) -> bo
     if exporter.is_swept() {
         bytes_max = bytes_max.min(SWEPT_BACKLOG_BYTES_MAX);
     }
-    exporter.backlog_bytes() > bytes_max
+    exporter.backlog_cost() > bytes_max
 }
 
 /// Returns whether the write `command` must wait.

@@ -89,6 +89,11 @@ impl Export {
         self.exporters.iter().map(|exporter| lock(exporter).backlog_bytes()).sum()
     }
 
+    /// Whether more than one part is queued for some worker of the target.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.exporters.iter().any(|exporter| lock(exporter).backlog_cost() > 0)
+    }
+
     pub(super) fn note_answer(&self, now_ms: u64) {
         self.answered_ms.fetch_max(now_ms, Relaxed);
     }

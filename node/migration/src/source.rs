@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 
-use futures_util::future::{Either, join, select, try_join_all};
+use futures_util::future::{Either, join, select};
 use ringfort_cluster::handover::{Handover, Signals, Step};
 use ringfort_cluster::id::NodeId;
 use ringfort_cluster::machine::MigrationStage;
@@ -18,9 +18,10 @@ use ringfort_control::Control;
 use ringfort_core::keyspace::guards::StripeGuard;
 use ringfort_engine::background::{self, BackgroundWork};
 use ringfort_engine::locks::lock;
-use ringfort_engine::tier::resident;
+use ringfort_engine::tier::ResidentEntries;
 use ringfort_net::clock::monotonic_us;
 use ringfort_resp::Value;
+use ringfort_resp::error::Error;
 use ringfort_resp::slot::Slot;
 use ringfort_server::Handle;
 use ringfort_server::conditions::{until_or_deadline, wake_all};
@@ -235,7 +236,7 @@ impl Destination {
     async fn wait<C: Context>(&self, cx: &Handle<C>, seen: Signals) -> Result<(), ExportError> {
         let export = Arc::clone(&self.export);
         let has_work =
-            move |cx: &mut C| cx.migrations_mut().signals() != seen || export.backlog_bytes() > 0;
+            move |cx: &mut C| cx.migrations_mut().signals() != seen || export.has_backlog();
         until_or_deadline(cx, monotonic_us() + PERIOD_MS * 1000, has_work).await;
         self.catch_up(cx).await?;
         self.keep_alive(cx).await
@@ -307,6 +308,23 @@ impl Destination {
         self.export.check()
     }
 
+    /// Has the target's worker `queue` run `commands`.
+    async fn send_part(
+        &self,
+        cx: &Handle<impl Context>,
+        queue: usize,
+        commands: Vec<u8>,
+    ) -> Result<(), ExportError> {
+        let queue = queue.to_string();
+        let answer =
+            self.ask(cx, &[b"RUN", self.name.as_bytes(), queue.as_bytes(), &commands]).await?;
+        if let Value::Integer(read_bytes) = answer {
+            let read_bytes = u32::try_from(read_bytes).unwrap_or(0);
+            self.export.exporter(cx.borrow().id()).note_target_read(read_bytes as usize);
+        }
+        Ok(())
+    }
+
     /// Sends one worker's queued slot migration data to the target, in order over its own
     /// connection.
     ///
@@ -317,7 +335,7 @@ impl Destination {
         cx: &Handle<C>,
         behind: &Arc<AtomicUsize>,
     ) -> Result<(), ExportError> {
-        type Answer<'a> = Pin<Box<dyn Future<Output = Result<Value, ExportError>> + 'a>>;
+        type Answer<'a> = Pin<Box<dyn Future<Output = Result<(), ExportError>> + 'a>>;
         let mut in_flight: VecDeque<Answer<'_>> = VecDeque::new();
         let name = self.name;
         let (mut mark, mut has_caught_up) = (None, false);
@@ -336,14 +354,11 @@ impl Destination {
             let is_idle = matches!(next, ExportStep::Nothing);
             let is_part = matches!(next, ExportStep::Part(..));
             if let ExportStep::Part(queue, commands) = next {
-                let mut answer: Answer<'_> = Box::pin(async move {
-                    let queue = queue.to_string();
-                    self.ask(cx, &[b"RUN", name.as_bytes(), queue.as_bytes(), &commands]).await
-                });
+                let mut answer: Answer<'_> = Box::pin(self.send_part(cx, queue, commands));
                 // The first poll sends the request.
                 let asked = poll_fn(|context| Poll::Ready(answer.as_mut().poll(context))).await;
                 match asked {
-                    Poll::Ready(answered) => drop(answered?),
+                    Poll::Ready(answered) => answered?,
                     Poll::Pending => in_flight.push_back(answer),
                 }
             }
@@ -378,7 +393,7 @@ impl Destination {
             if is_idle {
                 let (export, behind) = (Arc::clone(&self.export), Arc::clone(behind));
                 let has_work = move |cx: &mut C| {
-                    let has_batch = export.exporter(cx.id()).backlog_bytes() > 0;
+                    let has_batch = export.exporter(cx.id()).backlog_cost() > 0;
                     has_batch || behind.load(Relaxed) == 0 || export.check().is_err()
                 };
                 until_or_deadline(cx, (now_ms + PERIOD_MS) * 1000, has_work).await;
@@ -430,13 +445,11 @@ fn next_export_part(
 
 /// Reads the values of cold entries, all at once, and returns the commands that recreate them.
 async fn read(cx: &Handle<impl Context>, mut batch: ColdBatch) -> Result<Vec<u8>, ExportError> {
-    let entries = batch.entries.drain(..).map(|(database, entry)| async move {
-        let entry = resident(cx, entry).await;
-        entry
-            .map(|entry| (database, entry))
-            .map_err(|error| ExportError::Unreadable(error.0.into()))
-    });
-    batch.entries = try_join_all(entries).await?;
+    let mut entries = ResidentEntries::new(&*cx.borrow(), std::mem::take(&mut batch.entries));
+    let unreadable = |error: Error| ExportError::Unreadable(error.0.into());
+    while let Some(entry) = entries.next().await.map_err(unreadable)? {
+        batch.entries.push(entry);
+    }
     Ok(batch.commands())
 }
 

@@ -68,7 +68,8 @@ pub async fn sync_slots<C: Context>(
         let commands = args.at(5).to_vec();
         cx.borrow_mut().make_room_for_import().map_err(|_| OUT_OF_MEMORY)?;
         let import = async move |cx: Handle<C>| import_when_loaded(&cx, name, commands).await;
-        task_on_worker(cx, owner.ok_or(Error::SYNTAX)?, import).await?;
+        let read_bytes = task_on_worker(cx, owner.ok_or(Error::SYNTAX)?, import).await?;
+        return Ok((read_bytes > 0).then_some(read_bytes));
     } else if args.is(2, "snapshot-eof") && args.len() == 4 {
         tell_control(&mut *cx.borrow_mut(), move |it| {
             it.report_copy_progress(name, MigrationStage::Keeping, 0)
@@ -231,19 +232,22 @@ pub async fn drop_received<C: Context>(cx: Handle<C>, name: NodeId) {
     tell_replicas_of_end(&mut *cx.borrow_mut(), name, false);
 }
 
-/// Runs a batch of the source's commands on this worker's staged keys.
+/// Runs a batch of the source's commands on this worker's staged keys. Returns the bytes that it has
+/// read ahead from the tier.
 async fn import_when_loaded<C: Context>(
     cx: &Handle<C>,
     name: NodeId,
     commands: Vec<u8>,
-) -> Result<(), Error> {
+) -> Result<usize, Error> {
     let mut position = ImportPosition::default();
+    let mut read_bytes = 0;
     tier::when_loaded(async || {
         tier::wait_for_room(cx).await;
-        let import = |cx: &mut C| import_batch(cx, name, &commands, &mut position);
+        let import = |cx: &mut C| import_batch(cx, name, &commands, &mut position, &mut read_bytes);
         write_importing_slots(cx, Actions::IMPORT, import).await
     })
-    .await
+    .await?;
+    Ok(read_bytes)
 }
 
 fn import_batch(
@@ -251,13 +255,17 @@ fn import_batch(
     name: NodeId,
     commands: &[u8],
     position: &mut ImportPosition,
+    read_bytes: &mut usize,
 ) -> Result<(), NotLoaded> {
     let now = cx.now();
     let reads = cx.tier().map(|tier| tier.reads().clone());
     let accepted = cx.migrations_mut().imports.accept(name, now.mono_ms());
     let (importer, is_due) = accepted.ok_or(NO_MOVE)?;
     let load = |keys: &mut Keys, command: &Command| tier::load_for(reads.as_ref(), keys, command);
-    let result = importer.run(commands, position, now.wall_ms, load);
+    let mut result = importer.run(commands, position, now.wall_ms, load);
+    if let Err(NotLoaded::Reading(reads)) = &mut result {
+        *read_bytes += reads.add_ahead(importer.values_ahead(commands, position, now.wall_ms));
+    }
     let propagated = importer.propagated().take();
     if is_due {
         tell_control(cx, move |control| {

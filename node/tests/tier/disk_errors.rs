@@ -4,7 +4,7 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 
 use super::*;
-use crate::common::append_only::run_all;
+use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::replication::{follow, syncs, wait_for_link, wait_until_caught_up};
 
 const KEYS: u64 = 8000;
@@ -43,6 +43,23 @@ fn a_damaged_record_fails_what_needs_it_until_it_is_overwritten() {
     assert!(number(&node, "tier_read_errors") > 0);
     run_all(&mut client, &["MULTI", &format!("DEL {key}"), &format!("RPUSH {key} new"), "EXEC"]);
     assert_eq!(client.run("SAVE"), Reply::ok());
+}
+
+/// Regression: the failed save stopped all writes, including the DEL that would have cured it.
+#[test]
+fn a_damaged_value_is_named_and_stops_no_writes() {
+    let mut node = limited(4).option("--save", "3600 1").node();
+    fill(&node, KEYS, VALUE_BYTES);
+    let key = damage_a_record(&node);
+    let mut client = node.connect();
+    assert!(!client.run("BGSAVE").is_error());
+    wait_for_info(&node, "rdb_last_bgsave_status", "err");
+    assert!(
+        node.wait_for_log(&format!("The tier cannot read the value of \"{key}\" in database 0"))
+    );
+    wait_for_info(&node, "rdb_bgsave_in_progress", "0");
+    run_all(&mut client, &["SET other 1", &format!("DEL {key}"), "SAVE"]);
+    assert_eq!(node.info("rdb_last_bgsave_status"), "ok");
 }
 
 /// Regression: a large one filled every batch of hashes that active expiry loaded.
@@ -161,7 +178,7 @@ fn a_disk_that_takes_no_writes_refuses_scripts_that_change_undeclared_keys() {
 /// Regression: the tier counted as full, and keys were evicted.
 #[test]
 fn unreadable_segments_that_leave_no_room_refuse_writes_until_their_keys_are_deleted() {
-    let start = limited(1).option("--tier-size", "28mb");
+    let start = limited(1).option("--tier-size", "30mb");
     let node = start.option("--maxmemory-policy", "allkeys-lru").node();
     fill(&node, KEYS, VALUE_BYTES);
     let file = OpenOptions::new().write(true).open(file_of(&node)).unwrap();

@@ -2,7 +2,9 @@
 //! that takes every value at once.
 
 mod commands;
+mod disk;
 mod disk_errors;
+mod hot_values;
 mod limits;
 mod transfers;
 

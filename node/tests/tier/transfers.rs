@@ -101,13 +101,14 @@ fn one_slot_that_exceeds_the_memory_is_migrated_and_loaded() {
 }
 
 #[test]
-fn migrate_sends_a_cold_value() {
+fn migrate_sends_cold_values() {
     let (source, target) = (eager(4).node(), Node::ringfort(1));
-    fill(&source, 1, VALUE_BYTES);
-    wait_until_cold(&source, 1);
-    let migrate = format!("MIGRATE 127.0.0.1 {} key:0 0 10000", target.port());
+    fill(&source, 200, VALUE_BYTES);
+    wait_until_cold(&source, 200);
+    let migrate =
+        format!("MIGRATE 127.0.0.1 {} \"\" 0 10000 KEYS{}", target.port(), key_names(0..201));
     assert_eq!(source.connect().run(&migrate), Reply::ok());
-    assert_filled(&target, 1, VALUE_BYTES);
+    assert_filled(&target, 200, VALUE_BYTES);
 }
 
 /// Regression: the load waited for the old values to be demoted, which it had locked itself.
@@ -156,11 +157,67 @@ fn a_stalled_sync_that_leaves_the_tier_no_room_is_aborted() {
     assert_filled(&node, KEYS, VALUE_BYTES + 1);
 }
 
+/// Regression: the save was aborted, and its failure stopped all writes.
+#[test]
+fn writers_wait_for_a_save_that_leaves_the_tier_no_room() {
+    let start = limited(4).option("--tier-size", "56mb").option("--save", "3600 1");
+    let node = start.option("--rdb-key-save-delay", "1000000").node();
+    fill(&node, KEYS, VALUE_BYTES);
+    assert!(!node.connect().run("BGSAVE").is_error());
+    std::thread::scope(|scope| {
+        scope.spawn(|| fill(&node, KEYS, VALUE_BYTES + 1));
+        wait_for_info(&node, "tier_status", "blocked");
+        assert_eq!(node.connect().run("CONFIG SET rdb-key-save-delay 0"), Reply::ok());
+    });
+    wait_for_info(&node, "rdb_bgsave_in_progress", "0");
+    assert_eq!(node.info("rdb_last_bgsave_status"), "ok");
+    assert_filled(&node, KEYS, VALUE_BYTES + 1);
+}
+
+/// Regression: the collector missed imported keys, so their dead records blocked the target's tier.
+#[test]
+fn a_target_reclaims_the_records_of_imported_keys_that_change() {
+    for workers in [1, 4] {
+        let target = limited(workers).option("--tier-size", "52mb");
+        let nodes = [Start::ringfort(1), target].map(|start| in_cluster_mode(start).node());
+        join(&nodes, &[]);
+        let tagged = |key: Vec<u8>| [b"{b}", &key[..]].concat();
+        let mut client = nodes[0].connect();
+        let set = |number, key| vec![b"SET".to_vec(), tagged(key), value(number, VALUE_BYTES)];
+        for_each_key(&mut client, 0..KEYS, set);
+        begin_move(&nodes[0], &nodes[1], 3300, 3300);
+        let mut random = Random::new(1);
+        let mut appended = vec![0; KEYS as usize];
+        std::thread::scope(|scope| {
+            let migration = scope.spawn(|| outcome(&nodes[0]).0);
+            while !migration.is_finished() {
+                let numbers = [(); 100].map(|()| random.below(KEYS as usize));
+                let append = |number| {
+                    vec!["APPEND".to_owned(), format!("{{b}}key:{number}"), "x".to_owned()]
+                };
+                for (number, reply) in numbers.iter().zip(client.pipeline(&numbers.map(append))) {
+                    appended[*number] += i64::from(!reply.is_error());
+                }
+            }
+            assert_eq!(migration.join().unwrap(), "success");
+        });
+        let mut client = nodes[1].connect();
+        eventually("the target serves the keys", || {
+            (!client.run("STRLEN {b}key:0").is_error()).then_some(())
+        });
+        let lens =
+            for_each_key(&mut client, 0..KEYS, |_, key| vec![b"STRLEN".to_vec(), tagged(key)]);
+        let added: Vec<i64> = lens.iter().map(|len| len.integer() - VALUE_BYTES as i64).collect();
+        assert!(added == appended, "an acknowledged write is missing");
+        assert!(number(&nodes[1], "tier_collected_segments") > 0);
+    }
+}
+
 /// Regression: they displaced values, whose new records left the tier no room for the snapshot's.
 #[test]
-fn repeated_reads_during_a_stalled_sync_leave_values_on_the_disk() {
+fn repeated_reads_during_a_stalled_sync_do_not_abort_it() {
     for workers in [1, 4] {
-        let node = limited(workers).node();
+        let node = limited(workers).option("--tier-size", "44mb").node();
         fill(&node, KEYS, VALUE_BYTES);
         let _replica = begin_stalled_sync(&node);
         let mut client = node.connect();
@@ -172,15 +229,15 @@ fn repeated_reads_during_a_stalled_sync_leave_values_on_the_disk() {
             }
         }
         assert_eq!(node.info("rdb_bgsave_in_progress"), "1");
-        assert_eq!(number(&node, "tier_promotions"), 0);
+        assert!(number(&node, "tier_promotions") > 0);
     }
 }
 
 /// Regression: as above, so that a slow replica never completed its sync.
 #[test]
-fn long_reads_and_transactions_during_a_stalled_sync_leave_values_on_the_disk() {
+fn long_reads_and_transactions_during_a_stalled_sync_do_not_abort_it() {
     for workers in [1, 4] {
-        let node = limited(workers).node();
+        let node = limited(workers).option("--tier-size", "64mb").node();
         fill_with_sets(&node, 1000);
         let _replica = begin_stalled_sync(&node);
         let mut client = node.connect();
@@ -192,7 +249,6 @@ fn long_reads_and_transactions_during_a_stalled_sync_leave_values_on_the_disk() 
         }
         assert_eq!(number(&node, "long_commands"), 20);
         assert_eq!(node.info("rdb_bgsave_in_progress"), "1");
-        assert_eq!(number(&node, "tier_promotions"), 0);
     }
 }
 

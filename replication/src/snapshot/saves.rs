@@ -18,6 +18,9 @@ pub struct SaveReport {
     pub last_save_s: i64,
     /// The last BGSAVE failed, and nothing has been saved since.
     pub has_failed: bool,
+    /// A BGSAVE since the last successful save could not write its file.
+    pub is_disk_failing: bool,
+
     pub last_took_s: Option<u64>,
     pub saves: u64,
     /// The node's total number of changes at the snapshot point of the last successful save.
@@ -71,13 +74,15 @@ impl Saves {
         report.last_took_s = report.since_ms.take().map(|since_ms| (now_ms - since_ms) / 1000);
         if let Some(changes) = saved_changes {
             (report.has_failed, report.last_save_s, report.saved_changes) = (false, now_s, changes);
+            report.is_disk_failing = false;
             report.saves += 1;
         }
     }
 
     /// Handles a failed BGSAVE. Any other save reports its failure to its caller.
-    pub fn handle_background_failure(&mut self) {
+    pub fn handle_background_failure(&mut self, is_disk_failing: bool) {
         self.report.has_failed = true;
+        self.report.is_disk_failing |= is_disk_failing;
     }
 }
 
@@ -105,7 +110,7 @@ mod tests {
         let mut saves = Saves::new(0);
         saves.handle_started(0, 100);
         saves.handle_ended(None, 0, 100);
-        saves.handle_background_failure();
+        saves.handle_background_failure(true);
         assert_eq!([105, 106].map(|now_s| saves.due(&POINTS, 1, now_s)), [None, Some(POINTS[0])]);
     }
 }

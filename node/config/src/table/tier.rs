@@ -16,11 +16,11 @@ directives! {
         /// A directory on a local SSD for the values that `maxmemory` has no room for; empty turns the
         /// tier off.
         dir: Text = "tier-dir", OPTIONAL_TEXT, IMMUTABLE, "";
-        /// The most disk space that the tier uses.
+        /// The most disk space that the tier uses. If less is free at startup, it takes 90 % of that.
         size_bytes: i64 = "tier-size", memory(0, LONG_MAX), IMMUTABLE, "0";
         /// Smaller values stay in memory, where a cold one still takes 16 bytes.
         value_bytes_min: i64 = "tier-min-value-size", memory(0, LONG_MAX), 0, "64";
-        /// Larger values stay in memory. The tier's buffers take up to 32 times this size.
+        /// Larger values stay in memory; at most 4mb. The tier's buffers take up to 32 times this size.
         value_bytes_max: i64 = "tier-max-value-size", memory(1 << 10, 4 << 20), IMMUTABLE, "1mb";
         /// Moves every value to the tier at once, for tests.
         is_eager: bool = "tier-eager", ValueSyntax::Own, HIDDEN, "no";
@@ -37,9 +37,18 @@ impl Tier {
         (VALUES_PER_SEGMENT * self.value_bytes_max as usize).next_multiple_of(4096)
     }
 
+    /// Returns the most memory that the tier takes beyond `maxmemory`.
+    pub fn buffer_bytes_max(&self) -> u64 {
+        if self.is_on() { 32 * self.value_bytes_max as u64 + (32 << 20) } else { 0 }
+    }
+
+    pub fn size_bytes_min(&self) -> u64 {
+        SEGMENTS_MIN * self.segment_bytes() as u64
+    }
+
     /// Fails, with a message for the user, if the directives do not fit together.
     pub fn check(&self) -> Result<(), String> {
-        let size_bytes_min = SEGMENTS_MIN * self.segment_bytes() as u64;
+        let size_bytes_min = self.size_bytes_min();
         if self.is_on() && (self.size_bytes as u64) < size_bytes_min {
             return Err(format!("tier-dir needs a tier-size of at least {size_bytes_min} bytes"));
         }

@@ -1,12 +1,10 @@
 //! DEBUG: subcommands for tests and introspection.
 
-use futures_util::{StreamExt, TryStreamExt};
 use ringfort_commands::cold::ColdValue;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::keyspace::{debug, digest};
 use ringfort_engine::locks::all_stripes;
-use ringfort_engine::tier::wait_for_room;
-use ringfort_engine::tier::{resident, when_loaded};
+use ringfort_engine::tier::{ResidentEntries, wait_for_room, when_loaded};
 use ringfort_links::publish::replicate_keyless;
 use ringfort_persistence::{append_only, stored};
 use ringfort_resp::args::{Args, OwnedArgs};
@@ -195,9 +193,6 @@ async fn sleep(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     Ok(client.reply(|reply| reply.ok()))
 }
 
-/// The cold values that DEBUG DIGEST reads at a time.
-const DIGEST_READS_MAX: usize = 32;
-
 async fn whole_digest(client: &Client) -> Result<Vec<u8>, Error> {
     let digest =
         |worker: &mut Worker| digest::partial(worker.keyspace(), |key| !is_gone(worker, key));
@@ -205,11 +200,8 @@ async fn whole_digest(client: &Client) -> Result<Vec<u8>, Error> {
     let mut whole = digest::PartialDigest::default();
     for (part, cold) in parts {
         whole.combine(&part);
-        let loads = cold.into_iter().map(|(database, entry)| async move {
-            resident(&client.worker, entry).await.map(|entry| (database, entry))
-        });
-        let mut loaded = futures_util::stream::iter(loads).buffered(DIGEST_READS_MAX);
-        while let Some((database, entry)) = loaded.try_next().await? {
+        let mut loaded = ResidentEntries::new(&*client.worker.borrow(), cold);
+        while let Some((database, entry)) = loaded.next().await? {
             whole.add(database, entry.get());
         }
     }

@@ -12,6 +12,7 @@
 use ringfort_commands::handlers::dump;
 use ringfort_commands::table::Command;
 use ringfort_core::keyspace::keys::Caller;
+use ringfort_engine::tier::ResidentEntries;
 use ringfort_engine::{Locks, Unit};
 use ringfort_links::synchronous::commit;
 use ringfort_resp::Value;
@@ -23,9 +24,10 @@ use ringfort_resp::text::number;
 use ringfort_server::compute::Work;
 use ringfort_server::outgoing::{OutgoingError, Target, ask, connection_to};
 use ringfort_server::tasks::{blocking, executor, join_all};
+use ringfort_store::OwnedEntry;
 
 use crate::cluster::delete;
-use crate::worker::{Client, DataNode};
+use crate::worker::{Client, DataNode, Worker};
 
 /// The number of keys that MIGRATE sends per batch. This limits the memory for their serialized
 /// copies.
@@ -189,9 +191,10 @@ impl<'a> Transfer<'a> {
     }
 
     async fn send_batch(&mut self, keys: &'a [Box<[u8]>]) -> Result<(), Error> {
+        let mut entries = self.unit.with(|worker| copy_entries(worker, self.client.database, keys));
         let mut unsent = Vec::new();
-        for key in keys {
-            unsent.extend(KeyDump::read(self.client, self.unit, key).await?);
+        while let Some((key, entry)) = entries.next().await? {
+            unsent.push(KeyDump::of(self.client, key, entry).await?);
         }
         self.has_found_keys |= !unsent.is_empty();
         for attempt in 0..=TICKETS_MAX {
@@ -322,24 +325,30 @@ struct KeyDump<'a> {
     ticket: Option<i64>,
 }
 
+/// Copies the entries of those `keys` that exist. They must be locked.
+fn copy_entries<'a>(
+    worker: &Worker,
+    database: usize,
+    keys: &'a [Box<[u8]>],
+) -> ResidentEntries<&'a [u8]> {
+    let keyspace = worker.keyspace();
+    let now = worker.server().now().wall_ms;
+    let mut copies = Vec::new();
+    for key in keys {
+        if let Some(entry) = keyspace.databases[database].get(&keyspace.hasher.key(key))
+            && entry.expire_at().is_none_or(|at| at >= now)
+        {
+            copies.push((&key[..], entry.copy_as(key)));
+        }
+    }
+    ResidentEntries::new(worker, copies)
+}
+
 impl<'a> KeyDump<'a> {
-    async fn read(
-        client: &Client,
-        unit: &Unit<DataNode>,
-        key: &'a [u8],
-    ) -> Result<Option<Self>, Error> {
-        let found = unit.with(|worker| {
-            let (keyspace, now) = (worker.keyspace(), worker.server().now().wall_ms);
-            let entry = keyspace.databases[client.database].get(&keyspace.hasher.key(key))?;
-            let ttl_ms = match entry.expire_at() {
-                None => 0,
-                Some(at) if at < now => return None,
-                Some(at) => (at - now).max(1),
-            };
-            Some((entry.copy_as(key), ttl_ms, keyspace.settings.clone()))
-        });
-        let Some((entry, ttl_ms, settings)) = found else { return Ok(None) };
-        let entry = ringfort_engine::tier::resident(&client.worker, entry).await?;
+    async fn of(client: &Client, key: &'a [u8], entry: OwnedEntry) -> Result<Self, Error> {
+        let now = client.worker.borrow().server().now().wall_ms;
+        let ttl_ms = entry.get().expire_at().map_or(0, |at| (at - now).max(1));
+        let settings = client.worker.borrow().keyspace().settings.clone();
         let is_long = dump::check_cost(&entry.get()).is_err();
         let dump = move || settings.dump(&entry.get());
         let payload = if is_long {
@@ -348,7 +357,7 @@ impl<'a> KeyDump<'a> {
         } else {
             dump()
         };
-        Ok(Some(KeyDump { key, ttl_ms, payload, ticket: None }))
+        Ok(KeyDump { key, ttl_ms, payload, ticket: None })
     }
 }
 

@@ -4,19 +4,13 @@
 //! each record that an entry of the snapshot refers to. The other workers start their sweeps after
 //! that. The pass is only a shortcut: whichever cold entry a sweep or a write meets is read by itself.
 
-use std::collections::VecDeque;
-
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_engine::tier::{Read, Reads};
+use ringfort_engine::tier::{Read, ReadAhead, Reads};
 use ringfort_resp::error::Error;
 use ringfort_store::SnapshotPart;
 use ringfort_store::cold::CapturedCold;
 use ringfort_store::rdb::DecodeContext;
-use ringfort_tier::{RecordContent, Records, SegmentList};
-
-/// The single reads that a worker has in flight, and their size beyond the first.
-const READS_MAX: usize = 64;
-const READ_BYTES_MAX: usize = 512 << 10;
+use ringfort_tier::{Extent, RecordContent, Records, SegmentList};
 
 /// The sweep pauses while this many cold entries wait for their reads to start.
 const UNREAD_MAX: usize = 1024;
@@ -30,9 +24,7 @@ const PREFETCHED_RECORDS: usize = 16;
 /// One worker's cold entries, until they have been serialized.
 pub(super) struct ColdEntries {
     reads: Reads,
-    unread: VecDeque<CapturedCold>,
-    reading: VecDeque<(CapturedCold, Read)>,
-    reading_bytes: usize,
+    entries: ReadAhead<CapturedCold>,
     pass: Option<Pass>,
 }
 
@@ -50,18 +42,11 @@ impl ColdEntries {
             let next = segments.next().map(|segment| reads.start(&segment));
             Pass { segments, current: None, next }
         });
-        ColdEntries {
-            reads,
-            unread: VecDeque::new(),
-            reading: VecDeque::new(),
-            reading_bytes: 0,
-            pass,
-        }
+        ColdEntries { entries: ReadAhead::new(&reads), reads, pass }
     }
 
     pub(super) fn add(&mut self, entries: Vec<CapturedCold>) {
-        self.unread.extend(entries);
-        self.start_reads();
+        entries.into_iter().for_each(|entry| enqueue(&mut self.entries, entry));
     }
 
     pub(super) fn has_pass(&self) -> bool {
@@ -69,33 +54,21 @@ impl ColdEntries {
     }
 
     pub(super) fn is_backlogged(&self) -> bool {
-        self.unread.len() >= UNREAD_MAX
+        self.entries.unread_len() >= UNREAD_MAX
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.reading.is_empty() && self.pass.is_none()
+        self.entries.first().is_none() && self.pass.is_none()
     }
 
     pub(super) fn unread_bytes(&self) -> usize {
-        self.unread.len() * size_of::<CapturedCold>()
+        self.entries.unread_len() * size_of::<(CapturedCold, Extent)>()
     }
 
     /// Returns a read after which there will be more to serialize.
     pub(super) fn awaited(&self) -> Option<Read> {
         let of_pass = self.pass.as_ref().and_then(|pass| pass.next.as_ref());
-        let of_entry = self.reading.front().map(|(_, read)| read);
-        of_pass.or(of_entry).cloned()
-    }
-
-    fn start_reads(&mut self) {
-        while self.reading.len() < READS_MAX
-            && self.reading_bytes < READ_BYTES_MAX
-            && let Some(entry) = self.unread.pop_front()
-        {
-            let read = self.reads.start(&entry.extent);
-            self.reading_bytes += read.id().bytes();
-            self.reading.push_back((entry, read));
-        }
+        of_pass.or(self.entries.first()).cloned()
     }
 
     /// Serializes about `bytes_max` of the entries whose reads are done, and appends them to `parts`.
@@ -106,13 +79,10 @@ impl ColdEntries {
         parts: &mut Parts,
     ) -> Result<(), Error> {
         while parts.bytes < bytes_max
-            && self.reading.front().is_some_and(|(_, read)| read.is_done())
+            && let Some((entry, read)) = self.entries.pop_done()
         {
-            let (entry, read) = self.reading.pop_front().expect("it has just been seen");
-            self.reading_bytes -= read.id().bytes();
             read.with_record(|content| parts.add(&entry, content, context))?;
         }
-        self.start_reads();
         Ok(())
     }
 
@@ -146,13 +116,12 @@ impl ColdEntries {
             };
             if parts.add(&entry, &content, &context).is_err() {
                 // Its own read fails in the same way, and reports that.
-                self.unread.push_back(entry);
+                enqueue(&mut self.entries, entry);
             }
             if parts.bytes >= bytes_max {
                 break;
             }
         }
-        self.start_reads();
         true
     }
 
@@ -171,6 +140,11 @@ impl ColdEntries {
         pass.next = pass.segments.next().map(|segment| self.reads.start(&segment));
         true
     }
+}
+
+fn enqueue(entries: &mut ReadAhead<CapturedCold>, entry: CapturedCold) {
+    let extent = entry.extent.clone();
+    entries.push(entry, extent);
 }
 
 fn prefetch_entries(keyspace: &Keyspace, database: usize, records: &Records) {

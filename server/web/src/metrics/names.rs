@@ -59,6 +59,7 @@ const REGULAR: &[(&str, MetricKind, &[&str])] = &[
         "quorum_sync_replicas", "quorum_term",
         "replication_log_bytes", "search_restoring_indexes", "search_unlinked_vectors", "shards", "snapshot_handed_over_bytes",
         "tier_enabled", "tier_keys", "tier_live_bytes", "tier_size_bytes", "tier_used_bytes",
+        "tier_unmovable_document_bytes", "tier_unmovable_key_bytes", "tier_unmovable_large_bytes", "tier_unmovable_small_bytes",
         "tls_ca_cert_expires_in_seconds", "tls_client_cert_expires_in_seconds", "tls_server_cert_expires_in_seconds",
     ]),
     ("ringfort_*_total", Counter, &[
@@ -66,7 +67,7 @@ const REGULAR: &[(&str, MetricKind, &[&str])] = &[
         "proxy_forwarded_commands", "snapshot_cuts", "full_sync_resumes", "replication_parallel_commands",
         "replication_throttled_writes", "quorum_uncommitted_replies",
         "tier_collected_segments", "tier_demotions", "tier_promotions", "tier_read_bytes", "tier_read_errors", "tier_reads",
-        "tier_write_errors", "tier_written_bytes",
+        "tier_cold_hits", "tier_write_errors", "tier_written_bytes",
     ]),
 ];
 

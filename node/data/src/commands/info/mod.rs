@@ -150,7 +150,12 @@ impl Info<'_> {
             "tls" => self.worker.shared().server.certificates.write_info(text),
             "clients" => self.clients(text),
             "memory" => self.memory(text),
-            "tier" => crate::tier::write_info(self.worker, &self.summary.tier, text),
+            "tier" => crate::tier::write_info(
+                self.worker,
+                &self.summary.tier,
+                &self.summary.keyspace,
+                text,
+            ),
             "persistence" => ringfort_persistence::info::write_section(
                 self.worker,
                 self.summary.keyspace.dirty,
