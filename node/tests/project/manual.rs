@@ -133,6 +133,11 @@ fn proxy_examples_work() {
 }
 
 #[test]
+fn tier_examples_work() {
+    check("docs/tier.md");
+}
+
+#[test]
 fn monitoring_examples_work() {
     check("docs/monitoring.md");
 }

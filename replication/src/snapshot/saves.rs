@@ -18,8 +18,8 @@ pub struct SaveReport {
     pub last_save_s: i64,
     /// The last BGSAVE failed, and nothing has been saved since.
     pub has_failed: bool,
-    /// A BGSAVE since the last successful save could not write its file.
-    pub is_disk_failing: bool,
+    /// Whether `stop-writes-on-bgsave-error` applies to such a failure.
+    pub stops_writes: bool,
 
     pub last_took_s: Option<u64>,
     pub saves: u64,
@@ -74,15 +74,15 @@ impl Saves {
         report.last_took_s = report.since_ms.take().map(|since_ms| (now_ms - since_ms) / 1000);
         if let Some(changes) = saved_changes {
             (report.has_failed, report.last_save_s, report.saved_changes) = (false, now_s, changes);
-            report.is_disk_failing = false;
+            report.stops_writes = false;
             report.saves += 1;
         }
     }
 
     /// Handles a failed BGSAVE. Any other save reports its failure to its caller.
-    pub fn handle_background_failure(&mut self, is_disk_failing: bool) {
+    pub fn handle_background_failure(&mut self, stops_writes: bool) {
         self.report.has_failed = true;
-        self.report.is_disk_failing |= is_disk_failing;
+        self.report.stops_writes |= stops_writes;
     }
 }
 

@@ -19,6 +19,8 @@ enum Cancellation {
     /// In favour of another operation, or because nobody wants the result.
     Preempted,
     Failed,
+    /// A failure because a cold value cannot be read.
+    Unreadable,
 }
 
 #[derive(Debug, Default)]
@@ -51,6 +53,11 @@ impl Schedule {
     /// Cancels the snapshot in a way that counts as its failure.
     pub fn abort(&mut self) -> bool {
         self.cancel_as(Cancellation::Failed)
+    }
+
+    /// Like [`Schedule::abort`], for a cold value that cannot be read.
+    pub fn handle_unreadable_value(&mut self) -> bool {
+        self.cancel_as(Cancellation::Unreadable)
     }
 
     /// Handles FLUSHALL and BGSAVE CANCEL. After FLUSHALL, a BGSAVE would keep the flushed data in
@@ -95,6 +102,10 @@ impl Schedule {
     /// Like [`Schedule::is_cancelled`], for a cancellation that is not a failure.
     pub fn was_preempted(&self) -> bool {
         self.cancellation == Some(Cancellation::Preempted)
+    }
+
+    pub fn has_met_unreadable_value(&self) -> bool {
+        self.cancellation == Some(Cancellation::Unreadable)
     }
 
     /// Returns the client IDs of the running full sync's replicas.

@@ -107,7 +107,7 @@ pub fn forget_sink(cx: &mut impl Context, id: u64) {
     cancel_if(cx, |schedule| schedule.handle_replica_lost(id));
 }
 
-fn cancel_if(cx: &mut impl Context, input: impl FnOnce(&mut Schedule) -> bool) -> bool {
+pub(super) fn cancel_if(cx: &mut impl Context, input: impl FnOnce(&mut Schedule) -> bool) -> bool {
     let is_cancelled = input(&mut lock(&cx.persistence().shared.snapshot).schedule);
     if is_cancelled {
         // Defer this: it closes connections, and the caller may be serving one of them.

@@ -192,9 +192,9 @@ fn spawn_save(cx: &mut impl Context) {
             ringfort_server::warning!("Background save failed");
             let cx = handle.borrow();
             let mut state = lock(&cx.persistence().shared.snapshot);
-            // An unreadable value aborts a save, and only a write can remove that value.
-            let is_disk_failing = !state.schedule.is_cancelled();
-            state.saves.handle_background_failure(is_disk_failing);
+            // Only a write can remove an unreadable value.
+            let stops_writes = !state.schedule.has_met_unreadable_value();
+            state.saves.handle_background_failure(stops_writes);
             drop(state);
             update_save_restriction(&*cx);
         }
@@ -210,13 +210,13 @@ pub fn start_scheduled_save(cx: &mut impl Context) {
     }
 }
 
-/// Rejects writes after a BGSAVE has failed to write its file (`stop-writes-on-bgsave-error`).
+/// Rejects writes while the last BGSAVE has failed (`stop-writes-on-bgsave-error`).
 pub fn update_save_restriction(cx: &impl Context) {
     let report = lock(&cx.persistence().shared.snapshot);
     let persistence = &cx.config().persistence;
     let unsaved = persistence.stop_writes_on_bgsave_error
         && !persistence.save.0.is_empty()
-        && report.saves.report().is_disk_failing;
+        && report.saves.report().stops_writes;
     cx.history().restrictions.set(Cause::Unsaved, unsaved);
 }
 
