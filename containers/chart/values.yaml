@@ -37,15 +37,25 @@ tls:
 
 persistence:
   enabled: true
+  # With a tier, at least three times the sum of maxmemory and tier.size.
   size: 8Gi
+  # Accept a smaller size, as for an installed release whose claims you have resized.
+  skipSizeCheck: false
   # Empty selects the default class.
   storageClass: ""
   # always, everysec or no. Empty selects always if synchronous, and otherwise everysec.
   appendfsync: ""
 
 tier:
-  # Keeps this much of cold values on the host's disk, such as 20gb. Empty turns the tier off.
+  # Keeps this much of cold values on disk, such as 20gb. Empty turns the tier off.
   size: ""
+  # Do not request that size as ephemeral-storage for a tier on the host's disk.
+  skipStorageRequest: false
+  volume:
+    # Use a generic ephemeral volume, sized from tier.size, instead of the host's disk.
+    enabled: false
+    # Empty selects the default class. Prefer one of local SSDs.
+    storageClass: ""
 
 # The resources of a data node. A CPU limit determines its number of workers.
 resources:

@@ -26,6 +26,9 @@ EVERYTHING = (
     "nodeSelector.disk=ssd,tolerations[0].operator=Exists,priorityClassName=high,"
     "persistence.storageClass=fast,service.annotations.team=data"
 )
+TIER = "tier.size=20gb,persistence.size=63Gi"
+REQUEST = "resources.requests.ephemeral-storage"
+LIMIT = "resources.limits.ephemeral-storage"
 
 # Values, and a part of the error message.
 REJECTED = {
@@ -58,6 +61,11 @@ REJECTED = {
     "tls.existingSecret=certificate": "need tls.enabled",
     "resources.limits=null": "needs resources.limits.memory",
     "backup.enabled=true": "needs backup.existingClaim",
+    "tier.volume.enabled=true": "needs tier.size",
+    f"{TIER},tier.volume.storageClass=local": "needs tier.volume.enabled",
+    f"{TIER},tier.volume.size=30Gi": "size",
+    f"{TIER},{REQUEST}=30gb": f"{REQUEST} must be a quantity",
+    f"{TIER},{LIMIT}=Gi": f"{LIMIT} must be a quantity",
 }
 
 
@@ -118,6 +126,17 @@ class Chart(unittest.TestCase):
         self.assertEqual(done.returncode, 0, done.stderr)
         objects = [it for it in yaml.load_all(done.stdout, UniqueKeyLoader) if it]
         return {f"{it['kind']}/{it['metadata']['name']}": it for it in objects}
+
+    def refusal(self, *settings, chart=CHART):
+        done = helm("template", chart, *(f"--set={it}" for it in settings))
+        self.assertNotEqual(done.returncode, 0, settings)
+        return done.stderr
+
+    def node(self, *settings, **arguments):
+        """Returns the resources of a data node, and the source of its tier's volume."""
+        pod = pod_templates(self.render(*settings, **arguments))["StatefulSet/ringfort"]["spec"]
+        volumes = {it.pop("name"): it for it in pod["volumes"]}
+        return pod["containers"][0].get("resources"), volumes.get("tier")
 
     def directory(self):
         return Path(self.enterContext(tempfile.TemporaryDirectory()))
@@ -286,7 +305,7 @@ class Chart(unittest.TestCase):
         self.assertIn("appendfsync no", files["node.conf"].splitlines())
 
     def test_only_data_nodes_get_a_tier(self):
-        objects = self.render("mode=replicated", "tier.size=20gb")
+        objects = self.render("mode=replicated", TIER)
         lines = objects["ConfigMap/ringfort-files"]["data"]["node.conf"].splitlines()
         self.assertLessEqual({"tier-dir /tier", "tier-size 20gb"}, set(lines))
         sets = {key: it for key, it in objects.items() if key.startswith("StatefulSet/")}
@@ -294,6 +313,104 @@ class Chart(unittest.TestCase):
         for key, it in sets.items():
             volumes = [volume["name"] for volume in it["spec"]["template"]["spec"]["volumes"]]
             self.assertEqual("tier" in volumes, not key.endswith("-sentinel"), key)
+
+    def test_a_tier_changes_only_the_pods_of_data_nodes(self):
+        self.assertEqual(self.replaced_by("mode=replicated", TIER), {"StatefulSet/ringfort"})
+        self.assertEqual(
+            self.replaced_by("mode=cluster,proxy.enabled=true", f"{TIER},tier.volume.enabled=true"),
+            {f"StatefulSet/ringfort-shard-{number}" for number in range(3)},
+        )
+
+    def test_a_tier_on_the_hosts_disk_is_requested(self):
+        requests = {"cpu": "500m", "memory": "1Gi", "ephemeral-storage": "20Gi"}
+        resources = {"requests": requests, "limits": {"memory": "1Gi"}}
+        self.assertEqual(self.node(TIER), (resources, {"emptyDir": {}}))
+        resources, _ = self.node("tier.size=100mb,resources=null,maxmemoryPercent=0")
+        self.assertEqual(resources, {"requests": {"ephemeral-storage": "100Mi"}})
+        self.assertNotIn("ephemeral", json.dumps(self.render()))
+
+    def test_the_request_for_a_tier_never_lowers_the_users_own(self):
+        for settings, request in {
+            f"{REQUEST}=1Gi": "20Gi",
+            f"{REQUEST}=21G": "20Gi",
+            f"{REQUEST}=22G": "22G",
+            f"{REQUEST}=20480Mi": "20480Mi",
+            f"{REQUEST}=0.5Ti": "0.5Ti",
+            f"{REQUEST}=3e10": "3e10",
+            f"{REQUEST}={20 * 2**30 - 1}": "20Gi",
+            f"{REQUEST}=0,{LIMIT}=20Gi": "20Gi",
+            # Kubernetes then requests the limit.
+            f"{LIMIT}=30Gi": None,
+        }.items():
+            with self.subTest(settings):
+                resources, _ = self.node(TIER, settings)
+                self.assertEqual(resources["requests"].get("ephemeral-storage"), request)
+        values = self.values_file("resources: {requests: {ephemeral-storage: 30000000000}}")
+        resources, _ = self.node(TIER, options=[values])
+        self.assertEqual(resources["requests"]["ephemeral-storage"], 30_000_000_000)
+
+    def test_a_limit_below_the_tier_is_refused_unless_the_request_is_skipped(self):
+        for limit in ("20G", "20479Mi", 0):
+            message = self.refusal(TIER, f"{LIMIT}={limit}")
+            self.assertIn(f"{LIMIT} is below tier.size=20gb; raise it to at least 20Gi", message)
+            self.assertIn("tier.skipStorageRequest=true", message)
+        resources, _ = self.node(TIER, f"{LIMIT}=1Gi,tier.skipStorageRequest=true")
+        self.assertEqual(resources, self.node(f"{LIMIT}=1Gi")[0])
+
+    def test_a_tiers_own_volume_has_room_for_the_file_system(self):
+        base = f"tier.volume.enabled=true,persistence.enabled=false,{LIMIT}=1Mi"
+        for size, storage in {"64mb": "1Gi", "900mb": "2Gi", "1000gb": "1101Gi"}.items():
+            resources, volume = self.node(base, f"tier.size={size}")
+            spec = {
+                "accessModes": ["ReadWriteOnce"],
+                "resources": {"requests": {"storage": storage}},
+            }
+            self.assertEqual(volume, {"ephemeral": {"volumeClaimTemplate": {"spec": spec}}})
+            self.assertNotIn("ephemeral-storage", resources["requests"])
+
+    def test_the_manuals_values_for_a_tier_select_its_storage_class(self):
+        section = (SOURCE / "docs/helm.md").read_text().split("## Data larger than memory\n")[1]
+        values = self.values_file(section.split("```yaml\n")[1].split("```")[0])
+        _, volume = self.node("persistence.storageClass=network", options=[values])
+        spec = volume["ephemeral"]["volumeClaimTemplate"]["spec"]
+        self.assertEqual(spec["storageClassName"], "local-ssd")
+        self.assertEqual(spec["resources"], {"requests": {"storage": "23Gi"}})
+
+    def test_the_persistent_volume_must_hold_a_rewrite_of_memory_and_tier(self):
+        own = "maxmemoryPercent=0,config="
+        for settings, gibibytes in {
+            "mode=standalone": 63,
+            "mode=cluster,tier.volume.enabled=true": 63,
+            "resources.limits.memory=16Gi": 96,
+            "config=maxmemory 10gb": 63,
+            f"{own}maxmemory 1gb\n MaxMemory  10GB\n# maxmemory 2gb\nmaxmemory-samples 5": 90,
+            f"{own}maxmemory 10g,resources=null": 88,
+            f"{own}maxmemory 50%,resources.limits.memory=16Gi": 84,
+            f"{own}maxmemory 0,resources.limits.memory=16Gi": 108,
+            f"{own},resources=null": 60,
+            "config=auto-aof-rewrite-percentage 50": 52,
+            "config=auto-aof-rewrite-percentage 0": 63,
+        }.items():
+            with self.subTest(settings):
+                self.render(TIER, settings, f"persistence.size={gibibytes}Gi")
+                message = self.refusal(TIER, settings, f"persistence.size={gibibytes - 1}Gi")
+                self.assertIn(f"set persistence.size={gibibytes}Gi,", message)
+
+    def test_only_a_persistent_volume_beside_a_tier_is_checked(self):
+        self.render("resources.limits.memory=64Gi")
+        self.render("tier.size=100gb,persistence.enabled=false")
+
+    def test_an_installed_release_with_a_tier_can_keep_its_volumes(self):
+        """`helm upgrade --reuse-values` lacks the newer keys, and cannot change the claims."""
+        chart = self.copy_of_chart()
+        values = yaml.safe_load((CHART / "values.yaml").read_text())
+        values["tier"] = {"size": "20gb"}
+        del values["persistence"]["skipSizeCheck"]
+        (chart / "values.yaml").write_text(json.dumps(values))
+        self.assertIn("set persistence.skipSizeCheck=true", self.refusal(chart=chart))
+        objects = self.render("persistence.skipSizeCheck=true", chart=chart)
+        (claim,) = objects["StatefulSet/ringfort"]["spec"]["volumeClaimTemplates"]
+        self.assertEqual(claim["spec"]["resources"], {"requests": {"storage": "8Gi"}})
 
     def test_a_numeric_image_tag_keeps_its_digits(self):
         """Regression: a date or a build number is a valid tag."""
@@ -363,6 +480,7 @@ class Chart(unittest.TestCase):
         values = yaml.safe_load((CHART / "values.yaml").read_text())
         del values["fullnameOverride"], values["affinity"], values["serviceAccount"]
         del values["image"]["digest"], values["jobs"]["allowEviction"]
+        del values["tier"], values["persistence"]["skipSizeCheck"]
         (chart / "values.yaml").write_text(json.dumps(values))
         for mode in MODES:
             settings = f"mode={mode},auth.password=secret,{EVERYTHING}"

@@ -205,7 +205,8 @@ spec:
       volumes:
         {{- include "ringfort.volumes" . | nindent 8 }}
   {{- if $mounts.tier }}
-        - {name: tier, emptyDir: {}}
+        - name: tier
+          {{- include "ringfort.tierVolume" .root | nindent 10 }}
   {{- end }}
   {{- if not $values.persistence.enabled }}
         - {name: data, emptyDir: {}}

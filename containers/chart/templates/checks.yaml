@@ -46,6 +46,20 @@
 {{- if and (int .Values.maxmemoryPercent) (not (dig "limits" "memory" "" (.Values.resources | default dict))) }}
 {{- fail "maxmemoryPercent needs resources.limits.memory; set that, or maxmemoryPercent=0" }}
 {{- end }}
+{{- $tier := .Values.tier | default dict }}
+{{- if and ($tier.volume).enabled (not $tier.size) }}
+{{- fail "tier.volume.enabled needs tier.size" }}
+{{- end }}
+{{- if and ($tier.volume).storageClass (not ($tier.volume).enabled) }}
+{{- fail "tier.volume.storageClass needs tier.volume.enabled" }}
+{{- end }}
+{{- if and $tier.size .Values.persistence.enabled (not .Values.persistence.skipSizeCheck) }}
+{{- $size := include "ringfort.quantityBytes" (dict "quantity" .Values.persistence.size "value" "persistence.size") }}
+{{- $needed := include "ringfort.persistenceBytes" . }}
+{{- if lt (float64 $size) (float64 $needed) }}
+{{- fail (printf "persistence.size=%s is too small for rewriting the AOF of maxmemory plus tier.size=%s; set persistence.size=%s, or reduce tier.size. An upgrade cannot change persistence.size: for an installed release, resize its PersistentVolumeClaims and set persistence.skipSizeCheck=true" .Values.persistence.size $tier.size (include "ringfort.wholeGi" $needed)) }}
+{{- end }}
+{{- end }}
 {{- if and (.Values.serviceAccount).annotations (not (.Values.serviceAccount).create) }}
 {{- fail "serviceAccount.annotations needs serviceAccount.create" }}
 {{- end }}
