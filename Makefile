@@ -251,7 +251,7 @@ compare-memtier: ## WHAT=memtier: the mixes and latency of memtier_benchmark, al
 compare-workers: ## WHAT=workers: throughput and CPU per request, from one worker to half the CPUs
 compare-balancing: ## WHAT=balancing: one and two workers under light and uneven loads
 compare-cache: ## WHAT=cache: hit rate, bytes per key, RSS under maxmemory
-compare-tier: ## WHAT=tier: data larger than memory, compared with memcached and fio
+compare-tier: ## WHAT=tier: data larger than memory, compared with memcached and fio; ARGS='--only steady-state --steady-seconds 75'
 compare-types: ## WHAT=types: collections and scripts
 compare-commands: ## WHAT=commands: CPU per request across the whole command set
 compare-json: ## WHAT=json: JSON documents and Bloom filters; needs a peer with those modules

@@ -80,6 +80,17 @@ impl Probe {
         earlier_replies: &'static [u8],
         next_request: impl Fn(&mut Random, &mut Vec<u8>) + Send + 'static,
     ) -> Result<Probe, Failure> {
+        Probe::start_every(server, INTERVAL, earlier_replies, next_request)
+    }
+
+    /// Like [`Probe::start_requests`], with another `interval` than a millisecond. A probe has one
+    /// request in flight, so its latencies grow without bound if a round trip takes longer than that.
+    pub fn start_every(
+        server: &Server,
+        interval: Duration,
+        earlier_replies: &'static [u8],
+        next_request: impl Fn(&mut Random, &mut Vec<u8>) + Send + 'static,
+    ) -> Result<Probe, Failure> {
         let mut socket = TimestampedSocket::connect(server.port).map_err(probing())?;
         let times = Arc::new(Mutex::new(ProbeSamples::default()));
         let found = Arc::clone(&times);
@@ -90,7 +101,7 @@ impl Probe {
             let mut due = SystemTime::now();
             let mut last_arrived = due;
             while !stop.load(Ordering::Relaxed) {
-                due += INTERVAL;
+                due += interval;
                 thread::sleep(since(SystemTime::now(), due));
                 request.clear();
                 next_request(&mut random, &mut request);

@@ -6,7 +6,7 @@ mod bytes_per_key;
 mod connection;
 mod hit_rate;
 mod rss;
-mod zipf;
+pub(super) mod zipf;
 
 use crate::client::info_field;
 use crate::compare::{Round, Scenario, Setup};

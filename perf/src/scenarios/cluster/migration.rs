@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::{Trial, bus_port, key_within};
+use super::{Trial, join_pair, key_within};
 use crate::client::{Client, Reply, ask, expect_ok, text};
 use crate::compare::{Figure, Measurement};
 use crate::error::Failure;
@@ -33,19 +33,7 @@ impl NodePair {
         let start = |cpu| trial.start(&[cpu], 1, &[]);
         let nodes = [start(trial.setup.server_cpu)?, start(trial.setup.load_cpu)?];
         let mut clients = [nodes[0].client()?, nodes[1].client()?];
-        expect_ok(&mut clients[0], &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
-        for (client, epoch) in clients.iter_mut().zip(["1", "2"]) {
-            expect_ok(client, &["CLUSTER", "SET-CONFIG-EPOCH", epoch])?;
-        }
-        let bus = bus_port(&mut clients[1])?;
-        let port = nodes[1].port.to_string();
-        expect_ok(&mut clients[0], &["CLUSTER", "MEET", "127.0.0.1", &port, &bus])?;
-        for client in &mut clients {
-            wait_until("both nodes see all slots", || {
-                let info = text(client, &["CLUSTER", "INFO"])?;
-                Ok(info.contains("cluster_known_nodes:2\r") && info.contains("cluster_state:ok"))
-            })?;
-        }
+        join_pair(&nodes[0], &nodes[1])?;
         keys::fill(&mut clients[0], KeyShape::Benchmark, KEYS, VALUE_BYTES)?;
         let ids = [
             text(&mut clients[0], &["CLUSTER", "MYID"])?,

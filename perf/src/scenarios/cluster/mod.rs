@@ -212,6 +212,25 @@ fn form_cluster(nodes: &[Server]) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Joins two new nodes into a cluster in which `source` has all slots, and waits until it is up.
+pub(super) fn join_pair(source: &Server, target: &Server) -> Result<(), Failure> {
+    let mut clients = [source.client()?, target.client()?];
+    expect_ok(&mut clients[0], &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
+    for (client, epoch) in clients.iter_mut().zip(["1", "2"]) {
+        expect_ok(client, &["CLUSTER", "SET-CONFIG-EPOCH", epoch])?;
+    }
+    let bus = bus_port(&mut clients[1])?;
+    let port = target.port.to_string();
+    expect_ok(&mut clients[0], &["CLUSTER", "MEET", "127.0.0.1", &port, &bus])?;
+    for client in &mut clients {
+        wait_until("both nodes see all slots", || {
+            let info = text(client, &["CLUSTER", "INFO"])?;
+            Ok(info.contains("cluster_known_nodes:2\r") && info.contains("cluster_state:ok"))
+        })?;
+    }
+    Ok(())
+}
+
 /// Returns the cluster bus port of a node that has not met any other node yet.
 fn bus_port(client: &mut Client) -> Result<String, Failure> {
     let nodes = text(client, &["CLUSTER", "NODES"])?;

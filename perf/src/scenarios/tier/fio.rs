@@ -3,8 +3,6 @@
 use std::fs;
 use std::path::PathBuf;
 
-use super::Data;
-use super::readers::DEPTH;
 use crate::compare::Setup;
 use crate::error::Failure;
 use crate::server::allocate_port_and_directory;
@@ -36,11 +34,12 @@ impl Fio {
     pub fn random_reads_per_second(
         &self,
         setup: &Setup,
-        data: Data,
+        value_bytes: usize,
+        depth: usize,
         cpu: usize,
     ) -> Result<f64, Failure> {
-        let block_bytes = data.value_bytes.max(PAGE_BYTES);
-        let options = format!("--rw=randread --bs={block_bytes} --iodepth={DEPTH}");
+        let block_bytes = value_bytes.max(PAGE_BYTES);
+        let options = format!("--rw=randread --bs={block_bytes} --iodepth={depth}");
         self.run(setup, cpu, &options, READS_PER_SECOND_FIELD)
     }
 

@@ -5,6 +5,8 @@ mod fio;
 mod memcached;
 mod node;
 mod readers;
+mod spinner;
+mod steady;
 mod steal;
 
 use std::path::PathBuf;
@@ -16,6 +18,7 @@ use self::fio::{FIO, Fio};
 use self::memcached::{MEMCACHED, Memcached, TextClient};
 use self::node::Node;
 use self::readers::{Connection, DEPTH, Readers};
+use self::steady::SteadyState;
 use self::steal::CpuTimes;
 use crate::background::BackgroundTask;
 use crate::compare::{Baseline, Figure, Measurement, Round, Scenario, Setup};
@@ -34,42 +37,48 @@ const LIMIT_COLUMN: usize = 2;
 const READS: &str = "Uniform reads";
 const SYNC: &str = "Full sync";
 
-/// Cold values on disk: reads, overwrites, memory and a full sync.
+/// Cold values on disk: reads, overwrites, memory, a full sync, and a cache's steady state.
 ///
-/// Needs memcached, fio, and the right to create a memory cgroup.
+/// Needs memcached, fio, and the right to create a memory cgroup. The steady state needs only fio.
 #[derive(clap::Args)]
-pub struct Tier {}
+pub struct Tier {
+    #[command(flatten)]
+    steady_state: SteadyState,
+}
 
 impl Scenario for Tier {
     const NAME: &str = "tier";
     const TITLE: &str = "Data larger than memory";
     const ROUNDS: (usize, usize) = (3, 1);
     const SECONDS: (f64, f64) = (5.0, 2.0);
-    const PARTS: &[&str] = &["reads", "hot-key", "sync", "overwrites", "memory"];
+    const PARTS: &[&str] = &[
+        "reads",
+        "hot-key",
+        "sync",
+        "overwrites",
+        "memory",
+        steady::ALL_PART,
+        steady::CACHE_PART,
+        steady::MIGRATION_PART,
+        steady::HOT_KEY_PART,
+    ];
     const BASELINE: Baseline = Baseline::OtherProgram;
 
     fn method(&self, setup: &Setup) -> String {
-        format!(
-            "Each server has one worker on CPU {}, {} MiB of memory, and a cgroup that limits it and \
-             its page cache to twice that. The values do not compress, and take ten times the memory. \
-             Those of 256 bytes take twice the memory, because both servers keep their keys in it.\n\n\
-             - Reads come from {DEPTH} connections on CPU {}, each with one GET in flight. Only \
-             those of cold values count, and all CPU time is charged to them. memcached reads through the \
-             page cache. fio reads whole pages at the same depth, once alone and once while the load's \
-             CPU is busy, as it is for the servers.\n\
-             - The hot key is also read while fio, on the CPU of the load, saturates the disk instead. \
-             That shows the delays which the disk itself causes. Steal time pauses the server, and \
-             decides the p99 if it exceeds 1 %.\n\
-             - A full sync goes to a client that discards it. Its limit is the slower of fio's \
-             sequential read and a loopback socket. The peak RSS includes the fill.",
-            setup.server_cpu,
-            memory_bytes(setup) >> 20,
-            setup.load_cpu,
-        )
+        let mut paragraphs = Vec::new();
+        if includes_uniform_parts(setup) {
+            paragraphs.push(uniform_method(setup));
+        }
+        if steady::is_selected(setup) {
+            paragraphs.push(self.steady_state.method(setup));
+        }
+        paragraphs.join("\n\n")
     }
 
     fn prepare(&self, setup: &Setup) -> Result<Vec<String>, Failure> {
-        required(MEMCACHED)?;
+        if setup.includes("reads") {
+            required(MEMCACHED)?;
+        }
         required(FIO)?;
         let mut labels = setup.check_servers()?;
         labels.push(tool_version(MEMCACHED, "--version"));
@@ -78,20 +87,52 @@ impl Scenario for Tier {
     }
 
     fn run_round(&self, setup: &Setup, round: &mut Round) -> Result<(), Failure> {
-        let memory_bytes = memory_bytes(setup);
-        let fio = Fio::create(setup, 10 * memory_bytes)?;
-        for value_bytes in VALUE_BYTES {
-            let data = Data { memory_bytes, value_bytes };
-            for column in round.order(3) {
-                match column {
-                    RINGFORT_COLUMN => measure_ringfort(setup, round, data, &fio)?,
-                    MEMCACHED_COLUMN => measure_memcached(setup, round, data),
-                    _ => measure_limits(setup, round, data, &fio),
-                }
+        if includes_uniform_parts(setup) {
+            run_uniform_parts(setup, round)?;
+        }
+        self.steady_state.run_round(setup, round)
+    }
+}
+
+/// Whether any part other than the steady state is selected. Those parts share their servers.
+fn includes_uniform_parts(setup: &Setup) -> bool {
+    Tier::PARTS.iter().any(|part| !part.starts_with("steady-") && setup.includes(part))
+}
+
+fn uniform_method(setup: &Setup) -> String {
+    format!(
+        "Each server has one worker on CPU {}, {} MiB of memory, and a cgroup that limits it and \
+         its page cache to twice that. The values do not compress, and take ten times the memory. \
+         Those of 256 bytes take twice the memory, because both servers keep their keys in it.\n\n\
+         - Reads come from {DEPTH} connections on CPU {}, each with one GET in flight. Only \
+         those of cold values count, and all CPU time is charged to them. memcached reads through the \
+         page cache. fio reads whole pages at the same depth, once alone and once while the load's \
+         CPU is busy, as it is for the servers.\n\
+         - The hot key is also read while fio, on the CPU of the load, saturates the disk instead, \
+         and a thread of idle priority keeps the server's CPU busy. That shows the delays which \
+         the disk and the host cause. Steal time pauses the server, and decides the p99 if it exceeds 1 %.\n\
+         - A full sync goes to a client that discards it. Its limit is the slower of fio's \
+         sequential read and a loopback socket. The peak RSS includes the fill.",
+        setup.server_cpu,
+        memory_bytes(setup) >> 20,
+        setup.load_cpu,
+    )
+}
+
+fn run_uniform_parts(setup: &Setup, round: &mut Round) -> Result<(), Failure> {
+    let memory_bytes = memory_bytes(setup);
+    let fio = Fio::create(setup, 10 * memory_bytes)?;
+    for value_bytes in VALUE_BYTES {
+        let data = Data { memory_bytes, value_bytes };
+        for column in round.order(3) {
+            match column {
+                RINGFORT_COLUMN => measure_ringfort(setup, round, data, &fio)?,
+                MEMCACHED_COLUMN => measure_memcached(setup, round, data),
+                _ => measure_limits(setup, round, data, &fio),
             }
         }
-        Ok(())
     }
+    Ok(())
 }
 
 /// The keys and values of one measurement, and the room that a server gets for them.
@@ -195,12 +236,12 @@ fn measure_limits(setup: &Setup, round: &mut Round, data: Data, fio: &Fio) {
 }
 
 fn read_limits(setup: &Setup, data: Data, fio: &Fio) -> Measurement {
-    let alone = fio.random_reads_per_second(setup, data, setup.server_cpu)?;
+    let alone = fio.random_reads_per_second(setup, data.value_bytes, DEPTH, setup.server_cpu)?;
     let spinner = BackgroundTask::start(|stop| {
         while !stop.load(Relaxed) {}
         Ok(())
     });
-    let busy = fio.random_reads_per_second(setup, data, setup.server_cpu)?;
+    let busy = fio.random_reads_per_second(setup, data.value_bytes, DEPTH, setup.server_cpu)?;
     spinner.finish()?;
     Ok(vec![
         data.read_rate(alone),

@@ -7,7 +7,8 @@ use std::time::Instant;
 use super::Data;
 use super::cgroup::MemoryLimit;
 use super::fio::Fio;
-use super::readers::{Connection, Readers};
+use super::readers::{Connection, DEPTH, Readers};
+use super::spinner::Spinner;
 use super::steal::CpuTimes;
 use crate::client::{Client, expect_ok, info_field};
 use crate::compare::{Figure, Measurement, Setup};
@@ -71,9 +72,11 @@ impl Node {
         let loaded = Latencies::of(probe.take().at_socket)?;
         let steal_percent = cpu_times.steal_percent_since()?;
         readers.stop()?;
+        let spinner = Spinner::start(setup.server_cpu);
         probe.take();
-        fio.random_reads_per_second(setup, self.data, setup.load_cpu)?;
+        fio.random_reads_per_second(setup, self.data.value_bytes, DEPTH, setup.load_cpu)?;
         let with_fio = Latencies::of(probe.take().at_socket)?;
+        spinner.stop()?;
         probe.stop()?;
         Ok(vec![
             self.data.cost("median on an idle node, µs", 0, idle.p50_us),
@@ -81,7 +84,7 @@ impl Node {
             self.data.cost("steal time during cold reads, %", 1, steal_percent),
             self.data.cost("p99 on an idle node, µs", 0, idle.p99_us),
             self.data.cost("p99 during cold reads, µs", 0, loaded.p99_us),
-            self.data.cost("p99 during fio's reads, µs", 0, with_fio.p99_us),
+            self.data.cost("p99 during fio's reads with a busy CPU, µs", 0, with_fio.p99_us),
         ])
     }
 
