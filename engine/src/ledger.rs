@@ -162,10 +162,13 @@ impl<N: Node> Worker<N> {
         self.memory_bytes() as i64 - (ledger.counted_bytes() + ledger.lagging_log) as i64
     }
 
-    /// Starts to measure [`Worker::snapshot_bytes`].
+    /// Starts to measure the memory of a new snapshot, such as [`Worker::snapshot_bytes`].
     pub fn note_snapshot_point(&self) {
         let bytes = self.unaccounted_bytes(&self.ledger());
         self.shared().ledger.unaccounted_before_snapshot.store(bytes, Relaxed);
+        if let Some(tier) = self.tier() {
+            tier.shared().kept_for_snapshot_bytes.store(0, Relaxed);
+        }
     }
 
     /// Estimates the memory of the running snapshot, as the growth outside the accounts.

@@ -131,8 +131,9 @@ pub trait Node: Sized + 'static {
     /// Returns whether this worker takes part in a snapshot, or has yet to write the end of one.
     fn holds_snapshot_data(worker: &Worker<Self>) -> bool;
 
-    /// Whether any worker takes part in a snapshot.
-    fn is_snapshot_running(worker: &Worker<Self>) -> bool;
+    /// Whether the node runs a snapshot or a slot export, which keep the records that they have yet to
+    /// send.
+    fn is_transferring(worker: &Worker<Self>) -> bool;
 
     /// Called before a command is routed. Makes the connection wait if the command writes while a
     /// replica, the AOF or a slot export is too far behind.

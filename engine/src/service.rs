@@ -18,6 +18,7 @@ use ringfort_store::{epoch, garbage};
 use crate::key_access::KeyAccess;
 use crate::node::Node;
 use crate::prepare::Prepared;
+use crate::tier::WorkerTier;
 use crate::worker::{Connection, Worker};
 
 impl<N: Node> Peers for Worker<N> {
@@ -160,7 +161,7 @@ impl<N: Node> Service for Worker<N> {
             || self.has_locks_to_retry()
             || self.pubsub().has_mail()
             || garbage::pending() > 0
-            || self.tier().is_some_and(|tier| tier.reads().has_work())
+            || self.tier().is_some_and(WorkerTier::has_work)
             || N::has_work(self)
     }
 

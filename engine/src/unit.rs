@@ -84,7 +84,6 @@ impl Locks {
 pub struct Unit<N: Node> {
     pub client: Client<N>,
     state: Rc<UnitState<N>>,
-
     /// Whether it has let its worker continue while it kept all keys locked.
     has_stopped_node: bool,
     /// The stripes that it held when it first let other work run.

@@ -17,11 +17,10 @@
 //! primary does not wait for a replica that cannot win: one with `cluster-replica-no-failover`, or
 //! one that has failed since it answered.
 
+use super::{Machine, Peer};
 use crate::id::NodeId;
 use crate::message::NodeFlags;
 use crate::state::{ClusterState, Node};
-
-use super::{Machine, Peer};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingConfirmation {

@@ -6,10 +6,9 @@
 //! second late. Here a suspicion is reported immediately: to all nodes in a small cluster, and in a
 //! large one only to the suspect's replicas, which have to act.
 
+use super::Machine;
 use crate::id::NodeId;
 use crate::message::{Body, Gossip, NodeFlags};
-
-use super::Machine;
 
 /// The largest cluster, in nodes, in which every `PFAIL` suspicion is immediately sent to all
 /// nodes.

@@ -25,12 +25,11 @@
 
 use std::net::IpAddr;
 
+use super::{Action, LinkId, Machine, Peer, gossip};
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
 use crate::message::{Body, Gossip, Header, NodeFlags, Ports};
 use crate::state::Node;
-
-use super::{Action, LinkId, Machine, Peer, gossip};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HeartbeatKind {

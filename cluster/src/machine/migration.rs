@@ -3,11 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use super::Machine;
 use crate::id::NodeId;
 use crate::message::NodeFlags;
 use crate::state::Health;
-
-use super::Machine;
 
 /// The number of cluster timer ticks between checks for primaries without replicas, for replica
 /// migration.

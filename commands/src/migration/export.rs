@@ -101,8 +101,11 @@ impl ColdBatch {
 /// An item in a slot migration's output queue: a batch of commands, a large value with its
 /// database, or cold entries. Each item starts in database 0.
 enum QueuedPart {
-    /// With the number of forwarded writes among them.
-    Commands(Vec<u8>, usize),
+    Commands {
+        bytes: Vec<u8>,
+        /// The number of forwarded writes among them.
+        writes: usize,
+    },
     Held(usize, LargeValueExport),
     Cold(ColdBatch),
 }
@@ -117,7 +120,7 @@ const PART_COMMANDS: usize = 200;
 const SWEEP_BYTES_MAX: usize = 4 * PART_BYTES;
 const SWEEP_STRIDE_ENTRIES: usize = 16;
 
-/// This bounds what the sweep queues at once.
+/// The sweep is owed at most this much, and only makes up for it while less than this is queued.
 const OWED_BYTES_MAX: usize = 1 << 20;
 
 /// The end position of each output queue of a slot migration ([`SlotExporter`]) at one point in
@@ -307,13 +310,14 @@ impl SlotExporter {
     /// scan of the keys is due, scans about `entries_max` entries instead.
     pub fn next(&mut self, keyspace: &Keyspace, entries_max: usize) -> ExportStep {
         let is_swept = self.is_swept();
+        let is_owed = self.owed_bytes > 0 && self.waiting_bytes() < OWED_BYTES_MAX;
         // A queued large value has an unknown size, and the sweep's output would pile up behind it.
         let is_sweep_due = !is_swept
-            && (self.sweep_after_bytes == 0 || self.owed_bytes > 0)
+            && (self.sweep_after_bytes == 0 || is_owed)
             && self.queues.iter().all(|queue| queue.held_len == 0);
         let is_due = |queue: &TargetQueue| match queue.queue.front() {
             Some(QueuedPart::Held(..) | QueuedPart::Cold(_)) => true,
-            Some(QueuedPart::Commands(part, _)) => {
+            Some(QueuedPart::Commands { bytes: part, .. }) => {
                 is_swept || queue.queue.len() > 1 || part.len() >= PART_BYTES
             }
             None => false,
@@ -365,8 +369,10 @@ impl SlotExporter {
                 }
                 Some(commands)
             }
-            QueuedPart::Commands(..) => {
-                let Some(QueuedPart::Commands(commands, writes)) = queue.queue.pop_front() else {
+            QueuedPart::Commands { .. } => {
+                let Some(QueuedPart::Commands { bytes: commands, writes }) =
+                    queue.queue.pop_front()
+                else {
                     unreachable!("just seen")
                 };
                 queue.bytes -= commands.len();
@@ -466,7 +472,7 @@ impl TargetQueue {
         // The limits count bytes of commands, so a long queue must not occupy much more. A part of
         // short commands uses a tenth of its buffer, which `shrink_to_fit` may leave in place.
         if self.queue.len() >= SHORT_QUEUE_LEN
-            && let Some(QueuedPart::Commands(last, _)) = self.queue.back_mut()
+            && let Some(QueuedPart::Commands { bytes: last, .. }) = self.queue.back_mut()
             && last.capacity() > last.len() + last.len() / 8
         {
             *last = last.as_slice().into();
@@ -476,7 +482,7 @@ impl TargetQueue {
 
     fn forward(&mut self, database: usize, command: &[u8]) {
         self.add(database, |commands| commands.extend_from_slice(command));
-        if let Some(QueuedPart::Commands(_, writes)) = self.queue.back_mut() {
+        if let Some(QueuedPart::Commands { writes, .. }) = self.queue.back_mut() {
             *writes += 1;
             self.writes += 1;
         }
@@ -486,15 +492,18 @@ impl TargetQueue {
     /// queue, or to a new batch if that one is full. Adds a SELECT of `database` first if needed.
     fn add(&mut self, database: usize, write: impl FnOnce(&mut Vec<u8>)) {
         let has_room = self.commands_len < PART_COMMANDS
-            && matches!(self.queue.back(), Some(QueuedPart::Commands(last, _)) if last.len() < PART_BYTES);
+            && matches!(self.queue.back(), Some(QueuedPart::Commands { bytes: last, .. }) if last.len() < PART_BYTES);
         if !has_room {
             // The allocator reuses buffers of a fixed size between parts. Growing buffers would
             // need fresh memory.
-            self.push(QueuedPart::Commands(Vec::with_capacity(2 * PART_BYTES), 0));
+            self.push(QueuedPart::Commands {
+                bytes: Vec::with_capacity(2 * PART_BYTES),
+                writes: 0,
+            });
             (self.commands_len, self.database) = (0, 0);
         }
         self.commands_len += 1;
-        let Some(QueuedPart::Commands(last, _)) = self.queue.back_mut() else {
+        let Some(QueuedPart::Commands { bytes: last, .. }) = self.queue.back_mut() else {
             unreachable!("just made")
         };
         let before = last.len();

@@ -178,7 +178,7 @@ pub struct KeyspaceStats {
     pub evicted_keys: u64,
     pub keyspace_hits: u64,
     pub keyspace_misses: u64,
-    /// The values that reads have found in the tier.
+    /// Those of `keyspace_hits` whose values were in the tier.
     pub cold_hits: u64,
     /// Number of changes since startup. `rdb_changes_since_last_save` is the increase since the
     /// last save.

@@ -63,7 +63,8 @@ impl Record {
 
 impl Clone for Record {
     fn clone(&self) -> Record {
-        Record::new(Arc::clone(&self.segment), self.offset(), self.bytes(), self.tag())
+        self.segment.add_live(self.bytes());
+        Record { segment: Arc::clone(&self.segment), ..*self }
     }
 }
 

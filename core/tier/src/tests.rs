@@ -254,3 +254,16 @@ proptest! {
         prop_assert!(Records::new(fixture.record(0).id(), bytes.into()).next_record().is_none());
     }
 }
+
+/// Regression: loading a value clones its record, so no value ever counted as read.
+#[test]
+fn a_clone_of_a_read_record_is_read_and_has_its_address() {
+    let mut fixture = Fixture::new(16);
+    assert!(fixture.put(0, b"first") && fixture.put(1, b"second"));
+    let mut record = fixture.record(1).clone();
+    assert!(!record.was_read());
+    record.mark_read();
+    let clone = record.clone();
+    assert!(clone.was_read());
+    assert_eq!(clone.id(), fixture.record(1).id());
+}

@@ -12,10 +12,10 @@ use ringfort_tier::{Room, Tier};
 use super::WorkerTier;
 use crate::key_access::KeyAccess;
 
-/// Values that are read never take the node further over its limit than this.
+/// A worker keeps no further value that it has read once the node is this far over its limit.
 const EXCESS_BYTES_MAX: u64 = 4 << 20;
 
-/// Clients wait this long for a tier that is blocked although no snapshot runs.
+/// Clients wait this long for a tier that is blocked although no snapshot or export runs.
 const BLOCKED_WAIT_US: u64 = 2_000_000;
 
 const IS_BLOCKED: Error = Error::new(
@@ -102,7 +102,7 @@ impl Backpressure {
         self.is_behind || self.is_far_over_limit() && dead_records_take_the_room
     }
 
-    /// Lets clients wait for a blocked tier, because a running snapshot is about to free its records.
+    /// Lets clients wait for a blocked tier, because a running transfer is about to free its records.
     pub(super) fn extend_wait(&mut self) {
         if let Some(since_us) = &mut self.blocked_since_us {
             *since_us = monotonic_us();

@@ -39,8 +39,12 @@ impl Blocks {
     }
 
     pub(super) fn surplus_places(&self, tier: &Tier) -> usize {
-        let used_places = tier.usage().used_bytes as usize / tier.segment_bytes();
-        self.allocated.len().saturating_sub(used_places + used_places / SPARE_SHARE + SPARE_PLACES)
+        let usage = tier.usage();
+        let used_places = usage.used_bytes as usize / tier.segment_bytes();
+        // On a full disk, the place that is written next may need the blocks of another one.
+        let spare_places =
+            if usage.has_write_failed { 0 } else { SPARE_PLACES + used_places / SPARE_SHARE };
+        self.allocated.len().saturating_sub(used_places + spare_places)
     }
 
     /// Releases some surplus places. It takes the highest, which would be reused last.

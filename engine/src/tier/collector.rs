@@ -58,11 +58,9 @@ async fn collect<N: Node>(worker: WorkerHandle<N>) {
         // The error is counted and logged. The records stay where they are.
         if let Ok(records) = read.records() {
             relocate_all(&worker, records.clone(), shared.tier()).await;
-
             if segment.has_live_records() {
                 relocate_all_staged(&worker, &records).await;
             }
-
             reads.count(|counters| counters.collected_segments += 1);
         }
         drop(read);

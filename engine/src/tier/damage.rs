@@ -3,14 +3,16 @@
 //! A damaged record cannot tell its key. So after a failed read, a task scans the key space for the
 //! entries in that segment, and reads each one. That also finds the neighbours that are damaged.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use ringfort_resp::slot::STRIPE_SLOTS;
-use ringfort_server::Scheduler;
 use ringfort_server::tasks::Steps;
+use ringfort_server::{Scheduler, lock};
 use ringfort_store::Cursor;
 use ringfort_store::number_set::NumberSet;
 
+use super::SharedTier;
 use super::read_ahead::ReadAhead;
 use crate::conflicts::Requester;
 use crate::locks::lock_for;
@@ -20,17 +22,50 @@ use crate::worker::{Worker, WorkerHandle};
 /// The entries that are examined under one lock.
 const STEP_ENTRIES: usize = 256;
 
-/// A search ends when it has named this many keys.
+/// A broken disk must not flood the log, so each period names at most this many keys.
 const NAMED_KEYS_MAX: usize = 1000;
+const PERIOD_MS: u64 = 600_000;
 
-/// A segment is searched again after this time, if reads still fail there.
-const REPEAT_MS: u64 = 600_000;
+/// Longer keys are truncated in the log.
+const NAME_BYTES_MAX: usize = 1024;
 
+/// The node's state of the search.
 #[derive(Default)]
 pub(super) struct DamageSearch {
     is_running: bool,
-    /// When each segment was last searched.
-    searched_ms: BTreeMap<u64, u64>,
+    /// The segments in which reads have failed, until their search.
+    failed: BTreeSet<u64>,
+    period_end_ms: u64,
+    /// The segments that have been searched in this period.
+    searched: BTreeSet<u64>,
+    named_keys: usize,
+}
+
+impl DamageSearch {
+    /// Adds `failed` segments. Returns those to search now, if any.
+    fn begin(&mut self, failed: BTreeSet<u64>, now_ms: u64) -> Option<BTreeSet<u64>> {
+        if now_ms >= self.period_end_ms && !self.is_running {
+            self.period_end_ms = now_ms + PERIOD_MS;
+            self.searched.clear();
+            self.named_keys = 0;
+        }
+        if self.named_keys >= NAMED_KEYS_MAX {
+            return None;
+        }
+        self.failed.extend(failed.difference(&self.searched));
+        if self.is_running || self.failed.is_empty() {
+            return None;
+        }
+        self.is_running = true;
+        self.searched.extend(&self.failed);
+        Some(std::mem::take(&mut self.failed))
+    }
+
+    /// Counts a key that has been named. Returns whether more may follow.
+    fn count_named(&mut self) -> bool {
+        self.named_keys += 1;
+        self.named_keys < NAMED_KEYS_MAX
+    }
 }
 
 impl<N: Node> Worker<N> {
@@ -38,22 +73,13 @@ impl<N: Node> Worker<N> {
     pub(super) fn search_for_damage(&mut self) {
         let now_ms = self.now().mono_ms();
         let tier = self.own_tier();
-        let search = &mut tier.damage_search;
-        if search.is_running {
-            return;
-        }
-        search.searched_ms.retain(|_, searched_ms| now_ms < *searched_ms + REPEAT_MS);
-        let mut segments = tier.reads.take_failed_segments();
-        segments.retain(|segment| !search.searched_ms.contains_key(segment));
-        if segments.is_empty() {
-            return;
-        }
-        search.searched_ms.extend(segments.iter().map(|segment| (*segment, now_ms)));
-        search.is_running = true;
+        let failed = tier.reads.take_failed_segments();
+        let Some(segments) = lock(&tier.shared.damage_search).begin(failed, now_ms) else { return };
+        let shared = Arc::clone(&tier.shared);
         let handle = self.task_handle();
         self.spawn(async move {
-            name_damaged_keys(&handle, &segments).await;
-            handle.borrow_mut().own_tier().damage_search.is_running = false;
+            name_damaged_keys(&handle, &shared, &segments).await;
+            lock(&shared.damage_search).is_running = false;
         });
     }
 
@@ -67,9 +93,13 @@ impl<N: Node> Worker<N> {
     }
 }
 
-async fn name_damaged_keys<N: Node>(worker: &WorkerHandle<N>, segments: &BTreeSet<u64>) {
+async fn name_damaged_keys<N: Node>(
+    worker: &WorkerHandle<N>,
+    shared: &SharedTier,
+    segments: &BTreeSet<u64>,
+) {
     let mut suspects = ReadAhead::new(&worker.borrow_mut().own_tier().reads);
-    let mut named_keys = 0;
+
     let mut steps = Steps::begin();
     let stripes = worker.borrow().filled_stripes();
     for (database, stripe) in stripes {
@@ -94,14 +124,37 @@ async fn name_damaged_keys<N: Node>(worker: &WorkerHandle<N>, segments: &BTreeSe
                 ringfort_server::warning!(
                     "The tier cannot read the value of \"{}\" in database {database}. Snapshots and \
                      migrations fail until that key is deleted or overwritten",
-                    key.escape_ascii()
+                    key[..key.len().min(NAME_BYTES_MAX)].escape_ascii()
                 );
-                named_keys += 1;
-                if named_keys == NAMED_KEYS_MAX {
+                if !lock(&shared.damage_search).count_named() {
                     return ringfort_server::warning!("The tier may have more unreadable values");
                 }
             }
             steps.next().await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_search_runs_at_a_time_and_repeats_no_segment() {
+        let mut search = DamageSearch::default();
+        assert_eq!(search.begin([1].into(), 0), Some([1].into()));
+        assert_eq!(search.begin([1, 2].into(), 1), None);
+        search.is_running = false;
+        assert_eq!(search.begin([].into(), 2), Some([2].into()));
+    }
+
+    #[test]
+    fn a_broken_disk_is_searched_again_only_in_the_next_period() {
+        let mut search = DamageSearch::default();
+        search.begin([1].into(), 0);
+        while search.count_named() {}
+        search.is_running = false;
+        assert_eq!(search.begin([2].into(), PERIOD_MS - 1), None);
+        assert_eq!(search.begin([1].into(), PERIOD_MS), Some([1].into()));
     }
 }

@@ -4,9 +4,9 @@
 //! its limit.
 //!
 //! For the memory's sake, keys are evicted or writes refused only if the tier is full, or the keys
-//! themselves fill the memory. Evicting a cold key frees so little that any other cause, such as the replies to slow
-//! clients, would empty the node. A tier that fails or stays blocked is no reason to delete keys
-//! either; see [`super::backpressure`].
+//! themselves fill the memory. Evicting a cold key frees so little that any other cause, such as the
+//! replies to slow clients, would empty the node. A tier that fails or stays blocked is no reason to
+//! delete keys either; see [`super::backpressure`].
 //!
 //! Unlike eviction, this also runs on replicas, during loads and while writes are paused. Only one
 //! worker can reach the databases that it is **staging** for a load or an import, so the others rely
@@ -261,8 +261,8 @@ impl<N: Node> Worker<N> {
         if let Some(threshold) = demoted.threshold {
             shared.set_threshold(threshold);
         }
+        shared.note_demoted(demoted.bytes as u64);
         let tier = self.own_tier();
-        tier.cache.note_demoted(demoted.bytes as u64, shared.tier());
         tier.demotion.demoter = demoter;
         tier.reads.count(|counters| counters.demotions += demoted.keys as u64);
         (demoted.bytes as u64, demoted.ended_lap)

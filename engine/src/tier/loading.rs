@@ -10,7 +10,6 @@ use ringfort_core::keyspace::keys::Keys;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_resp::Reply;
 use ringfort_resp::error::Error;
-
 use ringfort_tier::{ExtentId, Record};
 
 use super::budget::LARGE_BYTES;
@@ -18,7 +17,6 @@ use super::read_set::ReadSet;
 use super::reads::{Read, Reads};
 use crate::admission::Admitted;
 use crate::execute::{Attempted, Context};
-
 use crate::node::Node;
 use crate::scripts::Reports;
 use crate::worker::Worker;
@@ -230,10 +228,20 @@ impl<N: Node> Worker<N> {
                 return Attempted::Done;
             }
         };
+        let cold_values = loaded.len() as u64;
         if command.spec.may_write() {
             loaded.drain(..).for_each(|value| self.keep_loaded(value));
         }
+        let hits_before = self.keyspace().stats.keyspace_hits;
         let attempted = self.attempt_in_memory(admitted, out, reports);
+        let stats = &mut self.keyspace_mut().stats;
+        stats.cold_hits += match attempted {
+            // Its job counts the hits.
+            Attempted::Long(_) => loaded.len() as u64,
+            // Most writes count no hit.
+            _ => cold_values.min(stats.keyspace_hits.saturating_sub(hits_before)),
+        };
+
         match attempted {
             // Its job has yet to share the values.
             Attempted::Long(_) => return Attempted::Long(LoadedValues(loaded)),

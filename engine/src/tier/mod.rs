@@ -44,7 +44,7 @@ use std::sync::Arc;
 use backpressure::Backpressure;
 pub use backpressure::wait_for_room;
 use cache::CacheEviction;
-use damage::DamageSearch;
+
 use demotion::DemotionState;
 use field_expiry::FieldExpiry;
 pub(crate) use loading::LoadedValues;
@@ -74,9 +74,7 @@ pub struct WorkerTier {
     backpressure: Backpressure,
     field_expiry: FieldExpiry,
     cache: CacheEviction,
-    /// The values that reads have brought back although the running snapshot still needed them.
-    kept_for_snapshot_bytes: u64,
-    damage_search: DamageSearch,
+
     status_log: StatusLog,
 }
 
@@ -98,8 +96,7 @@ impl WorkerTier {
             backpressure: Backpressure::default(),
             field_expiry: FieldExpiry::default(),
             cache: CacheEviction::default(),
-            kept_for_snapshot_bytes: 0,
-            damage_search: DamageSearch::default(),
+
             status_log: StatusLog::default(),
         }
     }
@@ -110,6 +107,11 @@ impl WorkerTier {
 
     pub fn reads(&self) -> &Reads {
         &self.reads
+    }
+
+    /// Whether the event loop must not sleep.
+    pub(crate) fn has_work(&self) -> bool {
+        self.reads.has_work() || self.cache.is_evicting()
     }
 
     /// Whether whatever adds data must wait, because the node is over `maxmemory` and the tier is
@@ -160,9 +162,8 @@ impl<N: Node> Worker<N> {
             self.collect_if_due(true);
             self.log_tier_status();
         }
-        match N::is_snapshot_running(self) {
-            true => self.own_tier().backpressure.extend_wait(),
-            false => self.own_tier().kept_for_snapshot_bytes = 0,
+        if N::is_transferring(self) {
+            self.own_tier().backpressure.extend_wait();
         }
         self.search_for_damage();
 

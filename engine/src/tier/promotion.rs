@@ -1,5 +1,7 @@
 //! Decides whether a cold value that a command has only read stays in memory.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use ringfort_core::keyspace::keys::Caller;
 use ringfort_core::maintenance::demotion::EarlierUse;
 use ringfort_server::Scheduler;
@@ -15,7 +17,6 @@ const SNAPSHOT_SHARE: u64 = 4;
 impl<N: Node> Worker<N> {
     /// Keeps a value that has been read in memory, or returns it to its record.
     pub(super) fn settle(&mut self, mut value: Loaded, caller: Caller) {
-        self.keyspace_mut().stats.cold_hits += 1;
         let bytes = value.record.id().bytes() as u64;
         let is_awaited = value.is_awaited_by_snapshot(self.keyspace_mut());
         let fits_snapshot = !is_awaited || self.has_snapshot_room(bytes);
@@ -28,20 +29,22 @@ impl<N: Node> Worker<N> {
         if !fits_snapshot {
             return self.keep_loaded(value);
         }
-        // The snapshot does not get the record, whose room a displaced value needs.
+        // This frees the record, whose room a displaced value needs. The snapshot does not get it.
+        drop(value);
+
         let tier = self.own_tier();
         tier.reads.count(|counters| counters.promotions += 1);
         if is_awaited {
-            tier.kept_for_snapshot_bytes += bytes;
+            tier.shared.kept_for_snapshot_bytes.fetch_add(bytes, Relaxed);
         }
     }
 
     fn has_snapshot_room(&mut self, bytes: u64) -> bool {
         let bytes_max = match self.settings().maxmemory {
             0 => u64::MAX,
-            maxmemory => maxmemory / SNAPSHOT_SHARE / self.workers() as u64,
+            maxmemory => maxmemory / SNAPSHOT_SHARE,
         };
-        self.own_tier().kept_for_snapshot_bytes + bytes <= bytes_max
+        self.own_tier().shared.kept_for_snapshot_bytes.load(Relaxed) + bytes <= bytes_max
     }
 
     fn deserves_memory(&mut self, value: &Loaded, bytes: u64) -> bool {

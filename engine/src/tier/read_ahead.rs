@@ -50,7 +50,10 @@ impl<T> ReadAhead<T> {
 
     /// Takes the first item, if its read is done.
     pub fn pop_done(&mut self) -> Option<(T, Read)> {
-        let (item, read) = self.reading.pop_front_if(|(_, read)| read.is_done())?;
+        if !self.first()?.is_done() {
+            return None;
+        }
+        let (item, read) = self.reading.pop_front()?;
         self.reading_bytes -= read.id().bytes();
         self.start_reads();
         Some((item, read))

@@ -16,6 +16,7 @@ use ringfort_tier::{SegmentWrite, Tier};
 
 use super::blocks::Blocks;
 use super::budget::ReadBudget;
+use super::damage::DamageSearch;
 
 /// The directives of the tier that may change while it runs.
 #[derive(Clone, Debug)]
@@ -65,7 +66,6 @@ pub struct SharedTier {
     blocks: Mutex<Blocks>,
     /// Whether the writing thread has yet to look for blocks to release.
     is_releasing: AtomicBool,
-
     write_errors: AtomicU64,
     /// Whether a worker runs the collector.
     is_collecting: AtomicBool,
@@ -76,6 +76,11 @@ pub struct SharedTier {
     threshold: AtomicU32,
     /// As of the last lap of any worker.
     unmovable: Mutex<Unmovable>,
+    /// The bytes that a cache should evict for its demotions.
+    pub(super) owed_eviction_bytes: AtomicU64,
+    /// The values that reads have brought back although the running snapshot still needed them.
+    pub(crate) kept_for_snapshot_bytes: AtomicU64,
+    pub(super) damage_search: Mutex<DamageSearch>,
 
     /// Raised when the tier may have more room, or the node less to demote.
     pub(super) progress: Signal,
@@ -98,6 +103,9 @@ impl SharedTier {
             read_budget: ReadBudget::default(),
             threshold: AtomicU32::new(0),
             unmovable: Mutex::default(),
+            owed_eviction_bytes: AtomicU64::new(0),
+            kept_for_snapshot_bytes: AtomicU64::new(0),
+            damage_search: Mutex::default(),
         })
     }
 

@@ -1,5 +1,6 @@
 //! Tells the operator why the tier takes no more values, in INFO and in the log.
 
+use ringfort_core::maintenance::demotion::Unmovable;
 use ringfort_server::Scheduler;
 use ringfort_tier::Room;
 
@@ -46,7 +47,8 @@ impl<N: Node> Worker<N> {
     pub(super) fn log_tier_status(&mut self) {
         let now_ms = self.now().mono_ms();
         let maxmemory = self.settings().maxmemory;
-        let index_bytes = N::index_bytes(self).max(0) as u64;
+        let ledger = self.ledger();
+
         let is_full = self.tier_status() == Some(Room::Full);
         let tier = self.own_tier();
         if is_full && tier.status_log.full.renew(now_ms) {
@@ -57,8 +59,12 @@ impl<N: Node> Worker<N> {
                 tier.shared.tier().file_bytes()
             );
         }
+        // Only a node at its limit measures this, so it outlives the keys.
+        if tier.shared.unmovable().total_bytes() as u64 / 2 > ledger.keys {
+            tier.shared.set_unmovable(Unmovable::default());
+        }
         let unmovable = tier.shared.unmovable();
-        let unmovable_bytes = unmovable.total_bytes() as u64 + index_bytes;
+        let unmovable_bytes = ledger.keys.min(unmovable.total_bytes() as u64) + ledger.indexes;
         let is_filled = maxmemory > 0 && fills_memory(unmovable_bytes, maxmemory);
         if is_filled && tier.status_log.filled_memory.renew(now_ms) {
             ringfort_server::warning!(
@@ -68,7 +74,7 @@ impl<N: Node> Worker<N> {
                 unmovable.key_bytes,
                 unmovable.small_bytes,
                 unmovable.large_bytes,
-                unmovable.document_bytes as u64 + index_bytes
+                unmovable.document_bytes as u64 + ledger.indexes
             );
         }
     }

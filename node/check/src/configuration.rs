@@ -239,7 +239,11 @@ fn validate_tier(config: &Config, report: &mut Report) -> Result<(), String> {
     if !path.is_dir() {
         return Err(format!("tier-dir {} is not a directory", path.display()));
     }
-    report.warnings.extend(ringfort_data::examine_tier(config, &path)?.warnings);
+    // A running node's tier takes space that a restart frees, and the node may have another user.
+    match ringfort_data::examine_tier(config, &path) {
+        Ok(disk) => report.warnings.extend(disk.warnings),
+        Err(problem) => report.warnings.push(format!("Startup would fail now: {problem}.")),
+    }
     Ok(())
 }
 

@@ -16,7 +16,7 @@ pub fn run_periodic_work(worker: &mut Worker) {
     crate::search::run_periodic_work(worker);
     if worker.server().id() == 0 {
         report_drained_slots(worker);
-        crate::tier::abort_sync_if_blocked(worker);
+        crate::tier::abort_transfers_if_blocked(worker);
         start_scheduled_save(worker);
         save_if_due(worker);
         watch_append_only(worker);

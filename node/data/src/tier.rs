@@ -1,4 +1,4 @@
-//! Creates the tier at startup, keeps snapshots from blocking it, and reports on it in INFO.
+//! Creates the tier at startup, keeps transfers from blocking it, and reports on it in INFO.
 
 use std::io;
 use std::path::Path;
@@ -7,6 +7,7 @@ use std::sync::Arc;
 use ringfort_config::Config;
 use ringfort_core::keyspace::view::KeyspaceStats;
 use ringfort_engine::tier::{SharedTier, TierCounters};
+use ringfort_migration::backlog::fail_stalled_exports;
 use ringfort_net::disk::ScratchFile;
 use ringfort_persistence::snapshot;
 use ringfort_server::{fields, os_error_text};
@@ -78,14 +79,16 @@ pub fn create(config: &Config) -> Result<Option<Arc<SharedTier>>, String> {
     Ok(Some(Arc::new(tier)))
 }
 
-/// Aborts a full sync if the records that it has yet to send leave the tier no room. A replica may
-/// stall for any time, whereas writers can wait for a save to a file.
-pub fn abort_sync_if_blocked(worker: &mut Worker) {
+/// Aborts the transfers whose records leave the tier no room, if they depend on a peer, which may
+/// stall for any time. Clients can wait for a save to a file, but a replica would lose its link.
+pub fn abort_transfers_if_blocked(worker: &mut Worker) {
     if worker.tier_status() != Some(Room::Blocked) {
         return;
     }
+    fail_stalled_exports(worker);
     let is_sync = worker.node().shared.persistence.snapshot_replicas().is_some();
-    if is_sync && snapshot::abort(worker) {
+    let is_replica = worker.keyspace().settings.is_replica;
+    if (is_sync || is_replica) && snapshot::abort_for_tier(worker) {
         ringfort_server::warning!(
             "Aborting the snapshot: the tier has no room for both its values and the newer ones. \
              Raise tier-size."
@@ -104,9 +107,8 @@ pub fn write_info(
     let (Some(tier), Some(room)) = (worker.tier(), worker.tier_status()) else { return };
     let shared = tier.shared();
     let unmovable = shared.unmovable();
-    // A few reads, such as those of SORT's patterns, count no hit.
-    let cold_share =
-        stats.cold_hits as f64 / stats.keyspace_hits.max(stats.cold_hits).max(1) as f64;
+
+    let cold_share = stats.cold_hits as f64 / stats.keyspace_hits.max(1) as f64;
 
     let usage = shared.tier().usage();
     let status = match room {
@@ -136,6 +138,5 @@ pub fn write_info(
         "tier_unmovable_small_bytes": unmovable.small_bytes,
         "tier_unmovable_large_bytes": unmovable.large_bytes,
         "tier_unmovable_document_bytes": unmovable.document_bytes,
-
     );
 }

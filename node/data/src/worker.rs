@@ -254,8 +254,9 @@ impl ringfort_engine::Node for DataNode {
         worker.node().persistence.snapshot().holds_data()
     }
 
-    fn is_snapshot_running(worker: &Worker) -> bool {
+    fn is_transferring(worker: &Worker) -> bool {
         worker.node().shared.persistence.is_snapshot_running()
+            || worker.node().migrations.has_exports()
     }
 
     #[inline]

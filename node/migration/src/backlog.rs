@@ -11,6 +11,7 @@ use ringfort_resp::slot::{Slot, slot_of};
 use ringfort_server::lock;
 
 use crate::Context;
+use crate::export::ExportError;
 
 /// The unsent bytes of a slot migration, over all workers, at which client writes are delayed. This
 /// absorbs bursts.
@@ -54,4 +55,14 @@ pub fn delays(cx: &impl Context, command: &Command) -> bool {
         .filter(|leaving| !leaving.export.is_stalled(now_ms))
         .flat_map(|leaving| &leaving.export.exporters)
         .any(|exporter| is_behind(&lock(exporter), slot))
+}
+
+/// Fails the exports whose targets have stalled, which releases the cold values in their queues.
+pub fn fail_stalled_exports(cx: &impl Context) {
+    let now_ms = cx.now().mono_ms();
+    for leaving in &cx.migrations().leaving {
+        if leaving.export.is_stalled(now_ms) {
+            leaving.export.fail(ExportError::BlocksTier);
+        }
+    }
 }

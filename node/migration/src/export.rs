@@ -35,6 +35,8 @@ pub(super) enum ExportError {
     /// The error of a read from the tier.
     #[error("{0}")]
     Unreadable(String),
+    #[error("The target has stalled, and the values queued for it leave the tier no room")]
+    BlocksTier,
     #[error("The target does not support this slot migration protocol")]
     Unsupported,
     #[error("Timed out before streaming completed")]

@@ -443,7 +443,7 @@ fn next_export_part(
     Ok((next, is_close))
 }
 
-/// Reads the values of cold entries, all at once, and returns the commands that recreate them.
+/// Reads the values of cold entries, and returns the commands that recreate them.
 async fn read(cx: &Handle<impl Context>, mut batch: ColdBatch) -> Result<Vec<u8>, ExportError> {
     let mut entries = ResidentEntries::new(&*cx.borrow(), std::mem::take(&mut batch.entries));
     let unreadable = |error: Error| ExportError::Unreadable(error.0.into());

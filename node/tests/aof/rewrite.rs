@@ -10,6 +10,7 @@ use crate::common::append_only::{
     rewrite, run_all, wait_for_info, wait_for_rewrite,
 };
 use crate::common::client::{frame, words};
+use crate::common::ledger::account;
 use crate::common::replication::{Writer, config_set, digest, number};
 use crate::common::{Client, Node, Reply, Start, eventually, transcript};
 
@@ -196,7 +197,9 @@ fn used_memory_is_correct_after_loading_a_file() {
         node.connect().call(&["SET", "key", &"x".repeat(24 << 20)]);
         run_all(&mut node.connect(), &["SAVE"]);
         assert_survives_a_kill(&mut node);
-        assert!(number(&node, "used_memory") > 24 << 20, "appendonly {appendonly}");
+        let key_bytes = account(&mut node.connect(), "keys");
+        assert!((24 << 20..25 << 20).contains(&key_bytes), "appendonly {appendonly}: {key_bytes}");
+        assert!(number(&node, "used_memory") > key_bytes);
     }
 }
 

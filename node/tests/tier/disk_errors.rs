@@ -186,8 +186,9 @@ fn unreadable_segments_that_leave_no_room_refuse_writes_until_their_keys_are_del
     file.write_all_at(&zeros, 0).unwrap();
     file.sync_all().unwrap();
     let mut client = node.connect();
-    let replies = for_each_key(&mut client, 0..KEYS / 2, |number, _| {
-        vec![b"SET".to_vec(), format!("key:{}", 2 * number).into(), value(number, VALUE_BYTES)]
+    let replies = for_each_key(&mut client, 0..KEYS * 7 / 8, |number, _| {
+        // Every eighth key keeps its damaged segment.
+        vec![b"SET".to_vec(), format!("key:{}", number * 8 / 7).into(), value(number, VALUE_BYTES)]
     });
     let refused = replies.iter().find(|reply| reply.is_error()).expect("the tier has no room");
     assert!(refused.error().ends_with("cannot reclaim its space"), "{refused}");

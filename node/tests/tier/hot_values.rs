@@ -1,6 +1,7 @@
 //! The values in memory are the hot ones, and INFO and the log say what keeps others there.
 
 use super::*;
+use crate::common::append_only::wait_for_info;
 use crate::common::replication::begin_stalled_sync;
 
 fn with_small_tier(workers: usize, policy: &str) -> Node {
@@ -45,7 +46,7 @@ fn a_cache_evicts_cold_keys_before_its_tier_is_full() {
         let node = with_small_tier(workers, policy);
         fill(&node, 15_000, 4000);
         let percent = number(&node, "tier_live_bytes") * 100 / number(&node, "tier_size_bytes");
-        assert!((70..82).contains(&percent), "{policy}: {percent} %");
+        assert!((70..82).contains(&percent), "{workers} workers, {policy}: {percent} %");
     }
 }
 
@@ -86,6 +87,8 @@ fn info_has_the_share_of_reads_that_are_cold() {
     }
     assert_eq!(node.info("tier_cold_hits"), "1");
     assert_eq!(node.info("tier_cold_hit_perc"), "25.00%");
+    client.run("GETEX key:0 EX 1000");
+    assert_eq!(node.info("tier_cold_hit_perc"), "40.00%");
 }
 
 /// Regression: the only sign was `OOM` beside an empty tier.
@@ -98,4 +101,6 @@ fn the_memory_that_cannot_move_is_explained() {
     assert!(node.wait_for_log("Most of the memory cannot move to the tier"));
     assert!(number(&node, "tier_unmovable_large_bytes") > 9 * MB as i64);
     assert_eq!(number(&node, "tier_unmovable_small_bytes"), 0);
+    client.run("DEL queue");
+    wait_for_info(&node, "tier_unmovable_large_bytes", "0");
 }

@@ -4,7 +4,8 @@ use super::*;
 use crate::common::append_only::{assert_survives_a_kill, rewrite, run_all, wait_for_info};
 use crate::common::cluster::{begin_move, in_cluster_mode, join, outcome};
 use crate::common::replication::{
-    Server, Writer, assert_same_data, begin_stalled_sync, follow, follow_port, wait_until_caught_up,
+    Server, Stopped, Writer, assert_same_data, begin_stalled_sync, follow, follow_port, syncs,
+    wait_for_link, wait_until_caught_up,
 };
 use crate::common::throttled_relay::ThrottledRelay;
 
@@ -36,7 +37,7 @@ fn replicas_with_and_without_a_tier_get_all_values_under_writes() {
     replicas.iter().for_each(|replica| follow(replica, &primary));
     let append = |_, key| vec![b"APPEND".to_vec(), key, b"more".to_vec()];
     for_each_key(&mut primary.connect(), 0..KEYS / 4, append);
-    replicas.iter().for_each(crate::common::replication::wait_for_link);
+    replicas.iter().for_each(wait_for_link);
     for_each_key(&mut primary.connect(), KEYS / 2..KEYS * 3 / 4, append);
     writer.stop();
     replicas.iter().for_each(|replica| wait_until_caught_up(&primary, replica));
@@ -174,11 +175,63 @@ fn writers_wait_for_a_save_that_leaves_the_tier_no_room() {
     assert_filled(&node, KEYS, VALUE_BYTES + 1);
 }
 
+/// A waiting replica acknowledges nothing, so it would lose its link, and then its save.
+#[test]
+fn a_replica_aborts_a_save_that_leaves_the_tier_no_room() {
+    let primary = Server::Ours(1).node();
+    fill(&primary, KEYS, VALUE_BYTES);
+    let start = limited(4).option("--tier-size", "56mb").option("--save", "3600 1");
+    let mut replica = start.option("--rdb-key-save-delay", "1000000").node();
+    follow(&replica, &primary);
+    wait_for_link(&replica);
+    wait_until_caught_up(&primary, &replica);
+    assert!(!replica.connect().run("BGSAVE").is_error());
+    eventually("the save runs", || {
+        (number(&replica, "current_save_keys_processed") > 0).then_some(())
+    });
+    fill(&primary, KEYS, VALUE_BYTES + 1);
+    assert!(replica.wait_for_log("Aborting the snapshot: the tier has no room"));
+    wait_for_info(&replica, "rdb_last_bgsave_status", "err");
+    wait_until_caught_up(&primary, &replica);
+    assert_eq!(syncs(&primary).full, 1);
+    run_all(&mut replica.connect(), &["REPLICAOF NO ONE", "SET a 1"]);
+}
+
+/// Regression: the source refused all writes until the target continued.
+#[test]
+fn a_stalled_export_fails_when_the_tier_has_no_room() {
+    let source = limited(4).option("--tier-size", "56mb").option("--rdb-key-save-delay", "1000000");
+    let nodes = [source, Start::ringfort(1)]
+        .map(|start| in_cluster_mode(start).option("--cluster-node-timeout", "600000").node());
+    join(&nodes, &[]);
+    let overwrite_all = |bytes| {
+        let set = |number, key: Vec<u8>| {
+            vec![b"SET".to_vec(), [b"{b}", &key[..]].concat(), value(number, bytes)]
+        };
+        let replies = for_each_key(&mut nodes[0].connect(), 0..KEYS, set);
+        assert_eq!(replies.iter().find(|reply| reply.is_error()), None);
+    };
+    overwrite_all(VALUE_BYTES);
+    // Whether an export's own queue blocks the tier depends on the moment at which it stalls.
+    assert!(!nodes[0].connect().run("BGSAVE").is_error());
+    let target = nodes[1].connect().run("CLUSTER MYID").text();
+    let _stopped = Stopped::stop(&nodes[1]);
+    let migrate = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {target}");
+    assert_eq!(nodes[0].connect().run(&migrate), Reply::ok());
+    std::thread::scope(|scope| {
+        scope.spawn(|| overwrite_all(VALUE_BYTES + 1));
+        let (state, reason) = outcome(&nodes[0]);
+        assert_eq!(nodes[0].connect().run("CONFIG SET rdb-key-save-delay 0"), Reply::ok());
+        assert_eq!(state, "failed");
+        assert!(reason.contains("leave the tier no room"), "{reason}");
+    });
+}
+
 /// Regression: the collector missed imported keys, so their dead records blocked the target's tier.
 #[test]
 fn a_target_reclaims_the_records_of_imported_keys_that_change() {
     for workers in [1, 4] {
-        let target = limited(workers).option("--tier-size", "52mb");
+        let target = limited(workers).option("--tier-size", "44mb");
         let nodes = [Start::ringfort(1), target].map(|start| in_cluster_mode(start).node());
         join(&nodes, &[]);
         let tagged = |key: Vec<u8>| [b"{b}", &key[..]].concat();

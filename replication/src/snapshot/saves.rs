@@ -20,7 +20,6 @@ pub struct SaveReport {
     pub has_failed: bool,
     /// Whether `stop-writes-on-bgsave-error` applies to such a failure.
     pub stops_writes: bool,
-
     pub last_took_s: Option<u64>,
     pub saves: u64,
     /// The node's total number of changes at the snapshot point of the last successful save.
@@ -82,7 +81,7 @@ impl Saves {
     /// Handles a failed BGSAVE. Any other save reports its failure to its caller.
     pub fn handle_background_failure(&mut self, stops_writes: bool) {
         self.report.has_failed = true;
-        self.report.stops_writes |= stops_writes;
+        self.report.stops_writes = stops_writes;
     }
 }
 

@@ -19,8 +19,8 @@ enum Cancellation {
     /// In favour of another operation, or because nobody wants the result.
     Preempted,
     Failed,
-    /// A failure because a cold value cannot be read.
-    Unreadable,
+    /// A failure because of the tier, which has no room or cannot read a value.
+    Tier,
 }
 
 #[derive(Debug, Default)]
@@ -55,9 +55,9 @@ impl Schedule {
         self.cancel_as(Cancellation::Failed)
     }
 
-    /// Like [`Schedule::abort`], for a cold value that cannot be read.
-    pub fn handle_unreadable_value(&mut self) -> bool {
-        self.cancel_as(Cancellation::Unreadable)
+    /// Like [`Schedule::abort`], because of the tier.
+    pub fn abort_for_tier(&mut self) -> bool {
+        self.cancel_as(Cancellation::Tier)
     }
 
     /// Handles FLUSHALL and BGSAVE CANCEL. After FLUSHALL, a BGSAVE would keep the flushed data in
@@ -104,8 +104,8 @@ impl Schedule {
         self.cancellation == Some(Cancellation::Preempted)
     }
 
-    pub fn has_met_unreadable_value(&self) -> bool {
-        self.cancellation == Some(Cancellation::Unreadable)
+    pub fn was_aborted_for_tier(&self) -> bool {
+        self.cancellation == Some(Cancellation::Tier)
     }
 
     /// Returns the client IDs of the running full sync's replicas.

@@ -41,8 +41,8 @@ use point::{capture_options, snapshot_frozen};
 pub use producer::{capture_imports, keep_pace, produce_chunk, publish_handed_over_bytes};
 pub(crate) use reservation::SnapshotState;
 pub use reservation::{
-    abort, cancel, cancel_background_save, forget_sink, interrupt, release, try_reserve,
-    wait_for_cancelled,
+    abort, abort_for_tier, cancel, cancel_background_save, forget_sink, interrupt, release,
+    try_reserve, wait_for_cancelled,
 };
 use ringfort_core::keyspace::guards::Loan;
 use ringfort_replication::snapshot::Merger;

@@ -8,7 +8,7 @@ use ringfort_core::keyspace::guards::Loan;
 use ringfort_core::keyspace::snapshot;
 use ringfort_engine::background::{self, BackgroundWork};
 use ringfort_replication::rdb::writer;
-use ringfort_replication::snapshot::{Chunk, Schedule};
+use ringfort_replication::snapshot::Chunk;
 use ringfort_resp::error::Error;
 use ringfort_search::contents::graphs;
 use ringfort_server::lock;
@@ -19,7 +19,7 @@ use crate::Context;
 use crate::pace::Pace;
 use crate::snapshot::CREDIT_BYTES;
 use crate::snapshot::cold::{ColdEntries, Parts};
-use crate::snapshot::reservation::{cancel_if, drop_cancelled_sinks};
+use crate::snapshot::reservation::{abort_for_tier, drop_cancelled_sinks};
 use crate::snapshot::sinks::update_merger;
 
 /// The size of a snapshot chunk in bytes; `CHUNK_ENTRIES` limits the entries examined for one. A
@@ -205,7 +205,7 @@ fn produce_cold(cx: &mut impl Context, loan: Option<&Loan>, bytes_max: usize) ->
 /// Fails the snapshot, which would otherwise lack a key.
 fn fail(cx: &mut impl Context, error: &Error) {
     ringfort_server::warning!("The snapshot has failed: {}", error.0);
-    cancel_if(cx, Schedule::handle_unreadable_value);
+    abort_for_tier(cx);
     // The streamer must learn of this before it learns that this worker has ended.
     let streamer = producer_of(cx).streamer;
     cx.post(streamer, drop_cancelled_sinks);

@@ -96,6 +96,11 @@ pub fn abort(cx: &mut impl Context) -> bool {
     cancel_if(cx, Schedule::abort)
 }
 
+/// Like [`abort`], but the failure stops no writes.
+pub fn abort_for_tier(cx: &mut impl Context) -> bool {
+    cancel_if(cx, Schedule::abort_for_tier)
+}
+
 /// Cancels a running BGSAVE for FLUSHALL or BGSAVE CANCEL. Returns whether there was one.
 pub fn cancel_background_save(cx: &mut impl Context) -> bool {
     cancel_if(cx, Schedule::handle_flush)
@@ -107,7 +112,7 @@ pub fn forget_sink(cx: &mut impl Context, id: u64) {
     cancel_if(cx, |schedule| schedule.handle_replica_lost(id));
 }
 
-pub(super) fn cancel_if(cx: &mut impl Context, input: impl FnOnce(&mut Schedule) -> bool) -> bool {
+fn cancel_if(cx: &mut impl Context, input: impl FnOnce(&mut Schedule) -> bool) -> bool {
     let is_cancelled = input(&mut lock(&cx.persistence().shared.snapshot).schedule);
     if is_cancelled {
         // Defer this: it closes connections, and the caller may be serving one of them.

@@ -192,8 +192,8 @@ fn spawn_save(cx: &mut impl Context) {
             ringfort_server::warning!("Background save failed");
             let cx = handle.borrow();
             let mut state = lock(&cx.persistence().shared.snapshot);
-            // Only a write can remove an unreadable value.
-            let stops_writes = !state.schedule.has_met_unreadable_value();
+            // Only a write can remove an unreadable value, and a replica may be promoted.
+            let stops_writes = !state.schedule.was_aborted_for_tier();
             state.saves.handle_background_failure(stops_writes);
             drop(state);
             update_save_restriction(&*cx);
