@@ -16,9 +16,9 @@ use ringfort_server::Role;
 use ringfort_store::Key;
 
 use crate::admission::Admitted;
+use crate::cold::{LoadedValues, ReadSet};
 use crate::node::Node;
 use crate::scripts::Reports;
-use crate::tier::{LoadedValues, ReadSet};
 use crate::worker::{Connection, Worker};
 
 /// The client state and time that a command runs with.

@@ -6,6 +6,7 @@ use ringfort_resp::error::Error;
 use ringfort_server::holds::{self, Cause, Causes};
 use ringfort_server::{Handle, Scheduler};
 use ringfort_store::number_set::NumberSet;
+use ringfort_tier::SegmentList;
 
 use crate::background::QueuedWork;
 use crate::conflicts::Requester;
@@ -13,7 +14,7 @@ use crate::locks::{TaskGuard, lock_or_refuse};
 use crate::node::Node;
 use crate::settings::Settings;
 use crate::shared::KeyspaceCounters;
-use crate::tier::WorkerTier;
+use crate::tier::{Reads, WorkerTier};
 use crate::worker::Worker;
 
 /// A worker's key space and [`locks`](crate::locks), without its clients or its [`Node`].
@@ -34,7 +35,14 @@ pub trait KeyAccess: Scheduler + LockHolder {
     fn start_hold(&mut self, cause: Cause, until_ms: u64);
     fn end_hold(&mut self, cause: Cause);
 
-    fn tier(&self) -> Option<&WorkerTier>;
+    /// Returns `None` if no value can be cold.
+    fn cold_reads(&self) -> Option<&Reads>;
+
+    /// Lists the segments of cold values that are on the disk now, or returns `None` if no value can be cold.
+    fn cold_segments(&self) -> Option<SegmentList>;
+
+    /// Whether whatever adds data must wait, because values are about to become cold to make room.
+    fn is_short_of_room(&self) -> bool;
 
     /// See [`Worker::publish_propagated`].
     fn publish_propagated(&mut self);
@@ -91,8 +99,17 @@ impl<N: Node> KeyAccess for Worker<N> {
     }
 
     #[inline]
-    fn tier(&self) -> Option<&WorkerTier> {
-        Worker::tier(self)
+    fn cold_reads(&self) -> Option<&Reads> {
+        self.tier().map(WorkerTier::reads)
+    }
+
+    fn cold_segments(&self) -> Option<SegmentList> {
+        Some(self.tier()?.shared().tier().written_segments())
+    }
+
+    #[inline]
+    fn is_short_of_room(&self) -> bool {
+        self.tier().is_some_and(WorkerTier::is_behind)
     }
 
     #[inline]

@@ -50,10 +50,10 @@ use ringfort_store::number_set::NumberSet;
 
 use crate::admission::{Admitted, Permit};
 use crate::client::Client;
+use crate::cold::NotLoaded;
 use crate::execute::Context;
 use crate::locks::Locked;
 use crate::node::Node;
-use crate::tier::NotLoaded;
 use crate::worker::{Connection, Worker};
 
 /// The interval at which a blocked client checks whether pending stream entries have become idle.

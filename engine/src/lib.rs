@@ -12,6 +12,7 @@ mod allowance;
 mod apply;
 pub mod background;
 mod client;
+pub mod cold;
 mod commit;
 mod conflicts;
 mod cron;

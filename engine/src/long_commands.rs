@@ -27,11 +27,11 @@ use ringfort_store::{DatasetCharge, epoch, garbage, thread_dataset_bytes};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::admission::{Admitted, Permit};
+use crate::cold::{LoadedValues, NotLoaded, when_loaded};
 use crate::execute::{Attempted, Context};
 use crate::locks::Locked;
 use crate::node::Node;
 use crate::scripts::Reports;
-use crate::tier::{LoadedValues, NotLoaded, when_loaded};
 use crate::unit::{Locks, Unit};
 use crate::worker::{Connection, Worker, WorkerHandle};
 

@@ -7,12 +7,12 @@ use ringfort_resp::error::Error;
 use ringfort_server::session::ReplyMode;
 use ringfort_server::{ConnectionId, Flow, Role, Service};
 
+use crate::cold::ReadsFor;
 use crate::execute::Attempted;
 use crate::locks::{Locked, all_stripes, end_command};
 use crate::node::Node;
 use crate::point_read::Attempt;
 use crate::prepare::Prepared;
-use crate::tier::ReadsFor;
 use crate::worker::{Connection, Worker};
 use crate::{key_wait, long_commands, node_commands, scripts, transaction};
 

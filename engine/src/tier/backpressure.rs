@@ -5,12 +5,8 @@
 
 use ringfort_net::clock::monotonic_us;
 use ringfort_resp::error::Error;
-use ringfort_server::Handle;
-use ringfort_server::conditions::until;
-use ringfort_tier::{Room, Tier};
 
-use super::WorkerTier;
-use crate::key_access::KeyAccess;
+use ringfort_tier::{Room, Tier};
 
 /// A worker keeps no further value that it has read once the node is this far over its limit.
 const EXCESS_BYTES_MAX: u64 = 4 << 20;
@@ -117,9 +113,4 @@ impl Backpressure {
         let is_refused = self.is_behind && tier.room() == Room::Failing;
         if is_refused { Err(DISK_FAILS) } else { Ok(()) }
     }
-}
-
-/// Waits while the tier is behind. For whatever adds data without a client's command.
-pub async fn wait_for_room<W: KeyAccess>(worker: &Handle<W>) {
-    until(worker, |worker| !worker.tier().is_some_and(WorkerTier::is_behind)).await;
 }

@@ -116,23 +116,6 @@ pub fn load_for(
     })
 }
 
-/// Repeats `attempt` until it need not wait for a read.
-pub async fn when_loaded<T>(
-    mut attempt: impl AsyncFnMut() -> Result<T, NotLoaded>,
-) -> Result<T, Error> {
-    let mut outcome = attempt().await;
-    loop {
-        match outcome {
-            Ok(result) => return Ok(result),
-            Err(NotLoaded::Failed(error)) => return Err(error),
-            Err(NotLoaded::Reading(mut reads)) => {
-                reads.done().await;
-                outcome = attempt().await;
-            }
-        }
-    }
-}
-
 /// Installs `values`, and then those that `find` returns, until it returns none.
 fn install_all(
     reads: &Reads,

@@ -42,13 +42,13 @@ mod waiting;
 use std::sync::Arc;
 
 use backpressure::Backpressure;
-pub use backpressure::wait_for_room;
+
 use cache::CacheEviction;
 
 use demotion::DemotionState;
 use field_expiry::FieldExpiry;
 pub(crate) use loading::LoadedValues;
-pub use loading::{NotLoaded, load_for, when_loaded};
+pub use loading::{NotLoaded, load_for};
 pub use read_ahead::{ReadAhead, ResidentEntries};
 use read_pace::ReadPace;
 pub use read_set::ReadSet;

@@ -86,7 +86,7 @@ pub struct ResidentEntries<T> {
 
 impl<T> ResidentEntries<T> {
     pub fn new(worker: &impl KeyAccess, entries: Vec<(T, OwnedEntry)>) -> ResidentEntries<T> {
-        let mut ahead = worker.tier().map(|tier| ReadAhead::new(tier.reads()));
+        let mut ahead = worker.cold_reads().map(ReadAhead::new);
         for extent in entries.iter().filter_map(|(_, entry)| entry.get().extent()) {
             ahead.as_mut().expect("a value is cold").push((), extent);
         }

@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_cluster::slots::SlotSet;
 use ringfort_commands::table::{Command, Handler, OwnedCommand, SessionCommand, lookup};
 use ringfort_core::keyspace::guards::Loan;
+use ringfort_engine::cold::{ReadSet, wait_for_room};
 use ringfort_engine::locks::{lock, lock_all};
-use ringfort_engine::tier::{ReadSet, wait_for_room};
 use ringfort_engine::{Context as CommandContext, Prepared};
 use ringfort_resp::args::Args;
 use ringfort_resp::error::Error;
@@ -147,7 +147,7 @@ impl Applier {
 
     /// Reads the cold values of the first commands of `input` together, and without locks.
     async fn read_ahead(&mut self, cx: &Handle<impl Context>, input: &[u8]) {
-        if cx.borrow().tier().is_none() {
+        if cx.borrow().cold_reads().is_none() {
             return;
         }
         wait_for_room(cx).await;
@@ -265,7 +265,7 @@ impl Applier {
     /// Returns whether the values of a key command are in memory now.
     #[inline]
     fn try_load(cx: &mut impl Context, database: usize, command: &Command) -> bool {
-        cx.tier().is_none()
+        cx.cold_reads().is_none()
             || cx.try_load(CommandContext::of_node(database, cx.now().wall_ms), command)
     }
 
@@ -291,8 +291,8 @@ impl Applier {
         let needs_task = |command: &OwnedCommand| match command.spec.handler {
             Handler::Node(_) | Handler::Script(_) => true,
             // What these commands use depends on the earlier ones.
-            Handler::Session(_) => cx.tier().is_some(),
-            _ if command.get().has_pattern_keys() => cx.tier().is_some(),
+            Handler::Session(_) => cx.cold_reads().is_some(),
+            _ if command.get().has_pattern_keys() => cx.cold_reads().is_some(),
             _ => !Self::try_load(cx, self.database, &command.get()),
         };
         if queue.iter().any(needs_task) {

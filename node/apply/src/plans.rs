@@ -32,7 +32,7 @@ pub fn is_order_free(cx: &impl Context) -> bool {
         && keyspace.settings.notify.is_empty()
         && !keyspace.propagated.enabled
         // A share cannot wait for a cold value.
-        && cx.tier().is_none()
+        && cx.cold_reads().is_none()
         && (settings.maxmemory == 0 || settings.replica_ignores_maxmemory)
         && config.propagation_error_behavior == PropagationError::Ignore
 }

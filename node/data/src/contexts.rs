@@ -106,7 +106,7 @@ impl ringfort_apply::Host<DataNode> for Worker {
         self.load_for(command, context).is_ok()
     }
 
-    fn read_ahead(&mut self, input: &[u8], context: Context) -> ringfort_engine::tier::ReadSet {
+    fn read_ahead(&mut self, input: &[u8], context: Context) -> ringfort_engine::cold::ReadSet {
         Worker::read_ahead(self, input, context)
     }
 

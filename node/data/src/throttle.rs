@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_commands::cold;
 use ringfort_commands::table::{Command, Flags, Handler};
 use ringfort_core::keyspace::keys::Caller;
+use ringfort_engine::KeyAccess;
 use ringfort_engine::tier::WorkerTier;
 use ringfort_links::pressure;
 use ringfort_migration::backlog;
@@ -116,7 +117,7 @@ async fn watch(worker: WorkerHandle, cause: Cause, export_steps: u64) {
             until_or_deadline(&worker, deadline_us, has_moved).await;
         }
         Cause::Tier => {
-            let has_room = |worker: &mut Worker| !worker.tier().is_some_and(WorkerTier::is_behind);
+            let has_room = |worker: &mut Worker| !worker.is_short_of_room();
             until_or_deadline(&worker, deadline_us, has_room).await;
         }
     }

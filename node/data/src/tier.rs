@@ -88,7 +88,7 @@ pub fn abort_transfers_if_blocked(worker: &mut Worker) {
     fail_stalled_exports(worker);
     let is_sync = worker.node().shared.persistence.snapshot_replicas().is_some();
     let is_replica = worker.keyspace().settings.is_replica;
-    if (is_sync || is_replica) && snapshot::abort_for_tier(worker) {
+    if (is_sync || is_replica) && snapshot::abort_without_stopping_writes(worker) {
         ringfort_server::warning!(
             "Aborting the snapshot: the tier has no room for both its values and the newer ones. \
              Raise tier-size."

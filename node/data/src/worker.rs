@@ -11,7 +11,8 @@ use ringfort_commands::table::{Command, NodeCommand, SessionCommand, Spec};
 use ringfort_config::Config;
 use ringfort_core::clients::pubsub::SubscriptionKind;
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_engine::tier::WorkerTier;
+use ringfort_engine::KeyAccess;
+
 use ringfort_engine::{Context, Ledger, Prepared, SlotMap};
 use ringfort_links::synchronous::gate;
 use ringfort_links::{
@@ -271,7 +272,7 @@ impl ringfort_engine::Node for DataNode {
         if (node.replication.is_pressured()
             || node.migrations.has_exports()
             || node.search.is_behind
-            || worker.tier().is_some_and(WorkerTier::is_behind))
+            || worker.is_short_of_room())
             && let Some(flow) = delay_write(worker, index, connection, command)
         {
             return Some(flow);

@@ -10,8 +10,8 @@
 //!
 //! - `ESTABLISH SOURCE id NAME name SLOTSRANGE first last …`. The reply is the target's number of
 //!   workers.
-//! - `RUN name worker commands`, repeatedly. The reply is OK, or the number of bytes that the commands
-//!   have made the target read from its tier.
+//! - `RUN name worker commands`, repeatedly. The reply is OK, or the size of the cold values that the
+//!   commands have made the target read.
 //! - `SNAPSHOT-EOF name`: all keys have been sent once. Earlier versions neither send nor accept
 //!   it.
 //! - `READY name`: everything has been sent, and writes are paused.

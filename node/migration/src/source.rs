@@ -17,8 +17,8 @@ use ringfort_commands::migration::{ColdBatch, ExportStep, QueueMark, SlotExporte
 use ringfort_control::Control;
 use ringfort_core::keyspace::guards::StripeGuard;
 use ringfort_engine::background::{self, BackgroundWork};
+use ringfort_engine::cold::ResidentEntries;
 use ringfort_engine::locks::lock;
-use ringfort_engine::tier::ResidentEntries;
 use ringfort_net::clock::monotonic_us;
 use ringfort_resp::Value;
 use ringfort_resp::error::Error;

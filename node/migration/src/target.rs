@@ -10,8 +10,8 @@ use ringfort_cluster::slots::{SlotSet, parse_slot};
 use ringfort_commands::migration::{ImportPosition, SlotImporter};
 use ringfort_commands::table::Command;
 use ringfort_core::keyspace::keys::Keys;
+use ringfort_engine::cold::{self, NotLoaded};
 use ringfort_engine::locks::{lock, write_importing_slots};
-use ringfort_engine::tier::{self, NotLoaded};
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
 use ringfort_resp::slot::Slot;
@@ -232,8 +232,8 @@ pub async fn drop_received<C: Context>(cx: Handle<C>, name: NodeId) {
     tell_replicas_of_end(&mut *cx.borrow_mut(), name, false);
 }
 
-/// Runs a batch of the source's commands on this worker's staged keys. Returns the bytes that it has
-/// read ahead from the tier.
+/// Runs a batch of the source's commands on this worker's staged keys. Returns the size of the
+/// cold values that it has read ahead.
 async fn import_when_loaded<C: Context>(
     cx: &Handle<C>,
     name: NodeId,
@@ -241,8 +241,8 @@ async fn import_when_loaded<C: Context>(
 ) -> Result<usize, Error> {
     let mut position = ImportPosition::default();
     let mut read_bytes = 0;
-    tier::when_loaded(async || {
-        tier::wait_for_room(cx).await;
+    cold::when_loaded(async || {
+        cold::wait_for_room(cx).await;
         let import = |cx: &mut C| import_batch(cx, name, &commands, &mut position, &mut read_bytes);
         write_importing_slots(cx, Actions::IMPORT, import).await
     })
@@ -258,10 +258,10 @@ fn import_batch(
     read_bytes: &mut usize,
 ) -> Result<(), NotLoaded> {
     let now = cx.now();
-    let reads = cx.tier().map(|tier| tier.reads().clone());
+    let reads = cx.cold_reads().cloned();
     let accepted = cx.migrations_mut().imports.accept(name, now.mono_ms());
     let (importer, is_due) = accepted.ok_or(NO_MOVE)?;
-    let load = |keys: &mut Keys, command: &Command| tier::load_for(reads.as_ref(), keys, command);
+    let load = |keys: &mut Keys, command: &Command| cold::load_for(reads.as_ref(), keys, command);
     let mut result = importer.run(commands, position, now.wall_ms, load);
     if let Err(NotLoaded::Reading(reads)) = &mut result {
         *read_bytes += reads.add_ahead(importer.values_ahead(commands, position, now.wall_ms));

@@ -19,9 +19,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringfort_core::keyspace::flush;
 use ringfort_core::maintenance::eviction;
 use ringfort_core::propagation::dialect::Dialect;
+use ringfort_engine::cold::wait_for_room;
 use ringfort_engine::locks::{TaskGuard, lock_all};
 use ringfort_engine::scripts::{Functions, LibraryPolicy, check_library};
-use ringfort_engine::tier::{WorkerTier, wait_for_room};
 use ringfort_heap::Scope;
 use ringfort_net::clock;
 use ringfort_replication::identity::Replid;
@@ -174,8 +174,8 @@ pub struct Loader {
     pace: Pace,
     /// The load is paused to honour `key-load-delay`.
     is_paused: bool,
-    /// The last feed found the tier behind.
-    awaits_tier: bool,
+    /// The last feed found the node short of room.
+    awaits_room: bool,
     /// The keys of the current feed, which the shared counter lacks.
     uncounted_keys: u64,
 }
@@ -237,15 +237,15 @@ impl Loader {
             ended: None,
             pace: Pace::begin(),
             is_paused: false,
-            awaits_tier: false,
+            awaits_room: false,
             uncounted_keys: 0,
         }
     }
 
     /// Returns whether reading the RDB should pause, because too many parsed keys are in flight to
-    /// other workers, the tier is behind, or `key-load-delay` applies.
+    /// other workers, the node is short of room, or `key-load-delay` applies.
     pub fn is_ahead(&self) -> bool {
-        self.in_flight.is_full() || self.awaits_tier || self.is_paused
+        self.in_flight.is_full() || self.awaits_room || self.is_paused
     }
 
     /// Pauses or resumes the load according to `delay`, the value of `key-load-delay`.
@@ -263,12 +263,12 @@ impl Loader {
     }
 
     pub fn in_flight_if_full(&self) -> Option<InFlight> {
-        (self.in_flight.is_full() || self.awaits_tier).then(|| self.in_flight.clone())
+        (self.in_flight.is_full() || self.awaits_room).then(|| self.in_flight.clone())
     }
 
     /// Notes that [`InFlight::wait`] has returned.
     pub fn note_waited(&mut self) {
-        self.awaits_tier = false;
+        self.awaits_room = false;
     }
 
     /// Returns the RDB's length in bytes if its end was reached since the last call.
@@ -298,7 +298,7 @@ impl Loader {
         let keys = std::mem::take(&mut self.uncounted_keys);
         cx.persistence().shared.loading.keys_loaded.fetch_add(keys, Relaxed);
         self.reader = Some(reader);
-        self.awaits_tier = cx.tier().is_some_and(WorkerTier::is_behind);
+        self.awaits_room = cx.is_short_of_room();
         self.keep_pace(cx.config().persistence.key_load_delay);
         result
     }

@@ -19,8 +19,8 @@ enum Cancellation {
     /// In favour of another operation, or because nobody wants the result.
     Preempted,
     Failed,
-    /// A failure because of the tier, which has no room or cannot read a value.
-    Tier,
+    /// A failure to which `stop-writes-on-bgsave-error` does not apply.
+    FailedWithoutStop,
 }
 
 #[derive(Debug, Default)]
@@ -55,9 +55,9 @@ impl Schedule {
         self.cancel_as(Cancellation::Failed)
     }
 
-    /// Like [`Schedule::abort`], because of the tier.
-    pub fn abort_for_tier(&mut self) -> bool {
-        self.cancel_as(Cancellation::Tier)
+    /// Like [`Schedule::abort`], for a cause that refusing writes would not remove.
+    pub fn abort_without_stopping_writes(&mut self) -> bool {
+        self.cancel_as(Cancellation::FailedWithoutStop)
     }
 
     /// Handles FLUSHALL and BGSAVE CANCEL. After FLUSHALL, a BGSAVE would keep the flushed data in
@@ -104,8 +104,8 @@ impl Schedule {
         self.cancellation == Some(Cancellation::Preempted)
     }
 
-    pub fn was_aborted_for_tier(&self) -> bool {
-        self.cancellation == Some(Cancellation::Tier)
+    pub fn lets_writes_continue(&self) -> bool {
+        self.cancellation == Some(Cancellation::FailedWithoutStop)
     }
 
     /// Returns the client IDs of the running full sync's replicas.

@@ -3,8 +3,9 @@
 use ringfort_commands::cold::ColdValue;
 use ringfort_core::keyspace::view::Keyspace;
 use ringfort_core::keyspace::{debug, digest};
+use ringfort_engine::KeyAccess;
+use ringfort_engine::cold::{ResidentEntries, wait_for_room, when_loaded};
 use ringfort_engine::locks::all_stripes;
-use ringfort_engine::tier::{ResidentEntries, wait_for_room, when_loaded};
 use ringfort_links::publish::replicate_keyless;
 use ringfort_persistence::{append_only, stored};
 use ringfort_resp::args::{Args, OwnedArgs};
@@ -259,7 +260,7 @@ async fn populate(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
     let prefix: Box<[u8]> = words.get(3).unwrap_or(b"key").into();
     let size = words.get(4).map_or(Ok(0), positive)? as usize;
     let (database, now) = (client.database, client.now);
-    if client.worker.borrow().tier().is_none() || client.inside {
+    if client.worker.borrow().cold_reads().is_none() || client.inside {
         let populate = move |worker: &mut Worker| {
             let own = worker.keyspace().own;
             let owns = |slot: Slot| own.has(slot.stripe());
@@ -268,7 +269,7 @@ async fn populate(client: &Client, words: &Args<'_>) -> Result<Vec<u8>, Error> {
         with_all_workers(client, populate).await?;
         return Ok(client.reply(|reply| reply.ok()));
     }
-    // The tier can make room only while the stripes are unlocked.
+    // Values can become cold only while the stripes are unlocked.
     let step_len = (POPULATE_STEP_BYTES / (size + 64)).max(1);
     for first in (0..count).step_by(step_len) {
         let numbers = first..count.min(first + step_len as u64);

@@ -12,7 +12,7 @@
 use ringfort_commands::handlers::dump;
 use ringfort_commands::table::Command;
 use ringfort_core::keyspace::keys::Caller;
-use ringfort_engine::tier::ResidentEntries;
+use ringfort_engine::cold::ResidentEntries;
 use ringfort_engine::{Locks, Unit};
 use ringfort_links::synchronous::commit;
 use ringfort_resp::Value;

@@ -90,7 +90,7 @@ pub async fn contents(
     }
     let scan =
         async || locked.with(&client.worker, |worker| scan::all_documents(worker, definition));
-    let documents = ringfort_engine::tier::when_loaded(scan).await?;
+    let documents = ringfort_engine::cold::when_loaded(scan).await?;
     with_private_changes(call, Arc::new(index.empty_contents()), documents).await
 }
 

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use ringfort_commands::cold::ColdValue;
 use ringfort_core::keyspace::view::Keyspace;
+use ringfort_engine::KeyAccess;
+use ringfort_engine::cold::{NotLoaded, when_loaded};
 use ringfort_engine::locks::lock_for;
-use ringfort_engine::tier::{NotLoaded, when_loaded};
 use ringfort_engine::{Requester, RoomToGrow};
 use ringfort_resp::slot::SLOTS;
 use ringfort_search::contents::Change;
@@ -28,7 +29,7 @@ use crate::worker::{Worker, WorkerHandle};
 const STEP_KEYS_MAX: usize = 128;
 const STEP_DOCUMENTS_MAX: usize = 4096;
 
-/// A step loads at most this fraction of `maxmemory`, which is well within the tier's margin.
+/// A step loads at most this fraction of `maxmemory`, which is well within demotion's margin.
 const STEP_COLD_SHARE: u64 = 256;
 const STEP_COLD_BYTES_MAX: u64 = 4 << 20;
 
@@ -165,7 +166,7 @@ fn step(worker: &mut Worker, routes: &Routes, position: ScanPosition) -> Result<
     };
     let cold_bytes_max =
         (worker.settings().maxmemory / STEP_COLD_SHARE).min(STEP_COLD_BYTES_MAX) as usize;
-    while worker.tier().is_some()
+    while worker.cold_reads().is_some()
         && cold_bytes_max > 0
         && limit > 1
         && bytes_of(cold(worker.keyspace(), limit)) > cold_bytes_max

@@ -5,7 +5,7 @@
 //! that. The pass is only a shortcut: whichever cold entry a sweep or a write meets is read by itself.
 
 use ringfort_core::keyspace::view::Keyspace;
-use ringfort_engine::tier::{Read, ReadAhead, Reads};
+use ringfort_engine::cold::{Read, ReadAhead, Reads};
 use ringfort_resp::error::Error;
 use ringfort_store::SnapshotPart;
 use ringfort_store::cold::CapturedCold;

@@ -41,8 +41,8 @@ use point::{capture_options, snapshot_frozen};
 pub use producer::{capture_imports, keep_pace, produce_chunk, publish_handed_over_bytes};
 pub(crate) use reservation::SnapshotState;
 pub use reservation::{
-    abort, abort_for_tier, cancel, cancel_background_save, forget_sink, interrupt, release,
-    try_reserve, wait_for_cancelled,
+    abort, abort_without_stopping_writes, cancel, cancel_background_save, forget_sink, interrupt,
+    release, try_reserve, wait_for_cancelled,
 };
 use ringfort_core::keyspace::guards::Loan;
 use ringfort_replication::snapshot::Merger;
@@ -132,7 +132,7 @@ pub async fn stream<C: Context>(cx: &Handle<C>, point: SnapshotPoint, sinks: Vec
         cx.persistence_mut().snapshot.graphs = GraphParts::of(&point.indexes);
         drop(point.indexes);
         let (streamer, credit) = (cx.id(), CREDIT_BYTES / workers as i64);
-        let has_pass = cx.tier().is_some_and(|it| it.shared().tier().usage().used_bytes > 0);
+        let has_pass = cx.cold_segments().is_some_and(|mut segments| segments.next().is_some());
         cx.post_all(move |cx| {
             let producer = Producer::new(cx, streamer, credit, has_pass);
             cx.persistence_mut().snapshot.producer = Some(producer);

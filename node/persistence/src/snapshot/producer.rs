@@ -19,7 +19,7 @@ use crate::Context;
 use crate::pace::Pace;
 use crate::snapshot::CREDIT_BYTES;
 use crate::snapshot::cold::{ColdEntries, Parts};
-use crate::snapshot::reservation::{abort_for_tier, drop_cancelled_sinks};
+use crate::snapshot::reservation::{abort_without_stopping_writes, drop_cancelled_sinks};
 use crate::snapshot::sinks::update_merger;
 
 /// The size of a snapshot chunk in bytes; `CHUNK_ENTRIES` limits the entries examined for one. A
@@ -33,7 +33,7 @@ const CHUNK_ENTRIES: usize = 1024;
 const IDLE_MS: u64 = 10;
 const IDLE_SCALE: usize = 6;
 
-/// While a worker waits for the tier, it looks this often for old values that writes have handed
+/// While a worker waits for cold values, it looks this often for old values that writes have handed
 /// over.
 const WAIT_MS_MAX: u64 = 1;
 
@@ -48,7 +48,7 @@ pub(super) struct Producer {
     pub is_discarded: bool,
     /// The worker's count of key reads and writes, and when it last changed.
     last_use: (u64, u64),
-    /// `None` without a tier, and once the output is discarded.
+    /// `None` if no value can be cold, and once the output is discarded.
     cold: Option<ColdEntries>,
     /// Whether the sweep waits for the end of the streamer's [pass](super::cold).
     awaits_pass: bool,
@@ -59,12 +59,12 @@ pub(super) struct Producer {
 }
 
 impl Producer {
-    /// With `has_pass`, the snapshot begins with the streamer's pass over the tier.
+    /// With `has_pass`, the snapshot begins with the streamer's pass over the cold values.
     pub(super) fn new(cx: &impl Context, streamer: usize, credit: i64, has_pass: bool) -> Producer {
         let makes_pass = has_pass && cx.id() == streamer;
-        let cold = cx.tier().map(|tier| {
-            let segments = makes_pass.then(|| tier.shared().tier().written_segments());
-            ColdEntries::new(tier.reads().clone(), segments)
+        let cold = cx.cold_reads().map(|reads| {
+            let segments = if makes_pass { cx.cold_segments() } else { None };
+            ColdEntries::new(reads.clone(), segments)
         });
         Producer {
             streamer,
@@ -151,7 +151,7 @@ fn produce_chunk_with(cx: &mut impl Context, loan: Option<&Loan>) {
         None => has_cold_left,
     };
     if is_stalled && !has_cold_progress {
-        wait_for_tier(cx);
+        wait_for_reads(cx);
     }
     if captured.is_none() && has_cold_left {
         return;
@@ -205,13 +205,13 @@ fn produce_cold(cx: &mut impl Context, loan: Option<&Loan>, bytes_max: usize) ->
 /// Fails the snapshot, which would otherwise lack a key.
 fn fail(cx: &mut impl Context, error: &Error) {
     ringfort_server::warning!("The snapshot has failed: {}", error.0);
-    abort_for_tier(cx);
+    abort_without_stopping_writes(cx);
     // The streamer must learn of this before it learns that this worker has ended.
     let streamer = producer_of(cx).streamer;
     cx.post(streamer, drop_cancelled_sinks);
 }
 
-fn wait_for_tier<C: Context>(cx: &mut C) {
+fn wait_for_reads<C: Context>(cx: &mut C) {
     let producer = producer_of(cx);
     if std::mem::replace(&mut producer.is_waiting, true) {
         return;

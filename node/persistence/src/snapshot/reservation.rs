@@ -97,8 +97,8 @@ pub fn abort(cx: &mut impl Context) -> bool {
 }
 
 /// Like [`abort`], but the failure stops no writes.
-pub fn abort_for_tier(cx: &mut impl Context) -> bool {
-    cancel_if(cx, Schedule::abort_for_tier)
+pub fn abort_without_stopping_writes(cx: &mut impl Context) -> bool {
+    cancel_if(cx, Schedule::abort_without_stopping_writes)
 }
 
 /// Cancels a running BGSAVE for FLUSHALL or BGSAVE CANCEL. Returns whether there was one.

@@ -193,7 +193,7 @@ fn spawn_save(cx: &mut impl Context) {
             let cx = handle.borrow();
             let mut state = lock(&cx.persistence().shared.snapshot);
             // Only a write can remove an unreadable value, and a replica may be promoted.
-            let stops_writes = !state.schedule.was_aborted_for_tier();
+            let stops_writes = !state.schedule.lets_writes_continue();
             state.saves.handle_background_failure(stops_writes);
             drop(state);
             update_save_restriction(&*cx);
