@@ -21,6 +21,9 @@ pub(super) fn is_window_full(reads: usize, bytes: usize) -> bool {
 pub struct ReadSet {
     reads: Reads,
     list: Vec<Read>,
+    /// Those of `list`, until all reads have ended.
+    extents: Vec<Extent>,
+
     /// The window is between these indexes of `list`, and those before it are done.
     done_len: usize,
     begun_len: usize,
@@ -33,6 +36,7 @@ impl ReadSet {
         ReadSet {
             reads: reads.clone(),
             list: Vec::new(),
+            extents: Vec::new(),
             done_len: 0,
             begun_len: 0,
             window_bytes: 0,
@@ -43,6 +47,7 @@ impl ReadSet {
     pub(super) fn add(&mut self, extent: &Extent) {
         self.bytes += extent.id().bytes();
         self.list.push(self.reads.find_or_add(extent));
+        self.extents.push(extent.clone());
     }
 
     /// Adds the values that later commands will need, as far as they fit in a window's size. Returns
@@ -74,7 +79,7 @@ impl ReadSet {
     /// Awaits `wait` without holding the reads, and then asks for them again. The set would otherwise
     /// keep each of its values that another command reads meanwhile.
     pub(super) async fn release_during<T>(&mut self, wait: impl Future<Output = T>) -> T {
-        let extents: Vec<Extent> = self.list.iter().map(Read::extent).collect();
+        let extents = std::mem::take(&mut self.extents);
         *self = ReadSet::new(&self.reads);
         let result = wait.await;
         extents.iter().for_each(|extent| self.add(extent));
@@ -92,7 +97,10 @@ impl ReadSet {
         loop {
             self.fill_window();
             match self.list.get(self.done_len) {
-                None => return true,
+                None => {
+                    self.extents.clear();
+                    return true;
+                }
                 Some(first) if !first.is_done() => return false,
                 Some(first) => self.window_bytes -= first.id().bytes(),
             }

@@ -42,8 +42,10 @@ struct Registry {
 pub struct Read(Rc<ReadState>);
 
 struct ReadState {
-    /// Keeps its place in the file from being overwritten.
-    extent: Extent,
+    id: ExtentId,
+    /// Keeps its place in the file from being overwritten, until the read has ended. The holder of a
+    /// result may wait for room in the tier, and must not keep the collector from making it.
+    extent: RefCell<Option<Extent>>,
     has_begun: Cell<bool>,
     result: OnceCell<Result<Bytes, Error>>,
     waiting_tasks: RefCell<Vec<Waker>>,
@@ -69,7 +71,8 @@ impl Reads {
             return Read(known);
         }
         let read = Read(Rc::new(ReadState {
-            extent: extent.clone(),
+            id: extent.id(),
+            extent: RefCell::new(Some(extent.clone())),
             has_begun: Cell::new(false),
             result: OnceCell::new(),
             waiting_tasks: RefCell::default(),
@@ -84,7 +87,8 @@ impl Reads {
             return;
         }
         self.registry.borrow_mut().buffer_bytes += read.id().bytes();
-        match read.0.extent.locate() {
+        let location = read.0.extent.borrow().as_ref().expect("the read has not ended").locate();
+        match location {
             Location::Memory(bytes) => read.finish(Ok(bytes)),
             Location::File(range) => {
                 self.count(|counters| {
@@ -130,11 +134,7 @@ impl Reads {
 
 impl Read {
     pub fn id(&self) -> ExtentId {
-        self.0.extent.id()
-    }
-
-    pub(super) fn extent(&self) -> Extent {
-        self.0.extent.clone()
+        self.0.id
     }
 
     pub(super) fn has_begun(&self) -> bool {
@@ -179,6 +179,7 @@ impl Read {
 
     fn finish(&self, result: Result<Bytes, Error>) {
         self.0.result.set(result).expect("a read ends once");
+        self.0.extent.take();
         self.0.waiting_tasks.take().into_iter().for_each(Waker::wake);
     }
 
@@ -201,9 +202,9 @@ impl Read {
 impl Drop for ReadState {
     fn drop(&mut self) {
         let registry = &mut *self.registry.borrow_mut();
-        registry.by_id.remove(&self.extent.id());
+        registry.by_id.remove(&self.id);
         if self.has_begun.get() {
-            registry.buffer_bytes -= self.extent.id().bytes();
+            registry.buffer_bytes -= self.id.bytes();
         }
     }
 }

@@ -227,11 +227,12 @@ fn a_stalled_export_fails_when_the_tier_has_no_room() {
     });
 }
 
-/// Regression: the collector missed imported keys, so their dead records blocked the target's tier.
+/// Regression: the collector missed imported keys, so their dead records blocked the target's tier. So
+/// did the records that an import had read ahead while it waited for room.
 #[test]
 fn a_target_reclaims_the_records_of_imported_keys_that_change() {
     for workers in [1, 4] {
-        let target = limited(workers).option("--tier-size", "44mb");
+        let target = limited(workers).option("--tier-size", "48mb");
         let nodes = [Start::ringfort(1), target].map(|start| in_cluster_mode(start).node());
         join(&nodes, &[]);
         let tagged = |key: Vec<u8>| [b"{b}", &key[..]].concat();
