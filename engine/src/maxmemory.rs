@@ -34,12 +34,14 @@ impl<N: Node> Worker<N> {
     /// iteration with writes.
     pub(crate) fn evict_if_over_memory(&mut self) {
         let is_due = std::mem::take(&mut self.cron_mut().eviction_is_due);
-        if self.settings().maxmemory == 0 || N::is_data_partial(self) {
+        if N::is_data_partial(self) {
             return;
         }
         let has_written = self.has_unchecked_writes() || !self.cron().is_eviction_settled;
-        self.cron_mut().checked_changes = self.keyspace().stats.dirty;
-        self.cron_mut().is_eviction_settled = true;
+        self.settle_eviction();
+        if self.settings().maxmemory == 0 {
+            return;
+        }
         if !is_due || !self.spend_allowance() {
             self.sum_and_evict(has_written);
         }
@@ -54,6 +56,12 @@ impl<N: Node> Worker<N> {
         self.measure_slow_accounts();
         self.cron_mut().request_eviction();
         self.evict_if_over_memory();
+    }
+
+    /// Notes that this worker's writes so far need no eviction, so that no later excess counts as theirs.
+    pub(crate) fn settle_eviction(&mut self) {
+        self.cron_mut().checked_changes = self.keyspace().stats.dirty;
+        self.cron_mut().is_eviction_settled = true;
     }
 
     /// Whether this worker has changed keys since it last considered evicting in the background.

@@ -10,12 +10,13 @@ use std::thread;
 use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::client::{frame, words};
 use crate::common::cluster::{fail_over_to, in_cluster_mode, is_primary, join};
-use crate::common::ledger::leave_room;
 use crate::common::long_running::{
     HeldMigrate, first_error, kill_script, start_blocked_client, start_endless_script,
 };
 use crate::common::newer_peers::NewerPeer;
-use crate::common::replication::{Server, config_set, follow, promote, wait_until_caught_up};
+use crate::common::replication::{
+    Server, config_set, follow, number, promote, wait_until_caught_up,
+};
 use crate::common::sentinel::{Settings, ask, wait_until_follows, wait_until_met, watch};
 use crate::common::{Client, Node, Reply, Start, eventually, field_in};
 
@@ -190,7 +191,7 @@ fn start_pair(start: &Start, change: RoleChange, case: Case) -> [Node; 2] {
     wait_until_caught_up(old, new);
     if case.is_at_maxmemory {
         config_set(old, "maxmemory-policy", "volatile-lru");
-        leave_room(old, CACHE_BYTES);
+        config_set(old, "maxmemory", &(number(old, "used_memory") + CACHE_BYTES).to_string());
         let mut next = 0..;
         eventually("the primary evicts, or its tier takes values instead", || {
             let batch: Vec<_> = next.by_ref().take(20).map(cache_write).collect();

@@ -231,8 +231,9 @@ fn a_stalled_export_fails_when_the_tier_has_no_room() {
 /// did the records that an import had read ahead while it waited for room.
 #[test]
 fn a_target_reclaims_the_records_of_imported_keys_that_change() {
+    const KEYS: u64 = 6000;
     for workers in [1, 4] {
-        let target = limited(workers).option("--tier-size", "48mb");
+        let target = limited(workers).option("--tier-size", "22mb");
         let nodes = [Start::ringfort(1), target].map(|start| in_cluster_mode(start).node());
         join(&nodes, &[]);
         let tagged = |key: Vec<u8>| [b"{b}", &key[..]].concat();

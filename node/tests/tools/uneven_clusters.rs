@@ -8,7 +8,6 @@ use crate::common::check::CheckDirectory;
 use crate::common::cluster::{
     OURS, cluster, fail_over_to, id, in_cluster_mode, is_primary, join, member, members,
 };
-use crate::common::ledger::leave_room;
 use crate::common::newer_peers::NewerPeer;
 use crate::common::replication::{Server, config_set, number, wait_until_caught_up};
 use crate::common::{Node, Reply, eventually};
@@ -188,7 +187,8 @@ fn a_slot_moves_back_only_to_an_owner_that_can_hold_its_keys() {
     run(&move_back).is(1, &["{b}document", "ReJSON-RL"]);
 
     run_all(&mut nodes[1].connect(), &["ASKING", "SETRANGE {b}document2 9000000 x"]);
-    leave_room(&nodes[0], 2 << 20);
+    let limit = number(&nodes[0], "used_memory") + (2 << 20);
+    config_set(&nodes[0], "maxmemory", &limit.to_string());
     run(&move_back).is(1, &["left below its maxmemory"]);
     assert!(nodes[0].connect().run("EXISTS {b}document").error().starts_with("ASK"));
 }
