@@ -97,7 +97,7 @@ impl<N: Node> Worker<N> {
             units: Units::default(),
             queued_work: QueuedWork::default(),
             pubsub,
-            cron: CronState::default(),
+            cron: CronState::new(tier.is_some()),
             defrag: DefragSchedule::default(),
             scripts: Scripts::default(),
             tier,
