@@ -20,7 +20,7 @@ jobs:
       matrix:
         target: ${{ fromJSON(github.event_name == 'schedule' && '["test-full"]' || '["test", "audit", "test-oldest-rust"]') }}
     runs-on: ubuntu-latest
-    timeout-minutes: ${{ matrix.target == 'test-full' && 240 || 45 }}
+    timeout-minutes: ${{ matrix.target == 'test-full' && 240 || 90 }}
     container:
       # The tests compare Ringfort with Debian's Redis. io_uring, namespaces and cgroups need privileges.
       image: rust:1-bookworm
@@ -36,6 +36,11 @@ jobs:
       # The checkout belongs to the runner's user, and the container runs as root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
+      # Caches the dependencies' builds. A change to a lower crate rebuilds most of the workspace anyway.
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.target }}
+          save-if: ${{ github.ref == 'refs/heads/main' }}
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest,cargo-deny
