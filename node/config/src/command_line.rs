@@ -53,6 +53,8 @@ Data node options:
   --save 'SECONDS CHANGES ...'      RDB save points; '' disables automatic snapshots
   --maxmemory BYTES                 memory limit, such as 4gb, or 75% of the container or machine
   --maxmemory-policy POLICY         eviction policy, such as allkeys-lru (default: noeviction)
+  --tier-dir DIRECTORY              keep the values that exceed maxmemory on this local SSD
+  --tier-size BYTES                 most disk space for those values, such as 100gb
   --replicaof HOST PORT             replicate from this primary
   --cluster-enabled yes             enable cluster mode; then run ringfort cluster create
   --workers N                       worker threads (default: 3/4 of the CPUs; 1 below 4 CPUs)
