@@ -25,8 +25,8 @@ TARGET ?= resp
 SECONDS ?= 180
 # The searches of `make model`: quick, all, or names from {replication,cluster}/model/searches.txt.
 SEARCHES ?= quick
-# The revision from which `make test-upgrade` upgrades: the last release of 0.1.0 with new formats.
-PREVIOUS ?= c2cec47
+# The revision from which `make test-upgrade` upgrades: the last release with new formats.
+PREVIOUS ?= f6c2a83
 
 # Cargo's target directory, which its environment and configuration can change.
 TARGET_DIRECTORY = $(shell $(CARGO) metadata --no-deps --format-version 1 | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
