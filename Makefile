@@ -91,7 +91,7 @@ tools: ## install the tests' dependencies: Redis, client libraries, other projec
 	scripts/install-test-tools
 	scripts/fetch-test-suites
 
-lint: LINTED_PYTHON = scripts/dashboard_picture.py perf/search commands/type-tests node/tests/valkey node/tests/python/sentinel_client.py node/tests/python/redisvl_example.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py \
+lint: LINTED_PYTHON = scripts/dashboard_picture.py scripts/slowest_tests.py perf/search commands/type-tests node/tests/valkey node/tests/python/sentinel_client.py node/tests/python/redisvl_example.py packaging/tests/test_kubernetes.py packaging/tests/test_version.py \
 	$(addprefix packaging/tests/,control_plane.py image.py kubelet.py release.py test_chart.py test_helm*.py)
 lint: ## check the formatting, and run clippy, ShellCheck, Ruff and mypy with warnings denied
 	$(CARGO) fmt --all --check
@@ -99,7 +99,7 @@ lint: ## check the formatting, and run clippy, ShellCheck, Ruff and mypy with wa
 	shellcheck --external-sources --source-path=SCRIPTDIR containers/chart/scripts/*.sh
 	ruff check --quiet --no-cache $(LINTED_PYTHON)
 	ruff format --quiet --no-cache --check --line-length 100 $(LINTED_PYTHON)
-	mypy --strict --no-error-summary --cache-dir "$(TARGET_DIRECTORY)/mypy" node/tests/valkey scripts/dashboard_picture.py
+	mypy --strict --no-error-summary --cache-dir "$(TARGET_DIRECTORY)/mypy" node/tests/valkey scripts/dashboard_picture.py scripts/slowest_tests.py
 	mypy --strict --no-error-summary --cache-dir "$(TARGET_DIRECTORY)/mypy" --ignore-missing-imports perf/search
 	$(CARGO) clippy --workspace --all-targets -- -D warnings
 
@@ -114,6 +114,7 @@ unit: ## run the unit, property, model and integration tests; CRATE=directory AR
 	$(if $(CRATE)$(ARGS),,$(CARGO) test --workspace --bench '*')
 	$(if $(CRATE)$(ARGS),,$(CARGO) test --workspace --doc)
 	$(if $(CRATE)$(ARGS),,/usr/bin/python3 -B -m unittest discover --start-directory node/tests/valkey)
+	$(if $(CRATE)$(ARGS),,@scripts/slowest_tests.py target/nextest/default/junit.xml)
 	@cat "$$RINGFORT_SKIP_LOG" 2>/dev/null || true
 
 # The integration tests run this binary, but Cargo has no way to make them depend on it.
