@@ -12,10 +12,10 @@ mod tests;
 use std::borrow::Cow;
 use std::ffi::OsStr;
 use std::fs::OpenOptions;
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::io;
 
 use ringfort_commands::modules::Module;
 use ringfort_resp::text::utf8::{check_line_endings, without_byte_order_mark};
@@ -150,7 +150,8 @@ impl Loader {
         try_log: fn(&Path) -> io::Result<()>,
     ) -> Result<LoadedConfig, ConfigError> {
         // A cluster node stores its primary in `nodes.conf`, which failovers update.
-        if let Some((directive, place)) = self.given.iter().find(|(given, _)| given.name == "replicaof")
+        if let Some((directive, place)) =
+            self.given.iter().find(|(given, _)| given.name == "replicaof")
             && directive.show(&self.config) != directive.show(&Config::default())
             && self.config.cluster.cluster_enabled
         {
@@ -344,4 +345,3 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     }
     Ok(text)
 }
-

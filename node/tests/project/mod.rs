@@ -3,6 +3,7 @@
 mod acyclic_imports;
 mod layout;
 mod manual;
+mod references;
 mod released_files;
 mod released_names;
 mod upgrades;

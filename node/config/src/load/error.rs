@@ -68,7 +68,7 @@ impl fmt::Display for ConfigError {
             ConfigError::Line { reason, .. } => writeln!(f, "{reason}")?,
             ConfigError::Unreadable { path, error, .. } => {
                 let path = path.display();
-let error = os_error_text(error);
+                let error = os_error_text(error);
                 writeln!(f, "Fatal error, can't open config file '{path}': {error}")?
             }
             ConfigError::AclFile(faults) => {
@@ -85,4 +85,3 @@ let error = os_error_text(error);
         Ok(())
     }
 }
-

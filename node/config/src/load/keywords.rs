@@ -38,4 +38,3 @@ pub(super) fn intended_word(word: &[u8]) -> Option<&'static str> {
     let ranked = candidates.map(|name| (strsim::osa_distance(name, &word), name));
     ranked.min().filter(|(edits, _)| *edits <= edits_max).map(|(_, name)| name)
 }
-
