@@ -102,12 +102,20 @@ pub struct Records {
     serial: u64,
     bytes: Bytes,
     offset: usize,
+    /// The size of the intact records before `offset`.
+    intact_bytes: usize,
 }
 
 impl Records {
     /// `bytes` were read from `segment`.
     pub fn new(segment: ExtentId, bytes: Bytes) -> Records {
-        Records { serial: segment.serial, bytes, offset: 0 }
+        Records { serial: segment.serial, bytes, offset: 0, intact_bytes: 0 }
+    }
+
+    /// Returns the segment's serial number if any of its records is damaged. Call this after
+    /// [`Records::next_record`] has returned `None`.
+    pub fn damaged_segment(&self) -> Option<u64> {
+        (self.intact_bytes < self.bytes.len()).then_some(self.serial)
     }
 
     /// Returns the keys of the remaining records without verifying them, for prefetching.
@@ -132,6 +140,7 @@ impl Records {
             };
             self.offset += record.len();
             if let Ok(content) = RecordContent::parse(id, record) {
+                self.intact_bytes += record.len();
                 return Some((id, content));
             }
         }

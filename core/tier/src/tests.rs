@@ -108,6 +108,24 @@ fn any_damaged_byte_is_detected_and_spares_the_other_records() {
 }
 
 #[test]
+fn a_walk_over_a_segment_notices_any_damaged_byte() {
+    let mut fixture = Fixture::new(16);
+    (0..400).for_each(|key| assert!(fixture.put(key, &[key as u8; 100])));
+    let segment = fixture.tier.written_segments().next().unwrap();
+    let walk = |fixture: &Fixture| {
+        let mut records = Records::new(segment.id(), fixture.read(&segment));
+        while records.next_record().is_some() {}
+        records.damaged_segment()
+    };
+    assert_eq!(walk(&fixture), None);
+    for at in fixture.file_offset_of(5)..fixture.file_offset_of(6) {
+        fixture.file[at] ^= 0x10;
+        assert_eq!(walk(&fixture), Some(segment.id().segment()));
+        fixture.file[at] ^= 0x10;
+    }
+}
+
+#[test]
 fn a_lost_write_does_not_return_an_older_value() {
     let mut fixture = Fixture::new(16);
     (0..20).for_each(|key| assert!(fixture.put(key, &[1; 4000])));

@@ -57,8 +57,10 @@ async fn collect<N: Node>(worker: WorkerHandle<N>) {
         read.done().await;
         // The error is counted and logged. The records stay where they are.
         if let Ok(records) = read.records() {
-            relocate_all(&worker, records.clone(), shared.tier()).await;
+            let mut walk = records.clone();
+            relocate_all(&worker, &mut walk, shared.tier()).await;
             if segment.has_live_records() {
+                reads.report_damage(&walk);
                 relocate_all_staged(&worker, &records).await;
             }
             reads.count(|counters| counters.collected_segments += 1);
@@ -71,7 +73,7 @@ async fn collect<N: Node>(worker: WorkerHandle<N>) {
     shared.end_collecting();
 }
 
-async fn relocate_all<N: Node>(worker: &WorkerHandle<N>, mut records: Records, tier: &Tier) {
+async fn relocate_all<N: Node>(worker: &WorkerHandle<N>, records: &mut Records, tier: &Tier) {
     let mut steps = Steps::begin();
     while let Some((id, content)) = records.next_record() {
         for _ in 0..LOCK_ATTEMPTS_MAX {

@@ -2,6 +2,8 @@
 //!
 //! A damaged record cannot tell its key. So after a failed read, a task scans the key space for the
 //! entries in that segment, and reads each one. That also finds the neighbours that are damaged.
+//! Snapshots and the collector report each damaged segment that they walk over, so one failed
+//! snapshot names the keys of all segments.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

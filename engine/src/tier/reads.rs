@@ -33,7 +33,7 @@ struct Registry {
     /// The size of the reads that have begun.
     buffer_bytes: usize,
     counters: TierCounters,
-    /// The segments in which reads have failed.
+    /// The segments in which reads have failed, or a walk has met damage.
     failed_segments: BTreeSet<u64>,
 }
 
@@ -117,6 +117,11 @@ impl Reads {
 
     pub fn buffer_bytes(&self) -> usize {
         self.registry.borrow().buffer_bytes
+    }
+
+    /// Has the keys named whose values are damaged, after a walk over all `records`.
+    pub fn report_damage(&self, records: &Records) {
+        self.registry.borrow_mut().failed_segments.extend(records.damaged_segment());
     }
 
     pub(super) fn take_failed_segments(&self) -> BTreeSet<u64> {

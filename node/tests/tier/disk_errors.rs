@@ -12,11 +12,15 @@ const VALUE_BYTES: usize = 4000;
 
 /// Overwrites a part of the first record in the tier's file, and returns that record's key.
 fn damage_a_record(node: &Node) -> String {
+    damage_the_record_at(node, 0)
+}
+
+fn damage_the_record_at(node: &Node, offset: u64) -> String {
     const HEADER_BYTES: usize = 10;
     let file = OpenOptions::new().read(true).write(true).open(file_of(node)).unwrap();
     let mut start = [0; 64];
-    file.read_exact_at(&mut start, 0).unwrap();
-    file.write_all_at(b"damage", 1000).unwrap();
+    file.read_exact_at(&mut start, offset).unwrap();
+    file.write_all_at(b"damage", offset + 1000).unwrap();
     file.sync_all().unwrap();
     String::from_utf8(start[HEADER_BYTES..][..start[4].into()].to_vec()).unwrap()
 }
@@ -60,6 +64,25 @@ fn a_damaged_value_is_named_and_stops_no_writes() {
     wait_for_info(&node, "rdb_bgsave_in_progress", "0");
     run_all(&mut client, &["SET other 1", &format!("DEL {key}"), "SAVE"]);
     assert_eq!(node.info("rdb_last_bgsave_status"), "ok");
+}
+
+/// Regression: one failed save names the damaged keys of all segments.
+#[test]
+fn a_failed_save_names_every_damaged_value() {
+    const SEGMENT_BYTES: u64 = 256 << 10;
+    for workers in [1, 4] {
+        let mut node = limited(workers).node();
+        fill(&node, KEYS, VALUE_BYTES);
+        let keys = [0, 10, 20, 30, 40, 50]
+            .map(|segment| damage_the_record_at(&node, segment * SEGMENT_BYTES));
+        let mut client = node.connect();
+        assert!(client.run("SAVE").is_error());
+        for key in &keys {
+            assert!(node.wait_for_log(&format!("cannot read the value of \"{key}\"")));
+        }
+        assert_eq!(client.run(&format!("DEL {}", keys.join(" "))).integer(), keys.len() as i64);
+        assert_eq!(client.run("SAVE"), Reply::ok());
+    }
 }
 
 /// Regression: a large one filled every batch of hashes that active expiry loaded.

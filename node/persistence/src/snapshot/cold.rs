@@ -103,6 +103,7 @@ impl ColdEntries {
                 prefetch_entries(keyspace, likely_database, records);
             }
             let Some((id, content)) = records.next_record() else {
+                self.reads.report_damage(records);
                 pass.current = None;
                 break;
             };
