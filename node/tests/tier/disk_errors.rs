@@ -162,6 +162,28 @@ fn a_disk_that_takes_no_writes_refuses_them_and_evicts_nothing() {
     assert_eq!(number(&node, "evicted_keys"), 0);
 }
 
+#[test]
+fn a_replica_whose_disk_takes_no_writes_stops_counting_as_good() {
+    let start = Start::ringfort(1).option("--repl-diskless-sync-delay", "0");
+    let primary = start.option("--min-replicas-max-lag", "1").node();
+    let replica = limited(4).node();
+    follow(&replica, &primary);
+    wait_for_link(&replica);
+    limit_file_size(&replica, "4194304");
+    fill(&primary, KEYS, VALUE_BYTES);
+    wait_for_info(&replica, "tier_status", "failing");
+    run_all(&mut primary.connect(), &["CONFIG SET min-replicas-to-write 1"]);
+    eventually("the replica lags", || {
+        let line = primary.info("slave0");
+        let seconds: u64 = line.rsplit_once("lag=")?.1.parse().unwrap();
+        (seconds >= 2).then_some(())
+    });
+    wait_for_info(&primary, "min_slaves_good_slaves", "0");
+    limit_file_size(&replica, "unlimited");
+    wait_until_caught_up(&primary, &replica);
+    wait_for_info(&primary, "min_slaves_good_slaves", "1");
+}
+
 /// Regression: each kept its values in memory, without a bound.
 #[test]
 fn long_reads_need_no_disk_that_takes_writes() {
