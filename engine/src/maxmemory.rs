@@ -262,13 +262,16 @@ impl<N: Node> Worker<N> {
 
     /// Evicts keys for one time slice, and longer while the node is more than `excess_max` bytes
     /// over `maxmemory`. Returns whether a write may proceed: the node is under its limit, or keys
-    /// were evicted, or can be once their stripes are unlocked or writes resume.
+    /// were evicted, or can be once their stripes are unlocked or writes resume. The periodic check
+    /// then continues, which with a tier would otherwise wait for another write.
     fn evict(&mut self, mut counted_bytes: u64, excess_max: u64) -> bool {
         // While writes are held, they wait or are refused for the real cause. An OOM error would
         // hide that cause, and would also fail read-only transactions.
         if self.is_eviction_held() {
             self.renew_allowance(counted_bytes, false);
-            return !self.is_eviction_forbidden();
+            let is_postponed = !self.is_eviction_forbidden();
+            self.cron_mut().owes_eviction |= is_postponed;
+            return is_postponed;
         }
         let (started_us, slice_us) = (monotonic_us(), self.settings().eviction_slice_us);
         let key_bytes = thread_dataset_bytes();
@@ -292,9 +295,10 @@ impl<N: Node> Worker<N> {
             // Sum once per step, because other workers allocate and free meanwhile.
             counted_bytes = self.sum_memory();
             if !has_evicted {
-                break steps > 0
-                    || self.has_victims()
-                    || counted_bytes <= self.settings().maxmemory;
+                let has_room = counted_bytes <= self.settings().maxmemory;
+                let are_victims_locked = !has_room && self.has_victims();
+                self.cron_mut().owes_eviction |= are_victims_locked;
+                break steps > 0 || has_room || are_victims_locked;
             }
             steps += 1;
         };

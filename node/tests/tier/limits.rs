@@ -65,6 +65,25 @@ fn keys_that_fill_the_memory_are_refused() {
     assert_eq!(number(&node, "tier_keys"), 0);
 }
 
+/// Regression: a limit that is lowered during a pause applies after it, without a further write.
+#[test]
+fn eviction_continues_after_a_pause() {
+    for workers in [1, 4] {
+        let mut node = limited(workers).option("--maxmemory-policy", "allkeys-lru").node();
+        fill(&node, 60_000, 60);
+        let mut client = node.connect();
+        assert_eq!(client.run("CLIENT PAUSE 600000 WRITE"), Reply::ok());
+        config_set(&node, "maxmemory", "4mb");
+        assert!(node.wait_for_log("Most of the memory cannot move"));
+        assert_eq!(number(&node, "evicted_keys"), 0);
+        assert_eq!(client.run("CLIENT UNPAUSE"), Reply::ok());
+        // Reading INFO takes some memory too, for which no key is evicted.
+        eventually("the node is near its limit", || {
+            (number(&node, "mem_counted_for_evict") as u64 <= 4 * MB + MB / 2).then_some(())
+        });
+    }
+}
+
 /// Regression: their values counted as movable, so no limit applied.
 #[test]
 fn keys_that_are_too_long_for_the_tier_are_refused_or_evicted() {
