@@ -7,7 +7,7 @@ use ringfort_server::Handle;
 use ringfort_server::conditions::until;
 
 use crate::key_access::KeyAccess;
-pub(crate) use crate::tier::{LoadedValues, ReadsFor};
+pub(crate) use crate::tier::{LoadedValues, ReadsFor, attempt_when_read};
 pub use crate::tier::{NotLoaded, Read, ReadAhead, ReadSet, Reads, ResidentEntries, load_for};
 
 /// Repeats `attempt` until it need not wait for a read.

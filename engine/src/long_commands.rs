@@ -27,7 +27,7 @@ use ringfort_store::{DatasetCharge, epoch, garbage, thread_dataset_bytes};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::admission::{Admitted, Permit};
-use crate::cold::{LoadedValues, NotLoaded, when_loaded};
+use crate::cold::{LoadedValues, attempt_when_read};
 use crate::execute::{Attempted, Context};
 use crate::locks::Locked;
 use crate::node::Node;
@@ -142,24 +142,6 @@ fn start_read<N: Node>(
     })
 }
 
-/// Waits for a command's cold values and attempts it again, which leaves it done or long.
-async fn attempt_when_read<N: Node>(
-    unit: &mut Unit<N>,
-    admitted: &Admitted<'_>,
-    reply: &mut Vec<u8>,
-    mut reports: Option<&mut Reports>,
-) -> Attempted {
-    let mut attempt = |worker: &mut Worker<N>| {
-        worker.server_mut().clock_mut().start_timing();
-        match worker.attempt_in_unit(admitted, reply, reports.as_deref_mut()) {
-            Attempted::Cold(reads) => Err(NotLoaded::Reading(reads)),
-            attempted => Ok(attempted),
-        }
-    };
-    let attempted = when_loaded(async || unit.with(&mut attempt)).await;
-    attempted.expect("an attempt replies with its error")
-}
-
 /// Runs a command for which [`Worker::run_if_short`] has returned `false`, as part of `unit`, and
 /// returns its reply. A script passes its `reports`.
 pub async fn run_in_unit<N: Node>(
@@ -183,12 +165,13 @@ async fn run_as_job<N: Node>(
     let admitted = Permit::OF_NODE.admit(command, handler, context);
     unit.narrow();
     let mut loaded = LoadedValues::default();
+    let mut read_turn = None;
     if unit.with(|worker| worker.needs_cold_value(&command, context)) {
         let mut reply = Vec::new();
-        match attempt_when_read(unit, &admitted, &mut reply, reports.as_deref_mut()).await {
-            Attempted::Long(values) => loaded = values,
-            _ => return reply,
-        }
+        let read = attempt_when_read(unit, &admitted, &mut reply, reports.as_deref_mut()).await;
+        let (Attempted::Long(values), reservation) = read else { return reply };
+        loaded = values;
+        read_turn = reservation;
     }
     let worker = &unit.client.worker;
     let memory = unit.with(|worker| worker.working_memory(&command, context));
@@ -206,6 +189,7 @@ async fn run_as_job<N: Node>(
         worker.release_loaded(loaded, &context);
         (job, taken_entries)
     });
+    drop(read_turn);
     let finished = run(worker, job, turn, context.protocol, None).await;
     unit.with(|worker| {
         drop(taken_entries);

@@ -1,6 +1,7 @@
 //! What commands have caused apart from changes of keys, until their unit is committed.
 
 use crate::clients::waiters::WaitedKey;
+use crate::keyspace::loaded_keys::LoadedKeys;
 use crate::keyspace::notify::KeyEvents;
 use crate::keyspace::view::Keyspace;
 use crate::propagation::commands::PropagatedCommands;
@@ -14,6 +15,7 @@ pub struct Effects {
     pub events: KeyEvents,
     /// The keys whose blocked clients may have become ready.
     ready: Vec<WaitedKey>,
+    loaded_keys: Option<Box<LoadedKeys>>,
 }
 
 impl Keyspace {
@@ -27,6 +29,7 @@ impl Keyspace {
         }
         std::mem::swap(&mut self.events, &mut effects.events);
         std::mem::swap(&mut self.touched, &mut effects.ready);
+        std::mem::swap(&mut self.loaded_keys, &mut effects.loaded_keys);
     }
 
     /// Adds `effects` to the pending ones, as if their commands had just run here.

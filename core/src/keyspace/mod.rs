@@ -8,6 +8,7 @@ pub mod flush;
 pub mod guards;
 pub mod key_list;
 pub mod keys;
+pub mod loaded_keys;
 pub mod notify;
 pub mod scan;
 pub mod snapshot;

@@ -20,6 +20,7 @@ use ringfort_store::{Cursor, Database, Databases, EntryRef, Hasher, LockSet, Own
 use crate::clients::observers::KeyObservers;
 use crate::clients::waiters::WaitedKey;
 use crate::keyspace::guards::AbandonedStripes;
+use crate::keyspace::loaded_keys::LoadedKeys;
 use crate::keyspace::notify::{self, KeyEvents};
 use crate::maintenance::defrag::DefragStats;
 use crate::maintenance::eviction::{CountedUses, Evictor};
@@ -267,6 +268,8 @@ pub struct Keyspace {
     pub tracking: Tracking,
     /// Modified keys that have blocked clients, in order of modification and without duplicates.
     pub(super) touched: Vec<WaitedKey>,
+    /// Set while a unit runs that has waited for a cold value.
+    pub loaded_keys: Option<Box<LoadedKeys>>,
     /// The state of the xorshift generator used for sampling, random keys and LFU.
     pub random: u64,
     /// The database and cursor at which active expiry continues.
@@ -339,6 +342,7 @@ impl Keyspace {
             followers,
             tracking: Tracking::new(tracking, own.at(0)),
             touched: Vec::new(),
+            loaded_keys: None,
             random: seed,
             expire_cursor: (0, Cursor::START),
             evictor: Evictor::default(),

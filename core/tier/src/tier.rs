@@ -200,6 +200,23 @@ impl Tier {
         Room::Free
     }
 
+    /// Like [`Tier::room`], for a caller whose locks may keep the collector from working. The tier is
+    /// busy only while the disk can make room by itself.
+    pub fn room_without_collector(&self) -> Room {
+        let state = lock(&self.state);
+        if self.is_filled() {
+            Room::Full
+        } else if state.unwritten.len() < UNWRITTEN_MAX {
+            Room::Free
+        } else if state.has_write_failed {
+            Room::Failing
+        } else if state.is_writing || !self.is_out_of_places() {
+            Room::Busy
+        } else {
+            Room::Blocked
+        }
+    }
+
     /// Whether waiting for the collector is pointless. Deletions end that, so that eviction stops as
     /// soon as it may have made room.
     fn is_collector_stuck(&self, state: &State) -> bool {

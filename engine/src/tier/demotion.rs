@@ -83,7 +83,7 @@ impl DemotionState {
 }
 
 /// The task's next step after a time slice.
-enum Next {
+pub(super) enum Next {
     Continue,
     Wait,
     End,

@@ -63,6 +63,7 @@ pub(super) struct Loaded {
     pub(super) record: Record,
     /// The key's access clock at that time.
     pub(super) access: u32,
+    memory_bytes: usize,
 }
 
 impl Loaded {
@@ -164,9 +165,25 @@ pub(super) fn install(
         let Some(record) = keys.promote(&key, read.id(), content, &context)? else {
             return Ok(None);
         };
-        let access = keys.get(&key).expect("the key has just got its value").access();
-        Ok(Some(Loaded { database, key: content.key.into(), record, access }))
+        let entry = keys.get(&key).expect("the key has just got its value");
+        let access = entry.access();
+        let memory_bytes = entry.memory_bytes();
+        Ok(Some(Loaded { database, key: content.key.into(), record, access, memory_bytes }))
     })
+}
+
+/// Lists the keys of a write that has `loaded` values, if its [unit](super::units) keeps such a list.
+fn note_loaded_keys(keyspace: &mut Keyspace, command: &Command, loaded: &[Loaded]) {
+    let Some(list) = &mut keyspace.loaded_keys else { return };
+    // A command such as RENAME leaves the value at another of its keys.
+    if command.spec.only_key().is_none() {
+        for name in command.keys() {
+            list.push(keyspace.hasher.key(name).fingerprint(), 0);
+        }
+    }
+    for value in loaded {
+        list.push(keyspace.hasher.key(&value.key).fingerprint(), value.memory_bytes);
+    }
 }
 
 impl<N: Node> Worker<N> {
@@ -212,7 +229,8 @@ impl<N: Node> Worker<N> {
             }
         };
         let cold_values = loaded.len() as u64;
-        if command.spec.may_write() {
+        if command.spec.may_write() && !loaded.is_empty() {
+            note_loaded_keys(self.keyspace_mut(), command, &loaded);
             loaded.drain(..).for_each(|value| self.keep_loaded(value));
         }
         let hits_before = self.keyspace().stats.keyspace_hits;

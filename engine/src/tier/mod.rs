@@ -7,6 +7,7 @@
 //! | `read_ahead` | those of snapshots, exports and digests |
 //! | `loading` | loads the values that a command needs, as the last step of its admission |
 //! | `waiting` | lets a connection wait for them, without a lock |
+//! | `units` | lets a transaction or script wait for them, and bounds what it keeps |
 //! | `budget` | bounds what all connections read at once |
 //! | `field_expiry` | loads the hashes whose fields have expired |
 //! | `demotion` | moves values out as memory runs short |
@@ -37,6 +38,7 @@ mod read_set;
 mod reads;
 mod shared;
 mod status;
+mod units;
 mod waiting;
 
 use std::sync::Arc;
@@ -56,6 +58,7 @@ use ringfort_resp::error::Error;
 use ringfort_server::{Scheduler, Server};
 pub use shared::{SharedTier, TierCounters, TierSettings};
 use status::StatusLog;
+pub(crate) use units::attempt_when_read;
 pub(crate) use waiting::ReadsFor;
 
 use crate::node::Node;

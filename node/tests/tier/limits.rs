@@ -1,7 +1,7 @@
 //! What stays in memory, and what happens when the memory and the tier are full.
 
 use super::*;
-use crate::common::append_only::wait_for_info;
+use crate::common::append_only::{run_all, wait_for_info};
 use crate::common::check::CheckDirectory;
 use crate::common::replication::{Stopped, config_set};
 
@@ -147,6 +147,77 @@ fn a_command_whose_values_exceed_the_memory_is_refused() {
     keys.for_each(|key| _ = client.call(&["STRLEN", &key]));
     assert!(client.run("EXEC").members().iter().all(|len| len.integer() == 60_000));
     assert_within_memory(&node);
+}
+
+/// Fills a node with eight times its memory, and checks its peak after `change`. That must leave each
+/// value with `x` as its first byte, at a key that begins with `prefix`.
+fn check_change_of_all_values(workers: usize, prefix: &str, change: impl Fn(&mut Client, u64)) {
+    const KEYS: u64 = 2500;
+    const VALUE_BYTES: usize = 40_000;
+    let node = limited(workers).node();
+    fill(&node, KEYS, VALUE_BYTES);
+    let mut client = node.connect();
+    change(&mut client, KEYS);
+    let peak_bytes = number(&node, "used_memory_peak") as u64;
+    assert!(peak_bytes <= MAXMEMORY + 48 * MB, "a peak of {peak_bytes} bytes");
+    let replies = for_each_key(&mut client, 0..KEYS, |number, _| {
+        vec![b"GET".to_vec(), format!("{prefix}{number}").into_bytes()]
+    });
+    for (number, reply) in (0..).zip(replies) {
+        let mut expected = value(number, VALUE_BYTES);
+        expected[0] = b'x';
+        assert!(reply == Reply::bulk(expected), "{prefix}{number} is {reply:.60}");
+    }
+}
+
+/// Regression: a transaction moves the values that it has changed back to the tier as it proceeds.
+#[test]
+fn a_transaction_may_change_more_values_than_fit_in_memory() {
+    for workers in [1, 4] {
+        check_change_of_all_values(workers, "key:", |client, keys| {
+            assert_eq!(client.run("MULTI"), Reply::ok());
+            for_each_key(client, 0..keys, |_, key| {
+                vec!["SETRANGE".into(), key, "0".into(), "x".into()]
+            });
+            assert_eq!(client.run("EXEC").members().len() as u64, keys);
+        });
+    }
+}
+
+/// Regression: so does a script, even if it does not declare its keys, and renames them.
+#[test]
+fn a_script_may_change_more_values_than_fit_in_memory() {
+    let script = "for number = 0, ARGV[1] - 1 do
+        redis.call('RENAME', 'key:' .. number, 'new:' .. number)
+        redis.call('SETRANGE', 'new:' .. number, 0, 'x')
+    end
+    return 1";
+    for workers in [1, 4] {
+        check_change_of_all_values(workers, "new:", |client, keys| {
+            assert_eq!(client.call(&["EVAL", script, "0", &keys.to_string()]), Reply::Integer(1));
+        });
+    }
+}
+
+/// Regression: the large reads of transactions take turns, so their memory does not add up.
+#[test]
+fn transactions_take_turns_to_read_their_values() {
+    const CLIENTS: u64 = 12;
+    const KEYS_EACH: u64 = 200;
+    let node = limited(1).option("--tier-eager", "yes").node();
+    fill(&node, CLIENTS * KEYS_EACH, 60_000);
+    wait_until_cold(&node, (CLIENTS * KEYS_EACH) as i64);
+    let mut clients: Vec<_> = (0..CLIENTS).map(|_| node.connect()).collect();
+    for (client, first) in clients.iter_mut().zip((0..).step_by(KEYS_EACH as usize)) {
+        // It needs all the values, but its reply is short.
+        run_all(client, &["MULTI", &format!("SUNION{}", key_names(first..first + KEYS_EACH))]);
+    }
+    clients.iter_mut().for_each(|client| client.send_command(&["EXEC"]));
+    for client in &mut clients {
+        assert!(client.read().members()[0].error().starts_with("WRONGTYPE"));
+    }
+    let peak_bytes = number(&node, "used_memory_peak") as u64;
+    assert!(peak_bytes <= MAXMEMORY + 64 * MB, "a peak of {peak_bytes} bytes");
 }
 
 /// Regression: the buffers of concurrent reads had no bound.
