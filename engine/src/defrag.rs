@@ -200,7 +200,8 @@ impl<N: Node> Worker<N> {
             return;
         }
         // The pages that the pass has emptied would otherwise look like waste that it cannot remove.
-        let is_purged = purge_free_pages();
+        ringfort_heap::schedule_all_pages();
+        let is_purged = ringfort_server::memory::purge_for(URGENT_SLICE_US_MAX);
         let after = self.keyspace().stats.defrag;
         let moved = after.hits.saturating_sub(before.hits);
         if !is_purged || moved > after.misses.saturating_sub(before.misses) / 16 {
@@ -255,18 +256,6 @@ async fn run_pass<N: Node>(worker: WorkerHandle<N>) {
         rested_us = (monotonic_us() - since_us).saturating_sub(rest_us);
     }
     worker.borrow_mut().end_defrag_pass(before);
-}
-
-/// Returns free pages to the kernel for one urgent slice. Returns whether none is left.
-fn purge_free_pages() -> bool {
-    let until_us = monotonic_us() + URGENT_SLICE_US_MAX;
-    ringfort_heap::schedule_all_pages();
-    while ringfort_heap::purge_step() {
-        if monotonic_us() > until_us {
-            return false;
-        }
-    }
-    true
 }
 
 #[cfg(test)]

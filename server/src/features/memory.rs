@@ -3,6 +3,7 @@
 
 use ringfort_heap as heap;
 use ringfort_net::Trim;
+use ringfort_net::clock::monotonic_us;
 
 use crate::role::operations::Role;
 use crate::role::server::Server;
@@ -79,11 +80,18 @@ pub async fn purge<R: Role>(worker: &Handle<R>) {
 
 async fn purge_scheduled<R: Role>(worker: &Handle<R>) {
     const SLICE_US: u64 = 250;
-    let mut started_us = ringfort_net::clock::monotonic_us();
+    while !purge_for(SLICE_US) {
+        sleep_ms(worker, 1).await;
+    }
+}
+
+/// Returns scheduled pages to the kernel for about `slice_us`. Returns whether none is left.
+pub fn purge_for(slice_us: u64) -> bool {
+    let until_us = monotonic_us() + slice_us;
     while heap::purge_step() {
-        if ringfort_net::clock::monotonic_us() - started_us > SLICE_US {
-            sleep_ms(worker, 1).await;
-            started_us = ringfort_net::clock::monotonic_us();
+        if monotonic_us() > until_us {
+            return false;
         }
     }
+    true
 }
