@@ -5,10 +5,14 @@ use crate::common::cluster::{OURS, cluster, id};
 use crate::common::replication::Server;
 use crate::common::{Client, Node, Reply, transcript};
 
-/// Sends a command to the first of two nodes, or to the second if it is redirected.
+/// Sends a command to the first of two nodes, and to the second if it is redirected.
 fn routed(clients: &mut [Client; 2], command: &str) -> Reply {
     match clients[0].run(command) {
         Reply::Error(text) if text.starts_with("MOVED") => clients[1].run(command),
+        Reply::Error(text) if text.starts_with("ASK") => {
+            assert_eq!(clients[1].run("ASKING"), Reply::ok());
+            clients[1].run(command)
+        }
         reply => reply,
     }
 }
@@ -65,9 +69,38 @@ fn scan_returns_every_key_of_the_cluster_once() {
     assert!(refused.error().contains("cluster support disabled"), "{refused}");
 }
 
-/// Regression: a scan waits at a migrating slot, instead of missing the keys that have moved.
+/// Regression: a scan returns both parts of a slot that migrates key by key, and does not wait for a
+/// migration that was abandoned.
 #[test]
-fn scan_stops_at_a_slot_that_migrates_key_by_key() {
+fn scan_covers_both_ends_of_an_open_slot() {
+    let nodes = cluster(&[Server::Ours(4), OURS], &[]);
+    let mut clients = [nodes[0].connect(), nodes[1].connect()];
+    // `{b}` is in slot 3300.
+    let mut keys: Vec<String> = (0..40).map(|number| format!("{{b}}{number}")).collect();
+    keys.extend(["{c}later", "{foo}other"].map(String::from));
+    keys.sort();
+    for key in &keys {
+        assert_eq!(routed(&mut clients, &format!("SET {key} 1")), Reply::ok());
+    }
+    let migrating = format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(&nodes[1]));
+    run_all(&mut clients[0], &[&migrating]);
+    assert_eq!(scan(&mut clients, "COUNT 1000"), keys);
+
+    let importing = format!("CLUSTER SETSLOT 3300 IMPORTING {}", id(&nodes[0]));
+    run_all(&mut clients[1], &[&importing]);
+    for key in &keys[..20] {
+        run_all(
+            &mut clients[0],
+            &[&format!("MIGRATE 127.0.0.1 {} {key} 0 60000", nodes[1].port())],
+        );
+    }
+    assert_eq!(scan(&mut clients, "COUNT 1000"), keys);
+    assert_eq!(scan(&mut clients, "SLOT 3300 COUNT 3"), keys[..40]);
+}
+
+/// Regression: a scan gets the keys that have moved, also if the migration ends before it asks.
+#[test]
+fn scan_follows_a_slot_whose_migration_ends() {
     let nodes = cluster(&[OURS, OURS], &[]);
     let mut source = nodes[0].connect();
     let mut target = nodes[1].connect();
@@ -76,10 +109,10 @@ fn scan_stops_at_a_slot_that_migrates_key_by_key() {
     let migrate = format!("MIGRATE 127.0.0.1 {} {{b}}moved 0 60000", nodes[1].port());
     run_all(&mut target, &[&importing]);
     run_all(&mut source, &["SET {b}moved 1", &migrating, &migrate]);
-    let cursor = source.run("CLUSTERSCAN 0-{Qi}-0 COUNT 100000").members()[0].text();
+    let cursor = source.run("CLUSTERSCAN 0-{b}-0 COUNT 1000").members()[0].text();
     let next = format!("CLUSTERSCAN {cursor}");
     let refused = source.run(&next);
-    assert!(refused.error().starts_with("TRYAGAIN"), "{refused}");
+    assert!(refused.error().starts_with("ASK 3300"), "{refused}");
 
     let finish = format!("CLUSTER SETSLOT 3300 NODE {}", id(&nodes[1]));
     run_all(&mut target, &[&finish]);

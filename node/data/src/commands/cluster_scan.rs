@@ -3,6 +3,10 @@
 //! A cursor has the form `fingerprint-{tag}-position`. The tag hashes to the slot where the scan
 //! continues, so clients route the cursor like a key. A position within a slot depends on the
 //! process's hash seed. The fingerprint names that process, and any other one restarts the slot.
+//!
+//! A slot that migrates key by key has keys on two nodes. They move only towards the target, so a
+//! scan that visits the source first misses none. The source then appends `+` and its own fingerprint
+//! to the cursor's, and answers such a cursor with ASK.
 
 use std::sync::LazyLock;
 
@@ -25,6 +29,15 @@ const INVALID_CURSOR: Error = Error::new("ERR Invalid cursor");
 /// The number of leading digits of the `run_id` that form the fingerprint.
 const FINGERPRINT_DIGITS: usize = 10;
 
+/// The contents of a cursor.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct ScanPosition<'a> {
+    slot: Slot,
+    cursor: Cursor,
+    /// The fingerprint of the node that is migrating the slot, once its keys have been scanned.
+    scanned_source: Option<&'a str>,
+}
+
 pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
     if client.worker.borrow().node().cluster.is_none() {
         return Err(Error::NO_CLUSTER);
@@ -33,9 +46,9 @@ pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
         client.worker.borrow().server().shared().run_id[..FINGERPRINT_DIGITS].to_owned();
     let (options, given_slot) = parse_options(args)?;
     let resumed = parse_cursor(args.at(1), &fingerprint)?;
-    if let Some((slot, _)) = resumed {
-        check_served(client, slot)?;
-        if given_slot.is_some_and(|given| given != slot) {
+    if let Some(position) = resumed {
+        check_routed(client, position, &fingerprint)?;
+        if given_slot.is_some_and(|given| given != position.slot) {
             return Err(Error::new("ERR Cursor slot mismatch with SLOT argument"));
         }
     }
@@ -48,16 +61,28 @@ pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
         budget: options.count,
         found: KeyNames::default(),
     };
+    let mut scanned_source = None;
     // The first call may reach any node, so it only returns a cursor that clients can route.
-    if let Some((_, cursor)) = resumed.filter(|(_, cursor)| *cursor >= progress.cursor) {
-        progress.cursor = cursor;
-        scan_served(client, end, &options, &mut progress).await?;
+    if let Some(position) = resumed.filter(|position| position.cursor >= progress.cursor) {
+        progress.cursor = position.cursor;
+        if is_redirected_here(client, position) {
+            scan_imported(client, position.slot, &options, &mut progress).await?;
+            if progress.cursor.slot() == Some(position.slot) {
+                scanned_source = position.scanned_source;
+            }
+        } else if let Some(slot) = scan_served(client, end, &options, &mut progress).await? {
+            progress.cursor = Cursor::at_slot(slot.number().into());
+            scanned_source = Some(fingerprint.as_str());
+        }
     }
     let next = progress.cursor.slot().filter(|slot| usize::from(slot.number()) < end);
     Ok(client.reply(|reply| {
         reply.array(2);
         match next {
-            Some(slot) => reply.text(&format_cursor(slot, progress.cursor, &fingerprint)),
+            Some(slot) => {
+                let position = ScanPosition { slot, cursor: progress.cursor, scanned_source };
+                reply.text(&format_cursor(position, &fingerprint))
+            }
             None => reply.text("0"),
         }
         reply.array_of(progress.found.iter(), Reply::bulk);
@@ -65,13 +90,13 @@ pub async fn run(client: &Client, args: &Args<'_>) -> Result<Vec<u8>, Error> {
 }
 
 /// Continues a scan until its budget is spent, or it reaches slot number `end` or a slot that this
-/// node does not serve.
+/// node does not serve. It also stops at the end of a slot that is migrating away, and returns that.
 async fn scan_served(
     client: &Client,
     end: usize,
     options: &ScanOptions,
     progress: &mut ScanProgress,
-) -> Result<(), Error> {
+) -> Result<Option<Slot>, Error> {
     while let Some(first) = progress.cursor.slot()
         && progress.budget > 0
     {
@@ -83,9 +108,11 @@ async fn scan_served(
         // Check only now: a slot may have been handed over and emptied during the wait.
         let is_scanned =
             |slot: &Slot| usize::from(slot.number()) < end && check_served(client, *slot).is_ok();
-        let served = Slot::all_of(stripe).skip(first.place_in_stripe()).take_while(is_scanned);
+        let is_whole = |slot: &Slot| is_scanned(slot) && ask_error(client, *slot).is_none();
+        let is_migrating = is_scanned(&first) && !is_whole(&first);
+        let whole = Slot::all_of(stripe).skip(first.place_in_stripe()).take_while(is_whole);
         let start = usize::from(first.number());
-        let slots = start..start + served.count();
+        let slots = start..start + if is_migrating { 1 } else { whole.count() };
         let is_last = slots.end < (stripe + 1) * STRIPE_SLOTS;
         match &locked {
             _ if slots.is_empty() => {}
@@ -95,30 +122,77 @@ async fn scan_served(
         if let Some(locked) = locked {
             client.leave(locked);
         }
+        if is_migrating && progress.cursor.slot() != Some(first) {
+            return Ok(Some(first));
+        }
         if is_last {
             break;
         }
     }
-    Ok(())
+    Ok(None)
 }
 
-/// Fails with MOVED or another cluster error unless the client may read all keys of `slot` on this
-/// node.
+/// Continues a scan within the keys of `slot` that this node has received from its owner.
+async fn scan_imported(
+    client: &Client,
+    slot: Slot,
+    options: &ScanOptions,
+    progress: &mut ScanProgress,
+) -> Result<(), Error> {
+    let number = usize::from(slot.number());
+    let locked = client.enter(NumberSet::of(slot.stripe())).await?;
+    let has_keys = has_imported_keys(client, slot);
+    match has_keys {
+        Ok(true) => scan_locked(client, &locked, number..number + 1, &options.filter, progress),
+        Ok(false) => progress.cursor = Cursor::at_slot(number + 1),
+        Err(_) => {}
+    }
+    client.leave(locked);
+    has_keys.map(drop)
+}
+
+/// Fails with a redirection or another cluster error unless the scan continues on this node.
+fn check_routed(client: &Client, position: ScanPosition, fingerprint: &str) -> Result<(), Error> {
+    if is_redirected_here(client, position) {
+        return Ok(());
+    }
+    check_served(client, position.slot)?;
+    match ask_error(client, position.slot) {
+        Some(ask) if position.scanned_source == Some(fingerprint) => Err(ask),
+        _ => Ok(()),
+    }
+}
+
+/// Whether the client has followed the ASK of the slot's owner to this node.
+fn is_redirected_here(client: &Client, position: ScanPosition) -> bool {
+    position.scanned_source.is_some()
+        && client.caller.asking
+        && check_served(client, position.slot).is_err()
+}
+
+/// Returns the redirection to the node that this one is migrating `slot` to, if there is one.
+fn ask_error(client: &Client, slot: Slot) -> Option<Error> {
+    let worker = client.worker.borrow();
+    worker.node().cluster.as_ref()?.routing.redirection(slot, false, false, client.caller)
+}
+
+/// Whether a client that has sent ASKING can read keys of `slot` on this node.
+fn has_imported_keys(client: &Client, slot: Slot) -> Result<bool, Error> {
+    let worker = client.worker.borrow();
+    let map = &worker.node().cluster.as_ref().ok_or(Error::NO_CLUSTER)?.routing;
+    let Some(refusal) = map.refusal(slot, false, client.caller) else { return Ok(true) };
+    // If a migration was abandoned, only its source may still have the slot open. MOVED would send
+    // the client back there forever.
+    let is_abandoned = map.is_primary() && !map.is_open(slot) && map.installed().has_left(slot);
+    if is_abandoned { Ok(false) } else { Err(refusal) }
+}
+
+/// Fails with MOVED or another cluster error unless this node serves `slot` to the client.
 fn check_served(client: &Client, slot: Slot) -> Result<(), Error> {
     let worker = client.worker.borrow();
     let map = &worker.node().cluster.as_ref().ok_or(Error::NO_CLUSTER)?.routing;
     // A slot that is being imported has only some of its keys here.
-    if let Some(refusal) = map.refusal(slot, false, Caller { asking: false, ..client.caller }) {
-        return Err(refusal);
-    }
-    // So has its source, and a scan would miss the others.
-    if map.is_open(slot) {
-        return Err(Error::text(format!(
-            "TRYAGAIN Slot {} is migrating key by key; repeat with this cursor once that has finished",
-            slot.number()
-        )));
-    }
-    Ok(())
+    map.refusal(slot, false, Caller { asking: false, ..client.caller }).map_or(Ok(()), Err)
 }
 
 /// Parses the options that follow the cursor: those of SCAN, and SLOT.
@@ -144,8 +218,11 @@ fn parse_options(args: &Args) -> Result<(ScanOptions, Option<Slot>), Error> {
     Ok((ScanOptions::parse(&of_scan.args())?, slot))
 }
 
-/// Returns the slot and position at which a cursor continues, or `None` for the initial cursor.
-fn parse_cursor(text: &[u8], own_fingerprint: &str) -> Result<Option<(Slot, Cursor)>, Error> {
+/// Returns the position at which a cursor continues, or `None` for the initial cursor.
+fn parse_cursor<'a>(
+    text: &'a [u8],
+    own_fingerprint: &str,
+) -> Result<Option<ScanPosition<'a>>, Error> {
     if text == b"0" {
         return Ok(None);
     }
@@ -154,16 +231,25 @@ fn parse_cursor(text: &[u8], own_fingerprint: &str) -> Result<Option<(Slot, Curs
         Some((fingerprint, rest.split_once("}-")?.1.parse::<u64>().ok()?))
     });
     let (fingerprint, position) = parts.ok_or(INVALID_CURSOR)?;
-    let (slot, cursor) = (slot_of(text), Cursor::from_number(position));
-    let is_own = fingerprint == own_fingerprint && cursor.slot() == Some(slot);
-    Ok(Some((slot, if is_own { cursor } else { Cursor::at_slot(slot.number().into()) })))
+    let (fingerprint, scanned_source) = match fingerprint.split_once('+') {
+        Some((fingerprint, source)) => (fingerprint, Some(source)),
+        None => (fingerprint, None),
+    };
+    let slot = slot_of(text);
+    let mut cursor = Cursor::from_number(position);
+    if fingerprint != own_fingerprint || cursor.slot() != Some(slot) {
+        cursor = Cursor::at_slot(slot.number().into());
+    }
+    Ok(Some(ScanPosition { slot, cursor, scanned_source }))
 }
 
-fn format_cursor(slot: Slot, cursor: Cursor, fingerprint: &str) -> String {
+fn format_cursor(position: ScanPosition, fingerprint: &str) -> String {
+    let ScanPosition { slot, cursor, scanned_source } = position;
     let tag = tag_of(slot);
+    let source = scanned_source.map(|source| format!("+{source}")).unwrap_or_default();
     match cursor == Cursor::at_slot(slot.number().into()) {
-        true => format!("0-{{{tag}}}-0"),
-        false => format!("{fingerprint}-{{{tag}}}-{}", cursor.number()),
+        true => format!("0{source}-{{{tag}}}-0"),
+        false => format!("{fingerprint}{source}-{{{tag}}}-{}", cursor.number()),
     }
 }
 
@@ -207,21 +293,26 @@ mod tests {
     #[test]
     fn cursor_of_every_slot_is_routed_to_that_slot() {
         for slot in Slot::all() {
-            let start = Cursor::at_slot(slot.number().into());
-            let text = format_cursor(slot, start, "own");
-            assert_eq!(parse_cursor(text.as_bytes(), "own"), Ok(Some((slot, start))), "{text}");
+            let cursor = Cursor::at_slot(slot.number().into());
+            for scanned_source in [None, Some("source")] {
+                let start = ScanPosition { slot, cursor, scanned_source };
+                let text = format_cursor(start, "own");
+                assert_eq!(parse_cursor(text.as_bytes(), "own"), Ok(Some(start)), "{text}");
+            }
         }
         assert_eq!([0, 1, 16383].map(|it| tag_of(Slot::new(it).unwrap())), ["06S", "Qi", "6ZJ"]);
     }
 
     #[test]
     fn position_of_another_process_or_slot_restarts_the_slot() {
-        let (slot, start) = (slot_of(b"Qi"), Cursor::at_slot(1));
-        let inside = Cursor::from_number(start.number() + 5);
-        let text = format_cursor(slot, inside, "own");
-        assert_eq!(parse_cursor(text.as_bytes(), "own"), Ok(Some((slot, inside))));
-        assert_eq!(parse_cursor(text.as_bytes(), "other"), Ok(Some((slot, start))));
-        assert_eq!(parse_cursor(b"own-{Qi}-5", "own"), Ok(Some((slot, start))));
+        let start =
+            ScanPosition { slot: slot_of(b"Qi"), cursor: Cursor::at_slot(1), scanned_source: None };
+        let inside =
+            ScanPosition { cursor: Cursor::from_number(start.cursor.number() + 5), ..start };
+        let text = format_cursor(inside, "own");
+        assert_eq!(parse_cursor(text.as_bytes(), "own"), Ok(Some(inside)));
+        assert_eq!(parse_cursor(text.as_bytes(), "other"), Ok(Some(start)));
+        assert_eq!(parse_cursor(b"own-{Qi}-5", "own"), Ok(Some(start)));
         for text in ["", "1", "0-", "0-{0}", "a-b-c", "0-{Qi}-x"] {
             assert_eq!(parse_cursor(text.as_bytes(), "own"), Err(INVALID_CURSOR), "{text}");
         }
