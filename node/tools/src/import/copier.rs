@@ -10,7 +10,7 @@ use ringfort_client::text;
 use ringfort_resp::Value;
 
 use super::ledger::{Ledger, missing_from};
-use super::parts::{self, ExpiryCommand, Part, SIZE_SAMPLES};
+use super::parts::{self, Part, SIZE_SAMPLES};
 use super::quirks::{Conversions, Quirks};
 use super::rebuild::Rebuild;
 use super::scan::Scan;
@@ -31,7 +31,6 @@ pub type Key = (u32, Vec<u8>);
 pub struct Copier {
     pub source: Deployment,
     pub target: Deployment,
-    pub expiry: ExpiryCommand,
     pub quirks: Quirks,
     pub throttle: Throttle,
     /// The writes that the target has not confirmed, with their database at the source.
@@ -54,13 +53,11 @@ impl Copier {
         throttle: Throttle,
         conversions: Conversions,
     ) -> Result<Copier> {
-        let expiry = ExpiryCommand::of(&mut source)?;
-        let quirks = Quirks::of(&mut source, conversions)?;
+        let quirks = Quirks::of_source(&mut source, conversions)?;
         Ok(Copier {
             expects_strings: false,
             source,
             target,
-            expiry,
             quirks,
             throttle,
             sent: None,
@@ -129,13 +126,7 @@ impl Copier {
         writes: &mut Batch,
     ) -> Result<Words> {
         let mut others = Vec::new();
-        let values = parts::read_short_strings(
-            &mut self.source,
-            self.expiry,
-            &self.quirks,
-            database,
-            &keys,
-        )?;
+        let values = parts::read_short_strings(&mut self.source, &self.quirks, database, &keys)?;
         for (key, value) in keys.into_iter().zip(values) {
             match value {
                 Some((bytes, expire_at)) => {
@@ -169,7 +160,7 @@ impl Copier {
         for keys in groups.into_iter().filter(|keys| !keys.is_empty()) {
             let payloads = parts::read_with_expiry(
                 &mut self.source,
-                self.expiry,
+                self.quirks.expiry,
                 database,
                 &keys,
                 (b"DUMP", &[]),
@@ -232,7 +223,7 @@ impl Copier {
 
     fn copy_in_parts(&mut self, database: u32, keys: &[Vec<u8>]) -> Result<()> {
         let mut rebuild = Rebuild::new(self.target_database(database), keys);
-        parts::read(&mut self.source, self.expiry, &self.quirks, database, keys, &mut |parts| {
+        parts::read(&mut self.source, &self.quirks, database, keys, &mut |parts| {
             for (at, part) in &parts {
                 match part {
                     Part::Begin(_) => self.ledger.forget(database, &keys[*at]),

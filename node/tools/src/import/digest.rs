@@ -11,7 +11,7 @@ use ringfort_sort::ColdSort;
 use ringfort_store::rdb::{StoredValue, dump, value};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed};
 
-use super::parts::{self, Expiring, ExpiryCommand, Part};
+use super::parts::{self, Expiring, Part};
 use super::quirks::Quirks;
 use super::throttle::Throttle;
 use crate::backup::decode_context;
@@ -153,15 +153,14 @@ fn payload_hash(payload: &[u8]) -> u64 {
 
 /// Reads the digests of one side.
 pub struct DigestReader {
-    expiry: ExpiryCommand,
     quirks: Quirks,
     /// Whether the last batch had only strings. Asking for the types then is a waste.
     expects_strings: bool,
 }
 
 impl DigestReader {
-    pub fn new(expiry: ExpiryCommand, quirks: Quirks) -> DigestReader {
-        DigestReader { expiry, quirks, expects_strings: false }
+    pub fn new(quirks: Quirks) -> DigestReader {
+        DigestReader { quirks, expects_strings: false }
     }
 
     pub fn read(
@@ -172,9 +171,7 @@ impl DigestReader {
         throttle: &mut Throttle,
     ) -> Result<Vec<Digest>> {
         let strings = match self.expects_strings {
-            true => {
-                parts::read_short_strings(deployment, self.expiry, &self.quirks, database, keys)?
-            }
+            true => parts::read_short_strings(deployment, &self.quirks, database, keys)?,
             false => vec![None; keys.len()],
         };
         throttle.spend(0, strings.iter().flatten().map(|(bytes, _)| bytes.len()).sum());
@@ -182,7 +179,7 @@ impl DigestReader {
         let mut digests: Vec<Digest> =
             strings.into_iter().map(|it| it.map(Digest::of_string).unwrap_or_default()).collect();
         let names: Vec<Vec<u8>> = unread.iter().map(|at| keys[*at].clone()).collect();
-        parts::read(deployment, self.expiry, &self.quirks, database, &names, &mut |parts| {
+        parts::read(deployment, &self.quirks, database, &names, &mut |parts| {
             throttle.spend(0, parts.iter().map(|(_, part)| part.bytes()).sum());
             parts.into_iter().for_each(|(at, part)| digests[unread[at]].add(part));
             Ok(())

@@ -11,7 +11,7 @@ use ringfort_net::clock;
 use ringfort_resp::Value;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::parts::{self, ExpiryCommand, Part};
+use super::parts::{self, Part};
 use super::quirks::Quirks;
 use crate::deployment::{Batch, Deployment};
 use crate::error::{Error, Result};
@@ -79,7 +79,6 @@ impl Ledger {
     pub fn find_loss(
         &self,
         source: &mut Deployment,
-        expiry: ExpiryCommand,
         quirks: &Quirks,
         target: &mut Deployment,
     ) -> Result<Option<Error>> {
@@ -91,7 +90,7 @@ impl Ledger {
                 };
                 // One lost key is proof enough, so the source need not be read for the others.
                 if lost.is_empty() {
-                    missing = lasting_at(source, expiry, quirks, database, missing)?;
+                    missing = lasting_at(source, quirks, database, missing)?;
                 }
                 lost.extend(missing);
             }
@@ -140,14 +139,13 @@ pub fn missing_from(
 /// vanish with their last field.
 fn lasting_at(
     source: &mut Deployment,
-    expiry: ExpiryCommand,
     quirks: &Quirks,
     database: u32,
     keys: Words,
 ) -> Result<Words> {
     let mut exists = vec![false; keys.len()];
     let mut has_field_ttls = vec![false; keys.len()];
-    parts::read(source, expiry, quirks, database, &keys, &mut |parts| {
+    parts::read(source, quirks, database, &keys, &mut |parts| {
         for (at, part) in parts {
             match part {
                 Part::End(_) => exists[at] = true,

@@ -69,22 +69,15 @@ impl Part {
 }
 
 /// The command that reads a key's expiry time.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub enum ExpiryCommand {
+    #[default]
     Absolute,
     /// For servers before Redis 7. The result is converted with the local clock.
     Relative,
 }
 
 impl ExpiryCommand {
-    pub fn of(deployment: &mut Deployment) -> Result<ExpiryCommand> {
-        let mut batch = Batch::new(0);
-        batch.push(b"ringfort", &[b"PEXPIRETIME", b"ringfort"]);
-        let is_unknown =
-            matches!(&deployment.run(batch)?[0], Value::Error(it) if is_unknown_command(it));
-        Ok(if is_unknown { ExpiryCommand::Relative } else { ExpiryCommand::Absolute })
-    }
-
     pub fn name(self) -> &'static str {
         match self {
             ExpiryCommand::Absolute => "PEXPIRETIME",
@@ -135,14 +128,13 @@ pub fn read_with_expiry(
 /// target would misread.
 pub fn read_short_strings(
     deployment: &mut Deployment,
-    expiry: ExpiryCommand,
     quirks: &Quirks,
     database: u32,
     keys: &[Vec<u8>],
 ) -> Result<Vec<Option<Expiring>>> {
     let last = (SHORT_BYTES - 1).to_string();
     let command: (&[u8], &[&[u8]]) = (b"GETRANGE", &[b"0", last.as_bytes()]);
-    let mut values = read_with_expiry(deployment, expiry, database, keys, command)?;
+    let mut values = read_with_expiry(deployment, quirks.expiry, database, keys, command)?;
     for value in &mut values {
         // A key that does not exist has an empty range too.
         value.take_if(|(bytes, _)| !(1..SHORT_BYTES).contains(&bytes.len()));
@@ -154,7 +146,6 @@ pub fn read_short_strings(
 /// Reads `keys`, and passes each round's parts to `consume`, with the indices of their keys.
 pub fn read(
     deployment: &mut Deployment,
-    expiry: ExpiryCommand,
     quirks: &Quirks,
     database: u32,
     keys: &[Vec<u8>],
@@ -162,7 +153,7 @@ pub fn read(
 ) -> Result<()> {
     let readers: Vec<KeyReader> = keys.iter().map(|key| KeyReader::new(key, quirks)).collect();
     let mut running: Vec<_> =
-        readers.iter().map(|it| Box::pin(it.read(expiry))).enumerate().collect();
+        readers.iter().map(|reader| Box::pin(reader.read())).enumerate().collect();
     while !running.is_empty() {
         let part_bytes = (ROUND_BYTES / running.len()).clamp(PART_BYTES_MIN, PART_BYTES_MAX);
         let (mut batch, mut parts) = (Batch::new(database), Vec::new());
@@ -269,10 +260,10 @@ impl<'a> KeyReader<'a> {
         }
     }
 
-    async fn read(&self, expiry: ExpiryCommand) {
+    async fn read(&self) {
         const ATTEMPTS_MAX: usize = 3;
         for attempt in 1..=ATTEMPTS_MAX {
-            let Err(error) = self.read_once(expiry).await else { return };
+            let Err(error) = self.read_once().await else { return };
             // The key may have been deleted or replaced since its type was read.
             if attempt == ATTEMPTS_MAX || RemoteError::of(&error).is_denial() {
                 return self.emit(Part::Failed(error_text(&error)));
@@ -280,7 +271,7 @@ impl<'a> KeyReader<'a> {
         }
     }
 
-    async fn read_once(&self, expiry: ExpiryCommand) -> Result<(), Refusal> {
+    async fn read_once(&self) -> Result<(), Refusal> {
         let type_name = text(&self.ask("TYPE", &[]).await?).into_owned();
         self.emit(Part::Begin(type_name.clone()));
         match type_name.as_str() {
@@ -303,6 +294,7 @@ impl<'a> KeyReader<'a> {
             self.emit(Part::Begin("none".to_owned()));
             return Ok(());
         }
+        let expiry = self.quirks.expiry;
         let expire_at = expiry.parse(integer(&self.ask(expiry.name(), &[]).await?).unwrap_or(-2));
         self.emit(expire_at.map_or(Part::Begin("none".to_owned()), Part::End));
         Ok(())

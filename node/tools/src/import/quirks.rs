@@ -13,7 +13,7 @@ use ringfort_net::clock;
 use ringfort_resp::Value;
 use ringfort_resp::text::glob::{self, Case};
 
-use super::parts::{KeyReader, Part, Refusal};
+use super::parts::{ExpiryCommand, KeyReader, Part, Refusal};
 use crate::deployment::{Batch, Deployment};
 use crate::error::Result;
 use crate::server::{integer, is_unknown_command};
@@ -34,9 +34,10 @@ pub struct Conversions {
     drop_member_ttls: bool,
 }
 
-/// How a source differs from Redis. The default is a server that does not.
+/// How a server differs from Redis 7. The default is one that does not.
 #[derive(Clone, Default)]
 pub struct Quirks {
+    pub expiry: ExpiryCommand,
     pub conversions: Conversions,
     is_garnet: bool,
     /// Whether the server has Dragonfly's FIELDTTL.
@@ -46,7 +47,13 @@ pub struct Quirks {
 }
 
 impl Quirks {
-    pub fn of(source: &mut Deployment, conversions: Conversions) -> Result<Quirks> {
+    /// A target's values are compared as they are stored.
+    pub fn of_target(target: &mut Deployment) -> Result<Quirks> {
+        Ok(Quirks { expiry: expiry_command(target)?, ..Quirks::default() })
+    }
+
+    pub fn of_source(source: &mut Deployment, conversions: Conversions) -> Result<Quirks> {
+        let expiry = expiry_command(source)?;
         let server = source.primaries()[0].info("server")?;
         let is_garnet = server.field("garnet_version").is_some();
         // Some proxies close the connection after an unknown command, so only Dragonfly is asked.
@@ -54,7 +61,7 @@ impl Quirks {
         let has_field_ttl = is_dragonfly && has_command(source, b"FIELDTTL", &[b"field"])?;
         let needs_field_ttl =
             has_field_ttl && !has_command(source, b"HPEXPIRETIME", &[b"FIELDS", b"1", b"field"])?;
-        Ok(Quirks { conversions, is_garnet, has_field_ttl, needs_field_ttl })
+        Ok(Quirks { expiry, conversions, is_garnet, has_field_ttl, needs_field_ttl })
     }
 
     /// Whether a value of this type must be inspected, so that DUMP must not copy it.
@@ -149,11 +156,16 @@ pub async fn read_field_ttls(reader: &KeyReader<'_>, fields: &[Vec<u8>]) -> Resu
     Ok(())
 }
 
-fn has_command(source: &mut Deployment, verb: &[u8], arguments: &[&[u8]]) -> Result<bool> {
+fn expiry_command(deployment: &mut Deployment) -> Result<ExpiryCommand> {
+    let is_absolute = has_command(deployment, b"PEXPIRETIME", &[])?;
+    Ok(if is_absolute { ExpiryCommand::Absolute } else { ExpiryCommand::Relative })
+}
+
+fn has_command(deployment: &mut Deployment, verb: &[u8], arguments: &[&[u8]]) -> Result<bool> {
     let key = &b"ringfort"[..];
     let mut batch = Batch::new(0);
     batch.push(key, &[&[verb, key], arguments].concat());
-    Ok(!matches!(&source.run(batch)?[0], Value::Error(error) if is_unknown_command(error)))
+    Ok(!matches!(&deployment.run(batch)?[0], Value::Error(error) if is_unknown_command(error)))
 }
 
 fn may_be_geohash(score: &[u8]) -> bool {

@@ -161,8 +161,8 @@ impl Import<'_> {
 
     /// Fails if the target has lost keys that this run has written.
     fn check_ledger(&mut self) -> Result<()> {
-        let Copier { ledger, source, expiry, quirks, target, .. } = &mut self.copier;
-        let Some(loss) = ledger.find_loss(source, *expiry, quirks, target)? else { return Ok(()) };
+        let Copier { ledger, source, quirks, target, .. } = &mut self.copier;
+        let Some(loss) = ledger.find_loss(source, quirks, target)? else { return Ok(()) };
         if self.state.is_merged {
             // The target is in use, so its clients may have deleted them.
             note(format!("Warning: {loss}"));

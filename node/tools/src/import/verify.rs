@@ -10,7 +10,6 @@ use ringfort_client::terminal::{counted, quoted};
 
 use super::copier::{Copier, Key, by_database, libraries};
 use super::digest::DigestReader;
-use super::parts::ExpiryCommand;
 use super::quirks::Quirks;
 use super::scan::Scan;
 use super::throttle::Throttle;
@@ -74,8 +73,8 @@ impl Verifier {
     pub fn new(copier: &mut Copier) -> Result<Verifier> {
         copier.flush()?;
         Ok(Verifier {
-            source: DigestReader::new(copier.expiry, copier.quirks.clone()),
-            target: DigestReader::new(ExpiryCommand::of(&mut copier.target)?, Quirks::default()),
+            source: DigestReader::new(copier.quirks.clone()),
+            target: DigestReader::new(Quirks::of_target(&mut copier.target)?),
             suspects: BTreeMap::new(),
             round: Vec::new(),
             round_began: Instant::now(),
