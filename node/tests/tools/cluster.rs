@@ -138,6 +138,33 @@ fn a_killed_rebalance_continues() {
     assert!(contents(&nodes) == before);
 }
 
+/// Regression: a second run makes its plan only after the first has ended, through any node.
+#[test]
+fn two_runs_take_turns() {
+    let nodes = cluster(&[OURS; 2], &[]);
+    for node in &nodes {
+        config_set(node, "cluster-slot-stats-enabled", "yes");
+    }
+    let directory = CheckDirectory::new();
+    let slow = format!("cluster rebalance {} --by load --interval 1000", nodes[0].address());
+    let mut first = spawn_in(&directory, &slow);
+    await_line(&mut first, "Measuring the load");
+    let seed = nodes[1].address();
+    let rebalance = format!("cluster rebalance {seed} --weight {seed}=3");
+    run(&format!("{rebalance} --dry-run")).is(0, &["Move 4096 slots"]);
+    let mut second = spawn_in(&directory, &rebalance);
+    await_line(&mut second, "another 'ringfort cluster' is changing the cluster");
+    assert_eq!(slots_len(&nodes[1]), 8192);
+
+    first.signal(libc::SIGKILL);
+    assert!(second.wait().success(), "{}", second.log());
+    assert_eq!(slots_len(&nodes[1]), 12288);
+
+    assert_eq!(nodes[0].connect().run("ACL SETUSER default -client"), Reply::ok());
+    assert_eq!(nodes[1].connect().run("ACL SETUSER default -client"), Reply::ok());
+    run(&rebalance).is(0, &["would not be noticed", "Nothing to change"]);
+}
+
 #[test]
 fn slots_move_key_by_key_to_and_from_redis_and_open_ones_are_finished() {
     let nodes = cluster(&[Server::Redis, OURS], &[]);

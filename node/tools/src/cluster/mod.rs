@@ -7,6 +7,7 @@ mod capabilities;
 mod check;
 mod contents;
 mod join;
+mod lock;
 mod measure;
 mod migrate;
 mod move_back;
@@ -114,6 +115,7 @@ pub fn run(arguments: &ClusterArguments) -> Result<()> {
         | Action::Check { cluster } => connection.endpoint(cluster)?,
     };
     let mut session = Session::new(&first, connection.wait());
+    session.needs_lock = !*dry_run;
     let mut plan = match action {
         Action::Create(new) | Action::Add { new, .. } => {
             let is_new_cluster = matches!(action, Action::Create(_));

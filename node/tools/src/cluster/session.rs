@@ -6,6 +6,7 @@ use std::time::Duration;
 use ringfort_client::{Access, Address, Endpoint, Info, error_text, field, text};
 use ringfort_resp::{RemoteError, Value};
 
+use super::lock::ClusterLock;
 use crate::error::{Error, Result, retry};
 use crate::members::Member;
 use crate::server::Server;
@@ -15,6 +16,9 @@ pub struct Session {
     seed: Server,
     pub access: Access,
     pub wait: Duration,
+    /// Whether [`Session::settled`] excludes other runs, until the session ends.
+    pub needs_lock: bool,
+    lock: Option<ClusterLock>,
     /// By node ID.
     servers: HashMap<String, Server>,
     /// The first primary that each node was seen to replicate, by their IDs.
@@ -38,6 +42,8 @@ impl Session {
             seed: Server::new(&seed.address, &access),
             access,
             wait,
+            needs_lock: false,
+            lock: None,
             servers: HashMap::new(),
             first_primaries: HashMap::new(),
         }
@@ -170,9 +176,16 @@ impl Session {
         Ok(survey)
     }
 
-    /// Waits until all nodes agree, and no slots are migrating atomically.
+    /// Returns the state on which to base a plan. Waits until no other run is changing the cluster,
+    /// all nodes agree, and no slots are migrating atomically.
     pub fn settled(&mut self) -> Result<Survey> {
-        retry(self.wait, || self.survey()?.without_obstacles())
+        retry(self.wait, || {
+            if self.needs_lock && self.lock.is_none() {
+                let members = self.view()?;
+                self.lock = Some(ClusterLock::acquire(&members, &self.access)?);
+            }
+            self.survey()?.without_obstacles()
+        })
     }
 }
 
