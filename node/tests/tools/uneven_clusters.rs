@@ -166,6 +166,26 @@ fn an_open_slot_moves_back_without_overwriting_a_key() {
     assert_eq!(nodes.iter().map(keys_len).collect::<Vec<_>>(), [3, 0]);
 }
 
+/// Regression: keys move back under running clients, which would miss them, only with consent.
+#[test]
+fn an_open_slot_that_clients_use_moves_back_only_with_consent() {
+    let nodes = cluster(&[OURS; 2], &[]);
+    interrupt_migration(&nodes[0], &nodes[1]);
+    let directory = CheckDirectory::new();
+    let mut client = nodes[0].connect();
+    for (option, text) in [("", "clients are using an open slot"), ("--ignore-clients", "Done")] {
+        assert_eq!(keys_len(&nodes[1]), 1);
+        let line = format!("cluster move-back {} {option}", nodes[0].address());
+        let mut tool = spawn_in(&directory, &line);
+        while tool.is_running() {
+            client.run("GET {b}moved");
+        }
+        assert_eq!(tool.wait().success(), !option.is_empty(), "{}", tool.log());
+        assert!(tool.log().contains(text), "{}", tool.log());
+    }
+    assert_eq!(client.run("GET {b}moved").text(), "1");
+}
+
 /// Regression: a scale-down failed while one particular pod was down.
 #[test]
 fn a_seed_that_is_down_is_replaced_by_a_listed_node() {

@@ -84,6 +84,9 @@ enum Action {
     MoveBack {
         /// Any node of the cluster
         cluster: OsString,
+        /// Continue although clients use those slots, and do not find a key until it has returned
+        #[arg(long)]
+        ignore_clients: bool,
     },
     /// Show the shards, and fail if the cluster has a problem
     Check {
@@ -111,7 +114,7 @@ pub fn run(arguments: &ClusterArguments) -> Result<()> {
         Action::Add { cluster, .. }
         | Action::Remove { cluster, .. }
         | Action::Rebalance { cluster, .. }
-        | Action::MoveBack { cluster }
+        | Action::MoveBack { cluster, .. }
         | Action::Check { cluster } => connection.endpoint(cluster)?,
     };
     let mut session = Session::new(&first, connection.wait());
@@ -126,7 +129,9 @@ pub fn run(arguments: &ClusterArguments) -> Result<()> {
             remove::plan(&mut session, &addresses(nodes)?.concat(), *except, *ignore_unknown)?
         }
         Action::Rebalance { goal, .. } => rebalance::plan(&mut session, goal)?,
-        Action::MoveBack { .. } => move_back::plan(&mut session, *dry_run)?,
+        Action::MoveBack { ignore_clients, .. } => {
+            move_back::plan(&mut session, *dry_run, *ignore_clients)?
+        }
         Action::Check { .. } => return check::run(&mut session),
     };
     receivers::prepare(&mut session, &mut plan, *allow_eviction)?;

@@ -1,9 +1,11 @@
 //! `ringfort cluster move-back`: undoes the key-by-key migrations that have not finished.
 //!
 //! An owner accepts keys only once it has closed the slot, and from then on it no longer redirects
-//! clients to the keys that are still away. So this runs only on request, and overwrites no key.
+//! clients to the keys that are still away. So this runs only on request, refuses while clients are
+//! being redirected, and overwrites no key.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use ringfort_client::terminal::{counted, listed, quoted};
 
@@ -17,7 +19,10 @@ use crate::members::Member;
 pub const ADVICE: &str =
     "Its slot stays open. Delete or convert the key, or run 'ringfort cluster move-back'";
 
-pub fn plan(session: &mut Session, is_dry_run: bool) -> Result<Plan> {
+/// How long the owners must have redirected no client.
+const QUIET: Duration = Duration::from_secs(2);
+
+pub fn plan(session: &mut Session, is_dry_run: bool, ignores_clients: bool) -> Result<Plan> {
     let survey = session.settled()?;
     let mut plan = Plan::default();
     for owner in &survey.members {
@@ -30,6 +35,8 @@ pub fn plan(session: &mut Session, is_dry_run: bool) -> Result<Plan> {
             }
         }
     }
+    // The owners of the slots that have keys elsewhere.
+    let mut owners = Vec::new();
     for node in survey.primaries() {
         for slot in received_slots(node, &survey.members) {
             let owner = survey.members.iter().find(|it| it.owns(slot));
@@ -41,6 +48,7 @@ pub fn plan(session: &mut Session, is_dry_run: bool) -> Result<Plan> {
                 session.set_slot(node, slot, &["IMPORTING", &owner.id])?;
             }
             if has_keys(session, node, slot)? {
+                owners.push(owner);
                 plan.warnings.push(format!(
                     "clients do not find the keys of slot {slot} that {node} has until those arrive"
                 ));
@@ -49,7 +57,31 @@ pub fn plan(session: &mut Session, is_dry_run: bool) -> Result<Plan> {
             plan.steps.push(Step::MoveBack(Migration::new(&from, owner, vec![slot], &bytes)));
         }
     }
+    if !owners.is_empty() && !is_dry_run && !ignores_clients {
+        check_no_clients(session, &owners)?;
+    }
     Ok(plan)
+}
+
+/// Fails if one of `owners` is redirecting clients to keys that have moved.
+fn check_no_clients(session: &mut Session, owners: &[&Member]) -> Result<()> {
+    let mut redirections = || -> Result<Vec<Option<String>>> {
+        let mut counts = Vec::new();
+        for owner in owners {
+            let errors = session.server(owner)?.info("errorstats")?;
+            counts.push(errors.field("errorstat_ASK").map(str::to_owned));
+        }
+        Ok(counts)
+    };
+    let before = redirections()?;
+    std::thread::sleep(QUIET);
+    if redirections()? == before {
+        return Ok(());
+    }
+    let error = Error::new(
+        "clients are using an open slot, and would miss its keys until those have returned",
+    );
+    Err(error.and("Stop them, finish the migration with 'ringfort cluster rebalance', or use --ignore-clients"))
 }
 
 /// Returns the node `id`, or its primary if it has failed over.
