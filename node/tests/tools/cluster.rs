@@ -249,6 +249,25 @@ fn check_synchronous_shards(allows_migration: &str) {
     assert!(contents(&nodes) == before);
 }
 
+/// Regression: a synchronous shard does not keep waiting for a member that was down when it was
+/// removed.
+#[test]
+fn a_removed_member_that_is_down_leaves_its_quorum() {
+    let start = || member(OURS).words(&["--min-sync-replicas", "1"]).node();
+    let mut nodes: Vec<Node> = (0..3).map(|_| start()).collect();
+    run(&format!("cluster create {}", listed(&nodes, ","))).is(0, &["Done"]);
+    let await_count = |node: &Node, field: &str, count: &str| {
+        eventually(field, || (node.info(field) == count).then_some(()));
+    };
+    await_count(&nodes[0], "quorum_connected_members", "3");
+    nodes[2].signal(libc::SIGKILL);
+    nodes[2].wait();
+    await_count(&nodes[0], "quorum_connected_members", "2");
+    run(&format!("cluster remove {} {}", nodes[0].address(), nodes[2].address()))
+        .is(0, &["from the quorum", "Done"]);
+    await_count(&nodes[0], "quorum_members", "2");
+}
+
 #[test]
 fn a_failed_replica_is_forgotten_and_one_without_its_files_is_replaced() {
     let mut nodes = cluster(&[OURS], &[(OURS, 0), (OURS, 0)]);

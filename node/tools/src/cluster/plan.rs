@@ -64,6 +64,12 @@ pub enum Step {
     Reset {
         node: Member,
     },
+    /// Takes a node that is down out of the synchronous shard of `primary`, which knows it as `id`.
+    ForgetInQuorum {
+        node: Member,
+        primary: Member,
+        id: String,
+    },
     Forget {
         node: Member,
     },
@@ -96,6 +102,9 @@ impl fmt::Display for Step {
             Step::AwaitClients { node } => write!(out, "Wait for the clients to leave {node}"),
             Step::FailOver { replica } => write!(out, "Fail over to {replica}"),
             Step::Reset { node } => write!(out, "Reset {node}"),
+            Step::ForgetInQuorum { node, primary, .. } => {
+                write!(out, "Remove {node} from the quorum of {primary}")
+            }
             Step::Forget { node } => write!(out, "Forget {node} ({})", node.id),
         }
     }
@@ -160,6 +169,11 @@ fn change_all(session: &mut Session, steps: &[Step]) -> Result<()> {
             Step::AwaitClients { node } => await_clients(session, node),
             Step::FailOver { replica } => fail_over(session, replica, &mut failover_began),
             Step::Reset { node } => reset(session, node),
+            Step::ForgetInQuorum { primary, id, .. } => {
+                let view = session.view()?;
+                let primary = session.current_primary(&view, primary)?;
+                forget_in_quorum(session, &primary, id)
+            }
             Step::Forget { node } => forget(session, node),
             Step::Migrate(_) => unreachable!("migrations are carried out together"),
         })?;
@@ -287,11 +301,13 @@ fn reset(session: &mut Session, node: &Member) -> Result<()> {
     let Some((primary, id)) = serving.find(|it| it.id == own.shard()).zip(quorum_id) else {
         return Ok(());
     };
-    // Until then, the shard counts the node as one of its members that may fail.
-    retry(session.wait, || {
-        let is_member = session.replication(primary)?.fields().any(|(_, value)| value.contains(id));
-        if is_member { order(session, primary, &["QUORUM", "FORGET", id]) } else { Ok(()) }
-    })
+    retry(session.wait, || forget_in_quorum(session, primary, id))
+}
+
+/// Without this, a synchronous shard counts a removed node as one of its members that may fail.
+fn forget_in_quorum(session: &mut Session, primary: &Member, id: &str) -> Result<()> {
+    let is_member = session.replication(primary)?.fields().any(|(_, value)| value.contains(id));
+    if is_member { order(session, primary, &["QUORUM", "FORGET", id]) } else { Ok(()) }
 }
 
 pub fn not_reset(node: &Member) -> String {

@@ -4,7 +4,7 @@
 //! Nodes are reset before they are forgotten, because a second run can find only those that the
 //! cluster still knows.
 
-use ringfort_client::Address;
+use ringfort_client::{Address, attribute};
 use ringfort_cluster::balance;
 use ringfort_resp::slot::SLOTS;
 use ringfort_sort::ColdSort;
@@ -41,6 +41,7 @@ pub fn plan(
     let mut plan = Plan::default();
     // The primary of each shard that stays, by the ID of its current one.
     let mut successors: Vec<(String, Member)> = Vec::new();
+    let mut quorum_steps = Vec::new();
     for primary in survey.primaries() {
         let remaining: Vec<&Member> =
             survey.members.iter().filter(|it| it.shard() == primary.id && !leaves(it)).collect();
@@ -67,6 +68,12 @@ pub fn plan(
                 plan.warnings.push(format!("{successor} will have no replica"));
             }
         }
+        for (node, _) in survey.absent.iter().filter(|(node, _)| leaves(node)) {
+            if let Some(id) = retry(session.wait, || disconnected_id(session, primary, node))? {
+                let node = node.clone();
+                quorum_steps.push(Step::ForgetInQuorum { node, primary: successor.clone(), id });
+            }
+        }
         successors.push((primary.id.clone(), successor.clone()));
     }
     plan.steps =
@@ -82,6 +89,7 @@ pub fn plan(
     let mut reachable: Vec<&Member> = survey.members.iter().filter(|it| leaves(it)).collect();
     reachable.cold_sort_by_key(|it| it.primary.is_some());
     plan.steps.extend(reachable.into_iter().map(|node| Step::Reset { node: node.clone() }));
+    plan.steps.extend(quorum_steps);
     for (node, _) in survey.absent.iter().filter(|(it, _)| leaves(it) && !it.is_replaced) {
         plan.warnings.push(not_reset(node));
     }
@@ -206,6 +214,26 @@ fn check_quorum(session: &mut Session, primary: &Member, remaining: usize) -> Re
         )));
     }
     Ok(())
+}
+
+/// Returns the ID under which the synchronous shard of `primary` waits for `node`, if it does.
+fn disconnected_id(
+    session: &mut Session,
+    primary: &Member,
+    node: &Member,
+) -> Result<Option<String>> {
+    let info = session.replication(primary)?;
+    let id_of = |(name, member): (&str, &str)| {
+        if !name.starts_with("quorum_member") || attribute(member, "state")? != "disconnected" {
+            return None;
+        }
+        let host = attribute(member, "ip")?.to_owned();
+        let port = attribute(member, "port")?.parse().ok()?;
+        let address = Address { host, port };
+        let id = attribute(member, "id")?.to_owned();
+        node.addresses().any(|own| own == address).then_some(id)
+    };
+    Ok(info.fields().find_map(id_of))
 }
 
 fn drain(
