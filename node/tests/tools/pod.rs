@@ -276,6 +276,36 @@ fn a_guessed_primary_yields_to_a_node_with_newer_data() {
     run(&line(&sentinel, &sentinel, "start")).is(0, &[&guessed, MARK]);
 }
 
+/// Regression: the only sentinel that has kept its volume may have missed a failover, so the pod that
+/// it names compares its data with the others' too.
+#[test]
+fn one_sentinel_with_state_does_not_vouch_for_a_primary() {
+    const MARK: &str = "user primary-is-guessed off";
+    let mut nodes = [(); 2].map(|()| appending("always").node());
+    for node in &mut nodes {
+        run_all(&mut node.connect(), &["SET key value"]);
+        kill(node);
+    }
+    let sentinels = ["", MARK, MARK].map(|lines| configured_sentinel_of(&nodes[0], lines));
+    let line = |node: &Node| {
+        format!(
+            "pod {} --members {} --sentinels {} --volume {} start",
+            node.address(),
+            listed(&nodes, ","),
+            listed(&sentinels, ","),
+            node.directory().display()
+        )
+    };
+    run(&line(&sentinels[2])).is(0, &[MARK]);
+    let directory = CheckDirectory::new();
+    let mut first = spawn_in(&directory, &line(&nodes[0]));
+    await_line(&mut first, "the sentinels have lost their state");
+
+    run_all(&mut sentinels[1].connect(), &["ACL DELUSER primary-is-guessed"]);
+    assert!(first.wait().success(), "{}", first.log());
+    run(&line(&sentinels[2])).is(0, &[]).lacks(MARK);
+}
+
 #[test]
 fn a_primary_under_sentinels_hands_over_before_it_stops() {
     let nodes = [(); 2].map(|()| Start::ringfort(1).node());

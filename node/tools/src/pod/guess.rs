@@ -1,8 +1,9 @@
 //! Marks the sentinels that have only guessed the primary.
 //!
-//! A sentinel without state, and without a server to ask, names the first pod. That is right for a
-//! new release, but after a loss of the sentinels' volumes another pod may have newer data. The
-//! sentinel cannot tell, so it leaves a mark for the first pod, which then compares the data.
+//! A sentinel without state, and without a server to ask, names the first pod, or the one that another
+//! sentinel names. That is right for a new release. But after a loss of the sentinels' volumes, another
+//! pod may have newer data: a single remaining sentinel may have missed a failover. The sentinel cannot
+//! tell, so it leaves a mark for the named pod, which then compares the data.
 //!
 //! The mark is a disabled ACL user. As a line of the sentinel's configuration, it is visible from
 //! the first connection on, and survives a restart.
@@ -17,10 +18,33 @@ use crate::server::Server;
 /// The chart's `start-sentinel.sh` has this name too.
 pub const USER: &str = "primary-is-guessed";
 
-/// Whether no sentinel that answers has more than a guess.
-pub fn is_shared_by_all(pod: &Pod) -> bool {
-    let mut sentinels = pod.arguments.sentinels.iter();
-    !sentinels.any(|address| matches!(is_marked(&mut pod.server(address)), Ok(false)))
+/// How many of the sentinels that answer have a mark, and how many have none.
+pub struct Marks {
+    marked: usize,
+    unmarked: usize,
+    sentinels: usize,
+}
+
+impl Marks {
+    pub fn count(pod: &Pod) -> Marks {
+        let sentinels = &pod.arguments.sentinels;
+        let answers: Vec<bool> = sentinels
+            .iter()
+            .filter_map(|address| is_marked(&mut pod.server(address)).ok())
+            .collect();
+        let marked = answers.iter().filter(|is_marked| **is_marked).count();
+        Marks { marked, unmarked: answers.len() - marked, sentinels: sentinels.len() }
+    }
+
+    /// A failover needs a majority, so any other majority has a sentinel that took part in it.
+    pub fn is_primary_known(&self) -> bool {
+        2 * self.unmarked > self.sentinels
+    }
+
+    /// Without any mark, no sentinel is known to have lost its state.
+    pub fn is_primary_guessed(&self) -> bool {
+        self.marked > 0 && !self.is_primary_known()
+    }
 }
 
 fn is_marked(sentinel: &mut Server) -> Result<bool> {

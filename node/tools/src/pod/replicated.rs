@@ -24,7 +24,7 @@ pub fn await_start(pod: &mut Pod) -> Result<Primary> {
             return Ok(primary);
         }
         let waited = named_since.get_or_insert_with(Instant::now).elapsed();
-        check_may_resume(pod, &primary, waited)?;
+        check_may_resume(pod, waited)?;
         // A failover may have happened during those questions.
         agreed_primary(pod)
     });
@@ -38,10 +38,12 @@ pub fn await_start(pod: &mut Pod) -> Result<Primary> {
     Ok(primary)
 }
 
-fn check_may_resume(pod: &Pod, named: &Primary, waited: Duration) -> Result<()> {
+fn check_may_resume(pod: &Pod, waited: Duration) -> Result<()> {
     let volume = pod.arguments.volume.as_deref().filter(|volume| data_time::has_data(volume));
     let guessed_written_ms = match volume {
-        Some(volume) if named.is_guess(pod) => Some(data_time::of_volume(volume)?),
+        Some(volume) if guess::Marks::count(pod).is_primary_guessed() => {
+            Some(data_time::of_volume(volume)?)
+        }
         _ => None,
     };
     let primary = RestartedPrimary {
@@ -59,7 +61,7 @@ fn check_may_resume(pod: &Pod, named: &Primary, waited: Duration) -> Result<()> 
         Decision::AwaitAnswer(at) if guessed_written_ms.is_some() => {
             format!(
                 "the sentinels have lost their state, and {}, which may have newer data, does not \
-                 answer. To start with this node's data, run ACL DELUSER {} on a sentinel",
+                 answer. To start with this node's data, run ACL DELUSER {} on the sentinels",
                 names[at],
                 guess::USER
             )

@@ -18,13 +18,6 @@ pub struct Primary {
     is_failing_over: bool,
 }
 
-impl Primary {
-    /// Whether the sentinels name this primary only because they know nothing about the shard.
-    pub fn is_guess(&self, pod: &Pod) -> bool {
-        self.epoch == 0 && guess::is_shared_by_all(pod)
-    }
-}
-
 /// Returns the primary of the latest epoch, if a majority of the sentinels names it.
 pub fn agreed_primary(pod: &Pod) -> Result<Primary> {
     let agreed = agreement(&views(pod), pod.arguments.sentinels.len());
@@ -38,32 +31,37 @@ pub fn discover_primary(pod: &Pod) -> Result<(Primary, bool)> {
         return Err(Error::temporary("the primary is unknown, and a failover is running"));
     }
     if let Some(latest) = views.into_iter().max_by_key(|it| it.epoch) {
-        let is_guess = latest.is_guess(pod);
-        return Ok((latest, is_guess));
+        let is_confirmed = guess::Marks::count(pod).is_primary_known()
+            || ask_nodes(pod)
+                .is_some_and(|(address, is_guess)| address == latest.address && !is_guess);
+        return Ok((latest, !is_confirmed));
     }
     let first = |address| Primary { address, epoch: 0, is_failing_over: false };
+    if let Some((address, is_guess)) = ask_nodes(pod) {
+        return Ok((first(address), is_guess));
+    }
     let members = &pod.arguments.members;
-    let mut followed = None;
-    for member in members {
-        let Ok(info) = pod.server(member).info("replication") else { continue };
-        let Some(host) = info.field("master_host") else {
-            return Ok((first(member.clone()), false));
-        };
-        let address = Address { host: host.to_owned(), port: info.number("master_port") as u16 };
-        // A replica that has not synced since its start may only be following another guess.
-        let is_guess = info.field("slave_priority") == Some("0");
-        if followed.is_none() || !is_guess {
-            followed = Some((first(address), is_guess));
-        }
-    }
-    if let Some(followed) = followed {
-        return Ok(followed);
-    }
     // No node starts before the sentinels, so none is running if all have an address.
     let resolves = |it: &Address| (it.host.as_str(), it.port).to_socket_addrs().is_ok();
     let initial = if members.iter().all(resolves) { members.first().cloned() } else { None };
     let primary = initial.map(|address| (first(address), true));
     primary.ok_or(Error::temporary("the primary is unknown, and a data pod has no address"))
+}
+
+/// Returns the primary according to the running nodes, and whether that is a [`guess`].
+fn ask_nodes(pod: &Pod) -> Option<(Address, bool)> {
+    let mut followed = None;
+    for member in &pod.arguments.members {
+        let Ok(info) = pod.server(member).info("replication") else { continue };
+        let Some(host) = info.field("master_host") else { return Some((member.clone(), false)) };
+        let address = Address { host: host.to_owned(), port: info.number("master_port") as u16 };
+        // A replica that has not synced since its start may only be following another guess.
+        let is_guess = info.field("slave_priority") == Some("0");
+        if followed.is_none() || !is_guess {
+            followed = Some((address, is_guess));
+        }
+    }
+    followed
 }
 
 /// Whether this pod's sentinel is running a failover.
