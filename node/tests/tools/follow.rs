@@ -210,3 +210,18 @@ fn a_second_delivery_of_a_pending_entry_arrives() {
     write_lines(&source, ["XREADGROUP GROUP readers me STREAMS stream 0".to_owned()]);
     stop(tool, &source, &target);
 }
+
+/// Regression: a write arrives although a source that hides its setting sends no events of its class.
+#[test]
+fn a_class_of_events_that_is_turned_off_causes_a_last_scan() {
+    let source = [hosted(Start::redis().option("--notify-keyspace-events", "Eg$"), &[])];
+    let target = [OURS.node()];
+    let directory = CheckDirectory::new();
+    let tool = follow(&directory, &source[0], &target[0]);
+    // The event of the string seems to explain both changes.
+    run_all(
+        &mut source[0].connect(),
+        &["EVAL \"redis.call('set', 'a', 1) redis.call('hset', 'b', 1, 1) return 1\" 0"],
+    );
+    assert!(stop(tool, &source, &target).contains("Scanning again"));
+}

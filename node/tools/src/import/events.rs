@@ -13,6 +13,7 @@ use ringfort_resp::encode::write_command;
 use ringfort_server::lock;
 
 use super::copier::Key;
+use super::event_classes::ClassCounts;
 use super::identity::connect_again;
 use crate::deployment::Deployment;
 use crate::error::{Error, Result};
@@ -48,6 +49,8 @@ struct Queue {
     heard: Vec<Instant>,
     /// For each primary, the number of events that commands have caused.
     counts: Vec<u64>,
+    /// The events of all primaries, by class.
+    classes: ClassCounts,
     failure: Option<Error>,
 }
 
@@ -102,6 +105,10 @@ impl Events {
     pub fn counts(&self) -> Vec<u64> {
         lock(&self.0.queue).counts.clone()
     }
+
+    pub fn classes(&self) -> ClassCounts {
+        lock(&self.0.queue).classes
+    }
 }
 
 impl Queue {
@@ -140,7 +147,7 @@ pub fn check_source(source: &mut Deployment) -> Result<Vec<EventSetting>> {
     if settings.contains(&EventSetting::Hidden) {
         note(
             "Warning: the source does not show its 'notify-keyspace-events'. Unless that is EA, \
-             writes can be missed, which only --verify finds",
+             the target lags until a last scan after Ctrl-C",
         );
     }
     Ok(settings)
@@ -208,6 +215,7 @@ fn listen(
                     continue;
                 }
                 queue.counts[primary] += u64::from(!matches!(event, "expired" | "evicted"));
+                queue.classes.count_event(event);
                 if only.is_none_or(|it| it == database) && !is_proxy_state(key) {
                     queue.push((database, key.clone()))?;
                     shared.has_keys.notify_one();

@@ -18,7 +18,7 @@ pub struct Follower {
     /// Whether a client of the source has used a consumer group.
     has_group_calls: bool,
     /// Whether only a scan can find the writes that have no events.
-    pub lacks_counters: bool,
+    lacks_counters: bool,
     polled: Instant,
     /// All earlier writes without events have been dealt with, or `scan_reason` is set.
     checked_until: Instant,
@@ -51,6 +51,15 @@ impl Follower {
             waiting: 0,
             copied: 0,
         })
+    }
+
+    /// Whether the source may have had writes that neither events nor counters have revealed.
+    pub fn needs_last_scan(&self) -> bool {
+        let events = self.events.classes();
+        let misses_class = |(setting, detector): (&EventSetting, &Detector)| {
+            *setting == EventSetting::Hidden && detector.misses_class(&events)
+        };
+        self.lacks_counters || self.settings.iter().zip(&self.detectors).any(misses_class)
     }
 
     pub fn is_poll_due(&self) -> bool {

@@ -3,6 +3,7 @@
 
 mod copier;
 mod digest;
+mod event_classes;
 mod events;
 mod follower;
 mod identity;

@@ -296,7 +296,7 @@ impl Import<'_> {
             self.scan_while_following(&mut follower, &mut stop)?;
             let mut verifier = self.compare_while_following(&mut follower, &mut stop)?;
             self.follow_changes(&mut follower, &mut stop, verifier.as_mut())?;
-            if follower.lacks_counters && stop.noticed.is_some_and(|at| scan_began < at) {
+            if follower.needs_last_scan() && stop.noticed.is_some_and(|at| scan_began < at) {
                 follower.scan_reason.get_or_insert("the source may have had writes without events");
             }
             match follower.scan_reason.take() {

@@ -2,6 +2,7 @@
 
 use ringfort_client::Info;
 
+use super::event_classes::ClassCounts;
 use crate::error::Result;
 use crate::server::{Server, calls_of, total_of};
 
@@ -84,6 +85,7 @@ pub struct Counters {
     changes: (u64, u64),
     global_calls: u64,
     group_calls: u64,
+    class_calls: ClassCounts,
     events: u64,
     /// Whether INFO lacks some of the counters, so that their zeros prove nothing.
     pub is_incomplete: bool,
@@ -113,6 +115,7 @@ impl Counters {
                 + calls_of(&commands, &FILTER_COMMANDS)
                 + search_calls,
             group_calls: calls_of(&commands, &GROUP_COMMANDS),
+            class_calls: ClassCounts::of_calls(&commands),
             events,
             is_incomplete: !has_calls || !has_changes,
         })
@@ -123,17 +126,27 @@ impl Counters {
     }
 }
 
-/// One primary's last readings, oldest first.
-pub struct Detector([Counters; 3]);
+/// Compares the readings of one primary.
+pub struct Detector {
+    /// The oldest is first.
+    readings: [Counters; 3],
+    initial_class_calls: ClassCounts,
+}
 
 impl Detector {
     pub fn new(first: Counters) -> Detector {
-        Detector([first; 3])
+        Detector { readings: [first; 3], initial_class_calls: first.class_calls }
+    }
+
+    /// Whether `events` has none of a class whose commands the primary has run.
+    pub fn misses_class(&self, events: &ClassCounts) -> bool {
+        let [.., last] = &self.readings;
+        events.lacks_class(&self.initial_class_calls, &last.class_calls)
     }
 
     pub fn check(&mut self, now: Counters) -> SilentWrites {
-        let [first, second, last] = self.0;
-        self.0 = [second, last, now];
+        let [first, second, last] = self.readings;
+        self.readings = [second, last, now];
         // The counters are not read at one instant, so the intervals around a change count too.
         let is_silent =
             |since: Counters| (since.events, since.group_calls) == (now.events, now.group_calls);
@@ -166,6 +179,7 @@ mod tests {
             changes: (changes, 0),
             global_calls: 0,
             group_calls,
+            class_calls: ClassCounts::default(),
             events,
             is_incomplete: false,
         };
