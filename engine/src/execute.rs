@@ -126,7 +126,9 @@ impl<N: Node> Worker<N> {
         out: &mut Vec<u8>,
         mut reports: Option<&mut Reports>,
     ) -> Attempted {
-        match self.attempt(admitted, out, reports.as_deref_mut()) {
+        let only_reads = !admitted.command.spec.may_write();
+        let attempt = |worker: &mut Self| worker.attempt(admitted, out, reports.as_deref_mut());
+        match self.sparing_expired(only_reads, attempt) {
             Attempted::Blocked(wait) => {
                 self.time_out(admitted, wait, out, reports);
                 Attempted::Done

@@ -18,6 +18,7 @@ mod conflicts;
 mod cron;
 mod defrag;
 mod execute;
+mod frozen_clock;
 mod growth;
 mod key_access;
 mod key_copies;

@@ -67,6 +67,20 @@ impl<N: Node> Service for Worker<N> {
         self.run_or_wait(index, connection, command, prepared)
     }
 
+    fn route_checked(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection<N>,
+        command: &Command,
+        prepared: &Prepared,
+    ) -> Flow {
+        let spec = command.spec;
+        let only_reads = matches!(spec.handler, Handler::Keys(_)) && !spec.may_write();
+        self.sparing_expired(only_reads, |worker| {
+            worker.run_or_wait(index, connection, command, prepared)
+        })
+    }
+
     #[inline]
     fn may_refuse(&self, spec: &'static Spec, session: &Session) -> bool {
         self.shared().restrictions.may_refuse(spec, session)

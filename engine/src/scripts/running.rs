@@ -145,15 +145,17 @@ impl<N: Node> Worker<N> {
     pub(crate) fn end_running(&mut self, ended: Option<Arc<RunningScript>>) {
         let Some(ended) = ended else { return };
         lock(&self.shared().running).retain(|running| !Arc::ptr_eq(running, &ended));
-        self.update_busy();
+        self.update_script_holds();
         if ended.is_awaited.load(Relaxed) {
             wake_all(self);
         }
     }
 
-    /// Starts or ends the hold that makes commands check for busy scripts.
-    pub(crate) fn update_busy(&self) {
+    /// Starts or ends the holds that make commands spare expired keys, and check for busy scripts.
+    pub(crate) fn update_script_holds(&self) {
         let all = lock(&self.shared().running);
+        let is_frozen = all.iter().any(|running| running.keeps_from_ms.load(Relaxed) != i64::MAX);
+        self.shared().restrictions.set(Cause::FrozenClock, is_frozen);
         let is_busy = all.iter().any(|running| running.refuses_waiters());
         self.shared().restrictions.set(Cause::Busy, is_busy);
         if !is_busy {
@@ -230,7 +232,7 @@ impl<N: Node> Worker<N> {
         if threshold_ms == 0 || elapsed_ms < threshold_ms || running.is_busy.swap(true, Relaxed) {
             return;
         }
-        self.update_busy();
+        self.update_script_holds();
         self.post_all(Worker::wake_lock_queue);
         ringfort_server::warning!(
             "{}: still in execution after {elapsed_ms} milliseconds. You can try killing the \

@@ -431,9 +431,12 @@ impl<N: Node> Worker<N> {
         let before = std::mem::replace(&mut *lock(&running.stripes), stripes);
         if stripes.is_empty() && !before.is_empty() {
             running.keeps_from_ms.store(i64::MAX, Relaxed);
-            self.update_busy();
+            self.update_script_holds();
         } else if !stripes.is_empty() && run.progress.undo.is_none() {
-            running.keeps_from_ms.store(run.progress.context.now, Relaxed);
+            let earlier_ms = running.keeps_from_ms.swap(run.progress.context.now, Relaxed);
+            if earlier_ms == i64::MAX {
+                self.update_script_holds();
+            }
         }
         self.refuse_waiters_of(&running);
     }

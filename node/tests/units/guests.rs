@@ -173,6 +173,44 @@ fn keys_expire_in_order_for_a_script() {
     }
 }
 
+/// Regression: other clients' reads must not delete a key that is alive for a script which cannot
+/// restart. A write that reads an expired key must still delete it, also on the replica.
+#[test]
+fn reads_leave_expired_keys_to_a_script_that_cannot_restart() {
+    let source = format!(
+        "redis.call('SET', KEYS[1], 1) redis.call('SET', KEYS[2], 1, 'PX', 100000)
+        local began = redis.call('PEXPIRETIME', KEYS[2]) - 100000 {AT_GATE}
+        return {{began, redis.call('EXISTS', 'lease')}}"
+    );
+    for workers in WORKERS {
+        let mut node = node(workers);
+        let replica = replica_of(&node, Server::Ours(2));
+        let mut runner = node.connect();
+        let mut client = node.connect();
+        run_all(&mut runner, &["SADD source a", "PEXPIRE source 500", "SET lease 1 PX 500"]);
+        let expiry = runner.run("PEXPIRETIME lease").integer();
+        runner.run("MULTI");
+        runner.call(&["EVAL", &source, "2", "gate", "clock"]);
+        runner.send_command(&["EXEC"]);
+        assert!(node.wait_for_log("at the gate"));
+        client.run("SET timer 1 PX 600");
+        eventually("time passes", || client.run("GET timer").is_nothing().then_some(()));
+
+        assert!(client.run("GET lease").is_nothing());
+        assert!(exec(&mut client, &["GET lease"]).members()[0].is_nothing());
+        assert!(client.call(&["EVAL", "return redis.call('GET', 'lease')", "0"]).is_nothing());
+        assert_eq!(client.run("SUNIONSTORE copy source"), Reply::Integer(0));
+
+        config_set(&node, "maxmemory-policy", "volatile-lfu");
+        let reply = runner.read();
+        let results = reply.members()[0].members();
+        let was_alive = results[0].integer() <= expiry;
+        assert_eq!(results[1], Reply::Integer(was_alive.into()), "{workers} workers");
+        eventually("the keys expire", || (client.run("DBSIZE").integer() == 2).then_some(()));
+        assert_same_data(&[&node, &replica]);
+    }
+}
+
 /// Regression: nothing was evicted from the stripes of a suspended unit.
 #[test]
 fn guests_evict_other_keys_but_no_locked_one() {

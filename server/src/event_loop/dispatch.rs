@@ -65,7 +65,8 @@ pub(crate) fn dispatch<R: Role>(
         }
         return flow;
     }
-    route(role, index, connection, command, prepared)
+    note_writes(connection, spec);
+    role.route(index, connection, command, prepared)
 }
 
 /// Clears the session's CLIENT CACHING flag after `command`, because it applies to one command or
@@ -76,18 +77,10 @@ fn end_caching_exception(session: &mut Session, command: &str) {
     }
 }
 
-/// Passes a command that has passed all checks to the process's role (data node, sentinel or proxy)
-/// to run.
+/// Tells the connection whether the command that has passed all checks writes.
 #[inline]
-fn route<R: Role>(
-    role: &mut R,
-    index: ConnectionId,
-    connection: &mut Connection<R>,
-    command: &Command,
-    prepared: &R::Prepared,
-) -> Flow {
-    connection.note_writes(command.spec.may_write(), command.spec.flags.contains(Flags::WRITE));
-    role.route(index, connection, command, prepared)
+fn note_writes<R: Role>(connection: &mut Connection<R>, spec: &Spec) {
+    connection.note_writes(spec.may_write(), spec.flags.contains(Flags::WRITE));
 }
 
 /// The slow path of [`dispatch`]: checks authentication, ACL permissions, subscriber mode, the
@@ -144,8 +137,9 @@ fn dispatch_checked<R: Role>(
     {
         return flow;
     }
+    note_writes(connection, spec);
     if connection.session().reply_mode == ReplyMode::On {
-        return route(role, index, connection, command, prepared);
+        return role.route_checked(index, connection, command, prepared);
     }
     // The client does not want this reply, so it is written and then truncated. A reply that
     // arrives later, from another worker or a task, finds its position marked as silent. Get the
@@ -155,7 +149,7 @@ fn dispatch_checked<R: Role>(
     if connection.session().reply_mode == ReplyMode::Skip {
         connection.session_mut().reply_mode = ReplyMode::Skipping;
     }
-    let flow = route(role, index, connection, command, prepared);
+    let flow = role.route_checked(index, connection, command, prepared);
     if connection.pending_replies().count() == pending
         && connection.session().reply_mode != ReplyMode::On
     {

@@ -173,6 +173,18 @@ pub trait Service: Peers {
         prepared: &Self::Prepared,
     ) -> Flow;
 
+    /// Like [`Service::route`], for a command that has taken the slow path of the checks. Every command
+    /// for which [`Service::may_refuse`] is true does.
+    fn route_checked(
+        &mut self,
+        index: ConnectionId,
+        connection: &mut Connection<Self>,
+        command: &Command,
+        prepared: &Self::Prepared,
+    ) -> Flow {
+        self.route(index, connection, command, prepared)
+    }
+
     /// Returns whether the role's state, such as loading or read-only, may forbid the command, so
     /// that [`Service::refuse`] must be called. This runs for every command, so it must be cheap.
     #[inline]

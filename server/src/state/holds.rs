@@ -104,6 +104,8 @@ causes! {
     Replica => [];
     /// It is a replica in a synchronous shard, whose data must match its log.
     Member => [LOCAL_WRITE];
+    /// A suspended script that cannot restart may need the keys that have expired since it began.
+    FrozenClock => [EXPIRY];
     /// A script has exceeded `busy-reply-threshold`.
     Busy => [SCRIPT_KEYS];
     /// A sentinel has been told so, and may be replacing this node.

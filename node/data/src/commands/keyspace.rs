@@ -133,7 +133,9 @@ pub(super) fn scan_locked(
 ) {
     let now = expiry_clock(client.caller, client.now);
     let scan = |worker: &mut Worker| {
-        scan::scan_part(worker.keyspace_mut(), client.database, now, slots, filter, progress);
+        worker.sparing_expired(true, |worker| {
+            scan::scan_part(worker.keyspace_mut(), client.database, now, slots, filter, progress);
+        });
     };
     // The deletions of expired keys need not be a transaction of their own.
     if client.inside { client.record(locked, scan) } else { locked.with(&client.worker, scan) }
