@@ -4,11 +4,37 @@
 //! other clients already see that key as expired. Their reads must then hide the key without deleting
 //! it. Their writes still delete it, because replicas would otherwise apply them to its old value.
 
+use ringfort_net::clock::wall_clock_us;
+use ringfort_resp::Reply;
+use ringfort_server::commands::write_time;
 use ringfort_server::holds::{Actions, Cause};
 
 use crate::key_access::KeyAccess;
 use crate::node::Node;
 use crate::worker::Worker;
+
+/// A script that waits for TIME to advance would never end, and cannot be killed once it has written.
+/// So the clock runs again for one that has asked this often.
+const FROZEN_READINGS_MAX: u8 = 100;
+
+/// The time that TIME returns in one transaction or script: that of its first call.
+#[derive(Default)]
+pub(crate) struct FrozenTime {
+    wall_us: Option<i64>,
+    readings: u8,
+}
+
+impl FrozenTime {
+    /// Writes the reply to TIME.
+    pub fn reply(&mut self, reply: &mut Reply) {
+        if self.readings < FROZEN_READINGS_MAX {
+            self.readings += 1;
+        } else {
+            self.wall_us = None;
+        }
+        write_time(reply, *self.wall_us.get_or_insert_with(wall_clock_us));
+    }
+}
 
 impl<N: Node> Worker<N> {
     /// Runs `work`. If it `only_reads`, it deletes no expired key that a script may still need.

@@ -27,6 +27,7 @@ use super::undo::Undo;
 use crate::admission::{Admission, Permit};
 use crate::conflicts::Progress;
 use crate::execute::Context;
+use crate::frozen_clock::FrozenTime;
 use crate::node::Node;
 
 use crate::worker::Worker;
@@ -84,6 +85,7 @@ pub struct ScriptState {
     /// The hash slot of the script's first key, declared or not, for scripts whose keys must all be
     /// in one slot. `None` until there is a key.
     pub slot: Option<Slot>,
+    pub(crate) time: FrozenTime,
     /// When the current time slice ends.
     pub turn_ends: Ticks,
     /// The undo log for rolling back the script's writes. `None` if the script or its transaction
@@ -482,7 +484,7 @@ impl<N: Node> ScriptHost<'_, N> {
                 }
             }
             Handler::Session(SessionCommand::Time) => {
-                ringfort_server::commands::write_time(&mut Reply::new(reply, protocol));
+                progress.time.reply(&mut Reply::new(reply, protocol));
             }
             Handler::Node(_) if command.spec.needs == Needs::Channel => {
                 progress.done = progress.done.max(Progress::Unrepeatable);

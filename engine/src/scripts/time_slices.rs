@@ -30,6 +30,7 @@ use super::undo::Undo;
 use crate::admission::Admission;
 use crate::conflicts::Progress;
 use crate::execute::Context;
+use crate::frozen_clock::FrozenTime;
 use crate::node::Node;
 use crate::worker::Worker;
 
@@ -226,6 +227,7 @@ impl<N: Node> Worker<N> {
             targets: Targets::BOTH,
             out_of_memory,
             slot,
+            time: FrozenTime::default(),
             turn_ends: started,
             undo: (!is_exclusive && !wants_exclusive).then(Undo::default),
             uses_copied_library: tables.is_some() && !is_stateful,

@@ -17,7 +17,7 @@ use ringfort_resp::error::Error;
 use ringfort_server::access::{self, Sender};
 use ringfort_server::holds::Actions;
 use ringfort_server::session::{Session, Transaction, WatchedKeys};
-use ringfort_server::{ConnectionId, monitor};
+use ringfort_server::{ConnectionId, Role, monitor};
 use ringfort_store::{Exclusive, KeySet};
 
 use super::Contents;
@@ -25,6 +25,7 @@ use crate::admission::{Admission, Permit};
 use crate::client::Client;
 use crate::conflicts::{LostAttempts, Progress};
 use crate::execute::Context;
+use crate::frozen_clock::FrozenTime;
 use crate::locks::{TaskGuard, stripes_of_keys};
 use crate::node::Node;
 use crate::scripts::InlineScripts;
@@ -58,6 +59,7 @@ pub(super) struct Execution {
     is_aborted: bool,
     has_promoted: bool,
     pub now: i64,
+    time: FrozenTime,
     /// `None` if the cluster checks must be repeated for each command.
     permit: Option<Permit>,
     /// Set if a command may check the node's state itself.
@@ -159,6 +161,7 @@ impl Execution {
         self.room_bytes = self.room_bytes.map(|room| room.saturating_add(reply_bytes));
         self.next = 0;
         self.reported = 0;
+        self.time = FrozenTime::default();
         if let Some(feed) = &mut self.feed {
             feed.lines.clear();
         }
@@ -413,6 +416,11 @@ impl Execution {
             }
             // It would register a replica that is gone.
             Handler::Session(SessionCommand::Replconf) if index == ConnectionId::NONE => true,
+            Handler::Session(SessionCommand::Time) => {
+                self.time.reply(&mut connection.reply());
+                worker.count_command(&command, context.client, false);
+                true
+            }
             Handler::Session(which) => {
                 worker.session_command_timed(index, connection, which, &command);
                 if matches!(which, SessionCommand::Auth | SessionCommand::Hello) {

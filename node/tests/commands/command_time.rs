@@ -68,3 +68,31 @@ fn time_is_frozen_in_a_transaction_or_script() {
         }
     }
 }
+
+/// Regression: as in Redis 8 and Valkey, TIME returns one value in a transaction or script.
+#[test]
+fn the_time_command_does_not_advance_in_a_transaction_or_script() {
+    const SCRIPT: &str = "local first = redis.call('TIME') redis.call('SORT', 'list', 'LIMIT', 0, 1)
+        return {first, redis.call('TIME')}";
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
+        let mut client = with_long_list(&node);
+        let in_script = client.call(&["EVAL", SCRIPT, "0"]);
+        let in_script = in_script.members();
+        assert_eq!(in_script[0], in_script[1]);
+
+        let replies = pipeline(&mut client, &["MULTI", "TIME", SLOW, "TIME", "EXEC"]);
+        let in_transaction = replies[4].members();
+        assert_eq!(in_transaction[0], in_transaction[2]);
+        assert!(milliseconds(&in_transaction[0]) > milliseconds(&in_script[0]));
+    }
+}
+
+#[test]
+fn a_script_that_waits_for_the_time_command_to_advance_ends() {
+    const SCRIPT: &str = "local first, calls = redis.call('TIME')[2], 1
+        repeat calls = calls + 1 until redis.call('TIME')[2] ~= first
+        return calls";
+    let node = Node::ringfort(1);
+    assert!(node.connect().call(&["EVAL", SCRIPT, "0"]).integer() > 100);
+}

@@ -43,7 +43,7 @@ pub fn run<R: Role>(
             Ok(())
         }
         Time => {
-            write_time(&mut connection.reply());
+            write_time(&mut connection.reply(), ringfort_net::clock::wall_clock_us());
             Ok(())
         }
         ClientId => {
@@ -198,7 +198,6 @@ fn ping<R: Role>(connection: &mut Connection<R>, args: &Args) -> CommandResult {
 }
 
 /// Writes the reply to TIME: Unix seconds and microseconds.
-pub fn write_time(reply: &mut Reply) {
-    let us = ringfort_net::clock::wall_clock_us();
-    reply.array_of([us / 1_000_000, us % 1_000_000], Reply::bulk_int);
+pub fn write_time(reply: &mut Reply, wall_us: i64) {
+    reply.array_of([wall_us / 1_000_000, wall_us % 1_000_000], Reply::bulk_int);
 }
