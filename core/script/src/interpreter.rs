@@ -99,6 +99,8 @@ pub struct ScriptInvocation<'a> {
     /// The calling client's RESP version.
     pub protocol: Protocol,
     pub reply_bytes_max: usize,
+    /// Seeds `math.random`, if this is the interpreter's first call.
+    pub random_seed: u64,
 }
 
 impl Interpreter {
@@ -256,6 +258,7 @@ impl Interpreter {
         state.watch(HOOK_INSTRUCTIONS);
         let mut stack = state.stack();
         libraries::begin(&mut stack);
+        libraries::random::seed_once(&mut stack, call.random_seed);
         stack.set_top(0);
         stack.push_referred(&self.error_handler);
         stack.push_referred(function);

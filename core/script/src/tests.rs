@@ -109,6 +109,7 @@ impl Runner {
             args: args.args(),
             protocol,
             reply_bytes_max: 1 << 20,
+            random_seed: 0,
         };
         self.machine.begin(&function, call);
         let outcome = loop {

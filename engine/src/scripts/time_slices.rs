@@ -185,12 +185,16 @@ impl<N: Node> Worker<N> {
             let Some(own) = self.try_exclusive() else { return Ok(None) };
             exclusive = Some(own);
         }
+        // A script must not learn the generator's state, which is derived from the hash seeds.
+        let random = self.keyspace_mut().next_random();
+        let random_seed = self.keyspace().hasher.hash(&random.to_le_bytes());
         let call = ScriptInvocation {
             name: name.clone(),
             keys,
             args: rest,
             protocol: context.protocol,
             reply_bytes_max: self.keyspace().settings.reply_limit(context.caller.is_subscriber),
+            random_seed,
         };
         let (machine, home, tables) = match (&name, functions) {
             (ScriptName::Function(name), Some(all)) if is_stateful => {

@@ -5,6 +5,7 @@ mod busy_primary;
 mod eviction;
 mod in_clients;
 mod pause;
+mod random_numbers;
 mod replication;
 mod run_once;
 mod slot_map_changes;

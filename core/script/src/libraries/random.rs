@@ -19,6 +19,14 @@ pub fn set(stack: &mut Stack) {
     stack.set_function(-1, "randomseed", randomseed);
 }
 
+/// Seeds a generator that is still in its initial state. Otherwise all interpreters of a node would
+/// return the same numbers, which scripts use to make names unique.
+pub fn seed_once(stack: &mut Stack, seed: u64) {
+    if stack.kept(RANDOM) == 0 {
+        stack.keep(RANDOM, seed & MASK);
+    }
+}
+
 /// Advances the generator of Lua's `math.random` and returns a number in `[0, 1)`.
 fn next(stack: &mut Stack) -> f64 {
     let state = stack.kept(RANDOM) ^ START;
