@@ -355,7 +355,6 @@ mod tests {
             ("HGETALL h", r#"["c" "3"]"#),
             ("HKEYS h", r#"["c"]"#),
             ("HVALS h", r#"["3"]"#),
-            ("HLEN h", "1"),
             ("HEXISTS h a", "0"),
             ("HSTRLEN h a", "0"),
             ("HTTL h FIELDS 2 a c", "[-2 -1]"),
@@ -368,6 +367,16 @@ mod tests {
         test.now += 11;
         test.check(&[("HDEL h b c", "0"), ("EXISTS h", "0")]);
         assert_eq!(test.keyspace.stats.expired_fields, 4);
+    }
+
+    /// Regression: as in Redis 8 and Valkey, HLEN counts an expired field until it is removed.
+    #[test]
+    fn hlen_counts_expired_fields_that_are_still_stored() {
+        let mut test = TestKeyspace::default();
+        test.run("HSET h a 1 b 2");
+        test.run("HPEXPIRE h 10 FIELDS 1 a");
+        test.now += 11;
+        test.check(&[("HLEN h", "2"), ("HDEL h a", "0"), ("HLEN h", "1")]);
     }
 
     #[test]
@@ -415,7 +424,7 @@ mod tests {
             ("HGET h a", "\"1\""),
         ]);
         test.caller.is_primary = false;
-        test.check(&[("HLEN h", "1"), ("HGET h a", "nil")]);
+        test.check(&[("HKEYS h", r#"["b"]"#), ("HGET h a", "nil")]);
         assert!(active_expiry::step(&mut test.keyspace, test.now, 100).finished_pass);
         test.caller.is_primary = true;
         test.check(&[("HLEN h", "2"), ("HDEL h a", "1"), ("HLEN h", "1")]);

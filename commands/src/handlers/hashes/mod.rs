@@ -5,8 +5,8 @@
 //! differs in field expiry: it has other error texts, hides fields one millisecond earlier, and
 //! emits `hdel` where Valkey emits `hexpired`.
 //!
-//! **Expired fields** are hidden from reads, but remain stored until they are deleted by a command
-//! that is about to modify them ([`delete_expired`]) or by
+//! **Expired fields** are hidden from all reads but HLEN. They remain stored until they are deleted by
+//! a command that is about to modify them ([`delete_expired`]) or by
 //! `ringfort_core::maintenance::active_expiry`. On a replica, only the replication stream deletes
 //! them. Commands from the primary see expired fields, just as they see expired keys.
 

@@ -65,10 +65,11 @@ pub fn hvals(cx: &mut Cx, args: &Args) -> CommandResult {
     Ok(())
 }
 
-/// Implements `HLEN key`.
+/// Implements `HLEN key`. As in Redis and Valkey, it counts the expired fields that are still stored,
+/// so it takes constant time.
 pub fn hlen(cx: &mut Cx, args: &Args) -> CommandResult {
     let key = cx.keys.key(args.at(1));
-    let fields = view(&mut cx.keys, &key)?.map_or(0, |hash| hash.len());
+    let fields = view(&mut cx.keys, &key)?.map_or(0, |hash| hash.stored_len());
     cx.reply.int(fields as i64);
     Ok(())
 }
