@@ -22,17 +22,21 @@ impl<N: Node> Worker<N> {
         context: &Context,
         first: Option<Key>,
     ) {
-        let caches = context.caller.caches
-            && command.spec.flags.contains(Flags::READONLY)
-            && !self.keyspace().is_private;
-        let Some(id) = context.caller.tracker.filter(|_| caches) else { return };
-        if command.has_pattern_keys() {
+        let Some(id) = context.caller.tracker else { return };
+        if !command.spec.flags.contains(Flags::READONLY) || self.keyspace().is_private {
+            return;
+        }
+        let caches = context.caller.caches;
+        if command.has_pattern_keys() && (caches || self.keyspace().tracking.is_broadcast(id)) {
             // A client files the reply under the command's own key, so an invalidation of a key that
             // a pattern has named would not remove it.
             for name in command.keys() {
                 let key = self.keyspace().hasher.key(name);
                 self.keyspace_mut().tracking.forbid_caching(&key, id);
             }
+            return;
+        }
+        if !caches {
             return;
         }
         match first.filter(|_| command.spec.only_key().is_some()) {

@@ -194,6 +194,11 @@ impl Tracking {
         }
     }
 
+    /// Whether client `id` is in BCAST mode, in which it may cache any reply.
+    pub fn is_broadcast(&self, id: TrackerId) -> bool {
+        self.shared.trackers.read().get(id).is_some_and(|tracker| tracker.is_broadcast)
+    }
+
     /// Invalidates `key` for client `id` alone, so that it does not cache the reply to its read.
     #[cold]
     pub fn forbid_caching(&mut self, key: &Key, id: TrackerId) {

@@ -254,10 +254,10 @@ fn a_sentinel_lets_clients_track() {
 /// Regression: a reply that depends on keys outside the command must not stay in a cache.
 #[test]
 fn sort_with_patterns_is_invalidated_at_once() {
-    for workers in [1, 4] {
+    for (workers, mode) in [(1, "NOLOOP"), (4, "NOLOOP"), (1, "BCAST"), (4, "BCAST PREFIX l")] {
         let node = Node::ringfort(workers);
         node.connect().run("RPUSH list 1 2");
-        let mut client = caching(&node, "NOLOOP", &[]);
+        let mut client = caching(&node, mode, &[]);
         for (options, invalidated) in
             [("BY w:*", "list"), ("GET w:*", "list"), ("BY nosort GET #", "")]
         {
