@@ -23,6 +23,7 @@ use bytes::Bytes;
 use encrypted::{Encrypted, NextStep};
 pub use event::{EndReason, Event, Token};
 use listeners::Listeners;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{RecvFlags, recv};
 
 use crate::driver::{
@@ -313,6 +314,17 @@ impl Sockets {
         // SAFETY: TIOCOUTQ writes one int through the pointer, which is valid for the call.
         unsafe { libc::ioctl(socket, libc::TIOCOUTQ, &mut buffered_bytes) };
         self.driver.sent_bytes(slot.index).wrapping_sub(buffered_bytes as u64)
+    }
+
+    /// Whether the peer has closed its sending side, or the connection has failed. A
+    /// [paused](Sockets::pause) connection gets no event for that until its input has been read.
+    pub fn has_peer_ended(&self, slot: ConnectionSlot) -> bool {
+        if self.connection(slot).is_none() {
+            return false;
+        }
+        let socket = self.driver.socket(slot.index);
+        let mut sockets = [PollFd::from_borrowed_fd(socket, PollFlags::RDHUP)];
+        poll(&mut sockets, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
     }
 
     // --- Listeners ---

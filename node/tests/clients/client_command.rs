@@ -243,6 +243,28 @@ fn no_touch_client_does_not_reset_idle_times() {
     assert_eq!(client.run("OBJECT IDLETIME a"), Reply::Integer(0));
 }
 
+/// Regression: the command of a paused client that has left must not run, even if it is so large that
+/// the node has stopped reading from that client.
+#[test]
+fn large_paused_write_is_dropped_when_its_client_leaves() {
+    let value = "x".repeat(100_000);
+    for workers in [1, 4] {
+        let node = Node::ringfort(workers);
+        let mut admin = node.connect();
+        let mut writer = node.connect();
+        assert_eq!(admin.run("CLIENT PAUSE 1000000 WRITE"), Reply::ok());
+        writer.send_command(&["SET", "key", &value]);
+        let mut has_blocked = |count: &str| {
+            (crate::common::node::info_field(&mut admin, "blocked_clients") == count).then_some(())
+        };
+        eventually("the writer is paused", || has_blocked("1"));
+        drop(writer);
+        eventually("the writer is closed", || has_blocked("0"));
+        assert_eq!(admin.run("CLIENT UNPAUSE"), Reply::ok());
+        assert_eq!(admin.run("EXISTS key"), Reply::Integer(0));
+    }
+}
+
 #[test]
 fn write_pause_blocks_writes_but_not_reads() {
     let node = Node::ringfort(4);

@@ -58,6 +58,7 @@ impl Maintenance {
         self.due_us = server.now().mono_us + period_us;
         measure(server);
         self.balancing.run(role);
+        holds::close_departed(role);
         holds::end_due(role);
         if role.server().is_maintenance_paused() {
             return;

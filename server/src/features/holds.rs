@@ -64,3 +64,26 @@ pub fn wait<R: Role>(role: &mut R, index: ConnectionId) -> Flow {
     let changed = role.server().holds().changed.next();
     role.server_mut().suspend(index, Wait::Paused, changed)
 }
+
+/// Closes the paused clients that have left, so that their commands do not run long after they have
+/// given up. The event loop notices that by itself only while it still receives from a client, which
+/// it stops doing behind a large command.
+pub(crate) fn close_departed<R: Role>(role: &mut R) {
+    let server = role.server();
+    if server.holds().paused().is_empty() {
+        return;
+    }
+    let mut departed = Vec::new();
+    for (index, connection) in server.connections().iter() {
+        if connection.wait() == Wait::Paused
+            && connection.is_receiving_paused()
+            && !connection.session().caller.is_primary
+            && server.sockets().has_peer_ended(connection.slot())
+        {
+            departed.push(index);
+        }
+    }
+    for index in departed {
+        role.close_connection(index);
+    }
+}
