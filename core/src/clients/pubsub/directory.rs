@@ -24,6 +24,7 @@ use ringfort_store::number_set::NumberSet;
 use super::sync::Ordering::Relaxed;
 use super::sync::{AtomicU64, Mutex, MutexGuard};
 use super::{MessageReceivers, SubscriberCounts, SubscriptionKind, Version};
+use crate::keyspace::notify::is_event_channel;
 
 /// The approximate memory of a message, apart from its channel and payload.
 pub const MESSAGE_OVERHEAD_BYTES: usize = 128;
@@ -319,11 +320,7 @@ impl Directory {
 pub(super) fn is_copied(kind: SubscriptionKind, name: &[u8]) -> bool {
     match kind {
         SubscriptionKind::Pattern => true,
-        SubscriptionKind::Channel => {
-            name.starts_with(b"__keyspace@")
-                || name.starts_with(b"__keyevent@")
-                || name.starts_with(b"__subkey")
-        }
+        SubscriptionKind::Channel => is_event_channel(name),
         SubscriptionKind::ShardChannel => false,
     }
 }
