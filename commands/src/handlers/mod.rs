@@ -191,7 +191,8 @@ fn reserve_replacement(keys: &mut Keys, key: &Key, bytes: usize) -> CommandResul
 }
 
 /// Ends a command such as SREM, whose edit has returned the number of elements that it removed:
-/// replies with that number and, unless it is 0, records the change and propagates the command.
+/// replies with that number and, unless it is 0, records the change and propagates the command. The
+/// event names the `subkeys`, if there are any.
 #[inline]
 fn finish_removal(
     cx: &mut Cx,
@@ -200,9 +201,13 @@ fn finish_removal(
     class: EventClasses,
     event: &'static str,
     edited: Option<EditOutcome<usize>>,
+    subkeys: &[&[u8]],
 ) -> CommandResult {
     if let Some(EditOutcome { result: count @ 1.., removed }) = edited {
         cx.keys.changed_many(key, class, event, count as u64);
+        if !subkeys.is_empty() {
+            cx.keys.name_subkeys(subkeys.iter().copied());
+        }
         cx.keys.notify_if_emptied(key, removed);
         cx.keys.propagate_verbatim(args);
     }

@@ -57,7 +57,7 @@ pub fn srem(cx: &mut Cx, args: &Args) -> CommandResult {
     let edited = cx.keys.edit(&key, Type::Set, |entry, hasher| {
         members.iter().filter(|member| set::remove(entry, hasher, member)).count()
     })?;
-    finish_removal(cx, args, &key, EventClasses::SET, "srem", edited)
+    finish_removal(cx, args, &key, EventClasses::SET, "srem", edited, &[])
 }
 
 /// Implements `SMOVE source destination member`.

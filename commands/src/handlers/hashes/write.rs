@@ -11,6 +11,7 @@ use ringfort_store::values::hash;
 use super::{NEW, delete_expired};
 use crate::cost;
 use crate::handlers::context::Cx;
+use crate::handlers::finish_removal;
 
 /// Implements `HSET key field value [field value …]`.
 pub fn hset(cx: &mut Cx, args: &Args) -> CommandResult {
@@ -82,24 +83,18 @@ pub fn hdel(cx: &mut Cx, args: &Args) -> CommandResult {
     let names = args.from(2).iter();
     delete_expired(keys, &key, names.clone());
     let reports_subkeys = keys.reports_subkeys();
-    let mut count = 0;
     let mut subkeys = Vec::new();
     let edited = keys.edit(&key, Type::Hash, |entry, hasher| {
+        let mut count = 0;
         for name in names.filter(|name| hash::remove(entry, hasher, name)) {
             count += 1;
             if reports_subkeys {
                 subkeys.push(name);
             }
         }
+        count
     })?;
-    if count > 0 {
-        keys.changed_many(&key, EventClasses::HASH, "hdel", count);
-        keys.name_subkeys(subkeys);
-        keys.notify_if_emptied(&key, edited.is_some_and(|edited| edited.removed));
-        keys.propagate_verbatim(args);
-    }
-    cx.reply.int(count as i64);
-    Ok(())
+    finish_removal(cx, args, &key, EventClasses::HASH, "hdel", edited, &subkeys)
 }
 
 #[cfg(test)]

@@ -124,5 +124,5 @@ pub fn lrem(cx: &mut Cx, args: &Args) -> CommandResult {
         check_search(ListRef::of(entry.get().value()), args.at(3), count < 0, wanted)?;
         Ok(list::remove(entry, count, args.at(3), limit))
     })?;
-    finish_removal(cx, args, &key, EventClasses::LIST, "lrem", edited)
+    finish_removal(cx, args, &key, EventClasses::LIST, "lrem", edited, &[])
 }

@@ -202,7 +202,7 @@ pub fn zrem(cx: &mut Cx, args: &Args) -> CommandResult {
         }
         count
     })?;
-    finish_removal(cx, args, &key, EventClasses::ZSET, "zrem", edited)
+    finish_removal(cx, args, &key, EventClasses::ZSET, "zrem", edited, &[])
 }
 
 /// Implements `ZREMRANGEBYRANK key start stop`.
@@ -239,5 +239,5 @@ fn remove_range(
         }
         Ok(count)
     })?;
-    finish_removal(cx, args, &key, EventClasses::ZSET, event, edited)
+    finish_removal(cx, args, &key, EventClasses::ZSET, event, edited, &[])
 }
