@@ -451,6 +451,27 @@ fn imported_keys_are_hidden_until_the_handover() {
     });
 }
 
+/// Regression: RANDOMKEY must find a node's own key among many hidden ones.
+#[test]
+fn randomkey_finds_the_only_key_that_is_not_hidden() {
+    const KEYS: i64 = 1000;
+    let nodes = cluster(&[OURS, OURS], &[(OURS, 1)]);
+    let (from, to, replica) = (&nodes[0], &nodes[1], &nodes[2]);
+    fill(from, KEYS as usize);
+    assert_eq!(to.connect().run("SET {a}own 1"), Reply::ok());
+    from.connect().run("DEBUG SLOTMIGRATION PREVENT-PAUSE 1");
+    begin_move(from, to, 3300, 3300);
+    for node in [to, replica] {
+        let mut client = node.connect();
+        eventually("all keys have arrived", || {
+            (client.run("CLUSTER COUNTKEYSINSLOT 3300").integer() == KEYS).then_some(())
+        });
+        for _ in 0..5 {
+            assert_eq!(client.run("RANDOMKEY"), Reply::bulk("{a}own"));
+        }
+    }
+}
+
 /// Regression: if a script is rolled back and restarted to take more locks, the migration target
 /// must apply its writes only once.
 #[test]

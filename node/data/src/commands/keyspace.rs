@@ -3,9 +3,10 @@
 use std::ops::Range;
 
 use ringfort_commands::table::NodeCommand;
+use ringfort_core::clients::watch::Presence;
 use ringfort_core::keyspace::effects::Effects;
 use ringfort_core::keyspace::flush;
-use ringfort_core::keyspace::keys::Caller;
+use ringfort_core::keyspace::keys::{Caller, presence};
 use ringfort_core::keyspace::scan::{self, KeyNames, ScanFilter, ScanProgress};
 use ringfort_engine::locks::{TaskGuard, all_stripes};
 use ringfort_persistence::load::is_data_partial;
@@ -13,7 +14,7 @@ use ringfort_persistence::snapshot;
 use ringfort_resp::Reply;
 use ringfort_resp::args::{Args, OwnedArgs};
 use ringfort_resp::error::Error;
-use ringfort_resp::slot::STRIPE_SLOTS;
+use ringfort_resp::slot::{STRIPE_SLOTS, Slot};
 use ringfort_resp::text::number;
 use ringfort_server::conditions::{until, until_or_deadline};
 use ringfort_server::tasks::Steps;
@@ -22,7 +23,7 @@ use ringfort_store::number_set::NumberSet;
 use ringfort_store::{Cursor, DetachedTables};
 
 use super::keys;
-use crate::cluster::{count_keys, count_keys_unlocked, is_gone};
+use crate::cluster::{count_keys, count_keys_unlocked, gone_slots, is_gone};
 use crate::commands::{control_thread, with_stripes};
 use crate::search::define;
 use crate::worker::{Client, Connection, Worker};
@@ -156,7 +157,7 @@ fn draw_key_at_once(worker: &mut Worker, database: usize, caller: Caller) -> Opt
 /// weighted by its number of keys, then one of its keys.
 async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
     /// The maximum number of attempts by RANDOMKEY to pick a key that is not in another cluster
-    /// node's slot. After that it replies with null.
+    /// node's slot. After that it searches the other slots.
     const DRAWS: usize = 100;
     let locked = client.enter(all_stripes()).await?;
     let is_gone = |key: &[u8]| is_gone(&client.worker.borrow(), key);
@@ -167,9 +168,32 @@ async fn random_key(client: &Client) -> Result<Vec<u8>, Error> {
             break;
         }
     }
+    if found.as_deref().is_some_and(is_gone) {
+        let now = expiry_clock(client.caller, client.now);
+        found = locked.with(&client.worker, |worker| find_shown_key(worker, client.database, now));
+    }
     client.leave(locked);
-    let found = found.filter(|key| !is_gone(key));
     Ok(client.reply(|reply| reply.or_null(found.as_deref(), Reply::bulk)))
+}
+
+/// Returns the first live key, from a random slot on, that is not in another node's slot. All stripes
+/// must be locked.
+fn find_shown_key(worker: &mut Worker, database: usize, now: i64) -> Option<Vec<u8>> {
+    /// Bounds the work on a slot with very many expired keys.
+    const KEYS_PER_SLOT_MAX: usize = 100;
+    let first = worker.keyspace_mut().next_random() as usize % Slot::all().count();
+    let gone = gone_slots(worker);
+    let keyspace = worker.keyspace();
+    let keys = &keyspace.databases[database];
+    let is_live = |name: &[u8]| presence(keys, &keyspace.hasher.key(name), now) == Presence::Live;
+    let slots = Slot::all().skip(first).chain(Slot::all().take(first));
+    for slot in slots.filter(|slot| !gone.contains(*slot)) {
+        let names = scan::keys_in_slot(keyspace, database, slot, KEYS_PER_SLOT_MAX);
+        if let Some(name) = names.into_iter().find(|name| is_live(name)) {
+            return Some(name.into_vec());
+        }
+    }
+    None
 }
 
 /// Returns a random key of the client's database, or `None` if it is empty. Expired keys that it
