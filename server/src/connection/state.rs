@@ -11,10 +11,12 @@ mod statistics;
 use std::num::NonZeroU64;
 
 pub(crate) use portable::PortableClient;
+use ringfort_commands::table::NodeCommand;
 use ringfort_core::clients::pubsub::Subscriber;
 use ringfort_net::{ConnectionSlot, Token};
 use ringfort_resp::{Insertions, Parser};
 pub use statistics::Charge;
+pub(crate) use statistics::LastCommand;
 
 use crate::connection::id::ConnectionId;
 use crate::connection::input_buffer::InputBuffer;
@@ -130,7 +132,7 @@ pub struct Connection<R: Peers> {
     /// Whether the output is over the soft `client-output-buffer-limit`, and if so, since when.
     is_over_soft_limit: bool,
     over_soft_limit_since_ms: u64,
-    last_command: &'static str,
+    last_command: LastCommand,
     kind: ConnectionKind<R>,
     /// Whether the connection became a replica with PSYNC, and not with SYNC.
     has_used_psync: bool,
@@ -203,7 +205,7 @@ impl<R: Peers> Connection<R> {
             activity: ConnectionActivity::default(),
             is_over_soft_limit: false,
             over_soft_limit_since_ms: 0,
-            last_command: "NULL",
+            last_command: LastCommand::None,
             kind: ConnectionKind::Client,
             has_used_psync: false,
             blocked_on: None,
@@ -235,12 +237,14 @@ impl<R: Peers> Connection<R> {
     /// Returns whether the client counts as blocked: it is paused, in a blocking command, or
     /// waiting for SHUTDOWN.
     pub fn is_blocked(&self) -> bool {
-        let shuts_down = self.wait == Wait::Task && self.last_command == "shutdown";
+        let shuts_down = self.wait == Wait::Task && self.last_command.is(NodeCommand::Shutdown);
         self.wait == Wait::Paused || self.blocked_on.is_some() || shuts_down
     }
 
     pub(crate) fn is_blocked_on_keys(&self) -> bool {
-        self.blocked_on.is_some() && !matches!(self.last_command, "wait" | "waitaof")
+        let command = self.last_command;
+        let waits_for_log = command.is(NodeCommand::Wait) || command.is(NodeCommand::Waitaof);
+        self.blocked_on.is_some() && !waits_for_log
     }
 
     pub fn is_unix(&self) -> bool {

@@ -11,7 +11,7 @@ use ringfort_resp::error::Error;
 use crate::connection::id::ConnectionId;
 use crate::connection::peer_handler::PendingReplies;
 use crate::connection::session::{ReplyMode, Session};
-use crate::connection::state::{Connection, Wait};
+use crate::connection::state::{Connection, LastCommand, Wait};
 use crate::features::holds;
 use crate::role::errors::{abort_exec, answer_error, lookup_error, reject};
 use crate::role::operations::Role;
@@ -44,7 +44,7 @@ pub(crate) fn dispatch<R: Role>(
     prepared: &R::Prepared,
 ) -> Flow {
     let spec = command.spec;
-    connection.note_command(spec.name);
+    connection.note_command(LastCommand::Known(spec));
     let (server, session) = (role.server(), connection.session());
     let is_forbidden =
         |user: &Arc<User>| server.check_permissions(user, command, session.database).is_err();

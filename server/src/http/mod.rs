@@ -20,7 +20,7 @@ use ringfort_web::request::{ConnectionPreface, Method, Request, Resource, openin
 use ringfort_web::response::{MediaType, Refusal, Status, head, options};
 use ringfort_web::{origin, page};
 
-use crate::connection::state::{Connection, Wait};
+use crate::connection::state::{Connection, LastCommand, Wait};
 use crate::role::client::{Client, start_task};
 use crate::role::operations::Role;
 use crate::role::server::Server;
@@ -75,7 +75,7 @@ pub(crate) fn take_request<R: Role>(
         }
         _ => note_cross_protocol_request(),
     }
-    connection.note_command("http");
+    connection.note_command(LastCommand::Http);
     connection.close_after_reply();
     Some(input.len())
 }

@@ -3,7 +3,7 @@
 use ringfort_net::{ConnectionSlot, Token};
 use ringfort_resp::Parser;
 
-use super::{Connection, Wait};
+use super::{Connection, LastCommand, Wait};
 use crate::connection::input_buffer::InputBuffer;
 use crate::connection::kind::ConnectionKind;
 use crate::connection::peer_handler::{Peers, PendingReplies};
@@ -21,7 +21,7 @@ pub(crate) struct PortableClient {
     file: i32,
     created_ms: u64,
     active_ms: u64,
-    last_command: &'static str,
+    last_command: LastCommand,
     has_written: bool,
     acknowledges_writes: bool,
     commands: u64,

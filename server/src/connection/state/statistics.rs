@@ -2,12 +2,28 @@
 
 use std::mem::replace;
 
+use ringfort_commands::table::{Handler, NodeCommand, Spec};
 use ringfort_net::Sockets;
 
 use super::{Connection, Wait};
 use crate::connection::invalidations::Invalidations;
 use crate::connection::peer_handler::Peers;
 use crate::support::activity::Activity;
+
+/// The request that a connection has started last.
+#[derive(Clone, Copy)]
+pub(crate) enum LastCommand {
+    None,
+    Http,
+    Known(&'static Spec),
+}
+
+impl LastCommand {
+    pub(super) fn is(self, which: NodeCommand) -> bool {
+        let LastCommand::Known(spec) = self else { return false };
+        matches!(spec.handler, Handler::Node(own) if own == which)
+    }
+}
 
 /// The memory of connections that counts against `maxmemory`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,7 +72,11 @@ impl<R: Peers> Connection<R> {
 
     #[inline]
     pub fn last_command(&self) -> &'static str {
-        self.last_command
+        match self.last_command {
+            LastCommand::None => "NULL",
+            LastCommand::Http => "http",
+            LastCommand::Known(spec) => spec.name,
+        }
     }
 
     #[inline]
@@ -65,9 +85,9 @@ impl<R: Peers> Connection<R> {
     }
 
     #[inline]
-    pub(crate) fn note_command(&mut self, name: &'static str) {
+    pub(crate) fn note_command(&mut self, command: LastCommand) {
         self.commands += 1;
-        self.last_command = name;
+        self.last_command = command;
     }
 
     #[inline]
