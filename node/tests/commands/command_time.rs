@@ -72,7 +72,8 @@ fn time_is_frozen_in_a_transaction_or_script() {
 /// Regression: as in Redis 8 and Valkey, TIME returns one value in a transaction or script.
 #[test]
 fn the_time_command_does_not_advance_in_a_transaction_or_script() {
-    const SCRIPT: &str = "local first = redis.call('TIME') redis.call('SORT', 'list', 'LIMIT', 0, 1)
+    const SCRIPT: &str =
+        "local first = redis.call('TIME') redis.call('SORT', 'list', 'LIMIT', 0, 1)
         return {first, redis.call('TIME')}";
     for workers in [1, 4] {
         let node = Node::ringfort(workers);
