@@ -109,13 +109,15 @@ impl Data {
     pub(super) fn load_file(&mut self, until_ms: u64) {
         let image = self.file.clone();
         *self = Data { file: std::mem::take(&mut self.file), ..Data::default() };
-        (self.has_log, self.is_whole) = (image.offset > 0, image.history != 0);
+        self.has_log = image.offset > 0;
+        self.is_whole = image.history != 0;
         self.link = Link::Loading { until_ms, image };
     }
 
     pub(super) fn become_primary(&mut self, history: u64) {
         if self.follows.take().is_some() {
-            (self.has_taken_over, self.has_log) = (true, true);
+            self.has_taken_over = true;
+            self.has_log = true;
         }
         self.in_step_ms = None;
         match &mut self.link {
@@ -140,8 +142,10 @@ impl Data {
 
     /// Reports the state of data that another simulation models, now and after a restart.
     pub(super) fn imitate(&mut self, offset: u64, is_whole: bool) {
-        (self.now.offset, self.is_whole) = (offset, is_whole);
-        (self.file.offset, self.file.history) = (offset, is_whole.into());
+        self.now.offset = offset;
+        self.is_whole = is_whole;
+        self.file.offset = offset;
+        self.file.history = is_whole.into();
     }
 
     pub(super) fn facts(&self) -> DataFacts {
@@ -227,7 +231,8 @@ impl World {
                 && !self.is_frozen(*primary)
                 && !matches!(self.hosts[*primary].data.link, Link::Loading { .. })
         });
-        let (now_ms, sync_ms) = (self.clock.now_ms, self.random.up_to(self.sync_ms_max));
+        let now_ms = self.clock.now_ms;
+        let sync_ms = self.random.up_to(self.sync_ms_max);
         let Some(primary) = primary else {
             self.hosts[host].data.link = Link::Down;
             return;
@@ -237,7 +242,9 @@ impl World {
         match &mut data.link {
             Link::Down | Link::Up if data.now.leads_to(&theirs) => {
                 let is_news = theirs.imported != data.now.imported;
-                (data.link, data.now, data.is_whole) = (Link::Up, theirs, true);
+                data.link = Link::Up;
+                data.now = theirs;
+                data.is_whole = true;
                 data.in_step_ms = Some(now_ms);
                 if is_news && let Some((_, slots)) = data.now.imported.clone() {
                     self.with(host, |machine, now_ms| machine.import_streamed(now_ms, &slots));
@@ -250,7 +257,8 @@ impl World {
             Link::Receiving { until_ms, image } if now_ms >= *until_ms => {
                 let image = std::mem::take(image);
                 // The image is not served until it is loaded, but it still counts as a copy.
-                (data.now, data.is_whole) = (Image::default(), false);
+                data.now = Image::default();
+                data.is_whole = false;
                 data.link = Link::Loading { until_ms: now_ms + sync_ms / 2, image };
                 self.check_copies(&format!("{host} has dropped its data for a full sync"));
             }
@@ -260,21 +268,28 @@ impl World {
 
     /// Copies a simulated host's data to all replicas that are streaming from it.
     pub(super) fn feed_replicas(&mut self, host: Host) {
-        let (ip, image) = (self.hosts[host].announced_ip(), self.hosts[host].data.now.clone());
-        let replicas = self.hosts.iter_mut().filter(|it| it.data.streams_from(ip));
-        replicas.for_each(|it| it.data.now = image.clone());
+        let ip = self.hosts[host].announced_ip();
+        let image = self.hosts[host].data.now.clone();
+        let replicas = self.hosts.iter_mut().filter(|process| process.data.streams_from(ip));
+        replicas.for_each(|replica| replica.data.now = image.clone());
     }
 
     /// Marks each simulated primary's latest writes as confirmed if all its replicas have them, as
     /// WAIT would. In strict mode, asserts that they build on the earlier confirmed writes.
     fn confirm(&mut self) {
         for (host, process) in self.hosts.iter().enumerate() {
-            let (Data { written, now, .. }, ip) = (&process.data, process.announced_ip());
+            let Data { written, now, .. } = &process.data;
+            let ip = process.announced_ip();
             let machine = process.machine.as_ref().filter(|_| !written.is_empty());
-            let Some(shard) = machine.map(|it| it.state().myself().shard_id) else { continue };
-            let others = (0..self.hosts.len()).filter(|it| *it != host).map(|it| &self.hosts[it]);
-            let others: Vec<_> = others.filter(|it| it.disk.myself().shard_id == shard).collect();
-            if !others.iter().all(|it| it.data.streams_from(ip) && it.machine.is_some()) {
+            let Some(shard) = machine.map(|machine| machine.state().myself().shard_id) else {
+                continue;
+            };
+            let others = (0..self.hosts.len())
+                .filter(|other| *other != host)
+                .map(|other| &self.hosts[other]);
+            let others: Vec<_> =
+                others.filter(|other| other.disk.myself().shard_id == shard).collect();
+            if !others.iter().all(|other| other.data.streams_from(ip) && other.machine.is_some()) {
                 continue;
             }
             for (slot, last) in written.iter().map(|slot| (*slot, now.keys.last(*slot))) {
@@ -291,14 +306,17 @@ impl World {
     /// Returns the slot's last confirmed simulated write that survives in memory or in the file of
     /// a dead process, on a host of `shard`, or without one on any host.
     fn surviving_write(&self, slot: Slot, shard: Option<NodeId>) -> Write {
-        let counts = |it: &&Process| shard.is_none_or(|id| it.disk.myself().shard_id == id);
-        let images =
-            self.hosts.iter().filter(counts).map(|it| match (&it.machine, &it.data.link) {
-                (None, _) => &it.data.file,
+        let counts =
+            |process: &&Process| shard.is_none_or(|id| process.disk.myself().shard_id == id);
+        let images = self.hosts.iter().filter(counts).map(|process| {
+            match (&process.machine, &process.data.link) {
+                (None, _) => &process.data.file,
                 (_, Link::Loading { image, .. }) => image,
-                _ => &it.data.now,
-            });
-        let copies = images.flat_map(|it| it.copies(slot)).filter(|it| *it != Write::default());
+                _ => &process.data.now,
+            }
+        });
+        let copies =
+            images.flat_map(|last| last.copies(slot)).filter(|last| *last != Write::default());
         let common = copies.map(|last| self.writes.common(last, self.writes.confirmed.last(slot)));
         common.max_by_key(|last| self.writes.len(*last)).unwrap_or_default()
     }
@@ -322,7 +340,8 @@ impl World {
     /// dying host's shard, in the host's own slots, unless it has an unconfirmed claim. The
     /// previous owners may have deleted their copies, or be about to.
     pub(super) fn forgive_owned(&mut self, host: Host) {
-        let (disk, myself) = (&self.hosts[host].disk, self.hosts[host].disk.myself());
+        let disk = &self.hosts[host].disk;
+        let myself = self.hosts[host].disk.myself();
         for slot in myself.slots().iter().filter(|_| disk.taken.is_none()) {
             self.writes.confirmed.set(slot, self.surviving_write(slot, Some(myself.shard_id)));
         }
@@ -331,12 +350,12 @@ impl World {
     /// Stops the simulation from requiring the writes that a migration's source has lost in a crash,
     /// once the target has crashed too. That returns the slots, even if its file has more of them.
     pub(super) fn forgive_returned(&mut self) {
-        let keeps = |it: &Process, slot| match &it.machine {
+        let keeps = |process: &Process, slot| match &process.machine {
             Some(machine) => machine.state().myself().slots().contains(slot),
-            None => it.disk.myself().slots().contains(slot) && it.disk.taken.is_none(),
+            None => process.disk.myself().slots().contains(slot) && process.disk.taken.is_none(),
         };
-        for source in self.hosts.iter().map(|it| &it.disk) {
-            let is_returned = |slot: &Slot| !self.hosts.iter().any(|it| keeps(it, *slot));
+        for source in self.hosts.iter().map(|process| &process.disk) {
+            let is_returned = |slot: &Slot| !self.hosts.iter().any(|process| keeps(process, *slot));
             for slot in source.given.iter().filter(is_returned) {
                 let left = self.surviving_write(slot, Some(source.myself().shard_id));
                 self.writes.confirmed.set(slot, left);

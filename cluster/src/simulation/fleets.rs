@@ -20,7 +20,8 @@ struct Fleet {
 
 fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     let mut random = Random::new(seed ^ 0xf1ee7);
-    let (primaries, replicas) = (3, 1 + usize::from(random.one_in(4)));
+    let primaries = 3;
+    let replicas = 1 + usize::from(random.one_in(4));
     let node_timeout_ms = random.pick(&[500, 1000, 2000]);
     let config = Config {
         allow_replica_migration: false,
@@ -67,9 +68,12 @@ impl Fleet {
     fn settle(&mut self) {
         let spare = self.spare;
         let is_settled = |world: &mut World| {
-            let follows = |it: &Process| it.data.follows.is_none() || it.data.is_in_step();
+            let follows =
+                |process: &Process| process.data.follows.is_none() || process.data.is_in_step();
             world.convergence_without(spare).is_ok()
-                && world.machines().all(|(_, it)| has_ended_moves(it) && !it.is_unconfirmed())
+                && world
+                    .machines()
+                    .all(|(_, machine)| has_ended_moves(machine) && !machine.is_unconfirmed())
                 && world.hosts.iter().all(follows)
         };
         self.world.run_until("all agree, and replicas follow", is_settled);
@@ -79,7 +83,8 @@ impl Fleet {
         let owners = self.owners();
         assert_eq!(owners.len(), self.primaries, "{owners:?} own slots");
         for owner in owners {
-            let (id, state) = (self.world.id(owner), self.world.machine(owner).state());
+            let id = self.world.id(owner);
+            let state = self.world.machine(owner).state();
             assert!(state.replicas_of(id).next().is_some(), "{owner} has lost its replicas");
         }
     }
@@ -111,7 +116,8 @@ impl Fleet {
                 self.world.network.partitions.heal();
             }
             _ => {
-                let replica = self.members().into_iter().find(|it| self.world.follows(*it, host));
+                let replica =
+                    self.members().into_iter().find(|member| self.world.follows(*member, host));
                 let host = replica.unwrap_or(host);
                 let how = self.random.pick(&["", "", " FORCE"]);
                 let _ = self.world.command(host, &format!("CLUSTER FAILOVER{how}"));
@@ -123,8 +129,10 @@ impl Fleet {
     /// migration, runs it partway, and returns its two ends and their replicas. Otherwise returns
     /// all members.
     fn victims(&mut self) -> Vec<Host> {
-        let (members, owners) = (self.members(), self.owners());
-        let (source, target) = (self.random.pick(&owners), self.random.pick(&owners));
+        let members = self.members();
+        let owners = self.owners();
+        let source = self.random.pick(&owners);
+        let target = self.random.pick(&owners);
         if source == target {
             return members;
         }
@@ -134,7 +142,9 @@ impl Fleet {
             // The last steps take only a few milliseconds, so advance one event at a time.
             let is_granted = |world: &World| {
                 let mut moves = world.machine(source).slot_moves().iter();
-                moves.all(|it| it.stage.has_ended() || it.stage == MigrationStage::Granted)
+                moves.all(|migration| {
+                    migration.stage.has_ended() || migration.stage == MigrationStage::Granted
+                })
             };
             self.world.step_until(is_granted);
             (0..self.random.below(12)).for_each(|_| self.world.step());
@@ -151,7 +161,8 @@ impl Fleet {
     /// Kills a simulated host as with `kill -9`, runs the simulation for a short while or until the
     /// host has been replaced, and restarts it.
     fn kill(&mut self, host: Host) {
-        let (id, had_slots) = (self.world.id(host), self.world.myself(host).may_vote());
+        let id = self.world.id(host);
+        let had_slots = self.world.myself(host).may_vote();
         self.world.kill(host);
         let witness = self.members().into_iter().find(|other| *other != host).expect("others");
         if had_slots && self.random.below(3) > 0 {

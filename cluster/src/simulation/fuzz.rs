@@ -98,7 +98,8 @@ impl InputGenerator {
 
     fn command(&mut self) -> String {
         let id = self.id();
-        let (slot, commands) = (self.random.below(8), self.random.below(12));
+        let slot = self.random.below(8);
+        let commands = self.random.below(12);
         match commands {
             0 => format!("CLUSTER FORGET {id}"),
             1 => format!("CLUSTER REPLICATE {id}"),

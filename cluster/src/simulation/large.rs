@@ -21,13 +21,18 @@ impl World {
             nodes[host].config_epoch = host as u64 + 1;
             nodes[host].flags.set(NodeFlags::MIGRATE_TO, true);
             let replica = &mut nodes[host + primaries];
-            (replica.primary, replica.shard_id, replica.flags) = (Some(id), id, NodeFlags::REPLICA);
+            replica.primary = Some(id);
+            replica.shard_id = id;
+            replica.flags = NodeFlags::REPLICA;
         }
         let slots: Vec<SlotSet> = (0..primaries).map(|host| slots_of(host, primaries)).collect();
         let disk = |myself: &Node| {
             let mut state = ClusterState::new(myself.clone());
             state.current_epoch = primaries as u64;
-            nodes.iter().filter(|it| it.id != myself.id).for_each(|it| state.insert(it.clone()));
+            nodes
+                .iter()
+                .filter(|node| node.id != myself.id)
+                .for_each(|node| state.insert(node.clone()));
             for (node, slots) in nodes.iter().zip(&slots) {
                 state.assign_all(slots, Some(node.id));
                 state.owns_exactly(node.id, slots);
@@ -44,7 +49,8 @@ impl World {
     /// Lets the cluster settle, then prints its idle traffic.
     fn measure_idle_traffic(&mut self, schedule: &str) {
         self.run_ms(15_000);
-        let (before, nodes) = (self.network.bytes, self.hosts.len() as u64);
+        let before = self.network.bytes;
+        let nodes = self.hosts.len() as u64;
         self.run_ms(15_000);
         let bytes = (self.network.bytes - before) / 15 / nodes;
         println!("{nodes} nodes, idle{schedule}: {bytes} bytes per node per second");
@@ -67,7 +73,7 @@ fn lose_a_third(primaries: usize) -> u64 {
     let successors = primaries..primaries + lost;
     let took_ms = world.run_until("all slots accept writes", |world| {
         successors.clone().all(|host| world.myself(host).may_vote())
-            && world.machines().all(|(_, it)| it.state().health == Health::Ok)
+            && world.machines().all(|(_, machine)| machine.state().health == Health::Ok)
     });
     let bytes = (world.network.bytes - before) * 1000 / took_ms / (2 * primaries - lost) as u64;
     println!(

@@ -194,7 +194,10 @@ impl World {
     /// nodes. `None` removes it.
     fn plant(&mut self, fault: Option<InjectedBug>) {
         self.fault = fault;
-        self.hosts.iter_mut().flat_map(|it| &mut it.machine).for_each(|it| it.plant(fault));
+        self.hosts
+            .iter_mut()
+            .flat_map(|process| &mut process.machine)
+            .for_each(|machine| machine.plant(fault));
     }
 
     /// Forms a cluster from the first `hosts` simulated processes, of which the first `primaries`
@@ -229,7 +232,7 @@ impl World {
     /// Runs until the first `hosts` nodes know each other.
     fn run_until_met(&mut self, hosts: usize) {
         self.run_until("all know each other", |world| {
-            world.machines().take(hosts).all(|(_, it)| it.state().nodes_len() == hosts)
+            world.machines().take(hosts).all(|(_, machine)| machine.state().nodes_len() == hosts)
         });
     }
 
@@ -255,7 +258,10 @@ impl World {
     }
 
     fn machines(&self) -> impl Iterator<Item = (Host, &Machine)> {
-        self.hosts.iter().enumerate().filter_map(|(host, it)| Some((host, it.machine.as_ref()?)))
+        self.hosts
+            .iter()
+            .enumerate()
+            .filter_map(|(host, process)| Some((host, process.machine.as_ref()?)))
     }
 
     fn command(&mut self, host: Host, line: &str) -> CommandResult {
@@ -329,7 +335,8 @@ impl World {
     /// longer required to survive.
     fn kill(&mut self, host: Host) {
         self.clock.trace(|| format!("{host} dies"));
-        (self.hosts[host].machine, self.hosts[host].writing) = (None, None);
+        self.hosts[host].machine = None;
+        self.hosts[host].writing = None;
         self.forgive_owned(host);
         self.forgive_returned();
         self.forgive_lost();
@@ -380,7 +387,8 @@ impl World {
             Action::Follow { ip, .. } => process.data.follow(ip),
             Action::PauseWrites { until_ms } => {
                 process.data.paused_until_ms = until_ms;
-                let (now_ms, offset) = (self.clock.now_ms, process.data.now.offset);
+                let now_ms = self.clock.now_ms;
+                let offset = process.data.now.offset;
                 process.machine.as_mut().expect("it runs").writes_paused(now_ms, offset);
             }
             Action::Resolve { host_name, .. } => {
@@ -424,7 +432,8 @@ impl Simulation for World {
             Event::Tick(host) if self.hosts[host].tick_ms != at_ms => {}
             Event::Tick(host) => _ = self.with(host, Machine::tick),
             Event::LookedUp(host, other) => {
-                let (id, ip) = (self.id(other), self.hosts[other].ip);
+                let id = self.id(other);
+                let ip = self.hosts[other].ip;
                 self.with(host, |machine, now_ms| machine.handle_resolved(now_ms, id, ip));
             }
             Event::Start(host) => self.start(host),
@@ -474,7 +483,9 @@ impl Faults for World {
 
     fn end_faults(&mut self) {
         self.network.partitions.heal();
-        (self.network.is_rough, self.partitions_claims, self.kills_per_mille) = (false, false, 0);
+        self.network.is_rough = false;
+        self.partitions_claims = false;
+        self.kills_per_mille = 0;
         (0..self.hosts.len()).for_each(|host| self.start(host));
     }
 }

@@ -78,7 +78,8 @@ impl World {
             return !matches!(message.body, Body::AuthNack { .. });
         }
         let vote = (host, self.hosts[receiver].disk.myself().shard_id);
-        let (now_ms, pause_ms) = (self.clock.now_ms, 2 * self.hosts[host].config.node_timeout_ms);
+        let now_ms = self.clock.now_ms;
+        let pause_ms = 2 * self.hosts[host].config.node_timeout_ms;
         let may_vote = self.network.voted_ms.get(&vote).is_none_or(|ms| now_ms >= ms + pause_ms);
         if may_vote {
             self.network.voted_ms.insert(vote, now_ms);
@@ -159,8 +160,10 @@ impl World {
 
     pub(super) fn arrive(&mut self, socket: SocketId, side: usize, packet: Packet) {
         let Some(ends) = self.network.sockets.get_mut(&socket) else { return };
-        let (from, End { host, life, link, held_until_ms, .. }) = (ends[1 - side].host, ends[side]);
-        let (now_ms, ip) = (self.clock.now_ms, self.hosts[host].ip);
+        let from = ends[1 - side].host;
+        let End { host, life, link, held_until_ms, .. } = ends[side];
+        let now_ms = self.clock.now_ms;
+        let ip = self.hosts[host].ip;
         if let Packet::Message(_) = packet {
             if self.network.partitions.blocks(from, host) {
                 // TCP retransmits the message, so it arrives late once the partition heals.
@@ -177,7 +180,7 @@ impl World {
             (Packet::Connect, _) => self.accept(socket, from, host),
             (_, None) => {}
             (Packet::Accepted, Some(link)) => {
-                _ = self.with(host, |it, _| it.link_up(now_ms, link, ip))
+                _ = self.with(host, |machine, _| machine.link_up(now_ms, link, ip))
             }
             (Packet::Message(message), Some(link)) => {
                 self.with(host, |machine, _| machine.handle_message(now_ms, link, *message));
@@ -191,11 +194,13 @@ impl World {
     }
 
     fn accept(&mut self, socket: SocketId, caller: Host, host: Host) {
-        let (from, to) = (self.hosts[caller].ip, self.hosts[host].ip);
+        let from = self.hosts[caller].ip;
+        let to = self.hosts[host].ip;
         let link = self.with(host, |machine, now_ms| machine.accept(now_ms, from, to));
         self.hosts[host].links.extend(link.map(|link| (link, (socket, 1))));
         let end = &mut self.network.sockets.get_mut(&socket).expect("the connection exists")[1];
-        (end.life, end.link) = (self.hosts[host].life, link);
+        end.life = self.hosts[host].life;
+        end.link = link;
         self.travel(socket, 0, if link.is_some() { Packet::Accepted } else { Packet::Closed });
     }
 }

@@ -38,8 +38,8 @@ const GROUPS_MAX: usize = 5;
 
 impl Rules {
     pub(super) fn started(&mut self, host: Host, machine: &Machine) {
-        let (shown, epoch) =
-            (self.epochs.get(&host).copied().unwrap_or(0), machine.state().current_epoch);
+        let shown = self.epochs.get(&host).copied().unwrap_or(0);
+        let epoch = machine.state().current_epoch;
         assert!(epoch >= shown, "{host} was in epoch {shown} and has restarted in {epoch}");
         self.reset(host);
         self.epochs.insert(host, epoch);
@@ -143,7 +143,8 @@ impl World {
         let Some(&(first, reference)) = states.first() else { return Ok(()) };
         let view = |state: &ClusterState| -> (Vec<_>, BTreeMap<_, _>) {
             let slots = (0..GROUP_SLOTS * self.hosts.len() as u16).filter_map(Slot::new);
-            let owners = slots.map(|slot| state.owner(slot).map(|it| (it.id, it.config_epoch)));
+            let owners =
+                slots.map(|slot| state.owner(slot).map(|owner| (owner.id, owner.config_epoch)));
             (owners.collect(), state.nodes().map(|node| (node.id, node.primary)).collect())
         };
         let expected = view(reference);
@@ -157,7 +158,8 @@ impl World {
             ensure!(seen == expected, "{first} sees {expected:?}, but {host} sees {seen:?}");
         }
         let mut epochs = BTreeSet::new();
-        for epoch in reference.nodes().filter(|node| node.may_vote()).map(|it| it.config_epoch) {
+        for epoch in reference.nodes().filter(|node| node.may_vote()).map(|node| node.config_epoch)
+        {
             ensure!(epochs.insert(epoch), "two primaries share config epoch {epoch}");
         }
         Ok(())

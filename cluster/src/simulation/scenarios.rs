@@ -21,7 +21,9 @@ impl World {
     }
 
     fn all_see_address(&self, host: Host, ip: Option<IpOrName>) -> bool {
-        self.machines().all(|(_, it)| it.state().node(&self.id(host)).is_some_and(|it| it.ip == ip))
+        self.machines().all(|(_, machine)| {
+            machine.state().node(&self.id(host)).is_some_and(|node| node.ip == ip)
+        })
     }
 
     fn takes_writes(&self, host: Host) -> bool {
@@ -176,7 +178,8 @@ fn primary_that_lost_data_in_a_restart_is_replaced() {
 fn joined() -> World {
     let mut world = World::new(1, 7, &config(NODE_TIMEOUT_MS));
     world.form(6, 3);
-    (world.network.delay_max_ms, world.sync_ms_max) = (2, 2000);
+    world.network.delay_max_ms = 2;
+    world.sync_ms_max = 2000;
     world.run_ms(5000);
     world.is_strict = true;
     let id = world.id(0);
@@ -332,7 +335,8 @@ fn host_name_can_be_announced_as_the_address() {
     let name = IpOrName::parse("db_1.example");
     for ip in ["10.9.9.1", "10.9.9.2"] {
         world.kill(1);
-        (world.hosts[1].ip, world.hosts[1].config.ip) = (ip.parse().unwrap(), name);
+        world.hosts[1].ip = ip.parse().unwrap();
+        world.hosts[1].config.ip = name;
         world.start(1);
         world.run_until("all know it by its name", |world| {
             world.convergence().is_ok() && world.all_see_address(1, name)
@@ -349,7 +353,8 @@ fn nodes_with_new_addresses_reconnect_through_a_seed() {
     let mut world = cluster(1);
     world.restart_at_new_addresses();
     world.run_ms(1000);
-    let (ip, ports) = (world.hosts[0].ip, world.hosts[0].config.ports);
+    let ip = world.hosts[0].ip;
+    let ports = world.hosts[0].config.ports;
     for host in 1..6 {
         world.with(host, |machine, now_ms| machine.search(now_ms, ip.into(), ports));
     }
@@ -379,7 +384,7 @@ fn a_forgotten_node_stays_forgotten_until_it_is_met() {
     world.start(1);
     world.run_ms(90_000);
     let knowing = world.knowing(forgotten);
-    assert!([0, 2, 3, 4].iter().all(|it| !knowing.contains(it)), "{knowing:?} know the node");
+    assert!([0, 2, 3, 4].iter().all(|host| !knowing.contains(host)), "{knowing:?} know the node");
     world.meet(0, 5);
     world.run_until("all know it again", |world| world.knowing(forgotten).len() == 6);
 }
@@ -400,7 +405,10 @@ fn a_node_that_is_forgotten_soon_after_it_was_met_stays_forgotten() {
         world.command(0, &format!("CLUSTER FORGET {id}")).unwrap();
         world.run_ms(90_000);
         let knowing = world.knowing(id);
-        assert!([0, 1, 3, 4].iter().all(|it| !knowing.contains(it)), "seed {seed}: {knowing:?}");
+        assert!(
+            [0, 1, 3, 4].iter().all(|host| !knowing.contains(host)),
+            "seed {seed}: {knowing:?}"
+        );
     }
 }
 

@@ -23,12 +23,14 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     let step = if random.one_in(2) { 1 } else { primaries };
     let victims: Vec<Host> = (0..world.hosts.len()).step_by(step).collect();
     let mut choices = Random::new(!seed);
-    (world.saves_per_mille, world.sync_ms_max) = (choices.pick(&[0, 20, 300]), 100);
+    world.saves_per_mille = choices.pick(&[0, 20, 300]);
+    world.sync_ms_max = 100;
     for _ in 0..2 + random.below(6) {
         world.trouble(&mut random, &victims);
         if fault.is_none() && choices.one_in(3) {
             let mut host = || choices.index(world.hosts.len());
-            let (source, target) = (host(), host());
+            let source = host();
+            let target = host();
             world.move_a_slot(&mut choices, source, target);
         }
         world.run_ms(random.below(3 * config.node_timeout_ms));

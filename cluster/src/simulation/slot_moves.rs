@@ -59,7 +59,8 @@ enum Step {
 
 impl World {
     pub(super) fn begin_copy(&mut self, host: Host, name: NodeId, slots: SlotSet, ip: IpOrName) {
-        let (life, target) = (self.hosts[host].life, self.host_of(ip));
+        let life = self.hosts[host].life;
+        let target = self.host_of(ip);
         self.hosts[host].data.outgoing.sent.insert(name);
         let copy = Copy { host, life, name, slots, target, step: Step::Begin };
         self.clock.after(1, Event::Copy(copy));
@@ -117,13 +118,16 @@ impl World {
 
     fn advance_copy(&mut self, copy: Copy) -> Result<(), &'static str> {
         let Copy { host, name, ref slots, target, step, .. } = copy;
-        let target = target.filter(|it| !self.network.partitions.separates(host, *it));
-        let target = target.filter(|it| self.hosts[*it].machine.is_some()).ok_or("unreachable")?;
+        let target = target.filter(|target| !self.network.partitions.separates(host, *target));
+        let target =
+            target.filter(|target| self.hosts[*target].machine.is_some()).ok_or("unreachable")?;
         let step = match step {
             Step::Begin => {
-                let (from, told) = (self.id(host), slots.clone());
-                let begun =
-                    self.with(target, |it, now_ms| it.receive_slots(now_ms, name, from, told));
+                let from = self.id(host);
+                let told = slots.clone();
+                let begun = self.with(target, |machine, now_ms| {
+                    machine.receive_slots(now_ms, name, from, told)
+                });
                 begun.transpose().map_err(|_| "refused")?;
                 let arriving = Arriving { slots: slots.clone(), keys: Keys::default() };
                 self.hosts[target].data.now.arriving.insert(name, arriving);
@@ -131,7 +135,9 @@ impl World {
             }
             Step::Hold => {
                 let stage = MigrationStage::Receiving;
-                self.with(target, |it, now_ms| it.report_copy_progress(now_ms, name, stage, 0));
+                self.with(target, |machine, now_ms| {
+                    machine.report_copy_progress(now_ms, name, stage, 0)
+                });
                 self.hosts[host].data.outgoing.held_for = Some(name);
                 Step::Finish
             }
@@ -189,10 +195,12 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     world.network.is_rough = is_rough;
     // Corrections precede the pong on the same connection, so the guarantee holds only if messages
     // stay in order.
-    (world.is_strict, world.saves_per_mille) = (!is_rough, 100);
+    world.is_strict = !is_rough;
+    world.saves_per_mille = 100;
     let calm = random.below(4) + 1;
     // No process restarts before the messages of its previous incarnation have arrived.
-    (world.restart_ms_min, world.kills_per_mille) = (200, random.below(8));
+    world.restart_ms_min = 200;
+    world.kills_per_mille = random.below(8);
     world.partitions_claims = true;
     for _ in 0..5 + random.below(20) {
         let host = random.index(primaries);
@@ -210,7 +218,9 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
     }
     world.end_faults();
     world.run_until_converged();
-    world.run_until("all moves end", |world| world.machines().all(|(_, it)| has_ended_moves(it)));
+    world.run_until("all moves end", |world| {
+        world.machines().all(|(_, machine)| has_ended_moves(machine))
+    });
     // Allow time for the owners' heartbeats that let nodes delete stray keys.
     world.run_ms(2 * config.node_timeout_ms);
     if !is_rough {

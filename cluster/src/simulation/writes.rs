@@ -80,8 +80,10 @@ impl Writes {
     /// Asserts that the history that ends with `last` has all confirmed writes to `slot`. `event`
     /// starts the failure message.
     pub(super) fn check_confirmed(&self, slot: Slot, last: Write, event: Arguments) {
-        let (confirmed, slot) = (self.confirmed.last(slot), slot.number());
-        let (all, kept) = (self.len(confirmed), self.len(self.common(last, confirmed)));
+        let confirmed = self.confirmed.last(slot);
+        let slot = slot.number();
+        let all = self.len(confirmed);
+        let kept = self.len(self.common(last, confirmed));
         assert!(kept == all, "{event}: slot {slot} has only {kept} of {all} confirmed writes");
     }
 }

@@ -54,12 +54,13 @@ impl Node {
     }
 
     fn clients_where(&self, is_so: impl Fn(SocketId, &Client) -> bool) -> Vec<SocketId> {
-        self.clients.iter().filter(|(id, it)| is_so(**id, it)).map(|(id, _)| *id).collect()
+        self.clients.iter().filter(|(id, client)| is_so(**id, client)).map(|(id, _)| *id).collect()
     }
 
     fn follow(&mut self, follows: Option<IpAddr>) {
         if self.follows != follows {
-            (self.follows, self.is_linked) = (follows, false);
+            self.follows = follows;
+            self.is_linked = false;
         }
     }
 }
@@ -75,7 +76,8 @@ fn error(text: &str) -> Value {
 impl World {
     pub(super) fn start_node(&mut self, node: usize) {
         let Node { disk, offset, priority, .. } = self.nodes[node];
-        let (run_id, heard_ms) = (format!("{:040x}", self.random.next()), self.clock.now_ms);
+        let run_id = format!("{:040x}", self.random.next());
+        let heard_ms = self.clock.now_ms;
         self.nodes[node] = Node { run_id, offset, priority, heard_ms, ..Node::new(disk) };
     }
 
@@ -107,7 +109,8 @@ impl World {
     }
 
     fn execute(&mut self, node: usize, socket: SocketId, command: &Command) -> Value {
-        let (now_ms, own_ip) = (self.clock.now_ms, self.node_ip(node));
+        let now_ms = self.clock.now_ms;
+        let own_ip = self.node_ip(node);
         let deadline = |ms: &str| now_ms + ms.parse::<u64>().expect("a number");
         let bulk = |bytes: &[u8]| Value::Bulk(bytes.to_vec());
         // Only a hello message may be invalid UTF-8, and it is taken from `command`.
@@ -154,8 +157,8 @@ impl World {
             // Disconnects all subscribers or all normal clients, except the requesting client.
             ["CLIENT", "KILL", "TYPE", kind] => {
                 let listens = kind == "pubsub";
-                let killed =
-                    data.clients_where(|other, it| other != socket && it.listens == listens);
+                let killed = data
+                    .clients_where(|other, client| other != socket && client.listens == listens);
                 data.clients.retain(|other, _| !killed.contains(other));
                 killed.iter().for_each(|socket| self.hang_up(*socket, 1));
                 return Value::Integer(killed.len() as i64);
@@ -241,7 +244,8 @@ impl World {
     /// `until_ms`, or no longer follows this node.
     fn hand_over(&mut self, node: usize, successor: IpAddr, until_ms: u64) {
         let host = self.host_of(successor).expect("a data node");
-        let (heir, data) = (host - self.settings.sentinels, &self.nodes[node]);
+        let heir = host - self.settings.sentinels;
+        let data = &self.nodes[node];
         let has_caught_up = self.feeds(node, heir) && self.nodes[heir].offset == data.offset;
         match data.follows {
             None if has_caught_up => self.nodes[node].follows = Some(successor),
@@ -266,11 +270,14 @@ impl World {
 
     fn replicate(&mut self, node: usize, primary: IpAddr) {
         let Some(from) = self.host_of(primary) else { return };
-        let (feeds, is_running) = (self.answers(from, node), self.processes[from].is_running);
+        let feeds = self.answers(from, node);
+        let is_running = self.processes[from].is_running;
         let offset = self.nodes[from - self.settings.sentinels].offset;
         let data = &mut self.nodes[node];
         if feeds {
-            (data.offset, data.heard_ms, data.is_linked) = (offset, self.clock.now_ms, true);
+            data.offset = offset;
+            data.heard_ms = self.clock.now_ms;
+            data.is_linked = true;
         } else if !is_running || self.clock.now_ms > data.heard_ms + REPL_TIMEOUT_MS {
             data.is_linked = false;
         }

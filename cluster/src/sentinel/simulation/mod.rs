@@ -238,8 +238,10 @@ impl World {
         if let Some(node) = self.node_at(host) {
             return self.start_node(node);
         }
-        let (sentinel, options) = (&mut self.sentinels[host], SentinelOptions::default());
-        let (seed, now_ms) = (self.random.next(), self.clock.now_ms);
+        let sentinel = &mut self.sentinels[host];
+        let options = SentinelOptions::default();
+        let seed = self.random.next();
+        let now_ms = self.clock.now_ms;
         let made = Machine::new(&sentinel.disk, options, seed, now_ms, &|_| true);
         let mut machine = made.expect("a saved configuration can be read");
         machine.own.fault = self.fault;
@@ -259,11 +261,13 @@ impl World {
         if !process.is_running {
             return;
         }
-        (process.is_running, process.is_stopped) = (false, false);
+        process.is_running = false;
+        process.is_stopped = false;
         process.life += 1;
         self.clock.trace(|| format!("{host} dies"));
         if let Some(sentinel) = self.sentinels.get_mut(host) {
-            let (disk, tick_ms) = (std::mem::take(&mut sentinel.disk), sentinel.tick_ms);
+            let disk = std::mem::take(&mut sentinel.disk);
+            let tick_ms = sentinel.tick_ms;
             *sentinel = Sentinel { disk, tick_ms, ..Sentinel::default() };
         }
         self.hang_up_all(host);
@@ -473,7 +477,9 @@ impl World {
             return self.clock.after(PAUSE_MS, Event::Saved(host, life, version, lines));
         }
         let sentinel = &mut self.sentinels[host];
-        (sentinel.disk, sentinel.saved, sentinel.is_saving) = (lines, version, false);
+        sentinel.disk = lines;
+        sentinel.saved = version;
+        sentinel.is_saving = false;
         if version == sentinel.wanted {
             self.with(host, Machine::saved);
         } else {

@@ -77,14 +77,18 @@ impl World {
     /// but that have not arrived.
     pub(super) fn abandon(&mut self, socket: SocketId) {
         let Some(connection) = self.network.connections.get_mut(&socket) else { return };
-        connection.ends[1].incoming.in_flight.iter_mut().for_each(|it| *it = Message::Nothing);
+        connection.ends[1]
+            .incoming
+            .in_flight
+            .iter_mut()
+            .for_each(|message| *message = Message::Nothing);
         self.hang_up(socket, 0);
     }
 
     pub(super) fn hang_up_all(&mut self, host: Host) {
         let is_open = |end: &End| end.host == host && !end.is_closed;
-        let ends = self.network.connections.iter().flat_map(|(socket, it)| {
-            (0..2).filter(|side| is_open(&it.ends[*side])).map(|side| (*socket, side))
+        let ends = self.network.connections.iter().flat_map(|(socket, connection)| {
+            (0..2).filter(|side| is_open(&connection.ends[*side])).map(|side| (*socket, side))
         });
         ends.collect::<Vec<_>>().into_iter().for_each(|(socket, side)| self.hang_up(socket, side));
     }
@@ -119,7 +123,8 @@ impl World {
     }
 
     pub(super) fn time_out(&mut self, socket: SocketId) {
-        let is_pending = |it: &&Connection| !it.is_open && !it.ends[0].is_closed;
+        let is_pending =
+            |connection: &&Connection| !connection.is_open && !connection.ends[0].is_closed;
         let Some(connection) = self.network.connections.get(&socket).filter(is_pending) else {
             return;
         };
@@ -132,12 +137,14 @@ impl World {
 
     pub(super) fn arrive(&mut self, socket: SocketId, side: usize) {
         let Some(connection) = self.network.connections.get_mut(&socket) else { return };
-        let (from, host) = (connection.ends[1 - side].host, connection.ends[side].host);
+        let from = connection.ends[1 - side].host;
+        let host = connection.ends[side].host;
         let end = &mut connection.ends[side];
         let is_stopped = self.processes.get(host).is_some_and(|process| process.is_stopped);
         let is_blocked = self.network.partitions.blocks(from, host) || is_stopped;
         let Some(message) = end.incoming.arrive(is_blocked) else { return };
-        let (id, is_closed) = (connection.id, end.is_closed);
+        let id = connection.id;
+        let is_closed = end.is_closed;
         match message {
             Message::Closed => {
                 match self.node_at(host).filter(|node| *node < self.nodes.len()) {
@@ -152,10 +159,10 @@ impl World {
             Message::Opened => {
                 connection.is_open = true;
                 let ip = self.processes[host].ip;
-                self.with(host, |it, now_ms| it.connected(now_ms, id, ip));
+                self.with(host, |machine, now_ms| machine.connected(now_ms, id, ip));
             }
             Message::Reply(reply) => {
-                self.with(host, |it, now_ms| it.handle_reply(now_ms, id, &reply))
+                self.with(host, |machine, now_ms| machine.handle_reply(now_ms, id, &reply))
             }
             Message::Command(command) => match self.node_at(host) {
                 Some(node) => self.serve(node, socket, command),
@@ -167,8 +174,9 @@ impl World {
     /// Tells the simulated sentinel that opened `socket` that the connection has failed or closed.
     fn lose(&mut self, socket: SocketId) {
         let connection = &self.network.connections[&socket];
-        let (host, id) = (connection.ends[0].host, connection.id);
+        let host = connection.ends[0].host;
+        let id = connection.id;
         self.sentinels[host].links.remove(&id);
-        self.with(host, |it, now_ms| it.disconnected(now_ms, id));
+        self.with(host, |machine, now_ms| machine.disconnected(now_ms, id));
     }
 }

@@ -85,7 +85,8 @@ impl Rules {
         assert!(current >= before.current, "{host} went back to epoch {current}");
         before.current = current;
         for (name, primary) in &machine.primaries {
-            let (before, now) = (before.config.get_mut(name).expect("there"), primary.config_epoch);
+            let before = before.config.get_mut(name).expect("there");
+            let now = primary.config_epoch;
             assert!(now >= *before, "{host} went back from config epoch {before} to {now}");
             *before = now;
             self.elections.entry(name.clone()).or_default().observe(now_ms, host, primary);
@@ -162,7 +163,8 @@ impl Elections {
         let address = &primary.process.address.host;
         let (before, since_ms) = self.since.entry(host).or_default();
         if before != address {
-            (*before, *since_ms) = (address.clone(), now_ms);
+            *before = address.clone();
+            *since_ms = now_ms;
         }
         if primary.process.down_ms.is_some() {
             self.downs.insert((host, address.clone()), now_ms);
@@ -192,7 +194,8 @@ impl Elections {
 
 pub(super) fn convergence(world: &World) -> Result<(), String> {
     let Some((first, reference)) = world.machines().next() else { return Ok(()) };
-    let current = |it: &Primary| (it.current_address().host.clone(), it.config_epoch);
+    let current =
+        |primary: &Primary| (primary.current_address().host.clone(), primary.config_epoch);
     for (group, (name, primary)) in reference.primaries.iter().enumerate() {
         let expected = current(primary);
         for (host, machine) in world.machines() {
@@ -203,7 +206,8 @@ pub(super) fn convergence(world: &World) -> Result<(), String> {
         // Each data node of the group is the primary, or replicates from it.
         let primary: IpAddr = expected.0.parse().expect("an address");
         for node in group * world.settings.nodes..(group + 1) * world.settings.nodes {
-            let (ip, data) = (world.node_ip(node), &world.nodes[node]);
+            let ip = world.node_ip(node);
+            let data = &world.nodes[node];
             let expected = (ip != primary).then_some(primary);
             let is_right = data.follows == expected && (expected.is_none() || data.is_linked);
             ensure!(is_right, "{ip} follows {:?} and not {expected:?}", data.follows);
@@ -223,7 +227,8 @@ fn check_view(host: Host, settings: Settings, primary: &Primary) -> Result<(), S
     ensure!(known == (settings.sentinels, settings.nodes), "{host} knows {known:?} processes");
     let failover = &primary.failover;
     ensure!(failover.step == FailoverStep::None, "{host} is in a failover: {failover:?}");
-    for process in primary.replicas.iter().map(|it| &it.process).chain([&primary.process]) {
+    for process in primary.replicas.iter().map(|replica| &replica.process).chain([&primary.process])
+    {
         ensure!(process.down_ms.is_none(), "{host} sees {:?} as down", process.address);
     }
     for (id, opinion) in primary.opinions.iter() {

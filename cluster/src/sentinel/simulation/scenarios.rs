@@ -8,7 +8,9 @@ const DOWN_AFTER_MS: u64 = 1000;
 
 fn formed(seed: u64, settings: Settings, is_loud: bool) -> World {
     let mut world = World::new(seed, settings);
-    (world.clock.is_loud, world.network.delay_max_ms, world.save_ms_max) = (is_loud, 2, 5);
+    world.clock.is_loud = is_loud;
+    world.network.delay_max_ms = 2;
+    world.save_ms_max = 5;
     world.form();
     world.run_ms(5000);
     world
@@ -155,8 +157,9 @@ fn another_replica_is_promoted_if_the_chosen_one_dies() {
     let chosen = |world: &World| {
         let Primary { failover, replicas, .. } = world.view(leader);
         let is_told = failover.step == FailoverStep::Promotion;
-        let chosen =
-            replicas.iter().find(|it| is_told && failover.is_promoted(it.process.number))?;
+        let chosen = replicas
+            .iter()
+            .find(|replica| is_told && failover.is_promoted(replica.process.number))?;
         world.host_of(chosen.process.address.host.parse().unwrap())
     };
     world.step_until(|world| chosen(world).is_some());
@@ -465,6 +468,9 @@ fn many_primaries_that_die_together_are_all_replaced_soon() {
     let mut world = quiet(Settings { primaries, nodes: 2, ..Settings::default() });
     (0..primaries).for_each(|primary| world.kill(3 + 2 * primary));
     world.run_within(2000, "all primaries are replaced", |world| {
-        world.machines().flat_map(|(_, it)| it.primaries.values()).all(|it| it.config_epoch > 0)
+        world
+            .machines()
+            .flat_map(|(_, machine)| machine.primaries.values())
+            .all(|primary| primary.config_epoch > 0)
     });
 }

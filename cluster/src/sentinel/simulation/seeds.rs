@@ -45,7 +45,8 @@ fn run(seed: u64, fault: Option<InjectedBug>, is_loud: bool) {
         world.trouble(&mut random, has_operator);
         world.run_ms(random.below(2000));
     }
-    (world.kills_per_mille, world.save_ms_max) = (0, save_ms_max);
+    world.kills_per_mille = 0;
+    world.save_ms_max = save_ms_max;
     world.end_faults();
     world.run_until_converged();
     world.check_clients();
@@ -81,8 +82,9 @@ impl World {
             0 | 1 => {
                 // Usually kill the primary.
                 let primary = self.nodes.iter().position(|node| node.follows.is_none());
-                let host =
-                    primary.filter(|_| random.below(3) > 0).map_or(host, |it| self.data_host(it));
+                let host = primary
+                    .filter(|_| random.below(3) > 0)
+                    .map_or(host, |node| self.data_host(node));
                 self.kill_for(host, random.below(8000));
                 let ip = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 1 + random.below(5) as u8));
                 if host < self.settings.sentinels && random.one_in(3) && self.host_of(ip).is_none()

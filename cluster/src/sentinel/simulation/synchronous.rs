@@ -22,7 +22,8 @@ impl Control for World {
             ..Settings::default()
         };
         let mut world = World::new(plan.seed, settings);
-        (world.has_shard, world.network.delay_max_ms) = (true, plan.delay_max_ms);
+        world.has_shard = true;
+        world.network.delay_max_ms = plan.delay_max_ms;
         if plan.has_spare {
             world.kill(world.data_host(plan.nodes - 1));
             // The sentinels are not expected to discover it during the setup.
@@ -33,7 +34,8 @@ impl Control for World {
 
     fn observe(&mut self, index: NodeIndex, node: &Node) {
         let data = &mut self.nodes[index];
-        (data.offset, data.is_linked) = (node.offset(), node.is_linked());
+        data.offset = node.offset();
+        data.is_linked = node.is_linked();
         if node.is_running() {
             data.follows = node.primary();
         }
@@ -43,7 +45,8 @@ impl Control for World {
     }
 
     fn orders(&self, node: NodeIndex) -> Option<Orders> {
-        let (process, data) = (&self.processes[self.data_host(node)], &self.nodes[node]);
+        let process = &self.processes[self.data_host(node)];
+        let data = &self.nodes[node];
         process.is_running.then(|| Orders {
             running_at: Some(process.ip),
             primary: data.follows,

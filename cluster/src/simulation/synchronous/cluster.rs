@@ -56,7 +56,7 @@ impl Control for World {
     }
 
     fn finish_setup(&mut self) -> bool {
-        self.machines().all(|(_, it)| it.state().nodes_len() == self.hosts.len())
+        self.machines().all(|(_, machine)| machine.state().nodes_len() == self.hosts.len())
             && self.convergence().is_ok()
     }
 

@@ -95,7 +95,8 @@ impl Shard {
                 self.rules.check_leader(node, term);
                 self.counts.add("terms");
                 self.promote(node);
-                (self.nodes[node].is_leading, self.nodes[node].is_whole) = (true, true);
+                self.nodes[node].is_leading = true;
+                self.nodes[node].is_whole = true;
             }
             Action::Append(record) => self.append_record(node, record),
             Action::Release => {
@@ -149,7 +150,8 @@ impl Shard {
     fn promote(&mut self, node: NodeIndex) {
         self.close_link(node);
         if std::mem::take(&mut self.nodes[node].is_replica) {
-            let (replid, end) = (self.new_replid(), self.nodes[node].offset());
+            let replid = self.new_replid();
+            let end = self.nodes[node].offset();
             self.nodes[node].identity.shift(replid, end);
         }
         self.close_feeds(node, |_| true);
@@ -216,7 +218,8 @@ impl Shard {
             }
         } else if request.ask != Ask::Status {
             let before = self.nodes[node].machine.as_ref()?;
-            let (was_leader, shard) = (before.commit_offset().is_some(), before.state().shard);
+            let was_leader = before.commit_offset().is_some();
+            let shard = before.state().shard;
             let was_replica = before.status() == Status::Replica;
             let (is_candidate, is_in_other_shard) = self.step(node, |machine, facts| {
                 machine.handle_request(request, facts);

@@ -120,10 +120,11 @@ impl Shard {
 
     fn send_psync(&mut self, node: NodeIndex, ticket: Option<Ticket>) {
         let data = &self.nodes[node];
-        let Some(source) = data.link.target.as_ref().and_then(|it| self.node_at(it)) else {
+        let Some(source) = data.link.target.as_ref().and_then(|target| self.node_at(target)) else {
             return self.reconnect(node, RECONNECT_MS);
         };
-        let (replid, next) = (data.identity.replid().to_string(), data.offset() as i64 + 1);
+        let replid = data.identity.replid().to_string();
+        let next = data.offset() as i64 + 1;
         let psync = ToSource::Psync(ticket, PsyncRequest { replid, next, failover: false });
         self.send(node, source, Message::ToSource(data.link.attempt, psync));
         self.nodes[node].link.source = Some(source);
@@ -175,7 +176,8 @@ impl Shard {
             _ => return ToReplica::Close,
         }
         data.feeds.push(feed);
-        let (replid, end) = (data.identity.replid(), data.offset());
+        let replid = data.identity.replid();
+        let end = data.offset();
         let first = data.backlog_start.max(end.saturating_sub(BACKLOG_ENTRIES));
         match data.identity.decide(request, Some(first..=end)) {
             PsyncDecision::Continue { from } => {
@@ -188,7 +190,8 @@ impl Shard {
     }
 
     pub(super) fn close_feeds(&mut self, node: NodeIndex, is_closed: impl Fn(&Feed) -> bool) {
-        let closed: Vec<_> = self.nodes[node].feeds.extract_if(.., |it| is_closed(it)).collect();
+        let closed: Vec<_> =
+            self.nodes[node].feeds.extract_if(.., |feed| is_closed(feed)).collect();
         for feed in closed {
             if let (Some(machine), Some(ticket)) = (&mut self.nodes[node].machine, &feed.ticket) {
                 machine.handle_link_closed(ticket, feed.id);
@@ -227,7 +230,8 @@ impl Shard {
             }
             ToReplica::Stream(entries) => self.apply(node, entries),
         }
-        (self.nodes[node].link.is_up, self.nodes[node].is_whole) = (true, true);
+        self.nodes[node].link.is_up = true;
+        self.nodes[node].is_whole = true;
         self.acknowledge(node);
     }
 
@@ -246,8 +250,9 @@ impl Shard {
         data.machine().handle_replacing(old_end);
         data.machine().handle_replaced(summary, log.len() as u64);
         data.identity.replace(replid);
-        (data.backlog_start, data.has_writes, data.is_whole) =
-            (log.len() as u64, has_writes, false);
+        data.backlog_start = log.len() as u64;
+        data.has_writes = has_writes;
+        data.is_whole = false;
         data.log = log;
     }
 

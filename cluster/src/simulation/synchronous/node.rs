@@ -173,13 +173,16 @@ impl Shard {
     }
 
     fn start(&mut self, node: NodeIndex, ip: IpAddr) {
-        let (seed, replid) = (self.random.next(), self.new_replid());
+        let seed = self.random.next();
+        let replid = self.new_replid();
         let has_writes = self.has_writes(&self.nodes[node].log);
         let data = &mut self.nodes[node];
         let primary = data.orders.primary;
         let machine = Machine::new(data.state_file.clone(), primary.map(address), data.k, seed);
-        (data.address, data.backlog_start) = (address(ip), data.offset());
-        (data.has_writes, data.is_whole) = (has_writes, !data.log.is_empty());
+        data.address = address(ip);
+        data.backlog_start = data.offset();
+        data.has_writes = has_writes;
+        data.is_whole = !data.log.is_empty();
         data.is_replica = primary.is_some() || machine.is_candidate();
         if data.log.is_empty() {
             data.identity.replace(replid);
@@ -212,12 +215,12 @@ impl Shard {
             return Loss::Nothing;
         }
         let others = || self.nodes.iter().enumerate().filter(|(other, _)| *other != node);
-        let is_healthy = |it: &Node| it.machine.as_ref().is_some_and(Machine::is_complete);
+        let is_healthy = |other: &Node| other.machine.as_ref().is_some_and(Machine::is_complete);
         let k = self.lowest_k();
         let is_vital =
-            others().filter(|(_, it)| it.knows_members() && !is_healthy(it)).count() >= k;
+            others().filter(|(_, other)| other.knows_members() && !is_healthy(other)).count() >= k;
         // K + 1 nodes that do not know the members can found a new shard, as at the first start.
-        let may_wipe = others().filter(|(_, it)| !it.knows_members()).count() < k;
+        let may_wipe = others().filter(|(_, other)| !other.knows_members()).count() < k;
         // Most runs must stay within K faults, or few would have elections to check.
         if may_shut_down && self.chance(if is_vital { 850 } else { 150 }) {
             return Loss::Nothing;
@@ -254,7 +257,8 @@ impl Shard {
         }
         data.state_file.take_if(|_| loss == Loss::Disk);
         data.identity.replace(data.identity.replid());
-        (data.is_leading, data.is_whole) = (false, !data.log.is_empty());
+        data.is_leading = false;
+        data.is_whole = !data.log.is_empty();
         data.held.clear();
         data.calls.clear();
         self.counts.add(match loss {

@@ -77,23 +77,24 @@ impl Shard {
         if self.rules.last_write_ms <= since_ms || unlinked != 1 {
             return false;
         }
-        let Some(leader) = self.machines().find(|it| it.status() == Status::Ok) else {
+        let Some(leader) = self.machines().find(|machine| machine.status() == Status::Ok) else {
             return self.lowest_k() == 0;
         };
         let membership = leader.state().membership.as_ref().expect("a leader has one");
-        let is_member = |it: &Machine| it.is_complete() && membership.contains(it.state().id);
+        let is_member =
+            |machine: &Machine| machine.is_complete() && membership.contains(machine.state().id);
         membership.next.is_none()
             && membership.k() == self.lowest_k()
             && nodes
                 .iter()
-                .all(|it| it.knows_members() && it.machine.as_ref().is_some_and(is_member))
+                .all(|node| node.knows_members() && node.machine.as_ref().is_some_and(is_member))
     }
 
     /// Returns whether the primary still lists the former ID of a wiped node that has a new address.
     /// That member counts as failed until it is removed.
     pub(super) fn has_stale_member(&self) -> bool {
-        let mut leaders = self.machines().filter(|it| it.status() == Status::Ok);
-        leaders.any(|it| it.members().len() > self.nodes.len())
+        let mut leaders = self.machines().filter(|machine| machine.status() == Status::Ok);
+        leaders.any(|leader| leader.members().len() > self.nodes.len())
     }
 
     /// Returns whether more was lost than the protocol tolerates, so that only QUORUM FORCE helps.
@@ -123,7 +124,7 @@ impl Shard {
     /// Returns whether `state` is in a shard that a wiped or new node has founded by itself.
     pub(super) fn is_blank_shard(&self, state: &State) -> bool {
         let members = self.nodes.iter().filter(|node| node.knows_members());
-        !members.filter_map(|node| node.state_file.as_ref()).any(|it| it.shard == state.shard)
+        !members.filter_map(|node| node.state_file.as_ref()).any(|file| file.shard == state.shard)
     }
 
     /// Describes all nodes, for a failure message.

@@ -74,7 +74,8 @@ impl Plan {
         let (k, members) =
             random.pick(&[(1, 2), (1, 3), (1, 3), (1, 3), (1, 4), (2, 3), (2, 4), (2, 5)]);
         let has_spare = members < 5 && random.one_in(3);
-        let (nodes, delay_max_ms) = (members + usize::from(has_spare), random.below(30));
+        let nodes = members + usize::from(has_spare);
+        let delay_max_ms = random.below(30);
         let plan = Plan { seed, nodes, has_spare, delay_max_ms, k };
         match kind {
             Kind::Asynchronous => Plan { k: 0, ..plan },
@@ -88,8 +89,10 @@ impl<C: Control> Run<C> {
     fn new(seed: u64, kind: Kind, is_loud: bool) -> Run<C> {
         let mut random = Random::new(seed ^ 0x5c40);
         let plan = Plan::draw(seed, &mut random, kind);
-        let (mut shard, mut control) = (Shard::new(&plan), C::for_shard(&plan));
-        (shard.clock.is_loud, control.clock().is_loud) = (is_loud, is_loud);
+        let mut shard = Shard::new(&plan);
+        let mut control = C::for_shard(&plan);
+        shard.clock.is_loud = is_loud;
+        control.clock().is_loud = is_loud;
         shard.trace(0, || format!("{plan:?}"));
         shard.rules.allows_loss = kind == Kind::Asynchronous;
         shard.network.follows_redirects = C::FOLLOWS_REDIRECTS;
@@ -110,21 +113,22 @@ impl<C: Control> Run<C> {
     /// Tells the spare node to replicate, unless that has been done or is not possible now.
     fn add_spare(&mut self) {
         let spare = self.spare;
-        self.spare = self.with_control(|control, _| spare.filter(|it| !control.add_replica(*it)));
+        self.spare =
+            self.with_control(|control, _| spare.filter(|node| !control.add_replica(*node)));
     }
 
     fn run_ms(&mut self, ms: u64) {
         let end_ms = self.shard.clock.now_ms + ms;
         loop {
             while let Some(node) = self.shard.crashed.first().copied() {
-                self.with_control(|it, random| {
-                    it.kill_for(C::FIRST_HOST + node, random.below(2000))
+                self.with_control(|control, random| {
+                    control.kill_for(C::FIRST_HOST + node, random.below(2000))
                 });
                 self.shard.crashed.remove(&node);
                 self.with_control(|_, _| {});
             }
-            let (control_ms, shard_ms) =
-                (self.control.clock().next_event_ms(), self.shard.clock.next_event_ms());
+            let control_ms = self.control.clock().next_event_ms();
+            let shard_ms = self.shard.clock.next_event_ms();
             if control_ms.min(shard_ms) > end_ms {
                 break;
             } else if shard_ms < control_ms {
@@ -194,9 +198,11 @@ impl<C: Control> Run<C> {
 
     fn inject_fault(&mut self) {
         let any = self.random.index(self.plan.nodes);
-        let primary = self.shard.nodes.iter().position(|it| it.is_leading && it.has_writes);
+        let primary = self.shard.nodes.iter().position(|node| node.is_leading && node.has_writes);
         let node = primary.filter(|_| self.random.one_in(2)).unwrap_or(any);
-        let (host, for_ms, plan) = (C::FIRST_HOST + node, self.random.below(3000), self.plan);
+        let host = C::FIRST_HOST + node;
+        let for_ms = self.random.below(3000);
+        let plan = self.plan;
         let delegate = |control: &mut C, random: &mut Random| control.inject_fault(&plan, random);
         match self.random.below(16) {
             // A quick restart goes unnoticed, so the node returns in its old role.
@@ -225,7 +231,8 @@ impl<C: Control> Run<C> {
     }
 
     fn copy_partitions(&mut self) {
-        let (partitions, first) = (self.control.partitions(), C::FIRST_HOST);
+        let partitions = self.control.partitions();
+        let first = C::FIRST_HOST;
         let of_nodes = |(from, to): &(usize, usize)| {
             Some((from.checked_sub(first)?, to.checked_sub(first)?)).filter(|_| from != to)
         };
@@ -251,7 +258,7 @@ impl<C: Control> Run<C> {
     /// Runs QUORUM FORGET on `node`, for a member that is not connected.
     fn forget_member(&mut self, node: NodeIndex) {
         let forget = |machine: &mut Machine, _: &_| {
-            machine.members().iter().any(|it| machine.handle_forget(it.member.id).is_ok())
+            machine.members().iter().any(|known| machine.handle_forget(known.member.id).is_ok())
         };
         if self.shard.nodes[node].is_active() && self.shard.step(node, forget) == Some(true) {
             self.shard.counts.add("forgotten members");
@@ -272,7 +279,8 @@ impl<C: Control> Run<C> {
     /// Ends the faults, and checks that the shard recovers. An operator helps only if more was lost
     /// than the protocol tolerates.
     fn recover(&mut self) {
-        let (healed_ms, mut is_forced) = (self.end_faults(), false);
+        let healed_ms = self.end_faults();
+        let mut is_forced = false;
         let mut had_quorum_ms = healed_ms;
         self.run_until("recover", |run| {
             run.add_spare();
@@ -291,7 +299,7 @@ impl<C: Control> Run<C> {
     fn force(&mut self) -> bool {
         (0..self.plan.nodes).any(|node| {
             let data = &self.shard.nodes[node];
-            let is_in_shard = data.state_file.iter().any(|it| !self.shard.is_blank_shard(it));
+            let is_in_shard = data.state_file.iter().any(|file| !self.shard.is_blank_shard(file));
             let is_chosen = data.is_active() && data.orders.may_lead && is_in_shard;
             let is_forced = is_chosen && self.shard.step(node, Machine::handle_force) == Some(true);
             self.shard.rules.allows_loss |= is_forced;
