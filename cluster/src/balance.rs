@@ -85,19 +85,19 @@ struct Planner<'a> {
 
 impl<'a> Planner<'a> {
     fn new(slots: &'a [SlotLoad], weights: &'a [f64]) -> Self {
-        let total: f64 = slots.iter().map(|it| it.cost as f64).sum();
+        let total: f64 = slots.iter().map(|load| load.cost as f64).sum();
         let all_weights: f64 = weights.iter().sum();
         assert!(all_weights > 0.0, "some shard must keep slots");
         let shares: Vec<f64> =
             weights.iter().map(|weight| total * (weight / all_weights)).collect();
         let mut surplus: Vec<f64> = shares.iter().map(|share| -share).collect();
-        slots.iter().for_each(|it| surplus[it.shard] += it.cost as f64);
+        slots.iter().for_each(|load| surplus[load.shard] += load.cost as f64);
         Planner {
             slots,
             weights,
             shares,
             surplus,
-            owners: slots.iter().map(|it| it.shard).collect(),
+            owners: slots.iter().map(|load| load.shard).collect(),
         }
     }
 
@@ -159,7 +159,8 @@ impl<'a> Planner<'a> {
         if self.surplus[shard] <= EPSILON {
             return false;
         }
-        let (mut to, mut has_moved) = (self.neediest(), false);
+        let mut to = self.neediest();
+        let mut has_moved = false;
         for at in self.candidates(shard) {
             let cost = self.slots[at].cost as f64 - EPSILON;
             if cost > self.surplus[shard] {
@@ -199,7 +200,9 @@ impl<'a> Planner<'a> {
 
     fn transfers(&self) -> Vec<Transfer> {
         let mut moves: BTreeMap<(usize, usize), Vec<u16>> = BTreeMap::new();
-        for (load, to) in self.slots.iter().zip(&self.owners).filter(|(it, to)| it.shard != **to) {
+        for (load, to) in
+            self.slots.iter().zip(&self.owners).filter(|(load, to)| load.shard != **to)
+        {
             moves.entry((load.shard, *to)).or_default().push(load.slot);
         }
         let transfer = |((from, to), mut slots): ((usize, usize), Vec<u16>)| {
@@ -233,13 +236,18 @@ mod tests {
 
     fn costs(slots: &[SlotLoad], shards: usize) -> Vec<u64> {
         let mut costs = vec![0; shards];
-        slots.iter().for_each(|it| costs[it.shard] += it.cost);
+        slots.iter().for_each(|load| costs[load.shard] += load.cost);
         costs
     }
 
     fn described(plan: &[Transfer]) -> Vec<String> {
-        let line = |it: &Transfer| {
-            format!("{} to {}: {:?}", it.from, it.to, ranges(&it.slots).collect::<Vec<_>>())
+        let line = |transfer: &Transfer| {
+            format!(
+                "{} to {}: {:?}",
+                transfer.from,
+                transfer.to,
+                ranges(&transfer.slots).collect::<Vec<_>>()
+            )
         };
         plan.iter().map(line).collect()
     }
@@ -255,7 +263,7 @@ mod tests {
     #[test]
     fn slots_with_much_data_stay() {
         let mut slots = owned(&[100, 0]);
-        slots[90..].iter_mut().for_each(|it| it.bytes = 1 << 30);
+        slots[90..].iter_mut().for_each(|load| load.bytes = 1 << 30);
         let plan = rebalance(&slots, &[1.0; 2], 0.0);
         assert_eq!(described(&plan), ["0 to 1: [(40, 89)]"]);
     }
@@ -263,7 +271,7 @@ mod tests {
     #[test]
     fn a_hot_slot_is_isolated_and_idle_slots_stay() {
         let mut slots = owned(&[4, 1]);
-        slots.iter_mut().zip([1000, 10, 0, 10, 10]).for_each(|(it, cost)| it.cost = cost);
+        slots.iter_mut().zip([1000, 10, 0, 10, 10]).for_each(|(load, cost)| load.cost = cost);
         let plan = rebalance(&slots, &[1.0; 2], 0.05);
         assert_eq!(described(&plan), ["0 to 1: [(1, 1), (3, 3)]"]);
     }
@@ -282,7 +290,8 @@ mod tests {
 
     fn shards() -> impl Strategy<Value = (Vec<usize>, Vec<f64>)> {
         let shard = (0..300usize, (0..4u8).prop_map(f64::from));
-        let shards = prop::collection::vec(shard, 1..12).prop_map(|it| it.into_iter().unzip());
+        let shards =
+            prop::collection::vec(shard, 1..12).prop_map(|shards| shards.into_iter().unzip());
         shards.prop_filter("a weight is positive", |(_, weights): &(Vec<usize>, Vec<f64>)| {
             weights.iter().any(|weight| *weight > 0.0)
         })
@@ -300,7 +309,7 @@ mod tests {
                 prop_assert!((*count as f64 - share).abs() < 1.0, "{after:?}");
             }
             let lost = counts.iter().zip(&after).map(|(was, is)| was.saturating_sub(*is as usize));
-            prop_assert_eq!(plan.iter().map(|it| it.slots.len()).sum::<usize>(), lost.sum::<usize>());
+            prop_assert_eq!(plan.iter().map(|transfer| transfer.slots.len()).sum::<usize>(), lost.sum::<usize>());
         }
 
         #[test]
@@ -311,13 +320,14 @@ mod tests {
         ) {
             let mut slots = owned(&counts);
             for (slot, (magnitude, bytes)) in slots.iter_mut().zip(sizes.iter().cycle()) {
-                (slot.cost, slot.bytes) = ((1 << (magnitude / 2)) - 1, *bytes);
+                slot.cost = (1 << (magnitude / 2)) - 1;
+                slot.bytes = *bytes;
             }
             let plan = rebalance(&slots, &weights, tolerance);
             apply(&mut slots, &plan);
-            prop_assert!(slots.iter().all(|it| weights[it.shard] > 0.0));
+            prop_assert!(slots.iter().all(|load| weights[load.shard] > 0.0));
             let after = costs(&slots, counts.len());
-            let largest = slots.iter().map(|it| it.cost).max().unwrap_or(0) as f64;
+            let largest = slots.iter().map(|load| load.cost).max().unwrap_or(0) as f64;
             for (cost, weight) in after.iter().zip(&weights) {
                 let share = after.iter().sum::<u64>() as f64 * weight / weights.iter().sum::<f64>();
                 prop_assert!(*cost as f64 - share <= largest.max(share * tolerance) + 0.01);

@@ -71,7 +71,8 @@ mod tests {
     fn ids_are_ordered_bytewise() {
         let mut random = crate::random::Random::new(1);
         for _ in 0..100 {
-            let (one, mut other) = (random.id(), random.id());
+            let one = random.id();
+            let mut other = random.id();
             if random.below(2) == 0 {
                 other.0[..8].copy_from_slice(&one.0[..8]);
             }

@@ -66,7 +66,9 @@ mod tests {
 
     #[test]
     fn addresses_are_normalized_and_names_fit_the_bus_field() {
-        let parse = |text: &str| IpOrName::parse(text).map(|it| (it.is_name(), it.to_string()));
+        let parse = |text: &str| {
+            IpOrName::parse(text).map(|address| (address.is_name(), address.to_string()))
+        };
         assert_eq!(parse("2001:DB8:0::1"), Some((false, "2001:db8::1".to_owned())));
         for name in ["db_1.example", &"a".repeat(45)] {
             assert_eq!(parse(name), Some((true, name.to_owned())));

@@ -47,7 +47,8 @@ pub fn write(state: &ClusterState) -> String {
         };
         writeln!(text, "{line}").expect("writing to a String cannot fail");
     }
-    let (current, voted) = (state.current_epoch, state.last_vote_epoch);
+    let current = state.current_epoch;
+    let voted = state.last_vote_epoch;
     text += &format!("vars currentEpoch {current} lastVoteEpoch {voted}");
     let forgotten: Vec<&str> = state.forgotten.iter().map(NodeId::as_str).collect();
     if !forgotten.is_empty() {
@@ -181,7 +182,8 @@ impl ParsedFile {
                 }
                 node.primary = if primary == "-" { None } else { Some(node_id(primary)?) };
                 let time = |text| number(text, "time").map(|ms: u64| Some(ms).filter(|ms| *ms > 0));
-                (node.ping_sent_ms, node.pong_received_ms) = (time(ping)?, time(pong)?);
+                node.ping_sent_ms = time(ping)?;
+                node.pong_received_ms = time(pong)?;
                 node.is_connected = link == "connected" && !node.flags.contains(NodeFlags::MYSELF);
                 let config_epoch = number(config_epoch, "config epoch")?;
                 // A replica's line shows its primary's config epoch.
@@ -247,11 +249,13 @@ impl ParsedFile {
         state.last_vote_epoch = vars.last_vote_epoch;
         state.forgotten = vars.forgotten;
         state.gives_slots = vars.gives_slots;
-        (state.taken, state.given) = (vars.taken, vars.given);
+        state.taken = vars.taken;
+        state.given = vars.given;
         state.awaits_sync = vars.awaits_sync;
         state.awaited_keys = vars.awaited_keys;
         state.imported_from = vars.imported_from;
-        (state.migrating, state.importing) = (self.migrating, self.importing);
+        state.migrating = self.migrating;
+        state.importing = self.importing;
         for (id, (node, slots)) in self.nodes {
             if id != myself {
                 state.insert(node);
@@ -313,7 +317,9 @@ fn take_address(node: &mut Node, text: &str, tls_bus: bool) -> Parsed<bool> {
         return Err(wrong(host_name, "host name"));
     }
     announced.host_name = host_name.to_owned();
-    let (mut client, mut client_tls, mut shard_id) = (None, None, None);
+    let mut client = None;
+    let mut client_tls = None;
+    let mut shard_id = None;
     for field in parts {
         // Redis and earlier releases allow commas and other punctuation in human-readable names.
         // Skip such fragments; the node will announce its name again.
@@ -369,7 +375,8 @@ fn slot(text: &str) -> Parsed<Slot> {
 /// Parses a slot range, `<first>[-<last>]`, into its slots.
 fn slot_range(text: &str) -> Parsed<impl Iterator<Item = Slot>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last) = (slot(first)?, slot(last)?);
+    let first = slot(first)?;
+    let last = slot(last)?;
     if first > last {
         return Err(wrong(text, "slot range"));
     }

@@ -190,7 +190,8 @@ prop_compose! {
         node.config_epoch = if primary.is_some() { 0 } else { config_epoch };
         node.primary = primary;
         node.is_connected = is_connected;
-        (node.ping_sent_ms, node.pong_received_ms) = (ping_sent_ms, pong_received_ms);
+        node.ping_sent_ms = ping_sent_ms;
+        node.pong_received_ms = pong_received_ms;
         node
     }
 }
@@ -214,7 +215,8 @@ prop_compose! {
             let set = if at % 2 == 0 { &mut state.migrating } else { &mut state.importing };
             set.insert(Slot::new(slot).unwrap(), id);
         }
-        (state.gives_slots, state.awaits_sync) = (forgotten.len() == 1, forgotten.len() > 1);
+        state.gives_slots = forgotten.len() == 1;
+        state.awaits_sync = forgotten.len() > 1;
         state.given = Slot::new(7).filter(|_| forgotten.len() == 1).into_iter().collect();
         state.taken = forgotten.first().map(|id| (*id, [3, 4, 9].into_iter().filter_map(Slot::new).collect()));
         for source in &forgotten {

@@ -105,8 +105,10 @@ impl View<'_> {
     fn port_of(&self, slot: Slot, owner: &Node, node: &Node) -> u16 {
         // A replica with a different number of workers divides the slots differently.
         let workers = owner.announced.shard_ports.map(ShardPorts::workers);
-        let ports = node.announced.shard_ports.filter(|it| Some(it.workers()) == workers);
-        ports.filter(|_| !self.client.is_tls).map_or_else(|| self.port(node), |it| it.of(slot))
+        let ports = node.announced.shard_ports.filter(|ports| Some(ports.workers()) == workers);
+        ports
+            .filter(|_| !self.client.is_tls)
+            .map_or_else(|| self.port(node), |ports| ports.of(slot))
     }
 
     /// Returns a node's slots as ranges that each map to one port. With `cluster-shard-ports`,
@@ -118,9 +120,11 @@ impl View<'_> {
             return ranges.collect();
         }
         let in_stripes = ranges.flat_map(|(first, last)| {
-            let (first, last) = (usize::from(first.number()), usize::from(last.number()));
+            let first = usize::from(first.number());
+            let last = usize::from(last.number());
             (first / STRIPE_SLOTS..=last / STRIPE_SLOTS).map(move |stripe| {
-                let (start, end) = (stripe * STRIPE_SLOTS, (stripe + 1) * STRIPE_SLOTS - 1);
+                let start = stripe * STRIPE_SLOTS;
+                let end = (stripe + 1) * STRIPE_SLOTS - 1;
                 let slot = |number: usize| Slot::new(number as u16).expect("of a range");
                 (slot(start.max(first)), slot(end.min(last)))
             })

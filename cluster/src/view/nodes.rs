@@ -39,7 +39,8 @@ impl View<'_> {
     fn line(&self, node: &Node) -> String {
         let name = &node.announced.host_name;
         let names = if name.is_empty() { String::new() } else { format!(",{name}") };
-        let (ip, port) = (self.client_ip(node), self.port(node));
+        let ip = self.client_ip(node);
+        let port = self.port(node);
         NodeLine { state: self.state, node, ip, port, names }.to_string()
     }
 }

@@ -53,7 +53,8 @@ fn check_both(write: impl Fn(&mut Reply), resp2: &str, resp3: &str) {
 #[test]
 fn nodes_match_valkey() {
     let mut state = state(captured!("valkey9.conf"));
-    let (resp2, resp3) = (captured!("valkey9_nodes.resp2"), captured!("valkey9_nodes.resp3"));
+    let resp2 = captured!("valkey9_nodes.resp2");
+    let resp3 = captured!("valkey9_nodes.resp3");
     for line in resp2.lines().filter(|line| line.len() > 40) {
         let id = NodeId::parse(&line.as_bytes()[..40]).unwrap();
         let pong_ms = line.split(' ').nth(5).unwrap().parse().unwrap();

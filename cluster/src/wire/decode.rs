@@ -135,7 +135,9 @@ fn read(start: MessagePrefix, mut input: Reader) -> Result<Received, FieldError>
 /// Reads the part of a cluster bus message's full header that follows `start`. Also returns the
 /// number of extensions.
 fn header(start: MessagePrefix, input: &mut Reader) -> Result<(Header, u16), FieldError> {
-    let (current_epoch, config_epoch, offset) = (input.u64()?, input.u64()?, input.u64()?);
+    let current_epoch = input.u64()?;
+    let config_epoch = input.u64()?;
+    let offset = input.u64()?;
     let sender = input.id()?;
     let slots = SlotSet::from_bytes(input.array()?);
     let primary = NodeId::parse(input.array::<ID_BYTES>()?);
@@ -187,19 +189,25 @@ fn gossip(
 
 fn gossip_node(input: &mut Reader) -> Result<GossipNode, FieldError> {
     let id = input.id()?;
-    let (ping_sent_s, pong_received_s, ip) = (input.u32()?, input.u32()?, input.ip()?);
-    let (client, bus, flags) =
-        (input.u16()?, input.u16()?, NodeFlags::from_bits_retain(input.u16()?));
+    let ping_sent_s = input.u32()?;
+    let pong_received_s = input.u32()?;
+    let ip = input.ip()?;
+    let client = input.u16()?;
+    let bus = input.u16()?;
+    let flags = NodeFlags::from_bits_retain(input.u16()?);
     let ports = Ports { client, client_tls: input.u16()?, bus };
     input.u16()?;
     Ok(GossipNode { id, ping_sent_s, pong_received_s, ip, ports, flags })
 }
 
 fn publish(kind: u16, input: &mut Reader) -> Result<Body, FieldError> {
-    let (channel_bytes, message_bytes) = (input.u32()? as usize, input.u32()? as usize);
-    let (channel, message) = (input.bytes(channel_bytes)?, input.bytes(message_bytes)?);
+    let channel_bytes = input.u32()? as usize;
+    let message_bytes = input.u32()? as usize;
+    let channel = input.bytes(channel_bytes)?;
+    let message = input.bytes(message_bytes)?;
     input.end()?;
-    let (channel, message) = (channel.to_vec(), message.to_vec());
+    let channel = channel.to_vec();
+    let message = message.to_vec();
     Ok(match kind {
         kind::PUBLISH_SHARD => Body::PublishShard { channel, message },
         _ => Body::Publish { channel, message },

@@ -96,7 +96,8 @@ impl Frames {
 
     fn give_back(&mut self) {
         if self.taken == self.bytes.len() && self.bytes.capacity() > KEPT_BYTES_MAX {
-            (self.bytes, self.taken) = (Vec::new(), 0);
+            self.bytes = Vec::new();
+            self.taken = 0;
         }
     }
 }
