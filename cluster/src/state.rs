@@ -203,7 +203,8 @@ impl ClusterState {
     /// with [`ClusterState::assign`].
     pub fn new(mut node: Node) -> ClusterState {
         node.flags = node.flags.union(NodeFlags::MYSELF);
-        (node.slots, node.slots_len) = (SlotSet::default(), 0);
+        node.slots = SlotSet::default();
+        node.slots_len = 0;
         ClusterState {
             myself: node.id,
             current_epoch: 0,

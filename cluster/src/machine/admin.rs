@@ -10,6 +10,8 @@ use ringfort_resp::slot::Slot;
 use ringfort_resp::text::number;
 
 use super::election::NO_COPY;
+use super::slot_record::Decisions;
+use super::strays::StrayKeys;
 use super::{Action, Machine};
 use crate::id::NodeId;
 use crate::message::{NodeFlags, Ports};
@@ -198,16 +200,20 @@ impl Machine {
             myself
         });
         if !is_hard {
-            (state.current_epoch, state.last_vote_epoch) =
-                (self.state.current_epoch, self.state.last_vote_epoch);
+            state.current_epoch = self.state.current_epoch;
+            state.last_vote_epoch = self.state.last_vote_epoch;
         }
-        (state.unix_zero_ms, state.traffic) = (self.state.unix_zero_ms, self.state.traffic);
-        let peer = self.peers.pop_first().expect("a node knows itself").1;
+        state.unix_zero_ms = self.state.unix_zero_ms;
+        state.traffic = self.state.traffic;
+        let (_, peer) = self.peers.pop_first().expect("a node knows itself");
         self.peers.insert(state.myself().id, peer);
         self.state = state;
-        (self.disclaimed, self.strays, self.decisions) = Default::default();
+        self.disclaimed = SlotSet::default();
+        self.strays = StrayKeys::default();
+        self.decisions = Decisions::default();
         self.membership_events.clear();
-        (self.doubt, self.primary_lost_data) = (None, false);
+        self.doubt = None;
+        self.primary_lost_data = false;
         // Inbound links have no node until their senders are members again.
         self.links.values_mut().for_each(|link| link.node = None);
         self.end_manual_failover();
@@ -274,8 +280,8 @@ impl Machine {
             return error("Please use SETSLOT only with masters.");
         }
         let slot = parse_slot(args.at(2))?;
-        let under_way = self.slot_moves.iter().find(|each| !each.stage.has_ended());
-        match under_way.map(|each| each.source == self.my_id()) {
+        let under_way = self.slot_moves.iter().find(|migration| !migration.stage.has_ended());
+        match under_way.map(|migration| migration.source == self.my_id()) {
             Some(true) => return error("Slot export in progress."),
             Some(false) => return error("Slot import in progress."),
             None => {}
@@ -402,12 +408,14 @@ impl Machine {
     }
 
     fn fail_over(&mut self, args: &Args<'_>) -> Result<Reply, Error> {
-        let (mut is_forced, mut takes_over) = (false, false);
+        let mut is_forced = false;
+        let mut takes_over = false;
         for at in 2..args.len() {
             if args.is(at, "force") {
                 is_forced = true;
             } else if args.is(at, "takeover") {
-                (is_forced, takes_over) = (true, true);
+                is_forced = true;
+                takes_over = true;
             } else {
                 return Err(Error::SYNTAX);
             }
@@ -446,9 +454,11 @@ impl Machine {
 fn parse_ranges(args: &Args<'_>) -> Result<Vec<(Slot, Slot)>, Error> {
     let mut ranges = Vec::new();
     for at in (0..args.len()).step_by(2) {
-        let (first, last) = (parse_slot(args.at(at))?, parse_slot(args.at(at + 1))?);
+        let first = parse_slot(args.at(at))?;
+        let last = parse_slot(args.at(at + 1))?;
         if first > last {
-            let (first, last) = (first.number(), last.number());
+            let first = first.number();
+            let last = last.number();
             return error(format!(
                 "start slot number {first} is greater than end slot number {last}"
             ));

@@ -109,7 +109,7 @@ impl Machine {
     /// shard has no use for a second primary.
     pub(super) fn handle_leader(&mut self, sender: NodeId, shard_id: NodeId, header: &Header) {
         let leader = self.state.node(&sender);
-        if !leader.is_some_and(|it| it.is_primary() && it.shard_id == shard_id) {
+        if !leader.is_some_and(|node| node.is_primary() && node.shard_id == shard_id) {
             return;
         }
         self.void_former_claims(sender, shard_id, header);
@@ -519,17 +519,21 @@ impl Machine {
             self.state.importing.clear();
             self.state.awaited_keys.clear();
             self.begin_copy();
-            (self.strays, self.state.given) = (StrayKeys::default(), SlotSet::default());
+            self.strays = StrayKeys::default();
+            self.state.given = SlotSet::default();
         }
         let myself = self.state.myself_mut();
         myself.flags -= NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO;
         myself.flags |= NodeFlags::REPLICA;
-        (myself.primary, myself.shard_id) = (Some(primary), shard_id);
+        myself.primary = Some(primary);
+        myself.shard_id = shard_id;
         self.end_election();
         self.strays.forget_found();
         self.forget_inherited_imports();
         self.heir = None;
-        (self.doubt, self.needs_primary_ms, self.has_taken_over) = (None, None, false);
+        self.doubt = None;
+        self.needs_primary_ms = None;
+        self.has_taken_over = false;
         self.primary_lost_data = false;
         self.todo.persist_slot_map();
         self.todo.tell_all = true;
@@ -550,7 +554,8 @@ mod tests {
 
     fn node(id: NodeId, flags: NodeFlags, shard_id: NodeId, primary: Option<NodeId>) -> Node {
         let mut node = Node::new(id, flags);
-        (node.shard_id, node.primary) = (shard_id, primary);
+        node.shard_id = shard_id;
+        node.primary = primary;
         node
     }
 

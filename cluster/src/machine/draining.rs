@@ -64,7 +64,7 @@ impl Machine {
         }
         // An atomic migration gives its target all keys. After a restart, this node would not know
         // of it, and would keep outdated copies.
-        for leaving in self.slot_moves.iter().filter(|each| !each.stage.has_ended()) {
+        for leaving in self.slot_moves.iter().filter(|migration| !migration.stage.has_ended()) {
             for slots in imported.values_mut() {
                 *slots = slots.without(&leaving.slots);
             }
@@ -105,7 +105,11 @@ impl Machine {
             let predecessor = by_keys.into_iter().chain(source).find(|id| {
                 *id != claimant && shard_of(&self.state, *id) == shard_of(&self.state, claimant)
             });
-            if self.slot_moves.iter().any(|it| it.stage.is_given() && it.slots.contains(slot)) {
+            if self
+                .slot_moves
+                .iter()
+                .any(|migration| migration.stage.is_given() && migration.slots.contains(slot))
+            {
                 continue;
             } else if by_keys == Some(claimant) {
                 self.state.migrating.insert(slot, claimant);
@@ -180,7 +184,7 @@ mod tests {
     fn keeps_keys(machine: &mut Machine) -> bool {
         machine.myself().is_primary()
             && !std::iter::from_fn(|| machine.poll_action())
-                .any(|it| matches!(it, Action::DropKeys(_)))
+                .any(|action| matches!(action, Action::DropKeys(_)))
     }
 
     /// Regression: the source keeps its keys, at whichever steps of a repair it hears the new
@@ -206,7 +210,7 @@ mod tests {
         let mut state = ClusterState::new(node(1));
         let mut successor = node(3);
         successor.shard_id = node(2).shard_id;
-        [node(2), successor].into_iter().for_each(|it| state.insert(it));
+        [node(2), successor].into_iter().for_each(|node| state.insert(node));
         state.assign_all(&slot_0(), Some(node(1).id));
         let mut machine = start(state);
         machine.import_sources.insert(Slot::new(0).unwrap(), node(2).id);

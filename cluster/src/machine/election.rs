@@ -110,14 +110,16 @@ impl Machine {
             if !matches!(cause, ElectionCause::ByHand | ElectionCause::NoQuorum) {
                 self.announce_primary_failure();
             }
-            let (delay_ms, rank) = (self.delay_ms(cause, random_ms), self.rank());
+            let delay_ms = self.delay_ms(cause, random_ms);
+            let rank = self.rank();
             self.notice(format!(
                 "{} {delay_ms} milliseconds (rank #{rank}, offset {}).",
                 log_text::ELECTION_DELAYED,
                 self.offset()
             ));
         }
-        let (now_ms, open_ms) = (self.now_ms, self.open_ms());
+        let now_ms = self.now_ms;
+        let open_ms = self.open_ms();
         self.ballots.retain(|_, ballot| now_ms < ballot.asked_ms + open_ms);
         let won = self.ballots.iter().rev().find(|(_, ballot)| ballot.votes.len() >= self.quorum());
         if let Some((epoch, asked_ms)) = won.map(|(epoch, ballot)| (*epoch, ballot.asked_ms)) {
@@ -347,7 +349,8 @@ impl Machine {
     fn why_no_vote(&self, candidate: NodeId, header: &Header) -> Option<String> {
         let node = self.state.node(&candidate).expect("a member");
         let primary = node.primary.and_then(|id| self.state.node(&id));
-        let (asked, current) = (header.current_epoch, self.state.current_epoch);
+        let asked = header.current_epoch;
+        let current = self.state.current_epoch;
         let reason = if self.must_abstain() {
             Some("this node is not yet confirmed as a primary")
         } else if asked < current {

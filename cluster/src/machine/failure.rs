@@ -59,7 +59,8 @@ impl Machine {
         let may_vote = self.state.node(&sender).is_some_and(|node| node.may_vote());
         let is_settled = self.state.node(&id).is_none_or(|node| node.has_failed());
         if may_vote && !is_settled {
-            let (voter, now_ms) = (self.peers[&sender].number, self.now_ms);
+            let voter = self.peers[&sender].number;
+            let now_ms = self.now_ms;
             self.reports.entry(id).or_default().insert(voter, now_ms, self.config.node_timeout_ms);
             self.judge(id);
         }
@@ -78,7 +79,8 @@ impl Machine {
 
     /// Returns the number of other voting primaries that report node `id` as failing.
     pub(super) fn reports_len(&mut self, id: NodeId) -> usize {
-        let (now_ms, stretch_ms) = (self.now_ms, self.config.node_timeout_ms);
+        let now_ms = self.now_ms;
+        let stretch_ms = self.config.node_timeout_ms;
         self.reports.get_mut(&id).map_or(0, |reports| reports.len(now_ms, stretch_ms))
     }
 
@@ -101,7 +103,8 @@ impl Machine {
     pub(super) fn handle_fail(&mut self, sender: NodeId, id: NodeId) {
         let node = self.state.member(&id).filter(|node| !node.has_failed());
         if node.is_some() && id != self.my_id() {
-            let (sender, named) = (self.named(sender), self.named(id));
+            let sender = self.named(sender);
+            let named = self.named(id);
             self.notice(format!("Node {sender} reports that {named} has failed (FAIL)"));
             self.mark_failed(id);
         }
@@ -174,14 +177,16 @@ mod tests {
     /// Valkey replicas delay their election until all siblings have reported it.
     #[test]
     fn ineligible_replica_still_reports_its_primary_as_failed() {
-        let (primary, other) = (node(2).id, node(3).id);
+        let primary = node(2).id;
+        let other = node(3).id;
         let mut myself = Node::new(node(1).id, NodeFlags::REPLICA);
         myself.primary = Some(primary);
         let mut state = ClusterState::new(myself);
         [node(2), node(3)].into_iter().for_each(|node| state.insert(node));
         let config = Config { replica_no_failover: true, ..Config::default() };
         let mut machine = Machine::new(state, config, DataFacts::default(), 1, 0);
-        let says_so = |it: &Machine| it.header().flags.contains(NodeFlags::MY_PRIMARY_FAILED);
+        let says_so =
+            |machine: &Machine| machine.header().flags.contains(NodeFlags::MY_PRIMARY_FAILED);
         machine.handle_fail(other, primary);
         assert!(says_so(&machine));
         machine.settle();

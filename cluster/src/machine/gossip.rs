@@ -75,7 +75,7 @@ impl Machine {
         }
         let mut extensions =
             if reads_extensions { self.extensions(is_ringfort) } else { Vec::new() };
-        extensions.retain(|it| !names_only || matches!(it, Extension::HostName(_)));
+        extensions.retain(|extension| !names_only || matches!(extension, Extension::HostName(_)));
         Gossip { nodes, extensions }
     }
 
@@ -179,7 +179,8 @@ impl Machine {
         // The node reports its other details itself once we have connected.
         let role = entry.flags & (NodeFlags::PRIMARY | NodeFlags::REPLICA);
         let mut node = Node::new(entry.id, role);
-        (node.ip, node.ports) = (entry.ip, entry.ports);
+        node.ip = entry.ip;
+        node.ports = entry.ports;
         self.insert_node(node);
         self.todo.save = true;
     }

@@ -242,7 +242,9 @@ impl Machine {
         let known = self.links.get_mut(&link).expect("the message arrived on this link");
         known.reads_names_only = gossip::has_names_only(&gossip);
         let reads_names_only = known.reads_names_only;
-        let (is_inbound, peer_ip, local_ip) = (known.is_inbound, known.peer_ip, known.local_ip);
+        let is_inbound = known.is_inbound;
+        let peer_ip = known.peer_ip;
+        let local_ip = known.local_ip;
         let knows_us = std::mem::replace(&mut known.has_heartbeat, true) && is_inbound;
         // Only a node that was given our address sends MEET, so the link's local address is ours.
         // After a restart the address may have changed, and the first ping reveals it.
@@ -316,7 +318,8 @@ impl Machine {
             link.is_recognised |= is_recognised;
         }
         let node = self.state.node_mut(&id).expect("a member");
-        (node.pong_received_ms, node.ping_sent_ms) = (Some(now_ms), None);
+        node.pong_received_ms = Some(now_ms);
+        node.ping_sent_ms = None;
         self.clear_failure(id);
     }
 
@@ -329,7 +332,8 @@ impl Machine {
             return Some(expected);
         }
         let answering = header.sender;
-        let (peer_ip, is_search) = (self.links[&link].peer_ip, self.peers[&expected].is_search);
+        let peer_ip = self.links[&link].peer_ip;
+        let is_search = self.peers[&expected].is_search;
         let node = self.state.node(&expected).expect("a node's links are removed with it");
         if !node.is_in_handshake() {
             self.notice(format!(
@@ -434,7 +438,8 @@ impl Machine {
             return None;
         }
         let mut node = Node::new(self.random.id(), flags.union(NodeFlags::HANDSHAKE));
-        (node.ip, node.ports) = (Some(ip), ports);
+        node.ip = Some(ip);
+        node.ports = ports;
         let id = node.id;
         self.insert_node(node);
         self.connect(id);
@@ -471,7 +476,8 @@ impl Machine {
             return;
         }
         let has_moved = (node.ip, node.ports.bus) != (Some(ip), ports.bus);
-        (node.ip, node.ports) = (Some(ip), ports);
+        node.ip = Some(ip);
+        node.ports = ports;
         node.flags.set(NodeFlags::NO_ADDRESS, false);
         self.todo.note_node_change();
         let named = self.named(id);

@@ -83,7 +83,8 @@ impl Machine {
 
     /// Closes the oldest link whose sender is still unknown, if there are too many such links.
     fn limit_unidentified_links(&mut self) {
-        let strangers = self.links.iter().filter(|(_, it)| it.is_inbound && it.node.is_none());
+        let strangers =
+            self.links.iter().filter(|(_, link)| link.is_inbound && link.node.is_none());
         let strangers: Vec<_> = strangers.map(|(id, link)| (*id, link.peer_ip)).collect();
         if strangers.len() < STRANGERS_MAX {
             return;
@@ -104,7 +105,9 @@ impl Machine {
     pub fn link_up(&mut self, now_ms: u64, link: LinkId, local_ip: IpAddr) {
         self.advance_to(now_ms);
         let Some(known) = self.links.get_mut(&link).filter(|link| !link.is_inbound) else { return };
-        (known.is_up, known.since_ms, known.local_ip) = (true, now_ms, Some(local_ip));
+        known.is_up = true;
+        known.since_ms = now_ms;
+        known.local_ip = Some(local_ip);
         let id = known.node.expect("an outbound link has a node");
         let node = self.state.node_mut(&id).expect("a node's links are removed with it");
         node.is_connected = true;
@@ -141,7 +144,8 @@ impl Machine {
         let receivers: Vec<NodeId> =
             self.connected_members().into_iter().filter(concerned).collect();
         for id in receivers {
-            let (channel, message) = (channel.to_vec(), message.to_vec());
+            let channel = channel.to_vec();
+            let message = message.to_vec();
             let body = if is_sharded {
                 Body::PublishShard { channel, message }
             } else {
@@ -208,7 +212,8 @@ impl Machine {
         let link = self.insert_link(link);
         let now_ms = self.now_ms;
         let peer = self.peer_mut(id);
-        (peer.link, peer.connect_tried_ms) = (Some(link), Some(now_ms));
+        peer.link = Some(link);
+        peer.connect_tried_ms = Some(now_ms);
         self.push(Action::Connect { link, node: id, ip, bus_port });
     }
 
@@ -358,7 +363,8 @@ mod tests {
             state.insert(other);
             Machine::new(state, Config::default(), DataFacts::default(), 1, 0)
         };
-        let (mut ours, theirs) = (machine([node(1), node(2)]), machine([node(2), node(1)]));
+        let mut ours = machine([node(1), node(2)]);
+        let theirs = machine([node(2), node(1)]);
         let link = ours.accept(0, IP, IP);
         let ping = Message { header: theirs.header(), body: Body::Ping(Gossip::default()) };
         ours.handle_message(0, link, ping);
@@ -371,7 +377,8 @@ mod tests {
         let (mut ours, _) = linked();
         let strangers: Vec<LinkId> =
             (0..STRANGERS_MAX as u64 + 50).map(|ms| ours.accept(ms, IP, IP)).collect();
-        let (mut closed, mut lines) = (Vec::new(), 0);
+        let mut closed = Vec::new();
+        let mut lines = 0;
         while let Some(action) = ours.poll_action() {
             match action {
                 Action::Disconnect(link) => closed.push(link),
@@ -396,7 +403,8 @@ mod tests {
         let theirs =
             Machine::new(ClusterState::new(node(2)), Config::default(), DataFacts::default(), 2, 0);
         let say = |ours: &mut Machine, now_ms: u64, link: LinkId, body: fn(Gossip) -> Body| {
-            let (header, body) = (theirs.header(), body(Gossip::default()));
+            let header = theirs.header();
+            let body = body(Gossip::default());
             ours.handle_message(now_ms, link, Message { header, body });
         };
         ours.tick(0);
@@ -419,7 +427,8 @@ mod tests {
         let body = Body::Publish { channel: b"news".into(), message: b"hello".into() };
 
         ours.handle_published(1, link, body.clone());
-        let (channel, message) = (b"news".to_vec(), b"hello".to_vec());
+        let channel = b"news".to_vec();
+        let message = b"hello".to_vec();
         let delivered = Some(Action::Deliver { channel, message, is_sharded: false });
         assert_eq!((ours.poll_action(), ours.poll_action()), (delivered, None));
 

@@ -234,7 +234,8 @@ impl Machine {
 
     /// Returns the primary with the highest config epoch in a shard.
     pub(super) fn latest_primary_of(&self, shard_id: NodeId) -> Option<NodeId> {
-        let primaries = self.state.nodes().filter(|it| it.shard_id == shard_id && it.is_primary());
+        let primaries =
+            self.state.nodes().filter(|node| node.shard_id == shard_id && node.is_primary());
         primaries.max_by_key(|node| node.config_epoch).map(|node| node.id)
     }
 }
@@ -371,15 +372,17 @@ mod tests {
     fn a_slot_is_taken_back_from_a_former_primary_that_stays_unelected() {
         let mut state = ClusterState::new(Node::new(id(1), NodeFlags::PRIMARY));
         let mut former = Node::new(id(2), NodeFlags::PRIMARY);
-        (former.config_epoch, former.shard_id, state.current_epoch) =
-            (5, state.myself().shard_id, 5);
+        former.config_epoch = 5;
+        former.shard_id = state.myself().shard_id;
+        state.current_epoch = 5;
         state.insert(former);
         let slot = Slot::new(1).unwrap();
         state.assign(slot, Some(id(2)));
         let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
         machine.handle_elected(1, 3, None);
         let mut header = machine.header();
-        (header.config_epoch, header.is_unconfirmed) = (5, true);
+        header.config_epoch = 5;
+        header.is_unconfirmed = true;
         header.slots.insert(slot);
         machine.strays.add_lost(&header.slots, 0);
         for (now_ms, owner) in [(1000, 2), (5999, 2), (6000, 1)] {

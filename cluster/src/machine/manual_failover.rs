@@ -121,7 +121,8 @@ impl Machine {
     /// Advances this replica's manual failover: asks the primary to pause writes once in sync, and
     /// allows the election once caught up. Returns whether its stage changed.
     pub(super) fn pursue_manual_failover(&mut self) -> bool {
-        let (has_copy, offset) = (self.has_copy(), self.offset());
+        let has_copy = self.has_copy();
+        let offset = self.offset();
         let is_linked = has_copy && self.facts.in_step_ms.is_some();
         let asked_end_ms = self.now_ms + self.config.manual_failover_timeout_ms;
         let ManualFailover::Taking { stage, end_ms } = &mut self.manual_failover else {
@@ -129,7 +130,8 @@ impl Machine {
         };
         match stage {
             TakeoverStage::Syncing if is_linked => {
-                (*stage, *end_ms) = (TakeoverStage::Asked, asked_end_ms);
+                *stage = TakeoverStage::Asked;
+                *end_ms = asked_end_ms;
                 if let Some(primary) = self.myself().primary {
                     self.send_to(primary, Body::ManualFailoverStart);
                 }

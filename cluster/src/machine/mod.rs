@@ -352,7 +352,9 @@ impl Machine {
             node.flags -=
                 NodeFlags::MAYBE_FAILED | NodeFlags::FAILED | NodeFlags::MY_PRIMARY_FAILED;
             node.is_connected = false;
-            (node.ping_sent_ms, node.pong_received_ms, node.failed_ms) = (None, None, None);
+            node.ping_sent_ms = None;
+            node.pong_received_ms = None;
+            node.failed_ms = None;
         }
         state.health = Health::Failed(FailReason::Starting);
         let is_known = state.taken.as_ref().is_some_and(|(from, _)| state.node(from).is_some());
@@ -370,7 +372,9 @@ impl Machine {
         // nodes.conf does not have the config epoch of the grant.
         strays.add_lost(&given, 0);
         let heir = match given.iter().next() {
-            Some(slot) if state.myself().slots_len() == 0 => state.owner(slot).map(|it| it.id),
+            Some(slot) if state.myself().slots_len() == 0 => {
+                state.owner(slot).map(|owner| owner.id)
+            }
             _ => None,
         };
         let mut random = Random::new(seed);
@@ -452,7 +456,8 @@ impl Machine {
         let myself = self.state.myself_mut();
         let before = myself.clone();
         if is_to_be_learnt {
-            (myself.ip, self.has_learnt_ip) = (None, false);
+            myself.ip = None;
+            self.has_learnt_ip = false;
         }
         myself.ip = config.ip.or(myself.ip);
         myself.ports = config.ports;
@@ -477,7 +482,8 @@ impl Machine {
     /// manual failover is waiting for.
     pub fn set_facts(&mut self, now_ms: u64, facts: DataFacts) {
         self.advance_to(now_ms);
-        let (had_data, was_elected) = (self.offset() > 0, self.is_elected());
+        let had_data = self.offset() > 0;
+        let was_elected = self.is_elected();
         self.facts = facts;
         self.needs_primary_ms =
             facts.needs_primary.then(|| self.needs_primary_ms.unwrap_or(now_ms));

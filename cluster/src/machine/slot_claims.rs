@@ -53,8 +53,12 @@ impl Machine {
             return;
         }
         let sender = header.sender;
-        let known = self.slot_moves.iter().find(|each| each.name == name && each.source == sender);
-        let known = known.map(|each| (each.stage, each.updated_ms, each.slots.clone()));
+        let known = self
+            .slot_moves
+            .iter()
+            .find(|migration| migration.name == name && migration.source == sender);
+        let known =
+            known.map(|migration| (migration.stage, migration.updated_ms, migration.slots.clone()));
         let patience_ms = self.config.node_timeout_ms / 2;
         let is_claimed = self.claimed_move.is_some_and(|claimed| claimed.name == name);
         match known {
@@ -163,9 +167,11 @@ impl Machine {
         let Some((source, slots)) = self.state.taken.take() else { return };
         self.claimed_ms = None;
         let ours = slots.within(self.myself().slots());
-        if let Some(claimed) = self.claimed_move.take().and_then(|it| self.move_mut(it.name)) {
-            (claimed.stage, claimed.message) =
-                (MigrationStage::Failed, "Outvoted by an election".to_owned());
+        if let Some(claimed) =
+            self.claimed_move.take().and_then(|claimed| self.move_mut(claimed.name))
+        {
+            claimed.stage = MigrationStage::Failed;
+            claimed.message = "Outvoted by an election".to_owned();
         }
         self.warning(format!("Returning {} claimed slots to {source}", ours.len()));
         self.return_slots(&ours, source);
@@ -189,7 +195,8 @@ impl Machine {
         let Some(claimed_ms) = self.claimed_ms.filter(|_| self.doubt.is_none()) else { return };
         let has_heard =
             |peer: &Peer| peer.answered_ms.is_some_and(|asked_ms| asked_ms >= claimed_ms);
-        let voters = self.state.nodes().zip(self.peers.values()).filter(|(it, _)| it.may_vote());
+        let voters =
+            self.state.nodes().zip(self.peers.values()).filter(|(node, _)| node.may_vote());
         let myself = self.my_id();
         let informed = voters.filter(|(node, peer)| node.id == myself || has_heard(peer)).count();
         if informed >= self.quorum() || !self.myself().is_primary() {
@@ -253,7 +260,7 @@ impl Machine {
 
     /// Tells the `source` of `slots`, which keeps its keys until then, that the claim is confirmed.
     fn confirm_import(&mut self, source: NodeId, slots: &SlotSet) {
-        self.migrated_from.values_mut().for_each(|it| *it = it.without(slots));
+        self.migrated_from.values_mut().for_each(|imported| *imported = imported.without(slots));
         let from_source = self.migrated_from.entry(source).or_default();
         *from_source = from_source.with(slots);
         self.send_heartbeat_to(source, HeartbeatKind::Pong);

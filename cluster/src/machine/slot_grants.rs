@@ -28,11 +28,11 @@ impl Machine {
     /// Returns the migration whose outcome this source does not know. There is at most one; see
     /// [`Machine::may_hold_writes`].
     fn given_move(&self) -> Option<&SlotMove> {
-        self.slot_moves.iter().find(|each| each.stage.is_given())
+        self.slot_moves.iter().find(|migration| migration.stage.is_given())
     }
 
     fn given_move_mut(&mut self) -> &mut SlotMove {
-        let given = self.slot_moves.iter_mut().find(|each| each.stage.is_given());
+        let given = self.slot_moves.iter_mut().find(|migration| migration.stage.is_given());
         given.expect("checked by the caller")
     }
 
@@ -78,16 +78,19 @@ impl Machine {
     /// and grants the slots. Fails the migration if the target has failed.
     pub fn slots_copied(&mut self, now_ms: u64, name: NodeId) {
         self.advance_to(now_ms);
-        let running = self.slot_moves.iter().find(|it| it.name == name && !it.stage.has_ended());
+        let running = self
+            .slot_moves
+            .iter()
+            .find(|migration| migration.name == name && !migration.stage.has_ended());
         let Some(running) = running else { return };
         let target = self.state.node(&running.target).filter(|target| !target.has_failed());
         match target.map(|target| target.shard_id) {
             None => self.fail_move(name, "The target is marked as failed"),
             Some(target_shard) => {
-                let each = self.move_mut(name).expect("just seen");
-                each.stage = MigrationStage::Granted;
-                each.updated_ms = now_ms;
-                each.target_shard = target_shard;
+                let migration = self.move_mut(name).expect("just seen");
+                migration.stage = MigrationStage::Granted;
+                migration.updated_ms = now_ms;
+                migration.target_shard = target_shard;
                 self.log_slots();
                 self.grant();
             }
@@ -100,7 +103,7 @@ impl Machine {
         let Offer { name, slots, target, target_shard, .. } = offer;
         let text = format!("Slot migration {name}: asking the target's shard for the outcome");
         self.notice(text);
-        self.slot_moves.retain(|each| each.name != name);
+        self.slot_moves.retain(|migration| migration.name != name);
         self.remember(name, slots, self.my_id(), target, MigrationStage::Claimed);
         let given = self.given_move_mut();
         given.target_shard = target_shard;
@@ -129,8 +132,8 @@ impl Machine {
         let Some(given) = self.given_move() else { return };
         let SlotMove { name, epoch, .. } = *given;
         let Some(decider) = self.decider_of(given) else { return };
-        let is_logged =
-            self.has_committed(|record| record.offer.as_ref().is_some_and(|it| it.name == name));
+        let is_logged = self
+            .has_committed(|record| record.offer.as_ref().is_some_and(|offer| offer.name == name));
         if is_logged && !self.may_have_successor() {
             self.send_to(decider, Body::GrantSlots { name, epoch });
         }

@@ -133,8 +133,8 @@ impl Machine {
         &self.slot_moves
     }
 
-    fn is_source(&self, each: &SlotMove) -> bool {
-        each.source == self.my_id()
+    fn is_source(&self, migration: &SlotMove) -> bool {
+        migration.source == self.my_id()
     }
 
     /// Queues a slot migration for each target in
@@ -153,9 +153,10 @@ impl Machine {
             {
                 return error("Slots are not served by this node.");
             }
-            let under_way = self.slot_moves.iter().filter(|each| !each.stage.has_ended());
-            if let Some(slot) =
-                slots.iter().find(|slot| under_way.clone().any(|each| each.slots.contains(*slot)))
+            let under_way = self.slot_moves.iter().filter(|migration| !migration.stage.has_ended());
+            if let Some(slot) = slots
+                .iter()
+                .find(|slot| under_way.clone().any(|migration| migration.slots.contains(*slot)))
             {
                 return error(format!("I am already migrating slot {}.", slot.number()));
             }
@@ -197,10 +198,13 @@ impl Machine {
         let myself = self.my_id();
         // A migration cannot be cancelled after the grant, because the target may have claimed the
         // slots.
-        let can_end = |each: &&SlotMove| {
-            each.source == myself && !each.stage.has_ended() && !each.stage.is_given()
+        let can_end = |migration: &&SlotMove| {
+            migration.source == myself
+                && !migration.stage.has_ended()
+                && !migration.stage.is_given()
         };
-        let names: Vec<NodeId> = self.slot_moves.iter().filter(can_end).map(|it| it.name).collect();
+        let names: Vec<NodeId> =
+            self.slot_moves.iter().filter(can_end).map(|migration| migration.name).collect();
         if names.is_empty() {
             return error("No migrations ongoing");
         }
@@ -303,26 +307,30 @@ impl Machine {
 
     pub(super) fn forget_old_moves(&mut self) {
         let mut newer = 0;
-        self.slot_moves.retain(|each| {
+        self.slot_moves.retain(|migration| {
             newer += 1;
-            !each.stage.has_ended() || newer <= self.config.moves_remembered
+            !migration.stage.has_ended() || newer <= self.config.moves_remembered
         });
     }
 
     pub(super) fn move_mut(&mut self, name: NodeId) -> Option<&mut SlotMove> {
-        self.slot_moves.iter_mut().find(|each| each.name == name)
+        self.slot_moves.iter_mut().find(|migration| migration.name == name)
     }
 
     fn start_next_move(&mut self) {
-        let lingers = |each: &SlotMove| {
-            each.stage == MigrationStage::Following && self.now_ms - each.updated_ms >= LINGER_MS
+        let lingers = |migration: &SlotMove| {
+            migration.stage == MigrationStage::Following
+                && self.now_ms - migration.updated_ms >= LINGER_MS
         };
-        if self.moves_given().any(|each| !lingers(each)) {
+        if self.moves_given().any(|migration| !lingers(migration)) {
             return;
         }
         // Start the oldest waiting migration.
-        let next =
-            self.slot_moves.iter_mut().rev().find(|each| each.stage == MigrationStage::Waiting);
+        let next = self
+            .slot_moves
+            .iter_mut()
+            .rev()
+            .find(|migration| migration.stage == MigrationStage::Waiting);
         let Some(next) = next else {
             if !self.is_giving() {
                 self.todo.save |= std::mem::take(&mut self.state.gives_slots);
@@ -333,9 +341,12 @@ impl Machine {
         self.state.current_epoch += 1;
         self.state.gives_slots = true;
         self.todo.persist = true;
-        (next.stage, next.updated_ms, next.epoch) =
-            (MigrationStage::Copying, self.now_ms, self.state.current_epoch);
-        let (name, slots, target) = (next.name, next.slots.clone(), next.target);
+        next.stage = MigrationStage::Copying;
+        next.updated_ms = self.now_ms;
+        next.epoch = self.state.current_epoch;
+        let name = next.name;
+        let slots = next.slots.clone();
+        let target = next.target;
         let address = self.state.node(&target).and_then(|node| Some((node.ip?, node.ports)));
         match address {
             Some((ip, ports)) => self.push(Action::CopySlots { name, slots, ip, ports }),
@@ -351,7 +362,9 @@ impl Machine {
     fn moves_given(&self) -> impl Iterator<Item = &SlotMove> {
         let is_under_way =
             |stage: MigrationStage| !stage.has_ended() && stage != MigrationStage::Waiting;
-        self.slot_moves.iter().filter(move |each| self.is_source(each) && is_under_way(each.stage))
+        self.slot_moves
+            .iter()
+            .filter(move |migration| self.is_source(migration) && is_under_way(migration.stage))
     }
 
     /// At the source: asks to pause writes for migration `name`, and returns whether that is
@@ -359,9 +372,9 @@ impl Machine {
     /// have not been shown to be safe.
     pub fn may_hold_writes(&mut self, now_ms: u64, name: NodeId) -> bool {
         self.advance_to(now_ms);
-        let is_free = self.moves_given().all(|each| {
-            each.name == name
-                || matches!(each.stage, MigrationStage::Copying | MigrationStage::Following)
+        let is_free = self.moves_given().all(|migration| {
+            migration.name == name
+                || matches!(migration.stage, MigrationStage::Copying | MigrationStage::Following)
         });
         if is_free {
             self.report_copy_progress(now_ms, name, MigrationStage::Holding, 0);
@@ -389,19 +402,24 @@ impl Machine {
         waiting_bytes: u64,
     ) {
         self.advance_to(now_ms);
-        let Some(each) = self.move_mut(name).filter(|each| !each.stage.has_ended()) else { return };
+        let Some(migration) = self.move_mut(name).filter(|migration| !migration.stage.has_ended())
+        else {
+            return;
+        };
         // Each worker reports separately, so a report may be late.
-        if each.stage < stage {
-            (each.stage, each.updated_ms) = (stage, now_ms);
+        if migration.stage < stage {
+            migration.stage = stage;
+            migration.updated_ms = now_ms;
         }
-        (each.heard_ms, each.waiting_bytes) = (now_ms, waiting_bytes);
+        migration.heard_ms = now_ms;
+        migration.waiting_bytes = waiting_bytes;
     }
 
     /// Reports, at either end, that copying the keys of slot migration `name` has failed. Ignored
     /// once the target has been allowed to claim the slots.
     pub fn copy_failed(&mut self, now_ms: u64, name: NodeId, why: &str) {
         self.advance_to(now_ms);
-        if self.move_mut(name).is_some_and(|each| !each.stage.is_given()) {
+        if self.move_mut(name).is_some_and(|migration| !migration.stage.is_given()) {
             self.fail_move(name, why);
         }
         self.settle();
@@ -438,10 +456,12 @@ impl Machine {
         if slots.is_empty() || !slots.iter().all(is_owned) {
             return error("Target node does not agree about current slot ownership");
         }
-        let under_way = self.slot_moves.iter().filter(|each| !each.stage.has_ended());
+        let under_way = self.slot_moves.iter().filter(|migration| !migration.stage.has_ended());
         let in_the_way: Vec<(NodeId, NodeId)> = under_way
-            .filter(|each| each.name == name || each.slots.without(&slots) != each.slots)
-            .map(|each| (each.name, each.source))
+            .filter(|migration| {
+                migration.name == name || migration.slots.without(&slots) != migration.slots
+            })
+            .map(|migration| (migration.name, migration.source))
             .collect();
         if in_the_way.iter().any(|(earlier, from)| *earlier == name || *from != source) {
             return error("Slot is already being imported on the target by a different migration");
@@ -464,17 +484,19 @@ impl Machine {
     /// node's replicas.
     pub fn slots_received(&mut self, now_ms: u64, name: NodeId) {
         self.advance_to(now_ms);
-        if let Some(each) = self.move_mut(name).filter(|each| {
-            matches!(each.stage, MigrationStage::Receiving | MigrationStage::Keeping)
+        if let Some(migration) = self.move_mut(name).filter(|migration| {
+            matches!(migration.stage, MigrationStage::Receiving | MigrationStage::Keeping)
         }) {
-            (each.stage, each.updated_ms, each.heard_ms) = (MigrationStage::Ready, now_ms, now_ms);
+            migration.stage = MigrationStage::Ready;
+            migration.updated_ms = now_ms;
+            migration.heard_ms = now_ms;
         }
     }
 
     /// Handles an `EndMove` message: the source has abandoned slot migration `name`, or the target
     /// does not claim its slots under config epoch `epoch`.
     pub(super) fn handle_end_of_move(&mut self, header: &Header, name: NodeId, epoch: u64) {
-        if self.move_mut(name).is_some_and(|each| each.source == header.sender) {
+        if self.move_mut(name).is_some_and(|migration| migration.source == header.sender) {
             self.fail_move(name, "The source abandoned the migration");
         } else {
             self.handle_refusal(header, name, epoch);
@@ -486,17 +508,19 @@ impl Machine {
             self.migrate_to_successor();
         }
         let now_ms = self.now_ms;
-        let has_gone_quiet = |each: &&SlotMove| {
+        let has_gone_quiet = |migration: &&SlotMove| {
             matches!(
-                each.stage,
+                migration.stage,
                 MigrationStage::Receiving | MigrationStage::Keeping | MigrationStage::Ready
-            ) && now_ms - each.heard_ms > self.config.node_timeout_ms
+            ) && now_ms - migration.heard_ms > self.config.node_timeout_ms
         };
-        if let Some(name) = self.slot_moves.iter().find(has_gone_quiet).map(|each| each.name) {
+        if let Some(name) =
+            self.slot_moves.iter().find(has_gone_quiet).map(|migration| migration.name)
+        {
             self.fail_move(name, "Timed out after too long with no interaction");
         }
         // Call it only if one is waiting: a restarted node must keep its `gives_slots` flag.
-        if self.slot_moves.iter().any(|each| each.stage == MigrationStage::Waiting) {
+        if self.slot_moves.iter().any(|migration| migration.stage == MigrationStage::Waiting) {
             self.start_next_move();
         }
         self.check_grant();
@@ -514,7 +538,7 @@ impl Machine {
                 && !node.is_suspect()
                 && self.peers[&node.id].is_ringfort
         };
-        let is_busy = || self.slot_moves.iter().any(|each| !each.stage.has_ended());
+        let is_busy = || self.slot_moves.iter().any(|migration| !migration.stage.has_ended());
         // In a synchronous shard, the successor finds the slots and their keys in its log.
         let is_synchronous = self.facts.is_synchronous();
         if !myself.may_vote() || self.is_unconfirmed() || self.doubt.is_some() || is_synchronous {
@@ -526,7 +550,8 @@ impl Machine {
         if is_busy() || self.check_slots_can_move().is_err() {
             return;
         }
-        let (name, slots) = (self.random.id(), self.myself().slots().clone());
+        let name = self.random.id();
+        let slots = self.myself().slots().clone();
         self.notice(format!(
             "{successor} has replaced this node; moving the remaining {} slots to it in migration {name}",
             slots.len()
@@ -537,16 +562,16 @@ impl Machine {
 
     /// Advances, completes or fails slot migrations after slot owners or roles have changed.
     pub(super) fn review_slot_moves(&mut self) {
-        let under_way = self.slot_moves.iter().filter(|each| !each.stage.has_ended());
-        let next = under_way.filter_map(|each| {
+        let under_way = self.slot_moves.iter().filter(|migration| !migration.stage.has_ended());
+        let next = under_way.filter_map(|migration| {
             let owns = |id: NodeId| {
-                let mut owners = each.slots.iter().map(|slot| self.state.owner(slot));
+                let mut owners = migration.slots.iter().map(|slot| self.state.owner(slot));
                 owners.all(|owner| owner.is_some_and(|owner| owner.id == id))
             };
-            let (stage, message) = match self.is_source(each) {
+            let (stage, message) = match self.is_source(migration) {
                 // A source that has given away all its slots becomes a replica of their new owner.
-                true if each.stage.is_given()
-                    && owns(each.target)
+                true if migration.stage.is_given()
+                    && owns(migration.target)
                     && self.myself().is_replica() =>
                 {
                     (MigrationStage::Done, "")
@@ -554,19 +579,19 @@ impl Machine {
                 _ if !self.myself().is_primary() => {
                     (MigrationStage::Failed, "This node is no longer a primary")
                 }
-                true if each.stage == MigrationStage::Claimed && owns(each.source) => {
+                true if migration.stage == MigrationStage::Claimed && owns(migration.source) => {
                     (MigrationStage::Failed, "The slots were assigned to this node again")
                 }
-                _ if owns(each.source) => return None,
-                true if each.stage == MigrationStage::Granted => (MigrationStage::Claimed, ""),
-                true if each.stage == MigrationStage::Claimed => {
-                    let keeps_keys = self.strays.has_any_of(&each.slots);
-                    return (!keeps_keys).then_some((each.name, MigrationStage::Done, ""));
+                _ if owns(migration.source) => return None,
+                true if migration.stage == MigrationStage::Granted => (MigrationStage::Claimed, ""),
+                true if migration.stage == MigrationStage::Claimed => {
+                    let keeps_keys = self.strays.has_any_of(&migration.slots);
+                    return (!keeps_keys).then_some((migration.name, MigrationStage::Done, ""));
                 }
                 true => (MigrationStage::Failed, "Slots are no longer owned by myself"),
                 false => (MigrationStage::Failed, "Slots are no longer owned by source node"),
             };
-            Some((each.name, stage, message))
+            Some((migration.name, stage, message))
         });
         for (name, stage, message) in next.collect::<Vec<_>>() {
             match stage {
@@ -580,8 +605,8 @@ impl Machine {
     /// cluster or continues from its log.
     pub(super) fn abandon_slot_moves(&mut self, why: &str) {
         // End the newest first, so that no waiting migration starts when a running one ends.
-        let under_way = self.slot_moves.iter().filter(|each| !each.stage.has_ended());
-        let names: Vec<NodeId> = under_way.map(|each| each.name).collect();
+        let under_way = self.slot_moves.iter().filter(|migration| !migration.stage.has_ended());
+        let names: Vec<NodeId> = under_way.map(|migration| migration.name).collect();
         names.into_iter().for_each(|name| self.fail_move(name, why));
         self.claimed_ms = None;
         self.claimed_move = None;
@@ -594,12 +619,20 @@ impl Machine {
     }
 
     pub(super) fn end_move(&mut self, name: NodeId, stage: MigrationStage, message: &str) {
-        let (now_ms, myself) = (self.now_ms, self.my_id());
-        let Some(each) = self.move_mut(name).filter(|each| !each.stage.has_ended()) else { return };
-        (each.stage, each.updated_ms, each.message) = (stage, now_ms, message.to_owned());
-        (each.doubt, each.waiting_bytes) = (None, 0);
-        let was_withheld = std::mem::take(&mut each.is_withheld);
-        let (target, is_source) = (each.target, each.source == myself);
+        let now_ms = self.now_ms;
+        let myself = self.my_id();
+        let Some(migration) = self.move_mut(name).filter(|migration| !migration.stage.has_ended())
+        else {
+            return;
+        };
+        migration.stage = stage;
+        migration.updated_ms = now_ms;
+        migration.message = message.to_owned();
+        migration.doubt = None;
+        migration.waiting_bytes = 0;
+        let was_withheld = std::mem::take(&mut migration.is_withheld);
+        let target = migration.target;
+        let is_source = migration.source == myself;
         let level = if stage == MigrationStage::Failed { Level::Warning } else { Level::Notice };
         let colon = if message.is_empty() { "" } else { ": " };
         self.log(level, format!("Slot migration {name}: {}{colon}{message}", stage.name()));

@@ -376,7 +376,7 @@ mod tests {
             let header = Header { config_epoch, slots: slots(&[2]), ..machine.header() };
             machine.settle_strays(node(2).id, &header);
             let mut actions = std::iter::from_fn(|| machine.poll_action());
-            assert_eq!(actions.any(|it| it == Action::DropKeys(slots(&[2]))), is_dropped);
+            assert_eq!(actions.any(|action| action == Action::DropKeys(slots(&[2]))), is_dropped);
         }
     }
 
@@ -385,7 +385,8 @@ mod tests {
     #[test]
     fn a_reclaimed_slot_is_still_migrating() {
         let node = |number: u8| Node::new(NodeId::from_random([number; 20]), NodeFlags::PRIMARY);
-        let (target, slot) = (node(2).id, Slot::new(2).unwrap());
+        let target = node(2).id;
+        let slot = Slot::new(2).unwrap();
         let mut state = ClusterState::new(node(1));
         state.insert(node(2));
         state.assign_all(&slots(&[1, 2]), Some(node(1).id));
@@ -406,7 +407,8 @@ mod tests {
     #[test]
     fn slots_advertised_only_by_replicas_are_reclaimed() {
         let node = |number: u8, role| Node::new(NodeId::from_random([number; 20]), role);
-        let (claimant, mut replica) = (node(2, NodeFlags::PRIMARY), node(3, NodeFlags::REPLICA));
+        let claimant = node(2, NodeFlags::PRIMARY);
+        let mut replica = node(3, NodeFlags::REPLICA);
         replica.primary = Some(claimant.id);
         let mut state = ClusterState::new(node(1, NodeFlags::PRIMARY));
         state.assign_all(&slots(&[1]), Some(state.myself().id));

@@ -69,7 +69,8 @@ impl NameCache {
     /// Returns `address` as the sentinel announces it, such as `10.0.0.1:6379` or `[::1]:6379`. The
     /// host is a name only with `announce-hostnames`.
     pub fn shown_with_port(&self, address: &Address) -> String {
-        let (host, port) = (self.shown(address), address.port);
+        let host = self.shown(address);
+        let port = address.port;
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 
@@ -107,12 +108,14 @@ impl NameCache {
     pub fn looked_up(&mut self, host: &str, ips: &[IpAddr], now_ms: u64) {
         let ips: Vec<String> = ips.iter().map(|ip| ip.to_canonical().to_string()).collect();
         // Containers often inherit the address of one whose name has gone.
-        for (_, other) in self.known.iter_mut().filter(|(name, it)| it.has_failed && *name != host)
+        for (_, other) in
+            self.known.iter_mut().filter(|(name, entry)| entry.has_failed && *name != host)
         {
             other.ip.take_if(|ip| ips.contains(ip));
         }
         let name = self.known.entry(host.to_owned()).or_default();
-        (name.is_being_looked_up, name.has_failed) = (false, ips.is_empty());
+        name.is_being_looked_up = false;
+        name.has_failed = ips.is_empty();
         name.looked_up_ms = Some(now_ms);
         // A resolver may rotate a name's addresses.
         if !name.has_failed && name.ip.as_ref().is_none_or(|ip| !ips.contains(ip)) {
@@ -128,7 +131,8 @@ mod tests {
     #[test]
     fn failed_lookup_keeps_the_last_address() {
         let mut names = NameCache::default();
-        let (by_name, by_ip) = (Address::new("db", 1), Address::new("10.0.0.1", 1));
+        let by_name = Address::new("db", 1);
+        let by_ip = Address::new("10.0.0.1", 1);
         assert!(!names.are_same(&by_name, &by_ip));
         assert!(!names.was_looked_up("db") && names.was_looked_up("10.0.0.1"));
         assert!(names.begin_look_up("db", 0, 1000) && !names.begin_look_up("db", 5000, 1000));

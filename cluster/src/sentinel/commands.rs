@@ -137,7 +137,7 @@ impl Machine {
             |primary: &&mut Primary| own.names.are_same(&primary.process.address, &address);
         let primary = self.primaries.values_mut().find(is_meant);
         let is_tilted = own.tilt.since_ms.is_some();
-        let is_down = primary.as_ref().is_some_and(|it| it.process.down_ms.is_some());
+        let is_down = primary.as_ref().is_some_and(|primary| primary.process.down_ms.is_some());
         let candidate = text(args.at(5));
         let epoch = u64::try_from(epoch).unwrap_or(0);
         let vote = match primary {
@@ -223,7 +223,8 @@ impl Machine {
             let value = number::parse_integer(args.at(at));
             value.ok_or_else(|| Error::text(format!("ERR Invalid {what}")))
         };
-        let (quorum, port) = (integer(5, "quorum")?, integer(4, "port")?);
+        let quorum = integer(5, "quorum")?;
+        let port = integer(4, "port")?;
         if quorum <= 0 {
             return Err(Error::new("ERR Quorum must be 1 or greater."));
         }
@@ -394,7 +395,8 @@ impl Machine {
     fn simulate_failure(&mut self, args: &Args, reply: &mut Reply) -> CommandResult {
         const AFTER_ELECTION: &str = "crash-after-election";
         const AFTER_PROMOTION: &str = "crash-after-promotion";
-        (self.own.crash_after_election, self.own.crash_after_promotion) = (false, false);
+        self.own.crash_after_election = false;
+        self.own.crash_after_promotion = false;
         for at in 2..args.len() {
             if args.is(at, AFTER_ELECTION) {
                 self.own.crash_after_election = true;
@@ -557,7 +559,8 @@ impl Primary {
                 if values.iter().any(|name| name.is_empty()) {
                     return Err(bad());
                 }
-                let (from, to) = (bytes.to_ascii_lowercase(), values[1].to_vec());
+                let from = bytes.to_ascii_lowercase();
+                let to = values[1].to_vec();
                 settings.renames.remove(&from);
                 if !to.eq_ignore_ascii_case(&from) {
                     settings.renames.insert(from, to);

@@ -145,12 +145,15 @@ impl Machine {
         is_executable: &dyn Fn(&[u8]) -> bool,
     ) -> Result<Machine, BadLine> {
         let mut random = Random::new(seed);
-        let (id, out) = (random.id().to_string(), SentinelOutput::new(now_ms));
+        let id = random.id().to_string();
+        let out = SentinelOutput::new(now_ms);
         let own = LocalSentinel { id, options, random, out, ..LocalSentinel::default() };
         let mut machine = Machine { own, primaries: BTreeMap::new() };
         let mut order: Vec<usize> = (0..lines.len()).collect();
         let name_of = |at: usize| {
-            lines[at].first().map_or(String::new(), |it| String::from_utf8_lossy(it).to_lowercase())
+            lines[at]
+                .first()
+                .map_or(String::new(), |name| String::from_utf8_lossy(name).to_lowercase())
         };
         order.cold_sort_by_key(|at| rank(&name_of(*at)));
         for at in order {
@@ -187,7 +190,8 @@ impl Machine {
         };
         let no_such = "No such master with specified name.";
         let primary = self.primaries.get_mut(*primary).ok_or(no_such)?;
-        let (own, settings) = (&mut self.own, &mut primary.settings);
+        let own = &mut self.own;
+        let settings = &mut primary.settings;
         match (current_name(name), &words[2..]) {
             ("down-after-milliseconds", [ms]) => settings.down_after_ms = positive(ms)?,
             ("failover-timeout", [ms]) => settings.failover_timeout_ms = positive(ms)?,

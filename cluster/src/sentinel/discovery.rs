@@ -212,7 +212,8 @@ impl Primary {
     /// new epoch. Redis sentinels do not do this, so if the conflict persists, the other side does
     /// it instead.
     fn settle(&mut self, own: &mut LocalSentinel, other: &Address) {
-        let (now_ms, current) = (own.now_ms(), self.current_address());
+        let now_ms = own.now_ms();
+        let current = self.current_address();
         let is_greater = (own.names.shown(current), current.port) > (&other.host, other.port);
         let since_ms = *self.disputed_ms.get_or_insert(now_ms);
         if is_greater || now_ms > since_ms + own.periods.publish * 3 {
@@ -304,8 +305,12 @@ mod tests {
             names.iter().for_each(|(name, ips)| machine.looked_up(now_ms, name, ips));
             machine.tick(now_ms);
             let actions: Vec<Action> = std::iter::from_fn(|| machine.poll_action()).collect();
-            let opened = actions.iter().filter(|it| matches!(it, Action::Connect { .. })).count();
-            (opened, actions.iter().filter(|it| matches!(it, Action::Disconnect(_))).count())
+            let opened =
+                actions.iter().filter(|action| matches!(action, Action::Connect { .. })).count();
+            (
+                opened,
+                actions.iter().filter(|action| matches!(action, Action::Disconnect(_))).count(),
+            )
         };
         assert_eq!(resolve(&[("old", &ips[..1]), ("new", &ips[1..])]), (4, 0));
         assert_eq!(resolve(&[("old", &[]), ("new", &[])]), (0, 0), "a DNS outage changes nothing");

@@ -39,7 +39,8 @@ impl Primary {
     }
 
     fn check_primary(&mut self, own: &mut LocalSentinel) {
-        let (now_ms, down_after_ms) = (own.now_ms(), self.settings.down_after_ms);
+        let now_ms = own.now_ms();
+        let down_after_ms = self.settings.down_after_ms;
         self.process.link.close_hung(&mut own.out, &own.periods, down_after_ms);
         let silent_ms = self.process.link.silent_ms(now_ms);
         // Allow time for two INFO requests.
@@ -70,7 +71,8 @@ impl Primary {
     }
 
     fn check_replica(&mut self, own: &mut LocalSentinel, at: usize) {
-        let (now_ms, down_after_ms) = (own.now_ms(), self.settings.down_after_ms);
+        let now_ms = own.now_ms();
+        let down_after_ms = self.settings.down_after_ms;
         let link = &mut self.replicas[at].process.link;
         link.close_hung(&mut own.out, &own.periods, down_after_ms);
         let silent_ms = link.silent_ms(now_ms);
@@ -86,7 +88,8 @@ impl Primary {
     }
 
     fn check_peers(&mut self, own: &mut LocalSentinel) {
-        let (now_ms, down_after_ms) = (own.now_ms(), self.settings.down_after_ms);
+        let now_ms = own.now_ms();
+        let down_after_ms = self.settings.down_after_ms;
         let mut changed = Vec::new();
         for (id, opinion) in &mut self.opinions {
             let Some(PeerSentinel { link, .. }) = own.peer_sentinels.get_mut(id) else { continue };
@@ -148,14 +151,16 @@ impl Primary {
             (self.agreed_down_ms.is_none() || is_candidate) && now_ms < since_ms + HURRIES_MS;
         let period_ms = if is_urgent { HURRY_MS.min(own.periods.ask) } else { own.periods.ask };
         let address = &self.process.address;
-        let (host, port) = (own.names.shown(address).to_owned(), address.port.to_string());
+        let host = own.names.shown(address).to_owned();
+        let port = address.port.to_string();
         let epoch = if is_candidate { self.failover.epoch } else { own.current_epoch }.to_string();
         let id = if is_candidate { own.id.as_str() } else { NO_CANDIDATE };
         let command = ["SENTINEL", "is-master-down-by-addr", &host, &port, &epoch, id];
         for (id, opinion) in &mut self.opinions {
             let Some(PeerSentinel { link, .. }) = own.peer_sentinels.get_mut(id) else { continue };
             if now || opinion.asked_ms.is_none_or(|ms| now_ms >= ms + period_ms) {
-                let (primary, number) = (self.name.clone(), self.process.number);
+                let primary = self.name.clone();
+                let number = self.process.number;
                 let request = Request::IsDown { primary, number };
                 let is_asked = link.ask(&mut own.out, &Renames::new(), &command, request);
                 opinion.asked_ms = is_asked.then_some(now_ms);

@@ -102,7 +102,8 @@ impl Failover {
     }
 
     fn enter(&mut self, now_ms: u64, step: FailoverStep) {
-        (self.step, self.since_ms) = (step, now_ms);
+        self.step = step;
+        self.since_ms = now_ms;
     }
 
     pub fn is_under_way(&self) -> bool {
@@ -249,7 +250,8 @@ impl Primary {
     /// nonzero priority, and lost the primary not much earlier than this sentinel did. A
     /// coordinated failover also requires a live replication link.
     fn good_replicas(&self, own: &LocalSentinel, kind: FailoverKind) -> Vec<usize> {
-        let (now_ms, periods) = (own.now_ms(), &own.periods);
+        let now_ms = own.now_ms();
+        let periods = &own.periods;
         // SDOWN is not set in TILT mode, so it can be much later than the last valid reply. It is
         // the earlier of the two if the primary still replies but reports that it is a replica.
         let valid_ping_ms = self.process.link.valid_ping_ms;
@@ -322,7 +324,8 @@ impl Primary {
         // FAILOVER TO needs the host exactly as the primary itself reports it.
         let named = self.process.info.replicas.iter().find(is_it);
         let host = named.map_or(own.names.shown(address), |(host, _)| host).to_owned();
-        let (renames, to) = (&self.settings.renames, (host.as_str(), address.port));
+        let renames = &self.settings.renames;
+        let to = (host.as_str(), address.port);
         if self.process.hand_over(&mut own.out, renames, to, left_ms) {
             self.event_of_replica(own, Level::Notice, "+failover-state-wait-promotion", at);
             self.failover.enter(own.now_ms(), FailoverStep::Promotion);
@@ -392,7 +395,8 @@ impl Primary {
             self.replicas[at].process.release_clients(&mut own.out, renames);
         }
         self.event(own, Level::Warning, "+failover-state-reconf-slaves", "");
-        let (from, to) = (&self.process.address, &self.replicas[at].process.address);
+        let from = &self.process.address;
+        let to = &self.replicas[at].process.address;
         self.run_reconfig_script(own, "leader", from, to);
         self.publish_soon();
         self.publish_if_due(own);

@@ -33,7 +33,8 @@ pub struct Info {
 impl Info {
     pub fn read(text: &str) -> Info {
         let mut info = Info::default();
-        let (mut host, mut port) = (None, None);
+        let mut host = None;
+        let mut port = None;
         for line in text.lines() {
             let Some((name, value)) = line.split_once(':') else { continue };
             let is_on = || value == "1";

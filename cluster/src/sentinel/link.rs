@@ -61,7 +61,8 @@ impl Login {
     /// `sentinel-` and the first eight characters of its `id`.
     pub fn new(id: &str, user: &[u8], password: &[u8], renames: Renames) -> Login {
         let name = format!("sentinel-{}", id.get(..8).unwrap_or(id));
-        let (user, password) = (user.to_owned(), password.to_owned());
+        let user = user.to_owned();
+        let password = password.to_owned();
         Login { name, user, password, renames }
     }
 }
@@ -233,7 +234,8 @@ impl Link {
         let Some(link) = self.links().find(is_new) else { return };
         *link = LinkState::Open { connection, since_ms: now_ms, heard_ms: now_ms };
         let listens = self.commands.connection() != Some(connection);
-        let (user, password) = (login.user.as_slice(), login.password.as_slice());
+        let user = login.user.as_slice();
+        let password = login.password.as_slice();
         let auth = match (user.is_empty(), password.is_empty()) {
             (_, true) => None,
             (true, _) => Some(vec![&b"AUTH"[..], password]),
@@ -396,7 +398,8 @@ impl Link {
     /// any silence so far.
     pub fn forgive(&mut self, now_ms: u64) {
         self.unanswered_ms = self.unanswered_ms.map(|_| now_ms);
-        (self.alive_ms, self.replied_ms) = (now_ms, now_ms);
+        self.alive_ms = now_ms;
+        self.replied_ms = now_ms;
     }
 
     /// Returns how long a monitored process has left the sentinel's ping unanswered, or 0 if none

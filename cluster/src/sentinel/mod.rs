@@ -148,7 +148,8 @@ impl Machine {
                 let Some(primary) = self.primaries.get_mut(&primary) else { return };
                 let settings = &primary.settings;
                 let renames = settings.renames.clone();
-                let (user, password) = (&settings.auth_user, &settings.auth_pass);
+                let user = &settings.auth_user;
+                let password = &settings.auth_pass;
                 let login = Login::new(&self.own.id, user, password, renames);
                 if let Some((_, process)) = primary.process_of(number) {
                     process.link.connected(&mut self.own.out, connection, local_ip, &login);
@@ -175,7 +176,7 @@ impl Machine {
             }
             Some(ConnectionPeer::Data { primary, number }) => {
                 let primary = self.primaries.get_mut(&primary);
-                if let Some((_, process)) = primary.and_then(|it| it.process_of(number)) {
+                if let Some((_, process)) = primary.and_then(|primary| primary.process_of(number)) {
                     process.link.disconnected(&mut self.own.out, connection);
                 }
             }
@@ -188,7 +189,7 @@ impl Machine {
         match self.own.out.owners.get(&connection).cloned() {
             Some(ConnectionPeer::Fellow(id)) => {
                 let fellow = self.own.peer_sentinels.get_mut(&id);
-                let request = fellow.and_then(|it| it.link.take_reply(now_ms, connection));
+                let request = fellow.and_then(|peer| peer.link.take_reply(now_ms, connection));
                 if let Some(request) = request {
                     self.handle_peer_reply(&id, request, reply);
                 }

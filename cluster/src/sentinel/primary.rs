@@ -198,7 +198,8 @@ impl Primary {
         kind: &'static str,
         text: impl Into<Vec<u8>>,
     ) {
-        let (script, text) = (&self.settings.notification_script, text.into());
+        let script = &self.settings.notification_script;
+        let text = text.into();
         if level == Level::Warning && !script.is_empty() {
             own.scripts.add(vec![script.clone(), kind.into(), text.clone()], &mut own.out);
         }
@@ -350,7 +351,8 @@ impl Primary {
     fn reset_failover(&mut self, own: &LocalSentinel) {
         self.failover = Failover::default();
         self.agreed_down_ms = None;
-        (self.rebooted_ms, self.disputed_ms) = (None, None);
+        self.rebooted_ms = None;
+        self.disputed_ms = None;
         self.voted_for = None;
         self.process.down_ms = None;
         // Otherwise a replica that was unreachable from here when others promoted it would be
@@ -363,7 +365,9 @@ impl Primary {
         self.process.informed_ms = None;
         // Reports about the previous primary do not apply to this one.
         for opinion in self.opinions.values_mut() {
-            (opinion.says_down, opinion.asked_ms, opinion.answered_ms) = (false, None, None);
+            opinion.says_down = false;
+            opinion.asked_ms = None;
+            opinion.answered_ms = None;
         }
     }
 

@@ -38,7 +38,8 @@ impl Process {
     /// Creates the sentinel's monitoring state for the data node at `address`, with the expected
     /// `role`. `primary` is the name of the monitored primary that it is or replicates.
     pub fn new(out: &mut SentinelOutput, primary: &[u8], address: Address, role: Role) -> Process {
-        let (number, now_ms) = (out.number(), out.now_ms);
+        let number = out.number();
+        let now_ms = out.now_ms;
         let owner = ConnectionPeer::Data { primary: primary.to_owned(), number };
         out.wake_at(now_ms);
         Process {
@@ -150,7 +151,8 @@ impl Process {
         /// The longest CLIENT PAUSE in a coordinated failover. The pause must expire by itself, in
         /// case this sentinel dies during the failover.
         const PAUSE_MS_MAX: u64 = 3000;
-        let (port, timeout) = (to.1.to_string(), timeout_ms.to_string());
+        let port = to.1.to_string();
+        let timeout = timeout_ms.to_string();
         let pause = timeout_ms.min(PAUSE_MS_MAX).to_string();
         let commands = [
             vec!["CLIENT", "PAUSE", &pause, "WRITE"],
@@ -211,7 +213,8 @@ mod tests {
     /// Regression: a node that answers nothing is sent each transaction completely or not at all.
     #[test]
     fn the_limit_on_pending_commands_does_not_cut_a_transaction() {
-        let (mut out, renames) = (SentinelOutput::default(), Renames::new());
+        let mut out = SentinelOutput::default();
+        let renames = Renames::new();
         let address = Address { host: "::1".into(), port: 1 };
         let mut process = Process::new(&mut out, b"m", address, Role::Primary);
         process.link.connect(&mut out, Some("::1"), 1);
@@ -220,8 +223,7 @@ mod tests {
         process.link.connected(&mut out, connection, "::1".into(), &login);
         (0..100).for_each(|_| process.abort_hand_over(&mut out, &renames));
         let count = |name: &[u8]| {
-            let is_it =
-                |it: &&Action| matches!(it, Action::Send { command, .. } if command[0] == name);
+            let is_it = |action: &&Action| matches!(action, Action::Send { command, .. } if command[0] == name);
             out.actions.iter().filter(is_it).count()
         };
         assert!((1..100).contains(&count(b"MULTI")));

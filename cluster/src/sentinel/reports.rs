@@ -32,7 +32,9 @@ impl Primary {
         let role = info.role.unwrap_or(process.role);
         let has_changed = role != process.role;
         if has_changed {
-            (process.role, process.role_ms, process.follows_ms) = (role, now_ms, now_ms);
+            process.role = role;
+            process.role_ms = now_ms;
+            process.follows_ms = now_ms;
         }
         let reboots =
             info.run_id.is_some() && process.run_id.is_some() && info.run_id != process.run_id;

@@ -43,7 +43,8 @@ pub(super) struct Scripts(VecDeque<Script>);
 
 impl Scripts {
     pub fn add(&mut self, command: Vec<Vec<u8>>, out: &mut SentinelOutput) {
-        let (number, since_ms) = (out.number(), out.now_ms);
+        let number = out.number();
+        let since_ms = out.now_ms;
         self.0.push_back(Script { number, command, pid: 0, is_running: false, since_ms, tries: 0 });
         if self.0.len() > WAITING_MAX
             && let Some(oldest) = self.0.iter().position(|script| !script.is_running)
@@ -135,8 +136,9 @@ mod tests {
 
     #[test]
     fn script_is_retried_with_exponential_backoff() {
-        let (mut scripts, mut out, periods) =
-            (Scripts::default(), SentinelOutput::default(), Periods::default());
+        let mut scripts = Scripts::default();
+        let mut out = SentinelOutput::default();
+        let periods = Periods::default();
         scripts.add(vec![b"a".to_vec()], &mut out);
         let mut starts = Vec::new();
         while scripts.iter().len() > 0 {
@@ -153,8 +155,9 @@ mod tests {
 
     #[test]
     fn concurrency_is_limited_and_the_oldest_queued_scripts_are_dropped() {
-        let (mut scripts, mut out, periods) =
-            (Scripts::default(), SentinelOutput::default(), Periods::default());
+        let mut scripts = Scripts::default();
+        let mut out = SentinelOutput::default();
+        let periods = Periods::default();
         for _ in 0..300 {
             scripts.add(vec![b"a".to_vec()], &mut out);
         }
@@ -171,8 +174,9 @@ mod tests {
 
     #[test]
     fn script_is_killed_after_its_timeout() {
-        let (mut scripts, mut out, periods) =
-            (Scripts::default(), SentinelOutput::default(), Periods::default());
+        let mut scripts = Scripts::default();
+        let mut out = SentinelOutput::default();
+        let periods = Periods::default();
         scripts.add(vec![b"a".to_vec()], &mut out);
         scripts.tick(&mut out, &periods);
         let job = started(&mut out)[0];

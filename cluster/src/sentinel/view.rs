@@ -79,7 +79,8 @@ fn flags(all: &[(bool, &str)]) -> String {
 
 impl Machine {
     pub(super) fn write_primary(&self, reply: &mut Reply, primary: &Primary) {
-        let (own, process) = (&self.own, primary.current());
+        let own = &self.own;
+        let process = primary.current();
         let agreed_down_ms = primary.current_agreed_down_ms();
         let settings = &primary.settings;
         let failover = &primary.failover;
@@ -127,7 +128,8 @@ impl Machine {
     }
 
     fn write_replica(&self, reply: &mut Reply, primary: &Primary, replica: &Replica) {
-        let (own, process) = (&self.own, &replica.process);
+        let own = &self.own;
+        let process = &replica.process;
         let info = &process.info;
         let mut fields = Fields::new(reply, own.now_ms());
         fields.text("name", own.names.shown_with_port(&process.address));
@@ -187,7 +189,8 @@ impl Machine {
             (opinion.says_down, "master_down"),
         ]);
         fields.text("flags", &flags);
-        let users = self.primaries.values().filter(|it| it.opinions.contains_key(id)).count();
+        let users =
+            self.primaries.values().filter(|primary| primary.opinions.contains_key(id)).count();
         fields.link(&fellow.link, users, None);
         fields.down(opinion.down_ms, None, primary.settings.down_after_ms);
         fields.since("last-hello-message", Some(opinion.hello_ms));
@@ -214,7 +217,8 @@ impl Machine {
             own.scripts.iter().len(),
         ).into_bytes();
         for (at, primary) in self.primaries.values().enumerate() {
-            let (address, down_ms) = (primary.current_address(), primary.current().down_ms);
+            let address = primary.current_address();
+            let down_ms = primary.current().down_ms;
             let status = match (primary.current_agreed_down_ms(), down_ms) {
                 (Some(_), _) => "odown",
                 (None, Some(_)) => "sdown",
@@ -239,7 +243,8 @@ impl Machine {
     pub fn watches(&self) -> String {
         let mut text = String::new();
         for (at, primary) in self.primaries.values().enumerate() {
-            let (address, settings) = (primary.current_address(), &primary.settings);
+            let address = primary.current_address();
+            let settings = &primary.settings;
             let usable = primary.usable_sentinels();
             let is_up = |replica: &&Replica| {
                 replica.process.down_ms.is_none() && replica.process.link.is_connected()

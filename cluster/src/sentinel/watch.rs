@@ -47,9 +47,10 @@ impl Primary {
         }
         for id in self.opinions.keys() {
             if let Some(peer) =
-                own.peer_sentinels.get(id).filter(|it| !address::is_ip(&it.address.host))
+                own.peer_sentinels.get(id).filter(|peer| !address::is_ip(&peer.address.host))
             {
-                let (host, is_connected) = (peer.address.host.clone(), peer.link.is_connected());
+                let host = peer.address.host.clone();
+                let is_connected = peer.link.is_connected();
                 own.look_up(&host, address::name_age_ms(is_connected));
             }
             let LocalSentinel { peer_sentinels, out, names, .. } = own;
@@ -94,7 +95,7 @@ impl Primary {
         let replicas = self.replicas.iter_mut().map(|replica| &mut replica.process);
         let primary = (!holds_writes).then_some(&mut self.process);
         let mut due: Vec<&mut Process> = primary.into_iter().chain(replicas).collect();
-        due.retain(|it| is_due(it.published_ms) && it.info.fails_over != Some(true));
+        due.retain(|process| is_due(process.published_ms) && process.info.fails_over != Some(true));
         let due_opinions = self.opinions.iter_mut();
         let due_opinions: Vec<_> =
             due_opinions.filter(|(_, opinion)| is_due(opinion.published_ms)).collect();

@@ -96,7 +96,12 @@ pub fn encode(message: &Message, peer: NodeFlags) -> Option<Vec<u8>> {
 const COUNT_MAX: usize = u16::MAX as usize;
 
 fn extensions_for(peer: NodeFlags, gossip: &Gossip) -> Vec<&Extension> {
-    gossip.extensions.iter().filter(|each| extension::is_for(peer, each)).take(COUNT_MAX).collect()
+    gossip
+        .extensions
+        .iter()
+        .filter(|extension| extension::is_for(peer, extension))
+        .take(COUNT_MAX)
+        .collect()
 }
 
 /// Writes the part of a cluster bus message's full header that follows the 16-byte prefix (the
