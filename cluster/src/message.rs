@@ -76,6 +76,10 @@ pub struct Header {
     pub keeps_lost_keys: bool,
 }
 
+/// The default offset of the bus port from the client port.
+pub(crate) const BUS_PORT_OFFSET: u16 = 10_000;
+
+/// The ports at which clients and other nodes reach a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ports {
     /// The client port without TLS. For this and `client_tls`, 0 means none.

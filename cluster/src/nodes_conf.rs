@@ -20,7 +20,7 @@ use ringfort_resp::slot::Slot;
 use crate::announce::{is_host_name, is_name};
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
-use crate::message::{NodeFlags, Ports};
+use crate::message::{BUS_PORT_OFFSET, NodeFlags, Ports};
 use crate::slots::SlotSet;
 use crate::state::{Announced, ClusterState, Node};
 use crate::view::node_line::{FLAG_WORDS, NodeLine};
@@ -141,7 +141,7 @@ type Parsed<T> = Result<T, String>;
 
 #[derive(Default)]
 struct ParsedFile {
-    nodes: BTreeMap<NodeId, (Node, SlotSet)>,
+    nodes: BTreeMap<NodeId, ParsedNode>,
     myself: Option<NodeId>,
     migrating: BTreeMap<Slot, NodeId>,
     importing: BTreeMap<Slot, NodeId>,
@@ -151,6 +151,13 @@ struct ParsedFile {
     vars: Option<Vars>,
 }
 
+/// A node's line. Its slots are assigned once the state exists, at the end of the file.
+struct ParsedNode {
+    node: Node,
+    slots: SlotSet,
+}
+
+/// The variables on the `vars` line. The fields of [`ClusterState`] describe them.
 #[derive(Default)]
 struct Vars {
     current_epoch: u64,
@@ -216,7 +223,7 @@ impl ParsedFile {
                 }
             }
         }
-        match self.nodes.insert(id, (node, own)) {
+        match self.nodes.insert(id, ParsedNode { node, slots: own }) {
             Some(_) => Err(format!("duplicate node {id}")),
             None => Ok(()),
         }
@@ -238,12 +245,12 @@ impl ParsedFile {
         let vars = self.vars.ok_or("truncated file: missing the final 'vars' line")?;
         let myself = self.myself.ok_or("no node has the 'myself' flag")?;
         for id in self.without_shard {
-            let primary = self.nodes[&id].0.primary.and_then(|id| self.nodes.get(&id));
-            let shard_id = primary.map_or(id, |(primary, _)| primary.shard_id);
-            self.nodes.get_mut(&id).expect("listed").0.shard_id = shard_id;
+            let primary = self.nodes[&id].node.primary.and_then(|id| self.nodes.get(&id));
+            let shard_id = primary.map_or(id, |primary| primary.node.shard_id);
+            self.nodes.get_mut(&id).expect("listed").node.shard_id = shard_id;
         }
-        let mut state = ClusterState::new(self.nodes[&myself].0.clone());
-        let greatest = self.nodes.values().map(|(node, _)| node.config_epoch).max();
+        let mut state = ClusterState::new(self.nodes[&myself].node.clone());
+        let greatest = self.nodes.values().map(|parsed| parsed.node.config_epoch).max();
         // The file may have been edited by hand.
         state.current_epoch = vars.current_epoch.max(greatest.unwrap_or(0));
         state.last_vote_epoch = vars.last_vote_epoch;
@@ -256,7 +263,7 @@ impl ParsedFile {
         state.imported_from = vars.imported_from;
         state.migrating = self.migrating;
         state.importing = self.importing;
-        for (id, (node, slots)) in self.nodes {
+        for (id, ParsedNode { node, slots }) in self.nodes {
             if id != myself {
                 state.insert(node);
             }
@@ -346,7 +353,7 @@ fn take_address(node: &mut Node, text: &str, tls_bus: bool) -> Parsed<bool> {
         (None, None) if tls_bus => Ports { client: 0, client_tls: port, bus: 0 },
         (_, client_tls) => Ports { client: port, client_tls: client_tls.unwrap_or(0), bus: 0 },
     };
-    node.ports.bus = bus.unwrap_or_else(|| port.saturating_add(10_000));
+    node.ports.bus = bus.unwrap_or_else(|| port.saturating_add(BUS_PORT_OFFSET));
     node.shard_id = shard_id.unwrap_or(node.id);
     Ok(shard_id.is_some())
 }
@@ -387,8 +394,10 @@ fn number<T: FromStr>(text: &str, what: &str) -> Parsed<T> {
     text.parse().map_err(|_| wrong(text, what))
 }
 
+/// Returns the error message for a field `text` that is not a valid `what`.
 fn wrong(text: &str, what: &str) -> String {
-    let text: String = text.chars().take(60).collect();
+    const QUOTED_CHARS_MAX: usize = 60;
+    let text: String = text.chars().take(QUOTED_CHARS_MAX).collect();
     format!("invalid {what} '{text}'")
 }
 

@@ -14,7 +14,7 @@ use super::slot_record::Decisions;
 use super::strays::StrayKeys;
 use super::{Action, Machine};
 use crate::id::NodeId;
-use crate::message::{NodeFlags, Ports};
+use crate::message::{BUS_PORT_OFFSET, NodeFlags, Ports};
 use crate::slots::{SlotSet, parse_slot};
 use crate::state::ClusterState;
 
@@ -32,9 +32,6 @@ pub enum Reply {
     Status(String),
     Integer(u64),
 }
-
-/// The default offset of the bus port from the client port.
-const BUS_PORT_ABOVE: i64 = 10_000;
 
 pub(super) fn error<T>(text: impl AsRef<str>) -> Result<T, Error> {
     Err(Error::text(format!("ERR {}", text.as_ref())))
@@ -102,7 +99,7 @@ impl Machine {
             return error("Port number is out of range");
         }
         let bus = match args.get(4) {
-            None => port + BUS_PORT_ABOVE,
+            None => port + i64::from(BUS_PORT_OFFSET),
             Some(told) => match number::parse_integer(told) {
                 Some(bus) => bus,
                 None => return error(format!("Invalid bus port specified: {}", text(told))),

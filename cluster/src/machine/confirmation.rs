@@ -41,12 +41,14 @@ const SILENCE_MS: u64 = 2000;
 
 /// How many node timeouts a restarted primary waits for a replica with more data to take over.
 const TIMEOUTS_FOR_REPLICAS: u64 = 10;
+/// The shortest pause that counts as a freeze, however short the node timeout is.
+const FREEZE_MS_MIN: u64 = 250;
 
 /// Returns how long a primary must have been frozen to suspect that it was replaced. The other
 /// nodes may have last heard from it up to half a node timeout earlier. Shorter pauses are normal
 /// on a busy machine.
 pub fn missed_after_ms(node_timeout_ms: u64) -> u64 {
-    (node_timeout_ms / 2).max(250)
+    (node_timeout_ms / 2).max(FREEZE_MS_MIN)
 }
 
 impl PendingConfirmation {
@@ -117,14 +119,18 @@ impl Machine {
     /// Whether `node` must be pinged ahead of schedule, because its answer is needed to confirm
     /// this node's role as a primary or its slots.
     pub(super) fn asks_whether_still_primary(&self, node: &Node, peer: &Peer) -> bool {
-        if let Some(claimed_ms) = self.claimed_ms.filter(|_| node.may_vote()) {
+        if let Some(claimed_ms) = self.claimed_ms
+            && node.may_vote()
+        {
             return peer.answered_ms.is_none_or(|asked_ms| asked_ms < claimed_ms);
         }
-        let doubt = self.doubt.or_else(|| self.doubt_after_refusal());
-        let Some(doubt) = doubt.filter(|_| node.may_vote() || node.primary == Some(self.my_id()))
-        else {
+        let Some(doubt) = self.doubt.or_else(|| self.doubt_after_refusal()) else {
             return false;
         };
+        let is_own_replica = node.primary == Some(self.my_id());
+        if !node.may_vote() && !is_own_replica {
+            return false;
+        }
         !Self::has_answered(peer, doubt) && self.now_ms >= Self::counts_from_ms(peer, doubt)
     }
 

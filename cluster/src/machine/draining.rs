@@ -82,8 +82,9 @@ impl Machine {
     pub(super) fn keep_keys_if_open(&mut self, slot: Slot) {
         if self.is_open(slot) {
             self.forget_strays(&SlotSet::from_iter([slot]));
-            let is_primary = self.myself().is_primary();
-            self.heir.take_if(|_| is_primary);
+            if self.myself().is_primary() {
+                self.heir = None;
+            }
         }
     }
 
@@ -113,7 +114,9 @@ impl Machine {
                 continue;
             } else if by_keys == Some(claimant) {
                 self.state.migrating.insert(slot, claimant);
-            } else if let Some(predecessor) = predecessor.filter(|_| !self.is_open(slot)) {
+            } else if let Some(predecessor) = predecessor
+                && !self.is_open(slot)
+            {
                 self.state.importing.insert(slot, claimant);
                 // The slot may return, and a late copy of the claim may take it once more.
                 self.import_sources.insert(slot, predecessor);

@@ -64,6 +64,10 @@ enum ElectionCause {
 /// The spacing between the elections for primaries that failed together: enough time to write a
 /// vote to disk and send it.
 const SPACING_MS: u64 = 10;
+/// The unit of a replica's election delay is the node timeout divided by this, but at most
+/// `STEP_MS_MAX`.
+const STEPS_PER_TIMEOUT: u64 = 30;
+const STEP_MS_MAX: u64 = 500;
 /// An extra election delay for a replica without data, which may not know the other replicas yet.
 const EMPTY_REPLICA_MS: u64 = 500;
 /// The time within which a failover election normally finishes. A replica that takes longer to win
@@ -149,8 +153,10 @@ impl Machine {
     /// Returns why this replica should run a failover election now, or `None` if none is needed.
     /// Returns `Err` with an explanation if one is needed but not possible.
     fn cause(&self) -> Result<Option<ElectionCause>, String> {
-        let primary = self.my_primary();
-        let Some(primary) = primary.filter(|_| self.myself().is_replica()) else { return Ok(None) };
+        let Some(primary) = self.my_primary() else { return Ok(None) };
+        if !self.myself().is_replica() {
+            return Ok(None);
+        }
         let is_by_hand = self.is_taking_over();
         let is_overdue = |since_ms| self.now_ms >= since_ms + self.config.node_timeout_ms;
         let lacks_quorum = !primary.has_failed() && self.needs_primary_ms.is_some_and(is_overdue);
@@ -217,7 +223,7 @@ impl Machine {
     }
 
     fn step_ms(&self) -> u64 {
-        (self.config.node_timeout_ms / 30).clamp(1, 500)
+        (self.config.node_timeout_ms / STEPS_PER_TIMEOUT).clamp(1, STEP_MS_MAX)
     }
 
     fn delay_ms(&self, cause: ElectionCause, random_ms: u64) -> u64 {
@@ -417,7 +423,7 @@ impl Machine {
 
     pub(super) fn handle_auth_ack(&mut self, voter: NodeId, epoch: u64) {
         let may_vote = self.state.node(&voter).is_some_and(|node| node.may_vote());
-        if let Some(ballot) = self.ballots.get_mut(&epoch).filter(|_| may_vote) {
+        if may_vote && let Some(ballot) = self.ballots.get_mut(&epoch) {
             ballot.votes.insert(voter);
             self.todo.election = true;
         }

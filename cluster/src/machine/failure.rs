@@ -131,7 +131,10 @@ impl Machine {
         self.set_suspicion(id, false);
         let now_ms = self.now_ms;
         let node = self.state.node_mut(&id).expect("a member");
-        let Some(failed_ms) = node.failed_ms.filter(|_| node.has_failed()) else { return };
+        if !node.has_failed() {
+            return;
+        }
+        let Some(failed_ms) = node.failed_ms else { return };
         // A failed primary may be about to lose its slots to a replica. If no replica has taken
         // them after a while, none will, and the returning primary should serve them again.
         if node.may_vote() && now_ms - failed_ms <= 2 * self.config.node_timeout_ms {

@@ -28,6 +28,18 @@ const MET_AGAIN: u64 = 1 << 63;
 /// How long heartbeats announce that a node was removed by CLUSTER FORGET or readmitted by CLUSTER
 /// MEET.
 const NEWS_MS: i64 = 60_000;
+/// Gossip gives an event's TTL in whole seconds, so times that differ by no more than this may
+/// belong to the same event.
+const TTL_RESOLUTION_MS: i64 = 1000;
+/// How far in the future a gossiped pong time may be, because the sender's clock may be ahead.
+const CLOCK_SKEW_MS: u64 = 500;
+
+/// The removal of a node by CLUSTER FORGET, or its readmission by CLUSTER MEET.
+pub(super) struct MembershipEvent {
+    is_forgotten: bool,
+    /// When it happened. Negative if that was before this node started.
+    since_ms: i64,
+}
 
 /// Whether the gossip's extensions are all host names, which identifies Redis 7.0. That version
 /// logs a warning for every other extension it receives. All other versions also send their shard
@@ -96,17 +108,18 @@ impl Machine {
 
     fn extensions(&mut self, is_ringfort: bool) -> Vec<Extension> {
         let now_ms = self.now_ms as i64;
-        self.membership_events.retain(|_, (_, since_ms)| now_ms < *since_ms + NEWS_MS);
+        self.membership_events.retain(|_, event| now_ms < event.since_ms + NEWS_MS);
         let myself = self.state.myself();
         let announced = &*myself.announced;
         let text = |text: &String, make: fn(String) -> Extension| {
             (!text.is_empty()).then(|| make(text.clone()))
         };
-        let news = self.membership_events.iter().filter_map(|(id, (is_forgotten, since_ms))| {
+        let news = self.membership_events.iter().filter_map(|(id, event)| {
+            let MembershipEvent { is_forgotten, since_ms } = *event;
             // Round down: an event that appeared newer with each hop would override later events.
             let left_s = (since_ms + NEWS_MS - now_ms) as u64 / 1000;
-            let ttl_s = if *is_forgotten { left_s } else { MET_AGAIN | left_s };
-            (*is_forgotten || is_ringfort).then_some(Extension::Forgotten { id: *id, ttl_s })
+            let ttl_s = if is_forgotten { left_s } else { MET_AGAIN | left_s };
+            (is_forgotten || is_ringfort).then_some(Extension::Forgotten { id: *id, ttl_s })
         });
         let of_itself = [
             text(&announced.host_name, Extension::HostName),
@@ -116,7 +129,7 @@ impl Machine {
             announced.client_ipv6.map(|ip| Extension::ClientIp(ip.into())),
             announced.client_port.map(Extension::ClientPort),
             announced.client_tls_port.map(Extension::ClientTlsPort),
-            announced.shard_ports.filter(|_| is_ringfort).map(Extension::ShardPorts),
+            if is_ringfort { announced.shard_ports.map(Extension::ShardPorts) } else { None },
             Some(Extension::ShardId(myself.shard_id)),
         ];
         of_itself.into_iter().flatten().chain(news).collect()
@@ -155,7 +168,7 @@ impl Machine {
         let node = self.state.node_mut(&entry.id).expect("a member");
         if !node.is_suspect() {
             // Another node's recent pong saves us a ping. Allow for a little clock skew.
-            let is_newer = pong_ms.is_some_and(|pong_ms| pong_ms <= now_ms + 500)
+            let is_newer = pong_ms.is_some_and(|pong_ms| pong_ms <= now_ms + CLOCK_SKEW_MS)
                 && pong_ms > node.pong_received_ms;
             if is_newer && node.ping_sent_ms.is_none() && !has_reports {
                 node.pong_received_ms = pong_ms;
@@ -163,7 +176,9 @@ impl Machine {
             return;
         }
         // The sender can reach the node and we cannot, so its address may have changed.
-        if let Some(ip) = entry.ip.filter(|_| !entry.flags.contains(NodeFlags::NO_ADDRESS)) {
+        if let Some(ip) = entry.ip
+            && !entry.flags.contains(NodeFlags::NO_ADDRESS)
+        {
             self.move_node(entry.id, ip, entry.ports);
         }
     }
@@ -225,8 +240,9 @@ impl Machine {
         let is_forgotten = ttl_s & MET_AGAIN == 0;
         let left_ms = ((ttl_s & !MET_AGAIN) as i64).saturating_mul(1000).min(NEWS_MS);
         let since_ms = self.now_ms as i64 + left_ms - NEWS_MS;
-        let known_ms = self.membership_events.get(&id).map(|(_, known_ms)| *known_ms);
-        let is_news = left_ms > 0 && known_ms.is_none_or(|known_ms| since_ms > known_ms + 1000);
+        let known_ms = self.membership_events.get(&id).map(|event| event.since_ms);
+        let is_news =
+            left_ms > 0 && known_ms.is_none_or(|known_ms| since_ms > known_ms + TTL_RESOLUTION_MS);
         let is_ours = self.peers.get(&sender).is_some_and(|peer| peer.is_ringfort);
         if !is_news || !(is_forgotten || is_ours) {
             return;
@@ -236,7 +252,7 @@ impl Machine {
         } else if id != self.my_id() && self.myself().primary != Some(id) {
             self.forget_node(id);
         }
-        self.membership_events.insert(id, (is_forgotten, since_ms));
+        self.membership_events.insert(id, MembershipEvent { is_forgotten, since_ms });
     }
 
     /// Implements CLUSTER FORGET: the node stays out of the cluster until it is met again. Redis
@@ -245,14 +261,16 @@ impl Machine {
         if self.state.node(&id).is_some() {
             self.remove_node(id);
             self.state.forgotten.insert(id);
-            self.membership_events.insert(id, (true, self.now_ms as i64));
+            let event = MembershipEvent { is_forgotten: true, since_ms: self.now_ms as i64 };
+            self.membership_events.insert(id, event);
             self.todo.persist = true;
         }
     }
 
     pub(super) fn take_back(&mut self, id: NodeId) {
         if self.state.forgotten.remove(&id) {
-            self.membership_events.insert(id, (false, self.now_ms as i64));
+            let event = MembershipEvent { is_forgotten: false, since_ms: self.now_ms as i64 };
+            self.membership_events.insert(id, event);
             self.todo.save = true;
         }
     }
@@ -279,7 +297,8 @@ mod tests {
         state.insert(node(2));
         state.forgotten.insert(forgotten);
         let mut machine = Machine::new(state, Config::default(), DataFacts::default(), 1, 0);
-        machine.membership_events.insert(forgotten, (true, -since_ms));
+        let event = MembershipEvent { is_forgotten: true, since_ms: -since_ms };
+        machine.membership_events.insert(forgotten, event);
         let mut sender = ClusterState::new(node(2));
         sender.insert(node(1));
         let mut header =

@@ -66,6 +66,10 @@ const MET_MAX: usize = 1000;
 /// How long a cluster node must be unreachable before its host name is resolved anew. The lookup is
 /// then repeated after each node timeout.
 const LOST_MS: u64 = 1000;
+/// A handshake times out after the node timeout, but no sooner than this.
+const HANDSHAKE_MS_MIN: u64 = 1000;
+/// The maximum number of attempts to connect to one node within the node timeout.
+const CONNECTS_PER_TIMEOUT: u64 = 20;
 
 impl Machine {
     pub(super) fn check_nodes(&mut self) {
@@ -74,7 +78,9 @@ impl Machine {
         for (node, peer) in self.state.nodes().zip(self.peers.values()) {
             if !node.flags.contains(NodeFlags::MYSELF) {
                 self.examine(node, peer, |care| due.push((node.id, care)));
-                if let Some(fails_ms) = self.fails_ms(node, peer).filter(|_| !node.is_suspect()) {
+                if let Some(fails_ms) = self.fails_ms(node, peer)
+                    && !node.is_suspect()
+                {
                     next_ms = next_ms.min(fails_ms.max(self.now_ms + 1));
                 }
             }
@@ -105,7 +111,7 @@ impl Machine {
     fn examine(&self, node: &Node, peer: &Peer, mut needs: impl FnMut(PeerAction)) {
         let timeout_ms = self.config.node_timeout_ms;
         let age_ms = |since_ms: u64| self.now_ms.saturating_sub(since_ms);
-        let handshake_ms = timeout_ms.max(1000);
+        let handshake_ms = timeout_ms.max(HANDSHAKE_MS_MIN);
         if node.is_in_handshake() && age_ms(peer.since_ms) > handshake_ms {
             return needs(PeerAction::GiveUp);
         }
@@ -123,7 +129,7 @@ impl Machine {
             needs(PeerAction::LookUp);
         }
         let Some(link) = peer.link else {
-            let retry_ms = (timeout_ms / 20).max(super::TICK_MS);
+            let retry_ms = (timeout_ms / CONNECTS_PER_TIMEOUT).max(super::TICK_MS);
             if node.ip.is_some()
                 && peer.connect_tried_ms.is_none_or(|tried_ms| age_ms(tried_ms) >= retry_ms)
             {
@@ -281,7 +287,7 @@ impl Machine {
                 }
                 if self.apply_claims(link, id, header) {
                     // A heartbeat can arrive after its sender has joined another shard.
-                    let led_shard = gossip.shard_id().filter(|_| header.is_elected);
+                    let led_shard = if header.is_elected { gossip.shard_id() } else { None };
                     self.apply_gossip(id, gossip);
                     if let Some(shard_id) = led_shard {
                         self.handle_leader(id, shard_id, header);

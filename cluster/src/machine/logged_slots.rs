@@ -48,7 +48,10 @@ impl Machine {
     /// Returns the period of this elected primary, and the text that its log must have before the
     /// current slots are used. Call [`Machine::handle_slots_committed`] once that is committed.
     pub fn logged_slots(&self) -> Option<(u64, String)> {
-        let period = self.elected_in.filter(|_| self.is_elected())?;
+        if !self.is_elected() {
+            return None;
+        }
+        let period = self.elected_in?;
         let offer = self.offer();
         let offered = offer.as_ref().map(|offer| offer.slots.clone()).unwrap_or_default();
         let mut record = SlotRecord {

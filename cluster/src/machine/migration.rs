@@ -16,28 +16,36 @@ const TICKS: u64 = 10;
 /// replicas need a moment to announce their new primary.
 const ORPHANED_MS: u64 = 5000;
 
+/// The replicas of one primary that are neither `PFAIL` nor `FAIL`.
+struct HealthyReplicas {
+    count: usize,
+    lowest_id: NodeId,
+}
+
 impl Machine {
     pub(super) fn check_replica_migration(&mut self) {
         let is_concerned = self.myself().is_replica() && self.config.allow_replica_migration;
         if !self.ticks.is_multiple_of(TICKS) || !is_concerned || self.state.health != Health::Ok {
             return;
         }
-        // For each primary, the number of healthy replicas and the lowest ID among them.
-        let mut replicas: BTreeMap<NodeId, (usize, NodeId)> = BTreeMap::new();
+        let mut replicas: BTreeMap<NodeId, HealthyReplicas> = BTreeMap::new();
         for node in self.state.nodes().filter(|node| !node.is_suspect()) {
             if let Some(primary) = node.primary {
-                replicas.entry(primary).or_insert((0, node.id)).0 += 1;
+                let first = HealthyReplicas { count: 0, lowest_id: node.id };
+                replicas.entry(primary).or_insert(first).count += 1;
             }
         }
         let Some(target) = self.orphan(&replicas) else { return };
         let Some(mine) = self.myself().primary.and_then(|id| replicas.get(&id)) else { return };
-        let most = replicas.values().map(|(count, _)| *count).max().unwrap_or(0);
-        let spared =
-            replicas.values().filter(|(count, _)| *count == most).map(|(_, first)| *first).min();
-        if mine.0 > self.config.migration_barrier
-            && mine.0 == most
+        let most = replicas.values().map(|healthy| healthy.count).max().unwrap_or(0);
+        // If every spare replica moved, their own primaries could be left without one. So all nodes
+        // choose the same replica: the one with the lowest ID in the largest shards.
+        let largest = replicas.values().filter(|healthy| healthy.count == most);
+        let chosen = largest.map(|healthy| healthy.lowest_id).min();
+        if mine.count > self.config.migration_barrier
+            && mine.count == most
             && most > 1
-            && spared == Some(self.my_id())
+            && chosen == Some(self.my_id())
         {
             self.notice(format!("Becoming a replica of {target}, which has no working replica"));
             self.follow(target);
@@ -46,7 +54,7 @@ impl Machine {
 
     /// Returns a primary with slots that once had replicas and has had no healthy one for
     /// `ORPHANED_MS`, if any. The keys of `replicas` are the primaries that have healthy replicas.
-    fn orphan(&mut self, replicas: &BTreeMap<NodeId, (usize, NodeId)>) -> Option<NodeId> {
+    fn orphan(&mut self, replicas: &BTreeMap<NodeId, HealthyReplicas>) -> Option<NodeId> {
         let mut found = None;
         for (node, peer) in self.state.nodes().zip(self.peers.values_mut()) {
             let is_orphan = node.may_vote()

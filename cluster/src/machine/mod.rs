@@ -64,6 +64,7 @@ use awaited_keys::InheritedImports;
 use confirmation::PendingConfirmation;
 pub use confirmation::missed_after_ms;
 use election::{Ballot, Candidacy};
+use gossip::MembershipEvent;
 pub use health::Service;
 use heartbeat::HeartbeatKind::{Meet, Ping, Pong};
 use links::Link;
@@ -151,9 +152,9 @@ pub struct Machine {
     committed: Option<SlotRecord>,
     /// This node has claimed its primary's slots without a vote, so its view may have been outdated.
     has_taken_over: bool,
-    /// Nodes that were recently removed by CLUSTER FORGET (`true`) or readmitted by CLUSTER MEET
-    /// (`false`), and when. Heartbeats gossip these events for a while.
-    membership_events: BTreeMap<NodeId, (bool, i64)>,
+    /// The nodes that were recently removed by CLUSTER FORGET or readmitted by CLUSTER MEET.
+    /// Heartbeats gossip these events for a while.
+    membership_events: BTreeMap<NodeId, MembershipEvent>,
     last_link: u64,
     /// When the warning about too many cluster bus links from unidentified senders was last logged,
     /// if ever.
@@ -358,7 +359,9 @@ impl Machine {
         }
         state.health = Health::Failed(FailReason::Starting);
         let is_known = state.taken.as_ref().is_some_and(|(from, _)| state.node(from).is_some());
-        state.taken.take_if(|_| !is_known);
+        if !is_known {
+            state.taken = None;
+        }
         let mut strays = StrayKeys::default();
         if let Some((from, slots)) = state.taken.clone() {
             // No majority confirmed this claim, so return the slots to their previous owner, which

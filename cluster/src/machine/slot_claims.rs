@@ -192,7 +192,10 @@ impl Machine {
     /// answered a ping sent after the claim.
     pub(super) fn review_claim(&mut self) {
         // Wait while this node may have been replaced as the primary.
-        let Some(claimed_ms) = self.claimed_ms.filter(|_| self.doubt.is_none()) else { return };
+        if self.doubt.is_some() {
+            return;
+        }
+        let Some(claimed_ms) = self.claimed_ms else { return };
         let has_heard =
             |peer: &Peer| peer.answered_ms.is_some_and(|asked_ms| asked_ms >= claimed_ms);
         let voters =

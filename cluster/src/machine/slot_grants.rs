@@ -199,7 +199,10 @@ impl Machine {
     /// target. That would also supersede a successor of this node, so the first call only starts to
     /// ask a majority about one.
     fn take_back_granted(&mut self, why: &str) {
-        let Some(given) = self.given_move().filter(|_| !self.is_unelected()) else { return };
+        let Some(given) = self.given_move() else { return };
+        if self.is_unelected() {
+            return;
+        }
         let Some(doubt) = given.doubt else {
             self.given_move_mut().doubt = Some(PendingConfirmation::begin(self.now_ms));
             return;

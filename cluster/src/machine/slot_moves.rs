@@ -163,7 +163,10 @@ impl Machine {
             if moves.iter().any(|(others, _)| others.without(&slots) != *others) {
                 return error("Slot ranges in migrations overlap");
             }
-            let name = args.get(next + 1).filter(|_| args.is(next, "node")).ok_or(Error::SYNTAX)?;
+            let name = args.get(next + 1).ok_or(Error::SYNTAX)?;
+            if !args.is(next, "node") {
+                return Err(Error::SYNTAX);
+            }
             if name.len() != NodeId::LENGTH {
                 return error(format!("Invalid node name: {}", text(name)));
             }

@@ -123,7 +123,7 @@ impl Machine {
     /// replica ignores it, because its primary determines its keys.
     pub fn keys_found(&mut self, now_ms: u64, slots: &SlotSet) {
         self.advance_to(now_ms);
-        if self.state.taken.take_if(|_| self.claimed_ms.is_none()).is_some() {
+        if self.claimed_ms.is_none() && self.state.taken.take().is_some() {
             // See `Machine::new`.
             self.todo.write = true;
         }

@@ -23,7 +23,9 @@ impl Address {
 /// Returns the interval at which a sentinel resolves the host name of a data node or sentinel again.
 /// A connection does not prove that a name is current, because its address may have been reassigned.
 pub(super) fn name_age_ms(is_connected: bool) -> u64 {
-    if is_connected { 5000 } else { 1000 }
+    const CONNECTED_MS: u64 = 5000;
+    const DISCONNECTED_MS: u64 = 1000;
+    if is_connected { CONNECTED_MS } else { DISCONNECTED_MS }
 }
 
 /// A sentinel's DNS cache entry for one host name: its last IP address, when it was looked up, and

@@ -185,9 +185,10 @@ impl Machine {
             let port = u16::try_from(number(port)).map_err(|_| "Invalid port number.")?;
             return self.add_primary(name, text(host)?, port, number(quorum));
         }
-        let Some(primary) = words.get(1).filter(|_| NAMES.contains(&current_name(name))) else {
+        if !NAMES.contains(&current_name(name)) {
             return Err(unknown());
-        };
+        }
+        let Some(primary) = words.get(1) else { return Err(unknown()) };
         let no_such = "No such master with specified name.";
         let primary = self.primaries.get_mut(*primary).ok_or(no_such)?;
         let own = &mut self.own;

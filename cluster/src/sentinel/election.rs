@@ -142,8 +142,11 @@ impl Primary {
             // Retry early only if the attempt can succeed, or it would fail the same way
             // repeatedly.
             let may_succeed = self.usable_sentinels() >= self.votes_needed() && has_replica;
-            let earlier_ms = earlier_ms.filter(|_| may_succeed);
-            from_ms = from_ms.max(earlier_ms.unwrap_or(next_ms).min(next_ms));
+            let retry_ms = match earlier_ms {
+                Some(earlier_ms) if may_succeed => earlier_ms.min(next_ms),
+                _ => next_ms,
+            };
+            from_ms = from_ms.max(retry_ms);
         }
         // A sentinel without a replica to promote goes after all others. Otherwise it could win
         // every election against a sentinel that has one.

@@ -23,7 +23,7 @@ use ringfort_resp::text::utf8::readable;
 use super::action::{Action, Level};
 use super::address::Address;
 use super::election::ElectionOutcome;
-use super::info::Role;
+use super::info::{DEFAULT_PRIORITY, Role};
 use super::link::Request;
 use super::own::LocalSentinel;
 use super::primary::{Primary, ReconfProgress};
@@ -121,7 +121,7 @@ impl Failover {
     /// Returns the sentinel's internal ID of the promoted replica, or `None` until it has become
     /// the primary.
     pub fn promoted_in_force(&self) -> Option<u64> {
-        self.promoted.filter(|_| self.step >= FailoverStep::Reconfiguration)
+        if self.step >= FailoverStep::Reconfiguration { self.promoted } else { None }
     }
 
     /// Whether a coordinated failover has paused the primary's writes, which would also block a
@@ -172,8 +172,11 @@ impl Primary {
     /// Schedules this sentinel's early retry of a failed failover after a short random delay,
     /// because the other sentinels wait a long time before they try.
     fn retry_soon(&mut self, own: &mut LocalSentinel) {
-        // Wait long enough for the others to notice, with jitter.
-        let retry_ms = own.now_ms() + 200 + own.random.below(500);
+        /// Long enough for the other sentinels to notice that the attempt has failed.
+        const DELAY_MS: u64 = 200;
+        /// Without jitter, sentinels that have split the votes would collide again.
+        const JITTER_MS: u64 = 500;
+        let retry_ms = own.now_ms() + DELAY_MS + own.random.below(JITTER_MS);
         self.failover.retry_ms = Some(retry_ms);
         own.out.wake_at(retry_ms);
     }
@@ -277,13 +280,12 @@ impl Primary {
     /// Returns the best of `replicas`, which are indexes, for promotion: the lowest priority
     /// number, then the highest replication offset, then the smallest run ID.
     fn best_of(&self, replicas: Vec<usize>) -> Option<usize> {
-        const PRIORITY: i64 = 100;
         replicas.into_iter().min_by_key(|at| {
             let process = &self.replicas[*at].process;
             let info = &process.info;
             let id = process.run_id.as_ref();
             let offset = Reverse(info.offset.unwrap_or(0));
-            (info.priority.unwrap_or(PRIORITY), offset, id.is_none(), id)
+            (info.priority.unwrap_or(DEFAULT_PRIORITY), offset, id.is_none(), id)
         })
     }
 
@@ -313,7 +315,8 @@ impl Primary {
         const TIMEOUT_MS_MIN: u64 = 1000;
         let passed_ms = own.now_ms() - self.failover.since_ms;
         let left_ms = self.settings.failover_timeout_ms.saturating_sub(passed_ms);
-        let Some(at) = self.chosen().filter(|_| left_ms >= TIMEOUT_MS_MIN) else {
+        let chosen = if left_ms >= TIMEOUT_MS_MIN { self.chosen() } else { None };
+        let Some(at) = chosen else {
             self.abort_failover(own, "-failover-abort-master-timeout");
             return;
         };

@@ -4,6 +4,9 @@
 
 use ringfort_resp::text::plain::is_plain;
 
+/// The priority of a replica whose INFO has none: the default of `replica-priority`.
+pub const DEFAULT_PRIORITY: i64 = 100;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Primary,

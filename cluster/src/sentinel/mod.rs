@@ -208,7 +208,7 @@ impl Machine {
         let Some((replica, process)) = primary.process_of(number) else { return };
         match process.link.take_reply(own.out.now_ms, connection) {
             None => {
-                let text = reply.bytes().filter(|_| reply.is_error()).unwrap_or_default();
+                let text = if reply.is_error() { reply.bytes().unwrap_or_default() } else { &[] };
                 if RemoteError::of(text).is_denial() {
                     process.link.refused(&mut own.out, connection);
                 }

@@ -256,7 +256,7 @@ impl Primary {
     /// Returns since when the node that clients are directed to has been objectively down, if it
     /// is.
     pub fn current_agreed_down_ms(&self) -> Option<u64> {
-        self.agreed_down_ms.filter(|_| self.failover.promoted_in_force().is_none())
+        if self.failover.promoted_in_force().is_some() { None } else { self.agreed_down_ms }
     }
 
     pub fn current_address(&self) -> &Address {

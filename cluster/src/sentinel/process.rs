@@ -151,12 +151,13 @@ impl Process {
         /// The longest CLIENT PAUSE in a coordinated failover. The pause must expire by itself, in
         /// case this sentinel dies during the failover.
         const PAUSE_MS_MAX: u64 = 3000;
-        let port = to.1.to_string();
+        let (host, port) = to;
+        let port = port.to_string();
         let timeout = timeout_ms.to_string();
         let pause = timeout_ms.min(PAUSE_MS_MAX).to_string();
         let commands = [
             vec!["CLIENT", "PAUSE", &pause, "WRITE"],
-            vec!["FAILOVER", "TO", to.0, &port, "TIMEOUT", &timeout],
+            vec!["FAILOVER", "TO", host, &port, "TIMEOUT", &timeout],
         ];
         self.transaction(out, renames, &commands, Request::HandOver)
     }

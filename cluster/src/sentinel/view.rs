@@ -9,7 +9,7 @@ use ringfort_resp::{Deferred, Reply};
 
 use super::Machine;
 use super::failover::FailoverKind;
-use super::info::Role;
+use super::info::{DEFAULT_PRIORITY, Role};
 use super::link::Link;
 use super::own::{LocalSentinel, PeerSentinel};
 use super::primary::{PeerView, Primary, ReconfProgress, Replica};
@@ -153,7 +153,7 @@ impl Machine {
         let (host, port) = info.primary.as_ref().map_or(("?", 0), |(host, port)| (host, *port));
         fields.text("master-host", host);
         fields.number("master-port", port);
-        fields.number("slave-priority", info.priority.unwrap_or(100));
+        fields.number("slave-priority", info.priority.unwrap_or(DEFAULT_PRIORITY));
         fields.number("slave-repl-offset", info.offset.unwrap_or(0));
         fields.number("replica-announced", u8::from(replica.is_announced()));
         fields.finish();

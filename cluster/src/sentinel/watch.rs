@@ -91,10 +91,12 @@ impl Primary {
             let host = if hello.host.is_empty() { local_ip.as_ref()? } else { &hello.host };
             Some(Hello { host: host.clone(), ..hello.clone() })
         };
-        let holds_writes = self.failover.holds_writes();
-        let replicas = self.replicas.iter_mut().map(|replica| &mut replica.process);
-        let primary = (!holds_writes).then_some(&mut self.process);
-        let mut due: Vec<&mut Process> = primary.into_iter().chain(replicas).collect();
+        // A node that has paused writes would block the PUBLISH, and every command behind it.
+        let mut due: Vec<&mut Process> = Vec::new();
+        if !self.failover.holds_writes() {
+            due.push(&mut self.process);
+        }
+        due.extend(self.replicas.iter_mut().map(|replica| &mut replica.process));
         due.retain(|process| is_due(process.published_ms) && process.info.fails_over != Some(true));
         let due_opinions = self.opinions.iter_mut();
         let due_opinions: Vec<_> =

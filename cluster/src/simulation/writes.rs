@@ -43,36 +43,42 @@ impl Keys {
     }
 }
 
+/// The writes to one slot, up to and including one of them.
+#[derive(Debug, Default)]
+struct History {
+    previous: Write,
+    len: u32,
+}
+
 #[derive(Debug)]
 pub(super) struct Writes {
-    /// For each simulated write, the previous write to its slot and the number of writes in its
-    /// history.
-    before: Vec<(Write, u32)>,
+    /// Indexed by the number of a write.
+    histories: Vec<History>,
     pub(super) confirmed: Keys,
 }
 
 impl Default for Writes {
     fn default() -> Self {
-        Writes { before: vec![(Write::default(), 0)], confirmed: Keys::default() }
+        Writes { histories: vec![History::default()], confirmed: Keys::default() }
     }
 }
 
 impl Writes {
     pub(super) fn add(&mut self, before: Write) -> Write {
-        self.before.push((before, self.len(before) + 1));
-        Write(self.before.len() as u32 - 1)
+        self.histories.push(History { previous: before, len: self.len(before) + 1 });
+        Write(self.histories.len() as u32 - 1)
     }
 
     /// Returns the number of simulated writes to one slot in the history that ends with `last`.
     pub(super) fn len(&self, last: Write) -> u32 {
-        self.before[last.0 as usize].1
+        self.histories[last.0 as usize].len
     }
 
     /// Returns the last simulated write that the histories ending in `one` and `other` share.
     pub(super) fn common(&self, mut one: Write, mut other: Write) -> Write {
         while one != other {
             let longer = if self.len(one) >= self.len(other) { &mut one } else { &mut other };
-            *longer = self.before[longer.0 as usize].0;
+            *longer = self.histories[longer.0 as usize].previous;
         }
         one
     }

@@ -105,10 +105,12 @@ impl View<'_> {
     fn port_of(&self, slot: Slot, owner: &Node, node: &Node) -> u16 {
         // A replica with a different number of workers divides the slots differently.
         let workers = owner.announced.shard_ports.map(ShardPorts::workers);
-        let ports = node.announced.shard_ports.filter(|ports| Some(ports.workers()) == workers);
-        ports
-            .filter(|_| !self.client.is_tls)
-            .map_or_else(|| self.port(node), |ports| ports.of(slot))
+        match node.announced.shard_ports {
+            Some(ports) if Some(ports.workers()) == workers && !self.client.is_tls => {
+                ports.of(slot)
+            }
+            _ => self.port(node),
+        }
     }
 
     /// Returns a node's slots as ranges that each map to one port. With `cluster-shard-ports`,

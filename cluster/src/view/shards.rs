@@ -58,10 +58,12 @@ impl View<'_> {
 
     fn write_member(&self, reply: &mut Reply, node: &Node, port: u16) {
         let offset = self.offset(node);
-        let health = match () {
-            () if node.has_failed() => "fail",
-            () if node.is_replica() && offset == 0 => "loading",
-            () => "online",
+        let health = if node.has_failed() {
+            "fail"
+        } else if node.is_replica() && offset == 0 {
+            "loading"
+        } else {
+            "online"
         };
         let has_port = node.ports.client > 0;
         let has_tls_port = node.ports.client_tls > 0;

@@ -43,8 +43,7 @@ impl View<'_> {
 
         // The metadata omits whatever the endpoint already gives.
         let ip = (self.endpoint != Endpoint::Ip).then(|| self.ip(node));
-        let host_name =
-            Some(&node.announced.host_name).filter(|_| self.endpoint != Endpoint::HostName);
+        let host_name = (self.endpoint != Endpoint::HostName).then_some(&node.announced.host_name);
         let zone = Some(&node.announced.availability_zone);
         let more = [
             ("ip", ip.as_ref()),

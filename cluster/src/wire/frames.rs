@@ -90,8 +90,10 @@ impl Frames {
     pub fn sender(&self) -> Option<NodeId> {
         let rest = &self.bytes[self.taken..];
         let start = MessagePrefix::read(rest).ok()??;
-        let id = rest.get(SENDER_AT..SENDER_AT + ID_BYTES)?;
-        NodeId::parse(id).filter(|_| start.kind & kind::LIGHT == 0)
+        if start.kind & kind::LIGHT != 0 {
+            return None;
+        }
+        NodeId::parse(rest.get(SENDER_AT..SENDER_AT + ID_BYTES)?)
     }
 
     fn give_back(&mut self) {

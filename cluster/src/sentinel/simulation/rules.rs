@@ -112,7 +112,8 @@ impl Rules {
                 let since_ms = now_ms.saturating_sub(machine.own.periods.ask * 5 + 1000);
                 let down = elections.count_down(primary, since_ms);
                 assert!(down >= self.quorum, "{host} fails over, but only {down} see it as down");
-                let known_ms = now_ms - elections.since[&host].1;
+                let (_, known_since_ms) = elections.since[&host];
+                let known_ms = now_ms - known_since_ms;
                 let is_due = known_ms > primary.settings.down_after_ms;
                 assert!(is_due, "{host} fails over a primary that it has known for {known_ms} ms");
             }
