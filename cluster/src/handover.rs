@@ -54,13 +54,13 @@ pub struct Handover {
     /// [`Signals::ended_copies`] from before the last request for the turn, so that an end which
     /// overtakes the refusal is not missed.
     requested_at: Option<u64>,
-    has_turn: bool,
+    may_pause: bool,
     paused_until_ms: Option<u64>,
 }
 
 impl Handover {
-    pub fn handle_turn(&mut self, has_turn: bool) {
-        self.has_turn = has_turn;
+    pub fn handle_turn(&mut self, may_pause: bool) {
+        self.may_pause = may_pause;
     }
 
     /// Returns the next step, after the last one has succeeded.
@@ -69,7 +69,7 @@ impl Handover {
         let step = match (self.last, self.paused_until_ms) {
             (None, _) => Step::SendSnapshot,
             (Some(Step::SendSnapshot | Step::PauseWrites { .. }), _) => Step::CatchUp,
-            (_, None) if self.has_turn => {
+            (_, None) if self.may_pause => {
                 Step::PauseWrites { until_ms: *self.paused_until_ms.insert(now_ms + PAUSE_MS) }
             }
             (_, None) if halts.before_pause || self.requested_at == Some(ended_copies) => {
@@ -112,10 +112,10 @@ mod tests {
         Signals { halts: Halts { before_pause, before_grant }, ended_copies: 0 }
     }
 
-    fn after_request(has_turn: bool) -> Handover {
+    fn after_request(may_pause: bool) -> Handover {
         let mut handover = Handover::default();
         check(&mut handover, ended(0), &[SendSnapshot, CatchUp, RequestTurn]);
-        handover.handle_turn(has_turn);
+        handover.handle_turn(may_pause);
         handover
     }
 
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_turn_is_requested_again_only_after_a_copy_has_ended() {
+    fn a_refused_pause_is_requested_again_only_after_a_copy_has_ended() {
         let mut handover = after_request(false);
         check(&mut handover, ended(0), &[Wait(Following); 2]);
         check(&mut handover, ended(1), &[RequestTurn]);
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_halted_handover_does_not_take_the_turn() {
+    fn a_halted_handover_does_not_ask_to_pause() {
         let mut handover = Handover::default();
         check(&mut handover, halted(true, false), &[SendSnapshot, CatchUp, Wait(Following)]);
         check(&mut handover, ended(0), &[RequestTurn]);

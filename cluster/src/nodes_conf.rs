@@ -183,8 +183,8 @@ impl ParsedFile {
             }
             [id, address, flags, primary, ping, pong, config_epoch, link, ref slots @ ..] => {
                 let mut node = Node::new(node_id(id)?, node_flags(flags)?);
-                let is_sharded = take_address(&mut node, address, tls_bus)?;
-                if !is_sharded {
+                let has_shard_id = take_address(&mut node, address, tls_bus)?;
+                if !has_shard_id {
                     self.without_shard.push(node.id);
                 }
                 node.primary = if primary == "-" { None } else { Some(node_id(primary)?) };

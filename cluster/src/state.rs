@@ -376,7 +376,7 @@ struct Owners {
     len: usize,
 }
 
-const NOBODY: u16 = u16::MAX;
+const NO_OWNER: u16 = u16::MAX;
 
 /// The length at which the list of slot owners' node IDs is compacted. It exceeds the slot count,
 /// so some entries are always unused by then.
@@ -384,7 +384,7 @@ const NAMES_MAX: usize = SLOTS + 1024;
 
 impl Default for Owners {
     fn default() -> Self {
-        Owners { of_slot: Box::new([NOBODY; SLOTS]), names: Vec::new(), len: 0 }
+        Owners { of_slot: Box::new([NO_OWNER; SLOTS]), names: Vec::new(), len: 0 }
     }
 }
 
@@ -394,18 +394,18 @@ impl Owners {
     }
 
     fn set(&mut self, slot: Slot, owner: Option<NodeId>) {
-        let number = owner.map_or(NOBODY, |id| self.number_of(id));
+        let number = owner.map_or(NO_OWNER, |id| self.number_of(id));
         self.set_number(slot, number);
     }
 
     fn set_all(&mut self, slots: &SlotSet, owner: Option<NodeId>) {
-        let number = owner.map_or(NOBODY, |id| self.number_of(id));
+        let number = owner.map_or(NO_OWNER, |id| self.number_of(id));
         slots.iter().for_each(|slot| self.set_number(slot, number));
     }
 
     fn set_number(&mut self, slot: Slot, number: u16) {
         let place = &mut self.of_slot[usize::from(slot.number())];
-        self.len = self.len + usize::from(number != NOBODY) - usize::from(*place != NOBODY);
+        self.len = self.len + usize::from(number != NO_OWNER) - usize::from(*place != NO_OWNER);
         *place = number;
     }
 
@@ -425,10 +425,10 @@ impl Owners {
     /// the slots' indexes. At most as many IDs as slots remain.
     fn drop_unused_names(&mut self) {
         let mut kept: Vec<NodeId> = Vec::new();
-        let mut numbers = vec![NOBODY; self.names.len()];
-        for place in self.of_slot.iter_mut().filter(|place| **place != NOBODY) {
+        let mut numbers = vec![NO_OWNER; self.names.len()];
+        for place in self.of_slot.iter_mut().filter(|place| **place != NO_OWNER) {
             let number = &mut numbers[usize::from(*place)];
-            if *number == NOBODY {
+            if *number == NO_OWNER {
                 *number = kept.len() as u16;
                 kept.push(self.names[usize::from(*place)]);
             }

@@ -137,7 +137,7 @@ impl Machine {
         }
         self.forget_node(id);
         // Tell all nodes, so that none gossips the node back in.
-        self.todo.tell_all = true;
+        self.todo.broadcast = true;
         Ok(Reply::Ok)
     }
 
@@ -209,7 +209,7 @@ impl Machine {
         self.strays = StrayKeys::default();
         self.decisions = Decisions::default();
         self.membership_events.clear();
-        self.doubt = None;
+        self.pending_confirmation = None;
         self.primary_lost_data = false;
         // Inbound links have no node until their senders are members again.
         self.links.values_mut().for_each(|link| link.node = None);
@@ -359,7 +359,7 @@ impl Machine {
         if owner == self.my_id() && self.state.importing.remove(&slot).is_some() {
             // Other nodes accept the new owner only if it has a higher config epoch.
             self.raise_epoch();
-            self.todo.tell_all = true;
+            self.todo.broadcast = true;
         }
     }
 

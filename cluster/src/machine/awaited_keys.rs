@@ -267,7 +267,7 @@ impl Machine {
         self.todo.write = true;
         if self.myself().is_primary() {
             self.todo.slots_changed = true;
-            self.todo.tell_all = true;
+            self.todo.broadcast = true;
         }
     }
 }

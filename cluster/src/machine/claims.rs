@@ -62,7 +62,7 @@ impl Machine {
         }
         let is_my_primary = self.myself().primary == Some(sender);
         // The rank and readiness of the other replicas determine when our election starts.
-        self.todo.election |= has_changed && self.stands();
+        self.todo.election |= has_changed && self.is_candidate();
         if is_my_primary {
             self.update_primary_lost_data(header);
             self.handle_paused_offset(header);
@@ -288,21 +288,21 @@ impl Machine {
         claims_nothing: bool,
         lost: SlotSet,
     ) {
-        let is_same_group =
+        let is_same_shard =
             self.state.node(&claimant).expect("a member").shard_id == self.myself().shard_id;
-        if !lost.is_empty() && is_same_group {
+        if !lost.is_empty() && is_same_shard {
             self.withdraw_claim();
         }
         let myself = self.myself();
         let my_primary = myself.primary.unwrap_or(myself.id);
-        let group_is_empty =
+        let shard_is_empty =
             self.state.node(&my_primary).is_none_or(|primary| primary.slots_len() == 0);
         let won_without_slots = claims_nothing
-            && group_is_empty
-            && is_same_group
+            && shard_is_empty
+            && is_same_shard
             && my_primary != claimant
             && self.epoch_of(myself.id) < config_epoch;
-        let lost_the_last = !lost.is_empty() && group_is_empty;
+        let lost_the_last = !lost.is_empty() && shard_is_empty;
         // A former replica of ours may have taken most slots earlier, and another shard the last
         // ones.
         let successor = self.state.nodes().find(|node| {
@@ -365,13 +365,13 @@ impl Machine {
     /// `slots`. An import ends, unless this was a failover within a shard, which only changes the
     /// node at the other end. A migrating slot stays open until it is [drained](super::draining).
     fn end_moves(&mut self, slots: &SlotSet, owner: NodeId) {
-        let group_of = |state: &ClusterState, id: &NodeId| state.node(id).map(|node| node.shard_id);
-        let new_group = group_of(&self.state, &owner);
-        if new_group != Some(self.myself().shard_id) {
+        let shard_of = |state: &ClusterState, id: &NodeId| state.node(id).map(|node| node.shard_id);
+        let new_shard = shard_of(&self.state, &owner);
+        if new_shard != Some(self.myself().shard_id) {
             self.reopen_imported(slots, owner);
         }
         let mut migrating = std::mem::take(&mut self.state.migrating);
-        for to in migrating.values_mut().filter(|to| group_of(&self.state, to) == new_group) {
+        for to in migrating.values_mut().filter(|to| shard_of(&self.state, to) == new_shard) {
             *to = owner;
         }
         self.state.migrating = migrating;
@@ -380,7 +380,7 @@ impl Machine {
         for (slot, from) in
             moving.into_iter().filter(|(slot, from)| slots.contains(*slot) && *from != owner)
         {
-            if group_of(&self.state, &from) == new_group {
+            if shard_of(&self.state, &from) == new_shard {
                 self.state.importing.insert(slot, owner);
             } else {
                 self.state.importing.remove(&slot);
@@ -488,7 +488,7 @@ impl Machine {
         // The logged slots include it.
         self.todo.slots_changed |= self.is_elected();
         self.todo.persist = true;
-        self.todo.tell_all = true;
+        self.todo.broadcast = true;
     }
 
     pub(super) fn update_shard_id(&mut self, sender: NodeId, told: Option<NodeId>) {
@@ -531,12 +531,12 @@ impl Machine {
         self.strays.forget_found();
         self.forget_inherited_imports();
         self.heir = None;
-        self.doubt = None;
+        self.pending_confirmation = None;
         self.needs_primary_ms = None;
         self.has_taken_over = false;
         self.primary_lost_data = false;
         self.todo.persist_slot_map();
-        self.todo.tell_all = true;
+        self.todo.broadcast = true;
         let named = self.named(primary);
         self.notice(format!("The slot map has changed. This node becomes a replica of {named}"));
         // Clients must be redirected before the data side refuses their writes, and without waiting

@@ -34,7 +34,7 @@ pub(super) struct PendingConfirmation {
 
 /// The delay, from a primary's return after an absence, before the pongs of Redis and Valkey nodes
 /// count as confirmation that it has not been replaced.
-const PEERS_DELAY_MS: u64 = 2000;
+const REDIS_DELAY_MS: u64 = 2000;
 
 /// A restarted primary stops waiting for a replica that has not answered its ping within this time.
 const SILENCE_MS: u64 = 2000;
@@ -71,14 +71,14 @@ impl Machine {
     /// Whether replicas may sync from this node. They may not while it is a restarted primary that
     /// could have less data than they do.
     pub fn feeds_replicas(&self) -> bool {
-        !self.doubt.is_some_and(|doubt| doubt.has_restarted)
+        !self.pending_confirmation.is_some_and(|pending| pending.has_restarted)
     }
 
     /// Whether this primary must abstain because it may have been replaced. Once a majority has
     /// confirmed it, it votes even while it waits for a successor: otherwise primaries that restart
     /// together would leave each other's replicas without a majority.
     pub(super) fn must_abstain(&self) -> bool {
-        self.doubt.is_some_and(|doubt| !self.is_confirmed(doubt))
+        self.pending_confirmation.is_some_and(|pending| !self.is_confirmed(pending))
     }
 
     /// Makes this primary refuse writes until a majority confirms its role, if the cluster state
@@ -89,28 +89,31 @@ impl Machine {
             && self.myself().may_vote()
             && self.state.nodes_len() > 1
         {
-            self.renew_doubt();
+            self.restart_confirmation();
             self.todo.health = true;
         }
     }
 
     /// Requires a majority to confirm this primary from now on. A restart stays on record.
-    fn renew_doubt(&mut self) {
+    fn restart_confirmation(&mut self) {
         let has_restarted = !self.feeds_replicas();
-        let doubt = PendingConfirmation::begin(self.now_ms);
-        self.doubt = Some(PendingConfirmation { has_restarted, ..doubt });
+        let pending = PendingConfirmation::begin(self.now_ms);
+        self.pending_confirmation = Some(PendingConfirmation { has_restarted, ..pending });
     }
 
-    pub(super) fn review_doubt(&mut self, has_majority: bool) {
+    pub(super) fn review_confirmation(&mut self, has_majority: bool) {
         if !self.myself().may_vote() {
-            self.doubt = None;
+            self.pending_confirmation = None;
         } else if !has_majority {
-            self.renew_doubt();
-        } else if let Some(doubt) = self.doubt.filter(|doubt| self.is_confirmed(*doubt)) {
-            let confirmed_ms = doubt.confirmed_ms.unwrap_or(self.now_ms);
-            self.doubt = Some(PendingConfirmation { confirmed_ms: Some(confirmed_ms), ..doubt });
-            if !doubt.has_restarted || self.has_enough_data(doubt, self.now_ms - confirmed_ms) {
-                self.doubt = None;
+            self.restart_confirmation();
+        } else if let Some(pending) =
+            self.pending_confirmation.filter(|pending| self.is_confirmed(*pending))
+        {
+            let confirmed_ms = pending.confirmed_ms.unwrap_or(self.now_ms);
+            self.pending_confirmation =
+                Some(PendingConfirmation { confirmed_ms: Some(confirmed_ms), ..pending });
+            if !pending.has_restarted || self.has_enough_data(pending, self.now_ms - confirmed_ms) {
+                self.pending_confirmation = None;
                 self.revoke_grants();
             }
         }
@@ -124,39 +127,40 @@ impl Machine {
         {
             return peer.answered_ms.is_none_or(|asked_ms| asked_ms < claimed_ms);
         }
-        let Some(doubt) = self.doubt.or_else(|| self.doubt_after_refusal()) else {
+        let Some(pending) = self.pending_confirmation.or_else(|| self.confirmation_after_refusal())
+        else {
             return false;
         };
         let is_own_replica = node.primary == Some(self.my_id());
         if !node.may_vote() && !is_own_replica {
             return false;
         }
-        !Self::has_answered(peer, doubt) && self.now_ms >= Self::counts_from_ms(peer, doubt)
+        !Self::has_answered(peer, pending) && self.now_ms >= Self::counts_from_ms(peer, pending)
     }
 
-    fn has_answered(peer: &Peer, doubt: PendingConfirmation) -> bool {
-        peer.answered_ms.is_some_and(|asked_ms| asked_ms >= Self::counts_from_ms(peer, doubt))
+    fn has_answered(peer: &Peer, pending: PendingConfirmation) -> bool {
+        peer.answered_ms.is_some_and(|asked_ms| asked_ms >= Self::counts_from_ms(peer, pending))
     }
 
     /// Returns the earliest send time of a ping whose answer from this peer helps confirm that this
     /// node is still the primary of its slots.
-    fn counts_from_ms(peer: &Peer, doubt: PendingConfirmation) -> u64 {
-        if peer.is_ringfort { doubt.since_ms } else { doubt.since_ms + PEERS_DELAY_MS }
+    fn counts_from_ms(peer: &Peer, pending: PendingConfirmation) -> u64 {
+        if peer.is_ringfort { pending.since_ms } else { pending.since_ms + REDIS_DELAY_MS }
     }
 
-    pub(super) fn is_confirmed(&self, doubt: PendingConfirmation) -> bool {
+    pub(super) fn is_confirmed(&self, pending: PendingConfirmation) -> bool {
         let voters =
             self.state.nodes().zip(self.peers.values()).filter(|(node, _)| node.may_vote());
         let myself = self.my_id();
         let confirmed =
-            voters.filter(|(node, peer)| node.id == myself || Self::has_answered(peer, doubt));
+            voters.filter(|(node, peer)| node.id == myself || Self::has_answered(peer, pending));
         confirmed.count() >= self.quorum()
     }
 
     /// Whether a restarted primary may resume with its own data: no replica has more, or waiting
     /// for one to answer or take over has timed out or is pointless. `age_ms` is the time since a
     /// majority confirmed its role.
-    fn has_enough_data(&mut self, doubt: PendingConfirmation, age_ms: u64) -> bool {
+    fn has_enough_data(&mut self, pending: PendingConfirmation, age_ms: u64) -> bool {
         let myself = self.my_id();
         let replicas = self
             .state
@@ -167,7 +171,7 @@ impl Machine {
         let mut ahead: Option<NodeId> = None;
         let mut has_candidate = false;
         for (node, peer) in ours {
-            if !Self::has_answered(peer, doubt) {
+            if !Self::has_answered(peer, pending) {
                 if age_ms <= SILENCE_MS {
                     return false;
                 }

@@ -58,7 +58,7 @@ enum ElectionCause {
     PrimaryLostData,
     /// The primary has not failed, but it cannot commit writes in its synchronous shard.
     NoQuorum,
-    ByHand,
+    Manual,
 }
 
 /// The spacing between the elections for primaries that failed together: enough time to write a
@@ -84,7 +84,7 @@ pub(super) const NO_COPY: &str = "this replica has not finished a sync with its 
 const REFUSED: u8 = 0;
 
 impl Machine {
-    pub(super) fn stands(&self) -> bool {
+    pub(super) fn is_candidate(&self) -> bool {
         self.candidacy != Candidacy::None
     }
 
@@ -111,7 +111,7 @@ impl Machine {
         if self.candidacy == Candidacy::None {
             let random_ms = self.random.below(self.step_ms());
             self.candidacy = Candidacy::Waiting { since_ms: self.now_ms, random_ms };
-            if !matches!(cause, ElectionCause::ByHand | ElectionCause::NoQuorum) {
+            if !matches!(cause, ElectionCause::Manual | ElectionCause::NoQuorum) {
                 self.announce_primary_failure();
             }
             let delay_ms = self.delay_ms(cause, random_ms);
@@ -157,17 +157,17 @@ impl Machine {
         if !self.myself().is_replica() {
             return Ok(None);
         }
-        let is_by_hand = self.is_taking_over();
+        let is_manual = self.is_taking_over();
         let is_overdue = |since_ms| self.now_ms >= since_ms + self.config.node_timeout_ms;
         let lacks_quorum = !primary.has_failed() && self.needs_primary_ms.is_some_and(is_overdue);
-        if !primary.is_suspect() && !self.primary_lost_data && !is_by_hand && !lacks_quorum {
+        if !primary.is_suspect() && !self.primary_lost_data && !is_manual && !lacks_quorum {
             return Ok(None);
         }
         if !self.has_copy() {
             return Err(NO_COPY.to_owned());
         }
-        if is_by_hand {
-            return Ok(Some(ElectionCause::ByHand));
+        if is_manual {
+            return Ok(Some(ElectionCause::Manual));
         }
         if self.config.replica_no_failover {
             return Err("cluster-replica-no-failover is set".to_owned());
@@ -227,15 +227,15 @@ impl Machine {
     }
 
     fn delay_ms(&self, cause: ElectionCause, random_ms: u64) -> u64 {
-        if cause == ElectionCause::ByHand {
+        if cause == ElectionCause::Manual {
             return 0;
         }
-        let queue_ms = self.failed_groups_before_ours() * SPACING_MS;
+        let queue_ms = self.failed_shards_before_ours() * SPACING_MS;
         if self.is_best() {
             return queue_ms;
         }
-        let for_newcomers_ms = if self.offset() == 0 { EMPTY_REPLICA_MS } else { 0 };
-        self.step_ms() * (1 + 2 * self.rank()) + random_ms + for_newcomers_ms + queue_ms
+        let empty_delay_ms = if self.offset() == 0 { EMPTY_REPLICA_MS } else { 0 };
+        self.step_ms() * (1 + 2 * self.rank()) + random_ms + empty_delay_ms + queue_ms
     }
 
     /// Returns the other replicas of this node's primary that are eligible for failover.
@@ -269,7 +269,7 @@ impl Machine {
 
     /// Counts the failed shards whose elections go before ours. Simultaneous elections would split
     /// the votes of an epoch, so they are ordered by shard ID.
-    fn failed_groups_before_ours(&self) -> u64 {
+    fn failed_shards_before_ours(&self) -> u64 {
         let ours = self.myself().shard_id;
         let failed = self.state.nodes().filter(|node| node.has_failed() && node.may_vote());
         let has_chance = |node: &&Node| {
@@ -307,7 +307,7 @@ impl Machine {
             ElectionCause::PrimaryFailed => "The primary has failed.",
             ElectionCause::PrimaryLostData => "The primary has lost data that this replica has.",
             ElectionCause::NoQuorum => "The primary has no quorum.",
-            ElectionCause::ByHand => "Requested by an operator.",
+            ElectionCause::Manual => "Requested by an operator.",
         };
         self.notice(format!("Requesting votes for epoch {epoch}. {why}"));
         // Let a voter that has not yet heard of the failure trust the best replica.
@@ -476,7 +476,7 @@ impl Machine {
         if self.now_ms >= asked_ms + VOTES_MS {
             // The votes may have been delayed while this node was frozen or partitioned, so the
             // result may be outdated.
-            self.doubt = Some(PendingConfirmation::begin(self.now_ms));
+            self.pending_confirmation = Some(PendingConfirmation::begin(self.now_ms));
         }
     }
 
@@ -500,7 +500,7 @@ impl Machine {
         self.forget_inherited_imports();
         self.state.why_no_failover.clear();
         self.todo.persist_slot_map();
-        self.todo.tell_all = true;
+        self.todo.broadcast = true;
         self.push(Action::BecomePrimary);
     }
 }

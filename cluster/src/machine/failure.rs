@@ -29,7 +29,7 @@ impl Machine {
         if !suspects.is_empty() && self.myself().may_vote() {
             self.tell_suspicions(&suspects);
         }
-        suspects.into_iter().for_each(|id| self.judge(id));
+        suspects.into_iter().for_each(|id| self.fail_if_agreed(id));
     }
 
     fn tell_suspicions(&mut self, suspects: &[NodeId]) {
@@ -62,7 +62,7 @@ impl Machine {
             let voter = self.peers[&sender].number;
             let now_ms = self.now_ms;
             self.reports.entry(id).or_default().insert(voter, now_ms, self.config.node_timeout_ms);
-            self.judge(id);
+            self.fail_if_agreed(id);
         }
     }
 
@@ -80,13 +80,13 @@ impl Machine {
     /// Returns the number of other voting primaries that report node `id` as failing.
     pub(super) fn reports_len(&mut self, id: NodeId) -> usize {
         let now_ms = self.now_ms;
-        let stretch_ms = self.config.node_timeout_ms;
-        self.reports.get_mut(&id).map_or(0, |reports| reports.len(now_ms, stretch_ms))
+        let period_ms = self.config.node_timeout_ms;
+        self.reports.get_mut(&id).map_or(0, |reports| reports.len(now_ms, period_ms))
     }
 
     /// Marks a `PFAIL` cluster node as `FAIL`, and broadcasts that, if a majority of primaries
     /// agrees. Reports from others are not enough while the node still answers this one.
-    fn judge(&mut self, id: NodeId) {
+    fn fail_if_agreed(&mut self, id: NodeId) {
         if !self.state.node(&id).is_some_and(|node| node.flags.contains(NodeFlags::MAYBE_FAILED)) {
             return;
         }
@@ -145,14 +145,14 @@ impl Machine {
         self.todo.election |= self.myself().primary == Some(id);
         self.todo.health = true;
         self.todo.note_node_change();
-        let who = match self.state.node(&id) {
+        let reason = match self.state.node(&id) {
             Some(node) if node.may_vote() => {
                 "it responds again, and no replica has taken over its slots"
             }
             Some(node) if node.is_replica() => "it responds again, and is a replica",
             _ => "it responds again, and has no slots",
         };
-        self.notice(format!("Node {} no longer counts as failed: {who}", self.named(id)));
+        self.notice(format!("Node {} no longer counts as failed: {reason}", self.named(id)));
     }
 
     fn set_suspicion(&mut self, id: NodeId, is_suspect: bool) {
@@ -193,7 +193,7 @@ mod tests {
         machine.handle_fail(other, primary);
         assert!(says_so(&machine));
         machine.settle();
-        assert!(says_so(&machine) && !machine.stands());
+        assert!(says_so(&machine) && !machine.is_candidate());
         machine.clear_failure(primary);
         machine.settle();
         assert!(!says_so(&machine));

@@ -18,8 +18,8 @@ use super::{LinkId, Machine};
 const ENTRIES_MIN: usize = 3;
 /// The divisor for gossip to Redis and Valkey nodes: each heartbeat to one describes a tenth of the
 /// cluster's nodes.
-const PEERS_PART: usize = 10;
-const OUR_PART: usize = 20;
+const REDIS_GOSSIP_DIVISOR: usize = 10;
+const RINGFORT_GOSSIP_DIVISOR: usize = 20;
 
 /// A flag in the TTL of an [`Extension::Forgotten`], meaning that CLUSTER MEET has readmitted the
 /// forgotten node. Used only between Ringfort nodes.
@@ -60,8 +60,8 @@ impl Machine {
         let names_only = known.reads_names_only || peer.is_some_and(|peer| peer.reads_names_only);
         let reads_extensions = known.reads_extensions
             || node.is_some_and(|node| node.flags.contains(NodeFlags::EXTENSIONS));
-        let part = if is_ringfort { OUR_PART } else { PEERS_PART };
-        let wanted = (self.state.nodes_len() / part).max(ENTRIES_MIN);
+        let divisor = if is_ringfort { RINGFORT_GOSSIP_DIVISOR } else { REDIS_GOSSIP_DIVISOR };
+        let wanted = (self.state.nodes_len() / divisor).max(ENTRIES_MIN);
         let is_of_interest = |node: &&Node| {
             let hidden = NodeFlags::MYSELF.union(NodeFlags::HANDSHAKE).union(NodeFlags::NO_ADDRESS);
             !node.flags.intersects(hidden.union(NodeFlags::MAYBE_FAILED))
@@ -243,12 +243,12 @@ impl Machine {
         let known_ms = self.membership_events.get(&id).map(|event| event.since_ms);
         let is_news =
             left_ms > 0 && known_ms.is_none_or(|known_ms| since_ms > known_ms + TTL_RESOLUTION_MS);
-        let is_ours = self.peers.get(&sender).is_some_and(|peer| peer.is_ringfort);
-        if !is_news || !(is_forgotten || is_ours) {
+        let is_ringfort = self.peers.get(&sender).is_some_and(|peer| peer.is_ringfort);
+        if !is_news || !(is_forgotten || is_ringfort) {
             return;
         }
         if !is_forgotten {
-            self.take_back(id);
+            self.readmit(id);
         } else if id != self.my_id() && self.myself().primary != Some(id) {
             self.forget_node(id);
         }
@@ -267,7 +267,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn take_back(&mut self, id: NodeId) {
+    pub(super) fn readmit(&mut self, id: NodeId) {
         if self.state.forgotten.remove(&id) {
             let event = MembershipEvent { is_forgotten: false, since_ms: self.now_ms as i64 };
             self.membership_events.insert(id, event);

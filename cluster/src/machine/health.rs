@@ -31,10 +31,10 @@ impl Machine {
         let is_covered =
             self.state.slots_assigned() == SLOTS && !voters().any(|node| node.has_failed());
         let has_majority = reachable >= self.quorum();
-        self.review_doubt(has_majority || self.voters_len == 0);
+        self.review_confirmation(has_majority || self.voters_len == 0);
         let health = if self.voters_len > 0 && !has_majority {
             Health::Failed(FailReason::NoMajority)
-        } else if self.doubt.is_some() {
+        } else if self.pending_confirmation.is_some() {
             Health::Failed(FailReason::Starting)
         } else if self.voters_len == 0 || (self.config.require_full_coverage && !is_covered) {
             Health::Failed(FailReason::SlotsUncovered)

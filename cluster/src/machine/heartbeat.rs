@@ -61,7 +61,7 @@ const RANDOM_PING_TICKS: u64 = 10;
 
 /// The maximum number of handshakes in progress; further MEET senders must retry. It equals the
 /// size of the largest clusters.
-const MET_MAX: usize = 1000;
+const HANDSHAKES_MAX: usize = 1000;
 
 /// How long a cluster node must be unreachable before its host name is resolved anew. The lookup is
 /// then repeated after each node timeout.
@@ -77,7 +77,7 @@ impl Machine {
         let mut next_ms = self.next_tick_ms;
         for (node, peer) in self.state.nodes().zip(self.peers.values()) {
             if !node.flags.contains(NodeFlags::MYSELF) {
-                self.examine(node, peer, |care| due.push((node.id, care)));
+                self.examine(node, peer, |action| due.push((node.id, action)));
                 if let Some(fails_ms) = self.fails_ms(node, peer)
                     && !node.is_suspect()
                 {
@@ -87,8 +87,8 @@ impl Machine {
         }
         self.next_tick_ms = next_ms;
         let mut suspects = Vec::new();
-        for (id, care) in due {
-            match care {
+        for (id, action) in due {
+            match action {
                 PeerAction::GiveUp => self.remove_node(id),
                 PeerAction::Connect => self.connect(id),
                 PeerAction::LookUp => {
@@ -295,11 +295,11 @@ impl Machine {
                     self.follow_newer_primary(id, header);
                 }
             }
-        } else if kind == HeartbeatKind::Meet && self.is_welcome(header, &gossip)
-            || self.is_back(header)
+        } else if kind == HeartbeatKind::Meet && self.accepts_meet(header, &gossip)
+            || self.was_readmitted(header)
         {
             // The sender becomes a member if it answers at the address it announces.
-            self.take_back(header.sender);
+            self.readmit(header.sender);
             self.start_handshake(header.ip.unwrap_or(peer_ip), header.ports, NodeFlags::default());
         }
         // The pong must follow any UPDATE, because the sender treats it as confirmation: see
@@ -351,9 +351,9 @@ impl Machine {
             }
             return None;
         }
-        let was_told = node.flags.contains(NodeFlags::MEET);
+        let was_to_be_met = node.flags.contains(NodeFlags::MEET);
         let is_known = self.state.node(&answering).is_some();
-        if is_known || is_search || (!was_told && self.state.forgotten.contains(&answering)) {
+        if is_known || is_search || (!was_to_be_met && self.state.forgotten.contains(&answering)) {
             self.remove_node(expected);
             if is_known && answering != self.my_id() {
                 self.move_node(answering, header.ip.unwrap_or(peer_ip), header.ports);
@@ -362,12 +362,12 @@ impl Machine {
                     .node_mut(&answering)
                     .expect("known")
                     .flags
-                    .set(NodeFlags::MEET, was_told);
+                    .set(NodeFlags::MEET, was_to_be_met);
             }
             return None;
         }
-        if was_told {
-            self.take_back(answering);
+        if was_to_be_met {
+            self.readmit(answering);
         }
         self.name_node(expected, header);
         self.update_from_header(answering, header);
@@ -383,11 +383,11 @@ impl Machine {
         }
     }
 
-    /// Completes a handshake by replacing the placeholder ID `made_up` with the real ID of the
+    /// Completes a handshake by replacing the placeholder ID `placeholder` with the real ID of the
     /// sender of `header`.
-    fn name_node(&mut self, made_up: NodeId, header: &Header) {
-        let mut peer = self.peers.remove(&made_up).expect("each node has a peer entry");
-        let mut node = self.state.remove(&made_up).expect("the node exists");
+    fn name_node(&mut self, placeholder: NodeId, header: &Header) {
+        let mut peer = self.peers.remove(&placeholder).expect("each node has a peer entry");
+        let mut node = self.state.remove(&placeholder).expect("the node exists");
         let role = NodeFlags::PRIMARY.union(NodeFlags::REPLICA);
         node.id = header.sender;
         node.shard_id = header.sender;
@@ -409,19 +409,19 @@ impl Machine {
 
     /// Whether to accept a MEET from an unknown node. It is refused if too many handshakes are in
     /// progress, or if it is an unsolicited one from a forgotten Valkey node.
-    fn is_welcome(&self, header: &Header, gossip: &Gossip) -> bool {
+    fn accepts_meet(&self, header: &Header, gossip: &Gossip) -> bool {
         // A Valkey node that finds itself forgotten sends an unsolicited MEET, with gossip about
         // other nodes. A node that was reset in order to be met again knows no other nodes.
         let is_unasked = self.state.forgotten.contains(&header.sender)
             && !header.is_ringfort
             && !gossip.nodes.is_empty();
         let met = self.state.nodes().filter(|node| node.is_in_handshake());
-        !is_unasked && met.count() < MET_MAX
+        !is_unasked && met.count() < HANDSHAKES_MAX
     }
 
     /// Whether the sender of a bus message is a node removed by CLUSTER FORGET that claims slots
     /// under a newer config epoch, which shows that Redis or Valkey nodes have readmitted it.
-    fn is_back(&self, header: &Header) -> bool {
+    fn was_readmitted(&self, header: &Header) -> bool {
         self.state.forgotten.contains(&header.sender) && self.owns_by_newer_epoch(header)
     }
 
@@ -590,6 +590,6 @@ mod tests {
         for port in 1..1100 {
             tell(&mut machine, link, true, port);
         }
-        assert_eq!(machine.state.nodes_len(), 1 + MET_MAX);
+        assert_eq!(machine.state.nodes_len(), 1 + HANDSHAKES_MAX);
     }
 }

@@ -13,11 +13,11 @@ use crate::message::{Body, Header, Message, NodeFlags};
 
 /// The maximum number of inbound links whose sender is not known to be a member. All nodes of a
 /// cluster may connect at once to one that has just started, but they soon identify themselves.
-const STRANGERS_MAX: usize = 200;
+const UNIDENTIFIED_MAX: usize = 200;
 
 /// The minimum interval between warnings about too many cluster bus links from unidentified
 /// senders.
-const TELL_MS: u64 = 60_000;
+const WARNING_INTERVAL_MS: u64 = 60_000;
 
 /// Identifies one connection of the cluster bus. IDs are not reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -83,18 +83,18 @@ impl Machine {
 
     /// Closes the oldest link whose sender is still unknown, if there are too many such links.
     fn limit_unidentified_links(&mut self) {
-        let strangers =
+        let unidentified =
             self.links.iter().filter(|(_, link)| link.is_inbound && link.node.is_none());
-        let strangers: Vec<_> = strangers.map(|(id, link)| (*id, link.peer_ip)).collect();
-        if strangers.len() < STRANGERS_MAX {
+        let unidentified: Vec<_> = unidentified.map(|(id, link)| (*id, link.peer_ip)).collect();
+        if unidentified.len() < UNIDENTIFIED_MAX {
             return;
         }
-        let (oldest, peer_ip) = strangers[0];
+        let (oldest, peer_ip) = unidentified[0];
         self.disconnect(oldest);
-        if self.crowd_told_ms.is_none_or(|told_ms| self.now_ms >= told_ms + TELL_MS) {
-            self.crowd_told_ms = Some(self.now_ms);
+        if self.links_warned_ms.is_none_or(|told_ms| self.now_ms >= told_ms + WARNING_INTERVAL_MS) {
+            self.links_warned_ms = Some(self.now_ms);
             self.warning(format!(
-                "More than {STRANGERS_MAX} cluster bus connections are from unknown nodes, including one from \
+                "More than {UNIDENTIFIED_MAX} cluster bus connections are from unknown nodes, including one from \
                  {peer_ip}; closing the oldest"
             ));
         }
@@ -137,9 +137,9 @@ impl Machine {
     /// node's shard.
     pub fn publish(&mut self, now_ms: u64, channel: &[u8], message: &[u8], is_sharded: bool) {
         self.advance_to(now_ms);
-        let group = self.myself().shard_id;
+        let shard_id = self.myself().shard_id;
         let concerned = |id: &NodeId| {
-            !is_sharded || self.state.node(id).is_some_and(|node| node.shard_id == group)
+            !is_sharded || self.state.node(id).is_some_and(|node| node.shard_id == shard_id)
         };
         let receivers: Vec<NodeId> =
             self.connected_members().into_iter().filter(concerned).collect();
@@ -257,13 +257,13 @@ impl Machine {
             ports: myself.ports,
             flags: myself.flags,
             is_ok: self.state.health == crate::state::Health::Ok,
-            is_paused: self.holds_writes_back(),
+            is_paused: self.has_paused_writes(),
             force_ack: false,
             reads_extensions: true,
             is_ringfort: true,
             is_returning: !self.feeds_replicas(),
             is_unconfirmed: self.is_unconfirmed()
-                || self.doubt.is_some()
+                || self.pending_confirmation.is_some()
                 || self.unreplicated.is_some()
                 || !self.slots_without_keys().is_empty()
                 || myself.is_primary() && !self.has_committed_slots(),
@@ -375,8 +375,8 @@ mod tests {
     #[test]
     fn unidentified_links_are_limited_and_evict_no_member() {
         let (mut ours, _) = linked();
-        let strangers: Vec<LinkId> =
-            (0..STRANGERS_MAX as u64 + 50).map(|ms| ours.accept(ms, IP, IP)).collect();
+        let unidentified: Vec<LinkId> =
+            (0..UNIDENTIFIED_MAX as u64 + 50).map(|ms| ours.accept(ms, IP, IP)).collect();
         let mut closed = Vec::new();
         let mut lines = 0;
         while let Some(action) = ours.poll_action() {
@@ -386,7 +386,7 @@ mod tests {
                 _ => {}
             }
         }
-        assert_eq!((&closed[..], lines), (&strangers[..50], 1));
+        assert_eq!((&closed[..], lines), (&unidentified[..50], 1));
     }
 
     /// Regression: a link counts as recognised, which allows light Pub/Sub headers, only once the

@@ -94,7 +94,7 @@ impl Machine {
         }
         let was_committed = self.has_committed_slots();
         self.committed = SlotRecord::decode(slots);
-        self.todo.tell_all |= !was_committed && self.has_committed_slots();
+        self.todo.broadcast |= !was_committed && self.has_committed_slots();
         self.settle();
         self.send_grant();
     }
@@ -115,7 +115,7 @@ impl Machine {
             self.adopt(record, !has_taken_over);
         }
         self.todo.slots_changed = true;
-        self.todo.tell_all = true;
+        self.todo.broadcast = true;
         self.settle();
     }
 
@@ -277,7 +277,7 @@ mod tests {
         machine.handle_elected(1, 3, Some(&logged));
         let (period, text) = machine.logged_slots().unwrap();
         assert!(machine.header().is_unconfirmed);
-        machine.doubt = None;
+        machine.pending_confirmation = None;
         machine.handle_slots_committed(1, period, &text);
         assert!(!machine.header().is_unconfirmed);
         let text = text.replace(id(2).as_str(), "B").replace(&format!("{:040}", 4), "E");

@@ -38,7 +38,7 @@ pub(super) enum TakeoverStage {
     /// The replica in a manual failover is waiting for replication to reach this offset, at which
     /// the primary paused writes.
     Behind(u64),
-    Standing,
+    Election,
 }
 
 /// In a manual failover, how much longer the primary pauses writes than the replica has to win the
@@ -63,7 +63,7 @@ impl Machine {
         self.settle();
     }
 
-    pub(super) fn holds_writes_back(&self) -> bool {
+    pub(super) fn has_paused_writes(&self) -> bool {
         matches!(self.manual_failover, ManualFailover::Giving { is_paused: true, .. })
     }
 
@@ -76,18 +76,18 @@ impl Machine {
     pub(super) fn is_taking_over(&self) -> bool {
         // After `end_ms` the primary accepts writes again. A replica that was frozen until then
         // must not win with votes that it finds queued.
-        matches!(self.manual_failover, ManualFailover::Taking { stage: TakeoverStage::Standing, end_ms }
+        matches!(self.manual_failover, ManualFailover::Taking { stage: TakeoverStage::Election, end_ms }
             if self.now_ms <= end_ms)
     }
 
     pub(super) fn start_taking_over(&mut self, is_forced: bool) {
         self.end_manual_failover();
         self.end_election();
-        let (stage, patience_ms) = match is_forced {
-            true => (TakeoverStage::Standing, self.config.manual_failover_timeout_ms),
+        let (stage, timeout_ms) = match is_forced {
+            true => (TakeoverStage::Election, self.config.manual_failover_timeout_ms),
             false => (TakeoverStage::Syncing, SYNC_MS),
         };
-        let end_ms = self.now_ms + patience_ms;
+        let end_ms = self.now_ms + timeout_ms;
         self.manual_failover = ManualFailover::Taking { end_ms, stage };
         self.pursue_manual_failover();
         self.todo.election = true;
@@ -138,7 +138,7 @@ impl Machine {
                 true
             }
             TakeoverStage::Behind(paused) if has_copy && offset >= *paused => {
-                *stage = TakeoverStage::Standing;
+                *stage = TakeoverStage::Election;
                 self.todo.election = true;
                 let text = "This replica has caught up with its paused primary, so the failover \
                      proceeds";
@@ -253,7 +253,7 @@ mod tests {
 
     #[test]
     fn replica_that_catches_up_too_late_starts_no_election() {
-        for (now_ms, stands) in [(10, true), (END_MS + 2000, false)] {
+        for (now_ms, is_candidate) in [(10, true), (END_MS + 2000, false)] {
             let mut machine = replica();
             machine.start_taking_over(false);
             let ManualFailover::Taking { stage, .. } = &mut machine.manual_failover else {
@@ -264,7 +264,7 @@ mod tests {
                 now_ms,
                 DataFacts { offset: 7, in_step_ms: Some(1), is_whole: true, ..FACTS },
             );
-            assert_eq!(machine.stands(), stands, "{now_ms}");
+            assert_eq!(machine.is_candidate(), is_candidate, "{now_ms}");
         }
     }
 }

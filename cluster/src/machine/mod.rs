@@ -127,7 +127,7 @@ pub struct Machine {
     /// The elections in which this node has requested votes, by epoch.
     ballots: BTreeMap<u64, Ballot>,
     manual_failover: ManualFailover,
-    doubt: Option<PendingConfirmation>,
+    pending_confirmation: Option<PendingConfirmation>,
     /// The running and recently finished slot migrations (CLUSTER MIGRATESLOTS) to or from this
     /// node, newest first.
     slot_moves: Vec<SlotMove>,
@@ -158,7 +158,7 @@ pub struct Machine {
     last_link: u64,
     /// When the warning about too many cluster bus links from unidentified senders was last logged,
     /// if ever.
-    crowd_told_ms: Option<u64>,
+    links_warned_ms: Option<u64>,
     next_tick_ms: u64,
     ticks: u64,
     /// Whether a random node is pinged each second. Tests clear it, so that only silent nodes are
@@ -304,7 +304,7 @@ struct DeferredWork {
     moves: bool,
     /// Whether a heartbeat must be broadcast to all cluster members once the current input has been
     /// handled.
-    tell_all: bool,
+    broadcast: bool,
 }
 
 impl DeferredWork {
@@ -410,7 +410,7 @@ impl Machine {
             voted_for_own_replica_ms: None,
             ballots: BTreeMap::new(),
             manual_failover: ManualFailover::None,
-            doubt: PendingConfirmation::at_start(&state, now_ms),
+            pending_confirmation: PendingConfirmation::at_start(&state, now_ms),
             slot_moves: Vec::new(),
             claimed_ms: None,
             claimed_move: None,
@@ -425,7 +425,7 @@ impl Machine {
             has_taken_over: false,
             membership_events: BTreeMap::new(),
             last_link: 0,
-            crowd_told_ms: None,
+            links_warned_ms: None,
             next_tick_ms: now_ms,
             ticks: 0,
             pings_at_random: true,
@@ -493,11 +493,11 @@ impl Machine {
         self.note_copy();
         self.note_streamed_offset();
         // Nodes hide a replica without data from clients, so tell them as soon as it has some.
-        let has_come_by_data = !had_data && self.myself().is_replica() && self.offset() > 0;
-        self.todo.tell_all |= has_come_by_data;
+        let has_first_data = !had_data && self.myself().is_replica() && self.offset() > 0;
+        self.todo.broadcast |= has_first_data;
         let is_newly_elected = self.is_elected() && !was_elected;
         self.todo.slots_changed |= is_newly_elected;
-        if self.pursue_manual_failover() || has_come_by_data || is_newly_elected {
+        if self.pursue_manual_failover() || has_first_data || is_newly_elected {
             self.settle();
         }
     }
@@ -554,7 +554,8 @@ impl Machine {
             self.check_slot_moves();
             self.check_awaited_keys();
             self.warn_of_unserved_strays();
-            self.todo.health |= self.state.health != Health::Ok || self.doubt.is_some();
+            self.todo.health |=
+                self.state.health != Health::Ok || self.pending_confirmation.is_some();
             self.todo.persist |= std::mem::take(&mut self.todo.save);
         }
         self.todo.election = true;
@@ -602,7 +603,7 @@ impl Machine {
         if std::mem::take(&mut self.todo.moves) {
             self.review_slot_moves();
         }
-        if std::mem::take(&mut self.todo.tell_all) {
+        if std::mem::take(&mut self.todo.broadcast) {
             // An unconfirmed claim needs answers, so send pings instead of pongs.
             let kind = if self.is_unconfirmed() { Ping } else { Pong };
             let members = self.connected_members();

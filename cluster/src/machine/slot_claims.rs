@@ -59,7 +59,7 @@ impl Machine {
             .find(|migration| migration.name == name && migration.source == sender);
         let known =
             known.map(|migration| (migration.stage, migration.updated_ms, migration.slots.clone()));
-        let patience_ms = self.config.node_timeout_ms / 2;
+        let timeout_ms = self.config.node_timeout_ms / 2;
         let is_claimed = self.claimed_move.is_some_and(|claimed| claimed.name == name);
         match known {
             // The source has not heard of the claim, or of its confirmation.
@@ -79,8 +79,8 @@ impl Machine {
             Some((MigrationStage::Ready, ..))
                 if self.has_granted() || self.state.taken.is_some() => {}
             Some((stage, since_ms, slots))
-                if stage == MigrationStage::Ready && self.now_ms - since_ms <= patience_ms
-                    || self.takes_too_much() =>
+                if stage == MigrationStage::Ready && self.now_ms - since_ms <= timeout_ms
+                    || self.claims_without_keys() =>
             {
                 let is_new = epoch > self.greatest_config_epoch()
                     && epoch > self.state.last_vote_epoch
@@ -131,7 +131,7 @@ impl Machine {
 
     /// Whether the injected bug of claiming slots without their keys is active. Always false
     /// outside tests.
-    fn takes_too_much(&self) -> bool {
+    fn claims_without_keys(&self) -> bool {
         #[cfg(test)]
         return self.has_fault(super::InjectedBug::SlotsTakenWithoutKeys);
         #[cfg(not(test))]
@@ -142,7 +142,7 @@ impl Machine {
         self.state.current_epoch = epoch;
         self.state.myself_mut().config_epoch = epoch;
         self.take_slots(slots);
-        self.todo.tell_all = true;
+        self.todo.broadcast = true;
         self.claimed_ms = Some(self.now_ms);
         let source = self.move_mut(name).expect("the migration exists").source;
         self.state.taken = Some((source, slots.clone()));
@@ -185,14 +185,14 @@ impl Machine {
         self.strays.add_leftovers(slots);
         self.strays.find(slots);
         self.todo.persist_slot_map();
-        self.todo.tell_all = true;
+        self.todo.broadcast = true;
     }
 
     /// Confirms this node's pending claim to migrated slots, once a majority of primaries has
     /// answered a ping sent after the claim.
     pub(super) fn review_claim(&mut self) {
         // Wait while this node may have been replaced as the primary.
-        if self.doubt.is_some() {
+        if self.pending_confirmation.is_some() {
             return;
         }
         let Some(claimed_ms) = self.claimed_ms else { return };
@@ -235,8 +235,8 @@ impl Machine {
     pub(super) fn review_unreplicated_import(&mut self) {
         let Some(import) = self.unreplicated else { return };
         if self.has_replica_without_keys() {
-            let patience_ms = TIMEOUTS_FOR_REPLICATION * self.config.node_timeout_ms;
-            if self.now_ms <= import.accepted_ms + patience_ms {
+            let timeout_ms = TIMEOUTS_FOR_REPLICATION * self.config.node_timeout_ms;
+            if self.now_ms <= import.accepted_ms + timeout_ms {
                 return;
             }
             let text = "A replica has not received the keys of migrated slots. They will be lost \
@@ -244,7 +244,7 @@ impl Machine {
             self.warning(text.to_owned());
         }
         self.unreplicated = None;
-        self.todo.tell_all = true;
+        self.todo.broadcast = true;
     }
 
     fn has_replica_without_keys(&self) -> bool {

@@ -70,8 +70,8 @@ impl Machine {
     }
 
     /// Returns the check that follows a refusal, if one is running.
-    pub(super) fn doubt_after_refusal(&self) -> Option<PendingConfirmation> {
-        self.given_move()?.doubt
+    pub(super) fn confirmation_after_refusal(&self) -> Option<PendingConfirmation> {
+        self.given_move()?.pending_confirmation
     }
 
     /// Reports that the target of slot migration `name` has all data and that writes are paused,
@@ -203,11 +203,12 @@ impl Machine {
         if self.is_unelected() {
             return;
         }
-        let Some(doubt) = given.doubt else {
-            self.given_move_mut().doubt = Some(PendingConfirmation::begin(self.now_ms));
+        let Some(pending) = given.pending_confirmation else {
+            self.given_move_mut().pending_confirmation =
+                Some(PendingConfirmation::begin(self.now_ms));
             return;
         };
-        if self.voters_len > 0 && !self.is_confirmed(doubt) {
+        if self.voters_len > 0 && !self.is_confirmed(pending) {
             return;
         }
         // The target may have passed some slots on.

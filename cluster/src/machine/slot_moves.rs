@@ -56,7 +56,7 @@ pub struct SlotMove {
     pub(super) epoch: u64,
     /// Set once the target has refused the slots, while the source asks a majority whether it is
     /// still a primary.
-    pub(super) doubt: Option<PendingConfirmation>,
+    pub(super) pending_confirmation: Option<PendingConfirmation>,
     /// Whether the target's answer is overdue, so that clients get TRYAGAIN.
     pub(super) is_withheld: bool,
     /// Whether the log has told the operator that the target does not answer.
@@ -121,7 +121,7 @@ impl MigrationStage {
 
 /// The number of ticks between checks whether this node has been replaced but still owns slots. See
 /// `migrate_to_successor`.
-const HOME_TICKS: u64 = 10;
+const SUCCESSOR_CHECK_TICKS: u64 = 10;
 
 /// How long a slot migration may keep running after its snapshot was sent before the next queued
 /// one starts concurrently. It normally finishes within milliseconds.
@@ -300,7 +300,7 @@ impl Machine {
             heard_ms: now_ms,
             waiting_bytes: 0,
             epoch: 0,
-            doubt: None,
+            pending_confirmation: None,
             is_withheld: false,
             has_warned: false,
         };
@@ -507,7 +507,7 @@ impl Machine {
     }
 
     pub(super) fn check_slot_moves(&mut self) {
-        if self.ticks.is_multiple_of(HOME_TICKS) {
+        if self.ticks.is_multiple_of(SUCCESSOR_CHECK_TICKS) {
             self.migrate_to_successor();
         }
         let now_ms = self.now_ms;
@@ -544,7 +544,11 @@ impl Machine {
         let is_busy = || self.slot_moves.iter().any(|migration| !migration.stage.has_ended());
         // In a synchronous shard, the successor finds the slots and their keys in its log.
         let is_synchronous = self.facts.is_synchronous();
-        if !myself.may_vote() || self.is_unconfirmed() || self.doubt.is_some() || is_synchronous {
+        if !myself.may_vote()
+            || self.is_unconfirmed()
+            || self.pending_confirmation.is_some()
+            || is_synchronous
+        {
             return;
         }
         let Some(successor) = self.state.nodes().find(is_successor).map(|node| node.id) else {
@@ -631,7 +635,7 @@ impl Machine {
         migration.stage = stage;
         migration.updated_ms = now_ms;
         migration.message = message.to_owned();
-        migration.doubt = None;
+        migration.pending_confirmation = None;
         migration.waiting_bytes = 0;
         let was_withheld = std::mem::take(&mut migration.is_withheld);
         let target = migration.target;

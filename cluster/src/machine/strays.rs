@@ -132,8 +132,8 @@ impl Machine {
         if self.myself().is_replica() || self.is_unelected() {
             return self.settle();
         }
-        let strange = slots.without(self.myself().slots()).without(&self.offered_slots());
-        let (unowned, others): (Vec<Slot>, Vec<Slot>) = strange
+        let foreign = slots.without(self.myself().slots()).without(&self.offered_slots());
+        let (unowned, others): (Vec<Slot>, Vec<Slot>) = foreign
             .iter()
             .filter(|slot| !self.state.importing.contains_key(slot))
             .filter(|slot| !self.is_open(*slot) || self.state.owner(*slot).is_none())
@@ -147,7 +147,9 @@ impl Machine {
             ));
             self.take_slots(&unowned.into_iter().collect());
             // Another node may have claimed the slots while this node was down.
-            self.doubt = self.doubt.or(PendingConfirmation::at_start(&self.state, self.now_ms));
+            self.pending_confirmation = self
+                .pending_confirmation
+                .or(PendingConfirmation::at_start(&self.state, self.now_ms));
         }
         if !others.is_empty() {
             self.warning(format!(
@@ -305,7 +307,7 @@ impl Machine {
         self.take_slots(slots);
         self.state.importing.retain(|slot, _| !slots.contains(*slot));
         self.claimed_ms = Some(self.now_ms);
-        self.todo.tell_all = true;
+        self.todo.broadcast = true;
     }
 }
 

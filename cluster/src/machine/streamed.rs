@@ -178,12 +178,14 @@ mod tests {
 
     #[test]
     fn only_the_replica_that_is_named_takes_over() {
-        for (named, no_failover, stands) in [(1, false, true), (3, false, false), (1, true, true)] {
+        for (named, no_failover, is_candidate) in
+            [(1, false, true), (3, false, false), (1, true, true)]
+        {
             let config = Config { replica_no_failover: no_failover, ..Config::default() };
             let mut machine = replica(config);
             let line = format!("CLUSTER FAILOVER FORCE REPLICAID {}", id(named));
             assert_eq!(hear(&mut machine, &line), Ok(()));
-            assert_eq!(machine.stands(), stands, "{named} {no_failover}");
+            assert_eq!(machine.is_candidate(), is_candidate, "{named} {no_failover}");
         }
     }
 }

@@ -4,7 +4,7 @@
 //! primaries loses a third of them, every node has to keep a third of a million reports.
 
 /// The set of voters that report a node as failing. A report expires one to two periods of
-/// `stretch_ms` after it was last received.
+/// `period_ms` after it was last received.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FailureReports {
     now: Vec<u64>,
@@ -13,8 +13,8 @@ pub(super) struct FailureReports {
 }
 
 impl FailureReports {
-    pub(super) fn insert(&mut self, voter: u16, now_ms: u64, stretch_ms: u64) {
-        self.age(now_ms, stretch_ms);
+    pub(super) fn insert(&mut self, voter: u16, now_ms: u64, period_ms: u64) {
+        self.age(now_ms, period_ms);
         let at = usize::from(voter / 64);
         if self.now.len() <= at {
             self.now.resize(at + 1, 0);
@@ -30,20 +30,20 @@ impl FailureReports {
         }
     }
 
-    pub(super) fn len(&mut self, now_ms: u64, stretch_ms: u64) -> usize {
-        self.age(now_ms, stretch_ms);
+    pub(super) fn len(&mut self, now_ms: u64, period_ms: u64) -> usize {
+        self.age(now_ms, period_ms);
         let word = |words: &[u64], at: usize| words.get(at).copied().unwrap_or(0);
         let words = 0..self.now.len().max(self.before.len());
         words.map(|at| (word(&self.now, at) | word(&self.before, at)).count_ones() as usize).sum()
     }
 
-    fn age(&mut self, now_ms: u64, stretch_ms: u64) {
+    fn age(&mut self, now_ms: u64, period_ms: u64) {
         let age_ms = now_ms - self.since_ms;
-        if age_ms < stretch_ms {
+        if age_ms < period_ms {
             return;
         }
         self.before = std::mem::take(&mut self.now);
-        if age_ms >= 2 * stretch_ms {
+        if age_ms >= 2 * period_ms {
             self.before.clear();
         }
         self.since_ms = now_ms;

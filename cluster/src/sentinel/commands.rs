@@ -66,7 +66,7 @@ impl Machine {
         now_ms: u64,
         args: &Args,
         reply: &mut Reply,
-        world: &CommandEnv,
+        env: &CommandEnv,
     ) -> CommandResult {
         self.begin(now_ms);
         match text(args.get(1).unwrap_or_default()).to_ascii_lowercase().as_str() {
@@ -105,7 +105,7 @@ impl Machine {
                 self.own.out.persist();
                 reply.ok();
             }
-            "set" => self.set(args, reply, world)?,
+            "set" => self.set(args, reply, env)?,
             "config" => self.config(args, reply)?,
             "info-cache" => self.info_cache(args, reply),
             "pending-scripts" => self.pending_scripts(reply),
@@ -244,7 +244,7 @@ impl Machine {
     }
 
     /// Handles `SENTINEL SET name option value …`.
-    fn set(&mut self, args: &Args, reply: &mut Reply, world: &CommandEnv) -> CommandResult {
+    fn set(&mut self, args: &Args, reply: &mut Reply, env: &CommandEnv) -> CommandResult {
         self.find(args)?;
         check_plain(args, 3, "SENTINEL SET")?;
         let (primary, own) = self.find_mut(args)?;
@@ -258,7 +258,7 @@ impl Machine {
             }
             let values: Vec<&[u8]> = (1..=count).map(|more| args.at(at + more)).collect();
             own.out.persist();
-            primary.set(own, &option, &values, world)?;
+            primary.set(own, &option, &values, env)?;
             let is_secret = option.eq_ignore_ascii_case("auth-pass");
             let shown = if is_secret { b"******".to_vec() } else { values.join(&b' ') };
             let more = [format!(" {option} ").into_bytes(), shown].concat();
@@ -490,9 +490,7 @@ impl LocalSentinel {
                     _ => options.sentinel_pass = bytes.to_vec(),
                 }
                 // Reconnect to the other sentinels with the new credentials.
-                self.peer_sentinels
-                    .values_mut()
-                    .for_each(|fellow| fellow.link.close(&mut self.out));
+                self.peer_sentinels.values_mut().for_each(|peer| peer.link.close(&mut self.out));
             }
         }
     }
@@ -504,7 +502,7 @@ impl Primary {
         own: &mut LocalSentinel,
         option: &str,
         values: &[&[u8]],
-        world: &CommandEnv,
+        env: &CommandEnv,
     ) -> CommandResult {
         let bytes = values[0];
         let value = &text(bytes);
@@ -538,7 +536,7 @@ impl Primary {
                     ));
                 }
                 let notifies = name == "notification-script";
-                if !bytes.is_empty() && !(world.is_executable)(bytes) {
+                if !bytes.is_empty() && !(env.is_executable)(bytes) {
                     let what = if notifies { "Notification" } else { "Client reconfiguration" };
                     let text = format!("ERR {what} script seems non existing or non executable");
                     return Err(Error::text(text));

@@ -239,7 +239,7 @@ impl Machine {
                 let port = number(port).try_into().map_err(|_| "Invalid port number.")?;
                 let id = text(id)?;
                 own.add_peer_sentinel(id, Address::new(host, port));
-                if primary.opinions.insert(id.to_owned(), PeerView::default()).is_some() {
+                if primary.peer_views.insert(id.to_owned(), PeerView::default()).is_some() {
                     return Err("Duplicate runid for sentinel.".to_owned());
                 }
             }
@@ -366,10 +366,10 @@ impl Machine {
                 };
                 add("known-replica", &[name, &host(address), &decimal(address.port)]);
             }
-            for id in primary.opinions.keys() {
-                let Some(fellow) = self.own.peer_sentinels.get(id) else { continue };
-                let port = decimal(fellow.address.port);
-                add("known-sentinel", &[name, &host(&fellow.address), &port, id.as_bytes()]);
+            for id in primary.peer_views.keys() {
+                let Some(peer) = self.own.peer_sentinels.get(id) else { continue };
+                let port = decimal(peer.address.port);
+                add("known-sentinel", &[name, &host(&peer.address), &port, id.as_bytes()]);
             }
             for (from, to) in &settings.renames {
                 add("rename-command", &[name, from, to]);
@@ -494,8 +494,8 @@ mod tests {
         let args = OwnedArgs::new(words.iter().copied());
         let mut bytes = Vec::new();
         let mut reply = Reply::new(&mut bytes, Protocol::Resp2);
-        let world = CommandEnv { is_executable: &|_| true };
-        assert!(machine.command(0, &args.args(), &mut reply, &world).is_ok());
+        let env = CommandEnv { is_executable: &|_| true };
+        assert!(machine.command(0, &args.args(), &mut reply, &env).is_ok());
     }
 
     /// Completes the sentinel's connections, and returns the first command that it sends.

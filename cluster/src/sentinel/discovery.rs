@@ -22,13 +22,13 @@ impl LocalSentinel {
     pub(super) fn add_peer_sentinel(&mut self, id: &str, address: Address) {
         let LocalSentinel { peer_sentinels, out, .. } = self;
         let now_ms = out.now_ms;
-        let link = || Link::new(ConnectionPeer::Fellow(id.to_owned()), now_ms);
-        let fellow = peer_sentinels
+        let link = || Link::new(ConnectionPeer::Sentinel(id.to_owned()), now_ms);
+        let peer = peer_sentinels
             .entry(id.to_owned())
             .or_insert_with(|| PeerSentinel { address: address.clone(), link: link() });
-        if fellow.address != address {
-            fellow.link.close(out);
-            *fellow = PeerSentinel { address, link: link() };
+        if peer.address != address {
+            peer.link.close(out);
+            *peer = PeerSentinel { address, link: link() };
         }
         out.wake_at(now_ms);
     }
@@ -59,7 +59,7 @@ impl Machine {
         if hello.current_epoch > own.current_epoch {
             own.current_epoch = hello.current_epoch;
             own.out.persist();
-            primary.say(own, Level::Warning, "+new-epoch", hello.current_epoch.to_string());
+            primary.emit(own, Level::Warning, "+new-epoch", hello.current_epoch.to_string());
         }
         // A name and an IP address can be compared only after the name has been resolved. The next
         // hello will arrive soon.
@@ -68,8 +68,8 @@ impl Machine {
         if is_known {
             primary.handle_config(own, &hello);
         }
-        let opinion = primary.opinions.get_mut(&hello.id).expect("the sender is known");
-        opinion.hello_ms = own.out.now_ms;
+        let view = primary.peer_views.get_mut(&hello.id).expect("the sender is known");
+        view.hello_ms = own.out.now_ms;
     }
 
     /// Registers the sender of a hello message as a sentinel that monitors the primary it names,
@@ -79,12 +79,12 @@ impl Machine {
         let address = Address::new(hello.host.as_str(), hello.port);
         let known = own.peer_sentinels.get(&hello.id);
         let has_moved = known.is_some_and(|known| !own.names.are_same(&known.address, &address));
-        if !has_moved && self.primaries[&hello.primary].opinions.contains_key(&hello.id) {
+        if !has_moved && self.primaries[&hello.primary].peer_views.contains_key(&hello.id) {
             return;
         }
         // Drop any other sentinel known at this address, because it has been replaced.
-        let is_there = |(id, fellow): &(&String, &PeerSentinel)| {
-            **id != hello.id && own.names.are_same(&fellow.address, &address)
+        let is_there = |(id, peer): &(&String, &PeerSentinel)| {
+            **id != hello.id && own.names.are_same(&peer.address, &address)
         };
         if let Some(gone) = own.peer_sentinels.iter().find(is_there).map(|(id, _)| id.clone()) {
             self.primaries[&hello.primary].peer_event(
@@ -94,7 +94,7 @@ impl Machine {
                 &gone,
             );
             self.primaries.values_mut().for_each(|primary| {
-                primary.opinions.remove(&gone);
+                primary.peer_views.remove(&gone);
             });
         }
         own.add_peer_sentinel(&hello.id, address);
@@ -103,8 +103,8 @@ impl Machine {
             let more = format!(" ip {} port {} for {}", hello.host, hello.port, hello.id);
             primary.event(own, Level::Notice, "+sentinel-address-switch", &more);
         }
-        if !primary.opinions.contains_key(&hello.id) {
-            primary.opinions.insert(hello.id.clone(), PeerView::default());
+        if !primary.peer_views.contains_key(&hello.id) {
+            primary.peer_views.insert(hello.id.clone(), PeerView::default());
             primary.peer_event(own, Level::Notice, "+sentinel", &hello.id);
             // The sender does not know this sentinel yet either.
             primary.publish_soon();
@@ -117,10 +117,10 @@ impl Machine {
     pub(super) fn drop_unused_peers(&mut self) {
         let LocalSentinel { peer_sentinels, out, .. } = &mut self.own;
         let primaries = &self.primaries;
-        peer_sentinels.retain(|id, fellow| {
-            let is_met = primaries.values().any(|primary| primary.opinions.contains_key(id));
+        peer_sentinels.retain(|id, peer| {
+            let is_met = primaries.values().any(|primary| primary.peer_views.contains_key(id));
             if !is_met {
-                fellow.link.close(out);
+                peer.link.close(out);
             }
             is_met
         });
@@ -132,30 +132,30 @@ impl Machine {
         let now_ms = self.own.out.now_ms;
         match request {
             Request::Ping { sent_ms } => {
-                if let Some(fellow) = self.own.peer_sentinels.get_mut(id) {
-                    fellow.link.handle_pong(now_ms, sent_ms, reply);
+                if let Some(peer) = self.own.peer_sentinels.get_mut(id) {
+                    peer.link.handle_pong(now_ms, sent_ms, reply);
                 }
             }
             Request::IsDown { primary, number } => {
                 let Some(primary) = self.primaries.get_mut(&primary) else { return };
-                let Some(opinion) = primary.opinions.get_mut(id) else { return };
+                let Some(view) = primary.peer_views.get_mut(id) else { return };
                 let [Value::Integer(is_down), leader, Value::Integer(epoch)] = reply.members()
                 else {
                     return;
                 };
                 // Ignore the down state if the primary has been replaced since the request.
                 if number == primary.process.number {
-                    opinion.answered_ms = Some(now_ms);
-                    opinion.says_down = *is_down == 1;
+                    view.answered_ms = Some(now_ms);
+                    view.says_down = *is_down == 1;
                 }
                 let leader = String::from_utf8_lossy(leader.bytes().unwrap_or(b"*")).into_owned();
                 if leader != "*" {
                     let vote = Vote { leader, epoch: (*epoch).try_into().unwrap_or(0) };
-                    if opinion.vote.as_ref() != Some(&vote) {
+                    if view.vote.as_ref() != Some(&vote) {
                         let text = format!("{id} voted for {} {}", vote.leader, vote.epoch);
                         self.own.out.log(Level::Notice, text);
                     }
-                    opinion.vote = Some(vote);
+                    view.vote = Some(vote);
                 }
                 act(primary, &mut self.own);
             }
@@ -221,7 +221,7 @@ impl Primary {
             own.current_epoch += 1;
             self.config_epoch = own.current_epoch;
             own.out.persist();
-            self.say(own, Level::Warning, "+new-epoch", own.current_epoch.to_string());
+            self.emit(own, Level::Warning, "+new-epoch", own.current_epoch.to_string());
             self.publish_soon();
         }
     }

@@ -91,17 +91,17 @@ impl Primary {
         let now_ms = own.now_ms();
         let down_after_ms = self.settings.down_after_ms;
         let mut changed = Vec::new();
-        for (id, opinion) in &mut self.opinions {
+        for (id, view) in &mut self.peer_views {
             let Some(PeerSentinel { link, .. }) = own.peer_sentinels.get_mut(id) else { continue };
             link.close_hung(&mut own.out, &own.periods, down_after_ms);
             let is_down = link.silent_ms(now_ms) > down_after_ms;
-            if is_down != opinion.down_ms.is_some() {
-                opinion.down_ms = is_down.then_some(now_ms);
+            if is_down != view.down_ms.is_some() {
+                view.down_ms = is_down.then_some(now_ms);
                 changed.push((id.clone(), if is_down { "+sdown" } else { "-sdown" }));
             }
-            if opinion.answered_ms.is_none_or(|ms| now_ms > ms + own.periods.ask * 5) {
-                opinion.says_down = false;
-                opinion.vote = None;
+            if view.answered_ms.is_none_or(|ms| now_ms > ms + own.periods.ask * 5) {
+                view.says_down = false;
+                view.vote = None;
             }
         }
         for (id, kind) in changed {
@@ -113,7 +113,7 @@ impl Primary {
     /// as down.
     pub fn check_agreement(&mut self, own: &mut LocalSentinel) {
         let quorum = self.settings.quorum as usize;
-        let others = self.opinions.values().filter(|opinion| opinion.says_down).count();
+        let others = self.peer_views.values().filter(|view| view.says_down).count();
         let is_agreed = others + 1 >= quorum;
         #[cfg(test)]
         let is_agreed = is_agreed || own.fault == Some(super::InjectedBug::NeedsNoQuorum);
@@ -137,9 +137,9 @@ impl Primary {
     /// also asks those that were asked recently.
     pub fn ask_peers(&mut self, own: &mut LocalSentinel, now: bool) {
         /// The interval between SENTINEL IS-MASTER-DOWN-BY-ADDR requests to another sentinel while
-        /// its answer is urgent. Urgency lasts at most `HURRIES_MS`.
-        const HURRY_MS: u64 = 100;
-        const HURRIES_MS: u64 = 10_000;
+        /// its answer is urgent. Urgency lasts at most `URGENT_MS_MAX`.
+        const URGENT_PERIOD_MS: u64 = 100;
+        const URGENT_MS_MAX: u64 = 10_000;
         let is_candidate = self.failover.is_election();
         let Some(since_ms) =
             self.process.down_ms.or(is_candidate.then_some(self.failover.since_ms))
@@ -148,22 +148,23 @@ impl Primary {
         };
         let now_ms = own.now_ms();
         let is_urgent =
-            (self.agreed_down_ms.is_none() || is_candidate) && now_ms < since_ms + HURRIES_MS;
-        let period_ms = if is_urgent { HURRY_MS.min(own.periods.ask) } else { own.periods.ask };
+            (self.agreed_down_ms.is_none() || is_candidate) && now_ms < since_ms + URGENT_MS_MAX;
+        let period_ms =
+            if is_urgent { URGENT_PERIOD_MS.min(own.periods.ask) } else { own.periods.ask };
         let address = &self.process.address;
         let host = own.names.shown(address).to_owned();
         let port = address.port.to_string();
         let epoch = if is_candidate { self.failover.epoch } else { own.current_epoch }.to_string();
         let id = if is_candidate { own.id.as_str() } else { NO_CANDIDATE };
         let command = ["SENTINEL", "is-master-down-by-addr", &host, &port, &epoch, id];
-        for (id, opinion) in &mut self.opinions {
+        for (id, view) in &mut self.peer_views {
             let Some(PeerSentinel { link, .. }) = own.peer_sentinels.get_mut(id) else { continue };
-            if now || opinion.asked_ms.is_none_or(|ms| now_ms >= ms + period_ms) {
+            if now || view.asked_ms.is_none_or(|ms| now_ms >= ms + period_ms) {
                 let primary = self.name.clone();
                 let number = self.process.number;
                 let request = Request::IsDown { primary, number };
                 let is_asked = link.ask(&mut own.out, &Renames::new(), &command, request);
-                opinion.asked_ms = is_asked.then_some(now_ms);
+                view.asked_ms = is_asked.then_some(now_ms);
             }
         }
     }

@@ -36,7 +36,7 @@ impl Primary {
     /// Returns the size of a majority of the sentinels known for this primary, whether or not they
     /// are reachable.
     pub fn majority(&self) -> usize {
-        let sentinels = self.opinions.len() + 1;
+        let sentinels = self.peer_views.len() + 1;
         sentinels / 2 + 1
     }
 
@@ -47,7 +47,7 @@ impl Primary {
         if epoch > own.current_epoch {
             own.current_epoch = epoch;
             own.out.persist();
-            self.say(own, Level::Warning, "+new-epoch", epoch.to_string());
+            self.emit(own, Level::Warning, "+new-epoch", epoch.to_string());
         }
         let has_voted = self.voted_epoch >= epoch;
         #[cfg(test)]
@@ -56,7 +56,7 @@ impl Primary {
             self.voted_epoch = epoch;
             self.voted_for = Some(candidate.to_owned());
             own.out.persist();
-            self.say(own, Level::Warning, "+vote-for-leader", format!("{candidate} {epoch}"));
+            self.emit(own, Level::Warning, "+vote-for-leader", format!("{candidate} {epoch}"));
             if candidate != own.id {
                 // Give the candidate time to complete its failover.
                 self.failover.attempted_ms = Some(own.now_ms());
@@ -75,7 +75,7 @@ impl Primary {
 
     /// Counts the sentinels that monitor this primary and are not down, including this one.
     pub fn usable_sentinels(&self) -> usize {
-        self.opinions.values().filter(|opinion| opinion.down_ms.is_none()).count() + 1
+        self.peer_views.values().filter(|view| view.down_ms.is_none()).count() + 1
     }
 
     /// Returns the current outcome of the election in which this sentinel is a candidate.
@@ -92,15 +92,15 @@ impl Primary {
         {
             votes.insert(leader, 1);
         }
-        for opinion in self.opinions.values() {
-            match &opinion.vote {
+        for view in self.peer_views.values() {
+            match &view.vote {
                 Some(vote) if vote.epoch == epoch => *votes.entry(&vote.leader).or_default() += 1,
                 Some(vote) if vote.epoch > epoch => {}
-                _ => undecided += usize::from(opinion.down_ms.is_none()),
+                _ => undecided += usize::from(view.down_ms.is_none()),
             }
         }
         // A sentinel that has just started may not have discovered the others yet.
-        let is_early = self.opinions.len() + 1 < needed;
+        let is_early = self.peer_views.len() + 1 < needed;
         let own_votes = votes.remove(own.id.as_str()).unwrap_or(0);
         let others = votes.into_values().max().unwrap_or(0);
         if own_votes >= needed {
@@ -117,10 +117,9 @@ impl Primary {
     /// Counts the connected sentinels with a smaller ID, which start their elections first.
     fn rank(&self, own: &LocalSentinel) -> u64 {
         let goes_first = |id: &String| {
-            *id < own.id
-                && own.peer_sentinels.get(id).is_some_and(|fellow| fellow.link.is_connected())
+            *id < own.id && own.peer_sentinels.get(id).is_some_and(|peer| peer.link.is_connected())
         };
-        self.opinions.keys().filter(|id| goes_first(id)).count() as u64
+        self.peer_views.keys().filter(|id| goes_first(id)).count() as u64
     }
 
     /// Returns the earliest time at which this sentinel may start an election, or `None` if it may
@@ -136,7 +135,7 @@ impl Primary {
         let has_replica = self.has_good_replica(own, FailoverKind::Elected);
         if let Some(attempted_ms) = self.failover.attempted_ms {
             let next_ms = attempted_ms + self.settings.failover_timeout_ms * 2;
-            let leader = self.voted_for.as_ref().and_then(|leader| self.opinions.get(leader));
+            let leader = self.voted_for.as_ref().and_then(|leader| self.peer_views.get(leader));
             let leader_lost_ms = leader.and_then(|leader| leader.down_ms);
             let earlier_ms = self.failover.retry_ms.or(leader_lost_ms);
             // Retry early only if the attempt can succeed, or it would fail the same way
@@ -150,7 +149,7 @@ impl Primary {
         }
         // A sentinel without a replica to promote goes after all others. Otherwise it could win
         // every election against a sentinel that has one.
-        let behind = if has_replica { 0 } else { self.opinions.len() as u64 + 1 };
+        let behind = if has_replica { 0 } else { self.peer_views.len() as u64 + 1 };
         Some(from_ms + (self.rank(own) + behind) * RANK_MS)
     }
 
@@ -179,7 +178,7 @@ impl Primary {
         own.current_epoch += 1;
         let epoch = own.current_epoch;
         self.failover.begin(own.now_ms(), epoch, kind);
-        self.say(own, Level::Warning, "+new-epoch", epoch.to_string());
+        self.emit(own, Level::Warning, "+new-epoch", epoch.to_string());
         self.event(own, Level::Warning, "+try-failover", "");
         let id = own.id.clone();
         self.vote(own, epoch, &id);

@@ -321,11 +321,11 @@ impl Primary {
             return;
         };
         let address = &self.replicas[at].process.address;
-        let is_it = |(host, port): &&(String, u16)| {
+        let is_chosen = |(host, port): &&(String, u16)| {
             own.names.are_same(&Address::new(host.as_str(), *port), address)
         };
         // FAILOVER TO needs the host exactly as the primary itself reports it.
-        let named = self.process.info.replicas.iter().find(is_it);
+        let named = self.process.info.replicas.iter().find(is_chosen);
         let host = named.map_or(own.names.shown(address), |(host, _)| host).to_owned();
         let renames = &self.settings.renames;
         let to = (host.as_str(), address.port);
@@ -500,6 +500,6 @@ impl Primary {
         let addresses =
             format!(" {} {} {} {}", names.shown(from), from.port, names.shown(to), to.port);
         let text = [self.name.as_slice(), addresses.as_bytes()].concat();
-        self.say(own, Level::Warning, "+switch-master", text);
+        self.emit(own, Level::Warning, "+switch-master", text);
     }
 }

@@ -78,7 +78,7 @@ pub(super) fn words(renames: &Renames, command: &[impl AsRef<[u8]>]) -> Vec<Vec<
 
 /// Whether a command tells other sentinels state that must be persisted first: this sentinel's
 /// epochs, or its vote for itself.
-fn is_promise(command: &[Vec<u8>], request: &Request) -> bool {
+fn reveals_epoch_or_vote(command: &[Vec<u8>], request: &Request) -> bool {
     match request {
         Request::Publish(_) => true,
         Request::IsDown { .. } => {
@@ -338,7 +338,9 @@ impl Link {
     ) -> bool {
         let LinkState::Open { connection, .. } = self.commands else { return false };
         let command = words(renames, command);
-        if self.waiting.len() >= WAITING_MAX || out.is_unsaved && is_promise(&command, &request) {
+        if self.waiting.len() >= WAITING_MAX
+            || out.is_unsaved && reveals_epoch_or_vote(&command, &request)
+        {
             return false;
         }
         out.push(Action::Send { connection, command });
@@ -396,7 +398,7 @@ impl Link {
 
     /// Restarts a monitored process's `down-after-milliseconds` timeout from `now_ms`, discarding
     /// any silence so far.
-    pub fn forgive(&mut self, now_ms: u64) {
+    pub fn restart_timeout(&mut self, now_ms: u64) {
         self.unanswered_ms = self.unanswered_ms.map(|_| now_ms);
         self.alive_ms = now_ms;
         self.replied_ms = now_ms;

@@ -101,9 +101,9 @@ impl Machine {
     /// processes would seem silent, enters TILT mode, in which the sentinel takes no action for a
     /// while.
     fn begin(&mut self, now_ms: u64) {
-        let stood_ms = now_ms.saturating_sub(self.own.out.now_ms);
+        let frozen_ms = now_ms.saturating_sub(self.own.out.now_ms);
         self.own.out.now_ms = now_ms;
-        if stood_ms > self.own.periods.tilt_trigger {
+        if frozen_ms > self.own.periods.tilt_trigger {
             self.own.tilt.since_ms = Some(now_ms);
             self.own.tilt.total += 1;
             self.own.out.event(Level::Warning, "+tilt", "#tilt mode entered");
@@ -138,10 +138,10 @@ impl Machine {
         let local_ip = local_ip.to_canonical().to_string();
         let Some(owner) = self.own.out.owners.get(&connection).cloned() else { return };
         match owner {
-            ConnectionPeer::Fellow(id) => {
+            ConnectionPeer::Sentinel(id) => {
                 let login = self.own.login_for_peers();
-                if let Some(fellow) = self.own.peer_sentinels.get_mut(&id) {
-                    fellow.link.connected(&mut self.own.out, connection, local_ip, &login);
+                if let Some(peer) = self.own.peer_sentinels.get_mut(&id) {
+                    peer.link.connected(&mut self.own.out, connection, local_ip, &login);
                 }
             }
             ConnectionPeer::Data { primary, number } => {
@@ -169,9 +169,9 @@ impl Machine {
     pub fn disconnected(&mut self, now_ms: u64, connection: ConnectionId) {
         self.begin(now_ms);
         match self.own.out.owners.remove(&connection) {
-            Some(ConnectionPeer::Fellow(id)) => {
-                if let Some(fellow) = self.own.peer_sentinels.get_mut(&id) {
-                    fellow.link.disconnected(&mut self.own.out, connection);
+            Some(ConnectionPeer::Sentinel(id)) => {
+                if let Some(peer) = self.own.peer_sentinels.get_mut(&id) {
+                    peer.link.disconnected(&mut self.own.out, connection);
                 }
             }
             Some(ConnectionPeer::Data { primary, number }) => {
@@ -187,9 +187,9 @@ impl Machine {
     pub fn handle_reply(&mut self, now_ms: u64, connection: ConnectionId, reply: &Value) {
         self.begin(now_ms);
         match self.own.out.owners.get(&connection).cloned() {
-            Some(ConnectionPeer::Fellow(id)) => {
-                let fellow = self.own.peer_sentinels.get_mut(&id);
-                let request = fellow.and_then(|peer| peer.link.take_reply(now_ms, connection));
+            Some(ConnectionPeer::Sentinel(id)) => {
+                let peer = self.own.peer_sentinels.get_mut(&id);
+                let request = peer.and_then(|peer| peer.link.take_reply(now_ms, connection));
                 if let Some(request) = request {
                     self.handle_peer_reply(&id, request, reply);
                 }

@@ -95,7 +95,7 @@ pub(super) enum ConnectionPeer {
     /// sentinel's internal ID for it.
     Data { primary: Vec<u8>, number: u64 },
     /// Another sentinel, identified by its ID.
-    Fellow(String),
+    Sentinel(String),
 }
 
 /// The sentinel state machine's output: its queued actions and its next wakeup time.

@@ -95,7 +95,7 @@ pub(super) struct Primary {
     pub replicas: Vec<Replica>,
     /// What each other sentinel that monitors this primary has reported about it, such as its down
     /// state and vote, by sentinel ID.
-    pub opinions: BTreeMap<String, PeerView>,
+    pub peer_views: BTreeMap<String, PeerView>,
     pub config_epoch: u64,
     /// The epoch in which this sentinel last voted for a failover leader for this primary. Unlike
     /// the candidate (`voted_for`), it survives a restart.
@@ -117,7 +117,7 @@ impl Primary {
             settings: PrimarySettings::new(quorum, &own.periods),
             process,
             replicas: Vec::new(),
-            opinions: BTreeMap::new(),
+            peer_views: BTreeMap::new(),
             config_epoch: 0,
             voted_epoch: 0,
             voted_for: None,
@@ -170,7 +170,7 @@ impl Primary {
     ) {
         let mut text = self.label(&own.names);
         text.extend_from_slice(more.as_ref());
-        self.say(own, level, kind, text);
+        self.emit(own, level, kind, text);
     }
 
     pub fn event_of_replica(
@@ -181,17 +181,17 @@ impl Primary {
         at: usize,
     ) {
         let text = self.label_of_replica(&own.names, &self.replicas[at].process.address);
-        self.say(own, level, kind, text);
+        self.emit(own, level, kind, text);
     }
 
     pub fn peer_event(&self, own: &mut LocalSentinel, level: Level, kind: &'static str, id: &str) {
-        let Some(fellow) = own.peer_sentinels.get(id) else { return };
-        let text = self.label_of(&own.names, "sentinel", id, &fellow.address);
-        self.say(own, level, kind, text);
+        let Some(peer) = own.peer_sentinels.get(id) else { return };
+        let text = self.label_of(&own.names, "sentinel", id, &peer.address);
+        self.emit(own, level, kind, text);
     }
 
     /// Emits the sentinel event `kind`. For a warning, also queues the notification script, if any.
-    pub fn say(
+    pub fn emit(
         &self,
         own: &mut LocalSentinel,
         level: Level,
@@ -207,11 +207,11 @@ impl Primary {
     }
 
     /// Queues the `client-reconfig-script`, if any, to announce that the primary has moved from
-    /// `from` to `to`. `as_whom` is this sentinel's role in the failover: leader or observer.
+    /// `from` to `to`. `role` is this sentinel's role in the failover: leader or observer.
     pub fn run_reconfig_script(
         &self,
         own: &mut LocalSentinel,
-        as_whom: &str,
+        role: &str,
         from: &Address,
         to: &Address,
     ) {
@@ -221,7 +221,7 @@ impl Primary {
         }
         let names = &own.names;
         let details = [
-            as_whom,
+            role,
             "start",
             names.shown(from),
             &from.port.to_string(),
@@ -357,17 +357,17 @@ impl Primary {
         self.process.down_ms = None;
         // Otherwise a replica that was unreachable from here when others promoted it would be
         // replaced immediately, and so would the next one.
-        self.process.link.forgive(own.now_ms());
+        self.process.link.restart_timeout(own.now_ms());
         self.process.role = Role::Primary;
         self.process.role_ms = own.now_ms();
         // Request INFO again to discover its replicas.
         self.process.info_asked_ms = None;
         self.process.informed_ms = None;
         // Reports about the previous primary do not apply to this one.
-        for opinion in self.opinions.values_mut() {
-            opinion.says_down = false;
-            opinion.asked_ms = None;
-            opinion.answered_ms = None;
+        for view in self.peer_views.values_mut() {
+            view.says_down = false;
+            view.asked_ms = None;
+            view.answered_ms = None;
         }
     }
 
@@ -378,7 +378,7 @@ impl Primary {
             replica.process.link.close(&mut own.out);
         }
         self.replicas.clear();
-        self.opinions.clear();
+        self.peer_views.clear();
         self.process.link.close(&mut own.out);
         let address = self.process.address.clone();
         self.process = Process::new(&mut own.out, &self.name, address, Role::Primary);

@@ -224,8 +224,8 @@ mod tests {
         process.link.connected(&mut out, connection, "::1".into(), &login);
         (0..100).for_each(|_| process.abort_hand_over(&mut out, &renames));
         let count = |name: &[u8]| {
-            let is_it = |action: &&Action| matches!(action, Action::Send { command, .. } if command[0] == name);
-            out.actions.iter().filter(is_it).count()
+            let has_name = |action: &&Action| matches!(action, Action::Send { command, .. } if command[0] == name);
+            out.actions.iter().filter(has_name).count()
         };
         assert!((1..100).contains(&count(b"MULTI")));
         assert_eq!(count(b"MULTI"), count(b"EXEC"));

@@ -75,7 +75,7 @@ impl Primary {
             None => self.label(&own.names),
             Some(at) => self.label_of_replica(&own.names, &self.replicas[at].process.address),
         };
-        self.say(own, level, kind, [label.as_slice(), more.as_bytes()].concat());
+        self.emit(own, level, kind, [label.as_slice(), more.as_bytes()].concat());
     }
 
     fn find_replicas(&mut self, own: &mut LocalSentinel) {
@@ -120,10 +120,10 @@ impl Primary {
             return;
         }
         let was_down = replica.process.down_ms.is_some();
-        let is_patient = !was_down && now_ms > replica.process.role_ms + wait_ms;
+        let has_waited = !was_down && now_ms > replica.process.role_ms + wait_ms;
         let agree = replica.succeeded.as_ref().map(|agree| agree.len() + 1);
         let is_confirmed = agree.is_some_and(|agree| agree >= self.majority());
-        if is_patient || is_confirmed {
+        if has_waited || is_confirmed {
             if self.follow_primary(own, at) {
                 self.event_of_replica(own, Level::Notice, "+convert-to-slave", at);
             }
@@ -135,7 +135,7 @@ impl Primary {
     fn ask_where_primary_is(&self, own: &mut LocalSentinel) {
         let command: [&[u8]; 3] = [b"SENTINEL", b"get-master-addr-by-name", &self.name];
         let LocalSentinel { peer_sentinels, out, .. } = own;
-        for id in self.opinions.keys() {
+        for id in self.peer_views.keys() {
             if let Some(PeerSentinel { link, .. }) = peer_sentinels.get_mut(id) {
                 link.ask(out, &Renames::new(), &command, Request::WhereIs(self.name.clone()));
             }

@@ -106,7 +106,7 @@ impl Machine {
         write_role(&mut fields, process);
         fields.number("config-epoch", primary.config_epoch);
         fields.number("num-slaves", primary.replicas.len() as u64);
-        fields.number("num-other-sentinels", primary.opinions.len() as u64);
+        fields.number("num-other-sentinels", primary.peer_views.len() as u64);
         fields.number("quorum", settings.quorum);
         fields.number("failover-timeout", settings.failover_timeout_ms);
         fields.number("parallel-syncs", settings.parallel_syncs);
@@ -160,11 +160,11 @@ impl Machine {
     }
 
     pub(super) fn write_peer_sentinels(&self, reply: &mut Reply, primary: &Primary) {
-        reply.array(primary.opinions.len());
-        for (id, opinion) in &primary.opinions {
-            let fellow =
+        reply.array(primary.peer_views.len());
+        for (id, view) in &primary.peer_views {
+            let peer =
                 self.own.peer_sentinels.get(id).expect("every sentinel with an opinion is known");
-            self.write_peer_sentinel(reply, primary, id, opinion, fellow);
+            self.write_peer_sentinel(reply, primary, id, view, peer);
         }
     }
 
@@ -173,28 +173,28 @@ impl Machine {
         reply: &mut Reply,
         primary: &Primary,
         id: &str,
-        opinion: &PeerView,
-        fellow: &PeerSentinel,
+        view: &PeerView,
+        peer: &PeerSentinel,
     ) {
         let names = &self.own.names;
         let mut fields = Fields::new(reply, self.own.now_ms());
         fields.text("name", id);
-        fields.text("ip", names.shown(&fellow.address));
-        fields.number("port", fellow.address.port);
+        fields.text("ip", names.shown(&peer.address));
+        fields.number("port", peer.address.port);
         fields.text("runid", id);
         let flags = flags(&[
-            (opinion.down_ms.is_some(), "s_down"),
+            (view.down_ms.is_some(), "s_down"),
             (true, "sentinel"),
-            (!fellow.link.is_connected(), "disconnected"),
-            (opinion.says_down, "master_down"),
+            (!peer.link.is_connected(), "disconnected"),
+            (view.says_down, "master_down"),
         ]);
         fields.text("flags", &flags);
         let users =
-            self.primaries.values().filter(|primary| primary.opinions.contains_key(id)).count();
-        fields.link(&fellow.link, users, None);
-        fields.down(opinion.down_ms, None, primary.settings.down_after_ms);
-        fields.since("last-hello-message", Some(opinion.hello_ms));
-        let vote = opinion.vote.as_ref();
+            self.primaries.values().filter(|primary| primary.peer_views.contains_key(id)).count();
+        fields.link(&peer.link, users, None);
+        fields.down(view.down_ms, None, primary.settings.down_after_ms);
+        fields.since("last-hello-message", Some(view.hello_ms));
+        let vote = view.vote.as_ref();
         fields.text("voted-leader", vote.map_or("?", |vote| &vote.leader));
         fields.number("voted-leader-epoch", vote.map_or(0, |vote| vote.epoch));
         fields.finish();
@@ -231,7 +231,7 @@ impl Machine {
                 own.names.shown(address),
                 address.port,
                 primary.replicas.len(),
-                primary.opinions.len() + 1
+                primary.peer_views.len() + 1
             );
             text.extend(rest.bytes());
         }

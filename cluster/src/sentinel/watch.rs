@@ -12,9 +12,9 @@ use super::process::Process;
 
 /// The interval at which the sentinel polls INFO from a replica while it waits for that replica's
 /// state to change.
-const INFO_HURRY_MS: u64 = 100;
+const INFO_AWAITED_MS: u64 = 100;
 /// The interval at which the sentinel polls INFO from a node whose state it may need soon.
-const INFO_CARE_MS: u64 = 1000;
+const INFO_NEEDED_MS: u64 = 1000;
 
 impl Primary {
     pub fn watch(&mut self, own: &mut LocalSentinel) {
@@ -28,7 +28,7 @@ impl Primary {
         };
         // During a handover, poll the primary more often, because its INFO shows the progress.
         let hands_over = self.failover.holds_writes();
-        watch(own, &mut self.process, if hands_over { INFO_CARE_MS } else { info_ms });
+        watch(own, &mut self.process, if hands_over { INFO_NEEDED_MS } else { info_ms });
         let is_needed = self.agreed_down_ms.is_some() || self.failover.is_under_way();
         for replica in &mut self.replicas {
             let number = replica.process.number;
@@ -37,15 +37,15 @@ impl Primary {
                 _ => matches!(replica.progress, ReconfProgress::Told(_) | ReconfProgress::Syncing),
             };
             let period_ms = if is_awaited || replica.succeeded.is_some() {
-                INFO_HURRY_MS
+                INFO_AWAITED_MS
             } else if is_needed || !replica.process.info.is_linked {
-                INFO_CARE_MS
+                INFO_NEEDED_MS
             } else {
                 info_ms
             };
             watch(own, &mut replica.process, period_ms.min(info_ms));
         }
-        for id in self.opinions.keys() {
+        for id in self.peer_views.keys() {
             if let Some(peer) =
                 own.peer_sentinels.get(id).filter(|peer| !address::is_ip(&peer.address.host))
             {
@@ -66,7 +66,7 @@ impl Primary {
     pub fn publish_soon(&mut self) {
         self.process.published_ms = None;
         self.replicas.iter_mut().for_each(|replica| replica.process.published_ms = None);
-        self.opinions.values_mut().for_each(|opinion| opinion.published_ms = None);
+        self.peer_views.values_mut().for_each(|view| view.published_ms = None);
     }
 
     pub fn publish_if_due(&mut self, own: &mut LocalSentinel) {
@@ -98,21 +98,20 @@ impl Primary {
         }
         due.extend(self.replicas.iter_mut().map(|replica| &mut replica.process));
         due.retain(|process| is_due(process.published_ms) && process.info.fails_over != Some(true));
-        let due_opinions = self.opinions.iter_mut();
-        let due_opinions: Vec<_> =
-            due_opinions.filter(|(_, opinion)| is_due(opinion.published_ms)).collect();
+        let due_views = self.peer_views.iter_mut();
+        let due_views: Vec<_> = due_views.filter(|(_, view)| is_due(view.published_ms)).collect();
         for process in due {
             if let Some(hello) = for_link(&process.link.local_ip) {
                 process.publish(out, &self.settings.renames, &hello);
             }
         }
-        for (id, opinion) in due_opinions {
+        for (id, view) in due_views {
             let Some(PeerSentinel { link, .. }) = peer_sentinels.get_mut(id) else { continue };
             let Some(hello) = for_link(&link.local_ip) else { continue };
             let command = hello.publish_command();
             let request = Request::Publish(self.name.clone());
             if link.ask(out, &Renames::new(), &command, request) {
-                opinion.published_ms = Some(out.now_ms);
+                view.published_ms = Some(out.now_ms);
             }
         }
     }

@@ -116,19 +116,19 @@ fn uncovered_slots(state: &ClusterState) -> SlotSet {
 
 /// The maximum number of uncovered slot ranges that CLUSTER INFO lists. Further ones are only
 /// counted.
-const STRETCHES_MAX: usize = 16;
+const RANGES_MAX: usize = 16;
 
 fn in_words(slots: &SlotSet) -> String {
-    let stretches: Vec<_> = slots.ranges().collect();
-    let named: Vec<String> = stretches
+    let ranges: Vec<_> = slots.ranges().collect();
+    let named: Vec<String> = ranges
         .iter()
-        .take(STRETCHES_MAX)
+        .take(RANGES_MAX)
         .map(|(first, last)| match (first.number(), last.number()) {
             (first, last) if first == last => first.to_string(),
             (first, last) => format!("{first}-{last}"),
         })
         .collect();
-    match stretches.len().saturating_sub(STRETCHES_MAX) {
+    match ranges.len().saturating_sub(RANGES_MAX) {
         0 => named.join(","),
         more => format!("{} and {more} more", named.join(",")),
     }

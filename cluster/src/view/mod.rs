@@ -115,7 +115,7 @@ impl View<'_> {
 
     /// Returns a node's slots as ranges that each map to one port. With `cluster-shard-ports`,
     /// ranges are split at the boundaries of the 64-slot stripes that workers own.
-    fn stretches(&self, node: &Node) -> Vec<(Slot, Slot)> {
+    fn port_ranges(&self, node: &Node) -> Vec<(Slot, Slot)> {
         let ranges = node.slots().ranges();
         let workers = node.announced.shard_ports.map_or(1, ShardPorts::workers);
         if workers == 1 || self.client.is_tls {

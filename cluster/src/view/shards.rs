@@ -14,11 +14,11 @@ use crate::state::Node;
 impl View<'_> {
     /// Writes the reply to CLUSTER SHARDS, ordered by shard ID, with each shard's primary first.
     pub fn write_shards(&self, reply: &mut Reply) {
-        let mut groups: BTreeMap<NodeId, Vec<&Node>> = BTreeMap::new();
+        let mut shards: BTreeMap<NodeId, Vec<&Node>> = BTreeMap::new();
         for node in self.state.nodes().filter(|node| !node.is_in_handshake()) {
-            groups.entry(node.shard_id).or_default().push(node);
+            shards.entry(node.shard_id).or_default().push(node);
         }
-        let groups: Vec<_> = groups
+        let shards: Vec<_> = shards
             .into_iter()
             .map(|(id, mut nodes)| {
                 nodes.cold_sort_by_key(|node| (node.is_replica(), node.id));
@@ -27,8 +27,8 @@ impl View<'_> {
                 (id, owner, nodes, parts)
             })
             .collect();
-        reply.array(groups.iter().map(|(.., parts)| parts.len()).sum());
-        for (id, owner, nodes, slots) in groups.iter().flat_map(|(id, owner, nodes, parts)| {
+        reply.array(shards.iter().map(|(.., parts)| parts.len()).sum());
+        for (id, owner, nodes, slots) in shards.iter().flat_map(|(id, owner, nodes, parts)| {
             parts.iter().map(move |slots| (id, owner, nodes, slots))
         }) {
             let port = |node| match (owner, slots.first()) {
@@ -50,7 +50,7 @@ impl View<'_> {
     /// Returns a node's slot ranges, grouped by the port at which clients reach them.
     fn by_port(&self, owner: &Node) -> Vec<Vec<(Slot, Slot)>> {
         let mut ports: BTreeMap<u16, Vec<(Slot, Slot)>> = BTreeMap::new();
-        for (first, last) in self.stretches(owner) {
+        for (first, last) in self.port_ranges(owner) {
             ports.entry(self.port_of(first, owner, owner)).or_default().push((first, last));
         }
         ports.into_values().collect()

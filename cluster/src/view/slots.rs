@@ -9,16 +9,16 @@ use crate::state::Node;
 impl View<'_> {
     pub fn write_slots(&self, reply: &mut Reply) {
         let replicas = self.replicas();
-        let mut stretches: Vec<_> = self
+        let mut ranges: Vec<_> = self
             .state
             .nodes()
             .flat_map(|node| {
-                self.stretches(node).into_iter().map(move |(first, last)| (first, last, node))
+                self.port_ranges(node).into_iter().map(move |(first, last)| (first, last, node))
             })
             .collect();
-        stretches.cold_sort_by_key(|(first, ..)| *first);
-        reply.array(stretches.len());
-        for (first, last, primary) in stretches {
+        ranges.cold_sort_by_key(|(first, ..)| *first);
+        reply.array(ranges.len());
+        for (first, last, primary) in ranges {
             let replicas = replicas.get(&primary.id).map_or(&[][..], Vec::as_slice);
             // Omit replicas that have no data yet, because they would return empty results.
             let serving =

@@ -20,7 +20,7 @@ pub struct Frames {
     taken: usize,
     /// The number of bytes yet to arrive of an unsupported cluster bus message, which are
     /// discarded.
-    passing: usize,
+    skip_bytes: usize,
     last_message_bytes: usize,
     message_bytes_max: usize,
     announced: NodeFlags,
@@ -45,9 +45,9 @@ impl Frames {
 
     pub fn push(&mut self, bytes: &[u8]) {
         self.bytes.drain(..std::mem::take(&mut self.taken));
-        let passed = self.passing.min(bytes.len());
-        self.passing -= passed;
-        self.bytes.extend_from_slice(&bytes[passed..]);
+        let skipped = self.skip_bytes.min(bytes.len());
+        self.skip_bytes -= skipped;
+        self.bytes.extend_from_slice(&bytes[skipped..]);
     }
 
     /// Returns the next cluster bus message received, or `None` if it is incomplete. The link must
@@ -56,13 +56,13 @@ impl Frames {
         loop {
             let rest = &self.bytes[self.taken..];
             let Some(start) = MessagePrefix::read(rest)? else {
-                self.give_back();
+                self.free_large_buffer();
                 return Ok(None);
             };
             if !start.check(self.message_bytes_max)? {
-                let passed = start.length.min(rest.len());
-                self.taken += passed;
-                self.passing = start.length - passed;
+                let skipped = start.length.min(rest.len());
+                self.taken += skipped;
+                self.skip_bytes = start.length - skipped;
                 continue;
             }
             let Some(message) = rest.get(LIGHT_HEADER_BYTES..start.length) else { return Ok(None) };
@@ -96,7 +96,7 @@ impl Frames {
         NodeId::parse(rest.get(SENDER_AT..SENDER_AT + ID_BYTES)?)
     }
 
-    fn give_back(&mut self) {
+    fn free_large_buffer(&mut self) {
         if self.taken == self.bytes.len() && self.bytes.capacity() > KEPT_BYTES_MAX {
             self.bytes = Vec::new();
             self.taken = 0;

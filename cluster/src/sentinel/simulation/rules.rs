@@ -224,7 +224,7 @@ pub(super) fn paused(world: &World) -> Option<usize> {
 
 /// Fails if the view that the sentinel `host` has of `primary` differs from a healthy, idle system.
 fn check_view(host: Host, settings: Settings, primary: &Primary) -> Result<(), String> {
-    let known = (primary.opinions.len() + 1, primary.replicas.len() + 1);
+    let known = (primary.peer_views.len() + 1, primary.replicas.len() + 1);
     ensure!(known == (settings.sentinels, settings.nodes), "{host} knows {known:?} processes");
     let failover = &primary.failover;
     ensure!(failover.step == FailoverStep::None, "{host} is in a failover: {failover:?}");
@@ -232,7 +232,7 @@ fn check_view(host: Host, settings: Settings, primary: &Primary) -> Result<(), S
     {
         ensure!(process.down_ms.is_none(), "{host} sees {:?} as down", process.address);
     }
-    for (id, opinion) in primary.opinions.iter() {
+    for (id, opinion) in primary.peer_views.iter() {
         ensure!(opinion.down_ms.is_none(), "{host} sees sentinel {id} as down");
     }
     Ok(())
