@@ -10,16 +10,19 @@ use std::collections::BTreeMap;
 
 use ringfort_sort::ColdSort;
 
+/// A slot with its owner, its cost, and the price of moving it.
 #[derive(Clone, Copy, Debug)]
 pub struct SlotLoad {
     pub slot: u16,
     /// The index of the owner's weight.
     pub shard: usize,
+    /// The quantity to balance, in any unit.
     pub cost: u64,
     /// The amount of data that moves with the slot.
     pub bytes: u64,
 }
 
+/// Slots to move between two shards, which are identified by the indexes of their weights.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transfer {
     pub from: usize,
@@ -76,6 +79,7 @@ pub fn ranges(slots: &[u16]) -> impl Iterator<Item = (u16, u16)> {
 struct Planner<'a> {
     slots: &'a [SlotLoad],
     weights: &'a [f64],
+    /// The cost that each shard would have in a perfect balance.
     shares: Vec<f64>,
     /// Each shard's planned cost minus its share.
     surplus: Vec<f64>,
@@ -106,6 +110,7 @@ impl<'a> Planner<'a> {
         shards.all(|(surplus, share)| surplus.abs() <= share * tolerance + EPSILON)
     }
 
+    /// Returns `shards` with the largest surplus first.
     fn by_surplus(&self, shards: impl Iterator<Item = usize>) -> Vec<usize> {
         let mut shards: Vec<usize> = shards.collect();
         shards.cold_sort_by(|one, other| self.surplus[*other].total_cmp(&self.surplus[*one]));
@@ -119,6 +124,7 @@ impl<'a> Planner<'a> {
         least.expect("a weight is positive")
     }
 
+    /// Returns the indexes in `slots` of the slots that the plan gives to `shard`.
     fn owned_by(&self, shard: usize) -> impl Iterator<Item = usize> {
         (0..self.slots.len()).filter(move |at| self.owners[*at] == shard)
     }
@@ -130,6 +136,7 @@ impl<'a> Planner<'a> {
         self.owners[at] = to;
     }
 
+    /// Moves all slots away from the shards of weight 0, even if that overloads the receivers.
     fn drain(&mut self) {
         for shard in (0..self.weights.len()).filter(|shard| self.weights[*shard] == 0.0) {
             self.give_surplus(shard);
@@ -166,7 +173,8 @@ impl<'a> Planner<'a> {
             if cost > self.surplus[shard] {
                 continue;
             }
-            // A receiver is filled before the next, so that it gets adjacent slots.
+            // Choosing the neediest shard for each slot would scatter the slots over many ranges.
+            // So one receiver is filled before the next is chosen.
             if cost > -self.surplus[to] {
                 to = self.neediest();
             }

@@ -1,8 +1,9 @@
-//! The steps with which the source of a slot migration gets from its first key to the grant.
-//! [`Machine`](crate::machine::Machine) starts the migration, and continues it from the grant.
+//! The steps that the source of a slot migration takes from sending its first key to the grant,
+//! which allows the target to claim the slots. [`Machine`](crate::machine::Machine) starts the
+//! migration, and continues it from the grant.
 //!
-//! The data side owns this state machine. It performs each [`Step`] to its end before it asks for
-//! the next one, and fails the migration if a step fails.
+//! The code that copies the keys (`node/migration`) owns this state machine. It performs each
+//! [`Step`] to its end before it asks for the next one, and fails the migration if a step fails.
 
 use crate::machine::MigrationStage;
 
@@ -20,11 +21,14 @@ pub struct Halts {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Signals {
     pub halts: Halts,
-    /// The number of [`EndCopy`](crate::machine::Action::EndCopy) actions performed so far. A
-    /// migration keeps its turn until it ends, and its end always causes one.
+    /// The number of [`EndCopy`](crate::machine::Action::EndCopy) actions performed so far. Only
+    /// one migration at a time may pause writes. It keeps that permission until it ends, and its
+    /// end always causes such an action. So a refused migration asks again when this number
+    /// changes.
     pub ended_copies: u64,
 }
 
+/// The next thing that the source of a slot migration must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Send every key once.
@@ -38,7 +42,8 @@ pub enum Step {
     Wait(MigrationStage),
     /// Pause writes on all workers, and let the running ones finish.
     PauseWrites { until_ms: u64 },
-    /// Wait until the log is committed. A replaced primary would hand over outdated keys.
+    /// Wait until the log is committed. Otherwise a primary that has been replaced without knowing
+    /// it would hand over outdated keys.
     ConfirmCommit,
     /// Have the target confirm that it has everything.
     SendReady,
@@ -48,17 +53,20 @@ pub enum Step {
     Grant { until_ms: u64 },
 }
 
+/// The source's progress through the [`Step`]s of one slot migration.
 #[derive(Debug, Default)]
 pub struct Handover {
     last: Option<Step>,
-    /// [`Signals::ended_copies`] from before the last request for the turn, so that an end which
-    /// overtakes the refusal is not missed.
+    /// [`Signals::ended_copies`] from before the last request to pause writes. The migration that
+    /// caused a refusal may end before the refusal arrives. A count that was read later would
+    /// include that end, and this migration would wait for another.
     requested_at: Option<u64>,
     may_pause: bool,
     paused_until_ms: Option<u64>,
 }
 
 impl Handover {
+    /// Records the answer to [`Step::RequestTurn`]: whether this migration may pause writes now.
     pub fn handle_turn(&mut self, may_pause: bool) {
         self.may_pause = may_pause;
     }

@@ -6,6 +6,7 @@ use std::fmt;
 
 use ringfort_resp::text::number::hex;
 
+/// The ID of a node. Shards, sentinels and slot migrations have IDs of the same form.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct NodeId([u8; 40]);
 
@@ -33,6 +34,7 @@ impl NodeId {
         id.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'z')).then_some(NodeId(id))
     }
 
+    /// Creates the ID that is `bytes` in hexadecimal.
     pub fn from_random(bytes: [u8; 20]) -> NodeId {
         NodeId::parse(hex(&bytes).as_bytes()).expect("forty hexadecimal digits")
     }

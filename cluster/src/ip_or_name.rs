@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use crate::announce::{IP_BYTES_MAX, is_name};
 
+/// A node's address. It has a fixed size, so that it can be copied.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum IpOrName {
     Ip(IpAddr),

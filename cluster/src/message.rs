@@ -89,6 +89,7 @@ pub struct Ports {
 }
 
 impl Ports {
+    /// Returns the TLS or the plain client port, which is 0 if the node has none.
     pub fn for_clients(self, is_tls: bool) -> u16 {
         if is_tls { self.client_tls } else { self.client }
     }
@@ -124,6 +125,7 @@ impl ShardPorts {
         self.workers
     }
 
+    /// Returns the port of the worker that owns `slot`.
     pub fn of(self, slot: Slot) -> u16 {
         self.first + slot.worker(self.workers.into()) as u16
     }
@@ -165,6 +167,7 @@ bitflags::bitflags! {
     }
 }
 
+/// The type of a cluster bus message, with the fields that only this type has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
     Ping(Gossip),
@@ -190,6 +193,7 @@ pub enum Body {
     },
     /// A replica requests a vote for the election in the header's current epoch.
     AuthRequest,
+    /// A primary grants its vote for the election in the header's current epoch.
     AuthAck,
     /// Refuses a replica's request for a failover vote. Sent only to nodes that are known to
     /// understand it.
@@ -245,6 +249,7 @@ pub struct GossipNode {
     pub flags: NodeFlags,
 }
 
+/// An optional record at the end of a heartbeat. Most describe the sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Extension {
     HostName(String),

@@ -139,6 +139,7 @@ pub fn parse(file: &[u8], tls_bus: bool) -> Result<Option<ClusterState>, Error> 
 /// A value parsed from nodes.conf, or an error message.
 type Parsed<T> = Result<T, String>;
 
+/// The lines of nodes.conf that have been read so far.
 #[derive(Default)]
 struct ParsedFile {
     nodes: BTreeMap<NodeId, ParsedNode>,

@@ -141,6 +141,7 @@ impl std::fmt::Debug for SlotSet {
     }
 }
 
+/// Parses a command's slot argument. Fails with the error reply that Redis gives.
 pub fn parse_slot(text: &[u8]) -> Result<Slot, Error> {
     let slot = number::parse_integer(text).and_then(|slot| Slot::new(u16::try_from(slot).ok()?));
     slot.ok_or(Error::new("ERR Invalid or out of range slot"))

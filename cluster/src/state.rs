@@ -16,6 +16,8 @@ use crate::ip_or_name::IpOrName;
 use crate::message::{NodeFlags, Ports, ShardPorts};
 use crate::slots::SlotSet;
 
+/// Everything that a node knows about its cluster. The nodes and the slot table are private,
+/// because each node's slots must agree with the table.
 #[derive(Clone, Debug)]
 pub struct ClusterState {
     myself: NodeId,
@@ -119,6 +121,7 @@ pub enum Health {
     Failed(FailReason),
 }
 
+/// Why the cluster state is `fail`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailReason {
     /// The cluster state is `fail` because this node has just started or returned, and is waiting
@@ -143,6 +146,7 @@ pub struct Traffic {
 pub const MESSAGE_TYPES: usize = 12;
 
 impl Node {
+    /// Creates a node without an address or slots, in a shard of its own.
     pub fn new(id: NodeId, flags: NodeFlags) -> Node {
         Node {
             id,
@@ -278,10 +282,12 @@ impl ClusterState {
         self.nodes().filter(move |node| node.primary == Some(primary))
     }
 
+    /// Returns the number of slots that have an owner, even a failed one.
     pub fn slots_assigned(&self) -> usize {
         self.owners.len
     }
 
+    /// Converts a time on this node's clock to Unix time.
     pub fn unix_ms(&self, time_ms: u64) -> u64 {
         self.unix_zero_ms + time_ms
     }

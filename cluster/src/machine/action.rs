@@ -27,6 +27,7 @@ pub enum Action {
     },
     /// Close a cluster bus link. The caller need not report `link_down` for it.
     Disconnect(LinkId),
+    /// Send a message on a cluster bus link that is up.
     Send {
         link: LinkId,
         message: Message,
@@ -66,8 +67,9 @@ pub enum Action {
     EndCopy {
         name: NodeId,
     },
-    /// Treat the keys received for this slot migration like all others, if no slot map has done so.
-    /// The claim may be withdrawn while it is being saved, so that no map ever has the slots.
+    /// Treat the keys received for this slot migration like all others. That normally happens when
+    /// the data side sees the slots in a new slot map. But the claim may be withdrawn while it is
+    /// being saved, and then no map ever has the slots.
     KeepReceived {
         name: NodeId,
     },
@@ -98,6 +100,7 @@ pub enum Action {
     },
 }
 
+/// The severity of a log line, as in `loglevel`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
     Verbose,

@@ -25,6 +25,7 @@ pub struct KeyspaceInfo<'a> {
     pub has_keys_in: &'a dyn Fn(Slot) -> bool,
 }
 
+/// The successful reply to a state-changing CLUSTER subcommand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     Ok,
@@ -252,6 +253,7 @@ impl Machine {
         Ok(Reply::Ok)
     }
 
+    /// Assigns or unassigns a slot as a command has asked, without comparing config epochs.
     pub(super) fn give_slot(&mut self, slot: Slot, owner: Option<NodeId>) {
         self.keep_keys_if_open(slot);
         self.state.assign(slot, owner);
@@ -351,6 +353,7 @@ impl Machine {
         if is_replica { error("Target node is not a master") } else { Ok(()) }
     }
 
+    /// Implements CLUSTER SETSLOT … NODE, which ends a key-by-key migration.
     fn end_slot_move(&mut self, slot: Slot, owner: NodeId, was_mine: bool) {
         self.give_slot(slot, Some(owner));
         if was_mine && self.myself().slots_len() == 0 && self.may_leave_shard() {

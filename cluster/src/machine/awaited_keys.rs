@@ -68,8 +68,9 @@ impl Machine {
         if !is_asynchronous_replica || !self.may_be_ringfort(claimant) {
             return;
         }
-        // This node has the keys of slots that its shard takes back. Those of an open slot move one
-        // by one, so its source keeps no copy.
+        // Two kinds of slots need no wait. If the shard takes back its own slots, this node still
+        // has their keys. The keys of a migrating or importing slot move one by one, so its source
+        // keeps no copy to fall back on.
         let foreign = slots.without(self.strays.lost());
         let imported: SlotSet = foreign.iter().filter(|slot| !self.is_open(*slot)).collect();
         for (source, slots) in self.state.split_by_owner(&imported) {
@@ -82,8 +83,8 @@ impl Machine {
         }
     }
 
-    /// Only Ringfort nodes migrate slots to each other atomically. A node's kind is unknown until
-    /// it has sent a message.
+    /// Whether node `id` could take part in an atomic slot migration, which only Ringfort nodes do.
+    /// A node's kind is unknown until it has sent a message.
     fn may_be_ringfort(&self, id: NodeId) -> bool {
         self.peers.get(&id).is_some_and(|peer| peer.is_ringfort || peer.answered_ms.is_none())
     }
@@ -93,7 +94,8 @@ impl Machine {
         if self.myself().primary == Some(sender) {
             return self.note_claims_of_primary(header);
         }
-        // An earlier message may even predate the migration.
+        // A message from before this node's promotion may even predate the migration, so it does
+        // not show whether the source still has the keys.
         if self.myself().is_replica() || header.current_epoch < self.myself().config_epoch {
             return;
         }
@@ -191,13 +193,14 @@ impl Machine {
         self.shard_of(id) == shard_id && self.latest_primary_of(shard_id) == Some(id)
     }
 
-    /// Decides about the slots from `source` whose keys this primary awaits. `sender` speaks for
-    /// that shard.
+    /// Serves or returns the slots from `source` whose keys this primary awaits. `sender` is the
+    /// latest primary of the source's shard.
     fn handle_answer_of_source(&mut self, source: NodeId, sender: NodeId, header: &Header) {
         let Some(awaited) = self.state.awaited_keys.get(&source).cloned() else { return };
         let claimed = awaited.within(self.myself().slots());
         let taken_back = awaited.within(&header.slots);
-        // The sender has not heard of the claim yet.
+        // A sender that still claims the slots has not heard of this node's claim, so its heartbeat
+        // is no answer yet.
         if !claimed.within(&taken_back).is_empty() {
             return;
         }
@@ -227,8 +230,9 @@ impl Machine {
         }
     }
 
-    /// Serves the awaited slots from `source` with whatever keys this node has. That includes those
-    /// that it has returned in vain, because the source had only the keys of other slots.
+    /// Serves the awaited slots from `source` with whatever keys this node has. This node may
+    /// already have returned some, because the source reported keys that turned out to be of other
+    /// slots. No node would serve those, so it claims them again.
     fn accept_without_keys(&mut self, source: NodeId) {
         let Some(awaited) = self.state.awaited_keys.get(&source).cloned() else { return };
         let source_shard = self.shard_of(source);

@@ -105,15 +105,17 @@ impl Machine {
         true
     }
 
-    /// Handles a heartbeat from the primary that the synchronous shard `shard_id` has elected. Such a
-    /// shard has no use for a second primary.
+    /// Handles a heartbeat from the primary that the synchronous shard `shard_id` has elected. Any
+    /// other primary of that shard cannot commit writes, so it loses its slots, and it and its
+    /// replicas follow the elected one.
     pub(super) fn handle_leader(&mut self, sender: NodeId, shard_id: NodeId, header: &Header) {
         let leader = self.state.node(&sender);
         if !leader.is_some_and(|node| node.is_primary() && node.shard_id == shard_id) {
             return;
         }
         self.void_former_claims(sender, shard_id, header);
-        // A primary without slots loses none, which would tell it and its replicas of the successor.
+        // A primary and its replicas normally learn of a successor when it takes their slots. That
+        // never happens if the primary has none, so compare the config epochs.
         let ours = self.my_primary().unwrap_or(self.myself());
         let is_superseded = ours.config_epoch < header.config_epoch
             || ours.config_epoch == header.config_epoch && self.is_unelected();
@@ -126,9 +128,10 @@ impl Machine {
         }
     }
 
-    /// Handles a heartbeat from `sender` in an asynchronous shard. A primary without slots loses
-    /// none, which would tell it and its replicas of a successor. That happens if it has returned
-    /// its first slots, or a replica has missed their arrival. So the config epoch alone decides.
+    /// Follows `sender` if it has replaced the primary of this asynchronous shard. A primary and
+    /// its replicas normally learn of a successor when it takes their slots. But the primary may
+    /// have none, because it has returned its first slots or a replica has missed their arrival.
+    /// Then the config epoch alone decides.
     pub(super) fn follow_newer_primary(&mut self, sender: NodeId, header: &Header) {
         if header.primary.is_some() || self.facts.is_synchronous() {
             return;
@@ -143,9 +146,9 @@ impl Machine {
         }
     }
 
-    /// Takes the remaining slots from the shard's earlier primaries. They have claimed those without
-    /// a commit, or else `leader` would claim them too. With such a slot, a dead primary would keep
-    /// its replicas and count as a voter.
+    /// Takes the remaining slots from the shard's earlier primaries. With even one slot, a dead
+    /// primary would keep its replicas and count as a voter. Its claim was never committed, or else
+    /// `leader` would claim the slot too.
     fn void_former_claims(&mut self, leader: NodeId, shard_id: NodeId, header: &Header) {
         let is_former = |node: &&Node| {
             node.shard_id == shard_id
@@ -173,7 +176,8 @@ impl Machine {
                 // winner yet.
                 Some(followed) => {
                     let known_epoch = self.epoch_of(sender).max(self.epoch_of(primary));
-                    // A primary without slots may have had a higher epoch than the node it now
+                    // An older epoch shows that the message is stale, unless the sender had no
+                    // slots. Such a primary may have had a higher epoch than the node that it now
                     // follows.
                     if !slots.is_empty() && known_epoch > header.config_epoch {
                         return false;
@@ -185,7 +189,8 @@ impl Machine {
                         self.end_moves(&slots, primary);
                         self.state.assign_all(&slots, Some(primary));
                     }
-                    // An operator may have named the sender after it had lost its slots.
+                    // An operator may have named the sender in SETSLOT after it had lost its slots.
+                    // ASK would then send clients to a replica, so name its primary instead.
                     let ClusterState { migrating, importing, .. } = &mut self.state;
                     let ends = migrating.values_mut().chain(importing.values_mut());
                     ends.filter(|id| **id == sender).for_each(|id| *id = primary);
@@ -208,7 +213,8 @@ impl Machine {
             self.state.node_mut(&primary).expect("a member").flags.set(NodeFlags::MIGRATE_TO, true);
             self.todo.note_node_change();
         }
-        // An outdated view of a third node may have led this one back to a known replica.
+        // A third node's outdated view may have made this node follow a node that it already knew
+        // to be a replica. So check even if the heartbeat changes nothing.
         if is_news || self.myself().primary == Some(sender) {
             self.leave_replica();
         }
@@ -312,7 +318,8 @@ impl Machine {
         if won_without_slots || lost_the_last && self.is_successor(claimant) {
             return self.follow(claimant);
         }
-        // A claim with a lower epoch gets the slots that a replica's primary has given up.
+        // Only a claim above `owned_epoch` deletes the keys. A claim with a lower epoch than the
+        // shard's can win slots that a replica's primary has given up, so stay below the claim's.
         let owned_epoch = self.epoch_of(self.my_id()).min(config_epoch.saturating_sub(1));
         self.strays.add_lost(&lost, owned_epoch);
         if lost_the_last {
@@ -331,7 +338,8 @@ impl Machine {
     /// node is a successor in this shard, which may take a while to learn.
     fn follow_heir(&mut self, sender: NodeId, header: &Header) {
         let shard_of = |id| self.state.node(&id).map(|node| node.shard_id);
-        // The node may have failed for good before its claim was confirmed.
+        // The heir may have failed for good before its claim was confirmed. Another primary of its
+        // shard that has slots then takes its place.
         let has_replaced = |heir| {
             header.primary.is_none()
                 && !header.slots.is_empty()
@@ -417,6 +425,7 @@ impl Machine {
         }
     }
 
+    /// Sends an UPDATE with the config epoch of node `about` and the slots that it still claims.
     pub(super) fn send_update(&mut self, link: LinkId, about: NodeId) {
         let node = self.state.node(&about).expect("a member");
         let slots = node.slots().without(&self.disclaimed);
@@ -424,6 +433,7 @@ impl Machine {
         self.send(link, update);
     }
 
+    /// Applies an UPDATE, in which another node reports that node `id` owns `slots`.
     pub(super) fn handle_update(&mut self, id: NodeId, config_epoch: u64, slots: &SlotSet) {
         let Some(node) = self.state.member(&id) else { return };
         if node.config_epoch == config_epoch && node.is_primary() && id != self.my_id() {
@@ -465,7 +475,8 @@ impl Machine {
             && self.is_unelected()
             && self.is_in_own_shard(sender)
             && myself.slots_len() == 0;
-        // While a grant is pending, a later heartbeat resolves the collision.
+        // A new epoch would take back slots that this node has granted to a migration's target. So
+        // while a grant is pending, a later heartbeat resolves the collision.
         if collides && myself.id < sender && !self.has_granted() && !must_yield {
             self.take_new_epoch();
             self.notice(format!(
@@ -485,12 +496,13 @@ impl Machine {
     pub(super) fn take_new_epoch(&mut self) {
         self.state.current_epoch += 1;
         self.state.myself_mut().config_epoch = self.state.current_epoch;
-        // The logged slots include it.
+        // A synchronous shard logs its config epoch with its slots, so they must be logged again.
         self.todo.slots_changed |= self.is_elected();
         self.todo.persist = true;
         self.todo.broadcast = true;
     }
 
+    /// Records the shard of `sender`. `told` is the shard ID in its heartbeat, if there is one.
     pub(super) fn update_shard_id(&mut self, sender: NodeId, told: Option<NodeId>) {
         let node = self.state.node(&sender).expect("a member");
         // A replica has its primary's shard ID. It may announce its old one until it has heard from

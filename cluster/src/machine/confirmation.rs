@@ -22,6 +22,7 @@ use crate::id::NodeId;
 use crate::message::NodeFlags;
 use crate::state::{ClusterState, Node};
 
+/// A primary's wait for a majority to answer pings that were sent at or after `since_ms`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PendingConfirmation {
     since_ms: u64,
@@ -58,6 +59,8 @@ impl PendingConfirmation {
         PendingConfirmation { since_ms: now_ms, has_restarted: false, confirmed_ms: None }
     }
 
+    /// Returns the confirmation that a node needs after a restart. It needs none if it is alone, or
+    /// is not a primary with slots.
     pub(super) fn at_start(state: &ClusterState, now_ms: u64) -> Option<PendingConfirmation> {
         let is_concerned = state.myself().may_vote() && state.nodes_len() > 1;
         is_concerned.then_some(PendingConfirmation {
@@ -94,13 +97,16 @@ impl Machine {
         }
     }
 
-    /// Requires a majority to confirm this primary from now on. A restart stays on record.
+    /// Discards the answers so far, because this primary may have been replaced since. A restarted
+    /// primary must still compare its data with its replicas' afterwards.
     fn restart_confirmation(&mut self) {
         let has_restarted = !self.feeds_replicas();
         let pending = PendingConfirmation::begin(self.now_ms);
         self.pending_confirmation = Some(PendingConfirmation { has_restarted, ..pending });
     }
 
+    /// Starts, restarts or ends this primary's wait for confirmation. `has_majority` says whether a
+    /// majority of the voters is reachable.
     pub(super) fn review_confirmation(&mut self, has_majority: bool) {
         if !self.myself().may_vote() {
             self.pending_confirmation = None;
@@ -148,6 +154,8 @@ impl Machine {
         if peer.is_ringfort { pending.since_ms } else { pending.since_ms + REDIS_DELAY_MS }
     }
 
+    /// Whether a majority of the voters, which may include this node, has answered a recent enough
+    /// ping.
     pub(super) fn is_confirmed(&self, pending: PendingConfirmation) -> bool {
         let voters =
             self.state.nodes().zip(self.peers.values()).filter(|(node, _)| node.may_vote());

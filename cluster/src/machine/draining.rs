@@ -49,7 +49,8 @@ impl Machine {
         self.state.migrating.remove(&slot);
         self.state.importing.insert(slot, source);
         self.import_sources.insert(slot, source);
-        // The source keeps no copy of keys that move one by one.
+        // The source keeps no copy of keys that move one by one, so the slot could not be returned
+        // to it.
         self.stop_awaiting_keys(&SlotSet::from_iter([slot]));
     }
 
@@ -73,6 +74,7 @@ impl Machine {
         self.state.imported_from = imported;
     }
 
+    /// Whether SETSLOT has marked the slot as MIGRATING or IMPORTING.
     pub(super) fn is_open(&self, slot: Slot) -> bool {
         self.state.migrating.contains_key(&slot) || self.state.importing.contains_key(&slot)
     }
@@ -88,9 +90,10 @@ impl Machine {
         }
     }
 
-    /// Opens those of `slots` that `claimant` takes back after this node has imported keys from its
-    /// shard, so that they are kept. A second repair does that if the source still has most of the
-    /// keys, and so does a successor of the source that has missed the end of the migration.
+    /// Marks as migrating or importing those of `slots` that `claimant` takes back after this node
+    /// has imported keys from its shard. The claimant lacks those keys, and they would otherwise be
+    /// deleted here. A second repair takes a slot back if the source still has most of the keys,
+    /// and so does a successor of the source that has missed the end of the migration.
     pub(super) fn reopen_imported(&mut self, slots: &SlotSet, claimant: NodeId) {
         let shard_of = |state: &ClusterState, id| state.node(&id).map(|node| node.shard_id);
         for slot in slots.iter() {
@@ -127,7 +130,8 @@ impl Machine {
     /// Returns whether this node may follow another shard once its own has no slots. That replaces
     /// its keys, including those of open slots.
     pub(super) fn may_leave_shard(&self) -> bool {
-        // Only the leader of a synchronous shard knows its slots, and it needs the other members.
+        // In a synchronous shard, only the leader knows whether slots are left. A member that left
+        // by mistake could cost the leader its quorum.
         let decides = !self.facts.is_synchronous() || self.is_elected();
         self.config.allow_replica_migration
             && decides

@@ -25,6 +25,8 @@ use crate::id::NodeId;
 use crate::message::{Body, Header, NodeFlags};
 use crate::state::Node;
 
+/// This replica's progress in a failover: no election is needed, it waits for its delay to pass, or
+/// it has asked for votes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Candidacy {
     None,
@@ -88,11 +90,13 @@ impl Machine {
         self.candidacy != Candidacy::None
     }
 
+    /// Returns when this replica's election delay ends, if it is waiting.
     pub(super) fn election_due_ms(&self) -> Option<u64> {
         let Candidacy::Waiting { since_ms, random_ms } = self.candidacy else { return None };
         Some((since_ms + self.delay_ms(self.cause().ok()??, random_ms)).max(self.now_ms + 1))
     }
 
+    /// Starts, advances or ends this replica's election. A lost one is retried in a new epoch.
     pub(super) fn pursue_election(&mut self) {
         let cause = match self.cause() {
             // Keep the reason while an election is running, because the election may set its own.
@@ -213,6 +217,8 @@ impl Machine {
         voters.filter(|node| node.may_vote() && !node.is_suspect()).count()
     }
 
+    /// Records why this replica cannot take over, for CLUSTER INFO, and logs each new reason. An
+    /// empty one clears it.
     fn explain(&mut self, reason: String) {
         if self.state.why_no_failover != reason {
             if !reason.is_empty() {
@@ -226,6 +232,8 @@ impl Machine {
         (self.config.node_timeout_ms / STEPS_PER_TIMEOUT).clamp(1, STEP_MS_MAX)
     }
 
+    /// Returns how long this replica waits before it asks for votes. Simultaneous elections would
+    /// split the votes, so replicas with more data and shards with smaller IDs go first.
     fn delay_ms(&self, cause: ElectionCause, random_ms: u64) -> u64 {
         if cause == ElectionCause::Manual {
             return 0;
@@ -352,6 +360,7 @@ impl Machine {
         }
     }
 
+    /// Returns the reason to refuse the candidate's request, or `None` if this node votes for it.
     fn why_no_vote(&self, candidate: NodeId, header: &Header) -> Option<String> {
         let node = self.state.node(&candidate).expect("a member");
         let primary = node.primary.and_then(|id| self.state.node(&id));
@@ -390,6 +399,7 @@ impl Machine {
         (primary.config_epoch > header.config_epoch).then_some(primary.id)
     }
 
+    /// Returns a node that still claims one of the candidate's slots under a higher config epoch.
     fn newer_owner(&self, header: &Header) -> Option<NodeId> {
         let is_newer = |slot: &Slot| !self.disclaimed.contains(*slot);
         let mut owners =

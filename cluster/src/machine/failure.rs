@@ -100,6 +100,7 @@ impl Machine {
         }
     }
 
+    /// Handles a FAIL message, in which `sender` reports that a majority sees node `id` as failed.
     pub(super) fn handle_fail(&mut self, sender: NodeId, id: NodeId) {
         let node = self.state.member(&id).filter(|node| !node.has_failed());
         if node.is_some() && id != self.my_id() {

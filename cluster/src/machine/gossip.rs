@@ -15,10 +15,12 @@ use crate::state::{Announced, Node};
 
 use super::{LinkId, Machine};
 
+/// The number of nodes that a heartbeat tries to describe even in a small cluster.
 const ENTRIES_MIN: usize = 3;
 /// The divisor for gossip to Redis and Valkey nodes: each heartbeat to one describes a tenth of the
 /// cluster's nodes.
 const REDIS_GOSSIP_DIVISOR: usize = 10;
+/// The same for heartbeats to Ringfort nodes.
 const RINGFORT_GOSSIP_DIVISOR: usize = 20;
 
 /// A flag in the TTL of an [`Extension::Forgotten`], meaning that CLUSTER MEET has readmitted the
@@ -50,6 +52,8 @@ pub(super) fn has_names_only(gossip: &Gossip) -> bool {
 }
 
 impl Machine {
+    /// Returns the gossip for a heartbeat on `link`, with the extensions that its receiver
+    /// supports.
     pub(super) fn gossip_for(&mut self, link: LinkId) -> Gossip {
         let first = self.random_start();
         let known = &self.links[&link];
@@ -91,6 +95,7 @@ impl Machine {
         Gossip { nodes, extensions }
     }
 
+    /// Returns the gossip entry that describes `node`.
     pub(super) fn entry(&self, node: &Node) -> GossipNode {
         let unix_s = |time_ms: Option<u64>| {
             time_ms.map_or(0, |time_ms| (self.state.unix_ms(time_ms) / 1000) as u32)
@@ -101,7 +106,8 @@ impl Machine {
             pong_received_s: unix_s(node.pong_received_ms),
             ip: node.ip,
             ports: node.ports,
-            // Whether the node knows us says nothing about whether it knows the receiver.
+            // MEET means that the node may not know this one. That says nothing about whether it
+            // knows the receiver, so the flag is not passed on.
             flags: node.flags - NodeFlags::MEET,
         }
     }
@@ -267,6 +273,7 @@ impl Machine {
         }
     }
 
+    /// Undoes CLUSTER FORGET for node `id`, and gossips that so that the other nodes do the same.
     pub(super) fn readmit(&mut self, id: NodeId) {
         if self.state.forgotten.remove(&id) {
             let event = MembershipEvent { is_forgotten: false, since_ms: self.now_ms as i64 };

@@ -16,6 +16,7 @@ pub enum Service {
 }
 
 impl Machine {
+    /// Returns which client commands may run in the current cluster state.
     pub fn service(&self) -> Service {
         match self.state.health {
             Health::Ok => Service::Everything,
@@ -24,6 +25,7 @@ impl Machine {
         }
     }
 
+    /// Recounts the voters, recomputes `cluster_state`, and logs a change.
     pub(super) fn review_health(&mut self) {
         let voters = || self.state.nodes().filter(|node| node.may_vote());
         self.voters_len = voters().count();

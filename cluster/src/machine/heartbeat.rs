@@ -72,6 +72,7 @@ const HANDSHAKE_MS_MIN: u64 = 1000;
 const CONNECTS_PER_TIMEOUT: u64 = 20;
 
 impl Machine {
+    /// The periodic check of all other nodes: connects, pings and suspects them as due.
     pub(super) fn check_nodes(&mut self) {
         let mut due = Vec::new();
         let mut next_ms = self.next_tick_ms;
@@ -108,6 +109,7 @@ impl Machine {
         }
     }
 
+    /// Calls `needs` with each action that is due for `node`.
     fn examine(&self, node: &Node, peer: &Peer, mut needs: impl FnMut(PeerAction)) {
         let timeout_ms = self.config.node_timeout_ms;
         let age_ms = |since_ms: u64| self.now_ms.saturating_sub(since_ms);
@@ -238,6 +240,7 @@ impl Machine {
         self.send(link, body);
     }
 
+    /// Handles a PING, PONG or MEET from a member or an unknown node, and answers a PING or MEET.
     pub(super) fn handle_heartbeat(
         &mut self,
         link: LinkId,
@@ -315,6 +318,7 @@ impl Machine {
         }
     }
 
+    /// Records a pong on the outbound link to node `id`, which shows that the node is alive.
     fn handle_answer(&mut self, id: NodeId) {
         let now_ms = self.now_ms;
         let peer = self.peers.get_mut(&id).expect("each node has a peer entry");
@@ -393,7 +397,8 @@ impl Machine {
         node.shard_id = header.sender;
         node.flags = (node.flags - NodeFlags::HANDSHAKE) | (header.flags & role);
         if header.is_ringfort {
-            // Even if the node sent the MEET, its handshake may fail. It will confirm a success.
+            // Even if the node sent the MEET, its own handshake may fail, and it would not know
+            // this node. So keep sending it MEET until it confirms a success.
             node.flags.set(NodeFlags::MEET, true);
         }
         for link in [peer.link, peer.inbound].into_iter().flatten() {
@@ -526,7 +531,8 @@ impl Machine {
     /// Tells the data workers to replicate from `primary` if its address is known. Called again
     /// once the address becomes known.
     pub(super) fn follow_at_its_address(&mut self, primary: NodeId) {
-        // Until its first sync, the data is of the node's former shard.
+        // Until its first sync, this node has the data of its former shard, whose offsets mean
+        // nothing to the new primary.
         let keeps_history = !self.state.awaits_sync;
         if let Some((ip, ports)) =
             self.state.node(&primary).and_then(|node| Some((node.ip?, node.ports)))

@@ -23,6 +23,7 @@ const WARNING_INTERVAL_MS: u64 = 60_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(u64);
 
+/// The state of one cluster bus connection.
 #[derive(Debug)]
 pub(super) struct Link {
     /// The node at the other end of the cluster bus link, or `None` until it is identified.
@@ -233,6 +234,7 @@ impl Machine {
         self.send_with(link, body, |_| {});
     }
 
+    /// Sends a message whose header `change` has adjusted. It is dropped unless the link is up.
     pub(super) fn send_with(&mut self, link: LinkId, body: Body, change: impl FnOnce(&mut Header)) {
         if !self.links.get(&link).is_some_and(|link| link.is_up) {
             return;
@@ -243,6 +245,7 @@ impl Machine {
         self.push(Action::Send { link, message: Message { header, body } });
     }
 
+    /// Returns the header that describes this node in its next message.
     pub(super) fn header(&self) -> Header {
         let myself = self.myself();
         let primary = myself.primary.and_then(|id| self.state.node(&id)).unwrap_or(myself);

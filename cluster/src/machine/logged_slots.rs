@@ -1,4 +1,5 @@
-//! The slots of a synchronous shard follow its log.
+//! Keeps the slots of a synchronous shard in its replication log, because a successor that had
+//! missed a change on the cluster bus would otherwise serve the wrong slots.
 //!
 //! The primary logs its slots ([`SlotRecord`]) before it serves clients under them. A node that the
 //! cluster has promoted may have missed any of that, and adopts the logged slots once the shard has
@@ -17,6 +18,8 @@ use crate::slots::SlotSet;
 use crate::state::Node;
 
 impl Machine {
+    /// Whether this node is a primary for the cluster, and its synchronous shard has elected it
+    /// too.
     pub(super) fn is_elected(&self) -> bool {
         self.myself().is_primary()
             && self.elected_in.is_some()
@@ -79,7 +82,8 @@ impl Machine {
         Some((period, record.encode()))
     }
 
-    /// Has a change of [`Machine::logged_slots`] logged before the next action.
+    /// Asks the data side to log [`Machine::logged_slots`], if they have changed, before the next
+    /// action.
     pub(super) fn log_slots(&mut self) {
         if self.is_elected() {
             self.push(Action::SlotsChanged);
@@ -126,7 +130,8 @@ impl Machine {
         self.state.taken = None;
         self.strays = StrayKeys::default();
         self.decisions = record.decisions.clone();
-        // Otherwise a late heartbeat of the former primary could outrank this node's next grant.
+        // A late heartbeat of the former primary could outrank this node's next grant. So take at
+        // least that primary's config epoch.
         let config_epoch = self.myself().config_epoch.max(record.config_epoch);
         self.state.myself_mut().config_epoch = config_epoch;
         self.state.current_epoch = self.state.current_epoch.max(config_epoch);
@@ -147,7 +152,9 @@ impl Machine {
         self.todo.health = true;
     }
 
-    /// Without slots, only the config epoch tells the members which of the shard's primaries to follow.
+    /// Takes a new config epoch if the shard has no slots and another of its primaries has an epoch
+    /// at least as high. The members would otherwise not follow this node, because without slots
+    /// only the epoch shows which primary is the latest.
     fn outrank_other_primaries(&mut self) {
         let myself = self.myself();
         let is_rival = |node: &Node| {
@@ -180,7 +187,8 @@ impl Machine {
         for slot in Slot::all().filter(|slot| !record.owned.contains(*slot)) {
             let is_lost = self.strays.lost().contains(slot);
             let arriving = undecided.get(&slot).or(self.state.importing.get(&slot)).copied();
-            // The log does not show the end of such a migration, but a majority knows the claim.
+            // The log does not show whether this import has ended. But a majority has voted for
+            // this node's claim to the slot, so it keeps the slot.
             if is_verified && arriving.is_some() && !is_lost && self.myself().slots().contains(slot)
             {
                 let source = self.state.importing.remove(&slot);

@@ -11,6 +11,7 @@ use super::{Action, Machine};
 use crate::id::NodeId;
 use crate::message::{Body, Header};
 
+/// This node's part in a CLUSTER FAILOVER, which is abandoned after `end_ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ManualFailover {
     None,
@@ -38,6 +39,7 @@ pub(super) enum TakeoverStage {
     /// The replica in a manual failover is waiting for replication to reach this offset, at which
     /// the primary paused writes.
     Behind(u64),
+    /// The replica has caught up, or the failover is forced, so it may ask for votes.
     Election,
 }
 
@@ -80,6 +82,7 @@ impl Machine {
             if self.now_ms <= end_ms)
     }
 
+    /// Starts a manual failover at this replica. A forced one does not wait for the primary.
     pub(super) fn start_taking_over(&mut self, is_forced: bool) {
         self.end_manual_failover();
         self.end_election();
@@ -93,11 +96,13 @@ impl Machine {
         self.todo.election = true;
     }
 
+    /// Pauses this primary's writes at the request of one of its replicas.
     pub(super) fn handle_manual_failover_start(&mut self, replica: NodeId) {
         if self.state.node(&replica).is_none_or(|node| node.primary != Some(self.my_id())) {
             return;
         }
-        // A repeated request does not resume writes: the replica may still get the earlier offset.
+        // The replica may still receive the offset of an earlier request, and writes after that
+        // offset would be lost. So a repeated request does not resume writes.
         let named = self.named(replica);
         self.notice(format!("{} {named}.", log_text::MANUAL_FAILOVER_REQUESTED));
         let timeout_ms = self.config.manual_failover_timeout_ms;
@@ -108,6 +113,7 @@ impl Machine {
         self.push(Action::PauseWrites { until_ms: end_ms.max(self.now_ms + 2 * timeout_ms) });
     }
 
+    /// Learns the offset that this replica must reach, if its primary's `header` reports the pause.
     pub(super) fn handle_paused_offset(&mut self, header: &Header) {
         if let ManualFailover::Taking { stage: stage @ TakeoverStage::Asked, .. } =
             &mut self.manual_failover

@@ -5,6 +5,17 @@
 //! commands. Outputs are [`Action`]s, which the caller takes from [`Machine::poll_action`] and
 //! carries out in order. The "data side" is the rest of the node, which stores and replicates keys.
 //!
+//! These terms are used throughout:
+//!
+//! | Term | Meaning |
+//! | --- | --- |
+//! | voter | A primary with slots. Failures and elections need a majority of the voters |
+//! | claim | A primary's statement in its heartbeats that it owns slots under a config epoch |
+//! | open slot | A slot that SETSLOT has marked as MIGRATING or IMPORTING |
+//! | move | An atomic slot migration (CLUSTER MIGRATESLOTS). Its `name` is its ID |
+//! | grant | The permission that a migration's source gives the target to claim the slots |
+//! | heir | The node that has taken the last slots of this node's shard |
+//!
 //! Each module below implements one part of the protocol, as methods of [`Machine`]:
 //!
 //! | Module | Part |
@@ -20,6 +31,7 @@
 //! | `slot_moves` | CLUSTER MIGRATESLOTS |
 //! | `slot_grants`, `slot_claims` | its handover, at the source and at the target |
 //! | `awaited_keys` | migrated slots whose keys have not reached this replica, or successor |
+//! | `draining` | keys of a slot that changes owner during a key-by-key migration |
 //! | `strays` | keys on this node whose slots another node owns |
 //! | `logged_slots`, `slot_record` | the slots in the log of a synchronous shard, which its elected primary adopts |
 //! | `streamed` | cluster commands in the primary's replication stream |
@@ -87,6 +99,8 @@ use crate::state::{Announced, ClusterState, FailReason, Health, Node};
 /// The interval between periodic checks of the other nodes, unless something is due earlier.
 const TICK_MS: u64 = 100;
 
+/// The state machine of one cluster node. After each input, the caller must carry out all actions
+/// from [`Machine::poll_action`].
 pub struct Machine {
     state: ClusterState,
     config: Config,
@@ -127,6 +141,7 @@ pub struct Machine {
     /// The elections in which this node has requested votes, by epoch.
     ballots: BTreeMap<u64, Ballot>,
     manual_failover: ManualFailover,
+    /// Set while this primary refuses writes because it may have been replaced.
     pending_confirmation: Option<PendingConfirmation>,
     /// The running and recently finished slot migrations (CLUSTER MIGRATESLOTS) to or from this
     /// node, newest first.
@@ -137,6 +152,7 @@ pub struct Machine {
     claimed_move: Option<ClaimedMove>,
     unreplicated: Option<UnreplicatedImport>,
     inherited: InheritedImports,
+    /// The last migrations that this shard has accepted and refused, in case a source asks again.
     decisions: Decisions,
     /// Whether this node has learned its own IP address since it started. The address in nodes.conf
     /// may be outdated.
@@ -372,7 +388,8 @@ impl Machine {
             state.gives_slots = true;
         }
         let given = state.given.without(state.myself().slots());
-        // nodes.conf does not have the config epoch of the grant.
+        // nodes.conf does not have the config epoch of the grant, so use 0: any confirmed claim
+        // counts as newer.
         strays.add_lost(&given, 0);
         let heir = match given.iter().next() {
             Some(slot) if state.myself().slots_len() == 0 => {
@@ -562,6 +579,7 @@ impl Machine {
         self.settle();
     }
 
+    /// Returns the time at which [`Machine::tick`] should next be called.
     pub fn next_timeout_ms(&self) -> u64 {
         self.next_tick_ms.min(self.election_due_ms().unwrap_or(u64::MAX))
     }

@@ -101,8 +101,8 @@ impl Machine {
         }
     }
 
-    /// Records that migration `name` will never be accepted. Answers its grant if that is committed,
-    /// and otherwise one of the repetitions.
+    /// Records that migration `name` will never be accepted. A failover could undo a refusal that
+    /// is not committed, so the source is told only once it is. Until then it repeats its grant.
     fn refuse_grant(&mut self, link: LinkId, header: &Header, name: NodeId, epoch: u64) {
         if !self.decisions.has_refused(name) {
             self.forget_old_decisions();
@@ -110,12 +110,14 @@ impl Machine {
             self.log_slots();
         }
         if self.has_committed(|record| record.decisions.has_refused(name)) {
-            // An asynchronous shard may have accepted the slots, passed them on, and forgotten that.
+            // An asynchronous shard may have accepted the slots, passed them on, and forgotten
+            // that. So name any newer owner first, or the source would take them back.
             self.correct_claims(link, header.sender, header);
             self.send(link, Body::EndMove { name, epoch });
         }
     }
 
+    /// Returns the shard ID of node `id`, or `id` itself if the node is unknown.
     pub(super) fn shard_of(&self, id: NodeId) -> NodeId {
         self.state.node(&id).map_or(id, |node| node.shard_id)
     }
@@ -138,6 +140,8 @@ impl Machine {
         false
     }
 
+    /// Claims the slots of migration `name` under the granted config epoch, and starts to wait for
+    /// a majority to confirm that.
     fn claim_granted(&mut self, name: NodeId, epoch: u64, slots: &SlotSet) {
         self.state.current_epoch = epoch;
         self.state.myself_mut().config_epoch = epoch;

@@ -42,6 +42,7 @@ impl Machine {
         given.slots.within(&self.myself().slots().with(self.strays.lost()))
     }
 
+    /// Returns the pending grant in the form in which a synchronous shard logs it.
     pub(super) fn offer(&self) -> Option<Offer> {
         let SlotMove { name, target, target_shard, .. } = *self.given_move()?;
         let slots = self.offered_slots();
@@ -69,7 +70,8 @@ impl Machine {
         self.given_move().is_some_and(|given| given.target == target)
     }
 
-    /// Returns the check that follows a refusal, if one is running.
+    /// Returns this node's wait for a majority to confirm its role, which it needs before it takes
+    /// back refused slots.
     pub(super) fn confirmation_after_refusal(&self) -> Option<PendingConfirmation> {
         self.given_move()?.pending_confirmation
     }
@@ -187,6 +189,8 @@ impl Machine {
             return self.grant();
         }
         // A successor without the decision in its log refuses even slots that it has inherited.
+        // Taking those back would lose its writes, so a refusal counts only from a confirmed
+        // primary that claims none of the slots.
         let is_final = header.primary.is_none()
             && !header.is_unconfirmed
             && given.slots.within(&header.slots).is_empty();
@@ -211,7 +215,7 @@ impl Machine {
         if self.voters_len > 0 && !self.is_confirmed(pending) {
             return;
         }
-        // The target may have passed some slots on.
+        // The target may have passed some slots on to a third shard, which keeps them.
         let is_at_either_end = |slot: &Slot| {
             self.state.owner(*slot).is_none_or(|owner| {
                 owner.id == given.target

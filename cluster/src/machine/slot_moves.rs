@@ -35,6 +35,7 @@ use crate::state::Node;
 /// The state of a slot migration, as seen by its source or its target.
 #[derive(Clone, Debug)]
 pub struct SlotMove {
+    /// The migration's ID, which the source chooses at random.
     pub name: NodeId,
     pub slots: SlotSet,
     pub source: NodeId,
@@ -68,12 +69,14 @@ pub struct SlotMove {
 pub enum MigrationStage {
     /// At the source: this slot migration is queued behind another one.
     Waiting,
+    /// At the source: the snapshot of the slots is being sent.
     Copying,
     /// At the source of a slot migration: the snapshot has been sent, and changes are being
     /// streamed.
     Following,
     /// At the source of a slot migration: writes are paused before the slots are handed over.
     Holding,
+    /// At the source: the target may claim the slots, and has not been seen to do so.
     Granted,
     /// At the source: it no longer claims the slots, because the target does or a former primary
     /// has granted them. Their keys are kept until the target has decided.
@@ -197,6 +200,7 @@ impl Machine {
         Ok(Reply::Ok)
     }
 
+    /// Implements CLUSTER CANCELSLOTMIGRATIONS.
     pub(super) fn cancel_moves(&mut self) -> Result<Reply, Error> {
         let myself = self.my_id();
         // A migration cannot be cancelled after the grant, because the target may have claimed the
@@ -278,6 +282,7 @@ impl Machine {
         if ranges.is_empty() { error("No slot ranges specified") } else { Ok((slots, at)) }
     }
 
+    /// Adds a migration to the list.
     pub(super) fn remember(
         &mut self,
         name: NodeId,
@@ -320,6 +325,8 @@ impl Machine {
         self.slot_moves.iter_mut().find(|migration| migration.name == name)
     }
 
+    /// Starts the oldest queued migration. It waits for the running ones, except those that have
+    /// been streaming changes for `LINGER_MS`.
     fn start_next_move(&mut self) {
         let lingers = |migration: &SlotMove| {
             migration.stage == MigrationStage::Following
@@ -444,7 +451,8 @@ impl Machine {
         if source == self.my_id() {
             return error("Source node is target node itself");
         }
-        // An earlier primary's keys are older than those in the log, which they would replace.
+        // Such a source is an earlier primary of this shard. Its keys are older than those in the
+        // log, which they would replace.
         if self.facts.is_synchronous() && self.is_in_own_shard(source) {
             return error("The source is in the target's synchronous shard");
         }
@@ -522,7 +530,8 @@ impl Machine {
         {
             self.fail_move(name, "Timed out after too long with no interaction");
         }
-        // Call it only if one is waiting: a restarted node must keep its `gives_slots` flag.
+        // With no migration left, `start_next_move` clears `gives_slots`, which a restarted node
+        // needs in order to revoke its grants. So call it only if one is waiting.
         if self.slot_moves.iter().any(|migration| migration.stage == MigrationStage::Waiting) {
             self.start_next_move();
         }
@@ -625,6 +634,8 @@ impl Machine {
         self.end_move(name, MigrationStage::Failed, why);
     }
 
+    /// Ends migration `name` in the final `stage`, unless it has ended. The source then stops
+    /// copying, and the target keeps or deletes the keys that it has received.
     pub(super) fn end_move(&mut self, name: NodeId, stage: MigrationStage, message: &str) {
         let now_ms = self.now_ms;
         let myself = self.my_id();

@@ -34,6 +34,7 @@ const ACCEPTED: &str = "4-0";
 const REFUSED: &str = "5-0";
 const LAST_OWNED: &str = "6-0";
 
+/// A synchronous shard's slots and unfinished migrations, as its primary has logged them.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct SlotRecord {
     pub config_epoch: u64,
@@ -120,6 +121,7 @@ impl SlotRecord {
         text
     }
 
+    /// Parses the text in the log. Returns `None` if it is malformed.
     pub fn decode(text: &str) -> Option<SlotRecord> {
         let mut entries = text.strip_prefix("slots@")?.split_terminator(',');
         let config_epoch = entries.next()?.parse().ok()?;

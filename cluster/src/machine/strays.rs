@@ -27,6 +27,7 @@ use crate::id::NodeId;
 use crate::message::Header;
 use crate::slots::SlotSet;
 
+/// The slots in which this node may have keys that it does not serve.
 #[derive(Debug, Default)]
 pub(super) struct StrayKeys {
     /// Slots that this node's shard owned until another node claimed them. This node has all their
@@ -124,11 +125,13 @@ impl Machine {
     pub fn keys_found(&mut self, now_ms: u64, slots: &SlotSet) {
         self.advance_to(now_ms);
         if self.claimed_ms.is_none() && self.state.taken.take().is_some() {
-            // See `Machine::new`.
+            // `Machine::new` has returned the slots of a claim that a restart interrupted, so
+            // remove that claim from nodes.conf.
             self.todo.write = true;
         }
         self.note_end_of_stream();
-        // An election reports the keys again.
+        // An unelected primary does not know its slots yet. The data side reports the keys again
+        // after the election.
         if self.myself().is_replica() || self.is_unelected() {
             return self.settle();
         }
@@ -167,7 +170,8 @@ impl Machine {
         if self.strays.is_empty() || self.is_unelected() {
             return;
         }
-        // A replica repeats its primary's former slots until another node claims them.
+        // A replica repeats its primary's former slots until another node claims them, so only a
+        // primary's heartbeat counts as a claim.
         let claimed = match header.primary {
             None => self.strays.all().within(&header.slots),
             Some(_) => SlotSet::default(),
@@ -177,7 +181,8 @@ impl Machine {
         let is_confirmed = !header.is_unconfirmed;
         #[cfg(test)]
         let is_confirmed = is_confirmed || self.has_fault(super::InjectedBug::KeysRemovedAtClaim);
-        // Another member's keys come from the same log, or will be replaced with this node's.
+        // The claim of another member of this synchronous shard deletes no keys. Its own come from
+        // the same log, or will be replaced with this node's.
         let is_member = self.is_elected() && self.is_in_own_shard(sender);
         if is_member && !is_confirmed {
             self.contest(&owned);
@@ -198,7 +203,8 @@ impl Machine {
             Some(primary) if primary == sender => is_confirmed || is_member,
             primary => primary.is_none_or(|primary| primary == self.my_id()),
         };
-        // Only the target's decision returns offered slots.
+        // A migration's target may have accepted writes without this node knowing. So offered slots
+        // come back only if it refuses them.
         let unclaimed = self.strays.lost.without(&claimed).without(&self.offered_slots());
         let given_up: SlotSet = unclaimed.iter().filter(is_given_up).collect();
         if !given_up.is_empty() && self.knows_all_owners() {
@@ -299,6 +305,8 @@ impl Machine {
         self.state.given = given;
     }
 
+    /// Claims `slots` again under the existing config epoch. Writes stay paused until a majority
+    /// has answered, because another node may know of a newer owner.
     pub(super) fn reclaim(&mut self, slots: &SlotSet) {
         self.warning(format!(
             "No node claims {} slots that have keys here; claiming these slots",

@@ -7,7 +7,9 @@
 /// `period_ms` after it was last received.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FailureReports {
+    /// A bit for each voter that has reported in the current period, which began at `since_ms`.
     now: Vec<u64>,
+    /// The same for the previous period.
     before: Vec<u64>,
     since_ms: u64,
 }

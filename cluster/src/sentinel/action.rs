@@ -63,6 +63,7 @@ pub enum Action {
     Crash,
 }
 
+/// The severity of an event or log line, as in `loglevel`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     Debug,

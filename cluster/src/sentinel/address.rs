@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+/// The address of a data node or sentinel. Compare two with [`NameCache::are_same`], because a name
+/// and an IP address may mean the same process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     /// The host of a data node or sentinel: an IP address in canonical form, or a host name as
@@ -106,10 +108,11 @@ impl NameCache {
         true
     }
 
-    /// `ips` is empty if the lookup has failed.
+    /// Records the result of resolving `host`. `ips` is empty if the lookup has failed.
     pub fn looked_up(&mut self, host: &str, ips: &[IpAddr], now_ms: u64) {
         let ips: Vec<String> = ips.iter().map(|ip| ip.to_canonical().to_string()).collect();
-        // Containers often inherit the address of one whose name has gone.
+        // A new container often gets the address of one whose name no longer resolves, and would be
+        // mistaken for it. So that name loses its cached address.
         for (_, other) in
             self.known.iter_mut().filter(|(name, entry)| entry.has_failed && *name != host)
         {
@@ -119,7 +122,8 @@ impl NameCache {
         name.is_being_looked_up = false;
         name.has_failed = ips.is_empty();
         name.looked_up_ms = Some(now_ms);
-        // A resolver may rotate a name's addresses.
+        // A resolver may rotate a name's addresses, and each change would close the connections. So
+        // keep the current address while it is among them.
         if !name.has_failed && name.ip.as_ref().is_none_or(|ip| !ips.contains(ip)) {
             name.ip = ips.into_iter().next();
         }

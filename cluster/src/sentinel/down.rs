@@ -43,7 +43,8 @@ impl Primary {
         let down_after_ms = self.settings.down_after_ms;
         self.process.link.close_hung(&mut own.out, &own.periods, down_after_ms);
         let silent_ms = self.process.link.silent_ms(now_ms);
-        // Allow time for two INFO requests.
+        // A primary that keeps reporting that it is a replica counts as down. Its role may be
+        // outdated, so allow time for two INFO requests.
         let patience_ms = down_after_ms + own.periods.info * 2;
         let is_replica =
             self.process.role == Role::Replica && now_ms > self.process.role_ms + patience_ms;

@@ -16,6 +16,7 @@ use super::failover::{FailoverKind, FailoverStep};
 use super::own::LocalSentinel;
 use super::primary::Primary;
 
+/// A sentinel's vote for the sentinel with the ID `leader` to run the failover of `epoch`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Vote {
     pub leader: String,
@@ -24,6 +25,7 @@ pub(super) struct Vote {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ElectionOutcome {
+    /// This sentinel can still win.
     Open,
     Won,
     /// This sentinel cannot win the failover leader election, but another one has won or still can.
@@ -153,6 +155,7 @@ impl Primary {
         Some(from_ms + (self.rank(own) + behind) * RANK_MS)
     }
 
+    /// Starts an election if the primary is objectively down and this sentinel's delay has passed.
     pub fn start_failover_if_due(&mut self, own: &mut LocalSentinel) {
         let Some(election_start_ms) = self.election_start_ms(own) else { return };
         if own.now_ms() < election_start_ms {

@@ -69,6 +69,7 @@ pub(super) enum FailoverKind {
     Coordinated,
 }
 
+/// The state of this sentinel's failover of one primary, and of its last attempt.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Failover {
     pub step: FailoverStep,
@@ -110,10 +111,12 @@ impl Failover {
         self.step != FailoverStep::None
     }
 
+    /// Whether this sentinel is waiting for votes.
     pub fn is_election(&self) -> bool {
         self.step == FailoverStep::Election && self.kind != FailoverKind::Forced
     }
 
+    /// Whether the replica with this internal ID has been chosen, even if it is not a primary yet.
     pub fn is_promoted(&self, number: u64) -> bool {
         self.promoted == Some(number)
     }
@@ -289,6 +292,7 @@ impl Primary {
         })
     }
 
+    /// Returns the index of the replica that has been chosen for promotion.
     fn chosen(&self) -> Option<usize> {
         self.replica(self.failover.promoted?)
     }

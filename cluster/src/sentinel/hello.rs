@@ -11,6 +11,7 @@ use ringfort_resp::text::plain::is_plain;
 /// The Pub/Sub channel for hello messages, on data nodes and on other sentinels.
 pub const CHANNEL: &str = ringfort_resp::SENTINEL_HELLO_CHANNEL;
 
+/// A sentinel's announcement of itself, and of the address that it knows for one primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// The IP address of the sentinel that sent a hello message, or its host name if the sentinels
@@ -19,9 +20,11 @@ pub struct Hello {
     pub port: u16,
     pub id: String,
     pub current_epoch: u64,
+    /// The name under which the primary is monitored.
     pub primary: Vec<u8>,
     pub primary_host: String,
     pub primary_port: u16,
+    /// The epoch of the failover that chose this primary. The hello with the highest one wins.
     pub config_epoch: u64,
 }
 
@@ -55,6 +58,7 @@ impl Hello {
         })
     }
 
+    /// Returns the PUBLISH command that sends this hello.
     pub fn publish_command(&self) -> [Vec<u8>; 3] {
         [b"PUBLISH".to_vec(), CHANNEL.as_bytes().to_vec(), self.message()]
     }

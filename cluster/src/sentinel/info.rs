@@ -13,6 +13,7 @@ pub enum Role {
     Replica,
 }
 
+/// The fields of a data node's INFO reply that a sentinel uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Info {
     pub run_id: Option<String>,
@@ -22,18 +23,21 @@ pub struct Info {
     /// The host and port of the primary that a monitored node reports in INFO, or `None` if it
     /// reports none.
     pub primary: Option<(String, u16)>,
+    /// Whether the node's link to its primary is up.
     pub is_linked: bool,
     /// How long the node's link to its primary has been down, in milliseconds, or 0 if it is up.
     pub link_down_ms: u64,
     /// The replica priority. The lowest is promoted first, and 0 is never promoted.
     pub priority: Option<i64>,
     pub offset: Option<u64>,
+    /// `replica-announced`: whether SENTINEL REPLICAS may list the node.
     pub is_announced: Option<bool>,
     /// Whether the node is running FAILOVER. `None` if it does not support that command.
     pub fails_over: Option<bool>,
 }
 
 impl Info {
+    /// Parses an INFO reply. Unknown fields and invalid values are ignored.
     pub fn read(text: &str) -> Info {
         let mut info = Info::default();
         let mut host = None;

@@ -36,6 +36,7 @@ pub(super) enum Request {
         primary: Vec<u8>,
         number: u64,
     },
+    /// SENTINEL GET-MASTER-ADDR-BY-NAME about the primary with this name.
     WhereIs(Vec<u8>),
 }
 
@@ -124,6 +125,7 @@ impl LinkState {
 /// sent to a process that does not answer.
 const WAITING_MAX: usize = 100;
 
+/// The connections to one data node or sentinel, and the times of its replies.
 #[derive(Debug)]
 pub(super) struct Link {
     owner: ConnectionPeer,
@@ -200,7 +202,7 @@ impl Link {
     /// passed. Does nothing if `ip` is unknown.
     pub fn connect(&mut self, out: &mut SentinelOutput, ip: Option<&str>, port: u16) {
         if self.ip.as_deref() != ip {
-            // The connections now lead to some other process.
+            // The host name has a new address, so the open connections may lead to another process.
             if self.links().any(|link| link.connection().is_some()) {
                 self.close(out);
             }

@@ -67,6 +67,8 @@ pub use scripts::ScriptExit;
 /// The interval between runs of the sentinel's timers, unless a timeout is due earlier.
 const TICK_MS: u64 = 100;
 
+/// The state machine of one sentinel. After each input, the caller must carry out all actions from
+/// [`Machine::poll_action`].
 pub struct Machine {
     own: LocalSentinel,
     primaries: BTreeMap<Vec<u8>, Primary>,
@@ -88,6 +90,7 @@ impl Machine {
         &self.own.id
     }
 
+    /// Returns the next action, if any. See [`Action`] for which ones must wait for the disk.
     pub fn poll_action(&mut self) -> Option<Action> {
         self.own.out.actions.pop_front()
     }
@@ -184,6 +187,8 @@ impl Machine {
         }
     }
 
+    /// Handles a reply or Pub/Sub message on an outgoing connection. Those on closed connections
+    /// are ignored.
     pub fn handle_reply(&mut self, now_ms: u64, connection: ConnectionId, reply: &Value) {
         self.begin(now_ms);
         match self.own.out.owners.get(&connection).cloned() {
@@ -283,11 +288,13 @@ impl Machine {
         self.own.out.wake_at(now_ms);
     }
 
+    /// Reports the process ID of the script of an [`Action::RunScript`].
     pub fn script_started(&mut self, now_ms: u64, job: u64, pid: u32) {
         self.begin(now_ms);
         self.own.scripts.started(&mut self.own.out, job, pid);
     }
 
+    /// Reports how the script of an [`Action::RunScript`] has ended. It may be scheduled again.
     pub fn script_ended(&mut self, now_ms: u64, job: u64, ending: ScriptExit) {
         self.begin(now_ms);
         self.own.scripts.ended(&mut self.own.out, &self.own.periods, job, ending);

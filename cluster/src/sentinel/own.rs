@@ -53,7 +53,9 @@ pub struct Periods {
     /// The sentinel's maximum ping interval, in milliseconds. Pings are more frequent when
     /// `down-after-milliseconds` is short.
     pub ping: u64,
+    /// The interval between questions to another sentinel whether a primary is down.
     pub ask: u64,
+    /// The interval between hello messages.
     pub publish: u64,
     pub default_down_after: u64,
     pub default_failover_timeout: u64,
@@ -138,6 +140,7 @@ impl SentinelOutput {
         }
     }
 
+    /// Requests a tick no later than `ms`. A time that has passed means the next millisecond.
     pub fn wake_at(&mut self, ms: u64) {
         self.wake_ms = self.wake_ms.min(ms.max(self.now_ms + 1));
     }
@@ -176,6 +179,7 @@ pub(super) struct Tilt {
     pub total: u64,
 }
 
+/// This sentinel's state apart from its primaries. Methods of a primary take it as `own`.
 #[derive(Debug, Default)]
 pub(super) struct LocalSentinel {
     pub id: String,

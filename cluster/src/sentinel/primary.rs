@@ -87,6 +87,7 @@ pub(super) struct PeerView {
     pub published_ms: Option<u64>,
 }
 
+/// A monitored primary. It keeps its name across failovers, while `process` changes.
 #[derive(Debug)]
 pub(super) struct Primary {
     pub name: Vec<u8>,
@@ -103,6 +104,8 @@ pub(super) struct Primary {
     pub voted_for: Option<String>,
     /// Since when the primary has been objectively down (ODOWN).
     pub agreed_down_ms: Option<u64>,
+    /// When the primary was seen to have restarted, until it has loaded its data. Set only with
+    /// `master-reboot-down-after-period`.
     pub rebooted_ms: Option<u64>,
     /// Since when another sentinel has announced a different primary for the same config epoch.
     pub disputed_ms: Option<u64>,
@@ -233,6 +236,7 @@ impl Primary {
         own.scripts.add(command, &mut own.out);
     }
 
+    /// Returns the index of the replica with this internal ID.
     pub fn replica(&self, number: u64) -> Option<usize> {
         self.replicas.iter().position(|replica| replica.process.number == number)
     }
@@ -298,7 +302,7 @@ impl Primary {
         let is_same = own.names.are_same(&self.process.address, &address);
         let old = self.process.address.clone();
         // This sentinel promoted that replica, but the others have since agreed on a different
-        // primary.
+        // primary. Writes to it would be lost, so treat it as a replaced primary.
         if let Some(at) = self.promoted_replica() {
             self.replicas[at].succeeded = Some(BTreeSet::new());
         }
@@ -355,8 +359,8 @@ impl Primary {
         self.disputed_ms = None;
         self.voted_for = None;
         self.process.down_ms = None;
-        // Otherwise a replica that was unreachable from here when others promoted it would be
-        // replaced immediately, and so would the next one.
+        // The new primary may have been unreachable from here when others promoted it. It would be
+        // replaced immediately, and so would the next one, so restart its timeout.
         self.process.link.restart_timeout(own.now_ms());
         self.process.role = Role::Primary;
         self.process.role_ms = own.now_ms();
@@ -386,6 +390,7 @@ impl Primary {
         self.event(own, Level::Warning, "+reset-master", "");
     }
 
+    /// Closes the connections to the primary and its replicas. The next tick reopens them.
     pub fn disconnect(&mut self, own: &mut LocalSentinel) {
         let replicas = self.replicas.iter_mut().map(|replica| &mut replica.process);
         std::iter::once(&mut self.process)

@@ -8,8 +8,11 @@ use super::info::{Info, Role};
 use super::link::{Link, Renames, Request};
 use super::own::{ConnectionPeer, LocalSentinel, SentinelOutput};
 
+/// What this sentinel knows about one data node.
 #[derive(Debug)]
 pub(super) struct Process {
+    /// The sentinel's internal ID for the node, which stays valid when the list of replicas
+    /// changes.
     pub number: u64,
     pub address: Address,
     pub link: Link,
@@ -19,6 +22,7 @@ pub(super) struct Process {
     /// The text of the latest INFO reply. `info` is its parsed form.
     pub info_text: Option<String>,
     pub info: Info,
+    /// When the latest INFO reply arrived.
     pub informed_ms: Option<u64>,
     pub info_asked_ms: Option<u64>,
     /// The role that the node reports, or the expected role before its first INFO. `role_ms` is

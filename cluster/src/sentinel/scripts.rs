@@ -25,6 +25,7 @@ pub enum ScriptExit {
     NotStarted,
 }
 
+/// A queued or running script.
 #[derive(Clone, Debug)]
 pub struct Script {
     number: u64,
@@ -42,6 +43,7 @@ pub struct Script {
 pub(super) struct Scripts(VecDeque<Script>);
 
 impl Scripts {
+    /// Queues a script. If the queue is full, the oldest one that is not running is dropped.
     pub fn add(&mut self, command: Vec<Vec<u8>>, out: &mut SentinelOutput) {
         let number = out.number();
         let since_ms = out.now_ms;
@@ -62,6 +64,7 @@ impl Scripts {
         self.0.iter().filter(|script| script.is_running).count()
     }
 
+    /// Starts the scripts that are due, and kills those that have run for too long.
     pub fn tick(&mut self, out: &mut SentinelOutput, periods: &Periods) {
         let mut running = self.running();
         for script in &mut self.0 {

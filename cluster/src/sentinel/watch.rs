@@ -17,6 +17,8 @@ const INFO_AWAITED_MS: u64 = 100;
 const INFO_NEEDED_MS: u64 = 1000;
 
 impl Primary {
+    /// Reconnects to this primary, its replicas and its other sentinels, and sends each the
+    /// commands that are due.
     pub fn watch(&mut self, own: &mut LocalSentinel) {
         let period_ms = ping_period_ms(&own.periods, self.settings.down_after_ms);
         let info_ms = own.periods.info;
@@ -69,6 +71,7 @@ impl Primary {
         self.peer_views.values_mut().for_each(|view| view.published_ms = None);
     }
 
+    /// Sends a hello to each data node and sentinel that has had none for the hello period.
     pub fn publish_if_due(&mut self, own: &mut LocalSentinel) {
         let current = self.current_address();
         let hello = Hello {

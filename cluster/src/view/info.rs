@@ -41,6 +41,7 @@ const MESSAGE_NAMES: [&str; crate::state::MESSAGE_TYPES] = [
 ];
 
 impl View<'_> {
+    /// Writes the reply to CLUSTER INFO.
     pub fn write_info(&self, reply: &mut Reply, bus: &BusStats) {
         reply.verbatim("txt", info(self.state, bus));
     }

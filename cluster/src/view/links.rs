@@ -4,6 +4,7 @@ use ringfort_resp::Reply;
 
 use crate::id::NodeId;
 
+/// One entry of CLUSTER LINKS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Link {
     pub node: NodeId,
@@ -15,6 +16,7 @@ pub struct Link {
     pub waiting_bytes: u64,
 }
 
+/// Writes the reply to CLUSTER LINKS.
 pub fn write_links(reply: &mut Reply, links: &[Link]) {
     reply.array(links.len());
     for link in links {

@@ -12,6 +12,8 @@ use crate::ip_or_name::IpOrName;
 use crate::message::NodeFlags;
 use crate::state::{ClusterState, Node};
 
+/// Displays a node's line. The caller chooses the address, because clients and nodes.conf may need
+/// different ones.
 pub struct NodeLine<'a, Names> {
     pub state: &'a ClusterState,
     pub node: &'a Node,

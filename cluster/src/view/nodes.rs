@@ -9,10 +9,12 @@ use crate::id::NodeId;
 use crate::state::Node;
 
 impl View<'_> {
+    /// Writes the reply to CLUSTER NODES.
     pub fn write_nodes(&self, reply: &mut Reply) {
         reply.verbatim("txt", self.nodes());
     }
 
+    /// Returns the text of CLUSTER NODES.
     pub fn nodes(&self) -> String {
         self.state.nodes().map(|node| self.line(node) + "\n").collect()
     }

@@ -6,6 +6,7 @@ use super::View;
 use crate::machine::SlotMove;
 
 impl View<'_> {
+    /// Writes the reply to CLUSTER GETSLOTMIGRATIONS.
     pub fn write_slot_moves(&self, reply: &mut Reply, moves: &[SlotMove]) {
         let seconds = |time_ms: u64| (self.state.unix_ms(time_ms) / 1000) as i64;
         reply.array(moves.len());

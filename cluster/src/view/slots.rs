@@ -7,6 +7,7 @@ use super::{Endpoint, View};
 use crate::state::Node;
 
 impl View<'_> {
+    /// Writes the reply to CLUSTER SLOTS, in slot order.
     pub fn write_slots(&self, reply: &mut Reply) {
         let replicas = self.replicas();
         let mut ranges: Vec<_> = self

@@ -42,6 +42,7 @@ pub fn encode(message: &Message, peer: NodeFlags) -> Option<Vec<u8>> {
 
     let mut out = Writer(Vec::with_capacity(if is_light { 64 } else { HEADER_BYTES }));
     out.bytes(SIGNATURE);
+    // The length is filled in at the end.
     out.u32(0);
     out.u16(VERSION);
     out.u16(if is_light { 0 } else { header.ports.client });

@@ -36,6 +36,7 @@ pub fn is_for(peer: NodeFlags, extension: &Extension) -> bool {
         }
 }
 
+/// Appends an extension with its header and padding.
 pub fn write(out: &mut Writer, extension: &Extension) {
     let start = out.0.len();
     out.u32(0);
@@ -80,6 +81,8 @@ fn write_text(out: &mut Writer, text: &str) {
     out.zeroes(1);
 }
 
+/// Reads one extension from a node with the flags `sender`. Only a wrong length is an error: an
+/// invalid body yields [`Extension::Unknown`].
 pub fn read(input: &mut Reader, sender: NodeFlags) -> Result<Extension, FieldError> {
     let length = input.u32()? as usize;
     let kind = input.u16()?;

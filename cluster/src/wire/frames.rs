@@ -43,6 +43,7 @@ impl Frames {
         self.announced
     }
 
+    /// Appends bytes that have arrived on the link.
     pub fn push(&mut self, bytes: &[u8]) {
         self.bytes.drain(..std::mem::take(&mut self.taken));
         let skipped = self.skip_bytes.min(bytes.len());
@@ -81,6 +82,7 @@ impl Frames {
         self.last_message_bytes
     }
 
+    /// Returns the number of buffered bytes that have not been decoded yet.
     pub fn held_bytes(&self) -> usize {
         self.bytes.len() - self.taken
     }

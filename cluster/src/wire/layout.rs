@@ -53,7 +53,7 @@ pub const FORCE_ACK: u8 = 1 << 1;
 pub const READS_EXTENSIONS: u8 = 1 << 2;
 
 /// The bus message flag of a restarted primary that serves nothing until a majority confirms it.
-/// This and the next four constants are bits of the third flags byte, which only Ringfort uses.
+/// This and the next five constants are bits of the third flags byte, which only Ringfort uses.
 pub const RETURNING: u8 = 1 << 0;
 pub const UNCONFIRMED: u8 = 1 << 1;
 pub const OUTVOTES: u8 = 1 << 2;
