@@ -25,7 +25,8 @@
 //! | `health` | whether the cluster can serve clients (`cluster_state`) |
 //! | `claims` | roles, slot ownership and config epochs |
 //! | `copy` | whether a replica has a complete copy of its primary's data |
-//! | `election`, `manual_failover` | automatic failover, CLUSTER FAILOVER |
+//! | `election`, `voting` | automatic failover, at the candidate and at the voters |
+//! | `manual_failover` | CLUSTER FAILOVER |
 //! | `confirmation` | a returning primary accepts no writes until a majority confirms it |
 //! | `migration` | replica migration |
 //! | `slot_moves` | CLUSTER MIGRATESLOTS |
@@ -67,6 +68,7 @@ mod slot_record;
 mod strays;
 mod streamed;
 mod voters;
+mod voting;
 
 use std::collections::{BTreeMap, VecDeque};
 
