@@ -20,7 +20,8 @@
 //!
 //! | Module | Part |
 //! | --- | --- |
-//! | `links`, `heartbeat`, `gossip` | connections, pings and handshakes, gossip about other nodes |
+//! | `links`, `heartbeat`, `gossip` | connections, pings, gossip about other nodes |
+//! | `handshake`, `addresses` | how nodes become members, and how they are found after they move |
 //! | `failure`, `voters` | failure detection |
 //! | `health` | whether the cluster can serve clients (`cluster_state`) |
 //! | `claims` | roles, slot ownership and config epochs |
@@ -46,6 +47,7 @@
 //! the module says so and why.
 
 mod action;
+mod addresses;
 mod admin;
 mod awaited_keys;
 mod claims;
@@ -55,6 +57,7 @@ mod draining;
 mod election;
 mod failure;
 mod gossip;
+mod handshake;
 mod health;
 mod heartbeat;
 mod links;
