@@ -5,11 +5,14 @@
 //! Times are in milliseconds on the node's own clock, which starts at zero.
 //! [`ClusterState::unix_ms`] converts them to Unix time.
 
+mod owners;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
-use ringfort_resp::slot::{SLOTS, Slot};
+use owners::Owners;
+use ringfort_resp::slot::Slot;
 
 use crate::id::NodeId;
 use crate::ip_or_name::IpOrName;
@@ -264,17 +267,7 @@ impl ClusterState {
 
     /// Divides `slots` among their owners. `None` gets those without one.
     pub fn split_by_owner(&self, slots: &SlotSet) -> BTreeMap<Option<NodeId>, SlotSet> {
-        let mut parts: BTreeMap<_, SlotSet> = BTreeMap::new();
-        for (first, last) in slots.ranges() {
-            let mut start = usize::from(first.number());
-            let numbers = &self.owners.of_slot[start..=usize::from(last.number())];
-            for run in numbers.chunk_by(|left, right| left == right) {
-                let owner = self.owners.names.get(usize::from(run[0])).copied();
-                parts.entry(owner).or_default().insert_range(start..start + run.len());
-                start += run.len();
-            }
-        }
-        parts
+        self.owners.split(slots)
     }
 
     /// Iterates over the replicas of `primary` in ID order. Cost: linear in the number of nodes.
@@ -284,7 +277,7 @@ impl ClusterState {
 
     /// Returns the number of slots that have an owner, even a failed one.
     pub fn slots_assigned(&self) -> usize {
-        self.owners.len
+        self.owners.assigned_len()
     }
 
     /// Converts a time on this node's clock to Unix time.
@@ -373,88 +366,17 @@ impl ClusterState {
     }
 }
 
-/// The owner of each cluster slot. Node IDs are 40 bytes, so each slot stores an index into the
-/// list of IDs, `names`.
-#[derive(Clone, Debug)]
-struct Owners {
-    of_slot: Box<[u16; SLOTS]>,
-    names: Vec<NodeId>,
-    len: usize,
-}
-
-const NO_OWNER: u16 = u16::MAX;
-
-/// The length at which the list of slot owners' node IDs is compacted. It exceeds the slot count,
-/// so some entries are always unused by then.
-const NAMES_MAX: usize = SLOTS + 1024;
-
-impl Default for Owners {
-    fn default() -> Self {
-        Owners { of_slot: Box::new([NO_OWNER; SLOTS]), names: Vec::new(), len: 0 }
-    }
-}
-
-impl Owners {
-    fn of(&self, slot: Slot) -> Option<&NodeId> {
-        self.names.get(usize::from(self.of_slot[usize::from(slot.number())]))
-    }
-
-    fn set(&mut self, slot: Slot, owner: Option<NodeId>) {
-        let number = owner.map_or(NO_OWNER, |id| self.number_of(id));
-        self.set_number(slot, number);
-    }
-
-    fn set_all(&mut self, slots: &SlotSet, owner: Option<NodeId>) {
-        let number = owner.map_or(NO_OWNER, |id| self.number_of(id));
-        slots.iter().for_each(|slot| self.set_number(slot, number));
-    }
-
-    fn set_number(&mut self, slot: Slot, number: u16) {
-        let place = &mut self.of_slot[usize::from(slot.number())];
-        self.len = self.len + usize::from(number != NO_OWNER) - usize::from(*place != NO_OWNER);
-        *place = number;
-    }
-
-    fn number_of(&mut self, id: NodeId) -> u16 {
-        // Search from the end, because slots are assigned in long runs to one owner.
-        if let Some(at) = self.names.iter().rposition(|name| *name == id) {
-            return at as u16;
-        }
-        if self.names.len() == NAMES_MAX {
-            self.drop_unused_names();
-        }
-        self.names.push(id);
-        (self.names.len() - 1) as u16
-    }
-
-    /// Removes the node IDs that own no slot from the list of slot owners (`names`), and renumbers
-    /// the slots' indexes. At most as many IDs as slots remain.
-    fn drop_unused_names(&mut self) {
-        let mut kept: Vec<NodeId> = Vec::new();
-        let mut numbers = vec![NO_OWNER; self.names.len()];
-        for place in self.of_slot.iter_mut().filter(|place| **place != NO_OWNER) {
-            let number = &mut numbers[usize::from(*place)];
-            if *number == NO_OWNER {
-                *number = kept.len() as u16;
-                kept.push(self.names[usize::from(*place)]);
-            }
-            *place = *number;
-        }
-        self.names = kept;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn id(number: u32) -> NodeId {
+    pub(super) fn id(number: u32) -> NodeId {
         let mut bytes = [0; 20];
         bytes[..4].copy_from_slice(&number.to_be_bytes());
         NodeId::from_random(bytes)
     }
 
-    fn slot(number: u16) -> Slot {
+    pub(super) fn slot(number: u16) -> Slot {
         Slot::new(number).unwrap()
     }
 
@@ -485,15 +407,5 @@ mod tests {
             (Some(id(2)), set(&[2, 9])),
         ];
         assert_eq!(parts, BTreeMap::from(expected));
-    }
-
-    #[test]
-    fn owner_table_is_compacted_when_full() {
-        let mut owners = Owners::default();
-        owners.set(slot(0), Some(id(0)));
-        for number in 1..18_000 {
-            owners.set(slot(1), Some(id(number)));
-        }
-        assert_eq!((owners.of(slot(0)), owners.of(slot(1))), (Some(&id(0)), Some(&id(17_999))));
     }
 }
