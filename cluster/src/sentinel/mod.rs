@@ -16,7 +16,7 @@
 //! | `hello`, `discovery` | discovery of other sentinels, and their messages |
 //! | `down` | failure detection |
 //! | `election`, `failover` | leader election and the failover steps |
-//! | `commands`, `view` | replies to clients |
+//! | `commands`, `settings`, `view` | replies to clients |
 //! | `conf` | the configuration file |
 //!
 //! One thread owns the machine. It has no sockets, files or clocks, and no randomness other than
@@ -43,6 +43,7 @@ mod primary;
 mod process;
 mod reports;
 mod scripts;
+mod settings;
 #[cfg(test)]
 mod simulation;
 mod view;
