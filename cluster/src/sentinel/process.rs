@@ -228,7 +228,10 @@ mod tests {
         process.link.connected(&mut out, connection, "::1".into(), &login);
         (0..100).for_each(|_| process.abort_hand_over(&mut out, &renames));
         let count = |name: &[u8]| {
-            let has_name = |action: &&Action| matches!(action, Action::Send { command, .. } if command[0] == name);
+            let has_name = |action: &&Action| match action {
+                Action::Send { command, .. } => command[0] == name,
+                _ => false,
+            };
             out.actions.iter().filter(has_name).count()
         };
         assert!((1..100).contains(&count(b"MULTI")));

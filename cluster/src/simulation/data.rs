@@ -280,10 +280,11 @@ impl World {
         for (host, process) in self.hosts.iter().enumerate() {
             let Data { written, now, .. } = &process.data;
             let ip = process.announced_ip();
-            let machine = process.machine.as_ref().filter(|_| !written.is_empty());
-            let Some(shard) = machine.map(|machine| machine.state().myself().shard_id) else {
+            if written.is_empty() {
                 continue;
-            };
+            }
+            let Some(machine) = &process.machine else { continue };
+            let shard = machine.state().myself().shard_id;
             let others = (0..self.hosts.len())
                 .filter(|other| *other != host)
                 .map(|other| &self.hosts[other]);
@@ -341,8 +342,11 @@ impl World {
     /// previous owners may have deleted their copies, or be about to.
     pub(super) fn forgive_owned(&mut self, host: Host) {
         let disk = &self.hosts[host].disk;
-        let myself = self.hosts[host].disk.myself();
-        for slot in myself.slots().iter().filter(|_| disk.taken.is_none()) {
+        if disk.taken.is_some() {
+            return;
+        }
+        let myself = disk.myself();
+        for slot in myself.slots().iter() {
             self.writes.confirmed.set(slot, self.surviving_write(slot, Some(myself.shard_id)));
         }
     }
@@ -366,7 +370,10 @@ impl World {
     /// Asserts, if the simulation is strict, that every confirmed write still has a copy. `what`
     /// describes the preceding event, in which no process died, for the failure message.
     pub(super) fn check_copies(&self, what: &str) {
-        for slot in self.writes.confirmed.slots().filter(|_| self.is_strict) {
+        if !self.is_strict {
+            return;
+        }
+        for slot in self.writes.confirmed.slots() {
             let left = self.surviving_write(slot, None);
             self.writes.check_confirmed(slot, left, format_args!("{what}, the last copy"));
         }

@@ -92,8 +92,10 @@ impl World {
         let Image { keys, arriving, .. } = &mut process.data.now;
         arriving.retain(|_, each| {
             let is_over = has_taken_over || each.slots.without(owned).is_empty();
-            for slot in each.slots.iter().filter(|_| is_over) {
-                keys.set(slot, each.keys.last(slot));
+            if is_over {
+                for slot in each.slots.iter() {
+                    keys.set(slot, each.keys.last(slot));
+                }
             }
             !is_over
         });

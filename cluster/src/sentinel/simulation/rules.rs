@@ -143,7 +143,10 @@ impl Rules {
     /// If the simulated sentinel `host` sends a hello in `command`, records its epochs, and asserts
     /// that each config epoch has only one primary unless a failover was forced.
     pub(super) fn sent(&mut self, host: Host, command: &[Vec<u8>]) {
-        let Some(hello) = command.get(2).filter(|_| command[0] == b"PUBLISH") else { return };
+        let Some(hello) = command.get(2) else { return };
+        if command[0] != b"PUBLISH" {
+            return;
+        }
         let Hello { current_epoch, config_epoch, primary, primary_host, .. } =
             Hello::read(hello).expect("well made");
         let shown = self.shown.entry(host).or_default();

@@ -82,9 +82,10 @@ impl World {
             0 | 1 => {
                 // Usually kill the primary.
                 let primary = self.nodes.iter().position(|node| node.follows.is_none());
-                let host = primary
-                    .filter(|_| random.below(3) > 0)
-                    .map_or(host, |node| self.data_host(node));
+                let host = match primary {
+                    Some(node) if random.below(3) > 0 => self.data_host(node),
+                    _ => host,
+                };
                 self.kill_for(host, random.below(8000));
                 let ip = IpAddr::V4(Ipv4Addr::new(10, 0, 2, 1 + random.below(5) as u8));
                 if host < self.settings.sentinels && random.one_in(3) && self.host_of(ip).is_none()

@@ -192,7 +192,9 @@ impl Shard {
         data.machine = Some(machine);
         self.trace(node, || format!("starts at {ip} with offset {}", self.nodes[node].offset()));
         self.step(node, Machine::handle_loaded);
-        if let Some(primary) = primary.filter(|_| self.nodes[node].is_running()) {
+        if let Some(primary) = primary
+            && self.nodes[node].is_running()
+        {
             self.follow(node, primary);
         }
     }
@@ -255,7 +257,9 @@ impl Shard {
             Loss::LogTail => data.log.truncate(data.log.len().saturating_sub(lost)),
             Loss::Data | Loss::Disk => data.log.clear(),
         }
-        data.state_file.take_if(|_| loss == Loss::Disk);
+        if loss == Loss::Disk {
+            data.state_file = None;
+        }
         data.identity.replace(data.identity.replid());
         data.is_leading = false;
         data.is_whole = !data.log.is_empty();

@@ -199,7 +199,10 @@ impl<C: Control> Run<C> {
     fn inject_fault(&mut self) {
         let any = self.random.index(self.plan.nodes);
         let primary = self.shard.nodes.iter().position(|node| node.is_leading && node.has_writes);
-        let node = primary.filter(|_| self.random.one_in(2)).unwrap_or(any);
+        let node = match primary {
+            Some(primary) if self.random.one_in(2) => primary,
+            _ => any,
+        };
         let host = C::FIRST_HOST + node;
         let for_ms = self.random.below(3000);
         let plan = self.plan;
@@ -234,7 +237,10 @@ impl<C: Control> Run<C> {
         let partitions = self.control.partitions();
         let first = C::FIRST_HOST;
         let of_nodes = |(from, to): &(usize, usize)| {
-            Some((from.checked_sub(first)?, to.checked_sub(first)?)).filter(|_| from != to)
+            if from == to {
+                return None;
+            }
+            Some((from.checked_sub(first)?, to.checked_sub(first)?))
         };
         let blocked = partitions.blocked.iter().filter_map(of_nodes).collect();
         self.shard.network.partitions = Partitions { blocked };
