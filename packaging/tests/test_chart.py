@@ -318,6 +318,27 @@ class Chart(unittest.TestCase):
         self.assertIn("BACKUP to old/20270113T030000Z", refused.stderr)
         self.assertEqual(restored(BACKUP="old/20270116T030000Z"), "old/20270116T030000Z")
 
+    def test_small_backups_neither_displace_nor_hide_the_last_full_one(self):
+        """Regression: a release whose clients write before the restore keeps the old backup."""
+        volume = self.directory()
+
+        def back_up(*sizes):
+            for day, keys in sizes:
+                done = self.run_backup_script("backup.sh", volume, DAY=str(day), KEYS=str(keys))
+                self.assertEqual(done.returncode, 0, done.stderr)
+            return sorted(backup.name[6:8] for backup in volume.glob("old/2*"))
+
+        self.assertEqual(
+            back_up((10, 900), (11, 800), (12, 5), (13, 6), (14, 7)), ["11", "13", "14"]
+        )
+        refused = self.run_backup_script("restore.sh", volume)
+        self.assertEqual((refused.returncode, refused.stdout), (1, ""))
+        self.assertIn("BACKUP to old/20270111T030000Z", refused.stderr)
+        self.assertEqual(back_up((15, 200)), ["11", "14", "15"])
+        restored = self.run_backup_script("restore.sh", volume)
+        self.assertEqual(restored.stdout.strip(), "old/20270115T030000Z")
+        self.assertEqual(back_up((16, 400)), ["15", "16"])
+
     def test_crlf_endings_do_not_change_what_is_installed(self):
         """Regression: a chart with CRLF endings yields the same scripts and checksums."""
         chart = self.copy_of_chart()

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Takes a backup into a directory named after the time, and then deletes all but the newest KEEP.
-# Backups without keys are counted separately, or those of a new release would displace the others.
+# The backups of a new release must not displace those of the old one. So those without keys are
+# counted separately, and the last one before most keys have vanished stays.
 # The arguments are the source for `ringfort backup`, or alternative sources separated by commas.
 source "${0%/*}/common.sh"
 source "${0%/*}/backups.sh"
@@ -18,8 +19,13 @@ for source in "${sources[@]}"; do
   if ringfort backup "${tls[@]}" "${@:2}" "$source" .partial; then
     mv -T .partial "$name"
     log "Stored the backup $RELEASE/$name"
-    for kind in with without; do
-      backups "$kind" . | head -n "-$KEEP" | xargs -r rm -r
+    full=$(last_full_backup .)
+    for old in $(backups . 1 | head -n "-$KEEP") $(backups . 0 0 | head -n "-$KEEP"); do
+      if [ "$old" = "$full" ]; then
+        log "Keeping $RELEASE/${old#./}, because all later backups have far fewer keys"
+      else
+        rm -r "$old"
+      fi
     done
     exit
   fi

@@ -9,11 +9,14 @@ if [ ! -d "$backup" ]; then
   log "There is no backup $backup. The volume has: $(find . -maxdepth 3 -name manifest.json -printf '%h ')"
   exit 1
 fi
-# A new release with the old name backs up its empty data on schedule.
-newest_with_keys=$(backups with "$RELEASE" | tail -n 1)
-if [ -z "${BACKUP:-}" ] && [ -n "$newest_with_keys" ] && [ "$newest_with_keys" != "$backup" ]; then
-  log "The newest backup, $backup, has no keys. To restore the newest that has some, set the Job's variable BACKUP to $newest_with_keys."
-  exit 1
+# A new release with the old name backs up its few keys on schedule.
+if [ -z "${BACKUP:-}" ]; then
+  full=$(last_full_backup "$RELEASE")
+  if (($(keys_of "$backup") * 10 < $(keys_of "$full"))); then
+    log "The newest backup, $backup, has $(keys_of "$backup") keys, and an older one has $(keys_of "$full")."
+    log "To restore the older one, set the Job's variable BACKUP to $full. To restore the newest, set it to that."
+    exit 1
+  fi
 fi
 log "Restoring $backup"
 exec ringfort restore "${tls[@]}" "$backup" "$1"
