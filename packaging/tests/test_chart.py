@@ -258,6 +258,29 @@ class Chart(unittest.TestCase):
             self.assertEqual(base64.b64decode(encoded), b"open sesame")
             self.assertNotRegex(json.dumps(objects), f"sesame|{encoded}")
 
+    def test_a_rollback_is_refused_if_it_would_change_the_password(self):
+        """Regression: a hook compares the revision's password with that of the running pods."""
+        in_cluster = ["--api-versions=batch/v1/Job"]
+        objects = self.render(EVERYTHING, options=in_cluster)
+        data = objects["Secret/ringfort-rollback"]["data"]
+        self.assertEqual(data, objects["Secret/ringfort"]["data"])
+        password = base64.b64decode(data["password"]).decode()
+        revision = self.directory()
+        (revision / "password").write_text(password)
+        (container,) = pod_templates(objects)["Job/ringfort-rollback"]["spec"]["containers"]
+        command = [word.replace("/revision", str(revision)) for word in container["command"]]
+        for variables, status in [
+            ({"REDISCLI_AUTH": password}, 0),
+            ({"REDISCLI_AUTH": "changed"}, 1),
+            ({}, 0),
+        ]:
+            environment = {"PATH": os.environ["PATH"], **variables}
+            done = subprocess.run(command, env=environment, capture_output=True, check=False)
+            self.assertEqual(done.returncode, status, done.stderr)
+        own = self.render("auth.existingSecret=mine", options=in_cluster)
+        self.assertNotIn("Job/ringfort-rollback", own)
+        self.assertNotIn("Job/ringfort-rollback", self.render())
+
     def test_an_empty_password_stops_a_script(self):
         """An empty `requirepass` would turn authentication off."""
         script = 'source "$0"; directives+=("$(with_password requirepass)"); echo started'

@@ -106,6 +106,8 @@ class Helm(ReleaseTest):
         self.assertEqual(self.service().get("greeting"), "hello")
         self.upgrade()
         self.assertEqual(self.secret("ringfort", "password"), self.password())
+        self.assertIn("ringfort-rollback", self.sh("! helm rollback ringfort 1"))
+        self.assertNotEqual(self.secret("ringfort", "password"), old)
 
     def test_the_cluster_example(self):
         self.run_example("Cluster")

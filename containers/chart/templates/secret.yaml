@@ -5,9 +5,14 @@
 {{- if and $stored $given (ne $stored $given) }}
 {{- fail (printf "auth.password differs from the password in the Secret %s; see \"Changing the password\" in docs/helm.md" $name) }}
 {{- end }}
+{{- $password := $given | default $stored | default (randAlphaNum 32 | b64enc) }}
 apiVersion: v1
 kind: Secret
 metadata: {{- include "ringfort.metadata" (dict "root" .) | nindent 2 }}
 data:
-  password: {{ $given | default $stored | default (randAlphaNum 32 | b64enc) | quote }}
+  password: {{ quote $password }}
+{{- /* Only an API server lists kinds. Whoever applies the output of `helm template` has no rollbacks. */}}
+{{- if .Capabilities.APIVersions.Has "batch/v1/Job" }}
+{{ include "ringfort.rollbackCheck" (dict "root" . "password" $password) }}
+{{- end }}
 {{- end }}
