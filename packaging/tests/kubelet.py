@@ -307,6 +307,9 @@ class Pod:
             return variable["value"]
         if secret := variable["valueFrom"].get("secretKeyRef"):
             data = self.api.get(f"secrets/{secret['name']}")["data"]
+            # The scripts treat an empty variable like one that Kubernetes leaves unset.
+            if secret.get("optional") and secret["key"] not in data:
+                return ""
             return base64.b64decode(data[secret["key"]]).decode()
         return {"metadata.name": self.name}[variable["valueFrom"]["fieldRef"]["fieldPath"]]
 

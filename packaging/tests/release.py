@@ -95,14 +95,15 @@ class ReleaseTest(ControlPlaneTest):
         self.helm("upgrade", "--reuse-values", **values)
         self.wait_for_rollout()
 
-    def run_example(self, heading):
+    def run_example(self, heading, rollouts=1):
         """Runs a block of the manual, in which a line with `# → text` must print that text."""
         lines = []
         for line in commands_of("docs/helm.md", heading):
             command, _, wanted = line.partition("# → ")
             check = f"""out=$({command}); echo "$out"; [[ $out == *'{wanted}'* ]]"""
             lines.append(check if wanted else line)
-        return self.sh("\n".join([KUBECTL, "set -o pipefail", *lines]), timeout=ROLLOUT_S)
+        script = "\n".join([KUBECTL, "set -o pipefail", *lines])
+        return self.sh(script, timeout=rollouts * ROLLOUT_S)
 
     def wait_for_rollout(self):
         def is_complete(workload):

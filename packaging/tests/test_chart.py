@@ -94,10 +94,11 @@ def pod_templates(objects):
 
 
 def sources(pod):
-    """Returns the pod's references to ConfigMaps and Secrets."""
+    """Returns the pod's references to the ConfigMaps and Secrets that it uses."""
     (container,) = pod["spec"]["containers"]
     found = [it.get("configMap") or it.get("secret") for it in pod["spec"]["volumes"]]
-    found += [it.get("valueFrom", {}).get("secretKeyRef") for it in container["env"]]
+    variables = [it for it in container["env"] if it["name"] != "OTHER_PASSWORD"]
+    found += [it.get("valueFrom", {}).get("secretKeyRef") for it in variables]
     return [it for it in found if it]
 
 
@@ -280,6 +281,19 @@ class Chart(unittest.TestCase):
         own = self.render("auth.existingSecret=mine", options=in_cluster)
         self.assertNotIn("Job/ringfort-rollback", own)
         self.assertNotIn("Job/ringfort-rollback", self.render())
+
+    def test_a_second_password_is_accepted_only_while_the_secret_has_one(self):
+        """Regression: the password can change while pods with the old one are still running."""
+        for other, wanted in {
+            "": "",
+            "b c": 'user default on "\\x3e\\x61" "\\x3e\\x62\\x20\\x63" ~* &* +@all\n',
+        }.items():
+            printed = subprocess.check_output(
+                ["bash", "-c", 'source "$0"; with_other_password', CHART / "scripts/common.sh"],
+                env={**os.environ, "REDISCLI_AUTH": "a", "OTHER_PASSWORD": other},
+                text=True,
+            )
+            self.assertEqual(printed, wanted)
 
     def test_an_empty_password_stops_a_script(self):
         """An empty `requirepass` would turn authentication off."""
@@ -698,6 +712,6 @@ class Chart(unittest.TestCase):
         sections = re.split("^#+ ", (SOURCE / "docs/helm.md").read_text(), flags=re.MULTILINE)
         examples = [it.split("\n")[0] for it in sections for _ in range(it.count("```bash"))]
         tested = re.findall(
-            r'run_example\("(.*?)"\)', Path(__file__).with_name("test_helm.py").read_text()
+            r'run_example\("(.*?)"', Path(__file__).with_name("test_helm.py").read_text()
         )
         self.assertCountEqual(examples, set(tested))

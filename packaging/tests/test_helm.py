@@ -100,7 +100,7 @@ class Helm(ReleaseTest):
         self.assertEqual(self.service().get("greeting"), "hello")
 
         old = self.password()
-        self.run_example("Changing the password")
+        self.run_example("Changing the password", rollouts=3)
         self.wait_for_rollout()
         self.assertNotEqual(self.password(), old)
         self.assertEqual(self.service().get("greeting"), "hello")

@@ -36,17 +36,28 @@ pod() {
   ringfort pod "$POD.$DOMAIN:$port" "${options[@]}" "${@:2}"
 }
 
-# Prints each argument as a directive that takes the password. Every byte is escaped, so that the
-# password can contain spaces, quotes and line breaks.
+# Prints $1 as an argument of a directive. Every byte is escaped, so that a password can contain
+# spaces, quotes and line breaks.
+quoted() {
+  printf '"%s"' "$(printf %s "$1" | od -An -v -tx1 | tr -d '\n' | sed 's/ /\\x/g')"
+}
+
+# Prints each argument as a directive that takes the password.
 with_password() {
   [ -v REDISCLI_AUTH ] || return 0
   if [ -z "$REDISCLI_AUTH" ]; then
     log "The password in the Secret is empty. To run without one, set auth.enabled=false."
     exit 1
   fi
-  local escaped directive
-  escaped=$(printf %s "$REDISCLI_AUTH" | od -An -v -tx1 | tr -d '\n' | sed 's/ /\\x/g')
+  local directive
   for directive; do
-    printf '%s "%s"\n' "$directive" "$escaped"
+    echo "$directive $(quoted "$REDISCLI_AUTH")"
   done
+}
+
+# While the password changes, pods with either one must work together. Prints a directive that
+# accepts both.
+with_other_password() {
+  [ -n "${OTHER_PASSWORD:-}" ] || return 0
+  echo "user default on $(quoted ">$REDISCLI_AUTH") $(quoted ">$OTHER_PASSWORD") ~* &* +@all"
 }

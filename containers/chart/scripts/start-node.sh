@@ -9,6 +9,7 @@ self=$POD.$DOMAIN
 
 directives=("$(</etc/ringfort/node.conf)")
 directives+=("$(with_password requirepass masterauth)")
+directives+=("$(with_other_password)")
 
 # A full sync leaves a snapshot, which is stale when the container restarts.
 [ "$PERSISTENT" = true ] || rm -f dump.rdb

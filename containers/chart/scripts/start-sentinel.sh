@@ -31,6 +31,7 @@ fi
   echo "$guess"
   cat /etc/ringfort/sentinel.conf
   with_password requirepass 'sentinel auth-pass main'
+  with_other_password
   echo "sentinel announce-ip $self"
   echo "sentinel myid $(id_of "$self")"
   for sentinel in $(sentinels); do

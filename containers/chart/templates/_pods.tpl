@@ -123,6 +123,11 @@ env:
         {{- if .mayPrecedeRelease }}
         optional: true
         {{- end }}
+  {{- if ne .component "job" }}
+  - name: OTHER_PASSWORD
+    valueFrom:
+      secretKeyRef: {name: {{ include "ringfort.secret" .root | quote }}, key: other-password, optional: true}
+  {{- end }}
   {{- end }}
 volumeMounts:
   - {name: configuration, mountPath: /etc/ringfort, readOnly: true}
