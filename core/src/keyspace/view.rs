@@ -27,6 +27,7 @@ use crate::maintenance::eviction::{CountedUses, Evictor};
 use crate::propagation::commands::PropagatedCommands;
 use crate::propagation::dialect::Dialect;
 use crate::propagation::doubts::Doubts;
+use crate::propagation::filter_defaults::FilterDefaults;
 use crate::tracking::{self, Tracking};
 
 /// The parts of the node's configuration and role that affect the key space.
@@ -69,6 +70,10 @@ pub struct KeyspaceSettings {
     pub is_dialect_of_file: bool,
     /// How the writer of those commands may differ from the dialect.
     pub doubts: Doubts,
+    /// The values with which those commands create filters, and so do this node's replicas and AOF.
+    pub filter_defaults: FilterDefaults,
+    /// Whether a replica may not know the commands for the TTLs of hash fields.
+    pub has_replica_without_field_ttls: bool,
     /// Writes are paused (CLIENT PAUSE), so expired keys are hidden but not deleted.
     pub writes_held: bool,
     /// `import-mode`: a tool is importing data, so keys are neither evicted nor deleted on expiry.
@@ -136,6 +141,8 @@ impl Default for KeyspaceSettings {
             dialect: Dialect::Redis,
             is_dialect_of_file: false,
             doubts: Doubts::empty(),
+            filter_defaults: FilterDefaults::STANDARD,
+            has_replica_without_field_ttls: false,
             writes_held: false,
             import_mode: false,
             active_expire: true,

@@ -3,4 +3,5 @@
 pub mod commands;
 pub mod dialect;
 pub mod doubts;
+pub mod filter_defaults;
 pub mod recreate;

@@ -194,10 +194,8 @@ pub(super) fn fields_removed_by_time(
 fn fields_expire_at(keys: &mut Keys, key: &Key, names: &[&[u8]], at: i64) {
     keys.changed_many(key, EventClasses::HASH, "hexpire", names.len() as u64);
     keys.name_subkeys(names.iter().copied());
-    let (mut at_digits, mut count_digits) = (itoa::Buffer::new(), itoa::Buffer::new());
-    let at = at_digits.format(at).as_bytes();
-    let count = count_digits.format(names.len()).as_bytes();
-    keys.propagate_list(&[b"HPEXPIREAT", key.bytes, at, b"FIELDS", count], names.iter().copied());
+    let mut digits = itoa::Buffer::new();
+    super::propagate_ttls(keys, &[b"HPEXPIREAT", key.bytes, digits.format(at).as_bytes()], names);
 }
 
 /// Records that the TTLs of the hash fields `names` were removed: counts the changes, emits
@@ -205,9 +203,7 @@ fn fields_expire_at(keys: &mut Keys, key: &Key, names: &[&[u8]], at: i64) {
 fn fields_persist(keys: &mut Keys, key: &Key, names: &[&[u8]]) {
     keys.changed_many(key, EventClasses::HASH, "hpersist", names.len() as u64);
     keys.name_subkeys(names.iter().copied());
-    let mut count_digits = itoa::Buffer::new();
-    let count = count_digits.format(names.len()).as_bytes();
-    keys.propagate_list(&[b"HPERSIST", key.bytes, b"FIELDS", count], names.iter().copied());
+    super::propagate_ttls(keys, &[b"HPERSIST", key.bytes], names);
 }
 
 /// Implements `HPERSIST key FIELDS numfields field [field …]`.

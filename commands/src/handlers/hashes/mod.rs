@@ -104,7 +104,8 @@ fn propagate_fields<'p>(
     }
     let pairs: Vec<&[u8]> = pairs.collect();
     // With `rdb-compat 12`, a replica may be Redis 7.4, which has field TTLs but no HSETEX.
-    let lacks_hsetex = keys.keyspace.settings.dump_newer_versions == NewerVersions::REDIS_12;
+    let lacks_hsetex = keys.keyspace.settings.dump_newer_versions == NewerVersions::REDIS_12
+        || keys.keyspace.settings.has_replica_without_field_ttls;
     // Redis rejects a later time. It must then lose only the TTL, and not the values too.
     let is_too_late = matches!(expiry, FieldExpiry::At(at) if at > REDIS_EXPIRY_MS_MAX);
     if lacks_hsetex || is_too_late {
@@ -131,7 +132,29 @@ fn propagate_without_hsetex(keys: &mut Keys, key: &Key, pairs: &[&[u8]]) {
         let hash = keys.peek(key).and_then(|entry| HashView::whole(entry.value()));
         if let Some(at) = hash.and_then(|hash| hash.get(&hasher, name)?.expire_at) {
             let at = at.to_string();
-            keys.propagate(&[b"HPEXPIREAT", key.bytes, at.as_bytes(), b"FIELDS", b"1", name]);
+            propagate_ttls(keys, &[b"HPEXPIREAT", key.bytes, at.as_bytes()], &[*name]);
+        }
+    }
+}
+
+/// Propagates the command that starts with `front` and changes the TTLs of the fields `names`. A
+/// replica that does not know it would discard the whole transaction, so it is then optional.
+fn propagate_ttls(keys: &mut Keys, front: &[&[u8]], names: &[&[u8]]) {
+    /// The script that guards an optional command cannot pass more than 8,000 arguments.
+    const OPTIONAL_NAMES_MAX: usize = 1000;
+    if !keys.keyspace.propagated.enabled {
+        return;
+    }
+    let is_optional = keys.keyspace.settings.has_replica_without_field_ttls;
+    let names_max = if is_optional { OPTIONAL_NAMES_MAX } else { usize::MAX };
+    for names in names.chunks(names_max) {
+        let mut digits = itoa::Buffer::new();
+        let count: &[&[u8]] = &[b"FIELDS", digits.format(names.len()).as_bytes()];
+        let words = [front, count, names].concat();
+        if is_optional {
+            keys.propagate_optional(&words);
+        } else {
+            keys.propagate(&words);
         }
     }
 }
