@@ -1,5 +1,8 @@
+use ringfort_collections::{Buffer, Stream};
+
 use super::*;
 use crate::random::next_random;
+use crate::{ACCESS_MAX, Collection, Encoding, LargeValue, Packing, StringValue, Type, Value};
 
 fn check(entry: &OwnedEntry, key: &[u8], value: StringValue<'_>, expire_at: Option<i64>) {
     let entry = entry.get();
